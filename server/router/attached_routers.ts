@@ -10,11 +10,12 @@ import type { RouterReport } from "../../pg/policy/mod.ts";
 import type { RouterLevel } from "../ha/feature_level.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { HbaCheckSettings } from "./data_path/loop/hba_check.ts";
-import { MAX_SURVEY_MS, mergeSessionAnswers, type SessionQuery } from "./data_path/loop/messages.ts";
+import { MAX_SURVEY_MS, mergeSessionAnswers, type SessionAnswer, type SessionQuery } from "./data_path/questions.ts";
 import type { RoutingTable } from "./data_path/route_table.ts";
 import type { RouteSource } from "./router.ts";
-import type { RouterPoll, SessionAnswer } from "./schemas.ts";
+import type { RouterPoll } from "./schemas.ts";
 
+/** The cluster's members, from which a standalone router learns which nodes to poll. */
 export interface RouterMembership {
   /** The log index of the member list; 0 unless the node knows that it is committed. */
   readonly index: number;
@@ -48,8 +49,9 @@ interface NumberedQuery {
   readonly query: SessionQuery;
 }
 
-/** A node's answer. */
+/** The response to a poll. */
 export interface RouterUpdate {
+  /** A hash of the routes. */
   readonly version: string;
   /** A random ID of the node's process, and the number of this answer in it. */
   readonly boot: string;
@@ -69,10 +71,12 @@ const SURVEY_TIMEOUT_MS = MAX_SURVEY_MS + 500;
 const MAX_ROUTERS = 256;
 const MAX_QUERIES = 1000;
 
+/** What a node remembers of one standalone router. */
 interface AttachedRouter {
   readonly caller: string;
   poll: Omit<RouterPoll, "answers">;
-  heardAtMs: number;
+  lastPollMs: number;
+  /** The queries to deliver with the next response. */
   readonly queries: NumberedQuery[];
   /** Ends the open long poll; null if there is none. */
   wake: (() => void) | null;
@@ -80,7 +84,7 @@ interface AttachedRouter {
   version: string;
 }
 
-/** An option of a rule may be the password of an LDAP or RADIUS server. The router only compares options. */
+/** Masks the LDAP and RADIUS passwords in pg_hba rules. A router does not need them. */
 function withoutSecrets(rules: string): string {
   return rules.replaceAll(/(?:"[^"\n]*"|\S)+/g, (word) => {
     const [option] = /\b(?:ldapbindpasswd|radiussecrets)=/.exec(word.replaceAll('"', "")) ?? [];
@@ -91,7 +95,10 @@ function withoutSecrets(rules: string): string {
 /** The standalone routers that poll this node. */
 export class AttachedRouters {
   readonly #routers = new Map<string, AttachedRouter>();
-  readonly #answers = new Map<number, { readonly router: AttachedRouter; resolve(answer: SessionAnswer): void }>();
+  readonly #pendingQueries = new Map<
+    number,
+    { readonly router: AttachedRouter; resolve(answer: SessionAnswer): void }
+  >();
   readonly #boot = crypto.randomUUID();
   #nextId = 1;
   #isStopped = false;
@@ -117,9 +124,9 @@ export class AttachedRouters {
     return { ...this.#current(), boot: this.#boot, sequence: this.#nextId++, queries: router.queries.splice(0) };
   }
 
-  /** Call it when the routes may have changed. */
+  /** Completes the long polls whose routes are outdated. Call it when the routes may have changed. */
   refreshRoutes(): void {
-    const waiting = this.#present().filter(({ wake }) => wake);
+    const waiting = this.#active().filter(({ wake }) => wake);
     if (waiting.length === 0) return;
     const { version } = this.#current();
     for (const router of waiting) {
@@ -129,23 +136,24 @@ export class AttachedRouters {
 
   /** Each router's progress towards a planned stop. */
   reports(): RouterReport[] {
-    return this.#present(FORGOTTEN_MS).flatMap(({ poll }) => poll.report ?? []);
+    return this.#active(FORGOTTEN_MS).flatMap(({ poll }) => poll.report ?? []);
   }
 
+  /** The highest feature level that each router supports. */
   levels(): RouterLevel[] {
-    return this.#present(FORGOTTEN_MS).map(({ caller, poll }) => ({ caller, maxLevel: poll.levels.max }));
+    return this.#active(FORGOTTEN_MS).map(({ caller, poll }) => ({ caller, maxLevel: poll.levels.max }));
   }
 
   /** The first expiry among the certificates of the routers that follow this node; infinite without any. */
   certificateExpiryMs(): number {
-    const followers = this.#present().filter(({ poll }) => poll.follows);
+    const followers = this.#active().filter(({ poll }) => poll.follows);
     return Math.min(...followers.flatMap(({ poll }) => poll.certificateExpiresAtMs ?? []));
   }
 
   /** Queries the sessions of the routers that follow this node. */
   async query(query: SessionQuery): Promise<SessionAnswer> {
-    const asked = this.#present().filter(({ poll }) => poll.follows && poll.report);
-    return mergeSessionAnswers(await Promise.all(asked.map((router) => this.#ask(router, query))));
+    const followers = this.#active().filter(({ poll }) => poll.follows && poll.report);
+    return mergeSessionAnswers(await Promise.all(followers.map((router) => this.#ask(router, query))));
   }
 
   /** Ends all long polls. The routers continue with the other nodes. */
@@ -155,41 +163,50 @@ export class AttachedRouters {
   }
 
   async #ask(router: AttachedRouter, query: SessionQuery): Promise<SessionAnswer> {
-    if (this.#answers.size >= MAX_QUERIES) throw new Problem("busy", "Too many questions to routers are under way");
+    if (this.#pendingQueries.size >= MAX_QUERIES) {
+      throw new Problem("busy", "Too many questions to routers are under way");
+    }
     const { promise, resolve } = Promise.withResolvers<SessionAnswer>();
     const id = this.#nextId++;
-    this.#answers.set(id, { router, resolve });
+    this.#pendingQueries.set(id, { router, resolve });
     router.queries.push({ id, query });
     router.wake?.();
     const timeoutMs = query.kind === "survey" ? SURVEY_TIMEOUT_MS : QUERY_TIMEOUT_MS;
     const answer = await withTimeout(promise, { clock: this.node.clock, timeoutMs });
-    this.#answers.delete(id);
+    this.#pendingQueries.delete(id);
     if (answer) return answer.value;
     throw new Problem("conflict", "A router that runs alone does not answer");
   }
 
-  #present(withinMs = ABSENT_MS): AttachedRouter[] {
+  /** Returns the routers that have polled within `withinMs`, and forgets those that stopped long ago. */
+  #active(withinMs = ABSENT_MS): AttachedRouter[] {
     const nowMs = this.node.clock.nowMs();
-    for (const [id, { heardAtMs }] of this.#routers) {
-      if (nowMs - heardAtMs > FORGOTTEN_MS) this.#routers.delete(id);
+    for (const [id, { lastPollMs }] of this.#routers) {
+      if (nowMs - lastPollMs > FORGOTTEN_MS) this.#routers.delete(id);
     }
-    return this.#isStopped ? [] : [...this.#routers.values()].filter(({ heardAtMs }) => nowMs - heardAtMs <= withinMs);
+    return this.#isStopped
+      ? []
+      : [...this.#routers.values()].filter(({ lastPollMs }) => nowMs - lastPollMs <= withinMs);
   }
 
+  /** Records a poll's report, and resolves the queries that it answers. */
   #record({ answers, ...poll }: RouterPoll, caller: string): AttachedRouter {
     const key = `${caller} ${poll.router}`;
-    const known = this.#routers.get(key);
-    if (!known && this.#present(FORGOTTEN_MS).filter((one) => one.caller === caller).length >= MAX_ROUTERS) {
+    const existing = this.#routers.get(key);
+    if (!existing && this.#active(FORGOTTEN_MS).filter((router) => router.caller === caller).length >= MAX_ROUTERS) {
       throw new Problem("busy", `This node serves ${MAX_ROUTERS} routers with this token already`);
     }
-    const router = known ?? { caller, poll, heardAtMs: 0, queries: [], wake: null, version: "" };
-    const isChanged = !known || JSON.stringify(known.poll.report) !== JSON.stringify(poll.report);
+
+    const router = existing ?? { caller, poll, lastPollMs: 0, queries: [], wake: null, version: "" };
+    const isChanged = !existing || JSON.stringify(existing.poll.report) !== JSON.stringify(poll.report);
+    // A router's requests run concurrently, so they may arrive out of order.
     if (poll.sequence > router.poll.sequence) router.poll = poll;
-    router.heardAtMs = this.node.clock.nowMs();
+    router.lastPollMs = this.node.clock.nowMs();
     this.#routers.set(key, router);
+
     for (const { id, answer } of answers) {
-      const asked = this.#answers.get(id);
-      if (asked?.router === router) asked.resolve(answer);
+      const pending = this.#pendingQueries.get(id);
+      if (pending?.router === router) pending.resolve(answer);
     }
     if (isChanged) this.node.onReport();
     return router;
@@ -197,10 +214,10 @@ export class AttachedRouters {
 
   #current(): Pick<RouterUpdate, "version" | "routes"> {
     const { table, hba } = this.source.routes();
-    const described = this.node.describe();
+    const description = this.node.describe();
     const routes: SentRoutes = {
-      ...described,
-      access: { ...described.access, hba: withoutSecrets(described.access.hba) },
+      ...description,
+      access: { ...description.access, hba: withoutSecrets(description.access.hba) },
       table,
       hba: [...hba].map(([version, text]) => [version, withoutSecrets(text)]),
     };

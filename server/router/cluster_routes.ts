@@ -1,11 +1,18 @@
+/**
+ * A node's source of routes: computes the routing table from its replicated state, and answers the routers' questions
+ * through the agents.
+ *
+ * @module
+ */
 import { type Clock, pollUntil } from "../../base/mod.ts";
 import type { ClusterState, MemberId } from "../../pg/cluster/mod.ts";
 import { isStopPrepared, type Observations, plannedStopOf } from "../../pg/policy/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
+import { logAtDebug } from "../platform/observe/logger.ts";
+import type { LoopQuestion } from "./data_path/questions.ts";
 import { computeRoutingTable, EMPTY_ROUTING_TABLE, hbaTextsOf, type Routes } from "./data_path/route_table.ts";
-import type { RouteSource } from "./router.ts";
-import type { LoopQuestion } from "./schemas.ts";
 import { isProofOf } from "./data_path/scripts/log_in.ts";
+import type { RouteSource } from "./router.ts";
 
 /** What routers ask the members' agents on behalf of their sessions. Each call has its own time limit. */
 export interface AgentQueries {
@@ -37,11 +44,19 @@ const MAX_VERIFIERS = 1000;
 
 type Question<K> = Extract<LoopQuestion, { kind: K }>;
 
+/**
+ * Turns any failure of a peer or its PostgreSQL into "no answer", because a loop waits for a reply to each question.
+ */
+function asUnanswered(error: unknown): null {
+  logAtDebug("A router's question failed")(error);
+  return null;
+}
+
 /** What a node tells routers: its own, and the standalone ones. */
 export class ClusterRoutes implements RouteSource {
   /** The planned stop that is prepared, and since when. */
   #prepared: { readonly id: string | null; readonly sinceMs: number } = { id: null, sinceMs: 0 };
-  /** Kept until a proof does not match. A stale one admits nobody, because the server checks the password too. */
+  /** A cache by role, refreshed when a proof does not match. A stale entry admits nobody: the server checks too. */
   readonly #verifiers = new Map<string, Promise<string | null>>();
 
   constructor(private readonly node: ClusterRoutesOptions) {}
@@ -49,11 +64,13 @@ export class ClusterRoutes implements RouteSource {
   routes(): Routes {
     const { id, clock } = this.node;
     const settings = this.node.settings();
-    const [state, seen] = [this.node.state(), this.node.observations()];
-    if (seen === null) return { table: EMPTY_ROUTING_TABLE, hba: new Map() };
-    const stop = isStopPrepared(state, seen) ? plannedStopOf(state, seen)?.id ?? null : null;
+    const state = this.node.state();
+    const observations = this.node.observations();
+    if (observations === null) return { table: EMPTY_ROUTING_TABLE, hba: new Map() };
+
+    const stop = isStopPrepared(state, observations) ? plannedStopOf(state, observations)?.id ?? null : null;
     if (stop !== this.#prepared.id) this.#prepared = { id: stop, sinceMs: clock.nowMs() };
-    const table = computeRoutingTable(state, seen, {
+    const table = computeRoutingTable(state, observations, {
       ...settings,
       near: id,
       lastResort: settings.readOnlyWithoutLeader && !this.node.hasLeader() ? id : null,
@@ -68,32 +85,37 @@ export class ClusterRoutes implements RouteSource {
 
   answer(question: LoopQuestion): Promise<string | null> {
     const answer = question.kind === "verifier" ? this.#provenVerifier(question) : this.node.agents.answer(question);
-    return answer.catch(() => null);
+    return answer.catch(asUnanswered);
   }
 
-  /** This node's PostgreSQL is asked first. It may be down, or not have replayed a new password yet. */
+  /**
+   * Returns a role's verifier if the proof matches it, the empty string if not, and null if the server's agent is
+   * unreachable. The local PostgreSQL is tried first, but it may be down, or not have replayed a new password yet.
+   */
   async #provenVerifier({ member, user, proof }: Question<"verifier">): Promise<string | null> {
     const { agents, clock, signal } = this.node;
-    const recent = await this.#recentVerifier(user);
-    if (recent !== null && proof.kind === "scram" && isProofOf(proof, recent)) return recent;
-    const found = await pollUntil(() => agents.verifier(member, user).then((one) => one ?? "", () => null), {
+    const cached = await this.#cachedVerifier(user);
+    if (cached !== null && proof.kind === "scram" && isProofOf(proof, cached)) return cached;
+
+    const queryServer = () => agents.verifier(member, user).then((stored) => stored ?? "", asUnanswered);
+    const verifier = await pollUntil(queryServer, {
       clock,
       signal,
       timeoutMs: VERIFIER_TIMEOUT_MS,
       everyMs: VERIFIER_RETRY_MS,
     });
-    if (found === null) return null;
-    this.#verifiers.set(user, Promise.resolve(found));
-    return isProofOf(proof, found) ? found : "";
+    if (verifier === null) return null;
+    this.#verifiers.set(user, Promise.resolve(verifier));
+    return isProofOf(proof, verifier) ? verifier : "";
   }
 
-  #recentVerifier(user: string): Promise<string | null> {
+  #cachedVerifier(user: string): Promise<string | null> {
     const { id, agents } = this.node;
-    const known = this.#verifiers.get(user);
-    if (known) return known;
+    const cached = this.#verifiers.get(user);
+    if (cached) return cached;
     if (this.#verifiers.size >= MAX_VERIFIERS) this.#verifiers.clear();
-    const found = agents.verifier(id, user).catch(() => null);
-    this.#verifiers.set(user, found);
-    return found;
+    const verifier = agents.verifier(id, user).catch(asUnanswered);
+    this.#verifiers.set(user, verifier);
+    return verifier;
   }
 }

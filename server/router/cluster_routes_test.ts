@@ -3,7 +3,7 @@ import { createHmac, pbkdf2Sync } from "node:crypto";
 import { systemClock } from "../../base/mod.ts";
 import { clientFinalOf, createScramVerifier, scramProofOf } from "../../pg/protocol/mod.ts";
 import { type AgentQueries, ClusterRoutes, type ClusterRoutesOptions } from "./cluster_routes.ts";
-import type { LoopQuestion } from "./schemas.ts";
+import type { LoopQuestion } from "./data_path/questions.ts";
 
 const SALT = new Uint8Array(16);
 const HOUR_MS = 3_600_000;

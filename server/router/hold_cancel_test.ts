@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { holdCancel } from "./router.ts";
+import { holdCancel } from "./hold_cancel.ts";
 
 /** Who waits, in turn; null for no answer. The epoch ends with the list. */
 const CASES = [

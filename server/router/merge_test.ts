@@ -1,7 +1,7 @@
 import { assertEquals } from "@std/assert";
-import { mergeProgress } from "./data_path/loop/messages.ts";
+import { mergeProgress } from "./data_path/stop_progress.ts";
 import type { RouterJson } from "./schemas.ts";
-import { mergeStats } from "./thread_pool.ts";
+import { mergeStats } from "./data_path/stats.ts";
 
 /** A loop of whose figures each is a multiple of `unit`. */
 function statsOf(unit: number, change: Partial<RouterJson> = {}): RouterJson {

@@ -1,7 +1,12 @@
+/**
+ * The router's Prometheus metrics, derived from its statistics. Nodes and standalone routers export the same ones.
+ *
+ * @module
+ */
 import type { CollectedMetric, MetricRegistry, MetricSample } from "../platform/observe/metrics.ts";
 import type { RouterJson } from "./schemas.ts";
 
-/** A counter's name ends in `_total`. `read` may name a field of the statistics. */
+/** Defines a gauge, or a counter if the name ends in `_total`. `read` may name a field of the statistics. */
 function metric(
   name: string,
   help: string,
@@ -30,7 +35,7 @@ const METRICS: readonly CollectedMetric<RouterJson>[] = [
   metric(
     "pgraft_router_clients",
     "Clients by thread",
-    ({ threads }) => threads.map((value, at) => ({ labels: { thread: `${at}` }, value })),
+    ({ threads }) => threads.map((value, index) => ({ labels: { thread: `${index}` }, value })),
   ),
   metric(
     "pgraft_router_longest_wait_seconds",
@@ -71,7 +76,7 @@ const METRICS: readonly CollectedMetric<RouterJson>[] = [
   ),
 ];
 
-/** `stats` returns null if there is no router. */
+/** Registers the metrics. `stats` returns null if there is no router. */
 export function defineRouterMetrics(collectors: MetricRegistry, stats: () => RouterJson | null): void {
   collectors.read(stats, METRICS);
 }

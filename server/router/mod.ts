@@ -1,5 +1,9 @@
 /**
- * The router's control plane.
+ * The router's control plane, which runs on the main thread. It tells the threads of data_path/ where to route, and
+ * answers their questions.
+ *
+ * Start with router.ts. Inside a node, service.ts connects it to cluster_routes.ts. In `pgraft router`, standalone.ts
+ * connects it to remote_routes.ts, which polls each node's attached_routers.ts.
  *
  * May import: base, pg, raft, server/ha, server/members, server/platform, server/router/data_path.
  *

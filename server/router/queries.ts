@@ -1,3 +1,8 @@
+/**
+ * The queries that a node runs on its own PostgreSQL on behalf of routers and of `GET /v1/router/risks`.
+ *
+ * @module
+ */
 import { type Clock, messageOf } from "../../base/mod.ts";
 import type { Instance } from "../../pg/instance/mod.ts";
 import type { JsonOf } from "../platform/http/contract.ts";
@@ -5,17 +10,17 @@ import type { DatabaseSearch } from "./database_search.ts";
 import type { MOVE_RISKS_RESPONSE } from "./schemas.ts";
 
 const QUERY_TIMEOUT_MS = 500;
-/** The caller waits four seconds. It can ask again for the databases that are left. */
-const TOTAL_MS = 1500;
+/** After this time no further database is examined. The caller waits four seconds, and can request the rest. */
+const RISKS_BUDGET_MS = 1500;
 const MAX_LISTED = 200;
 
-function ask<T>(instance: Instance, text: string, ...params: string[]): Promise<T[]> {
+function queryBriefly<T>(instance: Instance, text: string, ...params: string[]): Promise<T[]> {
   return instance.query<T>(text, params, { timeoutMs: QUERY_TIMEOUT_MS, connection: "waits" });
 }
 
 /** Returns a role's stored password; null if it has none. */
 export async function queryPasswordVerifier(instance: Instance, user: string): Promise<string | null> {
-  const [row] = await ask<{ verifier: string | null }>(
+  const [row] = await queryBriefly<{ verifier: string | null }>(
     instance,
     "select rolpassword as verifier from pg_catalog.pg_authid where rolname = $1",
     user,
@@ -26,7 +31,7 @@ export async function queryPasswordVerifier(instance: Instance, user: string): P
 /** Returns the process IDs of the backends that wait for standbys. */
 export async function querySyncWaiters(instance: Instance): Promise<number[]> {
   const text = "select pid from pg_catalog.pg_stat_activity where wait_event = 'SyncRep'";
-  return (await ask<{ pid: number }>(instance, text)).map(({ pid }) => pid);
+  return (await queryBriefly<{ pid: number }>(instance, text)).map(({ pid }) => pid);
 }
 
 /**
@@ -45,30 +50,34 @@ export async function queryMoveRisks(
   from: string,
 ): Promise<MoveRisks> {
   let next: string | null = null;
-  const endMs = clock.nowMs() + TOTAL_MS;
+  const deadlineMs = clock.nowMs() + RISKS_BUDGET_MS;
   const unlogged: MoveRisks["unlogged"][number][] = [];
-  const obstacles: MoveRisks["obstacles"][number][] = [];
+  const blockers: MoveRisks["obstacles"][number][] = [];
   const unexamined: MoveRisks["unexamined"][number][] = [];
-  for (const { name: database } of await instance.query<{ name: string }>(DATABASES, [from], { connection: "waits" })) {
-    if (database !== from && clock.nowMs() > endMs) {
+
+  const databases = await instance.query<{ name: string }>(DATABASES, [from], { connection: "waits" });
+  for (const { name: database } of databases) {
+    // Always examine `from`, so that repeated calls make progress.
+    if (database !== from && clock.nowMs() > deadlineMs) {
       next = database;
       break;
     }
     try {
       const facts = await search.run(database);
-      obstacles.push(...facts.obstacles.map(({ reason, text }) => ({ database, reason, text })));
+      blockers.push(...facts.obstacles.map(({ reason, text }) => ({ database, reason, text })));
       for (const [relation, parts] of Map.groupBy(facts.unlogged, ({ name }) => name)) {
-        const bytes = parts.reduce((sum, one) => sum + one.bytes, 0);
+        const bytes = parts.reduce((sum, part) => sum + part.bytes, 0);
         if (bytes === 0) continue;
         unlogged.push({ database, relation, bytes, cache: parts.some(({ isCache }) => isCache) });
       }
     } catch (error) {
+      // One database that can't be searched must not hide the others.
       unexamined.push({ database, why: messageOf(error) });
     }
   }
   return {
     unlogged: unlogged.toSorted((a, b) => b.bytes - a.bytes).slice(0, MAX_LISTED),
-    obstacles: obstacles.slice(0, MAX_LISTED),
+    obstacles: blockers.slice(0, MAX_LISTED),
     unexamined: unexamined.slice(0, MAX_LISTED),
     next,
   };

@@ -1,24 +1,23 @@
-import { type Clock, messageOf, pause, present, Scope, withDeadline } from "../../base/mod.ts";
+/**
+ * A standalone router's source of routes. It long-polls every node, so that each knows its progress towards a planned
+ * stop, and follows the routes of the node that is furthest ahead. attached_routers.ts is the nodes' side.
+ *
+ * @module
+ */
+import { messageOf, pause, present, Scope } from "../../base/mod.ts";
 import type { RouterReport } from "../../pg/policy/mod.ts";
-import { createDirectClient, fallbackProxyFor } from "../../raft/transport/mod.ts";
 import { logAtDebug, logger } from "../platform/observe/logger.ts";
 import { LEVELS } from "../platform/state/level.ts";
 import { POLL_MS, type RouterMembership, type RouterUpdate, type SentRoutes } from "./attached_routers.ts";
-import type { SessionQuery } from "./data_path/loop/messages.ts";
+import type { LoopQuestion, SessionAnswer, SessionQuery } from "./data_path/questions.ts";
 import { EMPTY_ROUTING_TABLE, type Routes } from "./data_path/route_table.ts";
+import { NodeClient, type NodeClientOptions } from "./node_client.ts";
 import type { RouteSource } from "./router.ts";
-import type { LoopQuestion, RouterPoll, SessionAnswer } from "./schemas.ts";
+import type { RouterPoll } from "./schemas.ts";
 
-interface RemoteRoutesOptions {
+interface RemoteRoutesOptions extends NodeClientOptions {
   /** The URLs of some nodes' APIs. The others are learnt from them. */
   readonly apis: readonly string[];
-  readonly clock: Clock;
-  /** The authorities of the APIs' certificates, as PEM. Read for each new connection, so that they can be replaced. */
-  authorities(): string[];
-  /** Read for each request, so that the token can be replaced. */
-  token(): string;
-  /** Reads the token's file now. */
-  rereadToken(): Promise<string>;
   report(): RouterReport | null;
   query(query: SessionQuery): Promise<SessionAnswer>;
   onChange(): void;
@@ -32,35 +31,35 @@ const QUESTION_TIMEOUT_MS = 15_000;
 /** How long routes are kept although all nodes that answer are behind them. Only a restored cluster stays behind. */
 const BEHIND_MS = 5000;
 /** How often a router without routes says why. */
-const WAIT_LINE_MS = 30_000;
-/** The statuses for a wrong token, and for a version that does not fit the cluster's feature level. */
-const REFUSED = [401, 403, 412];
+const WARNING_INTERVAL_MS = 30_000;
 
 const LOG = logger("router");
 
+/** The router's view of one node. */
 interface NodeLink {
   readonly url: string;
   readonly scope: Scope;
-  /** Dropped after a failure: it would keep its connection to an address that the node no longer has. */
-  client: Deno.HttpClient | null;
-  /** The newest answer; null while the node does not answer. */
+  readonly client: NodeClient;
+  /** The newest response; null while the node is unreachable. */
   update: RouterUpdate | null;
-  isRefusing: boolean;
+  /** Why the last poll failed; empty if it succeeded. */
   lastError: string;
-  /** Whether the client was created while DNS failed. */
-  isRelayed?: boolean;
-  /** The CAs that the client trusts. */
-  trusted?: string;
   /** The incarnation of the first node that responded here. A removed node must not be able to claim another. */
   sender?: number;
 }
 
-function dropClient(link: NodeLink): void {
-  link.client?.close();
-  link.client = null;
+/** Ranks nodes by their progress, and then by whether they know a leader. Unreachable nodes come last. */
+function rankOf({ update }: NodeLink): number {
+  return update ? 2 * update.routes.progress + Number(update.routes.hasLeader) : -1;
 }
 
-/** The routes of a standalone router. It reports to all nodes, and follows the routes of one. */
+/** Describes a failed request. Deno's message begins with a local port, which would make each failure look new. */
+function describeFailure(error: unknown): string {
+  const cause = error instanceof TypeError && error.cause ? error.cause : error;
+  return messageOf(cause).replace(/^error sending request.*?\): /, "");
+}
+
+/** Polls the nodes from its construction until it is disposed of. */
 export class RemoteRoutes implements RouteSource {
   /** Reported to the nodes, whose health checks warn of it. */
   certificateExpiresAtMs: number | undefined;
@@ -71,7 +70,7 @@ export class RemoteRoutes implements RouteSource {
   #routes: SentRoutes | null = null;
   /** Since when all nodes that answer are behind the routes; null while they are not. */
   #behindSinceMs: number | null = null;
-  #nextWaitLineMs = -Infinity;
+  #nextWarningMs = -Infinity;
   #sequence = 0;
   /** The newest member list that any node has sent. */
   #membership: RouterMembership = { index: 0, incarnations: [], apis: [] };
@@ -80,7 +79,7 @@ export class RemoteRoutes implements RouteSource {
 
   constructor(private readonly options: RemoteRoutesOptions) {
     this.#seeds = options.apis;
-    for (const url of options.apis) this.#link(url);
+    for (const url of options.apis) this.#addLink(url);
   }
 
   /** The last routes and what came with them; null before the first, and while the router is refused. */
@@ -100,11 +99,13 @@ export class RemoteRoutes implements RouteSource {
   }
 
   async answer(question: LoopQuestion): Promise<string | null> {
-    // The followed node may have stopped just now.
-    const others = [...this.#links.values()].filter((one) => one.update && one !== this.#followed);
+    // The followed node may have stopped just now, so after any failure one other node is tried.
+    const others = [...this.#links.values()].filter((link) => link.update && link !== this.#followed);
     for (const link of [this.#followed, others[0]]) {
-      const reply = link &&
-        await this.#post<{ answer: string | null }>(link, "ask", question, QUESTION_TIMEOUT_MS).catch(() => null);
+      if (!link) continue;
+      const reply = await link.client.post<{ answer: string | null }>("ask", question, QUESTION_TIMEOUT_MS).catch(
+        logAtDebug("A node did not answer a question"),
+      );
       if (reply) return reply.answer;
     }
     return null;
@@ -121,21 +122,16 @@ export class RemoteRoutes implements RouteSource {
     return this.#scope.close();
   }
 
-  #link(url: string): void {
+  #addLink(url: string): void {
     if (this.#links.has(url) || this.#scope.signal.aborted) return;
-    const link = {
-      url,
-      scope: new Scope(this.#scope.signal),
-      client: null,
-      update: null,
-      isRefusing: false,
-      lastError: "",
-    };
+    const scope = new Scope(this.#scope.signal);
+    const client = new NodeClient(url, this.options, scope.signal);
+    const link: NodeLink = { url, scope, client, update: null, lastError: "" };
     this.#links.set(url, link);
-    this.#scope.spawn(() => this.#follow(link));
+    this.#scope.spawn(() => this.#keepPolling(link));
   }
 
-  async #follow(link: NodeLink): Promise<void> {
+  async #keepPolling(link: NodeLink): Promise<void> {
     const { signal } = link.scope;
     while (!signal.aborted) {
       try {
@@ -144,37 +140,38 @@ export class RemoteRoutes implements RouteSource {
       } catch (error) {
         link.update = null;
         if (signal.aborted) break;
-        dropClient(link);
+        // The connection may lead to an address that the node no longer has.
+        link.client.disconnect();
         this.#logFailure(link, error);
-        this.#choose();
+        this.#chooseNode();
         await pause(this.options.clock, RETRY_MS, signal);
       }
     }
-    dropClient(link);
+    link.client.disconnect();
   }
 
   #logFailure(link: NodeLink, error: unknown): void {
-    // The end of the text has the cause. Its beginning has a local port, which differs each time.
-    const why = messageOf(error instanceof TypeError && error.cause || error).replace(
-      /^error sending request.*?\): /,
-      "",
-    );
+    const why = describeFailure(error);
     if (this.#routes && link.lastError !== why) LOG.warning(`The node at ${link.url} gives no routes: ${why}`);
     link.lastError = why;
-    const [links, nowMs] = [[...this.#links.values()], this.options.clock.nowMs()];
-    if (this.#routes || nowMs < this.#nextWaitLineMs || links.some(({ lastError }) => lastError === "")) return;
-    this.#nextWaitLineMs = nowMs + WAIT_LINE_MS;
+
+    // A router without routes logs one summary instead, once every node has failed.
+    const links = [...this.#links.values()];
+    const nowMs = this.options.clock.nowMs();
+    if (this.#routes || nowMs < this.#nextWarningMs || links.some(({ lastError }) => lastError === "")) return;
+    this.#nextWarningMs = nowMs + WARNING_INTERVAL_MS;
     const causes = [...Map.groupBy(links, ({ lastError }) => lastError)].map(([cause, same]) =>
       `${same.map(({ url }) => url).join(", ")}: ${cause}`
     );
     LOG.warning(`The router waits for a node that gives it routes; ${causes.join("; ")}`);
   }
 
-  /** A lost report is repeated by the next request, and a lost answer ends in the node's timeout. */
+  /** Sends a request without a retry. The next poll repeats a lost report, and a lost answer times out on the node. */
   #send(link: NodeLink, part: Partial<RouterPoll>): void {
     this.#scope.spawn(() => this.#exchange(link, part).catch(logAtDebug("A report did not reach a node")));
   }
 
+  /** Sends one poll, and applies the response. It blocks only if `part` has the node's current `version`. */
   async #exchange(link: NodeLink, part: Partial<RouterPoll>): Promise<void> {
     const poll: RouterPoll = {
       router: this.#id,
@@ -188,9 +185,11 @@ export class RemoteRoutes implements RouteSource {
       answers: [],
       ...part,
     };
-    const update = await this.#post<RouterUpdate>(link, "poll", poll, POLL_TIMEOUT_MS);
+    const update = await link.client.post<RouterUpdate>("poll", poll, POLL_TIMEOUT_MS);
     link.scope.signal.throwIfAborted();
     link.sender ??= update.routes.sender;
+
+    // Requests run concurrently, so their responses may arrive out of order.
     const isOld = link.update?.boot === update.boot && link.update.sequence > update.sequence;
     if (!isOld) {
       link.update = update;
@@ -203,65 +202,52 @@ export class RemoteRoutes implements RouteSource {
         )
       );
     }
-    this.#choose();
-  }
-
-  async #post<T>(link: NodeLink, path: string, body: unknown, timeoutMs: number): Promise<T> {
-    const { clock, authorities, rereadToken } = this.options;
-    const token = this.options.token();
-    const proxy = await fallbackProxyFor(new URL(link.url).hostname);
-    link.scope.signal.throwIfAborted();
-    const trusted = authorities().join();
-    if (link.isRelayed !== (proxy !== null) || link.trusted !== trusted) dropClient(link);
-    link.trusted = trusted;
-    link.isRelayed = proxy !== null;
-    const client = link.client ??= proxy
-      ? createDirectClient({ caCerts: authorities(), proxy })
-      : Deno.createHttpClient({ caCerts: authorities() });
-    return await withDeadline(clock, timeoutMs, link.scope.signal, async (signal) => {
-      const response = await fetch(`${link.url}/v1/routers/${path}`, {
-        method: "POST",
-        headers: { authorization: `Bearer ${token}`, "content-type": "application/json" },
-        body: JSON.stringify(body),
-        client,
-        signal,
-      });
-      // A token is often revoked right after it was replaced.
-      link.isRefusing = REFUSED.includes(response.status) && token === await rereadToken().catch(() => token);
-      const json = await response.json();
-      if (response.ok) return json;
-      throw new Error(json.detail ?? `Status ${response.status}`);
-    });
+    this.#chooseNode();
   }
 
   /**
-   * Sticks with a node until another is further ahead, because the nodes learn of a planned stop at different moments.
+   * Decides which node to follow. It keeps a node until another is further ahead, because the nodes learn of a planned
+   * stop at different moments.
    */
-  #choose(): void {
-    const rank = ({ update }: NodeLink): number => update ? 2 * update.routes.progress + +update.routes.hasLeader : -1;
+  #chooseNode(): void {
     const links = [...this.#links.values()];
-    const former = this.#followed;
-    const best = links.reduce(
-      (one, other) => rank(other) > rank(one) ? other : one,
-      former ?? present(links[0], "a node"),
-    );
+    const previous = this.#followed;
+    let best = previous ?? present(links[0], "a node");
+    for (const link of links) {
+      if (rankOf(link) > rankOf(best)) best = link;
+    }
+
     const routes = best.update?.routes;
-    const nowMs = this.options.clock.nowMs();
-    const isOlder = !!routes && routes.progress < (this.#routes?.progress ?? 0);
-    // A node that has just started has no routes yet, however long that takes.
-    this.#behindSinceMs = isOlder && routes.progress > 0 ? this.#behindSinceMs ?? nowMs : null;
-    const isBehind = isOlder && nowMs - (this.#behindSinceMs ?? nowMs) < BEHIND_MS;
-    this.#followed = routes && !isBehind ? best : null;
-    if (routes && !isBehind) this.#routes = routes;
-    else if (!routes && this.#isRefused()) this.#routes = null;
-    if (this.#followed !== former) this.sendReport();
+    const isBehind = this.#trackLag(routes);
+    if (routes && !isBehind) {
+      this.#followed = best;
+      this.#routes = routes;
+    } else {
+      this.#followed = null;
+      if (!routes && this.#isRefused()) this.#routes = null;
+    }
+
+    if (this.#followed !== previous) this.sendReport();
     this.options.onChange();
+  }
+
+  /** Returns whether the best routes on offer must be ignored, because they are older than the current ones. */
+  #trackLag(offered: SentRoutes | undefined): boolean {
+    const isOlder = offered !== undefined && offered.progress < (this.#routes?.progress ?? 0);
+    // A node that has just started has no routes yet, however long that takes.
+    if (!isOlder || offered.progress === 0) {
+      this.#behindSinceMs = null;
+      return isOlder;
+    }
+    const nowMs = this.options.clock.nowMs();
+    this.#behindSinceMs ??= nowMs;
+    return nowMs - this.#behindSinceMs < BEHIND_MS;
   }
 
   /** Whether most members refuse the router. Other links do not count: they may be to nodes that were replaced. */
   #isRefused(): boolean {
     const { apis } = this.#membership;
-    const refusing = [...this.#links.values()].filter(({ isRefusing }) => isRefusing);
+    const refusing = [...this.#links.values()].filter(({ client }) => client.isRefusing);
     return apis.filter((api) => refusing.some(({ url }) => url.endsWith(`//${api}`))).length > apis.length / 2;
   }
 
@@ -278,14 +264,16 @@ export class RemoteRoutes implements RouteSource {
     const isComparable = isSameCluster && next.index !== known.index;
     const isNewer = isComparable ? next.index > known.index : from === this.#followed;
     if (!isNewer) return;
+
     this.#membership = next;
     if (isSameCluster && !known.incarnations.every(isMember)) {
       // `--api` may have another name for the removed node than the one that it advertised.
       this.#seeds = this.#seeds.filter((url) => isMember(this.#links.get(url)?.sender));
     }
+
     const { protocol } = new URL(from.url);
     const urls = [...this.#seeds, ...next.apis.map((api) => `${protocol}//${api}`)];
-    for (const url of urls) this.#link(url);
+    for (const url of urls) this.#addLink(url);
     for (const link of this.#links.values()) {
       if (urls.includes(link.url)) continue;
       link.scope.abort();

@@ -1,3 +1,10 @@
+/**
+ * The main thread's side of a router. It supervises the threads that relay sessions, and feeds them the routing table,
+ * the certificates and a lease. Without a valid lease they route no new session to the primary, so a router that is cut
+ * off from the quorum stops doing so within an election timeout.
+ *
+ * @module
+ */
 import { lookup } from "node:dns/promises";
 import { isIP } from "node:net";
 import {
@@ -6,35 +13,40 @@ import {
   every,
   type HostPort,
   messageOf,
+  nullIf,
   pause,
   Scope,
   withTimeout,
 } from "../../base/mod.ts";
-import { readTls } from "../../pg/instance/mod.ts";
+import { InstanceError, readTls } from "../../pg/instance/mod.ts";
 import type { RouterReport } from "../../pg/policy/mod.ts";
 import { logAtDebug, logger } from "../platform/observe/logger.ts";
-import { shareFreshCalls, WAITERS_INTERVAL_MS } from "./fresh_calls.ts";
+import type { RouterCertificates } from "./data_path/io/openssl.ts";
 import type { HbaCheckSettings } from "./data_path/loop/hba_check.ts";
+import type {
+  ListeningPorts,
+  LoopRequest,
+  LoopSettings,
+  RouterSettings,
+  ThreadEvent,
+} from "./data_path/loop/messages.ts";
 import {
   type CancelLookupResult,
-  type CancelVerdict,
   type HeldCancel,
-  inspectionBudgetMs,
-  type ListeningPorts,
-  type LoopRequest,
-  type LoopSettings,
+  type LoopQuestion,
   MAX_SURVEY_MS,
-  mergeProgress,
   mergeSessionAnswers,
-  type RouterSettings,
+  type SessionAnswer,
   type SessionQuery,
-  type StopProgress,
-  type ThreadEvent,
-} from "./data_path/loop/messages.ts";
-import type { RouterCertificates } from "./data_path/io/openssl.ts";
-import { EMPTY_ROUTING_TABLE, type Routes, type RoutingTable } from "./data_path/route_table.ts";
-import type { LoopQuestion, RouterJson, SessionAnswer } from "./schemas.ts";
-import { mergeStats, ThreadPool } from "./thread_pool.ts";
+} from "./data_path/questions.ts";
+import { EMPTY_ROUTING_TABLE, type Routes } from "./data_path/route_table.ts";
+import { mergeStats } from "./data_path/stats.ts";
+import { inspectionBudgetMs, mergeProgress, type StopProgress } from "./data_path/stop_progress.ts";
+import { shareFreshCalls, WAITERS_INTERVAL_MS } from "./fresh_calls.ts";
+import { holdCancel } from "./hold_cancel.ts";
+import { HostResolver } from "./host_resolver.ts";
+import type { RouterJson } from "./schemas.ts";
+import { ThreadPool } from "./thread_pool.ts";
 
 /** Route refreshes per election timeout. With several, one may be late. */
 const REFRESHES_PER_TIMEOUT = 4;
@@ -56,18 +68,16 @@ const HUNG = "A thread of the router hangs, and its sessions with it; restart pg
 
 const LOG = logger("router");
 const CERTIFICATE_CHECK_MS = 5000;
-/** How long a resolved address is cached. */
-const ADDRESS_TTL_MS = 5000;
-const LOOKUP_RETRY_MS = 1000;
-/** The size of that cache. A cluster has far fewer members. */
-const MAX_HOSTS = 1000;
+
+/** The loops gave no reply: they are restarting, overloaded or hung. */
+export class RouterUnavailableError extends Error {}
 
 /** What a router knows of its cluster: through its own node, or through the API of any. */
 export interface RouteSource {
   routes(): Routes;
   /** Resolves once the routes reflect everything that was committed before the call. */
   confirm(): Promise<void>;
-  /** It never rejects. */
+  /** Answers a loop's question, with null after a failure. It never rejects. */
   answer(question: LoopQuestion): Promise<string | null>;
 }
 
@@ -87,20 +97,24 @@ export interface RouterOptions {
 
 /** Manages the threads that relay sessions: sends them the routes, and answers their questions. */
 export class Router {
+  /** What the loops last received, so that only changes are sent. */
   #sentSettings: RouterSettings | null = null;
-  readonly #addresses = new Map<string, { address: string | null; dueMs: number; isAsking: boolean }>();
+  #sentTable = "";
+  readonly #resolver: HostResolver;
   readonly #findWaiters: () => Promise<string | null>;
   readonly #scope = new Scope();
+  /** The reply handlers of the requests in progress, by ID. */
   readonly #requests = new Map<number, (reply: unknown) => void>();
   /** How far each loop has come before a planned stop. */
   readonly #progress = new Map<number, StopProgress>();
+  /** Null while the threads restart. */
   #pool: ThreadPool | null = null;
   ports: ListeningPorts = { read_write: null, read_only: null };
   #table = EMPTY_ROUTING_TABLE;
-  #sentTable = "";
+  /** When the lease is due for renewal, whether a loop waits for that, and the renewal in progress. */
   #renewLeaseMs = -Infinity;
   #isLeaseWanted = false;
-  #confirming: Promise<void> | null = null;
+  #renewal: Promise<void> | null = null;
   #isDrained = false;
   #hasCertificates = false;
   /** The last collected statistics. */
@@ -109,12 +123,12 @@ export class Router {
 
   private constructor(private readonly options: RouterOptions, private readonly settings: LoopSettings) {
     const { clock, source } = options;
-    this.#findWaiters = shareFreshCalls(
-      () =>
-        source.answer({ kind: "sync_waiters", member: this.#table.servers.find(({ epoch }) => epoch)?.member ?? 0 }),
-      clock,
-      WAITERS_INTERVAL_MS,
-    );
+    this.#resolver = new HostResolver(clock, () => this.refreshRoutes());
+    const queryWaiters = (): Promise<string | null> => {
+      const primary = this.#table.servers.find(({ epoch }) => epoch > 0);
+      return source.answer({ kind: "sync_waiters", member: primary?.member ?? 0 });
+    };
+    this.#findWaiters = shareFreshCalls(queryWaiters, clock, WAITERS_INTERVAL_MS);
   }
 
   /**
@@ -129,23 +143,27 @@ export class Router {
       ...settings,
       access: options.access,
       threads: settings.threads || Math.min(navigator.hardwareConcurrency, MAX_DEFAULT_THREADS),
-      listen: { read_write: await addressFor(settings.readWrite), read_only: await addressFor(settings.readOnly) },
+      listen: {
+        read_write: await resolveListenAddress(settings.readWrite),
+        read_only: await resolveListenAddress(settings.readOnly),
+      },
     });
     // The certificates must be loaded before the first clients arrive, or those would be rejected.
-    router.#hasCertificates = certificates !== null && await readTls(certificates).then(() => true, () => false);
+    router.#hasCertificates = certificates !== null && await readUsableCertificates(certificates) !== null;
     await router.#startThreads();
     const scope = router.#scope;
     scope.onAbort(() => router.#pool?.stop());
     scope.spawn((signal) => router.#keepRunning(signal));
     if (certificates) scope.spawn((signal) => router.#watchCertificates(certificates, signal));
-    // An agent's silence causes no event, so poll.
+
+    // An agent that becomes unreachable causes no event, so poll.
     let wasHung = false;
     const timer = every(clock, electionTimeoutMs / REFRESHES_PER_TIMEOUT, () => {
       const { isHung } = router;
       if (isHung && !wasHung) LOG.error(HUNG);
       wasHung = isHung;
       router.refreshRoutes();
-      if (router.#isLeaseWanted) scope.spawn(() => router.#confirm());
+      if (router.#isLeaseWanted) scope.spawn(() => router.#renewLease());
     });
     scope.onAbort(timer.cancel);
     return router;
@@ -159,9 +177,10 @@ export class Router {
     return !this.#hasCertificates && this.options.settings().tls === "terminate";
   }
 
-  /** Whether it takes sessions, and has contact with a majority. */
-  isReady(): Promise<boolean> {
-    return this.stats().then(({ in_contact, drained }) => in_contact && !drained, () => false);
+  /** Whether it accepts sessions, and has contact with a quorum. */
+  async isReady(): Promise<boolean> {
+    const stats = await this.stats().catch(nullIf(RouterUnavailableError));
+    return stats !== null && stats.in_contact && !stats.drained;
   }
 
   /** Sends the routes to the loops if they have changed. */
@@ -171,18 +190,18 @@ export class Router {
     if (settings !== this.#sentSettings) this.#pool.send({ kind: "settings", settings });
     this.#sentSettings = settings;
     const { table, hba } = this.options.source.routes();
-    this.#table = resolveHosts(table, (host) => this.#addressOf(host));
+    this.#table = this.#resolver.resolveTable(table);
     const text = JSON.stringify(this.#table);
     if (text === this.#sentTable) return;
     this.#sentTable = text;
     // A node that has come back, as a new container, may have another address.
-    for (const known of this.#addresses.values()) known.dueMs = -Infinity;
+    this.#resolver.expireAll();
     this.#pool.send({ kind: "table", table: this.#table, hba });
   }
 
   /** Collects current statistics. */
   async stats(): Promise<RouterJson> {
-    if (this.#pool && this.#pool.nowMs() >= this.#renewLeaseMs) await this.#confirm();
+    if (this.#pool && this.#pool.nowMs() >= this.#renewLeaseMs) await this.#renewLease();
     return await this.#collectStats();
   }
 
@@ -220,7 +239,7 @@ export class Router {
     await this.setDrained(true).catch(logAtDebug("The drained router gave no statistics"));
     while (this.#pool && !signal.aborted && clock.nowMs() < deadlineMs) {
       if (clock.nowMs() >= endingMs) this.#pool.send({ kind: "end_idle" });
-      const stats = await this.#collectStats().catch(() => null);
+      const stats = await this.#collectStats().catch(nullIf(RouterUnavailableError));
       if (stats?.threads.every((clients) => clients === 0)) return;
       await pause(clock, DRAIN_POLL_MS, signal);
     }
@@ -233,7 +252,8 @@ export class Router {
 
   async #startThreads(): Promise<void> {
     const pool: ThreadPool = new ThreadPool(this.settings, (event, loop) => this.#handle(pool, event, loop));
-    const ports = this.ports = await pool.start();
+    const ports = await pool.start();
+    this.ports = ports;
     this.#pool = pool;
     this.#sentTable = "";
     this.#sentSettings = null;
@@ -265,8 +285,11 @@ export class Router {
   }
 
   /** Renews the lease. Concurrent callers share one renewal. */
-  #confirm(): Promise<void> {
-    return this.#confirming ??= this.#takeLease().finally(() => this.#confirming = null);
+  #renewLease(): Promise<void> {
+    this.#renewal ??= this.#takeLease().finally(() => {
+      this.#renewal = null;
+    });
+    return this.#renewal;
   }
 
   /**
@@ -274,17 +297,20 @@ export class Router {
    * start, so this router misses a change of primary for one election timeout at most.
    */
   async #takeLease(): Promise<void> {
-    const [pool, { source, electionTimeoutMs }] = [this.#pool, this.options];
+    const { source, electionTimeoutMs } = this.options;
+    const pool = this.#pool;
     if (!pool) return;
     const startedMs = pool.nowMs();
     try {
       await source.confirm();
-    } catch {
-      // The old lease expires. If a renewal is still wanted, the next tick retries.
-      return;
+    } catch (error) {
+      // Whatever the cause, the old lease expires. If a renewal is still wanted, the next tick retries.
+      return LOG.debug("The router could not renew its lease", { reason: messageOf(error) });
     }
+
     this.#isLeaseWanted = false;
     this.#renewLeaseMs = startedMs + electionTimeoutMs / CONFIRMATIONS_PER_TIMEOUT;
+    // The loops must have the confirmed routes before the lease that vouches for them.
     this.refreshRoutes();
     pool.send({ kind: "lease", untilMs: startedMs + electionTimeoutMs, renewMs: this.#renewLeaseMs });
   }
@@ -295,7 +321,7 @@ export class Router {
         return this.#requests.get(event.id)?.(event.reply);
       case "renew_lease":
         this.#isLeaseWanted = true;
-        return this.#scope.spawn(() => this.#confirm());
+        return this.#scope.spawn(() => this.#renewLease());
       case "progress":
         this.#progress.set(loop, event.progress);
         return this.options.onReport();
@@ -309,35 +335,43 @@ export class Router {
   }
 
   async #answer(question: LoopQuestion | HeldCancel): Promise<string | null> {
-    const { source } = this.options;
     if (question.kind === "held_cancel") {
       const isEpochOpen = (): boolean => !this.#scope.signal.aborted && this.#table.epoch === question.epoch;
       return await holdCancel(question.pid, isEpochOpen, this.#findWaiters);
     }
-    if (question.kind !== "cancel") return await source.answer(question);
-    // A cancel request goes to this router's loops, and then to the other routers. Only a loop that holds it for a
-    // commit lets the query time out.
-    const own = await this.query(question).catch(() => ({ isTaken: true, members: [] }));
-    const answer = own.isTaken ? null : await source.answer(question);
-    const { isTaken, members }: CancelLookupResult = answer === null ? own : JSON.parse(answer);
-    return JSON.stringify({ isTaken, members: [...own.members, ...members] });
+    if (question.kind === "cancel") return await this.#lookUpCancel(question);
+    return await this.options.source.answer(question);
+  }
+
+  /** Offers a cancel request to this router's loops, and then to the other routers. */
+  async #lookUpCancel(question: Extract<LoopQuestion, { kind: "cancel" }>): Promise<string> {
+    const { source } = this.options;
+    // A loop that holds the request for a commit lets the query time out, so no reply counts as taken.
+    const reply = await this.query(question).catch(nullIf(RouterUnavailableError));
+    const local = reply ?? { isTaken: true, members: [] };
+    const answer = local.isTaken ? null : await source.answer(question);
+    const { isTaken, members }: CancelLookupResult = answer === null ? local : JSON.parse(answer);
+    return JSON.stringify({ isTaken, members: [...local.members, ...members] });
   }
 
   async #collectStats(): Promise<RouterJson> {
-    if (this.isHung) throw new Error(HUNG);
-    return this.lastStats = mergeStats(await this.#request({ kind: "stats" }));
+    if (this.isHung) throw new RouterUnavailableError(HUNG);
+    this.lastStats = mergeStats(await this.#request({ kind: "stats" }));
+    return this.lastStats;
   }
 
   /** Returns the replies of all loops. */
   async #request<T>(request: LoopRequest): Promise<T[]> {
     if (!this.#pool || this.#requests.size >= MAX_REQUESTS) {
-      throw new Error("The router is restarting or overloaded; try again");
+      throw new RouterUnavailableError("The router is restarting or overloaded; try again");
     }
     const { promise, resolve } = Promise.withResolvers<void>();
-    const [id, expected] = [this.#nextId++, this.#pool.size];
+    const id = this.#nextId++;
+    const expected = this.#pool.size;
     const replies: T[] = [];
     this.#requests.set(id, (reply) => {
-      if (replies.push(reply as T) === expected) resolve();
+      replies.push(reply as T);
+      if (replies.length === expected) resolve();
     });
     this.#pool.send({ kind: "request", id, request });
     await withTimeout(promise, {
@@ -346,79 +380,32 @@ export class Router {
       signal: this.#scope.signal,
     });
     this.#requests.delete(id);
-    if (replies.length < expected) throw new Error("The router does not answer");
+    if (replies.length < expected) throw new RouterUnavailableError("The router does not answer");
     return replies;
   }
 
-  /** Unusable files are ignored: the agent reports them, and PostgreSQL keeps the former ones too. */
+  /** Has the loops reload the certificates whenever the files change. */
   async #watchCertificates(files: RouterCertificates, signal: AbortSignal): Promise<void> {
     const { clock } = this.options;
-    const nextCheck = (): Promise<void> => pause(clock, delayToNextTick(clock.nowMs(), CERTIFICATE_CHECK_MS), signal);
-    for (let known = ""; !signal.aborted; await nextCheck()) {
-      const found = await readTls(files).then(JSON.stringify, () => known);
-      if (found === known) continue;
-      known = found;
-      this.#hasCertificates = true;
-      this.#sendCertificates();
+    let loaded = "";
+    while (!signal.aborted) {
+      const contents = await readUsableCertificates(files);
+      if (contents !== null && contents !== loaded) {
+        loaded = contents;
+        this.#hasCertificates = true;
+        this.#sendCertificates();
+      }
+      await pause(clock, delayToNextTick(clock.nowMs(), CERTIFICATE_CHECK_MS), signal);
     }
   }
-
-  /** Returns the cached address of a host, and resolves it in the background; null until a lookup has succeeded. */
-  #addressOf(host: string): string | null {
-    if (isIP(host) !== 0) return host;
-    const known = this.#addresses.get(host) ?? { address: null, dueMs: -Infinity, isAsking: false };
-    if (this.#addresses.size < MAX_HOSTS) this.#addresses.set(host, known);
-    const nowMs = this.options.clock.nowMs();
-    if (known.isAsking || nowMs < known.dueMs) return known.address;
-    known.isAsking = true;
-    known.dueMs = nowMs + ADDRESS_TTL_MS;
-    // After a failure the last known address stays.
-    // deno-lint-ignore house/owned-work -- A lookup can't be aborted, and a stop must not wait for it.
-    lookup(host).then(({ address }) => {
-      if (address === known.address) return;
-      known.address = address;
-      this.refreshRoutes();
-    }).catch(() => known.dueMs = nowMs + LOOKUP_RETRY_MS).finally(() => known.isAsking = false);
-    return known.address;
-  }
 }
 
-/** Resolves the host names in a routing table. Omits targets that are not resolved yet. */
-function resolveHosts(routes: RoutingTable, addressOf: (host: string) => string | null): RoutingTable {
-  const resolve = <T extends HostPort>(target: T | null): T | null => {
-    const host = target && addressOf(target.host);
-    return target && host ? { ...target, host } : null;
-  };
-  const primary = resolve(routes.primary);
-  return {
-    ...routes,
-    primary,
-    why: routes.primary && !primary ? `The address of ${routes.primary.host} is not known` : routes.why,
-    standbys: routes.standbys.flatMap((one) => resolve(one) ?? []),
-    servers: routes.servers.flatMap((one) => resolve(one) ?? []),
-    fallback: resolve(routes.fallback),
-    lastResort: resolve(routes.lastResort),
-  };
-}
-
-async function addressFor(listen: HostPort | null): Promise<HostPort | null> {
+async function resolveListenAddress(listen: HostPort | null): Promise<HostPort | null> {
   if (listen === null || isIP(listen.host) !== 0) return listen;
   return { ...listen, host: (await lookup(listen.host)).address };
 }
 
-/**
- * Holds a cancel request back while its backend waits for standbys. PostgreSQL would end the wait and report success
- * for a commit that no standby has (T1). A failed query counts as waiting.
- *
- * @param findWaiters Gives the process IDs that wait, with commas; null if the primary does not answer.
- */
-export async function holdCancel(
-  pid: number,
-  isEpochOpen: () => boolean,
-  findWaiters: () => Promise<string | null>,
-): Promise<CancelVerdict> {
-  for (let verdict: CancelVerdict = "at_once"; isEpochOpen(); verdict = "after_wait") {
-    if ((await findWaiters())?.split(",").includes(`${pid}`) === false) return verdict;
-  }
-  return "over";
+/** Returns the files' contents; null if they are unusable. The agent reports that, and PostgreSQL ignores them too. */
+function readUsableCertificates(files: RouterCertificates): Promise<string | null> {
+  return readTls(files).then(JSON.stringify, nullIf(InstanceError));
 }

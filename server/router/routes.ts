@@ -1,3 +1,8 @@
+/**
+ * The HTTP handlers of the router's API. schemas.ts has their contracts.
+ *
+ * @module
+ */
 import { messageOf } from "../../base/mod.ts";
 import { failoverTimeoutMs } from "../../pg/cluster/mod.ts";
 import { CLUSTER } from "../ha/state.ts";
@@ -79,23 +84,25 @@ function requireAttached(routing: Routing): AttachedRouters {
   throw new Problem("conflict", "This node is a witness, or no member of the cluster");
 }
 
+/** Runs an action on this node's router, and reports its failure as `busy`. */
 async function queryRouter(
-  { router: own }: Routing,
-  ask: (router: Router) => Promise<RouterJson>,
+  { router }: Routing,
+  action: (router: Router) => Promise<RouterJson>,
 ): Promise<RouterJson> {
-  if (!own) {
+  if (!router) {
     throw new Problem(
       "not_found",
       "This node has no router: set read_write or read_only in [router], and managed in [postgresql]",
     );
   }
   try {
-    return await ask(own);
+    return await action(router);
   } catch (error) {
     throw new Problem("busy", messageOf(error));
   }
 }
 
+/** Lists the routers of all members, in the order in which a client should try them. */
 export function routersToJson(node: LocalNode): ResponseOf<typeof ROUTER_API["GET /v1/routers"]> {
   const { postgresql, raft } = node.config;
   const members = node.members().flatMap(({ id }) => node.state(MEMBER_TABLE).get(id) ?? []);

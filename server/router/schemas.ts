@@ -1,3 +1,8 @@
+/**
+ * The schemas of the router's HTTP API: the operator's routes, and the requests of standalone routers.
+ *
+ * @module
+ */
 import * as v from "valibot";
 import {
   type Contracts,
@@ -15,17 +20,13 @@ const TEXT = v.pipe(v.string(), v.maxLength(8192));
 /** `quiet_timeout`, the inspection of idle sessions and `hold_timeout` at their highest, and some slack. */
 const MAX_TIME_TO_HOLD_MS = 231_000;
 
+/** Validates a `SessionAnswer` from a standalone router. */
 const SESSION_ANSWER = v.object({
-  /** The primary's sessions by `movable` or the obstacle, whose text completes the phrase "a session that". */
   survey: v.array(v.object({ reason: NAME, text: TEXT, count: UINT })),
-  /** The address of each backend's client. */
   clients: v.record(NAME, NAME),
-  /** Whether a cancel request was carried out; if not, the servers that have sessions with unknown keys. */
   isTaken: v.boolean(),
   members: v.array(MEMBER_ID_FIELD),
 });
-/** The answer of a loop, a router or several routers. Only the part that was asked for is filled. */
-export type SessionAnswer = JsonOf<typeof SESSION_ANSWER>;
 
 export const POLL_BODY = v.object({
   /** A random ID of the router's process. */
@@ -36,7 +37,7 @@ export const POLL_BODY = v.object({
   sequence: UINT,
   /** The version of the routes that the router has from this node. Empty asks for an immediate response. */
   version: NAME,
-  /** Whether the routes must first be confirmed by a majority. */
+  /** Whether the routes must first be confirmed by a quorum. */
   confirm: v.boolean(),
   /** Whether it follows this node's routes. Only that node asks about its sessions, so none is counted twice. */
   follows: v.boolean(),
@@ -53,8 +54,8 @@ export const POLL_BODY = v.object({
 /** A standalone router's long poll. */
 export type RouterPoll = JsonOf<typeof POLL_BODY>;
 
+/** Validates a `LoopQuestion` from a standalone router. data_path/questions.ts describes each kind. */
 export const QUESTION_BODY = v.variant("kind", [
-  // The role's password verifier; empty if the proof does not match it.
   v.object({
     kind: v.literal("verifier"),
     member: MEMBER_ID_FIELD,
@@ -64,15 +65,10 @@ export const QUESTION_BODY = v.variant("kind", [
       v.object({ kind: v.literal("md5"), salt: NAME, message: TEXT }),
     ]),
   }),
-  // What a member finds in a database, or why it can't search it, as JSON.
   v.object({ kind: v.literal("search"), member: MEMBER_ID_FIELD, database: NAME }),
-  // The process IDs that wait for standbys, with commas.
   v.object({ kind: v.literal("sync_waiters"), member: MEMBER_ID_FIELD }),
-  // Has the other routers carry out a cancel request, and gives their answer as JSON.
   v.object({ kind: v.literal("cancel"), pid: v.number(), key: TEXT }),
 ]);
-/** A router's request to a node, which can reach the agents. The answer is null if the request failed. */
-export type LoopQuestion = JsonOf<typeof QUESTION_BODY>;
 
 export const MOVE_RISKS_RESPONSE = responseSchema(
   "What a change of primary would empty, and what keeps all sessions of a database from moving",

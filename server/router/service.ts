@@ -1,4 +1,10 @@
-import { messageOf, pause, shareResult } from "../../base/mod.ts";
+/**
+ * Wires the router into a node: starts the node's own router, serves the standalone ones, and registers the peer calls
+ * through which any router reaches each node's PostgreSQL and sessions.
+ *
+ * @module
+ */
+import { messageOf, nullIfSystemError, pause, shareResult } from "../../base/mod.ts";
 import { currentPrimary, newestEpoch } from "../../pg/cluster/mod.ts";
 import type { RouterReport } from "../../pg/policy/mod.ts";
 import type { Ha } from "../ha/ha.ts";
@@ -6,24 +12,25 @@ import { postgresCertificatesOf, routerAccessOf } from "../ha/postgres/options.t
 import { Problem } from "../platform/http/problem.ts";
 import type { MissingMembersJson } from "../platform/http/schemas.ts";
 import { parseCertificates } from "../platform/tls/files.ts";
+import { logAtDebug } from "../platform/observe/logger.ts";
 import { Question } from "../platform/question.ts";
 import { MEMBER_TABLE } from "../platform/state/parts.ts";
 import { AttachedRouters, type ClusterDescription } from "./attached_routers.ts";
 import { type AgentQueries, ClusterRoutes } from "./cluster_routes.ts";
-import { DatabaseSearch } from "./database_search.ts";
-import { shareFreshCalls, WAITERS_INTERVAL_MS } from "./fresh_calls.ts";
 import {
   type CancelLookupResult,
   MAX_SURVEY_MS,
-  mergeProgress,
   mergeSessionAnswers,
   NO_SESSIONS,
+  type SessionAnswer,
   type SessionQuery,
-} from "./data_path/loop/messages.ts";
+} from "./data_path/questions.ts";
+import { mergeProgress } from "./data_path/stop_progress.ts";
+import { DatabaseSearch } from "./database_search.ts";
+import { shareFreshCalls, WAITERS_INTERVAL_MS } from "./fresh_calls.ts";
 import { defineRouterMetrics } from "./metrics.ts";
 import { type MoveRisks, queryMoveRisks, queryPasswordVerifier, querySyncWaiters } from "./queries.ts";
 import type { Router } from "./router.ts";
-import type { SessionAnswer } from "./schemas.ts";
 
 const QUESTION_TIMEOUT_MS = 2000;
 /** A search may wait for its turn. */
@@ -48,30 +55,30 @@ export class Routing {
   readonly #sessions: Question<SessionQuery, SessionAnswer>;
   readonly #survey: Question<SessionQuery, SessionAnswer>;
   readonly #risks: Question<string, MoveRisks>;
-  readonly #readAuthority: () => Promise<string | null>;
-  #authority: string | null = null;
+  readonly #refreshCa: () => Promise<void>;
+  /** The cached CA file of PostgreSQL; null without TLS, and empty if it is unreadable. */
+  #caPem: string | null = null;
+  /** The earliest start of the next lookup of a cancel request. */
   #nextLookupMs = 0;
 
   constructor(readonly ha: Ha) {
     const { node, reports } = ha;
     const { id, config, raft, clock, signal } = node;
-    const answer = async (query: SessionQuery): Promise<SessionAnswer> =>
-      mergeSessionAnswers(
-        await Promise.all([this.router, this.attached].map((one) => one?.query(query) ?? NO_SESSIONS)),
-      );
-    this.#sessions = new Question(node, "routers", answer);
-    this.#survey = new Question(node, "survey", answer, { timeoutMs: SURVEY_TIMEOUT_MS });
+    const queryRouters = (query: SessionQuery): Promise<SessionAnswer> => this.#queryOwnRouters(query);
+    this.#sessions = new Question(node, "routers", queryRouters);
+    this.#survey = new Question(node, "survey", queryRouters, { timeoutMs: SURVEY_TIMEOUT_MS });
     const search = new DatabaseSearch(() => ha.requireQueryable(), clock);
     this.#risks = new Question(
       node,
       "move_risks",
       (from: string) => queryMoveRisks(ha.requireQueryable(), search, clock, from),
     );
+
     const certificates = postgresCertificatesOf(config.postgresql);
-    this.#readAuthority = shareResult(
-      async () => this.#authority = certificates && await Deno.readTextFile(certificates.ca).catch(() => ""),
-      { nowMs: () => clock.nowMs(), forMs: CA_CACHE_MS },
-    );
+    this.#refreshCa = shareResult(async () => {
+      if (certificates) this.#caPem = await Deno.readTextFile(certificates.ca).catch(nullIfSystemError) ?? "";
+    }, { nowMs: () => clock.nowMs(), forMs: CA_CACHE_MS });
+
     const source = new ClusterRoutes({
       id,
       settings: () => this.ha.node.config.router,
@@ -87,8 +94,11 @@ export class Routing {
     this.attached = ha.local &&
       new AttachedRouters(source, { describe: () => this.#describe(), clock, onReport: () => ha.agent.report() });
     node.scope.onAbort(() => this.attached?.stop());
-    // The node's own router looks for itself several times a second.
-    reports.listeners.push((isNews) => isNews ? this.refresh() : this.attached?.refreshRoutes());
+    // The node's own router polls several times a second, so it needs only significant changes.
+    reports.listeners.push((isSignificant) => {
+      if (isSignificant) this.refresh();
+      else this.attached?.refreshRoutes();
+    });
     defineRouterMetrics(node.metrics.collectors, () => this.router?.lastStats ?? null);
   }
 
@@ -96,7 +106,7 @@ export class Routing {
   async start(): Promise<void> {
     const { node: { config, clock, scope }, agent } = this.ha;
     if (!this.attached) return;
-    await this.#readAuthority();
+    await this.#refreshCa();
     if (config.router.readWrite === null && config.router.readOnly === null) return;
     const { Router } = await import("./router.ts");
     this.router = await Router.start({
@@ -121,10 +131,10 @@ export class Routing {
   report(): RouterReport | null {
     const reports = [this.router?.report() ?? [], this.attached?.reports() ?? []].flat();
     if (reports.length === 0) return null;
-    return { ...mergeProgress(reports), patienceMs: Math.max(...reports.map((one) => one.patienceMs)) };
+    return { ...mergeProgress(reports), patienceMs: Math.max(...reports.map((report) => report.patienceMs)) };
   }
 
-  /** Asks all routers about their sessions. A node that is known to be lost is not waited for. */
+  /** Asks all routers about their sessions. A node that is known to be down is not waited for. */
   async askRouters(query: SessionQuery): Promise<SessionAnswer & { readonly missing: MissingMembersJson }> {
     const { node, reports } = this.ha;
     const members = node.members().filter(({ kind }) => kind === "data");
@@ -140,6 +150,12 @@ export class Routing {
     throw new Problem("conflict", "There is no primary; see pgraft ctl explain");
   }
 
+  /** Queries this node's router, and the standalone ones that follow this node. */
+  async #queryOwnRouters(query: SessionQuery): Promise<SessionAnswer> {
+    const answers = [this.router, this.attached].map((router) => router?.query(query) ?? NO_SESSIONS);
+    return mergeSessionAnswers(await Promise.all(answers));
+  }
+
   #hasLeader(): boolean {
     const { raftRuns, raft } = this.ha.node;
     return raftRuns && raft.leadership().leaderId !== 0;
@@ -148,7 +164,7 @@ export class Routing {
   #describe(): ClusterDescription {
     const { node, reports } = this.ha;
     // This method is synchronous, so it refreshes the cached CA for the next call.
-    node.background.spawn(() => this.#readAuthority());
+    node.background.spawn(() => this.#refreshCa());
     const state = this.ha.state();
     const { membership } = node.peers;
     const { index, members } = membership.roster();
@@ -164,7 +180,7 @@ export class Routing {
         apis: databaseNodes.map(({ api }) => api),
       },
       access: routerAccessOf(node.config),
-      authority: this.#authority && parseCertificates(this.#authority).join(""),
+      authority: this.#caPem && parseCertificates(this.#caPem).join(""),
       electionTimeoutMs: node.config.raft.electionTimeoutMs,
       progress: reports.isStarted ? PHASES.length * newestEpoch(state) + PHASES.indexOf(state.phase.kind) : 0,
       hasLeader: this.#hasLeader(),
@@ -189,30 +205,36 @@ export class Routing {
     });
     return {
       verifier: (id, user) => verifier.ask(id, user),
-      answer: async (asked) => {
-        switch (asked.kind) {
+      answer: async (question) => {
+        switch (question.kind) {
           case "search":
-            return JSON.stringify(await searched.ask(asked.member, asked.database).catch(messageOf));
+            // The reason for a failure becomes the sessions' move blocker.
+            return JSON.stringify(await searched.ask(question.member, question.database).catch(messageOf));
           case "sync_waiters":
-            return (await waiters.ask(asked.member, null)).join();
-          default:
-            return JSON.stringify(await this.#tellRouters(asked));
+            return (await waiters.ask(question.member, null)).join();
+          case "cancel":
+            return JSON.stringify(await this.#broadcastCancel(question));
         }
       },
     };
   }
 
   /** Resolves as soon as one router has taken a cancel request, and else when all have answered. */
-  async #tellRouters(query: SessionQuery): Promise<CancelLookupResult> {
+  async #broadcastCancel(query: SessionQuery): Promise<CancelLookupResult> {
     const { node: { clock, signal }, reports } = this.ha;
     const waitMs = Math.max(0, this.#nextLookupMs - clock.nowMs());
     if (waitMs > MAX_CANCEL_LOOKUP_WAIT_MS) return NO_SESSIONS;
     this.#nextLookupMs = clock.nowMs() + waitMs + CANCEL_LOOKUP_INTERVAL_MS;
     if (waitMs > 0) await pause(clock, waitMs, signal);
-    const asked = [...this.ha.state().members.keys()].filter((id) => !reports.isLost(id)).map((id) =>
-      this.#sessions.ask(id, query).catch(() => NO_SESSIONS)
-    );
-    const taken = Promise.any(asked.map((one) => one.then((answer) => answer.isTaken ? answer : Promise.reject())));
-    return await taken.catch(async () => mergeSessionAnswers(await Promise.all(asked)));
+
+    const members = [...this.ha.state().members.keys()].filter((id) => !reports.isLost(id));
+    const taken = Promise.withResolvers<SessionAnswer>();
+    const answers = members.map(async (id) => {
+      // A cancel request is best effort, so a node that fails counts as having no sessions.
+      const answer = await this.#sessions.ask(id, query).catch(logAtDebug("A node did not look up a cancel request"));
+      if (answer && answer.isTaken) taken.resolve(answer);
+      return answer ?? NO_SESSIONS;
+    });
+    return await Promise.race([taken.promise, Promise.all(answers).then(mergeSessionAnswers)]);
   }
 }

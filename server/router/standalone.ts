@@ -1,5 +1,19 @@
+/**
+ * `pgraft router`: a router in a process of its own, which is no member of the cluster. It gets its routes and
+ * PostgreSQL's CA from the nodes' API, and starts to listen once it has them.
+ *
+ * @module
+ */
 import { join } from "node:path";
-import { type HostPort, messageOf, present, releaseFreedMemory, systemClock, Waker } from "../../base/mod.ts";
+import {
+  type HostPort,
+  messageOf,
+  nullIfSystemError,
+  present,
+  releaseFreedMemory,
+  systemClock,
+  Waker,
+} from "../../base/mod.ts";
 import { readTls } from "../../pg/instance/mod.ts";
 import {
   type ClusterAuthority,
@@ -8,15 +22,13 @@ import {
   issueNodeCertificate,
 } from "../members/certificates.ts";
 import { readSecretFile } from "../platform/config/secret_file.ts";
-import { HTTP_LISTENER_LIMITS } from "../platform/http/connection_table.ts";
-import { listenHttp1 } from "../platform/http/http1.ts";
 import { firstExpiry } from "../platform/tls/verify.ts";
 import { logAtDebug, logger } from "../platform/observe/logger.ts";
-import { MetricRegistry, METRICS_CONTENT_TYPE } from "../platform/observe/metrics.ts";
+import type { SentRoutes } from "./attached_routers.ts";
 import type { RouterSettings } from "./data_path/loop/messages.ts";
-import { defineRouterMetrics } from "./metrics.ts";
 import { RemoteRoutes } from "./remote_routes.ts";
 import { Router } from "./router.ts";
+import { serveHealthChecks } from "./standalone_health.ts";
 
 /** Options of {@linkcode runStandaloneRouter}. Files are given by their paths. */
 export interface StandaloneRouterOptions {
@@ -24,7 +36,7 @@ export interface StandaloneRouterOptions {
   /** The URLs of some nodes' APIs. */
   readonly apis: readonly string[];
   readonly tokenFile: string;
-  /** The authority of the API's certificates; null for the system's. */
+  /** The CA of the API's certificates; null for the system's. */
   readonly caFile: string | null;
   /** The certificate that the router presents to clients; null for a self-signed one. */
   readonly tls: { readonly cert: string; readonly key: string } | null;
@@ -37,15 +49,16 @@ export interface StandaloneRouterOptions {
   readonly force: AbortSignal;
 }
 
-/** How often the files of the token and of the authorities are read again. */
+/** How often the files of the token and of the CAs are read again. */
 const REREAD_MS = 5000;
 /** The last part of a drain, in which sessions are terminated between transactions. */
 const MAX_ENDING_MS = 30_000;
-/** Nobody shows a credential there, so half of these can be open. */
-const MAX_HEALTH_CONNECTIONS = 256;
 const LOG = logger("router");
 
-/** Without the cluster's authority, the certificate is still enough for `sslmode=require` and for channel binding. */
+/**
+ * Writes a new key and certificate. Even without the cluster's CA, they suffice for `sslmode=require` and channel
+ * binding.
+ */
 export async function writeRouterCertificate(
   directory: string,
   authority: ClusterAuthority = generateAuthority(),
@@ -57,25 +70,6 @@ export async function writeRouterCertificate(
   await Deno.writeTextFile(files.key, key, { mode: 0o600 });
   await Deno.writeTextFile(files.cert, certificate.toString());
   return files;
-}
-
-async function answerHealthCheck(router: Router | null, { url }: Pick<Request, "url">): Promise<Response> {
-  const answer = (key: string, isWell: boolean) => Response.json({ [key]: isWell }, { status: isWell ? 200 : 503 });
-  switch (new URL(url).pathname) {
-    case "/livez":
-      return answer("live", !router?.isHung);
-    case "/readyz":
-      return answer("ready", !!await router?.isReady());
-    case "/metrics": {
-      const stats = await router?.stats().catch(() => null);
-      if (!stats) return answer("ready", false);
-      const collectors = new MetricRegistry();
-      defineRouterMetrics(collectors, () => stats);
-      return new Response(collectors.render(), { headers: { "content-type": METRICS_CONTENT_TYPE } });
-    }
-    default:
-      return new Response(null, { status: 404 });
-  }
 }
 
 /**
@@ -90,14 +84,15 @@ export async function runStandaloneRouter(
   const clock = systemClock();
   const waker = new Waker(clock);
   let router: Router | null = null;
-  let isOver = signal.aborted;
-  // The files are still followed during the drain.
+  let isStopped = signal.aborted;
+  // The loop below keeps reloading the files until the drain is over.
   signal.addEventListener("abort", async () => {
     const graceMs = drainTimeoutMs - Math.min(MAX_ENDING_MS, drainTimeoutMs / 2);
     await router?.drain(drainTimeoutMs, force, graceMs);
-    isOver = true;
+    isStopped = true;
     waker.wake();
   });
+
   let token = await readSecretFile(tokenFile);
   const readAuthorities = async (): Promise<string[]> => caFile ? [await Deno.readTextFile(caFile)] : [];
   let authorities = await readAuthorities();
@@ -107,39 +102,48 @@ export async function runStandaloneRouter(
       clock,
       authorities: () => authorities,
       token: () => token,
-      rereadToken: async () => token = await readSecretFile(tokenFile),
+      rereadToken: async () => {
+        token = await readSecretFile(tokenFile);
+        return token;
+      },
       report: () => router?.report() ?? null,
       query: (query) => present(router, "a router that reports").query(query),
-      onChange: () => router ? router.refreshRoutes() : waker.wake(),
+      onChange: () => {
+        if (router) router.refreshRoutes();
+        else waker.wake();
+      },
     }),
   );
+
   const directory = await Deno.makeTempDir({ prefix: "pgraft-router-" });
   stack.defer(() => Deno.remove(directory, { recursive: true }));
-  const files = { ...tls ?? await writeRouterCertificate(directory), ca: join(directory, "ca.crt") };
+  const keyPair = tls ?? await writeRouterCertificate(directory);
+  const files = { ...keyPair, ca: join(directory, "ca.crt") };
+  // Fail at once if the operator's files are unusable.
   if (tls) await readTls({ ...tls, ca: tls.cert });
-  if (health) {
-    const limits = { ...HTTP_LISTENER_LIMITS, maxConnections: MAX_HEALTH_CONNECTIONS };
-    const listener = await listenHttp1({
-      where: health,
-      limits,
-      clock,
-      handler: (request) => answerHealthCheck(router, request),
-    });
-    stack.defer(() => listener.close());
-  }
-  for (let written: string | null = null; !isOver; await waker.sleep(REREAD_MS)) {
+  if (health) stack.use(await serveHealthChecks(health, clock, () => router));
+
+  /** Reads the files that the operator may replace. After a failure the previous values stay in use. */
+  async function reloadFiles(): Promise<void> {
     token = await readSecretFile(tokenFile).catch((error) => {
       LOG.warning(`${messageOf(error)}; the token read before stays in use`);
       return token;
     });
-    authorities = await readAuthorities().catch(() => authorities);
+    authorities = await readAuthorities().catch(nullIfSystemError) ?? authorities;
     await Deno.readTextFile(files.cert).then((cert) => {
       source.certificateExpiresAtMs = firstExpiry({ cert, ca: null })?.expiresAtMs;
     }).catch(logAtDebug("Could not read the expiry of the router's certificate"));
-    if (source.sent === null) continue;
-    const { authority, access, electionTimeoutMs } = source.sent;
-    if (authority !== null && authority !== written) await Deno.writeTextFile(files.ca, written = authority);
-    if (router) continue;
+  }
+
+  let writtenCa: string | null = null;
+  /** Stores the cluster's CA where OpenSSL reads it, and starts the router with the first routes. */
+  async function applyRoutes({ authority, access, electionTimeoutMs }: SentRoutes): Promise<void> {
+    if (authority !== null && authority !== writtenCa) {
+      await Deno.writeTextFile(files.ca, authority);
+      writtenCa = authority;
+    }
+    if (router) return;
+
     router = stack.use(
       await Router.start({
         settings: () => settings,
@@ -153,5 +157,11 @@ export async function runStandaloneRouter(
     );
     releaseFreedMemory();
     source.sendReport();
+  }
+
+  while (!isStopped) {
+    await reloadFiles();
+    if (source.sent !== null) await applyRoutes(source.sent);
+    await waker.sleep(REREAD_MS);
   }
 }

@@ -1,16 +1,14 @@
+/**
+ * Starts and stops the router's worker threads, and passes messages to and from them. The threads share counters and
+ * hand clients to each other, so they also fail together: router.ts then creates a new pool.
+ *
+ * @module
+ */
 import { messageOf, Scope, sideModuleUrl, systemClock, type Timer } from "../../base/mod.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { Libc } from "./data_path/io/libc.ts";
-import {
-  type ListeningPorts,
-  type LoopSettings,
-  type LoopStart,
-  sumSessions,
-  type ThreadCommand,
-  type ThreadEvent,
-} from "./data_path/loop/messages.ts";
+import type { ListeningPorts, LoopSettings, LoopStart, ThreadCommand, ThreadEvent } from "./data_path/loop/messages.ts";
 import { SharedState } from "./data_path/loop/shared_state.ts";
-import type { RouterJson } from "./schemas.ts";
 
 const LOG = logger("router");
 /** A thread that has not stopped by then is terminated, and its sockets stay open. */
@@ -79,6 +77,7 @@ export class ThreadPool {
     return this.#scope.signal.aborted ? -Infinity : this.#libc.nowMs();
   }
 
+  /** Sends a command to all threads. */
   send(command: ThreadCommand): void {
     if (["table", "lease", "certificates", "settings"].includes(command.kind)) {
       this.#lastCommands.set(command.kind, command);
@@ -96,39 +95,50 @@ export class ThreadPool {
     return this.#scope.close();
   }
 
-  /** Some clients may still be on their way from one loop to another. */
+  /** Closes the clients that were handed to a loop which never took them. */
   #closeQueuedClients(): void {
     for (const loop of this.#threads.keys()) {
-      for (let client; (client = this.#shared.take(loop));) this.#libc.call.close(client.fd);
+      for (let client = this.#shared.take(loop); client; client = this.#shared.take(loop)) {
+        this.#libc.call.close(client.fd);
+      }
     }
   }
 
-  /** If that fails, the running threads serve all clients, only slower. */
+  /** Starts another thread. If that fails, the running threads serve all clients, only slower. */
   #grow(): void {
     if (this.#scope.signal.aborted || this.#isGrowing) return;
     this.#isGrowing = true;
     this.#scope.spawn(() =>
       this.#startThread({ ...this.settings, listen: { read_write: null, read_only: null } })
         .catch((error) => LOG.warning("The router could not start another thread", { reason: messageOf(error) }))
-        .finally(() => this.#isGrowing = false)
+        .finally(() => {
+          this.#isGrowing = false;
+        })
     );
   }
 
   async #startThread(settings: LoopSettings): Promise<ListeningPorts> {
-    const [libc, index] = [this.#libc, this.size];
-    const [wakeFd, handFd] = [libc.openEventFd(), libc.openEventFd()];
+    const libc = this.#libc;
+    const index = this.size;
+    const wakeFd = libc.openEventFd();
+    const handFd = libc.openEventFd();
     // They outlive all threads, so that no write hits a reused descriptor.
-    for (const fd of [wakeFd, handFd]) this.#scope.defer(() => void libc.call.close(fd));
+    this.#scope.defer(() => {
+      libc.call.close(handFd);
+      libc.call.close(wakeFd);
+    });
+
     const start: LoopStart = { settings, index, memory: this.#shared.memory, wakeFd, handFd };
     const worker = new Worker(sideModuleUrl("router.js"), { type: "module", name: "pgraft_router" });
     const ready = Promise.withResolvers<ListeningPorts>();
     const ended = Promise.withResolvers<string | null>();
-    let isOver = false;
+    let hasEnded = false;
     let deadline: Timer | undefined;
     const finish = (why: string | null): void => {
-      isOver = true;
+      hasEnded = true;
       deadline?.cancel();
       worker.terminate();
+      // This has no effect on a thread that has already started.
       ready.reject(
         new Error(
           `The router can't start: ${why ?? "The router has stopped"}; see read_write and read_only in [router]`,
@@ -136,24 +146,34 @@ export class ThreadPool {
       );
       ended.resolve(why);
     };
-    worker.onmessage = ({ data }: MessageEvent<ThreadEvent>): void => {
-      if (data.kind === "loaded") worker.postMessage(start);
-      else if (data.kind === "ready") ready.resolve(data.ports);
-      else if (data.kind === "stopped") finish(data.why);
-      else if (data.kind === "needs_thread") this.#grow();
-      else this.onEvent(data, index);
+
+    worker.onmessage = ({ data: event }: MessageEvent<ThreadEvent>): void => {
+      switch (event.kind) {
+        case "loaded":
+          return worker.postMessage(start);
+        case "ready":
+          return ready.resolve(event.ports);
+        case "stopped":
+          return finish(event.why);
+        case "needs_thread":
+          return this.#grow();
+        default:
+          return this.onEvent(event, index);
+      }
     };
     worker.onerror = (event): void => {
       event.preventDefault();
       finish(event.message);
     };
+
     const send = (command: ThreadCommand): void => {
-      if (isOver) return;
+      if (hasEnded) return;
       if (command.kind === "stop") deadline = systemClock().after(STOP_TIMEOUT_MS, () => finish("It hangs"));
       this.#shared.setBusy(index, libc.nowMs());
       worker.postMessage(command);
       libc.call.eventfd_write(wakeFd, 1n);
     };
+
     const ports = await ready.promise;
     this.#threads.push({ send, ended: ended.promise });
     this.#lastCommands.forEach(send);
@@ -163,27 +183,4 @@ export class ThreadPool {
     ended.promise.then((why) => this.stop(why));
     return ports;
   }
-}
-
-/** Merges the statistics of all loops. */
-export function mergeStats(parts: readonly RouterJson[]): RouterJson {
-  return parts.reduce((one, other) => ({
-    ...addUp(one, other),
-    epoch: one.epoch,
-    // Only the first loop listens, so only that is ever drained.
-    drained: one.drained || other.drained,
-    in_contact: one.in_contact && other.in_contact,
-    sessions: sumSessions([...one.sessions, ...other.sessions]),
-    longest_wait_ms: Math.max(one.longest_wait_ms, other.longest_wait_ms),
-    refused: addUp(one.refused, other.refused),
-    ended: addUp(one.ended, other.ended),
-  }));
-}
-
-/** Adds up the fields that are numbers, and takes the rest from the first. */
-function addUp<T extends Record<string, unknown>>(one: T, other: T): T {
-  const sums = Object.entries(one).flatMap(([key, value]) =>
-    typeof value === "number" ? [[key, value + Number(other[key])]] : []
-  );
-  return { ...one, ...Object.fromEntries(sums) };
 }

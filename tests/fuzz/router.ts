@@ -1,13 +1,10 @@
 import { present, type Random, randomBelow } from "../../base/mod.ts";
 import { MAX_STARTUP_BYTES } from "../../pg/protocol/mod.ts";
 import type { Router } from "../../server/router/router.ts";
-import { BackendParser, FrontendParser } from "../../server/router/data_path/wire/parsers.ts";
-import {
-  encodeClientRefusal,
-  parseFirstPacket,
-  readLogin,
-  readProxyHeader,
-} from "../../server/router/data_path/wire/startup.ts";
+import { BackendParser } from "../../server/router/data_path/wire/backend_parser.ts";
+import { FrontendParser } from "../../server/router/data_path/wire/frontend_parser.ts";
+import { readProxyHeader } from "../../server/router/data_path/wire/proxy_header.ts";
+import { encodeClientRefusal, parseFirstPacket, readLogin } from "../../server/router/data_path/wire/startup.ts";
 import {
   cancelPacket,
   GREETING_BYTES,
@@ -101,8 +98,8 @@ function answers(random: Random): Bytes {
   return mutate(random, join(...parts));
 }
 
-function sumOf({ pid, key, readyCount, framing: { isLost, left } }: BackendParser): string {
-  return JSON.stringify({ pid, key, readyCount, isLost, left: isLost ? 0 : left });
+function sumOf({ pid, key, readyCount, framing: { isInvalid, left } }: BackendParser): string {
+  return JSON.stringify({ pid, key, readyCount, isInvalid, left: isInvalid ? 0 : left });
 }
 
 /** Checks that chunked and whole input give the same parser state, unless the session was ended midway. */
@@ -138,8 +135,8 @@ function takeRequests(input: Bytes): void {
   const [whole, pieces] = [[input], cutsOf(input)].map((parts) => {
     const parser = new FrontendParser();
     for (const part of parts) parser.parse(part, part.length);
-    const { requestCount, isUnsynced, framing: { isLost, left } } = parser;
-    return String([requestCount, isUnsynced, isLost, left, parser.unnamed]);
+    const { requestCount, isUnsynced, framing: { isInvalid, left } } = parser;
+    return String([requestCount, isUnsynced, isInvalid, left, parser.unnamed]);
   });
   must(whole === pieces, `${pieces} is not ${whole}`);
 }

@@ -8,8 +8,9 @@ import {
   scramMismatch,
 } from "../../pg/protocol/mod.ts";
 import { statementsOf } from "../../server/router/data_path/scripts/statements.ts";
-import { FrontendParser } from "../../server/router/data_path/wire/parsers.ts";
-import { readClientHello, readLogin } from "../../server/router/data_path/wire/startup.ts";
+import { FrontendParser } from "../../server/router/data_path/wire/frontend_parser.ts";
+import { readClientHello } from "../../server/router/data_path/wire/client_hello.ts";
+import { readLogin } from "../../server/router/data_path/wire/startup.ts";
 import { IS_LONG_RUN, longTest } from "../kits/long.ts";
 import { countSteps } from "./steps.ts";
 

@@ -1,7 +1,11 @@
 /**
- * The code that runs in the router's threads.
+ * The router's data path: the threads that relay clients' sessions to PostgreSQL. It knows the cluster only through the
+ * routing table and the questions that this folder defines.
  *
- * May import: base, pg.
+ * Start with route_table.ts, then loop/, the event loop. That builds on io/ (sockets and TLS), wire/ (parsers) and
+ * scripts/ (the router's own queries).
+ *
+ * May import: base, pg, server/router/data_path/scripts, server/router/data_path/wire.
  *
  * @module
  */

@@ -1,3 +1,9 @@
+/**
+ * The routing table, and the pure function that derives it from the replicated state and the agents' reports. A node
+ * computes it on its main thread, and sends it to its router's loops and to standalone routers.
+ *
+ * @module
+ */
 import type { Lsn } from "../../../base/mod.ts";
 import {
   branchesOf,
@@ -45,7 +51,7 @@ export interface RoutingTarget {
 
 /** Where new sessions may go, and which old ones may stay. */
 export interface RoutingTable {
-  /** The cluster rejects this standalone router, which therefore has no lease either. */
+  /** Set if the cluster rejects this standalone router, which therefore has no lease either. */
   readonly isRejected?: true;
   /** The epoch whose sessions on the primary may continue. 0 ends all of them. */
   readonly epoch: Epoch;
@@ -91,7 +97,9 @@ export interface Routes {
 
 /** A planned stop, and what the routers do about it. */
 interface RoutedStop extends PlannedStop {
+  /** Whether the stop waits only for the routers. */
   readonly isPrepared: boolean;
+  /** Whether the routers may begin to hold their sessions. */
   readonly mayHold: boolean;
 }
 
@@ -138,7 +146,11 @@ export interface RoutingSettings {
  * ends the primary's sessions as soon as this node applies it. A report can only hold back new sessions, or declare a
  * standby unfit.
  */
-export function computeRoutingTable(state: ClusterState, seen: Observations, rules: RoutingSettings): RoutingTable {
+export function computeRoutingTable(
+  state: ClusterState,
+  observations: Observations,
+  settings: RoutingSettings,
+): RoutingTable {
   const { phase, members, upgrade } = state;
   const grant = "epoch" in phase ? grantOf(state, phase.epoch) : null;
   // The winner of a grant loses its read-only sessions; a sealing standby keeps them (R12, R19 in
@@ -146,73 +158,100 @@ export function computeRoutingTable(state: ClusterState, seen: Observations, rul
   const winner = phase.kind === "sealing" ? 0 : grant?.winner.id ?? 0;
   const readers = [...members.keys()].filter((id) => id !== winner);
   const epoch = phase.kind === "open" ? phase.epoch : 0;
-  const maxLogins = rules.maxLogins > 0 ? rules.maxLogins : loginShareOf(state);
-  const hbaVersions = hbaVersionsOf(state, seen);
+  const hbaVersions = hbaVersionsOf(state, observations);
   const parameters = newestConfig(state)?.parameters ?? {};
-  const own = members.get(rules.lastResort ?? 0);
-  const ownReport = seen.get(rules.lastResort ?? 0)?.report;
-  const isReadable = ownReport?.role === "standby" && !ownReport.isClosed;
-  const always = {
+  const isUpgrading = upgrade?.stage === "paused" || upgrade?.stage === "committed";
+  const common = {
     readers,
-    maxLogins,
+    maxLogins: settings.maxLogins > 0 ? settings.maxLogins : loginShareOf(state),
     failoverTimeoutMs: failoverTimeoutMs(state),
     hbaVersions,
     tlsParameters: Object.fromEntries(Object.entries(parameters).filter(([name]) => name.startsWith("ssl_"))),
-    stop: routedStopOf(state, seen, rules.preparedMs),
-    upgradeWaitMs: upgrade?.stage === "paused" || upgrade?.stage === "committed"
-      ? upgrade.maxPauseMs + UPGRADE_OPENING_MS
-      : 0,
-    servers: [...members.values()].map((one) => targetOf(one, one.id === winner ? epoch : 0)),
-    lastResort: own && isReadable && readers.includes(own.id) && !isExcludedFromReads(own) ? targetOf(own, 0) : null,
+    stop: routedStopOf(state, observations, settings.preparedMs),
+    upgradeWaitMs: isUpgrading ? upgrade.maxPauseMs + UPGRADE_OPENING_MS : 0,
+    servers: [...members.values()].map((member) => targetOf(member, member.id === winner ? epoch : 0)),
+    lastResort: settings.lastResort === winner ? null : lastResortOf(state, observations, settings.lastResort),
   };
-  const member = members.get(winner);
-  if (epoch === 0 || !member) return { ...EMPTY_ROUTING_TABLE, ...always, why: whyClosed(state) };
-  const report = seen.get(winner)?.report ?? null;
-  const isOpen = report?.primary?.epoch === epoch && report.primary.open;
-  const primary = isOpen && winner in hbaVersions ? targetOf(member, epoch) : null;
-  const flushLsn = report?.primary?.flushLsn ?? 0;
-  const standbys = [...members.values()].filter((one) => {
-    if (one.id === winner || isExcludedFromReads(one)) return false;
-    if (!(one.id in hbaVersions)) return false;
-    const about = seen.get(one.id);
-    return about?.agent === "alive" && about.report !== null &&
-      mayRead(about.report, epoch, flushLsn - rules.maxLagBytes);
+  const primaryMember = members.get(winner);
+  if (epoch === 0 || !primaryMember) return { ...EMPTY_ROUTING_TABLE, ...common, why: whyClosed(state) };
+
+  const report = observations.get(winner)?.report ?? null;
+  const why = whyNotAccepting(winner, report, epoch, hbaVersions);
+  const primary = why === "" ? targetOf(primaryMember, epoch) : null;
+
+  const minReplayLsn = (report?.primary?.flushLsn ?? 0) - settings.maxLagBytes;
+  const standbys = [...members.values()].filter((member) => {
+    if (member.id === winner || isExcludedFromReads(member) || !(member.id in hbaVersions)) return false;
+    const observed = observations.get(member.id);
+    return observed?.agent === "alive" && observed.report !== null &&
+      isFitForReads(observed.report, epoch, minReplayLsn);
   });
-  const unfit = readers.filter((id) => !standbys.some((one) => one.id === id));
-  const fallback = rules.readOnlyFallback ? primary : null;
-  const isFallbackFit = fallback !== null && seen.get(winner)?.agent === "alive" && !report?.loginsRefused;
-  const forks = branchesOf(state, epoch, MAX_FORKS);
-  const keptUnlogged = [...forks.keys()].filter((one) => grantOf(state, one)?.timeline === grant?.timeline);
+  const unfit = readers.filter((id) => !standbys.some((member) => member.id === id));
+  const fallback = settings.readOnlyFallback ? primary : null;
+  const isFallbackFit = fallback !== null && observations.get(winner)?.agent === "alive" && !report?.loginsRefused;
+
+  return {
+    ...common,
+    ...lineageOf(state, epoch),
+    unlogged: [...observations.values()].flatMap(({ report }) => report?.unlogged ?? []),
+    unfit: standbys.length > 0 || isFallbackFit ? unfit : [],
+    epoch,
+    primary,
+    why,
+    standbys: nearestTo(members.get(settings.near ?? winner), standbys).map((member) => targetOf(member, 0)),
+    fallback,
+  };
+}
+
+/** Why the primary of an open epoch gets no new sessions yet; empty if it does. */
+function whyNotAccepting(
+  id: MemberId,
+  report: AgentReport | null,
+  epoch: Epoch,
+  hbaVersions: MemberHbaVersions,
+): string {
+  const isOpen = report?.primary?.epoch === epoch && report.primary.open;
+  if (!isOpen) return `Node ${id} has not opened yet`;
+  return id in hbaVersions ? "" : `The pg_hba rules of node ${id} are not known here`;
+}
+
+function lastResortOf(
+  { members }: ClusterState,
+  observations: Observations,
+  id: MemberId | null,
+): RoutingTarget | null {
+  if (id === null) return null;
+  const member = members.get(id);
+  const report = observations.get(id)?.report;
+  const isReadable = report?.role === "standby" && !report.isClosed;
+  return member && isReadable && !isExcludedFromReads(member) ? targetOf(member, 0) : null;
+}
+
+/** What the open epoch has inherited from earlier ones. That decides whether their held sessions may move to it. */
+function lineageOf(state: ClusterState, openEpoch: Epoch): Pick<RoutingTable, "forks" | "keptUnlogged"> {
+  const { upgrade } = state;
+  const forks = branchesOf(state, openEpoch, MAX_FORKS);
+  const timeline = grantOf(state, openEpoch)?.timeline;
+  const keptUnlogged = [...forks.keys()].filter((epoch) => grantOf(state, epoch)?.timeline === timeline);
+
   // The upgraded database's first epoch continues the old one's last, with all of its commits.
   if (upgrade?.end && upgrade.systemId === state.systemId && forks.has(upgrade.epoch + 1)) {
     forks.set(upgrade.epoch, upgrade.end.checkpointLsn);
     if (keptUnlogged.includes(upgrade.epoch + 1)) keptUnlogged.push(upgrade.epoch);
   }
-  return {
-    ...always,
-    // A standalone router gets the table as JSON, which has no infinity.
-    forks: Object.fromEntries([...forks].map(([one, lsn]) => [one, Math.min(lsn, Number.MAX_SAFE_INTEGER)])),
-    keptUnlogged,
-    unlogged: [...seen.values()].flatMap(({ report }) => report?.unlogged ?? []),
-    unfit: standbys.length > 0 || isFallbackFit ? unfit : [],
-    epoch,
-    primary,
-    why: primary
-      ? ""
-      : isOpen
-      ? `The pg_hba rules of node ${winner} are not known here`
-      : `Node ${winner} has not opened yet`,
-    standbys: nearestTo(members.get(rules.near ?? winner), standbys).map((one) => targetOf(one, 0)),
-    fallback,
-  };
+
+  // A standalone router gets the table as JSON, which has no infinity.
+  const finiteForks = [...forks].map(([epoch, lsn]) => [epoch, Math.min(lsn, Number.MAX_SAFE_INTEGER)]);
+  return { forks: Object.fromEntries(finiteForks), keptUnlogged };
 }
 
-function routedStopOf(state: ClusterState, seen: Observations, preparedMs: number): RoutedStop | null {
-  const stop = plannedStopOf(state, seen);
+function routedStopOf(state: ClusterState, observations: Observations, preparedMs: number): RoutedStop | null {
+  const stop = plannedStopOf(state, observations);
   if (stop === null) return null;
-  const isPrepared = isStopPrepared(state, seen);
-  const mayHold = isPrepared &&
-    (isAnyRouterHolding(seen, stop) || areRoutersQuiet(seen, stop) && isTargetReady(state, seen, preparedMs));
+  const isPrepared = isStopPrepared(state, observations);
+  if (!isPrepared) return { ...stop, isPrepared, mayHold: false };
+  const mayHold = isAnyRouterHolding(observations, stop) ||
+    (areRoutersQuiet(observations, stop) && isTargetReady(state, observations, preparedMs));
   return { ...stop, isPrepared, mayHold };
 }
 
@@ -221,8 +260,8 @@ function routedStopOf(state: ClusterState, seen: Observations, preparedMs: numbe
  * however many logins others start.
  */
 function loginShareOf({ configs, members }: ClusterState): number {
-  const given = Number(configs.at(-1)?.parameters["max_connections"]);
-  const maxConnections = given > 0 ? given : DEFAULT_MAX_CONNECTIONS;
+  const configured = Number(configs.at(-1)?.parameters["max_connections"]);
+  const maxConnections = configured > 0 ? configured : DEFAULT_MAX_CONNECTIONS;
   const share = Math.floor(maxConnections / 2 / members.size);
   return Math.max(MIN_LOGINS, share);
 }
@@ -250,14 +289,14 @@ function targetOf({ id, host, port }: DataMember, epoch: Epoch): RoutingTarget {
   return { member: id, epoch, host, name: host, port };
 }
 
-function mayRead(
+function isFitForReads(
   { role, state, following, replayLsn, isClosed, loginsRefused, serverStop }: AgentReport,
   epoch: Epoch,
-  leastLsn: number,
+  minReplayLsn: number,
 ): boolean {
-  return role === "standby" && state === "streaming" && !isClosed && loginsRefused === undefined && !serverStop &&
-    following?.epoch === epoch &&
-    following.streaming && replayLsn >= leastLsn;
+  const isAccepting = !isClosed && loginsRefused === undefined && !serverStop;
+  const isStreaming = role === "standby" && state === "streaming" && following?.epoch === epoch && following.streaming;
+  return isAccepting && isStreaming && replayLsn >= minReplayLsn;
 }
 
 /** For each member, the versions of the configuration whose pg_hba rules it may apply; 0 stands for a node's file. */
@@ -267,13 +306,13 @@ type MemberHbaVersions = Readonly<Record<MemberId, readonly number[]>>;
  * Finds the rules that a client must pass on each member: the set that the member has reported, and the newest set,
  * which it may load at any moment. A member is left out while this node does not know the version that it reported.
  */
-export function hbaVersionsOf(state: ClusterState, seen: Observations): MemberHbaVersions {
+export function hbaVersionsOf(state: ClusterState, observations: Observations): MemberHbaVersions {
   const newest = newestConfig(state)?.version ?? 0;
   const versions: Record<MemberId, number[]> = {};
   for (const id of state.members.keys()) {
-    const report = seen.get(id)?.report;
+    const report = observations.get(id)?.report;
     const reported = report?.hbaVersion ?? newest;
-    // A refused set does not come into force, so it must keep no client out.
+    // A refused set is never applied, so it must keep no client out.
     const next = report?.hbaRefusedVersion === newest ? reported : newest;
     const isKnown = reported === 0 || state.configs.some(({ version }) => version === reported);
     if (isKnown) versions[id] = [...new Set([reported, next])];
@@ -292,10 +331,10 @@ export function hbaTextsOf({ configs }: ClusterState, versions: MemberHbaVersion
   );
 }
 
-/** Those of the places that are nearest to one. */
-export function nearestTo<P extends Place>(own: Place | undefined, places: readonly P[]): P[] {
-  const best = Math.max(...places.map((one) => nearness(own, one)));
-  return places.filter((one) => nearness(own, one) === best);
+/** Returns the candidates whose failure domain is nearest to `origin`. */
+export function nearestTo<P extends Place>(origin: Place | undefined, candidates: readonly P[]): P[] {
+  const best = Math.max(...candidates.map((candidate) => nearness(origin, candidate)));
+  return candidates.filter((candidate) => nearness(origin, candidate) === best);
 }
 
 /** Whether some router has begun to hold its sessions. The others then follow, whatever has changed since. */

@@ -34,7 +34,7 @@ export const STAND_BUGS: readonly StandBug[] = [
     "hasLeader()) this.#leaderSeenAtMs = Date.now()",
   ], ["pg/agent/agent.ts", "sinceLeaderContactMs: nowMs -", "sinceLeaderContactMs: Date.now() -"]),
   bug("router_keeps_old_sessions", "frozen-node", [
-    "server/router/data_path/loop/connecting.ts",
+    "server/router/data_path/loop/rerouting.ts",
     ": target.epoch === epoch;",
     ": true;",
   ]),

@@ -1,3 +1,9 @@
+/**
+ * Bindings to the socket, epoll and eventfd calls of Linux. Unlike Deno's sockets, they need no promise for a read or a
+ * write, and a descriptor can be handed to another thread. Constants have the names and values of the C headers.
+ *
+ * @module
+ */
 import { type HostPort, ipBytes, ipText, present } from "../../../../base/mod.ts";
 import { MIN_TCP_TIMEOUT_MS } from "../timeouts.ts";
 
@@ -20,7 +26,7 @@ const TCP_INFO = 11;
 const INFO = { retransmits: 2, probes: 3, lastAckMs: 56, bytes: 60 };
 /** After this many unanswered probes the peer counts as dead. */
 const KEEP_ALIVE_TRIES = 3;
-/** A silent peer is noticed up to this much later, at the next sweep. */
+/** An unreachable peer is noticed up to this much later, at the next sweep. */
 const SWEEP_MARGIN_MS = 2000;
 const MIN_CHECK_MS = 1000;
 const BACKLOG = 4096;
@@ -72,26 +78,29 @@ const LIBC_SYMBOLS = {
   __errno_location: cFunction("pointer"),
 } as const;
 
+/** The layouts of `sockaddr_in` and `sockaddr_in6`. Both begin with the family, then the port in network byte order. */
+const SOCKADDR_IN = { family: AF_INET, size: 16, hostOffset: 4, hostBytes: 4 };
+const SOCKADDR_IN6 = { family: AF_INET6, size: MAX_ADDRESS_BYTES, hostOffset: 8, hostBytes: 16 };
+const PORT_OFFSET = 2;
+
 /** Encodes a `sockaddr`; null if the host is not an IP address. */
 export function encodeAddress({ host, port }: HostPort): Uint8Array | null {
-  const own = ipBytes(host);
-  if (own === null) return null;
-  const isLong = own.length > 4;
-  const bytes = new Uint8Array(isLong ? MAX_ADDRESS_BYTES : 16);
+  const ip = ipBytes(host);
+  if (ip === null) return null;
+  const layout = ip.length > SOCKADDR_IN.hostBytes ? SOCKADDR_IN6 : SOCKADDR_IN;
+  const bytes = new Uint8Array(layout.size);
   const view = new DataView(bytes.buffer);
-  view.setUint16(0, isLong ? AF_INET6 : AF_INET, true);
-  view.setUint16(2, port);
-  bytes.set(own, isLong ? 8 : 4);
+  view.setUint16(0, layout.family, true);
+  view.setUint16(PORT_OFFSET, port);
+  bytes.set(ip, layout.hostOffset);
   return bytes;
 }
 
 /** Decodes a `sockaddr`. */
 export function decodeAddress(bytes: Uint8Array): HostPort {
   const view = new DataView(bytes.buffer, bytes.byteOffset);
-  const port = view.getUint16(2);
-  const isV4 = view.getUint16(0, true) === AF_INET;
-  const own = isV4 ? bytes.subarray(4, 8) : bytes.subarray(8, 24);
-  return { host: ipText(own), port };
+  const { hostOffset, hostBytes } = view.getUint16(0, true) === AF_INET ? SOCKADDR_IN : SOCKADDR_IN6;
+  return { host: ipText(bytes.subarray(hostOffset, hostOffset + hostBytes)), port: view.getUint16(PORT_OFFSET) };
 }
 
 /**
@@ -129,13 +138,14 @@ export class Libc {
   }
 
   /**
-   * Keeps this thread from preempting the backend or client that wakes it. On busy processors it then finds several
-   * sockets ready each time, which halves its context switches. Its share of the processor stays the same.
+   * Keeps this thread from preempting the backend or client that wakes it. On busy CPUs it then finds several
+   * sockets ready each time, which halves its context switches. Its share of CPU time stays the same.
    */
   yieldToWakers(): void {
     this.call.sched_setscheduler(0, SCHED_BATCH, new Int32Array(1));
   }
 
+  /** Opens a listening socket, and returns its descriptor. Throws if the address can't be bound. */
   listen(address: HostPort): number {
     const { call } = this;
     const where = `${address.host} port ${address.port}`;
@@ -153,7 +163,7 @@ export class Libc {
     );
   }
 
-  /** Null if no client is pending, `full` if file descriptors have run out. */
+  /** Accepts a client. Returns null if none is pending, and `full` if file descriptors have run out. */
   accept(listener: number): { readonly fd: number; readonly from: HostPort } | "full" | null {
     this.#size[0] = MAX_ADDRESS_BYTES;
     const fd = this.call.accept4(listener, this.#address, this.#size, SOCK_NONBLOCK | SOCK_CLOEXEC);
@@ -176,7 +186,7 @@ export class Libc {
 
   /** Whether the connect succeeded. Call it once the socket is writable. */
   isConnected(fd: number): boolean {
-    this.#size[0] = 4;
+    this.#size[0] = this.#option.byteLength;
     return this.call.getsockopt(fd, SOL_SOCKET, SO_ERROR, this.#option, this.#size) === 0 && this.#option[0] === 0;
   }
 
@@ -187,10 +197,11 @@ export class Libc {
   }
 
   /**
-   * How long the peer may still stay silent; 0 if it has vanished. Keep-alive covers only a connection that has nothing
-   * to send. TCP_USER_TIMEOUT would cover the others, but it also ends a peer that is there and does not read.
+   * Returns how much longer the peer may acknowledge nothing; 0 if it counts as unreachable. Keep-alive covers only a
+   * connection with nothing to send. TCP_USER_TIMEOUT would cover the others, but it also disconnects a live peer that
+   * does not read.
    */
-  silenceLeftMs(fd: number): number {
+  timeUntilUnreachableMs(fd: number): number {
     const info = this.#info;
     this.#size[0] = info.byteLength;
     this.call.getsockopt(fd, IPPROTO_TCP, TCP_INFO, info, this.#size);
@@ -224,6 +235,6 @@ export class Libc {
 
   #set(fd: number, level: number, name: number, value: number): void {
     this.#option[0] = value;
-    this.call.setsockopt(fd, level, name, this.#option, 4);
+    this.call.setsockopt(fd, level, name, this.#option, this.#option.byteLength);
   }
 }

@@ -1,12 +1,19 @@
+/**
+ * TLS on the router's sockets, through OpenSSL 3. The router is a TLS server to its clients and a TLS client to
+ * PostgreSQL, and applies PostgreSQL's `ssl_…` parameters in both roles.
+ *
+ * @module
+ */
 import { present } from "../../../../base/mod.ts";
 import { type RawText, rawTextOf } from "../../../../pg/protocol/mod.ts";
 import type { RoutingTable } from "../route_table.ts";
 import { isOn } from "../scripts/database_facts.ts";
-import { ALPN_PROTOCOL } from "../wire/startup.ts";
+import { ALPN_PROTOCOL } from "../wire/client_hello.ts";
 import { cFunction, SOCKET_ERROR, WOULD_BLOCK } from "./libc.ts";
 
 const MAX_HASH_BYTES = 64;
 
+// Signatures that several functions share.
 const OF_POINTER = cFunction("i32", "pointer");
 const FREE = cFunction("void", "pointer");
 const GET = cFunction("pointer", "pointer");
@@ -97,11 +104,11 @@ export class Openssl {
   /** The library is never unloaded: OpenSSL has registered a destructor that runs when this thread exits. */
   #ssl: Libssl | null = null;
   #selectProtocol: Deno.UnsafeCallback<typeof SELECT_PROTOCOL> | null = null;
-  /** As a server and as a client; none before the first certificates. */
-  #contexts: readonly Deno.PointerValue[] = [];
+  /** Null before the first certificates. */
+  #contexts: Readonly<Record<"server" | "client", Deno.PointerValue>> | null = null;
 
   get hasCertificates(): boolean {
-    return this.#contexts.length > 0;
+    return this.#contexts !== null;
   }
 
   /**
@@ -111,30 +118,41 @@ export class Openssl {
    * @throws {Error} If OpenSSL is missing or refuses them.
    */
   configure(files: RouterCertificates, parameters: RoutingTable["tlsParameters"]): void {
-    const ssl = this.#ssl ??= Deno.dlopen("libssl.so.3", LIBSSL_SYMBOLS).symbols;
-    const contexts = [createContext(ssl), createContext(ssl)] as const;
-    const [server, client] = contexts;
+    this.#ssl ??= Deno.dlopen("libssl.so.3", LIBSSL_SYMBOLS).symbols;
+    const ssl = this.#ssl;
+    const server = createContext(ssl);
+    const client = createContext(ssl);
     ssl.SSL_CTX_set_verify(client, OPENSSL.verifyPeer, null);
     this.#selectProtocol ??= new Deno.UnsafeCallback(SELECT_PROTOCOL, selectProtocol);
     ssl.SSL_CTX_set_alpn_select_cb(server, this.#selectProtocol.pointer, null);
-    const isLoaded = contexts.every((one) => applyParameters(ssl, one, parameters)) &&
+
+    const isLoaded = applyParameters(ssl, server, parameters) && applyParameters(ssl, client, parameters) &&
       ssl.SSL_CTX_use_certificate_chain_file(server, cString(files.cert)) === 1 &&
       ssl.SSL_CTX_use_PrivateKey_file(server, cString(files.key), OPENSSL.pem) === 1 &&
       ssl.SSL_CTX_load_verify_file(client, cString(files.ca)) === 1;
-    // A connection keeps its context alive.
-    for (const unused of isLoaded ? this.#contexts : contexts) ssl.SSL_CTX_free(unused);
-    if (!isLoaded) throw new Error(takeError(ssl));
-    this.#contexts = contexts;
+    if (!isLoaded) {
+      ssl.SSL_CTX_free(server);
+      ssl.SSL_CTX_free(client);
+      throw new Error(takeError(ssl));
+    }
+    this.#freeContexts();
+    this.#contexts = { server, client };
   }
 
   open(role: "server" | "client"): TlsConnection {
-    const [server, client] = this.#contexts;
-    return new TlsConnection(present(this.#ssl, "OpenSSL"), present(role === "server" ? server : client, "a context"));
+    return new TlsConnection(present(this.#ssl, "OpenSSL"), present(this.#contexts?.[role], "a context"));
   }
 
   close(): void {
-    for (const context of this.#contexts) this.#ssl?.SSL_CTX_free(context);
+    this.#freeContexts();
     this.#selectProtocol?.close();
+  }
+
+  /** Contexts are reference-counted, so open connections keep theirs. */
+  #freeContexts(): void {
+    if (!this.#ssl || !this.#contexts) return;
+    this.#ssl.SSL_CTX_free(this.#contexts.server);
+    this.#ssl.SSL_CTX_free(this.#contexts.client);
   }
 }
 
@@ -152,16 +170,19 @@ export class TlsConnection {
 
   /** Begins as the server of a client whose first bytes were read, or as the client of a server with this name. */
   begin(fd: number, peer: Uint8Array | string): void {
-    const [ssl, connection] = [this.ssl, this.#pointer];
+    const { ssl } = this;
+    const connection = this.#pointer;
     ssl.SSL_set_fd(connection, fd);
     if (typeof peer === "string") {
       if (ssl.SSL_set1_host(connection, cString(peer)) !== 1) throw new Error(takeError(ssl));
       return ssl.SSL_set_connect_state(connection);
     }
+
+    // The ClientHello has already been read, so feed it from memory, and then switch to the socket.
     ssl.SSL_set_accept_state(connection);
-    const read = ssl.BIO_new(ssl.BIO_s_mem());
-    ssl.BIO_write(read, peer, peer.length);
-    ssl.SSL_set0_rbio(connection, read);
+    const memoryBio = ssl.BIO_new(ssl.BIO_s_mem());
+    ssl.BIO_write(memoryBio, peer, peer.length);
+    ssl.SSL_set0_rbio(connection, memoryBio);
     this.handshake();
     ssl.SSL_set_rfd(connection, fd);
   }
@@ -178,15 +199,18 @@ export class TlsConnection {
 
   /** The hash of the TLS server's certificate; empty if its algorithm has none (RFC 5929). */
   certificateHash(): RawText {
-    const [ssl, connection] = [this.ssl, this.#pointer];
+    const { ssl } = this;
+    const connection = this.#pointer;
     const certificate = ssl.SSL_is_server(connection) === 1
       ? ssl.SSL_get_certificate(connection)
       : ssl.SSL_get0_peer_certificate(connection);
-    const [signedWith, size] = [new Int32Array(1), new Uint32Array(1)];
+    const signedWith = new Int32Array(1);
     ssl.X509_get_signature_info(certificate, signedWith, null, null, null);
-    const [own = 0] = signedWith;
-    const isWeak = own === OPENSSL.md5 || own === OPENSSL.sha1;
-    const digest = ssl.EVP_get_digestbyname(ssl.OBJ_nid2sn(isWeak ? OPENSSL.sha256 : own));
+    const [algorithm = 0] = signedWith;
+    const isWeak = algorithm === OPENSSL.md5 || algorithm === OPENSSL.sha1;
+    const digest = ssl.EVP_get_digestbyname(ssl.OBJ_nid2sn(isWeak ? OPENSSL.sha256 : algorithm));
+
+    const size = new Uint32Array(1);
     const hash = new Uint8Array(MAX_HASH_BYTES);
     if (digest !== null) ssl.X509_digest(certificate, digest, hash, size);
     ssl.ERR_clear_error();
@@ -194,8 +218,8 @@ export class TlsConnection {
   }
 
   receive(buffer: Uint8Array): number {
-    const got = this.ssl.SSL_read(this.#pointer, buffer, buffer.length);
-    return got > 0 ? got : this.#failure(got);
+    const size = this.ssl.SSL_read(this.#pointer, buffer, buffer.length);
+    return size > 0 ? size : this.#failure(size);
   }
 
   send(bytes: Uint8Array, size: number): number {
@@ -216,6 +240,7 @@ export class TlsConnection {
     this.ssl.SSL_free(this.#pointer);
   }
 
+  /** Translates the result of a failed read or write to that of a plain socket. */
   #failure(result: number): number {
     const code = this.ssl.SSL_get_error(this.#pointer, result);
     if (code === OPENSSL.wantRead || code === OPENSSL.wantWrite) return WOULD_BLOCK;
@@ -247,13 +272,13 @@ function applyParameters(ssl: Libssl, context: Deno.PointerValue, {
   ssl_ecdh_curve: curve,
   ssl_groups: groups = curve,
 }: RoutingTable["tlsParameters"]): boolean {
-  const limit = (control: number, name: string): boolean =>
+  const setVersion = (control: number, name: string): boolean =>
     ssl.SSL_CTX_ctrl(context, control, OPENSSL.versions.get(name.toLowerCase()) ?? -1n, null) === 1n;
   if (isOn(prefers)) ssl.SSL_CTX_set_options(context, OPENSSL.preferServerCiphers);
-  return limit(OPENSSL.controlMinVersion, min) && limit(OPENSSL.controlMaxVersion, max) &&
-    ssl.SSL_CTX_set_cipher_list(context, cString(ciphers)) === 1 &&
-    (!suites || ssl.SSL_CTX_set_ciphersuites(context, cString(suites)) === 1) &&
-    (!groups || ssl.SSL_CTX_ctrl(context, OPENSSL.controlGroups, 0n, cString(groups)) === 1n);
+  if (!setVersion(OPENSSL.controlMinVersion, min) || !setVersion(OPENSSL.controlMaxVersion, max)) return false;
+  if (ssl.SSL_CTX_set_cipher_list(context, cString(ciphers)) !== 1) return false;
+  if (suites && ssl.SSL_CTX_set_ciphersuites(context, cString(suites)) !== 1) return false;
+  return !groups || ssl.SSL_CTX_ctrl(context, OPENSSL.controlGroups, 0n, cString(groups)) === 1n;
 }
 
 /** Chooses PostgreSQL's protocol from a client's ALPN list. */
@@ -266,9 +291,9 @@ function selectProtocol(
 ): number {
   if (!chosen || !chosenSize || !offer) return OPENSSL.alpnRefused;
   const memory = Deno.UnsafePointerView.getArrayBuffer;
-  const at = rawTextOf(new Uint8Array(memory(offer, offerSize))).indexOf(ALPN_PROTOCOL);
-  if (at < 0) return OPENSSL.alpnRefused;
-  new BigUint64Array(memory(chosen, 8))[0] = Deno.UnsafePointer.value(offer) + BigInt(at);
+  const offset = rawTextOf(new Uint8Array(memory(offer, offerSize))).indexOf(ALPN_PROTOCOL);
+  if (offset < 0) return OPENSSL.alpnRefused;
+  new BigUint64Array(memory(chosen, 8))[0] = Deno.UnsafePointer.value(offer) + BigInt(offset);
   new Uint8Array(memory(chosenSize, 1))[0] = ALPN_PROTOCOL.length;
   return 0;
 }

@@ -1,3 +1,9 @@
+/**
+ * Non-blocking sockets on level-triggered epoll. The relay uses the plain methods, which never wait. Scripts use the
+ * generator methods, which yield until the socket is ready.
+ *
+ * @module
+ */
 import type { HostPort } from "../../../../base/mod.ts";
 import {
   bytesOfRawText,
@@ -6,8 +12,8 @@ import {
   type RawMessage,
   type RawText,
 } from "../../../../pg/protocol/mod.ts";
-import { NoAnswer, type RouterScript, type ScriptLine } from "../scripts/exchange.ts";
-import { codeOf } from "../wire/parsers.ts";
+import { NoResponseError, type RouterScript, type ScriptConnection } from "../scripts/exchange.ts";
+import { codeOf } from "../wire/framing.ts";
 import { ERRNO, type Libc, SOCKET_ERROR, WOULD_BLOCK } from "./libc.ts";
 import { Openssl, type TlsConnection } from "./openssl.ts";
 
@@ -15,11 +21,11 @@ const MSG_DONTWAIT = 0x40;
 const MSG_NOSIGNAL = 0x4000;
 const SHUT_WR = 1;
 
-const ADD = 1;
-const REMOVE = 2;
-const CHANGE = 3;
-const CLOSE_ON_EXEC = 0o2000000;
-const ONE_SHOT = 1 << 30;
+const EPOLL_CTL_ADD = 1;
+const EPOLL_CTL_DEL = 2;
+const EPOLL_CTL_MOD = 3;
+const EPOLL_CLOEXEC = 0o2000000;
+const EPOLLONESHOT = 1 << 30;
 const MAX_EVENTS = 256;
 /** struct epoll_event is packed only on x86-64. */
 const IS_PACKED = Deno.build.arch === "x86_64";
@@ -56,12 +62,14 @@ export class Poller {
   readonly #events = new Int32Array(EVENT_WORDS * MAX_EVENTS);
 
   constructor(readonly libc: Libc) {
-    this.#epoll = libc.call.epoll_create1(CLOSE_ON_EXEC);
+    this.#epoll = libc.call.epoll_create1(EPOLL_CLOEXEC);
   }
 
   add(fd: number, interest: number, onEvents: (events: number) => void): Socket {
-    this.control(ADD, fd, interest);
-    return this.#sockets[fd] = new Socket(this, fd, interest, onEvents);
+    this.control(EPOLL_CTL_ADD, fd, interest);
+    const socket = new Socket(this, fd, interest, onEvents);
+    this.#sockets[fd] = socket;
+    return socket;
   }
 
   /** Begins to connect. The socket is writable once that has succeeded or failed; null if it failed at once. */
@@ -73,20 +81,20 @@ export class Poller {
   control(operation: number, fd: number, interest: number): void {
     const event = this.#event;
     // epoll reports a hang-up whatever the interest, and would do so again and again for a socket that is not read.
-    event[0] = interest || ONE_SHOT;
+    event[0] = interest || EPOLLONESHOT;
     event[FD_WORD] = fd;
     this.libc.call.epoll_ctl(this.#epoll, operation, fd, event);
   }
 
-  /** The socket is closed later, when no event of this iteration can refer to its descriptor. */
+  /** Stops watching a socket. It is closed later, when no event of this iteration can refer to its descriptor. */
   remove(socket: Socket | null): void {
     if (!socket || this.#sockets[socket.fd] !== socket) return;
     this.#sockets[socket.fd] = undefined;
-    this.control(REMOVE, socket.fd, 0);
+    this.control(EPOLL_CTL_DEL, socket.fd, 0);
     this.#removed.push(socket);
   }
 
-  /** Do not call it while events are dispatched. */
+  /** Closes the removed sockets. Must not be called while events are dispatched. */
   closeRemoved(): void {
     for (const socket of this.#removed) {
       socket.tls?.free();
@@ -101,8 +109,8 @@ export class Poller {
     const events = this.#events;
     const count = this.libc.call.epoll_wait(this.#epoll, events, MAX_EVENTS, timeoutMs);
     onWake();
-    for (let at = 0; at < count * EVENT_WORDS; at += EVENT_WORDS) {
-      this.#sockets[events[at + FD_WORD] ?? 0]?.onEvents(events[at] ?? 0);
+    for (let offset = 0; offset < count * EVENT_WORDS; offset += EVENT_WORDS) {
+      this.#sockets[events[offset + FD_WORD] ?? 0]?.onEvents(events[offset] ?? 0);
     }
     this.closeRemoved();
   }
@@ -135,36 +143,42 @@ export class Socket {
   watch(interest: number): void {
     if (this.interest === interest) return;
     this.interest = interest;
-    this.poller.control(CHANGE, this.fd, interest);
+    this.poller.control(EPOLL_CTL_MOD, this.fd, interest);
   }
 
-  /** Switches the interest in one event on or off. */
-  toggle(event: number, isOn: boolean): void {
-    this.watch(isOn ? this.interest | event : this.interest & ~event);
+  /** Adds one event to the epoll interest. */
+  addInterest(event: number): void {
+    this.watch(this.interest | event);
+  }
+
+  removeInterest(event: number): void {
+    this.watch(this.interest & ~event);
   }
 
   /** Returns the bytes read: 0 at the end of the stream, or {@linkcode WOULD_BLOCK} or {@linkcode SOCKET_ERROR}. */
   receive(buffer: Uint8Array = this.poller.buffer): number {
     if (this.tls) return this.tls.receive(buffer);
-    const got = this.poller.libc.call.recv(this.fd, buffer, buffer.length, MSG_DONTWAIT);
-    return got >= 0 ? got : this.#isBlocked() ? WOULD_BLOCK : SOCKET_ERROR;
+    const size = this.poller.libc.call.recv(this.fd, buffer, buffer.length, MSG_DONTWAIT);
+    if (size >= 0) return size;
+    return this.#isBlocked() ? WOULD_BLOCK : SOCKET_ERROR;
   }
 
   /** Returns the bytes written, possibly none, or {@linkcode SOCKET_ERROR}. */
   send(bytes: Uint8Array, size = bytes.length): number {
     if (this.tls) return this.tls.send(bytes, size);
     const sent = this.poller.libc.call.send(this.fd, bytes, size, MSG_DONTWAIT | MSG_NOSIGNAL);
-    return sent >= 0 ? sent : this.#isBlocked() ? 0 : SOCKET_ERROR;
+    if (sent >= 0) return sent;
+    return this.#isBlocked() ? 0 : SOCKET_ERROR;
   }
 
-  /** For a socket with an empty send buffer. Returns whether it took all bytes. */
+  /** Sends a short message to a socket whose send buffer is empty. Returns whether all bytes were written. */
   sendAtOnce(bytes: Uint8Array): boolean {
     return this.send(bytes) === bytes.length;
   }
 
   /** Whether the peer has stopped acknowledging what is sent to it. It asks the kernel only when that may be so. */
-  hasVanished(nowMs: number): boolean {
-    if (nowMs >= this.#checkMs) this.#checkMs = nowMs + this.poller.libc.silenceLeftMs(this.fd);
+  isPeerUnreachable(nowMs: number): boolean {
+    if (nowMs >= this.#checkMs) this.#checkMs = nowMs + this.poller.libc.timeUntilUnreachableMs(this.fd);
     return nowMs >= this.#checkMs;
   }
 
@@ -180,17 +194,18 @@ export class Socket {
 
   *receiveSome(buffer = this.poller.buffer): RouterScript<Uint8Array> {
     for (;;) {
-      const got = this.receive(buffer);
-      if (got > 0) return buffer.subarray(0, got);
-      if (got !== WOULD_BLOCK) throw new NoAnswer("the connection was lost");
+      const size = this.receive(buffer);
+      if (size > 0) return buffer.subarray(0, size);
+      if (size !== WOULD_BLOCK) throw new NoResponseError("the connection was lost");
       yield* this.until("readable");
     }
   }
 
   *sendAll(bytes: Uint8Array): RouterScript<void> {
-    for (let rest = bytes;;) {
+    let rest = bytes;
+    for (;;) {
       const sent = this.send(rest);
-      if (sent === SOCKET_ERROR) throw new NoAnswer("the connection was lost");
+      if (sent === SOCKET_ERROR) throw new NoResponseError("the connection was lost");
       if (sent === rest.length) return;
       rest = rest.subarray(sent);
       yield* this.until("writable");
@@ -204,11 +219,12 @@ export class Socket {
     if (answer !== ENCRYPTION_ANSWER.tls) throw new Error("the server declines TLS");
   }
 
-  /** Makes the TLS handshake: with a client whose first bytes were read, or with the server of this name. */
+  /** Performs the TLS handshake: with a client whose first bytes were read, or with the server of this name. */
   *handshake(peer: Uint8Array | string): RouterScript<void> {
-    const tls = this.tls = this.poller.openssl.open(typeof peer === "string" ? "client" : "server");
+    const tls = this.poller.openssl.open(typeof peer === "string" ? "client" : "server");
+    this.tls = tls;
     tls.begin(this.fd, peer);
-    for (let event; (event = tls.handshake());) yield* this.until(event);
+    for (let event = tls.handshake(); event; event = tls.handshake()) yield* this.until(event);
   }
 
   /** After EAGAIN or EINTR a call is retried at the next epoll event. */
@@ -218,12 +234,12 @@ export class Socket {
   }
 }
 
-/** A script's connection over a socket. It reads at most `leftBytes`. */
-export class SocketLine implements ScriptLine {
-  readonly others: RawMessage[] = [];
+/** A script's connection over a socket. It reads at most `remainingBytes`. */
+export class SocketConnection implements ScriptConnection {
+  readonly asyncMessages: RawMessage[] = [];
   readonly #reader = new MessageReader();
 
-  constructor(private readonly socket: Socket, private leftBytes: number) {}
+  constructor(private readonly socket: Socket, private remainingBytes: number) {}
 
   /** What was read beyond the last message. */
   get unread(): RawText {
@@ -247,7 +263,8 @@ export class SocketLine implements ScriptLine {
       // The thread's other sessions get their turn between two reads.
       yield* this.socket.until("readable");
       const bytes = yield* this.socket.receiveSome();
-      if ((this.leftBytes -= bytes.length) < 0) throw new Error("too much data has come");
+      this.remainingBytes -= bytes.length;
+      if (this.remainingBytes < 0) throw new Error("too much data has come");
       this.#reader.push(bytes);
     }
   }

@@ -1,20 +1,30 @@
+/**
+ * Routes cancel requests. A request arrives on a new connection, possibly at another loop or router than its session,
+ * so the session is looked up first. A request for the primary is then held while its backend waits for synchronous
+ * standbys (T1 in docs/internals/rules.md).
+ *
+ * @module
+ */
 import { present } from "../../../../base/mod.ts";
+import type { MemberId } from "../../../../pg/cluster/mod.ts";
 import {
   bytesOfRawText,
   CANCEL_REQUEST,
   encodeRawMessage,
   errorResponse,
   rawInteger,
+  type RawText,
   rawTextOf,
   READY_FOR_QUERY,
 } from "../../../../pg/protocol/mod.ts";
+import { WOULD_BLOCK } from "../io/libc.ts";
+import { POLL_EVENT, type Socket } from "../io/sockets.ts";
+import type { CancelLookupResult } from "../questions.ts";
 import type { RoutingTarget } from "../route_table.ts";
-import { FrontendParser } from "../wire/parsers.ts";
+import { FrontendParser } from "../wire/frontend_parser.ts";
 import type { CancelRequest } from "../wire/startup.ts";
 import { snapshotOfSession } from "./inspecting.ts";
-import { WOULD_BLOCK } from "../io/libc.ts";
-import type { CancelLookupResult } from "./messages.ts";
-import { POLL_EVENT, type Socket } from "../io/sockets.ts";
+import type { ReadableSession } from "./readable_session.ts";
 import type { Loop, PendingCancel, Session } from "./state.ts";
 
 /** The limit of pending cancel requests. More are dropped, which PostgreSQL's protocol allows. */
@@ -30,7 +40,8 @@ export function beginCancel(session: Session, request: CancelRequest): void {
   const { loop, slot } = session;
   const { cancels, counters, shared } = loop;
   // Requests need no login, so the limits keep floods away from other threads, routers and servers.
-  if (cancels.size >= MAX_CANCELS || !shared.mayHaveKey(request) && !shared.claimCancel(slot, loop.nowMs)) {
+  const isAdmitted = cancels.size < MAX_CANCELS && (shared.mayHaveKey(request) || shared.claimCancel(slot, loop.nowMs));
+  if (!isAdmitted) {
     counters.dropped_cancels += 1;
     return session.close();
   }
@@ -43,7 +54,7 @@ export function beginCancel(session: Session, request: CancelRequest): void {
   const cancel = register(loop, request, null, onDone);
   loop.ask({ kind: "cancel", ...request }, (answer) => {
     const { isTaken, members }: CancelLookupResult = JSON.parse(present(answer, "the result of a lookup"));
-    if (isTaken) return endIfDone(loop, cancel);
+    if (isTaken) return finishIfDone(loop, cancel);
     if (members.length === 0) counters.dropped_cancels += 1;
     dispatch(loop, cancel, loop.table.servers.filter(({ member }) => members.includes(member)));
   });
@@ -58,49 +69,65 @@ export function adoptCancel(
   answer: (result: Partial<CancelLookupResult>) => void,
 ): void {
   if (cancelOwnSession(loop, request, () => answer({ isTaken: true }))) return;
-  const members = [...loop.sessions].flatMap(({ stage, readable, target }) =>
-    stage === "open" && !readable && target ? target.member : []
-  );
-  answer({ members: [...new Set(members)] });
+
+  const members = new Set<MemberId>();
+  for (const { stage, readable, target } of loop.sessions) {
+    if (stage === "open" && !readable && target) members.add(target.member);
+  }
+  answer({ members: [...members] });
 }
 
-/** Returns false if this loop has no session with the request's key. */
+/** Handles a request for one of this loop's sessions. Returns false if none has the request's key. */
 function cancelOwnSession(loop: Loop, request: CancelRequest, onDone: () => void): boolean {
   if (!loop.shared.mayHaveKey(request)) return false;
   const session = loop.sessions.values().find(({ readable }) =>
     readable?.backend.pid === request.pid && readable.backend.key === request.key
   );
   if (!session?.readable) return false;
-  const { stage, cancel, target, readable: { movedKey, backend: { readyCount } } } = session;
-  const isRepeated = cancel !== null && loop.cancels.has(cancel) && cancel.aim?.readyCount === readyCount;
-  if (isRepeated) loop.counters.dropped_cancels += 1;
-  const isHeld = session.readable.move || loop.isHolding && (stage === "inspecting" || session.isIdle);
-  if (isHeld) cancelHeldRequest(session);
-  if (isHeld || stage !== "open" || !target || isRepeated || loop.cancels.size >= MAX_CANCELS) onDone();
-  else {
-    session.cancel = register(loop, movedKey ?? request, { session, readyCount }, onDone);
-    dispatch(loop, session.cancel, [target]);
-  }
+  cancelStatement(session, session.readable, request, onDone);
   return true;
 }
 
+function cancelStatement(
+  session: Session,
+  readable: ReadableSession,
+  request: CancelRequest,
+  onDone: () => void,
+): void {
+  const { loop, stage, cancel: previous, target } = session;
+  const { readyCount } = readable.backend;
+  const isRepeated = previous !== null && loop.cancels.has(previous) && previous.statement?.readyCount === readyCount;
+  if (isRepeated) loop.counters.dropped_cancels += 1;
+
+  const isAboutToBeHeld = loop.isHolding && (stage === "inspecting" || session.isIdle);
+  if (readable.move || isAboutToBeHeld) {
+    cancelHeldRequest(session);
+    return onDone();
+  }
+  if (stage !== "open" || !target || isRepeated || loop.cancels.size >= MAX_CANCELS) return onDone();
+
+  // After a move, the client still has the key of its first backend.
+  session.cancel = register(loop, readable.movedKey ?? request, { session, readyCount }, onDone);
+  dispatch(loop, session.cancel, [target]);
+}
+
 /**
- * Cancels what the client of a held session has sent, if anything. No server has seen it. If it is one whole request
+ * Cancels what the client of a held session has sent, if anything. No server has seen it. If it is one complete request
  * that begins no transaction, the router answers as a server would. Otherwise the session ends, because what follows
  * would run outside its transaction.
  */
 function cancelHeldRequest(session: Session): void {
   const { loop: { poller: { buffer } }, client } = session;
-  const got = client.receive();
-  if (got <= 0) return;
+  const size = client.receive();
+  if (size <= 0) return;
   const sent = new FrontendParser();
-  sent.parse(buffer, got);
-  const request = rawTextOf(buffer, 0, got);
-  const names = new Set(request.split("\0"));
-  const used = snapshotOfSession(session)?.statements.filter(({ name }) => names.has(name));
-  const isAlone = sent.requestCount === 2 && !sent.isUnsynced && sent.framing.isBetweenMessages &&
-    client.receive() === WOULD_BLOCK;
-  if (!isAlone || !used || [request, ...used.map(({ text }) => text)].some((text) => BEGINS_TRANSACTION.test(text))) {
+  sent.parse(buffer, size);
+  // A new parser has already counted one request, the startup packet.
+  const isOneRequest = sent.requestCount === 2 && !sent.isUnsynced && sent.framing.isBetweenMessages;
+  const request = rawTextOf(buffer, 0, size);
+  const isAlone = isOneRequest && client.receive() === WOULD_BLOCK;
+
+  if (!isAlone || mayBeginTransaction(session, request)) {
     return session.terminate("not_moved", {
       code: "57014",
       message: `pgraft: ${CANCELLED}, while a transaction or a pipeline was held for a planned stop`,
@@ -111,8 +138,21 @@ function cancelHeldRequest(session: Session): void {
   if (!client.sendAtOnce(bytesOfRawText(answer))) session.close();
 }
 
-function register(loop: Loop, request: CancelRequest, aim: PendingCancel["aim"], onDone: () => void): PendingCancel {
-  const cancel = { request, aim, held: null, connections: new Map(), onDone };
+/** Whether a request, or a prepared statement that it names, may begin a transaction. */
+function mayBeginTransaction(session: Session, request: RawText): boolean {
+  const snapshot = snapshotOfSession(session);
+  if (!snapshot || BEGINS_TRANSACTION.test(request)) return true;
+  const names = new Set(request.split("\0"));
+  return snapshot.statements.some(({ name, text }) => names.has(name) && BEGINS_TRANSACTION.test(text));
+}
+
+function register(
+  loop: Loop,
+  request: CancelRequest,
+  statement: PendingCancel["statement"],
+  onDone: () => void,
+): PendingCancel {
+  const cancel = { request, statement, held: null, connections: new Map(), onDone };
   loop.cancels.add(cancel);
   return cancel;
 }
@@ -133,21 +173,21 @@ function dispatch(loop: Loop, cancel: PendingCancel, targets: readonly RoutingTa
       );
     }
   }
-  endIfDone(loop, cancel);
+  finishIfDone(loop, cancel);
 }
 
 /** Forwards or drops a held request according to its {@linkcode CancelVerdict}. */
 function applyVerdict(loop: Loop, cancel: PendingCancel, verdict: string | null): void {
-  const { held, aim } = cancel;
+  const { held, statement } = cancel;
   if (!held) return;
   cancel.held = null;
   if (verdict === "after_wait") loop.counters.held_cancels += 1;
   // The session's next statement must not be cancelled.
-  const isRunning = aim
-    ? aim.session.stage === "open" && aim.session.readable?.backend.readyCount === aim.readyCount
+  const isRunning = statement
+    ? statement.session.stage === "open" && statement.session.readable?.backend.readyCount === statement.readyCount
     : verdict === "at_once";
   if (isRunning && verdict !== "over" && held.epoch === loop.table.epoch) forward(loop, cancel, held);
-  endIfDone(loop, cancel);
+  finishIfDone(loop, cancel);
 }
 
 /** Drops held requests whose epoch has ended. */
@@ -186,9 +226,9 @@ export function closeCancelConnections(loop: Loop, untilMs: number): void {
 function disconnect(loop: Loop, cancel: PendingCancel, socket: Socket): void {
   cancel.connections.delete(socket);
   loop.poller.remove(socket);
-  endIfDone(loop, cancel);
+  finishIfDone(loop, cancel);
 }
 
-function endIfDone(loop: Loop, cancel: PendingCancel): void {
+function finishIfDone(loop: Loop, cancel: PendingCancel): void {
   if (cancel.held === null && cancel.connections.size === 0 && loop.cancels.delete(cancel)) cancel.onDone();
 }

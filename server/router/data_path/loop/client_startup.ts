@@ -1,14 +1,24 @@
+/**
+ * Reads what a new client sends before its login: a PROXY header, a request for encryption, a TLS handshake, and
+ * finally a startup packet or a cancel request. connecting.ts and cancels.ts continue from there.
+ *
+ * @module
+ */
 import { Buffer } from "node:buffer";
 import { openFileLimit, shareFiles } from "../../../../base/mod.ts";
-import type { RouterScript } from "../scripts/exchange.ts";
-import { parseFirstPacket, readClientHello, readLogin, readProxyHeader } from "../wire/startup.ts";
-import { beginCancel } from "./cancels.ts";
-import { connectClient, forwardStartup, refuseClient } from "./connecting.ts";
 import { WOULD_BLOCK } from "../io/libc.ts";
+import { CONNECTION_LOST, ENCRYPTION_ANSWER, POLL_EVENT } from "../io/sockets.ts";
+import type { RouterScript } from "../scripts/exchange.ts";
+import { readClientHello } from "../wire/client_hello.ts";
+import { readProxyHeader } from "../wire/proxy_header.ts";
+import { parseFirstPacket, readLogin } from "../wire/startup.ts";
+import { beginCancel } from "./cancels.ts";
+import { connectClient, forwardStartup } from "./connecting.ts";
+import { ReadableSession } from "./readable_session.ts";
+import { refuseClient } from "./refusals.ts";
 import { onRelayEvents } from "./relay.ts";
 import type { HandedClient } from "./shared_state.ts";
-import { CONNECTION_LOST, ENCRYPTION_ANSWER, POLL_EVENT } from "../io/sockets.ts";
-import { type Loop, NOTHING_HELD, ReadableSession, Session } from "./state.ts";
+import { type Loop, NO_BYTES, Session } from "./state.ts";
 
 /** How many clients may be in startup, in addition to the session limit. */
 export const MAX_CLIENTS_IN_STARTUP: number = Math.min(1000, Math.floor(shareFiles(openFileLimit()).router / 3));
@@ -18,31 +28,33 @@ const ENCRYPTION_REQUEST_BYTES = 8;
 export function startSession(loop: Loop, client: HandedClient): void {
   const { settings, shared, counters } = loop;
   const slot = shared.slotOf(client.from.host);
-  // Allow a burst from one address, but leave room for other addresses.
+  // Allow a burst from one address, but leave capacity for other addresses.
   if (!shared.claim("opening", slot, settings.maxConnections + MAX_CLIENTS_IN_STARTUP)) {
     counters.refused.too_many += 1;
     shared.releaseClient(loop.index);
-    return void loop.libc.call.close(client.fd);
+    loop.libc.call.close(client.fd);
+    return;
   }
   counters.accepted += 1;
   loop.areAllEstablished = false;
   const session: Session = new Session(loop, client, slot, (events) => {
-    if (session.stage === "open") onRelayEvents(session, events, false);
+    if (session.stage === "open") onRelayEvents(session, events, "client");
     else if (session.script) session.onScriptEvents(session.client, events);
     else onClientWithoutRelay(session, events);
   });
   loop.sessions.add(session);
 }
 
+/** Handles a client's events in the stages in which neither the relay nor a script reads it. */
 function onClientWithoutRelay(session: Session, events: number): void {
   const { loop, client, readable } = session;
   switch (session.stage) {
     case "opening":
       return receive(session);
     case "refusing": {
-      const got = client.receive();
-      if (got > 0) client.send(session.held);
-      if (got !== WOULD_BLOCK) session.close();
+      const size = client.receive();
+      if (size > 0) client.send(session.held);
+      if (size !== WOULD_BLOCK) session.close();
       return;
     }
     case "cancelling":
@@ -51,7 +63,7 @@ function onClientWithoutRelay(session: Session, events: number): void {
     case "held":
     case "parked":
       if (events & CONNECTION_LOST) return session.close();
-      if (readable?.move) readable.move.isWanted = true;
+      if (readable?.move) readable.move.isClientWaiting = true;
       // The client's data stays in the socket, so backpressure slows down a client that floods.
       return client.watch(0);
     default:
@@ -61,15 +73,15 @@ function onClientWithoutRelay(session: Session, events: number): void {
 }
 
 function receive(session: Session): void {
-  const got = session.client.receive();
-  if (got === WOULD_BLOCK) return;
-  if (got <= 0) return session.close();
-  session.held = Buffer.concat([session.held, session.loop.poller.buffer.subarray(0, got)]);
-  if (session.awaitsHeader) consumeProxyHeader(session);
-  if (!session.awaitsHeader && session.held.length > 0) handleFirstPacket(session);
+  const size = session.client.receive();
+  if (size === WOULD_BLOCK) return;
+  if (size <= 0) return session.close();
+  session.held = Buffer.concat([session.held, session.loop.poller.buffer.subarray(0, size)]);
+  if (session.awaitsProxyHeader) consumeProxyHeader(session);
+  if (!session.awaitsProxyHeader && session.held.length > 0) handleFirstPacket(session);
 }
 
-/** The session still awaits the header if that is incomplete or refused. */
+/** Takes the client's address from the PROXY header. If that is incomplete or refused, the session still awaits it. */
 function consumeProxyHeader(session: Session): void {
   const { access, shared, nowMs } = session.loop;
   const header = readProxyHeader(session.held);
@@ -90,7 +102,7 @@ function consumeProxyHeader(session: Session): void {
       "the PROXY protocol's header names this machine, and came from another",
     );
   }
-  session.awaitsHeader = false;
+  session.awaitsProxyHeader = false;
   if (from === null) return;
   // All clients share the load balancer's address, so release its quota and use the client's.
   session.releaseOpeningSlot();
@@ -123,14 +135,18 @@ function handleFirstPacket(session: Session): void {
   if (kind === "encryption" && held.length > ENCRYPTION_REQUEST_BYTES) {
     return refuseClient(session, "bad_startup", "data follows its request for encryption");
   }
-  if (kind !== "tls" && session.hasAgreedToTls && !hasTls) return session.close();
+  if (kind !== "tls" && session.clientTls === "agreed") return session.close();
+
   const mustTerminate = loop.settings.tls === "terminate";
   // The router cannot terminate GSS encryption. Clients that only prefer it ask for TLS next.
   if (kind === "encryption" && !packet.isTls && mustTerminate) return answerEncryptionRequest(session, "none");
   if (loop.poller.openssl.hasCertificates) {
     if (kind === "encryption" && packet.isTls) return answerEncryptionRequest(session, "tls");
-    if (kind === "tls" && !passesThrough(session)) return;
-  } else if (kind === "tls" && mustTerminate) return refuseClient(session, "no_certificate");
+    if (kind === "tls" && routeHandshake(session) !== "passthrough") return;
+  } else if (kind === "tls" && mustTerminate) {
+    return refuseClient(session, "no_certificate");
+  }
+
   session.releaseOpeningSlot();
   if (kind === "cancel") return beginCancel(session, packet);
   session.asksEncryption = kind === "encryption";
@@ -150,32 +166,34 @@ function answerEncryptionRequest(session: Session, answer: "tls" | "none"): void
   // A server may have declined the other kind of encryption before.
   session.disconnectServer();
   session.releaseSessionSlot();
-  session.held = NOTHING_HELD;
-  session.hasAgreedToTls = answer === "tls";
+  session.held = NO_BYTES;
+  session.clientTls = answer === "tls" ? "agreed" : "none";
   if (!session.client.sendAtOnce(Uint8Array.of(ENCRYPTION_ANSWER[answer]))) session.close();
 }
 
-/**
- * Whether the client's TLS handshake is passed through to a server. If not, it is incomplete, or the router terminates
- * TLS.
- */
-function passesThrough(session: Session): boolean {
-  const { tls, passthroughName } = session.loop.settings;
+/** Decides who completes the client's TLS handshake, and starts it if that is the router. */
+function routeHandshake(session: Session): "incomplete" | "closed" | "passthrough" | "terminated" {
   const hello = readClientHello(session.held);
-  if (hello === null) return false;
-  const [label] = hello.serverName.toLowerCase().split(".");
-  // PostgreSQL requires ALPN for direct TLS too, against protocol confusion.
-  if (!session.hasAgreedToTls && !hello.offersPostgres) session.close();
-  else if (tls === "passthrough" || label === passthroughName) return true;
-  else session.run("negotiating", acceptTls(session));
-  return false;
+  if (hello === null) return "incomplete";
+
+  // Like PostgreSQL, require ALPN for TLS without an SSLRequest, against protocol confusion.
+  if (session.clientTls === "none" && !hello.offersPostgres) {
+    session.close();
+    return "closed";
+  }
+
+  const { tls, passthroughName } = session.loop.settings;
+  const [firstLabel] = hello.serverName.toLowerCase().split(".");
+  if (tls === "passthrough" || firstLabel === passthroughName) return "passthrough";
+  session.run("negotiating", acceptTls(session));
+  return "terminated";
 }
 
 /** Completes the TLS handshake that the held bytes begin. The client's startup packet comes next. */
 function* acceptTls(session: Session): RouterScript<void> {
   const { client, held } = session;
-  session.held = NOTHING_HELD;
-  session.hasTls = true;
+  session.held = NO_BYTES;
+  session.clientTls = "terminated";
   yield* client.handshake(held);
   session.stage = "opening";
   client.watch(POLL_EVENT.readable);

@@ -1,3 +1,9 @@
+/**
+ * Enforces pg_hba.conf for relayed clients. PostgreSQL sees only the router's address, so the router refuses a client
+ * that would gain access through it. pg/protocol compares the rules; this file supplies the addresses and the caches.
+ *
+ * @module
+ */
 import { Buffer } from "node:buffer";
 import { ipBytes, isLoopback } from "../../../../base/mod.ts";
 import {
@@ -18,7 +24,7 @@ import {
 /** The servers' client authentication rules. */
 export interface HbaCheckSettings {
   /**
-   * The rules of this node's file. They count until the cluster has its own. pgraft's own lines are not among them: they
+   * The rules of this node's file. They apply until the cluster has its own. pgraft's own lines are not among them: they
    * admit only its members, which use no router.
    */
   readonly hba: string;
@@ -56,25 +62,26 @@ interface NetworkInterface {
 /** How long this machine's addresses are cached. */
 const INTERFACES_MS = 5000;
 /** The size of the cache of results for unreadable logins. */
-const MAX_ANSWERS = 1000;
+const MAX_CACHED_RESULTS = 1000;
 
 /** Checks a client's real address against pg_hba.conf, because PostgreSQL sees only the router's. */
 export class HbaCheck {
-  readonly #ofFile: RuleCheck;
+  readonly #fileCheck: RuleCheck;
   #checks = new Map<number, RuleCheck>();
   #interfaces: readonly NetworkInterface[] = [];
   #readAtMs = -Infinity;
 
   constructor(private readonly settings: HbaCheckSettings) {
-    this.#ofFile = createRuleCheck(settings, settings.hba);
+    this.#fileCheck = createRuleCheck(settings, settings.hba);
   }
 
   /** Takes the cluster's rules, by version. */
   setRules(texts: ReadonlyMap<number, string>): void {
-    this.#checks = new Map(
-      [...texts]
-        .map(([version, text]) => [version, this.#checks.get(version) ?? createRuleCheck(this.settings, text)]),
-    );
+    const checks = new Map<number, RuleCheck>();
+    for (const [version, text] of texts) {
+      checks.set(version, this.#checks.get(version) ?? createRuleCheck(this.settings, text));
+    }
+    this.#checks = checks;
   }
 
   /**
@@ -82,10 +89,12 @@ export class HbaCheck {
    * must not claim a local address.
    */
   mayClaimAddress(proxy: string, client: string, nowMs: number): boolean {
-    const isHere = (host: string): boolean => isOwn(ipBytes(host) ?? new Uint8Array(), this.#interfacesAt(nowMs));
-    return !isHere(client) || isHere(proxy);
+    const isLocalHost = (host: string): boolean =>
+      isLocalAddress(ipBytes(host) ?? new Uint8Array(), this.#interfacesAt(nowMs));
+    return !isLocalHost(client) || isLocalHost(proxy);
   }
 
+  /** Checks a connection against every version of the rules that its server may apply. Any of them can refuse it. */
   judge(connection: RelayedConnection, nowMs: number): HbaVerdict {
     const { server, encryption, login, hbaVersions } = connection;
     const interfaces = this.#interfacesAt(nowMs);
@@ -99,22 +108,24 @@ export class HbaCheck {
     }
     if (hbaVersions === null) return refused("the pg_hba rules of the server are changing: try again");
     // A local client could also connect to the server directly from the router's address.
-    const isLocal = isOwn(client.address, interfaces);
-    const results = hbaVersions.map((version) =>
-      (this.#checks.get(version) ?? this.#ofFile)({ client: isLocal ? seen : client, seen, encryption }, login, isLocal)
-    );
-    const objection = results.find((one) => one.objection)?.objection;
-    if (objection) return refused(describeObjection(objection, connection));
+    const isLocal = isLocalAddress(client.address, interfaces);
+    const proxied = { client: isLocal ? seen : client, seen, encryption };
+    const checks = hbaVersions.map((version) => this.#checks.get(version) ?? this.#fileCheck);
+    const results = checks.map((check) => check(proxied, login, isLocal));
+    const bypass = results.find((result) => result.bypass)?.bypass;
+    if (bypass) return refused(describeBypass(bypass, connection));
     return { kind: "admitted", fits: (request) => results.some(({ fits }) => fits(request)) };
   }
 
   #interfacesAt(nowMs: number): readonly NetworkInterface[] {
     if (nowMs - this.#readAtMs < INTERFACES_MS) return this.#interfaces;
     this.#readAtMs = nowMs;
-    return this.#interfaces = Deno.networkInterfaces().flatMap((one) => {
-      const [address, mask] = [ipBytes(one.address), ipBytes(one.netmask)];
+    this.#interfaces = Deno.networkInterfaces().flatMap((info) => {
+      const address = ipBytes(info.address);
+      const mask = ipBytes(info.netmask);
       return address && mask ? { address, mask } : [];
     });
+    return this.#interfaces;
   }
 }
 
@@ -123,33 +134,34 @@ type RuleCheck = (
   proxied: Omit<ProxiedLogin, "login" | "guarded">,
   login: HbaLogin | null,
   isLocal: boolean,
-) => { readonly objection: HbaBypass | null; fits(request: number): boolean };
+) => { readonly bypass: HbaBypass | null; fits(request: number): boolean };
 
 function createRuleCheck({ guarded }: HbaCheckSettings, text: string): RuleCheck {
   const rules = parseHba(text);
-  const answers = new Map<string, HbaBypass | null>();
+  const cache = new Map<string, HbaBypass | null>();
   const hasIdent = rules.some(isIdentRule);
   return (proxied, login, isLocal) => {
     // Only ident can tell a local client from the router.
-    if (isLocal && !hasIdent) return { objection: null, fits: () => true };
+    if (isLocal && !hasIdent) return { bypass: null, fits: () => true };
     if (login !== null) {
-      const whole = { ...proxied, login, guarded: isLocal ? [] : guarded };
-      return { objection: findHbaBypass(rules, whole), fits: (request) => fitsClientRule(rules, whole, request) };
+      const attempt = { ...proxied, login, guarded: isLocal ? [] : guarded };
+      return { bypass: findHbaBypass(rules, attempt), fits: (request) => fitsClientRule(rules, attempt, request) };
     }
-    const key =
-      [proxied.client, proxied.seen].flatMap((origin) =>
-        rules.map(({ address }) => matchHbaAddress(address, origin)[0])
-      ).join("") + proxied.encryption;
-    if (!answers.has(key)) {
-      if (answers.size >= MAX_ANSWERS) answers.clear();
-      answers.set(key, findEncryptedHbaBypass(rules, proxied));
+
+    // Without a login, the result depends only on the encryption and on which rules the two addresses match.
+    const matchesOf = (origin: HbaOrigin): string =>
+      rules.map(({ address }) => matchHbaAddress(address, origin)[0]).join("");
+    const key = matchesOf(proxied.client) + matchesOf(proxied.seen) + proxied.encryption;
+    if (!cache.has(key)) {
+      if (cache.size >= MAX_CACHED_RESULTS) cache.clear();
+      cache.set(key, findEncryptedHbaBypass(rules, proxied));
     }
-    return { objection: answers.get(key) ?? null, fits: () => true };
+    return { bypass: cache.get(key) ?? null, fits: () => true };
   };
 }
 
-function isOwn(address: Uint8Array, interfaces: readonly NetworkInterface[]): boolean {
-  return interfaces.some((one) => Buffer.compare(one.address, address) === 0);
+function isLocalAddress(address: Uint8Array, interfaces: readonly NetworkInterface[]): boolean {
+  return interfaces.some((network) => Buffer.compare(network.address, address) === 0);
 }
 
 /**
@@ -157,16 +169,21 @@ function isOwn(address: Uint8Array, interfaces: readonly NetworkInterface[]): bo
  * only if this node shares it.
  */
 function originOf(host: string, server: string, interfaces: readonly NetworkInterface[]): HbaOrigin | null {
-  const [address, at] = [ipBytes(host), ipBytes(server)];
-  if (!address || !at) return null;
-  const fit = (holds: boolean, otherwise: HbaMatch = "no"): HbaMatch => holds ? "yes" : otherwise;
+  const address = ipBytes(host);
+  const serverAddress = ipBytes(server);
+  if (!address || !serverAddress) return null;
+  const matchIf = (isMatch: boolean, otherwise: HbaMatch = "no"): HbaMatch => isMatch ? "yes" : otherwise;
   const isIn = (networks: readonly NetworkInterface[]): boolean =>
-    networks.some((one) => isInNetwork(address, one.address, one.mask));
-  if (isOwn(at, interfaces) || isLoopback(server)) {
-    return { address, isSameHost: fit(isOwn(address, interfaces)), isSameNet: fit(isIn(interfaces)) };
+    networks.some((network) => isInNetwork(address, network.address, network.mask));
+  if (isLocalAddress(serverAddress, interfaces) || isLoopback(server)) {
+    return { address, isSameHost: matchIf(isLocalAddress(address, interfaces)), isSameNet: matchIf(isIn(interfaces)) };
   }
-  const shared = interfaces.filter((one) => isInNetwork(at, one.address, one.mask));
-  return { address, isSameHost: fit(Buffer.compare(address, at) === 0), isSameNet: fit(isIn(shared), "maybe") };
+  const shared = interfaces.filter((network) => isInNetwork(serverAddress, network.address, network.mask));
+  return {
+    address,
+    isSameHost: matchIf(Buffer.compare(address, serverAddress) === 0),
+    isSameNet: matchIf(isIn(shared), "maybe"),
+  };
 }
 
 const ENCRYPTIONS: Readonly<Record<ProxiedLogin["encryption"], string>> = {
@@ -175,15 +192,13 @@ const ENCRYPTIONS: Readonly<Record<ProxiedLogin["encryption"], string>> = {
   gss: "GSS encryption",
 };
 
-function describeObjection(objection: HbaBypass, { client, seen, encryption, login }: RelayedConnection): string {
-  const what = login === null
-    ? []
-    : login.isPhysical
-    ? [`user "${login.user}"`]
-    : [`user "${login.user}"`, `database "${login.database}"`];
-  const kind = login?.isPhysical ? "replication connection from " : "";
-  const who = [`${kind}host "${client}"`, ...what, ENCRYPTIONS[encryption]].join(", ");
-  switch (objection.kind) {
+function describeBypass(bypass: HbaBypass, { client, seen, encryption, login }: RelayedConnection): string {
+  const parts = [login?.isPhysical ? `replication connection from host "${client}"` : `host "${client}"`];
+  if (login) parts.push(`user "${login.user}"`);
+  if (login && !login.isPhysical) parts.push(`database "${login.database}"`);
+  const who = [...parts, ENCRYPTIONS[encryption]].join(", ");
+
+  switch (bypass.kind) {
     case "no_entry":
       return `no pg_hba.conf entry for ${who}`;
     case "rejected":
@@ -197,7 +212,7 @@ function describeObjection(objection: HbaBypass, { client, seen, encryption, log
     case "guarded":
       return `no pg_hba.conf entry names both role and address for ${who}`;
     case "differs":
-      return `pg_hba.conf asks for ${objection.asked} for ${who}, ` +
-        `but for ${objection.seen} for the router's host "${seen}"`;
+      return `pg_hba.conf asks for ${bypass.asked} for ${who}, ` +
+        `but for ${bypass.seen} for the router's host "${seen}"`;
   }
 }

@@ -1,16 +1,25 @@
 /**
- * Inspects idle sessions, for a survey or before a planned stop, and holds them during that stop.
+ * Holds sessions during a planned stop, so that they can move to the next server.
+ *
+ * The router first inspects each session while it is idle and clients still work. It then stops reading each client
+ * between two transactions (`held`). When the server stops, the session is `parked`, and restoring.ts rebuilds it
+ * elsewhere. If the stop is called off, it resumes in place. Start with {@linkcode advanceStop}.
+ *
+ * A survey uses the same inspection, and holds nothing.
  *
  * @module
  */
 import { present } from "../../../../base/mod.ts";
-import { filledFilesOf, unloggedObstacle } from "../scripts/database_facts.ts";
-import { MoveObstacle, type RouterScript } from "../scripts/exchange.ts";
-import { inspectIdleSession, knownObstacle, searchFor, snapshotOfSession } from "./inspecting.ts";
-import { inspectionBudgetMs, MAX_SURVEY_MS, type StopProgress, sumCounts } from "./messages.ts";
-import { resumeRelay } from "./relay.ts";
 import { POLL_EVENT } from "../io/sockets.ts";
-import type { InspectionRound, Loop, LoopStop, ReadableSession, Search, Session } from "./state.ts";
+import { filledFilesOf, unloggedBlocker } from "../scripts/database_facts.ts";
+import type { RouterScript } from "../scripts/exchange.ts";
+import { MoveBlocker } from "../scripts/move_blocker.ts";
+import { inspectionBudgetMs, type StopProgress } from "../stop_progress.ts";
+import { inspectIdleSession, isWorking, knownBlocker, searchFor, snapshotOfSession } from "./inspecting.ts";
+import type { ReadableSession } from "./readable_session.ts";
+import { resumeRelay } from "./relay.ts";
+import type { InspectionRound, Loop, LoopStop, Search, Session } from "./state.ts";
+import { advanceSurvey } from "./survey.ts";
 
 /** A moment is quiet if no transaction has been open for longer than this. */
 const SHORT_TRANSACTION_MS = 100;
@@ -18,13 +27,17 @@ const SHORT_TRANSACTION_MS = 100;
 const MAX_LATE_INSPECTION_MS = 3000;
 /** If the stop has not ended this long after `hold_timeout`, the sessions are released. */
 const MAX_HELD_MS = 10_000;
-/** The queue of idle sessions is waited for as long as it moves. A database's search may take this long. */
-const MAX_STANDSTILL_MS = 12_000;
-/** How many sessions a loop inspects at a time. Resting ones leave room for those whose clients are active. */
-const MAX_INSPECTING = { resting: 4, active: 8 };
+/**
+ * How long the inspection queue may make no progress before the stop proceeds. A database search can take this long.
+ */
+const MAX_QUEUE_STALL_MS = 12_000;
+/** How many sessions of each kind a loop inspects at a time. */
+const MAX_INSPECTING = { inactive: 4, active: 8 };
 
-/** A router has a crowd with so many sessions. One of them rests if its client has sent nothing for so long. */
-const CROWD = { sessions: 50, restMs: 1000 };
+/** From this many sessions on, a router parks the inactive ones before the hold. See {@linkcode parkEarly}. */
+const PARK_EARLY_SESSIONS = 50;
+/** A session is inactive if it has had no traffic for this long. */
+const INACTIVE_MS = 1000;
 
 /** How often sessions are checked while clients are held, and so wait for it. */
 const HOLDING_POLL_MS = 2;
@@ -32,7 +45,7 @@ const HOLDING_POLL_MS = 2;
 const SESSIONS_PER_POLL_MS = 50;
 /** How often they are checked during an inspection, while clients work. */
 const INSPECTING_POLL_MS = 10;
-/** In a crowd that would take the processor from the inspections themselves. */
+/** With many sessions that interval grows, or the checks would take CPU time from the inspections. */
 const SESSIONS_PER_INSPECTING_MS = 10;
 
 /** Queries an idle session's state, and records the verdict in the round. Relaying resumes afterwards. */
@@ -44,21 +57,24 @@ function* inspect(
 ): RouterScript<void> {
   const { loop } = session;
   const server = present(session.server, "an idle session's server");
-  const isSurvey = loop.stop === null || loop.stop.stage === "over";
-  // Looking must not end a session, however slow its server is.
+  const purpose = loop.stop === null || loop.stop.stage === "over" ? "survey" : "move";
+  // An inspection must not terminate a session, however slow its server is.
   session.deadlineMs = Infinity;
-  const { found, forClient } = yield* inspectIdleSession(session, server, search, isSurvey);
-  const isObstacle = found instanceof MoveObstacle;
-  if (isObstacle || !isSurvey) readable.inspected = found;
+  const { result, forClient } = yield* inspectIdleSession(session, server, search, purpose);
+
+  // A survey's snapshot is incomplete, so no move may use it.
+  const isBlocker = result instanceof MoveBlocker;
+  if (isBlocker || purpose === "move") readable.inspected = result;
+
   round.cursors.delete(session);
-  if (isObstacle && found.reason === "cursor") round.cursors.set(session, found);
-  else if (found) {
+  if (isBlocker && result.reason === "cursor") {
+    round.cursors.set(session, result);
+  } else if (result) {
+    const blocker = isBlocker ? result : unloggedBlocker(result.facts, filledFilesOf(result.facts), session.user);
+    round.verdicts.set(session, blocker ?? "movable");
     round.progressMs = loop.nowMs;
-    round.verdicts.set(
-      session,
-      isObstacle ? found : unloggedObstacle(found.facts, filledFilesOf(found.facts), session.user) ?? "movable",
-    );
   }
+
   resumeRelay(session, server, forClient);
   loop.onTraffic?.(session);
 }
@@ -68,7 +84,7 @@ function hold(session: Session, readable: ReadableSession): void {
   const { client, server, target } = session;
   if (!server || !target) return;
   session.enter("held", Infinity);
-  readable.move = { epoch: target.epoch, isWanted: false, failures: 0, failure: "" };
+  readable.move = { epoch: target.epoch, isClientWaiting: false, failures: 0, failure: "" };
   client.watch(POLL_EVENT.readable);
   server.watch(POLL_EVENT.peerEnded);
 }
@@ -78,23 +94,23 @@ export function parkSession(session: Session): void {
   const { loop, server, stage, readable } = session;
   const move = present(readable?.move, "a held session's move");
   if (stage === "held" && server) {
-    const obstacle = knownObstacle(session);
-    if (obstacle) return endUnmovedSession(session, obstacle);
+    const blocker = knownBlocker(session);
+    if (blocker) return endUnmovedSession(session, blocker);
   }
-  // Each planned stop gives a session the whole wait, also one that was still being restored after the last.
+  // Each planned stop gives a session a full timeout, even if it was still being restored after the previous one.
   if (server && (stage === "held" || loop.isHolding)) session.routingSinceMs = loop.nowMs;
   if (stage === "held") session.retryMs = 0;
   session.disconnectServer();
   session.script = null;
   session.stage = "parked";
   session.deadlineMs = session.routingSinceMs + loop.waitTimeoutMs;
-  session.client.watch(move.isWanted ? 0 : POLL_EVENT.readable);
+  session.client.watch(move.isClientWaiting ? 0 : POLL_EVENT.readable);
   loop.moving.add(session);
   loop.areAllEstablished = false;
 }
 
 /** Terminates a session that must leave its server and cannot move, with the reason. */
-export function endUnmovedSession(session: Session, why: MoveObstacle | Error): void {
+export function endUnmovedSession(session: Session, why: MoveBlocker | Error): void {
   const message = why instanceof Error
     ? `this session could not go on with another: ${why.message}`
     : `a session that ${why.text} can't move to another`;
@@ -127,7 +143,7 @@ export function beginRound(loop: Loop): InspectionRound {
   for (const { stage, readable } of loop.sessions) {
     if (stage === "open" && readable) readable.inspected = null;
   }
-  return loop.round = {
+  loop.round = {
     startMs: loop.nowMs,
     progressMs: loop.nowMs,
     verdicts: new Map(),
@@ -135,6 +151,7 @@ export function beginRound(loop: Loop): InspectionRound {
     inspecting: new Set(),
     surveys: [],
   };
+  return loop.round;
 }
 
 /** Follows the planned stop of a new routing table. */
@@ -169,11 +186,11 @@ function endStop(loop: Loop, stop: LoopStop): void {
 }
 
 function resumeReading({ stage, client, server }: Session): void {
-  if (stage === "open" && !client.hasEnded && server?.pending === null) client.toggle(POLL_EVENT.readable, true);
+  if (stage === "open" && !client.hasEnded && server?.pending === null) client.addInterest(POLL_EVENT.readable);
 }
 
 /** Whether the planned stop or a survey affects a session. */
-function isConcerned({ loop: { stop, round }, target, server }: Session): boolean {
+function isAffected({ loop: { stop, round }, target, server }: Session): boolean {
   if (target === null || server?.hasEnded) return false;
   return stop !== null && stop.stage !== "over"
     ? stop.members.includes(target.member)
@@ -181,81 +198,83 @@ function isConcerned({ loop: { stop, round }, target, server }: Session): boolea
 }
 
 /**
- * Inspects or holds a session as soon as it is idle. Returns whether its client must not be read. A session with a held
- * cursor goes on like one in a transaction, and is inspected again after each request.
+ * Inspects or holds a session as soon as it is idle. Returns whether its client must not be read. A session with a
+ * cursor WITH HOLD continues like one in a transaction, and is inspected again after each request.
  */
 function onTraffic(session: Session): boolean {
-  const { loop: { round, isHolding }, readable, stage, hasLogin, isIdle } = session;
-  if (!round || !readable || readable.login.isReplication || stage !== "open" || hasLogin || !isConcerned(session)) {
-    return false;
-  }
-  // A session that was inspected before the hold needs no second inspection, unless its client sends more.
+  const { loop: { round, isHolding }, readable, stage, holdsLoginSlot, isIdle } = session;
+  if (!round || !readable || readable.login.isReplication) return false;
+  if (stage !== "open" || holdsLoginSlot || !isAffected(session)) return false;
+
+  // Before the hold, one verdict is enough. During it, a session whose client has sent more is inspected again.
   if (!isHolding && round.verdicts.has(session)) return parkEarly(session, readable, round);
-  const known = knownObstacle(session) ?? snapshotOfSession(session);
-  const search = known ? null : searchFor(session);
-  const awaitsClose = known === round.cursors.get(session);
+
+  const result = knownBlocker(session) ?? snapshotOfSession(session);
+  const search = result ? null : searchFor(session);
   if (isIdle && search && mayInspect(session, round)) {
     round.inspecting.add(session);
     session.run("inspecting", inspect(session, readable, round, search));
     return true;
   }
+
+  // A cursor is no final blocker: the client may still close it.
+  const isFinal = result !== null && result !== round.cursors.get(session);
   if (!isHolding) {
-    if (known instanceof MoveObstacle && !awaitsClose) round.verdicts.set(session, known);
+    if (isFinal && result instanceof MoveBlocker) round.verdicts.set(session, result);
     return false;
   }
-  if (isIdle && known && !awaitsClose) {
+  if (isIdle && isFinal) {
     hold(session, readable);
     return true;
   }
-  // An idle session waits for its search. And a client that always has a request in flight would never be seen idle.
-  const isPaused = isIdle
-    ? !known
-    : session.hasUnansweredRequest && readable.frontend.hasSentWholeRequests(readable.backend);
-  if (isPaused) session.client.toggle(POLL_EVENT.readable, false);
-  else resumeReading(session);
-  return isPaused;
+
+  const awaitsInspection = isIdle && result === null;
+  // A client that always has a request in flight would never be seen idle, so let its pipeline drain.
+  const mustDrain = !isIdle && session.hasUnansweredRequest && readable.frontend.hasSentWholeRequests(readable.backend);
+  if (awaitsInspection || mustDrain) {
+    session.client.removeInterest(POLL_EVENT.readable);
+    return true;
+  }
+  resumeReading(session);
+  return false;
 }
 
 /**
- * A shutdown waits for each backend to exit, and clients wait for the shutdown. So in a crowd a resting session gives up
- * its backend before the hold. If its client wakes up, or the stop is called off, it gets a new one on the same server.
- * A standby may not stop at all, so its sessions keep theirs.
+ * Disconnects an inactive session from the primary before the hold, if there are many sessions. Returns whether it did.
+ *
+ * A shutdown waits for each backend to exit, and clients wait for the shutdown, so fewer backends mean less downtime.
+ * If the client sends a request, or the stop is called off, the session gets a new backend on the same server. A
+ * standby may not stop at all, so its sessions keep theirs.
  */
 function parkEarly(session: Session, readable: ReadableSession, { verdicts }: InspectionRound): boolean {
   const { loop: { stop, sessions, shared, nowMs }, isIdle, lastTrafficMs, target } = session;
-  if (stop === null || stop.stage === "over" || sessions.size * shared.loops() < CROWD.sessions) return false;
-  if (!isIdle || nowMs - lastTrafficMs < CROWD.restMs || verdicts.get(session) !== "movable") return false;
-  if (!target?.epoch || !snapshotOfSession(session) || knownObstacle(session)) return false;
+  if (stop === null || stop.stage === "over" || sessions.size * shared.loops() < PARK_EARLY_SESSIONS) return false;
+  if (!isIdle || nowMs - lastTrafficMs < INACTIVE_MS || verdicts.get(session) !== "movable") return false;
+  if (!target?.epoch || !snapshotOfSession(session) || knownBlocker(session)) return false;
   hold(session, readable);
   parkSession(session);
   return true;
 }
 
 /**
- * An active client waits during a hold, so its session then has no queue. One that is inspected again and again, because
- * a table is locked, counts as active. So the resting ones have places of their own.
+ * Whether an inspection slot is free for a session. During a hold an active session needs none, because its client is
+ * waiting. A session that is inspected repeatedly because of a locked table counts as active, so inactive sessions have
+ * separate slots, and cannot be starved.
  */
 export function mayInspect(session: Session, { startMs, inspecting }: InspectionRound): boolean {
-  const isActive = ({ lastTrafficMs }: Session): boolean => lastTrafficMs > startMs - CROWD.restMs;
+  const isActive = ({ lastTrafficMs }: Session): boolean => lastTrafficMs > startMs - INACTIVE_MS;
   if (isActive(session) && session.loop.isHolding) return true;
-  let alike = 0;
-  for (const one of inspecting) {
-    if (one.stage !== "inspecting") inspecting.delete(one);
-    else if (isActive(one) === isActive(session)) alike += 1;
+  let sameKind = 0;
+  for (const other of inspecting) {
+    if (other.stage !== "inspecting") inspecting.delete(other);
+    else if (isActive(other) === isActive(session)) sameKind += 1;
   }
-  return alike < (isActive(session) ? MAX_INSPECTING.active : MAX_INSPECTING.resting);
-}
-
-/** Whether a session has a transaction, a request or a held cursor whose end the router can detect. */
-function isWorking(session: Session): boolean {
-  const { stage, readable, hasLogin, isIdle, loop: { round } } = session;
-  if (stage !== "open" || hasLogin || !readable || readable.login.isReplication) return false;
-  return !isIdle || !!round?.cursors.has(session);
+  return sameKind < (isActive(session) ? MAX_INSPECTING.active : MAX_INSPECTING.inactive);
 }
 
 /** Whether the hold that began at `holdMs` still waits for a session. */
 export function isAwaited(session: Session, holdMs: number): boolean {
-  const { stage, hasLogin, busySinceMs, isIdle, readable } = session;
+  const { stage, holdsLoginSlot, busySinceMs, isIdle, readable } = session;
   const { nowMs, round, sessions, shared, settings: { quietTimeoutMs, holdTimeoutMs } } = session.loop;
   const heldMs = nowMs - holdMs;
   if (heldMs >= holdTimeoutMs) {
@@ -264,10 +283,10 @@ export function isAwaited(session: Session, holdMs: number): boolean {
     return stage === "inspecting" && !round?.cursors.has(session) && heldMs < holdTimeoutMs + extraMs;
   }
   if (stage === "held" || stage === "connecting") return false;
-  if (hasLogin) return true;
+  if (holdsLoginSlot) return true;
   // A transaction that has outlasted the whole wait is not waited for again.
   if (isWorking(session)) return holdMs - busySinceMs < Math.max(quietTimeoutMs, SHORT_TRANSACTION_MS);
-  return stage !== "open" || isIdle && !readable?.login.isReplication;
+  return stage !== "open" || (isIdle && !readable?.login.isReplication);
 }
 
 /**
@@ -283,66 +302,57 @@ export function isAwaited(session: Session, holdMs: number): boolean {
  *   sessions that are not held.
  * - If the stop is not over `MAX_HELD_MS` after `hold_timeout`, the sessions are released.
  */
-function advanceStop(
-  loop: Loop,
-  stop: LoopStop,
-  { startMs, progressMs, verdicts }: InspectionRound,
-  concerned: readonly Session[],
-): void {
-  const { nowMs, sessions, shared, settings: { quietTimeoutMs, holdTimeoutMs } } = loop;
+function advanceStop(loop: Loop, stop: LoopStop, round: InspectionRound, affected: readonly Session[]): void {
   if (stop.stage === "holding") {
-    if (!concerned.some((one) => isAwaited(one, stop.holdMs))) stop.stage = "held";
+    if (!affected.some((session) => isAwaited(session, stop.holdMs))) stop.stage = "held";
   } else if (stop.preparedMs !== null && stop.stage !== "held") {
-    // A session without a verdict may have a held cursor, which counts as a long transaction.
-    const isReady = (one: Session): boolean =>
-      isWorking(one)
-        ? nowMs - one.busySinceMs <= SHORT_TRANSACTION_MS && verdicts.has(one)
-        : verdicts.has(one) || !one.isIdle && one.stage !== "inspecting" || !!knownObstacle(one);
-    const isQueued = (one: Session): boolean => !isWorking(one) && !isReady(one);
-    const hasQueue = nowMs - startMs < quietTimeoutMs + inspectionBudgetMs(sessions.size * shared.loops()) &&
-      nowMs - progressMs < MAX_STANDSTILL_MS && concerned.some(isQueued);
-    const isQuiet = nowMs - stop.preparedMs >= quietTimeoutMs && !hasQueue ||
-      loop.searching === 0 && concerned.every(isReady);
-    stop.stage = isQuiet ? "quiet" : "waiting";
+    stop.stage = isQuiet(loop, round, affected, stop.preparedMs) ? "quiet" : "waiting";
   }
-  if (stop.stage === "held" && nowMs - stop.holdMs > holdTimeoutMs + MAX_HELD_MS) endStop(loop, stop);
+
+  const heldMs = loop.nowMs - stop.holdMs;
+  if (stop.stage === "held" && heldMs > loop.settings.holdTimeoutMs + MAX_HELD_MS) endStop(loop, stop);
 }
 
-function advanceSurvey(
-  { nowMs, settings }: Loop,
-  { startMs, verdicts, cursors, surveys }: InspectionRound,
-  concerned: readonly Session[],
-): void {
-  const verdictOf = (session: Session) =>
-    verdicts.get(session) ??
-      (isWorking(session)
-        ? nowMs - Math.max(startMs, session.busySinceMs) >= settings.holdTimeoutMs &&
-          (cursors.get(session) ?? new MoveObstacle("open_transaction"))
-        : knownObstacle(session));
-  if (nowMs - startMs < MAX_SURVEY_MS && !concerned.every(verdictOf)) return;
-  const counts = concerned.filter(({ hasLogin, target }) => !hasLogin && target?.epoch).map((session) => {
-    const verdict = verdictOf(session) || new MoveObstacle("unreadable", "no time was left");
-    const { reason, text } = verdict === "movable" ? { reason: verdict, text: "" } : verdict;
-    return { reason, text, count: 1 };
-  });
-  for (const answer of surveys.splice(0)) answer(sumCounts(counts, ({ text }) => text));
+/** Whether the hold may begin, as far as this loop is concerned. */
+function isQuiet(loop: Loop, round: InspectionRound, affected: readonly Session[], preparedMs: number): boolean {
+  const { nowMs, sessions, shared, settings: { quietTimeoutMs } } = loop;
+  if (loop.searching === 0 && affected.every((session) => isReadyForHold(session, round))) return true;
+  if (nowMs - preparedMs < quietTimeoutMs) return false;
+
+  // After the timeout only the inspection queue is waited for, while it has time left and makes progress.
+  const budgetMs = quietTimeoutMs + inspectionBudgetMs(sessions.size * shared.loops());
+  if (nowMs - round.startMs >= budgetMs || nowMs - round.progressMs >= MAX_QUEUE_STALL_MS) return true;
+  return affected.every((session) => isWorking(session) || isReadyForHold(session, round));
+}
+
+function isReadyForHold(session: Session, { verdicts }: InspectionRound): boolean {
+  if (isWorking(session)) {
+    // A session without a verdict may have a cursor WITH HOLD, which counts as a long transaction.
+    return session.loop.nowMs - session.busySinceMs <= SHORT_TRANSACTION_MS && verdicts.has(session);
+  }
+  const isInspectable = session.isIdle || session.stage === "inspecting";
+  return verdicts.has(session) || !isInspectable || knownBlocker(session) !== null;
 }
 
 /** Advances the survey and the planned stop, and reports the progress to the main thread. */
 export function watchSessions(loop: Loop): void {
   const { round, stop } = loop;
   if (round !== null) {
-    const concerned = [...loop.sessions].filter(isConcerned);
-    for (const session of concerned) onTraffic(session);
-    if (round.surveys.length > 0) advanceSurvey(loop, round, concerned);
-    if (stop && stop.stage !== "over") advanceStop(loop, stop, round, concerned);
-    else if (round.surveys.length === 0) loop.round = loop.onTraffic = null;
+    const affected = [...loop.sessions].filter(isAffected);
+    for (const session of affected) onTraffic(session);
+    if (round.surveys.length > 0) advanceSurvey(loop, round, affected);
+    if (stop && stop.stage !== "over") advanceStop(loop, stop, round, affected);
+    else if (round.surveys.length === 0) {
+      loop.round = null;
+      loop.onTraffic = null;
+    }
   }
+
   const progress: StopProgress = {
     stop: stop?.id ?? null,
     stage: stop === null || stop.stage === "over" ? "held" : stop.stage,
   };
   const text = JSON.stringify(progress);
-  if (text !== loop.toldProgress) loop.emit({ kind: "progress", progress });
-  loop.toldProgress = text;
+  if (text !== loop.reportedProgress) loop.emit({ kind: "progress", progress });
+  loop.reportedProgress = text;
 }

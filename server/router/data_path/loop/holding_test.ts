@@ -59,6 +59,6 @@ Deno.test("the reader of a held cursor, which is inspected after each FETCH, doe
 
 Deno.test("the hold waits for a login until hold_timeout", () => {
   const isAwaitedAfter = (heldMs: number): boolean =>
-    isAwaited({ stage: "open", hasLogin: true, loop: loopAfter(heldMs, 1) } as Session, START_MS);
+    isAwaited({ stage: "open", holdsLoginSlot: true, loop: loopAfter(heldMs, 1) } as Session, START_MS);
   assertEquals([1999, 2000].map(isAwaitedAfter), [true, false]);
 });

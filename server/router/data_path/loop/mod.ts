@@ -1,8 +1,11 @@
 /**
- * The event loop of a router thread.
+ * The event loop of a router thread. Start with state.ts for a session's stages, and worker.ts for the loop.
  *
- * May import: base, pg, server/platform, server/router, server/router/data_path, server/router/data_path/scripts,
- * server/router/data_path/wire.
+ * A client passes through listeners.ts, client_startup.ts, connecting.ts and relay.ts. A planned stop takes it through
+ * inspecting.ts, holding.ts and restoring.ts.
+ *
+ * May import: base, pg, server/platform, server/router/data_path, server/router/data_path/io,
+ * server/router/data_path/scripts, server/router/data_path/wire.
  *
  * @module
  */

@@ -1,21 +1,16 @@
 /**
- * Relays the packets of an open session. This is the hot path: it allocates nothing for an ordinary packet.
+ * Relays the packets of an open session. This is the hot path, and must allocate nothing for an ordinary packet: no
+ * closure, array, object or subarray. That is why its functions pass a buffer and a size.
  *
  * @module
  */
-import {
-  bytesOfRawText,
-  encodeRawMessage,
-  rawIntegerAt,
-  type RawText,
-  rawTextOf,
-} from "../../../../pg/protocol/mod.ts";
-import { credentialOf } from "../scripts/log_in.ts";
-import { STALE_STATEMENT } from "../scripts/statements.ts";
-import { type ClientRefusal, encodeClientRefusal } from "../wire/startup.ts";
+import { bytesOfRawText, type RawText, rawTextOf } from "../../../../pg/protocol/mod.ts";
 import { SOCKET_ERROR } from "../io/libc.ts";
 import { POLL_EVENT, type Socket } from "../io/sockets.ts";
-import type { ReadableSession, Session } from "./state.ts";
+import { credentialOf } from "../scripts/log_in.ts";
+import { amendResponse } from "./move_errors.ts";
+import type { ReadableSession } from "./readable_session.ts";
+import { BYTES_FROM, type Session } from "./state.ts";
 
 /**
  * After authentication a server sends more than this at once: its parameters and ReadyForQuery. Earlier messages are
@@ -26,60 +21,37 @@ const LONG_RESPONSE_BYTES = 300;
 /** The number of long server responses in a TLS login: the certificate, and the one after authentication. */
 const TLS_LONG_RESPONSES = 2;
 
-// A move can't keep a backend's process ID, its `currval`, or a prepared statement that no longer fits the schema. Most
-// clients never notice. The constants below are for one that does.
+/** The side of a session that bytes or events come from. */
+type Side = "client" | "server";
 
-/** The routine field of PostgreSQL's error that `currval` or `lastval` is not defined yet. */
-const NO_SEQUENCE_VALUE = /\0C55000\0[^]*\0R(?:currval_oid|lastval)\0/;
-/** Ends a moved session that asks for a sequence's value. */
-const LOST_SEQUENCE_VALUE = {
-  code: "57P01",
-  message: "pgraft: this session has moved to another server, which does not have its currval() and lastval()",
-  hint: "Connect again. Earlier statements have had their effect.",
-} as const;
-
-/** Ends a moved session whose client uses a stale statement a second time, or asks for its description. */
-const LOST_STATEMENT: ClientRefusal = {
-  code: "57P01",
-  message:
-    "pgraft: this session has moved to another server, where one of its statements could not be prepared as it was",
-  hint: LOST_SEQUENCE_VALUE.hint,
-};
-const MAX_STALE_ERRORS = 1000;
-
-/** Drivers know this error by its code and routine, and prepare the statement again. */
-const STALE_PLAN = encodeRawMessage(
-  "E",
-  "SERROR\0VERROR\0C0A000\0Mcached plan must not change result type\0" +
-    "DThe statement no longer fitted the schema when the session moved to another server.\0RRevalidateCachedQuery\0\0",
-);
-
+/** Puts a session into the `open` stage, and starts reading both sockets. */
 export function startRelay(session: Session, server: Socket): void {
   const { loop: { nowMs }, client } = session;
   // The deadline is for the login slot: the end of an encrypted login may go undetected, and a server may never answer.
   session.enter("open");
   session.lastTrafficMs = nowMs;
   // The client's first packet may have been forwarded already.
-  session.hasAsked = true;
+  session.hasSentSinceLongResponse = true;
   client.watch(POLL_EVENT.readable);
   server.watch(POLL_EVENT.readable);
 }
 
-/** Goes on relaying after a script or a hold, first with what was read meanwhile. */
+/** Resumes relaying after a script or a hold, first with what was read meanwhile. */
 export function resumeRelay(session: Session, server: Socket, forClient: RawText = ""): void {
   startRelay(session, server);
-  relayText(session, forClient, true);
+  relayText(session, forClient, "server");
 }
 
 /** Relays the bytes that a script has read but not consumed. */
-export function relayText(session: Session, text: RawText, isServer: boolean): void {
-  if (text !== "" && session.stage === "open") relayBytes(session, bytesOfRawText(text), text.length, isServer);
+export function relayText(session: Session, text: RawText, side: Side): void {
+  if (text !== "" && session.stage === "open") relayBytes(session, bytesOfRawText(text), text.length, side);
 }
 
 /** Handles the events of an open session's client socket, or of its server socket. */
-export function onRelayEvents(session: Session, events: number, isServer: boolean): void {
+export function onRelayEvents(session: Session, events: number, side: Side): void {
   const { loop, client, server } = session;
   if (!server) return;
+  const isServer = side === "server";
   const from = isServer ? server : client;
   const to = isServer ? client : server;
   if (events & POLL_EVENT.writable) {
@@ -91,17 +63,21 @@ export function onRelayEvents(session: Session, events: number, isServer: boolea
     if (!isServer && events & POLL_EVENT.broken) session.close();
     return;
   }
-  if (!isServer && (loop.isEnding && endIfIdle(session) || loop.onTraffic?.(session))) return;
-  const got = from.receive();
-  if (got > 0) {
-    relayBytes(session, loop.poller.buffer, got, isServer);
+  if (!isServer) {
+    if (loop.isShuttingDown && endIfIdle(session)) return;
+    if (loop.onTraffic?.(session)) return;
+  }
+
+  const received = from.receive();
+  if (received > 0) {
+    relayBytes(session, loop.poller.buffer, received, side);
     if (isServer && session.stage === "open") loop.onTraffic?.(session);
-  } else if (got === 0) {
+  } else if (received === 0) {
     // After a half-close, the other direction stays open.
     from.hasEnded = true;
-    from.toggle(POLL_EVENT.readable, false);
+    from.removeInterest(POLL_EVENT.readable);
     if (to.pending === null) endWriting(session, from, to);
-  } else if (got === SOCKET_ERROR) session.close();
+  } else if (received === SOCKET_ERROR) session.close();
 }
 
 /** Ends a session that is between transactions, because the router stops. Returns whether it did. */
@@ -120,42 +96,46 @@ export function terminateForShutdown(session: Session): void {
 }
 
 /** Forwards bytes, as many as the other side accepts. Nothing may be pending for that side. */
-function relayBytes(session: Session, bytes: Uint8Array, got: number, isServer: boolean): void {
+function relayBytes(session: Session, bytes: Uint8Array, received: number, side: Side): void {
   const { loop, client, server, readable } = session;
   if (server === null) return;
   session.lastTrafficMs = loop.nowMs;
-  const side = isServer ? 1 : 0;
-  loop.bytes[side] = (loop.bytes[side] ?? 0) + got;
-  const size = readable ? parseTraffic(session, readable, bytes, got, isServer) : got;
-  if (session.hasLogin) trackLogin(session, isServer, got);
-  if (!isServer) return send(session, client, server, bytes, size);
+  const counter = side === "server" ? BYTES_FROM.server : BYTES_FROM.client;
+  loop.bytes[counter] = (loop.bytes[counter] ?? 0) + received;
+
+  if (side === "client") {
+    if (readable) parseClientBytes(session, readable, bytes, received);
+    if (session.holdsLoginSlot) trackLogin(session, side, received);
+    return send(session, client, server, bytes, received);
+  }
+
+  const size = readable ? parseServerBytes(readable, bytes, received) : received;
+  if (session.holdsLoginSlot) trackLogin(session, side, received);
   if (readable?.pendingParameterStatus || readable?.backend.suspects?.length) {
     sendAmended(session, readable, server, rawTextOf(bytes, 0, size));
-  } else send(session, server, client, bytes, size);
-  if (size < got && session.stage === "open") session.terminate("cancelled_wait");
+  } else {
+    send(session, server, client, bytes, size);
+  }
+  // The rest would report success for a commit that no standby may have.
+  if (size < received && session.stage === "open") session.terminate("cancelled_wait");
 }
 
-/** Returns how many of the bytes may be forwarded. */
-function parseTraffic(
-  session: Session,
-  readable: ReadableSession,
-  bytes: Uint8Array,
-  got: number,
-  isServer: boolean,
-): number {
+function parseClientBytes(session: Session, readable: ReadableSession, bytes: Uint8Array, size: number): void {
   const { frontend, backend } = readable;
-  if (isServer) {
-    const size = backend.parse(bytes, got);
-    frontend.discountCopySyncs(backend);
-    readable.hasNewStyle ||= backend.hasNewStyle && frontend.hasPrepared;
-    backend.hasNewStyle = false;
-    return size;
-  }
   const { nowMs, round } = session.loop;
   if (frontend.isIdle(backend) && !round?.cursors.has(session)) session.busySinceMs = nowMs;
   readable.inspected = null;
-  frontend.parse(bytes, got);
-  return got;
+  frontend.parse(bytes, size);
+}
+
+/** Returns how many of the bytes may be forwarded. */
+function parseServerBytes(readable: ReadableSession, bytes: Uint8Array, size: number): number {
+  const { frontend, backend } = readable;
+  const forwardable = backend.parse(bytes, size);
+  frontend.discountCopySyncs(backend);
+  if (backend.hasStyleChanged && frontend.hasPrepared) readable.hasStyleChanged = true;
+  backend.hasStyleChanged = false;
+  return forwardable;
 }
 
 /** Sends as many bytes as the other side accepts. */
@@ -166,8 +146,8 @@ function send(session: Session, from: Socket, to: Socket, bytes: Uint8Array, siz
   // Backpressure: stop reading until the other side has accepted the rest.
   to.pending = new Uint8Array(bytes.subarray(sent, size));
   to.lastWriteMs = session.loop.nowMs;
-  to.toggle(POLL_EVENT.writable, true);
-  from.toggle(POLL_EVENT.readable, false);
+  to.addInterest(POLL_EVENT.writable);
+  from.removeInterest(POLL_EVENT.readable);
 }
 
 /** Writes pending bytes to `to`. Resumes reading `from` once all are written. */
@@ -176,66 +156,60 @@ function flush(session: Session, to: Socket, from: Socket): void {
   if (pending === null) return;
   const sent = to.send(pending);
   if (sent === SOCKET_ERROR) return session.close();
-  if (sent > 0) to.lastWriteMs = session.lastTrafficMs = session.loop.nowMs;
+  if (sent > 0) {
+    to.lastWriteMs = session.loop.nowMs;
+    session.lastTrafficMs = session.loop.nowMs;
+  }
   to.pending = sent < pending.length ? pending.subarray(sent) : null;
   if (to.pending) return;
-  to.toggle(POLL_EVENT.writable, false);
+  to.removeInterest(POLL_EVENT.writable);
   if (from.hasEnded) endWriting(session, from, to);
-  else from.toggle(POLL_EVENT.readable, true);
+  else from.addInterest(POLL_EVENT.readable);
 }
 
+/** Forwards the half-close of `from`, or closes the session if both directions have ended. */
 function endWriting(session: Session, from: Socket, to: Socket): void {
   if (to.hasEnded && from.pending === null) return session.close();
   // The server gets no TLS alert. It might exit without reading it, which resets the connection and discards results.
   if (to === session.client) to.tls?.shutdown();
   // With client_connection_check_interval, a half-close aborts the statement. The sweep forwards it when results stop.
-  else if (session.readable && session.hasUnansweredRequest && !session.hasLogin) return;
+  else if (session.readable && session.hasUnansweredRequest && !session.holdsLoginSlot) return;
   to.endWriting();
 }
 
 /** Detects from the relayed traffic when the server has authenticated a session. */
-function trackLogin(session: Session, isServer: boolean, size: number): void {
+function trackLogin(session: Session, side: Side, size: number): void {
   const { readable } = session;
-  session.isClientsTurn = isServer || readable?.frontend.framing.isBetweenMessages === false;
-  if (readable) {
-    const { frontend, backend } = readable;
-    if (backend.readyCount === 0 && !backend.framing.isLost) return;
-    // The session can be cancelled from now on.
-    session.hasKey = true;
-    session.loop.shared.countKey(backend, 1);
-    readable.credential ??= credentialOf(backend.challenges ?? [], frontend.responses ?? []);
-    backend.challenges = frontend.responses = null;
-    session.releaseLoginSlot();
-  } else if (!isServer) session.hasAsked = true;
-  else if (session.hasAsked && size >= LONG_RESPONSE_BYTES) {
-    session.hasAsked = false;
-    if (++session.longResponses === TLS_LONG_RESPONSES) session.releaseLoginSlot();
+  session.isClientsTurn = side === "server" || readable?.frontend.framing.isBetweenMessages === false;
+  if (!readable) return trackEncryptedLogin(session, side, size);
+
+  const { frontend, backend } = readable;
+  if (backend.readyCount === 0 && !backend.framing.isInvalid) return;
+  // The session can be cancelled from now on.
+  session.isCancelKeyRegistered = true;
+  session.loop.shared.countKey(backend, 1);
+  readable.credential ??= credentialOf(backend.challenges ?? [], frontend.responses ?? []);
+  backend.challenges = null;
+  frontend.responses = null;
+  session.releaseLoginSlot();
+}
+
+/** Infers the end of a passthrough login from packet sizes. A response that takes several reads counts once. */
+function trackEncryptedLogin(session: Session, side: Side, size: number): void {
+  if (side === "client") {
+    session.hasSentSinceLongResponse = true;
+  } else if (session.hasSentSinceLongResponse && size >= LONG_RESPONSE_BYTES) {
+    session.hasSentSinceLongResponse = false;
+    session.longResponses += 1;
+    if (session.longResponses === TLS_LONG_RESPONSES) session.releaseLoginSlot();
   }
 }
 
-/**
- * Sends a moved session's answer after the parameters that have changed, and amends the errors that the move has
- * caused.
- */
-function sendAmended(session: Session, readable: ReadableSession, server: Socket, answer: RawText): void {
-  const { staleErrors, backend } = readable;
-  let [text, copied] = [readable.pendingParameterStatus, 0];
-  let loss: ClientRefusal | null = null;
+/** The slow path for a moved session: sends the parameters that the move has changed, then the amended response. */
+function sendAmended(session: Session, readable: ReadableSession, server: Socket, response: RawText): void {
+  const amended = amendResponse(readable, response);
+  const text = readable.pendingParameterStatus + amended.text;
   readable.pendingParameterStatus = "";
-  for (const start of backend.suspects?.splice(0) ?? []) {
-    const message = answer.slice(start, start + 1 + rawIntegerAt(answer, start + 1));
-    const [isStale, id] = STALE_STATEMENT.exec(message) ?? [];
-    if (!isStale && !NO_SEQUENCE_VALUE.test(message)) continue;
-    text += answer.slice(copied, start);
-    // A driver that does not prepare the statement again would otherwise get the error for good.
-    if (!id || staleErrors.includes(id) || staleErrors.push(id) > MAX_STALE_ERRORS) {
-      loss = isStale ? LOST_STATEMENT : LOST_SEQUENCE_VALUE;
-    }
-    if (loss) break;
-    text += STALE_PLAN;
-    copied = start + message.length;
-  }
-  text += loss ? rawTextOf(encodeClientRefusal(loss)) : answer.slice(copied);
   send(session, server, session.client, bytesOfRawText(text), text.length);
-  if (loss && session.stage === "open") session.terminate("lost_state");
+  if (amended.isFatal && session.stage === "open") session.terminate("lost_state");
 }

@@ -1,5 +1,6 @@
 /**
- * What the loops of a router count together, in shared memory.
+ * The state that a router's threads share: connection limits, queues of accepted clients, and a filter of cancel keys.
+ * It lives in shared memory and is updated with atomic operations, so no loop ever waits for another.
  *
  * @module
  */
@@ -12,12 +13,18 @@ import { decodeAddress, encodeAddress, MAX_ADDRESS_BYTES } from "../io/libc.ts";
 const MAX_LOOPS = 64;
 
 // The words of `counters`: three single ones, and then five rows with a word for each loop.
+/** The number of running loops. */
 const LOOPS = 0;
+/** The sessions that count towards max_connections. */
 const SESSIONS = 1;
+/** The position of the round robin over the standbys. */
 const TURN = 2;
+/** The number of a loop's clients. */
 const CLIENTS = 3;
+/** How many clients were ever put into a loop's queue, and taken from it. Both wrap around. */
 const PUT = CLIENTS + MAX_LOOPS;
 const TAKEN = PUT + MAX_LOOPS;
+/** The second in which a loop's current work began; 0 while it is idle. */
 const BUSY_SINCE = TAKEN + MAX_LOOPS;
 const WAKE_FD = BUSY_SINCE + MAX_LOOPS;
 
@@ -83,6 +90,7 @@ function allocate(): SharedMemory {
   };
 }
 
+/** One thread's handle on the shared memory. */
 export class SharedState {
   constructor(readonly memory: SharedMemory = allocate()) {}
 
@@ -111,7 +119,8 @@ export class SharedState {
   }
 
   hasHungLoop(nowMs: number): boolean {
-    return this.memory.counters.subarray(BUSY_SINCE, WAKE_FD).some((since) => since && nowMs / 1000 > since + HUNG_S);
+    const busySince = this.memory.counters.subarray(BUSY_SINCE, BUSY_SINCE + MAX_LOOPS);
+    return busySince.some((second) => second !== 0 && nowMs / 1000 > second + HUNG_S);
   }
 
   /** The number of clients of each loop. */
@@ -119,7 +128,7 @@ export class SharedState {
     return Array.from({ length: this.loops() }, (_, loop) => this.#read(CLIENTS + loop));
   }
 
-  /** Picks the least loaded loop whose queue has room, and counts a client for it. */
+  /** Picks the least loaded loop whose queue is not full, and counts a client for it. */
   assignClient(): number {
     let least = 0;
     for (let loop = 1; loop < this.loops(); loop++) {
@@ -166,19 +175,19 @@ export class SharedState {
     };
   }
 
-  /** Addresses are hashed to a fixed number of slots, which bounds the memory. Those that collide count as one. */
+  /** Hashes an address to its quota slot. A fixed number of slots bounds the memory; colliding addresses share one. */
   slotOf(host: string): number {
     return seededHash(this.memory.seed, ipBytes(host)?.subarray(0, NETWORK_BYTES) ?? []) % QUOTA_SLOTS;
   }
 
   /**
-   * Takes one unit of a quota, if this address holds fewer units than are free. So one address gets half of `inAll`,
+   * Takes one unit of a quota, if this address holds fewer units than are free. So one address gets half of `limit`,
    * two get a third each, and some are left for the next.
    */
-  claim(quota: Quota, slot: number, inAll: number): boolean {
+  claim(quota: Quota, slot: number, limit: number): boolean {
     const { quotas } = this.memory;
-    if (!claimUnit(quotas, wordOf(quota, slot), inAll - this.count(quota))) return false;
-    if (claimUnit(quotas, wordOf(quota), inAll)) return true;
+    if (!claimUnit(quotas, wordOf(quota, slot), limit - this.count(quota))) return false;
+    if (claimUnit(quotas, wordOf(quota), limit)) return true;
     Atomics.sub(quotas, wordOf(quota, slot), 1);
     return false;
   }
@@ -207,7 +216,8 @@ export class SharedState {
   }
 
   /**
-   * A counting filter: one false positive in thousands, and no false negatives. It saves a search for each unknown key.
+   * Whether some session may have this cancel key. The filter has rare false positives and no false negatives, so it
+   * saves a search for almost every unknown key.
    */
   mayHaveKey(request: CancelRequest): boolean {
     return Atomics.load(this.memory.keys, keySlotOf(request)) > 0;
@@ -227,7 +237,7 @@ export class SharedState {
   }
 }
 
-/** Without a slot it is the word of the total. */
+/** Returns the index in `quotas` of an address slot's count, or without a slot that of the total. */
 function wordOf(quota: Quota, slot = QUOTA_SLOTS): number {
   return QUOTAS.indexOf(quota) * (1 + QUOTA_SLOTS) + slot;
 }

@@ -1,51 +1,47 @@
 /**
- * A loop and its sessions. The other files of this folder take a session through its stages.
+ * The state of an event loop and of its sessions. The other files of this folder are functions that take a session from
+ * stage to stage:
+ *
+ * - A new client: `opening` → (`waiting`) → `connecting` → (`asking` or `negotiating`) → `open`.
+ * - A planned stop: `open` → `inspecting` → `open` → `held` → `parked` → `restoring` → `open`.
+ *
+ * Only the loop's own thread touches this state, so it needs no locks. What the loops share is in shared_state.ts.
  *
  * @module
  */
 import { formatHostPort, type HostPort, messageOf } from "../../../../base/mod.ts";
-import type { Epoch, MemberId } from "../../../../pg/cluster/mod.ts";
+import type { MemberId } from "../../../../pg/cluster/mod.ts";
 import type { RouterStage } from "../../../../pg/policy/mod.ts";
-import { decodeRawText, rawIntegerAt, type RawText, rawTextOf } from "../../../../pg/protocol/mod.ts";
-import { EMPTY_ROUTING_TABLE, type RoutingTarget } from "../route_table.ts";
-import { defaultWaitTimeoutMs } from "../timeouts.ts";
-import type { LoopQuestion, SessionAnswer } from "../../schemas.ts";
-import type { DatabaseMoveFacts } from "../scripts/database_facts.ts";
-import type { SessionSnapshot } from "../scripts/inspect_session.ts";
-import { type MoveObstacle, NoAnswer, type RouterScript, ServerRefusal } from "../scripts/exchange.ts";
-import type { PasswordProof, SessionCredential } from "../scripts/log_in.ts";
-import { BackendParser, FrontendParser } from "../wire/parsers.ts";
-import {
-  type CancelRequest,
-  type ClientRefusal,
-  encodeClientRefusal,
-  type StartupParameters,
-} from "../wire/startup.ts";
-import { HbaCheck } from "./hba_check.ts";
+import { decodeRawText } from "../../../../pg/protocol/mod.ts";
 import { Libc } from "../io/libc.ts";
-import {
-  CLIENT_REFUSAL_REASONS,
-  type HeldCancel,
-  type LoopLogLevel,
-  type LoopSettings,
-  type RouteLease,
-  SESSION_END_REASONS,
-  type SessionEndReason,
-  type ThreadEvent,
-} from "./messages.ts";
 import type { RouterCertificates } from "../io/openssl.ts";
+import { CONNECTION_LOST, POLL_EVENT, Poller, type Socket, SocketConnection } from "../io/sockets.ts";
+import type { HeldCancel, LoopQuestion, SessionAnswer } from "../questions.ts";
+import { EMPTY_ROUTING_TABLE, type RoutingTarget } from "../route_table.ts";
+import type { DatabaseMoveFacts } from "../scripts/database_facts.ts";
+import { NoResponseError, type RouterScript, ServerError } from "../scripts/exchange.ts";
+import type { PasswordProof } from "../scripts/log_in.ts";
+import type { MoveBlocker } from "../scripts/move_blocker.ts";
+import { CLIENT_REFUSAL_REASONS, SESSION_END_REASONS, type SessionEndReason } from "../stats.ts";
+import { defaultWaitTimeoutMs } from "../timeouts.ts";
+import { type CancelRequest, type ClientRefusal, encodeClientRefusal } from "../wire/startup.ts";
+import { HbaCheck } from "./hba_check.ts";
+import type { LoopLogLevel, LoopSettings, RouteLease, ThreadEvent } from "./messages.ts";
+import type { ReadableSession } from "./readable_session.ts";
 import type { HandedClient, PortKind, SharedState } from "./shared_state.ts";
-import { CONNECTION_LOST, POLL_EVENT, Poller, type Socket, SocketLine } from "../io/sockets.ts";
 
 const LOG_LINES_PER_S = 20;
-/** The most that one script reads from a server. The queries of an inspection give less. */
+/** How much one script may read from a server. The results of an inspection are smaller. */
 const MAX_SERVER_BYTES = 16 * 1024 * 1024;
-/** A script reads a client only before that has logged in. */
+/** How much it may read from a client. The limit is low, because that client has not logged in yet. */
 const MAX_CLIENT_BYTES = 64 * 1024;
-/** A close with unread data resets the connection, and the client may then not get the error. */
+/** How many reads drain a client before a close. Unread data causes a reset, which may discard our error message. */
 const MAX_DISCARDED_READS = 16;
 /** Shared by all sessions, because even an empty array takes 200 bytes. */
-export const NOTHING_HELD: Uint8Array = new Uint8Array();
+export const NO_BYTES: Uint8Array = new Uint8Array();
+
+/** The indexes of `Loop.bytes`. */
+export const BYTES_FROM = { client: 0, server: 1 } as const;
 
 type SessionStage =
   /** Reading the client's startup packet. */
@@ -64,7 +60,7 @@ type SessionStage =
   | "inspecting"
   /** The client is not read until a planned stop is over. */
   | "held"
-  /** The session was held, and its server is gone. It waits for another. */
+  /** The session was held, and has been disconnected from its server. It waits for another. */
   | "parked"
   /** The router logs in there, and rebuilds the session's state. */
   | "restoring"
@@ -74,22 +70,12 @@ type SessionStage =
   | "cancelling"
   | "closed";
 
-/** A session on its way to another server. */
-interface SessionMove {
-  /** The epoch of the primary that the session leaves; 0 for a standby. */
-  readonly epoch: Epoch;
-  /** Whether the client has sent something, and so waits. */
-  isWanted: boolean;
-  /** How often a server could not be reached or was not ready, and the last reason. */
-  failures: number;
-  failure: string;
-}
-
-/** A planned stop, as far as one loop has followed it. */
+/** A loop's view of a planned stop. Only holding.ts changes it. */
 export interface LoopStop {
   readonly id: string;
-  members: readonly MemberId[];
-  /** `over`: sessions continue, although the stop may still be pending. */
+  /** The members whose servers may stop. */
+  readonly members: readonly MemberId[];
+  /** In `over` the sessions are released, although the stop may still be pending. */
   stage: RouterStage | "over";
   /** Since when the stop waits only for the routers; null before that. */
   preparedMs: number | null;
@@ -102,28 +88,31 @@ export interface InspectionRound {
   readonly startMs: number;
   /** When it began, or an inspection last led to a verdict. */
   progressMs: number;
-  readonly verdicts: Map<Session, MoveObstacle | "movable">;
+  readonly verdicts: Map<Session, MoveBlocker | "movable">;
   /** The sessions that had a held cursor at their last inspection. They get no verdict while they may close it. */
-  readonly cursors: Map<Session, MoveObstacle>;
+  readonly cursors: Map<Session, MoveBlocker>;
   /** The sessions whose inspection has begun. */
   readonly inspecting: Set<Session>;
-  /** Each gets the survey at its end. */
+  /** The callbacks of the surveys that wait for this round. */
   readonly surveys: ((survey: SessionAnswer["survey"]) => void)[];
 }
 
-/** A search of a database, which the agent of its server runs while the sessions go on. */
+/** A search of a database for move blockers. A node's agent runs it, while the sessions continue. */
 export interface Search {
+  /** The key in `Loop.searches`. */
   readonly key: string;
   readonly askedMs: number;
-  /** Or why it has failed; null until it has ended. */
-  facts: DatabaseMoveFacts | string | null;
+  result:
+    | { readonly kind: "pending" }
+    | { readonly kind: "failed"; readonly reason: string }
+    | { readonly kind: "done"; readonly facts: DatabaseMoveFacts };
 }
 
 /** A cancel request in progress. */
 export interface PendingCancel {
   readonly request: CancelRequest;
-  /** The target session, if readable, and its ReadyForQuery count when the request arrived. */
-  readonly aim: { readonly session: Session; readonly readyCount: number } | null;
+  /** The statement to cancel, identified by its session's ReadyForQuery count; null for TLS passthrough. */
+  readonly statement: { readonly session: Session; readonly readyCount: number } | null;
   /** The primary for which the request is held until the verdict. */
   held: RoutingTarget | null;
   /** The connections that are forwarding the request, each with its deadline. */
@@ -135,6 +124,11 @@ function zeros<K extends string>(keys: readonly K[]): Record<K, number> {
   return Object.fromEntries(keys.map((key) => [key, 0])) as Record<K, number>;
 }
 
+function logLevelOf(reason: SessionEndReason): LoopLogLevel {
+  if (reason === "cancelled_wait") return "warning";
+  return reason === "not_moved" ? "info" : "debug";
+}
+
 /** One of a router's event loops. Each has a thread of its own. */
 export class Loop {
   readonly libc = new Libc();
@@ -143,13 +137,14 @@ export class Loop {
   /** The time of this iteration. */
   nowMs = this.libc.nowMs();
 
+  // Written by commands.ts.
   certificates: RouterCertificates | null = null;
   table = EMPTY_ROUTING_TABLE;
   /** Since when the table has named its current primary, and its current standbys. */
   primarySinceMs = 0;
+  standbysSinceMs = 0;
   /** Until then, the time that a session waits for a major upgrade does not count. */
   upgradeUntilMs = 0;
-  standbysSinceMs = 0;
   /** Since when the table has listed each unfit standby. */
   unfitSinceMs: ReadonlyMap<MemberId, number> = new Map();
 
@@ -162,20 +157,22 @@ export class Loop {
   /** Whether all sessions were established at the last sweep, and no client has arrived since. */
   areAllEstablished = true;
   /** Whether a login slot was released since the waiting sessions were last retried. */
-  isLoginFree = false;
+  wasLoginSlotReleased = false;
   /** Whether the router is about to stop, and so lets no transaction begin. */
-  isEnding = false;
+  isShuttingDown = false;
 
-  /** The last planned stop, and what the main thread was last told of it, as JSON. */
+  /** The last planned stop. */
   stop: LoopStop | null = null;
-  toldProgress = "";
+  /** The progress last sent to the main thread, as JSON. */
+  reportedProgress = "";
+  /** The inspection in progress. */
   round: InspectionRound | null = null;
   /** The searches of this round, or recent ones for readers, and how many have not ended. */
   readonly searches = new Map<string, Search>();
   searching = 0;
   /**
-   * While sessions are inspected, held or evicted, this is called before a client is read and after its server was. If it
-   * returns true, the client is not read.
+   * A hook of the relay, called before a client is read and after its server was. If it returns true, the client is not
+   * read. holding.ts owns it while there is a `round`, and readers.ts otherwise.
    */
   onTraffic: ((session: Session) => boolean) | null = null;
 
@@ -187,7 +184,7 @@ export class Loop {
     refused: zeros(CLIENT_REFUSAL_REASONS),
     ended: zeros(SESSION_END_REASONS),
   };
-  /** From clients and from servers. A typed array avoids allocating a number on each update. */
+  /** The relayed bytes, indexed by {@linkcode BYTES_FROM}. A typed array avoids allocating a number on each update. */
   readonly bytes = new Float64Array(2);
 
   #lease: RouteLease = { untilMs: 0, renewMs: 0 };
@@ -228,7 +225,8 @@ export class Loop {
   }
 
   /**
-   * Null if there is none. The primary is chosen only under a valid lease, and a server that is about to stop never.
+   * Picks a session's server; null if there is none. The primary is chosen only under a valid lease, and a server that
+   * is about to stop never.
    */
   chooseTarget({ portKind, failed }: Session): RoutingTarget | null {
     const { primary, standbys, fallback, lastResort } = this.table;
@@ -269,58 +267,24 @@ export class Loop {
     this.#questions.delete(id);
   }
 
-  /** Rate-limited, so that a flood of clients does not flood the log. */
+  /** Logs through the main thread. The rate is limited, so that a flood of clients does not flood the log. */
   log(level: LoopLogLevel, message: string, fields: Record<string, unknown> = {}): void {
     if (this.nowMs >= this.#logUntilMs) {
       this.#logUntilMs = this.nowMs + 1000;
       this.#logLeft = LOG_LINES_PER_S;
     }
-    if (this.#logLeft-- > 0) this.emit({ kind: "log", level, message, fields });
+    if (this.#logLeft === 0) return;
+    this.#logLeft -= 1;
+    this.emit({ kind: "log", level, message, fields });
   }
 
-  /** Also requests a renewal when one is due. */
+  /** Returns the target if the lease is valid, and requests a renewal when one is due. */
   #underLease(target: RoutingTarget | null): RoutingTarget | null {
     if (!this.#isRenewalAsked && this.nowMs >= this.#lease.renewMs) {
       this.#isRenewalAsked = true;
       this.emit({ kind: "renew_lease" });
     }
     return this.hasLease ? target : null;
-  }
-}
-
-/** What the router keeps of a session whose messages it can read. */
-export class ReadableSession {
-  readonly frontend = new FrontendParser();
-  readonly backend = new BackendParser();
-  /** The client's startup packet. */
-  readonly startup: RawText;
-  /** Null until the login has ended. */
-  credential: SessionCredential | null = null;
-  /** The present server's pid and cancel key, if the client has those of an earlier one. */
-  movedKey: CancelRequest | null = null;
-  /** The result of the last inspection, valid until the client sends more. */
-  inspected: SessionSnapshot | MoveObstacle | null = null;
-  /**
-   * The custom settings that earlier moves have carried. Without its library, PostgreSQL no longer lists such a one.
-   */
-  carried: readonly RawText[] = [];
-  /** Whether the style of dates or strings has changed since the client has prepared a statement. */
-  hasNewStyle = false;
-  /**
-   * The parameters that a move has changed. They are sent with the next response, because an idle client expects no
-   * message.
-   */
-  pendingParameterStatus: RawText = "";
-  /** The IDs of the stale statements whose error the client has got. */
-  readonly staleErrors: RawText[] = [];
-  /** Set from the hold until the session goes on or ends. */
-  move: SessionMove | null = null;
-
-  /** `bytes` has the startup packet, and whatever came with it. */
-  constructor(bytes: Uint8Array, readonly login: StartupParameters) {
-    const size = rawIntegerAt(rawTextOf(bytes, 0, 4));
-    this.startup = rawTextOf(bytes, 0, size);
-    this.frontend.parse(bytes.subarray(size), bytes.length - size);
   }
 }
 
@@ -342,19 +306,25 @@ export class Session {
   script: RouterScript<void> | null = null;
 
   /** Bytes from the client that are not forwarded yet. */
-  held = NOTHING_HELD;
+  held = NO_BYTES;
   /** Whether a PROXY header is expected next. */
-  awaitsHeader: boolean;
+  awaitsProxyHeader: boolean;
   /** Whether the held bytes are an encryption request. */
   asksEncryption = false;
-  /** Whether the router has agreed to a request for TLS. A server that gets the handshake must be asked too. */
-  hasAgreedToTls = false;
-  /** Whether the router terminates the session's TLS, and has its own TLS connection to the server. */
-  hasTls = false;
+  /** The router's part in the client's TLS. Written by client_startup.ts. */
+  clientTls:
+    /** The client uses plaintext, or negotiates encryption with the server itself. */
+    | "none"
+    /**
+     * The router has accepted an SSLRequest. If the handshake passes through, the server must get such a request too.
+     */
+    | "agreed"
+    /** The router terminates TLS, and has its own TLS connection to the server. */
+    | "terminated" = "none";
   /** Null if the encryption passes through. */
   readable: ReadableSession | null = null;
 
-  /** When the search for a server began; 0 before that. */
+  /** When the search for a server began. It is positive exactly while the session counts towards max_connections. */
   routingSinceMs = 0;
   /** The earliest time of the next connect attempt. */
   retryMs = 0;
@@ -365,19 +335,17 @@ export class Session {
 
   /** Whether the session holds a unit of the "opening" quota. */
   #hasOpening = true;
-  /** Whether it holds a login slot, or waits only for one. */
-  hasLogin = false;
-  awaitsLogin = false;
-  /** Whether its relayed login waits for the client, and for how long its login has done so. */
+  /** Its unit of the "logins" quota: `held` from the connect until authentication, `awaited` while none is free. */
+  #loginSlot: "none" | "awaited" | "held" = "none";
+  /** Whether its relayed login waits for the client. Written by relay.ts. */
   isClientsTurn = false;
-  silentMs = 0;
-  /**
-   * For encrypted logins: whether the client has sent data since the last long server response, and the count of those.
-   */
-  hasAsked = false;
+  /** How long its login has waited for the client in total. Written by sweep.ts. */
+  clientDelayMs = 0;
+  /** The progress of an encrypted login, which can only be inferred from packet sizes. See `trackEncryptedLogin()`. */
+  hasSentSinceLongResponse = false;
   longResponses = 0;
   /** Whether the session's cancel key is in the shared filter. */
-  hasKey = false;
+  isCancelKeyRegistered = false;
 
   // Each packet sets these two. A field that begins as undefined would make V8 allocate each number.
   /** When the client's open transaction or request began. */
@@ -397,12 +365,26 @@ export class Session {
     this.portKind = portKind;
     this.from = from;
     this.slot = slot;
-    this.awaitsHeader = loop.settings.proxyProtocol;
-    this.busySinceMs = this.lastTrafficMs = loop.nowMs;
+    this.awaitsProxyHeader = loop.settings.proxyProtocol;
+    this.busySinceMs = loop.nowMs;
+    this.lastTrafficMs = loop.nowMs;
     this.enter("opening");
   }
 
-  /** Empty if the startup packet is not readable. */
+  /** Whether the router terminates the session's TLS. */
+  get hasTls(): boolean {
+    return this.clientTls === "terminated";
+  }
+
+  get holdsLoginSlot(): boolean {
+    return this.#loginSlot === "held";
+  }
+
+  get awaitsLoginSlot(): boolean {
+    return this.#loginSlot === "awaited";
+  }
+
+  /** The login role; empty if the startup packet is encrypted. */
   get user(): string {
     return this.readable?.login.user ?? "";
   }
@@ -410,9 +392,9 @@ export class Session {
   /** Whether the router may use the connection to the server: nothing is in flight in either direction. */
   get isIdle(): boolean {
     const { stage, readable, client, server } = this;
-    return stage === "open" && readable !== null && readable.frontend.isIdle(readable.backend) &&
-      client.pending === null && server?.pending === null && !client.hasEnded &&
-      !server.hasEnded;
+    if (stage !== "open" || readable === null || server === null) return false;
+    if (client.pending !== null || server.pending !== null || client.hasEnded || server.hasEnded) return false;
+    return readable.frontend.isIdle(readable.backend);
   }
 
   /** Whether a request has reached the server, and its answer has not come. */
@@ -428,6 +410,7 @@ export class Session {
       : "No statement was running. Connect again.";
   }
 
+  /** Changes the stage, and sets its deadline. */
   enter(stage: SessionStage, timeoutMs = this.loop.settings.startupTimeoutMs): void {
     this.stage = stage;
     this.deadlineMs = this.loop.nowMs + timeoutMs;
@@ -437,19 +420,23 @@ export class Session {
     this.loop.log(level, message, { client: formatHostPort(this.from), ...fields });
   }
 
-  /** False if none is free. Any client can start a login, and each login uses one of PostgreSQL's connection slots. */
+  /**
+   * Takes a login slot; false if none is free. Logins are limited because any client can start one, and each uses one
+   * of PostgreSQL's connection slots.
+   */
   claimLoginSlot(): boolean {
-    this.hasLogin ||= this.loop.shared.claim("logins", this.slot, this.loop.table.maxLogins);
-    this.awaitsLogin = !this.hasLogin;
-    return this.hasLogin;
+    if (this.#loginSlot === "held") return true;
+    const isClaimed = this.loop.shared.claim("logins", this.slot, this.loop.table.maxLogins);
+    this.#loginSlot = isClaimed ? "held" : "awaited";
+    return isClaimed;
   }
 
-  /** Another login may start in the same iteration. */
+  /** Frees the login slot, if it has one. A waiting session may get it in the same iteration. */
   releaseLoginSlot(): void {
-    if (!this.hasLogin) return;
-    this.hasLogin = false;
+    if (this.#loginSlot !== "held") return;
+    this.#loginSlot = "none";
     this.loop.shared.release("logins", this.slot);
-    this.loop.isLoginFree = true;
+    this.loop.wasLoginSlotReleased = true;
   }
 
   releaseOpeningSlot(): void {
@@ -470,7 +457,8 @@ export class Session {
   disconnectServer(): void {
     this.releaseLoginSlot();
     this.loop.poller.remove(this.server);
-    this.server = this.target = null;
+    this.server = null;
+    this.target = null;
   }
 
   /** Closes the session in any stage, and releases its quotas. */
@@ -482,15 +470,18 @@ export class Session {
     this.releaseOpeningSlot();
     this.releaseLoginSlot();
     this.leaveWaitingRoom();
-    if (this.hasKey && readable) loop.shared.countKey(readable.backend, -1);
+    if (this.isCancelKeyRegistered && readable) loop.shared.countKey(readable.backend, -1);
     for (const socket of [this.client, this.server, this.formerServer]) loop.poller.remove(socket);
-    this.server = this.formerServer = this.script = null;
+    this.server = null;
+    this.formerServer = null;
+    this.script = null;
+
     // PostgreSQL's own log has only the router's address.
     if (readable?.backend.loginError) {
       this.log("info", "A login failed", {
         user: readable.login.user,
         database: readable.login.database,
-        detail: decodeRawText(new ServerRefusal(readable.backend.loginError).message),
+        detail: decodeRawText(new ServerError(readable.backend.loginError).message),
       });
     }
     loop.sessions.delete(this);
@@ -515,13 +506,10 @@ export class Session {
       }
     }
     this.close();
-    const level = reason === "cancelled_wait" ? "warning" : reason === "not_moved" ? "info" : "debug";
-    this.log(level, "The router terminated a session", {
-      door: this.portKind,
-      member: target?.member ?? 0,
-      reason,
-      ...error && { detail: error.message },
-    });
+
+    const fields: Record<string, unknown> = { door: this.portKind, member: target?.member ?? 0, reason };
+    if (error) fields.detail = error.message;
+    this.log(logLevelOf(reason), "The router terminated a session", fields);
   }
 
   /** Runs a script in place of the relay. It may take `startup_timeout`, and must set the next stage itself. */
@@ -539,31 +527,33 @@ export class Session {
     const { script } = this;
     if (script === null) return;
     try {
-      const { done } = failure === undefined ? script.next() : script.throw(new NoAnswer(failure));
+      const { done } = failure === undefined ? script.next() : script.throw(new NoResponseError(failure));
       if (done && this.script === script) this.script = null;
     } catch (error) {
+      // Whatever a script throws must cost only its own session, and not the thread.
       this.abandon(messageOf(error));
     }
   }
 
+  /** Handles a socket's events while a script runs. */
   onScriptEvents(socket: Socket, events: number): void {
-    // A script that waits for this socket notices its end by itself.
+    // A script that waits for this socket detects a disconnect in its next read or write.
     if (socket.interest !== 0) return this.resume();
     if ((events & CONNECTION_LOST) === 0) return;
     if (socket === this.client) this.close();
     else this.resume("the server has closed the connection");
   }
 
-  lineTo(socket: Socket): SocketLine {
-    return new SocketLine(socket, socket === this.client ? MAX_CLIENT_BYTES : MAX_SERVER_BYTES);
+  connectionTo(socket: Socket): SocketConnection {
+    return new SocketConnection(socket, socket === this.client ? MAX_CLIENT_BYTES : MAX_SERVER_BYTES);
   }
 
   /** Asks the main thread from within a script, and waits for its answer. */
   *ask(question: LoopQuestion): RouterScript<string | null> {
     const { script } = this;
     let answer: string | null | undefined;
-    this.loop.ask(question, (given) => {
-      answer = given;
+    this.loop.ask(question, (received) => {
+      answer = received;
       if (this.script === script) this.resume();
     });
     while (answer === undefined) yield;
@@ -575,6 +565,6 @@ export class Session {
     const member = this.target?.member ?? 0;
     const verifier = yield* this.ask({ kind: "verifier", member, user: this.user, proof });
     if (verifier !== null) return verifier || null;
-    throw new NoAnswer(`the agent of node ${member} does not answer; try again`);
+    throw new NoResponseError(`the agent of node ${member} does not answer; try again`);
   }
 }

@@ -5,142 +5,30 @@
  * @module
  */
 import { getPriority } from "node:os";
-import { messageOf, normalNice, openFileLimit, setNice, shareFiles } from "../../../../base/mod.ts";
-import type { Routes, RoutingTable } from "../route_table.ts";
-import { tcpTimeoutMs } from "../timeouts.ts";
-import type { RouterJson, SessionAnswer } from "../../schemas.ts";
-import { adoptCancel, closeCancelConnections, dropOldCancels } from "./cancels.ts";
-import { MAX_CLIENTS_IN_STARTUP, startSession } from "./client_startup.ts";
-import { endOldSessions, failConnect, refuseClient, retryWaitingSessions } from "./connecting.ts";
-import { beginRound, endUnmovedSession, followPlannedStop, watchIntervalMs, watchSessions } from "./holding.ts";
-import {
-  backendKeysOf,
-  type LoopStart,
-  NO_SESSIONS,
-  type RouterSettings,
-  sumSessions,
-  type ThreadCommand,
-  type ThreadEvent,
-} from "./messages.ts";
-import { endIfIdle, terminateForShutdown } from "./relay.ts";
-import { placeReaders } from "./readers.ts";
+import { messageOf, normalNice, setNice } from "../../../../base/mod.ts";
+import { POLL_EVENT } from "../io/sockets.ts";
+import { closeCancelConnections } from "./cancels.ts";
+import { startSession } from "./client_startup.ts";
+import { handleCommand, useSettings } from "./commands.ts";
+import { retryWaitingSessions } from "./connecting.ts";
+import { watchIntervalMs, watchSessions } from "./holding.ts";
+import { Listeners } from "./listeners.ts";
+import type { LoopStart, ThreadCommand, ThreadEvent } from "./messages.ts";
+import { terminateForShutdown } from "./relay.ts";
 import { restoreParkedSessions } from "./restoring.ts";
-import { type HandedClient, PORT_KINDS, type PortKind, SharedState } from "./shared_state.ts";
-import { POLL_EVENT, type Socket } from "../io/sockets.ts";
-import { Loop, type Session } from "./state.ts";
+import { SharedState } from "./shared_state.ts";
+import { Loop } from "./state.ts";
+import { sweep } from "./sweep.ts";
 
 /** How often deadlines are checked: while sessions wait or connect, and while all are established. */
 const SWEEP_MS = 100;
 const SLOW_SWEEP_MS = 1000;
-/** While its server sends nothing, a client that has half-closed cannot be told from one that has disconnected. */
-const HALF_CLOSE_DELAY_MS = 1000;
-/** The maximum number of accepts in a row, so that other sockets are served too. */
-const MAX_ACCEPTS = 64;
-/** How long accepting pauses when file descriptors run out. */
-const PAUSE_MS = 100;
-/** Above this many clients per loop, another thread is requested. */
-const CLIENTS_PER_LOOP = 4;
 
-/**
- * While others wait, a login may wait this long for its client, in all. A free slot means that each waits only for
- * logins of its own address, like a pool that starts on a busy machine and needs seconds for SCRAM.
- */
-const SILENT_LOGIN_MS = { noSlotFree: 1000, slotFree: 5000 };
-/** Caps one step of that wait, so that a delay of the router itself is not counted against the client. */
-const MAX_STEP_MS = 200;
-
+/** The part of a worker's global scope that the loop uses. */
 interface WorkerScope {
   postMessage(event: ThreadEvent): void;
   close(): void;
   onmessage: ((event: MessageEvent) => void) | null;
-}
-
-/** The ports of the first loop, which accepts all clients and hands each to the least loaded loop. */
-class Listeners {
-  isDrained = false;
-  /** When accepting resumes after file descriptors ran out; 0 if it is not paused. */
-  pausedUntilMs = 0;
-  /** Where port 0 was configured, the port that was assigned first stays. */
-  readonly ports: Record<PortKind, number | null> = { read_write: null, read_only: null };
-  readonly #sockets: Socket[] = [];
-  /** The number of loops when another was last requested. */
-  #loopsAtLastRequest = 0;
-
-  constructor(private readonly loop: Loop) {}
-
-  open(): void {
-    const { libc, poller, settings } = this.loop;
-    for (const portKind of PORT_KINDS) {
-      const address = settings.listen[portKind];
-      if (address === null) continue;
-      const fd = libc.listen({ host: address.host, port: this.ports[portKind] ?? address.port });
-      this.ports[portKind] = libc.ownAddress(fd).port;
-      this.#sockets.push(poller.add(fd, POLL_EVENT.readable, () => this.#accept(portKind, fd)));
-    }
-  }
-
-  close(): void {
-    for (const socket of this.#sockets.splice(0)) this.loop.poller.remove(socket);
-  }
-
-  /** If another process took a port meanwhile, the router stays drained until the operator retries. */
-  setDrained(isDrained: boolean): void {
-    if (this.isDrained === isDrained) return;
-    this.isDrained = isDrained;
-    if (isDrained) {
-      // Closing a port would reset the clients in its backlog.
-      for (const socket of this.#sockets) socket.onEvents(POLL_EVENT.readable);
-      return this.close();
-    }
-    try {
-      this.open();
-    } catch (error) {
-      this.setDrained(true);
-      this.loop.log("warning", "The router can't listen again", { reason: messageOf(error) });
-    }
-  }
-
-  resumeIfDue(): void {
-    if (this.loop.nowMs < this.pausedUntilMs) return;
-    this.pausedUntilMs = 0;
-    for (const socket of this.#sockets) socket.watch(POLL_EVENT.readable);
-  }
-
-  #accept(portKind: PortKind, listener: number): void {
-    const loop = this.loop;
-    for (let left = MAX_ACCEPTS; left > 0; left--) {
-      const taken = loop.libc.accept(listener);
-      if (taken === null) return;
-      if (taken === "full") {
-        // Without a pause, epoll would report the same pending client again and again.
-        this.pausedUntilMs = loop.nowMs + PAUSE_MS;
-        for (const socket of this.#sockets) socket.watch(0);
-        return loop.log("warning", "Too many open files: the router pauses accepting clients");
-      }
-      this.#assign({ portKind, ...taken });
-    }
-  }
-
-  #assign(client: HandedClient): void {
-    const { loop } = this;
-    const { shared, settings, libc } = loop;
-    const clients = shared.clients().reduce((sum, count) => sum + count, 0);
-    if (clients >= settings.maxConnections + MAX_CLIENTS_IN_STARTUP) {
-      loop.counters.refused.too_many += 1;
-      return void libc.call.close(client.fd);
-    }
-    const index = shared.assignClient();
-    if (index === loop.index) startSession(loop, client);
-    else {
-      shared.hand(index, client);
-      libc.call.eventfd_write(shared.wakeFd(index), 1n);
-    }
-    const loops = shared.loops();
-    const needsThread = clients >= loops * CLIENTS_PER_LOOP && loops < settings.threads;
-    if (!needsThread || this.#loopsAtLastRequest === loops) return;
-    this.#loopsAtLastRequest = loops;
-    loop.emit({ kind: "needs_thread" });
-  }
 }
 
 /**
@@ -172,45 +60,58 @@ async function runLoop(scope: WorkerScope, { settings, index, memory, wakeFd, ha
   const { libc, poller, shared } = loop;
   const listeners = new Listeners(loop);
   const readClock = (): void => {
-    shared.setBusy(index, loop.nowMs = libc.nowMs());
+    loop.nowMs = libc.nowMs();
+    shared.setBusy(index, loop.nowMs);
   };
+
   libc.yieldToWakers();
   let why: string | null = null;
   try {
     listeners.open();
     emit({ kind: "ready", ports: listeners.ports });
-    let woken = 0;
+    let commandCount = 0;
     const count = new BigUint64Array(1);
     poller.add(wakeFd, POLL_EVENT.readable, () => {
       libc.call.eventfd_read(wakeFd, count);
-      woken = Number(count[0]);
+      commandCount = Number(count[0]);
     });
     poller.add(handFd, POLL_EVENT.readable, () => {
       libc.call.eventfd_read(handFd, count);
-      for (let client; (client = shared.take(index));) startSession(loop, client);
+      for (let client = shared.take(index); client; client = shared.take(index)) startSession(loop, client);
     });
-    for (let [sweptMs, watchedMs] = [loop.nowMs, loop.nowMs];; woken = 0) {
+
+    let sweptMs = loop.nowMs;
+    let watchedMs = loop.nowMs;
+    while (true) {
+      commandCount = 0;
       shared.setIdle(index);
       poller.wait(pollTimeoutMs(loop, listeners), readClock);
-      if (loop.isLoginFree) {
+      if (loop.wasLoginSlotReleased) {
         retryWaitingSessions(loop);
         poller.closeRemoved();
       }
-      if (woken > 0) {
-        while (commands.length < woken) await new Promise<void>((resolve) => onCommand = resolve);
+
+      if (commandCount > 0) {
+        while (commands.length < commandCount) {
+          const arrival = Promise.withResolvers<void>();
+          onCommand = arrival.resolve;
+          await arrival.promise;
+        }
         readClock();
-        for (const command of commands.splice(0, woken)) {
+        for (const command of commands.splice(0, commandCount)) {
           if (command.kind === "stop") return;
           handleCommand(loop, listeners, command);
           poller.closeRemoved();
         }
       }
-      if (woken > 0 || loop.nowMs - watchedMs >= watchIntervalMs(loop)) {
+
+      if (commandCount > 0 || loop.nowMs - watchedMs >= watchIntervalMs(loop)) {
         watchedMs = loop.nowMs;
         restoreParkedSessions(loop);
         watchSessions(loop);
         poller.closeRemoved();
       }
+
       if (loop.nowMs - sweptMs < SWEEP_MS) continue;
       sweep(loop, loop.nowMs - sweptMs);
       sweptMs = loop.nowMs;
@@ -218,10 +119,11 @@ async function runLoop(scope: WorkerScope, { settings, index, memory, wakeFd, ha
       listeners.resumeIfDue();
     }
   } catch (error) {
+    // The main thread logs the reason, and restarts all loops.
     why = messageOf(error);
   } finally {
     for (const session of loop.sessions) {
-      if (loop.isEnding) terminateForShutdown(session);
+      if (loop.isShuttingDown) terminateForShutdown(session);
       else session.close();
     }
     closeCancelConnections(loop, Infinity);
@@ -241,205 +143,6 @@ function pollTimeoutMs(loop: Loop, { pausedUntilMs }: Listeners): number {
   return loop.areAllEstablished ? SLOW_SWEEP_MS : SWEEP_MS;
 }
 
-function handleCommand(loop: Loop, listeners: Listeners, command: ThreadCommand): void {
-  switch (command.kind) {
-    case "table":
-      return useRoutes(loop, command);
-    case "lease":
-      loop.setLease(command);
-      return retryWaitingSessions(loop);
-    case "settings":
-      return useSettings(loop, command.settings);
-    case "drain":
-      return listeners.setDrained(command.isDrained);
-    case "end_idle":
-      loop.isEnding = true;
-      return loop.sessions.forEach(endIfIdle);
-    case "certificates":
-      loop.certificates = command.files;
-      return configureTls(loop);
-    case "answer":
-      return loop.takeAnswer(command.id, command.answer);
-    case "request": {
-      const { id, request } = command;
-      const answer = (part: Partial<SessionAnswer>): void =>
-        loop.emit({ kind: "reply", id, reply: { ...NO_SESSIONS, ...part } });
-      if (request.kind === "stats") loop.emit({ kind: "reply", id, reply: statsOf(loop, listeners) });
-      else if (request.kind === "survey") beginRound(loop).surveys.push((survey) => answer({ survey }));
-      else if (request.kind === "cancel") adoptCancel(loop, request, answer);
-      else answer({ clients: findClients(loop, request.backends) });
-    }
-  }
-}
-
-function useSettings(loop: Loop, settings: Pick<RouterSettings, "maxConnections">): void {
-  // Two descriptors for each session, and a reserve for clients in startup.
-  const limit = openFileLimit();
-  const fitting = Math.max(1, Math.floor((shareFiles(limit).router - MAX_CLIENTS_IN_STARTUP) / 2));
-  const { threads, maxConnections: former } = loop.settings;
-  loop.settings = {
-    ...loop.settings,
-    ...settings,
-    threads,
-    maxConnections: Math.min(fitting, settings.maxConnections),
-  };
-  if (loop.index !== 0 || fitting >= settings.maxConnections || former === fitting) return;
-  loop.log(
-    "info",
-    `The router takes ${fitting} sessions only, since this process may open ${limit} files: ` +
-      "raise its limit (LimitNOFILE, ulimit -n) or lower max_connections in [router]",
-  );
-}
-
-function useRoutes(loop: Loop, { table, hba }: Routes): void {
-  const former = loop.table;
-  const differs = (key: keyof RoutingTable): boolean => JSON.stringify(table[key]) !== JSON.stringify(former[key]);
-  if (differs("primary")) loop.primarySinceMs = loop.nowMs;
-  if (differs("standbys")) loop.standbysSinceMs = loop.nowMs;
-  if (differs("upgradeWaitMs")) loop.upgradeUntilMs = loop.nowMs + table.upgradeWaitMs;
-  loop.unfitSinceMs = new Map(table.unfit.map((id) => [id, loop.unfitSinceMs.get(id) ?? loop.nowMs]));
-  loop.table = table;
-  loop.access.setRules(hba);
-  if (differs("failoverTimeoutMs")) configureKeepAlive(loop);
-  if (differs("tlsParameters")) configureTls(loop);
-  for (const session of loop.waiting) session.retryMs = 0;
-  endOldSessions(loop);
-  followPlannedStop(loop);
-  dropOldCancels(loop);
-  retryWaitingSessions(loop);
-}
-
-function configureKeepAlive({ poller: { libc }, table, sessions }: Loop): void {
-  libc.tcpTimeoutMs = tcpTimeoutMs(table.failoverTimeoutMs);
-  for (const { client, server } of sessions) {
-    libc.setKeepAlive(client.fd);
-    if (server) libc.setKeepAlive(server.fd);
-  }
-}
-
-function configureTls(loop: Loop): void {
-  try {
-    if (loop.certificates) loop.poller.openssl.configure(loop.certificates, loop.table.tlsParameters);
-  } catch (error) {
-    loop.log("warning", "The router can't use the certificates or the ssl_ parameters", { reason: messageOf(error) });
-  }
-}
-
-/** Enforces all timeouts and retries the waiting sessions. */
-function sweep(loop: Loop, passedMs: number): void {
-  loop.areAllEstablished = loop.cancels.size === 0;
-  for (const session of [...loop.sessions]) {
-    if (session.hasLogin || session.stage !== "open") loop.areAllEstablished = false;
-    if (session.hasLogin && isSilentLogin(session, passedMs)) {
-      loop.counters.refused.startup_timeout += 1;
-      session.abandon("its login did not go on while others waited");
-    } else if (session.stage === "open") sweepOpen(session);
-    else if (loop.nowMs < loop.upgradeUntilMs && (session.stage === "parked" || session.stage === "waiting")) {
-      session.routingSinceMs = loop.nowMs;
-      session.deadlineMs = loop.nowMs + loop.waitTimeoutMs;
-    } else if (session.deadlineMs <= loop.nowMs) expire(session);
-  }
-  closeCancelConnections(loop, loop.nowMs);
-  retryWaitingSessions(loop);
-  placeReaders(loop);
-}
-
-/**
- * Counts the time for which a login has waited for its client. Returns whether it must make room for another. So must
- * one that its server has not finished by the deadline, as when the database is locked or a standby's disk hangs.
- */
-function isSilentLogin(session: Session, passedMs: number): boolean {
-  const { loop, stage, client, isClientsTurn, readable, deadlineMs } = session;
-  if (stage === "open" && readable && deadlineMs <= loop.nowMs && loop.shared.count("waiting") > 0) return true;
-  const awaitsClient = stage === "open" ? isClientsTurn : client.interest & POLL_EVENT.readable;
-  if (!awaitsClient) return false;
-  session.silentMs += Math.min(passedMs, MAX_STEP_MS);
-  const isFull = loop.shared.count("logins") >= loop.table.maxLogins;
-  return session.silentMs > SILENT_LOGIN_MS[isFull ? "noSlotFree" : "slotFree"] && loop.shared.count("waiting") > 0;
-}
-
-function sweepOpen(session: Session): void {
-  const { loop: { nowMs, settings: { stallTimeoutMs, idleTimeoutMs } }, client, server } = session;
-  const isOver = (sinceMs: number, timeoutMs: number): boolean => timeoutMs > 0 && nowMs - sinceMs >= timeoutMs;
-  if (!session.readable && session.deadlineMs <= nowMs) session.releaseLoginSlot();
-  const isFlushed = client.pending === null && server?.pending === null;
-  if (client.hasEnded && isFlushed && isOver(session.lastTrafficMs, HALF_CLOSE_DELAY_MS)) server.endWriting();
-  if (
-    [client, server].some((one) => one?.pending && isOver(one.lastWriteMs, stallTimeoutMs) || one?.hasVanished(nowMs))
-  ) {
-    session.terminate("stalled");
-  } else if (isOver(session.lastTrafficMs, idleTimeoutMs)) {
-    session.terminate("idle");
-  }
-}
-
-/** Acts on a session that has reached the deadline of its stage. */
-function expire(session: Session): void {
-  const { loop, script, stage, connectError, readable } = session;
-  if (script) return session.resume("it took too long");
-  switch (stage) {
-    case "parked":
-      return endUnmovedSession(
-        session,
-        new Error(loop.table.why || readable?.move?.failure || "no server took sessions in time"),
-      );
-    case "opening":
-      // A client that sent nothing is taken for a load balancer's health check and gets no error.
-      if (session.held.length > 0) return refuseClient(session, "startup_timeout");
-      loop.counters.refused.startup_timeout += 1;
-      return session.close();
-    case "waiting": {
-      if (session.awaitsLogin) return refuseClient(session, "logins_full");
-      const isUnreachable = connectError !== "" && loop.table.why === "" && loop.hasLease;
-      return refuseClient(session, isUnreachable ? "unreachable" : "wait_timeout", connectError);
-    }
-    case "connecting":
-      return failConnect(session);
-    default:
-      return session.close();
-  }
-}
-
-function statsOf(loop: Loop, { isDrained }: Listeners): RouterJson {
-  const { table, waiting, hasLease, bytes } = loop;
-  const sessions = [...loop.sessions];
-  return {
-    ...loop.counters,
-    threads: loop.shared.clients(),
-    drained: isDrained,
-    in_contact: hasLease,
-    epoch: table.epoch,
-    why_waiting: hasLease ? table.why || null : "This node has no contact with a majority of the cluster",
-    sessions: sumSessions(
-      sessions.flatMap(({ portKind: port, target }) =>
-        target
-          ? { port, node: target.member, role: target.epoch ? "primary" : "standby", epoch: target.epoch, count: 1 }
-          : []
-      ),
-    ),
-    opening:
-      sessions.filter(({ target, stage }) => !target && !["cancelling", "waiting", "parked"].includes(stage)).length,
-    waiting: waiting.size,
-    cancels: sessions.filter(({ stage }) => stage === "cancelling").length,
-    longest_wait_ms: Math.max(0, ...[...waiting].map(({ routingSinceMs }) => Math.ceil(loop.nowMs - routingSinceMs))),
-    bytes_from_clients: bytes[0] ?? 0,
-    bytes_from_servers: bytes[1] ?? 0,
-  };
-}
-
-function findClients({ sessions, libc }: Loop, backends: readonly string[]): Record<string, string> {
-  const wanted = new Set(backends);
-  const clients: Record<string, string> = {};
-  for (const { target, server, readable, from } of sessions) {
-    if (!target || !server) continue;
-    const pid = (readable?.movedKey ?? readable?.backend)?.pid ?? 0;
-    const [byPid, byPort] = backendKeysOf(target.member, pid, pid === 0 ? libc.ownAddress(server.fd) : target);
-    const key = pid === 0 ? byPort : byPid;
-    if (wanted.has(key)) clients[key] = from.host;
-  }
-  return clients;
-}
-
 const scope = self as unknown as WorkerScope;
-scope.onmessage = ({ data }): void => void runLoop(scope, data);
+scope.onmessage = ({ data }): Promise<void> => runLoop(scope, data);
 scope.postMessage({ kind: "loaded" });

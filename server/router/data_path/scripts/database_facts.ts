@@ -4,7 +4,7 @@
  * @module
  */
 import type { RawText } from "../../../../pg/protocol/mod.ts";
-import { MoveObstacle } from "./exchange.ts";
+import { MoveBlocker } from "./move_blocker.ts";
 
 /** Turns moving off for the cluster, a database, a role or a session. */
 export const MOVE_SETTING = "pgraft.move_sessions";
@@ -15,30 +15,32 @@ export const FUNCTIONS_VERSION = `(select pg_catalog.concat(pg_catalog.count(*),
   where oid operator(pg_catalog.>=) 16384::pg_catalog.oid)`;
 
 /** An unlogged table or sequence. */
-interface UnloggedRelation {
+export interface UnloggedRelation {
   /** With its schema. A sequence that belongs to a table has that table's name. */
   readonly name: string;
   /** As `DATABASE_OID/FILENODE`. */
   readonly files: readonly string[];
   /** 0 if it has no content. */
   readonly bytes: number;
+  /** Whether `pgraft.unlogged_caches` declares that losing its content is harmless. */
   readonly isCache: boolean;
-  /** Roles with a session that could not use it. */
+  /** The logged-in roles that have no permission to use it. */
   readonly barredRoles: readonly string[];
 }
 
-/** What a database holds. It travels as JSON. */
+/** The result of a database search. It travels between nodes as JSON. */
 export interface DatabaseMoveFacts {
   readonly oid: string;
   /** The value of {@linkcode FUNCTIONS_VERSION}. */
   readonly version: string;
   /** The custom settings that its definitions, its defaults and the operator name, in UTF-8. */
   readonly settings: readonly RawText[];
+  /** Whether the operator has declared that list complete, with `pgraft.session_settings_complete`. */
   readonly isListComplete: boolean;
   /** The defaults for {@linkcode MOVE_SETTING}. The empty role stands for all, and a later one overrides an earlier. */
   readonly movePresets: readonly { readonly role: string; readonly value: string }[];
-  /** Each keeps all sessions from moving. */
-  readonly obstacles: readonly MoveObstacle[];
+  /** The blockers that apply to all sessions of the database. */
+  readonly obstacles: readonly MoveBlocker[];
   /** A function that reads `currval`, or another definition; null for none. */
   readonly sequenceReader: string | null;
   /** Whether a function may catch the error that such a read gives after a move. */
@@ -56,21 +58,21 @@ export function isOn(value: string): boolean {
  *
  * @param filled The files that had content when its server stopped; null if that is unknown.
  */
-export function unloggedObstacle(
+export function unloggedBlocker(
   { oid, unlogged }: DatabaseMoveFacts,
   filled: readonly string[] | null,
   user: string,
-): MoveObstacle | null {
-  const counts = ({ barredRoles, isCache }: UnloggedRelation): boolean => !barredRoles.includes(user) && !isCache;
+): MoveBlocker | null {
+  const blocksMove = ({ barredRoles, isCache }: UnloggedRelation): boolean => !barredRoles.includes(user) && !isCache;
   if (filled === null) {
-    const any = unlogged.find(counts);
-    return any ? new MoveObstacle("unlogged", any.name) : null;
+    const relation = unlogged.find(blocksMove);
+    return relation ? new MoveBlocker("unlogged", relation.name) : null;
   }
   for (const file of filled) {
     if (!file.startsWith(`${oid}/`)) continue;
     // A relation that was created or truncated since the inspection has a new file.
     const relation = unlogged.find(({ files }) => files.includes(file));
-    if (!relation || counts(relation)) return new MoveObstacle("unlogged", relation?.name);
+    if (!relation || blocksMove(relation)) return new MoveBlocker("unlogged", relation?.name);
   }
   return null;
 }

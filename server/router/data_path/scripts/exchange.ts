@@ -1,3 +1,9 @@
+/**
+ * The building blocks of scripts: the connection that they use, its errors, and requests in the extended query
+ * protocol. These requests run in a client's session, so they must leave its prepared statements as they were.
+ *
+ * @module
+ */
 import {
   encodeRawMessage,
   encodeValues,
@@ -5,6 +11,7 @@ import {
   type RawMessage,
   type RawText,
 } from "../../../../pg/protocol/mod.ts";
+import { LENGTH_BYTES } from "../wire/framing.ts";
 
 /** The name of the router's own prepared statement. An unnamed one would replace the client's. */
 export const OWN_STATEMENT = "pgraft_router";
@@ -18,7 +25,7 @@ const SYNC_MESSAGE: RawText = encodeRawMessage("S");
 export type RouterScript<T> = Generator<void, T, void>;
 
 /** A script's connection to a client or a server. Its calls throw if the connection is lost. */
-export interface ScriptLine {
+export interface ScriptConnection {
   send(text: RawText): RouterScript<void>;
   receive(): RouterScript<RawMessage>;
   /**
@@ -27,36 +34,38 @@ export interface ScriptLine {
    */
   certificateHash(): RawText | null;
   /** Collects the notifications and parameter changes, which are meant for the client. */
-  readonly others: RawMessage[];
+  readonly asyncMessages: RawMessage[];
 }
 
 /** A connection was lost, or an answer has not come in time. */
-export class NoAnswer extends Error {}
+export class NoResponseError extends Error {}
 
 /** The server has answered with an error. */
-export class ServerRefusal extends Error {
-  override readonly name = "ServerRefusal";
+export class ServerError extends Error {
+  override readonly name = "ServerError";
   /** The SQLSTATE. */
   readonly code: string;
 
   /** `body` is that of the ErrorResponse. */
   constructor(readonly body: RawText) {
-    const field = (letter: string): string => body.split("\0").find((one) => one.startsWith(letter))?.slice(1) ?? "";
+    const field = (letter: string): string =>
+      body.split("\0").find((entry) => entry.startsWith(letter))?.slice(1) ?? "";
     super(field("M"));
     this.code = field("C");
   }
 }
 
-/** `types` has the number of parameters and their types, as the body of ParameterDescription does. */
+/** Encodes a Parse message. `types` has the format of a ParameterDescription's body. */
 export function encodeParse(name: RawText, text: RawText, types: RawText = "\0\0"): RawText {
   return encodeRawMessage("P", `${name}\0${text}\0${types}`);
 }
 
 /** Encodes a statement of the router's own. Unlike a simple query, it can't be more than one statement. */
 export function encodeStatement(text: RawText, parameters: readonly (RawText | null)[] = []): RawText {
-  return encodeParse(OWN_STATEMENT, text) +
-    encodeRawMessage("B", `\0${OWN_STATEMENT}\0\0\0${encodeValues(parameters)}\0\0`) +
-    encodeRawMessage("E", "\0\0\0\0\0") + CLOSE_OWN_STATEMENT;
+  // The unnamed portal, with parameters and results in text format, and no row limit.
+  const bind = encodeRawMessage("B", `\0${OWN_STATEMENT}\0\0\0${encodeValues(parameters)}\0\0`);
+  const execute = encodeRawMessage("E", "\0\0\0\0\0");
+  return encodeParse(OWN_STATEMENT, text) + bind + execute + CLOSE_OWN_STATEMENT;
 }
 
 /**
@@ -67,81 +76,72 @@ const CLOSE_OWN_STATEMENT: RawText = encodeRawMessage("C", `S${OWN_STATEMENT}\0`
 /** In a session whose transactions are deferrable, a query could wait for other sessions without limit. */
 const NOT_DEFERRABLE = encodeStatement("set transaction_deferrable = off");
 
-/** A null value is an empty text. */
+/** Rows in text format. NULL becomes the empty string. */
 export type RawRows = readonly (readonly RawText[])[];
 
 /** The server's answer to one request. */
-export interface ServerAnswer {
+export interface ServerResponse {
   readonly rows: RawRows;
   /** For each statement that was described, the types of its parameters, and its columns unless that has failed. */
   readonly types: RawText[];
   readonly columns: RawText[];
-  readonly error: ServerRefusal | null;
+  readonly error: ServerError | null;
 }
 
 /** Sends a request, and reads its answer. A failure leaves no statement of the router behind. */
-export function* sendRequest(server: ScriptLine, messages: RawText): RouterScript<ServerAnswer> {
-  const answer = yield* exchange(server, NOT_DEFERRABLE + messages);
-  if (answer.error) yield* exchange(server, CLOSE_OWN_STATEMENT);
-  return answer;
+export function* sendRequest(server: ScriptConnection, messages: RawText): RouterScript<ServerResponse> {
+  const response = yield* exchange(server, NOT_DEFERRABLE + messages);
+  if (response.error) yield* exchange(server, CLOSE_OWN_STATEMENT);
+  return response;
 }
 
-function* exchange(server: ScriptLine, messages: RawText): RouterScript<ServerAnswer> {
+/** Sends a request, and returns its rows. Throws the server's error. */
+export function* queryRows(server: ScriptConnection, messages: RawText): RouterScript<RawRows> {
+  const { rows, error } = yield* sendRequest(server, messages);
+  if (error) throw error;
+  return rows;
+}
+
+function* exchange(server: ScriptConnection, messages: RawText): RouterScript<ServerResponse> {
   yield* server.send(messages + SYNC_MESSAGE);
-  const [rows, types, columns]: [RawText[][], RawText[], RawText[]] = [[], [], []];
-  for (let error: ServerRefusal | null = null;;) {
+
+  const rows: RawText[][] = [];
+  const types: RawText[] = [];
+  const columns: RawText[] = [];
+  let error: ServerError | null = null;
+  while (true) {
     const message = yield* server.receive();
-    const { type, body } = message;
-    if (type === "Z") return { rows, types, columns, error };
-    if (type === "t") types.push(body);
-    if (type === "T" || type === "n") columns.push(body);
-    if (type === "D") rows.push(valuesOf(body));
-    if (type === "E") error = new ServerRefusal(body);
-    if (type === "A" || type === "S") server.others.push(message);
+    switch (message.type) {
+      case "Z": // ReadyForQuery
+        return { rows, types, columns, error };
+      case "t": // ParameterDescription
+        types.push(message.body);
+        break;
+      case "T": // RowDescription
+      case "n": // NoData
+        columns.push(message.body);
+        break;
+      case "D": // DataRow
+        rows.push(parseDataRow(message.body));
+        break;
+      case "E": // ErrorResponse
+        error = new ServerError(message.body);
+        break;
+      case "A": // NotificationResponse
+      case "S": // ParameterStatus
+        server.asyncMessages.push(message);
+    }
   }
 }
 
-function valuesOf(body: RawText): RawText[] {
+/** A DataRow has a column count of two bytes. Each value then follows its length, which is -1 for NULL. */
+function parseDataRow(body: RawText): RawText[] {
   const values: RawText[] = [];
-  for (let at = 2; at < body.length;) {
-    const size = Math.max(0, rawIntegerAt(body, at));
-    values.push(body.slice(at + 4, at += 4 + size));
+  let offset = 2;
+  while (offset < body.length) {
+    const start = offset + LENGTH_BYTES;
+    offset = start + Math.max(0, rawIntegerAt(body, offset));
+    values.push(body.slice(start, offset));
   }
   return values;
 }
-
-/** Why a session can't move to another server. Each text completes the phrase "a session that". */
-const MOVE_OBSTACLES = {
-  disabled: "has pgraft.move_sessions off",
-  open_transaction: "does not end its transaction or statement in time",
-  temporary_object: "has a temporary table or another temporary object",
-  cursor: "does not close a cursor with hold in time",
-  advisory_lock: "holds an advisory lock",
-  listener: "listens for notifications, and could miss some",
-  unlogged: "could use an unlogged relation that the change empties",
-  computed_setting: "may have set a setting by a computed name, while pgraft.session_settings_complete is off",
-  backend_state: "may have state in its backend that can't be read",
-  sequence_value: "has used a sequence whose currval() a function may read",
-  prepared_statement: "has a prepared statement that can't be prepared again",
-  defaults: "would get other defaults than at its login",
-  login: "has logged in by a method that the router can't repeat",
-  encrypted: "is encrypted from the client to PostgreSQL",
-  replication: "is a replication connection",
-  too_large: "has more settings or prepared statements than the router reads",
-  unsearched: "is in a database that could not be searched",
-  unreadable: "does not let the router read its state",
-} as const;
-
-/** Why a session can't move. */
-export class MoveObstacle {
-  /** Completes the phrase "a session that". */
-  readonly text: string;
-
-  /** `cause` names the function, relation or setting. */
-  constructor(readonly reason: keyof typeof MOVE_OBSTACLES, readonly cause = "") {
-    this.text = MOVE_OBSTACLES[reason] + (cause === "" ? "" : ` (${cause})`);
-  }
-}
-
-/** A session can't continue on a server, and a retry would not help. */
-export class MoveRefusal extends Error {}

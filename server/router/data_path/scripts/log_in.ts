@@ -1,3 +1,11 @@
+/**
+ * Authenticates the router to a server on behalf of a client: after a move, and when the router terminates TLS.
+ *
+ * With SCRAM and MD5 the router never sees the password. It keeps the client's proof, and a node reveals the role's
+ * stored verifier only for a proof that matches. The two together are enough to answer a new challenge.
+ *
+ * @module
+ */
 import { createHash } from "node:crypto";
 import {
   AUTHENTICATION_CODE,
@@ -22,8 +30,11 @@ import {
   serverFinalOf,
   serverFirstOf,
 } from "../../../../pg/protocol/mod.ts";
-import { MoveRefusal, type RouterScript, type ScriptLine, ServerRefusal } from "./exchange.ts";
+import { type RouterScript, type ScriptConnection, ServerError } from "./exchange.ts";
+import { MoveRefusedError } from "./move_blocker.ts";
 
+/** The size of the code with which an authentication request begins. */
+const CODE_BYTES = 4;
 /** The start of a client's first SCRAM message if it uses channel binding. */
 const BINDING_HEADER = "p=tls-server-end-point,,";
 
@@ -49,10 +60,10 @@ export function credentialOf(
   if (code === AUTHENTICATION_CODE.ok) return { kind: "none" };
   if (message === "") return { kind: "other" };
   if (code === AUTHENTICATION_CODE.password) return { kind: "password", message };
-  if (code === AUTHENTICATION_CODE.md5) return { kind: "md5", salt: request.slice(4), message };
+  if (code === AUTHENTICATION_CODE.md5) return { kind: "md5", salt: request.slice(CODE_BYTES), message };
   const { mechanism, bare } = parseClientFirst(message);
   return code === AUTHENTICATION_CODE.sasl && mechanism === SCRAM.plain
-    ? scramProofOf(bare, serverFirst.slice(4), clientFinal)
+    ? scramProofOf(bare, serverFirst.slice(CODE_BYTES), clientFinal)
     : { kind: "other" };
 }
 
@@ -70,40 +81,65 @@ function md5Response(verifier: string, salt: RawText): RawText {
 
 /**
  * Logs in with the client's own startup packet, and with the credential that it presented to an earlier server. This
- * server applies its own rules, and checks the role's present password and right to log in. Returns the body of
+ * server applies its own rules, and checks the role's current password and LOGIN attribute. Returns the body of
  * BackendKeyData.
  *
- * @throws {ServerRefusal} If the server refuses the login.
+ * @throws {ServerError} If the server refuses the login.
  */
 export function* logInAgain(
-  server: ScriptLine,
+  server: ScriptConnection,
   startup: RawText,
   credential: SessionCredential,
   findVerifier: FindVerifier,
 ): RouterScript<RawText> {
   yield* server.send(startup);
-  for (let [key, isProven] = ["", false];;) {
+
+  let keyData = "";
+  let hasResponded = false;
+  while (true) {
     const message = yield* server.receive();
-    const { type, body } = message;
-    if (type === "Z") return key;
-    if (type === "E") throw new ServerRefusal(body);
-    if (type === "K") key = body;
-    if (type === "S") server.others.push(message);
-    if (type !== "R") continue;
-    const code = rawIntegerAt(body);
-    // Only SCRAM shows that this is the server which the client has logged in to.
-    if (code === AUTHENTICATION_CODE.ok && (isProven || credential.kind !== "scram")) continue;
-    if (code === AUTHENTICATION_CODE.password && credential.kind === "password") {
-      yield* sendResponse(server, credential.message);
-    } else if (code === AUTHENTICATION_CODE.md5 && credential.kind === "md5") {
-      const verifier = yield* findVerifier(credential);
-      // The client has proved only the password that the role had then.
-      if (verifier === null) throw new MoveRefusal("the role's password has changed");
-      yield* sendResponse(server, md5Response(verifier, body.slice(4)));
-    } else if (code === AUTHENTICATION_CODE.sasl && credential.kind === "scram") {
-      yield* finishScramLogin(server, yield* beginScramLogin(server, body), credential, findVerifier);
-    } else throw new MoveRefusal("the server now asks for another method of authentication");
-    isProven = true;
+    switch (message.type) {
+      case "Z": // ReadyForQuery
+        return keyData;
+      case "E": // ErrorResponse
+        throw new ServerError(message.body);
+      case "K": // BackendKeyData
+        keyData = message.body;
+        break;
+      case "S": // ParameterStatus
+        server.asyncMessages.push(message);
+        break;
+      case "R": { // Authentication
+        // SCRAM also authenticates the server, so the server of a SCRAM client may not skip it.
+        const mayAccept = hasResponded || credential.kind !== "scram";
+        if (rawIntegerAt(message.body) === AUTHENTICATION_CODE.ok && mayAccept) break;
+        yield* answerChallenge(server, message.body, credential, findVerifier);
+        hasResponded = true;
+      }
+    }
+  }
+}
+
+/** Answers an authentication request, which must be for the method that the client has used. */
+function* answerChallenge(
+  server: ScriptConnection,
+  request: RawText,
+  credential: SessionCredential,
+  findVerifier: FindVerifier,
+): RouterScript<void> {
+  const code = rawIntegerAt(request);
+  if (code === AUTHENTICATION_CODE.password && credential.kind === "password") {
+    yield* sendResponse(server, credential.message);
+  } else if (code === AUTHENTICATION_CODE.md5 && credential.kind === "md5") {
+    const verifier = yield* findVerifier(credential);
+    // The client has proved only the password that the role had then.
+    if (verifier === null) throw new MoveRefusedError("the role's password has changed");
+    yield* sendResponse(server, md5Response(verifier, request.slice(CODE_BYTES)));
+  } else if (code === AUTHENTICATION_CODE.sasl && credential.kind === "scram") {
+    const login = yield* beginScramLogin(server, request);
+    yield* finishScramLogin(server, login, credential, findVerifier);
+  } else {
+    throw new MoveRefusedError("the server now asks for another method of authentication");
   }
 }
 
@@ -116,11 +152,11 @@ export function isScramRequest({ type, body }: RawMessage): boolean {
  * to the server. The router recovers the client's key from it, and makes a proof of its own with that. The server still
  * decides. Its AuthenticationOk is left for the relay.
  *
- * @throws {ServerRefusal} If the server refuses the login.
+ * @throws {ServerError} If the server refuses the login.
  */
 export function* relayScram(
-  client: ScriptLine,
-  server: ScriptLine,
+  client: ScriptConnection,
+  server: ScriptConnection,
   offer: RawText,
   findVerifier: FindVerifier,
 ): RouterScript<ScramProof> {
@@ -130,13 +166,16 @@ export function* relayScram(
     if (type === "p") return body;
     throw new Error("the client does not follow the SCRAM exchange");
   }
-  const ownHash = client.certificateHash();
-  const mechanisms = `${ownHash ? `${SCRAM.plus}\0` : ""}${SCRAM.plain}\0\0`;
+
+  const routerHash = client.certificateHash();
+  const mechanisms = routerHash ? `${SCRAM.plus}\0${SCRAM.plain}\0\0` : `${SCRAM.plain}\0\0`;
   const { mechanism, header, bare } = parseClientFirst(yield* askClient(encodeAuthentication("sasl", mechanisms)));
-  const isBound = mechanism === SCRAM.plus && header === BINDING_HEADER && ownHash;
+  const isBound = mechanism === SCRAM.plus && header === BINDING_HEADER && routerHash;
   // With `y` a client says that it was offered no channel binding. If it was, this is a downgrade attack.
-  const isUnbound = mechanism === SCRAM.plain && (header === "n,," || header === "y,," && !ownHash);
+  const isUnbound = mechanism === SCRAM.plain && (header === "n,," || (header === "y,," && !routerHash));
   if (!isBound && !isUnbound) throw new Error("SCRAM channel binding negotiation error");
+
+  // The client's challenge needs the role's salt and iteration count, which the server's challenge has.
   const exchange = yield* beginScramLogin(server, offer);
   const serverFirst = serverFirstOf(
     bare,
@@ -144,8 +183,9 @@ export function* relayScram(
     scramAttribute(exchange.serverFirst, "i"),
   );
   const final = yield* askClient(encodeAuthentication("saslContinue", serverFirst));
-  const mismatch = scramMismatch(serverFirst, final, isBound ? header + ownHash : header);
+  const mismatch = scramMismatch(serverFirst, final, isBound ? header + routerHash : header);
   if (mismatch) throw new Error(mismatch);
+
   const proof = scramProofOf(bare, serverFirst, final);
   const keys = yield* finishScramLogin(server, exchange, proof, findVerifier);
   yield* client.send(encodeAuthentication("saslFinal", serverFinalOf(proof, keys)));
@@ -160,12 +200,13 @@ interface ScramLogin {
   readonly binding: RawText;
 }
 
-function* beginScramLogin(server: ScriptLine, offer: RawText): RouterScript<ScramLogin> {
+function* beginScramLogin(server: ScriptConnection, offer: RawText): RouterScript<ScramLogin> {
   const hash = server.certificateHash();
   if (hash !== null && !(hash && offer.includes(SCRAM.plus))) {
     throw new Error("the server offers no channel binding; somebody may be between it and the router");
   }
-  const [mechanism, header] = hash ? [SCRAM.plus, BINDING_HEADER] : [SCRAM.plain, "n,,"];
+  const mechanism = hash ? SCRAM.plus : SCRAM.plain;
+  const header = hash ? BINDING_HEADER : "n,,";
   const bare = `n=,r=${createScramNonce()}`;
   const first = `${mechanism}\0${rawInteger(header.length + bare.length)}${header}${bare}`;
   const serverFirst = yield* askServer(server, first, AUTHENTICATION_CODE.saslContinue);
@@ -174,7 +215,7 @@ function* beginScramLogin(server: ScriptLine, offer: RawText): RouterScript<Scra
 
 /** If the client's proof is wrong, this sends a wrong one too, so that the server refuses and logs the login. */
 function* finishScramLogin(
-  server: ScriptLine,
+  server: ScriptConnection,
   { bare, serverFirst, binding }: ScramLogin,
   proof: ScramProof,
   findVerifier: FindVerifier,
@@ -187,14 +228,14 @@ function* finishScramLogin(
   throw new Error("the server does not know the role's password");
 }
 
-function* askServer(server: ScriptLine, response: RawText, expectedCode: number): RouterScript<RawText> {
+function* askServer(server: ScriptConnection, response: RawText, expectedCode: number): RouterScript<RawText> {
   yield* sendResponse(server, response);
   const { type, body } = yield* server.receive();
-  if (type === "E") throw new ServerRefusal(body);
-  if (type === "R" && rawIntegerAt(body) === expectedCode) return body.slice(4);
+  if (type === "E") throw new ServerError(body);
+  if (type === "R" && rawIntegerAt(body) === expectedCode) return body.slice(CODE_BYTES);
   throw new Error("the server does not follow the SCRAM exchange");
 }
 
-function sendResponse(server: ScriptLine, body: RawText): RouterScript<void> {
+function sendResponse(server: ScriptConnection, body: RawText): RouterScript<void> {
   return server.send(encodeRawMessage("p", body));
 }

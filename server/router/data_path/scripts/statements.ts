@@ -5,20 +5,21 @@
  * @module
  */
 import { decodeRawText, encodeRawMessage, rawInteger, type RawText } from "../../../../pg/protocol/mod.ts";
-import { type FrontendParser, STAND_IN } from "../wire/parsers.ts";
+import { PLACEHOLDER_COLUMN } from "../wire/backend_parser.ts";
+import type { FrontendParser } from "../wire/frontend_parser.ts";
 import { MAY_BE_FETCH } from "../wire/sql_patterns.ts";
 import {
   encodeParse,
   encodeStatement,
-  MoveObstacle,
   type RawRows,
   type RouterScript,
-  type ScriptLine,
+  type ScriptConnection,
   sendRequest,
 } from "./exchange.ts";
+import { MoveBlocker } from "./move_blocker.ts";
 
-/** Finds the ID of a stale statement's stand-in in its error. Its description has none. */
-export const STALE_STATEMENT: RegExp = new RegExp(`${STAND_IN}(?: (.{36}))?`);
+/** Finds the ID of a stale statement's placeholder in its error. Its description has none. */
+export const STALE_STATEMENT: RegExp = new RegExp(`${PLACEHOLDER_COLUMN}(?: (.{36}))?`);
 /** A server reads no more while its answers are not read, so a request describes only this many statements. */
 const BATCH_SIZE = 64;
 const BYTEA_OID = 17;
@@ -28,11 +29,13 @@ const STALE_CLASSES = /^(?:0A|22|3F|42)/;
 const TIMED_CONSTANT = /['$[({,"\d]\s*(?:now|today|tomorrow|yesterday)\b(?!\()|\be'[^']*\\\w|\bu&'/i;
 /** A constant whose meaning may depend on the session's style of dates or strings. */
 const STYLED_CONSTANT = /'[^'\d\\]*[\d\\]|\$\D|(?<!is |not )\bnull\b/i;
+/** A constant of plain words, which no style affects. */
+const PLAIN_CONSTANT = /'[a-z_ ]{3,}'/gi;
 /** PostgreSQL keeps the whole query that held a PREPARE, and nothing else in it may run again. */
 const LONE_PREPARE = /^\s*prepare\s[^;]*(?:;\s*)?$/i;
 
 /** Timeouts for the rest of a request, so that the client waits for no lock and no long query. */
-export const LIMITS: RawText = encodeStatement(
+export const SET_TIMEOUTS: RawText = encodeStatement(
   `select where pg_catalog.concat(pg_catalog.set_config('lock_timeout', '200ms', true),
   pg_catalog.set_config('statement_timeout', '3s', true)) is null`,
 );
@@ -50,35 +53,47 @@ export interface SessionStatement {
 }
 
 /** Reads a session's statements from the rows of its state. Those of PREPARE come first: others may execute them. */
-export function statementsOf(rows: RawRows, hasNewStyle: boolean): SessionStatement[] | MoveObstacle {
-  const statements = ["sql", "protocol"].flatMap((first) => rows.filter(([kind]) => kind === first))
-    .map(([kind, name = "", text = ""]) => ({ name, text, isSql: kind === "sql" }));
-  const altered = statements.find(({ text, isSql }) =>
-    (isSql ? !LONE_PREPARE.test(text) : MAY_BE_FETCH.test(text)) || TIMED_CONSTANT.test(text) ||
-    hasNewStyle && STYLED_CONSTANT.test(text.replaceAll(/'[a-z_ ]{3,}'/gi, ""))
-  );
-  return altered ? new MoveObstacle("prepared_statement", decodeRawText(altered.name)) : statements;
+export function statementsOf(rows: RawRows, hasStyleChanged: boolean): SessionStatement[] | MoveBlocker {
+  const rowsOf = (wanted: string): RawRows => rows.filter(([kind]) => kind === wanted);
+  const statements = [...rowsOf("sql"), ...rowsOf("protocol")].map(([kind, name = "", text = ""]) => ({
+    name,
+    text,
+    isSql: kind === "sql",
+  }));
+  const unsafe = statements.find((statement) => !canPrepareAgain(statement, hasStyleChanged));
+  return unsafe ? new MoveBlocker("prepared_statement", decodeRawText(unsafe.name)) : statements;
+}
+
+/** Whether preparing a statement's text again has no side effect, and gives it the same meaning. */
+function canPrepareAgain({ text, isSql }: SessionStatement, hasStyleChanged: boolean): boolean {
+  if (isSql && !LONE_PREPARE.test(text)) return false;
+  if (!isSql && MAY_BE_FETCH.test(text)) return false;
+  if (TIMED_CONSTANT.test(text)) return false;
+  return !hasStyleChanged || !STYLED_CONSTANT.test(text.replaceAll(PLAIN_CONSTANT, ""));
 }
 
 /**
  * Returns the statements as a server describes them, each after the messages that `before` gives for it.
  *
- * @throws {ServerRefusal} If that fails for another reason than a stale statement. Most drivers leave an unnamed
+ * @throws {ServerError} If that fails for another reason than a stale statement. Most drivers leave an unnamed
  * statement behind that they never use again, so that one counts as stale after any failure.
  */
 function* describeStatements(
-  server: ScriptLine,
+  server: ScriptConnection,
   statements: readonly SessionStatement[],
   before: (statement: SessionStatement) => RawText = () => "",
 ): RouterScript<SessionStatement[]> {
   const described: SessionStatement[] = [];
-  for (let size = BATCH_SIZE; described.length < statements.length;) {
+  let size = BATCH_SIZE;
+  while (described.length < statements.length) {
     const batch = statements.slice(described.length, described.length + size);
-    const messages = batch.map((one) => before(one) + encodeRawMessage("D", `S${one.name}\0`));
-    const { types, columns, error } = yield* sendRequest(server, LIMITS + messages.join(""));
-    // An error skips the rest of the batch.
+    const messages = batch.map((statement) => before(statement) + encodeRawMessage("D", `S${statement.name}\0`));
+    const { types, columns, error } = yield* sendRequest(server, SET_TIMEOUTS + messages.join(""));
+
+    // An error skips the rest of the batch. The failed statement is the first without columns.
+    const reached = batch.slice(0, columns.length + 1);
     described.push(
-      ...batch.slice(0, columns.length + 1).map((one, at) => ({ ...one, types: types[at], columns: columns[at] })),
+      ...reached.map((statement, index) => ({ ...statement, types: types[index], columns: columns[index] })),
     );
     if (error && described.at(-1)?.name !== "" && !STALE_CLASSES.test(error.code)) throw error;
     size = error ? 1 : BATCH_SIZE;
@@ -88,19 +103,25 @@ function* describeStatements(
 
 /** Describes the named statements, and that of the last Parse without a name, whose body may be cut or empty. */
 export function* describeSession(
-  server: ScriptLine,
+  server: ScriptConnection,
   named: readonly SessionStatement[],
   { unnamed: parse, hasFetched }: FrontendParser,
 ): RouterScript<SessionStatement[]> {
   const [, text = "", rest] = parse.split("\0", 3);
   // A part of a statement could be valid, and mean something else.
   const unnamed = { name: "", text: rest === undefined ? "no statement" : text, isSql: false };
-  const described = yield* describeStatements(server, parse && !hasFetched ? [...named, unnamed] : named);
+  if (hasFetched) {
+    // Describing a FETCH can crash the server, so the unnamed statement counts as stale.
+    const described = yield* describeStatements(server, named);
+    return [...described, { ...unnamed, types: guessTypes(text) }];
+  }
+
+  const described = yield* describeStatements(server, parse ? [...named, unnamed] : named);
   // Without a description of its parameters, the server does not have the unnamed statement.
-  return hasFetched ? [...described, { ...unnamed, types: guessTypes(text) }] : described.filter(({ types }) => types);
+  return described.filter(({ types }) => types);
 }
 
-/** Parameters that take the values of a client's Bind in either format, so that it gets as far as the stand-in's error. */
+/** Returns parameter types that accept a client's Bind in either format, so that it reaches the placeholder's error. */
 function guessTypes(text: RawText): RawText {
   const count = text.matchAll(/\$(\d{1,4})/g).reduce((most, [, number]) => Math.max(most, Number(number)), 0);
   return rawInteger(count, 2) + rawInteger(BYTEA_OID).repeat(count);
@@ -108,21 +129,24 @@ function guessTypes(text: RawText): RawText {
 
 /** Prepares described statements again. A stale one keeps its name, which the client may still deallocate. */
 export function* restoreStatements(
-  server: ScriptLine,
+  server: ScriptConnection,
   statements: readonly SessionStatement[],
-): RouterScript<MoveObstacle | null> {
+): RouterScript<MoveBlocker | null> {
   const restored = yield* describeStatements(
     server,
     statements,
     ({ name, text, isSql, types }) => isSql ? encodeStatement(text) : encodeParse(name, text, types),
   );
-  const stale = statements.filter(({ types, columns }, at) =>
-    columns === undefined || columns !== restored[at]?.columns || types !== restored[at]?.types
+  const stale = statements.filter(({ types, columns }, index) =>
+    columns === undefined || columns !== restored[index]?.columns || types !== restored[index]?.types
   );
-  const standIns = yield* describeStatements(server, stale, ({ name, types }) => {
-    const standIn = `select '${STAND_IN} ${crypto.randomUUID()}'::pg_catalog.text::pg_catalog.int4 as "${STAND_IN}"`;
-    return encodeRawMessage("C", `S${name}\0`) + encodeParse(name, standIn, types);
+
+  // A placeholder fails when it is executed. loop/move_errors.ts rewrites that error for the client.
+  const placeholders = yield* describeStatements(server, stale, ({ name, types }) => {
+    const placeholder =
+      `select '${PLACEHOLDER_COLUMN} ${crypto.randomUUID()}'::pg_catalog.text::pg_catalog.int4 as "${PLACEHOLDER_COLUMN}"`;
+    return encodeRawMessage("C", `S${name}\0`) + encodeParse(name, placeholder, types);
   });
-  const lost = standIns.find(({ columns }) => columns === undefined);
-  return lost ? new MoveObstacle("prepared_statement", decodeRawText(lost.name)) : null;
+  const lost = placeholders.find(({ columns }) => columns === undefined);
+  return lost ? new MoveBlocker("prepared_statement", decodeRawText(lost.name)) : null;
 }

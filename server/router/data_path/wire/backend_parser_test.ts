@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { BackendParser } from "./parsers.ts";
+import { BackendParser } from "./backend_parser.ts";
 
 function message(type: string, body: readonly number[] | string): number[] {
   const bytes = typeof body === "string" ? [...new TextEncoder().encode(body)] : body;

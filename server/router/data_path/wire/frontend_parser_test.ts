@@ -1,6 +1,7 @@
 import { assertEquals } from "@std/assert";
 import { bytesOfRawText, encodeRawMessage } from "../../../../pg/protocol/mod.ts";
-import { BackendParser, FrontendParser } from "./parsers.ts";
+import { BackendParser } from "./backend_parser.ts";
+import { FrontendParser } from "./frontend_parser.ts";
 
 const PIECE_SIZES = [1, 7, 100_000];
 
@@ -69,7 +70,7 @@ Deno.test("the last unnamed statement is kept until a simple query replaces it",
 
 /** The names that were noted, and the words by their cause or else their kind. */
 function summaryOf({ notes }: FrontendParser): string {
-  return [...notes?.settings ?? [], ...[...notes?.words ?? []].map(([kind, cause]) => cause || kind)].join(", ");
+  return [...notes?.settings ?? [], ...[...notes?.markers ?? []].map(([kind, cause]) => cause || kind)].join(", ");
 }
 
 const HEADER = `/* ${"a long comment ".repeat(20)} */${" ".repeat(200)}`;

@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { type ProxyHeader, readProxyHeader } from "./startup.ts";
+import { type ProxyHeader, readProxyHeader } from "./proxy_header.ts";
 
 const SIGNATURE = [13, 10, 13, 10, 0, 13, 10, 81, 85, 73, 84, 10];
 

@@ -1,5 +1,5 @@
 /**
- * The words by which SQL may leave something in a backend that PostgreSQL does not list. The router looks for them in
+ * The markers of SQL that may leave state in a backend which PostgreSQL does not list. The router looks for them in
  * clients' statements, and PostgreSQL in the definitions of a database.
  *
  * Nothing is parsed, so strings and comments count as code. Two forms are understood, `SET a.b =` and
@@ -36,79 +36,90 @@ export const NAME_PATTERNS: readonly string[] = [
 const STATEFUL_FUNCTIONS =
   "setseed dblink_connect pg_replication_origin_session_setup pg_backup_start set_session_auth set_user isn_weak";
 
-/** What a word may mean. */
-export type WordKind =
+/** What a marker indicates. */
+export type MarkerKind =
   /** An effect that can be neither read nor repeated. */
   | "command"
   /** A setting whose name is not known. */
   | "computed"
   /** A read of `currval` or `lastval`, which matters in a stored definition. */
   | "sequence"
-  /** A change of how constants are read: one that PostgreSQL does not report, and one that it does. */
+  /** A change of how literals are parsed, which PostgreSQL does not report to the client. */
   | "hidden_style"
+  /** Such a change that it does report. */
   | "style"
+  /** A PREPARE command. */
   | "prepare";
 
-/** A statement has a word if all its patterns match. */
-export type Word = readonly [kind: WordKind, cause: string, ...patterns: string[]];
+/** A statement has a marker if all of the marker's patterns match. */
+interface SqlMarker {
+  readonly kind: MarkerKind;
+  /** What the user is told; empty if the kind says it all. */
+  readonly cause: string;
+  /** The database search uses the first as a prefilter. */
+  readonly patterns: readonly string[];
+}
 
-export const WORDS: readonly Word[] = [
-  ...STATEFUL_FUNCTIONS.split(" ").map((name): Word => [
-    "command",
-    `${name}()`,
-    String.raw`\b${name}(?:_u)? (?:\(|${COMMENT})`,
-  ]),
-  ["command", "LOAD", String.raw`${START}load (?:e?'|\$|${COMMENT})`],
-  ["command", "SET seed", String.raw`${START}${SET}seed\b|\bset_config \( e?'+seed'`],
-  ["computed", "", String.raw`\bset_config(?:_by_name)?\b(?! \( e?(?:'${NAME}+'|''${NAME}+'') (?::: ${NAME}+ )?,)`],
-  ["computed", "", EXECUTE, `${DYNAMIC_SET}(?!${LITERAL_TARGET})`],
-  // A literal name may be a template.
-  [
-    "computed",
-    "",
+function marker(kind: MarkerKind, patterns: readonly string[], cause = ""): SqlMarker {
+  return { kind, cause, patterns };
+}
+
+export const SQL_MARKERS: readonly SqlMarker[] = [
+  ...STATEFUL_FUNCTIONS.split(" ").map((name) =>
+    marker("command", [String.raw`\b${name}(?:_u)? (?:\(|${COMMENT})`], `${name}()`)
+  ),
+  marker("command", [String.raw`${START}load (?:e?'|\$|${COMMENT})`], "LOAD"),
+  marker("command", [String.raw`${START}${SET}seed\b|\bset_config \( e?'+seed'`], "SET seed"),
+  // set_config(name, …), where the name is not a string literal.
+  marker("computed", [String.raw`\bset_config(?:_by_name)?\b(?! \( e?(?:'${NAME}+'|''${NAME}+'') (?::: ${NAME}+ )?,)`]),
+  // EXECUTE 'SET ' || name
+  marker("computed", [EXECUTE, `${DYNAMIC_SET}(?!${LITERAL_TARGET})`]),
+  // EXECUTE replace('SET a.b = …', …), where a literal name may be a template.
+  marker("computed", [
     EXECUTE,
     String.raw`set_config(?! \([^,()]*,(?:[^,()]|\([^()]*\))*, true \))|['$;] set[\s] (?:session[\s] )?${PART} \.`,
     String.raw`(?:replace|overlay|translate) \(`,
-  ],
-  ["sequence", "", String.raw`\b(?:curr|last)val (?:\(|${COMMENT})`],
-  ["hidden_style", "", "timezone_abbreviations|array_nulls|transform_null_equals|lc_monetary"],
-  ["style", "", String.raw`(?:${SET}|set_config \( ')(?:datestyle|intervalstyle|time zone|standard_conforming)`],
-  ["prepare", "", String.raw`\bprepare\b`],
+  ]),
+  marker("sequence", [String.raw`\b(?:curr|last)val (?:\(|${COMMENT})`]),
+  marker("hidden_style", ["timezone_abbreviations|array_nulls|transform_null_equals|lc_monetary"]),
+  marker("style", [String.raw`(?:${SET}|set_config \( ')(?:datestyle|intervalstyle|time zone|standard_conforming)`]),
+  marker("prepare", [String.raw`\bprepare\b`]),
 ];
 
-/** A part of each word and form. Every statement is tested for these, and most have none. */
-export const CLUES: RegExp =
+/** A cheap test that every client statement gets. Only the few that match it are searched for markers and names. */
+export const MARKER_PREFILTER: RegExp =
   /(?:\b|\\[nrt])(?:(?:re)?set|load|execute|prepare)|set_config|_setting|dblink_|_setup|pg_backup|isn_weak|zone_abb|_null|lc_mon/i;
 
 /**
- * PostgreSQL crashes when it describes a FETCH whose cursor is closed. After a comment, the word may be the first.
+ * Matches a statement that may be a FETCH, possibly after a comment. The router must not describe one: PostgreSQL
+ * crashes when it describes a FETCH whose cursor is closed.
  */
 export const MAY_BE_FETCH: RegExp =
   /^(?![\s\0]*(?!fetch)\w)(?:[^]*[\0\n\r;/])?[ \t\f\v]*fetch\b(?! (?:first|next) [\w$]+ rows? only)/i;
 
-/** A pattern as PostgreSQL takes it. */
+/** Translates a pattern to PostgreSQL's syntax. */
 export function patternForServer(pattern: string): string {
   return pattern.replaceAll(" ", '[\\s"]*').replaceAll("\\b", "\\y");
 }
 
-/** A pattern for {@linkcode foldSql}'s result, in which no gap is longer than one character, nor is U+00A0 one. */
+/** Compiles a pattern for the output of {@linkcode foldSql}. It avoids `\s`, which would also match U+00A0. */
 function compile(pattern: string, flags = ""): RegExp {
   return new RegExp(pattern.replaceAll(" ", "[ \\n]?").replaceAll("\\s", " \\n"), flags);
 }
 
-const COMPILED_WORDS = WORDS.map(([kind, cause, ...patterns]) => ({
+const COMPILED_MARKERS = SQL_MARKERS.map(({ kind, cause, patterns }) => ({
   kind,
   cause,
-  patterns: patterns.map((one) => compile(one)),
+  patterns: patterns.map((pattern) => compile(pattern)),
 }));
-const COMPILED_NAMES = NAME_PATTERNS.map((one) => compile(one, "g"));
+const COMPILED_NAMES = NAME_PATTERNS.map((pattern) => compile(pattern, "g"));
 
 /** Lowers ASCII letters only, as PostgreSQL does. */
 export function lowerAscii(text: RawText): RawText {
   return /[\xc0-\xde]/.test(text) ? text.replaceAll(/[A-Z]+/g, (word) => word.toLowerCase()) : text.toLowerCase();
 }
 
-/** Lowers a text, and makes one character of each gap: a line feed if it had one, and else a space. */
+/** Lowercases SQL, and collapses each run of white space and quotes: to a line feed if it had one, else to a space. */
 export function foldSql(text: RawText): RawText {
   // In an escape string, these sequences separate words.
   const unescaped = lowerAscii(text).replaceAll(/\\[nrt]/g, "\n");
@@ -116,15 +127,15 @@ export function foldSql(text: RawText): RawText {
 }
 
 /**
- * The words in a folded text, with their causes. A long statement arrives in pieces, so `matched` collects the patterns
+ * The markers in a folded text, with their causes. A long statement arrives in pieces, so `matched` collects the patterns
  * that any of its pieces has matched.
  */
-export function findWords(text: RawText, matched: Set<RegExp>): Map<WordKind, string> {
-  for (const { patterns } of COMPILED_WORDS) {
+export function findMarkers(text: RawText, matched: Set<RegExp>): Map<MarkerKind, string> {
+  for (const { patterns } of COMPILED_MARKERS) {
     for (const pattern of patterns) if (pattern.test(text)) matched.add(pattern);
   }
-  const found = COMPILED_WORDS.filter(({ patterns }) => patterns.every((one) => matched.has(one)));
-  return new Map(found.map(({ kind, cause }) => [kind, cause]));
+  const markers = COMPILED_MARKERS.filter(({ patterns }) => patterns.every((pattern) => matched.has(pattern)));
+  return new Map(markers.map(({ kind, cause }) => [kind, cause]));
 }
 
 /** The names that the two forms give in a folded text. */

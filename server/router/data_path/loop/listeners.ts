@@ -1,0 +1,111 @@
+/**
+ * The router's listening sockets. Only the first loop has any: it accepts every client, hands it to the least loaded
+ * loop, and requests more threads as the number of clients grows.
+ *
+ * @module
+ */
+import { messageOf } from "../../../../base/mod.ts";
+import { POLL_EVENT, type Socket } from "../io/sockets.ts";
+import { MAX_CLIENTS_IN_STARTUP, startSession } from "./client_startup.ts";
+import { type HandedClient, PORT_KINDS, type PortKind } from "./shared_state.ts";
+import type { Loop } from "./state.ts";
+
+/** The maximum number of accepts in a row, so that other sockets are served too. */
+const MAX_ACCEPTS = 64;
+/** How long accepting pauses when file descriptors run out. */
+const PAUSE_MS = 100;
+/** Above this many clients per loop, another thread is requested. */
+const CLIENTS_PER_LOOP = 4;
+
+/** The read-write and read-only ports of a loop. */
+export class Listeners {
+  isDrained = false;
+  /** When accepting resumes after file descriptors ran out; 0 if it is not paused. */
+  pausedUntilMs = 0;
+  /** The bound ports. If port 0 is configured, the first assigned port is reused after a drain. */
+  readonly ports: Record<PortKind, number | null> = { read_write: null, read_only: null };
+  readonly #sockets: Socket[] = [];
+  /** The number of loops when another was last requested. */
+  #loopsAtLastRequest = 0;
+
+  constructor(private readonly loop: Loop) {}
+
+  open(): void {
+    const { libc, poller, settings } = this.loop;
+    for (const portKind of PORT_KINDS) {
+      const address = settings.listen[portKind];
+      if (address === null) continue;
+      const fd = libc.listen({ host: address.host, port: this.ports[portKind] ?? address.port });
+      this.ports[portKind] = libc.ownAddress(fd).port;
+      this.#sockets.push(poller.add(fd, POLL_EVENT.readable, () => this.#accept(portKind, fd)));
+    }
+  }
+
+  close(): void {
+    for (const socket of this.#sockets.splice(0)) this.loop.poller.remove(socket);
+  }
+
+  /**
+   * Closes or reopens the ports. If another process has taken one, the router stays drained until the operator retries.
+   */
+  setDrained(isDrained: boolean): void {
+    if (this.isDrained === isDrained) return;
+    this.isDrained = isDrained;
+    if (isDrained) {
+      // Closing a port would reset the clients in its backlog.
+      for (const socket of this.#sockets) socket.onEvents(POLL_EVENT.readable);
+      return this.close();
+    }
+    try {
+      this.open();
+    } catch (error) {
+      this.setDrained(true);
+      this.loop.log("warning", "The router can't listen again", { reason: messageOf(error) });
+    }
+  }
+
+  resumeIfDue(): void {
+    if (this.loop.nowMs < this.pausedUntilMs) return;
+    this.pausedUntilMs = 0;
+    for (const socket of this.#sockets) socket.watch(POLL_EVENT.readable);
+  }
+
+  #accept(portKind: PortKind, listener: number): void {
+    const loop = this.loop;
+    for (let left = MAX_ACCEPTS; left > 0; left--) {
+      const accepted = loop.libc.accept(listener);
+      if (accepted === null) return;
+      if (accepted === "full") {
+        // Without a pause, epoll would report the same pending client again and again.
+        this.pausedUntilMs = loop.nowMs + PAUSE_MS;
+        for (const socket of this.#sockets) socket.watch(0);
+        return loop.log("warning", "Too many open files: the router pauses accepting clients");
+      }
+      this.#assign({ portKind, ...accepted });
+    }
+  }
+
+  #assign(client: HandedClient): void {
+    const { loop } = this;
+    const { shared, settings, libc } = loop;
+    const clients = shared.clients().reduce((sum, count) => sum + count, 0);
+    if (clients >= settings.maxConnections + MAX_CLIENTS_IN_STARTUP) {
+      loop.counters.refused.too_many += 1;
+      libc.call.close(client.fd);
+      return;
+    }
+
+    const index = shared.assignClient();
+    if (index === loop.index) startSession(loop, client);
+    else {
+      shared.hand(index, client);
+      libc.call.eventfd_write(shared.wakeFd(index), 1n);
+    }
+
+    const loops = shared.loops();
+    const needsThread = clients >= loops * CLIENTS_PER_LOOP && loops < settings.threads;
+    if (!needsThread || this.#loopsAtLastRequest === loops) return;
+    this.#loopsAtLastRequest = loops;
+    loop.emit({ kind: "needs_thread" });
+  }
+}

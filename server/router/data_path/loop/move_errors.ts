@@ -1,0 +1,64 @@
+/**
+ * Rewrites the errors that a move causes. A move can't keep a backend's `currval`, or a prepared statement that no
+ * longer fits the schema. Most clients never notice. One that does gets an error that its driver recovers from, or is
+ * disconnected with the reason.
+ *
+ * @module
+ */
+import { encodeRawMessage, rawIntegerAt, type RawText, rawTextOf } from "../../../../pg/protocol/mod.ts";
+import { STALE_STATEMENT } from "../scripts/statements.ts";
+import { type ClientRefusal, encodeClientRefusal } from "../wire/startup.ts";
+import type { ReadableSession } from "./readable_session.ts";
+
+/** The routine field of PostgreSQL's error that `currval` or `lastval` is not defined yet. */
+const NO_SEQUENCE_VALUE = /\0C55000\0[^]*\0R(?:currval_oid|lastval)\0/;
+
+/** Ends a moved session that asks for a sequence's value. */
+const LOST_SEQUENCE_VALUE = {
+  code: "57P01",
+  message: "pgraft: this session has moved to another server, which does not have its currval() and lastval()",
+  hint: "Connect again. Earlier statements have had their effect.",
+} as const;
+
+/** Ends a moved session whose client uses a stale statement a second time, or asks for its description. */
+const LOST_STATEMENT: ClientRefusal = {
+  code: "57P01",
+  message:
+    "pgraft: this session has moved to another server, where one of its statements could not be prepared as it was",
+  hint: LOST_SEQUENCE_VALUE.hint,
+};
+
+const MAX_STALE_ERRORS = 1000;
+
+/** Drivers know this error by its code and routine, and prepare the statement again. */
+const STALE_PLAN = encodeRawMessage(
+  "E",
+  "SERROR\0VERROR\0C0A000\0Mcached plan must not change result type\0" +
+    "DThe statement no longer fitted the schema when the session moved to another server.\0RRevalidateCachedQuery\0\0",
+);
+
+/** Replaces those errors in a server's response. If `isFatal`, the text ends with a FATAL error. */
+export function amendResponse(
+  { staleErrors, backend }: ReadableSession,
+  response: RawText,
+): { text: RawText; isFatal: boolean } {
+  let text = "";
+  let copied = 0;
+  for (const start of backend.suspects?.splice(0) ?? []) {
+    const message = response.slice(start, start + 1 + rawIntegerAt(response, start + 1));
+    const stale = STALE_STATEMENT.exec(message);
+    if (!stale && !NO_SEQUENCE_VALUE.test(message)) continue;
+    text += response.slice(copied, start);
+
+    // Each statement gets one recoverable error. A driver that does not prepare it again would fail forever.
+    const statementId = stale?.[1];
+    if (!statementId || staleErrors.includes(statementId) || staleErrors.length >= MAX_STALE_ERRORS) {
+      const error = encodeClientRefusal(stale ? LOST_STATEMENT : LOST_SEQUENCE_VALUE);
+      return { text: text + rawTextOf(error), isFatal: true };
+    }
+    staleErrors.push(statementId);
+    text += STALE_PLAN;
+    copied = start + message.length;
+  }
+  return { text: text + response.slice(copied), isFatal: false };
+}

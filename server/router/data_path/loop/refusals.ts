@@ -1,0 +1,106 @@
+/**
+ * Refuses a client before its login. A driver displays an ErrorResponse only at certain points of the protocol, so the
+ * router may first have to decline encryption or complete a TLS handshake.
+ *
+ * @module
+ */
+import { ENCRYPTION_ANSWER, POLL_EVENT } from "../io/sockets.ts";
+import type { RouterScript } from "../scripts/exchange.ts";
+import type { ClientRefusalReason } from "../stats.ts";
+import { type ClientRefusal, encodeClientRefusal, parseFirstPacket } from "../wire/startup.ts";
+import type { Session } from "./state.ts";
+
+/** Counts and logs a refusal, sends the error and closes the session. */
+export function refuseClient(session: Session, reason: ClientRefusalReason, detail = ""): void {
+  const { loop, client, held } = session;
+  loop.counters.refused[reason] += 1;
+  const refusal = refusalOf(session, reason, detail);
+  session.log("info", "The router refused a client", { door: session.portKind, reason, detail: refusal.message });
+  session.leaveWaitingRoom();
+
+  if (session.asksEncryption && !session.server) {
+    // The router has no certificate, so the client can display an error only after its request is declined.
+    if (client.sendAtOnce(Uint8Array.of(ENCRYPTION_ANSWER.none))) refuseAfterStartup(session, refusal);
+    else session.close();
+    return;
+  }
+
+  const isPassthroughHandshake = parseFirstPacket(held).kind === "tls" && !session.hasTls;
+  if (isPassthroughHandshake && reason !== "startup_timeout" && loop.poller.openssl.hasCertificates) {
+    return session.run("negotiating", refuseInsideTls(session, refusal));
+  }
+
+  client.send(encodeClientRefusal(refusal));
+  session.close();
+}
+
+/** Keeps the error until the client has sent its startup packet. */
+function refuseAfterStartup(session: Session, refusal: ClientRefusal): void {
+  session.enter("refusing");
+  session.held = encodeClientRefusal(refusal);
+  session.client.watch(POLL_EVENT.readable);
+}
+
+/** Completes a handshake that was meant for a server, so that the router can send the error. */
+function* refuseInsideTls(session: Session, refusal: ClientRefusal): RouterScript<void> {
+  yield* session.client.handshake(session.held);
+  refuseAfterStartup(session, refusal);
+}
+
+function refusalOf({ loop, portKind }: Session, reason: ClientRefusalReason, detail: string): ClientRefusal {
+  const { settings, table } = loop;
+  const retryHint = "Try again; pgraft ctl status shows the cluster.";
+  switch (reason) {
+    case "wait_timeout": {
+      const what = portKind === "read_write" ? "no primary takes sessions" : "no node can be read";
+      const why = loop.hasLease || table.isRejected
+        ? table.why
+        : "this node has no contact with a majority of the cluster";
+      const because = why === "" ? "" : `: ${why}`;
+      const message = `pgraft: ${what}${because}`;
+      return { code: "57P03", message, hint: retryHint };
+    }
+    case "waiting_full":
+      return {
+        code: "53300",
+        message: `pgraft: ${settings.maxWaiting} sessions wait already, or half as many from this address`,
+        hint: `${retryHint} The limit is max_waiting in [router].`,
+      };
+    case "logins_full":
+      return {
+        code: "53300",
+        message: `pgraft: ${table.maxLogins} sessions are logging in already, or half as many from this address`,
+        hint: `${retryHint} The limit is max_logins in [router].`,
+      };
+    case "too_many":
+      return {
+        code: "53300",
+        message: `pgraft: there are ${settings.maxConnections} sessions already`,
+        hint: "The limit is max_connections in [router].",
+      };
+    case "unreachable":
+      return { code: "08006", message: `pgraft: ${detail}`, hint: retryHint };
+    case "not_allowed":
+      return {
+        code: "28000",
+        message: detail,
+        hint: "The router checks the client's address and its own against the rules in pgraft ctl hba list.",
+      };
+    case "no_certificate":
+      return {
+        code: "57P03",
+        message: "pgraft: the router cannot terminate TLS: it has no usable certificate",
+        hint: "Check tls_cert in [postgresql] and that OpenSSL 3 is installed, then restart the router.",
+      };
+    case "bad_startup":
+      return { code: "08P01", message: `pgraft: not a PostgreSQL client: ${detail}` };
+    case "removed_option":
+      return {
+        code: "22023",
+        message: "pgraft: the parameter pgraft.read_after was removed",
+        hint: "Remove it from the connection options. To read your own writes, connect to the read-write port.",
+      };
+    case "startup_timeout":
+      return { code: "08P01", message: "pgraft: no startup packet came in time" };
+  }
+}

@@ -1,0 +1,57 @@
+/**
+ * Applies a new routing table to existing sessions. A session on the primary must not outlive its epoch, nor a
+ * read-only session its standby's promotion (see docs/internals/rules.md).
+ *
+ * @module
+ */
+import { MoveBlocker } from "../scripts/move_blocker.ts";
+import { connectAgain } from "./connecting.ts";
+import { endUnmovedSession, parkSession } from "./holding.ts";
+import { knownBlocker } from "./inspecting.ts";
+import type { Loop, Session } from "./state.ts";
+
+/** Ends or reroutes the sessions that the routing table no longer allows. */
+export function endOldSessions(loop: Loop): void {
+  const { epoch, readers } = loop.table;
+  for (const session of [...loop.sessions]) {
+    const { target, stage } = session;
+    if (target === null || stage === "cancelling" || stage === "closed") continue;
+    const mayContinue = target.epoch === 0 ? readers.includes(target.member) : target.epoch === epoch;
+    if (!mayContinue && !isLeftToServer(session)) reroute(session);
+  }
+}
+
+/**
+ * Whether a session stays open during a major upgrade's pause. A replication client must still confirm the primary's
+ * last WAL, and any TLS passthrough session may be one.
+ */
+function isLeftToServer({ loop: { table }, target, stage, readable }: Session): boolean {
+  const isPaused = table.upgradeWaitMs > 0 && table.epoch === 0;
+  return isPaused && !!target?.epoch && stage === "open" && (!readable || readable.login.isReplication);
+}
+
+/** Routes a session again if it is still connecting, and parks it if it is held. Otherwise terminates it. */
+function reroute(session: Session): void {
+  const { loop: { table, isHolding }, readable, stage } = session;
+  if (readable?.move) return parkSession(session);
+  if (stage === "connecting") return connectAgain(session);
+  if (isHolding && !session.holdsLoginSlot) return endUnmovedSession(session, whyNotHeld(session));
+
+  const why = table.servers.length === 0 && table.why !== "" ? table.why : "the primary is changing";
+  // No statement has run, so a pool may simply try again, and libpq continues with the next host.
+  if (session.holdsLoginSlot) {
+    return session.terminate("epoch_over", { code: "57P03", message: `pgraft: ${why}; connect again` });
+  }
+  session.terminate("epoch_over", {
+    code: "08006",
+    message: `pgraft: the connection to the server is lost: ${why}`,
+    hint: session.outcomeHint,
+  });
+}
+
+/** Explains why a planned stop did not hold a session. */
+function whyNotHeld(session: Session): MoveBlocker {
+  const blocker = knownBlocker(session) ?? session.loop.round?.cursors.get(session);
+  if (blocker) return blocker;
+  return new MoveBlocker(session.stage === "open" && !session.isIdle ? "open_transaction" : "unreadable");
+}

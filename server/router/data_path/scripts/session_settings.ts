@@ -1,0 +1,135 @@
+/**
+ * Reads and compares the settings of sessions. A move repeats what a session has set explicitly, and then checks that
+ * its defaults are the same on the new server.
+ *
+ * @module
+ */
+import type { RawText } from "../../../../pg/protocol/mod.ts";
+import { encodeStatement, type RawRows } from "./exchange.ts";
+import { boundedQuery, EQUALS } from "./state_query.ts";
+
+/** These settings are transaction-scoped, whatever their source says. */
+const TRANSACTION_SETTINGS = /^transaction_(?:isolation|read_only|deferrable)$/;
+/** The values of `pg_settings.source` for a default that was applied at login. */
+const LOGIN_SOURCES = /^(?:global|database|user|database user|client)$/;
+/** Restored first, because later values are in the client's encoding. */
+const SET_FIRST = "client_encoding";
+/** Restored last, because that role may lack the permission to set what the login role has set. */
+const SET_LAST = ["session_authorization", "role"];
+
+/** These change what a statement means or returns, so they must be equal even if a node's own file sets them. */
+const SEMANTIC_SETTINGS = `array_nulls backslash_quote bytea_output DateStyle default_tablespace
+  default_text_search_config default_transaction_deferrable default_transaction_isolation default_transaction_read_only
+  extra_float_digits IntervalStyle lc_monetary lc_numeric lc_time quote_all_identifiers row_security search_path
+  session_replication_role standard_conforming_strings synchronous_commit TimeZone timezone_abbreviations
+  transform_null_equals xmlbinary xmloption`.split(/\s+/);
+
+/**
+ * Lists a session's settings. $1 has the names of the custom ones, with commas. They have no source, but a reset until
+ * the end of the statement shows whether the session has set them.
+ */
+const SESSION_SETTINGS = boundedQuery(`
+with listed as materialized (select name, setting, reset_val, source from pg_catalog.pg_settings
+  where not name ${EQUALS} 'jit' and (not source ${EQUALS} 'default' or name operator(pg_catalog.~~) '%.%'
+    or name ${EQUALS} any ('{${SEMANTIC_SETTINGS}}'::pg_catalog.text[])))
+select 'setting', name, setting, '' from listed where source ${EQUALS} 'session'
+union all select 'default', name, reset_val, source from listed
+union all select 'setting', name, pg_catalog.current_setting(name), ''
+  from pg_catalog.unnest('{session_authorization,role}'::pg_catalog.text[]) as name
+union all select 'default', 'role', pg_catalog.concat_ws(' ', pg_catalog.to_regrole(pg_catalog.quote_ident(current_user))::pg_catalog.oid,
+  pg_catalog.to_regrole(pg_catalog.quote_ident(session_user))::pg_catalog.oid), 'client'
+union all select 'custom', name, value, pg_catalog.set_config(name, null, true) from (
+  select name, pg_catalog.current_setting(name, true) as value
+    from pg_catalog.unnest(pg_catalog.string_to_array($1, ',')) as one (name)
+    where not exists (select from listed where pg_catalog.lower(listed.name) ${EQUALS} one.name) offset 0
+  ) as custom where value is not null`);
+
+/** A session's settings could have those queries compiled for a second. This lists `jit`, and then turns it off. */
+const WITHOUT_JIT = encodeStatement(`select case when source ${EQUALS} 'session' then 'setting' end, name, setting,
+  pg_catalog.set_config(name, 'off', true) from pg_catalog.pg_settings where name ${EQUALS} 'jit'`);
+
+/** A setting to restore. A value of null resets it. */
+interface ExplicitSetting {
+  readonly name: RawText;
+  readonly value: RawText | null;
+}
+
+interface CustomSetting {
+  readonly value: RawText;
+  readonly resetValue: RawText;
+}
+
+/** The settings of one session. */
+export interface SessionSettings {
+  /** Those that it has set itself, in the order in which they must be restored. */
+  readonly explicit: readonly ExplicitSetting[];
+  readonly custom: ReadonlyMap<RawText, CustomSetting>;
+  /** The defaults from its role, database or startup packet, and those of {@linkcode SEMANTIC_SETTINGS}. */
+  readonly defaults: ReadonlyMap<RawText, RawText>;
+  /** The settings of loaded libraries that have been given a value. Without the library they are custom settings. */
+  readonly librarySettings: ReadonlySet<RawText>;
+}
+
+/** Encodes the statements that list a session's settings. `customNames` is comma-separated. */
+export function encodeSettingsQuery(customNames: RawText): RawText {
+  return WITHOUT_JIT + encodeStatement(SESSION_SETTINGS, [customNames]);
+}
+
+/** Reads the rows of {@linkcode encodeSettingsQuery}, and skips all others. */
+export function sessionSettingsOf(rows: RawRows): SessionSettings {
+  const explicit: ExplicitSetting[] = [];
+  const custom = new Map<RawText, CustomSetting>();
+  const defaults = new Map<RawText, RawText>();
+  const librarySettings = new Set<RawText>();
+
+  for (const [kind, name = "", value = "", extra = ""] of rows) {
+    if (TRANSACTION_SETTINGS.test(name)) continue;
+    switch (kind) {
+      case "setting":
+        explicit.push({ name, value });
+        break;
+      case "custom": {
+        const resetValue = extra;
+        custom.set(name, { value, resetValue });
+        if (value !== resetValue) {
+          explicit.push({ name, value });
+        } else if (value === "") {
+          // An empty setting differs from a missing one. A reset creates it, and lets a later reload change it.
+          explicit.push({ name, value: null });
+        }
+        break;
+      }
+      case "default": {
+        const source = extra;
+        if (name.includes(".") && source !== "default") librarySettings.add(name.toLowerCase());
+        if (LOGIN_SOURCES.test(source) || SEMANTIC_SETTINGS.includes(name)) defaults.set(name, value);
+      }
+    }
+  }
+
+  explicit.sort((a, b) => restoreOrder(a) - restoreOrder(b));
+  return { explicit, custom, defaults, librarySettings };
+}
+
+/** A sort key, which is 0 for the settings whose order does not matter. */
+function restoreOrder({ name }: ExplicitSetting): number {
+  return name === SET_FIRST ? -1 : SET_LAST.indexOf(name) + 1;
+}
+
+/**
+ * Returns the names of the settings in which a rebuilt session differs from the original. A library may be loaded in
+ * only one of them, so of its settings only the defaults from the login are compared.
+ */
+export function differingSettings(original: SessionSettings, rebuilt: SessionSettings): RawText[] {
+  const isOfLibrary = (name: RawText): boolean =>
+    original.librarySettings.has(name) || rebuilt.librarySettings.has(name);
+  const stateOf = ({ custom, defaults }: SessionSettings, name: RawText): string => {
+    const customState = isOfLibrary(name) ? custom.get(name)?.resetValue : custom.get(name);
+    return JSON.stringify(defaults.get(name) ?? customState);
+  };
+  const names = [original, rebuilt].flatMap(({ custom, defaults }) => [
+    ...custom.keys().filter((name) => !isOfLibrary(name)),
+    ...defaults.keys(),
+  ]);
+  return [...new Set(names)].filter((name) => stateOf(original, name) !== stateOf(rebuilt, name));
+}

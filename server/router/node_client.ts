@@ -1,0 +1,94 @@
+/**
+ * A standalone router's HTTP client for one node's API.
+ *
+ * @module
+ */
+import { type Clock, withDeadline } from "../../base/mod.ts";
+import { createDirectClient, fallbackProxyFor } from "../../raft/transport/mod.ts";
+import { logAtDebug } from "../platform/observe/logger.ts";
+
+/** The statuses for a wrong token, and for a version that does not fit the cluster's feature level. */
+const REFUSAL_STATUSES = [401, 403, 412];
+
+export interface NodeClientOptions {
+  readonly clock: Clock;
+  /** The CAs of the APIs' certificates, as PEM. Read for each request, so that they can be replaced. */
+  authorities(): string[];
+  /** Read for each request, so that the token can be replaced. */
+  token(): string;
+  /** Reads the token's file now. */
+  rereadToken(): Promise<string>;
+}
+
+/** An HTTP client, and the conditions for which it was created. */
+interface Connection {
+  readonly client: Deno.HttpClient;
+  /** Whether it uses the fallback proxy, because DNS failed. */
+  readonly isProxied: boolean;
+  readonly trustedCas: string;
+}
+
+/** Sends requests to a node until the signal aborts. */
+export class NodeClient {
+  #connection: Connection | null = null;
+  #isRefusing = false;
+
+  constructor(
+    private readonly url: string,
+    private readonly options: NodeClientOptions,
+    private readonly signal: AbortSignal,
+  ) {}
+
+  /** Whether the node's last response has refused this router's token or version. */
+  get isRefusing(): boolean {
+    return this.#isRefusing;
+  }
+
+  /** Posts JSON, and returns the response's. Throws after a network error, a timeout or an error status. */
+  async post<T>(path: "poll" | "ask", body: unknown, timeoutMs: number): Promise<T> {
+    const token = this.options.token();
+    const proxy = await fallbackProxyFor(new URL(this.url).hostname);
+    this.signal.throwIfAborted();
+    const client = this.#clientFor(proxy);
+
+    return await withDeadline(this.options.clock, timeoutMs, this.signal, async (signal) => {
+      const response = await fetch(`${this.url}/v1/routers/${path}`, {
+        method: "POST",
+        headers: { authorization: `Bearer ${token}`, "content-type": "application/json" },
+        body: JSON.stringify(body),
+        client,
+        signal,
+      });
+      this.#isRefusing = REFUSAL_STATUSES.includes(response.status) && await this.#isCurrent(token);
+      const json = await response.json();
+      if (response.ok) return json;
+      throw new Error(json.detail ?? `Status ${response.status}`);
+    });
+  }
+
+  /** Closes the connection. The next request opens a new one. */
+  disconnect(): void {
+    this.#connection?.client.close();
+    this.#connection = null;
+  }
+
+  #clientFor(proxy: Awaited<ReturnType<typeof fallbackProxyFor>>): Deno.HttpClient {
+    const caCerts = this.options.authorities();
+    const trustedCas = caCerts.join();
+    const isProxied = proxy !== null;
+    const current = this.#connection;
+    if (current?.isProxied === isProxied && current.trustedCas === trustedCas) return current.client;
+
+    this.disconnect();
+    const client = proxy ? createDirectClient({ caCerts, proxy }) : Deno.createHttpClient({ caCerts });
+    this.#connection = { client, isProxied, trustedCas };
+    return client;
+  }
+
+  /** Whether a refused token is still the one in the file. A token is often revoked right after it was replaced. */
+  async #isCurrent(token: string): Promise<boolean> {
+    // If the file can't be read, for whatever reason, there is no other token to try.
+    const latest = await this.options.rereadToken().catch(logAtDebug("Could not read the router's token again"));
+    return latest === undefined || latest === token;
+  }
+}

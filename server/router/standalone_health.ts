@@ -1,0 +1,48 @@
+/**
+ * The health port of a standalone router, with `/livez`, `/readyz` and `/metrics`.
+ *
+ * @module
+ */
+import { type Clock, type HostPort, nullIf } from "../../base/mod.ts";
+import { HTTP_LISTENER_LIMITS } from "../platform/http/connection_table.ts";
+import { listenHttp1 } from "../platform/http/http1.ts";
+import { MetricRegistry, METRICS_CONTENT_TYPE } from "../platform/observe/metrics.ts";
+import { defineRouterMetrics } from "./metrics.ts";
+import { type Router, RouterUnavailableError } from "./router.ts";
+
+/** The listener's limit. Unauthenticated connections, which all of these are, may use half of it. */
+const MAX_HEALTH_CONNECTIONS = 256;
+
+/** Listens until the result is disposed of. `currentRouter` returns null until the router has its first routes. */
+export async function serveHealthChecks(
+  address: HostPort,
+  clock: Clock,
+  currentRouter: () => Router | null,
+): Promise<Disposable> {
+  const listener = await listenHttp1({
+    where: address,
+    limits: { ...HTTP_LISTENER_LIMITS, maxConnections: MAX_HEALTH_CONNECTIONS },
+    clock,
+    handler: (request) => answerHealthCheck(currentRouter(), request),
+  });
+  return { [Symbol.dispose]: () => listener.close() };
+}
+
+async function answerHealthCheck(router: Router | null, { url }: Pick<Request, "url">): Promise<Response> {
+  const respond = (key: string, isOk: boolean) => Response.json({ [key]: isOk }, { status: isOk ? 200 : 503 });
+  switch (new URL(url).pathname) {
+    case "/livez":
+      return respond("live", !router?.isHung);
+    case "/readyz":
+      return respond("ready", !!await router?.isReady());
+    case "/metrics": {
+      const stats = await router?.stats().catch(nullIf(RouterUnavailableError));
+      if (!stats) return respond("ready", false);
+      const collectors = new MetricRegistry();
+      defineRouterMetrics(collectors, () => stats);
+      return new Response(collectors.render(), { headers: { "content-type": METRICS_CONTENT_TYPE } });
+    }
+    default:
+      return new Response(null, { status: 404 });
+  }
+}
