@@ -11,6 +11,7 @@ import {
   untilCancelsLookedUp,
 } from "../../tests/kits/server/router/router_kit.ts";
 import { openPhase, sealingPhase } from "../../tests/kits/server/router/routes_kit.ts";
+import { MAX_ADDRESS_CANCELS_PER_S } from "./data_path/loop/shared_state.ts";
 
 function primaryOf({ servers }: RouterFixture): FakeServer {
   return present(servers[0], "server 1");
@@ -76,13 +77,15 @@ Deno.test("a flood of cancel requests from one address reaches a server a few ti
   await primary.send("S");
   await hidden.take(1);
   const count = 500;
+  const startedMs = performance.now();
   await Promise.all(Array.from({ length: count }, async (_, at) => {
     const cancel = await scene.dial();
     await cancel.send(cancelPacket(at, at));
   }));
   const { dropped_cancels } = await scene.until(({ accepted, opening }) => accepted === count + 1 && opening === 0);
   // A flood that takes a while has a few in each of its seconds.
-  assert(dropped_cancels > count / 2, `${dropped_cancels}`);
+  const seconds = Math.ceil((performance.now() - startedMs) / 1000) + 1;
+  assert(count - dropped_cancels <= seconds * MAX_ADDRESS_CANCELS_PER_S, `${dropped_cancels}`);
 });
 
 Deno.test("a second cancel request for a statement changes nothing while the first is under way", async () => {

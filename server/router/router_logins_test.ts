@@ -35,8 +35,10 @@ Deno.test("a router limits concurrent logins, and starts the next when one compl
 });
 
 Deno.test("a client that gets no login slot is told why", async () => {
-  await using scene = await openRouterFixture({ maxLogins: 1, waitTimeoutMs: 300 });
+  await using scene = await openRouterFixture({ maxLogins: 1 });
   await scene.login();
+  await fakeServerOf(scene, 1).next();
+  await scene.configure({ waitTimeoutMs: 300 });
   const late = await scene.login();
   const said = await late.rest();
   assertStringIncludes(said, "53300");
@@ -65,7 +67,6 @@ Deno.test("a TLS passthrough login counts as complete after the server's second 
   await client.send(TLS_REQUEST_PACKET);
   const server = await fakeServerOf(scene, 1).next();
   const say = await encrypt(client, server);
-  const next = await scene.login();
   // Greeting and certificate, then the question for a password.
   await say(client, 517);
   await say(server, 1200);
@@ -73,8 +74,9 @@ Deno.test("a TLS passthrough login counts as complete after the server's second 
   await say(client, 150);
   await say(server, 90);
   await say(client, 120);
-  const { waiting } = await scene.router.stats();
-  assertEquals(waiting, 1);
+  // It is the server's turn now. During the client's, a waiting session could evict this login after a second.
+  const next = await scene.login();
+  await scene.until(({ waiting }) => waiting === 1);
   await say(server, 420);
   await fakeServerOf(scene, 1).session();
   await next.take(GREETING_BYTES);
@@ -94,7 +96,7 @@ Deno.test("clients of one address that say nothing don't shut others out", async
 });
 
 Deno.test("a login whose client is silent makes room for one that waits, and one whose server is slow does not", async () => {
-  await using scene = await openRouterFixture({ maxLogins: 4, waitTimeoutMs: 60_000, startupTimeoutMs: 60_000 });
+  await using scene = await openRouterFixture({ maxLogins: 4 });
   const server = fakeServerOf(scene, 1);
   const patient = await scene.login();
   const slow = await server.next();

@@ -8,6 +8,7 @@ import {
   protocolMessage,
   startupPacket,
   TLS_REQUEST_PACKET,
+  untilLeased,
 } from "../../tests/kits/server/router/router_kit.ts";
 import {
   openPhase,
@@ -47,6 +48,7 @@ Deno.test("a router lets writers wait for a primary, and connects them when it o
 
 Deno.test("a router turns a writer away that has waited long enough, and says why", async () => {
   await using scene = await openRouterFixture({ waitTimeoutMs: 200 }, { phase: sealingPhase(2) });
+  await untilLeased(scene);
   const text = await (await scene.login()).rest();
   assertStringIncludes(text, "57P03");
   assertStringIncludes(text, "epoch 2 begins");
@@ -112,7 +114,7 @@ Deno.test("a router ends readers of the standby that takes over", async () => {
 });
 
 Deno.test("a router that has lost the quorum makes new writers wait and keeps old sessions", async () => {
-  await using scene = await openRouterFixture();
+  await using scene = await openRouterFixture({}, { electionTimeoutMs: 300 });
   const old = await establishSession(scene);
   scene.know({ hasContact: false });
   await scene.until(({ in_contact }) => !in_contact);
@@ -157,6 +159,7 @@ Deno.test("a router lets readers wait where they must not go to the primary", as
 
 Deno.test("a router tries a primary that can't be reached until the client has waited enough", async () => {
   await using scene = await openRouterFixture({ waitTimeoutMs: 400 });
+  await untilLeased(scene);
   fakeServerOf(scene, 1)[Symbol.dispose]();
   const text = await (await scene.login()).rest();
   assertStringIncludes(text, "08006");
@@ -167,13 +170,17 @@ Deno.test("a router closes bad clients by their deadlines, and others are unhurt
   await using scene = await openRouterFixture({ stallTimeoutMs: 300 });
   const good = await establishSession(scene);
   const deaf = await establishSession(scene);
-  await scene.configure({ startupTimeoutMs: 300 });
-  const silent = await scene.dial();
-  // A client's deadline runs from its connect, so each sends before anything else is done.
-  const half = await scene.dial();
-  await half.send(startupPacket().subarray(0, 10));
   const strange = await scene.dial();
   await strange.send("GET / HTTP/1.1\r\n\r\n");
+  // A client's deadline restarts when its server declines TLS, so this packet is there before the deadline runs.
+  const half = await scene.dial();
+  await half.send(TLS_REQUEST_PACKET);
+  const declining = await fakeServerOf(scene, 1).next();
+  await declining.take(TLS_REQUEST_PACKET.length);
+  await half.send(startupPacket().subarray(0, 10));
+  await scene.configure({ startupTimeoutMs: 300 });
+  await declining.send("N");
+  const silent = await scene.dial();
   // It never reads: what is for it fills all buffers, and holds its server back.
   const flood = deaf.server.send(new Uint8Array(64 << 20)).then(() => "taken", () => "cut");
   assertEquals(await silent.rest(), "");
@@ -306,8 +313,9 @@ Deno.test("a router that is drained takes nobody new, and resumes", async () => 
 });
 
 Deno.test("a router ends idle sessions if that is configured", async () => {
-  await using scene = await openRouterFixture({ idleTimeoutMs: 300 });
+  await using scene = await openRouterFixture();
   const { client } = await establishSession(scene);
+  await scene.configure({ idleTimeoutMs: 300 });
   assertEquals(await client.rest(), "");
   const { ended } = await scene.router.stats();
   assertEquals(ended.idle, 1);

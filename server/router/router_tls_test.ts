@@ -5,7 +5,14 @@ import type { ClusterPhase } from "../../pg/cluster/mod.ts";
 import { makeAuthority, withCertificates } from "../../tests/kits/certificates/mod.ts";
 import { until } from "../../tests/kits/nodes/until.ts";
 import { openTestSession, OVER_TLS } from "../../tests/kits/postgres/session_kit.ts";
-import { HEALTHY_CLUSTER, protocolMessage, startTestRouter } from "../../tests/kits/server/router/router_kit.ts";
+import {
+  HEALTHY_CLUSTER,
+  NEVER_MS,
+  NO_TIMEOUTS,
+  protocolMessage,
+  startTestRouter,
+  TEST_ROUTER_SETTINGS,
+} from "../../tests/kits/server/router/router_kit.ts";
 import { routedMember, routedState } from "../../tests/kits/server/router/routes_kit.ts";
 import type { Router } from "./router.ts";
 
@@ -37,17 +44,21 @@ function failedLogin({ names, phase = () => HEALTHY_CLUSTER.phase, beforeTls }: 
       key: await Deno.readTextFile(files.key),
     }, (socket) => socket.on("error", () => {}).on("data", () => socket.write(OFFER_WITHOUT_BINDING)));
     const serverPort = await listen(stack, server);
+    let settings = { ...TEST_ROUTER_SETTINGS, ...NO_TIMEOUTS, tls: "terminate" as const };
     const relay = net.createServer((raw) => {
       raw.on("error", () => {}).once("data", async () => {
         await beforeTls?.(router);
+        // The client may time out only now that an attempt has reached the server.
+        settings = { ...settings, waitTimeoutMs: 1 };
+        router.refreshRoutes();
         raw.write("S");
         raw.pipe(net.connect(serverPort, "127.0.0.1").on("error", () => {})).pipe(raw);
       });
     });
     const port = await listen(stack, relay);
     const { grant, seen } = HEALTHY_CLUSTER;
-    await using router: Router = await startTestRouter({ waitTimeoutMs: 1000, tls: "terminate" }, "", {
-      electionTimeoutMs: 300,
+    await using router: Router = await startTestRouter(() => settings, "", {
+      electionTimeoutMs: NEVER_MS,
       state: () => routedState(phase(), grant, [routedMember(1, { port }), routedMember(2)]),
       observations: () => seen,
       confirm: () => Promise.resolve(),

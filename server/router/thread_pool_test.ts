@@ -14,7 +14,7 @@ const SETTINGS: LoopSettings = {
   maxConnections: 100,
   maxWaiting: 100,
   waitTimeoutMs: 10_000,
-  startupTimeoutMs: 10_000,
+  startupTimeoutMs: 600_000,
   connectTimeoutMs: 2000,
   idleTimeoutMs: 0,
   stallTimeoutMs: 60_000,

@@ -31,6 +31,18 @@ const DECODER = new TextDecoder();
 /** The timeout for an expected event. Not a performance target. */
 const TIMEOUT_MS = 20_000;
 
+/** Longer than any test, so that a timeout or a lease expires only where a test shortens it. */
+export const NEVER_MS = 600_000;
+
+/** Settings under which the machine's speed decides nothing. */
+export const NO_TIMEOUTS = {
+  waitTimeoutMs: NEVER_MS,
+  startupTimeoutMs: NEVER_MS,
+  connectTimeoutMs: NEVER_MS,
+  quietTimeoutMs: NEVER_MS,
+  holdTimeoutMs: NEVER_MS,
+};
+
 /** A router in front of three fake servers. Node 1 is the primary of epoch 1. */
 export interface RouterFixture extends AsyncDisposable {
   /** Returns how often the router asked its node to confirm the cluster state. */
@@ -59,6 +71,8 @@ export interface FakeClusterView {
   readonly configs: ClusterState["configs"];
   /** Whether a majority answers. */
   readonly hasContact: boolean;
+  /** The length of the router's lease. It is read once, at the start. */
+  readonly electionTimeoutMs: number;
   /** Whether statements wait for standbys. */
   readonly waits: boolean;
 }
@@ -120,6 +134,7 @@ export const HEALTHY_CLUSTER: FakeClusterView = {
   seen: reportsByMember([1, routedPrimaryReport(1, 1)], [2, routedStandbyReport(2, 1)], [3, routedStandbyReport(3, 1)]),
   configs: [],
   hasContact: true,
+  electionTimeoutMs: NEVER_MS,
   waits: false,
 };
 
@@ -203,9 +218,9 @@ export async function openRouterFixture(
   const members = servers.map(({ port }, at) => routedMember(at + 1, { port }));
   const now = { known: { ...HEALTHY_CLUSTER, ...known }, confirms: 0, questions: 0 };
   const cache: { of: FakeClusterView | null; state: ClusterState | null } = { of: null, state: null };
-  let all = { ...TEST_ROUTER_SETTINGS, ...settings };
+  let all = { ...TEST_ROUTER_SETTINGS, ...NO_TIMEOUTS, ...settings };
   const router = await startTestRouter(() => all, hba, {
-    electionTimeoutMs: 300,
+    electionTimeoutMs: now.known.electionTimeoutMs,
     state: () => {
       const { phase, grant, configs } = now.known;
       if (cache.of !== now.known) cache.state = null;
@@ -274,6 +289,11 @@ export async function untilCancelsLookedUp(scene: RouterFixture): Promise<void> 
   // The lookup in progress may have started before the latest cancel request.
   const enough = scene.questions() + 2;
   await scene.until(() => scene.questions() >= enough);
+}
+
+/** Waits until the router has a lease. Without one, it gives that as its reason for refusing a client. */
+export async function untilLeased(scene: RouterFixture): Promise<void> {
+  await scene.until(({ in_contact }) => in_contact);
 }
 
 /** Returns the fake server of a node. */
