@@ -4,7 +4,7 @@ import { errorResponse } from "../../pg/protocol/mod.ts";
 import { bridgePort } from "../../pg/sql/mod.ts";
 import { logAtDebug, logger } from "../platform/observe/logger.ts";
 import { ClientConnection, ClientProtocolError } from "./client_connection.ts";
-import { MAX_CONNECTIONS } from "./context.ts";
+import { MAX_CONNECTIONS } from "./functions/context.ts";
 import { serveSession, type SessionOptions } from "./session.ts";
 
 const LOG = logger("bridge");

@@ -5,7 +5,7 @@ import { contextBeforeBootstrap } from "../../tests/kits/server/sql/bridge_kit.t
 import { type AuditedCall, type AuditLog, AuditTrail } from "../platform/http/audit.ts";
 import { proposerOn } from "../../tests/kits/server/node_kit.ts";
 import { startBridge } from "./bridge.ts";
-import type { BridgeContext } from "./context.ts";
+import type { BridgeContext } from "./functions/context.ts";
 
 /** So many clients are served at most until the bridge has heard that another has gone. */
 const MAX_ROUNDS = 100;

@@ -6,10 +6,10 @@ import type { Health } from "../health/service/health.ts";
 import type { WatchHub } from "../kv/watch.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { startBridge } from "./bridge.ts";
-import type { BridgeContext } from "./context.ts";
+import type { BridgeContext } from "./functions/context.ts";
 import { ExtensionInstaller } from "./extension.ts";
-import { GucService } from "./guc_service.ts";
-import { HealthMonitor } from "./health.ts";
+import { GucService } from "./settings/guc_service.ts";
+import { HealthMonitor } from "./functions/health_monitor.ts";
 
 /** The delay before a stop requested by SQL, so that the response is sent first. */
 const STOP_DELAY_MS = 50;

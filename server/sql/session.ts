@@ -17,8 +17,8 @@ import { problemOf } from "../platform/http/request_handler.ts";
 import type { AuditLog } from "../platform/http/audit.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { type ClientConnection, ClientProtocolError } from "./client_connection.ts";
-import type { BridgeContext } from "./context.ts";
-import { executeCall, isMutatingCall, mutatingFunctionsOf } from "./execute_statement.ts";
+import type { BridgeContext } from "./functions/context.ts";
+import { executeCall, isMutatingCall, mutatingFunctionsOf } from "./functions/execute.ts";
 import { acceptLogin } from "./startup.ts";
 import { type BridgeCall, type BridgeStatement, parseStatement, SqlProblem, toSqlError } from "./statement.ts";
 

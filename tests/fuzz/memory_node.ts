@@ -3,7 +3,7 @@ import { CLUSTER } from "../../server/ha/state.ts";
 import { KV, REPLICATED_LOG } from "../../server/kv/state.ts";
 import { Problem } from "../../server/platform/http/problem.ts";
 import type { Route } from "../../server/platform/http/route.ts";
-import type { BridgeContext } from "../../server/sql/context.ts";
+import type { BridgeContext } from "../../server/sql/functions/context.ts";
 import { idleNode } from "../kits/server/node_kit.ts";
 
 /** An in-memory single-node cluster without PostgreSQL. Requests complete immediately. */

@@ -21,7 +21,7 @@ import {
   SEVERITIES,
   type SymptomJson,
 } from "../../ha/schemas.ts";
-import { rateCluster } from "../../sql/health.ts";
+import { rateCluster } from "../../sql/functions/health_monitor.ts";
 import { Findings, withFindings, withMeasurements } from "./findings.ts";
 import { FINDINGS_GAUGE } from "./metrics.ts";
 import { summarizeCluster } from "./summary.ts";

@@ -7,7 +7,7 @@ import { encodePartOperation } from "../../../server/platform/state/envelope.ts"
 import { NEWEST_LEVEL } from "../../../server/platform/state/level.ts";
 import { LEVEL, NodeMachine, type StatePart } from "../../../server/platform/state/machine.ts";
 import { type Proposer, proposerOf } from "../../../server/platform/state/propose.ts";
-import type { BridgeContext } from "../../../server/sql/context.ts";
+import type { BridgeContext } from "../../../server/sql/functions/context.ts";
 import { configFrom } from "./config/config_kit.ts";
 
 const FLAGS = [

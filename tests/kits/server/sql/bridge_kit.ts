@@ -1,4 +1,4 @@
-import type { BridgeContext } from "../../../../server/sql/context.ts";
+import type { BridgeContext } from "../../../../server/sql/functions/context.ts";
 import { idleNode } from "../node_kit.ts";
 
 /** The context of a node that waits for its peers to bootstrap the cluster. */

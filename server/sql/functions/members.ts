@@ -1,10 +1,10 @@
-import { formatHostPort, type HostPort, parseHostPort } from "../../base/mod.ts";
-import { clusterToJson } from "../health/status.ts";
-import type { BootstrapPeer } from "../members/bootstrap.ts";
-import { MEMBER_ID_RANGE } from "../platform/config/sections/value_types.ts";
-import { uptimeSeconds } from "./cluster_functions.ts";
+import { formatHostPort, type HostPort, parseHostPort } from "../../../base/mod.ts";
+import { clusterToJson } from "../../health/status.ts";
+import type { BootstrapPeer } from "../../members/bootstrap.ts";
+import { MEMBER_ID_RANGE } from "../../platform/config/sections/value_types.ts";
+import { uptimeSeconds } from "./cluster.ts";
 import type { BridgeContext, BridgeOperation } from "./context.ts";
-import { type BridgeArgument, requireNumberArgument, requireTextArgument, SqlProblem } from "./statement.ts";
+import { type BridgeArgument, requireNumberArgument, requireTextArgument, SqlProblem } from "../statement.ts";
 
 const PORT_RANGE = { min: 1, max: 65_535 };
 const OTHER_COMMAND = 6;

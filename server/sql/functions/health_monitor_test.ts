@@ -1,7 +1,7 @@
 import { assertEquals } from "@std/assert";
-import { systemClock } from "../../base/mod.ts";
-import type { Health } from "../health/service/health.ts";
-import { HealthMonitor } from "./health.ts";
+import { systemClock } from "../../../base/mod.ts";
+import type { Health } from "../../health/service/health.ts";
+import { HealthMonitor } from "./health_monitor.ts";
 
 Deno.test("a periodic check that fails is followed by the next", async () => {
   const stop = new AbortController();

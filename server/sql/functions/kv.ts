@@ -1,10 +1,10 @@
-import { isoTime } from "../../base/mod.ts";
-import { byteStringToBytes, textToByteString } from "../../raft/node/mod.ts";
-import { decodeKvResult, encodeKvOperation, type KvOperation, type KvResult } from "../kv/operation.ts";
-import type { ReplicatedLog } from "../kv/replicated_log.ts";
-import { appendToLog, KV, REPLICATED_LOG } from "../kv/state.ts";
-import { type CallDeadline, proposeLimitsFor } from "../platform/http/call_deadline.ts";
-import { Problem } from "../platform/http/problem.ts";
+import { isoTime } from "../../../base/mod.ts";
+import { byteStringToBytes, textToByteString } from "../../../raft/node/mod.ts";
+import { decodeKvResult, encodeKvOperation, type KvOperation, type KvResult } from "../../kv/operation.ts";
+import type { ReplicatedLog } from "../../kv/replicated_log.ts";
+import { appendToLog, KV, REPLICATED_LOG } from "../../kv/state.ts";
+import { type CallDeadline, proposeLimitsFor } from "../../platform/http/call_deadline.ts";
+import { Problem } from "../../platform/http/problem.ts";
 import type { BridgeContext, BridgeOperation } from "./context.ts";
 import {
   type BridgeArgument,
@@ -14,7 +14,7 @@ import {
   requireText,
   requireTextArgument,
   SqlProblem,
-} from "./statement.ts";
+} from "../statement.ts";
 
 /** How many keys a list has at most. */
 const MAX_KEYS = 10_000;

@@ -1,11 +1,11 @@
-import { escapeCodeUnit } from "../../base/mod.ts";
-import { SQL_FUNCTIONS, type SqlFunction } from "../../pg/sql/mod.ts";
-import type { CallDeadline } from "../platform/http/call_deadline.ts";
-import { FAILOVER_OPERATIONS, GROUP_VIEWS, HEALTH_OPERATIONS, STATE_OPERATIONS } from "./cluster_functions.ts";
+import { escapeCodeUnit } from "../../../base/mod.ts";
+import { SQL_FUNCTIONS, type SqlFunction } from "../../../pg/sql/mod.ts";
+import type { CallDeadline } from "../../platform/http/call_deadline.ts";
+import { FAILOVER_OPERATIONS, GROUP_VIEWS, HEALTH_OPERATIONS, STATE_OPERATIONS } from "./cluster.ts";
 import type { BridgeContext, BridgeOperation } from "./context.ts";
-import { KV_OPERATIONS, LOG_OPERATIONS } from "./data_functions.ts";
-import { MEMBER_OPERATIONS, MEMBER_VIEWS } from "./member_functions.ts";
-import { type BridgeCall, SqlProblem } from "./statement.ts";
+import { KV_OPERATIONS, LOG_OPERATIONS } from "./kv.ts";
+import { MEMBER_OPERATIONS, MEMBER_VIEWS } from "./members.ts";
+import { type BridgeCall, SqlProblem } from "../statement.ts";
 
 /** All operations by name. */
 export const BRIDGE_OPERATIONS: ReadonlyMap<string, BridgeOperation> = new Map(Object.entries({

@@ -1,12 +1,12 @@
 import { assertEquals, assertMatch } from "@std/assert";
-import type { Scope } from "../../base/mod.ts";
-import type { SyncMode } from "../../pg/cluster/mod.ts";
-import { type ManualClock, manualClock } from "../../tests/kits/raft/http/clock_kit.ts";
-import { idleNode } from "../../tests/kits/server/node_kit.ts";
-import { Ha } from "../ha/ha.ts";
-import type { LocalPostgres } from "../ha/postgres/local_postgres.ts";
-import { CLUSTER } from "../ha/state.ts";
-import type { StatePart } from "../platform/state/machine.ts";
+import type { Scope } from "../../../base/mod.ts";
+import type { SyncMode } from "../../../pg/cluster/mod.ts";
+import { type ManualClock, manualClock } from "../../../tests/kits/raft/http/clock_kit.ts";
+import { idleNode } from "../../../tests/kits/server/node_kit.ts";
+import { Ha } from "../../ha/ha.ts";
+import type { LocalPostgres } from "../../ha/postgres/local_postgres.ts";
+import { CLUSTER } from "../../ha/state.ts";
+import type { StatePart } from "../../platform/state/machine.ts";
 import { COPIED_AT_QUERY, GucService } from "./guc_service.ts";
 
 type Texts = Record<string, string | null>;

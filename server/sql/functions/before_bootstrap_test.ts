@@ -1,9 +1,9 @@
 import { assertEquals } from "@std/assert";
-import { SQL_FUNCTIONS, SQL_VIEWS, type SqlField, type SqlType } from "../../pg/sql/mod.ts";
-import { contextBeforeBootstrap } from "../../tests/kits/server/sql/bridge_kit.ts";
-import { NO_CALL_DEADLINE } from "../platform/http/call_deadline.ts";
-import { BRIDGE_OPERATIONS } from "./execute_statement.ts";
-import { type BridgeArgument, toSqlError } from "./statement.ts";
+import { SQL_FUNCTIONS, SQL_VIEWS, type SqlField, type SqlType } from "../../../pg/sql/mod.ts";
+import { contextBeforeBootstrap } from "../../../tests/kits/server/sql/bridge_kit.ts";
+import { NO_CALL_DEADLINE } from "../../platform/http/call_deadline.ts";
+import { BRIDGE_OPERATIONS } from "./execute.ts";
+import { type BridgeArgument, toSqlError } from "../statement.ts";
 
 /** What a node says of itself before it takes part; null where that is more than one value. */
 const ANSWERS: Readonly<Record<string, unknown>> = {

@@ -1,13 +1,13 @@
-import { openFileLimit, shareFiles } from "../../base/mod.ts";
-import type { Ha } from "../ha/ha.ts";
-import type { WatchHub } from "../kv/watch.ts";
-import type { Members } from "../members/members.ts";
-import type { CallDeadline } from "../platform/http/call_deadline.ts";
-import type { LocalNode } from "../platform/local_node.ts";
-import type { MetricRegistry } from "../platform/observe/metrics.ts";
-import type { GucService } from "./guc_service.ts";
-import type { HealthMonitor } from "./health.ts";
-import type { BridgeArgument, BridgeCall } from "./statement.ts";
+import { openFileLimit, shareFiles } from "../../../base/mod.ts";
+import type { Ha } from "../../ha/ha.ts";
+import type { WatchHub } from "../../kv/watch.ts";
+import type { Members } from "../../members/members.ts";
+import type { CallDeadline } from "../../platform/http/call_deadline.ts";
+import type { LocalNode } from "../../platform/local_node.ts";
+import type { MetricRegistry } from "../../platform/observe/metrics.ts";
+import type { GucService } from "../settings/guc_service.ts";
+import type { HealthMonitor } from "./health_monitor.ts";
+import type { BridgeArgument, BridgeCall } from "../statement.ts";
 
 /** What the bridge's operations work with. */
 export interface BridgeContext {

@@ -1,8 +1,8 @@
 import { assertEquals } from "@std/assert";
-import { SQL_FUNCTIONS, SQL_VIEWS } from "../../pg/sql/mod.ts";
-import { contextBeforeBootstrap } from "../../tests/kits/server/sql/bridge_kit.ts";
-import { NO_CALL_DEADLINE } from "../platform/http/call_deadline.ts";
-import { BRIDGE_OPERATIONS, executeCall } from "./execute_statement.ts";
+import { SQL_FUNCTIONS, SQL_VIEWS } from "../../../pg/sql/mod.ts";
+import { contextBeforeBootstrap } from "../../../tests/kits/server/sql/bridge_kit.ts";
+import { NO_CALL_DEADLINE } from "../../platform/http/call_deadline.ts";
+import { BRIDGE_OPERATIONS, executeCall } from "./execute.ts";
 
 Deno.test("the bridge has an operation for every function and view, and none beside", () => {
   const wanted = new Set([

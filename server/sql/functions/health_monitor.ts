@@ -1,9 +1,9 @@
-import { delayToNextTick, isoTime, pause } from "../../base/mod.ts";
-import type { ClusterJson, FindingJson } from "../ha/schemas.ts";
-import { stopsWrites, symptomsOf } from "../health/findings/findings.ts";
-import type { Health } from "../health/service/health.ts";
-import { isServing } from "../health/rules/facts.ts";
-import { logAtDebug } from "../platform/observe/logger.ts";
+import { delayToNextTick, isoTime, pause } from "../../../base/mod.ts";
+import type { ClusterJson, FindingJson } from "../../ha/schemas.ts";
+import { stopsWrites, symptomsOf } from "../../health/findings/findings.ts";
+import type { Health } from "../../health/service/health.ts";
+import { isServing } from "../../health/rules/facts.ts";
+import { logAtDebug } from "../../platform/observe/logger.ts";
 
 /** The findings in the words of the extension. The status is critical if clients can't write, and a warning during work. */
 interface ClusterHealth {

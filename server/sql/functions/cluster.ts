@@ -1,15 +1,15 @@
-import { formatLsn, isoTime, type NameOf, parseHostPort } from "../../base/mod.ts";
-import { currentPrimary, type HistoryRecord, newestGrant } from "../../pg/cluster/mod.ts";
-import type { MemberStatus, RaftStatus } from "../../raft/mod.ts";
-import { describeEpochEnd, describeWinner } from "../ha/messages/history.ts";
-import { switchOver } from "../ha/requests/operator_requests.ts";
-import { explainToJson, memberPostgresToJson, syncToJson } from "../ha/status/responses.ts";
-import { notReadyReason } from "../health/service/probes.ts";
-import { KV, REPLICATED_LOG } from "../kv/state.ts";
-import { waitForNewLeader } from "../members/routes.ts";
-import { namesIn } from "../platform/state/parts.ts";
+import { formatLsn, isoTime, type NameOf, parseHostPort } from "../../../base/mod.ts";
+import { currentPrimary, type HistoryRecord, newestGrant } from "../../../pg/cluster/mod.ts";
+import type { MemberStatus, RaftStatus } from "../../../raft/mod.ts";
+import { describeEpochEnd, describeWinner } from "../../ha/messages/history.ts";
+import { switchOver } from "../../ha/requests/operator_requests.ts";
+import { explainToJson, memberPostgresToJson, syncToJson } from "../../ha/status/responses.ts";
+import { notReadyReason } from "../../health/service/probes.ts";
+import { KV, REPLICATED_LOG } from "../../kv/state.ts";
+import { waitForNewLeader } from "../../members/routes.ts";
+import { namesIn } from "../../platform/state/parts.ts";
 import { type BridgeContext, type BridgeOperation, MAX_CONNECTIONS } from "./context.ts";
-import { requireBooleanArgument, requireNumberArgument } from "./statement.ts";
+import { requireBooleanArgument, requireNumberArgument } from "../statement.ts";
 
 /** Returns the Raft status; null while the node bootstraps or joins. */
 function raftStatusOrNull({ node }: BridgeContext): RaftStatus | null {

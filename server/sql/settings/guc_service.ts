@@ -4,15 +4,15 @@
  *
  * @module
  */
-import { formatHostPort, type HostPort, invariant, messageOf, TaskQueue } from "../../base/mod.ts";
-import type { ParameterChanges } from "../ha/config/parameter_changes.ts";
-import { TIMING_SETTINGS } from "../ha/config/setting_changes.ts";
-import type { Ha } from "../ha/ha.ts";
-import { ownOpenEpoch } from "../ha/state.ts";
-import { configValue, type NodeConfig } from "../platform/config/node_config.ts";
-import { type KnownSetting, lookUpSettingName } from "../platform/config/setting_names.ts";
-import type { LocalNode } from "../platform/local_node.ts";
-import { logger } from "../platform/observe/logger.ts";
+import { formatHostPort, type HostPort, invariant, messageOf, TaskQueue } from "../../../base/mod.ts";
+import type { ParameterChanges } from "../../ha/config/parameter_changes.ts";
+import { TIMING_SETTINGS } from "../../ha/config/setting_changes.ts";
+import type { Ha } from "../../ha/ha.ts";
+import { ownOpenEpoch } from "../../ha/state.ts";
+import { configValue, type NodeConfig } from "../../platform/config/node_config.ts";
+import { type KnownSetting, lookUpSettingName } from "../../platform/config/setting_names.ts";
+import type { LocalNode } from "../../platform/local_node.ts";
+import { logger } from "../../platform/observe/logger.ts";
 
 /** The delay between a reload and reading PostgreSQL's files, so that a failover's own reloads can finish. */
 const READ_DELAY_MS = 200;
