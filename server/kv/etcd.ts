@@ -1,10 +1,14 @@
+/**
+ * A subset of etcd's v3 JSON gateway: put, compaction, member list and status. Keys and values are in base64, and
+ * 64-bit numbers are strings.
+ *
+ * @module
+ */
 import * as v from "valibot";
 import type { MemberStatus } from "../../raft/mod.ts";
 import { defineRoute, type Route } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { MEMBER_TABLE } from "../platform/state/parts.ts";
-import type { KvRecord } from "./operation.ts";
-import { commitKvOperation, fromBase64 } from "./routes.ts";
 import {
   ETCD_MEMBERS_RESPONSE,
   ETCD_PUT_RESPONSE,
@@ -12,8 +16,11 @@ import {
   type EtcdHeaderJson,
   type EtcdMemberJson,
   type EtcdRecordJson,
-  KV_API,
-} from "./schemas.ts";
+} from "./etcd_schemas.ts";
+import { fromBase64 } from "./json.ts";
+import type { KvRecord } from "./operation.ts";
+import { commitKvOperation } from "./routes.ts";
+import { KV_API } from "./schemas.ts";
 import { KV } from "./state.ts";
 
 const NO_KEY = "a key must not be empty";
@@ -84,7 +91,7 @@ export function etcdRoutes(node: LocalNode): Route[] {
       const raft = node.status();
       const size = String(node.state(KV).sizeBytes());
       const isLearner = raft.members.some(({ id, role }) => id === node.id && role === "learner");
-      return {
+      const status = {
         header: etcdHeader(node, node.state(KV).revision()),
         version: node.version,
         dbSize: size,
@@ -93,8 +100,8 @@ export function etcdRoutes(node: LocalNode): Route[] {
         raftTerm: String(raft.term),
         raftAppliedIndex: String(raft.appliedIndex),
         dbSizeInUse: size,
-        ...isLearner && { isLearner },
       };
+      return isLearner ? { ...status, isLearner } : status;
     }),
   ];
 }
@@ -110,23 +117,21 @@ function etcdHeader(node: LocalNode, revision: number): EtcdHeaderJson {
 }
 
 function recordToEtcd(record: KvRecord): EtcdRecordJson {
-  return {
+  const json = {
     key: btoa(record.key),
     create_revision: String(record.createRevision),
     mod_revision: String(record.modRevision),
     version: String(record.version),
-    ...(record.value === "" ? {} : { value: btoa(record.value) }),
   };
+  return record.value === "" ? json : { ...json, value: btoa(record.value) };
 }
 
 /** As in etcd, a member that has not started yet has no name and no client URL. */
 function memberToEtcd({ machine, schemes }: LocalNode, { id, address, role }: MemberStatus): EtcdMemberJson {
   const info = machine.get(MEMBER_TABLE).get(id);
-  return {
-    ID: String(id),
-    ...info && { name: info.name },
-    peerURLs: [`${schemes.peers}://${address}`],
-    ...info && { clientURLs: [`${schemes.api}://${info.api}`] },
-    ...role === "learner" && { isLearner: true },
-  };
+  const peerURLs = [`${schemes.peers}://${address}`];
+  const member = info
+    ? { ID: String(id), name: info.name, peerURLs, clientURLs: [`${schemes.api}://${info.api}`] }
+    : { ID: String(id), peerURLs };
+  return role === "learner" ? { ...member, isLearner: true } : member;
 }

@@ -1,9 +1,15 @@
+/**
+ * Exports the keys for a backup, as `load` operations that a restored cluster proposes again.
+ *
+ * @module
+ */
 import type { KeySnapshot } from "../backup/repository/saved_keys.ts";
 import { batchesOf } from "../platform/state/list_snapshot.ts";
 import type { KvMachine } from "./machine.ts";
 import { encodeKvOperation } from "./operation.ts";
 import { recordBytes } from "./store.ts";
 
+/** The approximate size of each operation, which must fit into one Raft entry. */
 const COMMAND_BYTES = 256 * 1024;
 
 /** Captures the store for a backup. */

@@ -1,3 +1,11 @@
+/**
+ * The state machine of the key-value store. Every member applies the same operations in the same order, so a result may
+ * depend on nothing else: timestamps come with the operation, and an invalid one is refused instead of thrown.
+ *
+ * As in etcd, the store has one revision, which each operation that changes a key increments.
+ *
+ * @module
+ */
 import { decodeIfValid, invariant } from "../../base/mod.ts";
 import type { Index, RaftOperation, RaftStateMachine, SnapshotRestore } from "../../raft/mod.ts";
 import {
@@ -50,8 +58,8 @@ type KvChanges =
   | { readonly type: "changes"; readonly revisions: readonly KvRevision[]; readonly through: number };
 
 /**
- * Makes an empty key-value store. Puts beyond `maxSizeBytes` are refused as "full"; deletes still work. The limit must
- * be equal on all members, so a function may depend only on replicated state.
+ * Creates an empty key-value store. Puts beyond `maxSizeBytes` are refused as "full"; deletes still work. The limit
+ * must be equal on all members, so a function may depend only on replicated state.
  */
 export function createKvMachine(
   { maxSizeBytes = DEFAULT_MAX_SIZE_BYTES }: { readonly maxSizeBytes?: number | (() => number) } = {},
@@ -92,15 +100,16 @@ export class KvMachine implements RaftStateMachine {
   changes(after: number, isWatched: (key: ByteString) => boolean): KvChanges {
     const { history } = this.#store;
     if (after < history.floor) return { type: "compacted", oldest: this.oldestRevision() };
+
     const revisions: KvRevision[] = [];
     let through = after;
     let scanned = 0;
     let bytes = 0;
     for (const change of history.after(after)) {
       const { key, modRevision } = change.after;
-      if (modRevision > through && (scanned >= MAX_SCANNED_CHANGES || bytes >= MAX_CHANGES_BYTES)) {
-        return { type: "changes", revisions, through };
-      }
+      const isBatchFull = scanned >= MAX_SCANNED_CHANGES || bytes >= MAX_CHANGES_BYTES;
+      if (isBatchFull && modRevision > through) return { type: "changes", revisions, through };
+
       through = modRevision;
       scanned += 1;
       if (!isWatched(key)) continue;
@@ -167,18 +176,18 @@ export class KvMachine implements RaftStateMachine {
   }
 
   #apply(operation: KvOperation): KvResult {
-    const next = this.revision() + 1;
+    const nextRevision = this.revision() + 1;
     switch (operation.type) {
       case "put":
-        return this.#refuseSet(operation) ?? this.#put(operation, next);
+        return this.#refuseSet(operation) ?? this.#put(operation, nextRevision);
       case "delete": {
         const record = this.get(operation.key);
-        return this.#delete(record ? [record] : [], next);
+        return this.#delete(record ? [record] : [], nextRevision);
       }
       case "delete_all":
-        return this.#delete([...this.capture()], next);
+        return this.#delete([...this.capture()], nextRevision);
       case "compare_and_set":
-        return this.#refuseSet(operation) ?? this.#compareAndSet(operation, next);
+        return this.#refuseSet(operation) ?? this.#compareAndSet(operation, nextRevision);
       case "compact":
         return this.#compact(operation.revision);
       case "load":
@@ -198,23 +207,23 @@ export class KvMachine implements RaftStateMachine {
     return refusal("full", `The store is full: ${limit} bytes are allowed; delete keys or raise the quota`);
   }
 
-  #put({ key, value, returnPrevious, atMs = 0 }: KvOperationOf<"put">, next: number): KvResult {
-    const before = this.#store.put(key, value, next, atMs);
-    return { type: "put", revision: next, previous: returnPrevious ? before : null };
+  #put({ key, value, returnPrevious, atMs = 0 }: KvOperationOf<"put">, nextRevision: number): KvResult {
+    const before = this.#store.put(key, value, nextRevision, atMs);
+    return { type: "put", revision: nextRevision, previous: returnPrevious ? before : null };
   }
 
-  #delete(records: readonly KvRecord[], next: number): KvResult {
-    this.#store.delete(records, next);
+  #delete(records: readonly KvRecord[], nextRevision: number): KvResult {
+    this.#store.delete(records, nextRevision);
     return { type: "delete", revision: this.revision(), deleted: records.length };
   }
 
-  #compareAndSet({ key, value, expected, atMs = 0 }: KvOperationOf<"compare_and_set">, next: number): KvResult {
+  #compareAndSet({ key, value, expected, atMs = 0 }: KvOperationOf<"compare_and_set">, nextRevision: number): KvResult {
     const before = this.get(key);
     const succeeded = expected.type === "value"
       ? before?.value === expected.value
       : (before?.modRevision ?? 0) === expected.modRevision;
-    if (succeeded && value === null && before) this.#store.delete([before], next);
-    if (succeeded && value !== null) this.#store.put(key, value, next, atMs);
+    if (succeeded && value === null && before) this.#store.delete([before], nextRevision);
+    if (succeeded && value !== null) this.#store.put(key, value, nextRevision, atMs);
     return { type: "compare_and_set", revision: this.revision(), succeeded, current: succeeded ? null : before };
   }
 
@@ -222,8 +231,7 @@ export class KvMachine implements RaftStateMachine {
     const store = this.#store;
     if (revision <= store.compacted) return refusal("out_of_range", REVISION_COMPACTED);
     if (revision > store.revision) return refusal("out_of_range", REVISION_IN_FUTURE);
-    store.compacted = revision;
-    store.history.forget(revision);
+    store.compact(revision);
     return { type: "compact", revision: store.revision };
   }
 }

@@ -47,6 +47,7 @@ const EXPECTATION = unionOf({
   value: { value: BYTE_STRING },
 });
 
+/** A change of the store. Its encoding is persisted, so existing variants and fields must keep their order. */
 export type KvOperation = FormatValue<typeof KV_OPERATION>;
 export const KV_OPERATION = unionOf({
   put: {
@@ -88,6 +89,7 @@ export function encodeKvOperation(operation: KvOperation): Uint8Array {
   return encodeAs(KV_OPERATION, operation);
 }
 
+/** Encodes a result. The first byte tells an accepted operation from a refused one. */
 export function encodeKvResult(result: KvResult): Uint8Array {
   if (result.type === "refused") return encodeMachineRefusal(result.reason, result.message);
   return encodeAs(KV_RESULT, result, 1).fill(ACCEPTED, 0, 1);

@@ -1,12 +1,18 @@
+/**
+ * The append-only log that applications write to. It is not the Raft log, but a part of the state machine, with
+ * positions and a retention limit of its own.
+ *
+ * @module
+ */
 import { type FormatValue, present, recordOf, SequenceMap, VARINT } from "../../base/mod.ts";
 import type { SnapshotRestore, Term } from "../../raft/mod.ts";
 import { BYTE_STRING, type ByteString } from "../../raft/node/mod.ts";
 import { ListSnapshot } from "../platform/state/list_snapshot.ts";
 
-/** What an entry counts in a piece of a snapshot, beside its data. */
+/** The size that an entry adds to a snapshot chunk, besides its data. */
 const ENTRY_OVERHEAD_BYTES = 64;
 
-/** `term` is the one in which it was committed. */
+/** An entry, with the Raft term in which it was committed. */
 export type LogEntry = FormatValue<typeof ENTRY>;
 
 const ENTRY = recordOf({ position: VARINT, term: VARINT, data: BYTE_STRING });
@@ -40,20 +46,21 @@ export class ReplicatedLog {
     return entries;
   }
 
-  /** One more than the last position when the log is empty. */
+  /** The position of the oldest retained entry; 1 while the log is empty. */
   firstPosition(): number {
     return this.#entries.lowest ?? 1;
   }
 
-  /** 0 before the first append. */
+  /** The position of the newest entry; 0 while the log is empty. */
   lastPosition(): number {
     return this.firstPosition() + this.#entries.size - 1;
   }
 
-  /** Returns the entry's position. */
+  /** Appends an entry, discards old ones beyond the limits, and returns the new entry's position. */
   append(data: ByteString, term: Term): number {
     const position = this.lastPosition() + 1;
     this.#add({ position, term, data });
+
     const entries = this.#entries;
     const retainBytes = this.retainBytes();
     while (entries.size > 1 && (this.#sizeBytes > retainBytes || entries.size > this.retainEntries)) {
@@ -73,7 +80,7 @@ export class ReplicatedLog {
     return SNAPSHOT.pieces({}, this.#entries.size, Array.from(this.#entries, ([, entry]) => entry));
   }
 
-  /** The log stays as it is until the snapshot is complete. */
+  /** Starts to restore a snapshot. The log stays unchanged until that is complete. */
   restore(): SnapshotRestore {
     const log = new ReplicatedLog(this.retainEntries, this.retainBytes);
     return SNAPSHOT.restore((entry) => log.#add(entry), () => {

@@ -1,20 +1,20 @@
-import { type ByteString, byteStringToBytes, textToByteString } from "../../raft/node/mod.ts";
+/**
+ * The HTTP handlers of the key-value store. A read is linearizable unless it asks for `stale`, and a write returns once
+ * it is committed. schemas.ts has the contracts.
+ *
+ * @module
+ */
+import { type ByteString, textToByteString } from "../../raft/node/mod.ts";
 import { ASSUMED_BYTES } from "../platform/http/caller_load.ts";
-import { Problem } from "../platform/http/problem.ts";
 import type { CallerIdentity } from "../platform/http/permissions.ts";
+import { Problem } from "../platform/http/problem.ts";
 import { bindRoutes, type Route, type RouteCall } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
-import {
-  decodeKvResult,
-  encodeKvOperation,
-  type KvExpectation,
-  type KvOperation,
-  type KvRecord,
-  type KvResult,
-} from "./operation.ts";
-import type { LogEntry } from "./replicated_log.ts";
-import { KV_API, type KvRecordJson, type LogEntryJson, MAX_LIST_BYTES } from "./schemas.ts";
-import { appendToLog, KV, REPLICATED_LOG } from "./state.ts";
+import { kvRecordToJson, parseBytesField } from "./json.ts";
+import { logRoutes } from "./log_routes.ts";
+import { decodeKvResult, encodeKvOperation, type KvExpectation, type KvOperation, type KvResult } from "./operation.ts";
+import { KV_API, MAX_LIST_BYTES } from "./schemas.ts";
+import { KV } from "./state.ts";
 
 /** The gRPC status with which etcd refuses a revision. */
 const GRPC_OUT_OF_RANGE = 11;
@@ -26,7 +26,7 @@ export function kvRoutes(node: LocalNode): Route[] {
     ...bindRoutes(KV_API, {
       "GET /v1/kv": async ({ prefix, limit, stale }, { identity }) => {
         const key = textToByteString(prefix);
-        requireKey(identity, key);
+        requireKeyAccess(identity, key);
         const kv = node.state(KV);
         const { listing, revision } = await node.readAt(
           stale,
@@ -39,7 +39,7 @@ export function kvRoutes(node: LocalNode): Route[] {
         const name = exact || inPath;
         const kv = node.state(KV);
         const key = textToByteString(name);
-        requireKey(identity, key);
+        requireKeyAccess(identity, key);
         const { record, revision } = await node.readAt(stale, () => ({ record: kv.get(key), revision: kv.revision() }));
         if (record) return { ...kvRecordToJson(record), revision };
         const detail = `The key "${name}" does not exist`;
@@ -90,12 +90,13 @@ type KvSuccess = Exclude<KvResult, { type: "refused" }>;
 
 /** Commits a key-value operation. Throws a problem if it is refused or its condition fails. */
 export async function commitKvOperation(node: LocalNode, call: RouteCall, operation: KvOperation): Promise<KvSuccess> {
-  if ("key" in operation) requireKey(call.identity, operation.key);
+  if ("key" in operation) requireKeyAccess(call.identity, operation.key);
   if (returnsRecords(operation)) await call.open?.reserve(ASSUMED_BYTES.read, call.body.length);
   const data = encodeKvOperation(operation);
   const result = decodeKvResult(await node.proposer.proposeOnce(KV, data, call));
   if (result.type === "refused") throw refusalProblem(result);
   if (result.type !== "compare_and_set" || result.succeeded) return result;
+
   const { current, revision } = result;
   const extra = { revision, current: current ? kvRecordToJson(current) : null };
   throw new Problem(
@@ -107,8 +108,9 @@ export async function commitKvOperation(node: LocalNode, call: RouteCall, operat
   );
 }
 
+/** Whether the response may contain a stored record, for which memory must be reserved. */
 function returnsRecords(operation: KvOperation): boolean {
-  return operation.type === "compare_and_set" || operation.type === "put" && operation.returnPrevious;
+  return operation.type === "compare_and_set" || (operation.type === "put" && operation.returnPrevious);
 }
 
 function refusalProblem({ reason, message }: Extract<KvResult, { type: "refused" }>): Problem {
@@ -119,99 +121,12 @@ function refusalProblem({ reason, message }: Extract<KvResult, { type: "refused"
   return new Problem(reason === "full" ? "busy" : "bad_request", message);
 }
 
-export function kvRecordToJson(record: KvRecord): KvRecordJson {
-  return {
-    ...bytesToJson("key", record.key),
-    ...bytesToJson("value", record.value),
-    create_revision: record.createRevision,
-    mod_revision: record.modRevision,
-    version: record.version,
-  };
-}
-
-/** The routes of the replicated log. */
-function logRoutes(node: LocalNode): Route[] {
-  return bindRoutes(KV_API, {
-    "POST /v1/log": async ({ body }, call) => {
-      const bytes = parseBytesField("data", body.data, body.data_base64);
-      if (bytes === undefined) throw new Problem("bad_request", "data: send data or data_base64");
-      return await appendToLog(node, () => node.proposer.proposeOnce(REPLICATED_LOG, bytes, call));
-    },
-    "GET /v1/log": ({ from, limit, stale }) => {
-      const log = node.state(REPLICATED_LOG);
-      return node.readAt(stale, () => ({
-        entries: log.readRange(from, { limit }).map(entryToJson),
-        first_index: log.firstPosition(),
-        last_index: log.lastPosition(),
-      }));
-    },
-    "GET /v1/log/wait": async ({ index, timeout_ms: timeoutMs }, call) => {
-      const log = node.state(REPLICATED_LOG);
-      const arrived = await node.waitFor(() => log.lastPosition() >= index, timeoutMs, call.request.signal);
-      if (arrived) return { index, last_index: log.lastPosition() };
-      throw new Problem(
-        "outcome_unknown",
-        `Entry ${index} was not committed here in time; the newest is ${log.lastPosition()}`,
-        { extra: { last_index: log.lastPosition() } },
-      );
-    },
-    "GET /v1/log/:index": async ({ index, stale }) => {
-      const log = node.state(REPLICATED_LOG);
-      const { entry, first, last } = await node.readAt(
-        stale,
-        () => ({ entry: log.read(index), first: log.firstPosition(), last: log.lastPosition() }),
-      );
-      if (entry) return entryToJson(entry);
-      const detail = index < first
-        ? `Entry ${index} is no longer kept; the oldest is ${first}`
-        : `Entry ${index} does not exist yet; the newest is ${last}`;
-      throw new Problem("not_found", detail, { extra: { first_index: first, last_index: last } });
-    },
-  });
-}
-
-function entryToJson({ position, data }: LogEntry): LogEntryJson {
-  return { index: position, ...bytesToJson("data", data) };
-}
-
 /**
- * Keeps a token with the right `keys` within its prefix.
+ * Keeps a token with the permission `keys` within its prefix.
  *
  * @throws {Problem} If a key, or a prefix of keys, does not begin with the caller's prefix.
  */
-export function requireKey({ prefix, caller }: CallerIdentity, key: ByteString): void {
+export function requireKeyAccess({ prefix, caller }: CallerIdentity, key: ByteString): void {
   if (!prefix || key.startsWith(textToByteString(prefix))) return;
   throw new Problem("forbidden", `The ${caller} may use only keys that begin with ${JSON.stringify(prefix)}`);
-}
-
-/** Converts a field given as text or base64 to a byte string; undefined if both are absent. */
-function parseBytesField(
-  name: string,
-  text: string | undefined,
-  base64: string | undefined,
-): string | undefined {
-  if (text !== undefined && base64 !== undefined) {
-    throw new Problem("bad_request", `${name} and ${name}_base64 exclude each other; send one of them`);
-  }
-  if (text !== undefined) return textToByteString(text);
-  return base64 === undefined ? undefined : fromBase64(name, base64);
-}
-
-/** Encodes bytes for a response: as text if they are valid UTF-8, otherwise in base64. */
-function bytesToJson(name: string, bytes: string): Record<string, string> {
-  try {
-    const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
-    return { [name]: decoder.decode(byteStringToBytes(bytes)) };
-  } catch {
-    return { [`${name}_base64`]: btoa(bytes) };
-  }
-}
-
-/** Decodes base64 into a byte string. */
-export function fromBase64(name: string, base64: string): string {
-  try {
-    return atob(base64);
-  } catch {
-    throw new Problem("bad_request", `${name}: this is not base64`);
-  }
 }

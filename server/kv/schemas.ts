@@ -1,3 +1,8 @@
+/**
+ * The contracts of the HTTP routes of the key-value store and the replicated log.
+ *
+ * @module
+ */
 import * as v from "valibot";
 import {
   booleanParameter,
@@ -10,6 +15,7 @@ import {
   stringParameter,
 } from "../platform/http/contract.ts";
 import { described, responseSchema, UINT } from "../platform/http/schemas.ts";
+import { ETCD_HEADER, ETCD_NUMBER } from "./etcd_schemas.ts";
 
 const RECORD = v.object({
   key: v.optional(v.string()),
@@ -31,23 +37,6 @@ const CHANGE = v.object({
 /** The event `change` of `/v1/watch`. */
 export const KV_CHANGE_EVENT = v.object({ revision: UINT, changes: v.array(CHANGE) });
 
-/** Etcd's JSON sends numbers as strings, and omits zero, empty and false fields. */
-const TEXT = v.optional(v.string());
-
-const FLAG = v.optional(v.boolean());
-
-const ETCD_RECORD = v.object({
-  key: v.string(),
-  create_revision: v.string(),
-  mod_revision: v.string(),
-  version: v.string(),
-  value: TEXT,
-});
-
-const header = v.object({ cluster_id: v.string(), member_id: v.string(), revision: v.string(), raft_term: v.string() });
-
-export const ETCD_PUT_RESPONSE = responseSchema("The key is set", { header, prev_kv: v.optional(ETCD_RECORD) });
-
 const LOG_ENTRY_RESPONSE = responseSchema("The entry", {
   index: UINT,
   data: v.optional(v.string()),
@@ -67,36 +56,6 @@ export const KV_GET_RESPONSE = responseSchema("The key, and the store's revision
 /** The change of one key. */
 export type KvChangeJson = JsonOf<typeof CHANGE>;
 
-/** The header of every response. */
-export type EtcdHeaderJson = JsonOf<typeof header>;
-
-/** A key with its value. */
-export type EtcdRecordJson = JsonOf<typeof ETCD_RECORD>;
-
-export const ETCD_STATUS_RESPONSE = responseSchema("The member's state", {
-  header,
-  version: v.string(),
-  dbSize: v.string(),
-  leader: v.string(),
-  raftIndex: v.string(),
-  raftTerm: v.string(),
-  raftAppliedIndex: v.string(),
-  dbSizeInUse: v.string(),
-  isLearner: FLAG,
-});
-
-const MEMBER = v.object({
-  ID: v.string(),
-  name: TEXT,
-  peerURLs: v.array(v.string()),
-  clientURLs: v.optional(v.array(v.string())),
-  isLearner: FLAG,
-});
-/** A member of the Raft group. */
-export type EtcdMemberJson = JsonOf<typeof MEMBER>;
-
-export const ETCD_MEMBERS_RESPONSE = responseSchema("The members", { header, members: v.array(MEMBER) });
-
 /** How many keys a list returns at most. */
 const MAX_LIST = 10_000;
 const DEFAULT_LIST = 100;
@@ -111,12 +70,6 @@ const KEY = {
   exact_key: stringParameter("Replaces the key of the path, which can't be `.` or `..`"),
 };
 const STALE = { stale: booleanParameter("Reads this node's own copy") };
-
-const NO_NUMBER = "send a whole number that is not negative";
-const ETCD_NUMBER = v.union([
-  v.pipe(v.string(), v.regex(/^\d{1,15}$/, NO_NUMBER)),
-  v.pipe(v.number(), v.integer(NO_NUMBER), v.minValue(0, NO_NUMBER), v.maxValue(Number.MAX_SAFE_INTEGER, NO_NUMBER)),
-], NO_NUMBER);
 
 export const KV_API = {
   "POST /v1/log": {
@@ -242,7 +195,7 @@ export const KV_API = {
     access: "operate",
     summary: "Compact the history up to a revision, as etcd does",
     body: v.object({ revision: v.optional(ETCD_NUMBER, 0) }),
-    response: responseSchema("The change is committed", { header }),
+    response: responseSchema("The change is committed", { header: ETCD_HEADER }),
     isIdempotent: true,
   },
 } satisfies Contracts;

@@ -1,3 +1,9 @@
+/**
+ * The ordered map behind the key-value store: a sorted array, split into blocks. It supports prefix scans and cheap
+ * point-in-time copies, which a `Map` does not.
+ *
+ * @module
+ */
 import { present } from "../../base/mod.ts";
 import type { ByteString } from "../../raft/node/mod.ts";
 
@@ -14,6 +20,13 @@ export function bisect(low: number, high: number, isBefore: (position: number) =
   return low;
 }
 
+/** A position: a block, its index, and an offset in it. */
+interface Position<T> {
+  readonly index: number;
+  readonly block: T[];
+  readonly offset: number;
+}
+
 /**
  * Immutable records in the order of their keys, in blocks of a few hundred. An insertion shifts one block instead of a
  * million records, and nothing is ever rehashed.
@@ -24,14 +37,14 @@ export class SortedRecords<T extends { readonly key: ByteString }> {
   readonly #blocks: T[][] = [];
 
   get(key: ByteString): T | null {
-    const { block, offset } = this.#find((one) => one < key);
+    const { block, offset } = this.#seek(key);
     const record = block[offset];
     return record?.key === key ? record : null;
   }
 
   /** Adds a record, or replaces the one with its key. */
   set(record: T): void {
-    const { index, block, offset } = this.#find((one) => one < record.key);
+    const { index, block, offset } = this.#seek(record.key);
     if (block[offset]?.key === record.key) {
       block[offset] = record;
       return;
@@ -47,7 +60,7 @@ export class SortedRecords<T extends { readonly key: ByteString }> {
   }
 
   delete(key: ByteString): void {
-    const { index, block, offset } = this.#find((one) => one < key);
+    const { index, block, offset } = this.#seek(key);
     if (block[offset]?.key !== key) return;
     this.size -= 1;
     block.splice(offset, 1);
@@ -61,7 +74,9 @@ export class SortedRecords<T extends { readonly key: ByteString }> {
 
   /** Iterates in order. The records must not change meanwhile. */
   *withPrefix(prefix: ByteString): Generator<T, void> {
-    for (let { index, offset } = this.#find((key) => key < prefix); index < this.#blocks.length; index++, offset = 0) {
+    const start = this.#seek(prefix);
+    for (let index = start.index; index < this.#blocks.length; index++) {
+      const offset = index === start.index ? start.offset : 0;
       for (const record of present(this.#blocks[index], "a block").slice(offset)) {
         if (!record.key.startsWith(prefix)) return;
         yield record;
@@ -74,14 +89,21 @@ export class SortedRecords<T extends { readonly key: ByteString }> {
     return this.#blocks.map((block) => block.slice()).values().flatMap((block) => block);
   }
 
-  /** Finds the first key that is not before something. If there is none, that is the end of the last block. */
-  #find(isBefore: (key: ByteString) => boolean): { index: number; block: T[]; offset: number } {
-    const blocks = this.#blocks;
-    const index = bisect(0, blocks.length - 1, (at) => isBefore(present(blocks[at]?.at(-1), "a record").key));
-    const block = blocks[index] ?? [];
-    return { index, block, offset: bisect(0, block.length, (at) => isBefore(present(block[at], "a record").key)) };
+  /** Finds a key, or the position where it would be inserted. */
+  #seek(key: ByteString): Position<T> {
+    return this.#find((other) => other < key);
   }
 
+  /** Finds the first key for which `isBefore` is false. If there is none, that is the end of the last block. */
+  #find(isBefore: (key: ByteString) => boolean): Position<T> {
+    const blocks = this.#blocks;
+    const index = bisect(0, blocks.length - 1, (i) => isBefore(present(blocks[i]?.at(-1), "a record").key));
+    const block = blocks[index] ?? [];
+    const offset = bisect(0, block.length, (i) => isBefore(present(block[i], "a record").key));
+    return { index, block, offset };
+  }
+
+  /** Counts the keys for which `isBefore` is true. */
   #rank(isBefore: (key: ByteString) => boolean): number {
     const { index, offset } = this.#find(isBefore);
     return this.#blocks.slice(0, index).reduce((sum, { length }) => sum + length, offset);
@@ -90,10 +112,15 @@ export class SortedRecords<T extends { readonly key: ByteString }> {
   /** Drops an empty block, and joins a small one to a neighbour. */
   #rebalance(index: number): void {
     const { length } = present(this.#blocks[index], "a block");
-    if (length === 0) return void this.#blocks.splice(index, 1);
+    if (length === 0) {
+      this.#blocks.splice(index, 1);
+      return;
+    }
+    if (length >= BLOCK_RECORDS / 4) return;
+
     const left = Math.max(0, index - 1);
     const [into, from] = this.#blocks.slice(left, left + 2);
-    if (length >= BLOCK_RECORDS / 4 || !into || !from || into.length + from.length > BLOCK_RECORDS / 2) return;
+    if (!into || !from || into.length + from.length > BLOCK_RECORDS / 2) return;
     this.#blocks.splice(left, 2, [...into, ...from]);
   }
 }

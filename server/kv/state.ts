@@ -1,3 +1,9 @@
+/**
+ * Registers the key-value store and the replicated log as parts of the node's state machine. Both are limited by
+ * `kv_quota`, which is itself replicated, so all members refuse and discard the same data.
+ *
+ * @module
+ */
 import { newestConfig } from "../../pg/cluster/mod.ts";
 import type { SnapshotRestore } from "../../raft/mod.ts";
 import { bytesToByteString, type ByteString, byteStringToBytes } from "../../raft/node/mod.ts";
@@ -44,7 +50,7 @@ export const REPLICATED_LOG: StatePart<ReplicatedLog, ByteString, Appended> = {
   restore: (log) => restoringInPlace(log, log.restore()),
 };
 
-/** Those who wait for a change keep the state's object, so a snapshot must not replace it. */
+/** Restores a snapshot into the existing object. Watchers and waiters hold that object, so it must not be replaced. */
 function restoringInPlace<S>(state: S, restore: SnapshotRestore): ReturnType<StatePart<S>["restore"]> {
   return {
     piece: (bytes) => restore.piece(bytes),
@@ -63,6 +69,7 @@ export async function appendToLog({ activity }: LocalNode, propose: () => Promis
   return result;
 }
 
+/** The store's size and quota, for the health checks. */
 export function keyUsageOf({ machine }: LocalNode): { bytes: number; quotaBytes: number } {
   return { bytes: machine.get(KV).sizeBytes(), quotaBytes: quotaOf(machine) };
 }

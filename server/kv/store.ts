@@ -1,3 +1,8 @@
+/**
+ * The data of the key-value store: its records, its revision, and a bounded history of changes for watchers.
+ *
+ * @module
+ */
 import { present, recordOf, SequenceMap, VARINT } from "../../base/mod.ts";
 import type { SnapshotRestore } from "../../raft/mod.ts";
 import type { ByteString } from "../../raft/node/mod.ts";
@@ -77,8 +82,14 @@ export class KvStore {
     for (const record of records) {
       if (record.key !== "" && !this.records.get(record.key)) this.#add(record);
     }
-    this.compacted = this.revision = Math.max(this.revision, revision);
-    this.history.forget(this.revision);
+    this.revision = Math.max(this.revision, revision);
+    this.compact(this.revision);
+  }
+
+  /** Discards the history up to and including a revision. */
+  compact(revision: number): void {
+    this.compacted = revision;
+    this.history.forget(revision);
   }
 
   #add(record: KvRecord): void {
@@ -110,6 +121,7 @@ export class KvStore {
 class History {
   /** The newest revision that is not fully retained. All later ones are complete. */
   floor = 0;
+  /** The changes at the positions from `#first` up to, but not including, `#end`. */
   readonly #changes = new SequenceMap<KvChange>();
   #first = 0;
   #end = 0;
@@ -118,7 +130,8 @@ class History {
   /** Revisions must not decrease. */
   add(change: KvChange): void {
     if (this.#changes.size === MAX_HISTORY_CHANGES) this.#dropFirst();
-    this.#changes.set(this.#end++, change);
+    this.#changes.set(this.#end, change);
+    this.#end += 1;
     this.#bytes += changeBytes(change);
     while (this.#bytes > MAX_HISTORY_BYTES) this.#dropFirst();
   }
@@ -132,11 +145,11 @@ class History {
 
   /** Iterates over the changes after a revision, which must not be below the floor. */
   *after(revision: number): Iterable<KvChange> {
-    for (let at = this.#positionAfter(revision); at < this.#end; at++) yield this.#at(at);
+    for (let position = this.#positionAfter(revision); position < this.#end; position++) yield this.#at(position);
   }
 
   #positionAfter(revision: number): number {
-    return bisect(this.#first, this.#end, (at) => this.#at(at).after.modRevision <= revision);
+    return bisect(this.#first, this.#end, (position) => this.#at(position).after.modRevision <= revision);
   }
 
   #at(position: number): KvChange {
@@ -145,7 +158,8 @@ class History {
 
   #dropFirst(): void {
     const change = this.#at(this.#first);
-    this.#changes.delete(this.#first++);
+    this.#changes.delete(this.#first);
+    this.#first += 1;
     this.#bytes -= changeBytes(change);
     this.floor = change.after.modRevision;
   }

@@ -1,3 +1,9 @@
+/**
+ * Streams the changes of keys as server-sent events. A watcher is only a cursor into the store's history, so a slow one
+ * holds no queue. If the history no longer reaches back to its cursor, its stream ends with `compacted`.
+ *
+ * @module
+ */
 import { type ServerSentEventMessage, ServerSentEventStream } from "@std/http/server-sent-event-stream";
 import type { RaftServer } from "../../raft/mod.ts";
 import { type ByteString, textToByteString } from "../../raft/node/mod.ts";
@@ -7,11 +13,10 @@ import { Problem } from "../platform/http/problem.ts";
 import { bindRoutes, readParameter, type Route } from "../platform/http/route.ts";
 import { followStream, type StreamListener } from "../platform/http/streams.ts";
 import type { LocalNode } from "../platform/local_node.ts";
-import type { KvRevision } from "./machine.ts";
-import { kvRecordToJson, requireKey } from "./routes.ts";
-import { KV_API, type KvChangeJson } from "./schemas.ts";
+import { requireKeyAccess } from "./routes.ts";
+import { KV_API } from "./schemas.ts";
 import { KV } from "./state.ts";
-import type { KvChange } from "./store.ts";
+import { compactedEvent, compactedText, progressEvent, revisionEvent, stoppingEvent } from "./watch_events.ts";
 
 /** The delay before a client reconnects. */
 const RETRY_MS = 1000;
@@ -30,13 +35,10 @@ export function watchRoutes(node: LocalNode, hub: WatchHub): Route[] {
         throw new Problem("bad_request", "prefix and key exclude each other; send one of them");
       }
       const wanted = textToByteString(key || prefix);
-      requireKey(identity, wanted);
-      const known = request.headers.get("last-event-id");
-      const after = known === null
-        ? from === null ? null : from - 1
-        : readParameter("Last-Event-ID", LAST_EVENT_ID, known);
+      requireKeyAccess(identity, wanted);
+      const after = lastKnownRevision(request.headers.get("last-event-id"), from);
       const stream = hub.watch({
-        isWatched: (one) => key === "" ? one.startsWith(wanted) : one === wanted,
+        isWatched: (changed) => key === "" ? changed.startsWith(wanted) : changed === wanted,
         after: await resolveWatchStart(node, after),
         withPrevious: previous,
         signal: request.signal,
@@ -50,6 +52,12 @@ export function watchRoutes(node: LocalNode, hub: WatchHub): Route[] {
       };
     },
   });
+}
+
+/** The last revision that a watcher has; null if it names none. The header of a reconnect overrides `from`. */
+function lastKnownRevision(lastEventId: string | null, from: number | null): number | null {
+  if (lastEventId !== null) return readParameter("Last-Event-ID", LAST_EVENT_ID, lastEventId);
+  return from === null ? null : from - 1;
 }
 
 /**
@@ -68,43 +76,6 @@ async function resolveWatchStart(node: LocalNode, after: number | null): Promise
   throw new Problem("compacted", compactedText(oldest), { extra: { oldest_revision: oldest } });
 }
 
-function compactedText(oldest: number): string {
-  return `Changes before revision ${oldest} are compacted on this node; read the keys, and watch from the revision of that response`;
-}
-
-/** Says that all revisions up to `through` were sent. */
-function progressEvent(through: number): ServerSentEventMessage {
-  return { event: "progress", id: through, data: JSON.stringify({ revision: through }) };
-}
-
-function revisionEvent({ revision, changes }: KvRevision, withPrevious: boolean): ServerSentEventMessage {
-  const shown = changes.map((change) => changeToJson(change, withPrevious));
-  const data = JSON.stringify({ revision, changes: shown });
-  return { event: "change", id: revision, data };
-}
-
-function changeToJson({ after, before }: KvChange, withPrevious: boolean): KvChangeJson {
-  const { key, key_base64, ...record } = kvRecordToJson(after);
-  const name = key === undefined ? { key_base64 } : { key };
-  const change: KvChangeJson = after.version === 0
-    ? { type: "delete", ...name, mod_revision: after.modRevision }
-    : { type: "put", ...name, ...record };
-  if (!withPrevious) return change;
-  return { ...change, previous: before ? kvRecordToJson(before) : null };
-}
-
-/** An event that ends a stream has no ID, so a reconnecting client sends the last revision that it received. */
-function stoppingEvent(): ServerSentEventMessage {
-  const data = JSON.stringify({ code: "stopping", detail: "The node is stopping; watch another one" });
-  return { event: "end", data };
-}
-
-/** Ends the stream of a watcher that fell behind. `oldest` is the first revision that this node retains. */
-function compactedEvent(oldest: number): ServerSentEventMessage {
-  const data = JSON.stringify({ code: "compacted", detail: compactedText(oldest), oldest_revision: oldest });
-  return { event: "compacted", data };
-}
-
 interface KeyWatchOptions {
   readonly isWatched: (key: ByteString) => boolean;
   /** The last revision that the watcher knows. */
@@ -120,16 +91,16 @@ interface KeyWatchOptions {
 interface WatcherView {
   readonly id: number;
   /** The number of revisions sent. */
-  readonly told: number;
+  readonly sentRevisions: number;
   /** The last revision processed. */
   readonly through: number;
 }
 
 interface Watcher extends StreamListener {
-  readonly at: WatcherView;
+  readonly cursor: WatcherView;
 }
 
-/** Serves watchers. Each is only a cursor into the store's history, without a queue. */
+/** The watchers of one node. */
 export class WatchHub {
   readonly #watchers = new Set<Watcher>();
   #nextId = 1;
@@ -140,9 +111,10 @@ export class WatchHub {
 
   /** All watchers, oldest first. */
   list(): WatcherView[] {
-    return [...this.#watchers].map(({ at }) => ({ ...at }));
+    return [...this.#watchers].map(({ cursor }) => ({ ...cursor }));
   }
 
+  /** Opens a watcher's stream. Throws if the node already serves too many. */
   watch({ isWatched, after, withPrevious, signal, load }: KeyWatchOptions): ReadableStream<ServerSentEventMessage> {
     if (this.#watchers.size >= MAX_WATCHERS) {
       throw new Problem("busy", `${MAX_WATCHERS} watchers are served; end some, or watch another node`, {
@@ -151,33 +123,33 @@ export class WatchHub {
     }
     const node = this.node;
     const kv = node.state(KV);
-    const at = { id: this.#nextId++, told: 0, through: after };
+    const cursor = { id: this.#nextId++, sentRevisions: 0, through: after };
     return followStream<ServerSentEventMessage>({
       signal,
       load,
       first: { ...progressEvent(after), retry: RETRY_MS },
-      keepAlive: () => progressEvent(at.through),
+      keepAlive: () => progressEvent(cursor.through),
       mustEnd: () => {
         if (node.signal.aborted || node.stage === "removed") return stoppingEvent();
         const oldest = kv.oldestRevision();
-        return at.through + 1 < oldest ? compactedEvent(oldest) : null;
+        return cursor.through + 1 < oldest ? compactedEvent(oldest) : null;
       },
       // Skips the revisions of other keys until there is a message or the history ends.
       next: (end) => {
         while (true) {
-          const next = kv.changes(at.through, isWatched);
+          const next = kv.changes(cursor.through, isWatched);
           if (next.type === "compacted") {
             end(compactedEvent(next.oldest));
             return [];
           }
-          const messages = next.revisions.map((one) => revisionEvent(one, withPrevious));
-          at.through = next.through;
-          at.told += messages.length;
-          if (messages.length > 0 || at.through >= kv.revision()) return messages;
+          const messages = next.revisions.map((revision) => revisionEvent(revision, withPrevious));
+          cursor.through = next.through;
+          cursor.sentRevisions += messages.length;
+          if (messages.length > 0 || cursor.through >= kv.revision()) return messages;
         }
       },
       subscribe: (listener) => {
-        const watcher = { ...listener, at };
+        const watcher = { ...listener, cursor };
         this.#watchers.add(watcher);
         this.#unsubscribe ??= this.#listen();
         return () => {
@@ -190,22 +162,25 @@ export class WatchHub {
     });
   }
 
+  /**
+   * Wakes the watchers on each new revision, for progress events, and at shutdown. Returns the function that stops it.
+   */
   #listen(): () => void {
     const { raft, signal } = this.node;
     const kv = this.node.state(KV);
     let last = kv.revision();
-    const tellAll = (): void => [...this.#watchers].forEach((watcher) => watcher.changed());
+    const notifyAll = (): void => [...this.#watchers].forEach((watcher) => watcher.changed());
     const unsubscribe = raft.onChange(() => {
       if (kv.revision() === last) return;
       last = kv.revision();
-      tellAll();
+      notifyAll();
     });
     const timer = setInterval(() => [...this.#watchers].forEach((watcher) => watcher.tick()), PROGRESS_INTERVAL_MS);
-    signal.addEventListener("abort", tellAll);
+    signal.addEventListener("abort", notifyAll);
     return () => {
       unsubscribe();
       clearInterval(timer);
-      signal.removeEventListener("abort", tellAll);
+      signal.removeEventListener("abort", notifyAll);
     };
   }
 }

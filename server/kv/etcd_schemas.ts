@@ -1,0 +1,70 @@
+/**
+ * The JSON formats of the etcd-compatible routes. The field names are etcd's, and must not change.
+ *
+ * @module
+ */
+import type { JsonOf } from "../platform/http/contract.ts";
+import { responseSchema } from "../platform/http/schemas.ts";
+
+import * as v from "valibot";
+
+/** Etcd's JSON sends numbers as strings, and omits zero, empty and false fields. */
+const TEXT = v.optional(v.string());
+const FLAG = v.optional(v.boolean());
+const NO_NUMBER = "send a whole number that is not negative";
+
+export const ETCD_NUMBER = v.union([
+  v.pipe(v.string(), v.regex(/^\d{1,15}$/, NO_NUMBER)),
+  v.pipe(v.number(), v.integer(NO_NUMBER), v.minValue(0, NO_NUMBER), v.maxValue(Number.MAX_SAFE_INTEGER, NO_NUMBER)),
+], NO_NUMBER);
+
+export const ETCD_HEADER = v.object({
+  cluster_id: v.string(),
+  member_id: v.string(),
+  revision: v.string(),
+  raft_term: v.string(),
+});
+
+/** The header of every response. */
+export type EtcdHeaderJson = JsonOf<typeof ETCD_HEADER>;
+
+const ETCD_RECORD = v.object({
+  key: v.string(),
+  create_revision: v.string(),
+  mod_revision: v.string(),
+  version: v.string(),
+  value: TEXT,
+});
+
+/** A key with its value. */
+export type EtcdRecordJson = JsonOf<typeof ETCD_RECORD>;
+
+const MEMBER = v.object({
+  ID: v.string(),
+  name: TEXT,
+  peerURLs: v.array(v.string()),
+  clientURLs: v.optional(v.array(v.string())),
+  isLearner: FLAG,
+});
+
+/** A member of the Raft group. */
+export type EtcdMemberJson = JsonOf<typeof MEMBER>;
+
+export const ETCD_PUT_RESPONSE = responseSchema("The key is set", {
+  header: ETCD_HEADER,
+  prev_kv: v.optional(ETCD_RECORD),
+});
+
+export const ETCD_STATUS_RESPONSE = responseSchema("The member's state", {
+  header: ETCD_HEADER,
+  version: v.string(),
+  dbSize: v.string(),
+  leader: v.string(),
+  raftIndex: v.string(),
+  raftTerm: v.string(),
+  raftAppliedIndex: v.string(),
+  dbSizeInUse: v.string(),
+  isLearner: FLAG,
+});
+
+export const ETCD_MEMBERS_RESPONSE = responseSchema("The members", { header: ETCD_HEADER, members: v.array(MEMBER) });
