@@ -1,3 +1,9 @@
+/**
+ * The bridge's listener. The extension connects to it with libpq, so it is a Unix socket with PostgreSQL's naming,
+ * beside PostgreSQL's own. session.ts serves each connection.
+ *
+ * @module
+ */
 import { join } from "node:path";
 import { messageOf, nullIfMissing, pause, Scope, systemClock, withTimeout } from "../../base/mod.ts";
 import { errorResponse } from "../../pg/protocol/mod.ts";
@@ -44,7 +50,7 @@ async function acceptClients(
   options: SessionOptions,
   signal: AbortSignal,
 ): Promise<void> {
-  const open = new Set<ClientConnection>();
+  const connections = new Set<ClientConnection>();
   await using sessions = new Scope();
 
   async function serve(connection: ClientConnection): Promise<void> {
@@ -63,23 +69,27 @@ async function acceptClients(
   }
 
   while (!signal.aborted) {
-    // accept() fails when the listener is closed, and while the process is out of file descriptors.
-    const conn = await listener.accept().catch(() => null);
-    if (conn === null) {
+    // accept() fails when the listener is closed, and while the process is out of file descriptors. Only the
+    // signal ends this loop.
+    const conn = await listener.accept().catch(logAtDebug("The bridge accepted no client"));
+    if (!conn) {
       await pause(systemClock(), ACCEPT_RETRY_MS, signal);
       continue;
     }
+
     const connection = new ClientConnection(conn);
     const isFull = options.context.counts.connections >= MAX_CONNECTIONS;
-    open.add(connection);
+    connections.add(connection);
     sessions.spawn(async () => {
-      await (isFull ? refuse(connection) : serve(connection));
+      if (isFull) await refuse(connection);
+      else await serve(connection);
       connection.close();
-      open.delete(connection);
+      connections.delete(connection);
     });
   }
+
   await withTimeout(sessions.close(), { clock: systemClock(), timeoutMs: DRAIN_TIMEOUT_MS });
-  for (const connection of open) connection.close();
+  for (const connection of connections) connection.close();
 }
 
 function refuse(connection: ClientConnection): Promise<void> {

@@ -1,6 +1,13 @@
+/**
+ * Message framing for the bridge's connections, with limits on size and time.
+ *
+ * @module
+ */
 import { writeAll } from "../../base/mod.ts";
 import { bytesOfRawText, MessageReader, type RawMessage, type RawText } from "../../pg/protocol/mod.ts";
 
+/** A message's length counts its own four bytes. */
+const MIN_MESSAGE_BYTES = 4;
 const CHUNK_BYTES = 16 * 1024;
 
 /** The client violated the protocol or timed out. */
@@ -16,15 +23,15 @@ export class ClientConnection {
 
   constructor(private readonly conn: Deno.Conn) {}
 
-  /** The next message; null when the client has hung up. */
-  next(maxBytes: number, timeoutMs: number, isFirst = false): Promise<RawMessage | null> {
-    const check = (length: number): void => {
-      if (length >= 4 && length <= maxBytes) return;
+  /** Reads the next message; null if the client has disconnected. A startup packet has no type byte. */
+  next(maxBytes: number, timeoutMs: number, { isStartup = false } = {}): Promise<RawMessage | null> {
+    const checkLength = (length: number): void => {
+      if (length >= MIN_MESSAGE_BYTES && length <= maxBytes) return;
       throw new ClientProtocolError(`A message of ${length >>> 0} bytes came, and ${maxBytes} are allowed`);
     };
-    return this.#within(timeoutMs, async () => {
+    return this.#withTimeout(timeoutMs, async () => {
       for (;;) {
-        const message = this.#reader.take(check, isFirst);
+        const message = this.#reader.take(checkLength, isStartup);
         if (message) return message;
         const size = await this.conn.read(this.#chunk);
         if (size === null) return null;
@@ -34,7 +41,7 @@ export class ClientConnection {
   }
 
   write(text: RawText, timeoutMs: number): Promise<void> {
-    return this.#within(timeoutMs, () => writeAll(this.conn, bytesOfRawText(text)));
+    return this.#withTimeout(timeoutMs, () => writeAll(this.conn, bytesOfRawText(text)));
   }
 
   close(): void {
@@ -43,16 +50,17 @@ export class ClientConnection {
     this.conn.close();
   }
 
-  async #within<T>(timeoutMs: number, run: () => Promise<T>): Promise<T> {
-    let isLate = false;
+  /** Runs a read or a write. Neither can be aborted, so a timeout closes the connection. */
+  async #withTimeout<T>(timeoutMs: number, run: () => Promise<T>): Promise<T> {
+    let hasTimedOut = false;
     const timer = setTimeout(() => {
-      isLate = true;
+      hasTimedOut = true;
       this.close();
     }, timeoutMs);
     try {
       return await run();
     } catch (error) {
-      throw isLate ? new ClientProtocolError(`The client timed out after ${timeoutMs} ms`) : error;
+      throw hasTimedOut ? new ClientProtocolError(`The client timed out after ${timeoutMs} ms`) : error;
     } finally {
       clearTimeout(timer);
     }

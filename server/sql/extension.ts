@@ -1,24 +1,21 @@
+/**
+ * Installs the extension: its files in PostgreSQL's share directory, and its functions in a database. If the node may
+ * not write those files, the same functions are created as plain SQL.
+ *
+ * @module
+ */
 import { join } from "node:path";
-import { backoffMs, messageOf, readTextFileIfExists, TaskQueue } from "../../base/mod.ts";
+import { messageOf, readTextFileIfExists } from "../../base/mod.ts";
 import { type DedicatedConnection, type Instance, InstanceError } from "../../pg/instance/mod.ts";
 import { EXTENSION_VERSION, extensionFiles, plainSql } from "../../pg/sql/mod.ts";
-import { ownOpenEpoch } from "../ha/state.ts";
 import { Problem } from "../platform/http/problem.ts";
-import type { LocalNode } from "../platform/local_node.ts";
-import { logAtDebug, logger } from "../platform/observe/logger.ts";
-import { CONTROL_DATABASE, type ExtensionJson } from "./schemas.ts";
+import { logAtDebug } from "../platform/observe/logger.ts";
+import type { ExtensionJson } from "./schemas.ts";
 
 /** How long a statement about the extension may take. */
-const STATEMENT_TIMEOUT_MS = 30_000;
+export const STATEMENT_TIMEOUT_MS = 30_000;
 /** How long to wait for the locks of other sessions. */
-const LOCK_TIMEOUT = "5s";
-
-/** The delay after a primary opens, so that clients are served first. */
-const DELAY_MS = 300;
-/** The retry delay. It doubles with each failure. */
-const RETRY = { firstMs: 1000, maxMs: 60_000 };
-
-const LOG = logger("extension");
+export const LOCK_TIMEOUT = "5s";
 
 /** Whether the files of this version, or of a newer one, are in place. `version` is null if there are none. */
 type ExtensionFilesResult = ExtensionJson["files"];
@@ -34,9 +31,10 @@ type ExtensionFilesResult = ExtensionJson["files"];
  * ```
  */
 export function compareVersions(a: string, b: string): number {
-  const [left, right] = [a, b].map((text) => text.split(".").map(Number));
-  for (let i = 0; i < Math.max(left?.length ?? 0, right?.length ?? 0); i++) {
-    const difference = (left?.[i] ?? 0) - (right?.[i] ?? 0);
+  const left = a.split(".").map(Number);
+  const right = b.split(".").map(Number);
+  for (let i = 0; i < Math.max(left.length, right.length); i++) {
+    const difference = (left[i] ?? 0) - (right[i] ?? 0);
     if (difference !== 0) return difference;
   }
   return 0;
@@ -47,13 +45,13 @@ export function compareVersions(a: string, b: string): number {
  * control file last, and a newer version is kept.
  */
 export async function writeExtensionFiles(directory: string): Promise<ExtensionFilesResult> {
-  const there = await readTextFileIfExists(join(directory, "pgraft.control"));
-  const version = /^default_version\s*=\s*'([\d.]+)'/m.exec(there ?? "")?.[1];
+  const controlFile = await readTextFileIfExists(join(directory, "pgraft.control"));
+  const version = /^default_version\s*=\s*'([\d.]+)'/m.exec(controlFile ?? "")?.[1];
   if (version !== undefined && compareVersions(version, EXTENSION_VERSION) > 0) {
     return { kind: "newer", directory, version };
   }
   try {
-    for (const { name, text } of extensionFiles().toReversed()) await replace(join(directory, name), text);
+    for (const { name, text } of extensionFiles().toReversed()) await replaceFile(join(directory, name), text);
     return { kind: "installed", directory, version: EXTENSION_VERSION };
   } catch (error) {
     const why = messageOf(error);
@@ -61,7 +59,8 @@ export async function writeExtensionFiles(directory: string): Promise<ExtensionF
   }
 }
 
-async function replace(path: string, text: string): Promise<void> {
+/** Replaces a file atomically, unless it already has this text. */
+async function replaceFile(path: string, text: string): Promise<void> {
   if (await readTextFileIfExists(path) === text) return;
   const draft = `${path}.${crypto.randomUUID()}.new`;
   try {
@@ -102,7 +101,7 @@ select pg_catalog.pg_is_in_recovery() as "inRecovery",
      and r.rolsuper and o.rolsuper) as plain`;
 
 /**
- * Installs the extension's files on this node and, where its server is the primary, makes the functions in a database.
+ * Installs the extension's files on this node and, where its server is the primary, creates the functions in a database.
  *
  * @throws {Problem} If PostgreSQL rejects the installation.
  */
@@ -118,7 +117,8 @@ export async function installExtension(
       // Do not wait for standbys: if a failover loses this commit, the next primary installs again.
       settings: { synchronous_commit: "local", lock_timeout: LOCK_TIMEOUT },
     });
-    return { files, ...await createIfMissing(connection).finally(() => connection.end()) };
+    const result = await createIfMissing(connection).finally(() => connection.end());
+    return { files, ...result };
   } catch (error) {
     if (!(error instanceof InstanceError)) throw error;
     throw new Problem("conflict", error.message, { cause: error });
@@ -126,7 +126,7 @@ export async function installExtension(
 }
 
 /** Installs the extension's files where this node's server looks for them. */
-async function installFilesForInstance(instance: Instance): Promise<ExtensionFilesResult> {
+export async function installFilesForInstance(instance: Instance): Promise<ExtensionFilesResult> {
   const rows = await instance.query<{ setting: string }>(
     "select setting from pg_catalog.pg_config where name = 'SHAREDIR'",
   );
@@ -154,85 +154,13 @@ async function createIfMissing(connection: DedicatedConnection): Promise<Extensi
   return { action: "created", form: isOffered ? "extension" : "plain", version };
 }
 
+/** Accepts an existing installation of this version or a newer one. Throws for an older one. */
 function acceptInstalled(form: "extension" | "plain", version: string): ExtensionCreateResult {
-  const age = compareVersions(version, EXTENSION_VERSION);
-  if (age >= 0) return { action: age > 0 ? "newer" : "current", form, version };
+  const order = compareVersions(version, EXTENSION_VERSION);
+  if (order >= 0) return { action: order > 0 ? "newer" : "current", form, version };
   const drop = form === "plain" ? "SCHEMA pgraft CASCADE" : "EXTENSION pgraft";
   throw new Problem(
     "conflict",
     `The database has version ${version} of the extension, which this pgraft cannot update: run DROP ${drop}, and install it again`,
   );
-}
-
-/** The library's view shows all databases, so one extension is enough for the page. */
-const CREATE_STATEMENTS = `
-do $$ begin
-  if pg_catalog.current_setting('shared_preload_libraries') ~ 'pg_stat_statements'
-    and pg_catalog.to_regnamespace('public') is not null then
-    set local synchronous_commit = local;
-    set local lock_timeout = '${LOCK_TIMEOUT}';
-    create extension if not exists pg_stat_statements schema public;
-  end if;
-end $$`;
-
-/** Keeps the extension's files in place, and creates the extension in the control database on each new primary. */
-export class ExtensionInstaller {
-  readonly #tasks: TaskQueue;
-  #doneEpoch = 0;
-  #failures = 0;
-  #hasFiles = false;
-
-  constructor(private readonly node: LocalNode, private readonly instance: Instance) {
-    this.#tasks = new TaskQueue(node.clock, node.scope);
-  }
-
-  /** Called when the primary may have changed. */
-  groupChanged(): void {
-    if (ownOpenEpoch(this.node) > this.#doneEpoch) this.#tasks.after(DELAY_MS, this.#create);
-  }
-
-  /** Called when the server responds, so that the extension's files can be installed. */
-  serverSeen(): void {
-    if (!this.#hasFiles) this.#tasks.after(0, this.#installFiles);
-  }
-
-  readonly #create = async (): Promise<void> => {
-    const epoch = ownOpenEpoch(this.node);
-    if (epoch <= this.#doneEpoch) return;
-    try {
-      const { action, form, version, files } = await installExtension(this.instance, CONTROL_DATABASE);
-      if (action === "standby") throw new Error("The server is still a standby");
-      if (action === "created") {
-        LOG.info("The extension was created", {
-          version,
-          form,
-          database: CONTROL_DATABASE,
-          ...files.kind === "not_writable" && { why: files.why },
-        });
-      }
-      await this.instance.query(CREATE_STATEMENTS, [], { connection: "waits", timeoutMs: STATEMENT_TIMEOUT_MS });
-      this.#doneEpoch = epoch;
-      this.#failures = 0;
-    } catch (error) {
-      LOG.warning("Could not install the extension; retrying", { reason: messageOf(error) });
-      this.#tasks.after(backoffMs(++this.#failures, RETRY), this.#create);
-    }
-  };
-
-  readonly #installFiles = async (): Promise<void> => {
-    if (this.#hasFiles) return;
-    try {
-      const { kind, directory, version } = await installFilesForInstance(this.instance);
-      this.#hasFiles = true;
-      if (kind !== "not_writable") return;
-      const way = `as root, run pgraft ctl functions files ${directory}`;
-      if (version === null) {
-        LOG.info(`The functions are made as plain SQL: this node may not put the extension's files in place; ${way}`);
-      } else {LOG.warning(
-          `The extension's files are of version ${version}, and this node may not replace them by those of ${EXTENSION_VERSION}; ${way}`,
-        );}
-    } catch (error) {
-      LOG.debug("Could not install the extension's files yet", { reason: messageOf(error) });
-    }
-  };
 }

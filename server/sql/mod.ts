@@ -1,7 +1,12 @@
 /**
- * The SQL extension and its bridge to the node.
+ * The node's side of the SQL interface. The extension's functions (pg/sql) call the node over a Unix socket that speaks
+ * a little of PostgreSQL's protocol: the bridge.
  *
- * May import: base, pg, raft, server/ha, server/health, server/kv, server/members, server/platform.
+ * Start with services.ts. A call passes through bridge.ts, session.ts and statement.ts to functions/. extension.ts
+ * installs the extension, and tunnel.ts lets the local operator reach another node's PostgreSQL.
+ *
+ * May import: base, pg, server/ha, server/health, server/kv, server/platform, server/sql/functions,
+ * server/sql/settings.
  *
  * @module
  */

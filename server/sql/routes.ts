@@ -1,3 +1,8 @@
+/**
+ * The HTTP handlers behind `pgraft ctl sql` and `pgraft ctl functions`. schemas.ts has their contracts.
+ *
+ * @module
+ */
 import type { Ha } from "../ha/ha.ts";
 import { requirePrimaryId } from "../ha/status/responses.ts";
 import { LOCAL_OPERATOR } from "../platform/http/access.ts";

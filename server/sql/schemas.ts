@@ -1,7 +1,13 @@
+/**
+ * The contracts of the HTTP routes for local logins and for installing the extension.
+ *
+ * @module
+ */
 import * as v from "valibot";
 import { type Contracts, type JsonOf, optionalIntegerParameter } from "../platform/http/contract.ts";
 import { described, responseSchema, UINT } from "../platform/http/schemas.ts";
 
+/** The database in which each cluster gets the extension automatically. */
 export const CONTROL_DATABASE = "postgres";
 const NAME = v.pipe(v.string(), v.nonEmpty(), v.maxLength(63));
 

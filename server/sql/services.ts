@@ -1,3 +1,9 @@
+/**
+ * Wires the SQL interface into a node: the bridge, the `pgraft.*` settings, the extension's installer and the periodic
+ * health check.
+ *
+ * @module
+ */
 import type { ClusterState } from "../../pg/cluster/mod.ts";
 import { changeConfig, NO_CHANGE } from "../ha/config/cluster_config.ts";
 import type { Ha } from "../ha/ha.ts";
@@ -6,10 +12,10 @@ import type { Health } from "../health/service/health.ts";
 import type { WatchHub } from "../kv/watch.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { startBridge } from "./bridge.ts";
+import { ExtensionInstaller } from "./extension_installer.ts";
 import type { BridgeContext } from "./functions/context.ts";
-import { ExtensionInstaller } from "./extension.ts";
+import { type ClusterHealth, HealthMonitor } from "./functions/health_monitor.ts";
 import { GucService } from "./settings/guc_service.ts";
-import { HealthMonitor } from "./functions/health_monitor.ts";
 
 /** The delay before a stop requested by SQL, so that the response is sent first. */
 const STOP_DELAY_MS = 50;
@@ -24,12 +30,13 @@ export class SqlServices {
   /** Null if there is no PostgreSQL, or no extension is wanted. */
   readonly #installer: ExtensionInstaller | null;
   /** The replicated state at the last notification. */
-  #seen: ClusterState | null = null;
+  #lastState: ClusterState | null = null;
 
   constructor(health: Health, hub: WatchHub, stopNode: () => void) {
-    const ha = this.#ha = health.ha;
+    const { ha } = health;
     const { node, local } = ha;
-    const settings = this.settings = new GucService(
+    this.#ha = ha;
+    this.settings = new GucService(
       ha,
       (cluster) => changeConfig(ha, { ...NO_CHANGE, cluster, author: "ALTER SYSTEM" }),
     );
@@ -38,19 +45,12 @@ export class SqlServices {
       node,
       ha,
       members: health.members,
-      settings,
+      settings: this.settings,
       hub,
-      health: new HealthMonitor(health, ({ overall_status: status, warnings, errors }, isNews) => {
-        // A change of the members does not show in the state that `groupChanged` compares.
-        if (node.hasJoined) settings.groupChanged();
-        const why = [...errors, ...warnings].join("; ");
-        if (node.config.bridge.healthVerbose || (isNews && why !== "")) {
-          LOG.info(`The cluster's health is ${status}`, why ? { why } : {});
-        }
-      }),
+      health: new HealthMonitor(health, (result, hasChanged) => this.#onHealthCheck(result, hasChanged)),
       pending: new Set(),
       counts: { puts: 0, deletes: 0, gets: 0, failedAppends: 0, connections: 0 },
-      stopNode: () => void setTimeout(stopNode, STOP_DELAY_MS),
+      stopNode: () => setTimeout(stopNode, STOP_DELAY_MS),
       measure: () => health.measure(),
     };
   }
@@ -71,8 +71,8 @@ export class SqlServices {
   /** Call it after every Raft change. That is each batch of puts, so an unchanged cluster state is ignored. */
   groupChanged(): void {
     const state = this.#ha.node.state(CLUSTER);
-    if (state === this.#seen) return;
-    this.#seen = state;
+    if (state === this.#lastState) return;
+    this.#lastState = state;
     this.settings.groupChanged();
     this.#installer?.groupChanged();
   }
@@ -81,5 +81,16 @@ export class SqlServices {
   configurationLoaded(): void {
     this.settings.configurationLoaded();
     this.#installer?.serverSeen();
+  }
+
+  #onHealthCheck({ overall_status: status, warnings, errors }: ClusterHealth, hasChanged: boolean): void {
+    const { node } = this.#ha;
+    // A change of the members does not show in the state that `groupChanged` compares.
+    if (node.hasJoined) this.settings.groupChanged();
+
+    const why = [...errors, ...warnings].join("; ");
+    if (node.config.bridge.healthVerbose || (hasChanged && why !== "")) {
+      LOG.info(`The cluster's health is ${status}`, why ? { why } : {});
+    }
   }
 }

@@ -1,3 +1,8 @@
+/**
+ * The startup phase of a bridge connection: just enough of PostgreSQL's for libpq to consider itself logged in.
+ *
+ * @module
+ */
 import {
   CANCEL_REQUEST,
   encodeAuthentication,
@@ -13,6 +18,7 @@ import { type ClientConnection, ClientProtocolError } from "./client_connection.
 const LOGIN_TIMEOUT_MS = 5000;
 /** PostgreSQL's own limit. */
 const MAX_STARTUP_BYTES = 10_000;
+/** The extension passes the digest of its call as the database name. */
 const CALL_DIGEST = /\0database\0([0-9a-f]{64})\0/;
 
 interface Login {
@@ -30,12 +36,14 @@ interface Login {
  * @throws {ClientProtocolError} If the client violates the protocol.
  */
 export async function acceptLogin(connection: ClientConnection, version: string): Promise<Login | null> {
-  const { body = "" } = await connection.next(MAX_STARTUP_BYTES, LOGIN_TIMEOUT_MS, true) ?? {};
+  const packet = await connection.next(MAX_STARTUP_BYTES, LOGIN_TIMEOUT_MS, { isStartup: true });
+  const body = packet?.body ?? "";
   const code = rawIntegerAt(body);
   if (body.length < 4 || code === CANCEL_REQUEST) return null;
   // libpq never asks for encryption on a Unix socket.
   if (code >>> 16 !== PG_PROTOCOL_VERSION >>> 16) throw new ClientProtocolError("The client speaks another protocol");
   if (code !== PG_PROTOCOL_VERSION) await connection.write(negotiateVersion(), LOGIN_TIMEOUT_MS);
+
   await connection.write(
     [
       encodeAuthentication("ok"),

@@ -1,49 +1,70 @@
+/**
+ * A minimal SQL lexer for `pgraft ctl sql`, which must know where a statement ends and whether it is a COPY. It
+ * understands only quoting and comments.
+ *
+ * @module
+ */
 /** White space, comments, quoted texts and names, words, and single characters. */
-const LEXEME =
-  /(\s+|--[^\n]*)|\/\*|[eE]'(?:[^'\\]|\\[^]|'')*'|'(?:[^']|'')*'|"(?:[^"]|"")*"|(\$(?:[A-Za-z_\u0080-\uffff][\w\u0080-\uffff]*)?\$)|[A-Za-z_\u0080-\uffff][\w$\u0080-\uffff]*|[^]/y;
+const LETTER = String.raw`A-Za-z_\u0080-\uffff`;
 
+/** Matches one token. The first alternative that matches counts. */
+const LEXEME = new RegExp(
+  [
+    String.raw`(\s+|--[^\n]*)`, // white space or a line comment, captured
+    String.raw`/\*`, // the start of a block comment
+    String.raw`[eE]'(?:[^'\\]|\\[^]|'')*'`, // an escape string
+    `'(?:[^']|'')*'`, // a string
+    `"(?:[^"]|"")*"`, // a quoted identifier
+    String.raw`(\$(?:[${LETTER}][${LETTER}\d]*)?\$)`, // the delimiter of a dollar-quoted string, captured
+    String.raw`[${LETTER}][${LETTER}\d$]*`, // a keyword or an identifier
+    "[^]", // any other character, including a quote that is never closed
+  ].join("|"),
+  "y",
+);
+
+/** Returns the offset after a block comment whose body begins at `start`. Block comments nest. */
 function endOfComment(sql: string, start: number): number {
   let depth = 1;
-  let at = start;
-  while (depth > 0 && at < sql.length) {
-    if (sql.startsWith("/*", at)) {
+  let offset = start;
+  while (depth > 0 && offset < sql.length) {
+    if (sql.startsWith("/*", offset)) {
       depth += 1;
-      at += 2;
-    } else if (sql.startsWith("*/", at)) {
+      offset += 2;
+    } else if (sql.startsWith("*/", offset)) {
       depth -= 1;
-      at += 2;
-    } else at += 1;
+      offset += 2;
+    } else offset += 1;
   }
-  return at;
+  return offset;
 }
 
-/** Skips white space and comments. A dollar-quoted string yields only its delimiter. */
+/** Yields the tokens, without white space and comments. A dollar-quoted string yields only its delimiter. */
 function* lexemes(sql: string): Generator<string> {
-  let at = 0;
-  while (at < sql.length) {
-    LEXEME.lastIndex = at;
+  let offset = 0;
+  while (offset < sql.length) {
+    LEXEME.lastIndex = offset;
     const match = LEXEME.exec(sql);
     if (!match) return;
-    at = LEXEME.lastIndex;
+    offset = LEXEME.lastIndex;
     const [text, space, dollar] = match;
     if (dollar !== undefined) {
-      const end = sql.indexOf(dollar, at);
-      at = end < 0 ? sql.length : end + dollar.length;
+      const end = sql.indexOf(dollar, offset);
+      offset = end < 0 ? sql.length : end + dollar.length;
     }
-    if (text === "/*") at = endOfComment(sql, at);
+    if (text === "/*") offset = endOfComment(sql, offset);
     else if (space === undefined) yield text;
   }
 }
 
 /** Whether a text has a COPY from or to the client. */
 export function copiesWithClient(sql: string): boolean {
-  const all = [...lexemes(sql)];
-  const firstWords = all.filter((_, at) => at === 0 || all[at - 1] === ";");
-  return firstWords.some((text) => /^copy$/i.test(text)) && all.some((text) => /^std(?:in|out)$/i.test(text));
+  const tokens = [...lexemes(sql)];
+  const firstWords = tokens.filter((_, index) => index === 0 || tokens[index - 1] === ";");
+  return firstWords.some((text) => /^copy$/i.test(text)) && tokens.some((text) => /^std(?:in|out)$/i.test(text));
 }
 
 /** Whether a text ends with a semicolon outside of quotes and comments. */
 export function endsWithSemicolon(sql: string): boolean {
-  const all = [...lexemes(sql)];
-  return all.at(-1) === ";" && !all.some((text) => text === "'" || text === '"');
+  const tokens = [...lexemes(sql)];
+  return tokens.at(-1) === ";" && !tokens.some((text) => text === "'" || text === '"');
 }

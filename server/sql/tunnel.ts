@@ -10,11 +10,20 @@
  */
 import { Buffer } from "node:buffer";
 import { join } from "node:path";
+import {
+  dataViewOf,
+  messageOf,
+  nullIfClosed,
+  nullIfSystemError,
+  removeIfThere,
+  Scope,
+  withTimeout,
+  writeAll,
+} from "../../base/mod.ts";
 import { socketIn } from "../../pg/instance/mod.ts";
-import { dataViewOf, messageOf, nullIfClosed, removeIfThere, Scope, withTimeout, writeAll } from "../../base/mod.ts";
 import { bytesOfRawText, errorResponse } from "../../pg/protocol/mod.ts";
 import type { LocalNode } from "../platform/local_node.ts";
-import { logger } from "../platform/observe/logger.ts";
+import { logAtDebug, logger } from "../platform/observe/logger.ts";
 
 /** Each session takes a connection to both peer ports, which Raft needs too. */
 const MAX_SESSIONS = 20;
@@ -25,62 +34,64 @@ const HEADER_BYTES = 2;
 const MAX_FRAME_BYTES = 0xffff;
 const LOG = logger("node");
 
-/** A session whose client does not read may never end. */
+/** How long a stop waits for sessions. One whose client does not read may never end. */
 const STOP_TIMEOUT_MS = 500;
 
 type Frames = ReadableStream<Uint8Array<ArrayBuffer>>;
 
-/** As libpq names a socket. */
-interface SocketPlace {
+/** A Unix socket as libpq names it. A tunnel's socket has the remote node's ID as its port. */
+interface SocketAddress {
   readonly directory: string;
   readonly port: number;
 }
 
-/** Both ends of the tunnels of one data member. */
+/** Both ends of the tunnels of one database node. */
 export class SqlTunnels {
-  readonly #own: SocketPlace;
+  readonly #localSocket: SocketAddress;
   readonly #scope: Scope;
   readonly #listeners = new Map<number, Promise<void>>();
   /** The local clients, by the name under which the other member downloads what they send. */
   readonly #clients = new Map<string, Deno.Conn>();
 
   constructor(private readonly node: LocalNode, socketDir: string) {
-    this.#own = { directory: socketDir, port: node.config.postgresql.listen.port };
-    const scope = this.#scope = new Scope(node.signal);
-    node.background.onAbort(() => withTimeout(scope.close(), { clock: node.clock, timeoutMs: STOP_TIMEOUT_MS }));
+    this.#localSocket = { directory: socketDir, port: node.config.postgresql.listen.port };
+    this.#scope = new Scope(node.signal);
+    node.background.onAbort(() => withTimeout(this.#scope.close(), { clock: node.clock, timeoutMs: STOP_TIMEOUT_MS }));
     node.peers.downloads.push((name) => this.#serve(name));
   }
 
   /** Returns the socket on this machine that leads to a member's PostgreSQL. */
-  async socketOf(id: number): Promise<SocketPlace> {
-    if (id === this.node.id) return this.#own;
-    const place = { directory: join(this.#own.directory, "sql"), port: id };
-    const listening = this.#listeners.get(id) ?? this.#listen(place);
+  async socketOf(id: number): Promise<SocketAddress> {
+    if (id === this.node.id) return this.#localSocket;
+    const address = { directory: join(this.#localSocket.directory, "sql"), port: id };
+    const listening = this.#listeners.get(id) ?? this.#listen(address);
     this.#listeners.set(id, listening);
     await listening.catch((error) => {
       this.#listeners.delete(id);
       throw error;
     });
-    return place;
+    return address;
   }
 
-  async #listen(place: SocketPlace): Promise<void> {
-    await Deno.mkdir(place.directory, { recursive: true, mode: 0o700 });
-    await removeIfThere(socketIn(place.directory, place.port));
-    const listener = Deno.listen({ transport: "unix", path: socketIn(place.directory, place.port) });
+  async #listen(address: SocketAddress): Promise<void> {
+    await Deno.mkdir(address.directory, { recursive: true, mode: 0o700 });
+    await removeIfThere(socketIn(address.directory, address.port));
+    const listener = Deno.listen({ transport: "unix", path: socketIn(address.directory, address.port) });
     this.#scope.spawn(async (signal) => {
       await using accepting = new Scope(signal);
       accepting.onAbort(() => listener[Symbol.dispose]());
       try {
-        for await (const client of listener) this.#scope.spawn(() => this.#carry(client, place.port));
-      } catch {
-        // For example out of files. The next command listens again.
-        this.#listeners.delete(place.port);
+        for await (const client of listener) this.#scope.spawn(() => this.#forwardClient(client, address.port));
+      } catch (error) {
+        // Whatever the cause, such as too many open files, the next command listens again.
+        logAtDebug("An SQL tunnel stopped listening")(error);
+        this.#listeners.delete(address.port);
       }
     });
   }
 
-  async #carry(client: Deno.Conn, to: number): Promise<void> {
+  /** The client's end of a tunnel: downloads the server's bytes, and offers the client's for download. */
+  async #forwardClient(client: Deno.Conn, to: number): Promise<void> {
     using _client = client;
     const name = `${this.node.id}-${crypto.randomUUID()}`;
     this.#clients.set(`sql-client-${name}`, client);
@@ -95,14 +106,19 @@ export class SqlTunnels {
     );
   }
 
+  /**
+   * Serves a peer's download. `sql-client-…` streams a local client. `sql-server-…` opens the server's end of a tunnel:
+   * it connects to the local PostgreSQL, and starts the opposite download. Null if the name is unknown or PostgreSQL is
+   * unreachable.
+   */
   async #serve(name: string): Promise<Frames | null> {
     const client = this.#clients.get(name);
     if (client) return this.#framesOf(client);
     const [, session, from] = /^sql-server-((\d+)-[\da-f-]+)$/.exec(name) ?? [];
     if (!session) return null;
-    const server = await Deno.connect({ transport: "unix", path: socketIn(this.#own.directory, this.#own.port) }).catch(
-      () => null,
-    );
+
+    const path = socketIn(this.#localSocket.directory, this.#localSocket.port);
+    const server = await Deno.connect({ transport: "unix", path }).catch(logAtDebug("An SQL tunnel could not connect"));
     if (!server) return null;
     LOG.info(`The local operator of node ${from} connects to this node's PostgreSQL`);
     this.#scope.spawn(() =>
@@ -111,13 +127,15 @@ export class SqlTunnels {
     return this.#framesOf(server);
   }
 
+  /** Streams what a connection sends as frames, with an empty frame whenever it is idle. */
   #framesOf(connection: Deno.Conn): Frames {
     const { clock } = this.node;
     const buffer = new Uint8Array(HEADER_BYTES + MAX_FRAME_BYTES);
+    // A read that outlasts the keep-alive interval stays pending for the next pull.
     let reading: Promise<number | null> | null = null;
     return new ReadableStream({
       async pull(output): Promise<void> {
-        reading ??= connection.read(buffer.subarray(HEADER_BYTES)).catch(() => null);
+        reading ??= connection.read(buffer.subarray(HEADER_BYTES)).catch(nullIfClosed).catch(nullIfSystemError);
         const read = await withTimeout(reading, { clock, timeoutMs: KEEP_ALIVE_MS });
         if (read === null) return output.enqueue(new Uint8Array(HEADER_BYTES));
         if (read.value === null) return output.close();
@@ -138,17 +156,19 @@ export class SqlTunnels {
     let hasWritten = false;
     try {
       for await (const chunk of node.peers.download(peer, name, node.signal)) {
-        for (rest = Buffer.concat([rest, chunk]); rest.length >= HEADER_BYTES;) {
+        rest = Buffer.concat([rest, chunk]);
+        while (rest.length >= HEADER_BYTES) {
           const end = HEADER_BYTES + dataViewOf(rest).getUint16(0);
           if (rest.length < end) break;
           hasWritten ||= end > HEADER_BYTES;
-          // If this side has closed, its last words are still on their way, and the other side closes after them.
+          // If this side has closed, its last bytes are still in transit, and the other side closes after them.
           await writeAll(connection, rest.subarray(HEADER_BYTES, end)).catch(nullIfClosed);
           rest = rest.subarray(end);
         }
       }
       return null;
     } catch (error) {
+      // In the middle of the stream, an error message would corrupt the protocol.
       return hasWritten ? null : messageOf(error);
     }
   }

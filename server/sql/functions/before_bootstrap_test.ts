@@ -3,7 +3,8 @@ import { SQL_FUNCTIONS, SQL_VIEWS, type SqlField, type SqlType } from "../../../
 import { contextBeforeBootstrap } from "../../../tests/kits/server/sql/bridge_kit.ts";
 import { NO_CALL_DEADLINE } from "../../platform/http/call_deadline.ts";
 import { BRIDGE_OPERATIONS } from "./execute.ts";
-import { type BridgeArgument, toSqlError } from "../statement.ts";
+import type { BridgeArgument } from "./call.ts";
+import { toSqlError } from "./errors.ts";
 
 /** What a node says of itself before it takes part; null where that is more than one value. */
 const ANSWERS: Readonly<Record<string, unknown>> = {

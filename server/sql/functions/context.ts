@@ -1,3 +1,8 @@
+/**
+ * The interface between the bridge and its operations. An operation implements one SQL function or view.
+ *
+ * @module
+ */
 import { openFileLimit, shareFiles } from "../../../base/mod.ts";
 import type { Ha } from "../../ha/ha.ts";
 import type { WatchHub } from "../../kv/watch.ts";
@@ -6,8 +11,8 @@ import type { CallDeadline } from "../../platform/http/call_deadline.ts";
 import type { LocalNode } from "../../platform/local_node.ts";
 import type { MetricRegistry } from "../../platform/observe/metrics.ts";
 import type { GucService } from "../settings/guc_service.ts";
+import type { BridgeArgument, BridgeCall } from "./call.ts";
 import type { HealthMonitor } from "./health_monitor.ts";
-import type { BridgeArgument, BridgeCall } from "../statement.ts";
 
 /** What the bridge's operations work with. */
 export interface BridgeContext {

@@ -1,11 +1,22 @@
+/**
+ * Dispatches a call to its operation. An operation that returns an array gives rows; any other gives a single value.
+ *
+ * @module
+ */
 import { escapeCodeUnit } from "../../../base/mod.ts";
 import { SQL_FUNCTIONS, type SqlFunction } from "../../../pg/sql/mod.ts";
 import type { CallDeadline } from "../../platform/http/call_deadline.ts";
-import { FAILOVER_OPERATIONS, GROUP_VIEWS, HEALTH_OPERATIONS, STATE_OPERATIONS } from "./cluster.ts";
+import type { BridgeCall } from "./call.ts";
+import { STATE_OPERATIONS } from "./cluster.ts";
+import { GROUP_VIEWS } from "./cluster_views.ts";
 import type { BridgeContext, BridgeOperation } from "./context.ts";
-import { KV_OPERATIONS, LOG_OPERATIONS } from "./kv.ts";
-import { MEMBER_OPERATIONS, MEMBER_VIEWS } from "./members.ts";
-import { type BridgeCall, SqlProblem } from "../statement.ts";
+import { SqlProblem } from "./errors.ts";
+import { FAILOVER_OPERATIONS } from "./failover.ts";
+import { KV_OPERATIONS } from "./kv.ts";
+import { LOG_OPERATIONS } from "./log.ts";
+import { MEMBER_VIEWS } from "./member_views.ts";
+import { MEMBER_OPERATIONS } from "./members.ts";
+import { HEALTH_OPERATIONS } from "./monitoring.ts";
 
 /** All operations by name. */
 export const BRIDGE_OPERATIONS: ReadonlyMap<string, BridgeOperation> = new Map(Object.entries({

@@ -1,3 +1,9 @@
+/**
+ * Condenses the findings of server/health to the four statuses of the original extension, and keeps the totals that its
+ * health views show.
+ *
+ * @module
+ */
 import { delayToNextTick, isoTime, pause } from "../../../base/mod.ts";
 import type { ClusterJson, FindingJson } from "../../ha/schemas.ts";
 import { stopsWrites, symptomsOf } from "../../health/findings/findings.ts";
@@ -5,8 +11,8 @@ import type { Health } from "../../health/service/health.ts";
 import { isServing } from "../../health/rules/facts.ts";
 import { logAtDebug } from "../../platform/observe/logger.ts";
 
-/** The findings in the words of the extension. The status is critical if clients can't write, and a warning during work. */
-interface ClusterHealth {
+/** The cluster's health, with the extension's column names. */
+export interface ClusterHealth {
   readonly overall_status: "ok" | "warning" | "error" | "critical";
   readonly healthy_nodes: number;
   readonly total_nodes: number;
@@ -15,21 +21,26 @@ interface ClusterHealth {
   readonly errors: readonly string[];
 }
 
+/**
+ * Rates a cluster. It is critical if clients can't write. A problem that is only work in progress counts as a warning.
+ */
 export function rateCluster({ findings, members }: ClusterJson): ClusterHealth {
   const texts = (severity: FindingJson["severity"]): string[] =>
-    findings.filter((one) => one.severity === severity).map(({ title, text }) => `${title}: ${text}`);
-  const [errors, warnings] = [texts("problem"), texts("warning")];
+    findings.filter((finding) => finding.severity === severity).map(({ title, text }) => `${title}: ${text}`);
+  const errors = texts("problem");
+  const warnings = texts("warning");
   const problems = symptomsOf(findings).filter(({ severity }) => severity === "problem");
-  const troubled = problems.map((one) => one.member_id);
+  const unhealthyIds = problems.map((finding) => finding.member_id);
+
+  function overallStatus(): ClusterHealth["overall_status"] {
+    if (stopsWrites(findings)) return "critical";
+    if (problems.some((problem) => !problem.is_work)) return "error";
+    return errors.length + warnings.length > 0 ? "warning" : "ok";
+  }
+
   return {
-    overall_status: stopsWrites(findings)
-      ? "critical"
-      : problems.some((one) => !one.is_work)
-      ? "error"
-      : errors.length + warnings.length > 0
-      ? "warning"
-      : "ok",
-    healthy_nodes: members.filter((one) => isServing(one) && !troubled.includes(one.id)).length,
+    overall_status: overallStatus(),
+    healthy_nodes: members.filter((member) => isServing(member) && !unhealthyIds.includes(member.id)).length,
     total_nodes: members.length,
     warnings,
     errors,
@@ -39,13 +50,13 @@ export function rateCluster({ findings, members }: ClusterJson): ClusterHealth {
 /** Checks the cluster's health periodically. A check asks others only for a measurement that is missing. */
 export class HealthMonitor {
   /** `failed_checks` counts those that found a problem. */
-  readonly #past = { failed_checks: 0, last_check: isoTime(null), last_healthy: isoTime(null) };
+  readonly #totals = { failed_checks: 0, last_check: isoTime(null), last_healthy: isoTime(null) };
   #status = "";
 
   /** `onCheck` learns whether the status has changed. */
   constructor(
     private readonly health: Health,
-    private readonly onCheck: (health: ClusterHealth, isNews: boolean) => void,
+    private readonly onCheck: (health: ClusterHealth, hasChanged: boolean) => void,
   ) {}
 
   /** Checks now, and adds the totals of earlier checks. */
@@ -58,13 +69,13 @@ export class HealthMonitor {
       warnings: [],
       errors: [waitingFor ?? `The node is ${stage}`],
     };
-    const past = this.#past;
-    past.last_check = isoTime(Date.now());
-    if (health.errors.length === 0) past.last_healthy = past.last_check;
-    else past.failed_checks += 1;
+    const totals = this.#totals;
+    totals.last_check = isoTime(Date.now());
+    if (health.errors.length === 0) totals.last_healthy = totals.last_check;
+    else totals.failed_checks += 1;
     this.onCheck(health, health.overall_status !== this.#status);
     this.#status = health.overall_status;
-    return { ...health, ...past };
+    return { ...health, ...totals };
   }
 
   /** Checks until the node stops. The period is read again before each wait. */

@@ -1,69 +1,77 @@
+/**
+ * The functions that add and remove members, and those with which the original extension started and stopped its
+ * worker. A node now starts by `pgraft serve`, so `pgraft_init` and `pgraft_start` only validate.
+ *
+ * @module
+ */
 import { formatHostPort, type HostPort, parseHostPort } from "../../../base/mod.ts";
-import { clusterToJson } from "../../health/status.ts";
 import type { BootstrapPeer } from "../../members/bootstrap.ts";
 import { MEMBER_ID_RANGE } from "../../platform/config/sections/value_types.ts";
-import { uptimeSeconds } from "./cluster.ts";
+import { logAtDebug } from "../../platform/observe/logger.ts";
+import { type BridgeArgument, type BridgeCall, requireNumberArgument, requireTextArgument } from "./call.ts";
 import type { BridgeContext, BridgeOperation } from "./context.ts";
-import { type BridgeArgument, requireNumberArgument, requireTextArgument, SqlProblem } from "../statement.ts";
+import { SqlProblem } from "./errors.ts";
 
 const PORT_RANGE = { min: 1, max: 65_535 };
-const OTHER_COMMAND = 6;
-/** The timeout of the probe read in `endpoint_health`. */
-const TRY_TIMEOUT_MS = 2000;
 
 /** The values of `command_type` in the queue status. */
+const COMMAND_TYPE = { addNode: 1, removeNode: 2, append: 3, put: 4, delete: 5, other: 6 };
 const COMMAND_TYPES: ReadonlyMap<string, number> = new Map([
-  ["pgraft_add_node", 1],
-  ["pgraft_remove_node", 2],
-  ["pgraft_append_log", 3],
-  ["pgraft_log_append", 3],
-  ["pgraft_kv_put", 4],
-  ["pgraft_kv_delete", 5],
+  ["pgraft_add_node", COMMAND_TYPE.addNode],
+  ["pgraft_remove_node", COMMAND_TYPE.removeNode],
+  ["pgraft_append_log", COMMAND_TYPE.append],
+  ["pgraft_log_append", COMMAND_TYPE.append],
+  ["pgraft_kv_put", COMMAND_TYPE.put],
+  ["pgraft_kv_delete", COMMAND_TYPE.delete],
 ]);
 
-function requireOwn(context: BridgeContext, args: readonly BridgeArgument[]): void {
+/** Throws unless the arguments `(node_id, address, port)` describe this node. */
+function requireLocalNode(context: BridgeContext, args: readonly BridgeArgument[]): void {
   const { node } = context;
   const id = requireNumberArgument(args, 0, "node_id", MEMBER_ID_RANGE);
-  const given = addressAt(args, 1, 2);
-  if (id === node.id && isAddressOf(context, { id, address: node.raftAddress }, given)) return;
+  const requested = addressArguments(args);
+  if (id === node.id && isAddressOf(context, { id, address: node.raftAddress }, requested)) return;
   throw new SqlProblem(
     "55000",
-    `This is node ${node.id} at ${node.raftAddress}, not node ${id} at ${formatHostPort(given)}`,
+    `This is node ${node.id} at ${node.raftAddress}, not node ${id} at ${formatHostPort(requested)}`,
     "A node's id and address are set in its pgraft.conf; restart pgraft serve after a change.",
   );
 }
 
-/** The earlier extension named a node by Raft's port or by PostgreSQL's. */
-function isAddressOf({ ha }: BridgeContext, { id, address }: BootstrapPeer, given: HostPort): boolean {
-  return [parseHostPort(address), ha.state().members.get(id)].some((own) => own && isSameAddress(own, given));
+/** Whether an address is a member's. The original extension accepted Raft's port or PostgreSQL's. */
+function isAddressOf({ ha }: BridgeContext, { id, address }: BootstrapPeer, requested: HostPort): boolean {
+  return [parseHostPort(address), ha.state().members.get(id)].some((known) => known && isSameAddress(known, requested));
 }
 
 function isSameAddress(a: HostPort, b: HostPort): boolean {
-  const [one, other] = [a, b].map(({ host }) => host === "localhost" ? "127.0.0.1" : host);
-  return a.port === b.port && one === other;
+  const normalize = (host: string): string => host === "localhost" ? "127.0.0.1" : host;
+  return a.port === b.port && normalize(a.host) === normalize(b.host);
 }
 
-function addressAt(args: readonly BridgeArgument[], hostAt: number, portAt: number): HostPort {
-  const host = requireTextArgument(args, hostAt, "address").trim();
+/** Reads the address from the arguments `(node_id, address, port)`. */
+function addressArguments(args: readonly BridgeArgument[]): HostPort {
+  const host = requireTextArgument(args, 1, "address").trim();
   if (host === "") throw new SqlProblem("22023", "invalid address: it is empty");
-  return { host, port: requireNumberArgument(args, portAt, "port", PORT_RANGE) };
+  return { host, port: requireNumberArgument(args, 2, "port", PORT_RANGE) };
 }
 
-function peerAt(args: readonly BridgeArgument[]): HostPort {
+/** Reads the address from the arguments `(peer, node_id)`. */
+function peerArgument(args: readonly BridgeArgument[]): HostPort {
   const peer = requireTextArgument(args, 0, "peer").trim();
-  const at = parseHostPort(peer);
-  if (at) return at;
+  const address = parseHostPort(peer);
+  if (address) return address;
   throw new SqlProblem("22023", `invalid address: "${peer}" is no host:port`);
 }
 
-/** @throws {SqlProblem} If a member has only one of the two, the ID or the address. */
-async function isMemberAt(context: BridgeContext, id: number, at: HostPort): Promise<boolean> {
+/** Whether a member has this ID and this address. Throws if one has only the ID or only the address. */
+async function isMemberAt(context: BridgeContext, id: number, address: HostPort): Promise<boolean> {
   const { node } = context;
   const { members } = await node.read(() => node.status());
-  const same = members.find((member) => member.id === id) ?? members.find((member) => isAddressOf(context, member, at));
-  if (!same) return false;
-  if (same.id === id && isAddressOf(context, same, at)) return true;
-  throw new SqlProblem("42710", `Node ${same.id} at ${same.address} is a member already`);
+  const existing = members.find((member) => member.id === id) ??
+    members.find((member) => isAddressOf(context, member, address));
+  if (!existing) return false;
+  if (existing.id === id && isAddressOf(context, existing, address)) return true;
+  throw new SqlProblem("42710", `Node ${existing.id} at ${existing.address} is a member already`);
 }
 
 function unreachable(why: string): SqlProblem {
@@ -74,9 +82,30 @@ function unreachable(why: string): SqlProblem {
   );
 }
 
+/** Describes a change in progress, as a row of `pgraft_get_queue_status()`. */
+function queueRow({ operation, arguments: values }: BridgeCall, index: number): Record<string, unknown> {
+  const type = COMMAND_TYPES.get(operation) ?? COMMAND_TYPE.other;
+  const row = { cmd_position: index + 1, command_type: type, node_id: null, address: null, port: null, log_data: null };
+  switch (type) {
+    case COMMAND_TYPE.addNode:
+    case COMMAND_TYPE.removeNode:
+      // The overloads order their arguments differently.
+      return {
+        ...row,
+        node_id: values.find((value) => typeof value === "number") ?? null,
+        address: values.find((value) => typeof value === "string") ?? null,
+        port: values.length === 3 ? values[2] : null,
+      };
+    case COMMAND_TYPE.other:
+      return row;
+    default:
+      return { ...row, log_data: values.map(String).join(", ") };
+  }
+}
+
 export const MEMBER_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
   pgraft_init: (context, args) => {
-    if (args.length > 0) requireOwn(context, args);
+    if (args.length > 0) requireLocalNode(context, args);
     context.node.requireMember();
     return true;
   },
@@ -88,136 +117,26 @@ export const MEMBER_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
     context.stopNode();
     return true;
   },
-  pgraft_add_node: async (context, args, end) => {
+  pgraft_add_node: async (context, args, deadline) => {
     context.node.requireMember();
-    const isShort = args.length === 2;
-    const id = requireNumberArgument(args, isShort ? 1 : 0, "node_id", MEMBER_ID_RANGE);
-    const at = isShort ? peerAt(args) : addressAt(args, 1, 2);
-    if (await isMemberAt(context, id, at)) return true;
+    const isPeerForm = args.length === 2;
+    const id = requireNumberArgument(args, isPeerForm ? 1 : 0, "node_id", MEMBER_ID_RANGE);
+    const address = isPeerForm ? peerArgument(args) : addressArguments(args);
+    if (await isMemberAt(context, id, address)) return true;
     try {
-      await context.members.add({ id, address: formatHostPort(at) }, end, unreachable);
+      await context.members.add({ id, address: formatHostPort(address) }, deadline, unreachable);
     } catch (error) {
-      // The node may have joined by itself meanwhile. Without a leader, the first error says what may have happened.
-      if (!await isMemberAt(context, id, at).catch(() => false)) throw error;
+      // The node may have joined automatically meanwhile. If that can't be checked, report the first error.
+      const hasJoined = await isMemberAt(context, id, address).catch(logAtDebug("Could not check the members again"));
+      if (!hasJoined) throw error;
     }
     return true;
   },
-  pgraft_remove_node: async (context, args, end) => {
+  pgraft_remove_node: async (context, args, deadline) => {
     context.node.requireMember();
     const id = requireNumberArgument(args, 0, "node_id", MEMBER_ID_RANGE);
-    await context.members.remove(id, end);
+    await context.members.remove(id, deadline);
     return true;
   },
-  pgraft_get_queue_status: ({ pending }) =>
-    [...pending].map((change, i) => {
-      const type = COMMAND_TYPES.get(change.operation) ?? OTHER_COMMAND;
-      const values = change.arguments;
-      const isMember = type <= 2;
-      const id = isMember ? values.find((one) => typeof one === "number") : null;
-      return {
-        cmd_position: i + 1,
-        command_type: type,
-        node_id: id ?? null,
-        address: isMember ? values.find((one) => typeof one === "string") ?? null : null,
-        port: isMember && values.length === 3 ? values[2] : null,
-        log_data: isMember || type === OTHER_COMMAND ? null : values.map(String).join(", "),
-      };
-    }),
-};
-
-function url(scheme: string, address: string): string {
-  return address === "" ? "" : `${scheme}://${address}`;
-}
-
-export const MEMBER_VIEWS: Readonly<Record<string, BridgeOperation>> = {
-  cluster_overview: ({ ha }) => {
-    const { leader_id, primary, sync, members } = clusterToJson(ha);
-    return members.map((member) => ({
-      node_id: member.id,
-      name: member.name,
-      kind: member.kind,
-      role: member.role,
-      state: member.state,
-      raft: member.raft,
-      is_leader: member.id === leader_id,
-      is_primary: member.id === primary?.id,
-      host: member.host ?? null,
-      port: member.port ?? null,
-      timeline: member.timeline ?? null,
-      lsn: member.lsn ?? null,
-      lag_bytes: member.lag_bytes ?? null,
-      sync: sync?.standbys.includes(member.id) ?? false,
-      last_contact_ms: member.last_contact_ms,
-      trouble: member.trouble ?? null,
-    }));
-  },
-  member_list: ({ node }) => {
-    const { members, leaderId } = node.status();
-    return members.map((member) => ({
-      memberID: String(member.id),
-      peerURLs: url(node.schemes.peers, member.address),
-      clientURLs: url(node.schemes.api, node.describe(member).api),
-      status: member.id === leaderId ? "leader" : node.isReachable(member) ? "follower" : "unavailable",
-    }));
-  },
-  member_details: ({ node }) => {
-    const { members, leaderId } = node.status();
-    return members.map((member) => ({
-      ID: String(member.id),
-      Name: node.nameOf(member.id),
-      PeerURLs: url(node.schemes.peers, member.address),
-      ClientURLs: url(node.schemes.api, node.describe(member).api),
-      IsLeader: member.id === leaderId,
-      IsLearner: member.role === "learner",
-    }));
-  },
-  cluster_health: ({ node }) => {
-    const { members, leaderId } = node.status();
-    return members.map((member) => ({
-      member: node.nameOf(member.id),
-      isLeader: member.id === leaderId,
-      isLearner: member.role === "learner",
-      health: node.isReachable(member),
-    }));
-  },
-  cluster_info: ({ node }) => {
-    const raft = node.status();
-    return [{
-      clusterID: node.clusterNumber,
-      memberCount: raft.members.length,
-      leader: raft.leaderId,
-      raftTerm: raft.term,
-      raftIndex: raft.commitIndex,
-      raftAppliedIndex: raft.appliedIndex,
-    }];
-  },
-  endpoint_status: (context) => {
-    const { node } = context;
-    const raft = node.status();
-    return [{
-      endpoint: node.apiAddress,
-      isLeader: raft.leaderId === node.id,
-      raftTerm: raft.term,
-      raftIndex: raft.commitIndex,
-      raftAppliedIndex: raft.appliedIndex,
-      dbSize: raft.logSizeBytes,
-      leader: raft.leaderId,
-      leaderIndex: raft.commitIndex,
-      uptime: uptimeSeconds(context),
-    }];
-  },
-  endpoint_health: async ({ node }) => {
-    const startedAtMs = node.clock.nowMs();
-    let health = true;
-    try {
-      node.status();
-      await node.raft.read(() => {}, { timeoutMs: TRY_TIMEOUT_MS });
-    } catch {
-      health = false;
-    }
-    const took = `${(node.clock.nowMs() - startedAtMs).toFixed(3)}ms`;
-    return [{ endpoint: node.apiAddress, health, took }];
-  },
-  auth_status: ({ node }) => [{ enabled: node.config.api.tokenFile !== null, revision: 0 }],
-  alarm_list: ({ node }) => node.isDiskFull ? [{ alarm: "NOSPACE", memberID: String(node.id) }] : [],
+  pgraft_get_queue_status: ({ pending }) => [...pending].map(queueRow),
 };

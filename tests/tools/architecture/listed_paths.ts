@@ -131,7 +131,7 @@ export const HARMLESS_DELETIONS: Readonly<Record<string, readonly string[]>> = {
   "server/platform/http/api_socket.ts": ["path"],
   "server/platform/peers/dialer.ts": ["trial", "path", "directory"],
   "server/sql/bridge.ts": ["path"],
-  "server/sql/tunnel.ts": ["socketIn(place.directory, place.port)"],
+  "server/sql/tunnel.ts": ["socketIn(address.directory, address.port)"],
   // Configuration files that an adoption replaces or restores.
   "server/adopt/member/local_server.ts": ["data.file(name)", "data.file(`${name}.before-pgraft`)"],
   "server/adopt/member/record.ts": ["this.path(NEXT_CONFIG)", "this.path(name)"],

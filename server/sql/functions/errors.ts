@@ -1,0 +1,54 @@
+/**
+ * Translates the node's errors to SQL errors. The SQLSTATE and the hint tell a caller whether a retry is safe.
+ *
+ * @module
+ */
+import type { ErrorFields } from "../../../pg/protocol/mod.ts";
+import { Problem, type ProblemCode } from "../../platform/http/problem.ts";
+import { problemOf } from "../../platform/http/request_handler.ts";
+
+/** The SQLSTATE of each problem code: PostgreSQL's where one fits, else pgraft's own class `RF`. */
+const SQL_STATES: Readonly<Record<ProblemCode, string>> = {
+  bad_request: "22023",
+  unauthorized: "28000",
+  forbidden: "42501",
+  not_found: "P0002",
+  method_not_allowed: "0A000",
+  request_timeout: "57014",
+  conflict: "55000",
+  precondition_failed: "55000",
+  compacted: "55000",
+  too_large: "54000",
+  key_reused: "22023",
+  busy: "53000",
+  internal: "XX000",
+  not_leader: "RF002",
+  no_quorum: "RF002",
+  stopping: "57P03",
+  outcome_unknown: "40003",
+};
+
+const HINTS: Partial<Readonly<Record<ProblemCode, string>>> = {
+  busy: "Nothing happened: try again.",
+  not_leader: "Nothing happened: the leader has changed, so try again.",
+  no_quorum: "Nothing happened: try again once a leader is known.",
+  outcome_unknown: "It may have happened, or may happen yet: look before you repeat it.",
+  too_large: "Nothing happened.",
+};
+
+/** A problem with an explicit SQLSTATE. */
+export class SqlProblem extends Problem {
+  constructor(readonly sqlState: string, message: string, hint?: string) {
+    super("bad_request", message, hint === undefined ? {} : { extra: { hint } });
+  }
+}
+
+/** Converts an error to the fields of an ErrorResponse. A mutating call may have an unknown outcome. */
+export function toSqlError(error: unknown, isMutating: boolean): ErrorFields {
+  const problem = problemOf(error, isMutating);
+  const { message, options: { extra } } = problem;
+  const sqlState = problem instanceof SqlProblem ? problem.sqlState : SQL_STATES[problem.code];
+  const hint = typeof extra?.hint === "string" ? extra.hint : HINTS[problem.code];
+  const fields: ErrorFields = { severity: "ERROR", sqlState, message };
+  return hint === undefined ? fields : { ...fields, hint };
+}
