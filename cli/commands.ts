@@ -1,23 +1,13 @@
-import { ADOPT_COMMAND, ADOPT_STEP_COMMAND } from "./local/adopt.ts";
-import { ARCHIVE_COMMANDS } from "./local/archive.ts";
-import { type CliCommand, CommandNode } from "./framework/command.ts";
+/**
+ * The table of all commands. Parsing, help, shell completions and the reference are generated from it.
+ *
+ * To add a command, put it into the list of its group, such as `NODES_COMMANDS`. Only a new list is registered here.
+ * Every invocation loads these modules, so a command imports expensive dependencies lazily, inside `run`.
+ *
+ * @module
+ */
 import { PREPARE_CONTAINER_COMMAND, PREPARE_ROUTER_COMMAND } from "./container/command.ts";
-import { TOKEN_COMMANDS, USER_COMMANDS } from "./ctl/data/access.ts";
-import { APPLY_COMMAND } from "./ctl/config/apply.ts";
-import { BACKUP_COMMANDS } from "./ctl/data/backup.ts";
-import { BACKUP_SETUP_COMMANDS } from "./ctl/config/backup_setup.ts";
 import { DEMOTE_COMMAND, FAILOVER_COMMAND, SWITCHOVER_COMMAND } from "./ctl/cluster/change_primary.ts";
-import { CONFIG_COMMANDS } from "./ctl/config/config.ts";
-import { FAILOVER_SETTING_COMMANDS, HBA_COMMANDS } from "./ctl/config/changes.ts";
-import { DOCTOR_COMMANDS, LOGS_COMMAND, PROCESS_COMMANDS } from "./ctl/observe/doctor.ts";
-import { DSN_COMMAND } from "./ctl/data/dsn.ts";
-import { EVENTS_COMMAND, WATCH_COMMAND } from "./ctl/observe/events.ts";
-import { EXPLAIN_COMMAND, HISTORY_COMMAND } from "./ctl/observe/explain.ts";
-import { EXTENSION_COMMANDS } from "./ctl/data/extension.ts";
-import { SESSION_COMMANDS, SLOTS_COMMAND } from "./ctl/observe/inspect.ts";
-import { KV_COMMANDS, WATCH_KEYS_COMMAND } from "./ctl/data/kv.ts";
-import { LOG_COMMANDS } from "./ctl/data/log.ts";
-import { LOOKUP_COMMANDS } from "./ctl/lookups.ts";
 import { MAINTENANCE_COMMANDS, MEMBER_TASK_COMMANDS } from "./ctl/cluster/member_tasks.ts";
 import {
   JOIN_TOKEN_COMMAND,
@@ -26,20 +16,38 @@ import {
   REPLICATION_COMMANDS,
   SECRET_COMMANDS,
 } from "./ctl/cluster/nodes.ts";
-import { PAGE_COMMAND } from "./ctl/observe/web_ui.ts";
 import { CTL_VERSION_COMMAND, RESTART_COMMAND } from "./ctl/cluster/restart.ts";
-import { ROUTER_COMMANDS } from "./ctl/observe/router.ts";
 import { CHANGE_COMMAND, SCHEDULE_COMMANDS } from "./ctl/cluster/schedule.ts";
-import { CTL_OPTIONS } from "./ctl/session.ts";
 import { SITE_COMMANDS } from "./ctl/cluster/site.ts";
-import { FUNCTIONS_COMMANDS, SQL_COMMANDS } from "./ctl/data/sql.ts";
-import { STATUS_COMMAND } from "./ctl/status.ts";
-import { TUNE_COMMAND } from "./ctl/config/tune.ts";
 import { UPGRADE_COMMANDS } from "./ctl/cluster/upgrade.ts";
+import { APPLY_COMMAND } from "./ctl/config/apply.ts";
+import { BACKUP_SETUP_COMMANDS } from "./ctl/config/backup_setup.ts";
+import { FAILOVER_SETTING_COMMANDS, HBA_COMMANDS } from "./ctl/config/changes.ts";
+import { CONFIG_COMMANDS } from "./ctl/config/config.ts";
+import { TUNE_COMMAND } from "./ctl/config/tune.ts";
 import { WEBHOOK_COMMANDS } from "./ctl/config/webhook.ts";
+import { TOKEN_COMMANDS, USER_COMMANDS } from "./ctl/data/access.ts";
+import { BACKUP_COMMANDS } from "./ctl/data/backup.ts";
+import { DSN_COMMAND } from "./ctl/data/dsn.ts";
+import { EXTENSION_COMMANDS } from "./ctl/data/extension.ts";
+import { KV_COMMANDS, WATCH_KEYS_COMMAND } from "./ctl/data/kv.ts";
+import { LOG_COMMANDS } from "./ctl/data/log.ts";
+import { FUNCTIONS_COMMANDS, SQL_COMMANDS } from "./ctl/data/sql.ts";
+import { LOOKUP_COMMANDS } from "./ctl/lookups.ts";
+import { DOCTOR_COMMANDS, LOGS_COMMAND, PROCESS_COMMANDS } from "./ctl/observe/doctor.ts";
+import { EVENTS_COMMAND, WATCH_COMMAND } from "./ctl/observe/events.ts";
+import { EXPLAIN_COMMAND, HISTORY_COMMAND } from "./ctl/observe/explain.ts";
+import { SESSION_COMMANDS, SLOTS_COMMAND } from "./ctl/observe/inspect.ts";
+import { ROUTER_COMMANDS } from "./ctl/observe/router.ts";
+import { PAGE_COMMAND } from "./ctl/observe/web_ui.ts";
+import { CTL_OPTIONS } from "./ctl/session.ts";
+import { STATUS_COMMAND } from "./ctl/status.ts";
 import { DEMO_COMMAND } from "./demo/command.ts";
+import { type CliCommand, CommandNode } from "./framework/command.ts";
+import { GENERAL_COMMANDS } from "./framework/general_commands.ts";
+import { ADOPT_COMMAND, ADOPT_STEP_COMMAND } from "./local/adopt.ts";
+import { ARCHIVE_COMMANDS } from "./local/archive.ts";
 import { EJECT_COMMAND } from "./local/eject.ts";
-import { GENERAL_COMMANDS } from "./framework/help.ts";
 import { INIT_COMMAND } from "./local/init.ts";
 import { IMPORT_COMMAND, LOCAL_COMMANDS, RECOVER_COMMAND } from "./local/local_commands.ts";
 import { PREVIEW_COMMANDS } from "./local/rescue.ts";
@@ -151,6 +159,7 @@ const COMMANDS: readonly CliCommand[] = [
   ...GENERAL_COMMANDS,
 ];
 
+/** Defines a hidden group that exists only as the parent of aliases, such as `ctl show` for `ctl show status`. */
 function aliasGroup(name: string): CliCommand {
   return {
     path: `ctl ${name}`,

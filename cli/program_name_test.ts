@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { resolveInvocation } from "./main.ts";
+import { resolveInvocation } from "./program_name.ts";
 
 Deno.test("the program acts by the name that it or its launcher was called by", () => {
   for (

@@ -2,7 +2,8 @@ import { assert, assertEquals, assertMatch } from "@std/assert";
 import { freePort } from "../tests/kits/base/ports.ts";
 import { type CliResult, fakeProblem, type FakeResponder, runMain, startFakeNode } from "../tests/kits/cli/cli_kit.ts";
 import { buildCommandTree } from "./commands.ts";
-import { OTHER_COMMANDS, parseCommandLine } from "./framework/parse.ts";
+import { parseCommandLine } from "./framework/parse.ts";
+import { FOREIGN_COMMANDS } from "./framework/suggestions.ts";
 
 const NAMES = {
   "": "status health leader add-node remove-node promote demote failover switchover enable-maintenance " +
@@ -76,7 +77,7 @@ Deno.test("C5: both forms of add-node send the same request", async () => {
 
 Deno.test("another tool's command suggests ours", async () => {
   const root = buildCommandTree();
-  for (const [word, ours] of OTHER_COMMANDS) {
+  for (const [word, ours] of FOREIGN_COMMANDS) {
     assert(root.find(...ours.split(" ")), ours);
     assertMatch((await runMain(["ctl", word])).err, new RegExp(`did you mean pgraft ${ours}\n`), word);
   }
@@ -100,7 +101,7 @@ Deno.test("no word, in any group, leads to the suggestion of a destructive comma
     ...nodes.filter(({ options }) => options["yes"]),
     ...unasked.split(",").map((path) => root.find(...path.split(" "))),
   ]);
-  const harmless = [...OTHER_COMMANDS.keys(), "drop", "stat", "restore", "remote", "select", "failovers"];
+  const harmless = [...FOREIGN_COMMANDS.keys(), "drop", "stat", "restore", "remote", "select", "failovers"];
   for (const group of nodes.filter(({ row }) => !row.run)) {
     const path = group.row.path.split(" ").filter(Boolean);
     // A near miss of each name is the word that is most likely to suggest it.

@@ -1,12 +1,7 @@
-import {
-  type CliCommand,
-  defineCommand,
-  FILE_TYPE,
-  requiredArgument,
-  restArguments,
-  textType,
-} from "../framework/command.ts";
-import { usageFailure } from "../framework/io.ts";
+import { type CliCommand, defineCommand } from "../framework/command.ts";
+import { usageFailure } from "../framework/failure.ts";
+import { requiredArgument, restArguments } from "../framework/options.ts";
+import { FILE_TYPE, textType } from "../framework/value_types.ts";
 
 export const PREPARE_CONTAINER_COMMAND: CliCommand = defineCommand({
   path: "prepare-container",

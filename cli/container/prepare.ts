@@ -18,7 +18,8 @@ import { loadConfiguration } from "../../server/platform/config/load.ts";
 import type { NodeConfig } from "../../server/platform/config/node_config.ts";
 import { formatConfigFile } from "../../server/platform/config/report.ts";
 import { type Environment, formatConfigProblem } from "../../server/platform/config/sources.ts";
-import { type Io, usageFailure } from "../framework/io.ts";
+import { usageFailure } from "../framework/failure.ts";
+import type { Io } from "../framework/io.ts";
 import {
   containerHbaSettings,
   containerSuperuser,

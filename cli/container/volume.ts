@@ -3,7 +3,7 @@ import { canChange, listNames, pathExists, readTextFileIfExists, syncPath } from
 import { ownedReason } from "../../pg/instance/mod.ts";
 import { RESTORED_FILE } from "../../server/members/restored.ts";
 import type { Environment } from "../../server/platform/config/sources.ts";
-import { usageFailure } from "../framework/io.ts";
+import { usageFailure } from "../framework/failure.ts";
 
 /** The data directory inside a volume that the official image used as the data directory itself. */
 const INNER_DATA_DIR = "pgdata";

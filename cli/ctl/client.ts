@@ -23,7 +23,8 @@ import {
   parseRouteName,
 } from "../../server/platform/http/contract.ts";
 import { PROBLEM_RESPONSE } from "../../server/platform/http/schemas.ts";
-import { CommandFailure, commandFailure, compact, EXIT, type FailureKind } from "../framework/io.ts";
+import { CommandFailure, commandFailure, EXIT, type FailureKind } from "../framework/failure.ts";
+import { compact } from "../framework/text.ts";
 
 /** The pause between two rounds over all addresses. */
 const RETRY_PAUSE = { firstMs: 50, maxMs: 1000 };

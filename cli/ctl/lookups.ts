@@ -1,7 +1,10 @@
 import type { HostPort } from "../../base/mod.ts";
 import type { ClusterJson, MemberJson } from "../../server/ha/schemas.ts";
-import { choiceType, type CliCommand, flagOption, valueOption, type Values } from "../framework/command.ts";
-import { CommandFailure, escapeLine, EXIT, usageFailure } from "../framework/io.ts";
+import type { CliCommand } from "../framework/command.ts";
+import { CommandFailure, EXIT, usageFailure } from "../framework/failure.ts";
+import { flagOption, valueOption, type Values } from "../framework/options.ts";
+import { escapeLine } from "../framework/text.ts";
+import { choiceType } from "../framework/value_types.ts";
 import { findingLines } from "./postgres.ts";
 import { ctlCommand, type CtlSession, NODE_TYPE, resolveNodeNames } from "./session.ts";
 import { followWork, waitTimeoutOption } from "./status.ts";

@@ -1,5 +1,6 @@
-import { flagOption, type OptionSpec } from "../framework/command.ts";
-import { escapeLine, type Paint, type TextStyle, usageFailure } from "../framework/io.ts";
+import { usageFailure } from "../framework/failure.ts";
+import { flagOption, type OptionSpec } from "../framework/options.ts";
+import { escapeLine, type Paint, type TextStyle } from "../framework/text.ts";
 
 /** The values of `--output`. */
 export const OUTPUT_FORMATS = ["table", "json", "yaml", "csv"] as const;

@@ -7,15 +7,9 @@ import {
   isMemberSilent,
   type MemberJson,
 } from "../../server/ha/schemas.ts";
-import {
-  type CommandFailure,
-  commandFailure,
-  compact,
-  escapeLine,
-  type Io,
-  type Paint,
-  type TextStyle,
-} from "../framework/io.ts";
+import { type CommandFailure, commandFailure } from "../framework/failure.ts";
+import type { Io } from "../framework/io.ts";
+import { compact, escapeLine, type Paint, type TextStyle } from "../framework/text.ts";
 import { formatCell, type TableCell } from "./output.ts";
 import type { CtlSession } from "./session.ts";
 

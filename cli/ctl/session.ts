@@ -15,44 +15,26 @@ import { findApiSocket } from "../../server/platform/config/load.ts";
 import { readSecretFile } from "../../server/platform/config/secret_file.ts";
 import { CONFIG_FILE_VARIABLE } from "../../server/platform/config/sources.ts";
 import { readTextAsRoot } from "../../server/platform/os/root_files.ts";
+import { type CliCommand, defineCommand, type Outcome } from "../framework/command.ts";
+import { CommandFailure, commandFailure, EXIT, refuseWithoutSudo, usageFailure } from "../framework/failure.ts";
+import { readNamedText } from "../framework/input.ts";
+import { listenForInterrupt } from "../framework/interrupt.ts";
+import type { Io } from "../framework/io.ts";
 import {
   type ArgumentTable,
-  choiceType,
-  type CliCommand,
-  defineCommand,
-  FILE_TYPE,
   flagOption,
   listOption,
   optionalArgument,
   type OptionSpec,
   type OptionTable,
   optionWithDefault,
-  type Outcome,
-  quoteInput,
   requiredArgument,
-  secondsType,
-  textType,
   valueOption,
   type Values,
-  valueType,
-  wholeNumberType,
-} from "../framework/command.ts";
-import {
-  CommandFailure,
-  commandFailure,
-  confirmAction,
-  createPaint,
-  escapeLine,
-  escapeLines,
-  EXIT,
-  formatLines,
-  type Io,
-  listenForInterrupt,
-  type Paint,
-  readNamedText,
-  refuseWithoutSudo,
-  usageFailure,
-} from "../framework/io.ts";
+} from "../framework/options.ts";
+import { confirmAction } from "../framework/prompt.ts";
+import { createPaint, escapeLine, escapeLines, formatLines, type Paint, quoteInput } from "../framework/text.ts";
+import { choiceType, FILE_TYPE, secondsType, textType, valueType, wholeNumberType } from "../framework/value_types.ts";
 import { type ApiAddress, type ClientOptions, CtlClient } from "./client.ts";
 import {
   formatData,
@@ -65,7 +47,6 @@ import {
 
 /** The timeout of quick lookups in a command whose `--timeout` covers long work. */
 const LOOKUP_TIMEOUT_MS = 20_000;
-const MAX_PASSWORD_CHARS = 1024;
 const HOUR_MS = 3_600_000;
 const KEYS = ["api", "name", "token_file", "ca_file", "cert_file", "key_file"];
 /** The default port of `[api] listen`. */
@@ -398,27 +379,4 @@ export async function resolveNodeNames<T extends object>(client: CtlClient, valu
     numbered[key] = isNodeName(value) ? await findNodeId(client, value.nodeName) : value;
   }
   return numbered as Resolved<T>;
-}
-
-/** Reads a line from the terminal without showing it. */
-export async function promptForPassword(io: Io, label: string): Promise<string> {
-  if (!io.inIsTerminal) throw usageFailure("--password needs a terminal; --help shows the other ways");
-  Deno.stdin.setRaw(true);
-  try {
-    await io.err(`${label}: `);
-    const typed: string[] = [];
-    while (typed.length <= MAX_PASSWORD_CHARS) {
-      for (const key of await io.readLine() ?? "\x04") {
-        if (key === "\r" || key === "\n") return typed.join("");
-        if (key === "\x03" || key === "\x04") throw new CommandFailure("Interrupted", EXIT.interrupted);
-        if (key === "\x7f" || key === "\b") typed.pop();
-        else if (key === "\x15") typed.length = 0;
-        else typed.push(key);
-      }
-    }
-    throw usageFailure(`A password may have ${MAX_PASSWORD_CHARS} characters`);
-  } finally {
-    Deno.stdin.setRaw(false);
-    await io.err("\n");
-  }
 }

@@ -1,8 +1,11 @@
 import { describeQuorum, formatHostPort, pollUntil, systemClock } from "../../base/mod.ts";
 import { type ClusterJson, describeLayout, isMemberSilent, type MemberJson } from "../../server/ha/schemas.ts";
 import type { StatusJson } from "../../server/platform/http/schemas.ts";
-import { type CliCommand, flagOption, type OptionSpec, optionWithDefault, secondsType } from "../framework/command.ts";
-import { CommandFailure, compact, escapeLine, EXIT } from "../framework/io.ts";
+import type { CliCommand } from "../framework/command.ts";
+import { CommandFailure, EXIT } from "../framework/failure.ts";
+import { flagOption, type OptionSpec, optionWithDefault } from "../framework/options.ts";
+import { compact, escapeLine } from "../framework/text.ts";
+import { secondsType } from "../framework/value_types.ts";
 import { formatCell, type TableCell, tableLinesWithout } from "./output.ts";
 import { findingLines, formatMemberNotes, postgresCells, stateCell } from "./postgres.ts";
 import { ctlCommand, type CtlSession } from "./session.ts";

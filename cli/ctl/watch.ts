@@ -1,6 +1,8 @@
 import { pause, readEvents, type StreamEvent, systemClock, Watchdog } from "../../base/mod.ts";
-import { type OptionSpec, optionWithDefault, type Outcome, secondsType, valueOption } from "../framework/command.ts";
-import { CommandFailure, EXIT } from "../framework/io.ts";
+import type { Outcome } from "../framework/command.ts";
+import { CommandFailure, EXIT } from "../framework/failure.ts";
+import { type OptionSpec, optionWithDefault, valueOption } from "../framework/options.ts";
+import { secondsType } from "../framework/value_types.ts";
 import { ApiFailure } from "./client.ts";
 import type { CtlSession, Lines } from "./session.ts";
 

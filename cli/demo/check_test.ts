@@ -1,5 +1,6 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
-import { createPaint, systemIo } from "../framework/io.ts";
+import { systemIo } from "../framework/io.ts";
+import { createPaint } from "../framework/text.ts";
 import { type DemoCheckReport, printReport, reportLines } from "./run.ts";
 
 const REPORT: DemoCheckReport = {

@@ -1,6 +1,8 @@
 import type { ValueType } from "../../base/mod.ts";
-import { type CliCommand, defineCommand, flagOption, valueOption, wholeNumberType } from "../framework/command.ts";
-import { EXIT } from "../framework/io.ts";
+import { type CliCommand, defineCommand } from "../framework/command.ts";
+import { EXIT } from "../framework/failure.ts";
+import { flagOption, valueOption } from "../framework/options.ts";
+import { wholeNumberType } from "../framework/value_types.ts";
 
 /** The supported major versions of PostgreSQL. */
 export const MAJOR_TYPE: ValueType<number> = wholeNumberType("MAJOR", 14, 19);

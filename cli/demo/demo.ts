@@ -11,7 +11,7 @@ import {
   systemRandom,
 } from "../../base/mod.ts";
 import type { ClusterJson } from "../../server/ha/schemas.ts";
-import { compact } from "../framework/io.ts";
+import { compact } from "../framework/text.ts";
 import {
   errorWithLogs,
   type LabOptions,

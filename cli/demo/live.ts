@@ -3,7 +3,10 @@ import { hex, messageOf, nullIf, nullIfSystemError, pause, systemClock, withTime
 import type { ClusterJson } from "../../server/ha/schemas.ts";
 import { KV_GET_RESPONSE } from "../../server/kv/schemas.ts";
 import { readProblem } from "../ctl/client.ts";
-import { CommandFailure, createPaint, escapeLine, type Io, untilInterrupted } from "../framework/io.ts";
+import { CommandFailure } from "../framework/failure.ts";
+import { untilInterrupted } from "../framework/interrupt.ts";
+import type { Io } from "../framework/io.ts";
+import { createPaint, escapeLine } from "../framework/text.ts";
 import type { LocalNode, NodeCondition } from "../lab/cluster.ts";
 import type { Demo } from "./demo.ts";
 import {

@@ -1,7 +1,9 @@
 import { tmpdir } from "node:os";
 import { messageOf, nullIfSystemError } from "../../base/mod.ts";
 import { formatData, tableLines } from "../ctl/output.ts";
-import { compact, createPaint, EXIT, formatLines, type Io, type Paint } from "../framework/io.ts";
+import { EXIT } from "../framework/failure.ts";
+import type { Io } from "../framework/io.ts";
+import { compact, createPaint, formatLines, type Paint } from "../framework/text.ts";
 import { findLabPostgres, formatStopwatch, type LabOptions, type LocalNode } from "../lab/cluster.ts";
 import type { RowCheck } from "../lab/ledger.ts";
 import {

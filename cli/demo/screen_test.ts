@@ -2,7 +2,7 @@ import { assertEquals } from "@std/assert";
 import * as v from "valibot";
 import { CLUSTER_RESPONSE } from "../../server/ha/schemas.ts";
 import { sampleOf } from "../../tests/kits/server/api/sample_kit.ts";
-import { createPaint } from "../framework/io.ts";
+import { createPaint } from "../framework/text.ts";
 import { type DemoScreen, fitToTerminal, renderDemoScreen } from "./screen.ts";
 
 const BODY = {

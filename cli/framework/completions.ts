@@ -1,66 +1,84 @@
+/**
+ * Generates the completion scripts for bash, zsh and fish.
+ *
+ * Each script is a state machine. It walks over the words typed so far to find the current command path, and offers
+ * the candidates for that path. Completing a word therefore never has to start pgraft.
+ *
+ * @module
+ */
 import type { ValueCompletion } from "../../base/mod.ts";
-import { type CommandNode, longOptionName } from "./command.ts";
-import { compact, quoteShell } from "./io.ts";
+import type { CommandNode } from "./command.ts";
+import { longOptionName } from "./options.ts";
+import { quoteShell } from "./text.ts";
 
 /** The shells that have a completion script. */
 export const SHELLS = ["bash", "zsh", "fish"] as const;
 
-/** The data from which each shell's script is generated. A place is a command path such as `/ctl/kv`. */
+/** The shell-independent input of a script. A path is written like `/ctl/kv`; that of the root is empty. */
 interface CompletionModel {
-  /** The words that may follow each place. */
-  readonly places: readonly { readonly at: string; readonly candidates: readonly Candidate[] }[];
-  /** From a place plus one word to the resulting place. */
-  readonly steps: readonly (readonly [from: string, to: string])[];
-  readonly takers: readonly ValueOption[];
-  /** The names of all options that take a value. */
-  readonly skipped: readonly string[];
+  /** The words that may follow each command. */
+  readonly commands: readonly { readonly path: string; readonly candidates: readonly Candidate[] }[];
+  /** From a path plus one word to the resulting path. The two differ for an alias. */
+  readonly transitions: readonly { readonly from: string; readonly to: string }[];
+  readonly valueOptions: readonly ValueOption[];
+  /** The names of all options that take a value. The walk skips the word after them. */
+  readonly valueFlags: readonly string[];
 }
 
-type Candidate = readonly [word: string, help: string];
+interface Candidate {
+  readonly word: string;
+  readonly help: string;
+}
 
 /** An option whose value is the next word. */
 interface ValueOption {
-  /** The place that declares it. Another command may use its name for other values. */
-  readonly at: string;
+  /** The command that declares it. Another command may use the same name for other values. */
+  readonly path: string;
   readonly names: readonly string[];
   readonly offer: ValueCompletion;
 }
 
-function placeOf({ row }: CommandNode): string {
-  return row.path && `/${row.path.replaceAll(" ", "/")}`;
+function pathOf({ row }: CommandNode): string {
+  return row.path === "" ? "" : `/${row.path.replaceAll(" ", "/")}`;
 }
 
-function candidatesAt(node: CommandNode): Candidate[] {
-  const { row, args, options, parent } = node;
-  return [
-    ...node.offered().map(([word, { row }]): Candidate => [word, row.summary]),
-    ...args.flatMap(({ type: { offer = [] }, help }) =>
-      typeof offer === "string" ? [] : offer.map((word): Candidate => [word, help])
-    ),
-    ...Object.entries(options).map(([key, { help }]): Candidate => [longOptionName(key), help]),
-    ...row.settingFlags?.names.map((word): Candidate => [word, "Setting"]) ?? [],
-    ["--help", "Print this help"],
-    ...parent ? [] : [["--version", "Print the version"] as const],
-  ];
+function candidatesOf(node: CommandNode): Candidate[] {
+  const candidates = node.offered().map(([word, { row }]) => ({ word, help: row.summary }));
+  for (const { type: { offer = [] }, help } of node.args) {
+    if (typeof offer === "string") continue;
+    for (const word of offer) candidates.push({ word, help });
+  }
+  for (const [key, { help }] of Object.entries(node.options)) candidates.push({ word: longOptionName(key), help });
+  for (const word of node.row.settingFlags?.names ?? []) candidates.push({ word, help: "Setting" });
+
+  candidates.push({ word: "--help", help: "Print this help" });
+  if (node.parent === null) candidates.push({ word: "--version", help: "Print the version" });
+  return candidates;
+}
+
+function valueOptionsOf(node: CommandNode): ValueOption[] {
+  const options: ValueOption[] = [];
+  for (const [key, { type, isValueOptional, short }] of node.ownOptions()) {
+    if (type === null || isValueOptional) continue;
+    const names = [longOptionName(key)];
+    if (short) names.push(`-${short}`);
+    options.push({ path: pathOf(node), names, offer: type.offer ?? "nothing" });
+  }
+  return options;
+}
+
+function transitionsOf(node: CommandNode): CompletionModel["transitions"] {
+  const successors = [...node.children, ...node.aliases];
+  return successors.map(([word, target]) => ({ from: `${pathOf(node)}/${word}`, to: pathOf(target) }));
 }
 
 function buildModel(nodes: readonly CommandNode[]): CompletionModel {
-  const takers = nodes.flatMap((node) =>
-    node.ownOptions().flatMap(([key, { type, isValueOptional, short }]) =>
-      !type || isValueOptional ? [] : {
-        at: placeOf(node),
-        names: compact([longOptionName(key), short && `-${short}`]),
-        offer: type.offer ?? "nothing",
-      }
-    )
-  );
+  const valueOptions = nodes.flatMap(valueOptionsOf);
   return {
-    places: nodes.map((node) => ({ at: placeOf(node), candidates: candidatesAt(node) })),
-    steps: nodes.flatMap((node) =>
-      [...node.children, ...node.aliases].map(([word, to]) => [`${placeOf(node)}/${word}`, placeOf(to)] as const)
-    ),
-    takers,
-    skipped: [...new Set(takers.flatMap(({ names }) => names))],
+    commands: nodes.map((node) => ({ path: pathOf(node), candidates: candidatesOf(node) })),
+    transitions: nodes.flatMap(transitionsOf),
+    valueOptions,
+    valueFlags: [...new Set(valueOptions.flatMap(({ names }) => names))],
   };
 }
 
@@ -72,9 +90,9 @@ function offeredWords(offer: ValueCompletion): string {
   return typeof offer === "string" ? "" : offer.join(" ");
 }
 
-/** The part that bash and zsh share: it finds the place, and completes the value of an option with `offerValue`. */
+/** The part that bash and zsh share: it finds the path, and completes the value of an option with `offerValue`. */
 function walkLines(
-  { steps, takers, skipped }: CompletionModel,
+  { transitions, valueOptions, valueFlags }: CompletionModel,
   earlierWords: string,
   lastWord: string,
   offerValue: (offer: ValueCompletion) => string,
@@ -82,14 +100,14 @@ function walkLines(
   return [
     `  for word in ${earlierWords}; do`,
     "    if [[ -n $skip ]]; then skip=; continue; fi",
-    `    case "$word" in ${skipped.join("|")}) skip=1; continue ;; esac`,
+    `    case "$word" in ${valueFlags.join("|")}) skip=1; continue ;; esac`,
     '    case "$at/$word" in',
-    ...steps.map(([from, to]) => `      ${quoteShell(from)}) at=${quoteShell(to)} ;;`),
+    ...transitions.map(({ from, to }) => `      ${quoteShell(from)}) at=${quoteShell(to)} ;;`),
     "    esac",
     "  done",
     `  case "$at/ ${lastWord}" in`,
-    ...takers.map(({ at, names, offer }) =>
-      `    ${names.map((name) => `${at}/*' ${name}'`).join("|")}) ${offerValue(offer)}; return ;;`
+    ...valueOptions.map(({ path, names, offer }) =>
+      `    ${names.map((name) => `${path}/*' ${name}'`).join("|")}) ${offerValue(offer)}; return ;;`
     ),
     "  esac",
     '  case "$at" in',
@@ -110,8 +128,8 @@ function bashScript(model: CompletionModel): string[] {
         return `mapfile -t COMPREPLY < <(compgen ${source} -- "$cur")`;
       },
     ),
-    ...model.places.map(({ at, candidates }) =>
-      `    ${quoteShell(at)}) candidates=${quoteShell(candidates.map(([word]) => word).join(" "))} ;;`
+    ...model.commands.map(({ path, candidates }) =>
+      `    ${quoteShell(path)}) candidates=${quoteShell(candidates.map(({ word }) => word).join(" "))} ;;`
     ),
     "  esac",
     '  mapfile -t COMPREPLY < <(compgen -W "$candidates" -- "$cur")',
@@ -132,9 +150,9 @@ function zshScript(model: CompletionModel): string[] {
       "${words[CURRENT-1]}",
       (offer) => offer === "files" ? "_files" : `compadd -- ${offeredWords(offer)}`.trimEnd(),
     ),
-    ...model.places.flatMap(({ at, candidates }) => [
-      `    ${quoteShell(at)}) candidates=(`,
-      ...candidates.map(([word, help]) => `      ${quoteShell(`${word.replaceAll(":", "\\:")}:${help}`)}`),
+    ...model.commands.flatMap(({ path, candidates }) => [
+      `    ${quoteShell(path)}) candidates=(`,
+      ...candidates.map(({ word, help }) => `      ${quoteShell(`${word.replaceAll(":", "\\:")}:${help}`)}`),
       "      ) ;;",
     ]),
     "  esac",
@@ -149,7 +167,7 @@ function fishWord(word: string): string {
   return word.startsWith("-") ? `-s ${word.slice(1)}` : `-a ${quoteFish(word)}`;
 }
 
-function fishScript({ steps, takers, places, skipped }: CompletionModel): string[] {
+function fishScript({ transitions, valueOptions, commands, valueFlags }: CompletionModel): string[] {
   const complete = (condition: string): string => `complete -c pgraft -n ${quoteFish(condition)}`;
   return [
     "# fish completion for pgraft",
@@ -162,25 +180,25 @@ function fishScript({ steps, takers, places, skipped }: CompletionModel): string
     "            set -l skip",
     "            continue",
     "        end",
-    `        if contains -- $word ${skipped.join(" ")}`,
+    `        if contains -- $word ${valueFlags.join(" ")}`,
     "            set skip 1",
     "            continue",
     "        end",
     '        switch "$at/$word"',
-    ...steps.map(([from, to]) => `            case ${quoteFish(from)}; set at ${quoteFish(to)}`),
+    ...transitions.map(({ from, to }) => `            case ${quoteFish(from)}; set at ${quoteFish(to)}`),
     "        end",
     "    end",
     "    echo $at",
     "end",
     "complete -c pgraft -f",
-    ...takers.map(({ at, names, offer }) => {
+    ...valueOptions.map(({ path, names, offer }) => {
       const words = offeredWords(offer);
       const values = offer === "files" ? "-F" : `-f${words && ` -a ${quoteFish(words)}`}`;
-      return `${complete(`string match -q "${at}/*" (__pgraft_at)/`)} ${names.map(fishWord).join(" ")} -r ${values}`;
+      return `${complete(`string match -q "${path}/*" (__pgraft_at)/`)} ${names.map(fishWord).join(" ")} -r ${values}`;
     }),
-    ...places.flatMap(({ at, candidates }) =>
-      candidates.map(([word, help]) =>
-        `${complete(`test (__pgraft_at)x = ${at}x`)} ${fishWord(word)} -d ${quoteFish(help)}`
+    ...commands.flatMap(({ path, candidates }) =>
+      candidates.map(({ word, help }) =>
+        `${complete(`test (__pgraft_at)x = ${path}x`)} ${fishWord(word)} -d ${quoteFish(help)}`
       )
     ),
   ];

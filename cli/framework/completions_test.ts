@@ -1,6 +1,6 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
 import { runMain } from "../../tests/kits/cli/cli_kit.ts";
-import { longOptionName } from "./command.ts";
+import { longOptionName } from "./options.ts";
 import { buildCommandTree } from "../commands.ts";
 import { completionScript, SHELLS } from "./completions.ts";
 

@@ -1,22 +1,11 @@
-import { present } from "../../base/mod.ts";
-import manifest from "../../deno.json" with { type: "json" };
-import {
-  choiceType,
-  type CliCommand,
-  type CliContext,
-  type CommandNode,
-  defineCommand,
-  EVERYDAY_HEADINGS,
-  HEADINGS,
-  longOptionName,
-  type OptionSpec,
-  type Outcome,
-  requiredArgument,
-  restArguments,
-} from "./command.ts";
-import { completionScript, SHELLS } from "./completions.ts";
-import { compact, createPaint, escapeLine, EXIT, formatLines, type Paint, wrapText } from "./io.ts";
-import { parseCommandLine } from "./parse.ts";
+/**
+ * Formats help text and usage errors from the command definitions.
+ *
+ * @module
+ */
+import { type CliCommand, type CommandNode, EVERYDAY_HEADINGS, HEADINGS } from "./command.ts";
+import { longOptionName, type OptionSpec } from "./options.ts";
+import { compact, createPaint, type Paint, wrapText } from "./text.ts";
 
 /** The maximum line length of help text. */
 export const HELP_WIDTH = 100;
@@ -25,13 +14,13 @@ const TERM_WIDTH = 30;
 
 /** The help of ctl fits a small terminal. */
 const SCREEN_WIDTH = 80;
+/** The column at which descriptions start in a list of commands. */
 const WORD_WIDTH = 15;
 
-/** The commands of ramctrl. All of them work after `pgraft ctl`. */
-const RAMCTRL_COMMANDS =
-  "status,health,leader,watch,logs,metrics,version,start,stop,restart,promote,demote,switchover,failover,failover status,failover history,add-node,remove-node,list-nodes,enable-maintenance,disable-maintenance,replication-status,show cluster,show status,show nodes,show replication,show config,show logs,node add,node remove,node list,node status,node maintenance-on,node maintenance-off,replication status,replication set-mode,replication set-lag,replication slots,replica add,replica remove,replica list,replica status,replica rebuild,backup create,backup restore,backup list,backup delete,bootstrap init,bootstrap run,bootstrap validate,cluster create,cluster status,cluster failover,set replication-mode,set lag-threshold";
-
-export const VERSION: string = manifest.version;
+const CTL_FOOTER = `More: pgraft ctl help COMMAND
+      pgraft ctl help all          All commands, options and exit codes
+      pgraft ctl help ramctrl      The equivalents of ramctrl's commands
+`;
 
 function fullName({ path }: CliCommand): string {
   return `pgraft ${path}`.trim();
@@ -41,7 +30,8 @@ function wrapLines(text: string, width = HELP_WIDTH): string[] {
   return text.split("\n").flatMap((line) => wrapText(line, width));
 }
 
-function termLines(term: string, help: string, column = TERM_WIDTH, width = HELP_WIDTH): string[] {
+/** Formats a term and its description in two columns. A term that is too long gets its own line. */
+export function termLines(term: string, help: string, column = TERM_WIDTH, width = HELP_WIDTH): string[] {
   const left = `  ${term}`;
   const [first = "", ...others] = wrapLines(help.replaceAll(/^/gm, " ".repeat(column)), width);
   return left.length + 2 > column ? [left, first, ...others] : [left.padEnd(column) + first.trimStart(), ...others];
@@ -51,33 +41,40 @@ function section(title: string, lines: readonly string[], paint: Paint): string[
   return lines.length === 0 ? [] : [paint("bold", `${title}:`), ...lines, ""];
 }
 
-function optionLines(
-  [key, { short, type, isValueOptional, help, fallback, env }]: [string, OptionSpec<unknown>],
-): string[] {
-  const value = type && (isValueOptional ? ` [${type.placeholder}]` : ` ${type.placeholder}`);
+function optionLines([key, option]: [string, OptionSpec<unknown>]): string[] {
+  const { short, type, isValueOptional, help, fallback, env } = option;
+  let term = short ? `-${short}, ` : "    ";
+  term += longOptionName(key);
+  if (type) term += isValueOptional ? ` [${type.placeholder}]` : ` ${type.placeholder}`;
+
   const notes = compact([fallback, env && `env ${env}`]).join("; ");
-  return termLines(
-    (short ? `-${short}, ` : "    ") + longOptionName(key) + (value ?? ""),
-    help + (notes && ` (${notes})`),
-  );
+  return termLines(term, notes === "" ? help : `${help} (${notes})`);
 }
 
 function usageSection({ row, args }: CommandNode, paint: Paint): string[] {
-  const words = args.map(({ type: { placeholder }, count }) =>
-    count === "one" ? ` ${placeholder}` : ` [${placeholder}${count === "many" ? "..." : ""}]`
-  );
-  return section("Usage", [`  ${fullName(row)} ${row.run ? "" : "COMMAND "}[options]${words.join("")}`], paint);
+  const words = [fullName(row)];
+  if (!row.run) words.push("COMMAND");
+  words.push("[options]");
+  for (const { type: { placeholder }, count } of args) {
+    const notations = { one: placeholder, optional: `[${placeholder}]`, many: `[${placeholder}...]` };
+    words.push(notations[count]);
+  }
+  return section("Usage", [`  ${words.join(" ")}`], paint);
 }
 
-/** Lists commands under their headings. `isAll` adds those that are not for every day, and the subcommands. */
-function commandSections(node: CommandNode, paint: Paint, isAll: boolean): string[] {
+/** Lists commands under their headings. The scope `all` adds the less common commands, and names subcommands. */
+function commandSections(node: CommandNode, paint: Paint, scope: "everyday" | "all"): string[] {
   const groups = Map.groupBy(node.offered(), ([, { row }]): string => row.heading ?? "Commands");
-  return [...isAll ? HEADINGS : EVERYDAY_HEADINGS, "Commands"].flatMap((heading) => {
-    const lines = groups.get(heading)?.flatMap(([word, child]) => {
-      const below = isAll ? child.offered().map(([name]) => name).join(", ") : "";
-      return termLines(word, child.row.summary + (below && `\n(${below})`), WORD_WIDTH, SCREEN_WIDTH);
-    });
-    return section(heading, lines ?? [], paint);
+  const headings = scope === "all" ? HEADINGS : EVERYDAY_HEADINGS;
+  return [...headings, "Commands"].flatMap((heading) => {
+    const lines: string[] = [];
+    for (const [word, child] of groups.get(heading) ?? []) {
+      const subcommands = child.offered().map(([name]) => name);
+      let description = child.row.summary;
+      if (scope === "all" && subcommands.length > 0) description += `\n(${subcommands.join(", ")})`;
+      lines.push(...termLines(word, description, WORD_WIDTH, SCREEN_WIDTH));
+    }
+    return section(heading, lines, paint);
   });
 }
 
@@ -85,26 +82,28 @@ function commandSections(node: CommandNode, paint: Paint, isAll: boolean): strin
 export function fullHelp(node: CommandNode, color: boolean): string {
   const { row, parent } = node;
   const paint = createPaint(color);
-  const examples = Object.entries(row.examples).flatMap(([line, does]) => [...wrapLines(`  ${does}`), `    $ ${line}`]);
+  const examples = Object.entries(row.examples).flatMap((
+    [line, effect],
+  ) => [...wrapLines(`  ${effect}`), `    $ ${line}`]);
+
+  const paragraphs = [...row.about ?? []];
   const otherNames = row.aliases?.map((alias) => `pgraft ${alias}`).join(", ");
+  if (otherNames) paragraphs.push(`Other names: ${otherNames}`);
+  if (row.instead) paragraphs.push(`The usual way: pgraft ${row.instead}`);
+
+  const options = [...node.ownOptions().flatMap(optionLines), ...termLines("-h, --help", "Print this help")];
+  if (parent === null) options.push(...termLines("-V, --version", "Print the version"));
   const inherited = Object.entries(node.inherited).filter(([key, spec]) => node.options[key] === spec);
+
   const lines = [
     ...wrapLines(row.summary),
     "",
     ...section("Examples", examples, paint),
     ...usageSection(node, paint),
-    ...compact([
-      ...row.about ?? [],
-      otherNames && `Other names: ${otherNames}`,
-      row.instead && `The usual way: pgraft ${row.instead}`,
-    ]).flatMap((text) => wrapLines(`${text}\n`)),
-    ...commandSections(node, paint, true),
+    ...paragraphs.flatMap((text) => wrapLines(`${text}\n`)),
+    ...commandSections(node, paint, "all"),
     ...section("Arguments", node.args.flatMap(({ type, help }) => termLines(type.placeholder, help)), paint),
-    ...section("Options", [
-      ...node.ownOptions().flatMap(optionLines),
-      ...termLines("-h, --help", "Print this help"),
-      ...parent ? [] : termLines("-V, --version", "Print the version"),
-    ], paint),
+    ...section("Options", options, paint),
     ...section("Common options", inherited.flatMap(optionLines), paint),
     ...wrapLines(row.settingFlags?.help() ?? ""),
   ];
@@ -118,10 +117,8 @@ export function shortHelp(node: CommandNode, color: boolean): string {
     ...wrapLines(node.row.summary),
     "",
     ...usageSection(node, paint),
-    ...commandSections(node, paint, false),
-    isCtl(node)
-      ? "More: pgraft ctl help COMMAND\n      pgraft ctl help all          All commands, options and exit codes\n      pgraft ctl help ramctrl      The equivalents of ramctrl's commands\n"
-      : `More: ${fullName(node.row)} --help\n`,
+    ...commandSections(node, paint, "everyday"),
+    isCtl(node) ? CTL_FOOTER : `More: ${fullName(node.row)} --help\n`,
   ].join("\n");
 }
 
@@ -131,78 +128,9 @@ function isCtl({ row }: CommandNode): boolean {
 
 /** What `--help` prints. */
 export function helpOf(node: CommandNode, color: boolean): string {
-  return (isCtl(node) ? shortHelp : fullHelp)(node, color);
+  return isCtl(node) ? shortHelp(node, color) : fullHelp(node, color);
 }
 
 export function usageError(node: CommandNode, message: string): string {
   return `pgraft: ${message}\n  Help: ${fullName(node.row)} --help\n`;
 }
-
-export function versionText(): string {
-  const { os, arch } = Deno.build;
-  return `pgraft ${VERSION} (deno ${Deno.version.deno}, ${os} ${arch})\n`;
-}
-
-function ramctrlHelp(ctl: CommandNode): string {
-  const lines = RAMCTRL_COMMANDS.split(",").flatMap((words) => {
-    const { row } = present(ctl.find(...words.split(" ")), words);
-    return termLines(words, `pgraft ${row.instead ?? row.path}`);
-  });
-  return formatLines(
-    "The commands of ramctrl work after pgraft ctl.",
-    "These are pgraft's own names for them:",
-    "",
-    ...lines,
-  );
-}
-
-async function printHelp(words: readonly string[], { io, root }: CliContext): Outcome {
-  const ctl = present(root.find("ctl"), "ctl");
-  const topic = words.join(" ").replace(/^ctl /, "");
-  if (topic === "ramctrl") return await io.out(ramctrlHelp(ctl));
-  if (topic === "all") return await io.out(fullHelp(ctl, io.color));
-  const parsed = parseCommandLine(root.find(words[0] ?? "ctl") ? root : ctl, [...words, "--help"], {});
-  if (parsed.kind !== "wrong") return await io.out(helpOf(parsed.node, io.color));
-  await io.err(usageError(parsed.node, escapeLine(parsed.message)));
-  return EXIT.usage;
-}
-
-export const GENERAL_COMMANDS: readonly CliCommand[] = [
-  defineCommand({
-    path: "completions",
-    summary: "Print a script that teaches a shell to complete pgraft's commands",
-    examples: {
-      "source <(pgraft completions bash)": "Complete in this bash; put the line into ~/.bashrc to keep it",
-      "pgraft completions zsh > ~/.zfunc/_pgraft": "Complete in zsh, when ~/.zfunc is in fpath before compinit",
-      "pgraft completions fish > ~/.config/fish/completions/pgraft.fish": "Complete in fish",
-    },
-    args: { shell: requiredArgument(choiceType("SHELL", SHELLS), "The shell: bash, zsh or fish") },
-    run: async ({ args }, { io, root }) => {
-      await io.out(completionScript(args.shell, root));
-    },
-  }),
-  defineCommand({
-    path: "help",
-
-    summary: "Print the help of a command",
-    examples: { "pgraft help ctl kv put": "The same as pgraft ctl kv put --help" },
-    args: { words: restArguments("COMMAND", "The words of the command") },
-    run: ({ args }, context) => printHelp(args.words, context),
-  }),
-  defineCommand({
-    path: "ctl help",
-    heading: "Look closer",
-    summary: "Print the help of a command, or of a topic: all, ramctrl",
-    examples: { "pgraft ctl help restart": "The same as pgraft ctl restart --help" },
-    args: { words: restArguments("COMMAND", "The words after ctl") },
-    run: ({ args }, context) => printHelp(["ctl", ...args.words], context),
-  }),
-  defineCommand({
-    path: "version",
-    summary: "Print the version",
-    examples: { "pgraft version": "The same as pgraft --version" },
-    run: async (_call, { io }) => {
-      await io.out(versionText());
-    },
-  }),
-];

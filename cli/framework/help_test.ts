@@ -3,7 +3,7 @@ import { globSync } from "node:fs";
 import { runMain } from "../../tests/kits/cli/cli_kit.ts";
 import { findUnknownUsage } from "../../tests/kits/cli/usage_kit.ts";
 import { REPOSITORY_ROOT } from "../../tests/kits/repository.ts";
-import { longOptionName } from "./command.ts";
+import { longOptionName } from "./options.ts";
 import { buildCommandTree } from "../commands.ts";
 import { fullHelp, HELP_WIDTH, shortHelp } from "./help.ts";
 

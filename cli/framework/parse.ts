@@ -1,19 +1,22 @@
-import { didYouMean, editDistance, findNearestWord, messageOf } from "../../base/mod.ts";
+/**
+ * Parses a command line against the tree of commands.
+ *
+ * A scan first finds the command, and collects the text of its options and arguments. Their specs then parse the
+ * values. The parser also accepts ramctrl's spelling of options.
+ *
+ * @module
+ */
+import { messageOf } from "../../base/mod.ts";
 import { formatArgument, splitArguments } from "../../server/platform/config/arguments.ts";
 import type { Environment } from "../../server/platform/config/sources.ts";
-import {
-  type ArgumentTable,
-  type CommandNode,
-  longOptionName,
-  type OptionSpec,
-  type OptionTable,
-  quoteInput,
-  type Values,
-} from "./command.ts";
-import { CommandFailure, usageFailure } from "./io.ts";
+import type { CommandNode } from "./command.ts";
+import { CommandFailure, usageFailure } from "./failure.ts";
+import { type ArgumentTable, longOptionName, type OptionSpec, type OptionTable, type Values } from "./options.ts";
+import { unknownCommand, unknownOption } from "./suggestions.ts";
+import { quoteInput } from "./text.ts";
 
 /** Maps options of ramctrl to ours. They apply where a command has no option of that name. */
-const OTHER_OPTIONS: ReadonlyMap<string, string> = new Map([
+const RAMCTRL_OPTIONS: ReadonlyMap<string, string> = new Map([
   ["-f", "--force"],
   ["--force", "--yes"],
   ["-u", "--api"],
@@ -36,70 +39,7 @@ const ARGUMENT_OPTIONS: ReadonlyMap<string, readonly string[]> = new Map([
 /** Command flags that may precede the command, as in ramctrl. */
 const EARLY_FLAGS: readonly string[] = ["-n", "--dry-run", "-f", "--force", "-v", "--verbose"];
 
-/** Maps commands of repmgr, pg_autoctl, etcdctl, kubectl cnpg and others to our closest equivalent. */
-export const OTHER_COMMANDS: ReadonlyMap<string, string> = new Map(
-  Object.entries({
-    "ctl status": ["ls", "ps", "members", "state"],
-    "ctl nodes": [
-      "member",
-      "register",
-      "unregister",
-      "clone",
-      "rebuild",
-      "reinitialize",
-      "resync",
-      "cordon",
-      "uncordon",
-      "fencing",
-      "hibernate",
-    ],
-    "ctl health": ["endpoint", "ping"],
-    "ctl doctor": ["check", "diagnose", "crosscheck", "matrix"],
-    "ctl session list": ["activity", "sessions", "locks", "top"],
-    "ctl dsn": ["uri"],
-    "ctl sql": ["shell", "connect"],
-    "ctl raft": ["move-leader"],
-    "ctl job": ["jobs"],
-    "ctl resume": ["unpause"],
-    "ctl join-token": ["join"],
-    "ctl config": ["update-config", "settings"],
-    "ctl user create": ["createuser", "role"],
-    "ctl database create": ["createdb"],
-    "ctl kv": ["get", "put", "del"],
-  }).flatMap(([ours, words]) => words.map((word) => [word, ours] as const)),
-);
-
-/** Commands that no longer exist, with their replacements. */
-const REMOVED_COMMANDS: ReadonlyMap<string, string> = new Map([
-  ["ctl drill", "ctl switchover, or kill the primary's postmaster and read pgraft ctl history"],
-  ["ctl list", "ctl status"],
-  ["ctl topology", "ctl replication status"],
-  ["ctl show-config", "ctl config show"],
-  ["ctl edit-config", "ctl config edit"],
-  ["ctl reload", "ctl config reload"],
-  ["ctl reinit", "ctl nodes reinit"],
-  ["ctl flush", "ctl job cancel"],
-  ["ctl remove", "ctl nodes remove"],
-  ["ctl nodes rotate-key", "init --replace"],
-]);
-
-/** Options that no longer exist. Each applied to the commands that have the option or argument `key`. */
-const REMOVED_OPTIONS = [
-  { flags: ["--scheduled"], key: "at", replacement: "--at" },
-  { flags: ["--primary"], key: "leader", replacement: "--leader" },
-  { flags: ["--candidate"], key: "target", replacement: "the argument TARGET" },
-  { flags: ["-e", "--extended"], key: "wide", replacement: "--wide" },
-  { flags: ["--keep-secret"], key: "force", replacement: "pgraft ctl secret show after the removal" },
-  { flags: ["--any"], key: "pending", replacement: "the argument NODE" },
-  { flags: ["-W"], key: "watch", replacement: "--watch" },
-  { flags: ["-p", "--pg"], key: "replace", replacement: "pgraft ctl config set" },
-];
-
-/** Commands that end or remove something without asking first. */
-const DESTRUCTIVE_VERBS =
-  /\b(cancel|compact|delete|drain|drop|election|password|pause|recover|rejoin|reset|restore|revoke|rollback|rotate|stop|transfer)\b/;
-
-/** What a command line asks for. `bare` is a group without a command. */
+/** The result of parsing. `bare` is a group without a subcommand, and `wrong` is a usage error. */
 export type ParsedCommandLine =
   & { readonly node: CommandNode }
   & (
@@ -113,151 +53,150 @@ export class CommandScan {
   /** The arguments. */
   readonly words: string[] = [];
   /** The texts of each option, by key. */
-  readonly #given = new Map<string, (string | null)[]>();
+  readonly #occurrences = new Map<string, (string | null)[]>();
   /** Arguments that were given as options, by position. */
-  readonly #named = new Map<number, string>();
+  readonly #namedArguments = new Map<number, string>();
   /** Flags that preceded their command. */
-  readonly #early: string[] = [];
+  readonly #earlyFlags: string[] = [];
 
   /** @param node The root. It moves down to the command or group that the line names. */
   constructor(public node: CommandNode) {}
 
-  /** An option may appear anywhere after the command or group that declares it. Words after `--` are arguments. */
+  /**
+   * Scans a command line, and stops early at `--help` or `--version`. An option may appear anywhere after the command
+   * or group that declares it. Words after `--` are arguments.
+   */
   read(args: readonly string[]): "help" | "version" | null {
     const { run, settingFlags } = this.node.row;
-    for (const one of splitArguments(args, (flag, next) => this.#takes(flag, next))) {
-      if (one.flag === "-h" || one.flag === "--help") return "help";
-      if (settingFlags && !(one.flag && this.#find(one.flag))) {
-        this.words.push(formatArgument(one));
-      } else if (one.flag === "-V" || one.flag === "--version") {
-        return "version";
-      } else if (one.flag !== null) this.#addFlag(one.flag, one.value);
-      else if (one.word === "--") {
-        if (!run) throw this.#unknown(one.word);
-        this.words.push(...one.rest);
+    for (const token of splitArguments(args, (flag, next) => this.#takesValue(flag, next))) {
+      if (token.flag === "-h" || token.flag === "--help") return "help";
+
+      const isKnownOption = token.flag !== null && this.#findOption(token.flag) !== null;
+      if (settingFlags && !isKnownOption) {
+        this.words.push(formatArgument(token));
+        continue;
+      }
+
+      if (token.flag === "-V" || token.flag === "--version") return "version";
+      if (token.flag !== null) {
+        this.#addFlag(token.flag, token.value);
+        continue;
+      }
+
+      if (token.word === "--") {
+        if (!run) throw unknownOption(this.node, token.word);
+        this.words.push(...token.rest);
         break;
-      } else if (!run || this.words.length === 0 && this.node.find(one.word)) {
-        // A command may have subcommands too, as `metrics` has.
-        this.#descend(one.word);
-        return this.read(one.rest);
-      } else this.words.push(one.word);
+      }
+
+      // A runnable command may have subcommands too, as `metrics` has.
+      const isSubcommand = this.words.length === 0 && this.node.find(token.word) !== undefined;
+      if (!run || isSubcommand) {
+        this.#descend(token.word);
+        return this.read(token.rest);
+      }
+      this.words.push(token.word);
     }
-    // An alias can lead to a command that lacks an option given before it. It must not be ignored.
-    const lost = this.#given.keys().find((key) => !this.node.options[key]);
-    if (lost) throw this.#unknown(longOptionName(lost));
-    for (const flag of this.#early) {
-      const found = this.#find(flag);
-      if (!found || found[1].type) throw this.#unknown(flag);
-      this.#given.set(found[0], [null]);
-    }
-    for (const [position, text] of [...this.#named].sort(([a], [b]) => a - b)) this.words.splice(position, 0, text);
+
+    this.#finish();
     return null;
   }
 
+  /** Resolves what had to wait until the command was known. */
+  #finish(): void {
+    // An alias can lead to a command that lacks an option given before it. That option must not be ignored.
+    const unsupported = this.#occurrences.keys().find((key) => !this.node.options[key]);
+    if (unsupported) throw unknownOption(this.node, longOptionName(unsupported));
+
+    for (const flag of this.#earlyFlags) {
+      const option = this.#findOption(flag);
+      if (!option || option.spec.type) throw unknownOption(this.node, flag);
+      this.#occurrences.set(option.key, [null]);
+    }
+
+    const byPosition = [...this.#namedArguments].sort(([a], [b]) => a - b);
+    for (const [position, text] of byPosition) this.words.splice(position, 0, text);
+  }
+
+  /** Parses the positional arguments. This consumes `words`. */
   parseArguments(): Values<ArgumentTable> {
     const { words, node } = this;
-    const needed = node.args.filter(({ count }) => count === "one").map(({ type }) => type.placeholder);
-    const hint = needed.length > 1 && words.length < needed.length ? `; give ${needed.join(" ")}` : "";
-    const values = Object.entries(node.row.args ?? {}).map(([key, { read }]) => {
-      try {
-        return [key, read(words)];
-      } catch (error) {
-        throw usageFailure(messageOf(error) + hint);
-      }
-    });
-    if (words[0] === undefined) return Object.fromEntries(values);
-    throw usageFailure(`Nothing more is expected, got ${quoteInput(words[0])}`);
+    const required = node.args.filter(({ count }) => count === "one").map(({ type }) => type.placeholder);
+    const hint = required.length > 1 && words.length < required.length ? `; give ${required.join(" ")}` : "";
+
+    const values: Record<string, unknown> = {};
+    try {
+      for (const [key, { read }] of Object.entries(node.row.args ?? {})) values[key] = read(words);
+    } catch (error) {
+      throw usageFailure(messageOf(error) + hint);
+    }
+
+    if (words[0] !== undefined) throw usageFailure(`Nothing more is expected, got ${quoteInput(words[0])}`);
+    return values;
   }
 
-  /** An empty variable counts as unset, because a Compose file passes unset variables on as empty. */
+  /** Parses the options. One that is not on the command line falls back to its environment variable. */
   parseOptions(variables: Environment): Values<OptionTable> {
-    return Object.fromEntries(
-      Object.entries(this.node.options).map(([key, { env, read }]) => {
-        const given = this.#given.get(key);
-        const text = env && variables[env];
-        return [key, !given && text ? read([text], env) : read(given ?? [], longOptionName(key))];
-      }),
-    );
+    const values: Record<string, unknown> = {};
+    for (const [key, { env, read }] of Object.entries(this.node.options)) {
+      const occurrences = this.#occurrences.get(key);
+      // An empty variable counts as unset, because a Compose file passes unset variables on as empty.
+      if (!occurrences && env && variables[env]) values[key] = read([variables[env]], env);
+      else values[key] = read(occurrences ?? [], longOptionName(key));
+    }
+    return values;
   }
 
-  #find(flag: string): [key: string, OptionSpec<unknown>] | undefined {
-    const ours = OTHER_OPTIONS.get(flag);
-    // A command's short option shadows that of its group.
-    return Object.entries(this.node.options).findLast(([key, { short }]) =>
-      flag === longOptionName(key) || short && flag === `-${short}`
-    ) ?? (ours ? this.#find(ours) : undefined);
+  #findOption(flag: string): { key: string; spec: OptionSpec<unknown> } | null {
+    // Search backwards, so that a command's short option shadows that of its group.
+    for (const [key, spec] of Object.entries(this.node.options).reverse()) {
+      const isShortName = spec.short !== undefined && flag === `-${spec.short}`;
+      if (isShortName || flag === longOptionName(key)) return { key, spec };
+    }
+    const equivalent = RAMCTRL_OPTIONS.get(flag);
+    return equivalent ? this.#findOption(equivalent) : null;
   }
 
-  #takes(flag: string, next?: string): boolean {
-    const [, spec] = this.#find(flag) ?? [];
+  /** Whether `flag` consumes the word `next`. Without `next`, whether a value may be attached to the flag. */
+  #takesValue(flag: string, next?: string): boolean {
+    const spec = this.#findOption(flag)?.spec;
     // Pass a setting's flag on unparsed. Its value follows as an ordinary argument.
     if (!spec) return this.node.row.settingFlags ? next === undefined : ARGUMENT_OPTIONS.has(flag);
     return spec.type !== null && (next === undefined || !spec.isValueOptional || spec.type.parse(next).ok);
   }
 
   #addFlag(flag: string, value: string | null): void {
-    const found = this.#find(flag);
-    if (!found) return this.#addForeignFlag(flag, value);
-    const [key, { type, isValueOptional }] = found;
+    const option = this.#findOption(flag);
+    if (!option) return this.#addRamctrlFlag(flag, value);
+
+    const { key, spec: { type, isValueOptional } } = option;
     if (!type && value !== null) throw usageFailure(`${flag} takes no value, got ${quoteInput(value)}`);
     if (type && value === null && !isValueOptional) throw usageFailure(`${flag} needs a value: ${type.placeholder}`);
-    this.#given.set(key, [...this.#given.get(key) ?? [], value]);
+    this.#occurrences.set(key, [...this.#occurrences.get(key) ?? [], value]);
   }
 
-  #addForeignFlag(flag: string, value: string | null): void {
+  /** Handles a flag that the current command does not declare, but that ramctrl accepts in this position. */
+  #addRamctrlFlag(flag: string, value: string | null): void {
     if (!this.node.row.run && value === null && EARLY_FLAGS.includes(flag)) {
-      this.#early.push(flag);
+      this.#earlyFlags.push(flag);
       return;
     }
     const position = this.node.args.findIndex(({ type }) => ARGUMENT_OPTIONS.get(flag)?.includes(type.placeholder));
-    if (position < 0) throw this.#unknown(flag);
-    if (value === null || this.#named.has(position)) throw usageFailure(`${flag} needs exactly one value`);
-    this.#named.set(position, value);
-  }
-
-  #unknown(flag: string): CommandFailure {
-    const { options, row } = this.node;
-    const removed = REMOVED_OPTIONS.find(({ flags, key }) => flags.includes(flag) && (options[key] ?? row.args?.[key]));
-    if (removed) return usageFailure(`${flag} was removed; use ${removed.replacement} instead`);
-    const known = [...Object.keys(options).map(longOptionName), "--help", "--version"];
-    const meant = flag.startsWith("--")
-      ? findNearestWord(flag, known)
-      : flag === "-f" && known.includes("--output")
-      ? "--output"
-      : null;
-    return usageFailure(`There is no option ${flag} here${didYouMean(meant)}`);
+    if (position < 0) throw unknownOption(this.node, flag);
+    if (value === null || this.#namedArguments.has(position)) throw usageFailure(`${flag} needs exactly one value`);
+    this.#namedArguments.set(position, value);
   }
 
   #descend(word: string): void {
     const next = this.node.find(word);
-    if (!next) {
-      const path = `${this.node.row.path} ${word}`;
-      const replacement = REMOVED_COMMANDS.get(path);
-      if (replacement) throw usageFailure(`${path} was removed; use pgraft ${replacement} instead`);
-      throw usageFailure(`There is no command ${quoteInput(word)} here${didYouMean(suggestCommand(this.node, word))}`);
-    }
+    if (!next) throw unknownCommand(this.node, word);
     this.node = next;
   }
 }
 
-/** People paste a suggestion unread, so a guess never names a command that interrupts service or destroys data. */
-function suggestCommand(node: CommandNode, word: string): string | null {
-  if (node.find("ctl", word)) return `pgraft ctl ${word}`;
-  const ours = !node.row.path.includes(" ") && OTHER_COMMANDS.get(word);
-  if (ours) return `pgraft ${ours}`;
-  const harmless = [...node.offered(), ...node.aliases].filter(([name, { row, options }]) =>
-    !options["yes"] && !DESTRUCTIVE_VERBS.test(row.path) || isMisspelling(word, name)
-  );
-  const near = findNearestWord(word, harmless.map(([name]) => name));
-  const alias = node.aliases.get(near ?? "");
-  return alias ? `pgraft ${alias.row.path}` : near;
-}
-
-/** One slip in a long name makes no other word, unless it adds an ending. */
-function isMisspelling(word: string, name: string): boolean {
-  return name.length >= 8 && editDistance(word, name) === 1 && !word.startsWith(name);
-}
-
+/**
+ * Parses a command line. A usage error is returned with the command that was reached, so that its help can be named.
+ */
 export function parseCommandLine(root: CommandNode, line: readonly string[], env: Environment): ParsedCommandLine {
   const scan = new CommandScan(root);
   try {

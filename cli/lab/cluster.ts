@@ -1,4 +1,3 @@
-/** Launches a cluster on this machine, for the demo, the stand and the tests. */
 import { join } from "node:path";
 import * as v from "valibot";
 import {
@@ -13,8 +12,10 @@ import {
 import { CLUSTER_RESPONSE, type ClusterJson } from "../../server/ha/schemas.ts";
 import { formatConfigFile, type SettingTexts } from "../../server/platform/config/report.ts";
 import { chownToAccount } from "../../server/platform/os/root_files.ts";
-import { compact } from "../framework/io.ts";
+import { compact } from "../framework/text.ts";
 import { postgresProcessesIn, processesUsing, signalAll } from "./processes.ts";
+
+/** Launches a cluster on this machine, for the demo, the stand and the tests. */
 
 const USER = "postgres";
 /** This user exists on every machine, and is good enough for throwaway data. */

@@ -1,6 +1,7 @@
-/** The ledger of acknowledged rows, which the demo, the stand and the tests keep. */
 import postgres from "postgres";
 import { pause, Scope, systemClock, withTimeout } from "../../base/mod.ts";
+
+/** The ledger of acknowledged rows, which the demo, the stand and the tests keep. */
 
 /** A writer stops after this many inserts with an unknown outcome. */
 const MAX_DOUBTFUL = 100_000;

@@ -11,7 +11,7 @@ import {
   sendSignal,
   systemClock,
 } from "../../base/mod.ts";
-import { formatLines } from "../framework/io.ts";
+import { formatLines } from "../framework/text.ts";
 
 /** Finds and kills the processes of a local cluster, and manages its temporary directory. */
 

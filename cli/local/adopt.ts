@@ -5,31 +5,17 @@ import type { AdoptionDraft } from "../../server/adopt/plan.ts";
 import type { AdoptionRequest } from "../../server/adopt/request.ts";
 import type { SettingTexts } from "../../server/platform/config/report.ts";
 import { DEFAULT_CONFIG_FILE } from "../../server/platform/config/sources.ts";
-import {
-  type CliCommand,
-  defineCommand,
-  FILE_TYPE,
-  flagOption,
-  restArguments,
-  textType,
-  valueOption,
-  type Values,
-  valueType,
-} from "../framework/command.ts";
-import { promptForPassword, YES_OPTION } from "../ctl/session.ts";
-import { VERSION } from "../framework/help.ts";
+import { YES_OPTION } from "../ctl/session.ts";
+import { type CliCommand, defineCommand } from "../framework/command.ts";
+import { CommandFailure, EXIT, usageFailure } from "../framework/failure.ts";
+import { listenForInterrupt, TERMINAL_SIGNALS } from "../framework/interrupt.ts";
+import type { Io } from "../framework/io.ts";
+import { flagOption, restArguments, valueOption, type Values } from "../framework/options.ts";
+import { confirmAction, promptForPassword } from "../framework/prompt.ts";
+import { escapeLine, formatLines } from "../framework/text.ts";
+import { FILE_TYPE, textType, valueType } from "../framework/value_types.ts";
+import { VERSION } from "../framework/version.ts";
 import { askerOf, askForAddress, formatJoinLines, MACHINE_TYPE } from "./init.ts";
-import {
-  CommandFailure,
-  confirmAction,
-  escapeLine,
-  EXIT,
-  formatLines,
-  type Io,
-  listenForInterrupt,
-  TERMINAL_SIGNALS,
-  usageFailure,
-} from "../framework/io.ts";
 import { readWrittenFlags, WRITTEN_FLAGS } from "./node_flags.ts";
 
 const USUAL_DIRECTORY = dirname(DEFAULT_CONFIG_FILE);

@@ -2,32 +2,16 @@ import { resolve } from "node:path";
 import { formatRoundedBytes, messageOf, pathExists, type ValueType } from "../../base/mod.ts";
 import type { ArchiveSource, ListedArchive } from "../../server/backup/restore/open_archive.ts";
 import { loadBackupSettings } from "../../server/platform/config/load.ts";
-import { formatConfigProblem } from "../../server/platform/config/sources.ts";
 import { readFileIfThere } from "../../server/platform/config/secret_file.ts";
-import {
-  type CliCommand,
-  type CliContext,
-  defineCommand,
-  flagOption,
-  listOption,
-  requiredArgument,
-  restArguments,
-  type SettingFlags,
-  textType,
-  valueOption,
-  valueType,
-} from "../framework/command.ts";
+import { formatConfigProblem } from "../../server/platform/config/sources.ts";
 import { formatCell, formatData, formatUtc, tableLines } from "../ctl/output.ts";
-import {
-  createPaint,
-  escapeLine,
-  EXIT,
-  listenForInterrupt,
-  type Paint,
-  ProgressPrinter,
-  TERMINAL_SIGNALS,
-  usageFailure,
-} from "../framework/io.ts";
+import { type CliCommand, type CliContext, defineCommand, type SettingFlags } from "../framework/command.ts";
+import { EXIT, usageFailure } from "../framework/failure.ts";
+import { listenForInterrupt, TERMINAL_SIGNALS } from "../framework/interrupt.ts";
+import { flagOption, listOption, requiredArgument, restArguments, valueOption } from "../framework/options.ts";
+import { ProgressPrinter } from "../framework/progress.ts";
+import { createPaint, escapeLine, type Paint } from "../framework/text.ts";
+import { textType, valueType } from "../framework/value_types.ts";
 import { createConfigLoader, NODE_FLAGS, nodeEnvironment, resolveSecretFlags } from "./node_flags.ts";
 import { SHARED_OPTIONS, WANTED_STATE_TYPE } from "./restore.ts";
 

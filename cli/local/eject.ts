@@ -1,7 +1,9 @@
 import { commandWord, currentUserAndGroup } from "../../base/mod.ts";
-import { type CliCommand, defineCommand, flagOption } from "../framework/command.ts";
 import { YES_OPTION } from "../ctl/session.ts";
-import { confirmAction, formatLines } from "../framework/io.ts";
+import { type CliCommand, defineCommand } from "../framework/command.ts";
+import { flagOption } from "../framework/options.ts";
+import { confirmAction } from "../framework/prompt.ts";
+import { formatLines } from "../framework/text.ts";
 import { loadLocalConfig, NODE_ARGUMENTS } from "./node_flags.ts";
 
 export const EJECT_COMMAND: CliCommand = defineCommand({

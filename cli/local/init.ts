@@ -8,30 +8,24 @@ import {
   splitCommaList,
   type ValueType,
 } from "../../base/mod.ts";
-import { BACKUP_SETTINGS } from "../../server/platform/config/sections/backup.ts";
-import { POSTGRESQL_SETTINGS } from "../../server/platform/config/sections/postgresql.ts";
 import { describeMachine, formatTuned, tuneAround } from "../../server/ha/postgres/tuning.ts";
 import type { InitializedNode } from "../../server/members/init.ts";
 import type { NodeConfig } from "../../server/platform/config/node_config.ts";
 import type { SettingTexts } from "../../server/platform/config/report.ts";
+import { BACKUP_SETTINGS } from "../../server/platform/config/sections/backup.ts";
+import { POSTGRESQL_SETTINGS } from "../../server/platform/config/sections/postgresql.ts";
+import { HOSTS_TYPE } from "../../server/platform/config/sections/value_types.ts";
 import { CLUSTER_SETTINGS } from "../../server/platform/config/settings.ts";
 import { DEFAULT_CONFIG_FILE } from "../../server/platform/config/sources.ts";
-import { HOSTS_TYPE } from "../../server/platform/config/sections/value_types.ts";
 import { formatConnection } from "../../server/router/dsn.ts";
-import {
-  type CliCommand,
-  defineCommand,
-  FILE_TYPE,
-  flagOption,
-  restArguments,
-  textType,
-  valueOption,
-  type Values,
-  valueType,
-} from "../framework/command.ts";
-import { escapeLine, type Io, usageFailure } from "../framework/io.ts";
-import { readWrittenFlags, REWIND_OPTION, WRITTEN_FLAGS } from "./node_flags.ts";
 import { CA_NOT_REPLACED } from "../ctl/secret_notes.ts";
+import { type CliCommand, defineCommand } from "../framework/command.ts";
+import { usageFailure } from "../framework/failure.ts";
+import type { Io } from "../framework/io.ts";
+import { flagOption, restArguments, valueOption, type Values } from "../framework/options.ts";
+import { escapeLine } from "../framework/text.ts";
+import { FILE_TYPE, textType, valueType } from "../framework/value_types.ts";
+import { readWrittenFlags, REWIND_OPTION, WRITTEN_FLAGS } from "./node_flags.ts";
 
 const MAX_ANSWERS = 5;
 

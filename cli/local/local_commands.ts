@@ -1,21 +1,14 @@
 import { logDestructionTo, messageOf, Scope } from "../../base/mod.ts";
-import {
-  type CliCommand,
-  type CliContext,
-  defineCommand,
-  FILE_TYPE,
-  flagOption,
-  listOption,
-  type Outcome,
-  requiredArgument,
-  restArguments,
-  textType,
-  valueOption,
-} from "../framework/command.ts";
-import { YES_OPTION } from "../ctl/session.ts";
-import { confirmAction, EXIT, formatLines, type Io, usageFailure } from "../framework/io.ts";
-import { loadLocalConfig, NODE_ARGUMENTS, readWrittenFlags, REWIND_OPTION, WRITTEN_FLAGS } from "./node_flags.ts";
 import { CA_NOT_REPLACED } from "../ctl/secret_notes.ts";
+import { YES_OPTION } from "../ctl/session.ts";
+import { type CliCommand, type CliContext, defineCommand, type Outcome } from "../framework/command.ts";
+import { EXIT, usageFailure } from "../framework/failure.ts";
+import type { Io } from "../framework/io.ts";
+import { flagOption, listOption, requiredArgument, restArguments, valueOption } from "../framework/options.ts";
+import { confirmAction } from "../framework/prompt.ts";
+import { formatLines } from "../framework/text.ts";
+import { FILE_TYPE, textType } from "../framework/value_types.ts";
+import { loadLocalConfig, NODE_ARGUMENTS, readWrittenFlags, REWIND_OPTION, WRITTEN_FLAGS } from "./node_flags.ts";
 
 /** Prompts for the lost nodes. Returns null without a terminal, or for an empty answer. */
 async function askForLost(io: Io, lost: readonly string[]): Promise<string[] | null> {

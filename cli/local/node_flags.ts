@@ -17,8 +17,9 @@ import {
   readFlagLayer,
   SETTING_FLAG_NAMES,
 } from "../../server/platform/config/sources.ts";
-import { type CliContext, flagOption, restArguments, type SettingFlags } from "../framework/command.ts";
-import { refuseWithoutSudo, usageFailure } from "../framework/io.ts";
+import type { CliContext, SettingFlags } from "../framework/command.ts";
+import { refuseWithoutSudo, usageFailure } from "../framework/failure.ts";
+import { flagOption, restArguments } from "../framework/options.ts";
 
 export const NODE_FLAGS: SettingFlags = {
   names: SETTING_FLAG_NAMES,

@@ -6,17 +6,17 @@ import { type LoadConfigResult, loadConfiguration } from "../../server/platform/
 import type { NodeConfig } from "../../server/platform/config/node_config.ts";
 import { formatCheckReport } from "../../server/platform/config/report.ts";
 import { readFileIfThere } from "../../server/platform/config/secret_file.ts";
+import { BOOLEAN_TYPE } from "../../server/platform/config/sections/value_types.ts";
 import {
   CONFIG_FILE_VARIABLE,
   type ConfigProblem,
   DEFAULT_CONFIG_FILE,
   type Environment,
 } from "../../server/platform/config/sources.ts";
-import { BOOLEAN_TYPE } from "../../server/platform/config/sections/value_types.ts";
 import { runNode } from "../../server/run.ts";
 import type { CliContext, Outcome } from "../framework/command.ts";
-import { VERSION, versionText } from "../framework/help.ts";
-import { EXIT } from "../framework/io.ts";
+import { EXIT } from "../framework/failure.ts";
+import { VERSION, versionText } from "../framework/version.ts";
 import { loadConfigAsNodeUser, nodeEnvironment } from "./node_flags.ts";
 
 const PROCESS_KEYS = ["pid_file", "daemonize"];

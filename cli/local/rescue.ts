@@ -4,20 +4,14 @@ import type { RestoreTarget } from "../../pg/backup/archive/mod.ts";
 import type { RestoreChoice } from "../../server/backup/repository/find_plan.ts";
 import type { TableName } from "../../server/backup/restore/temporary_instance.ts";
 import type { BackupsJson } from "../../server/backup/schemas.ts";
-import {
-  type CliCommand,
-  type CliContext,
-  defineCommand,
-  type Outcome,
-  requiredArgument,
-  textType,
-  valueOption,
-  type Values,
-  valueType,
-} from "../framework/command.ts";
 import { CtlClient } from "../ctl/client.ts";
 import { CTL_OPTIONS } from "../ctl/session.ts";
-import { listenForInterrupt, ProgressPrinter, TERMINAL_SIGNALS, usageFailure } from "../framework/io.ts";
+import { type CliCommand, type CliContext, defineCommand, type Outcome } from "../framework/command.ts";
+import { usageFailure } from "../framework/failure.ts";
+import { listenForInterrupt, TERMINAL_SIGNALS } from "../framework/interrupt.ts";
+import { requiredArgument, valueOption, type Values } from "../framework/options.ts";
+import { ProgressPrinter } from "../framework/progress.ts";
+import { textType, valueType } from "../framework/value_types.ts";
 import { loadLocalConfig } from "./node_flags.ts";
 import { previewText, SHARED_OPTIONS, WANTED_STATE_TYPE } from "./restore.ts";
 

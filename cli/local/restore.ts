@@ -1,24 +1,14 @@
 import { parseDurationMs, parseLsn, parseTimestamp, resetPriority, type ValueType } from "../../base/mod.ts";
 import type { OpenPreview } from "../../server/backup/restore/preview.ts";
 import type { RestoreOptions } from "../../server/backup/restore/restore.ts";
-import {
-  type CliCommand,
-  type CliContext,
-  defineCommand,
-  FILE_TYPE,
-  flagOption,
-  type Outcome,
-  requiredOption,
-  textType,
-  valueOption,
-  type Values,
-  valueType,
-  wholeNumberType,
-} from "../framework/command.ts";
 import { timeOfDay } from "../ctl/cluster/schedule.ts";
 import { CONFIRM_OPTIONS } from "../ctl/session.ts";
+import { type CliCommand, type CliContext, defineCommand, type Outcome } from "../framework/command.ts";
+import { listenForInterrupt, TERMINAL_SIGNALS } from "../framework/interrupt.ts";
+import { flagOption, requiredOption, valueOption, type Values } from "../framework/options.ts";
+import { ProgressPrinter } from "../framework/progress.ts";
+import { FILE_TYPE, textType, valueType, wholeNumberType } from "../framework/value_types.ts";
 import { MACHINE_TYPE } from "./init.ts";
-import { listenForInterrupt, ProgressPrinter, TERMINAL_SIGNALS } from "../framework/io.ts";
 import { loadLocalConfig, NODE_ARGUMENTS, resolveSecretFlags } from "./node_flags.ts";
 import { type NodeRequest, restoreNode } from "./restore_node.ts";
 

@@ -9,11 +9,11 @@ import {
   readEnvironmentLayer,
   readFlagLayer,
 } from "../../server/platform/config/sources.ts";
-import type { CliContext } from "../framework/command.ts";
-import { askerOf, askForAddress, formatNextSteps } from "./init.ts";
-import { usageFailure } from "../framework/io.ts";
-import { loadLocalConfig, readWrittenFlags } from "./node_flags.ts";
 import { CA_NOT_REPLACED, describePreviousSecret } from "../ctl/secret_notes.ts";
+import type { CliContext } from "../framework/command.ts";
+import { usageFailure } from "../framework/failure.ts";
+import { askerOf, askForAddress, formatNextSteps } from "./init.ts";
+import { loadLocalConfig, readWrittenFlags } from "./node_flags.ts";
 
 const KEPT_CONFIGURATION = [
   CA_NOT_REPLACED,

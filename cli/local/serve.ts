@@ -1,20 +1,19 @@
 import { formatCheckReport } from "../../server/platform/config/report.ts";
 import { ROUTER_SETTINGS } from "../../server/platform/config/sections/router.ts";
 import type { StandaloneRouterOptions } from "../../server/router/standalone.ts";
+import { type CliCommand, defineCommand } from "../framework/command.ts";
+import { EXIT, usageFailure } from "../framework/failure.ts";
 import {
-  type CliCommand,
-  defineCommand,
   flagOption,
   longOptionName,
   optionKeyOf,
   parseValue,
   requiredOption,
   restArguments,
-  textType,
   valueOption,
-} from "../framework/command.ts";
-import { VERSION } from "../framework/help.ts";
-import { EXIT, usageFailure } from "../framework/io.ts";
+} from "../framework/options.ts";
+import { textType } from "../framework/value_types.ts";
+import { VERSION } from "../framework/version.ts";
 import { createConfigLoader, loadConfigAsNodeUser, NODE_FLAGS } from "./node_flags.ts";
 
 const FILE = textType("FILE");

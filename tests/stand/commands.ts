@@ -1,7 +1,7 @@
 import { join } from "node:path";
 import { messageOf, parseDurationMs, pathExists, present, removeIfThere } from "../../base/mod.ts";
 import { tableLines } from "../../cli/ctl/output.ts";
-import { createPaint } from "../../cli/framework/io.ts";
+import { createPaint } from "../../cli/framework/text.ts";
 import { damageWal, DISK_STATES, MACHINE_PARTS, type MachinePart, type StandMachine } from "./machine.ts";
 import type { LinkFilter } from "./network.ts";
 import { EXPECT_TIMEOUT_MS, type Stand } from "./stand.ts";

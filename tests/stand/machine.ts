@@ -11,7 +11,7 @@ import {
   syncPath,
   systemClock,
 } from "../../base/mod.ts";
-import { quoteShell } from "../../cli/framework/io.ts";
+import { quoteShell } from "../../cli/framework/text.ts";
 import type { LocalNode } from "../../cli/lab/cluster.ts";
 import { LabSession, type Rows } from "../../cli/lab/ledger.ts";
 import { killProcesses, postgresProcessesIn, removeLabDirectory, signalAll } from "../../cli/lab/processes.ts";

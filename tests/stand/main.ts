@@ -5,9 +5,12 @@
  */
 import { parseArgs } from "@std/cli/parse-args";
 import { messageOf, type ValueType } from "../../base/mod.ts";
-import { choiceType, FILE_TYPE, parseValue, wholeNumberType } from "../../cli/framework/command.ts";
+import { parseValue } from "../../cli/framework/options.ts";
+import { choiceType, FILE_TYPE, wholeNumberType } from "../../cli/framework/value_types.ts";
 import { MAJOR_TYPE } from "../../cli/demo/command.ts";
-import { EXIT, formatLines, type Io, systemIo } from "../../cli/framework/io.ts";
+import { EXIT } from "../../cli/framework/failure.ts";
+import { type Io, systemIo } from "../../cli/framework/io.ts";
+import { formatLines } from "../../cli/framework/text.ts";
 import { runStand, standHelp, type StandRequest } from "./run.ts";
 import { MAX_NODES, StandRefusal } from "./system.ts";
 

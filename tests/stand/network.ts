@@ -1,5 +1,5 @@
 import { every, invariant, present, systemClock } from "../../base/mod.ts";
-import { compact } from "../../cli/framework/io.ts";
+import { compact } from "../../cli/framework/text.ts";
 import {
   findSystemProgram,
   hasPrivateNetwork,

@@ -1,5 +1,9 @@
 import { findNearestWord, messageOf, ownCommand, pause, systemClock } from "../../base/mod.ts";
-import { createPaint, EXIT, formatLines, type Io, readNamedText, untilInterrupted } from "../../cli/framework/io.ts";
+import { EXIT } from "../../cli/framework/failure.ts";
+import { readNamedText } from "../../cli/framework/input.ts";
+import { untilInterrupted } from "../../cli/framework/interrupt.ts";
+import type { Io } from "../../cli/framework/io.ts";
+import { createPaint, formatLines } from "../../cli/framework/text.ts";
 import { findLabPostgres, formatStopwatch, type LabOptions } from "../../cli/lab/cluster.ts";
 import { createLabDirectory, removeLabDirectory, StopListener } from "../../cli/lab/processes.ts";
 import { RUN_PGRAFT } from "../kits/nodes/program.ts";

@@ -1,21 +1,20 @@
 import { formatRoundedBytes, messageOf } from "../../../base/mod.ts";
 import type { BodyFor, ResponseFrom } from "../../../server/api/mod.ts";
 import type { ExplainJson, NewPrimaryJson } from "../../../server/ha/schemas.ts";
+import type { CliCommand, Outcome } from "../../framework/command.ts";
+import { usageFailure } from "../../framework/failure.ts";
 import {
-  type CliCommand,
   flagOption,
   optionalArgument,
   optionWithDefault,
-  type Outcome,
   requiredArgument,
-  secondsType,
   valueOption,
   type Values,
-} from "../../framework/command.ts";
-import { compact, escapeLine, usageFailure } from "../../framework/io.ts";
+} from "../../framework/options.ts";
+import { compact, escapeLine } from "../../framework/text.ts";
+import { secondsType } from "../../framework/value_types.ts";
 import { ApiFailure } from "../client.ts";
 import { formatPhases } from "../postgres.ts";
-import { SCHEDULE_OPTIONS, startTimeLines, submitJob } from "./schedule.ts";
 import {
   CONFIRM_OPTIONS,
   type ConfirmFlags,
@@ -25,6 +24,7 @@ import {
   resolveNodeNames,
   TARGET_TYPE,
 } from "../session.ts";
+import { SCHEDULE_OPTIONS, startTimeLines, submitJob } from "./schedule.ts";
 
 /** A node responds within a minute, but a switchover may first have thousands of idle sessions to inspect. */
 const TIMEOUTS = { failover: "75s", switchover: "5min" };

@@ -1,6 +1,9 @@
 import type { MemberJson } from "../../../server/ha/schemas.ts";
-import { choiceType, type CliCommand, flagOption, type Outcome, requiredArgument } from "../../framework/command.ts";
-import { CommandFailure, commandFailure, escapeLine, EXIT, usageFailure } from "../../framework/io.ts";
+import type { CliCommand, Outcome } from "../../framework/command.ts";
+import { CommandFailure, commandFailure, EXIT, usageFailure } from "../../framework/failure.ts";
+import { flagOption, requiredArgument } from "../../framework/options.ts";
+import { escapeLine } from "../../framework/text.ts";
+import { choiceType } from "../../framework/value_types.ts";
 import { formatCell } from "../output.ts";
 import { formatMemberState } from "../postgres.ts";
 import {

@@ -3,22 +3,14 @@ import type { BodyFor } from "../../../server/api/mod.ts";
 import type { ClusterJson, MemberJson, NodeJson } from "../../../server/ha/schemas.ts";
 import type { SECRET_RESPONSE } from "../../../server/members/schemas.ts";
 import type { JsonOf } from "../../../server/platform/http/contract.ts";
-import {
-  choiceType,
-  type CliCommand,
-  flagOption,
-  optionalArgument,
-  type Outcome,
-  requiredArgument,
-  secondsType,
-  textType,
-  valueOption,
-  wholeNumberType,
-} from "../../framework/command.ts";
-import { CommandFailure, escapeLine, EXIT, usageFailure } from "../../framework/io.ts";
-import { CA_NOT_REPLACED, describePreviousSecret } from "../secret_notes.ts";
+import type { CliCommand, Outcome } from "../../framework/command.ts";
+import { CommandFailure, EXIT, usageFailure } from "../../framework/failure.ts";
+import { flagOption, optionalArgument, requiredArgument, valueOption } from "../../framework/options.ts";
+import { escapeLine } from "../../framework/text.ts";
+import { choiceType, secondsType, textType, wholeNumberType } from "../../framework/value_types.ts";
 import { formatCell, type TableCell, tableLines, tableLinesWithout, WIDE_OPTION } from "../output.ts";
 import { stateCell } from "../postgres.ts";
+import { CA_NOT_REPLACED, describePreviousSecret } from "../secret_notes.ts";
 import {
   CONFIRM_OPTIONS,
   ctlCommand,

@@ -1,16 +1,18 @@
 import { messageOf } from "../../../base/mod.ts";
 import type { BodyFor } from "../../../server/api/mod.ts";
-import { type CliCommand, flagOption, type Outcome, valueOption, type Values } from "../../framework/command.ts";
-import { versionText } from "../../framework/help.ts";
-import { commandFailure, escapeLine, EXIT, usageFailure } from "../../framework/io.ts";
-import { moveRiskLines } from "./change_primary.ts";
+import type { CliCommand, Outcome } from "../../framework/command.ts";
+import { commandFailure, EXIT, usageFailure } from "../../framework/failure.ts";
+import { flagOption, valueOption, type Values } from "../../framework/options.ts";
+import { escapeLine } from "../../framework/text.ts";
+import { versionText } from "../../framework/version.ts";
 import { ApiFailure } from "../client.ts";
 import { ROLE_TYPE } from "../lookups.ts";
-import { ALLOW_DOWNTIME_OPTION, fetchDataMember, runTaskOnNodes } from "./member_tasks.ts";
 import { formatCell, tableLines } from "../output.ts";
-import { SCHEDULE_OPTIONS, startTimeLines, submitJob } from "./schedule.ts";
 import { ctlCommand, type CtlSession, OPTIONAL_NODE_ARGUMENT } from "../session.ts";
 import { waitTimeoutOption } from "../status.ts";
+import { moveRiskLines } from "./change_primary.ts";
+import { ALLOW_DOWNTIME_OPTION, fetchDataMember, runTaskOnNodes } from "./member_tasks.ts";
+import { SCHEDULE_OPTIONS, startTimeLines, submitJob } from "./schedule.ts";
 
 const COLUMNS = ["ID", "NAME", "ROLE", "PGRAFT", "MAX LEVEL", "POSTGRESQL"];
 

@@ -2,16 +2,11 @@ import { parseDurationMs, parseTimestamp } from "../../../base/mod.ts";
 import type { BodyFor } from "../../../server/api/mod.ts";
 import type { JobJson } from "../../../server/ha/schemas.ts";
 import type { ChangeJson } from "../../../server/platform/http/schemas.ts";
-import {
-  type CliCommand,
-  flagOption,
-  type Outcome,
-  requiredArgument,
-  textType,
-  valueOption,
-  valueType,
-} from "../../framework/command.ts";
-import { commandFailure, escapeLine, EXIT } from "../../framework/io.ts";
+import type { CliCommand, Outcome } from "../../framework/command.ts";
+import { commandFailure, EXIT } from "../../framework/failure.ts";
+import { flagOption, requiredArgument, valueOption } from "../../framework/options.ts";
+import { escapeLine } from "../../framework/text.ts";
+import { textType, valueType } from "../../framework/value_types.ts";
 import { currentAuthor } from "../config/changes.ts";
 import { formatCell, formatUtc, tableLines } from "../output.ts";
 import { CONFIRM_OPTIONS, ctlCommand, type CtlSession } from "../session.ts";

@@ -1,7 +1,9 @@
-import { type CliCommand, requiredArgument, textType } from "../../framework/command.ts";
-import { SCHEDULE_OPTIONS, startTimeLines, submitJob } from "./schedule.ts";
+import type { CliCommand } from "../../framework/command.ts";
+import { requiredArgument } from "../../framework/options.ts";
+import { textType } from "../../framework/value_types.ts";
 import { ctlCommand } from "../session.ts";
 import { waitTimeoutOption } from "../status.ts";
+import { SCHEDULE_OPTIONS, startTimeLines, submitJob } from "./schedule.ts";
 
 export const SITE_COMMANDS: readonly CliCommand[] = [
   {

@@ -1,25 +1,23 @@
 import type { BodyFor, ResponseFrom } from "../../../server/api/mod.ts";
 import type { UpgradeJson } from "../../../server/upgrade/schemas.ts";
+import type { CliCommand, Outcome } from "../../framework/command.ts";
+import { commandFailure, usageFailure } from "../../framework/failure.ts";
 import {
-  type CliCommand,
   flagOption,
   listOption,
   optionWithDefault,
-  type Outcome,
   parseValue,
-  secondsType,
-  textType,
   valueOption,
   type Values,
-  valueType,
-} from "../../framework/command.ts";
-import { commandFailure, compact, escapeLine, escapeLines, usageFailure } from "../../framework/io.ts";
-import { surveyLines } from "./change_primary.ts";
+} from "../../framework/options.ts";
+import { compact, escapeLine, escapeLines } from "../../framework/text.ts";
+import { secondsType, textType, valueType } from "../../framework/value_types.ts";
 import { currentAuthor } from "../config/changes.ts";
 import { formatUtc } from "../output.ts";
-import { checkUpgrade } from "./restart.ts";
 import { CONFIRM_OPTIONS, ctlCommand, type CtlSession } from "../session.ts";
 import { followWork, formatElapsed, waitTimeoutOption } from "../status.ts";
+import { surveyLines } from "./change_primary.ts";
+import { checkUpgrade } from "./restart.ts";
 
 const STATUS_LINE = "pgraft ctl upgrade status";
 export const UPGRADE_UNDER_WAY = ["preparing", "holding", "paused", "committed"];

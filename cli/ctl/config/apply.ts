@@ -1,4 +1,6 @@
-import { type CliCommand, FILE_TYPE, requiredArgument } from "../../framework/command.ts";
+import type { CliCommand } from "../../framework/command.ts";
+import { requiredArgument } from "../../framework/options.ts";
+import { FILE_TYPE } from "../../framework/value_types.ts";
 import { CONFIRM_OPTIONS, ctlCommand } from "../session.ts";
 import { waitTimeoutOption } from "../status.ts";
 

@@ -3,20 +3,22 @@ import * as v from "valibot";
 import { messageOf, pause, present, systemClock } from "../../../base/mod.ts";
 import { createScramVerifier } from "../../../pg/protocol/mod.ts";
 import type { BodyFor } from "../../../server/api/mod.ts";
-import type { ClusterJson, ConfigJson } from "../../../server/ha/schemas.ts";
 import { tuningComment } from "../../../server/ha/postgres/tuning.ts";
+import type { ClusterJson, ConfigJson } from "../../../server/ha/schemas.ts";
 import { HBA_ORDER, HBA_PREFIX } from "../../../server/platform/config/setting_names.ts";
 import { alwaysHasValue, protectsBackups } from "../../../server/platform/config/shared_settings.ts";
-import { commandFailure, compact, escapeLine, readExactText, usageFailure } from "../../framework/io.ts";
-import { requireUsablePassword } from "../data/access.ts";
+import { commandFailure, usageFailure } from "../../framework/failure.ts";
+import { readExactText } from "../../framework/input.ts";
+import { compact, escapeLine } from "../../framework/text.ts";
 import { ApiFailure } from "../client.ts";
-import { configChangeBody, currentAuthor, fetchConfig, formatConfigChange, settingsAt } from "./changes.ts";
-import { addExtension } from "../data/extension.ts";
 import { isMemberServing } from "../cluster/member_tasks.ts";
 import { submitJob } from "../cluster/schedule.ts";
+import { followUpgrade, runUpgrade, summaryLines, UPGRADE_UNDER_WAY } from "../cluster/upgrade.ts";
+import { requireUsablePassword } from "../data/access.ts";
+import { addExtension } from "../data/extension.ts";
 import type { ConfirmFlags, CtlSession } from "../session.ts";
 import { followWork } from "../status.ts";
-import { followUpgrade, runUpgrade, summaryLines, UPGRADE_UNDER_WAY } from "../cluster/upgrade.ts";
+import { configChangeBody, currentAuthor, fetchConfig, formatConfigChange, settingsAt } from "./changes.ts";
 
 const SWITCHOVER = { tries: 4, retryMs: 3000 };
 /**

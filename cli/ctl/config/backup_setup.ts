@@ -1,19 +1,15 @@
 import type { ValueType } from "../../../base/mod.ts";
 import type { BackupSettingsChange, BackupSettingsJson } from "../../../server/backup/schemas.ts";
 import { BACKUP_SETTINGS } from "../../../server/platform/config/sections/backup.ts";
-import { SHARED_BACKUP_SETTINGS } from "../../../server/platform/config/shared_settings.ts";
 import { BOOLEAN_TYPE } from "../../../server/platform/config/sections/value_types.ts";
-import {
-  type CliCommand,
-  FILE_TYPE,
-  optionalArgument,
-  optionKeyOf,
-  type Outcome,
-  textType,
-  valueOption,
-  valueType,
-} from "../../framework/command.ts";
-import { escapeLine, type Io, readExactText, usageFailure } from "../../framework/io.ts";
+import { SHARED_BACKUP_SETTINGS } from "../../../server/platform/config/shared_settings.ts";
+import type { CliCommand, Outcome } from "../../framework/command.ts";
+import { usageFailure } from "../../framework/failure.ts";
+import { readExactText } from "../../framework/input.ts";
+import type { Io } from "../../framework/io.ts";
+import { optionalArgument, optionKeyOf, valueOption } from "../../framework/options.ts";
+import { escapeLine } from "../../framework/text.ts";
+import { FILE_TYPE, textType, valueType } from "../../framework/value_types.ts";
 import { formatCell } from "../output.ts";
 import { CONFIRM_OPTIONS, type ConfirmFlags, ctlCommand, type CtlSession } from "../session.ts";
 import { waitTimeoutOption } from "../status.ts";

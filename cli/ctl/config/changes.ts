@@ -1,24 +1,17 @@
 import { didYouMean, findNearestWord, splitCommaList } from "../../../base/mod.ts";
 import { hidesRule, parseHba } from "../../../pg/protocol/mod.ts";
-import { ASYNCHRONOUS_DETAIL } from "../../../server/ha/messages/asynchronous_mode.ts";
 import type { BodyFor, ResponseFrom } from "../../../server/api/mod.ts";
+import { ASYNCHRONOUS_DETAIL } from "../../../server/ha/messages/asynchronous_mode.ts";
 import type { ConfigChangeJson, ConfigJson, MemberJson } from "../../../server/ha/schemas.ts";
+import { BOOLEAN_TYPE } from "../../../server/platform/config/sections/value_types.ts";
 import { HBA_ORDER, HBA_PREFIX, hbaAsSettings } from "../../../server/platform/config/setting_names.ts";
 import { CLUSTER_SETTINGS } from "../../../server/platform/config/settings.ts";
 import { isClusterSetting } from "../../../server/platform/config/shared_settings.ts";
-import { BOOLEAN_TYPE } from "../../../server/platform/config/sections/value_types.ts";
-import {
-  choiceType,
-  type CliCommand,
-  optionalArgument,
-  type Outcome,
-  quoteInput,
-  requiredArgument,
-  restArguments,
-  textType,
-  valueOption,
-} from "../../framework/command.ts";
-import { type CommandFailure, commandFailure, escapeLine, EXIT, usageFailure } from "../../framework/io.ts";
+import type { CliCommand, Outcome } from "../../framework/command.ts";
+import { type CommandFailure, commandFailure, EXIT, usageFailure } from "../../framework/failure.ts";
+import { optionalArgument, requiredArgument, restArguments, valueOption } from "../../framework/options.ts";
+import { escapeLine, quoteInput } from "../../framework/text.ts";
+import { choiceType, textType } from "../../framework/value_types.ts";
 import { ALLOW_DOWNTIME_OPTION } from "../cluster/member_tasks.ts";
 import { noDataMember } from "../postgres.ts";
 import {

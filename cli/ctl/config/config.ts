@@ -10,21 +10,23 @@ import {
   SETTABLE_NAMES,
   SHARED_SETTINGS,
 } from "../../../server/platform/config/shared_settings.ts";
+import type { CliCommand, Outcome } from "../../framework/command.ts";
+import { commandFailure, EXIT, usageFailure } from "../../framework/failure.ts";
+import { readNamedText } from "../../framework/input.ts";
+import type { Io } from "../../framework/io.ts";
 import {
-  type CliCommand,
-  FILE_TYPE,
   flagOption,
   listOption,
   optionalArgument,
-  type Outcome,
-  quoteInput,
   requiredArgument,
   restArguments,
-  textType,
   valueOption,
-  wholeNumberType,
-} from "../../framework/command.ts";
-import { commandFailure, compact, escapeLine, EXIT, type Io, readNamedText, usageFailure } from "../../framework/io.ts";
+} from "../../framework/options.ts";
+import { compact, escapeLine, quoteInput } from "../../framework/text.ts";
+import { FILE_TYPE, textType, wholeNumberType } from "../../framework/value_types.ts";
+import { formatCell } from "../output.ts";
+import { CONFIRM_OPTIONS, ctlCommand, type CtlSession, YES_OPTION } from "../session.ts";
+import { waitTimeoutOption } from "../status.ts";
 import { archiveEnds } from "./backup_setup.ts";
 import {
   configChangeBody,
@@ -36,9 +38,6 @@ import {
   settingsAt,
   submitConfigChange,
 } from "./changes.ts";
-import { formatCell } from "../output.ts";
-import { CONFIRM_OPTIONS, ctlCommand, type CtlSession, YES_OPTION } from "../session.ts";
-import { waitTimeoutOption } from "../status.ts";
 
 const VERSION_TYPE = wholeNumberType("VERSION", 1, Number.MAX_SAFE_INTEGER);
 const NAME_TYPE = textType("NAME");

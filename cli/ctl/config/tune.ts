@@ -1,8 +1,9 @@
 import { tuningComment } from "../../../server/ha/postgres/tuning.ts";
-import { type CliCommand, flagOption } from "../../framework/command.ts";
-import { escapeLine } from "../../framework/io.ts";
-import { formatConfigChange, submitConfigChange } from "./changes.ts";
+import type { CliCommand } from "../../framework/command.ts";
+import { flagOption } from "../../framework/options.ts";
+import { escapeLine } from "../../framework/text.ts";
 import { CONFIRM_OPTIONS, ctlCommand } from "../session.ts";
+import { formatConfigChange, submitConfigChange } from "./changes.ts";
 
 export const TUNE_COMMAND: CliCommand = ctlCommand({
   path: "ctl tune",

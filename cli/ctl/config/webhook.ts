@@ -1,5 +1,8 @@
-import { type CliCommand, FILE_TYPE, requiredArgument, textType, valueOption } from "../../framework/command.ts";
-import { compact, escapeLine, readExactText } from "../../framework/io.ts";
+import type { CliCommand } from "../../framework/command.ts";
+import { readExactText } from "../../framework/input.ts";
+import { requiredArgument, valueOption } from "../../framework/options.ts";
+import { compact, escapeLine } from "../../framework/text.ts";
+import { FILE_TYPE, textType } from "../../framework/value_types.ts";
 import { ctlCommand } from "../session.ts";
 import { waitTimeoutOption } from "../status.ts";
 

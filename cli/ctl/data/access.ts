@@ -2,22 +2,15 @@ import { isoTime, randomHex } from "../../../base/mod.ts";
 import type { BodyFor } from "../../../server/api/mod.ts";
 import { RIGHTS } from "../../../server/platform/http/contract.ts";
 import type { TokenJson } from "../../../server/platform/http/schemas.ts";
-import {
-  choiceType,
-  type CliCommand,
-  FILE_TYPE,
-  flagOption,
-  type Outcome,
-  requiredArgument,
-  requiredOption,
-  secondsType,
-  textType,
-  valueOption,
-  type Values,
-} from "../../framework/command.ts";
-import { commandFailure, escapeLine, readExactText, usageFailure } from "../../framework/io.ts";
+import type { CliCommand, Outcome } from "../../framework/command.ts";
+import { commandFailure, usageFailure } from "../../framework/failure.ts";
+import { readExactText } from "../../framework/input.ts";
+import { flagOption, requiredArgument, requiredOption, valueOption, type Values } from "../../framework/options.ts";
+import { promptForPassword } from "../../framework/prompt.ts";
+import { escapeLine } from "../../framework/text.ts";
+import { choiceType, FILE_TYPE, secondsType, textType } from "../../framework/value_types.ts";
 import { formatCell, type TableCell } from "../output.ts";
-import { CONFIRM_OPTIONS, type ConfirmFlags, ctlCommand, type CtlSession, promptForPassword } from "../session.ts";
+import { CONFIRM_OPTIONS, type ConfirmFlags, ctlCommand, type CtlSession } from "../session.ts";
 import { waitTimeoutOption } from "../status.ts";
 
 const PASSWORD_BYTES = 18;

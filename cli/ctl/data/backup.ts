@@ -1,15 +1,12 @@
 import { formatRoundedBytes } from "../../../base/mod.ts";
 import type { BodyFor } from "../../../server/api/mod.ts";
 import type { BackupJson, BackupsJson } from "../../../server/backup/schemas.ts";
-import {
-  type CliCommand,
-  flagOption,
-  optionalArgument,
-  type Outcome,
-  requiredArgument,
-  textType,
-} from "../../framework/command.ts";
-import { commandFailure, escapeLine, readExactText } from "../../framework/io.ts";
+import type { CliCommand, Outcome } from "../../framework/command.ts";
+import { commandFailure } from "../../framework/failure.ts";
+import { readExactText } from "../../framework/input.ts";
+import { flagOption, optionalArgument, requiredArgument } from "../../framework/options.ts";
+import { escapeLine } from "../../framework/text.ts";
+import { textType } from "../../framework/value_types.ts";
 import { formatCell, formatUtc, tableLines } from "../output.ts";
 import { CONFIRM_OPTIONS, ctlCommand, type CtlSession } from "../session.ts";
 import { followWork, formatElapsed, waitTimeoutOption } from "../status.ts";

@@ -1,7 +1,10 @@
 import { didYouMean, findNearestWord } from "../../../base/mod.ts";
 import { DSN_FORMATS, formatConnection } from "../../../server/router/dsn.ts";
-import { choiceType, type CliCommand, flagOption, textType, valueOption } from "../../framework/command.ts";
-import { commandFailure, escapeLine, escapeLines, usageFailure } from "../../framework/io.ts";
+import type { CliCommand } from "../../framework/command.ts";
+import { commandFailure, usageFailure } from "../../framework/failure.ts";
+import { flagOption, valueOption } from "../../framework/options.ts";
+import { escapeLine, escapeLines } from "../../framework/text.ts";
+import { choiceType, textType } from "../../framework/value_types.ts";
 import { chooseMember, MEMBER_OPTIONS } from "../lookups.ts";
 import { ctlCommand } from "../session.ts";
 

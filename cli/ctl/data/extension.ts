@@ -1,14 +1,17 @@
 import { withLibraries } from "../../../base/mod.ts";
 import type { ResponseFrom } from "../../../server/api/mod.ts";
-import { type CliCommand, flagOption, optionWithDefault, requiredArgument, textType } from "../../framework/command.ts";
-import { commandFailure, escapeLine } from "../../framework/io.ts";
-import { DROP_OPTIONS, dropAfterAsking } from "./access.ts";
+import type { CliCommand } from "../../framework/command.ts";
+import { commandFailure } from "../../framework/failure.ts";
+import { flagOption, optionWithDefault, requiredArgument } from "../../framework/options.ts";
+import { escapeLine } from "../../framework/text.ts";
+import { textType } from "../../framework/value_types.ts";
 import { moveRiskLines } from "../cluster/change_primary.ts";
+import { submitJob } from "../cluster/schedule.ts";
 import { currentAuthor, fetchConfig } from "../config/changes.ts";
 import { formatCell } from "../output.ts";
-import { submitJob } from "../cluster/schedule.ts";
 import { CONFIRM_OPTIONS, type ConfirmFlags, ctlCommand, type CtlSession } from "../session.ts";
 import { waitTimeoutOption } from "../status.ts";
+import { DROP_OPTIONS, dropAfterAsking } from "./access.ts";
 
 const LIBRARIES = "shared_preload_libraries";
 const NAME = requiredArgument(textType("NAME"), "The extension's name, as in CREATE EXTENSION");

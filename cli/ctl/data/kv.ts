@@ -2,30 +2,21 @@ import { Buffer, isUtf8 } from "node:buffer";
 import type { BodyFor } from "../../../server/api/mod.ts";
 import { KV_CHANGE_EVENT, type KvChangeJson, type KvRecordJson } from "../../../server/kv/schemas.ts";
 import { NOTICE_EVENT } from "../../../server/platform/http/schemas.ts";
+import type { CliCommand, Outcome } from "../../framework/command.ts";
+import { type CommandFailure, commandFailure, usageFailure } from "../../framework/failure.ts";
+import { readNamedFile } from "../../framework/input.ts";
+import type { Io } from "../../framework/io.ts";
 import {
-  type CliCommand,
-  FILE_TYPE,
   flagOption,
   optionalArgument,
   type OptionSpec,
   optionWithDefault,
-  type Outcome,
   requiredArgument,
-  textType,
   valueOption,
   type Values,
-  valueType,
-  wholeNumberType,
-} from "../../framework/command.ts";
-import {
-  type CommandFailure,
-  commandFailure,
-  escapeLine,
-  escapeLines,
-  type Io,
-  readNamedFile,
-  usageFailure,
-} from "../../framework/io.ts";
+} from "../../framework/options.ts";
+import { escapeLine, escapeLines } from "../../framework/text.ts";
+import { FILE_TYPE, textType, valueType, wholeNumberType } from "../../framework/value_types.ts";
 import { ApiFailure, parseEventData, requestTo } from "../client.ts";
 import { formatCell, type TableCell, tableLines } from "../output.ts";
 import { ctlCommand, type CtlSession } from "../session.ts";

@@ -1,16 +1,13 @@
 import { formatDuration, pause, systemClock, type ValueType } from "../../../base/mod.ts";
 import type { LogEntryJson } from "../../../server/kv/schemas.ts";
-import {
-  type CliCommand,
-  flagOption,
-  optionalArgument,
-  optionWithDefault,
-  requiredArgument,
-  textType,
-  wholeNumberType,
-} from "../../framework/command.ts";
-import { CommandFailure, escapeLine, EXIT } from "../../framework/io.ts";
+import type { CliCommand } from "../../framework/command.ts";
+import { CommandFailure, EXIT } from "../../framework/failure.ts";
+import { flagOption, optionalArgument, optionWithDefault, requiredArgument } from "../../framework/options.ts";
+import { escapeLine } from "../../framework/text.ts";
+import { textType, wholeNumberType } from "../../framework/value_types.ts";
 import { ApiFailure, type CtlClient } from "../client.ts";
+import { formatCell } from "../output.ts";
+import { ctlCommand, type CtlSession } from "../session.ts";
 import {
   BASE64_INPUT_OPTION,
   BASE64_OUTPUT_OPTION,
@@ -20,8 +17,6 @@ import {
   readPayload,
   STALE_OPTION,
 } from "./kv.ts";
-import { formatCell } from "../output.ts";
-import { ctlCommand, type CtlSession } from "../session.ts";
 
 const INDEX_TYPE: ValueType<number> = wholeNumberType("INDEX", 1);
 /** How many entries are read at a time. */

@@ -2,26 +2,26 @@ import { join, resolve } from "node:path";
 import { nullIfMissing } from "../../../base/mod.ts";
 import { resolveTrustedPath, ROOT_ONLY } from "../../../server/platform/os/root_files.ts";
 import type { ExtensionJson } from "../../../server/sql/schemas.ts";
+import { type CliCommand, defineCommand, type Outcome } from "../../framework/command.ts";
+import { commandFailure, usageFailure } from "../../framework/failure.ts";
+import { readExactText } from "../../framework/input.ts";
+import { untilInterrupted } from "../../framework/interrupt.ts";
 import {
-  type CliCommand,
-  defineCommand,
-  FILE_TYPE,
   flagOption,
   optionalArgument,
   optionWithDefault,
-  type Outcome,
   requiredArgument,
   restArguments,
-  textType,
   valueOption,
   type Values,
-  valueType,
-} from "../../framework/command.ts";
-import { commandFailure, escapeLine, readExactText, untilInterrupted, usageFailure } from "../../framework/io.ts";
+} from "../../framework/options.ts";
+import { promptForPassword } from "../../framework/prompt.ts";
+import { escapeLine } from "../../framework/text.ts";
+import { FILE_TYPE, textType, valueType } from "../../framework/value_types.ts";
 import { chooseMember, MEMBER_OPTIONS } from "../lookups.ts";
-import { ctlCommand, type CtlSession, promptForPassword } from "../session.ts";
-import type { SqlLogin, SqlSession } from "./sql_session.ts";
+import { ctlCommand, type CtlSession } from "../session.ts";
 import { waitTimeoutOption } from "../status.ts";
+import type { SqlLogin, SqlSession } from "./sql_session.ts";
 
 /** The options that say where and as whom to log in. */
 const LOGIN_OPTIONS = {

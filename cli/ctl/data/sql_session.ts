@@ -2,14 +2,10 @@ import { createConnection } from "node:net";
 import postgres from "postgres";
 import { type HostPort, invariant, messageOf, systemClock, withTimeout } from "../../../base/mod.ts";
 import { copiesWithClient } from "../../../server/sql/statements.ts";
-import {
-  CommandFailure,
-  commandFailure,
-  EXIT,
-  formatLines,
-  readNamedText,
-  untilInterrupted,
-} from "../../framework/io.ts";
+import { CommandFailure, commandFailure, EXIT } from "../../framework/failure.ts";
+import { readNamedText } from "../../framework/input.ts";
+import { untilInterrupted } from "../../framework/interrupt.ts";
+import { formatLines } from "../../framework/text.ts";
 import type { CtlSession } from "../session.ts";
 
 const CONNECT_TIMEOUT_MS = 10_000;

@@ -1,31 +1,17 @@
 import { messageOf, pause, systemClock } from "../../../base/mod.ts";
 import type { FindingJson } from "../../../server/ha/schemas.ts";
 import { type LogPageJson, MAX_LOG_PAGE_LINES } from "../../../server/health/schemas.ts";
-import {
-  choiceType,
-  type CliCommand,
-  FILE_TYPE,
-  flagOption,
-  optionalArgument,
-  optionWithDefault,
-  type Outcome,
-  wholeNumberType,
-} from "../../framework/command.ts";
-import {
-  CommandFailure,
-  commandFailure,
-  escapeLine,
-  escapeLines,
-  EXIT,
-  formatLines,
-  type Io,
-  wrapText,
-} from "../../framework/io.ts";
+import type { CliCommand, Outcome } from "../../framework/command.ts";
+import { CommandFailure, commandFailure, EXIT } from "../../framework/failure.ts";
+import type { Io } from "../../framework/io.ts";
+import { flagOption, optionalArgument, optionWithDefault } from "../../framework/options.ts";
+import { escapeLine, escapeLines, formatLines, wrapText } from "../../framework/text.ts";
+import { choiceType, FILE_TYPE, wholeNumberType } from "../../framework/value_types.ts";
 import { ApiFailure } from "../client.ts";
-import { PLAIN_COLUMNS } from "./inspect.ts";
 import { formatData } from "../output.ts";
 import { describeFinding, remedyLine } from "../postgres.ts";
 import { ctlCommand, type CtlSession, NODE_TYPE } from "../session.ts";
+import { PLAIN_COLUMNS } from "./inspect.ts";
 
 const STYLES = { ok: "green", incomplete: "yellow", warning: "yellow", problem: "red" } as const;
 const NAME_COLUMNS = 14;

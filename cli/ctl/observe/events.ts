@@ -2,21 +2,13 @@ import * as v from "valibot";
 import type { StreamEvent } from "../../../base/mod.ts";
 import { JOURNAL_EVENT, NOTICE_EVENT, NOW_EVENT } from "../../../server/platform/http/schemas.ts";
 import { EVENT_KINDS, MAX_EVENTS } from "../../../server/platform/observe/event_journal.ts";
-import {
-  choiceType,
-  type CliCommand,
-  flagOption,
-  listOption,
-  optionalArgument,
-  optionWithDefault,
-  textType,
-  valueOption,
-  wholeNumberType,
-} from "../../framework/command.ts";
-import { escapeLine } from "../../framework/io.ts";
+import type { CliCommand } from "../../framework/command.ts";
+import { flagOption, listOption, optionalArgument, optionWithDefault, valueOption } from "../../framework/options.ts";
+import { escapeLine } from "../../framework/text.ts";
+import { choiceType, textType, wholeNumberType } from "../../framework/value_types.ts";
 import { parseEventData, requestTo } from "../client.ts";
-import { KEY_WATCH_OPTIONS, watchKeys } from "../data/kv.ts";
 import { fetchNodeTable, fetchReplication } from "../cluster/nodes.ts";
+import { KEY_WATCH_OPTIONS, watchKeys } from "../data/kv.ts";
 import { ctlCommand, type CtlSession } from "../session.ts";
 import { fetchClusterStatus } from "../status.ts";
 import { followEventStream, printOrWatch, WATCH_INTERVAL_OPTION, type WatchOutput } from "../watch.ts";

@@ -1,7 +1,9 @@
 import { formatRoundedBytes } from "../../../base/mod.ts";
 import type { ExplainJson, ExplanationJson, HistoryRecordJson } from "../../../server/ha/schemas.ts";
-import { type CliCommand, optionWithDefault, wholeNumberType } from "../../framework/command.ts";
-import { compact, escapeLine } from "../../framework/io.ts";
+import type { CliCommand } from "../../framework/command.ts";
+import { optionWithDefault } from "../../framework/options.ts";
+import { compact, escapeLine } from "../../framework/text.ts";
+import { wholeNumberType } from "../../framework/value_types.ts";
 import { formatCell, formatUtc, type TableCell, tableLinesWithout, WIDE_OPTION } from "../output.ts";
 import { FAILOVER_PHASES, noDataMember, serviceLines } from "../postgres.ts";
 import { ctlCommand, type CtlSession, OPTIONAL_NODE_ARGUMENT } from "../session.ts";

@@ -1,15 +1,10 @@
 import { formatRoundedBytes, nodeArgument } from "../../../base/mod.ts";
 import type { SessionJson, SignalJson, SlotJson } from "../../../server/health/schemas.ts";
-import {
-  choiceType,
-  type CliCommand,
-  flagOption,
-  optionalArgument,
-  optionWithDefault,
-  requiredArgument,
-  wholeNumberType,
-} from "../../framework/command.ts";
-import { commandFailure, escapeLine, EXIT, type Paint } from "../../framework/io.ts";
+import type { CliCommand } from "../../framework/command.ts";
+import { commandFailure, EXIT } from "../../framework/failure.ts";
+import { flagOption, optionalArgument, optionWithDefault, requiredArgument } from "../../framework/options.ts";
+import { escapeLine, type Paint } from "../../framework/text.ts";
+import { choiceType, wholeNumberType } from "../../framework/value_types.ts";
 import { formatCell, tableLines } from "../output.ts";
 import { ctlCommand, type CtlSession, NODE_TYPE, YES_OPTION } from "../session.ts";
 

@@ -1,7 +1,7 @@
 import { formatRoundedBytes } from "../../../base/mod.ts";
 import type { RouterJson } from "../../../server/router/schemas.ts";
 import type { CliCommand, Outcome } from "../../framework/command.ts";
-import type { Paint } from "../../framework/io.ts";
+import type { Paint } from "../../framework/text.ts";
 import { formatCell, tableLines } from "../output.ts";
 import { ctlCommand, type CtlSession } from "../session.ts";
 import { printOrWatch, WATCH_OPTION, type WatchOutput } from "../watch.ts";

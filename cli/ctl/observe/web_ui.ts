@@ -1,6 +1,8 @@
 import { PAGE_RIGHTS } from "../../../server/api/web_ui_schemas.ts";
 import { PAGE_URL_TYPE } from "../../../server/platform/config/sections/value_types.ts";
-import { choiceType, type CliCommand, optionWithDefault, textType, valueOption } from "../../framework/command.ts";
+import type { CliCommand } from "../../framework/command.ts";
+import { optionWithDefault, valueOption } from "../../framework/options.ts";
+import { choiceType, textType } from "../../framework/value_types.ts";
 import { ctlCommand } from "../session.ts";
 
 export const PAGE_COMMAND: CliCommand = ctlCommand({

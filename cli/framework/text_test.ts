@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { createPaint, escapeLine, escapeLines, wrapText } from "./io.ts";
+import { createPaint, escapeLine, escapeLines, wrapText } from "./text.ts";
 
 Deno.test("wrapText() leaves what fits as it is", () => {
   assertEquals(wrapText("  3    ok", 20), ["  3    ok"]);

@@ -1,0 +1,140 @@
+/**
+ * The commands that describe the program itself: `help`, `version` and `completions`.
+ *
+ * @module
+ */
+import { present } from "../../base/mod.ts";
+import { type CliCommand, type CliContext, type CommandNode, defineCommand, type Outcome } from "./command.ts";
+import { completionScript, SHELLS } from "./completions.ts";
+import { EXIT } from "./failure.ts";
+import { fullHelp, helpOf, termLines, usageError } from "./help.ts";
+import { requiredArgument, restArguments } from "./options.ts";
+import { parseCommandLine } from "./parse.ts";
+import { escapeLine, formatLines } from "./text.ts";
+import { choiceType } from "./value_types.ts";
+import { versionText } from "./version.ts";
+
+/** The commands of ramctrl. All of them work after `pgraft ctl`. */
+const RAMCTRL_COMMANDS = [
+  "status",
+  "health",
+  "leader",
+  "watch",
+  "logs",
+  "metrics",
+  "version",
+  "start",
+  "stop",
+  "restart",
+  "promote",
+  "demote",
+  "switchover",
+  "failover",
+  "failover status",
+  "failover history",
+  "add-node",
+  "remove-node",
+  "list-nodes",
+  "enable-maintenance",
+  "disable-maintenance",
+  "replication-status",
+  "show cluster",
+  "show status",
+  "show nodes",
+  "show replication",
+  "show config",
+  "show logs",
+  "node add",
+  "node remove",
+  "node list",
+  "node status",
+  "node maintenance-on",
+  "node maintenance-off",
+  "replication status",
+  "replication set-mode",
+  "replication set-lag",
+  "replication slots",
+  "replica add",
+  "replica remove",
+  "replica list",
+  "replica status",
+  "replica rebuild",
+  "backup create",
+  "backup restore",
+  "backup list",
+  "backup delete",
+  "bootstrap init",
+  "bootstrap run",
+  "bootstrap validate",
+  "cluster create",
+  "cluster status",
+  "cluster failover",
+  "set replication-mode",
+  "set lag-threshold",
+];
+
+function ramctrlHelp(ctl: CommandNode): string {
+  const lines = RAMCTRL_COMMANDS.flatMap((words) => {
+    const { row } = present(ctl.find(...words.split(" ")), words);
+    return termLines(words, `pgraft ${row.instead ?? row.path}`);
+  });
+  return formatLines(
+    "The commands of ramctrl work after pgraft ctl.",
+    "These are pgraft's own names for them:",
+    "",
+    ...lines,
+  );
+}
+
+async function printHelp(words: readonly string[], { io, root }: CliContext): Outcome {
+  const ctl = present(root.find("ctl"), "ctl");
+  const topic = words.join(" ").replace(/^ctl /, "");
+  if (topic === "ramctrl") return await io.out(ramctrlHelp(ctl));
+  if (topic === "all") return await io.out(fullHelp(ctl, io.color));
+
+  // The word `ctl` may be omitted: `pgraft help status` works too.
+  const start = root.find(words[0] ?? "ctl") ? root : ctl;
+  const parsed = parseCommandLine(start, [...words, "--help"], {});
+  if (parsed.kind !== "wrong") return await io.out(helpOf(parsed.node, io.color));
+  await io.err(usageError(parsed.node, escapeLine(parsed.message)));
+  return EXIT.usage;
+}
+
+export const GENERAL_COMMANDS: readonly CliCommand[] = [
+  defineCommand({
+    path: "completions",
+    summary: "Print a script that teaches a shell to complete pgraft's commands",
+    examples: {
+      "source <(pgraft completions bash)": "Complete in this bash; put the line into ~/.bashrc to keep it",
+      "pgraft completions zsh > ~/.zfunc/_pgraft": "Complete in zsh, when ~/.zfunc is in fpath before compinit",
+      "pgraft completions fish > ~/.config/fish/completions/pgraft.fish": "Complete in fish",
+    },
+    args: { shell: requiredArgument(choiceType("SHELL", SHELLS), "The shell: bash, zsh or fish") },
+    run: async ({ args }, { io, root }) => {
+      await io.out(completionScript(args.shell, root));
+    },
+  }),
+  defineCommand({
+    path: "help",
+    summary: "Print the help of a command",
+    examples: { "pgraft help ctl kv put": "The same as pgraft ctl kv put --help" },
+    args: { words: restArguments("COMMAND", "The words of the command") },
+    run: ({ args }, context) => printHelp(args.words, context),
+  }),
+  defineCommand({
+    path: "ctl help",
+    heading: "Look closer",
+    summary: "Print the help of a command, or of a topic: all, ramctrl",
+    examples: { "pgraft ctl help restart": "The same as pgraft ctl restart --help" },
+    args: { words: restArguments("COMMAND", "The words after ctl") },
+    run: ({ args }, context) => printHelp(["ctl", ...args.words], context),
+  }),
+  defineCommand({
+    path: "version",
+    summary: "Print the version",
+    examples: { "pgraft version": "The same as pgraft --version" },
+    run: async (_call, { io }) => {
+      await io.out(versionText());
+    },
+  }),
+];

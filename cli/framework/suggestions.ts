@@ -1,0 +1,125 @@
+/**
+ * Error messages for unknown commands and options, with a suggestion of what the user may have meant.
+ *
+ * @module
+ */
+import { didYouMean, editDistance, findNearestWord } from "../../base/mod.ts";
+import type { CommandNode } from "./command.ts";
+import { type CommandFailure, usageFailure } from "./failure.ts";
+import { longOptionName } from "./options.ts";
+import { quoteInput } from "./text.ts";
+
+/** Maps commands of repmgr, pg_autoctl, etcdctl, kubectl cnpg and others to our closest equivalent. */
+export const FOREIGN_COMMANDS: ReadonlyMap<string, string> = new Map(
+  Object.entries({
+    "ctl status": ["ls", "ps", "members", "state"],
+    "ctl nodes": [
+      "member",
+      "register",
+      "unregister",
+      "clone",
+      "rebuild",
+      "reinitialize",
+      "resync",
+      "cordon",
+      "uncordon",
+      "fencing",
+      "hibernate",
+    ],
+    "ctl health": ["endpoint", "ping"],
+    "ctl doctor": ["check", "diagnose", "crosscheck", "matrix"],
+    "ctl session list": ["activity", "sessions", "locks", "top"],
+    "ctl dsn": ["uri"],
+    "ctl sql": ["shell", "connect"],
+    "ctl raft": ["move-leader"],
+    "ctl job": ["jobs"],
+    "ctl resume": ["unpause"],
+    "ctl join-token": ["join"],
+    "ctl config": ["update-config", "settings"],
+    "ctl user create": ["createuser", "role"],
+    "ctl database create": ["createdb"],
+    "ctl kv": ["get", "put", "del"],
+  }).flatMap(([equivalent, words]) => words.map((word) => [word, equivalent] as const)),
+);
+
+/** Commands that no longer exist, with their replacements. */
+const REMOVED_COMMANDS: ReadonlyMap<string, string> = new Map([
+  ["ctl drill", "ctl switchover, or kill the primary's postmaster and read pgraft ctl history"],
+  ["ctl list", "ctl status"],
+  ["ctl topology", "ctl replication status"],
+  ["ctl show-config", "ctl config show"],
+  ["ctl edit-config", "ctl config edit"],
+  ["ctl reload", "ctl config reload"],
+  ["ctl reinit", "ctl nodes reinit"],
+  ["ctl flush", "ctl job cancel"],
+  ["ctl remove", "ctl nodes remove"],
+  ["ctl nodes rotate-key", "init --replace"],
+]);
+
+/** Options that no longer exist. Each applied to the commands that have the option or argument `key`. */
+const REMOVED_OPTIONS = [
+  { flags: ["--scheduled"], key: "at", replacement: "--at" },
+  { flags: ["--primary"], key: "leader", replacement: "--leader" },
+  { flags: ["--candidate"], key: "target", replacement: "the argument TARGET" },
+  { flags: ["-e", "--extended"], key: "wide", replacement: "--wide" },
+  { flags: ["--keep-secret"], key: "force", replacement: "pgraft ctl secret show after the removal" },
+  { flags: ["--any"], key: "pending", replacement: "the argument NODE" },
+  { flags: ["-W"], key: "watch", replacement: "--watch" },
+  { flags: ["-p", "--pg"], key: "replace", replacement: "pgraft ctl config set" },
+];
+
+/** Verbs of commands that stop or remove something without a confirmation. */
+const DESTRUCTIVE_VERBS =
+  /\b(cancel|compact|delete|drain|drop|election|password|pause|recover|rejoin|reset|restore|revoke|rollback|rotate|stop|transfer)\b/;
+
+/** From this length on, a word that is one edit away from a command's name can hardly mean anything else. */
+const MIN_DISTINCTIVE_LENGTH = 8;
+
+/** The failure for an option that `node` does not have. */
+export function unknownOption({ options, row }: CommandNode, flag: string): CommandFailure {
+  const removed = REMOVED_OPTIONS.find(({ flags, key }) => flags.includes(flag) && (options[key] ?? row.args?.[key]));
+  if (removed) return usageFailure(`${flag} was removed; use ${removed.replacement} instead`);
+
+  const known = [...Object.keys(options).map(longOptionName), "--help", "--version"];
+  return usageFailure(`There is no option ${flag} here${didYouMean(suggestOption(flag, known))}`);
+}
+
+function suggestOption(flag: string, known: readonly string[]): string | null {
+  if (flag.startsWith("--")) return findNearestWord(flag, known);
+  // In patronictl, -f selects the output format.
+  return flag === "-f" && known.includes("--output") ? "--output" : null;
+}
+
+/** The failure for a subcommand that `node` does not have. */
+export function unknownCommand(node: CommandNode, word: string): CommandFailure {
+  const path = `${node.row.path} ${word}`;
+  const replacement = REMOVED_COMMANDS.get(path);
+  if (replacement) return usageFailure(`${path} was removed; use pgraft ${replacement} instead`);
+  return usageFailure(`There is no command ${quoteInput(word)} here${didYouMean(suggestCommand(node, word))}`);
+}
+
+function suggestCommand(node: CommandNode, word: string): string | null {
+  if (node.find("ctl", word)) return `pgraft ctl ${word}`;
+
+  const isTopLevel = !node.row.path.includes(" ");
+  const equivalent = FOREIGN_COMMANDS.get(word);
+  if (isTopLevel && equivalent) return `pgraft ${equivalent}`;
+
+  // People paste a suggestion unread, so a loose guess never names a destructive command.
+  const candidates = [...node.offered(), ...node.aliases]
+    .filter(([name, command]) => !isDestructive(command) || isMisspelling(word, name))
+    .map(([name]) => name);
+  const nearest = findNearestWord(word, candidates);
+  const aliasTarget = node.aliases.get(nearest ?? "");
+  return aliasTarget ? `pgraft ${aliasTarget.row.path}` : nearest;
+}
+
+/** Whether a command interrupts service or destroys data. */
+function isDestructive({ row, options }: CommandNode): boolean {
+  return "yes" in options || DESTRUCTIVE_VERBS.test(row.path);
+}
+
+/** Whether `word` is an obvious typo of `name`. An added suffix, as in a plural, may mean something else. */
+function isMisspelling(word: string, name: string): boolean {
+  return name.length >= MIN_DISTINCTIVE_LENGTH && editDistance(word, name) === 1 && !word.startsWith(name);
+}
