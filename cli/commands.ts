@@ -7,41 +7,53 @@
  * @module
  */
 import { PREPARE_CONTAINER_COMMAND, PREPARE_ROUTER_COMMAND } from "./container/command.ts";
+import { APPLY_COMMAND } from "./ctl/apply/command.ts";
+import { BACKUP_COMMANDS } from "./ctl/backup/backups.ts";
+import { BACKUP_KEY_COMMANDS } from "./ctl/backup/keys.ts";
+import { BACKUP_SETUP_COMMANDS } from "./ctl/backup/setup.ts";
+import { CHANGE_COMMAND } from "./ctl/cluster/change_outcome.ts";
 import { DEMOTE_COMMAND, FAILOVER_COMMAND, SWITCHOVER_COMMAND } from "./ctl/cluster/change_primary.ts";
-import { MAINTENANCE_COMMANDS, MEMBER_TASK_COMMANDS } from "./ctl/cluster/member_tasks.ts";
-import {
-  JOIN_TOKEN_COMMAND,
-  LEADERSHIP_COMMANDS,
-  NODES_COMMANDS,
-  REPLICATION_COMMANDS,
-  SECRET_COMMANDS,
-} from "./ctl/cluster/nodes.ts";
-import { CTL_VERSION_COMMAND, RESTART_COMMAND } from "./ctl/cluster/restart.ts";
-import { CHANGE_COMMAND, SCHEDULE_COMMANDS } from "./ctl/cluster/schedule.ts";
+import { JOB_COMMANDS } from "./ctl/cluster/jobs.ts";
+import { MAINTENANCE_COMMANDS } from "./ctl/cluster/maintenance.ts";
+import { MEMBER_TASK_COMMANDS } from "./ctl/cluster/member_tasks.ts";
+import { NODES_COMMANDS } from "./ctl/cluster/nodes.ts";
+import { LEADERSHIP_COMMANDS } from "./ctl/cluster/raft.ts";
+import { RESTART_COMMAND } from "./ctl/cluster/restart.ts";
+import { JOIN_TOKEN_COMMAND, SECRET_COMMANDS } from "./ctl/cluster/secret.ts";
 import { SITE_COMMANDS } from "./ctl/cluster/site.ts";
+import { TOKEN_COMMANDS } from "./ctl/cluster/tokens.ts";
 import { UPGRADE_COMMANDS } from "./ctl/cluster/upgrade.ts";
-import { APPLY_COMMAND } from "./ctl/config/apply.ts";
-import { BACKUP_SETUP_COMMANDS } from "./ctl/config/backup_setup.ts";
-import { FAILOVER_SETTING_COMMANDS, HBA_COMMANDS } from "./ctl/config/changes.ts";
+import { CTL_VERSION_COMMAND } from "./ctl/cluster/versions.ts";
 import { CONFIG_COMMANDS } from "./ctl/config/config.ts";
+import { FAILOVER_SETTING_COMMANDS } from "./ctl/config/failover_settings.ts";
+import { HBA_COMMANDS } from "./ctl/config/hba.ts";
+import { TAGS_COMMAND } from "./ctl/config/tags.ts";
 import { TUNE_COMMAND } from "./ctl/config/tune.ts";
 import { WEBHOOK_COMMANDS } from "./ctl/config/webhook.ts";
-import { TOKEN_COMMANDS, USER_COMMANDS } from "./ctl/data/access.ts";
-import { BACKUP_COMMANDS } from "./ctl/data/backup.ts";
+import { DATABASE_COMMANDS } from "./ctl/data/databases.ts";
 import { DSN_COMMAND } from "./ctl/data/dsn.ts";
 import { EXTENSION_COMMANDS } from "./ctl/data/extension.ts";
-import { KV_COMMANDS, WATCH_KEYS_COMMAND } from "./ctl/data/kv.ts";
-import { LOG_COMMANDS } from "./ctl/data/log.ts";
-import { FUNCTIONS_COMMANDS, SQL_COMMANDS } from "./ctl/data/sql.ts";
-import { LOOKUP_COMMANDS } from "./ctl/lookups.ts";
-import { DOCTOR_COMMANDS, LOGS_COMMAND, PROCESS_COMMANDS } from "./ctl/observe/doctor.ts";
-import { EVENTS_COMMAND, WATCH_COMMAND } from "./ctl/observe/events.ts";
-import { EXPLAIN_COMMAND, HISTORY_COMMAND } from "./ctl/observe/explain.ts";
-import { SESSION_COMMANDS, SLOTS_COMMAND } from "./ctl/observe/inspect.ts";
+import { FUNCTIONS_COMMANDS } from "./ctl/data/functions.ts";
+import { SQL_COMMANDS } from "./ctl/data/sql.ts";
+import { USER_COMMANDS } from "./ctl/data/users.ts";
+import { KV_COMMANDS } from "./ctl/kv/keys.ts";
+import { LOG_COMMANDS } from "./ctl/kv/log.ts";
+import { WATCH_KEYS_COMMAND } from "./ctl/kv/watch.ts";
+import { DOCTOR_COMMANDS } from "./ctl/observe/doctor.ts";
+import { EVENTS_COMMAND } from "./ctl/observe/events.ts";
+import { EXPLAIN_COMMAND } from "./ctl/observe/explain.ts";
+import { HEALTH_COMMANDS } from "./ctl/observe/health.ts";
+import { HISTORY_COMMAND } from "./ctl/observe/history.ts";
+import { LOG_LEVEL_COMMAND, LOGS_COMMAND } from "./ctl/observe/logs.ts";
+import { METRICS_COMMANDS } from "./ctl/observe/metrics.ts";
+import { REPLICATION_COMMANDS } from "./ctl/observe/replication.ts";
 import { ROUTER_COMMANDS } from "./ctl/observe/router.ts";
-import { PAGE_COMMAND } from "./ctl/observe/web_ui.ts";
-import { CTL_OPTIONS } from "./ctl/session.ts";
-import { STATUS_COMMAND } from "./ctl/status.ts";
+import { SESSION_COMMANDS } from "./ctl/observe/sessions.ts";
+import { SLOTS_COMMAND } from "./ctl/observe/slots.ts";
+import { STATUS_COMMAND } from "./ctl/observe/status.ts";
+import { WATCH_COMMAND } from "./ctl/observe/watch.ts";
+import { WEB_UI_COMMAND } from "./ctl/observe/web_ui.ts";
+import { CTL_OPTIONS } from "./ctl/options.ts";
 import { DEMO_COMMAND } from "./demo/command.ts";
 import { type CliCommand, CommandNode } from "./framework/command.ts";
 import { GENERAL_COMMANDS } from "./framework/general_commands.ts";
@@ -105,11 +117,11 @@ const COMMANDS: readonly CliCommand[] = [
     options: CTL_OPTIONS,
   },
   STATUS_COMMAND,
-  PAGE_COMMAND,
+  WEB_UI_COMMAND,
   ...REPLICATION_COMMANDS,
   SLOTS_COMMAND,
   aliasGroup("bootstrap"),
-  ...LOOKUP_COMMANDS,
+  ...HEALTH_COMMANDS,
   ...NODES_COMMANDS,
   JOIN_TOKEN_COMMAND,
   ...SECRET_COMMANDS,
@@ -124,20 +136,23 @@ const COMMANDS: readonly CliCommand[] = [
   DEMOTE_COMMAND,
   FAILOVER_COMMAND,
   ...BACKUP_COMMANDS,
+  ...BACKUP_KEY_COMMANDS,
   ...BACKUP_SETUP_COMMANDS,
   ...PREVIEW_COMMANDS,
   ...FAILOVER_SETTING_COMMANDS,
+  TAGS_COMMAND,
   ...CONFIG_COMMANDS,
   TUNE_COMMAND,
   APPLY_COMMAND,
   ...HBA_COMMANDS,
   DSN_COMMAND,
   ...USER_COMMANDS,
+  ...DATABASE_COMMANDS,
   ...EXTENSION_COMMANDS,
   ...SQL_COMMANDS,
   ...TOKEN_COMMANDS,
   RESTART_COMMAND,
-  ...SCHEDULE_COMMANDS,
+  ...JOB_COMMANDS,
   ...SITE_COMMANDS,
   ...MEMBER_TASK_COMMANDS,
   ...MAINTENANCE_COMMANDS,
@@ -150,7 +165,8 @@ const COMMANDS: readonly CliCommand[] = [
   ...LEADERSHIP_COMMANDS,
   ...LOG_COMMANDS,
   CHANGE_COMMAND,
-  ...PROCESS_COMMANDS,
+  LOG_LEVEL_COMMAND,
+  ...METRICS_COMMANDS,
   ...FUNCTIONS_COMMANDS,
   ...["show", "cluster", "replica", "set"].map(aliasGroup),
   PREPARE_CONTAINER_COMMAND,

@@ -1,7 +1,7 @@
 import { assert, assertEquals, assertStringIncludes } from "@std/assert";
 import { freePort } from "../../tests/kits/base/ports.ts";
 import { fakeProblem, type FakeResponder, runMain, startFakeNode } from "../../tests/kits/cli/cli_kit.ts";
-import { requestTo } from "./client.ts";
+import { requestTo } from "./request.ts";
 
 const GET = ["kv", "get", "k"];
 const PUT = ["kv", "put", "k", "v"];

@@ -1,8 +1,16 @@
-/** What the commands say that end the validity of a cluster secret. */
+/**
+ * Messages shared by the commands that invalidate the cluster secret, such as a removal, a rotation or a restore.
+ *
+ * @module
+ */
 
+/** Warns that a new secret does not revoke the trust in certificates. */
 export const CA_NOT_REPLACED = "The CA was not replaced, and every previous secret yields its key. " +
   "A former machine is trusted until you have followed docs/disasters/leaked-secret.md";
 
+/**
+ * Says whether the previous secret still works. One that the operator supplied is not invalidated automatically.
+ */
 export function describePreviousSecret(isInvalidated: boolean): string {
   return isInvalidated
     ? "The previous cluster secret and its join tokens are no longer valid"

@@ -1,9 +1,14 @@
-import { pause, readEvents, type StreamEvent, systemClock, Watchdog } from "../../base/mod.ts";
+/**
+ * `--watch`: repeats a command's output at an interval, as full screens on a terminal and as JSON lines elsewhere.
+ *
+ * @module
+ */
+import { pause, systemClock } from "../../base/mod.ts";
 import type { Outcome } from "../framework/command.ts";
 import { CommandFailure, EXIT } from "../framework/failure.ts";
 import { type OptionSpec, optionWithDefault, valueOption } from "../framework/options.ts";
 import { secondsType } from "../framework/value_types.ts";
-import { ApiFailure } from "./client.ts";
+import { ApiFailure } from "./api_failure.ts";
 import type { CtlSession, Lines } from "./session.ts";
 
 const MIN_INTERVAL_MS = 50;
@@ -11,9 +16,6 @@ const MAX_INTERVAL_MS = 3_600_000;
 const INTERVAL_TYPE = secondsType("SECONDS", MIN_INTERVAL_MS, MAX_INTERVAL_MS);
 
 const CLEAR_SCREEN = "\x1b[H\x1b[2J\x1b[3J";
-/** A stream that is silent for this long counts as broken. Nodes send a keep-alive every 5 s. */
-const SILENCE_MS = 15_000;
-const RECONNECT_PAUSE_MS = 100;
 
 /** The output of one run of a command that supports `--watch`. */
 export interface WatchOutput {
@@ -39,10 +41,11 @@ export const WATCH_INTERVAL_OPTION: OptionSpec<number> = optionWithDefault(
   "The time between two frames",
 );
 
-/** A watched node may be down for a while, so a failure is displayed instead of ending the command. */
+/** Turns a failure into a frame. A watched node may be down for a while, which must not end the command. */
 function outputOfFailure(error: unknown): WatchOutput {
   if (!(error instanceof CommandFailure)) throw error;
-  const body = { error: { detail: error.message, ...error instanceof ApiFailure && error.problem.body } };
+  const problem = error instanceof ApiFailure ? error.problem.body : {};
+  const body = { error: { detail: error.message, ...problem } };
   return { body, text: error.text, exitCode: error.exitCode };
 }
 
@@ -58,6 +61,7 @@ export async function printOrWatch(
     await session.print(body, text);
     return exitCode;
   }
+
   const { io, signal, paint } = session;
   for (let frame = 1; !signal.aborted; frame++) {
     const { body, text, exitCode } = await fetchOutput().catch(outputOfFailure);
@@ -69,55 +73,4 @@ export async function printOrWatch(
     await pause(systemClock(), intervalMs, signal);
   }
   return EXIT.interrupted;
-}
-
-/**
- * Follows an event stream until Ctrl-C, or to its end if it is `once`. If it breaks, tries for up to --timeout to
- * reconnect to any node, and resumes after the last event.
- */
-export async function followEventStream(
-  session: CtlSession,
-  path: string,
-  onEvent: (event: StreamEvent) => Promise<void>,
-  once = false,
-): Outcome {
-  const { client, signal, timeoutMs } = session;
-  // A failure of the first connection is reported at once.
-  let retryUntilMs = 0;
-  let headers = {};
-  while (!signal.aborted) {
-    const body = await client.stream(path, headers).catch((error) => {
-      const isOver = error instanceof ApiFailure || performance.now() >= retryUntilMs;
-      if (isOver && !signal.aborted) throw error;
-      return null;
-    });
-    if (body !== null) {
-      for await (const event of eventsUntilSilence(body, signal)) {
-        await onEvent(event);
-        if (event.id !== null) headers = { "last-event-id": event.id };
-      }
-      if (once) return;
-      if (signal.aborted) break;
-      retryUntilMs = performance.now() + timeoutMs;
-      await session.note("The stream ended; opening it again");
-    }
-    await pause(systemClock(), RECONNECT_PAUSE_MS, signal);
-  }
-  return EXIT.interrupted;
-}
-
-async function* eventsUntilSilence(body: ReadableStream, signal: AbortSignal): AsyncGenerator<StreamEvent> {
-  using watchdog = new Watchdog(systemClock(), signal);
-  watchdog.arm(SILENCE_MS);
-  const watched = new TransformStream({
-    transform: (chunk, controller) => {
-      watchdog.arm(SILENCE_MS);
-      controller.enqueue(chunk);
-    },
-  });
-  try {
-    yield* readEvents(body.pipeThrough(watched), watchdog);
-  } catch {
-    // A broken connection counts as the end of the stream.
-  }
 }

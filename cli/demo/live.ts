@@ -2,7 +2,7 @@ import * as v from "valibot";
 import { hex, messageOf, nullIf, nullIfSystemError, pause, systemClock, withTimeout } from "../../base/mod.ts";
 import type { ClusterJson } from "../../server/ha/schemas.ts";
 import { KV_GET_RESPONSE } from "../../server/kv/schemas.ts";
-import { readProblem } from "../ctl/client.ts";
+import { readProblem } from "../ctl/api_failure.ts";
 import { CommandFailure } from "../framework/failure.ts";
 import { untilInterrupted } from "../framework/interrupt.ts";
 import type { Io } from "../framework/io.ts";

@@ -1,6 +1,7 @@
 import { tmpdir } from "node:os";
 import { messageOf, nullIfSystemError } from "../../base/mod.ts";
-import { formatData, tableLines } from "../ctl/output.ts";
+import { formatData } from "../ctl/output.ts";
+import { tableLines } from "../ctl/table.ts";
 import { EXIT } from "../framework/failure.ts";
 import type { Io } from "../framework/io.ts";
 import { compact, createPaint, formatLines, type Paint } from "../framework/text.ts";

@@ -5,7 +5,7 @@ import type { AdoptionDraft } from "../../server/adopt/plan.ts";
 import type { AdoptionRequest } from "../../server/adopt/request.ts";
 import type { SettingTexts } from "../../server/platform/config/report.ts";
 import { DEFAULT_CONFIG_FILE } from "../../server/platform/config/sources.ts";
-import { YES_OPTION } from "../ctl/session.ts";
+import { YES_OPTION } from "../ctl/options.ts";
 import { type CliCommand, defineCommand } from "../framework/command.ts";
 import { CommandFailure, EXIT, usageFailure } from "../framework/failure.ts";
 import { listenForInterrupt, TERMINAL_SIGNALS } from "../framework/interrupt.ts";

@@ -4,7 +4,8 @@ import type { ArchiveSource, ListedArchive } from "../../server/backup/restore/o
 import { loadBackupSettings } from "../../server/platform/config/load.ts";
 import { readFileIfThere } from "../../server/platform/config/secret_file.ts";
 import { formatConfigProblem } from "../../server/platform/config/sources.ts";
-import { formatCell, formatData, formatUtc, tableLines } from "../ctl/output.ts";
+import { formatData } from "../ctl/output.ts";
+import { formatCell, formatUtc, tableLines } from "../ctl/table.ts";
 import { type CliCommand, type CliContext, defineCommand, type SettingFlags } from "../framework/command.ts";
 import { EXIT, usageFailure } from "../framework/failure.ts";
 import { listenForInterrupt, TERMINAL_SIGNALS } from "../framework/interrupt.ts";

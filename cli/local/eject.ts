@@ -1,5 +1,5 @@
 import { commandWord, currentUserAndGroup } from "../../base/mod.ts";
-import { YES_OPTION } from "../ctl/session.ts";
+import { YES_OPTION } from "../ctl/options.ts";
 import { type CliCommand, defineCommand } from "../framework/command.ts";
 import { flagOption } from "../framework/options.ts";
 import { confirmAction } from "../framework/prompt.ts";

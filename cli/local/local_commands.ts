@@ -1,6 +1,6 @@
 import { logDestructionTo, messageOf, Scope } from "../../base/mod.ts";
+import { YES_OPTION } from "../ctl/options.ts";
 import { CA_NOT_REPLACED } from "../ctl/secret_notes.ts";
-import { YES_OPTION } from "../ctl/session.ts";
 import { type CliCommand, type CliContext, defineCommand, type Outcome } from "../framework/command.ts";
 import { EXIT, usageFailure } from "../framework/failure.ts";
 import type { Io } from "../framework/io.ts";

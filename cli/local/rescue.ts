@@ -5,7 +5,7 @@ import type { RestoreChoice } from "../../server/backup/repository/find_plan.ts"
 import type { TableName } from "../../server/backup/restore/temporary_instance.ts";
 import type { BackupsJson } from "../../server/backup/schemas.ts";
 import { CtlClient } from "../ctl/client.ts";
-import { CTL_OPTIONS } from "../ctl/session.ts";
+import { CTL_OPTIONS } from "../ctl/options.ts";
 import { type CliCommand, type CliContext, defineCommand, type Outcome } from "../framework/command.ts";
 import { usageFailure } from "../framework/failure.ts";
 import { listenForInterrupt, TERMINAL_SIGNALS } from "../framework/interrupt.ts";

@@ -1,8 +1,8 @@
 import { parseDurationMs, parseLsn, parseTimestamp, resetPriority, type ValueType } from "../../base/mod.ts";
 import type { OpenPreview } from "../../server/backup/restore/preview.ts";
 import type { RestoreOptions } from "../../server/backup/restore/restore.ts";
-import { timeOfDay } from "../ctl/cluster/schedule.ts";
-import { CONFIRM_OPTIONS } from "../ctl/session.ts";
+import { timeOfDay } from "../ctl/cluster/start_time.ts";
+import { CONFIRM_OPTIONS } from "../ctl/options.ts";
 import { type CliCommand, type CliContext, defineCommand, type Outcome } from "../framework/command.ts";
 import { listenForInterrupt, TERMINAL_SIGNALS } from "../framework/interrupt.ts";
 import { flagOption, requiredOption, valueOption, type Values } from "../framework/options.ts";
@@ -138,7 +138,7 @@ function parseWantedState(text: string): WantedState | null {
   const agoMs = parseDurationMs(/^(.*[a-z]) ago$/.exec(text)?.[1] ?? "", { unit: "s" });
   if (agoMs !== null) return (now) => ({ kind: "time", atMs: now.getTime() - agoMs });
   if (/^([01]?\d|2[0-3])(:[0-5]\d){1,2}$/.test(text)) {
-    return (now) => ({ kind: "time", atMs: timeOfDay(now, text, -1) });
+    return (now) => ({ kind: "time", atMs: timeOfDay(now, text, "previous") });
   }
   // Reject a mistyped time, which would otherwise be taken for a name and searched for in all WAL.
   return /^$|^\d{4}-\d|^\d+:| ago$/.test(text) ? null : () => ({ kind: "name", name: text });

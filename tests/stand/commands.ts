@@ -1,6 +1,6 @@
 import { join } from "node:path";
 import { messageOf, parseDurationMs, pathExists, present, removeIfThere } from "../../base/mod.ts";
-import { tableLines } from "../../cli/ctl/output.ts";
+import { tableLines } from "../../cli/ctl/table.ts";
 import { createPaint } from "../../cli/framework/text.ts";
 import { damageWal, DISK_STATES, MACHINE_PARTS, type MachinePart, type StandMachine } from "./machine.ts";
 import type { LinkFilter } from "./network.ts";

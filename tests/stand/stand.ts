@@ -1,6 +1,6 @@
 import { join } from "node:path";
 import { messageOf, pause, pollUntil, present, systemClock } from "../../base/mod.ts";
-import { formatCell, type TableCell, tableLines } from "../../cli/ctl/output.ts";
+import { formatCell, type TableCell, tableLines } from "../../cli/ctl/table.ts";
 import { compact, type Paint } from "../../cli/framework/text.ts";
 import { errorWithLogs, findLabPostgres, type LabOptions, launchCluster, LocalNode } from "../../cli/lab/cluster.ts";
 import { type LabSession, verifyRows } from "../../cli/lab/ledger.ts";

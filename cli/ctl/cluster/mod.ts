@@ -1,7 +1,9 @@
 /**
- * The `ctl` commands that change roles and membership.
+ * The `ctl` commands that change roles and membership, and that restart and upgrade nodes.
  *
- * May import: base, cli/ctl, cli/ctl/config, cli/framework, server.
+ * Start with `change_primary.ts` and `nodes.ts`. `jobs.ts` and `member_tasks.ts` show the two ways to run long work.
+ *
+ * May import: base, cli/ctl, cli/framework, server.
  *
  * @module
  */

@@ -1,31 +1,25 @@
-import { formatHostPort, formatRoundedBytes, parseHost, parseHostPort } from "../../../base/mod.ts";
-import type { BodyFor } from "../../../server/api/mod.ts";
-import type { ClusterJson, MemberJson, NodeJson } from "../../../server/ha/schemas.ts";
-import type { SECRET_RESPONSE } from "../../../server/members/schemas.ts";
-import type { JsonOf } from "../../../server/platform/http/contract.ts";
-import type { CliCommand, Outcome } from "../../framework/command.ts";
+/**
+ * `ctl nodes`: lists, adds, promotes and removes the members of the Raft group.
+ *
+ * @module
+ */
+import { formatHostPort, parseHost, parseHostPort } from "../../../base/mod.ts";
+import type { NodeJson } from "../../../server/ha/schemas.ts";
+import type { CliCommand } from "../../framework/command.ts";
 import { CommandFailure, EXIT, usageFailure } from "../../framework/failure.ts";
 import { flagOption, optionalArgument, requiredArgument, valueOption } from "../../framework/options.ts";
 import { escapeLine } from "../../framework/text.ts";
-import { choiceType, secondsType, textType, wholeNumberType } from "../../framework/value_types.ts";
-import { formatCell, type TableCell, tableLines, tableLinesWithout, WIDE_OPTION } from "../output.ts";
-import { stateCell } from "../postgres.ts";
+import { choiceType, textType, wholeNumberType } from "../../framework/value_types.ts";
+import { ctlCommand } from "../command.ts";
+import { NODE_ARGUMENT, NODE_ID_TYPE, NODE_TYPE } from "../node_names.ts";
+import { CONFIRM_OPTIONS, WIDE_OPTION } from "../options.ts";
+import type { DraftBody } from "../request.ts";
 import { CA_NOT_REPLACED, describePreviousSecret } from "../secret_notes.ts";
-import {
-  CONFIRM_OPTIONS,
-  ctlCommand,
-  type CtlSession,
-  NODE_ARGUMENT,
-  NODE_ID_TYPE,
-  NODE_TYPE,
-  TARGET_TYPE,
-} from "../session.ts";
-import { formatElapsed } from "../status.ts";
+import type { CtlSession } from "../session.ts";
+import { formatCell, formatElapsed, type TableCell, tableLinesWithout } from "../table.ts";
 import { printOrWatch, WATCH_OPTION, type WatchOutput } from "../watch.ts";
 
 const MAX_PORT = 65535;
-const MIN_LIFE_MS = 1000;
-const MAX_LIFE_MS = 7 * 86_400_000;
 
 const COLUMNS = ["ID", "NAME", "ROLE", "LEADER", "RAFT ADDRESS", "API", "MATCH", "ACTIVE", "LAST CONTACT"];
 
@@ -46,191 +40,34 @@ function raftCells(node: NodeJson): TableCell[] {
 /** The output of `pgraft ctl nodes list`, for all members or the one with the ID `only`. */
 export async function fetchNodeTable(
   { client, paint }: CtlSession,
-  isWide = false,
-  only: number | null = null,
+  { wide, only }: { readonly wide: boolean; readonly only: number | null } = { wide: false, only: null },
 ): Promise<WatchOutput> {
   const all = await client.call("GET /v1/nodes");
-  const nodes = all.nodes.filter(({ id }) => id === (only ?? id));
+  const isSelected = ({ id }: { id: number }): boolean => only === null || id === only;
+  const nodes = all.nodes.filter(isSelected);
   if (only !== null && nodes.length === 0) {
     throw new CommandFailure(`Node ${only} is no member of the cluster`, EXIT.failure, [
       "pgraft ctl nodes list shows the members",
     ], "not_found");
   }
+
   const cluster = await client.cluster();
-  const members = cluster.members.filter(({ id }) => id === (only ?? id));
-  const text = tableLinesWithout(isWide ? [] : ["MATCH", "LAST CONTACT"], COLUMNS, nodes.map(raftCells), paint);
+  const members = cluster.members.filter(isSelected);
+  const text = tableLinesWithout(wide ? [] : ["MATCH", "LAST CONTACT"], COLUMNS, nodes.map(raftCells), paint);
   return { body: { ...all, nodes, members }, text };
 }
 
-/** `HOST:PORT`, or the host and the port as two words. */
+/** Parses a Raft address that is given as `HOST:PORT`, or as a host and a separate port. */
 function raftAddress(address: string, port: number | null): string {
-  const host = parseHost(address);
-  const place = port === null ? parseHostPort(address) : host === null ? null : { host, port };
-  if (place !== null) return formatHostPort(place);
+  if (port === null) {
+    const hostPort = parseHostPort(address);
+    if (hostPort !== null) return formatHostPort(hostPort);
+  } else {
+    const host = parseHost(address);
+    if (host !== null) return formatHostPort({ host, port });
+  }
   throw usageFailure(`"${address}" is not a valid node address; write HOST:PORT, such as 10.0.0.4:7400`);
 }
-
-/** Each standby below its upstream. Reports come from different moments and may form a cycle, so none is visited twice. */
-function replicationRows(cluster: ClusterJson): TableCell[][] {
-  const rank = (one: MemberJson): number => one.role === "primary" ? 0 : one.upstream_id ? 2 : 1;
-  const members = cluster.members.filter(({ kind }) => kind === "data").sort((a, b) => rank(a) - rank(b));
-  const left = new Set(members);
-  const branch = (member: MemberJson, depth: number): TableCell[][] =>
-    !left.delete(member) ? [] : [
-      [
-        (depth === 0 ? "" : "+ ".padStart(2 * depth)) + member.name,
-        stateCell(member),
-        formatCell(members.find(({ id }) => id === member.upstream_id)?.name),
-        formatCell(member.lsn),
-        ...[member.lag_bytes, member.replay_lag_bytes].map((bytes) =>
-          member.role === "standby" && typeof bytes === "number" ? formatRoundedBytes(bytes) : "-"
-        ),
-      ],
-      ...members.filter((one) => one.upstream_id === member.id).flatMap((one) => branch(one, depth + 1)),
-    ];
-  return members.flatMap((member) => branch(member, 0));
-}
-
-/** The output of `pgraft ctl replication status`. */
-export async function fetchReplication({ client, paint }: CtlSession): Promise<WatchOutput> {
-  const cluster = await client.cluster();
-  return {
-    body: { members: cluster.members },
-    text: tableLines(
-      ["MEMBER", "STATE", "UPSTREAM", "LSN", "TO RECEIVE", "TO REPLAY"],
-      replicationRows(cluster),
-      paint,
-    ),
-    exitCode: cluster.has_quorum ? EXIT.ok : EXIT.noLeader,
-  };
-}
-
-export const REPLICATION_COMMANDS: readonly CliCommand[] = [
-  {
-    path: "ctl replication",
-    heading: "Failover",
-    summary: "Streaming between the members",
-    examples: { "pgraft ctl replication status": "Show each standby's lag" },
-  },
-  ctlCommand({
-    path: "ctl replication status",
-    aliases: [
-      "ctl replication-status",
-      "ctl show replication",
-      "ctl replica list",
-      "ctl replica status",
-    ],
-    summary: "Show who streams from whom, and how much WAL each has yet to receive and to replay",
-    about: ["It exits with 3 if the contacted node has no majority, because its view may then be out of date."],
-    examples: { "pgraft ctl replication status --watch": "Refresh until Ctrl-C" },
-    options: { watch: WATCH_OPTION },
-    run: ({ options }, session) => printOrWatch(session, options.watch, () => fetchReplication(session)),
-  }),
-];
-
-export const JOIN_TOKEN_COMMAND: CliCommand = ctlCommand({
-  path: "ctl join-token",
-  heading: "Access",
-  summary: "Create a token with which one new node joins",
-  about: [
-    "The token alone goes to standard output. Its bearer gets a copy of all data. " +
-    "Unused tokens become invalid with the cluster secret.",
-  ],
-  examples: { "pgraft ctl join-token": "Make a token for pgraft init --join" },
-  options: {
-    expires: valueOption(secondsType("TIME", MIN_LIFE_MS, MAX_LIFE_MS), "How long the token is valid; else an hour"),
-  },
-  run: async ({ options: { expires } }, session) => {
-    const body = await session.client.call("POST /v1/join-tokens", {
-      body: expires === null ? {} : { expires_in_ms: expires },
-    });
-    await session.print(body, body.token);
-    const end = new Date(body.expires_at_ms).toISOString();
-    await session.note(
-      `Give it to sudo pgraft init --join on the new machine, with --replace NAME for a dead node; it works once, until ${end}`,
-    );
-  },
-});
-
-function printSecret(session: CtlSession, answer: JsonOf<typeof SECRET_RESPONSE>): Promise<void> {
-  return session.print(answer, escapeLine(answer.secret));
-}
-
-export const SECRET_COMMANDS: readonly CliCommand[] = [
-  {
-    path: "ctl secret",
-    heading: "Access",
-    summary: "Show or change the secret that lets new nodes into the cluster",
-    examples: { "pgraft ctl secret show": "Print it" },
-  },
-  ctlCommand({
-    path: "ctl secret show",
-    summary: "Print the secret that a node needs to join",
-    examples: { "pgraft ctl secret show > secret": "Make the secret_file of a new node" },
-    run: async (_call, session) => printSecret(session, await session.client.call("GET /v1/secret")),
-  }),
-  ctlCommand({
-    path: "ctl secret rotate",
-    summary: "Give the cluster another secret, and print it",
-    about: [
-      "Nodes can no longer join with the old secret. Members do not need it: no connection ends and no write waits. " +
-      "Write the new one into the secret_file of nodes that may have to join again with an empty disk.",
-    ],
-    examples: { "pgraft ctl secret rotate": "Change it" },
-    run: async (_call, session) => {
-      await printSecret(session, await session.client.call("POST /v1/secret"));
-      await session.note(CA_NOT_REPLACED);
-    },
-  }),
-];
-
-async function moveLeadership(
-  session: CtlSession,
-  route: "POST /v1/transfer" | "POST /v1/election",
-  body: BodyFor<"POST /v1/transfer">,
-): Outcome {
-  const answer = await session.client.call(route, { body });
-  const words = `${session.nameOf(answer.leader_id)} leads in term ${answer.term}`;
-  await session.printSuccess(answer, words);
-}
-
-export const LEADERSHIP_COMMANDS: readonly CliCommand[] = [
-  {
-    path: "ctl raft",
-    heading: "Building blocks",
-    summary: "The consensus group and its log; its leader need not be the primary",
-    examples: { "pgraft ctl raft transfer 2": "Make node 2 the Raft leader" },
-  },
-  ctlCommand({
-    path: "ctl raft transfer",
-    aliases: ["ctl transfer"],
-    summary: "Hand the leadership of the Raft group to another node",
-    examples: {
-      "pgraft ctl raft transfer": "Let the leader choose",
-      "pgraft ctl raft transfer 2": "Hand it to node 2",
-    },
-    args: { target: optionalArgument(TARGET_TYPE, "The new leader; by default the current leader chooses") },
-    run: ({ args }, session) =>
-      moveLeadership(session, "POST /v1/transfer", args.target === null ? {} : { target: args.target }),
-  }),
-  ctlCommand({
-    path: "ctl raft election",
-    aliases: ["ctl election", "ctl force-election"],
-    summary: "Start a Raft election on the contacted node",
-    examples: { "pgraft ctl --api 10.0.0.2:8008 raft election": "Make the node at 10.0.0.2 a candidate" },
-    run: (_call, session) => moveLeadership(session, "POST /v1/election", {}),
-  }),
-  ctlCommand({
-    path: "ctl raft snapshot",
-    aliases: ["ctl snapshot"],
-    summary: "Take a Raft snapshot on the contacted node",
-    examples: { "pgraft ctl raft snapshot": "Take one on this machine's node" },
-    run: async (_call, session) => {
-      const answer = await session.client.call("POST /v1/snapshot");
-      await session.printSuccess(answer, "A snapshot is being taken");
-    },
-  }),
-];
 
 export const NODES_COMMANDS: readonly CliCommand[] = [
   {
@@ -252,7 +89,7 @@ export const NODES_COMMANDS: readonly CliCommand[] = [
     options: { watch: WATCH_OPTION, wide: WIDE_OPTION },
     args: { node: optionalArgument(NODE_TYPE, "Only this node") },
     run: ({ options, args }, session) =>
-      printOrWatch(session, options.watch, () => fetchNodeTable(session, options.wide, args.node)),
+      printOrWatch(session, options.watch, () => fetchNodeTable(session, { wide: options.wide, only: args.node })),
   }),
   ctlCommand({
     path: "ctl nodes add",
@@ -282,15 +119,12 @@ export const NODES_COMMANDS: readonly CliCommand[] = [
     run: async ({ options, args }, session) => {
       const { role, expectedConfiguration } = options;
       const address = raftAddress(args.address, args.port);
-      const body = await session.client.call("POST /v1/nodes", {
-        body: {
-          id: args.id,
-          raft_address: address,
-          ...role !== null && { role },
-          ...expectedConfiguration !== null && { expected_configuration_index: expectedConfiguration },
-        },
-      });
-      await session.printSuccess(body, `${session.nameOf(args.id)} at ${address} is a member`);
+      const body: DraftBody<"POST /v1/nodes"> = { id: args.id, raft_address: address };
+      if (role !== null) body.role = role;
+      if (expectedConfiguration !== null) body.expected_configuration_index = expectedConfiguration;
+
+      const response = await session.client.call("POST /v1/nodes", { body });
+      await session.printSuccess(response, `${session.nameOf(args.id)} at ${address} is a member`);
     },
   }),
   ctlCommand({
@@ -317,6 +151,7 @@ export const NODES_COMMANDS: readonly CliCommand[] = [
         "its PostgreSQL stops, and it can come back with an empty directory only.",
       ];
       if (!await session.mayProceed(options, lines)) return;
+
       const body = await session.client.call("DELETE /v1/nodes/:id", { id: args.id, force });
       const address = escapeLine(body.api ?? "its address");
       await session.printSuccess(body, [

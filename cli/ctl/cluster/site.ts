@@ -1,9 +1,15 @@
+/**
+ * `ctl site switch`: a planned move of the primary and the Raft voters to another site, which runs as a job.
+ *
+ * @module
+ */
 import type { CliCommand } from "../../framework/command.ts";
 import { requiredArgument } from "../../framework/options.ts";
 import { textType } from "../../framework/value_types.ts";
-import { ctlCommand } from "../session.ts";
-import { waitTimeoutOption } from "../status.ts";
-import { SCHEDULE_OPTIONS, startTimeLines, submitJob } from "./schedule.ts";
+import { ctlCommand } from "../command.ts";
+import { waitTimeoutOption } from "../options.ts";
+import { submitJob } from "./jobs.ts";
+import { SCHEDULE_OPTIONS, startTimeLines } from "./start_time.ts";
 
 export const SITE_COMMANDS: readonly CliCommand[] = [
   {
@@ -33,7 +39,7 @@ export const SITE_COMMANDS: readonly CliCommand[] = [
         `The primary and the votes move to site ${site}. Sessions that can't move end.`,
         ...startTimeLines(body.at_ms),
       ];
-      if (await session.mayProceed(options, lines)) await submitJob(session, body, options.wait);
+      if (await session.mayProceed(options, lines)) await submitJob(session, body, options);
     },
   }),
 ];

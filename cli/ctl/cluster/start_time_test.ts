@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { parseStartTime } from "./schedule.ts";
+import { parseStartTime } from "./start_time.ts";
 
 Deno.test("--at takes a time of day, a delay or a timestamp, and guesses nothing", () => {
   const now = new Date(2027, 0, 31, 12, 0);

@@ -1,3 +1,9 @@
+/**
+ * `ctl upgrade` and its subcommands. The cluster runs a major upgrade (see `server/upgrade`); these commands start
+ * it, follow its steps, and finish it or roll it back.
+ *
+ * @module
+ */
 import type { BodyFor, ResponseFrom } from "../../../server/api/mod.ts";
 import type { UpgradeJson } from "../../../server/upgrade/schemas.ts";
 import type { CliCommand, Outcome } from "../../framework/command.ts";
@@ -11,17 +17,17 @@ import {
   type Values,
 } from "../../framework/options.ts";
 import { compact, escapeLine, escapeLines } from "../../framework/text.ts";
-import { secondsType, textType, valueType } from "../../framework/value_types.ts";
-import { currentAuthor } from "../config/changes.ts";
-import { formatUtc } from "../output.ts";
-import { CONFIRM_OPTIONS, ctlCommand, type CtlSession } from "../session.ts";
-import { followWork, formatElapsed, waitTimeoutOption } from "../status.ts";
-import { surveyLines } from "./change_primary.ts";
-import { checkUpgrade } from "./restart.ts";
+import { DAY_MS, secondsType, textType, valueType } from "../../framework/value_types.ts";
+import { ctlCommand } from "../command.ts";
+import { followOperation } from "../follow.ts";
+import { CONFIRM_OPTIONS, waitTimeoutOption } from "../options.ts";
+import { type CtlSession, currentAuthor } from "../session.ts";
+import { formatElapsed, formatUtc } from "../table.ts";
+import { sessionImpactLines } from "./session_impact.ts";
+import { checkUpgrade } from "./versions.ts";
 
 const STATUS_LINE = "pgraft ctl upgrade status";
-export const UPGRADE_UNDER_WAY = ["preparing", "holding", "paused", "committed"];
-const DAY_MS = 86_400_000;
+export const RUNNING_UPGRADE_STAGES = ["preparing", "holding", "paused", "committed"];
 
 const SETTING = valueType("NAME=VALUE", "NAME=VALUE", (text) => /^(\w+)=(.*)$/.exec(text)?.slice(1));
 
@@ -39,20 +45,21 @@ const OPTIONS = {
   set: {
     ...listOption(SETTING, "A parameter that only the new version knows; can be repeated", { fallback: "none" }),
     // A value may have commas.
-    read: (given: readonly (string | null)[], name: string) => given.map((text) => parseValue(SETTING, text, name)),
+    read: (texts: readonly (string | null)[], name: string) => texts.map((text) => parseValue(SETTING, text, name)),
   },
   check: flagOption("Instead, show each node's versions, and whether the next may be restarted"),
   ...CONFIRM_OPTIONS,
   timeout: waitTimeoutOption(120),
 };
 
-/** Each step with the time since the first. */
+/** Formats each step with the time since the first. */
 function stepLines({ steps }: UpgradeJson): string[] {
   const startMs = steps[0]?.at_ms ?? 0;
   return steps.map(({ text, at_ms: atMs }) => `${((atMs - startMs) / 1000).toFixed(1).padStart(6)} s  ${text}`);
 }
 
-export function summaryLines(
+/** Describes the outcome of an upgrade, and what the operator can do next. */
+export function upgradeSummaryLines(
   session: CtlSession,
   { stage, from, to, kept, pause_ms: pauseMs, notes }: UpgradeJson,
 ): string[] {
@@ -69,40 +76,46 @@ export function summaryLines(
   ]);
 }
 
-/** Hands an upgrade to the cluster, and prints its steps until nothing more happens by itself. */
+/** Starts an upgrade or its rehearsal, and follows it. */
 export async function runUpgrade(session: CtlSession, body: BodyFor<"POST /v1/upgrade">): Promise<UpgradeJson> {
   const { client } = session;
-  const begun = await client.call(
+  const started = await client.call(
     "POST /v1/upgrade",
     { body: { ...body, author: currentAuthor(session) } },
     STATUS_LINE,
   );
-  return await followUpgrade(session, begun.upgrade?.number);
+  return await followUpgrade(session, started.upgrade?.number);
 }
 
+/** Prints the steps of the upgrade with this number until its automatic part is over. Throws if it fails. */
 export async function followUpgrade(session: CtlSession, number: number | undefined): Promise<UpgradeJson> {
   const { client } = session;
-  let printed = 0;
-  const ended = await followWork(session, {
+  let printedCount = 0;
+  const ended = await followOperation(session, {
     name: "The upgrade",
     hint: `${STATUS_LINE} shows it; pgraft ctl upgrade cancel gives it up`,
-    look: async () => {
+    poll: async () => {
       const { upgrade } = await client.call("GET /v1/upgrade");
-      // Another node may not have heard of it yet.
-      if (!upgrade || upgrade.number !== number) return { text: "", result: null };
-      const lines = stepLines(upgrade).slice(printed, upgrade.stage === "failed" ? -1 : undefined);
+      // The contacted node may not have applied the start of the upgrade yet.
+      if (!upgrade || upgrade.number !== number) return { state: "running" };
+
+      // The last step of a failed upgrade is its reason, which goes into the error instead.
+      const lines = stepLines(upgrade).slice(printedCount, upgrade.stage === "failed" ? -1 : undefined);
       for (const line of lines) await session.note(line);
-      printed += lines.length;
-      const isDone = !upgrade.analyzing && !UPGRADE_UNDER_WAY.includes(upgrade.stage);
-      return { text: "", result: isDone ? upgrade : null };
+      printedCount += lines.length;
+
+      const isDone = !upgrade.analyzing && !RUNNING_UPGRADE_STAGES.includes(upgrade.stage);
+      return isDone ? { state: "done", result: upgrade } : { state: "running" };
     },
   });
   if (ended.stage !== "failed") return ended;
+
   const why = ended.steps.slice(-1).flatMap(({ text }) => text.split("\n"));
-  throw commandFailure("The upgrade did not happen", ...why, ...summaryLines(session, ended));
+  throw commandFailure("The upgrade did not happen", ...why, ...upgradeSummaryLines(session, ended));
 }
 
-async function upgrade(session: CtlSession, options: Values<typeof OPTIONS>, to: string): Outcome {
+/** Upgrades to another major version. A rehearsal first provides the figures for the prompt or the dry run. */
+async function upgradeMajor(session: CtlSession, options: Values<typeof OPTIONS>, to: string): Outcome {
   const body = {
     to,
     keep_old: options.keepOld,
@@ -110,21 +123,20 @@ async function upgrade(session: CtlSession, options: Values<typeof OPTIONS>, to:
     settings: Object.fromEntries(options.set),
   };
   if (options.dryRun || !options.yes) {
-    const { from, to: major, notes, rehearsal_ms: tookMs, expected_pause_ms: pauseMs } = await runUpgrade(session, {
-      ...body,
-      dry_run: true,
-    });
+    const rehearsal = await runUpgrade(session, { ...body, dry_run: true });
+    const { from, to: major, notes, rehearsal_ms: tookMs, expected_pause_ms: pauseMs } = rehearsal;
     const lines = compact([
       `PostgreSQL ${from} becomes ${major}. ` +
       `pg_upgrade took ${formatElapsed(tookMs)}, so expect clients to wait about ${formatElapsed(pauseMs)}.`,
-      ...await surveyLines(session, true),
+      ...await sessionImpactLines(session, { keepsUnlogged: true }),
       ...notes,
       !options.keepOld && "Once the new version takes clients, only a backup leads back; --keep-old keeps a way back.",
     ]);
     if (!await session.mayProceed(options, lines)) return;
   }
+
   const done = await runUpgrade(session, body);
-  await session.printSuccess(done, summaryLines(session, done).map(escapeLine));
+  await session.printSuccess(done, upgradeSummaryLines(session, done).map(escapeLine));
 }
 
 async function printStatus(session: CtlSession, body: ResponseFrom<"GET /v1/upgrade">): Outcome {
@@ -133,7 +145,7 @@ async function printStatus(session: CtlSession, body: ResponseFrom<"GET /v1/upgr
   const to = upgrade.to ?? "a newer version";
   const what = `${upgrade.dry_run ? "Rehearsal" : "Upgrade"} from ${upgrade.from} to ${to}`;
   const head = `${what}, begun by ${upgrade.author} at ${formatUtc(upgrade.steps[0]?.at_ms ?? 0)}`;
-  await session.print(body, [head, ...stepLines(upgrade), ...summaryLines(session, upgrade)].map(escapeLines));
+  await session.print(body, [head, ...stepLines(upgrade), ...upgradeSummaryLines(session, upgrade)].map(escapeLines));
 }
 
 export const UPGRADE_COMMANDS: readonly CliCommand[] = [
@@ -156,7 +168,7 @@ export const UPGRADE_COMMANDS: readonly CliCommand[] = [
       if (options.check === (options.to !== null)) {
         throw usageFailure("Give --to for a major upgrade, or --check for one node by node");
       }
-      return options.to === null ? checkUpgrade(session) : upgrade(session, options, options.to);
+      return options.to === null ? checkUpgrade(session) : upgradeMajor(session, options, options.to);
     },
   }),
   ctlCommand({
@@ -171,12 +183,13 @@ export const UPGRADE_COMMANDS: readonly CliCommand[] = [
       if (from === to) {
         return await session.printSuccess(planned, `Feature level ${from} is the newest that the members have`);
       }
+
       const warning = [
         `The feature level rises from ${from} to ${to}. The old version of pgraft can't be put back then.`,
       ];
       if (!await session.mayProceed(options, warning)) return;
-      const answer = await session.client.call("POST /v1/upgrade/level", { body: {} }, "pgraft ctl upgrade --check");
-      await session.printSuccess(answer, `The cluster is at feature level ${answer.to}`);
+      const response = await session.client.call("POST /v1/upgrade/level", { body: {} }, "pgraft ctl upgrade --check");
+      await session.printSuccess(response, `The cluster is at feature level ${response.to}`);
     },
   }),
   ctlCommand({
@@ -200,10 +213,10 @@ export const UPGRADE_COMMANDS: readonly CliCommand[] = [
     run: async ({ options }, session) => {
       const warning = ["All members go over to the new version, and remove the old one's files."];
       if (!await session.mayProceed(options, warning)) return;
-      const answer = await session.client.call("POST /v1/upgrade/finish", {}, STATUS_LINE);
-      const isDone = answer.upgrade?.stage === "finished";
+      const response = await session.client.call("POST /v1/upgrade/finish", {}, STATUS_LINE);
+      const isDone = response.upgrade?.stage === "finished";
       await session.printSuccess(
-        answer,
+        response,
         isDone
           ? "The upgrade is finished"
           : "No member keeps the old version any more. Run this again when the primary is open",
@@ -219,16 +232,20 @@ export const UPGRADE_COMMANDS: readonly CliCommand[] = [
       const { since_ms: sinceMs, commits } = await session.client.call("POST /v1/upgrade/rollback", {
         body: { dry_run: true },
       });
+      const count = commits === null ? "" : `: ${commits} so far`;
       const lines = [
         sinceMs === null
           ? "The new version has taken no commit yet."
-          : `ALL COMMITS SINCE ${formatUtc(sinceMs)} ARE DISCARDED${commits === null ? "" : `: ${commits} so far`}.`,
+          : `ALL COMMITS SINCE ${formatUtc(sinceMs)} ARE DISCARDED${count}.`,
         "All sessions end. The other members set their data aside and clone, and writes wait for the first clone.",
       ];
       if (!await session.mayProceed(options, lines)) return;
-      const answer = await session.client.call("POST /v1/upgrade/rollback", { body: {} }, STATUS_LINE);
-      await session.printSuccess(answer, [
-        ...options.yes ? lines : [],
+
+      const response = await session.client.call("POST /v1/upgrade/rollback", { body: {} }, STATUS_LINE);
+      // With --yes there was no prompt to show what is discarded.
+      const unseenWarnings = options.yes ? lines : [];
+      await session.printSuccess(response, [
+        ...unseenWarnings,
         "The cluster goes back; pgraft ctl health --wait says when it is whole",
       ]);
     },

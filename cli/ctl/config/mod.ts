@@ -1,7 +1,9 @@
 /**
- * The `ctl` commands that change the configuration.
+ * The `ctl` commands that change the cluster-wide configuration.
  *
- * May import: base, cli/ctl, cli/ctl/cluster, cli/ctl/data, cli/framework, pg, server.
+ * Start with `config.ts`. `changes.ts` submits a new version of the configuration, and reports where it was applied.
+ *
+ * May import: base, cli/ctl, cli/ctl/backup, cli/framework, pg, server.
  *
  * @module
  */

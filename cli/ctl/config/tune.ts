@@ -1,9 +1,27 @@
+/**
+ * `ctl tune`: applies the parameter values that the cluster proposes for its hardware.
+ *
+ * @module
+ */
+import type { ResponseFrom } from "../../../server/api/mod.ts";
 import { tuningComment } from "../../../server/ha/postgres/tuning.ts";
 import type { CliCommand } from "../../framework/command.ts";
 import { flagOption } from "../../framework/options.ts";
 import { escapeLine } from "../../framework/text.ts";
-import { CONFIRM_OPTIONS, ctlCommand } from "../session.ts";
+import { ctlCommand } from "../command.ts";
+import { CONFIRM_OPTIONS } from "../options.ts";
 import { formatConfigChange, submitConfigChange } from "./changes.ts";
+
+type Proposal = ResponseFrom<"GET /v1/tuning">["parameters"][number];
+
+function describeChanged({ name, value, current, reason, by_operator: isSetByOperator }: Proposal): string {
+  const warning = isSetByOperator ? ", which replaces an operator's value" : "";
+  return escapeLine(`${formatConfigChange({ name, from: current, to: value })}: ${reason}${warning}`);
+}
+
+function describeKept({ name, value, current }: Proposal): string {
+  return escapeLine(`${name} = ${current} stays, as an operator set it; --all makes it ${value}`);
+}
 
 export const TUNE_COMMAND: CliCommand = ctlCommand({
   path: "ctl tune",
@@ -15,25 +33,26 @@ export const TUNE_COMMAND: CliCommand = ctlCommand({
   examples: { "pgraft ctl tune --dry-run": "Only show the proposal" },
   options: { ...CONFIRM_OPTIONS, all: flagOption("Also replace the values that an operator has set") },
   run: async ({ options }, session) => {
-    const answer = await session.client.call("GET /v1/tuning");
-    const differing = answer.parameters.filter(({ value, current }) => value !== current);
-    const changes = differing.filter((one) => options.all || !one.by_operator);
-    const lines = [
-      `The smallest member has ${answer.machine}.`,
-      ...differing.map((one) => {
-        const { name, value, current, reason } = one;
-        if (!changes.includes(one)) {
-          return `  ${name} = ${current} stays, as an operator set it; --all makes it ${value}`;
-        }
-        const by = one.by_operator ? ", which replaces an operator's value" : "";
-        return `${formatConfigChange({ name, from: current, to: value })}: ${reason}${by}`;
-      }),
-    ].map(escapeLine);
-    if (changes.length === 0) return await session.print(answer, [...lines, "There is nothing to change."]);
+    const response = await session.client.call("GET /v1/tuning");
+    const differing = response.parameters.filter(({ value, current }) => value !== current);
+    const changes = differing.filter((proposal) => options.all || !proposal.by_operator);
+    const kept = differing.filter((proposal) => !changes.includes(proposal));
+
+    const heading = escapeLine(`The smallest member has ${response.machine}.`);
+    const lines = [heading];
+    for (const proposal of differing) {
+      lines.push(kept.includes(proposal) ? `  ${describeKept(proposal)}` : describeChanged(proposal));
+    }
+    if (changes.length === 0) return await session.print(response, [...lines, "There is nothing to change."]);
     if (!await session.mayProceed(options, lines)) return;
-    if (options.yes) { for (const line of lines.filter((one) => !/^[+~]/.test(one))) await session.note(line.trim()); }
+
+    // Without a prompt, the user would see only the changes, which the result lists.
+    if (options.yes) {
+      for (const line of [heading, ...kept.map(describeKept)]) await session.note(line);
+    }
+
     const parameters = Object.fromEntries(changes.map(({ name, value }) => [name, value]));
-    const by = { comment: tuningComment(changes), expect: answer.version };
-    return await submitConfigChange(session, "POST /v1/config", { parameters }, by);
+    const changeOptions = { comment: tuningComment(changes), expect: response.version };
+    return await submitConfigChange(session, "POST /v1/config", { parameters }, changeOptions);
   },
 });

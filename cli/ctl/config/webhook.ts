@@ -1,10 +1,17 @@
+/**
+ * `ctl webhook`: configures the URL to which the cluster posts notifications. The URL often contains a credential, so
+ * only its host is printed.
+ *
+ * @module
+ */
 import type { CliCommand } from "../../framework/command.ts";
 import { readExactText } from "../../framework/input.ts";
 import { requiredArgument, valueOption } from "../../framework/options.ts";
 import { compact, escapeLine } from "../../framework/text.ts";
 import { FILE_TYPE, textType } from "../../framework/value_types.ts";
-import { ctlCommand } from "../session.ts";
-import { waitTimeoutOption } from "../status.ts";
+import { ctlCommand } from "../command.ts";
+import { waitTimeoutOption } from "../options.ts";
+import type { DraftBody } from "../request.ts";
 
 const SHOW_LINE = "pgraft ctl webhook show";
 const WAIT_OPTIONS = { timeout: waitTimeoutOption(1) };
@@ -27,12 +34,13 @@ export const WEBHOOK_COMMANDS: readonly CliCommand[] = [
     args: { url: requiredArgument(textType("URL"), "Where messages are posted; - reads it from standard input") },
     run: async ({ options: { secretFile }, args: { url } }, session) => {
       const read = async (path: string): Promise<string> => (await readExactText(session.io, path)).trim();
-      const body = { url: url === "-" ? await read(url) : url, ...secretFile && { secret: await read(secretFile) } };
-      const answer = await session.client.call("PUT /v1/webhook", { body }, SHOW_LINE);
-      await session.printSuccess(answer, [
-        escapeLine(`The test message was delivered. From now on, messages go to ${answer.host}.`),
-        ...secretFile ? [] : [escapeLine(`A receiver of your own can check their signature with ${answer.secret}`)],
-      ]);
+      const body: DraftBody<"PUT /v1/webhook"> = { url: url === "-" ? await read(url) : url };
+      if (secretFile) body.secret = await read(secretFile);
+
+      const response = await session.client.call("PUT /v1/webhook", { body }, SHOW_LINE);
+      const lines = [`The test message was delivered. From now on, messages go to ${response.host}.`];
+      if (!secretFile) lines.push(`A receiver of your own can check their signature with ${response.secret}`);
+      await session.printSuccess(response, lines.map(escapeLine));
     },
   }),
   ctlCommand({
@@ -40,15 +48,15 @@ export const WEBHOOK_COMMANDS: readonly CliCommand[] = [
     summary: "Say whether there is a webhook, and whether it takes its messages",
     examples: { [SHOW_LINE]: "The URL and the secret are not shown" },
     run: async (_call, session) => {
-      const answer = await session.client.call("GET /v1/webhook");
-      const { enabled, host, waiting, dropped, failure } = answer;
-      if (!enabled) return await session.print(answer, "There is no webhook; pgraft ctl webhook set URL sets one.");
+      const response = await session.client.call("GET /v1/webhook");
+      const { enabled, host, waiting, dropped, failure } = response;
+      if (!enabled) return await session.print(response, "There is no webhook; pgraft ctl webhook set URL sets one.");
       const lines = compact([
         `Messages go to ${host ?? "a webhook"}. Waiting for delivery: ${waiting}.`,
         failure !== null && `The last delivery failed: ${failure}.`,
         dropped > 0 && `Dropped because too many were waiting: ${dropped}.`,
       ]);
-      await session.print(answer, lines.map(escapeLine));
+      await session.print(response, lines.map(escapeLine));
     },
   }),
   ctlCommand({

@@ -1,23 +1,53 @@
-import { didYouMean, findNearestWord } from "../../../base/mod.ts";
+/**
+ * `ctl dsn`: prints a connection string that lists all routers, and therefore stays valid after a failover.
+ *
+ * @module
+ */
+import { didYouMean, findNearestWord, nullIf } from "../../../base/mod.ts";
 import { DSN_FORMATS, formatConnection } from "../../../server/router/dsn.ts";
 import type { CliCommand } from "../../framework/command.ts";
-import { commandFailure, usageFailure } from "../../framework/failure.ts";
+import { CommandFailure, commandFailure, usageFailure } from "../../framework/failure.ts";
 import { flagOption, valueOption } from "../../framework/options.ts";
 import { escapeLine, escapeLines } from "../../framework/text.ts";
 import { choiceType, textType } from "../../framework/value_types.ts";
-import { chooseMember, MEMBER_OPTIONS } from "../lookups.ts";
-import { ctlCommand } from "../session.ts";
+import type { CtlClient } from "../client.ts";
+import { ctlCommand } from "../command.ts";
+import { chooseMember, MEMBER_OPTIONS } from "../members.ts";
 
-/** `known` is null if the primary can't be asked. Without a name, the only one that an application could mean is taken. */
+/** An existing user or database. `isApplication` is false for superusers and for the database `postgres`. */
+interface Candidate {
+  readonly name: string;
+  readonly isApplication: boolean;
+}
+
+async function fetchUsers(client: CtlClient): Promise<Candidate[]> {
+  const { users } = await client.call("GET /v1/users");
+  return users.map(({ name, superuser }) => ({ name, isApplication: !superuser }));
+}
+
+async function fetchDatabases(client: CtlClient): Promise<Candidate[]> {
+  const { databases } = await client.call("GET /v1/databases");
+  return databases.map(({ name }) => ({ name, isApplication: name !== "postgres" }));
+}
+
+/**
+ * Checks the requested name, or defaults to the only one that an application could mean. `candidates` is null if they
+ * could not be listed; any name is then accepted.
+ */
 function chooseName(
-  kind: string,
-  given: string | null,
-  known: readonly string[] | null,
-  usual: readonly string[],
+  kind: "user" | "database",
+  requested: string | null,
+  candidates: readonly Candidate[] | null,
 ): string | null {
-  if (given === null) return usual.length === 1 ? usual[0] ?? null : null;
-  if (known?.includes(given) ?? true) return given;
-  throw commandFailure(`There is no ${kind} ${given}${didYouMean(findNearestWord(given, known ?? []))}`);
+  if (candidates === null) return requested;
+  if (requested === null) {
+    const [first, ...others] = candidates.filter(({ isApplication }) => isApplication);
+    return first && others.length === 0 ? first.name : null;
+  }
+
+  const names = candidates.map(({ name }) => name);
+  if (names.includes(requested)) return requested;
+  throw commandFailure(`There is no ${kind} ${requested}${didYouMean(findNearestWord(requested, names))}`);
 }
 
 export const DSN_COMMAND: CliCommand = ctlCommand({
@@ -53,33 +83,30 @@ export const DSN_COMMAND: CliCommand = ctlCommand({
       const { host, port } = await chooseMember(session, options);
       return await session.print({ host, port }, escapeLine(`host=${host} port=${port}`));
     }
-    const [found, users, databases] = await Promise.all([
+
+    const [routing, users, databases] = await Promise.all([
       client.call("GET /v1/routers"),
-      client.call("GET /v1/users").then(({ users }) => users, () => null),
-      client.call("GET /v1/databases").then(({ databases }) => databases.map(({ name }) => name), () => null),
+      // The names are a convenience, so the command also works without a primary or the permission to list them.
+      fetchUsers(client).catch(nullIf(CommandFailure)),
+      fetchDatabases(client).catch(nullIf(CommandFailure)),
     ]);
-    const routers = found.routers.flatMap(({ host, ...ports }) => {
+    const routers = routing.routers.flatMap(({ host, ...ports }) => {
       const port = readOnly ? ports.read_only : ports.read_write;
       return port === null ? [] : { host, port };
     });
     if (routers.length === 0) {
       throw commandFailure("No member has such a port in [router]", "pgraft ctl dsn --role primary names the primary");
     }
-    const plain = users?.filter(({ superuser }) => !superuser).map(({ name }) => name) ?? [];
-    const user = chooseName("user", options.user, users?.map(({ name }) => name) ?? null, plain);
-    const database = chooseName(
-      "database",
-      options.database,
-      databases,
-      databases?.filter((one) => one !== "postgres") ?? [],
-    );
-    const caFile = sslrootcert ?? found.ca_file;
+
+    const user = chooseName("user", options.user, users);
+    const database = chooseName("database", options.database, databases);
+    const caFile = sslrootcert ?? routing.ca_file;
     const dsn = formatConnection(format ?? "libpq", {
       routers,
       user,
       database,
       caFile,
-      failoverTimeoutMs: found.failover_timeout_ms,
+      failoverTimeoutMs: routing.failover_timeout_ms,
     });
     await session.print({ dsn, routers, user, database, ca_file: caFile }, escapeLines(dsn));
     if (user === null || database === null) await session.note("Give --user and --database to have both in it");

@@ -1,3 +1,9 @@
+/**
+ * `ctl extension`: lists, creates and drops PostgreSQL extensions. For one that must be preloaded, it also changes
+ * `shared_preload_libraries` and runs a rolling restart.
+ *
+ * @module
+ */
 import { withLibraries } from "../../../base/mod.ts";
 import type { ResponseFrom } from "../../../server/api/mod.ts";
 import type { CliCommand } from "../../framework/command.ts";
@@ -5,20 +11,21 @@ import { commandFailure } from "../../framework/failure.ts";
 import { flagOption, optionWithDefault, requiredArgument } from "../../framework/options.ts";
 import { escapeLine } from "../../framework/text.ts";
 import { textType } from "../../framework/value_types.ts";
-import { moveRiskLines } from "../cluster/change_primary.ts";
-import { submitJob } from "../cluster/schedule.ts";
-import { currentAuthor, fetchConfig } from "../config/changes.ts";
-import { formatCell } from "../output.ts";
-import { CONFIRM_OPTIONS, type ConfirmFlags, ctlCommand, type CtlSession } from "../session.ts";
-import { waitTimeoutOption } from "../status.ts";
-import { DROP_OPTIONS, dropAfterAsking } from "./access.ts";
+import { submitJob } from "../cluster/jobs.ts";
+import { moveRiskLines } from "../cluster/session_impact.ts";
+import { ctlCommand } from "../command.ts";
+import { fetchConfig } from "../config/changes.ts";
+import { CONFIRM_OPTIONS, type ConfirmFlags, waitTimeoutOption } from "../options.ts";
+import { type CtlSession, currentAuthor } from "../session.ts";
+import { formatCell } from "../table.ts";
+import { confirmAndDrop, DROP_OPTIONS } from "./objects.ts";
 
 const LIBRARIES = "shared_preload_libraries";
 const NAME = requiredArgument(textType("NAME"), "The extension's name, as in CREATE EXTENSION");
 const DATABASE = optionWithDefault(textType("NAME"), "postgres", "The database", { short: "d" });
 
-/** Asks, has all members load the libraries, and returns false after a dry run. */
-async function preloadAfterAsking(
+/** Prompts, then preloads an extension's libraries on all members. Returns false after a dry run. */
+async function confirmAndPreload(
   session: CtlSession,
   flags: ConfirmFlags,
   plan: ResponseFrom<"POST /v1/extensions">,
@@ -30,6 +37,8 @@ async function preloadAfterAsking(
   const value = withLibraries(config.parameters[LIBRARIES] ?? plan.libraries, plan.preload);
   const body = { parameters: { [LIBRARIES]: value }, author: currentAuthor(session), expected_version: config.version };
   const job = { kind: "restart", nodes: plan.restart } as const;
+
+  // Check both steps first, so that the parameter is not changed if the restart would be refused.
   await client.call("POST /v1/config", { body: { ...body, dry_run: true } });
   await session.checkAction(job);
   const lines = [
@@ -40,30 +49,37 @@ async function preloadAfterAsking(
     lastLine,
   ];
   if (!await session.mayProceed(flags, lines)) return false;
+
   const comment = `For the extension ${plan.name}`;
   const stored = await client.call("POST /v1/config", { body: { ...body, comment } }, "pgraft ctl config history");
-  const why = stored.missing?.[0]?.why ?? stored.members.find(({ fault }) => fault !== null)?.fault;
-  if (why) throw commandFailure(`Not all members have taken ${LIBRARIES}: ${why}`, "Mend that, and run this again");
-  await submitJob(session, job, true, ({ text }) => session.note(text));
+  const problem = stored.missing?.[0]?.why ?? stored.members.find(({ fault }) => fault !== null)?.fault;
+  if (problem) {
+    throw commandFailure(`Not all members have taken ${LIBRARIES}: ${problem}`, "Mend that, and run this again");
+  }
+
+  await submitJob(session, job, { wait: true }, ({ text }) => session.note(text));
   return true;
 }
 
+/** Creates an extension, after preloading its libraries if necessary. */
 export async function addExtension(
   session: CtlSession,
   body: { name: string; database: string; preload: boolean },
   options: ConfirmFlags,
 ): Promise<void> {
-  const [{ name, database }, { dryRun }] = [body, options];
+  const { name, database } = body;
+  const { dryRun } = options;
   const plan = await session.client.call("POST /v1/extensions", { body, dry_run: true });
   const effect = plan.created.length === 0
     ? `The database ${database} has ${name} already.`
     : `The database ${database} gets ${plan.created.join(", ")}.`;
-  const goesOn = plan.restart.length > 0
-    ? await preloadAfterAsking(session, options, plan, effect)
+  const mayCreate = plan.restart.length > 0
+    ? await confirmAndPreload(session, options, plan, effect)
     : await session.mayProceed({ yes: true, dryRun }, [effect]);
-  if (!goesOn) return;
-  const answer = await session.client.call("POST /v1/extensions", { body }, "pgraft ctl extension list");
-  await session.printSuccess(answer, escapeLine(`The extension ${name} is ready in the database ${database}`));
+  if (!mayCreate) return;
+
+  const response = await session.client.call("POST /v1/extensions", { body }, "pgraft ctl extension list");
+  await session.printSuccess(response, escapeLine(`The extension ${name} is ready in the database ${database}`));
 }
 
 const ADD: CliCommand = ctlCommand({
@@ -100,13 +116,13 @@ export const EXTENSION_COMMANDS: readonly CliCommand[] = [
       timeout: waitTimeoutOption(1),
     },
     run: async ({ options: { database, all } }, session) => {
-      const answer = await session.client.call("GET /v1/extensions", { database });
-      const extensions = answer.extensions.filter(({ installed }) => all || installed !== null);
+      const response = await session.client.call("GET /v1/extensions", { database });
+      const extensions = response.extensions.filter(({ installed }) => all || installed !== null);
       const rows = extensions.map(({ name, installed, version, lacking, comment }) =>
         [name, installed, version, session.nameNodes(lacking), comment].map(formatCell)
       );
       await session.printTable({ extensions }, ["EXTENSION", "INSTALLED", "AVAILABLE", "MISSING ON", "ABOUT"], rows);
-      for (const { why } of answer.missing) await session.note(why);
+      for (const { why } of response.missing) await session.note(why);
     },
   }),
   ADD,
@@ -118,6 +134,6 @@ export const EXTENSION_COMMANDS: readonly CliCommand[] = [
     options: { database: DATABASE, ...DROP_OPTIONS },
     args: { name: NAME },
     run: ({ options, args: { name } }, session) =>
-      dropAfterAsking(session, options, { kind: "extension", name, database: options.database }),
+      confirmAndDrop(session, options, { kind: "extension", name, database: options.database }),
   }),
 ];

@@ -1,5 +1,7 @@
 /**
- * The `ctl` commands for databases, users, backups and the key-value store.
+ * The `ctl` commands for what is inside PostgreSQL: users, databases, extensions and SQL sessions.
+ *
+ * Start with `users.ts`, which works through the API, and `sql.ts`, which connects to PostgreSQL directly.
  *
  * May import: base, cli/ctl, cli/ctl/cluster, cli/ctl/config, cli/framework, pg, server.
  *

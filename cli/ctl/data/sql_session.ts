@@ -1,27 +1,31 @@
+/**
+ * A direct connection to PostgreSQL that runs the user's statements and prints their results. It distinguishes a
+ * statement that has failed from one whose outcome is unknown.
+ *
+ * @module
+ */
 import { createConnection } from "node:net";
 import postgres from "postgres";
-import { type HostPort, invariant, messageOf, systemClock, withTimeout } from "../../../base/mod.ts";
+import { invariant, messageOf, systemClock, withTimeout } from "../../../base/mod.ts";
 import { copiesWithClient } from "../../../server/sql/statements.ts";
 import { CommandFailure, commandFailure, EXIT } from "../../framework/failure.ts";
 import { readNamedText } from "../../framework/input.ts";
 import { untilInterrupted } from "../../framework/interrupt.ts";
 import { formatLines } from "../../framework/text.ts";
 import type { CtlSession } from "../session.ts";
+import type { SqlLogin } from "./sql_login.ts";
 
 const CONNECT_TIMEOUT_MS = 10_000;
-/** The warning of a commit whose wait for the standbys was cancelled, in any language. */
+const CLIENT_CHECK_INTERVAL_MS = 1000;
+/**
+ * The server function that warns when a commit's wait for standbys is cancelled. Unlike the text, it is not
+ * translated.
+ */
 const SYNC_WAIT_ROUTINE = "SyncRepWaitForLSN";
-
-/** A login to PostgreSQL. As in libpq, a host that begins with a slash is the directory of a socket. */
-export interface SqlLogin extends HostPort {
-  readonly id: number;
-  readonly user: string;
-  readonly database: string;
-  readonly password: string;
-}
 
 type TlsMode = object | "prefer" | "require" | false;
 
+/** Translates PGSSLMODE and PGSSLROOTCERT into the driver's `ssl` option. */
 async function tlsOf({ io }: CtlSession, { host }: SqlLogin): Promise<TlsMode> {
   const { PGSSLMODE: mode, PGSSLROOTCERT: caFile } = io.env;
   if (host.startsWith("/") || mode === "disable") return false;
@@ -52,14 +56,15 @@ export class SqlSession implements AsyncDisposable {
       fetch_types: false,
       max_lifetime: null,
       onnotice: (notice: postgres.Notice) => this.#notices.push(notice),
-      // PostgreSQL then ends a statement whose client has gone. A cancel request could make an unreplicated commit
-      // report success (R26).
-      connection: { application_name: "pgraft ctl", client_connection_check_interval: 1000 },
+      // The check makes PostgreSQL abort a statement whose client has disconnected. Sending a cancel request instead
+      // could make an unreplicated commit report success (R26).
+      connection: { application_name: "pgraft ctl", client_connection_check_interval: CLIENT_CHECK_INTERVAL_MS },
     };
     this.#ctl = ctl;
     this.#sql = postgres(options);
   }
 
+  /** Connects and logs in. The driver connects lazily, so this sends an empty query. */
   static async open(ctl: CtlSession, login: SqlLogin): Promise<SqlSession> {
     const session = new SqlSession(ctl, login, await tlsOf(ctl, login));
     await session.#send("select", CONNECT_TIMEOUT_MS).catch(async (error) => {
@@ -74,8 +79,8 @@ export class SqlSession implements AsyncDisposable {
   }
 
   async #send(text: string, timeoutMs: number): Promise<unknown> {
-    const answer = Promise.race([this.#sql.unsafe(text).raw(), untilInterrupted(this.#ctl.signal)]);
-    const result = await withTimeout(answer, { clock: systemClock(), timeoutMs });
+    const response = Promise.race([this.#sql.unsafe(text).raw(), untilInterrupted(this.#ctl.signal)]);
+    const result = await withTimeout(response, { clock: systemClock(), timeoutMs });
     if (result === null) throw new Error("No answer in time");
     return result.value;
   }
@@ -84,9 +89,12 @@ export class SqlSession implements AsyncDisposable {
   async run(text: string): Promise<string | null> {
     const ctl = this.#ctl;
     if (copiesWithClient(text)) return "COPY from or to the client needs psql";
+
+    // An error is examined below, after the notices that preceded it are printed.
     const outcome = await this.#send(text, ctl.timeoutMs).catch((error) => error);
     const notices = this.#notices.splice(0);
     for (const { severity, message } of notices) await ctl.io.err(formatLines(`${severity}: ${message}`));
+
     if (notices.some(({ routine }) => routine === SYNC_WAIT_ROUTINE)) {
       throw unknownOutcome(ctl, "No standby has confirmed the commit");
     }
@@ -94,7 +102,9 @@ export class SqlSession implements AsyncDisposable {
       return `${outcome.message} (SQLSTATE ${outcome.code})`;
     }
     if (outcome instanceof Error) throw unknownOutcome(ctl, outcome.message);
+
     invariant(Array.isArray(outcome), "the driver returns rows");
+    // For several statements, the driver returns a list of results.
     await printRows(ctl, "command" in outcome ? outcome : outcome.at(-1));
     return null;
   }
@@ -118,15 +128,17 @@ interface RawResult extends ReadonlyArray<readonly (Uint8Array | null)[]> {
   readonly columns?: readonly { readonly name: string }[] | null;
 }
 
-/** Values stay in PostgreSQL's text form, so that no number loses digits. */
+/** Prints a result. Values stay in PostgreSQL's text form, so that no number loses digits. */
 async function printRows(session: CtlSession, result: RawResult): Promise<void> {
   const { command, count, columns } = result;
   if (!columns) return await session.print({ command, count }, [command, count].join(" ").trim());
-  const names = columns.map(({ name }, at) =>
-    columns.findIndex((one) => one.name === name) < at ? `${name}_${at + 1}` : name
+
+  // Column names become JSON keys, so a repeated name gets its position as a suffix.
+  const names = columns.map(({ name }, index) =>
+    columns.findIndex((column) => column.name === name) < index ? `${name}_${index + 1}` : name
   );
   const decoder = new TextDecoder("utf-8", { ignoreBOM: true });
   const values = Array.from(result, (row) => row.map((value) => value && decoder.decode(value)));
-  const rows = values.map((row) => Object.fromEntries(names.map((name, at) => [name, row[at]])));
+  const rows = values.map((row) => Object.fromEntries(names.map((name, index) => [name, row[index]])));
   await session.printTable({ rows }, names, values.map((row) => row.map((value) => value ?? "")));
 }

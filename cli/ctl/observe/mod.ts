@@ -1,7 +1,9 @@
 /**
  * The `ctl` commands that monitor and diagnose a cluster.
  *
- * May import: base, cli/ctl, cli/ctl/cluster, cli/ctl/data, cli/framework, server.
+ * Each file has one command or group. Start with `status.ts`.
+ *
+ * May import: base, cli/ctl, cli/ctl/cluster, cli/ctl/kv, cli/framework, server.
  *
  * @module
  */

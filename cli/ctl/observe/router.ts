@@ -1,9 +1,15 @@
+/**
+ * `ctl router`: shows and drains a router. Unlike most commands, these affect only the contacted node.
+ *
+ * @module
+ */
 import { formatRoundedBytes } from "../../../base/mod.ts";
 import type { RouterJson } from "../../../server/router/schemas.ts";
 import type { CliCommand, Outcome } from "../../framework/command.ts";
 import type { Paint } from "../../framework/text.ts";
-import { formatCell, tableLines } from "../output.ts";
-import { ctlCommand, type CtlSession } from "../session.ts";
+import { ctlCommand } from "../command.ts";
+import type { CtlSession } from "../session.ts";
+import { formatCell, tableLines } from "../table.ts";
 import { printOrWatch, WATCH_OPTION, type WatchOutput } from "../watch.ts";
 
 const COLUMNS = ["PORT", "NODE", "ROLE", "EPOCH", "SESSIONS"];
@@ -26,15 +32,16 @@ function routerText(router: RouterJson, paint: Paint): string {
   const rows = router.sessions.map(({ port, node, role, epoch, count }) =>
     [port, node, role, epoch || null, count].map(formatCell)
   );
-  return [
+  const lines = [
     stateText(router),
     `Waiting: ${router.waiting}, the longest for ${router.longest_wait_ms} ms; opening: ${router.opening}; cancel requests: ${router.cancels}`,
     `Since its start: ${router.accepted} accepted; refused: ${reasonsText(router.refused)}; ` +
     `ended: ${reasonsText(router.ended)}; moved: ${router.moved}`,
     `Bytes: ${formatRoundedBytes(router.bytes_from_clients)} from clients, ` +
     `${formatRoundedBytes(router.bytes_from_servers)} from servers`,
-    ...rows.length === 0 ? [] : ["", ...tableLines(COLUMNS, rows, paint)],
-  ].join("\n");
+  ];
+  if (rows.length > 0) lines.push("", ...tableLines(COLUMNS, rows, paint));
+  return lines.join("\n");
 }
 
 async function fetchRouterStatus({ client, paint }: CtlSession): Promise<WatchOutput> {
@@ -42,9 +49,9 @@ async function fetchRouterStatus({ client, paint }: CtlSession): Promise<WatchOu
   return { body: router, text: routerText(router, paint) };
 }
 
-async function drain(session: CtlSession, what: "drain" | "resume"): Outcome {
-  const answer = await session.client.call(`POST /v1/router/${what}`);
-  await session.printSuccess(answer, stateText(answer));
+async function drainOrResume(session: CtlSession, action: "drain" | "resume"): Outcome {
+  const response = await session.client.call(`POST /v1/router/${action}`);
+  await session.printSuccess(response, stateText(response));
 }
 
 export const ROUTER_COMMANDS: readonly CliCommand[] = [
@@ -72,12 +79,12 @@ export const ROUTER_COMMANDS: readonly CliCommand[] = [
       "balancers go to other nodes.",
     ],
     examples: { "pgraft ctl router drain": "Before this machine is serviced" },
-    run: (_call, session) => drain(session, "drain"),
+    run: (_call, session) => drainOrResume(session, "drain"),
   }),
   ctlCommand({
     path: "ctl router resume",
     summary: "Accept sessions on this node again",
     examples: { "pgraft ctl router resume": "When the machine is back" },
-    run: (_call, session) => drain(session, "resume"),
+    run: (_call, session) => drainOrResume(session, "resume"),
   }),
 ];

@@ -1,11 +1,28 @@
+/**
+ * `ctl page`: creates a single-use link that signs a browser in to the web UI.
+ *
+ * @module
+ */
 import { PAGE_RIGHTS } from "../../../server/api/web_ui_schemas.ts";
 import { PAGE_URL_TYPE } from "../../../server/platform/config/sections/value_types.ts";
 import type { CliCommand } from "../../framework/command.ts";
+import type { Io } from "../../framework/io.ts";
 import { optionWithDefault, valueOption } from "../../framework/options.ts";
 import { choiceType, textType } from "../../framework/value_types.ts";
-import { ctlCommand } from "../session.ts";
+import { ctlCommand } from "../command.ts";
 
-export const PAGE_COMMAND: CliCommand = ctlCommand({
+/** Derives a name for the browser's token from the user's login. */
+function defaultLinkName({ env }: Io): string {
+  const login = env["SUDO_USER"] ?? env["USER"];
+  return login?.match(/[a-z\d]{1,40}/i)?.[0] ?? "operator";
+}
+
+/** Points a link at another address. Its fragment carries the credential, and is kept. */
+function withBaseUrl(link: string, baseUrl: string): string {
+  return baseUrl.replace(/\/?$/, "/page") + new URL(link).hash;
+}
+
+export const WEB_UI_COMMAND: CliCommand = ctlCommand({
   path: "ctl page",
   heading: "See how it is",
   summary: "Print a link to the cluster's page, for a browser",
@@ -23,12 +40,10 @@ export const PAGE_COMMAND: CliCommand = ctlCommand({
     url: valueOption(PAGE_URL_TYPE, "Where the browser reaches the page, if not at the node's address"),
   },
   run: async ({ options }, session) => {
-    const { env } = session.io;
-    const login = (env["SUDO_USER"] ?? env["USER"])?.match(/[a-z\d]{1,40}/i)?.[0] ?? "operator";
     const link = await session.client.call("POST /v1/page/links", {
-      body: { name: options.name ?? login, right: options.right },
+      body: { name: options.name ?? defaultLinkName(session.io), right: options.right },
     });
-    const url = options.url === null ? link.url : options.url.replace(/\/?$/, "/page") + new URL(link.url).hash;
+    const url = options.url === null ? link.url : withBaseUrl(link.url, options.url);
     await session.print({ ...link, url }, url);
     await session.note(
       `It works once, within ten minutes. To sign that browser out: pgraft ctl token revoke ${link.name}`,

@@ -1,5 +1,5 @@
 import { assert, assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
-import { describeFinding } from "../../../cli/ctl/postgres.ts";
+import { describeFinding } from "../../../cli/ctl/observe/findings.ts";
 import { type HistoryRecord, NO_TAGS, type UpgradeStage } from "../../../pg/cluster/mod.ts";
 import { ctl, fakeRoutes } from "../../../tests/kits/cli/ctl_kit.ts";
 import { sampleOf } from "../../../tests/kits/server/api/sample_kit.ts";

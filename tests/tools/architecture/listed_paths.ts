@@ -120,7 +120,7 @@ export const HARMLESS_DELETIONS: Readonly<Record<string, readonly string[]>> = {
   "server/members/membership.ts": ["path"],
   "server/members/restored.ts": ["path"],
   "server/members/credentials/node_certificate.ts": ["path"],
-  "cli/ctl/config/config.ts": ["path"],
+  "cli/ctl/config/edit.ts": ["path"],
   "cli/local/ramd.ts": ["path", ""],
   "pg/embedded/provide.ts": ["path", "cwd"],
   "server/platform/config/backup_setup.ts": ["path"],

@@ -1,0 +1,87 @@
+/**
+ * Turns an error response of the API into a command failure, with an exit code and advice for the user.
+ *
+ * @module
+ */
+import * as v from "valibot";
+import { PROBLEM_RESPONSE } from "../../server/platform/http/schemas.ts";
+import { CommandFailure, EXIT, type FailureKind } from "../framework/failure.ts";
+import { compact } from "../framework/text.ts";
+
+const EXIT_CODES: ReadonlyMap<string, number> = new Map([
+  ["not_leader", EXIT.noLeader],
+  ["no_quorum", EXIT.noLeader],
+  ["outcome_unknown", EXIT.unknown],
+]);
+
+const FAILURE_KINDS: ReadonlyMap<string, FailureKind> = new Map([
+  ["not_found", "not_found"],
+  ["unauthorized", "denied"],
+  ["forbidden", "denied"],
+]);
+
+/** Hints for the user, by error code. */
+const ADVICE: ReadonlyMap<string, string> = new Map([
+  [
+    "unauthorized",
+    "Name the file of a token with --token-file or PGRAFT_TOKEN_FILE, or run this on the node itself without --api",
+  ],
+  ["forbidden", "Use a token with that right, or the node's own socket"],
+  ["busy", "Try again in a moment"],
+  ["not_leader", "pgraft ctl status shows which members are there"],
+  ["no_quorum", "pgraft ctl status shows which members are there"],
+  ["outcome_unknown", "The change may have been applied: check before you retry"],
+]);
+
+/** Hints for a user who cannot connect to the Unix socket. */
+export const SOCKET_ADVICE: readonly string[] = [
+  "Is the node running? Name its configuration with --config FILE, or its socket with --api PATH",
+  "The socket is for root (use sudo), the OS user that runs the node, and the group of api.socket_group",
+  "To connect over TCP, use --api HOST:PORT and --token-file FILE",
+];
+
+/** The body of an error response. It can also come from a proxy, so no field is required. */
+const PROBLEM_BODY = v.partial(PROBLEM_RESPONSE);
+
+type ProblemBody = v.InferOutput<typeof PROBLEM_BODY>;
+
+/** An error response of the API. */
+export interface ProblemResponse {
+  readonly status: number;
+  /** The API's error code; empty if the response came from a proxy, not from a node. */
+  readonly code: string;
+  readonly detail: string;
+  readonly body: ProblemBody;
+}
+
+/** Interprets the status and the parsed body of an error response. */
+export function readProblem(status: number, json: unknown): ProblemResponse {
+  const body: ProblemBody = v.is(PROBLEM_BODY, json) ? json : {};
+  const detail = body.detail ?? body.title ?? `The response had status ${status} and no details`;
+  return { status, code: typeof body.code === "string" ? body.code : "", detail, body };
+}
+
+/** Thrown when a node refuses a request. A command that expects the refusal catches it. */
+export class ApiFailure extends CommandFailure {
+  readonly #address: string;
+  readonly #extraHints: readonly string[];
+
+  constructor(readonly problem: ProblemResponse, address: string, extraHints: readonly string[] = []) {
+    const { status, code, detail, body } = problem;
+    const hints = compact([
+      "current" in body && `Current value: ${JSON.stringify(body.current)}`,
+      ...extraHints,
+      body.leader && `Node ${body.leader.id} leads; try --api ${body.leader.api}`,
+      ADVICE.get(code),
+      `Reported by ${address}${body.request_id ? `, request ${body.request_id}` : ""}`,
+    ]);
+    super(`${detail} (${code || status})`, EXIT_CODES.get(code) ?? EXIT.failure, hints, FAILURE_KINDS.get(code));
+    this.#address = address;
+    this.#extraHints = extraHints;
+  }
+
+  /** Returns the same failure with additional hints. */
+  with(hints: readonly string[]): ApiFailure {
+    return new ApiFailure(this.problem, this.#address, [...this.#extraHints, ...hints]);
+  }
+}

@@ -1,0 +1,101 @@
+import { assertEquals, assertThrows } from "@std/assert";
+import { UPGRADE_API } from "../../../server/upgrade/schemas.ts";
+import { fakeProblem } from "../../../tests/kits/cli/cli_kit.ts";
+import { ctl, fakeRoutes } from "../../../tests/kits/cli/ctl_kit.ts";
+import { sampleOf } from "../../../tests/kits/server/api/sample_kit.ts";
+import { factsWith } from "../../../tests/kits/server/facts_kit.ts";
+import { parseManifest, settingsToSend } from "./manifest.ts";
+
+const APPLIED = "pgraft_apply.parameters";
+const CONFIG = {
+  cluster: { synchronous_mode: "strict", "router.max_lag": "4MB" },
+  parameters: { work_mem: "8MB", jit: "off", [APPLIED]: "router.max_lag synchronous_mode work_mem" },
+  hba: [{ name: "office", rule: "host all all all reject" }],
+};
+
+for (
+  const [promise, file, sent] of [
+    ["what a file leaves out stays", "{}", {}],
+    ["a parameter that leaves the file is reset, and an operator's stays", "parameters: {}", {
+      "router.max_lag": null,
+      work_mem: null,
+      [APPLIED]: null,
+    }],
+    ["names are remembered in lower case", "parameters: { TimeZone: UTC, work_mem: 64 }", {
+      "router.max_lag": null,
+      work_mem: "64",
+      timezone: "UTC",
+      [APPLIED]: "timezone work_mem",
+    }],
+    ["the rules replace all others", "hba: [a, b]", {
+      "hba.office": null,
+      "hba.applied_1": "a",
+      "hba.applied_2": "b",
+      hba_order: "applied_1,applied_2",
+    }],
+  ] as const
+) {
+  Deno.test(`ctl apply: ${promise}`, () =>
+    assertEquals<unknown>(Object.fromEntries(settingsToSend(CONFIG, parseManifest(file))), sent));
+}
+
+Deno.test("ctl apply neither ends the encryption nor shortens the retention when their lines leave the file", () => {
+  const cluster = { "backup.encrypt": "true", "backup.keep_for": "90d" };
+  const config = { ...CONFIG, cluster, parameters: { [APPLIED]: Object.keys(cluster).join(" ") } };
+  assertEquals(settingsToSend(config, parseManifest("parameters: {}")), [[APPLIED, null]]);
+});
+
+for (
+  const file of [
+    "",
+    "a: [",
+    "member: [a]",
+    "members: []",
+    "hba: []",
+    "upgrade_to: 18.1",
+    "users: { a: { password: b } }",
+    "parameters: { a: [1] }",
+  ]
+) {
+  Deno.test(`ctl apply refuses the file "${file}"`, () =>
+    void assertThrows(() => parseManifest(file), Error, "The file is"));
+}
+
+for (
+  const [promise, version, before, posts, code] of [
+    ["upgrades an older cluster", "17.10", null, 1, 0],
+    ["tries again after a failure", "17.10", "failed", 1, 0],
+    ["follows an upgrade that an earlier run began", "17.10", "preparing", 0, 0],
+    ["leaves a cluster of that version alone", "18.6", "open", 0, 0],
+    ["leaves a newer cluster alone", "19.1", null, 0, 0],
+    ["does not repeat an upgrade that was rolled back", "17.10", "rolled_back", 0, 1],
+  ] as const
+) {
+  Deno.test(`ctl apply with upgrade_to ${promise}`, async () => {
+    const at = (stage: string | null): object =>
+      sampleOf(UPGRADE_API["GET /v1/upgrade"].response, {
+        upgrade: stage && { number: 1, stage, from: 17, to: 18, dry_run: false, analyzed: true },
+      });
+    const answers = [at(before)];
+    const others = fakeRoutes({ "GET /v1/cluster": { ...factsWith({ postgres: version }), findings: [] } });
+    const ended = await ctl(
+      ["apply", "-", "--yes"],
+      (request, count) =>
+        request.path === "/v1/upgrade" ? Response.json(answers.pop() ?? at("open")) : others(request, count),
+      { input: "upgrade_to: 18" },
+    );
+    assertEquals([ended.seen.filter(({ method }) => method === "POST").length, ended.code], [posts, code], ended.err);
+  });
+}
+
+Deno.test("ctl apply removes the primary also if another staying member than its target took over", async () => {
+  const cluster = { ...factsWith({}), findings: [] };
+  const [old, target, other] = cluster.members;
+  const ended = await ctl(["apply", "-", "--yes"], ({ method }) => {
+    if (method === "GET") return Response.json(cluster);
+    if (method === "POST") cluster.primary = cluster.primary && { ...cluster.primary, id: other?.id ?? 0 };
+    return fakeProblem(409, "conflict");
+  }, { input: `members: [${target?.name}, ${other?.name}]` });
+  const changes = ended.seen.filter(({ method }) => method !== "GET").map(({ path }) => path.split("?")[0]);
+  assertEquals(changes, ["/v1/switchover", `/v1/nodes/${old?.id}`]);
+});

@@ -1,0 +1,9 @@
+/**
+ * `ctl apply`, which reconciles a cluster with a YAML file.
+ *
+ * Start with `manifest.ts` for the file's format, then `reconcile.ts`. Only `command.ts` is loaded at start-up.
+ *
+ * May import: base, cli/ctl, cli/ctl/cluster, cli/ctl/config, cli/ctl/data, cli/framework, pg, server.
+ *
+ * @module
+ */

@@ -1,0 +1,94 @@
+/**
+ * Formats the state of the WAL archive and its base backups.
+ *
+ * @module
+ */
+import { formatRoundedBytes } from "../../../base/mod.ts";
+import type { BackupJson, BackupsJson } from "../../../server/backup/schemas.ts";
+import { escapeLine, type Paint } from "../../framework/text.ts";
+import type { CtlSession } from "../session.ts";
+import { formatCell, formatElapsed, formatUtc, tableLines } from "../table.ts";
+
+/** Describes the health of the backups and the range that can be restored. The lines are not escaped. */
+export function* archiveSummaryLines(
+  session: CtlSession,
+  { health, warnings, archive, key, jobs }: BackupsJson,
+): Generator<string> {
+  yield health?.text ?? "There are no backups: turn them on with pgraft ctl backup setup TARGET";
+  yield* [...health?.problems ?? [], ...warnings];
+  if (!archive) return;
+
+  yield `Archive ${archive.id} in ${archive.target}, up to ${archive.lsn}`;
+  if (archive.audited_at_ms !== null) yield `The target was last audited at ${formatUtc(archive.audited_at_ms)}`;
+  if (key) {
+    const advice = key.is_kept ? "A copy is confirmed" : "Keep a copy; see pgraft ctl backup key --help";
+    yield `Objects are ${key.encrypts ? "encrypted" : "proven, not encrypted,"} with the key ${key.id}. ${advice}`;
+  }
+
+  if (archive.restorable_from_ms !== null) {
+    yield `The backups and their WAL reach back to ${formatUtc(archive.restorable_from_ms)}`;
+  }
+  yield* archive.gaps.map((gap) =>
+    `Gap after ${formatUtc(gap.after_ms)}, from ${gap.from_lsn} to ${gap.to_lsn}: ${gap.why}`
+  );
+  yield* archive.abandoned_timelines.map((branch) =>
+    `A failover abandoned timeline ${branch.timeline} from ${branch.fork_lsn} to ${branch.end_lsn}. ` +
+    `--time ${new Date(branch.until_ms).toISOString()} or --timeline ${branch.timeline} restores it`
+  );
+
+  const job = jobs.at(-1);
+  if (job && job.state !== "done") {
+    const progress = job.text === "" ? "" : ` on ${session.nameOf(job.member_id)}: ${job.text}`;
+    yield `Job ${job.id}, ${job.kind}, ${job.state}${progress}`;
+  }
+}
+
+/** Describes the archives from before a major upgrade. The lines are not escaped. */
+export function* formerArchiveLines({ former_archives: former }: BackupsJson): Generator<string> {
+  for (const { id, major, archived_at_ms: untilMs, backups } of former) {
+    yield "";
+    yield `The former archive ${id} has PostgreSQL ${major} up to ${formatUtc(untilMs)}, and needs its programs`;
+    yield `  Look into it with pgraft ctl rescue --archive ${id} --time WHEN; pgraft restore takes --archive too`;
+    for (const backup of backups.filter((backup, index) => index === 0 || backup.is_kept)) {
+      const opening = backup.is_kept ? "It stays for the kept" : "It begins with the";
+      yield `  ${opening} backup ${backup.name ?? backup.id} of ${formatUtc(backup.ended_at_ms)}`;
+    }
+  }
+}
+
+function marksOf(backup: BackupJson): string {
+  const marks: string[] = [];
+  if (backup.damage) marks.push("DAMAGED");
+  if (backup.bad_page) marks.push("BAD PAGE");
+  if (backup.is_tested) marks.push("tested");
+  if (backup.is_kept) marks.push("kept");
+  if (backup.is_standalone) marks.push("no later WAL");
+  return marks.join(", ");
+}
+
+/** Describes one backup in detail. */
+export function backupLines(session: CtlSession, backup: BackupJson): string[] {
+  const took = formatElapsed(backup.ended_at_ms - backup.started_at_ms);
+  return [
+    `Backup:    ${backup.id}${backup.name ? `, ${backup.name}` : ""}`,
+    `Type:      ${backup.parent ? `incremental, on ${backup.parent}` : "full"}`,
+    `Ended:     ${formatUtc(backup.ended_at_ms)} on ${session.nameOf(backup.member_id)}, after ${took}`,
+    `Size:      ${formatRoundedBytes(backup.database_bytes)}, stored in ${formatRoundedBytes(backup.stored_bytes)}`,
+    `WAL:       ${backup.start_lsn} to ${backup.end_lsn} on timeline ${backup.timeline}`,
+    `Later WAL: ${backup.reaches_present ? "whole, up to the present" : "ends before the present"}`,
+    `Marks:     ${[marksOf(backup), backup.damage, backup.bad_page].filter(Boolean).join(". ") || "none"}`,
+  ].map(escapeLine);
+}
+
+/** Formats backups as a table. */
+export function backupTableLines(backups: readonly BackupJson[], paint: Paint): string[] {
+  const rows = backups.map((backup) => [
+    backup.id,
+    backup.parent ? "incr" : "full",
+    formatUtc(backup.ended_at_ms),
+    formatRoundedBytes(backup.stored_bytes),
+    formatCell(backup.name),
+    marksOf(backup),
+  ]);
+  return tableLines(["BACKUP", "TYPE", "ENDED", "STORED", "NAME", "MARKS"], rows, paint);
+}

@@ -1,0 +1,57 @@
+/**
+ * `ctl raft change`: finds out whether a change was applied after its request timed out. The cluster identifies the
+ * change by the request's idempotency key.
+ *
+ * @module
+ */
+import type { ChangeJson } from "../../../server/platform/http/schemas.ts";
+import type { CliCommand, Outcome } from "../../framework/command.ts";
+import { EXIT } from "../../framework/failure.ts";
+import { flagOption, requiredArgument } from "../../framework/options.ts";
+import { escapeLine } from "../../framework/text.ts";
+import { textType } from "../../framework/value_types.ts";
+import { ctlCommand } from "../command.ts";
+import type { CtlSession } from "../session.ts";
+import { formatCell } from "../table.ts";
+
+function describeChange(id: string, response: ChangeJson): string {
+  switch (response.state) {
+    case "committed":
+      return "The change was committed; any work that it started continues (pgraft ctl status)";
+    case "begun":
+      return "The change was started: pgraft ctl nodes list shows whether it was applied";
+    case "refused":
+      return `The change was refused and had no effect: ${formatCell(response.why)}`;
+    case "cancelled":
+      return "The change was cancelled: it was not applied, and never will be";
+    case "over":
+      return "The change is too old for its outcome to be known, and can no longer be applied: check the current state";
+    default:
+      return `The change is unknown and may still be applied: pgraft ctl raft change ${id} --cancel prevents that`;
+  }
+}
+
+async function printChange(session: CtlSession, id: string, { cancel }: { readonly cancel: boolean }): Outcome {
+  const response = await session.client.call(cancel ? "DELETE /v1/changes/:id" : "GET /v1/changes/:id", { id });
+  await session.print(response, escapeLine(describeChange(id, response)));
+  const isKnown = !["unknown", "begun", "over"].includes(response.state);
+  return isKnown ? EXIT.ok : EXIT.unknown;
+}
+
+export const CHANGE_COMMAND: CliCommand = ctlCommand({
+  path: "ctl raft change",
+  aliases: ["ctl change"],
+  summary: "Look up or cancel a change whose outcome is unknown",
+  about: [
+    "A command that can't know whether its change happened prints the change's ID and exits with 4. " +
+    "The cluster remembers the last 100 000 changes that had an idempotency key. pgraft ctl always sends one.",
+  ],
+  examples: {
+    "pgraft ctl raft change 3f0c6a52-6f0e-4f0c-9d0c-2f8f2f5f7a11": "Check whether the change was applied",
+    "pgraft ctl raft change 3f0c6a52-6f0e-4f0c-9d0c-2f8f2f5f7a11 --cancel":
+      "Cancel the change, unless it was already applied",
+  },
+  options: { cancel: flagOption("Cancel the change, unless it is committed") },
+  args: { id: requiredArgument(textType("ID"), "The change ID that the failed command printed") },
+  run: ({ args: { id }, options }, session) => printChange(session, id, options),
+});

@@ -1,0 +1,105 @@
+/**
+ * The commands that take a node out of service and back: maintenance mode, and stopping and starting its PostgreSQL.
+ *
+ * @module
+ */
+import type { CliCommand, Outcome } from "../../framework/command.ts";
+import { requiredArgument } from "../../framework/options.ts";
+import { choiceType } from "../../framework/value_types.ts";
+import { ctlCommand } from "../command.ts";
+import { fetchDatabaseNode, isMemberServing } from "../members.ts";
+import { NODE_ARGUMENT } from "../node_names.ts";
+import { CONFIRM_OPTIONS, type ConfirmFlags, waitTimeoutOption } from "../options.ts";
+import type { CtlSession } from "../session.ts";
+import { followMember } from "./member_tasks.ts";
+
+const OPTIONS = { ...CONFIRM_OPTIONS, timeout: waitTimeoutOption(5) };
+
+const SWITCHES_OVER = "It is the primary: its sessions end, and a standby takes over first.";
+
+async function setMaintenance(
+  session: CtlSession,
+  { yes, dryRun }: ConfirmFlags,
+  node: number,
+  state: "on" | "off",
+): Outcome {
+  const maintenance = state === "on";
+  const { role } = await fetchDatabaseNode(session, node);
+  const needsSwitchover = maintenance && role === "primary";
+  if (dryRun && needsSwitchover) await session.checkAction({ kind: "switchover" });
+
+  const lines = [`${session.nameOf(node)} gets ${maintenance ? "no new clients" : "clients again"}.`];
+  if (needsSwitchover) lines.push(SWITCHES_OVER);
+  // Only a switchover interrupts sessions, so nothing else needs a confirmation.
+  if (!await session.mayProceed({ yes: yes || !needsSwitchover, dryRun }, lines)) return;
+
+  const response = await session.client.call("PUT /v1/nodes/:id/maintenance", { id: node, body: { maintenance } });
+  if (!maintenance) await followMember(session, node, isMemberServing);
+  await session.printSuccess(response, `${session.nameOf(node)} ${maintenance ? "is in maintenance" : "serves again"}`);
+}
+
+export const MAINTENANCE_COMMANDS: readonly CliCommand[] = [
+  ctlCommand({
+    path: "ctl nodes maintenance",
+    aliases: ["ctl maintenance"],
+    summary: "Turn a node's maintenance mode on or off",
+    about: [
+      "A node in maintenance gets no clients from the routers and is never promoted. It still streams and " +
+      "confirms commits. A primary switches over first.",
+    ],
+    examples: {
+      "pgraft ctl nodes maintenance 2 on": "Before work on node 2",
+      "pgraft ctl nodes maintenance 2 off": "After the work",
+    },
+    options: OPTIONS,
+    args: { node: NODE_ARGUMENT, state: requiredArgument(choiceType("STATE", ["on", "off"]), "on or off") },
+    run: ({ options, args: { node, state } }, session) => setMaintenance(session, options, node, state),
+  }),
+  ctlCommand({
+    path: "ctl nodes maintenance-on",
+    instead: "ctl nodes maintenance NODE on",
+    aliases: ["ctl enable-maintenance"],
+    summary: "The same as pgraft ctl nodes maintenance NODE on",
+    examples: { "pgraft ctl nodes maintenance-on 2": "Before work on node 2" },
+    options: OPTIONS,
+    args: { node: NODE_ARGUMENT },
+    run: ({ options, args }, session) => setMaintenance(session, options, args.node, "on"),
+  }),
+  ctlCommand({
+    path: "ctl nodes stop",
+    aliases: ["ctl stop", "ctl cluster stop"],
+    summary: "Stop PostgreSQL on a node, and keep it stopped",
+    about: [
+      "pgraft keeps running there and still votes. The node is in maintenance until pgraft ctl nodes start, also after a reboot. " +
+      "Meanwhile it counts as lost: of three nodes, the others can't fail over until you start it. " +
+      "It is refused unless all other members serve, and writes go on without this one. To stop pgraft itself, use your service manager or pgraft stop.",
+    ],
+    examples: { "pgraft ctl nodes stop 2": "Before work on node 2's data disk" },
+    options: OPTIONS,
+    args: { node: NODE_ARGUMENT },
+    run: async ({ options, args: { node } }, session) => {
+      await session.checkAction({ kind: "stop", node });
+      const { role } = await fetchDatabaseNode(session, node);
+      const lines = [`PostgreSQL stops on ${session.nameOf(node)}, so the cluster survives one failure less.`];
+      if (role === "primary") lines.push(SWITCHES_OVER);
+      if (!await session.mayProceed(options, lines)) return;
+
+      const response = await session.client.call("POST /v1/nodes/:id/stop", { id: node }, "pgraft ctl status");
+      // An unreachable member is listed as stopped too, so wait until its agent confirms the stop.
+      await followMember(session, node, (member) => member.trouble_code === "kept_stopped");
+      await session.printSuccess(
+        response,
+        `PostgreSQL is stopped on ${session.nameOf(node)} until pgraft ctl nodes start ${session.argumentFor(node)}`,
+      );
+    },
+  }),
+  ctlCommand({
+    path: "ctl nodes start",
+    aliases: ["ctl start", "ctl cluster start", "ctl nodes maintenance-off", "ctl disable-maintenance"],
+    summary: "End a node's maintenance, and start its PostgreSQL if it was stopped",
+    examples: { "pgraft ctl nodes start 2": "After pgraft ctl nodes stop 2" },
+    options: OPTIONS,
+    args: { node: NODE_ARGUMENT },
+    run: ({ options, args }, session) => setMaintenance(session, options, args.node, "off"),
+  }),
+];

@@ -1,0 +1,59 @@
+/**
+ * `ctl raft`: leadership transfers, elections and snapshots. None of them changes PostgreSQL's primary.
+ *
+ * @module
+ */
+import type { BodyFor } from "../../../server/api/mod.ts";
+import type { CliCommand, Outcome } from "../../framework/command.ts";
+import { optionalArgument } from "../../framework/options.ts";
+import { ctlCommand } from "../command.ts";
+import { TARGET_TYPE } from "../node_names.ts";
+import type { CtlSession } from "../session.ts";
+
+async function moveLeadership(
+  session: CtlSession,
+  route: "POST /v1/transfer" | "POST /v1/election",
+  body: BodyFor<"POST /v1/transfer">,
+): Outcome {
+  const response = await session.client.call(route, { body });
+  const message = `${session.nameOf(response.leader_id)} leads in term ${response.term}`;
+  await session.printSuccess(response, message);
+}
+
+export const LEADERSHIP_COMMANDS: readonly CliCommand[] = [
+  {
+    path: "ctl raft",
+    heading: "Building blocks",
+    summary: "The consensus group and its log; its leader need not be the primary",
+    examples: { "pgraft ctl raft transfer 2": "Make node 2 the Raft leader" },
+  },
+  ctlCommand({
+    path: "ctl raft transfer",
+    aliases: ["ctl transfer"],
+    summary: "Hand the leadership of the Raft group to another node",
+    examples: {
+      "pgraft ctl raft transfer": "Let the leader choose",
+      "pgraft ctl raft transfer 2": "Hand it to node 2",
+    },
+    args: { target: optionalArgument(TARGET_TYPE, "The new leader; by default the current leader chooses") },
+    run: ({ args }, session) =>
+      moveLeadership(session, "POST /v1/transfer", args.target === null ? {} : { target: args.target }),
+  }),
+  ctlCommand({
+    path: "ctl raft election",
+    aliases: ["ctl election", "ctl force-election"],
+    summary: "Start a Raft election on the contacted node",
+    examples: { "pgraft ctl --api 10.0.0.2:8008 raft election": "Make the node at 10.0.0.2 a candidate" },
+    run: (_call, session) => moveLeadership(session, "POST /v1/election", {}),
+  }),
+  ctlCommand({
+    path: "ctl raft snapshot",
+    aliases: ["ctl snapshot"],
+    summary: "Take a Raft snapshot on the contacted node",
+    examples: { "pgraft ctl raft snapshot": "Take one on this machine's node" },
+    run: async (_call, session) => {
+      const response = await session.client.call("POST /v1/snapshot");
+      await session.printSuccess(response, "A snapshot is being taken");
+    },
+  }),
+];

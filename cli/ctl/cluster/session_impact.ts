@@ -1,0 +1,82 @@
+/**
+ * Describes what a change of primary would do to client sessions and unlogged tables, for confirmation prompts.
+ *
+ * @module
+ */
+import { formatRoundedBytes, messageOf } from "../../../base/mod.ts";
+import type { ResponseFrom } from "../../../server/api/mod.ts";
+import type { CtlClient } from "../client.ts";
+import type { ConfirmFlags } from "../options.ts";
+import type { CtlSession } from "../session.ts";
+
+type RiskPage = ResponseFrom<"GET /v1/router/risks">;
+
+/**
+ * Counts the routers' sessions that would be moved and terminated. Set `keepsUnlogged` if the same primary resumes
+ * after a clean shutdown: its unlogged tables survive, so sessions that use them can be moved too.
+ */
+export async function sessionImpactLines(
+  { client }: CtlSession,
+  { keepsUnlogged } = { keepsUnlogged: false },
+): Promise<string[]> {
+  const { missing, ending, movable } = await client.call("POST /v1/router/survey");
+
+  let movedCount = movable;
+  let terminatedCount = 0;
+  const reasons: string[] = [];
+  for (const { reason, count, text } of ending) {
+    if (keepsUnlogged && reason === "unlogged") {
+      movedCount += count;
+    } else {
+      terminatedCount += count;
+      reasons.push(`  ${count} × a session that ${text}`);
+    }
+  }
+
+  return [
+    `Of the routers' sessions on the primary, ${movedCount} would move and ${terminatedCount} would end.`,
+    ...reasons,
+    ...missing.map(({ why }) => `Not counted: ${why}`),
+  ];
+}
+
+/**
+ * Warns of the unlogged tables that a change of primary would empty, and of the databases whose sessions cannot be
+ * moved. Skips the lookup if no prompt or dry run would show the result.
+ */
+export async function moveRiskLines({ client }: CtlSession, { yes, dryRun }: ConfirmFlags): Promise<string[]> {
+  if (yes && !dryRun) return [];
+  try {
+    return formatRisks(await fetchRisks(client));
+  } catch (error) {
+    // The list is advisory, so no failure to produce it may block a switchover.
+    return [`Unlogged relations are emptied, and could not be listed: ${messageOf(error)}`];
+  }
+}
+
+async function fetchRisks(client: CtlClient): Promise<RiskPage[]> {
+  const pages: RiskPage[] = [];
+  let from: string | null = "";
+  while (from !== null) {
+    const page: RiskPage = await client.call("GET /v1/router/risks", { from });
+    pages.push(page);
+    from = page.next ?? null;
+  }
+  return pages;
+}
+
+function formatRisks(pages: readonly RiskPage[]): string[] {
+  const lines: string[] = [];
+  const unlogged = pages.flatMap((page) => page.unlogged);
+  if (unlogged.length > 0) lines.push("These unlogged relations are emptied:");
+  for (const { database, relation, bytes, cache } of unlogged) {
+    lines.push(`  ${relation} in ${database}: ${formatRoundedBytes(bytes)}${cache ? ", a cache" : ""}`);
+  }
+  for (const { database, text } of pages.flatMap((page) => page.obstacles)) {
+    lines.push(`Every session of ${database} ends, because it ${text}.`);
+  }
+  for (const { database, why } of pages.flatMap((page) => page.unexamined)) {
+    lines.push(`${database} was not examined for unlogged relations: ${why}`);
+  }
+  return lines;
+}

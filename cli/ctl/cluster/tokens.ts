@@ -1,0 +1,110 @@
+/**
+ * `ctl token`: manages the bearer tokens with which callers authenticate to the API over TCP.
+ *
+ * @module
+ */
+import { isoTime } from "../../../base/mod.ts";
+import { RIGHTS } from "../../../server/platform/http/contract.ts";
+import type { TokenJson } from "../../../server/platform/http/schemas.ts";
+import type { CliCommand, Outcome } from "../../framework/command.ts";
+import { requiredArgument, requiredOption, valueOption } from "../../framework/options.ts";
+import { choiceType, DAY_MS, secondsType, textType } from "../../framework/value_types.ts";
+import { ctlCommand } from "../command.ts";
+import type { DraftBody } from "../request.ts";
+import type { CtlSession } from "../session.ts";
+import type { TableCell } from "../table.ts";
+
+const MIN_TOKEN_LIFE_MS = 1000;
+const MAX_TOKEN_LIFE_MS = 100 * 365 * DAY_MS;
+const TOKEN_COLUMNS = ["NAME", "RIGHT", "CREATED", "EXPIRES"];
+
+const TOKEN_NAME = requiredArgument(textType("NAME"), "The token's name: letters, digits, dots and hyphens");
+
+/** Formats when a token expires, in red if it is no longer valid. */
+function expiryCell(token: TokenJson): TableCell {
+  const expiry = isoTime(token.expires_at_ms);
+  if (expiry === null) return "never";
+  // A browser's token stays in the table after its revocation, so that its link can't be used again.
+  if (token.expires_at_ms === token.created_at_ms) return { text: "revoked", style: "red" };
+  const hasExpired = Date.parse(expiry) <= Date.now();
+  return hasExpired ? { text: `${expiry} (expired)`, style: "red" } : expiry;
+}
+
+async function listTokens(session: CtlSession): Outcome {
+  const body = await session.client.call("GET /v1/tokens");
+  const rows = body.tokens.map((token) => [
+    token.name,
+    token.prefix === "" ? token.right : `${token.right} ${JSON.stringify(token.prefix)}`,
+    isoTime(token.created_at_ms) ?? "-",
+    expiryCell(token),
+  ]);
+  await session.printTable(body, TOKEN_COLUMNS, rows);
+}
+
+export const TOKEN_COMMANDS: readonly CliCommand[] = [
+  {
+    path: "ctl token",
+    heading: "Access",
+    aliases: ["ctl tokens"],
+    summary: "Make, list and revoke tokens for callers over TCP",
+    examples: { "pgraft ctl token list": "List them" },
+  },
+  ctlCommand({
+    path: "ctl token create",
+    summary: "Create a token for calling the API over TCP",
+    about: [
+      "The token alone goes to standard output, this once: the cluster keeps its hash only. It is valid on " +
+      "every node, for --token-file here and as Authorization: Bearer elsewhere. Its name appears in the " +
+      "audit log and in the history of configuration.",
+      "The right to operate includes that to read, and the right to administer includes both. The right keys is for applications: it allows only keys and watches. The right to route is for pgraft router, and allows nothing else.",
+    ],
+    examples: {
+      "(umask 077; pgraft ctl token create deploy --right operate > deploy.token)":
+        "Put one into a file that nobody else can read",
+      "pgraft ctl token create grafana --right read --expires 90d": "Create a token that expires",
+    },
+    options: {
+      right: requiredOption(
+        choiceType("RIGHT", RIGHTS),
+        "What its bearer may do: read, operate, administer, keys, or route",
+      ),
+      prefix: valueOption(textType("TEXT"), "With the right keys, what every key must begin with"),
+      expires: valueOption(
+        secondsType("TIME", MIN_TOKEN_LIFE_MS, MAX_TOKEN_LIFE_MS),
+        "How long the token is valid, such as 90d; else until it is revoked",
+      ),
+    },
+    args: { name: TOKEN_NAME },
+    run: async ({ options: { right, prefix, expires }, args: { name } }, session) => {
+      const body: DraftBody<"POST /v1/tokens"> = { name, right };
+      if (prefix !== null) body.prefix = prefix;
+      if (expires !== null) body.expires_in_ms = expires;
+
+      const response = await session.client.call("POST /v1/tokens", { body }, "pgraft ctl token list");
+      await session.print(response, response.token);
+
+      const expiry = isoTime(response.expires_at_ms);
+      const until = expiry === null ? "until it is revoked" : `until ${expiry}`;
+      await session.note(`${name} may ${right === "keys" ? "use keys" : right} ${until}; the token is not shown again`);
+    },
+  }),
+  ctlCommand({
+    path: "ctl token list",
+    aliases: ["ctl token ls"],
+    summary: "List the tokens with their rights and expiry",
+    about: ["Tokens from api.token_file are not listed."],
+    examples: { "pgraft ctl token list": "List them" },
+    run: (_call, session) => listTokens(session),
+  }),
+  ctlCommand({
+    path: "ctl token revoke",
+    aliases: ["ctl token rm"],
+    summary: "Revoke a token on all nodes",
+    examples: { "pgraft ctl token revoke deploy": "Revoke the token named deploy" },
+    args: { name: TOKEN_NAME },
+    run: async ({ args: { name } }, session) => {
+      const body = await session.client.call("DELETE /v1/tokens/:name", { name });
+      await session.printSuccess(body, `The token ${name} is revoked`);
+    },
+  }),
+];

@@ -1,0 +1,98 @@
+/**
+ * The commands that control automatic failover and synchronous replication.
+ *
+ * @module
+ */
+import { ASYNCHRONOUS_DETAIL } from "../../../server/ha/messages/asynchronous_mode.ts";
+import { CLUSTER_SETTINGS } from "../../../server/platform/config/settings.ts";
+import type { CliCommand, Outcome } from "../../framework/command.ts";
+import { optionalArgument, requiredArgument } from "../../framework/options.ts";
+import { choiceType, textType } from "../../framework/value_types.ts";
+import { ctlCommand } from "../command.ts";
+import { ALWAYS_WAIT_OPTION } from "../options.ts";
+import { type CtlSession, currentAuthor } from "../session.ts";
+import { submitConfigChange } from "./changes.ts";
+
+const MODES = ["quorum", "strict", "off", "sync", "async"] as const;
+
+/** Translates ramctrl's names for the modes. */
+function canonicalMode(name: typeof MODES[number]): "quorum" | "strict" | "off" {
+  if (name === "sync") return "quorum";
+  if (name === "async") return "off";
+  return name;
+}
+
+async function pauseOrResume(session: CtlSession, action: "pause" | "resume"): Outcome {
+  const response = await session.client.call(`POST /v1/${action}`);
+  const text = action === "pause"
+    ? "Paused: a primary that is lost is not replaced until pgraft ctl resume"
+    : "Resumed";
+  await session.printSuccess(response, text);
+}
+
+async function showMode(session: CtlSession): Outcome {
+  const { mode } = await session.client.call("GET /v1/explain");
+  await session.print({ mode }, mode);
+}
+
+export const FAILOVER_SETTING_COMMANDS: readonly CliCommand[] = [
+  ctlCommand({
+    path: "ctl pause",
+    heading: "Failover",
+    summary: "Suspend failover: replace no primary, change no rule",
+    about: [
+      "A primary that is lost meanwhile is not replaced, and commits keep waiting for the same standbys. " +
+      "Switchover and failover by command still work; standbys are still kept streaming.",
+    ],
+    examples: { "pgraft ctl pause": "Before work on the machines" },
+    options: { wait: ALWAYS_WAIT_OPTION },
+    run: (_call, session) => pauseOrResume(session, "pause"),
+  }),
+  ctlCommand({
+    path: "ctl resume",
+    heading: "Failover",
+    summary: "Resume automatic failover after a pause",
+    examples: { "pgraft ctl resume": "After work on the machines" },
+    options: { wait: ALWAYS_WAIT_OPTION },
+    run: (_call, session) => pauseOrResume(session, "resume"),
+  }),
+  ctlCommand({
+    path: "ctl replication mode",
+    aliases: ["ctl mode", "ctl replication set-mode", "ctl set replication-mode"],
+    summary: "Show or set how many standbys must flush a commit before it is acknowledged",
+    about: [
+      [
+        "quorum  Half of the other members with PostgreSQL, rounded so that the primary and they are",
+        "        a majority. Of two, one may go on alone when the other is lost; it is then degraded",
+        "strict  Like quorum, but commits wait if no standby is available",
+        "off     Asynchronous: if the primary's machine is lost, failover is manual and may lose commits",
+      ].join("\n"),
+      "The synchronous_mode of the configuration files applies only at bootstrap. A change is a version " +
+      "of the configuration (pgraft ctl config history).",
+    ],
+    examples: {
+      "pgraft ctl replication mode": "Show it",
+      "pgraft ctl replication mode strict": "Block commits while no standby is available",
+    },
+    args: { mode: optionalArgument(choiceType("MODE", MODES), "quorum (or sync), strict, or off (or async)") },
+    run: async ({ args: { mode: word } }, session) => {
+      if (word === null) return await showMode(session);
+      const mode = canonicalMode(word);
+      const response = await session.client.call("PUT /v1/synchronous-mode", {
+        body: { mode, author: currentAuthor(session) },
+      });
+      await session.printSuccess(response, `The mode is ${mode}`);
+      if (mode === "off") await session.note(ASYNCHRONOUS_DETAIL);
+    },
+  }),
+  ctlCommand({
+    path: "ctl replication set-lag",
+    instead: "ctl config set maximum_lag_on_failover=SIZE",
+    aliases: ["ctl set lag-threshold"],
+    summary: "Set how much WAL failover --allow-data-loss may lose in mode off",
+    examples: { "pgraft ctl replication set-lag 16MB": "Lose at most about 16 MB in a failover" },
+    args: { size: requiredArgument(textType("SIZE"), "Bytes, or a size with a unit") },
+    run: ({ args: { size } }, session) =>
+      submitConfigChange(session, "POST /v1/config", { cluster: { [CLUSTER_SETTINGS.maximumLagBytes.key]: size } }),
+  }),
+];

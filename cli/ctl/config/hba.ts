@@ -1,0 +1,97 @@
+/**
+ * `ctl hba`: the named pg_hba rules. They are part of the cluster-wide configuration, and their order matters.
+ *
+ * @module
+ */
+import { didYouMean, findNearestWord } from "../../../base/mod.ts";
+import { hidesRule, parseHba } from "../../../pg/protocol/mod.ts";
+import type { ConfigJson } from "../../../server/ha/schemas.ts";
+import type { CliCommand } from "../../framework/command.ts";
+import { commandFailure } from "../../framework/failure.ts";
+import { requiredArgument, valueOption } from "../../framework/options.ts";
+import { quoteInput } from "../../framework/text.ts";
+import { textType } from "../../framework/value_types.ts";
+import { ctlCommand } from "../command.ts";
+import { CONFIRM_OPTIONS } from "../options.ts";
+import { fetchConfig, HIDDEN_VALUE, submitConfigChange } from "./changes.ts";
+
+const NAME_ARGUMENT = requiredArgument(textType("NAME"), "The rule's name");
+
+/** Returns the index of a rule, or throws with the most similar name. */
+function positionOf(rules: ConfigJson["hba"], name: string): number {
+  const index = rules.findIndex((rule) => rule.name === name);
+  if (index >= 0) return index;
+  const names = rules.map((rule) => rule.name);
+  const hint = didYouMean(findNearestWord(name, names));
+  throw commandFailure(`There is no rule ${quoteInput(name)}${hint}; pgraft ctl hba list shows them`);
+}
+
+/** Finds an earlier rule that matches all clients of `text`. PostgreSQL uses the first match, so `text` would be dead. */
+function findShadowingRule(earlier: ConfigJson["hba"], text: string): ConfigJson["hba"][number] | undefined {
+  const [added] = parseHba(text);
+  if (!added) return undefined;
+  return earlier.find(({ rule }) => parseHba(rule ?? "").some((parsed) => hidesRule(parsed, added)));
+}
+
+export const HBA_COMMANDS: readonly CliCommand[] = [
+  {
+    path: "ctl hba",
+    heading: "Change settings",
+    summary: "Who may log in: the pg_hba rules of all members",
+    examples: { "pgraft ctl hba list": "List the rules" },
+  },
+  ctlCommand({
+    path: "ctl hba list",
+    summary: "List the rules in order; the first that matches decides",
+    examples: { "pgraft ctl hba list": "List them" },
+    run: async (_call, session) => {
+      const { hba: rules } = await fetchConfig(session, null);
+      const rows = rules.map(({ name, rule }) => [name, rule ?? HIDDEN_VALUE]);
+      await session.printTable({ rules }, ["NAME", "RULE"], rows);
+    },
+  }),
+  ctlCommand({
+    path: "ctl hba add",
+    summary: "Add a rule on all nodes, after PostgreSQL has checked it",
+    examples: { "pgraft ctl hba add office 'host shop app 10.0.0.0/8 scram-sha-256'": "Add a rule at the end" },
+    options: { before: valueOption(textType("NAME"), "Put it before this rule") },
+    args: { name: NAME_ARGUMENT, rule: requiredArgument(textType("RULE"), "A line of pg_hba.conf, in quotes") },
+    run: async ({ options: { before }, args: { name, rule } }, session) => {
+      const config = await fetchConfig(session, null);
+      const rules = config.hba;
+      if (rules.some((other) => other.name === name)) {
+        throw commandFailure(`The rule ${quoteInput(name)} exists; pgraft ctl config edit changes it`);
+      }
+
+      const earlier = before === null ? rules : rules.slice(0, positionOf(rules, before));
+      const body = { hba: { [name]: rule }, hba_order: [...earlier.map((other) => other.name), name] };
+      const outcome = await submitConfigChange(session, "POST /v1/config", body, { expect: config.version });
+
+      const first = findShadowingRule(earlier, rule);
+      if (first) {
+        await session.note(
+          `The rule ${name} never applies, because ${first.name} comes first and matches all its clients. ` +
+            `Narrow ${first.name}, or remove ${name} and add it again with --before ${first.name}`,
+        );
+      }
+      return outcome;
+    },
+  }),
+  ctlCommand({
+    path: "ctl hba remove",
+    summary: "Remove a rule on all nodes; open sessions stay",
+    examples: { "pgraft ctl hba remove office": "Show the rule, ask, and remove it" },
+    options: CONFIRM_OPTIONS,
+    args: { name: NAME_ARGUMENT },
+    run: async ({ options, args: { name } }, session) => {
+      const config = await fetchConfig(session, null);
+      const rules = config.hba;
+      const removed = rules[positionOf(rules, name)];
+      const line = `This rule would no longer apply to new sessions: ${removed?.rule ?? HIDDEN_VALUE}`;
+      if (!await session.mayProceed(options, [line])) return;
+      return await submitConfigChange(session, "POST /v1/config", { hba: { [name]: null } }, {
+        expect: config.version,
+      });
+    },
+  }),
+];

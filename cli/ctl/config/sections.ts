@@ -1,0 +1,70 @@
+/**
+ * Converts the cluster-wide configuration to and from the sections of pgraft.conf, for exporting and editing it.
+ *
+ * @module
+ */
+import type { ConfigJson } from "../../../server/ha/schemas.ts";
+import { parseIni, quoteIniValue } from "../../../server/platform/config/ini.ts";
+import { hbaAsSettings, keyOfSetting } from "../../../server/platform/config/setting_names.ts";
+import { isClusterSetting, SHARED_SETTINGS } from "../../../server/platform/config/shared_settings.ts";
+import { commandFailure, usageFailure } from "../../framework/failure.ts";
+
+const CLUSTER = "cluster";
+const PARAMETERS = "postgresql.parameters";
+const HBA = "postgresql.hba";
+
+/** Formats one section. A null value is one that the API hides from this caller, and an export must not omit it. */
+function formatSection(name: string, entries: readonly (readonly [string, string | null])[]): string[] {
+  return [
+    `[${name}]`,
+    ...entries.map(([key, value]) => {
+      if (value !== null) return `${key} = ${quoteIniValue(value)}`;
+      throw commandFailure(
+        "Only an administrator can export the configuration: use the node's socket or another token",
+      );
+    }),
+  ];
+}
+
+/** Formats the cluster's configuration as sections of pgraft.conf. */
+export function formatConfigSections(config: ConfigJson): string {
+  const bySection = Map.groupBy(
+    Object.entries(config.cluster),
+    ([name]) => SHARED_SETTINGS.get(name)?.section ?? CLUSTER,
+  );
+  const lines: string[] = [];
+  for (const [section, entries] of bySection) {
+    lines.push(...formatSection(section, entries.map(([name, text]) => [keyOfSetting(name), text])));
+  }
+  lines.push(...formatSection(PARAMETERS, Object.entries(config.parameters)));
+  lines.push(...formatSection(HBA, config.hba.map(({ name, rule }) => [name, rule])));
+  return lines.join("\n");
+}
+
+/**
+ * Parses the format of {@linkcode formatConfigSections} into settings by name.
+ *
+ * @throws {CommandFailure} With every line that is wrong.
+ */
+export function parseConfigSections(text: string): Map<string, string> {
+  const { entries, errors } = parseIni(text);
+  const nameOf = ({ section, key }: typeof entries[number]): string =>
+    (section === CLUSTER || section === PARAMETERS ? key : `${section}.${key}`).toLowerCase();
+
+  const problems = errors.map(({ line, message }) => `Line ${line}: ${message}`);
+  for (const entry of entries) {
+    if (entry.section === PARAMETERS || entry.section === HBA || isClusterSetting(nameOf(entry))) continue;
+    problems.push(`Line ${entry.line}: ${entry.key} belongs in [${PARAMETERS}], [${HBA}], or a node's own file`);
+  }
+  // An empty file is more likely an accident than the wish to remove every rule.
+  if (entries.length === 0) problems.push("It holds no setting");
+  if (problems.length > 0) {
+    throw usageFailure("The new configuration can't be read, and nothing was changed", ...problems);
+  }
+
+  const rules = entries.filter(({ section }) => section === HBA).map(({ key, value }) => ({ name: key, rule: value }));
+  return new Map([
+    ...entries.filter(({ section }) => section !== HBA).map((entry) => [nameOf(entry), entry.value] as const),
+    ...Object.entries(hbaAsSettings(rules)),
+  ]);
+}

@@ -1,0 +1,97 @@
+/**
+ * `ctl nodes tags`. Tags restrict what a database node is used for, such as promotion or read-only sessions.
+ *
+ * @module
+ */
+import type { MemberJson } from "../../../server/ha/schemas.ts";
+import { BOOLEAN_TYPE } from "../../../server/platform/config/sections/value_types.ts";
+import type { CliCommand, Outcome } from "../../framework/command.ts";
+import { type CommandFailure, usageFailure } from "../../framework/failure.ts";
+import { restArguments } from "../../framework/options.ts";
+import { quoteInput } from "../../framework/text.ts";
+import { ctlCommand } from "../command.ts";
+import { notADatabaseNode } from "../members.ts";
+import { NODE_ARGUMENT, NODE_TYPE, type NodeName, resolveNodeNames } from "../node_names.ts";
+import { ALLOW_DOWNTIME_OPTION } from "../options.ts";
+import type { CtlSession } from "../session.ts";
+
+const CASCADE = "cascade_from";
+const PRIORITY = "failover_priority";
+const MAX_PRIORITY = 1000;
+
+const BOOLEAN_TAGS: ReadonlySet<string> = new Set(["nofailover", "noloadbalance", "nosync", "clonefrom"]);
+
+function invalidTag(text: string): CommandFailure {
+  return usageFailure(
+    `${quoteInput(text)} is not a valid tag; write KEY=VALUE`,
+    `${[...BOOLEAN_TAGS].join(", ")}: true or false`,
+    `${PRIORITY}: 0 to ${MAX_PRIORITY}`,
+    `${CASCADE}: the number or name of a node, or none`,
+  );
+}
+
+/** Parses `KEY=VALUE` into an object entry. A key without a value means true. */
+function parseTag(text: string): readonly [string, boolean | number | NodeName | null] {
+  const [key = "", value = "true", ...excess] = text.split("=");
+  if (excess.length > 0) throw invalidTag(text);
+
+  const flag = BOOLEAN_TYPE.parse(value);
+  if (BOOLEAN_TAGS.has(key) && flag.ok) return [key, flag.value];
+
+  const isPriority = key === PRIORITY && /^\d{1,4}$/.test(value) && Number(value) <= MAX_PRIORITY;
+  if (isPriority) return [key, Number(value)];
+
+  if (key === CASCADE) {
+    if (value === "none") return [key, null];
+    const node = NODE_TYPE.parse(value);
+    if (node.ok) return [key, node.value];
+  }
+  throw invalidTag(text);
+}
+
+function tagsText(session: CtlSession, node: number, tags: MemberJson["tags"]): string {
+  const assignments = Object.entries(tags).map(([key, value]) => `${key}=${value ?? "none"}`);
+  return `${session.nameOf(node)}: ${assignments.join(" ")}`;
+}
+
+async function showTags(session: CtlSession, node: number): Outcome {
+  const cluster = await session.client.cluster();
+  const member = cluster.members.find((candidate) => candidate.id === node);
+  const tags = member?.tags ?? {};
+  if (Object.keys(tags).length === 0) throw notADatabaseNode(node);
+  await session.print({ id: node, tags }, tagsText(session, node, tags));
+}
+
+export const TAGS_COMMAND: CliCommand = ctlCommand({
+  path: "ctl nodes tags",
+  aliases: ["ctl tags"],
+  summary: "Show or set what a node with PostgreSQL may be used for",
+  about: [
+    [
+      "nofailover         Is never promoted, but still confirms commits and serves WAL",
+      "noloadbalance      Gets no readers from the routers",
+      "nosync             Is never a synchronous standby",
+      "clonefrom          While it streams, others copy from it rather than from the primary",
+      "cascade_from       The standby to stream from; the node is then not a synchronous standby",
+      "failover_priority  0 to 1000, default 100: among nodes with the same data the highest wins",
+    ].join("\n"),
+    "Tags that are not named stay as they are.",
+  ],
+  examples: {
+    "pgraft ctl nodes tags 3": "Show the tags of node 3",
+    "pgraft ctl nodes tags 3 nofailover=true": "Node 3 shall never be the primary",
+    "pgraft ctl nodes tags 2 failover_priority=200 clonefrom=false": "Prefer node 2, and copy from others",
+  },
+  options: { allowDowntime: ALLOW_DOWNTIME_OPTION },
+  args: { node: NODE_ARGUMENT, tags: restArguments("KEY=VALUE", "Tags to set; else they are shown") },
+  run: async ({ options, args: { node, tags } }, session) => {
+    if (tags.length === 0) return await showTags(session, node);
+
+    const body = await resolveNodeNames(session.client, Object.fromEntries(tags.map(parseTag)));
+    const response = await session.client.call("PUT /v1/nodes/:id/tags", {
+      id: node,
+      body: options.allowDowntime ? { ...body, allow_downtime: true } : body,
+    });
+    await session.printSuccess(response, tagsText(session, node, response.tags));
+  },
+});

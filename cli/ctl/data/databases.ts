@@ -1,0 +1,63 @@
+/**
+ * `ctl database`: creates, lists and drops databases. The contacted node runs the statements on the primary.
+ *
+ * @module
+ */
+import type { CliCommand } from "../../framework/command.ts";
+import { flagOption, valueOption } from "../../framework/options.ts";
+import { escapeLine } from "../../framework/text.ts";
+import { textType } from "../../framework/value_types.ts";
+import { ctlCommand } from "../command.ts";
+import { waitTimeoutOption } from "../options.ts";
+import { confirmAndDrop, DROP_OPTIONS, OBJECT_NAME_ARGUMENT } from "./objects.ts";
+
+const CREATE_DATABASE: CliCommand = ctlCommand({
+  path: "ctl database create",
+  summary: "Create a database",
+  examples: { "pgraft ctl database create shop --owner app": "Create shop for the user app" },
+  options: {
+    owner: valueOption(textType("USER"), "Its owner; by default the superuser"),
+    timeout: waitTimeoutOption(1),
+  },
+  args: { name: OBJECT_NAME_ARGUMENT },
+  run: async ({ options: { owner }, args: { name } }, session) => {
+    const response = await session.client.call(
+      "POST /v1/databases",
+      { body: owner === null ? { name } : { name, owner } },
+      "pgraft ctl database list",
+    );
+    await session.printSuccess(response, escapeLine(`The database ${name} is created`));
+  },
+});
+
+export const DATABASE_COMMANDS: readonly CliCommand[] = [
+  {
+    path: "ctl database",
+    heading: "Use the database",
+    summary: "Create, list and drop databases",
+    examples: CREATE_DATABASE.examples,
+  },
+  CREATE_DATABASE,
+  ctlCommand({
+    path: "ctl database drop",
+    summary: "Drop a database with all its data",
+    examples: { "pgraft ctl database drop shop --dry-run": "See what would go" },
+    options: { endSessions: flagOption("End its sessions, instead of refusing while there are any"), ...DROP_OPTIONS },
+    args: { name: OBJECT_NAME_ARGUMENT },
+    run: ({ options, args: { name } }, session) =>
+      confirmAndDrop(session, options, { kind: "database", name, end_sessions: options.endSessions }),
+  }),
+  ctlCommand({
+    path: "ctl database list",
+    summary: "List the databases, with their sessions on the primary",
+    examples: { "pgraft ctl database list": "See who owns which" },
+    run: async (_call, session) => {
+      const body = await session.client.call("GET /v1/databases");
+      const rows = body.databases.map((database) => {
+        const { name, owner, encoding, collation, sessions } = database;
+        return [name, owner, encoding, collation, String(sessions)];
+      });
+      await session.printTable(body, ["DATABASE", "OWNER", "ENCODING", "COLLATION", "SESSIONS"], rows);
+    },
+  }),
+];

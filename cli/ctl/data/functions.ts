@@ -1,0 +1,103 @@
+/**
+ * `ctl functions`: installs pgraft's SQL functions in a database, as an extension or as plain SQL.
+ *
+ * @module
+ */
+import { resolve } from "node:path";
+import { resolveTrustedPath, ROOT_ONLY } from "../../../server/platform/os/root_files.ts";
+import type { ExtensionJson } from "../../../server/sql/schemas.ts";
+import { type CliCommand, defineCommand } from "../../framework/command.ts";
+import { commandFailure } from "../../framework/failure.ts";
+import { optionWithDefault, requiredArgument } from "../../framework/options.ts";
+import { FILE_TYPE, valueType } from "../../framework/value_types.ts";
+import { ctlCommand } from "../command.ts";
+
+const DATABASE_TYPE = valueType("DATABASE", "the name of a database", (text) => text || null);
+
+const ACTIONS: ReadonlyMap<string, string> = new Map([
+  ["created", "was made"],
+  ["current", "is there already"],
+  ["newer", "is there, of a later version than this node's"],
+  ["standby", "is made on the primary only; this node is a standby"],
+]);
+
+function describeInstall(response: ExtensionJson): string {
+  const { files, action } = response;
+  const where = files.directory;
+  const filesLine = files.kind === "not_writable"
+    ? `The node may not put its files into ${where}; as root run there: pgraft ctl functions files ${where}`
+    : `Its files are in ${where}`;
+  const version = response.version === null ? "" : ` ${response.version}`;
+  const form = response.form === "plain" ? " as plain SQL" : "";
+  const done = ACTIONS.get(action) ?? action;
+  return `The extension pgraft${version} ${done}${form} in the database ${response.database}\n${filesLine}`;
+}
+
+/**
+ * Keeps root from writing into a directory that other users can change. Its owner could replace a new file with a
+ * symlink, and root would then chmod the link's target.
+ */
+async function refuseOthersDirectory(directory: string): Promise<void> {
+  if (Deno.uid() !== 0) return;
+  const resolved = await resolveTrustedPath(resolve(directory), ROOT_ONLY);
+  if (resolved.kind !== "others") return;
+  throw commandFailure(
+    `The files can't be put into ${directory}: users other than root can change ${resolved.path}; ` +
+      "run this as the directory's owner, or let only root write there",
+  );
+}
+
+export const FUNCTIONS_COMMANDS: readonly CliCommand[] = [
+  {
+    path: "ctl functions",
+    heading: "Administer",
+    summary: "The SQL functions of pgraft in a database",
+    examples: { "pgraft ctl functions install --database app": "Install the functions in the database app" },
+  },
+  ctlCommand({
+    path: "ctl functions install",
+    summary: "Install the extension's files, and create the extension",
+    about: [
+      "Ask the node of the primary. A standby puts only the files in place. Where the server's " +
+      "extension directory can't be written, the functions are made as plain SQL.",
+    ],
+    examples: {
+      "pgraft ctl functions install": "Create the extension in the database postgres",
+      "pgraft ctl functions install --database app": "Create the extension in the database app",
+    },
+    options: { database: optionWithDefault(DATABASE_TYPE, "postgres", "The database to install into") },
+    run: async ({ options }, session) => {
+      const response = await session.client.call("POST /v1/functions", { body: { database: options.database } });
+      await session.printSuccess(response, describeInstall(response));
+    },
+  }),
+  defineCommand({
+    path: "ctl functions files",
+    summary: "Put the extension's files where PostgreSQL looks for them",
+    about: [
+      "Run it as root on each machine with PostgreSQL: a node runs as the database's user, who may not write " +
+      "there. Without them a node makes the functions as plain SQL. This command contacts no node.",
+    ],
+    examples: {
+      'pgraft ctl functions files "$(pg_config --sharedir)/extension"': "Put them where the installed server looks",
+    },
+    args: { directory: requiredArgument(FILE_TYPE, "Where the server's extensions are") },
+    run: async ({ args: { directory } }, { io }) => {
+      await refuseOthersDirectory(directory);
+      // Imported lazily, so that other commands start faster.
+      const { writeExtensionFiles } = await import("../../../server/sql/extension.ts");
+      const done = await writeExtensionFiles(directory);
+      if (done.kind === "not_writable") throw commandFailure(`The files can't be put into ${directory}: ${done.why}`);
+      await io.out(`The files of the extension in ${directory} are of version ${done.version}\n`);
+    },
+  }),
+  defineCommand({
+    path: "ctl functions sql",
+    summary: "Print the functions as plain SQL, to be run by a superuser",
+    examples: { "pgraft ctl functions sql | psql -1 -d app": "Create the functions without contacting a node" },
+    run: async (_call, { io }) => {
+      const { plainSql } = await import("../../../pg/sql/script.ts");
+      await io.out(plainSql());
+    },
+  }),
+];

@@ -1,0 +1,144 @@
+/**
+ * `ctl user`: manages PostgreSQL's login roles. Passwords are hashed here, so the API sees only SCRAM verifiers.
+ *
+ * @module
+ */
+import { randomHex } from "../../../base/mod.ts";
+import type { BodyFor } from "../../../server/api/mod.ts";
+import type { CliCommand } from "../../framework/command.ts";
+import { commandFailure, usageFailure } from "../../framework/failure.ts";
+import { readExactText } from "../../framework/input.ts";
+import { flagOption, valueOption, type Values } from "../../framework/options.ts";
+import { promptForPassword } from "../../framework/prompt.ts";
+import { escapeLine } from "../../framework/text.ts";
+import { FILE_TYPE } from "../../framework/value_types.ts";
+import { ctlCommand } from "../command.ts";
+import { CONFIRM_OPTIONS, waitTimeoutOption } from "../options.ts";
+import type { CtlSession } from "../session.ts";
+import { formatCell } from "../table.ts";
+import { confirmAndDrop, DROP_OPTIONS, OBJECT_NAME_ARGUMENT } from "./objects.ts";
+
+const PASSWORD_BYTES = 18;
+/** Control characters, and those that clients replace or drop before they hash a password (SASLprep). */
+const SASLPREP_UNSAFE = /\p{Cc}|(?! )\p{Z}|\p{Default_Ignorable_Code_Point}|\u1806/u;
+
+const PASSWORD_OPTIONS = {
+  password: flagOption("Ask for the password", { short: "W" }),
+  passwordFile: valueOption(FILE_TYPE, "Read the password from this file; - for standard input"),
+  timeout: waitTimeoutOption(1),
+};
+const ABOUT_PASSWORD = [
+  "By default a random password is made and printed, once. Only its SCRAM verifier leaves this machine.",
+];
+
+/** Reads the password from a file or the terminal. Returns null if the user wants a generated one. */
+async function readPassword(
+  { io }: CtlSession,
+  { password, passwordFile }: Values<typeof PASSWORD_OPTIONS>,
+): Promise<string | null> {
+  if (passwordFile !== null) return (await readExactText(io, passwordFile)).replace(/\r?\n$/, "");
+  if (!password) return null;
+  const typed = await promptForPassword(io, "New password");
+  if (typed === await promptForPassword(io, "Again")) return typed;
+  throw commandFailure("The two passwords differ; nothing was changed");
+}
+
+/** Rejects a password that clients would normalize before hashing, because it would not match its verifier. */
+export function requireUsablePassword(password: string, user: string): void {
+  if (password !== "" && !SASLPREP_UNSAFE.test(password) && password === password.normalize("NFKC")) return;
+  throw usageFailure(
+    `The password of ${user} is empty, or has characters that clients treat differently; choose another`,
+  );
+}
+
+/**
+ * Creates a user or changes its password. A generated password is printed, because it cannot be recovered later.
+ */
+async function sendWithPassword(
+  session: CtlSession,
+  options: Values<typeof PASSWORD_OPTIONS>,
+  route: "POST /v1/users" | "POST /v1/users/password",
+  fields: Omit<BodyFor<"POST /v1/users">, "verifier">,
+): Promise<void> {
+  const supplied = await readPassword(session, options);
+  const password = supplied ?? randomHex(PASSWORD_BYTES);
+  requireUsablePassword(password, fields.name);
+
+  // Imported lazily, so that other commands start faster.
+  const { createScramVerifier } = await import("../../../pg/protocol/scram.ts");
+  const response = await session.client.call(
+    route,
+    { body: { ...fields, verifier: createScramVerifier(password) } },
+    "pgraft ctl user list, and set the password again",
+  );
+
+  if (supplied !== null) {
+    return await session.printSuccess(response, escapeLine(`The user ${response.name} has that password`));
+  }
+  await session.print({ ...response, password }, password);
+  await session.note(`That is the password of ${response.name}; it is not shown again`);
+}
+
+const CREATE_USER: CliCommand = ctlCommand({
+  path: "ctl user create",
+  aliases: ["ctl user add"],
+  summary: "Create a user with a password",
+  about: ABOUT_PASSWORD,
+  examples: { "pgraft ctl user create app": "Create app, and print its password" },
+  options: {
+    superuser: flagOption("It may do everything"),
+    createdb: flagOption("It may create databases"),
+    ...PASSWORD_OPTIONS,
+  },
+  args: { name: OBJECT_NAME_ARGUMENT },
+  run: async ({ options, args: { name } }, session) => {
+    const { superuser, createdb } = options;
+    await sendWithPassword(session, options, "POST /v1/users", { name, superuser, createdb });
+    await session.note("It can log in where a rule of pgraft ctl hba list admits it");
+  },
+});
+
+export const USER_COMMANDS: readonly CliCommand[] = [
+  {
+    path: "ctl user",
+    heading: "Use the database",
+    summary: "Create, list and drop PostgreSQL's users, and set their passwords",
+    examples: CREATE_USER.examples,
+  },
+  CREATE_USER,
+  ctlCommand({
+    path: "ctl user password",
+    summary: "Give a user a new password",
+    about: ABOUT_PASSWORD,
+    examples: { "pgraft ctl user password postgres --password": "Type the superuser's new password" },
+    options: { ...PASSWORD_OPTIONS, ...CONFIRM_OPTIONS },
+    args: { name: OBJECT_NAME_ARGUMENT },
+    run: async ({ options, args: { name } }, session) => {
+      if (await session.mayProceed(options, [`New sessions of ${name} can't log in with the old password.`])) {
+        await sendWithPassword(session, options, "POST /v1/users/password", { name });
+      }
+    },
+  }),
+  ctlCommand({
+    path: "ctl user list",
+    summary: "List the roles that may log in",
+    examples: { "pgraft ctl user list": "See who is a superuser" },
+    run: async (_call, session) => {
+      const body = await session.client.call("GET /v1/users");
+      const rows = body.users.map((user) => [
+        user.name,
+        ...[user.superuser, user.createdb, user.has_password].map((flag) => flag ? "yes" : "no"),
+        formatCell(user.member_of.join(", ")),
+      ]);
+      await session.printTable(body, ["USER", "SUPERUSER", "CREATEDB", "PASSWORD", "MEMBER OF"], rows);
+    },
+  }),
+  ctlCommand({
+    path: "ctl user drop",
+    summary: "Drop a user that owns nothing, and end its sessions",
+    examples: { "pgraft ctl user drop ann": "Say what would go, ask, and drop ann" },
+    options: DROP_OPTIONS,
+    args: { name: OBJECT_NAME_ARGUMENT },
+    run: ({ options, args: { name } }, session) => confirmAndDrop(session, options, { kind: "user", name }),
+  }),
+];

@@ -1,0 +1,66 @@
+/**
+ * Follows a stream of server-sent events, and reconnects when a node fails.
+ *
+ * @module
+ */
+import { pause, readEvents, type StreamEvent, systemClock, Watchdog } from "../../base/mod.ts";
+import type { Outcome } from "../framework/command.ts";
+import { EXIT } from "../framework/failure.ts";
+import { ApiFailure } from "./api_failure.ts";
+import type { CtlSession } from "./session.ts";
+
+/** A stream without data for this long counts as broken. Nodes send a keep-alive every 5 s. */
+const IDLE_TIMEOUT_MS = 15_000;
+const RECONNECT_PAUSE_MS = 100;
+
+/**
+ * Follows an event stream until Ctrl-C, or to its end if it is `once`. If it breaks, tries for up to --timeout to
+ * reconnect to any node, and resumes after the last event.
+ */
+export async function followEventStream(
+  session: CtlSession,
+  path: string,
+  onEvent: (event: StreamEvent) => Promise<void>,
+  { once } = { once: false },
+): Outcome {
+  const { client, signal, timeoutMs } = session;
+  // A failure of the first connection is reported at once.
+  let retryUntilMs = 0;
+  let headers = {};
+  while (!signal.aborted) {
+    const body = await client.stream(path, headers).catch((error) => {
+      const isFinal = error instanceof ApiFailure || performance.now() >= retryUntilMs;
+      if (isFinal && !signal.aborted) throw error;
+      return null;
+    });
+    if (body !== null) {
+      for await (const event of readUntilDisconnect(body, signal)) {
+        await onEvent(event);
+        if (event.id !== null) headers = { "last-event-id": event.id };
+      }
+      if (once) return;
+      if (signal.aborted) break;
+      retryUntilMs = performance.now() + timeoutMs;
+      await session.note("The stream ended; opening it again");
+    }
+    await pause(systemClock(), RECONNECT_PAUSE_MS, signal);
+  }
+  return EXIT.interrupted;
+}
+
+/** Yields events until the stream ends, breaks or is idle for too long. */
+async function* readUntilDisconnect(body: ReadableStream, signal: AbortSignal): AsyncGenerator<StreamEvent> {
+  using watchdog = new Watchdog(systemClock(), signal);
+  watchdog.arm(IDLE_TIMEOUT_MS);
+  const watched = new TransformStream({
+    transform: (chunk, controller) => {
+      watchdog.arm(IDLE_TIMEOUT_MS);
+      controller.enqueue(chunk);
+    },
+  });
+  try {
+    yield* readEvents(body.pipeThrough(watched), watchdog);
+  } catch {
+    // A reset, the watchdog and unreadable data all have the same remedy: the caller reports the end and reconnects.
+  }
+}

@@ -1,0 +1,63 @@
+/**
+ * Waits for a long operation, such as a backup or a rolling restart. The cluster runs the operation and `ctl` only
+ * polls it, so neither a timeout nor Ctrl-C cancels it.
+ *
+ * @module
+ */
+import { pollUntil, systemClock } from "../../base/mod.ts";
+import { CommandFailure, EXIT } from "../framework/failure.ts";
+import type { CtlSession } from "./session.ts";
+import { formatElapsed } from "./table.ts";
+
+const POLL_MS = 200;
+
+/** The state of an operation. `text` is printed whenever it changes. */
+type Progress<T> =
+  | { readonly state: "running"; readonly text?: string }
+  | { readonly state: "done"; readonly text?: string; readonly result: T };
+
+/** A long-running operation of the cluster that ctl watches. */
+interface ClusterOperation<T> {
+  /** Such as `Job 7`. */
+  readonly name: string;
+  /** Tells the user how to check on the operation later. */
+  readonly hint: string;
+  readonly poll: () => Promise<Progress<T>>;
+}
+
+/**
+ * Waits for work in the cluster. Prints each change of its state, and at the end how long it took.
+ *
+ * @throws {CommandFailure} If ctl stops watching first. The message says that the work continues.
+ */
+export async function followOperation<T>(session: CtlSession, { name, hint, poll }: ClusterOperation<T>): Promise<T> {
+  const { signal, timeoutMs } = session;
+  const clock = systemClock();
+  const startedMs = clock.nowMs();
+
+  let lastText = "";
+  async function pollAndPrint(): Promise<{ readonly result: T } | null> {
+    const progress = await poll().catch((error): Progress<T> => {
+      if (!(error instanceof CommandFailure) || error.exitCode !== EXIT.noLeader) throw error;
+      return { state: "running", text: "Waiting for a leader" };
+    });
+    const { text = "" } = progress;
+    if (text !== lastText && text !== "") await session.note(text);
+    lastText = text;
+    return progress.state === "done" ? progress : null;
+  }
+
+  const done = await pollUntil(pollAndPrint, { clock, timeoutMs, everyMs: POLL_MS, signal }).catch((error) => {
+    if (signal.aborted) return null;
+    if (!(error instanceof CommandFailure)) throw error;
+    throw new CommandFailure(`${name} may go on, but can't be watched: ${error.message}`, EXIT.unknown, [hint]);
+  });
+  if (done === null) {
+    throw signal.aborted
+      ? new CommandFailure(`Interrupted. ${name} goes on`, EXIT.interrupted, [hint])
+      : new CommandFailure(`${name} has not finished in time; it goes on`, EXIT.unknown, [hint]);
+  }
+
+  await session.note(`Waited ${formatElapsed(clock.nowMs() - startedMs)}`);
+  return done.result;
+}

@@ -1,0 +1,81 @@
+/**
+ * `ctl kv watch`: prints changes of keys from an event stream, which resumes on another node after a failure.
+ *
+ * @module
+ */
+import { KV_CHANGE_EVENT, type KvChangeJson } from "../../../server/kv/schemas.ts";
+import { NOTICE_EVENT } from "../../../server/platform/http/schemas.ts";
+import type { CliCommand, Outcome } from "../../framework/command.ts";
+import { type CommandFailure, commandFailure } from "../../framework/failure.ts";
+import { flagOption, optionalArgument, valueOption, type Values } from "../../framework/options.ts";
+import { escapeLine } from "../../framework/text.ts";
+import { textType, wholeNumberType } from "../../framework/value_types.ts";
+import { ApiFailure } from "../api_failure.ts";
+import { ctlCommand } from "../command.ts";
+import { followEventStream } from "../event_stream.ts";
+import { requestTo } from "../request.ts";
+import { parseEventData } from "../response.ts";
+import type { CtlSession } from "../session.ts";
+import { formatCell } from "../table.ts";
+import { BASE64_OUTPUT_OPTION, formatPayload, type PayloadFormat } from "./payload.ts";
+
+function formatChange(change: KvChangeJson, format: PayloadFormat): string {
+  const parts = [formatCell(change.mod_revision), change.type, formatPayload(change, "key", { base64: false })];
+  if (change.type === "put") parts.push(formatPayload(change, "value", format));
+  return escapeLine(parts.join("  "));
+}
+
+/** The failure of a watcher that has missed changes, because they were compacted. */
+function compactedFailure(detail: string): CommandFailure {
+  return commandFailure(
+    `${detail} (compacted)`,
+    "List the keys with pgraft ctl kv list --json, and watch --from the revision of that answer plus one",
+  );
+}
+
+export const KEY_WATCH_OPTIONS = {
+  exact: flagOption("Watch exactly this key instead of a prefix"),
+  from: valueOption(wholeNumberType("N", 1), "The first revision; by default the next one"),
+  previous: flagOption("With --json: include the previous values"),
+  base64: BASE64_OUTPUT_OPTION,
+};
+
+/** Prints the changes of keys until Ctrl-C. */
+export async function watchKeys(
+  session: CtlSession,
+  { exact, from, previous, base64 }: Values<typeof KEY_WATCH_OPTIONS>,
+  prefix: string | null,
+): Outcome {
+  const { path } = requestTo("GET /v1/watch", { [exact ? "key" : "prefix"]: prefix, from, previous });
+  try {
+    return await followEventStream(session, path, async (event) => {
+      if (event.event === "compacted") throw compactedFailure(parseEventData(NOTICE_EVENT, event).detail);
+      if (event.event !== "change") return;
+      const data = parseEventData(KV_CHANGE_EVENT, event);
+      await session.printItem(data, data.changes.map((change) => `${formatChange(change, { base64 })}\n`).join(""));
+    });
+  } catch (error) {
+    if (!(error instanceof ApiFailure)) throw error;
+    if (error.problem.code !== "compacted") throw error;
+    throw compactedFailure(error.problem.detail);
+  }
+}
+
+export const WATCH_KEYS_COMMAND: CliCommand = ctlCommand({
+  path: "ctl kv watch",
+  summary: "Print changes of keys as they come, each once and in order",
+  about: [
+    "A line is revision, put or delete, key and value; with --json, all that a revision changed is " +
+    "a line of JSON. If a node fails, the watch resumes on the next node. " +
+    "Exits 1 when changes were missed because they were compacted.",
+  ],
+  examples: {
+    "pgraft ctl kv watch": "Watch all keys from now on",
+    "pgraft ctl --api 10.0.0.1,10.0.0.2,10.0.0.3 kv watch app/":
+      "Watch keys that begin with app/, over changes of leader",
+    "pgraft ctl kv watch lock --exact --from 1200 --json": "Watch one key from revision 1200 on, for a program",
+  },
+  options: KEY_WATCH_OPTIONS,
+  args: { prefix: optionalArgument(textType("PREFIX"), "The key prefix") },
+  run: ({ options, args }, session) => watchKeys(session, options, args.prefix),
+});

@@ -1,0 +1,71 @@
+/**
+ * Formats the state of a member for tables and progress lines.
+ *
+ * @module
+ */
+import { formatRoundedBytes, formatTimeLeft } from "../../base/mod.ts";
+import { type ClusterJson, isMemberSilent, type MemberJson } from "../../server/ha/schemas.ts";
+import { compact, type TextStyle } from "../framework/text.ts";
+import { formatCell, type TableCell } from "./table.ts";
+
+const STATE_STYLES: ReadonlyMap<string, TextStyle> = new Map([
+  ["running", "green"],
+  ["streaming", "green"],
+  ["starting", "yellow"],
+  ["rewinding", "yellow"],
+  ["cloning", "yellow"],
+  ["stopped", "red"],
+  ["failed", "red"],
+  ["sealed", "red"],
+]);
+
+/** Formats a member's state as a table cell. */
+export function stateCell(member: MemberJson): TableCell {
+  if (isMemberSilent(member)) return { text: "no answer", style: "red" };
+  const style = STATE_STYLES.get(member.state);
+  const text = formatMemberState(member);
+  return style === undefined ? text : { text, style };
+}
+
+/**
+ * Formats a member's state, with the progress of a clone or catch-up. A step above 1 % rounds the progress down and
+ * omits the remaining time, so that the text changes less often.
+ */
+export function formatMemberState({ state, copy }: Pick<MemberJson, "state" | "copy">, stepPercent = 1): string {
+  if (!copy || copy.total_bytes === 0) return state;
+  const share = copy.done_bytes / copy.total_bytes;
+  const percent = Math.min(100, Math.floor(share * 100 / stepPercent) * stepPercent);
+  const left = stepPercent === 1 && copy.left_ms !== null ? `, ${formatTimeLeft(copy.left_ms)} left` : "";
+  return `${state === "cloning" ? state : "catching up"} ${percent} % from ${copy.source}${left}`;
+}
+
+function lagText(member: MemberJson): string {
+  const bytes = member.lag_bytes ?? null;
+  return bytes === null ? "-" : formatRoundedBytes(bytes);
+}
+
+/** Formats a member's timeline, lag and sync state. */
+export function postgresCells(cluster: ClusterJson, member: MemberJson): TableCell[] {
+  if (member.timeline === undefined || isMemberSilent(member)) return ["-", "-", "-"];
+  const timeline = formatCell(member.timeline || null);
+  if (member.role === "primary") return [timeline, "-", "-"];
+
+  // The synchronous standbys may include one that is down, although commits do not wait for it.
+  const confirmsCommits = cluster.sync?.standbys.includes(member.id) && member.state === "streaming";
+  return [timeline, lagText(member), confirmsCommits ? "yes" : "no"];
+}
+
+/** Lists a member's tags, maintenance mode and pending operator actions. */
+export function formatMemberNotes(member: MemberJson): string {
+  const { pending_restart: pending = [], fault = null } = member.config ?? {};
+  const tags = Object.entries(member.tags).filter(([name, value]) =>
+    value === true || (name === "cascade_from" && value !== null)
+  );
+  return compact([
+    member.leaving && "being removed",
+    member.maintenance && "maintenance",
+    pending.length > 0 && "restart pending",
+    fault !== null && "settings refused",
+    ...tags.map(([name, value]) => value === true ? name : `${name}=${value}`),
+  ]).join(", ");
+}

@@ -1,0 +1,104 @@
+/**
+ * Looks up the member that a command acts on, by its ID or its role.
+ *
+ * @module
+ */
+import type { HostPort } from "../../base/mod.ts";
+import type { ClusterJson, MemberJson } from "../../server/ha/schemas.ts";
+import { CommandFailure, commandFailure, EXIT, usageFailure } from "../framework/failure.ts";
+import { valueOption, type Values } from "../framework/options.ts";
+import { choiceType } from "../framework/value_types.ts";
+import { NODE_TYPE, resolveNodeNames } from "./node_names.ts";
+import type { CtlSession } from "./session.ts";
+
+type MemberRole = "primary" | "standby" | "any";
+
+interface MemberAddress extends HostPort {
+  readonly id: number;
+}
+
+/** The value of `--role`. */
+export const ROLE_TYPE = choiceType<MemberRole>("ROLE", ["primary", "standby", "any"]);
+
+/** The options that choose one member. */
+export const MEMBER_OPTIONS = {
+  role: valueOption(ROLE_TYPE, `${ROLE_TYPE.allowed}; by default the primary`, { short: "r" }),
+  member: valueOption(NODE_TYPE, "The node's ID or name", { short: "m" }),
+};
+
+/** Fetches the cluster's state, and throws without a quorum: the node might name a primary that was replaced. */
+export async function fetchCurrentCluster({ client }: CtlSession): Promise<ClusterJson> {
+  const cluster = await client.cluster();
+  if (cluster.has_quorum && cluster.leader_id !== 0) return cluster;
+  throw new CommandFailure("The contacted node knows no leader, so its answer could be out of date", EXIT.noLeader, [
+    "pgraft ctl status shows which members are there",
+  ]);
+}
+
+/** Whether clients that want `role` may connect to a member now. */
+export function servesAs(member: MemberJson, role: MemberRole): boolean {
+  const isWritable = isPrimary(member) && member.open === true;
+  if (role === "primary") return isWritable;
+  const isReadable = member.state === "streaming" && !member.maintenance && !member.tags.noloadbalance;
+  return isReadable || (role === "any" && isWritable);
+}
+
+/** Finds the address of the PostgreSQL server that {@linkcode MEMBER_OPTIONS} select. */
+export async function chooseMember(
+  session: CtlSession,
+  options: Values<typeof MEMBER_OPTIONS>,
+): Promise<MemberAddress> {
+  const { role, member: memberId } = await resolveNodeNames(session.client, options);
+  if (role !== null && memberId !== null) throw usageFailure("Give either --role or --member");
+
+  if (memberId !== null) {
+    // Unlike its role, a member's address can be trusted without a quorum.
+    const { members } = await session.client.cluster();
+    return requireAddress(members.find(({ id }) => id === memberId), `Node ${memberId} is no member with PostgreSQL`);
+  }
+
+  const wantedRole = role ?? "primary";
+  const { members } = await fetchCurrentCluster(session);
+  const member = members.find((candidate) => servesAs(candidate, wantedRole));
+  return requireAddress(member, `No member serves as ${wantedRole} now`);
+}
+
+function requireAddress(member: MemberJson | undefined, failureMessage: string): MemberAddress {
+  const { id, host, port } = member ?? {};
+  if (id && host && port) return { id, host, port };
+  throw memberNotFound(failureMessage);
+}
+
+function memberNotFound(message: string): CommandFailure {
+  return new CommandFailure(message, EXIT.failure, ["pgraft ctl status shows the members"], "not_found");
+}
+
+/** Lists the members that run PostgreSQL. */
+export async function fetchDatabaseNodes({ client }: CtlSession): Promise<MemberJson[]> {
+  const cluster = await client.cluster();
+  return cluster.members.filter((member) => member.kind === "data");
+}
+
+/** Reads a member with PostgreSQL. Throws if there is none with that ID. */
+export async function fetchDatabaseNode(session: CtlSession, node: number): Promise<MemberJson> {
+  const member = (await fetchDatabaseNodes(session)).find(({ id }) => id === node);
+  if (member) return member;
+  throw memberNotFound(`Node ${node} is no member with PostgreSQL`);
+}
+
+/** Whether a member is a running primary or a streaming standby. */
+export function isMemberServing(member: MemberJson): boolean {
+  return member.state === "streaming" || member.state === "running" && isPrimary(member);
+}
+
+export function isPrimary(member: MemberJson): boolean {
+  return member.role === "primary";
+}
+
+/** The failure for an ID that belongs to a witness, or to no member. */
+export function notADatabaseNode(node: number): CommandFailure {
+  return commandFailure(
+    `Node ${node} is not a member with PostgreSQL`,
+    "pgraft ctl status shows which members are there",
+  );
+}

@@ -1,0 +1,98 @@
+/**
+ * `ctl health` and related commands, with which a script checks the cluster or waits for it.
+ *
+ * @module
+ */
+import type { ClusterJson, MemberJson } from "../../../server/ha/schemas.ts";
+import type { CliCommand } from "../../framework/command.ts";
+import { CommandFailure, EXIT } from "../../framework/failure.ts";
+import { flagOption } from "../../framework/options.ts";
+import { escapeLine } from "../../framework/text.ts";
+import { ctlCommand } from "../command.ts";
+import { followOperation } from "../follow.ts";
+import { fetchCurrentCluster, servesAs } from "../members.ts";
+import { waitTimeoutOption } from "../options.ts";
+import type { CtlSession } from "../session.ts";
+import { findingLines } from "./findings.ts";
+
+function healthProblems({ findings }: ClusterJson): string[] {
+  return findings.filter(({ severity }) => severity === "problem").map(({ title, text }) => `${title}. ${text}`);
+}
+
+/** Waits until the cluster is healthy, and prints its problems meanwhile. */
+async function waitUntilHealthy(session: CtlSession): Promise<ClusterJson> {
+  return await followOperation(session, {
+    name: "The cluster's recovery",
+    hint: "pgraft ctl explain says what it waits for",
+    poll: async () => {
+      try {
+        const cluster = await session.client.cluster();
+        const [problem] = healthProblems(cluster);
+        return problem === undefined ? { state: "done", result: cluster } : { state: "running", text: problem };
+      } catch (error) {
+        if (!(error instanceof CommandFailure) || error.kind === "denied") throw error;
+        // The node may still be starting.
+        return { state: "running", text: error.message };
+      }
+    },
+  });
+}
+
+function identityOf(member: MemberJson | undefined): Pick<MemberJson, "id" | "name"> | null {
+  return member ? { id: member.id, name: member.name } : null;
+}
+
+export const HEALTH_COMMANDS: readonly CliCommand[] = [
+  ctlCommand({
+    path: "ctl health",
+    heading: "Look closer",
+    aliases: ["ctl cluster health", "ctl nodes health"],
+    summary: "Check the cluster in a script, or wait until all is well",
+    about: [
+      "It exits with 0 only if no finding is a problem: clients can write, every member serves, failover is not paused, backups work if they are set up, and nothing has run out. It prints warnings too.",
+    ],
+    examples: { "pgraft ctl health": "Check the cluster, in a script or by hand" },
+    options: { wait: flagOption("Wait until all is well, at most for --timeout") },
+    run: async ({ options: { wait } }, session) => {
+      const cluster = wait ? await waitUntilHealthy(session) : await session.client.cluster();
+      const problems = healthProblems(cluster);
+      const healthy = problems.length === 0;
+
+      const details = findingLines(cluster.findings.filter(({ severity }) => severity !== "notice"), session);
+      if (cluster.backup) details.unshift(escapeLine(cluster.backup.text));
+      const lines = [healthy ? "Healthy" : "Not healthy", ...details.map((line) => `  ${line}`)];
+      await session.print({ healthy, problems, findings: cluster.findings }, lines);
+
+      if (!cluster.has_quorum) return EXIT.noLeader;
+      return healthy ? EXIT.ok : EXIT.failure;
+    },
+  }),
+  ctlCommand({
+    path: "ctl leader",
+    instead: "ctl status",
+    summary: "Name the primary and the Raft leader, which may be different nodes",
+    examples: { "pgraft ctl leader --json": "Print their IDs and names" },
+    run: async (_call, session) => {
+      const cluster = await fetchCurrentCluster(session);
+      const primary = identityOf(cluster.members.find((member) => servesAs(member, "primary")));
+      const leader = identityOf(cluster.members.find(({ id }) => id === cluster.leader_id));
+      const lines = [`Primary: ${primary?.name ?? "none"}`, `Raft leader: ${leader?.name ?? "none"}`];
+      await session.print({ primary, leader }, lines.map(escapeLine));
+    },
+  }),
+  ctlCommand({
+    path: "ctl bootstrap run",
+    instead: "ctl health --wait",
+    summary: "Follow a new cluster until it has a primary and all standbys stream",
+    about: ["Started nodes create and copy the database by themselves, so this changes nothing."],
+    examples: { "pgraft ctl bootstrap run": "In a script, after the nodes were started" },
+    options: { timeout: waitTimeoutOption(30) },
+    run: async (_call, session) => {
+      const { primary } = await waitUntilHealthy(session);
+      await session.print(
+        { primary },
+        `The cluster is ready; its primary is ${primary ? session.nameOf(primary.id) : "none"}`,
+      );
+    },
+  }),
+];

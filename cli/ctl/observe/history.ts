@@ -1,0 +1,106 @@
+/**
+ * `ctl history`: past failovers and switchovers, with their downtime and the WAL that they discarded.
+ *
+ * @module
+ */
+import { formatRoundedBytes } from "../../../base/mod.ts";
+import type { HistoryRecordJson } from "../../../server/ha/schemas.ts";
+import type { CliCommand } from "../../framework/command.ts";
+import { optionWithDefault } from "../../framework/options.ts";
+import { escapeLine } from "../../framework/text.ts";
+import { wholeNumberType } from "../../framework/value_types.ts";
+import { ctlCommand } from "../command.ts";
+import { WIDE_OPTION } from "../options.ts";
+import { FAILOVER_PHASES } from "../phases.ts";
+import type { CtlSession } from "../session.ts";
+import { formatCell, formatUtc, type TableCell, tableLinesWithout } from "../table.ts";
+import { printOrWatch, WATCH_OPTION, type WatchOutput } from "../watch.ts";
+
+/** The number of history records that a node keeps. */
+const MAX_LIMIT = 100;
+
+const PHASE_COLUMNS = FAILOVER_PHASES.map((phase) => phase.toUpperCase());
+const COLUMNS = ["EPOCH", "WHEN", "KIND", "FROM", "TO", "REASON", "GAP", ...PHASE_COLUMNS];
+
+function describeDiscardedWal(
+  session: CtlSession,
+  { id, bytes, commits }: HistoryRecordJson["given_up"][number],
+): string {
+  if (bytes === null || commits === null) return `${session.nameOf(id)}: not counted`;
+  return `${session.nameOf(id)}: ${formatRoundedBytes(bytes)}, ${commits} ${commits === 1 ? "commit" : "commits"}`;
+}
+
+/** Describes what a change of primary discarded: first what may have been acknowledged, then the rest. */
+function discardedLines(session: CtlSession, record: HistoryRecordJson): string[] {
+  const possiblyLost = record.gave_up.map((rule) => `rule: ${rule}`);
+  if (record.possible_loss) possiblyLost.unshift(`commits, because ${record.possible_loss}`);
+  const unacknowledged: string[] = [];
+  for (const wal of record.given_up) {
+    // Skip WAL without commits, such as that of a server's shutdown.
+    if (wal.commits === 0) continue;
+    const list = wal.may_be_acknowledged ? possiblyLost : unacknowledged;
+    list.push(describeDiscardedWal(session, wal));
+  }
+
+  const format = (title: string, items: readonly string[]): string =>
+    escapeLine(`${title} in epoch ${record.epoch}: ${items.join("; ")}`);
+  const lines: string[] = [];
+  if (possiblyLost.length > 0) lines.push(session.paint("red", format("Possibly lost", possiblyLost)));
+  if (record.damage) lines.push(session.paint("red", format("Damage", [record.damage])));
+  if (unacknowledged.length > 0) lines.push(format("Discarded, never acknowledged,", unacknowledged));
+  return lines;
+}
+
+function recordRow(record: HistoryRecordJson, session: CtlSession): TableCell[] {
+  const phases = record.phases_ms;
+  return [
+    formatCell(record.epoch),
+    formatUtc(record.lost_at_ms),
+    record.kind,
+    ...[record.from, record.to].map((id) => formatCell(id ? session.nameOf(id) : null)),
+    record.reason,
+    formatCell(record.gap_ms),
+    ...FAILOVER_PHASES.map((phase) => formatCell(phases[phase])),
+  ];
+}
+
+async function fetchHistory(
+  session: CtlSession,
+  { limit, wide }: { limit: number; wide: boolean },
+): Promise<WatchOutput> {
+  const { client, paint } = session;
+  const response = await client.call("GET /v1/failover/history");
+  const history = response.history.slice(0, limit);
+
+  const rows = history.map((record) => recordRow(record, session));
+  const lines = tableLinesWithout(wide ? [] : PHASE_COLUMNS, COLUMNS, rows, paint);
+  for (const record of history) lines.push(...discardedLines(session, record));
+  for (const { epoch, why } of history) {
+    if (wide && why) lines.push(escapeLine(`Epoch ${epoch}: ${why}`));
+  }
+  return { body: { ...response, history }, text: lines };
+}
+
+export const HISTORY_COMMAND: CliCommand = ctlCommand({
+  path: "ctl history",
+  heading: "Look closer",
+  aliases: ["ctl show history", "ctl cluster history", "ctl failover history"],
+  summary: "List the changes of primary, newest first",
+  about: [
+    "GAP is how long no write was acknowledged, as the nodes' own probes saw it; with --wide, the columns " +
+    "from DETECT to OPEN are its phases, and a line says why each member won or lost. All in milliseconds. TO is empty while nobody was " +
+    "granted the epoch. Lines below the table show the WAL that members discarded to follow the new " +
+    'primary. "Discarded, never acknowledged" is harmless: no client was told that it had committed. ' +
+    '"Possibly lost" is not.',
+  ],
+  examples: {
+    "pgraft ctl history": "List the latest changes",
+    "pgraft ctl history --limit 1 --json": "Print all details of the latest change",
+  },
+  options: {
+    limit: optionWithDefault(wholeNumberType("N", 1, MAX_LIMIT), "20", "How many to list", { short: "n" }),
+    watch: WATCH_OPTION,
+    wide: WIDE_OPTION,
+  },
+  run: ({ options }, session) => printOrWatch(session, options.watch, () => fetchHistory(session, options)),
+});

@@ -1,0 +1,115 @@
+/**
+ * `ctl logs` and `ctl log-level`. Logs are read through the API in pages, so any node can show those of any other.
+ *
+ * @module
+ */
+import { pause, systemClock } from "../../../base/mod.ts";
+import { type LogPageJson, MAX_LOG_PAGE_LINES } from "../../../server/health/schemas.ts";
+import type { CliCommand, Outcome } from "../../framework/command.ts";
+import { CommandFailure, EXIT } from "../../framework/failure.ts";
+import { flagOption, optionalArgument, optionWithDefault } from "../../framework/options.ts";
+import { formatLines } from "../../framework/text.ts";
+import { choiceType, wholeNumberType } from "../../framework/value_types.ts";
+import { ApiFailure } from "../api_failure.ts";
+import { ctlCommand } from "../command.ts";
+import { NODE_TYPE } from "../node_names.ts";
+import type { CtlSession } from "../session.ts";
+
+const FOLLOW_INTERVAL_MS = 250;
+/** The HTTP statuses that end `--follow`. Retrying does not help against a revoked token or a removed member. */
+const FINAL_STATUSES: readonly number[] = [400, 401, 403, 404];
+
+const LEVEL_TYPE = choiceType("LEVEL", ["debug", "info", "warning", "error", "configured"]);
+
+async function printLines(session: CtlSession, lines: readonly string[]): Promise<void> {
+  for (const line of lines) await session.printItem({ line }, formatLines(line));
+}
+
+/**
+ * Prints the lines after the cursor `start` until Ctrl-C. An outage of the node is reported once, and waited out.
+ */
+async function followLog(session: CtlSession, start: string, read: (after: string) => Promise<LogPageJson>): Outcome {
+  const { signal } = session;
+  let cursor = start;
+  let isUnreachable = false;
+  while (!signal.aborted) {
+    const page = await read(cursor).catch(async (error) => {
+      const isFinal = error instanceof ApiFailure && FINAL_STATUSES.includes(error.problem.status);
+      if (isFinal || !(error instanceof CommandFailure)) throw error;
+      if (!isUnreachable && !signal.aborted) await session.note(`${error.message}; retrying until Ctrl-C`);
+      return null;
+    });
+    isUnreachable = page === null;
+
+    if (page?.gap) {
+      await session.note("Lines may be missing here: the node restarted, or logged faster than this could read");
+    }
+    await printLines(session, page?.lines ?? []);
+    cursor = page?.cursor ?? cursor;
+    await pause(systemClock(), FOLLOW_INTERVAL_MS, signal);
+  }
+  return EXIT.interrupted;
+}
+
+export const LOGS_COMMAND: CliCommand = ctlCommand({
+  path: "ctl logs",
+  heading: "See how it is",
+  aliases: ["ctl show logs", "ctl nodes logs"],
+  summary: "Print the log of a node's agent or PostgreSQL",
+  about: [
+    "An agent remembers its last 1000 lines since its start; older ones are in its journal or log file. " +
+    "Of PostgreSQL's log, the last megabyte is at hand. Logs may hold statements, so this needs the right to administer.",
+  ],
+  examples: {
+    "pgraft ctl logs 2": "Print the last lines of node 2's agent",
+    "pgraft ctl logs 2 --postgresql --follow": "Follow its PostgreSQL",
+  },
+  options: {
+    postgresql: flagOption("PostgreSQL's log instead of the agent's", { short: "p" }),
+    lines: optionWithDefault(wholeNumberType("N", 0, MAX_LOG_PAGE_LINES), "50", "How many past lines to print", {
+      short: "n",
+    }),
+    follow: flagOption("Print new lines until Ctrl-C, also across the node's restarts", { short: "f" }),
+  },
+  args: { node: optionalArgument(NODE_TYPE, "The node; default the contacted one") },
+  run: async ({ options, args }, session) => {
+    const { client, output } = session;
+    const id = args.node ?? (await client.call("GET /v1/status")).id;
+    const read = (after: string | null): Promise<LogPageJson> =>
+      client.call("GET /v1/nodes/:id/logs", {
+        id,
+        postgresql: options.postgresql,
+        lines: after === null ? options.lines : MAX_LOG_PAGE_LINES,
+        after,
+      });
+
+    const { lines, cursor, gap } = await read(null);
+    if (gap) await session.note("Older lines can be read only on the node's machine");
+    if (options.follow || output === "table") await printLines(session, lines);
+    else await session.print({ lines });
+    return options.follow ? await followLog(session, cursor, read) : EXIT.ok;
+  },
+});
+
+export const LOG_LEVEL_COMMAND: CliCommand = ctlCommand({
+  path: "ctl log-level",
+  heading: "Look closer",
+  summary: "Show or set the contacted node's log level",
+  about: [
+    "The level applies until the node's process ends, whatever the configuration says; " +
+    "`configured` goes back to that.",
+  ],
+  examples: {
+    "pgraft ctl log-level debug": "Log what helps to find a fault",
+    "pgraft ctl log-level configured": "Log as configured again",
+  },
+  args: { level: optionalArgument(LEVEL_TYPE, "The level; else it is shown") },
+  run: async ({ args: { level } }, session) => {
+    const body = { level: level === "configured" ? null : level };
+    const response = level === null
+      ? await session.client.call("GET /v1/log-level")
+      : await session.client.call("PUT /v1/log-level", { body });
+    const message = `The node logs at level ${response.level}; configured is ${response.configured}`;
+    await session.printSuccess(response, message);
+  },
+});

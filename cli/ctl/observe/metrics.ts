@@ -1,0 +1,50 @@
+/**
+ * `ctl metrics`: prints and resets the Prometheus metrics of the contacted node.
+ *
+ * @module
+ */
+import type { CliCommand } from "../../framework/command.ts";
+import { escapeLines } from "../../framework/text.ts";
+import { ctlCommand } from "../command.ts";
+import type { CtlSession } from "../session.ts";
+
+/** A line of Prometheus's text format: `name{labels} value`. */
+const SAMPLE_LINE = /^(\w+)(?:\{(.*)\})? (\S+)$/gm;
+
+async function fetchMetrics(session: CtlSession): Promise<string> {
+  const stream = await session.client.stream("/metrics");
+  // The client's timeout ends with the headers of a stream, so the body needs its own.
+  const signal = AbortSignal.any([session.signal, AbortSignal.timeout(session.timeoutMs)]);
+  return await new Response(stream.pipeThrough(new TransformStream(), { signal })).text();
+}
+
+export const METRICS_COMMANDS: readonly CliCommand[] = [
+  ctlCommand({
+    path: "ctl metrics",
+    heading: "Look closer",
+    summary: "Print the contacted node's metrics in Prometheus's format",
+    examples: { "pgraft ctl metrics --json": "Print them as a list of samples" },
+    run: async (_call, session) => {
+      const text = await fetchMetrics(session);
+      const samples = [...text.matchAll(SAMPLE_LINE)].map(([, name, labels = "", value]) => ({
+        name,
+        labels,
+        value: Number(value),
+      }));
+      await session.print({ samples }, escapeLines(text.trimEnd()));
+    },
+  }),
+  ctlCommand({
+    path: "ctl metrics reset",
+    summary: "Reset the node's counters and histograms to 0",
+    about: [
+      "Gauges are not reset, nor are the values of other components: Raft's indexes, " +
+      "the router's sessions, the process.",
+    ],
+    examples: { "pgraft ctl metrics reset": "Before something is measured" },
+    run: async (_call, session) => {
+      const response = await session.client.call("POST /v1/metrics/reset");
+      await session.printSuccess(response, "The node's counters were reset");
+    },
+  }),
+];

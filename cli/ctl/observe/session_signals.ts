@@ -1,0 +1,109 @@
+/**
+ * `ctl session cancel` and `ctl session terminate`. Both look the session up first and send its start time with the
+ * PID, so that the signal cannot hit a later statement or a reused PID.
+ *
+ * @module
+ */
+import { nodeArgument } from "../../../base/mod.ts";
+import type { SessionJson, SignalJson } from "../../../server/health/schemas.ts";
+import type { CliCommand } from "../../framework/command.ts";
+import { commandFailure, EXIT } from "../../framework/failure.ts";
+import { flagOption, requiredArgument } from "../../framework/options.ts";
+import { wholeNumberType } from "../../framework/value_types.ts";
+import { ctlCommand } from "../command.ts";
+import { NODE_TYPE } from "../node_names.ts";
+import { YES_OPTION } from "../options.ts";
+import type { CtlSession } from "../session.ts";
+import { fitColumns, PLAIN_COLUMNS } from "../table.ts";
+
+/** A request to cancel or terminate a listed session. */
+interface SessionRequest {
+  readonly kind: "cancel" | "terminate";
+  readonly target: SessionJson;
+}
+
+const NOT_ROLLED_BACK: readonly string[] = [
+  "Its commit is not rolled back: others can read it, and a failover may lose it.",
+  "Its client sees a broken connection, and no success.",
+];
+
+function consequences({ kind, target }: SessionRequest): readonly string[] {
+  if (kind === "terminate") {
+    return target.waits_for_standbys
+      ? NOT_ROLLED_BACK
+      : ["Its client is disconnected, and what it has not committed is rolled back."];
+  }
+  if (target.waits_for_standbys) return ["This is refused while it waits for its standbys."];
+  return [
+    target.state === "active"
+      ? "Its client gets an error, and stays connected."
+      : "This is refused, because it runs no statement.",
+  ];
+}
+
+/** Describes the request's effect, in lines that are safe to print. */
+function describeSessionRequest(request: SessionRequest): string[] {
+  const { kind, target: { pid, member, user, statement } } = request;
+  const verb = kind === "cancel" ? "Cancel the statement of" : "Terminate";
+  const lines = [`${verb} session ${pid} of ${user ?? "autovacuum"} on ${member}`];
+  if (statement) lines.push(`  ${statement.replaceAll(/\s+/g, " ")}`);
+  lines.push(...consequences(request));
+  return lines.map((line) => fitColumns(line, PLAIN_COLUMNS));
+}
+
+/** Sends the request and describes the outcome. It affects only the statement or session that was listed. */
+async function sendSessionRequest(
+  { client }: CtlSession,
+  { kind, target }: SessionRequest,
+): Promise<{ body: SignalJson; lines: string[] }> {
+  const { pid, member_id: id } = target;
+  const start = kind === "cancel" ? target.statement_start ?? "" : target.session_start;
+  const body = await client.call(
+    `POST /v1/nodes/:id/${kind}`,
+    { id, body: { pid, start } },
+    `pgraft ctl session list ${nodeArgument(id, target.member)}`,
+  );
+
+  const subject = kind === "cancel" ? `The statement of session ${pid}` : `Session ${pid}`;
+  const outcome = body.ended ? "has ended" : "got the signal, but has not ended yet";
+  const lines = [`${subject} ${outcome}`];
+  if (body.waited_for_standbys) lines.push(...NOT_ROLLED_BACK);
+  return { body, lines };
+}
+
+async function findSession(session: CtlSession, node: number, pid: number): Promise<SessionJson> {
+  const { sessions: [backend], missing } = await session.client.call("GET /v1/sessions", { node, pid });
+  if (backend) return backend;
+  throw commandFailure(
+    missing[0]?.why ?? `No client of ${session.nameOf(node)} has the PID ${pid}`,
+    "Nothing was done; pgraft ctl session list --view all shows the sessions",
+  );
+}
+
+/** Defines the command that cancels or terminates a session. */
+export function signalCommand(kind: SessionRequest["kind"], summary: string, about: string): CliCommand {
+  return ctlCommand({
+    path: `ctl session ${kind}`,
+    aliases: [`ctl ${kind}`],
+    summary,
+    about: [about, "It exits with 4 if the signal has had no effect after 2 s."],
+    examples: { [`pgraft ctl session ${kind} 2 4711 --yes`]: "For the PID 4711 on node 2" },
+    options: { yes: YES_OPTION, dryRun: flagOption("Only say what would happen") },
+    args: {
+      node: requiredArgument(NODE_TYPE, "The node that runs the session"),
+      pid: requiredArgument(wholeNumberType("PID", 1), "The session, as pgraft ctl session list shows it"),
+    },
+    run: async ({ options, args: { node, pid } }, session) => {
+      const request = { kind, target: await findSession(session, node, pid) };
+      const plan = describeSessionRequest(request);
+      if (options.dryRun) {
+        await session.print({ dry_run: true, plan, session: request.target }, plan);
+        return EXIT.ok;
+      }
+      await session.mayProceed(options, plan);
+      const { body, lines } = await sendSessionRequest(session, request);
+      await session.printSuccess(body, lines);
+      return body.ended ? EXIT.ok : EXIT.unknown;
+    },
+  });
+}

@@ -1,0 +1,58 @@
+/**
+ * `ctl replication slots`: the replication slots of all members, and the WAL that each retains.
+ *
+ * @module
+ */
+import { formatRoundedBytes } from "../../../base/mod.ts";
+import type { SlotJson } from "../../../server/health/schemas.ts";
+import type { CliCommand } from "../../framework/command.ts";
+import { commandFailure } from "../../framework/failure.ts";
+import { optionalArgument } from "../../framework/options.ts";
+import type { Paint } from "../../framework/text.ts";
+import { ctlCommand } from "../command.ts";
+import { NODE_TYPE } from "../node_names.ts";
+import { fitColumns, tableLines } from "../table.ts";
+
+/** The width left for member and slot names in 80 columns. */
+const NAME_COLUMNS = 34;
+const MEMBER_COLUMNS = 14;
+
+function slotStateOf({ wal_status: status, active }: SlotJson): string {
+  if (status === "lost" || status === "unreserved") return status;
+  return active ? "active" : "inactive";
+}
+
+/** Formats slots as a table. */
+function slotLines(slots: readonly SlotJson[], paint: Paint): string[] {
+  const longest = Math.max("MEMBER".length, ...slots.map(({ member }) => member.length));
+  const memberColumns = Math.min(MEMBER_COLUMNS, longest);
+  return tableLines(
+    ["MEMBER", "SLOT", "TYPE", "STATE", "KEEPS", "SAFE FOR"],
+    slots.map((slot) => [
+      fitColumns(slot.member, memberColumns),
+      fitColumns(slot.name, NAME_COLUMNS - memberColumns),
+      slot.type,
+      slotStateOf(slot),
+      formatRoundedBytes(slot.retained_bytes),
+      slot.safe_bytes === null ? "-" : formatRoundedBytes(Math.max(0, slot.safe_bytes)),
+    ]),
+    paint,
+  );
+}
+
+export const SLOTS_COMMAND: CliCommand = ctlCommand({
+  path: "ctl replication slots",
+  summary: "List the replication slots, and the WAL that they keep",
+  about: [
+    "pgraft_N is the slot for node N. Standbys hold such slots ready for a failover, so these are inactive. " +
+    "SAFE FOR is how much more WAL may be written before a slot is lost. It exits with 1 if a member could not be asked.",
+  ],
+  examples: { "pgraft ctl replication slots": "List those of all members" },
+  args: { node: optionalArgument(NODE_TYPE, "Only this node's slots") },
+  run: async ({ args: { node } }, session) => {
+    const { slots, missing } = await session.client.call("GET /v1/slots", { node });
+    await session.print({ slots }, slotLines(slots, session.paint));
+    if (missing.length === 0) return;
+    throw commandFailure("The list is incomplete", ...missing.map(({ why }) => why));
+  },
+});

@@ -1,0 +1,158 @@
+/**
+ * `ctl status`: a verdict on the cluster's health, the findings, and a table of the members.
+ *
+ * @module
+ */
+import { describeQuorum, formatHostPort } from "../../../base/mod.ts";
+import { type ClusterJson, describeLayout, isMemberSilent, type MemberJson } from "../../../server/ha/schemas.ts";
+import type { StatusJson } from "../../../server/platform/http/schemas.ts";
+import type { CliCommand } from "../../framework/command.ts";
+import { EXIT } from "../../framework/failure.ts";
+import { flagOption } from "../../framework/options.ts";
+import { compact, escapeLine, type Paint } from "../../framework/text.ts";
+import { ctlCommand } from "../command.ts";
+import { formatMemberNotes, postgresCells, stateCell } from "../member_format.ts";
+import type { CtlSession } from "../session.ts";
+import { formatCell, formatElapsed, type TableCell, tableLinesWithout } from "../table.ts";
+import { printOrWatch, WATCH_OPTION, type WatchOutput } from "../watch.ts";
+import { findingLines } from "./findings.ts";
+
+const COLUMNS = [
+  "ID",
+  "NAME",
+  "SITE",
+  "ZONE",
+  "ADDRESS",
+  "ROLE",
+  "STATE",
+  "TIMELINE",
+  "LAG",
+  "SYNC",
+  "RAFT",
+  "LAST CONTACT",
+];
+const WIDE_COLUMNS = ["TIMELINE", "RAFT", "LAST CONTACT"];
+
+function roleCell({ kind, role }: MemberJson): string {
+  if (kind === "witness") return kind;
+  return role === "none" ? "-" : role;
+}
+
+function memberRow(cluster: ClusterJson, member: MemberJson): TableCell[] {
+  const { host, port } = member;
+  return [
+    formatCell(member.id),
+    member.name,
+    cluster.layout?.sites.find(({ members }) => members.includes(member.id))?.name ?? "-",
+    member.zone ?? "-",
+    host && port ? formatHostPort({ host, port }) : "-",
+    roleCell(member),
+    stateCell(member),
+    ...postgresCells(cluster, member),
+    isMemberSilent(member) ? "-" : member.raft,
+    formatElapsed(member.last_contact_ms),
+  ];
+}
+
+/** Formats the first line: whether the cluster is healthy, and whether clients can write. */
+function verdictLine({ service, findings, has_quorum: hasQuorum }: ClusterJson, paint: Paint): string {
+  // A cluster without PostgreSQL reports no service.
+  const writable = service?.writable ?? hasQuorum;
+  const text = service?.text ?? (hasQuorum ? "The key-value store is writable" : "Not writable: no leader is known");
+
+  const important = findings.filter(({ severity }) => severity !== "notice");
+  const isHealthy = service?.code !== "unprotected" && important.length === 0;
+  const isInProgress = important.length > 0 && important.every(({ is_work }) => is_work);
+  const isUnknown = isHealthy && service?.code === "protection_unknown";
+
+  let verdict = "";
+  if (isInProgress) verdict = "Work is under way. ";
+  else if (writable && !isUnknown) verdict = isHealthy ? "All is well. " : "Needs attention. ";
+
+  const line = escapeLine(verdict + text);
+  if (!writable) return paint("red", line);
+  return paint(isHealthy ? "green" : "yellow", line);
+}
+
+function memberName({ members }: ClusterJson, id: number): string {
+  return members.find((member) => member.id === id)?.name ?? "none";
+}
+
+/** The lines below the table. `node` is the contacted node. */
+function detailLines(cluster: ClusterJson, node: StatusJson): string[] {
+  const { sync, backup, members } = cluster;
+  let heading = `Cluster ${cluster.name}`;
+  if (sync) {
+    const standbys = sync.standbys.map((id) => memberName(cluster, id));
+    heading += `: commits wait for ${describeQuorum(sync.required, standbys)}`;
+  }
+  const lines = [heading, ...describeLayout(cluster)];
+  if (backup) lines.push(`Backups: ${backup.text}`);
+
+  const problems: string[] = [];
+  if (node.disk_full) problems.push("disk full");
+  if (node.server_log) problems.push(`PostgreSQL's log ${node.server_log}`);
+  if (node.waiting_for) problems.push(`waiting for ${node.waiting_for}`);
+  if (problems.length > 0) lines.push(`This node, ${node.name}: ${problems.join(", ")}`);
+
+  for (const member of members) {
+    const notes = formatMemberNotes(member);
+    if (notes !== "") lines.push(`${member.name}: ${notes}`);
+  }
+  return lines.map(escapeLine);
+}
+
+/** The lines that `--wide` adds. */
+function protocolLines(cluster: ClusterJson, node: StatusJson): string[] {
+  const { primary, sync } = cluster;
+  const applied = `applied ${formatCell(node.raft?.applied_index)} of ${formatCell(node.raft?.commit_index)}`;
+  return compact([
+    primary && `PostgreSQL: epoch ${primary.epoch}, timeline ${primary.timeline}, mode ${sync?.mode}`,
+    `Raft: leader ${memberName(cluster, cluster.leader_id)}, term ${cluster.term}`,
+    `Asked ${node.name}: ${node.state}, ${applied}, up ${formatElapsed(node.uptime_ms)}, version ${node.version}`,
+  ]).map(escapeLine);
+}
+
+/** The output of `pgraft ctl status`. */
+export async function fetchClusterStatus(session: CtlSession, { wide } = { wide: false }): Promise<WatchOutput> {
+  const { client, paint } = session;
+  const cluster = await client.cluster();
+  const node = await client.call("GET /v1/status");
+
+  const hidden = wide ? [] : [...WIDE_COLUMNS];
+  const siteCount = cluster.layout?.sites.length ?? 0;
+  if (siteCount <= 1) hidden.push("SITE");
+  if (!cluster.members.some(({ zone }) => zone)) hidden.push("ZONE");
+
+  const rows = cluster.members.map((member) => memberRow(cluster, member));
+  const text = [
+    verdictLine(cluster, paint),
+    ...findingLines(cluster.findings, session),
+    "",
+    ...tableLinesWithout(hidden, COLUMNS, rows, paint),
+    "",
+    ...detailLines(cluster, node),
+  ];
+  if (wide) text.push(...protocolLines(cluster, node));
+  return { body: { cluster, node }, text, exitCode: cluster.has_quorum ? EXIT.ok : EXIT.noLeader };
+}
+
+export const STATUS_COMMAND: CliCommand = ctlCommand({
+  path: "ctl status",
+  heading: "See how it is",
+  aliases: ["ctl show status", "ctl show cluster", "ctl cluster status", "ctl cluster info"],
+  summary: "Say whether all is well, and if not, what to do",
+  about: [
+    "The verdict comes first, then each finding with the command that mends it, then the members. " +
+    "SYNC shows whether a standby confirms commits. Exits 3 while the cluster has no leader or no " +
+    "quorum, whether or not there is a primary; a script that wants more uses pgraft ctl health. With --json: the answers of " +
+    "/v1/cluster and /v1/status as cluster and node.",
+  ],
+  examples: {
+    "pgraft ctl status": "Ask the node on this machine",
+    "pgraft ctl --api 10.0.0.1:8008,10.0.0.2:8008 status": "Ask the first of two nodes that answers",
+    "pgraft ctl status --watch": "Refresh until Ctrl-C",
+  },
+  options: { watch: WATCH_OPTION, wide: flagOption("Show timelines, epochs and Raft's roles and terms too") },
+  run: ({ options }, session) => printOrWatch(session, options.watch, () => fetchClusterStatus(session, options)),
+});

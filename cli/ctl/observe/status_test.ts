@@ -1,0 +1,202 @@
+import { assert, assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
+import { AGENT_IS_SILENT, CLUSTER_RESPONSE } from "../../../server/ha/schemas.ts";
+import { STATUS_RESPONSE } from "../../../server/platform/http/schemas.ts";
+import { fakeProblem, type FakeResponder } from "../../../tests/kits/cli/cli_kit.ts";
+import { ctl, fakeRoutes } from "../../../tests/kits/cli/ctl_kit.ts";
+import { sampleOf } from "../../../tests/kits/server/api/sample_kit.ts";
+
+const MEMBERS = [
+  { id: 1, name: "node1", kind: "data", role: "none", state: "running", raft: "leader", last_contact_ms: 0 },
+  {
+    id: 2,
+    name: "node2",
+    kind: "witness",
+    role: "none",
+    state: "stopped",
+    raft: "follower",
+    last_contact_ms: 12_345,
+  },
+];
+
+const CLUSTER = sampleOf(CLUSTER_RESPONSE, {
+  name: "c1",
+  leader_id: 1,
+  term: 3,
+  has_quorum: true,
+  paused: false,
+  primary: null,
+  sync: null,
+  members: MEMBERS,
+});
+const STATUS = sampleOf(STATUS_RESPONSE, {
+  id: 1,
+  name: "node1",
+  version: "1.2.3",
+  state: "running",
+  waiting_for: "",
+  uptime_ms: 1500,
+  disk_full: false,
+  raft: { role: "leader", commit_index: 9, applied_index: 9 },
+});
+const BOTH = fakeRoutes({ "GET /v1/cluster": CLUSTER, "GET /v1/status": STATUS });
+
+const STANDBY = { role: "standby", state: "streaming", timeline: 2, lag_bytes: 0, trouble: null, raft: "follower" };
+const DATA_MEMBERS = [
+  { ...STANDBY, role: "primary", state: "running", raft: "leader" },
+  STANDBY,
+  STANDBY,
+].map((one, at) => ({ ...one, id: at + 1, name: `node${at + 1}`, kind: "data", host: `db${at + 1}`, port: 5432 }));
+const WELL = {
+  ...CLUSTER,
+  service: { writable: true, text: "Writable on node1. Survives the loss of one node" },
+  primary: { id: 1, epoch: 3, timeline: 2 },
+  sync: { mode: "quorum", standbys: [2, 3], required: 1 },
+  backup: null,
+  members: DATA_MEMBERS,
+};
+
+async function statusOf(cluster: object, ...flags: string[]): Promise<string> {
+  return (await ctl(["status", ...flags], fakeRoutes({ "GET /v1/cluster": cluster, "GET /v1/status": STATUS }))).out;
+}
+
+Deno.test("status says that all is well, and keeps epochs and terms for --wide", async () => {
+  assertEquals((await statusOf(WELL)).split("\n"), [
+    "All is well. Writable on node1. Survives the loss of one node",
+    "",
+    "ID  NAME   ADDRESS   ROLE     STATE      LAG  SYNC",
+    "1   node1  db1:5432  primary  running    -    -",
+    "2   node2  db2:5432  standby  streaming  0 B  yes",
+    "3   node3  db3:5432  standby  streaming  0 B  yes",
+    "",
+    "Cluster c1: commits wait for node2 or node3",
+    "",
+  ]);
+  assertMatch(await statusOf(WELL, "--wide"), /follower[^]*epoch 3, timeline 2[^]*leader node1, term 3/);
+});
+
+Deno.test("status puts a finding and its remedy below the verdict, and calls no dead node a follower", async () => {
+  const dead = { ...DATA_MEMBERS[2], role: "none", state: "stopped", trouble: AGENT_IS_SILENT, trouble_code: "silent" };
+  const findings = [{ severity: "warning", title: "node3 does not answer", text: "Start it", command: "start it" }];
+  const out = await statusOf({ ...WELL, findings, members: [...DATA_MEMBERS.slice(0, 2), dead] }, "--wide");
+
+  assertMatch(out, /^Needs attention\. Writable.*\nwarning: node3 does not answer\. Start it\n {2}\$ start it\n/);
+  assertMatch(out, /node3 +db3:5432 +- +no answer( +-){4}/);
+});
+
+Deno.test("status begins with what a client would find, and notes what an operator must know", async () => {
+  const service = {
+    code: "commits_wait",
+    writable: false,
+    spare_nodes: 0,
+    text: "Reads work on node 1, commits wait",
+  };
+  const members = [
+    {
+      ...MEMBERS[0],
+      tags: { nofailover: true, nosync: false, cascade_from: null },
+      config: { pending_restart: ["shared_buffers"], fault: "no memory" },
+    },
+    { ...MEMBERS[1], maintenance: true },
+  ];
+  const cluster = { ...CLUSTER, service, members };
+  const { out } = await ctl(["status"], fakeRoutes({ "GET /v1/cluster": cluster, "GET /v1/status": STATUS }));
+
+  const lines = out.split("\n");
+  assertEquals(lines[0], service.text);
+  assertStringIncludes(out, "restart pending, settings refused, nofailover");
+  assertStringIncludes(out, "node2: maintenance");
+});
+
+Deno.test("status --json prints what the API answered", async () => {
+  const { out } = await ctl(["status", "--json"], BOTH);
+
+  assertEquals(JSON.parse(out), { cluster: CLUSTER, node: STATUS });
+});
+
+Deno.test("status exits 3 while there is no leader, and still shows what there is", async () => {
+  const lost = { ...CLUSTER, leader_id: 0, has_quorum: false };
+  const { code, out } = await ctl(["status"], fakeRoutes({ "GET /v1/cluster": lost, "GET /v1/status": STATUS }));
+
+  assertEquals(code, 3);
+  assertStringIncludes(out, "Not writable: no leader is known");
+});
+
+Deno.test("status colours only what may be coloured", async () => {
+  const plain = await ctl(["status"], BOTH, { isTerminal: true });
+  const coloured = await ctl(["status"], BOTH, { color: true });
+
+  assertEquals(plain.out.includes("\x1b"), false);
+  assertStringIncludes(coloured.out, "\x1b[31mno answer");
+  assertStringIncludes(coloured.out, "\x1b[32mAll is well");
+});
+
+Deno.test("a table shows names from elsewhere without letting them act", async () => {
+  const evil = { ...CLUSTER, members: [{ ...MEMBERS[0], name: "a\x1b[2Jb" }] };
+  const { out } = await ctl(["status"], fakeRoutes({ "GET /v1/cluster": evil, "GET /v1/status": STATUS }));
+
+  assertEquals(out.includes("\x1b"), false);
+});
+
+Deno.test("status --watch writes lines of JSON until Ctrl-C, and exits 130", async () => {
+  const { code, out } = await ctl(["status", "--watch", "50ms"], BOTH, {
+    onOut: (text, interrupt) => {
+      if (text.split("\n").length > 3) interrupt();
+    },
+  });
+  const lines = out.trim().split("\n").map((line) => JSON.parse(line));
+
+  assertEquals(code, 130);
+  assertEquals(lines, Array(3).fill({ time: "1970-01-01T00:00:00.000Z", cluster: CLUSTER, node: STATUS }));
+});
+
+Deno.test("status --watch outlives a failure and says it", async () => {
+  const answer: FakeResponder = (seen, count) => count === 1 ? fakeProblem(403, "forbidden") : BOTH(seen, count);
+  const { out } = await ctl(["status", "-w0.05"], answer, {
+    onOut: (text, interrupt) => {
+      if (text.split("\n").length > 2) interrupt();
+    },
+  });
+  const [first, second] = out.trim().split("\n").map((line) => JSON.parse(line));
+
+  assertEquals(first.error.code, "forbidden");
+  assertEquals(second.cluster, CLUSTER);
+});
+
+Deno.test("nodes list --watch draws anew on a terminal", async () => {
+  const nodes = { nodes: [{ id: 1, name: "n1", leader: true }] };
+  const { code, out } = await ctl(
+    ["nodes", "list", "-w"],
+    fakeRoutes({ "GET /v1/nodes": nodes, "GET /v1/cluster": CLUSTER }),
+    { isTerminal: true, onOut: (_out, interrupt) => interrupt() },
+  );
+
+  assertEquals(code, 130);
+  assert(out.startsWith("\x1b[H\x1b[2J"));
+  assertStringIncludes(out, "RAFT ADDRESS");
+});
+
+Deno.test("a response that does not fit its schema is refused with the field's name", async () => {
+  const wrong = (): Response => Response.json({ revision: "secret" });
+  const read = await ctl(["kv", "get", "k"], wrong);
+  assertEquals([read.code, read.out], [1, ""]);
+  assertStringIncludes(
+    read.err,
+    "The response to GET /v1/kv/k has an unexpected format: revision is not of type number",
+  );
+  assertEquals(read.err.includes("secret"), false);
+
+  const change = await ctl(["kv", "put", "k", "v"], () => new Response("{}"));
+  assertEquals(change.code, 4);
+  assertStringIncludes(change.err, "revision is missing");
+  assertStringIncludes(change.err, "pgraft ctl raft change ");
+});
+
+Deno.test("status accepts the new fields and states of a later version, and --json prints them", async () => {
+  const members = [{ zone: "a", ...CLUSTER.members[0], state: "upgrading" }];
+  const cluster = { region: "b", ...CLUSTER, members };
+  const node = fakeRoutes({ "GET /v1/cluster": cluster, "GET /v1/status": STATUS });
+
+  assertStringIncludes((await ctl(["status"], node)).out, "upgrading");
+  const { out } = await ctl(["status", "--json"], node);
+  assertEquals(JSON.stringify(JSON.parse(out).cluster), JSON.stringify(cluster));
+});

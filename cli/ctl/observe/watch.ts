@@ -1,0 +1,56 @@
+/**
+ * `ctl watch`, for compatibility with ramctrl. It repeats the output of a status command, or watches keys.
+ *
+ * @module
+ */
+import type { CliCommand } from "../../framework/command.ts";
+import { optionalArgument, valueOption } from "../../framework/options.ts";
+import { textType, wholeNumberType } from "../../framework/value_types.ts";
+import { fetchNodeTable } from "../cluster/nodes.ts";
+import { ctlCommand } from "../command.ts";
+import { KEY_WATCH_OPTIONS, watchKeys } from "../kv/watch.ts";
+import type { CtlSession } from "../session.ts";
+import { printOrWatch, WATCH_INTERVAL_OPTION, type WatchOutput } from "../watch.ts";
+import { fetchReplication } from "./replication.ts";
+import { fetchClusterStatus } from "./status.ts";
+
+type FetchView = (session: CtlSession) => Promise<WatchOutput>;
+
+const VIEWS = new Map<string, FetchView>([
+  ["cluster", fetchClusterStatus],
+  ["status", fetchClusterStatus],
+  ["nodes", fetchNodeTable],
+  ["replication", fetchReplication],
+]);
+
+export const WATCH_COMMAND: CliCommand = ctlCommand({
+  path: "ctl watch",
+  instead: "ctl status --watch",
+  aliases: ["ctl monitor"],
+  summary: "Watch the leader, the term and the members as the contacted node sees them",
+  about: [
+    "Without a terminal, each frame is a line of JSON. With a key prefix or an option for keys, it is pgraft ctl kv watch.",
+  ],
+  examples: {
+    "pgraft ctl watch": "Refresh until Ctrl-C",
+    "pgraft ctl watch replication --count 10 --interval 1": "Sample the lag ten times",
+  },
+  options: {
+    count: valueOption(wholeNumberType("N", 1), "End after this many frames"),
+    interval: WATCH_INTERVAL_OPTION,
+    ...KEY_WATCH_OPTIONS,
+  },
+  args: {
+    what: optionalArgument(
+      { ...textType("WHAT"), offer: [...VIEWS.keys()] },
+      "cluster (the default), status, nodes, replication, or a key prefix",
+    ),
+  },
+  run: ({ options, args: { what } }, session) => {
+    const { exact, from, previous, base64, interval, count } = options;
+    const view = VIEWS.get(what ?? "cluster");
+    const hasKeyOption = exact || previous || base64 || from !== null;
+    if (!view || hasKeyOption) return watchKeys(session, options, what);
+    return printOrWatch(session, interval, () => view(session), count ?? Infinity);
+  },
+});

@@ -1,0 +1,81 @@
+/**
+ * Human-readable output: tables with aligned columns, and the values in their cells. Cells are escaped here.
+ *
+ * @module
+ */
+import { escapeLine, type Paint, type TextStyle } from "../framework/text.ts";
+
+/** The width that output is fitted to. */
+export const PLAIN_COLUMNS = 80;
+const COLUMN_GAP = "  ";
+
+/** A table cell: plain or styled text. */
+export type TableCell = string | { readonly text: string; readonly style: TextStyle };
+
+/** Formats a value for display. A missing or empty value becomes a hyphen. */
+export function formatCell(value: string | number | null | undefined): string {
+  return String(value ?? "") || "-";
+}
+
+/** Formats a time in UTC, to the second. */
+export function formatUtc(atMs: number): string {
+  return new Date(atMs).toISOString().replace(/\.\d+Z$/, "Z");
+}
+
+/** Formats a short duration: `850 ms` or `1.2 s`. */
+export function formatElapsed(ms: number | null): string {
+  if (ms === null) return "-";
+  return ms < 1000 ? `${Math.round(ms)} ms` : `${(ms / 1000).toFixed(1)} s`;
+}
+
+function textOf(cell: TableCell): string {
+  return escapeLine(typeof cell === "string" ? cell : cell.text);
+}
+
+/** Counts code points instead of UTF-16 units, because names may contain any character. */
+function lengthOf(text: string): number {
+  return [...text].length;
+}
+
+/** Formats a table with aligned columns. */
+export function tableLines(header: readonly string[], rows: readonly (readonly TableCell[])[], paint: Paint): string[] {
+  const widths = header.map((name, column) =>
+    rows.reduce((width, row) => Math.max(width, lengthOf(textOf(row[column] ?? ""))), lengthOf(textOf(name)))
+  );
+  const headerCells = header.map((text): TableCell => ({ text, style: "bold" }));
+  return [headerCells, ...rows].map((row) =>
+    row.map((cell, column) => {
+      const text = textOf(cell);
+      const isLast = column === row.length - 1;
+      const padding = isLast ? "" : " ".repeat((widths[column] ?? 0) - lengthOf(text));
+      return (typeof cell === "string" ? text : paint(cell.style, text)) + padding;
+    }).join(COLUMN_GAP).trimEnd()
+  );
+}
+
+/** Like {@linkcode tableLines}, without the columns that `hidden` names. */
+export function tableLinesWithout(
+  hidden: readonly string[],
+  header: readonly string[],
+  rows: readonly (readonly TableCell[])[],
+  paint: Paint,
+): string[] {
+  const isShown = (_: unknown, column: number): boolean => !hidden.includes(header[column] ?? "");
+  return tableLines(header.filter(isShown), rows.map((row) => row.filter(isShown)), paint);
+}
+
+/** Characters that may be two columns wide. A false positive only shortens the line. */
+const WIDE_CHARACTER = /[\u1100-\u115f\u2e80-\u{10ffff}\p{Extended_Pictographic}]/u;
+
+/** Escapes untrusted text, and cuts it to a number of columns. */
+export function fitColumns(text: string, columns: number): string {
+  const escaped = escapeLine(text);
+  let used = 0;
+  let kept = "";
+  for (const character of escaped) {
+    used += WIDE_CHARACTER.test(character) ? 2 : 1;
+    if (used > columns) return `${kept}…`;
+    if (used < columns) kept += character;
+  }
+  return escaped;
+}
