@@ -57,14 +57,17 @@ import { CTL_OPTIONS } from "./ctl/options.ts";
 import { DEMO_COMMAND } from "./demo/command.ts";
 import { type CliCommand, CommandNode } from "./framework/command.ts";
 import { GENERAL_COMMANDS } from "./framework/general_commands.ts";
-import { ADOPT_COMMAND, ADOPT_STEP_COMMAND } from "./local/adopt.ts";
-import { ARCHIVE_COMMANDS } from "./local/archive.ts";
 import { EJECT_COMMAND } from "./local/eject.ts";
-import { INIT_COMMAND } from "./local/init.ts";
-import { IMPORT_COMMAND, LOCAL_COMMANDS, RECOVER_COMMAND } from "./local/local_commands.ts";
-import { PREVIEW_COMMANDS } from "./local/rescue.ts";
-import { RESTORE_COMMAND } from "./local/restore.ts";
-import { ROUTER_COMMAND, SERVE_COMMAND } from "./local/serve.ts";
+import { LIFECYCLE_COMMANDS } from "./local/lifecycle.ts";
+import { RECOVER_COMMAND } from "./local/recover.ts";
+import { ARCHIVE_COMMANDS } from "./local/restore/archive.ts";
+import { RESCUE_COMMANDS } from "./local/restore/rescue.ts";
+import { RESTORE_COMMAND } from "./local/restore/restore.ts";
+import { ROUTER_COMMAND } from "./local/router.ts";
+import { SERVE_COMMAND } from "./local/serve.ts";
+import { ADOPT_COMMAND, ADOPT_STEP_COMMAND } from "./local/setup/adopt.ts";
+import { IMPORT_COMMAND } from "./local/setup/import.ts";
+import { INIT_COMMAND } from "./local/setup/init.ts";
 
 const PROGRAM: CliCommand = {
   path: "",
@@ -83,7 +86,7 @@ const COMMANDS: readonly CliCommand[] = [
   ADOPT_COMMAND,
   SERVE_COMMAND,
   ROUTER_COMMAND,
-  ...LOCAL_COMMANDS,
+  ...LIFECYCLE_COMMANDS,
   RECOVER_COMMAND,
   EJECT_COMMAND,
   RESTORE_COMMAND,
@@ -138,7 +141,7 @@ const COMMANDS: readonly CliCommand[] = [
   ...BACKUP_COMMANDS,
   ...BACKUP_KEY_COMMANDS,
   ...BACKUP_SETUP_COMMANDS,
-  ...PREVIEW_COMMANDS,
+  ...RESCUE_COMMANDS,
   ...FAILOVER_SETTING_COMMANDS,
   TAGS_COMMAND,
   ...CONFIG_COMMANDS,

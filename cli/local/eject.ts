@@ -1,10 +1,16 @@
+/**
+ * `pgraft eject`: converts a stopped node's data directory into that of a standalone PostgreSQL server.
+ *
+ * @module
+ */
 import { commandWord, currentUserAndGroup } from "../../base/mod.ts";
 import { YES_OPTION } from "../ctl/options.ts";
 import { type CliCommand, defineCommand } from "../framework/command.ts";
 import { flagOption } from "../framework/options.ts";
 import { confirmAction } from "../framework/prompt.ts";
 import { formatLines } from "../framework/text.ts";
-import { loadLocalConfig, NODE_ARGUMENTS } from "./node_flags.ts";
+import { loadLocalConfig } from "./load_config.ts";
+import { NODE_ARGUMENTS } from "./node_flags.ts";
 
 export const EJECT_COMMAND: CliCommand = defineCommand({
   path: "eject",
@@ -23,15 +29,18 @@ export const EJECT_COMMAND: CliCommand = defineCommand({
   run: async ({ options: { yes, dryRun }, args }, context) => {
     const { io } = context;
     const config = await loadLocalConfig(context, args.settings);
+
     const { ejectLocalNode, STATE_PARTS } = await import("../../server/mod.ts");
     const ejected = await ejectLocalNode(config, STATE_PARTS, {
       confirm: async (lines) => {
-        await (yes || dryRun ? io.err(formatLines(...lines)) : confirmAction(io, lines));
+        if (yes || dryRun) await io.err(formatLines(...lines));
+        else await confirmAction(io, lines);
         return !dryRun;
       },
       note: (line) => io.err(formatLines(line)),
     });
     if (ejected === null) return await io.err("Dry run: nothing was changed.\n");
+
     const sudo = io.isRoot ? `sudo -u ${commandWord(currentUserAndGroup().user)} ` : "";
     await io.out(formatLines(...ejected.lines, `  ${sudo}${ejected.startCommand}`));
   },

@@ -77,7 +77,7 @@ const CASES: Readonly<Record<string, readonly (readonly [string, string, ...stri
     ["server/members/host_checks.ts", "new Deno.Command(a);", "Code that root runs may not use Deno.Command"],
     ["server/platform/config/a.ts", "writeFileDurably(a);", "Code that root runs may not use writeFileDurably"],
     [
-      "cli/local/ramd.ts",
+      "cli/local/daemon.ts",
       "function holdRamdPidFile() { Deno.open(a); } Deno.rename(a);",
       "Code that root runs may not use Deno.rename",
     ],

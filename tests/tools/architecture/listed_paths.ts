@@ -64,7 +64,7 @@ export const MAY_USE_FILES = [
   // Reads the configuration through root_files.ts, and secrets only after dropping privileges.
   "server/platform/config/secret_file.ts",
   // Files that the caller names, or that the command creates in a directory of its own.
-  "cli/local/archive.ts",
+  "cli/local/restore/archive.ts",
   "cli/ctl",
   "cli/demo",
   "cli/framework/io.ts",
@@ -90,7 +90,7 @@ export const MAY_USE_FILES = [
 /** Single functions with the same exemption. */
 export const FUNCTIONS_THAT_USE_FILES: Readonly<Record<string, readonly string[]>> = {
   // The first executes this same program; the second runs after dropping privileges.
-  "cli/local/ramd.ts": ["startRamdDaemon", "holdRamdPidFile"],
+  "cli/local/daemon.ts": ["startRamdDaemon", "holdRamdPidFile"],
   // These read only /proc.
   "server/members/host_checks.ts": ["portProblems"],
   "server/members/local/ports.ts": ["privilegedPortSettings"],
@@ -121,7 +121,7 @@ export const HARMLESS_DELETIONS: Readonly<Record<string, readonly string[]>> = {
   "server/members/restored.ts": ["path"],
   "server/members/credentials/node_certificate.ts": ["path"],
   "cli/ctl/config/edit.ts": ["path"],
-  "cli/local/ramd.ts": ["path", ""],
+  "cli/local/daemon.ts": ["path", ""],
   "pg/embedded/provide.ts": ["path", "cwd"],
   "server/platform/config/backup_setup.ts": ["path"],
   "server/platform/os/node_lock.ts": ["text.length"],

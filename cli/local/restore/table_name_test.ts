@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { TABLE_TYPE } from "./rescue.ts";
+import { TABLE_TYPE } from "./table_name.ts";
 
 Deno.test("a table is named as in SQL", () => {
   const cases = [

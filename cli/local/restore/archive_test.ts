@@ -1,7 +1,7 @@
 import { assertEquals, assertMatch, assertThrows } from "@std/assert";
 import { Buffer } from "node:buffer";
 import { join } from "node:path";
-import { listNames, pathExists, present } from "../../base/mod.ts";
+import { listNames, pathExists, present } from "../../../base/mod.ts";
 import {
   backupKeys,
   createCatalogEntry,
@@ -11,14 +11,14 @@ import {
   walFolderName,
   type WalHistory,
   WalWriter,
-} from "../../pg/backup/archive/mod.ts";
-import { createManifest, encodePart } from "../../pg/backup/postgres/mod.ts";
-import { generateBackupKey } from "../../server/backup/member.ts";
-import { accessTarget, createTargetMarker, openTarget } from "../../server/backup/repository/repository.ts";
-import { loadBackupSettings } from "../../server/platform/config/load.ts";
-import { type CliResult, runMain } from "../../tests/kits/cli/cli_kit.ts";
-import { backupDay, sampleArchive, sampleBackup } from "../../tests/kits/pg/archive/archive_kit.ts";
-import { FormatReader } from "../../tests/kits/pg/archive/format_reader.ts";
+} from "../../../pg/backup/archive/mod.ts";
+import { createManifest, encodePart } from "../../../pg/backup/postgres/mod.ts";
+import { generateBackupKey } from "../../../server/backup/member.ts";
+import { accessTarget, createTargetMarker, openTarget } from "../../../server/backup/repository/repository.ts";
+import { loadBackupSettings } from "../../../server/platform/config/load.ts";
+import { type CliResult, runMain } from "../../../tests/kits/cli/cli_kit.ts";
+import { backupDay, sampleArchive, sampleBackup } from "../../../tests/kits/pg/archive/archive_kit.ts";
+import { FormatReader } from "../../../tests/kits/pg/archive/format_reader.ts";
 
 const ID = "20270103-020000-0a1b2c3d";
 const SEGMENT = 1024 * 1024;

@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { WANTED_STATE_TYPE } from "./restore.ts";
+import { RECOVERY_TARGET_TYPE } from "./options.ts";
 
 Deno.test("a state to restore is a time, an LSN or a name, and a mistyped time is no name", () => {
   const local = (text: string): unknown => ({ kind: "time", atMs: Date.parse(text) });
@@ -23,7 +23,7 @@ Deno.test("a state to restore is a time, an LSN or a name, and a mistyped time i
     ["long ago", null],
   ];
   for (const [text, want] of cases) {
-    const parsed = WANTED_STATE_TYPE.parse(text);
+    const parsed = RECOVERY_TARGET_TYPE.parse(text);
     assertEquals(parsed.ok ? parsed.value(new Date(2027, 1, 1, 12)) : null, want, text);
   }
 });

@@ -1,28 +1,33 @@
-import { dirname, join, resolve } from "node:path";
-import { commandWord, type Lsn, messageOf, nullIfSystemError, parseHost, parseLsn } from "../../base/mod.ts";
-import type { AdoptionOutcome, AdoptionPorts } from "../../server/adopt/adoption.ts";
-import type { AdoptionDraft } from "../../server/adopt/plan.ts";
-import type { AdoptionRequest } from "../../server/adopt/request.ts";
-import type { SettingTexts } from "../../server/platform/config/report.ts";
-import { DEFAULT_CONFIG_FILE } from "../../server/platform/config/sources.ts";
-import { YES_OPTION } from "../ctl/options.ts";
-import { type CliCommand, defineCommand } from "../framework/command.ts";
-import { CommandFailure, EXIT, usageFailure } from "../framework/failure.ts";
-import { listenForInterrupt, TERMINAL_SIGNALS } from "../framework/interrupt.ts";
-import type { Io } from "../framework/io.ts";
-import { flagOption, restArguments, valueOption, type Values } from "../framework/options.ts";
-import { confirmAction, promptForPassword } from "../framework/prompt.ts";
-import { escapeLine, formatLines } from "../framework/text.ts";
-import { FILE_TYPE, textType, valueType } from "../framework/value_types.ts";
-import { VERSION } from "../framework/version.ts";
-import { askerOf, askForAddress, formatJoinLines, MACHINE_TYPE } from "./init.ts";
-import { readWrittenFlags, WRITTEN_FLAGS } from "./node_flags.ts";
-
-const USUAL_DIRECTORY = dirname(DEFAULT_CONFIG_FILE);
+/**
+ * `pgraft adopt`, which takes over a running PostgreSQL. This file turns the options into a request and prints the
+ * outcome. The procedure is in `server/adopt`, which runs `adopt-step` on each member.
+ *
+ * @module
+ */
+import { join, resolve } from "node:path";
+import { commandWord, type Lsn, messageOf, nullIfSystemError, parseHost, parseLsn } from "../../../base/mod.ts";
+import type { AdoptionOutcome, AdoptionPorts } from "../../../server/adopt/adoption.ts";
+import type { AdoptionDraft } from "../../../server/adopt/plan.ts";
+import type { AdoptionRequest } from "../../../server/adopt/request.ts";
+import type { SettingTexts } from "../../../server/platform/config/report.ts";
+import { YES_OPTION } from "../../ctl/options.ts";
+import { type CliCommand, defineCommand } from "../../framework/command.ts";
+import { CommandFailure, EXIT, usageFailure } from "../../framework/failure.ts";
+import { listenForInterrupt, TERMINAL_SIGNALS } from "../../framework/interrupt.ts";
+import type { Io } from "../../framework/io.ts";
+import { flagOption, restArguments, valueOption, type Values } from "../../framework/options.ts";
+import { confirmAction, promptForPassword } from "../../framework/prompt.ts";
+import { escapeLine, formatLines } from "../../framework/text.ts";
+import { DIRECTORY_TYPE, textType, valueType } from "../../framework/value_types.ts";
+import { VERSION } from "../../framework/version.ts";
+import { DEFAULT_CONFIG_DIRECTORY, readWrittenFlags, withDataDirectory, WRITTEN_FLAGS } from "../node_flags.ts";
+import { formatJoinLines } from "./next_steps.ts";
+import { createPrompt, MACHINE_TYPE, promptForAddress } from "./questions.ts";
+import { parseSourceUrl } from "./source_url.ts";
 
 const HOSTS_TYPE = valueType("HOSTS", "addresses or host names, with commas", (text) => {
-  const hosts = text.split(",").map((one) => parseHost(one.trim()));
-  return hosts.every((one) => one !== null) ? hosts : null;
+  const hosts = text.split(",").map((host) => parseHost(host.trim()));
+  return hosts.every((host) => host !== null) ? hosts : null;
 });
 
 const OPTIONS = {
@@ -47,58 +52,43 @@ const OPTIONS = {
     "Patroni's systemd unit; else the running one with patroni in its name",
   ),
   dir: valueOption(
-    { ...FILE_TYPE, placeholder: "DIRECTORY" },
+    DIRECTORY_TYPE,
     "Keep the node's files there, and run it without root and systemd",
   ),
 };
 
 type Options = Values<typeof OPTIONS>;
 
-const PROMISE =
+const DURABILITY_NOTE =
   "pgraft's promise that no acknowledged commit is lost begins at the first barrier, unless synchronous_mode is off.";
 
+/** What the operator confirms, by the kind of source. */
 const CONSEQUENCES = {
   patroni: [
     "Check that these are all members: Patroni lists none that is down.",
     "Patroni will be disabled, and PostgreSQL will restart once on all members at the same time.",
-    PROMISE,
+    DURABILITY_NOTE,
   ],
   local: ["PostgreSQL's service will be disabled, and PostgreSQL will restart once, under pgraft."],
   remote: ["Each member will copy the source, and stream from it through a slot. The source keeps running."],
 };
 
-const AFTERWARDS = {
-  patroni: `Patroni is disabled and must stay so.\n${PROMISE}`,
+const FINAL_NOTES = {
+  patroni: `Patroni is disabled and must stay so.\n${DURABILITY_NOTE}`,
   local: "The former service is disabled and must stay so. Until another member joins, pgraft adopt --undo goes back.",
   remote: "The source must never start again: pgraft can't fence it.",
 };
 
-/** Splits a URL into libpq's keywords and its password. No message quotes it. */
-export function parseSourceUrl(text: string): { connection: SettingTexts; password: string | null } {
-  const url = URL.parse(text);
-  if (!url || !/^postgres(?:ql)?:$/.test(url.protocol) || url.hostname === "" || url.hostname.includes(",")) {
-    throw usageFailure("--from needs the URL of one server, such as postgresql://postgres@10.0.0.9:5432");
-  }
-  const { password = decodeURIComponent(url.password), ...options } = Object.fromEntries(url.searchParams);
-  const refused = Object.keys(options).find((name) =>
-    /^(?:host|hostaddr|port|service|passfile|sslpassword|options)$/.test(name)
-  );
-  if (refused) throw usageFailure(`--from takes no ${refused} among the URL's options: leave it out`);
-  const connection = {
-    host: url.hostname.replace(/^\[(.*)\]$/, "$1"),
-    port: url.port || "5432",
-    user: decodeURIComponent(url.username) || "postgres",
-    ...options,
-  };
-  return { connection, password: password || null };
-}
-
 async function requestOf(options: Options, flags: SettingTexts, io: Io): Promise<AdoptionRequest> {
   const source = options.from === null ? null : parseSourceUrl(options.from);
-  const directory = resolve(options.dir ?? USUAL_DIRECTORY);
-  const paths = ["node.data_dir", "postgresql.data_dir"].flatMap((name) =>
-    name in flags ? [[name, resolve(flags[name] ?? "")]] : []
-  );
+  const directory = resolve(options.dir ?? DEFAULT_CONFIG_DIRECTORY);
+
+  const settings = withDataDirectory(directory, flags);
+  for (const name of ["node.data_dir", "postgresql.data_dir"]) {
+    const path = flags[name];
+    if (path !== undefined) settings[name] = resolve(path);
+  }
+
   return {
     from: source && { connection: source.connection, standbys: options.standbys ?? [] },
     patroniService: options.patroniService,
@@ -106,19 +96,15 @@ async function requestOf(options: Options, flags: SettingTexts, io: Io): Promise
       ? await promptForPassword(io, "Password")
       : source?.password ?? io.env["PGPASSWORD"] ?? null,
     directory,
-    given: {
-      ...directory !== USUAL_DIRECTORY && { "node.data_dir": join(directory, "data") },
-      ...flags,
-      ...Object.fromEntries(paths),
-    },
+    given: settings,
     accepted: options.accept?.split(",").map((name) => name.trim()) ?? [],
-    address: async () => options.address ?? await askForAddress(askerOf(io, options.yes)),
+    address: async () => options.address ?? await promptForAddress(createPrompt(io, options)),
   };
 }
 
-/** Prints a draft, and throws its obstacles. */
+/** Prints the result of the preflight checks, and throws if they have found a blocker. */
 async function review(drafting: Promise<AdoptionDraft>, io: Io): Promise<AdoptionDraft> {
-  const { formatDraft } = await import("../../server/adopt/plan.ts");
+  const { formatDraft } = await import("../../../server/adopt/plan.ts");
   const draft = await drafting.catch((cause) => {
     if (cause instanceof CommandFailure) throw cause;
     throw new Error(`${messageOf(cause)}\nNothing was changed`, { cause });
@@ -134,34 +120,37 @@ function formatOutcome(outcome: AdoptionOutcome, directory: string, io: Io): str
   }
   const { plan, tokens, isService } = outcome;
   const configFile = join(directory, "pgraft.conf");
-  const flag = directory === USUAL_DIRECTORY ? "" : ` --config ${commandWord(configFile)}`;
-  return [
-    `pgraft runs the cluster: see pgraft ctl${flag} status. ${AFTERWARDS[plan.source]}`,
-    ...isService ? [] : [
-      `Nothing starts it at boot: run pgraft serve${flag} from a service. Its log is ${join(directory, "pgraft.log")}.`,
-    ],
-    ...formatJoinLines(
-      { host: plan.primary.host, configFile, tokens },
-      { zone: plan.given["node.zone"], site: plan.given["node.site"] },
-      io.isRoot || directory === USUAL_DIRECTORY ? "sudo " : "",
-    ),
-  ].join("\n");
+  const flag = directory === DEFAULT_CONFIG_DIRECTORY ? "" : ` --config ${commandWord(configFile)}`;
+  const lines = [`pgraft runs the cluster: see pgraft ctl${flag} status. ${FINAL_NOTES[plan.source]}`];
+  if (!isService) {
+    const logFile = join(directory, "pgraft.log");
+    lines.push(`Nothing starts it at boot: run pgraft serve${flag} from a service. Its log is ${logFile}.`);
+  }
+
+  const failureDomain = { zone: plan.given["node.zone"], site: plan.given["node.site"] };
+  const sudo = io.isRoot || directory === DEFAULT_CONFIG_DIRECTORY ? "sudo " : "";
+  lines.push(...formatJoinLines({ host: plan.primary.host, configFile, tokens }, failureDomain, sudo));
+  return lines.join("\n");
 }
 
-/** Returns what to print at the end. */
+/** Starts an adoption, or continues an earlier one. Returns the final message. */
 async function adopt(options: Options, request: AdoptionRequest, io: Io, signal: AbortSignal): Promise<string> {
-  const { connectMembers } = await import("../../server/adopt/transport.ts");
-  const { draftAdoption } = await import("../../server/adopt/plan.ts");
-  const { Adoption } = await import("../../server/adopt/adoption.ts");
+  const { connectMembers } = await import("../../../server/adopt/transport.ts");
+  const { draftAdoption } = await import("../../../server/adopt/plan.ts");
+  const { Adoption } = await import("../../../server/adopt/adoption.ts");
   const { directory } = request;
+
   const ports: AdoptionPorts = {
     ...connectMembers({ ssh: options.ssh ?? "ssh", version: VERSION, directory, needsRoot: options.dir === null }),
-    say: async (line) =>
-      void await io.err(`${io.now().toTimeString().slice(0, 8)} ${escapeLine(line)}\n`).catch(nullIfSystemError),
+    say: async (line) => {
+      const time = io.now().toTimeString().slice(0, "HH:MM:SS".length);
+      await io.err(`${time} ${escapeLine(line)}\n`).catch(nullIfSystemError);
+    },
     signal,
   };
   const done = (outcome: AdoptionOutcome): string => formatOutcome(outcome, directory, io);
-  if (options.undo || options.finish || options.status || options.cutOver) {
+
+  if (continuesAdoption(options)) {
     const { adoption, record } = await Adoption.recall(ports);
     if (options.undo) return `${await adoption.undo()}.`;
     if (options.finish) return done(await adoption.finish(options.at));
@@ -173,6 +162,7 @@ async function adopt(options: Options, request: AdoptionRequest, io: Io, signal:
       ? "Nothing is in the way of the cut-over. Nothing was changed."
       : done(await adoption.cutOver(draft));
   }
+
   await ports.say("Checking each member");
   const draft = await review(draftAdoption(ports.ask, request), io);
   if (options.dryRun) return "It can be adopted. Nothing was changed.";
@@ -180,10 +170,16 @@ async function adopt(options: Options, request: AdoptionRequest, io: Io, signal:
   return done(await new Adoption(ports, draft.plan).run(draft, request.password));
 }
 
-function refuseMixedOptions(options: Options, hasSettings: boolean): void {
+/** Whether the options refer to an adoption that has already begun. */
+function continuesAdoption({ undo, finish, status, cutOver }: Options): boolean {
+  return undo || finish || status || cutOver;
+}
+
+function refuseMixedOptions(options: Options, settings: readonly string[]): void {
   const { dryRun, undo, finish, status, cutOver, from, at } = options;
   const actions = [undo, finish, status, cutOver, from !== null].filter(Boolean).length;
-  if (actions > 1 || dryRun && (undo || finish || status || at !== null)) {
+  const supportsDryRun = !undo && !finish && !status && at === null;
+  if (actions > 1 || (dryRun && !supportsDryRun)) {
     throw usageFailure(
       "Give only one of --from, --status, --cut-over, --undo and --finish. --dry-run goes with the first and with --cut-over",
     );
@@ -192,7 +188,7 @@ function refuseMixedOptions(options: Options, hasSettings: boolean): void {
   if (options.standbys !== null && from === null) {
     throw usageFailure("--standbys needs --from. Other machines join a server here afterwards");
   }
-  if (hasSettings && (undo || finish || status || cutOver)) {
+  if (settings.length > 0 && continuesAdoption(options)) {
     throw usageFailure("The settings were given when the attempt began: leave them out");
   }
 }
@@ -218,17 +214,16 @@ export const ADOPT_COMMAND: CliCommand = defineCommand({
   args: { settings: restArguments("SETTING", "Settings for all nodes, as flags") },
   settingFlags: WRITTEN_FLAGS,
   run: async ({ options, args }, { io }) => {
-    refuseMixedOptions(options, args.settings.length > 0);
+    refuseMixedOptions(options, args.settings);
     const request = await requestOf(options, readWrittenFlags(args.settings), io);
     // Losing the terminal must not leave the cluster half adopted.
     using signal = listenForInterrupt(io, TERMINAL_SIGNALS, new Error("Interrupted"));
     try {
       await io.out(`${await adopt(options, request, io, signal)}\n`);
-      return;
     } catch (error) {
       if (error instanceof CommandFailure) throw error;
-      const [first = "", ...more] = messageOf(error).split("\n");
-      throw new CommandFailure(first, signal.aborted ? EXIT.interrupted : EXIT.failure, more);
+      const [message = "", ...hints] = messageOf(error).split("\n");
+      throw new CommandFailure(message, signal.aborted ? EXIT.interrupted : EXIT.failure, hints);
     }
   },
 });
@@ -240,10 +235,9 @@ export const ADOPT_STEP_COMMAND: CliCommand = defineCommand({
   examples: { "pgraft adopt-step": "Read a step from standard input, and print its result" },
   run: async (_call, { io }) => {
     if (io.inIsTerminal) throw usageFailure("This is a part of pgraft adopt: run that");
-    const { answerStep } = await import("../../server/adopt/member/steps.ts");
+    const { answerStep } = await import("../../../server/adopt/member/steps.ts");
     const request = new TextDecoder().decode(await io.readInput());
-    await io.out(
-      `\n${await answerStep(request, VERSION, async () => (await import("../../server/mod.ts")).STATE_PARTS)}\n`,
-    );
+    const loadStateParts = async () => (await import("../../../server/mod.ts")).STATE_PARTS;
+    await io.out(`\n${await answerStep(request, VERSION, loadStateParts)}\n`);
   },
 });

@@ -1,6 +1,6 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
-import { parseIni } from "../../server/platform/config/ini.ts";
-import { type CliResult, runMain } from "../../tests/kits/cli/cli_kit.ts";
+import { parseIni } from "../../../server/platform/config/ini.ts";
+import { type CliResult, runMain } from "../../../tests/kits/cli/cli_kit.ts";
 
 function runImport(name: string, text: string): Promise<CliResult> {
   return runMain(["import", name], { files: { [name]: text } });

@@ -1,29 +1,39 @@
+/**
+ * `pgraft archive`: read-only access to a backup repository, without a cluster. It produces stock PostgreSQL files,
+ * so that a backup stays usable without pgraft.
+ *
+ * @module
+ */
 import { resolve } from "node:path";
-import { formatRoundedBytes, messageOf, pathExists, type ValueType } from "../../base/mod.ts";
-import type { ArchiveSource, ListedArchive } from "../../server/backup/restore/open_archive.ts";
-import { loadBackupSettings } from "../../server/platform/config/load.ts";
-import { readFileIfThere } from "../../server/platform/config/secret_file.ts";
-import { formatConfigProblem } from "../../server/platform/config/sources.ts";
-import { formatData } from "../ctl/output.ts";
-import { formatCell, formatUtc, tableLines } from "../ctl/table.ts";
-import { type CliCommand, type CliContext, defineCommand, type SettingFlags } from "../framework/command.ts";
-import { EXIT, usageFailure } from "../framework/failure.ts";
-import { listenForInterrupt, TERMINAL_SIGNALS } from "../framework/interrupt.ts";
-import { flagOption, listOption, requiredArgument, restArguments, valueOption } from "../framework/options.ts";
-import { ProgressPrinter } from "../framework/progress.ts";
-import { createPaint, escapeLine, type Paint } from "../framework/text.ts";
-import { textType, valueType } from "../framework/value_types.ts";
-import { createConfigLoader, NODE_FLAGS, nodeEnvironment, resolveSecretFlags } from "./node_flags.ts";
-import { SHARED_OPTIONS, WANTED_STATE_TYPE } from "./restore.ts";
+import { formatRoundedBytes, messageOf, pathExists, type ValueType } from "../../../base/mod.ts";
+import type { ArchiveSource, ListedArchive } from "../../../server/backup/restore/open_archive.ts";
+import { loadBackupSettings } from "../../../server/platform/config/load.ts";
+import { readFileIfThere } from "../../../server/platform/config/secret_file.ts";
+import { formatConfigProblem } from "../../../server/platform/config/sources.ts";
+import { formatData } from "../../ctl/output.ts";
+import { formatCell, formatUtc, tableLines } from "../../ctl/table.ts";
+import { type CliCommand, type CliContext, defineCommand, type SettingFlags } from "../../framework/command.ts";
+import { EXIT, usageFailure } from "../../framework/failure.ts";
+import { listenForInterrupt, TERMINAL_SIGNALS } from "../../framework/interrupt.ts";
+import { flagOption, listOption, requiredArgument, restArguments, valueOption } from "../../framework/options.ts";
+import { ProgressPrinter } from "../../framework/progress.ts";
+import { createPaint, escapeLine, type Paint } from "../../framework/text.ts";
+import { textType, valueType } from "../../framework/value_types.ts";
+import { createConfigLoader, nodeEnvironment } from "../load_config.ts";
+import { NODE_FLAGS } from "../node_flags.ts";
+import { RECOVERY_TARGET_TYPE, RESTORE_OPTIONS } from "./options.ts";
+import { resolveSecretFlags, withRepositoryFlag } from "./repository_flags.ts";
 
-/** PostgreSQL takes a code up to 125 from `restore_command` for the end of the archive, and gives up at a higher one. */
+/**
+ * To PostgreSQL, an exit code of `restore_command` up to 125 means the end of the archive; a higher one is fatal.
+ */
 const WAL_GET_EXIT = { noSuchFile: 1, abort: 255 };
 
-const TARGET_OPTIONS = {
+const REPOSITORY_OPTIONS = {
   target: valueOption(textType("TARGET"), "Where the backups are; by default target in [backup]"),
   archive: valueOption(textType("ID"), "Which of the target's archives, if it has several"),
-  oldKeys: SHARED_OPTIONS.oldKeys,
-  unverified: SHARED_OPTIONS.unverified,
+  oldKeys: RESTORE_OPTIONS.oldKeys,
+  unverified: RESTORE_OPTIONS.unverified,
 };
 const SETTINGS_ARGUMENT = restArguments("SETTING", "Settings of [backup] as flags, after the other arguments");
 const BACKUP_FLAGS: SettingFlags = {
@@ -46,6 +56,7 @@ const MAPPING_TYPE = valueType("OLD=NEW", "two absolute paths with = between the
   return from && to ? [resolve(from), resolve(to)] as const : null;
 });
 
+/** A path argument. It may not start with a hyphen, because the flags of settings arrive as arguments too. */
 function pathType(placeholder: string): ValueType<string> {
   return valueType(
     placeholder,
@@ -55,14 +66,17 @@ function pathType(placeholder: string): ValueType<string> {
   );
 }
 
-/** On a node's machine root becomes the node's user, who can change the settings, the key and rclone's file. */
+/**
+ * Loads the settings of the repository. On a node's machine, root then switches to the node's user: that user can
+ * change the settings, the key and rclone's file, so root must not act on them.
+ */
 async function loadSource(
   context: CliContext,
   settings: readonly string[],
   target: string | null,
   signal = new AbortController().signal,
 ): Promise<ArchiveSource> {
-  const args = [...resolveSecretFlags(settings).settings, ...target === null ? [] : [`--backup-target=${target}`]];
+  const args = withRepositoryFlag(resolveSecretFlags(settings).settings, target);
   let hasFile = false;
   const readFile = async (path: string): Promise<string | null> => {
     const text = await readFileIfThere(path);
@@ -72,6 +86,7 @@ async function loadSource(
   const source = await loadBackupSettings(args, nodeEnvironment(context), readFile).catch((error) => {
     throw usageFailure(messageOf(error));
   });
+
   if (context.io.isRoot && (hasFile || await pathExists(source.dataDir))) {
     const node = await createConfigLoader(context, args)();
     if (!node.ok) {
@@ -81,7 +96,8 @@ async function loadSource(
           "Correct them, or run this as that user, such as with sudo -u postgres",
       );
     }
-    await (await import("../../server/mod.ts")).dropRootPrivileges(node, { runs: false });
+    const { dropRootPrivileges } = await import("../../../server/mod.ts");
+    await dropRootPrivileges(node, { runs: false });
   }
   return { ...source, signal };
 }
@@ -90,27 +106,24 @@ function archiveLines(
   { id, cluster, is_readable, restorable, backups, problems }: ListedArchive,
   paint: Paint,
 ): string[] {
-  const rows = backups.map((one) => [
-    one.id,
-    one.parent ? "incr" : "full",
-    formatUtc(one.ended_at_ms),
-    formatRoundedBytes(one.stored_bytes),
-    one.first_wal_file,
-    formatCell(one.name),
+  const rows = backups.map((backup) => [
+    backup.id,
+    backup.parent ? "incr" : "full",
+    formatUtc(backup.ended_at_ms),
+    formatRoundedBytes(backup.stored_bytes),
+    backup.first_wal_file,
+    formatCell(backup.name),
   ]);
-  const verdict = is_readable ? "Nothing in it can be restored" : "It can't be read";
-  return [
-    paint("bold", escapeLine(`Archive ${id}${cluster === null ? "" : ` of the cluster ${cluster}`}`)),
-    ...[
-      ...restorable.length > 0 ? ["It can restore:", ...restorable.map((line) => `  ${line}`)] : [verdict],
-      ...problems,
-    ].map(
-      escapeLine,
-    ),
-    ...rows.length === 0
-      ? []
-      : ["", ...tableLines(["BACKUP", "TYPE", "ENDED", "STORED", "FIRST WAL FILE", "NAME"], rows, paint)],
-  ];
+
+  const title = cluster === null ? `Archive ${id}` : `Archive ${id} of the cluster ${cluster}`;
+  const lines = [paint("bold", escapeLine(title))];
+  if (restorable.length > 0) lines.push("It can restore:", ...restorable.map((range) => escapeLine(`  ${range}`)));
+  else lines.push(is_readable ? "Nothing in it can be restored" : "It can't be read");
+  lines.push(...problems.map(escapeLine));
+  if (rows.length > 0) {
+    lines.push("", ...tableLines(["BACKUP", "TYPE", "ENDED", "STORED", "FIRST WAL FILE", "NAME"], rows, paint));
+  }
+  return lines;
 }
 
 export const ARCHIVE_COMMANDS: readonly CliCommand[] = [
@@ -130,14 +143,14 @@ export const ARCHIVE_COMMANDS: readonly CliCommand[] = [
     summary: "List the archives of a target, their backups, and the times that can be restored",
     about: ["It fails if an archive can't be read, after it has listed the others."],
     examples: { "pgraft archive list --target s3://backups/shop --json": "List them for a script" },
-    options: { ...TARGET_OPTIONS, json: flagOption("Print JSON", { short: "j" }) },
+    options: { ...REPOSITORY_OPTIONS, json: flagOption("Print JSON", { short: "j" }) },
     args: { settings: SETTINGS_ARGUMENT },
     settingFlags: BACKUP_FLAGS,
     run: async ({ options, args }, context) => {
       const { io } = context;
-      const { listTarget } = await import("../../server/mod.ts");
+      const { listTarget } = await import("../../../server/mod.ts");
       const archives = await listTarget(await loadSource(context, args.settings, options.target), options);
-      const texts = archives.map((one) => `${archiveLines(one, createPaint(io.color)).join("\n")}\n`);
+      const texts = archives.map((archive) => `${archiveLines(archive, createPaint(io.color)).join("\n")}\n`);
       await io.out(options.json ? await formatData("json", { archives }) : texts.join("\n"));
       return archives.every(({ is_readable }) => is_readable) ? EXIT.ok : EXIT.failure;
     },
@@ -154,10 +167,10 @@ export const ARCHIVE_COMMANDS: readonly CliCommand[] = [
       "pgraft archive export /srv/copy --to 14:05:30": "Write the database of that second",
     },
     options: {
-      ...SHARED_OPTIONS,
-      ...TARGET_OPTIONS,
+      ...RESTORE_OPTIONS,
+      ...REPOSITORY_OPTIONS,
       from: valueOption(textType("BACKUP"), "The backup's ID or name; by default the newest that fits"),
-      to: valueOption(WANTED_STATE_TYPE, `Add the WAL up to this state: ${WANTED_STATE_TYPE.allowed}`),
+      to: valueOption(RECOVERY_TARGET_TYPE, `Add the WAL up to this state: ${RECOVERY_TARGET_TYPE.allowed}`),
       tablespaceMapping: listOption(MAPPING_TYPE, "Put the tablespace of the directory OLD into NEW", {
         short: "T",
         fallback: "default where it was",
@@ -167,7 +180,7 @@ export const ARCHIVE_COMMANDS: readonly CliCommand[] = [
     settingFlags: BACKUP_FLAGS,
     run: async ({ options, args }, context) => {
       const { io } = context;
-      const { exportFromTarget } = await import("../../server/mod.ts");
+      const { exportFromTarget } = await import("../../../server/mod.ts");
       using signal = listenForInterrupt(io, TERMINAL_SIGNALS);
       const source = await loadSource(context, args.settings, options.target, signal);
       const progress = new ProgressPrinter(io);
@@ -195,7 +208,7 @@ export const ARCHIVE_COMMANDS: readonly CliCommand[] = [
     examples: {
       "pgraft archive wal-get 000000020000000000000003 000000020000000000000003": "Fetch a segment for pg_waldump",
     },
-    options: TARGET_OPTIONS,
+    options: REPOSITORY_OPTIONS,
     args: {
       name: requiredArgument(WAL_NAME_TYPE, "The file's name; %f in restore_command"),
       path: requiredArgument(pathType("PATH"), "The file to write; %p in restore_command"),
@@ -204,7 +217,7 @@ export const ARCHIVE_COMMANDS: readonly CliCommand[] = [
     settingFlags: BACKUP_FLAGS,
     failureCode: WAL_GET_EXIT.abort,
     run: async ({ options, args: { name, path, settings } }, context) => {
-      const { readWalFile } = await import("../../server/mod.ts");
+      const { readWalFile } = await import("../../../server/mod.ts");
       const bytes = await readWalFile(await loadSource(context, settings, options.target), options, name);
       if (bytes === null) {
         await context.io.err(`pgraft: The archive has no ${name}\n`);

@@ -1,0 +1,66 @@
+/**
+ * Daemonizing and PID files, for `ramd`. `pgraft serve` leaves both to a service manager.
+ *
+ * @module
+ */
+import { messageOf, openSocketPath, ownCommand, pollUntil, systemClock, writeAll } from "../../base/mod.ts";
+import type { NodeConfig } from "../../server/platform/config/node_config.ts";
+
+const START_TIMEOUT_MS = 300_000;
+const POLL_MS = 50;
+
+async function isListening({ api }: NodeConfig): Promise<boolean> {
+  try {
+    using socket = openSocketPath(api.socket);
+    (await Deno.connect({ transport: "unix", path: socket.path })).close();
+    return true;
+  } catch {
+    // This is a probe: whatever the error, no node is reachable. A node that fails to start logs the cause.
+    return false;
+  }
+}
+
+/** Daemonizes: runs this command line again in a new session, and waits until that node's API listens. */
+export async function startRamdDaemon(config: NodeConfig, args: readonly string[]): Promise<void> {
+  if (await isListening(config)) throw new Error(`A node already runs in ${config.node.dataDir}: stop it first`);
+
+  const [program = "", ...runtimeWords] = ownCommand();
+  const child = new Deno.Command(program, {
+    args: [...runtimeWords, "--program-name=ramd", ...args, "--foreground"],
+    detached: true,
+    stdin: "null",
+    stdout: "null",
+    stderr: config.log.file === null ? "inherit" : "null",
+  }).spawn();
+
+  const exited = new AbortController();
+  const limits = { clock: systemClock(), timeoutMs: START_TIMEOUT_MS, everyMs: POLL_MS, signal: exited.signal };
+  const isUp = await Promise.race([
+    pollUntil(async () => await isListening(config) || null, limits),
+    child.status.then(() => exited.abort()),
+  ]);
+  child.unref();
+  if (isUp) return;
+  throw new Error(
+    exited.signal.aborted
+      ? "The node did not start: see its log, or run it with --foreground"
+      : `The node (process ${child.pid}) is still starting: see its log`,
+  );
+}
+
+/** Holds a PID file until the result is disposed of. Call it after dropping root. */
+export async function holdRamdPidFile(path: string): Promise<AsyncDisposable> {
+  await using resources = new AsyncDisposableStack();
+  const file = resources.use(
+    await Deno.open(path, { write: true, create: true, mode: 0o644 }).catch((cause) => {
+      throw new Error(`${messageOf(cause)}: give a --pid-file that the node's user may write`, { cause });
+    }),
+  );
+  if (!await file.tryLock(true)) throw new Error(`A running node holds ${path}: stop it first`);
+
+  // The node's user cannot remove a file from a directory of root's, so it empties the file instead.
+  resources.defer(() => Deno.remove(path).catch(() => file.truncate()));
+  await file.truncate();
+  await writeAll(file, `${Deno.pid}\n`);
+  return resources.move();
+}

@@ -1,0 +1,84 @@
+/**
+ * Loads the configuration of the node on this machine. A command that was started as root permanently switches to the
+ * node's OS user here, before it touches the node's data.
+ *
+ * @module
+ */
+import { withBackupSetup } from "../../server/platform/config/backup_setup.ts";
+import { type LoadConfigResult, loadConfiguration } from "../../server/platform/config/load.ts";
+import type { NodeConfig } from "../../server/platform/config/node_config.ts";
+import { formatCheckReport } from "../../server/platform/config/report.ts";
+import { readFileIfThere } from "../../server/platform/config/secret_file.ts";
+import { CONFIG_FILE_VARIABLE, type Environment } from "../../server/platform/config/sources.ts";
+import type { CliContext } from "../framework/command.ts";
+import { refuseWithoutSudo, usageFailure } from "../framework/failure.ts";
+
+/** Removes the environment variables of other commands, which a node would warn about as unknown. */
+export function nodeEnvironment({ io, root }: CliContext): Environment {
+  const others = new Set(root.list().flatMap(({ options }) => Object.values(options).map(({ env }) => env)));
+  // Both ctl and the node use this variable.
+  others.delete(CONFIG_FILE_VARIABLE);
+  const entries = Object.entries(io.env).filter(([name]) => !others.has(name));
+  return Object.fromEntries(entries);
+}
+
+/** Creates a function that loads a node's configuration. */
+export function createConfigLoader(context: CliContext, args: readonly string[]): () => Promise<LoadConfigResult> {
+  return () => loadConfiguration({ args, env: nodeEnvironment(context), readFile: readFileIfThere });
+}
+
+interface LoadOptions {
+  readonly isRoot: boolean;
+  /** Whether the node is about to run, so that root prepares its directories before it drops privileges. */
+  readonly runs: boolean;
+  /** Whether to check the files of secrets too. */
+  readonly withSecrets: boolean;
+}
+
+/**
+ * Loads the configuration as the node's OS user. Root switches to that user first.
+ *
+ * @throws {Error} If the node's data directory has another format.
+ */
+export async function loadConfigAsNodeUser(
+  load: () => Promise<LoadConfigResult>,
+  { isRoot, runs, withSecrets }: LoadOptions,
+): Promise<LoadConfigResult> {
+  const first = await load();
+  if (!first.ok) return first;
+
+  // Imported lazily, so that other commands start faster.
+  const { dropRootPrivileges } = await import("../../server/members/local/privileges.ts");
+  const { checkHost } = await import("../../server/members/host_checks.ts");
+  const { refuseOtherFormat, refuseUnmarkedDirectory } = await import("../../server/platform/state/data_directory.ts");
+  if (isRoot) {
+    await refuseUnmarkedDirectory(first.config.node.dataDir);
+    await dropRootPrivileges(first, { runs });
+  }
+
+  // Load again as the new user, so that an unreadable file is reported now instead of on first use.
+  const loaded = isRoot ? await load() : first;
+  if (!loaded.ok) return loaded;
+  await refuseOtherFormat(loaded.config.node.dataDir);
+  return await checkHost(loaded, { withSecrets });
+}
+
+/** Loads the configuration for a command that works on this machine's node. Root becomes the node's user first. */
+export async function loadLocalConfig(
+  context: CliContext,
+  args: readonly string[],
+  { createsDirectories } = { createsDirectories: false },
+): Promise<NodeConfig> {
+  // Import before dropping root: when run from source, the npm packages are in root's cache, which only root can read.
+  await import("../../server/mod.ts");
+  const loaded = await loadConfigAsNodeUser(createConfigLoader(context, args), {
+    isRoot: context.io.isRoot,
+    runs: createsDirectories,
+    withSecrets: false,
+  });
+  if (loaded.ok) return await withBackupSetup(loaded.config, loaded.sources);
+
+  if (loaded.errors.some(({ isDenied }) => isDenied)) refuseWithoutSudo(context.io);
+  await context.io.err(formatCheckReport(loaded));
+  throw usageFailure("Nothing was done");
+}

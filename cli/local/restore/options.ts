@@ -1,0 +1,57 @@
+/**
+ * The options that all restore commands share, and the syntax of a recovery target.
+ *
+ * @module
+ */
+import { parseDurationMs, parseLsn, parseTimestamp, type ValueType } from "../../../base/mod.ts";
+import type { RestoreOptions } from "../../../server/backup/restore/restore.ts";
+import { timeOfDay } from "../../ctl/cluster/start_time.ts";
+import { CONFIRM_OPTIONS } from "../../ctl/options.ts";
+import { flagOption, valueOption } from "../../framework/options.ts";
+import { textType, valueType, wholeNumberType } from "../../framework/value_types.ts";
+
+/** The options that select an archive and a backup, and relax their checks. */
+export const RESTORE_OPTIONS = {
+  archive: valueOption(textType("ID"), "Which archive to use, if the repository has several"),
+  from: valueOption(textType("BACKUP"), "Begin with this backup, if a newer one is damaged"),
+  timeline: valueOption(wholeNumberType("N", 1), "Follow this timeline, which a failover has abandoned"),
+  allowShort: flagOption("With latest, stop at a hole or a damaged object instead of failing"),
+  oldKeys: flagOption("Trust objects with a replaced key, which whoever knew it could forge"),
+  unverified: flagOption(
+    "Trust an unencrypted archive without its key; whoever could write to it can then run programs here",
+  ),
+  dryRun: CONFIRM_OPTIONS.dryRun,
+};
+
+/** Resolves to the restore target, given the current time. */
+export type RecoveryTarget = (now: Date) => RestoreOptions["to"];
+
+/** The point up to which WAL is replayed. */
+export const RECOVERY_TARGET_TYPE: ValueType<RecoveryTarget> = valueType(
+  "WHEN",
+  'a time such as 14:05:30, "10min ago" or 2027-01-31T14:05:30Z, an LSN, the name of a backup or restore point, or latest',
+  parseRecoveryTarget,
+);
+
+const TIME_OF_DAY_PATTERN = /^([01]?\d|2[0-3])(:[0-5]\d){1,2}$/;
+const RESEMBLES_TIME = /^\d{4}-\d|^\d+:| ago$/;
+
+function parseRecoveryTarget(text: string): RecoveryTarget | null {
+  if (text === "latest") return () => ({ kind: "latest" });
+
+  const lsn = parseLsn(text);
+  if (lsn !== null) return () => ({ kind: "lsn", lsn });
+
+  const atMs = parseTimestamp(text);
+  if (atMs !== null) return () => ({ kind: "time", atMs });
+
+  const agoMs = parseDurationMs(/^(.*[a-z]) ago$/.exec(text)?.[1] ?? "", { unit: "s" });
+  if (agoMs !== null) return (now) => ({ kind: "time", atMs: now.getTime() - agoMs });
+  if (TIME_OF_DAY_PATTERN.test(text)) {
+    return (now) => ({ kind: "time", atMs: timeOfDay(now, text, "previous") });
+  }
+
+  // Reject a mistyped time, which would otherwise be taken for a name and searched for in all WAL.
+  if (text === "" || RESEMBLES_TIME.test(text)) return null;
+  return () => ({ kind: "name", name: text });
+}

@@ -1,0 +1,119 @@
+/**
+ * `pgraft restore`: point-in-time recovery, either into the first node of a new cluster or, with `--preview`, into a
+ * temporary instance.
+ *
+ * @module
+ */
+import { resetPriority } from "../../../base/mod.ts";
+import type { OpenPreview } from "../../../server/backup/restore/preview.ts";
+import { type CliCommand, type CliContext, defineCommand, type Outcome } from "../../framework/command.ts";
+import { listenForInterrupt, TERMINAL_SIGNALS } from "../../framework/interrupt.ts";
+import { flagOption, requiredOption, valueOption, type Values } from "../../framework/options.ts";
+import { ProgressPrinter } from "../../framework/progress.ts";
+import { DIRECTORY_TYPE, textType } from "../../framework/value_types.ts";
+import { loadLocalConfig } from "../load_config.ts";
+import { NODE_ARGUMENTS } from "../node_flags.ts";
+import { MACHINE_TYPE } from "../setup/questions.ts";
+import { RECOVERY_TARGET_TYPE, type RecoveryTarget, RESTORE_OPTIONS } from "./options.ts";
+import { resolveSecretFlags, withRepositoryFlag } from "./repository_flags.ts";
+import { type NodeRequest, restoreNode } from "./restore_node.ts";
+
+const WHEN_OPTION = requiredOption(
+  RECOVERY_TARGET_TYPE,
+  `The state: ${RECOVERY_TARGET_TYPE.allowed}; without a zone, this machine's applies`,
+);
+
+interface RestoreRequest extends Values<typeof RESTORE_OPTIONS>, NodeRequest {
+  readonly to: RecoveryTarget;
+  readonly preview: boolean;
+  readonly here: boolean;
+}
+
+/** Tells the user how to connect to a temporary instance. */
+export function previewText({ text, socketDir, port, superuser }: OpenPreview): string {
+  const login = `-h ${socketDir} -p ${port} -U ${superuser}`;
+  return [
+    text,
+    "It is open for reading until Ctrl-C. As root or as the node's user:",
+    `  psql ${login} DATABASE`,
+    `  pg_dump ${login} -t TABLE DATABASE`,
+  ].join("\n");
+}
+
+async function restore(
+  { to, archive, from, timeline, allowShort, oldKeys, unverified, dryRun, preview, here, ...node }: RestoreRequest,
+  context: CliContext,
+): Outcome {
+  const { io } = context;
+  const server = await import("../../../server/mod.ts");
+  using signal = listenForInterrupt(io, TERMINAL_SIGNALS);
+  const progress = new ProgressPrinter(io);
+  const options = {
+    to: to(io.now()),
+    archive,
+    from,
+    timeline,
+    allowShort,
+    oldKeys,
+    unverified,
+    isHere: here,
+    isDryRun: dryRun,
+    signal,
+    onProgress: progress.print,
+  };
+
+  return await progress.follow("Nothing was restored", signal, async () => {
+    const { settings, paths } = resolveSecretFlags(node.settings);
+    // Read them now, because root may be the only user who can, and loading the configuration drops its privileges.
+    const secrets = await server.readNamedSecrets(paths);
+    if (!preview) {
+      return await progress.printResult(await restoreNode({ ...node, settings }, secrets, options, context));
+    }
+
+    const config = await loadLocalConfig(context, settings, { createsDirectories: true });
+    // A restore must not run at a higher CPU priority than PostgreSQL.
+    resetPriority();
+    await server.withNamedSecrets(
+      config,
+      secrets,
+      config.node.dataDir,
+      (config) => server.previewRestore(config, options, (open) => progress.printResult(previewText(open))),
+    );
+  });
+}
+
+export const RESTORE_COMMAND: CliCommand = defineCommand({
+  path: "restore",
+  summary: "Found a new cluster from a backup, at any second of its archive",
+  about: [
+    "On an empty machine it sets a node up as pgraft init does, and prints the lines with which the others join. " +
+    "On nodes that have their configuration, run it on the member with the lowest ID or on all. " +
+    "It overwrites nothing. docs/disasters/restore.md has the steps.",
+  ],
+  examples: {
+    "pgraft restore --target s3://backups/shop --to latest --backup-key-file backup_keys":
+      "Restore all that the archive has",
+    "pgraft restore --to 14:05:30 --preview": "Look at that second beside the running cluster",
+  },
+  options: {
+    to: WHEN_OPTION,
+    target: valueOption(textType("TARGET"), "Where the backups are; by default target in [backup]"),
+    here: flagOption("Restore on this node, whatever its ID; never on two, which would make two clusters"),
+    address: valueOption(MACHINE_TYPE, "On an empty machine: where other nodes and clients reach it"),
+    dir: valueOption(
+      DIRECTORY_TYPE,
+      "Keep the node there, not in /etc/pgraft and /var/lib/pgraft",
+    ),
+    ifEmpty: flagOption(
+      "Before each start, as in the image: leave a node with data alone, and wait for the one that restores",
+    ),
+    preview: flagOption("Open the state read-only until Ctrl-C, and found nothing"),
+    ...RESTORE_OPTIONS,
+  },
+  ...NODE_ARGUMENTS,
+  run: ({ options, args }, context) =>
+    restore({
+      ...options,
+      settings: withRepositoryFlag(args.settings, options.target),
+    }, context),
+});

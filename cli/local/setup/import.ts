@@ -1,0 +1,58 @@
+/**
+ * `pgraft import`: translates another tool's configuration file. The result goes to standard output, and the summary
+ * to standard error.
+ *
+ * @module
+ */
+import { messageOf } from "../../../base/mod.ts";
+import { type CliCommand, defineCommand } from "../../framework/command.ts";
+import { usageFailure } from "../../framework/failure.ts";
+import { requiredArgument, restArguments } from "../../framework/options.ts";
+import { formatLines } from "../../framework/text.ts";
+import { FILE_TYPE } from "../../framework/value_types.ts";
+import { readWrittenFlags, WRITTEN_FLAGS } from "../node_flags.ts";
+
+function isPatroniFile(path: string, text: string): boolean {
+  return /\.ya?ml$/.test(path) || /^(scope|restapi|postgresql):/m.test(text);
+}
+
+export const IMPORT_COMMAND: CliCommand = defineCommand({
+  path: "import",
+  summary: "Translate a file of Patroni, ramd or the old extension",
+  about: [
+    "It prints a pgraft.conf. Comments at its end name each thing that has no equal, and what is still missing. " +
+    "For a Patroni cluster that runs, pgraft adopt does this and the rest.",
+  ],
+  examples: {
+    "pgraft import patroni.yml --node-id 1": "Translate Patroni's file, and add a setting",
+    "pgraft import ramd.conf": "Translate ramd's file",
+  },
+  args: {
+    file: requiredArgument(FILE_TYPE, "A patroni.yml, a ramd.conf or the old extension's pgraft.conf"),
+    settings: restArguments("SETTING", "Further settings, as flags after the file"),
+  },
+  settingFlags: WRITTEN_FLAGS,
+  run: async ({ args: { file, settings } }, { io }) => {
+    if (file.startsWith("-")) throw usageFailure("Name the file first, then the settings");
+    const overrides = { settings: readWrittenFlags(settings), notes: [] };
+    const bytes = await io.readFile(file).catch((error) => {
+      throw usageFailure(`${file} cannot be read: ${messageOf(error)}`);
+    });
+    const text = new TextDecoder().decode(bytes);
+
+    const server = await import("../../../server/compat/mod.ts");
+    const translated = isPatroniFile(file, text)
+      ? server.importPatroni(server.parsePatroniFile(text, file))
+      : server.importRam(server.parseRamFile(text, file));
+    const imported = server.mergeImported(translated, overrides);
+    const gaps = await server.listImportGaps(imported);
+    await io.out(server.formatImported(imported, gaps));
+
+    const lines = [
+      `Settings: ${Object.keys(imported.settings).length}. ` +
+      `Not carried over: ${imported.notes.length}, listed at the end.`,
+      ...gaps.map((gap) => `To do: ${gap}`),
+    ];
+    await io.err(formatLines(...lines));
+  },
+});
