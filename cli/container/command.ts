@@ -1,3 +1,8 @@
+/**
+ * The hidden commands that a container runs before it starts a node or a router.
+ *
+ * @module
+ */
 import { type CliCommand, defineCommand } from "../framework/command.ts";
 import { usageFailure } from "../framework/failure.ts";
 import { requiredArgument, restArguments } from "../framework/options.ts";
@@ -33,7 +38,7 @@ export const PREPARE_ROUTER_COMMAND: CliCommand = defineCommand({
   examples: { "pgraft prepare-router /tmp": "Write route_token, ca.crt, router.crt and router.key there" },
   args: { directory: requiredArgument(textType("DIRECTORY"), "Where the files go") },
   run: async ({ args }, { io }) => {
-    const { prepareRouter } = await import("./prepare.ts");
+    const { prepareRouter } = await import("./router.ts");
     await prepareRouter(io.env, args.directory);
   },
 });

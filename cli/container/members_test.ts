@@ -1,5 +1,5 @@
 import { assertEquals, assertMatch, assertThrows } from "@std/assert";
-import { memberSettings } from "./prepare.ts";
+import { memberSettings } from "./members.ts";
 
 Deno.test("memberSettings() numbers a node by its host name", () => {
   const cases = [

@@ -1,5 +1,5 @@
 import { assertEquals, assertThrows } from "@std/assert";
-import { containerHbaSettings, newDatabaseSettings, serverArgumentSettings } from "./volume.ts";
+import { containerHbaSettings, newDatabaseSettings, serverArgumentSettings } from "./official_variables.ts";
 
 Deno.test("newDatabaseSettings() reads initdb's arguments in each spelling", () => {
   const cases = [

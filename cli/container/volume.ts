@@ -1,9 +1,15 @@
+/**
+ * Locates the data in a container's volume. The official PostgreSQL image has used two layouts, and both are
+ * recognized. Most checks here prevent one accident: starting a new, empty database while the real one is elsewhere.
+ *
+ * @module
+ */
 import { dirname, join, resolve } from "node:path";
-import { canChange, listNames, pathExists, readTextFileIfExists, syncPath } from "../../base/mod.ts";
-import { ownedReason } from "../../pg/instance/mod.ts";
+import { canChange, listNames, nullIfSystemError, pathExists, readTextFileIfExists, syncPath } from "../../base/mod.ts";
 import { RESTORED_FILE } from "../../server/members/restored.ts";
-import type { Environment } from "../../server/platform/config/sources.ts";
 import { usageFailure } from "../framework/failure.ts";
+import { compact } from "../framework/text.ts";
+import { refuseContainer } from "./refuse.ts";
 
 /** The data directory inside a volume that the official image used as the data directory itself. */
 const INNER_DATA_DIR = "pgdata";
@@ -14,10 +20,6 @@ const NODE_DIR = "pgraft";
 const IMAGE_MARK = ".pgraft-image";
 /** How many levels of a volume are searched for a database. */
 const SEARCH_DEPTH = 3;
-/** The official image's locale. Text sorts the same in both images. */
-const DEFAULT_LOCALE = "en_US.utf8";
-/** pgraft always turns checksums on, and writes pg_hba.conf itself. */
-const NEEDLESS_INITDB_OPTION = /^--(?:data-checksums$|auth|encoding=utf-?8$|locale=|no-locale$)/i;
 
 /** The inputs that determine where a container keeps its data. */
 export interface VolumeQuery {
@@ -52,8 +54,9 @@ export interface VolumeLayout {
  */
 export async function findVolumeLayout(query: VolumeQuery): Promise<VolumeLayout> {
   const { home, major, mounts } = query;
-  const majors = [major, query.nextMajor].filter((one) => one !== "");
+  const majors = [major, query.nextMajor].filter((version) => version !== "");
   const official = query.pgdata ? resolve(query.pgdata) : await findOfficialDataDir(query);
+  // Of nested mounts, the innermost sorts last.
   const volume = mounts.filter((mount) => `${official}/`.startsWith(`${mount}/`)).toSorted().at(-1);
   if (volume === undefined) {
     refuseContainer(
@@ -61,11 +64,12 @@ export async function findVolumeLayout(query: VolumeQuery): Promise<VolumeLayout
       `volumes: ["pgdata:${query.pgdata ? official : home}"]`,
     );
   }
-  await refuseOthersDirectory(volume);
-  await refuseOthersDirectory(official);
+  await refuseForeignDirectory(volume);
+  await refuseForeignDirectory(official);
+
   // pgraft replaces a data directory by renaming it, which is impossible for a mount point.
   const dataDir = official === volume ? join(volume, INNER_DATA_DIR) : official;
-  const places = { nodeDir: join(volume, NODE_DIR), dataDir };
+  const directories = { nodeDir: join(volume, NODE_DIR), dataDir };
   const candidates = official === volume ? [volume, join(volume, MOVING_DIR), dataDir] : [dataDir];
   for (const directory of candidates) {
     const version = (await readTextFileIfExists(join(directory, "PG_VERSION")))?.trim();
@@ -77,21 +81,28 @@ export async function findVolumeLayout(query: VolumeQuery): Promise<VolumeLayout
       );
     }
     if (directory === volume) await refuseUnmovable(volume, mounts);
-    return { ...places, major: version, database: directory === dataDir ? "in_place" : "at_top" };
+    return { ...directories, major: version, database: directory === dataDir ? "in_place" : "at_top" };
   }
-  // An interrupted restore has left a database beside the data directory.
-  if (!await pathExists(join(places.nodeDir, "raft")) && !await pathExists(join(places.nodeDir, RESTORED_FILE))) {
+
+  // Skip the search on a volume that pgraft has used: an interrupted restore leaves a database beside the data directory.
+  if (!await hasStartedBefore(directories) && !await pathExists(join(directories.nodeDir, RESTORED_FILE))) {
     await refuseOtherDatabase(volume, SEARCH_DEPTH);
     if (volume === home && !query.pgdata) await refuseAnonymousVolume(home);
   }
-  return { ...places, major, database: "none" };
+  return { ...directories, major, database: "none" };
 }
 
-/** A mount point can't move into the inner directory, and the link to a tablespace would be left pointing nowhere. */
+/** Whether a node has run on this volume, and has created its Raft log. */
+export function hasStartedBefore({ nodeDir }: Pick<VolumeLayout, "nodeDir">): Promise<boolean> {
+  return pathExists(join(nodeDir, "raft"));
+}
+
+/** Refuses a volume that contains a mount point or a tablespace. Neither can move into the inner directory. */
 async function refuseUnmovable(volume: string, mounts: readonly string[]): Promise<void> {
   const links = (await listNames(join(volume, "pg_tblspc"))).map((name) => join(volume, "pg_tblspc", name));
-  const tablespaces = await Promise.all(links.map((link) => Deno.readLink(link).catch(() => "")));
-  const inside = [...mounts, ...tablespaces].find((path) => path.startsWith(`${volume}/`));
+  // An entry that is not a symlink moves with the database.
+  const tablespaces = await Promise.all(links.map((link) => Deno.readLink(link).catch(nullIfSystemError)));
+  const inside = [...mounts, ...compact(tablespaces)].find((path) => path.startsWith(`${volume}/`));
   if (inside === undefined) return;
   throw usageFailure(
     `The database must move into ${join(volume, INNER_DATA_DIR)}, and ${inside} can't move with it: ` +
@@ -99,9 +110,10 @@ async function refuseUnmovable(volume: string, mounts: readonly string[]): Promi
   );
 }
 
-/** After a mistake in PGDATA or the mount point, a new empty database must not serve the real one's clients. */
+/** Searches for a database in an unexpected directory, which indicates a mistake in PGDATA or the mount point. */
 async function refuseOtherDatabase(directory: string, depth: number): Promise<void> {
-  const names = await listNames(directory).catch((): string[] => []);
+  // Skip regular files, and unreadable directories such as lost+found.
+  const names = await listNames(directory).catch(nullIfSystemError) ?? [];
   if (names.includes("PG_VERSION")) {
     refuseContainer(`The volume's database is in ${directory}, where the image does not look`, `PGDATA: ${directory}`);
   }
@@ -109,7 +121,10 @@ async function refuseOtherDatabase(directory: string, depth: number): Promise<vo
   for (const name of names) await refuseOtherDatabase(join(directory, name), depth - 1);
 }
 
-/** Up to version 17, the official image mounts an unnamed volume over `data`, also inside the user's volume. */
+/**
+ * Refuses a volume whose data was left in an anonymous volume. Up to version 17, the official image mounts one over
+ * `data`, even inside the user's volume.
+ */
 async function refuseAnonymousVolume(home: string): Promise<void> {
   const names = await listNames(home);
   if (!names.includes("data") || names.includes(IMAGE_MARK)) return;
@@ -119,25 +134,28 @@ async function refuseAnonymousVolume(home: string): Promise<void> {
   );
 }
 
-/** Up to version 17 the official image uses `data`, and from 18 on `MAJOR/docker`. */
+/** Finds the official image's data directory: `data` up to version 17, and `MAJOR/docker` from 18 on. */
 async function findOfficialDataDir({ home, major, mounts }: VolumeQuery): Promise<string> {
   const older = join(home, "data");
   if (mounts.includes(older)) return older;
-  if (mounts.includes(home)) await refuseOthersDirectory(home);
-  const own = join(home, major, "docker");
+  if (mounts.includes(home)) await refuseForeignDirectory(home);
+
+  const current = join(home, major, "docker");
   const others = (await listNames(home)).filter((name) => /^\d+$/.test(name)).map((name) => join(home, name, "docker"));
   // The last two are an older volume that is now mounted in the newer place.
-  for (const directory of [own, ...others, older, home, join(home, INNER_DATA_DIR)]) {
-    const isData = await pathExists(join(directory, "PG_VERSION")).catch(() => true);
+  for (const directory of [current, ...others, older, home, join(home, INNER_DATA_DIR)]) {
+    // An inaccessible directory may hold the database. The caller reports its permissions.
+    const isData = await pathExists(join(directory, "PG_VERSION")).catch(nullIfSystemError) ?? true;
     // An upgrade renames the directory for a moment.
     if (isData || await pathExists(join(directory, MOVING_DIR)) || await pathExists(`${directory}.pgraft-former`)) {
       return directory;
     }
   }
-  return own;
+  return current;
 }
 
-async function refuseOthersDirectory(directory: string): Promise<void> {
+/** Refuses a directory that the container's user cannot write to. */
+async function refuseForeignDirectory(directory: string): Promise<void> {
   if (canChange(directory) || !await pathExists(directory)) return;
   const { uid, gid } = await Deno.stat(directory);
   const what = `The container runs as user ${Deno.uid()}, who can't write to ${directory}`;
@@ -168,11 +186,14 @@ export async function moveDatabaseDown({ dataDir }: VolumeLayout): Promise<void>
   if (await pathExists(dataDir)) {
     refuseContainer(`${volume} holds a database, and ${dataDir} may hold another`, `PGDATA: ${dataDir}`);
   }
+
   await Deno.mkdir(moving, { recursive: true, mode: 0o700 });
   const names = (await listNames(volume)).filter((name) => ![MOVING_DIR, NODE_DIR, "lost+found"].includes(name));
   // PG_VERSION moves first: without it, no server starts on the remaining files.
   const order = names.toSorted((a, b) => Number(b === "PG_VERSION") - Number(a === "PG_VERSION"));
   for (const name of order) await Deno.rename(join(volume, name), join(moving, name));
+
+  // All files must be durably in the staging directory before the last rename declares the move complete.
   await syncPath(moving);
   await syncPath(volume);
   await Deno.rename(moving, dataDir);
@@ -184,87 +205,4 @@ export async function readDatabaseFile({ dataDir }: VolumeLayout, name: string):
   const volume = dirname(dataDir);
   return await readTextFileIfExists(join(dataDir, name)) ??
     await readTextFileIfExists(join(volume, MOVING_DIR, name)) ?? await readTextFileIfExists(join(volume, name));
-}
-
-/** Refuses to start the container. */
-export function refuseContainer(what: string, line: string): never {
-  throw usageFailure(`${what}; write a line such as:`, line);
-}
-
-/** The address ranges of containers and pods. */
-const PRIVATE_NETWORKS = ["10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "fc00::/7"];
-const SHORT_INITDB_OPTIONS: Readonly<Record<string, string>> = {
-  "-A": "--auth",
-  "-E": "--encoding",
-  "-k": "--data-checksums",
-  "-T": "--text-search-config",
-};
-
-/** Returns the superuser's name. */
-export function containerSuperuser(env: Environment): string {
-  return env["POSTGRES_USER"] || "postgres";
-}
-
-/** Translates the variables with which the official image creates a database. */
-export function newDatabaseSettings(env: Environment): Record<string, string> {
-  if (!env["POSTGRES_PASSWORD"] && env["POSTGRES_HOST_AUTH_METHOD"] !== "trust") {
-    refuseContainer(
-      "The volume has no database yet, and the superuser needs a password",
-      "POSTGRES_PASSWORD: a-long-password",
-    );
-  }
-  const options = splitInitdbArguments(env["POSTGRES_INITDB_ARGS"] ?? "");
-  const locale = options.includes("--no-locale")
-    ? "C"
-    : options.find((option) => option.startsWith("--locale="))?.split("=")[1];
-  const database = env["POSTGRES_DB"] || containerSuperuser(env);
-  return {
-    "postgresql.initdb_locale": locale || env["LANG"] || DEFAULT_LOCALE,
-    "postgresql.initdb_options": options.filter((option) => !NEEDLESS_INITDB_OPTION.test(option)).join(" "),
-    "postgresql.first_database": database === "postgres" ? "" : database,
-  };
-}
-
-/** Writes each option as `--name` or `--name=value`. */
-function splitInitdbArguments(text: string): string[] {
-  const options = text.replaceAll(/["']/g, "").trim().split(/\s+(?=-)/);
-  return options.filter((option) => option !== "").map((option) => {
-    const [, name = option, value = ""] = /^(--[\w-]+|-\w)[=\s]*(.*)$/.exec(option) ?? [];
-    const long = SHORT_INITDB_OPTIONS[name] ?? name;
-    return value === "" ? long : `${long}=${value}`;
-  });
-}
-
-/** Translates the arguments of `postgres -c name=value`. */
-export function serverArgumentSettings(args: readonly string[]): Record<string, string> {
-  return Object.fromEntries(
-    args.filter((word) => word !== "-c").map((word) => {
-      const [, name, value = ""] = /^(?:-c\s*|--)?(\w[\w.-]*)=(.*)$/.exec(word) ?? [];
-      if (name === undefined) {
-        refuseContainer(
-          `The image takes only parameters as arguments, and ${word} is none`,
-          "command: postgres -c max_connections=200",
-        );
-      }
-      const parameter = name.replaceAll("-", "_");
-      const reason = ownedReason(parameter);
-      if (reason !== null) throw usageFailure(`The command sets ${parameter}, which pgraft owns: ${reason}; remove it`);
-      return [`postgresql.parameters.${parameter}`, value];
-    }),
-  );
-}
-
-/** Lists the pg_hba rules of a new cluster. */
-export function containerHbaSettings(env: Environment, formerFile: string | null): Record<string, string> {
-  const method = env["POSTGRES_HOST_AUTH_METHOD"] || "scram-sha-256";
-  const text = formerFile ?? `local all all trust\nhost all all all ${method}`;
-  const lines = text.replaceAll("\\\n", "").split("\n").map((line) => line.trim());
-  const rules = lines.filter((line) => /^[^#]/.test(line)).flatMap((rule) => {
-    const [, method] = /^host\s+all\s+all\s+all\s+(.+)/.exec(rule) ?? [];
-    if (method === undefined) return [rule];
-    // Applications of the official image log in as the superuser, whom the router admits only by name and address.
-    const user = `"${containerSuperuser(env)}"`;
-    return [...PRIVATE_NETWORKS.map((network) => `host all ${user} ${network} ${method}`), rule];
-  });
-  return Object.fromEntries(rules.map((rule, at) => [`postgresql.hba.image_${at + 1}`, rule]));
 }

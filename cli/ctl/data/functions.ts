@@ -37,7 +37,7 @@ function describeInstall(response: ExtensionJson): string {
  * Keeps root from writing into a directory that other users can change. Its owner could replace a new file with a
  * symlink, and root would then chmod the link's target.
  */
-async function refuseOthersDirectory(directory: string): Promise<void> {
+async function refuseForeignDirectory(directory: string): Promise<void> {
   if (Deno.uid() !== 0) return;
   const resolved = await resolveTrustedPath(resolve(directory), ROOT_ONLY);
   if (resolved.kind !== "others") return;
@@ -83,7 +83,7 @@ export const FUNCTIONS_COMMANDS: readonly CliCommand[] = [
     },
     args: { directory: requiredArgument(FILE_TYPE, "Where the server's extensions are") },
     run: async ({ args: { directory } }, { io }) => {
-      await refuseOthersDirectory(directory);
+      await refuseForeignDirectory(directory);
       // Imported lazily, so that other commands start faster.
       const { writeExtensionFiles } = await import("../../../server/sql/extension.ts");
       const done = await writeExtensionFiles(directory);

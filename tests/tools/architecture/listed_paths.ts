@@ -70,6 +70,7 @@ export const MAY_USE_FILES = [
   "cli/framework/io.ts",
   "cli/lab",
   // The entrypoint starts these as the database user.
+  "cli/container/adoption.ts",
   "cli/container/prepare.ts",
   "cli/container/volume.ts",
   // These may run as root, so review each path that they access.

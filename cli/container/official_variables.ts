@@ -1,0 +1,93 @@
+/**
+ * Translates the variables and arguments of the official PostgreSQL image, such as `POSTGRES_USER`, into settings.
+ *
+ * @module
+ */
+import { ownedReason } from "../../pg/instance/mod.ts";
+import type { Environment } from "../../server/platform/config/sources.ts";
+import { usageFailure } from "../framework/failure.ts";
+import { refuseContainer } from "./refuse.ts";
+
+/** The official image's locale. Text sorts the same in both images. */
+const DEFAULT_LOCALE = "en_US.utf8";
+/** pgraft always turns checksums on, and writes pg_hba.conf itself. */
+const NEEDLESS_INITDB_OPTION = /^--(?:data-checksums$|auth|encoding=utf-?8$|locale=|no-locale$)/i;
+
+/** The address ranges of containers and pods. */
+const PRIVATE_NETWORKS = ["10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "fc00::/7"];
+const SHORT_INITDB_OPTIONS: Readonly<Record<string, string>> = {
+  "-A": "--auth",
+  "-E": "--encoding",
+  "-k": "--data-checksums",
+  "-T": "--text-search-config",
+};
+
+/** Returns the superuser's name. */
+export function containerSuperuser(env: Environment): string {
+  return env["POSTGRES_USER"] || "postgres";
+}
+
+/** Translates the variables with which the official image creates a database. */
+export function newDatabaseSettings(env: Environment): Record<string, string> {
+  if (!env["POSTGRES_PASSWORD"] && env["POSTGRES_HOST_AUTH_METHOD"] !== "trust") {
+    refuseContainer(
+      "The volume has no database yet, and the superuser needs a password",
+      "POSTGRES_PASSWORD: a-long-password",
+    );
+  }
+
+  const options = splitInitdbArguments(env["POSTGRES_INITDB_ARGS"] ?? "");
+  const locale = options.includes("--no-locale")
+    ? "C"
+    : options.find((option) => option.startsWith("--locale="))?.split("=")[1];
+  const database = env["POSTGRES_DB"] || containerSuperuser(env);
+  return {
+    "postgresql.initdb_locale": locale || env["LANG"] || DEFAULT_LOCALE,
+    "postgresql.initdb_options": options.filter((option) => !NEEDLESS_INITDB_OPTION.test(option)).join(" "),
+    "postgresql.first_database": database === "postgres" ? "" : database,
+  };
+}
+
+/** Splits initdb's arguments, and normalizes each to `--name` or `--name=value`. */
+function splitInitdbArguments(text: string): string[] {
+  const options = text.replaceAll(/["']/g, "").trim().split(/\s+(?=-)/);
+  return options.filter((option) => option !== "").map((option) => {
+    const [, name = option, value = ""] = /^(--[\w-]+|-\w)[=\s]*(.*)$/.exec(option) ?? [];
+    const long = SHORT_INITDB_OPTIONS[name] ?? name;
+    return value === "" ? long : `${long}=${value}`;
+  });
+}
+
+/** Translates the arguments of `postgres -c name=value`. */
+export function serverArgumentSettings(args: readonly string[]): Record<string, string> {
+  return Object.fromEntries(
+    args.filter((word) => word !== "-c").map((word) => {
+      const [, name, value = ""] = /^(?:-c\s*|--)?(\w[\w.-]*)=(.*)$/.exec(word) ?? [];
+      if (name === undefined) {
+        refuseContainer(
+          `The image takes only parameters as arguments, and ${word} is none`,
+          "command: postgres -c max_connections=200",
+        );
+      }
+      const parameter = name.replaceAll("-", "_");
+      const reason = ownedReason(parameter);
+      if (reason !== null) throw usageFailure(`The command sets ${parameter}, which pgraft owns: ${reason}; remove it`);
+      return [`postgresql.parameters.${parameter}`, value];
+    }),
+  );
+}
+
+/** Returns the pg_hba rules of a new cluster: those of an adopted database, or the official image's defaults. */
+export function containerHbaSettings(env: Environment, formerFile: string | null): Record<string, string> {
+  const method = env["POSTGRES_HOST_AUTH_METHOD"] || "scram-sha-256";
+  const text = formerFile ?? `local all all trust\nhost all all all ${method}`;
+  const lines = text.replaceAll("\\\n", "").split("\n").map((line) => line.trim());
+  const rules = lines.filter((line) => /^[^#]/.test(line)).flatMap((rule) => {
+    const [, method] = /^host\s+all\s+all\s+all\s+(.+)/.exec(rule) ?? [];
+    if (method === undefined) return [rule];
+    // Applications of the official image log in as the superuser, whom the router admits only by name and address.
+    const user = `"${containerSuperuser(env)}"`;
+    return [...PRIVATE_NETWORKS.map((network) => `host all ${user} ${network} ${method}`), rule];
+  });
+  return Object.fromEntries(rules.map((rule, index) => [`postgresql.hba.image_${index + 1}`, rule]));
+}
