@@ -1,7 +1,7 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
 import { systemIo } from "../framework/io.ts";
 import { createPaint } from "../framework/text.ts";
-import { type DemoCheckReport, printReport, reportLines } from "./run.ts";
+import { type DemoCheckReport, printReport, reportLines } from "./check.ts";
 
 const REPORT: DemoCheckReport = {
   ok: true,
@@ -50,9 +50,9 @@ Deno.test("a check that found something exits 1, and says what", async () => {
       color: false,
       out: (text: string | Uint8Array) => Promise.resolve(void said.push(`${text}`)),
     };
-    assertEquals(await printReport(report, json, io), 1);
+    assertEquals(await printReport(report, { json }, io), 1);
     assertStringIncludes(said.join(""), problems.join(""));
     if (json) assertEquals(JSON.parse(said.join("")), report);
-    assertEquals(await printReport(REPORT, json, io), 0);
+    assertEquals(await printReport(REPORT, { json }, io), 0);
   }
 });

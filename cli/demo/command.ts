@@ -1,3 +1,8 @@
+/**
+ * The definition of `pgraft demo`. Its implementation is loaded on demand.
+ *
+ * @module
+ */
 import type { ValueType } from "../../base/mod.ts";
 import { type CliCommand, defineCommand } from "../framework/command.ts";
 import { EXIT } from "../framework/failure.ts";

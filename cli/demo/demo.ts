@@ -1,7 +1,13 @@
+/**
+ * The demo's cluster, and the client whose writes measure the downtime of each fault.
+ *
+ * @module
+ */
 import { join } from "node:path";
 import {
   freePorts,
   listenIfFree,
+  nullIf,
   pause,
   pollUntil,
   present,
@@ -12,21 +18,16 @@ import {
 } from "../../base/mod.ts";
 import type { ClusterJson } from "../../server/ha/schemas.ts";
 import { compact } from "../framework/text.ts";
-import {
-  errorWithLogs,
-  type LabOptions,
-  type LabPostgres,
-  launchCluster,
-  LocalNode,
-  writeSecret,
-} from "../lab/cluster.ts";
-import { LabSession, LedgerWriter, type RowCheck, verifyRows, type WriterRecord } from "../lab/ledger.ts";
+import { errorWithLogs, type LabOptions, type LabPostgres, launchCluster, writeSecret } from "../lab/cluster.ts";
+import { LedgerWriter, type RowCheck, verifyRows, type WriterRecord } from "../lab/ledger.ts";
+import { LocalNode } from "../lab/node.ts";
+import { LabSession } from "../lab/session.ts";
 
 const NODE_COUNT = 3;
 const PORTS_PER_NODE = 5;
 const HOST = "127.0.0.1";
 /** A second loopback address. A listener there marks a port as taken, and leaves it free on 127.0.0.1. */
-const MARK_HOST = "127.0.0.2";
+const RESERVATION_HOST = "127.0.0.2";
 /** The role that clients of the demo connect as. */
 const ROLE = "demo";
 const TABLE = "demo_rows";
@@ -48,30 +49,38 @@ const WRITER = { connectMs: 250, statementMs: 500, everyMs: 10, retryMs: 25 };
  * Finds free ports that no other demo can choose. Free is not enough: a node binds its ports seconds later, and a
  * killed one leaves them free for a while.
  *
- * @param marks Holds the reservations until its disposal.
+ * @param reservations Holds the ports until it is disposed of.
  */
-export function reserveDemoPorts(count: number, marks: DisposableStack, random: Random = systemRandom()): number[] {
-  return freePorts(count, { random, isTaken: (port) => marks.use(listenIfFree(port, MARK_HOST)) === null });
+export function reserveDemoPorts(
+  count: number,
+  reservations: DisposableStack,
+  random: Random = systemRandom(),
+): number[] {
+  return freePorts(count, {
+    random,
+    isTaken: (port) => reservations.use(listenIfFree(port, RESERVATION_HOST)) === null,
+  });
 }
 
 /** Checks that there is a primary, that all other nodes stream, and that commits are synchronous. */
 export function isDemoHealthy({ primary, members, sync }: ClusterJson): boolean {
-  return primary !== null && members.length === NODE_COUNT && (sync?.required ?? 0) > 0 &&
-    members.every(({ id, role, state }) => id === primary.id || role === "standby" && state === "streaming");
+  if (primary === null || members.length !== NODE_COUNT || !sync?.required) return false;
+  const standbys = members.filter(({ id }) => id !== primary.id);
+  return standbys.every(({ role, state }) => role === "standby" && state === "streaming");
 }
 
 /** Three nodes on loopback, and a client that writes. */
 export class Demo {
   readonly nodes: readonly LocalNode[];
   readonly password = randomHex(PASSWORD_BYTES);
-  /** The address of the page, with a token. */
-  pageUrl = "";
+  /** The address of the web UI, with a token. */
+  webUiUrl = "";
   /** From the start of the nodes until a row was written. */
   writableMs = 0;
-  /** How many rows were acknowledged since the mark. */
-  sinceMark = 0;
+  /** How many rows were acknowledged since the last call of `mark()`. */
+  rowsSinceMark = 0;
   #writer: LedgerWriter | null = null;
-  #longestGapMs = 0;
+  #longestDowntimeMs = 0;
   #lastRowMs = 0;
 
   /** @param signal Ends all waiting. */
@@ -79,13 +88,13 @@ export class Demo {
     readonly root: string,
     readonly postgres: LabPostgres,
     readonly signal: AbortSignal,
-    portMarks: DisposableStack,
+    portReservations: DisposableStack,
   ) {
-    this.nodes = Array.from({ length: NODE_COUNT }, (_, at) => {
-      const id = at + 1;
+    this.nodes = Array.from({ length: NODE_COUNT }, (_, index) => {
+      const id = index + 1;
       const [raft = 0, api = 0, postgres = 0, readWrite = 0, readOnly = 0] = reserveDemoPorts(
         PORTS_PER_NODE,
-        portMarks,
+        portReservations,
       );
       const ports = { raft, api, postgres, readWrite, readOnly };
       return new LocalNode(root, { id, host: HOST, ports, directory: join(root, `node${id}`) });
@@ -96,38 +105,37 @@ export class Demo {
   async start(say: LabOptions["say"]): Promise<void> {
     const { root, postgres, nodes } = this;
     const startedMs = performance.now();
-    await say(`Starting three nodes with ${postgres.words}, in ${root}`);
+    await say(`Starting three nodes with ${postgres.description}, in ${root}`);
     const tokenFile = join(root, "token");
-    this.pageUrl = `http://${this.node(1).address("api")}/#demo&token=${await writeSecret(
-      tokenFile,
-      postgres,
-      TOKEN_BYTES,
-    )}`;
+    const token = await writeSecret(tokenFile, postgres, TOKEN_BYTES);
+    this.webUiUrl = `http://${this.node(1).address("api")}/#demo&token=${token}`;
     await launchCluster(root, postgres, nodes, () => ({
       "cluster.name": "demo",
       "cluster.failover_timeout": "1s",
       "api.token_file": tokenFile,
       "postgresql.hba.demo": `host all ${ROLE} ${HOST}/32 scram-sha-256`,
     }));
+
     await say("The demo sets failover_timeout to 1 s; the default is 10 s");
     await say("Waiting for the nodes to elect a leader and create the database");
     await this.#createTable();
+
     this.#lastRowMs = performance.now();
     this.#writer = new LedgerWriter({
       ...WRITER,
       connect: () => this.connectToPrimary(WRITER.connectMs),
       insert: async (session, number) => {
         await session.run(`insert into ${TABLE} (number) values ($1)`, WRITER.statementMs, [String(number)]);
-        this.#longestGapMs = this.gapMs;
+        this.#longestDowntimeMs = this.downtimeMs;
         this.#lastRowMs = performance.now();
-        this.sinceMark++;
+        this.rowsSinceMark++;
       },
     });
     await this.waitForRows(1);
     this.writableMs = performance.now() - startedMs;
   }
 
-  /** No client role exists yet, so this connects as the superuser over the primary's Unix socket. */
+  /** Creates the client's role and table, as the superuser over the primary's Unix socket. */
   async #createTable(): Promise<void> {
     // On a busy machine, the primary may change meanwhile.
     for (let tries = 1;; tries++) {
@@ -161,7 +169,7 @@ export class Demo {
   }
 
   node(id?: number): LocalNode {
-    return present(this.nodes.find((one) => one.id === id), `node ${id}`);
+    return present(this.nodes.find((node) => node.id === id), `node ${id}`);
   }
 
   get writer(): LedgerWriter {
@@ -169,65 +177,68 @@ export class Demo {
   }
 
   /** How long ago the last row was acknowledged. */
-  get silentMs(): number {
+  get sinceLastRowMs(): number {
     return performance.now() - this.#lastRowMs;
   }
 
-  /** The longest time without an acknowledged row since the mark, including the current gap. */
-  get gapMs(): number {
-    return Math.max(this.#longestGapMs, this.silentMs);
+  /** The longest time without an acknowledged row since the mark, including an ongoing outage. */
+  get downtimeMs(): number {
+    return Math.max(this.#longestDowntimeMs, this.sinceLastRowMs);
   }
 
   /** Starts a new measurement. */
   mark(): void {
-    this.#longestGapMs = this.sinceMark = 0;
+    this.#longestDowntimeMs = 0;
+    this.rowsSinceMark = 0;
   }
 
-  /** Asks all running nodes. Prefers a node with quorum, then the highest term. */
+  /** Returns the most authoritative view of the running nodes: one with a quorum, then the highest term. */
   async view(): Promise<ClusterJson | null> {
     const views = compact(await Promise.all(this.nodes.map((node) => node.view(VIEW_TIMEOUT_MS))));
     return views.sort((a, b) => Number(b.has_quorum) - Number(a.has_quorum) || b.term - a.term)[0] ?? null;
   }
 
-  /** Returns null on timeout, and throws if the demo is stopped. */
-  async poll<T>(look: () => T | null | Promise<T | null>, timeoutMs = WAIT_MS): Promise<T | null> {
-    const found = await pollUntil(look, { clock: systemClock(), timeoutMs, everyMs: POLL_MS, signal: this.signal });
+  /** Polls until `read` returns a value. Returns null on timeout, and throws if the demo is stopped. */
+  async poll<T>(read: () => T | null | Promise<T | null>, timeoutMs = WAIT_MS): Promise<T | null> {
+    const result = await pollUntil(read, { clock: systemClock(), timeoutMs, everyMs: POLL_MS, signal: this.signal });
     this.signal.throwIfAborted();
-    return found;
+    return result;
   }
 
-  /** Throws on timeout, or if a node exits unexpectedly. */
-  async waitForView(what: string, holds: (view: ClusterJson) => boolean, timeoutMs = WAIT_MS): Promise<ClusterJson> {
-    const found = await this.poll(async () => {
+  /** Waits until the cluster's state meets a condition. Throws on timeout, or if a node exits unexpectedly. */
+  async waitForView(what: string, isMet: (view: ClusterJson) => boolean, timeoutMs = WAIT_MS): Promise<ClusterJson> {
+    const result = await this.poll(async () => {
       const view = await this.view();
-      if (view && holds(view)) return view;
+      if (view && isMet(view)) return view;
       return this.nodes.some(({ condition }) => condition === "ended") ? "ended" : null;
     }, timeoutMs);
-    if (found && found !== "ended") return found;
-    throw await errorWithLogs(
-      `${found ? "A node exited" : `Timed out after ${timeoutMs} ms`} while waiting until ${what}`,
-      this.nodes,
-    );
+    if (result !== null && result !== "ended") return result;
+
+    const cause = result === "ended" ? "A node exited" : `Timed out after ${timeoutMs} ms`;
+    throw await errorWithLogs(`${cause} while waiting until ${what}`, this.nodes);
   }
 
   /** Waits until this many rows were acknowledged since the mark. */
   async waitForRows(count: number): Promise<void> {
-    if (await this.poll(() => this.sinceMark >= count || null)) return;
-    throw new Error(`Only ${this.sinceMark} of ${count} rows were acknowledged within ${WAIT_MS} ms`);
+    if (await this.poll(() => this.rowsSinceMark >= count || null)) return;
+    throw new Error(`Only ${this.rowsSinceMark} of ${count} rows were acknowledged within ${WAIT_MS} ms`);
   }
 
   connect({ host, ports }: LocalNode): LabSession {
     return new LabSession({ host, port: ports.postgres, user: ROLE, pass: this.password });
   }
 
-  /** A frozen server never responds, so all are tried in parallel. */
+  /** Connects to the primary. All servers are tried in parallel, because a frozen one never responds. */
   async connectToPrimary(timeoutMs: number): Promise<LabSession> {
     const sessions = this.nodes.map((node) => this.connect(node));
-    const primary = await Promise.any(sessions.map(async (one) => {
-      if (await one.isStandby(timeoutMs)) throw new Error("It is a standby");
-      return one;
-    })).catch(() => null);
-    for (const one of sessions) if (one !== primary) one[Symbol.dispose]();
+    const primary = await Promise.any(sessions.map(async (session) => {
+      if (await session.isStandby(timeoutMs)) throw new Error("It is a standby");
+      return session;
+    })).catch(nullIf(AggregateError));
+
+    for (const session of sessions) {
+      if (session !== primary) session[Symbol.dispose]();
+    }
     if (primary) return primary;
     throw new Error("No server takes writes");
   }

@@ -1,5 +1,7 @@
 /**
- * `pgraft demo`.
+ * `pgraft demo`: a temporary three-node cluster with a client that writes while the primary fails.
+ *
+ * Start with `run.ts`. `demo.ts` is the cluster, `live.ts` the interactive mode, and `check.ts` the unattended one.
  *
  * May import: base, cli/ctl, cli/framework, cli/lab, server.
  *

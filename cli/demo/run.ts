@@ -1,155 +1,26 @@
+/**
+ * The life cycle of the demo: starts its cluster, runs one of its two modes, and removes all processes and files,
+ * also after an error or Ctrl-C.
+ *
+ * @module
+ */
 import { tmpdir } from "node:os";
 import { messageOf, nullIfSystemError } from "../../base/mod.ts";
 import { formatData } from "../ctl/output.ts";
-import { tableLines } from "../ctl/table.ts";
 import { EXIT } from "../framework/failure.ts";
 import type { Io } from "../framework/io.ts";
-import { compact, createPaint, formatLines, type Paint } from "../framework/text.ts";
-import { findLabPostgres, formatStopwatch, type LabOptions, type LocalNode } from "../lab/cluster.ts";
-import type { RowCheck } from "../lab/ledger.ts";
-import {
-  createLabDirectory,
-  processesUsing,
-  removeLabDirectory,
-  removeStaleDirectories,
-  signalAll,
-  StopListener,
-} from "../lab/processes.ts";
-import { Demo, isDemoHealthy } from "./demo.ts";
+import { formatLines } from "../framework/text.ts";
+import { findLabPostgres, formatStopwatch, type LabOptions } from "../lab/cluster.ts";
+import { createLabDirectory, removeLabDirectory, removeStaleDirectories } from "../lab/directory.ts";
+import { processesUsing, signalAll } from "../lab/processes.ts";
+import { StopListener } from "../lab/stop_listener.ts";
+import { checkDemo, printReport } from "./check.ts";
+import { Demo } from "./demo.ts";
 import { LiveDemo } from "./live.ts";
-import { formatSeconds } from "./screen.ts";
 
-/** Below a longer one, the paths of the nodes' sockets would exceed the kernel's limit. */
+/** With a longer temporary directory, the paths of the nodes' sockets would exceed the kernel's limit. */
 const MAX_TMPDIR_BYTES = 47;
 const CLEANED_UP = "Everything is stopped, and nothing is left behind";
-const CONNECT_TIMEOUT_MS = 2_000;
-/** The number of rows to write before the primary is killed, and again afterwards. */
-const ROWS_PER_PHASE = 100;
-
-/** The result of `--check`, as `--json` prints it. */
-export interface DemoCheckReport {
-  readonly ok: boolean;
-  /** The violated guarantees; empty on success. */
-  readonly problems: readonly string[];
-  readonly postgresql: string;
-  /** From the start of the nodes to the first acknowledged row. */
-  readonly writable_ms: number;
-  /** From the start of the nodes until both standbys streamed. */
-  readonly whole_ms: number;
-  /** The longest time without an acknowledged row around the kill. */
-  readonly write_gap_ms: number;
-  /** From the old primary's restart until it streamed. */
-  readonly back_ms: number;
-  /** The total time, including the search for PostgreSQL. */
-  readonly total_ms: number;
-  readonly killed: number;
-  readonly primary: number;
-  readonly epoch: number;
-  readonly rows_acknowledged: number;
-  readonly rows_doubtful: number;
-  readonly rows_lost: number;
-  readonly rows_twice: number;
-}
-
-/** Verifies the rows on the primary, and on the killed node once it has caught up. */
-async function verifyServers(demo: Demo, killed: LocalNode): Promise<[primary: RowCheck, returned: RowCheck]> {
-  using session = await demo.connectToPrimary(CONNECT_TIMEOUT_MS);
-  using standby = demo.connect(killed);
-  const primary = await demo.verify(session);
-  let returned = null as RowCheck | null;
-  await demo.poll(async () => {
-    returned = await demo.verify(standby).catch(() => null);
-    return returned && returned.lost <= primary.lost || null;
-  });
-  if (returned) return [primary, returned];
-  throw new Error(`node${killed.id} does not let clients in`);
-}
-
-function problemsOf(where: string, { lost, twice }: RowCheck): string[] {
-  return compact([
-    lost !== 0 && `${where} lacks ${lost} acknowledged rows`,
-    twice !== 0 && `${where} has ${twice} rows twice`,
-  ]);
-}
-
-/** Kills the demo's primary and verifies that no acknowledged row is lost or duplicated. */
-async function checkDemo(demo: Demo, startedMs: number, say: LabOptions["say"]): Promise<DemoCheckReport> {
-  const since = (atMs: number): number => Math.round(performance.now() - atMs);
-  const nodesStartedMs = performance.now() - demo.writableMs;
-  await say("Waiting until both standbys stream");
-  const { primary: before } = await demo.waitForView("two standbys stream", isDemoHealthy);
-  const wholeMs = since(nodesStartedMs);
-  demo.mark();
-  await demo.waitForRows(ROWS_PER_PHASE);
-  const killed = demo.node(before?.id);
-  await say(`Killing node${killed.id}, the primary: its agent and its PostgreSQL`);
-  demo.mark();
-  await killed.kill();
-  await demo.waitForRows(ROWS_PER_PHASE);
-  const { gapMs, writer } = demo;
-  const after = await demo.waitForView(
-    "another node is the primary",
-    ({ primary }) => (primary?.epoch ?? 0) > (before?.epoch ?? 0),
-  );
-  await say(`node${after.primary?.id} has taken over; bringing node${killed.id} back`);
-  const returnedMs = performance.now();
-  killed.start();
-  const last = await demo.waitForView(`node${killed.id} streams again`, isDemoHealthy);
-  const backMs = since(returnedMs);
-  await writer.stop();
-  const [primary, returned] = await verifyServers(demo, killed);
-  const problems = [
-    ...problemsOf("the primary", primary),
-    ...problemsOf(`node${killed.id}, which came back,`, returned),
-  ];
-  return {
-    ok: problems.length === 0,
-    problems,
-    postgresql: demo.postgres.words,
-    writable_ms: Math.round(demo.writableMs),
-    whole_ms: wholeMs,
-    write_gap_ms: Math.round(gapMs),
-    back_ms: backMs,
-    total_ms: since(startedMs),
-    killed: killed.id,
-    primary: last.primary?.id ?? 0,
-    epoch: last.primary?.epoch ?? 0,
-    rows_acknowledged: writer.acknowledged,
-    rows_doubtful: writer.doubtful.length,
-    rows_lost: primary.lost,
-    rows_twice: primary.twice,
-  };
-}
-
-export function reportLines(report: DemoCheckReport, paint: Paint): string[] {
-  const rows = [
-    ["start of three nodes until the first row", formatSeconds(report.writable_ms)],
-    ["start until both standbys streamed", formatSeconds(report.whole_ms)],
-    [`node${report.killed} killed: longest time without writes`, formatSeconds(report.write_gap_ms)],
-    [`node${report.killed} started until it streamed again`, formatSeconds(report.back_ms)],
-    ["total time", formatSeconds(report.total_ms)],
-    ["rows acknowledged", String(report.rows_acknowledged)],
-    ["rows with an unknown outcome", String(report.rows_doubtful)],
-    ["acknowledged rows lost", String(report.rows_lost)],
-    ["duplicate rows", String(report.rows_twice)],
-  ];
-  const verdict = report.ok
-    ? paint("green", `As promised: node${report.primary} is the primary, in epoch ${report.epoch}`)
-    : paint("red", `Not as promised: ${report.problems.join("; ")}`);
-  return [
-    `pgraft demo --check, ${report.postgresql}`,
-    "",
-    ...tableLines(["WHAT", "FIGURE"], rows, paint),
-    "",
-    verdict,
-  ];
-}
-
-/** Prints a report, and returns the exit code. */
-export async function printReport(report: DemoCheckReport, json: boolean, io: Io): Promise<number> {
-  await io.out(json ? await formatData("json", report) : `${reportLines(report, createPaint(io.color)).join("\n")}\n`);
-  return report.ok ? EXIT.ok : EXIT.failure;
-}
 
 /** Starts a demo, calls `run`, and always cleans up afterwards. */
 async function withDemo<T>(
@@ -158,16 +29,19 @@ async function withDemo<T>(
   run: (demo: Demo) => Promise<T>,
 ): Promise<T> {
   const { say } = options;
-  using portMarks = new DisposableStack();
+  using portReservations = new DisposableStack();
   await using stack = new AsyncDisposableStack();
+
   const fits = new TextEncoder().encode(await Deno.realPath(tmpdir())).length <= MAX_TMPDIR_BYTES;
   const root = await createLabDirectory("pgraft-demo-", fits ? tmpdir() : "/tmp");
   stack.defer(() => removeLabDirectory(root).catch((error) => say(messageOf(error))));
   hurry.addEventListener("abort", () => signalAll(() => processesUsing(root), "SIGKILL"));
-  for (const swept of await removeStaleDirectories(root)) {
-    await say(`Cleared away ${swept}, left by a demo that was killed`);
+
+  for (const stale of await removeStaleDirectories(root)) {
+    await say(`Cleared away ${stale}, left by a demo that was killed`);
   }
-  const demo = new Demo(root, await findLabPostgres(root, options), signal, portMarks);
+
+  const demo = new Demo(root, await findLabPostgres(root, options), signal, portReservations);
   signal.throwIfAborted();
   stack.defer(() => demo.stop(say));
   await demo.start(say);
@@ -186,6 +60,7 @@ export async function runDemo(
   const say = async (line: string): Promise<void> => {
     await io.err(formatLines(`${formatStopwatch(startedMs)}  ${line}`)).catch(nullIfSystemError);
   };
+
   try {
     const report = await withDemo(
       { major, say },
@@ -194,7 +69,7 @@ export async function runDemo(
     );
     if (!report) await say(CLEANED_UP);
     if (stop.failure) throw stop.failure;
-    if (report) return await printReport(report, json, io);
+    if (report) return await printReport(report, { json }, io);
     return stop.signal.aborted ? EXIT.interrupted : EXIT.ok;
   } catch (error) {
     if (stop.isInterrupted) {

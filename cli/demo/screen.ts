@@ -1,9 +1,15 @@
+/**
+ * Renders the screen of the interactive demo. These functions are pure; `live.ts` collects the data and draws it.
+ *
+ * @module
+ */
 import { stripVTControlCharacters } from "node:util";
 import { formatRoundedBytes } from "../../base/mod.ts";
 import type { ClusterJson } from "../../server/ha/schemas.ts";
 import { formatCell, type TableCell, tableLines } from "../ctl/table.ts";
 import { createPaint, type Paint, type TextStyle } from "../framework/text.ts";
-import type { NodeCondition, NodePorts } from "../lab/cluster.ts";
+import type { NodeCondition, NodePorts } from "../lab/node.ts";
+import { DEMO_ACTIONS } from "./actions.ts";
 
 /** A node as it is shown. */
 interface ScreenNode {
@@ -12,18 +18,19 @@ interface ScreenNode {
   readonly ports: Pick<NodePorts, "postgres">;
 }
 
-/** An action on the cluster, and the write gap that it caused. */
+/** An action on the cluster, and the downtime that it caused. */
 export interface ScreenEvent {
   /** Such as `node1 was killed`. */
   readonly what: string;
   /** The longest time without an acknowledged row since then. */
-  gapMs: number;
+  downtimeMs: number;
   /** The outcome; empty until it is known. */
   outcome: string;
 }
 
 /** The data on the demo's screen. */
 export interface DemoScreen {
+  /** The version and origin of PostgreSQL. */
   readonly programs: string;
   readonly root: string;
   readonly password: string;
@@ -31,7 +38,7 @@ export interface DemoScreen {
   readonly nodes: readonly ScreenNode[];
   readonly view: ClusterJson | null;
   readonly acknowledged: number;
-  readonly silentMs: number;
+  readonly sinceLastRowMs: number;
   /** The number of acknowledged rows missing at the last check; null before the first check. */
   readonly lost: number | null;
   readonly events: readonly ScreenEvent[];
@@ -39,20 +46,8 @@ export interface DemoScreen {
   readonly note: string;
 }
 
-/** The user's actions and their keys. */
-export const DEMO_ACTIONS = [
-  { key: "k", word: "kill", help: "kill the primary's node" },
-  { key: "f", word: "freeze", help: "freeze it" },
-  { key: "t", word: "thaw", help: "thaw" },
-  { key: "b", word: "back", help: "bring back what was killed" },
-  { key: "s", word: "switchover", help: "switch over" },
-  { key: "q", word: "quit", help: "quit" },
-] as const;
-
-export type DemoAction = typeof DEMO_ACTIONS[number]["word"];
-
 /** A shorter pause between two rows is not shown as an outage. */
-const SILENT_FROM_MS = 300;
+const MIN_OUTAGE_MS = 300;
 const MAX_EVENTS = 5;
 const CONDITION_STYLES: Readonly<Record<NodeCondition, TextStyle>> = {
   running: "green",
@@ -73,8 +68,9 @@ function connectionString(nodes: readonly Pick<ScreenNode, "ports">[], password:
 }
 
 function nodeRow({ id, condition, ports }: ScreenNode, view: ClusterJson | null): TableCell[] {
-  const member = view?.members.find((one) => one.id === id);
-  const { role, state, raft, timeline, lag_bytes: lag } = condition === "running" && member || {};
+  // What the cluster last heard from a node that is not running is stale.
+  const member = condition === "running" ? view?.members.find((member) => member.id === id) : undefined;
+  const { role, state, raft, timeline, lag_bytes: lag } = member ?? {};
   return [
     String(id),
     { text: condition, style: CONDITION_STYLES[condition] },
@@ -85,17 +81,20 @@ function nodeRow({ id, condition, ports }: ScreenNode, view: ClusterJson | null)
   ];
 }
 
-function writeLine({ acknowledged, lost, silentMs }: DemoScreen, paint: Paint): string {
-  const checked = lost === null
-    ? "not checked yet"
-    : lost === 0
-    ? paint("green", "none lost")
-    : paint("red", `${lost} LOST`);
-  const now = silentMs < SILENT_FROM_MS ? "" : paint("yellow", `, no answer for ${formatSeconds(silentMs)}`);
-  return `A client writes: ${acknowledged} rows acknowledged, ${checked}${now}`;
+function formatLost(lost: number | null, paint: Paint): string {
+  if (lost === null) return "not checked yet";
+  return lost === 0 ? paint("green", "none lost") : paint("red", `${lost} LOST`);
 }
 
-/** Warns when no majority of nodes is running. */
+function clientLine({ acknowledged, lost, sinceLastRowMs }: DemoScreen, paint: Paint): string {
+  const checked = formatLost(lost, paint);
+  const outage = sinceLastRowMs < MIN_OUTAGE_MS
+    ? ""
+    : paint("yellow", `, no answer for ${formatSeconds(sinceLastRowMs)}`);
+  return `A client writes: ${acknowledged} rows acknowledged, ${checked}${outage}`;
+}
+
+/** Warns when too few nodes are running for a quorum. */
 function quorumLines(nodes: readonly ScreenNode[], paint: Paint): string[] {
   const up = nodes.filter(({ condition }) => condition === "running").length;
   if (up > nodes.length / 2) return [];
@@ -103,32 +102,33 @@ function quorumLines(nodes: readonly ScreenNode[], paint: Paint): string[] {
   return [paint("yellow", text)];
 }
 
-/** Formats an action and its write gap as one line. */
-export function eventLine({ what, gapMs, outcome }: ScreenEvent): string {
+/** Formats an action and its downtime as one line. */
+export function eventLine({ what, downtimeMs, outcome }: ScreenEvent): string {
   const end = outcome === "" ? "" : `; ${outcome}`;
-  return `${what}: ${formatSeconds(gapMs)} without writes${end}`;
+  return `${what}: ${formatSeconds(downtimeMs)} without writes${end}`;
 }
 
-/** What the client has seen, for the page. */
+/** Summarizes what the client has seen, for the web UI. */
 export function clientReport(screen: DemoScreen): string {
   const last = screen.events.at(-1);
-  const event = last ? eventLine(last).replace(/^./, (one) => one.toUpperCase()) : "";
-  return `${writeLine(screen, createPaint(false))}.${event && ` ${event}.`}`;
+  const event = last ? eventLine(last).replace(/^./, (letter) => letter.toUpperCase()) : "";
+  return `${clientLine(screen, createPaint(false))}.${event && ` ${event}.`}`;
 }
 
 export function renderDemoScreen(screen: DemoScreen, paint: Paint): string[] {
   const { programs, root, nodes, view, events, note, password, page } = screen;
   const header = ["NODE", "AGENT", "ROLE", "STATE", "RAFT", "TIMELINE", "LAG", "POSTGRESQL"];
   const keys = DEMO_ACTIONS.map(({ key, help }) => `${paint("bold", key)} ${help}`);
+  const notes = note === "" ? [] : [paint("yellow", note)];
   return [
     `pgraft demo: ${nodes.length} nodes with ${programs}`,
     "",
     ...tableLines(header, nodes.map((node) => nodeRow(node, view)), paint),
     "",
-    writeLine(screen, paint),
+    clientLine(screen, paint),
     ...events.slice(-MAX_EVENTS).map((event) => `  ${eventLine(event)}`),
     ...quorumLines(nodes, paint),
-    ...note === "" ? [] : [paint("yellow", note)],
+    ...notes,
     "",
     `Keys: ${keys.join(", ")}`,
     "",
@@ -149,12 +149,12 @@ export function fitToTerminal(
   lines: readonly string[],
   size: { readonly columns: number; readonly rows: number },
 ): string[] {
-  let left = size.rows - 1;
+  let rowsLeft = size.rows - 1;
   const kept: string[] = [];
   for (const line of lines) {
     const width = [...stripVTControlCharacters(line)].length;
-    left -= Math.max(1, Math.ceil(width / size.columns));
-    if (left < 0) break;
+    rowsLeft -= Math.max(1, Math.ceil(width / size.columns));
+    if (rowsLeft < 0) break;
     kept.push(line);
   }
   return kept;

@@ -25,9 +25,9 @@ const PICTURE: DemoScreen = {
   nodes: [1, 2, 3].map((id) => ({ id, condition: id === 1 ? "killed" : "running", ports: { postgres: 5430 + id } })),
   view: v.parse(CLUSTER_RESPONSE, sampleOf(CLUSTER_RESPONSE, BODY)),
   acknowledged: 1234,
-  silentMs: 12,
+  sinceLastRowMs: 12,
   lost: 0,
-  events: [{ what: "node1 was killed", gapMs: 231, outcome: "node2 is the primary, in epoch 2" }],
+  events: [{ what: "node1 was killed", downtimeMs: 231, outcome: "node2 is the primary, in epoch 2" }],
   note: "",
 };
 
@@ -58,7 +58,7 @@ Deno.test("renderDemoScreen() shows the nodes, what was done and what it cost, a
 Deno.test("renderDemoScreen() says when nobody answers, rows are lost, or nothing is known", () => {
   const shown = (change: Partial<DemoScreen>): string[] =>
     renderDemoScreen({ ...PICTURE, ...change }, createPaint(false));
-  const lines = shown({ lost: 2, silentMs: 1500, view: null, note: "Wait" });
+  const lines = shown({ lost: 2, sinceLastRowMs: 1500, view: null, note: "Wait" });
   assertEquals(lines[7], "A client writes: 1234 rows acknowledged, 2 LOST, no answer for 1.50 s");
   assertEquals(lines[9], "Wait");
   assertEquals(lines[4], "2     running  -     -      -     -         -    127.0.0.1:5432");

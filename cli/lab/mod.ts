@@ -1,5 +1,8 @@
 /**
- * A temporary local cluster, for the demo and for tests.
+ * A temporary cluster on this machine, shared by the demo, the test stand and the tests.
+ *
+ * Start with `cluster.ts`, which launches it, and `node.ts`, which injects faults. `ledger.ts` checks for lost
+ * commits.
  *
  * May import: base, cli/framework, server.
  *

@@ -2,13 +2,8 @@ import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { freePorts, seededRandom, sendSignal } from "../../base/mod.ts";
 import { reserveDemoPorts } from "../demo/demo.ts";
-import {
-  createLabDirectory,
-  processesUsing,
-  processStartTime,
-  removeLabDirectory,
-  removeStaleDirectories,
-} from "./processes.ts";
+import { createLabDirectory, removeLabDirectory, removeStaleDirectories } from "./directory.ts";
+import { processesUsing, processStartTime } from "./processes.ts";
 
 /** Starts a process under another program's name. It runs until it gets a signal. */
 async function startAs(program: string, args: readonly string[], cwd = "/"): Promise<Deno.ChildProcess> {

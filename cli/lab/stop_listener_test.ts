@@ -1,5 +1,5 @@
 import { assert, assertEquals } from "@std/assert";
-import { StopListener } from "./processes.ts";
+import { StopListener } from "./stop_listener.ts";
 
 async function withEnding(run: (ending: StopListener) => Promise<void>): Promise<void> {
   using ending = new StopListener();

@@ -1,5 +1,6 @@
 import { messageOf } from "../../base/mod.ts";
-import { type LabSession, LedgerWriter } from "../../cli/lab/ledger.ts";
+import { LedgerWriter } from "../../cli/lab/ledger.ts";
+import type { LabSession } from "../../cli/lab/session.ts";
 
 /** Long timeouts, as in an application: it is the router's job to end a session with a lost primary. */
 export const CLIENT = { statementMs: 90_000, everyMs: 100, retryMs: 250 };

@@ -12,9 +12,10 @@ import {
   systemClock,
 } from "../../base/mod.ts";
 import { quoteShell } from "../../cli/framework/text.ts";
-import type { LocalNode } from "../../cli/lab/cluster.ts";
-import { LabSession, type Rows } from "../../cli/lab/ledger.ts";
-import { killProcesses, postgresProcessesIn, removeLabDirectory, signalAll } from "../../cli/lab/processes.ts";
+import type { LocalNode } from "../../cli/lab/node.ts";
+import { LabSession, type Rows } from "../../cli/lab/session.ts";
+import { removeLabDirectory } from "../../cli/lab/directory.ts";
+import { killProcesses, postgresProcessesIn, signalAll } from "../../cli/lab/processes.ts";
 import type { ClusterJson } from "../../server/ha/schemas.ts";
 import { openDeviceFile, runSystemProgram, STAND_PORTS, StandRefusal } from "./system.ts";
 

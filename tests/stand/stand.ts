@@ -2,9 +2,11 @@ import { join } from "node:path";
 import { messageOf, pause, pollUntil, present, systemClock } from "../../base/mod.ts";
 import { formatCell, type TableCell, tableLines } from "../../cli/ctl/table.ts";
 import { compact, type Paint } from "../../cli/framework/text.ts";
-import { errorWithLogs, findLabPostgres, type LabOptions, launchCluster, LocalNode } from "../../cli/lab/cluster.ts";
-import { type LabSession, verifyRows } from "../../cli/lab/ledger.ts";
-import { createLabDirectory, removeStaleDirectories } from "../../cli/lab/processes.ts";
+import { errorWithLogs, findLabPostgres, type LabOptions, launchCluster } from "../../cli/lab/cluster.ts";
+import { LocalNode } from "../../cli/lab/node.ts";
+import { verifyRows } from "../../cli/lab/ledger.ts";
+import type { LabSession } from "../../cli/lab/session.ts";
+import { createLabDirectory, removeStaleDirectories } from "../../cli/lab/directory.ts";
 import type { ClusterJson, MemberJson } from "../../server/ha/schemas.ts";
 import { chownToAccount } from "../../server/platform/os/root_files.ts";
 import { CLIENT, StandClient } from "./client.ts";
@@ -104,7 +106,7 @@ export class Stand implements AsyncDisposable {
       await say(`Cleared away ${swept}, left by a stand that was killed`);
     }
     const postgres = await findLabPostgres(root, this.options);
-    await say(`Starting ${layout.raftPorts.length} nodes with ${postgres.words}, in ${root}`);
+    await say(`Starting ${layout.raftPorts.length} nodes with ${postgres.description}, in ${root}`);
     await this.#stack.use(network).start();
     const backups = join(root, "backups");
     await Deno.mkdir(backups, { mode: 0o700 });

@@ -7,7 +7,7 @@ import { assertRejects } from "@std/assert";
 import { parseArgs } from "@std/cli";
 import { present } from "../../../base/mod.ts";
 import { LedgerWriter } from "../../../cli/lab/ledger.ts";
-import { StopListener } from "../../../cli/lab/processes.ts";
+import { StopListener } from "../../../cli/lab/stop_listener.ts";
 import { RUN_PGRAFT } from "../../kits/nodes/mod.ts";
 import { isolateStand, printStandEvidence, runStandLine } from "../../stand/run.ts";
 import { EXPECT_TIMEOUT_MS, Stand } from "../../stand/stand.ts";

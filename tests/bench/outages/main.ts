@@ -6,8 +6,8 @@
  */
 import { parseArgs } from "@std/cli";
 import { present } from "../../../base/mod.ts";
-import type { LabSession } from "../../../cli/lab/ledger.ts";
-import { StopListener } from "../../../cli/lab/processes.ts";
+import type { LabSession } from "../../../cli/lab/session.ts";
+import { StopListener } from "../../../cli/lab/stop_listener.ts";
 import type { HistoryRecordJson } from "../../../server/ha/schemas.ts";
 import { RUN_PGRAFT } from "../../kits/nodes/mod.ts";
 import { isolateStand, printStandEvidence, runStandLine } from "../../stand/run.ts";

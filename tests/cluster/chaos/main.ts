@@ -6,7 +6,7 @@
  */
 import { parseArgs } from "@std/cli";
 import { every, messageOf, pause, systemClock } from "../../../base/mod.ts";
-import { StopListener } from "../../../cli/lab/processes.ts";
+import { StopListener } from "../../../cli/lab/stop_listener.ts";
 import { printToTerminal } from "../../bench/measure/terminal.ts";
 import { RUN_PGRAFT } from "../../kits/nodes/mod.ts";
 import { isolateStand, printStandEvidence, runStandLine } from "../../stand/run.ts";

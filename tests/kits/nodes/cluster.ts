@@ -2,7 +2,8 @@ import { assert, assertStringIncludes } from "@std/assert";
 import { tmpdir } from "node:os";
 import { basename, dirname, join, resolve } from "node:path";
 import { present } from "../../../base/mod.ts";
-import { LocalNode, nodeAccount } from "../../../cli/lab/cluster.ts";
+import { nodeAccount } from "../../../cli/lab/cluster.ts";
+import { LocalNode } from "../../../cli/lab/node.ts";
 import { allocatePorts, LANE_VARIABLE } from "../base/ports.ts";
 import { tryTool } from "../programs.ts";
 import { NodeClient } from "./client.ts";
@@ -449,7 +450,7 @@ function startNode(root: string, options: ClusterOptions, place: NodeLocation, f
 
   function start(): NodeProcess {
     const from = Deno.statSync(node.logFile).size;
-    const child = node.start(flags, options.areServices || IS_IN_LANE);
+    const child = node.start(flags, { detached: options.areServices || IS_IN_LANE });
     let status: Deno.CommandStatus | null = null;
     let lastOutput: string | null = null;
     return {

@@ -1,4 +1,5 @@
-import { LedgerWriter, SYNC_WAIT_CANCELLED } from "../../../cli/lab/ledger.ts";
+import { LedgerWriter } from "../../../cli/lab/ledger.ts";
+import { SYNC_WAIT_CANCELLED } from "../../../cli/lab/session.ts";
 import { until } from "../nodes/mod.ts";
 import { connectPostgres, type WireAddress, type WireConnection, WireError } from "./wire.ts";
 

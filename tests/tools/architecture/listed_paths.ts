@@ -140,11 +140,11 @@ export const HARMLESS_DELETIONS: Readonly<Record<string, readonly string[]>> = {
   // The definition of removeIfThere(), Raft's own log segments, and the demo's temporary cluster.
   "base/files.ts": ["path"],
   "raft/log/file_system.ts": ["at(name)"],
-  "cli/lab/processes.ts": ["root"],
+  "cli/lab/directory.ts": ["root"],
 };
 
 /** Each function of the extension sets its own `search_path`, and the demo's client is an ordinary application. */
-export const UNQUALIFIED_SQL = ["pg/sql", "cli/lab/ledger.ts"];
+export const UNQUALIFIED_SQL = ["pg/sql", "cli/lab/ledger.ts", "cli/lab/session.ts"];
 
 /** A browser has no `Scope`. */
 export const MAY_DETACH = ["server/web_ui/browser"];

@@ -1,0 +1,101 @@
+/**
+ * The actions of the interactive demo: how the user enters them, and what they do to the cluster.
+ *
+ * @module
+ */
+import { readProblem } from "../ctl/api_failure.ts";
+import type { Io } from "../framework/io.ts";
+import type { LocalNode } from "../lab/node.ts";
+
+/** A switchover answers within a minute. */
+const SWITCHOVER_TIMEOUT_MS = 75_000;
+
+/** The user's actions and their keys. */
+export const DEMO_ACTIONS = [
+  { key: "k", word: "kill", help: "kill the primary's node" },
+  { key: "f", word: "freeze", help: "freeze it" },
+  { key: "t", word: "thaw", help: "thaw" },
+  { key: "b", word: "back", help: "bring back what was killed" },
+  { key: "s", word: "switchover", help: "switch over" },
+  { key: "q", word: "quit", help: "quit" },
+] as const;
+
+export type DemoAction = typeof DEMO_ACTIONS[number]["word"];
+export type ClusterAction = Exclude<DemoAction, "quit">;
+
+export function jsonRequest(method: string, body: object): RequestInit {
+  return { method, headers: { "content-type": "application/json" }, body: JSON.stringify(body) };
+}
+
+/** Performs an action and describes it, or throws the reason why it can't. */
+export async function performAction(
+  action: ClusterAction,
+  nodes: readonly LocalNode[],
+  primaryId?: number,
+): Promise<string> {
+  const running = nodes.filter(({ condition }) => condition === "running");
+  const primary = running.find(({ id }) => id === primaryId);
+  switch (action) {
+    case "kill":
+      if (!primary) throw new Error("There is no primary to kill: wait, or bring nodes back");
+      await primary.kill();
+      return describeAction([primary], "killed");
+    case "freeze":
+      if (!primary) throw new Error("There is no primary to freeze: wait, or thaw");
+      primary.freeze();
+      return describeAction([primary], "frozen");
+    case "thaw": {
+      const frozen = nodes.filter(({ condition }) => condition === "frozen");
+      if (frozen.length === 0) throw new Error("No node is frozen");
+      for (const node of frozen) node.thaw();
+      return describeAction(frozen, "thawed");
+    }
+    case "back": {
+      const down = nodes.filter(({ condition }) => condition === "killed" || condition === "ended");
+      if (down.length === 0) throw new Error("No node was killed");
+      for (const node of down) node.start();
+      return describeAction(down, "brought back");
+    }
+    case "switchover":
+      if (!running[0]) throw new Error("No node runs: bring one back");
+      await requestSwitchover(running[0]);
+      return "the primary was changed";
+  }
+}
+
+function describeAction(nodes: readonly LocalNode[], participle: string): string {
+  const names = nodes.map(({ id }) => `node${id}`).join(", ");
+  return `${names} ${nodes.length === 1 ? "was" : "were"} ${participle}`;
+}
+
+async function requestSwitchover(node: LocalNode): Promise<void> {
+  const signal = AbortSignal.timeout(SWITCHOVER_TIMEOUT_MS);
+  const response = await node.ask("/v1/switchover", { ...jsonRequest("POST", {}), signal });
+  const body = await response.json();
+  if (!response.ok) throw new Error(`There was no switchover: ${readProblem(response.status, body).detail}`);
+}
+
+/** Reads the user's actions: single keys from a terminal, otherwise one word per line. */
+export async function* readActions(
+  { inIsTerminal, readLine, err }: Io,
+  signal: AbortSignal,
+): AsyncGenerator<DemoAction> {
+  if (signal.aborted) return;
+  if (inIsTerminal) {
+    // Control keys still send signals.
+    Deno.stdin.setRaw(true, { cbreak: true });
+    // A pending read cannot be cancelled, so restore the terminal mode here.
+    signal.addEventListener("abort", () => Deno.stdin.setRaw(false));
+  }
+
+  for (let text = await readLine(); text !== null; text = await readLine()) {
+    const inputs = text.toLowerCase().split(inIsTerminal ? "" : "\n").map((input) => input.trim());
+    for (const input of inputs) {
+      const action = DEMO_ACTIONS.find(({ key, word }) => key === input || word === input);
+      if (action) yield action.word;
+      else if (input && !inIsTerminal) {
+        await err(`pgraft: commands are ${DEMO_ACTIONS.map(({ word }) => word).join(", ")}\n`);
+      }
+    }
+  }
+}
