@@ -48,22 +48,22 @@ async function dispatch({ program, args }: Invocation, io: Io): Outcome {
       return await io.out(versionText());
     case "wrong":
       await io.err(usageError(node, escapeLine(parsed.message)));
-      return node.row.failureCode ?? EXIT.usage;
+      return node.definition.failureCode ?? EXIT.usage;
     case "run":
-      if (!PORTABLE_COMMAND.test(node.row.path)) requireLinux(`pgraft ${node.row.path}`);
+      if (!PORTABLE_COMMAND.test(node.definition.path)) requireLinux(`pgraft ${node.definition.path}`);
       return await runCommand(parsed, { io, root });
   }
 }
 
 /** Runs a command. If it declares a `failureCode`, every error is reported with that exit code. */
 async function runCommand(parsed: Extract<ParsedCommandLine, { kind: "run" }>, context: CliContext): Outcome {
-  const { row } = parsed.node;
+  const { definition } = parsed.node;
   try {
-    return await row.run?.(parsed, context);
+    return await definition.run?.(parsed, context);
   } catch (error) {
-    if (row.failureCode === undefined) throw error;
+    if (definition.failureCode === undefined) throw error;
     const hints = error instanceof CommandFailure ? error.hints : [];
-    throw new CommandFailure(messageOf(error), row.failureCode, hints);
+    throw new CommandFailure(messageOf(error), definition.failureCode, hints);
   }
 }
 

@@ -88,7 +88,7 @@ Deno.test("the names from before commands were grouped by noun still work", () =
   const root = buildCommandTree();
   const names = "leader,watch,demote,transfer,election,snapshot,log tail,change,schedule,cancel," +
     "terminate,mode,password,maintenance,stop,start,tags,backup restore";
-  assertEquals(names.split(",").filter((name) => !root.find("ctl", ...name.split(" "))?.row.run), []);
+  assertEquals(names.split(",").filter((name) => !root.find("ctl", ...name.split(" "))?.definition.run), []);
 });
 
 Deno.test("no word, in any group, leads to the suggestion of a destructive command", () => {
@@ -102,8 +102,8 @@ Deno.test("no word, in any group, leads to the suggestion of a destructive comma
     ...unasked.split(",").map((path) => root.find(...path.split(" "))),
   ]);
   const harmless = [...FOREIGN_COMMANDS.keys(), "drop", "stat", "restore", "remote", "select", "failovers"];
-  for (const group of nodes.filter(({ row }) => !row.run)) {
-    const path = group.row.path.split(" ").filter(Boolean);
+  for (const group of nodes.filter(({ definition }) => !definition.run)) {
+    const path = group.definition.path.split(" ").filter(Boolean);
     // A near miss of each name is the word that is most likely to suggest it.
     const misses = [...group.children.keys(), ...group.aliases.keys()].map((name) => `${name}x`);
     for (const word of [...harmless, ...misses]) {

@@ -18,12 +18,12 @@ const LOOKUP_TIMEOUT_MS = 20_000;
 
 /** Defines a command that calls a node's API. Node names in its arguments are resolved to IDs before it runs. */
 export function ctlCommand<O extends OptionTable, A extends ArgumentTable>(
-  row: Omit<CliCommand<O, A>, "run"> & {
+  definition: Omit<CliCommand<O, A>, "run"> & {
     run(input: { readonly options: Values<O>; readonly args: Resolved<Values<A>> }, session: CtlSession): Outcome;
   },
 ): CliCommand {
   return defineCommand({
-    ...row,
+    ...definition,
     async run({ options, args }, { io }): Outcome {
       // The group `ctl` adds these to each command below it.
       const common = options as CtlOptions;
@@ -32,10 +32,10 @@ export function ctlCommand<O extends OptionTable, A extends ArgumentTable>(
       }
 
       using signal = listenForInterrupt(io);
-      const hasLongTimeout = row.options?.["timeout"] !== undefined;
+      const hasLongTimeout = definition.options?.["timeout"] !== undefined;
       const connection = await resolveConnection(io, common, hasLongTimeout ? LOOKUP_TIMEOUT_MS : Infinity);
       using session = new CtlSession(io, signal, common, connection);
-      return await row.run({ options, args: await resolveNodeNames(session.client, args) }, session);
+      return await definition.run({ options, args: await resolveNodeNames(session.client, args) }, session);
     },
   });
 }

@@ -36,7 +36,7 @@ export const HEADINGS = [
   "Building blocks",
 ] as const;
 
-/** A row of the table of commands. Without `run` it is a group, whose options apply to all commands below it. */
+/** The definition of a command. Without `run` it is a group, whose options apply to all commands below it. */
 export interface CliCommand<O = OptionTable, A = ArgumentTable> {
   /** The words after `pgraft`; none for the whole program. */
   readonly path: string;
@@ -66,8 +66,10 @@ export interface CliCommand<O = OptionTable, A = ArgumentTable> {
 }
 
 /** Infers the types of a command's values from its options and arguments. */
-export function defineCommand<O extends OptionTable, A extends ArgumentTable>(row: CliCommand<O, A>): CliCommand {
-  return row;
+export function defineCommand<O extends OptionTable, A extends ArgumentTable>(
+  definition: CliCommand<O, A>,
+): CliCommand {
+  return definition;
 }
 
 /** A command or group in the tree of commands. */
@@ -81,24 +83,24 @@ export class CommandNode {
   readonly options: OptionTable;
   readonly args: readonly ArgumentSpec<unknown>[];
 
-  constructor(readonly row: CliCommand, readonly parent: CommandNode | null = null) {
-    this.inherited = (parent?.row.run ? parent.inherited : parent?.options) ?? {};
-    this.options = { ...this.inherited, ...row.options };
-    this.args = Object.values(row.args ?? {});
+  constructor(readonly definition: CliCommand, readonly parent: CommandNode | null = null) {
+    this.inherited = (parent?.definition.run ? parent.inherited : parent?.options) ?? {};
+    this.options = { ...this.inherited, ...definition.options };
+    this.args = Object.values(definition.args ?? {});
   }
 
-  /** Adds the rows below this root. Each group must precede its subcommands. */
-  add(rows: readonly CliCommand[]): this {
-    const nodes = rows.map((row) => {
-      const { parent, word } = this.#findUnusedSlot(row.path);
-      const node = new CommandNode(row, parent);
+  /** Adds the definitions below this root. Each group must precede its subcommands. */
+  add(definitions: readonly CliCommand[]): this {
+    const nodes = definitions.map((definition) => {
+      const { parent, word } = this.#findUnusedSlot(definition.path);
+      const node = new CommandNode(definition, parent);
       parent.children.set(word, node);
       return node;
     });
 
     // Aliases come second, because the group of an alias may be defined after its command.
     for (const node of nodes) {
-      for (const alias of node.row.aliases ?? []) {
+      for (const alias of node.definition.aliases ?? []) {
         const { parent, word } = this.#findUnusedSlot(alias);
         parent.aliases.set(word, node);
       }
@@ -127,7 +129,7 @@ export class CommandNode {
 
   /** The subcommands that help and completions offer. */
   offered(): [word: string, CommandNode][] {
-    return [...this.children].filter(([, { row }]) => !row.hidden && !row.instead);
+    return [...this.children].filter(([, { definition }]) => !definition.hidden && !definition.instead);
   }
 
   /** The options that the group above does not have. */

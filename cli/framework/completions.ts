@@ -38,18 +38,18 @@ interface ValueOption {
   readonly offer: ValueCompletion;
 }
 
-function pathOf({ row }: CommandNode): string {
-  return row.path === "" ? "" : `/${row.path.replaceAll(" ", "/")}`;
+function pathOf({ definition }: CommandNode): string {
+  return definition.path === "" ? "" : `/${definition.path.replaceAll(" ", "/")}`;
 }
 
 function candidatesOf(node: CommandNode): Candidate[] {
-  const candidates = node.offered().map(([word, { row }]) => ({ word, help: row.summary }));
+  const candidates = node.offered().map(([word, { definition }]) => ({ word, help: definition.summary }));
   for (const { type: { offer = [] }, help } of node.args) {
     if (typeof offer === "string") continue;
     for (const word of offer) candidates.push({ word, help });
   }
   for (const [key, { help }] of Object.entries(node.options)) candidates.push({ word: longOptionName(key), help });
-  for (const word of node.row.settingFlags?.names ?? []) candidates.push({ word, help: "Setting" });
+  for (const word of node.definition.settingFlags?.names ?? []) candidates.push({ word, help: "Setting" });
 
   candidates.push({ word: "--help", help: "Print this help" });
   if (node.parent === null) candidates.push({ word: "--version", help: "Print the version" });

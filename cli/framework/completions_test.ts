@@ -9,12 +9,12 @@ const ROOT = buildCommandTree();
 for (const shell of SHELLS) {
   Deno.test(`the ${shell} script completes every command, alias and option`, () => {
     const script = completionScript(shell, ROOT);
-    for (const { row } of ROOT.list()) {
-      for (const path of [row.path, ...row.aliases ?? []]) {
+    for (const { definition } of ROOT.list()) {
+      for (const path of [definition.path, ...definition.aliases ?? []]) {
         const place = path.split(" ").filter(Boolean).map((word) => `/${word}`).join("");
         assertStringIncludes(script, `'${place}'`);
       }
-      for (const key of Object.keys(row.options ?? {})) {
+      for (const key of Object.keys(definition.options ?? {})) {
         const name = longOptionName(key);
         assertStringIncludes(script, shell === "fish" ? name.slice(2) : name);
       }

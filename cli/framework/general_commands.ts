@@ -75,8 +75,8 @@ const RAMCTRL_COMMANDS = [
 
 function ramctrlHelp(ctl: CommandNode): string {
   const lines = RAMCTRL_COMMANDS.flatMap((words) => {
-    const { row } = present(ctl.find(...words.split(" ")), words);
-    return termLines(words, `pgraft ${row.instead ?? row.path}`);
+    const { definition } = present(ctl.find(...words.split(" ")), words);
+    return termLines(words, `pgraft ${definition.instead ?? definition.path}`);
   });
   return formatLines(
     "The commands of ramctrl work after pgraft ctl.",

@@ -51,9 +51,9 @@ function optionLines([key, option]: [string, OptionSpec<unknown>]): string[] {
   return termLines(term, notes === "" ? help : `${help} (${notes})`);
 }
 
-function usageSection({ row, args }: CommandNode, paint: Paint): string[] {
-  const words = [fullName(row)];
-  if (!row.run) words.push("COMMAND");
+function usageSection({ definition, args }: CommandNode, paint: Paint): string[] {
+  const words = [fullName(definition)];
+  if (!definition.run) words.push("COMMAND");
   words.push("[options]");
   for (const { type: { placeholder }, count } of args) {
     const notations = { one: placeholder, optional: `[${placeholder}]`, many: `[${placeholder}...]` };
@@ -64,13 +64,13 @@ function usageSection({ row, args }: CommandNode, paint: Paint): string[] {
 
 /** Lists commands under their headings. The scope `all` adds the less common commands, and names subcommands. */
 function commandSections(node: CommandNode, paint: Paint, scope: "everyday" | "all"): string[] {
-  const groups = Map.groupBy(node.offered(), ([, { row }]): string => row.heading ?? "Commands");
+  const groups = Map.groupBy(node.offered(), ([, { definition }]): string => definition.heading ?? "Commands");
   const headings = scope === "all" ? HEADINGS : EVERYDAY_HEADINGS;
   return [...headings, "Commands"].flatMap((heading) => {
     const lines: string[] = [];
     for (const [word, child] of groups.get(heading) ?? []) {
       const subcommands = child.offered().map(([name]) => name);
-      let description = child.row.summary;
+      let description = child.definition.summary;
       if (scope === "all" && subcommands.length > 0) description += `\n(${subcommands.join(", ")})`;
       lines.push(...termLines(word, description, WORD_WIDTH, SCREEN_WIDTH));
     }
@@ -80,23 +80,23 @@ function commandSections(node: CommandNode, paint: Paint, scope: "everyday" | "a
 
 /** Formats the help of a command or group, examples first. */
 export function fullHelp(node: CommandNode, color: boolean): string {
-  const { row, parent } = node;
+  const { definition, parent } = node;
   const paint = createPaint(color);
-  const examples = Object.entries(row.examples).flatMap((
+  const examples = Object.entries(definition.examples).flatMap((
     [line, effect],
   ) => [...wrapLines(`  ${effect}`), `    $ ${line}`]);
 
-  const paragraphs = [...row.about ?? []];
-  const otherNames = row.aliases?.map((alias) => `pgraft ${alias}`).join(", ");
+  const paragraphs = [...definition.about ?? []];
+  const otherNames = definition.aliases?.map((alias) => `pgraft ${alias}`).join(", ");
   if (otherNames) paragraphs.push(`Other names: ${otherNames}`);
-  if (row.instead) paragraphs.push(`The usual way: pgraft ${row.instead}`);
+  if (definition.instead) paragraphs.push(`The usual way: pgraft ${definition.instead}`);
 
   const options = [...node.ownOptions().flatMap(optionLines), ...termLines("-h, --help", "Print this help")];
   if (parent === null) options.push(...termLines("-V, --version", "Print the version"));
   const inherited = Object.entries(node.inherited).filter(([key, spec]) => node.options[key] === spec);
 
   const lines = [
-    ...wrapLines(row.summary),
+    ...wrapLines(definition.summary),
     "",
     ...section("Examples", examples, paint),
     ...usageSection(node, paint),
@@ -105,7 +105,7 @@ export function fullHelp(node: CommandNode, color: boolean): string {
     ...section("Arguments", node.args.flatMap(({ type, help }) => termLines(type.placeholder, help)), paint),
     ...section("Options", options, paint),
     ...section("Common options", inherited.flatMap(optionLines), paint),
-    ...wrapLines(row.settingFlags?.help() ?? ""),
+    ...wrapLines(definition.settingFlags?.help() ?? ""),
   ];
   return `${lines.join("\n").trimEnd()}\n`;
 }
@@ -114,16 +114,16 @@ export function fullHelp(node: CommandNode, color: boolean): string {
 export function shortHelp(node: CommandNode, color: boolean): string {
   const paint = createPaint(color);
   return [
-    ...wrapLines(node.row.summary),
+    ...wrapLines(node.definition.summary),
     "",
     ...usageSection(node, paint),
     ...commandSections(node, paint, "everyday"),
-    isCtl(node) ? CTL_FOOTER : `More: ${fullName(node.row)} --help\n`,
+    isCtl(node) ? CTL_FOOTER : `More: ${fullName(node.definition)} --help\n`,
   ].join("\n");
 }
 
-function isCtl({ row }: CommandNode): boolean {
-  return row.path === "ctl";
+function isCtl({ definition }: CommandNode): boolean {
+  return definition.path === "ctl";
 }
 
 /** What `--help` prints. */
@@ -132,5 +132,5 @@ export function helpOf(node: CommandNode, color: boolean): string {
 }
 
 export function usageError(node: CommandNode, message: string): string {
-  return `pgraft: ${message}\n  Help: ${fullName(node.row)} --help\n`;
+  return `pgraft: ${message}\n  Help: ${fullName(node.definition)} --help\n`;
 }

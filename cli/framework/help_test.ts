@@ -10,7 +10,7 @@ import { fullHelp, HELP_WIDTH, shortHelp } from "./help.ts";
 const ROOT = buildCommandTree();
 
 for (const node of ROOT.list()) {
-  const name = `pgraft ${node.row.path}`.trim();
+  const name = `pgraft ${node.definition.path}`.trim();
 
   Deno.test(`${name} --help fits ${HELP_WIDTH} columns and shows examples first`, () => {
     const text = fullHelp(node, false);
@@ -36,11 +36,11 @@ for (const node of ROOT.list()) {
 }
 
 Deno.test("--help goes to standard output and ends well at every level", async () => {
-  for (const { row } of ROOT.list()) {
-    const { code, out, err } = await runMain([...row.path.split(" ").filter(Boolean), "--help"]);
+  for (const { definition } of ROOT.list()) {
+    const { code, out, err } = await runMain([...definition.path.split(" ").filter(Boolean), "--help"]);
 
     assertEquals([code, err], [0, ""]);
-    assertStringIncludes(out, row.summary.split(" ")[0] ?? "");
+    assertStringIncludes(out, definition.summary.split(" ")[0] ?? "");
   }
 });
 
@@ -74,11 +74,11 @@ Deno.test("a group without a command prints short help", async () => {
 
 Deno.test("each command of ctl has a heading, and ctl help all lists it", async () => {
   const { out } = await runMain(["ctl", "help", "all"]);
-  for (const [word, { row }] of ROOT.find("ctl")?.offered() ?? []) {
-    assert(row.heading, `Give ${row.path} a heading; HEADINGS has the choice`);
+  for (const [word, { definition }] of ROOT.find("ctl")?.offered() ?? []) {
+    assert(definition.heading, `Give ${definition.path} a heading; HEADINGS has the choice`);
     assertMatch(out, new RegExp(`^  ${word}\\b`, "m"));
   }
-  assertEquals(ROOT.list().filter(({ row }) => row.heading && !/^ctl \S+$/.test(row.path)), []);
+  assertEquals(ROOT.list().filter(({ definition }) => definition.heading && !/^ctl \S+$/.test(definition.path)), []);
 });
 
 Deno.test("ctl, ctl --help and ctl help show the everyday commands on one screen", async () => {
@@ -97,7 +97,9 @@ Deno.test("pgraft --help leaves out internal commands", async () => {
 
 Deno.test("a help topic lists the equivalents of ramctrl's commands", async () => {
   assertMatch((await runMain(["ctl", "help", "ramctrl"])).out, /show nodes +pgraft ctl nodes list\n/);
-  for (const { row: { instead } } of ROOT.list()) if (instead) assertEquals(findUnknownUsage(instead.split(" ")), null);
+  for (const { definition: { instead } } of ROOT.list()) {
+    if (instead) assertEquals(findUnknownUsage(instead.split(" ")), null);
+  }
 });
 
 Deno.test("messages and help advise native names", () => {
@@ -106,10 +108,11 @@ Deno.test("messages and help advise native names", () => {
     const text = Deno.readTextFileSync(`${REPOSITORY_ROOT}/${file}`);
     return [...text.matchAll(/pgraft (ctl [a-z-]+)( [a-z-]+)?/g)].flatMap(([advice, first = "", second = ""]) => {
       const path = ROOT.find(...(first + second).split(" ")) ? first + second : first;
-      const row = ROOT.find(...path.split(" "))?.row;
+      const definition = ROOT.find(...path.split(" "))?.definition;
       // A hidden command's own examples name it.
-      const isNative = !row || row.path === path && (!row.instead || text.includes(`path: "${path}"`));
-      return isNative ? [] : `${file}: ${advice}; write pgraft ${row.instead ?? row.path}`;
+      const isNative = !definition ||
+        definition.path === path && (!definition.instead || text.includes(`path: "${path}"`));
+      return isNative ? [] : `${file}: ${advice}; write pgraft ${definition.instead ?? definition.path}`;
     });
   });
   assertEquals(foreign, []);

@@ -67,7 +67,7 @@ export class CommandScan {
    * or group that declares it. Words after `--` are arguments.
    */
   read(args: readonly string[]): "help" | "version" | null {
-    const { run, settingFlags } = this.node.row;
+    const { run, settingFlags } = this.node.definition;
     for (const token of splitArguments(args, (flag, next) => this.#takesValue(flag, next))) {
       if (token.flag === "-h" || token.flag === "--help") return "help";
 
@@ -126,7 +126,7 @@ export class CommandScan {
 
     const values: Record<string, unknown> = {};
     try {
-      for (const [key, { read }] of Object.entries(node.row.args ?? {})) values[key] = read(words);
+      for (const [key, { read }] of Object.entries(node.definition.args ?? {})) values[key] = read(words);
     } catch (error) {
       throw usageFailure(messageOf(error) + hint);
     }
@@ -161,7 +161,7 @@ export class CommandScan {
   #takesValue(flag: string, next?: string): boolean {
     const spec = this.#findOption(flag)?.spec;
     // Pass a setting's flag on unparsed. Its value follows as an ordinary argument.
-    if (!spec) return this.node.row.settingFlags ? next === undefined : ARGUMENT_OPTIONS.has(flag);
+    if (!spec) return this.node.definition.settingFlags ? next === undefined : ARGUMENT_OPTIONS.has(flag);
     return spec.type !== null && (next === undefined || !spec.isValueOptional || spec.type.parse(next).ok);
   }
 
@@ -177,7 +177,7 @@ export class CommandScan {
 
   /** Handles a flag that the current command does not declare, but that ramctrl accepts in this position. */
   #addRamctrlFlag(flag: string, value: string | null): void {
-    if (!this.node.row.run && value === null && EARLY_FLAGS.includes(flag)) {
+    if (!this.node.definition.run && value === null && EARLY_FLAGS.includes(flag)) {
       this.#earlyFlags.push(flag);
       return;
     }
@@ -202,7 +202,7 @@ export function parseCommandLine(root: CommandNode, line: readonly string[], env
   try {
     const kind = scan.read(line);
     const { node } = scan;
-    if (kind || !node.row.run) return { kind: kind ?? "bare", node };
+    if (kind || !node.definition.run) return { kind: kind ?? "bare", node };
     return { kind: "run", node, args: scan.parseArguments(), options: scan.parseOptions(env) };
   } catch (error) {
     if (!(error instanceof CommandFailure)) throw error;

@@ -9,12 +9,12 @@ function parsed(line: readonly string[], env = {}): string {
   const result = parseCommandLine(ROOT, line, env);
   switch (result.kind) {
     case "run":
-      return `run ${result.node.row.path} ${JSON.stringify(result.args)}`;
+      return `run ${result.node.definition.path} ${JSON.stringify(result.args)}`;
     case "wrong":
-      return `wrong in "${result.node.row.path}": ${result.message}`;
+      return `wrong in "${result.node.definition.path}": ${result.message}`;
     case "help":
     case "bare":
-      return `${result.kind} ${result.node.row.path}`;
+      return `${result.kind} ${result.node.definition.path}`;
     case "version":
       return "version";
   }
@@ -167,8 +167,8 @@ Deno.test("parseCommandLine() names the variable that is wrong", () => {
 });
 
 Deno.test("every example that a shell would not change is a command line that runs", () => {
-  for (const { row } of ROOT.list()) {
-    for (const line of Object.keys(row.examples)) {
+  for (const { definition } of ROOT.list()) {
+    for (const line of Object.keys(definition.examples)) {
       const [program, ...args] = line.split(" ");
       if (/[|$'<>~]/.test(line)) continue;
       assertEquals(program, "pgraft");

@@ -76,8 +76,10 @@ const DESTRUCTIVE_VERBS =
 const MIN_DISTINCTIVE_LENGTH = 8;
 
 /** The failure for an option that `node` does not have. */
-export function unknownOption({ options, row }: CommandNode, flag: string): CommandFailure {
-  const removed = REMOVED_OPTIONS.find(({ flags, key }) => flags.includes(flag) && (options[key] ?? row.args?.[key]));
+export function unknownOption({ options, definition }: CommandNode, flag: string): CommandFailure {
+  const removed = REMOVED_OPTIONS.find(({ flags, key }) =>
+    flags.includes(flag) && (options[key] ?? definition.args?.[key])
+  );
   if (removed) return usageFailure(`${flag} was removed; use ${removed.replacement} instead`);
 
   const known = [...Object.keys(options).map(longOptionName), "--help", "--version"];
@@ -92,7 +94,7 @@ function suggestOption(flag: string, known: readonly string[]): string | null {
 
 /** The failure for a subcommand that `node` does not have. */
 export function unknownCommand(node: CommandNode, word: string): CommandFailure {
-  const path = `${node.row.path} ${word}`;
+  const path = `${node.definition.path} ${word}`;
   const replacement = REMOVED_COMMANDS.get(path);
   if (replacement) return usageFailure(`${path} was removed; use pgraft ${replacement} instead`);
   return usageFailure(`There is no command ${quoteInput(word)} here${didYouMean(suggestCommand(node, word))}`);
@@ -101,7 +103,7 @@ export function unknownCommand(node: CommandNode, word: string): CommandFailure 
 function suggestCommand(node: CommandNode, word: string): string | null {
   if (node.find("ctl", word)) return `pgraft ctl ${word}`;
 
-  const isTopLevel = !node.row.path.includes(" ");
+  const isTopLevel = !node.definition.path.includes(" ");
   const equivalent = FOREIGN_COMMANDS.get(word);
   if (isTopLevel && equivalent) return `pgraft ${equivalent}`;
 
@@ -111,12 +113,12 @@ function suggestCommand(node: CommandNode, word: string): string | null {
     .map(([name]) => name);
   const nearest = findNearestWord(word, candidates);
   const aliasTarget = node.aliases.get(nearest ?? "");
-  return aliasTarget ? `pgraft ${aliasTarget.row.path}` : nearest;
+  return aliasTarget ? `pgraft ${aliasTarget.definition.path}` : nearest;
 }
 
 /** Whether a command interrupts service or destroys data. */
-function isDestructive({ row, options }: CommandNode): boolean {
-  return "yes" in options || DESTRUCTIVE_VERBS.test(row.path);
+function isDestructive({ definition, options }: CommandNode): boolean {
+  return "yes" in options || DESTRUCTIVE_VERBS.test(definition.path);
 }
 
 /** Whether `word` is an obvious typo of `name`. An added suffix, as in a plural, may mean something else. */

@@ -27,7 +27,7 @@ export const NODE_FLAGS: SettingFlags = {
     ].join("\n"),
 };
 
-/** The part of a command's row that lets it take the settings of this machine's node. */
+/** The part of a command's definition that lets it take the settings of this machine's node. */
 export const NODE_ARGUMENTS = {
   args: { settings: restArguments("SETTING", "The settings of this node, as flags") },
   settingFlags: NODE_FLAGS,

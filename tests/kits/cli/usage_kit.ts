@@ -16,7 +16,7 @@ export function findUnknownUsage(words: readonly string[]): string | null {
     const message = messageOf(error);
     return message.includes("needs a value") ? null : message;
   }
-  const names = scanned.node.row.settingFlags?.names;
+  const names = scanned.node.definition.settingFlags?.names;
   if (!names) return null;
   const unknown = scanned.words.map((word) => word.replace(/=.*/, "")).find((word) =>
     word.startsWith("--") && !names.includes(word)

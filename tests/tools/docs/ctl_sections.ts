@@ -9,12 +9,12 @@ function sectionOf(node: CommandNode): string {
     /\nOptions:\n$/,
     "",
   );
-  return `### ${node.row.path}\n\n\`\`\`text\n${help}\`\`\`\n`;
+  return `### ${node.definition.path}\n\n\`\`\`text\n${help}\`\`\`\n`;
 }
 
 /** Returns the text of docs/reference/ctl.md with its reference made from the table of commands. */
 export function withCtlReference(page: string): string {
-  const nodes = buildCommandTree().list().filter(({ row: { path, run } }) =>
+  const nodes = buildCommandTree().list().filter(({ definition: { path, run } }) =>
     path === "ctl" || (path.startsWith("ctl ") && run)
   );
   return [`${page.split(MARK)[0]}${MARK}\n`, ...nodes.map(sectionOf)].join("\n");
