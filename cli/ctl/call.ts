@@ -128,7 +128,8 @@ export class Call {
   /** Returns the remaining time; null if the response to another attempt would not arrive before the deadline. */
   #leftMs(): number | null {
     const leftMs = this.#deadlineMs - performance.now();
-    return leftMs > (this.#isChange ? responseMarginMs(this.#timeoutMs) : 0) ? leftMs : null;
+    const marginMs = this.#isChange ? responseMarginMs(this.#timeoutMs) : 0;
+    return leftMs > marginMs ? leftMs : null;
   }
 
   /** Returns null if no node gave a final result. */

@@ -17,7 +17,8 @@ export const TABLE_TYPE: ValueType<TableName> = valueType(
   `a table as in SQL, such as orders, sales.orders or '"Open Orders"'`,
   (text) => {
     const [, schema, name] = TABLE_PATTERN.exec(text) ?? [];
-    return name === undefined ? null : { schema: schema === undefined ? null : unquote(schema), name: unquote(name) };
+    if (name === undefined) return null;
+    return { schema: schema === undefined ? null : unquote(schema), name: unquote(name) };
   },
 );
 
