@@ -7,7 +7,7 @@
 import type { ValueType } from "../../../base/mod.ts";
 import type { ResponseFrom } from "../../../server/api/mod.ts";
 import type { BackupSettingsChange, BackupSettingsJson } from "../../../server/backup/schemas.ts";
-import { BACKUP_SETTINGS } from "../../../server/platform/config/sections/backup.ts";
+import { REPOSITORY_TYPE } from "../../../server/platform/config/sections/backup.ts";
 import { BOOLEAN_TYPE } from "../../../server/platform/config/sections/value_types.ts";
 import { SHARED_BACKUP_SETTINGS } from "../../../server/platform/config/shared_settings.ts";
 import type { CliCommand, Outcome } from "../../framework/command.ts";
@@ -120,10 +120,9 @@ function settingsOfOptions(options: object): Record<string, string> {
 
 /** Parses TARGET. Unlike the setting it may not be empty: an unset variable in a script must not disable backups. */
 function parseRepository(text: string): string {
-  const { type } = BACKUP_SETTINGS.target;
-  const parsed = type.parse(text);
-  if (parsed.ok && parsed.value !== null) return parsed.value;
-  throw usageFailure(`TARGET must be ${type.allowed.replace(/, or empty.*/, "")}`);
+  const parsed = REPOSITORY_TYPE.parse(text);
+  if (parsed.ok) return parsed.value;
+  throw usageFailure(`TARGET must be ${REPOSITORY_TYPE.allowed}`);
 }
 
 export const BACKUP_SETUP_COMMANDS: readonly CliCommand[] = [

@@ -19,7 +19,8 @@ const PERIOD_TYPE = durationType({ min: 0, max: 3650 * 86_400_000 }, "d");
 /** Only a remote's name: rclone's other forms carry options, which may be secrets or programs to run. */
 const RCLONE_TARGET = /^rclone:\w[\w.-]*:\/?\w[\w.-]*(?:\/\w[\w.-]*)*$/;
 
-const TARGET_TYPE: SettingType<string> = {
+/** The location of a backup repository. */
+export const REPOSITORY_TYPE: SettingType<string> = {
   placeholder: "TARGET",
   allowed: "an absolute path, s3://BUCKET/PREFIX or rclone:REMOTE:PATH",
   parse: (given) => {
@@ -133,7 +134,7 @@ export const BACKUP_SETTINGS = {
   target: defineSetting({
     key: "target",
     isShared: true,
-    type: optionalType(TARGET_TYPE, "no backups"),
+    type: optionalType(REPOSITORY_TYPE, "no backups"),
     default: "",
     help: "Where backups go",
   }),
