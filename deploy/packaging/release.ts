@@ -13,19 +13,22 @@ import { archiveBinary, compileBinary, rehearseCompile } from "./binary.ts";
 import { buildDeb } from "./deb.ts";
 import { billOfMaterials, type Dependencies, readDependencies } from "./dependencies.ts";
 import { buildNpmPackage } from "./npm.ts";
-import { releaseNotes, releaseObstacles, type ReleaseSource } from "./release_rules.ts";
-import { DIST, printBuilt, readSourceText, runBuildTool, stageText, stagingFolder } from "./tools.ts";
+import { releaseBlockers, releaseNotes, type ReleaseSource } from "./release_rules.ts";
+import { DIST, printBuilt, readSourceText, runBuildTool, SOURCE_ROOT, stageText, stagingFolder } from "./tools.ts";
 
 async function readSource({ hasStandIns }: Dependencies): Promise<ReleaseSource> {
   const tags = await runBuildTool("git", ["tag", "--points-at", "HEAD"]);
   // `deno task jsr` changes these two files.
   const changes = await runBuildTool("git", ["status", "--porcelain", "--", ":!deno.json", ":!deno.lock"]);
+  const gate = await new Deno.Command(Deno.execPath(), { args: ["task", "gate", "--status"], cwd: SOURCE_ROOT })
+    .output();
   return {
     version: VERSION,
     changelog: await readSourceText("CHANGELOG.md"),
     tags: tags.split("\n"),
     isClean: changes === "",
     hasStandIns,
+    hasPassedGate: gate.success,
   };
 }
 
@@ -87,9 +90,9 @@ async function release(args: string[]): Promise<void> {
   }).values;
   const dependencies = await readDependencies();
   const source = await readSource(dependencies);
-  const obstacles = releaseObstacles(source);
-  for (const line of obstacles) await printBuilt(`Before a release: ${line}`);
-  if (!check && obstacles.length > 0) {
+  const blockers = releaseBlockers(source);
+  for (const line of blockers) await printBuilt(`Before a release: ${line}`);
+  if (!check && blockers.length > 0) {
     throw new Error("This commit is no release: rehearse with --check");
   }
   await using built = await stagingFolder();

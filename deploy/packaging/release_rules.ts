@@ -7,6 +7,8 @@ export interface ReleaseSource {
   readonly isClean: boolean;
   /** Whether the program imports a stand-in instead of its `@std` package. */
   readonly hasStandIns: boolean;
+  /** Whether the record shows that every job of the gate has passed on this code. */
+  readonly hasPassedGate: boolean;
 }
 
 /** Returns the changelog's section for a version; empty if there is none. */
@@ -16,12 +18,13 @@ export function releaseNotes({ changelog, version }: ReleaseSource): string {
 }
 
 /** Lists what must be done before this tree can be released. */
-export function releaseObstacles(source: ReleaseSource): string[] {
-  const { version, tags, isClean, hasStandIns } = source;
-  return [
-    ...releaseNotes(source) ? [] : [`Add the section [${version}] to CHANGELOG.md`],
-    ...isClean ? [] : ["Commit all changes"],
-    ...tags.includes(`v${version}`) ? [] : [`Tag the commit as v${version}`],
-    ...hasStandIns ? ["Replace the stand-ins for @std: deno task jsr"] : [],
-  ];
+export function releaseBlockers(source: ReleaseSource): string[] {
+  const { version, tags } = source;
+  const blockers: string[] = [];
+  if (releaseNotes(source) === "") blockers.push(`Add the section [${version}] to CHANGELOG.md`);
+  if (!source.hasPassedGate) blockers.push("Pass every job of the gate: deno task gate");
+  if (!source.isClean) blockers.push("Commit all changes");
+  if (!tags.includes(`v${version}`)) blockers.push(`Tag the commit as v${version}`);
+  if (source.hasStandIns) blockers.push("Replace the stand-ins for @std: deno task jsr");
+  return blockers;
 }

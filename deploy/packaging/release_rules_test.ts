@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { releaseNotes, releaseObstacles, type ReleaseSource } from "./release_rules.ts";
+import { releaseBlockers, releaseNotes, type ReleaseSource } from "./release_rules.ts";
 
 const READY: ReleaseSource = {
   version: "1.2.0",
@@ -7,21 +7,23 @@ const READY: ReleaseSource = {
   tags: ["v1.2.0"],
   isClean: true,
   hasStandIns: false,
+  hasPassedGate: true,
 };
 
 Deno.test("the notes of a release are its own section of the changelog", () => {
   assertEquals(releaseNotes(READY), "### Added\n\n- b");
 });
 
-Deno.test("a release needs its notes, a clean tree, its tag and the published @std packages", () => {
+Deno.test("a release needs its notes, the gate, a clean tree, its tag and the published @std packages", () => {
   const cases: [Partial<ReleaseSource>, string[]][] = [
     [{}, []],
+    [{ hasPassedGate: false }, ["Pass every job of the gate: deno task gate"]],
     [{ changelog: "## [1.2.0-rc.1]\n\n- a\n" }, ["Add the section [1.2.0] to CHANGELOG.md"]],
     [{ isClean: false }, ["Commit all changes"]],
     [{ tags: ["v1.1.0"] }, ["Tag the commit as v1.2.0"]],
     [{ hasStandIns: true }, ["Replace the stand-ins for @std: deno task jsr"]],
   ];
   for (const [change, expected] of cases) {
-    assertEquals(releaseObstacles({ ...READY, ...change }), expected);
+    assertEquals(releaseBlockers({ ...READY, ...change }), expected);
   }
 });

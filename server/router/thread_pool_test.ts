@@ -1,5 +1,4 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
-import { longTest } from "../../tests/kits/long.ts";
 import { until } from "../../tests/kits/nodes/mod.ts";
 import type { LoopSettings, ThreadCommand } from "./data_path/loop/messages.ts";
 import { ThreadPool } from "./thread_pool.ts";
@@ -85,7 +84,7 @@ Deno.test("a pool ends as a whole where one of its threads fails, and says why",
   await untilFilesClosed(before);
 });
 
-longTest("a pool that is stopped ends all its sessions, and reports no failure", async () => {
+Deno.test("a pool that is stopped ends all its sessions, and reports no failure", async () => {
   const before = countFiles();
   for (let round = 0; round < ROUNDS; round++) {
     await withPool(async (pool, clients) => {

@@ -2,7 +2,7 @@ import { assertEquals } from "@std/assert";
 import { seededRandom } from "../../base/mod.ts";
 import { TARGETS } from "./targets.ts";
 
-/** Enough to see that each way still leads somewhere; `deno task test:long fuzz` does the rest. */
+/** Enough to see that each way still leads somewhere; `deno task gate fuzz/protocols` does the rest. */
 const FEW = 50;
 
 for (const [name, open] of TARGETS) {

@@ -1,5 +1,5 @@
 /**
- * `deno task test:long fuzz`: sends hostile bytes to the router, the SQL bridge, the peer port and the API.
+ * `deno task gate fuzz/protocols --debug`: sends hostile bytes to the router, the SQL bridge, the peer port and the API.
  *
  * - `--inputs N` sets the inputs per target (250000), `--minutes N` the total time for all targets
  * - `--target router|bridge|peers|api` fuzzes only one target
@@ -86,7 +86,7 @@ function report({ target }: AttackOptions, { taken, failure }: End): void {
   if (input !== null && input.length <= MAX_PRINTED_CHARS) {
     print(`the input, made smaller, in base64: ${input}`);
   }
-  print(`replay: deno task test:long fuzz --target ${target} --seed ${seed} --inputs ${inputs}`);
+  print(`replay: deno task gate fuzz/protocols --debug --target ${target} --seed ${seed} --inputs ${inputs}`);
 }
 
 async function fuzz(args: string[]): Promise<number> {

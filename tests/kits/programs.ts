@@ -11,8 +11,7 @@ function isWrapper(file: string): boolean {
 
 /** Finds a program, and prefers the PostgreSQL that the nodes run. Returns null if it is not installed. */
 export function pathOfProgram(name: string): string | null {
-  const chosen = Deno.env.get("TEST_POSTGRES");
-  const debian = (chosen ? [chosen] : [19, 18, 17, 16, 15]).map((major) => `/usr/lib/postgresql/${major}/bin`);
+  const debian = [19, 18, 17, 16, 15, 14].map((major) => `/usr/lib/postgresql/${major}/bin`);
   const path = (Deno.env.get("PATH") ?? "").split(":");
   return [...debian, ...path, ...FURTHER_FOLDERS].map((folder) => join(folder, name)).find((file) =>
     existsSync(file) && !isWrapper(file)
@@ -31,10 +30,19 @@ export function hasProgram(name: string): boolean {
   return pathOfProgram(name) !== null;
 }
 
+/** The gate counts a job that fails with this as skipped. */
+export class MissingProgramError extends Error {
+  override readonly name = "MissingProgramError";
+
+  constructor(program: string) {
+    super(`${program} is not installed: run .ci/install --gate`);
+  }
+}
+
 /** Like {@linkcode pathOfProgram}, but throws if the program is not installed. */
 export function findProgram(name: string): string {
   const path = pathOfProgram(name);
-  if (path === null) throw new Error(`There is no ${name}: install it`);
+  if (path === null) throw new MissingProgramError(name);
   return path;
 }
 

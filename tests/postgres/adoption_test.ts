@@ -2,7 +2,6 @@ import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { chmod } from "node:fs/promises";
 import { join } from "node:path";
 import { pathExists } from "../../base/mod.ts";
-import { longTest } from "../kits/long.ts";
 import {
   type InstanceKit,
   LIMIT_MS,
@@ -62,7 +61,7 @@ async function problemsOf(made: TestInstance): Promise<string> {
   return (await listAdoptionProblems(made.options) ?? []).join("; ");
 }
 
-longTest(
+Deno.test(
   "an adopted database starts as a closed standby, and its former files are backed up",
   () =>
     withKit(async (kit) => {
@@ -174,7 +173,7 @@ Deno.test("a database that cannot be adopted is not touched, and the reason says
   });
 });
 
-longTest("an adoption needs a superuser that may log in, and otherwise changes no file", () =>
+Deno.test("an adoption needs a superuser that may log in, and otherwise changes no file", () =>
   withKit(async (kit) => {
     const made = await foreign(kit, "a");
     const other = await kit.make("a", { superuser: "nobody_here" });
@@ -194,7 +193,7 @@ Deno.test("a database without a postgresql.conf is adopted, as Debian makes them
     await instance.start();
   }));
 
-longTest(
+Deno.test(
   "an adoption keeps commit timestamps that only the server's arguments had turned on",
   () =>
     withKit(async (kit) => {

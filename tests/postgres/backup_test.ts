@@ -1,7 +1,6 @@
 import { assert, assertEquals, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { randomBelow, seededRandom } from "../../base/mod.ts";
-import { longTest } from "../kits/long.ts";
 import {
   backupSentBy,
   following,
@@ -95,7 +94,7 @@ Deno.test("clone() takes the data from the source's agent where there is no pg_b
     assertEquals(await readRows(copy), [1, 2, 3, 4, 5]);
   }));
 
-longTest(
+Deno.test(
   "clone() takes the data from a standby's agent, while it replays what is written",
   () =>
     withKit(async (kit) => {
@@ -144,7 +143,7 @@ Deno.test("a standby that does not stream refuses to be a clone source", () =>
     );
   }));
 
-longTest(
+Deno.test(
   "clone() from an agent that dies midway leaves the former data, and nothing else",
   () =>
     withKit(async (kit) => {

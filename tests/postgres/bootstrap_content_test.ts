@@ -1,7 +1,6 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import postgres from "postgres";
 import { pathExists, pidsIn } from "../../base/mod.ts";
-import { longTest } from "../kits/long.ts";
 import {
   allProcessTitles,
   LIMIT_MS,
@@ -76,7 +75,7 @@ Deno.test("a new database has the requested user, database and SQL before any cl
     assertEquals(facts, ['the "app" C UTF8 on false']);
   }));
 
-longTest(
+Deno.test(
   "SQL that fails leaves nothing, says where in a sentence, and can be tried again",
   () =>
     withKit(async (kit) => {
@@ -118,7 +117,7 @@ longTest(
     }),
 );
 
-longTest(
+Deno.test(
   "a server that a killed bootstrap node left in the staging directory is stopped before that is removed",
   () =>
     withKit(async (kit) => {

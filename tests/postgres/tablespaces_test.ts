@@ -1,7 +1,6 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { pathExists } from "../../base/mod.ts";
-import { longTest } from "../kits/long.ts";
 import {
   backupSentBy,
   following,
@@ -58,7 +57,7 @@ async function streams(made: TestInstance, source: TestInstance): Promise<void> 
   await untilInstance("it has caught up", () => hasReplayedAll(made, source));
 }
 
-longTest(
+Deno.test(
   "the unlogged files of a tablespace are listed, whatever else its directory holds",
   () =>
     withKit(async (kit) => {
@@ -81,7 +80,7 @@ longTest(
     }),
 );
 
-longTest(
+Deno.test(
   "a member is cloned repeatedly with its tablespaces, although their locations are in use",
   () =>
     withKit(async (kit) => {
@@ -165,7 +164,7 @@ Deno.test("a free location is used, and this node's own unfinished copy is remov
     assert((await namesIn(location)).includes("pgraft_unfinished_copy"));
   }));
 
-longTest(
+Deno.test(
   "a clone is refused if a database has moved to another tablespace during the copy",
   () =>
     withKit(async (kit) => {

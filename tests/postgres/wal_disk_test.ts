@@ -1,7 +1,6 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { basename, dirname, join } from "node:path";
 import { listNames, removeIfThere } from "../../base/mod.ts";
-import { longTest } from "../kits/long.ts";
 import {
   backupSentBy,
   following,
@@ -26,7 +25,7 @@ function walOf(dataDir: string): Promise<string> {
   return Deno.realPath(join(dataDir, "pg_wal"));
 }
 
-longTest(
+Deno.test(
   "each copy from an agent's stream has its own WAL directory, which goes with it",
   () =>
     withKit(async (kit) => {
@@ -76,7 +75,7 @@ longTest(
     }),
 );
 
-longTest(
+Deno.test(
   "the operator's own link stays until wal_dir leads elsewhere, and its files are not removed",
   () =>
     withKit(async (kit) => {

@@ -1,45 +1,41 @@
 /**
  * `deno task sim` simulates Raft by default, PostgreSQL failover with `--pg`, backups with `--archive`. All three
- * run with `--ci`, from seed 1, and with `--fresh`, from a random seed. `--planted` checks that the simulators catch deliberate bugs.
+ * run with `--ci`, from seed 1. `--planted` checks that the simulators catch deliberate bugs.
  * `--search` tries every order of events in small clusters.
  *
  * @module
  */
-import { randomBelow, systemRandom } from "../../base/mod.ts";
 import { runArchiveSimulator } from "./archive/mod.ts";
 import { runPgSimulator } from "./pg/mod.ts";
 import { runPlanted } from "./mutations/mod.ts";
 import { ArgumentsError, runSimulator } from "./raft/mod.ts";
 import { runSearch } from "./search/main.ts";
 
-/** Each simulator, with its number of seeds for `--ci` and for `--fresh`. */
+/** Each simulator, with its number of seeds for `--ci`. */
 const SIMULATORS = [
-  { name: "Raft", run: runSimulator, ci: 250, fresh: 3000 },
-  { name: "PostgreSQL", run: (args: string[]) => runPgSimulator(["--every-step", ...args]), ci: 80, fresh: 1000 },
+  { name: "Raft", run: runSimulator, seeds: 250 },
+  { name: "PostgreSQL", run: (args: string[]) => runPgSimulator(["--every-step", ...args]), seeds: 80 },
   {
     name: "Upgrades",
     run: (args: string[]) => runPgSimulator(["--upgrades", "--every-step", ...args]),
-    ci: 5,
-    fresh: 400,
+    seeds: 5,
   },
-  { name: "Archive", run: runArchiveSimulator, ci: 40, fresh: 400 },
+  { name: "Archive", run: runArchiveSimulator, seeds: 40 },
 ] as const;
 
-async function runAll(kind: "ci" | "fresh"): Promise<number> {
-  const from = kind === "ci" ? 1 : 1_000_000 + randomBelow(systemRandom(), 1_000_000_000);
+async function runAll(): Promise<number> {
   let code = Math.max(await runPgSimulator(["--scenarios"]), await runPgSimulator(["--upgrades", "--scenarios"]));
-  for (const { name, run, [kind]: seeds } of SIMULATORS) {
-    const line = `${name}: ${seeds} seeds from ${from}\n`;
+  for (const { name, run, seeds } of SIMULATORS) {
+    const line = `${name}: ${seeds} seeds\n`;
     await Deno.stdout.write(new TextEncoder().encode(line));
-    code = Math.max(code, await run([`--from=${from}`, `--seeds=${seeds}`]));
+    code = Math.max(code, await run(["--from=1", `--seeds=${seeds}`]));
   }
-  return kind === "ci" ? Math.max(code, runSearch(["small"])) : code;
+  return Math.max(code, runSearch(["small"]));
 }
 
 async function run(args: string[]): Promise<number> {
-  // Beside other arguments, these two are refused as unknown.
-  if (args.join() === "--ci") return await runAll("ci");
-  if (args.join() === "--fresh") return await runAll("fresh");
+  // Beside other arguments, this one is refused as unknown.
+  if (args.join() === "--ci") return await runAll();
   if (args.includes("--planted")) return await runPlanted(args);
   if (args.includes("--search")) return runSearch(args);
   if (args.includes("--pg")) return await runPgSimulator(args);

@@ -1,5 +1,5 @@
 /** What a program does, its path, and further flags for `deno run`. */
-export type Program = readonly [summary: string, path: string, ...flags: string[]];
+type Program = readonly [summary: string, path: string, ...flags: string[]];
 
 /**
  * Runs the program that the first argument names, passes it the other arguments, and takes over its exit code. Lists
@@ -26,7 +26,7 @@ export async function runNamedProgram(
 }
 
 /** Runs a program on this terminal, and returns its exit code. */
-export async function runProgram(
+async function runProgram(
   [, path, ...flags]: Program,
   baseUrl: string,
   args: readonly string[],

@@ -1,6 +1,6 @@
 /**
  * `deno task bench containers`: the image's size, how soon the compose cluster takes writes, and what
- * `docker compose kill` of the primary costs. It needs what `deno task test:long install` needs.
+ * `docker compose kill` of the primary costs. It needs what `deno task gate install` needs.
  *
  * @module
  */

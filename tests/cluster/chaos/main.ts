@@ -17,7 +17,7 @@ import { type ChaosRecorder, createChaosRecorder, formatChaosTable } from "./rep
 import { type ChaosRound, chaosSchedule } from "./schedule.ts";
 import { startWorkloads } from "./workloads.ts";
 
-const USAGE = `Usage: deno task test:long chaos [options]   (as root)
+const USAGE = `Usage: deno task gate cluster/chaos --debug [options]   (as root)
 
   --minutes N    how long (10)
   --seed S       which faults, in which order (drawn)
@@ -117,7 +117,8 @@ async function main(): Promise<number> {
   const major = given.postgres ? Number(given.postgres) : null;
   await isolateStand({ major, say });
   const shape = layout ? `--layout ${layout}` : `--nodes ${nodes}`;
-  const replay = `deno task test:long chaos --minutes ${minutes} ${shape} --megabytes ${megabytes} --seed ${seed}` +
+  const replay =
+    `deno task gate cluster/chaos --debug --minutes ${minutes} ${shape} --megabytes ${megabytes} --seed ${seed}` +
     (given.other === undefined ? "" : ` --other ${given.other}`);
   await say(replay);
   using stop = new StopListener();

@@ -1,11 +1,9 @@
 import { assert, assertEquals } from "@std/assert";
 import { readEvents } from "../../../base/mod.ts";
-import { ONLY_LONG } from "../../kits/long.ts";
 import { checkLedger, type PgCluster, type PrimaryEpoch, startLedger } from "../../kits/postgres/mod.ts";
 import { type PgTestScenario, ROWS, untilFailedOver } from "../../kits/postgres/scenario_kit.ts";
 
-/** Processes that die or freeze. */
-export const CRASH_SCENARIOS: readonly PgTestScenario[] = [
+export const PRIMARY_CRASHES: readonly PgTestScenario[] = [
   ["the primary's postmaster is killed", async (scenario) => {
     scenario.before.primary.killPostmaster();
     await untilFailedOver(scenario);
@@ -26,6 +24,10 @@ export const CRASH_SCENARIOS: readonly PgTestScenario[] = [
     ]);
     primary.restart();
   }],
+];
+
+/** Other processes that crash or freeze. */
+export const CRASH_SCENARIOS: readonly PgTestScenario[] = [
   [
     "the primary's agent is killed and comes back: nobody takes over",
     async (scenario) => {
@@ -53,7 +55,6 @@ export const CRASH_SCENARIOS: readonly PgTestScenario[] = [
       assert(next.primary !== primary);
       primary.restart();
     },
-    ONLY_LONG,
   ],
   ["the primary's node is frozen and thaws", async (scenario) => {
     const { primary } = scenario.before;

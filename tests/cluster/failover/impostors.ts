@@ -1,7 +1,6 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { sendSignal } from "../../../base/mod.ts";
-import { ONLY_LONG } from "../../kits/long.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { untilLogged } from "../../kits/postgres/fault_kit.ts";
 import { connectPostgres, type PgNode } from "../../kits/postgres/mod.ts";
@@ -55,7 +54,6 @@ export const IMPOSTOR_SCENARIOS: readonly PgTestScenario[] = [
       await cluster.settled();
       assertEquals(await copyOf(standby), copy);
     },
-    ONLY_LONG,
   ],
   [
     "somebody drops the slot of a standby that is down: it is there again when it comes back",
@@ -71,7 +69,6 @@ export const IMPOSTOR_SCENARIOS: readonly PgTestScenario[] = [
       standby.restart();
       await cluster.settled();
     },
-    ONLY_LONG,
   ],
   [
     "a role with REPLICATION confirms commits under the name of a standby: it may not stream any more",

@@ -1,6 +1,5 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { findBinaries } from "../../../pg/instance/mod.ts";
-import { ONLY_LONG } from "../../kits/long.ts";
 import { runAsNodeUser, until } from "../../kits/nodes/mod.ts";
 import { killWithUnreplicatedWal, startByHand, untilLogged } from "../../kits/postgres/fault_kit.ts";
 import { connectPostgres } from "../../kits/postgres/mod.ts";
@@ -45,7 +44,6 @@ export const REJOIN_SCENARIOS: readonly PgTestScenario[] = [
       await untilFailedOver({ ...scenario, before: next });
       next.primary.restart();
     },
-    ONLY_LONG,
   ],
   [
     "an operator promotes a standby: it is ended at once and comes back",
@@ -101,6 +99,5 @@ export const REJOIN_SCENARIOS: readonly PgTestScenario[] = [
       }
       primary.restart();
     },
-    ONLY_LONG,
   ],
 ];

@@ -1,5 +1,4 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
-import { ONLY_LONG } from "../../kits/long.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { ejectCrashedPrimary } from "../../kits/postgres/eject_kit.ts";
 import type { PgCluster } from "../../kits/postgres/mod.ts";
@@ -27,7 +26,6 @@ const SCENARIOS: readonly PgTestScenario[] = [
       assertEquals([after.primary.id, after.epoch], [before.primary.id, before.epoch]);
       assertEquals((await cluster.view()).sync?.degraded, false);
     },
-    ONLY_LONG,
   ],
   [
     "the primary dies: the standby takes over and goes on alone",

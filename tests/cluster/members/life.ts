@@ -1,6 +1,5 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { normalNice, present, readProcessStat } from "../../../base/mod.ts";
-import { ONLY_LONG } from "../../kits/long.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { type PgCluster, type PgNode, processesNaming } from "../../kits/postgres/mod.ts";
 import {
@@ -78,7 +77,6 @@ export const LIFE_SCENARIOS: readonly PgTestScenario[] = [
       assertEquals(cluster.nodes.map((node) => node.postmaster()), before);
       assertEquals(failedRows(scenario), []);
     },
-    ONLY_LONG,
   ],
   ["PostgreSQL's files are read again, and no write fails", async (scenario) => {
     const { cluster, ledger } = scenario;
@@ -110,7 +108,6 @@ export const LIFE_SCENARIOS: readonly PgTestScenario[] = [
       await cluster.settled();
       await put(primary, work, { maintenance: false });
     },
-    ONLY_LONG,
   ],
   [
     "who has nosync is in no rule and leaves it in two steps; among equals failover_priority wins",
@@ -132,6 +129,5 @@ export const LIFE_SCENARIOS: readonly PgTestScenario[] = [
       const next = await untilFailedOver(scenario);
       assertEquals(next.primary.id, first.id);
     },
-    ONLY_LONG,
   ],
 ];

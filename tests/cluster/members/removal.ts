@@ -1,6 +1,5 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
-import { ONLY_LONG } from "../../kits/long.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { handOutSecret, localCommandOf, secretOf } from "../../kits/nodes/recover_kit.ts";
 import { untilLogged } from "../../kits/postgres/fault_kit.ts";
@@ -113,7 +112,6 @@ const REMOVED_WHILE_DOWN: PgTestScenario = [
     standby.restart();
     await cluster.settled();
   },
-  ONLY_LONG,
 ];
 
 const STOPPED: PgTestScenario = [
@@ -129,7 +127,6 @@ const STOPPED: PgTestScenario = [
     primary.restart();
     await cluster.settled();
   },
-  ONLY_LONG,
 ];
 
 const PASSWORDS: readonly PgTestScenario[] = [
@@ -159,7 +156,6 @@ const PASSWORDS: readonly PgTestScenario[] = [
       primary.restart();
       await cluster.settled();
     },
-    ONLY_LONG,
   ],
 ];
 

@@ -1,7 +1,6 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { sendSignal } from "../../../base/mod.ts";
 import type { ClusterJson } from "../../../server/ha/schemas.ts";
-import { ONLY_LONG } from "../../kits/long.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import type { PgCluster, PgNode } from "../../kits/postgres/mod.ts";
 import { type PgTestScenario, post, ROWS, untilFailedOver } from "../../kits/postgres/scenario_kit.ts";
@@ -55,7 +54,6 @@ export const SWITCHOVER_SCENARIOS: readonly PgTestScenario[] = [
       }
       assert(await switchTo(cluster, primary, {}) !== primary.id);
     },
-    ONLY_LONG,
   ],
   [
     "a switchover that could lose something is refused before anything is changed",
@@ -100,7 +98,7 @@ export const SWITCHOVER_SCENARIOS: readonly PgTestScenario[] = [
     await answering;
     await untilFailedOver(scenario);
     target.restart();
-  }, ONLY_LONG],
+  }],
   [
     "a primary that crashes during a pause restarts where it is (R23, R39)",
     async (scenario) => {

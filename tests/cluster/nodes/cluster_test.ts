@@ -1,6 +1,5 @@
 import { assert, assertEquals } from "@std/assert";
 import { pathExists } from "../../../base/mod.ts";
-import { longTest } from "../../kits/long.ts";
 import {
   type ClusterNode,
   type NodeClient,
@@ -112,7 +111,7 @@ Deno.test("nodes that are restarted one after the other under load lose no write
     }
   }));
 
-longTest(
+Deno.test(
   "a follower that lags behind the snapshot comes back",
   () =>
     withCluster({ flags: { "raft-snapshot-distance": "100" } }, async (cluster) => {
@@ -198,7 +197,7 @@ async function namesIn(directory: string): Promise<string[]> {
   return names;
 }
 
-longTest("a second signal ends a node at once", () =>
+Deno.test("a second signal ends a node at once", () =>
   withCluster({}, async (cluster) => {
     const leader = await cluster.leader();
     // Nobody answers, so the leader can't hand over and waits.
@@ -217,7 +216,7 @@ longTest("a second signal ends a node at once", () =>
     await untilWritable(leader);
   }));
 
-longTest("a node without quorum stops when it is told to", () =>
+Deno.test("a node without quorum stops when it is told to", () =>
   withCluster({}, async (cluster) => {
     const [one, ...others] = cluster.nodes;
     assert(one);

@@ -3,7 +3,6 @@ import { join } from "node:path";
 import { pathExists, present } from "../../../base/mod.ts";
 import type { NodeJson } from "../../../server/ha/schemas.ts";
 import { AUTO_TLS_DIRECTORY } from "../../../server/platform/config/derived_defaults.ts";
-import { longTest } from "../../kits/long.ts";
 import {
   type ClusterNode,
   giveToNodes,
@@ -97,7 +96,7 @@ Deno.test("a fourth node joins, is removed, says so, and takes no part any more"
     assertMatch((await run("wipe --yes")).text, /nothing was deleted/);
   }));
 
-longTest(
+Deno.test(
   "a node with another secret, name or directory is turned away, and says why",
   () =>
     withCluster({}, async (cluster) => {

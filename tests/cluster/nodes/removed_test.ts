@@ -12,7 +12,6 @@ import {
 import { generateClusterSecret } from "../../../server/members/secret.ts";
 import { createPeerDialer } from "../../../server/platform/peers/dialer.ts";
 import { freePort } from "../../kits/base/ports.ts";
-import { longTest } from "../../kits/long.ts";
 import { type ClusterNode, type NodeCluster, okValue, until, withCluster } from "../../kits/nodes/mod.ts";
 import { getMembers, getStatus, untilWritten } from "../../kits/nodes/node_kit.ts";
 
@@ -184,7 +183,7 @@ async function changeEverything(cluster: NodeCluster, away: ClusterNode): Promis
   return late;
 }
 
-longTest(
+Deno.test(
   "a member that was away while another joined and became the leader comes back",
   () =>
     withCluster({}, async (cluster) => {

@@ -3,7 +3,6 @@ import { join } from "node:path";
 import { present } from "../../../base/mod.ts";
 import { createFileLogStore } from "../../../raft/log/mod.ts";
 import { markDirectory } from "../../../server/platform/state/data_directory.ts";
-import { longTest } from "../../kits/long.ts";
 import { type ClusterNode, giveToNodes, type NodeCluster, okValue, until, withCluster } from "../../kits/nodes/mod.ts";
 import { getMembers } from "../../kits/nodes/node_kit.ts";
 
@@ -27,7 +26,7 @@ async function leaveTermOnly(directory: string, id: number): Promise<void> {
   await giveToNodes(directory);
 }
 
-longTest(
+Deno.test(
   "a node that was killed after it was let in, before it heard of any member, comes in when it is back",
   () =>
     withCluster({}, async (cluster) => {
@@ -60,7 +59,7 @@ longTest(
     }),
 );
 
-longTest(
+Deno.test(
   "a transfer requested at a follower answers with the intended leader",
   () =>
     withCluster({}, async (cluster) => {

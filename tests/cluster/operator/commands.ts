@@ -2,7 +2,6 @@ import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { present } from "../../../base/mod.ts";
 import { runMain } from "../../kits/cli/cli_kit.ts";
-import { ONLY_LONG } from "../../kits/long.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { ctlSocketOf, runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import type { PgCluster, PgNode } from "../../kits/postgres/mod.ts";
@@ -213,11 +212,11 @@ const STEPS: readonly ClusterStep[] = [
   ["C6: changes nothing by a dry run, without a confirmation, or in another cluster", changesNothing],
   ["creates users and databases through a standby", makesUsers],
   ["R1, R2, R3, R4: sees rows replicated, and sets each mode", replicates],
-  ["answers questions and types SQL in a terminal", promptsInTerminal, "tmux", ONLY_LONG],
-  ["schedules and cancels jobs", schedules, ONLY_LONG],
-  ["leaves a rolling restart, which another leader finishes", restartsWithoutOperator, ONLY_LONG],
-  ["stops and starts a node", stopsAndStarts, ONLY_LONG],
-  ["M1, F1, F2: gets no failover during a pause, and one after it", pauses, ONLY_LONG],
+  ["answers questions and types SQL in a terminal", promptsInTerminal, "tmux"],
+  ["schedules and cancels jobs", schedules],
+  ["leaves a rolling restart, which another leader finishes", restartsWithoutOperator],
+  ["stops and starts a node", stopsAndStarts],
+  ["M1, F1, F2: gets no failover during a pause, and one after it", pauses],
 ];
 
 /** An operator's commands, each on a healthy cluster while clients write. */

@@ -2,19 +2,14 @@ import { LONG_TIMEOUT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.t
 import { withSessionCluster } from "../../kits/postgres/session_kit.ts";
 import { CLIENT_STEPS } from "./clients.ts";
 import { ROUTING_STEPS } from "./routing.ts";
-import { SESSION_STEPS } from "./sessions.ts";
+import { SESSION_FLAGS, SESSION_STEPS } from "./sessions.ts";
 import { TLS_STEPS } from "./tls.ts";
 
 const OPTIONS = {
   hba: ["hostssl replication postgres 127.0.0.1/32 scram-sha-256"],
   flags: {
     ...LONG_TIMEOUT_FLAGS,
-    "router-session-settings": "app.tenant",
-    // A busy machine may take long over a short transaction.
-    "router-hold-timeout": "2500",
-    // The sessions of many databases must not end for lack of time to search those.
-    "router-quiet-timeout": "10s",
-    "router-wait-timeout": "60s",
+    ...SESSION_FLAGS,
   },
 };
 

@@ -1,5 +1,4 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
-import { ONLY_LONG } from "../../kits/long.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import {
   checkLedger,
@@ -113,7 +112,7 @@ export const ROUTING_STEPS: readonly ClusterStep[] = [
   ["a cancel request for a commit that waits for standbys is held", holdCancel],
   ["a success after a cancelled wait reaches no client", cutCancelledWait],
   ["a router that is cut off from the quorum lets writers wait", waitAlone],
-  ["a primary without a majority answers /primary with 503", denyPrimary, ONLY_LONG],
+  ["a primary without a majority answers /primary with 503", denyPrimary],
   [
     "clients write again after the primary's server was killed",
     (cluster) =>
@@ -121,7 +120,6 @@ export const ROUTING_STEPS: readonly ClusterStep[] = [
         primary.killPostmaster();
         return Promise.resolve();
       }),
-    ONLY_LONG,
   ],
   [
     "clients write again after a switchover",
@@ -130,7 +128,6 @@ export const ROUTING_STEPS: readonly ClusterStep[] = [
         const { kind } = await primary.agent.client.request("POST", "/v1/switchover", {}, { timeoutMs: 60_000 });
         assertEquals(kind, "ok");
       }),
-    ONLY_LONG,
   ],
   [
     "clients write again after the primary's node was killed",

@@ -2,7 +2,6 @@ import { assert, assertEquals, assertMatch, assertNotEquals, assertRejects, asse
 import { Socket } from "node:net";
 import { present } from "../../../base/mod.ts";
 import type { SessionJson } from "../../../server/health/schemas.ts";
-import { ONLY_LONG } from "../../kits/long.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { connectPostgres, type PgCluster, type PgNode, requestCancel } from "../../kits/postgres/mod.ts";
@@ -226,23 +225,36 @@ async function endsInFailover(cluster: PgCluster): Promise<void> {
   primary.thaw();
 }
 
-/** Sessions in a change of primary. */
-export const SESSION_STEPS: readonly ClusterStep[] = [
+/** The node flags that these steps need. */
+export const SESSION_FLAGS = {
+  "router-session-settings": "app.tenant",
+  // A busy machine may take long over a short transaction.
+  "router-hold-timeout": "2500",
+  // The sessions of many databases must not end for lack of time to search those.
+  "router-quiet-timeout": "10s",
+  "router-wait-timeout": "60s",
+};
+
+export const BASIC_SESSION_STEPS: readonly ClusterStep[] = [
   ["a wrong password is refused where the router ends TLS", refusesWrongPassword],
   ["idle sessions move with their role, settings and statements", movesIdleSessions],
+];
+
+/** Sessions in a change of primary. */
+export const SESSION_STEPS: readonly ClusterStep[] = [
   ["each kind of state moves or ends as the guide says", movesOrEndsAsDocumented],
   ["R42: a restart in place keeps unlogged rows, and their session", keepsUnloggedInRestart],
-  ["unlogged rows that come after the inspection end a session too", noticesLateUnloggedRows, ONLY_LONG],
+  ["unlogged rows that come after the inspection end a session too", noticesLateUnloggedRows],
   ["readers can't write on the primary, and return to the standbys", returnsReaders],
   ["sessions and failed logins show the client's own address", showsClientAddresses],
-  ["a dry run ends none, and sees what has changed since the last", survivesDryRuns, ONLY_LONG],
+  ["a dry run ends none, and sees what has changed since the last", survivesDryRuns],
   ["a cancel request reaches a moved session through another router", keepsCancelKeys],
   [
     "pgbench sees no error in a switchover",
     (cluster) => underPgbench(cluster, () => switchOverAndSettle(cluster)),
     "pgbench",
   ],
-  ["writers and readers outlive a rolling restart", outlivesRollingRestart, "pgbench", ONLY_LONG],
+  ["writers and readers outlive a rolling restart", outlivesRollingRestart, "pgbench"],
   ["read_after is rejected as a startup option and as a setting", rejectsReadAfter],
   ["a failover ends sessions with an error", endsInFailover],
 ];

@@ -1,8 +1,9 @@
-// Needs the drivers that `.ci/install --long` installs. SWITCHOVERS sets the number of switchovers.
+// Needs the drivers that `.ci/install --gate` installs. SWITCHOVERS sets the number of switchovers.
 import { assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
 import { join } from "node:path";
 import { messageOf, pause, systemClock } from "../../../base/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
+import { MissingProgramError, tryTool } from "../../kits/programs.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, TEST_PASSWORD } from "../../kits/postgres/mod.ts";
 import {
@@ -23,6 +24,19 @@ const LONG_TRANSACTION_EVERY = 10;
 const AUTOGROUP = "/proc/self/autogroup";
 const CLIENTS_NICE = "-15";
 const DRIVERS = join(import.meta.dirname ?? ".", "drivers");
+const JDBC_DRIVER = "/usr/share/java/postgresql.jar";
+
+async function requireDrivers(): Promise<void> {
+  const probes = {
+    "The JDBC driver": ["test", "-f", JDBC_DRIVER],
+    "psycopg or Django": ["/usr/bin/python3", "-c", "import django, psycopg, psycopg2"],
+    "Active Record": ["ruby", "-r", "active_record", "-r", "pg", "-e", ""],
+  };
+  for (const [name, probe] of Object.entries(probes)) {
+    if ((await tryTool(["env", ...probe])).code !== 0) throw new MissingProgramError(name);
+  }
+}
+
 const INSERT =
   "insert into turns values ($1, $2) returning current_setting('app.tenant') || current_setting('work_mem')";
 
@@ -118,12 +132,13 @@ Deno.test(`200 sessions of six drivers outlive ${SWITCHOVERS} switchovers and a 
       id: number,
       size = POOL_SIZE,
     ): string[] => [`${cluster.node(id).router.readWrite}`, `${size}`, TEST_PASSWORD];
+    await requireDrivers();
     using _priority = favorClients();
     await using python = startProgram("/usr/bin/python3", join(DRIVERS, "pool.py"), ...words(1));
     await using java = startProgram(
       "java",
       "-cp",
-      "/usr/share/java/postgresql.jar",
+      JDBC_DRIVER,
       join(DRIVERS, "Pool.java"),
       ...words(2),
     );

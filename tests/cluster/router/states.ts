@@ -4,7 +4,6 @@
  * @module
  */
 import { assertEquals, assertMatch, assertRejects } from "@std/assert";
-import { IS_LONG_RUN } from "../../kits/long.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, TEST_PASSWORD } from "../../kits/postgres/mod.ts";
@@ -58,7 +57,6 @@ const HELPER = `create function set_context(k text, v text) returns text languag
   as $$ select set_config('ctx.' || k, v, false) $$`;
 const STAGING = "create unlogged table staging as select 1 as n";
 const OWN_STAGING = `${STAGING}; grant all on staging to app`;
-const DATABASES_OF_SUITE = [HELPER, OWN_STAGING];
 const NAMED = { name: "twice", text: "select 2 * $1::int", values: [21] };
 const STALE = { name: "all", text: "select * from wide" };
 const OF_TENANT = { name: "tenant", text: "insert into only_a values (1)" };
@@ -336,9 +334,7 @@ export async function movesOrEndsAsDocumented(cluster: PgCluster): Promise<void>
   using common = await primary.connect("common");
   await common.query(COMMON);
   const opened = [];
-  const cases = Object.values(CASES).flat().filter(({ database }) =>
-    IS_LONG_RUN || database === undefined || DATABASES_OF_SUITE.includes(database)
-  );
+  const cases = Object.values(CASES).flat();
   for (const [number, one] of cases.entries()) {
     const session = stack.use(await openCase(cluster, one, number));
     opened.push({ ...one, session, before: one.same ? await session.value(one.same) : "1" });

@@ -1,6 +1,5 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { present } from "../../../base/mod.ts";
-import { ONLY_LONG } from "../../kits/long.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { ctlSocketOf, runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { connectPostgres, type PgCluster } from "../../kits/postgres/mod.ts";
@@ -92,8 +91,8 @@ export const COMMAND_STEPS: readonly ClusterStep[] = [
   ["ctl shows the members in 80 columns, and as data", showsMembers],
   ["ctl adds and removes a pg_hba rule", changesRules],
   ["ctl replaces the configuration by a file", replacesConfig],
-  ["ctl edits it without undoing a colleague's change", editsInTerminal, "tmux", ONLY_LONG],
+  ["ctl edits it without undoing a colleague's change", editsInTerminal, "tmux"],
   ["the role checks take Patroni's parameters", answersRoleChecks],
   ["ctl demotes a node only if it is the primary", demotesOnlyThePrimary],
-  ["HAProxy's checks lead clients through failovers", failsOverBehindHaproxy, "haproxy", ONLY_LONG],
+  ["HAProxy's checks lead clients through failovers", failsOverBehindHaproxy, "haproxy"],
 ];

@@ -1,7 +1,6 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { messageOf } from "../../../base/mod.ts";
-import { ONLY_LONG } from "../../kits/long.ts";
 import { okValue, until } from "../../kits/nodes/mod.ts";
 import { untilLogged } from "../../kits/postgres/fault_kit.ts";
 import type { PgNode } from "../../kits/postgres/mod.ts";
@@ -97,6 +96,5 @@ export const HBA_SCENARIOS: readonly PgTestScenario[] = [
       await Deno.writeTextFile(join(standby.dataDir, "office"), "10.0.0.0/8");
       await untilShown(standby, "/v1/config", /^(?![^]*is wrong)/);
     },
-    ONLY_LONG,
   ],
 ];

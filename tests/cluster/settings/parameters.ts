@@ -1,6 +1,5 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { present } from "../../../base/mod.ts";
-import { ONLY_LONG } from "../../kits/long.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { connectPostgres, type PgNode } from "../../kits/postgres/mod.ts";
@@ -266,7 +265,6 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
         });
       }
     },
-    ONLY_LONG,
   ],
   [
     "what standbys must match goes down with a change of primary, then on the others (T30)",
@@ -294,7 +292,6 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
       }
       await whenPending(next, (one) => one.pending_restart.length === 0);
     },
-    ONLY_LONG,
   ],
   [
     "a node that can't start with a value keeps the ones before, and says so",
@@ -317,7 +314,6 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
       assertEquals(seen.members.map((one) => one.fault), [null, null, null]);
       assertEquals(seen.parameters["huge_pages"], undefined);
     },
-    ONLY_LONG,
   ],
   ["a primary that is restarted hands its before over first", async (scenario) => {
     const { cluster, before: { primary, epoch } } = scenario;
@@ -328,7 +324,7 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
     assertEquals(record?.kind, "switchover");
     // A server that was stopped on purpose is no failure, and nothing more is asked of it.
     assert(!/No PostgreSQL runs/.test(cluster.output()));
-  }, ONLY_LONG],
+  }],
   [
     "a standby takes a new copy of the data when asked to, the primary never",
     async (scenario) => {
@@ -369,6 +365,5 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
       await cascade(null);
       await untilFrom(primary);
     },
-    ONLY_LONG,
   ],
 ];

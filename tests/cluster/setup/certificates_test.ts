@@ -1,7 +1,6 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { nodeAccount } from "../../../cli/lab/cluster.ts";
-import { longTest } from "../../kits/long.ts";
 import { type InitMachine, joinTokensIn, openInitShell } from "../../kits/nodes/init_kit.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { findProgram } from "../../kits/programs.ts";
@@ -58,7 +57,7 @@ Deno.test("pgraft init with networks, a domain and a certificate for the API:", 
   });
 });
 
-longTest("nodes that share only a secret use TLS:", async (t) => {
+Deno.test("nodes that share only a secret use TLS:", async (t) => {
   await using shell = await openInitShell();
   const { run } = shell;
   const [one, two] = [shell.machine("a"), shell.machine("b")];

@@ -3,7 +3,6 @@ import { join } from "node:path";
 import { listNames } from "../../../base/mod.ts";
 import { nodeAccount } from "../../../cli/lab/cluster.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
-import { longTest } from "../../kits/long.ts";
 import { type InitMachine, joinTokensIn, openInitShell } from "../../kits/nodes/init_kit.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { listing, ownerOf } from "../../kits/postgres/fault_kit.ts";
@@ -13,7 +12,7 @@ import { findProgram } from "../../kits/programs.ts";
 const NO_SERVICE = { "sudo systemctl enable --now pgraft": "" };
 
 // Every other cluster of the suite is made by pgraft init too.
-longTest("pgraft init makes a cluster:", async (t) => {
+Deno.test("pgraft init makes a cluster:", async (t) => {
   await using shell = await openInitShell();
   const { run, serve, machine } = shell;
   const [one, two, three, four] = [machine("a"), machine("b"), machine("c"), machine("d")];
@@ -120,7 +119,7 @@ longTest("pgraft init makes a cluster:", async (t) => {
   });
 });
 
-longTest("pgraft init asks on a terminal, and again after a wrong answer", async () => {
+Deno.test("pgraft init asks on a terminal, and again after a wrong answer", async () => {
   await using shell = await openInitShell();
   const { settings, config } = shell.machine("node1");
   const tmux = (words: string): Promise<string> => shell.run(`tmux -f /dev/null -S tmux.sock ${words}`);

@@ -1,6 +1,5 @@
 import { assert, assertEquals } from "@std/assert";
 import { plainSql, SQL_VIEWS, type SqlFunction } from "../../../pg/sql/mod.ts";
-import { ONLY_LONG } from "../../kits/long.ts";
 import { okValue, RUN_PGRAFT, until } from "../../kits/nodes/mod.ts";
 import { connectPostgres, type PgCluster } from "../../kits/postgres/mod.ts";
 import { type ClusterStep, LONG_TIMEOUT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.ts";
@@ -379,27 +378,27 @@ const STEPS: readonly ClusterStep[] = [
     inKeptSessions(answersEverywhere),
   ],
   ["PUBLIC may nothing, a monitor read, an admin all", inKeptSessions(checksPrivileges)],
-  ["default privileges give nobody the functions", ignoresDefaultPrivileges, ONLY_LONG],
+  ["default privileges give nobody the functions", ignoresDefaultPrivileges],
   ["no search_path and no SET leads a function elsewhere", resistsAttacks],
   ["no foreign server can be named after the bridge's connection string", ignoresForeignServers],
   [
     "S1, S5, S6: NULL, empty, oversized and odd values are answered or refused, never half",
     inKeptSessions(takesOddValues),
   ],
-  ["every function takes or refuses any value", takesAnyValue, ONLY_LONG],
+  ["every function takes or refuses any value", takesAnyValue],
   ["views show what is", viewsMatchState],
   ["watchers of keys are shown", showsWatchers],
   ["a database in another encoding is served", speaksOtherEncodings],
   ["S7: the examples run through the router, on a primary that does not lead", runsExamples],
   ["the log lists its newest entries, within bounds, and nothing else", listsNewestEntries],
   ["ALTER SYSTEM and a reload change what may change, and are refused with a reason", takesSettingsOver],
-  ["40 callers at once are all answered", servesMany, ONLY_LONG],
-  ["S9, F5: without a quorum nobody leads", knowsThatNobodyLeads, ONLY_LONG],
-  ["an agent that is frozen costs a bounded time", boundsAFrozenAgent, ONLY_LONG],
-  ["an agent that is gone, freezes at any point or is slow leaves no doubt", boundsAnyAgent, ONLY_LONG],
-  ["leadership and the primary change by SQL", changesLeadership, ONLY_LONG],
-  ["members are let in and removed by SQL", changesMembers, ONLY_LONG],
-  ["an agent stops by SQL", stopsAnAgent, ONLY_LONG],
+  ["40 callers at once are all answered", servesMany],
+  ["S9, F5: without a quorum nobody leads", knowsThatNobodyLeads],
+  ["an agent that is frozen costs a bounded time", boundsAFrozenAgent],
+  ["an agent that is gone, freezes at any point or is slow leaves no doubt", boundsAnyAgent],
+  ["leadership and the primary change by SQL", changesLeadership],
+  ["members are let in and removed by SQL", changesMembers],
+  ["an agent stops by SQL", stopsAnAgent],
 ];
 
 Deno.test("SQL:", (t) => withSqlCluster({ flags: LONG_TIMEOUT_FLAGS }, (cluster) => runSteps(t, cluster, STEPS)));

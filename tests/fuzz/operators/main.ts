@@ -1,5 +1,5 @@
 /**
- * `deno task test:long operators`: two operators send random requests to a live cluster while nodes fail and clients write.
+ * `deno task gate fuzz/operators --debug`: two operators send random requests to a live cluster while nodes fail and clients write.
  *
  * - `--minutes N` sets the duration (1). At least 100 operations run
  * - `--seed N` repeats the same operations. Their outcomes depend on timing

@@ -19,7 +19,7 @@ export class PlainServer implements AsyncDisposable {
   static async start(): Promise<PlainServer> {
     const root = await Deno.makeTempDir();
     await giveToNodes(root);
-    const server = new PlainServer(await findBinaries(null, Number(Deno.env.get("TEST_POSTGRES")) || null), root);
+    const server = new PlainServer(await findBinaries(null), root);
     await server.#run("initdb", "--username=postgres", "--auth=trust", "--no-sync");
     const settings = Object.entries({ ...MATRIX_PARAMETERS, listen_addresses: "", unix_socket_directories: root });
     await Deno.writeTextFile(join(root, "pg/postgresql.conf"), formatSettings(new Map(settings)), { append: true });

@@ -241,7 +241,7 @@ async function prepareBinDir(root: string, { extension, flags = {} }: PgClusterO
   if ("postgresql-version" in flags || "postgresql-bin-dir" in flags) return "";
   const from = extension
     ? await makeInstallation(join(root, "installation"), { extension })
-    : (await findBinaries(null, Number(Deno.env.get("TEST_POSTGRES")) || null)).dir;
+    : (await findBinaries(null)).dir;
   return await withCopyingInitdb(join(root, "bin"), from);
 }
 

@@ -1,6 +1,5 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import type { ClusterJson } from "../../../server/ha/schemas.ts";
-import { IS_LONG_RUN, ONLY_LONG } from "../long.ts";
 import { type NodeClientResult, okValue, until } from "../nodes/mod.ts";
 import { needing } from "../programs.ts";
 import { type PgCluster, type PgClusterOptions, type PrimaryEpoch, withPgCluster } from "./cluster.ts";
@@ -67,7 +66,7 @@ export type PgTestScenario = readonly [
   ...needs: string[],
 ];
 
-/** A promise, a function that checks it on a running cluster, and what the function needs: programs, or `ONLY_LONG`. */
+/** A promise, a function that checks it on a running cluster, and the programs that the function needs. */
 export type ClusterStep = readonly [name: string, run: (cluster: PgCluster) => Promise<unknown>, ...needs: string[]];
 
 /** With these flags a busy machine does not change the leader or the primary. A crash is still noticed at once. */
@@ -79,8 +78,7 @@ export const LONG_TIMEOUT_FLAGS: Readonly<Record<string, string>> = {
 /** Runs steps in order on one cluster. Stops at the first failure, because the rest would start from a broken state. */
 export async function runSteps(t: Deno.TestContext, cluster: PgCluster, steps: readonly ClusterStep[]): Promise<void> {
   for (const [title, run, ...needs] of steps) {
-    if (needs.includes(ONLY_LONG) && !IS_LONG_RUN) continue;
-    const { name, ignore } = needing(title, ...needs.filter((one) => one !== ONLY_LONG));
+    const { name, ignore } = needing(title, ...needs);
     const isOk = await t.step({ name, ignore, fn: async () => void await run(cluster) });
     if (!isOk && !ignore) throw new Error(`Not tried: what follows "${name}"`);
   }
@@ -131,5 +129,4 @@ export const CLONE_FROM_STANDBY: PgTestScenario = [
     assertEquals((await tag(false)).kind, "ok");
     assertMatch(standby.agent.output(), new RegExp(`Cloned from node ?${source.id}`));
   },
-  ONLY_LONG,
 ];

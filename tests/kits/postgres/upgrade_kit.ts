@@ -8,7 +8,7 @@ import { makeInstallation } from "./installation.ts";
 import type { PgNode } from "./node.ts";
 import { runClient } from "./router_kit.ts";
 
-/** A full build of a major version after the installed one. `.ci/install --long` gets one. */
+/** A full build of a major version after the installed one. `.ci/install --gate` gets one. */
 const NEW_FROM = Deno.env.get("TEST_NEW_BIN_DIR");
 export const LACKS_NEW = NEW_FROM ? "" : " (lacks a newer PostgreSQL with pg_upgrade in TEST_NEW_BIN_DIR)";
 export const OLD = await findBinaries(

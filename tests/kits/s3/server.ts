@@ -130,7 +130,7 @@ function seaweedCommand(home: string, port: number, root: S3Credentials): Deno.C
   });
 }
 
-/** Starts MinIO or SeaweedFS, and a proxy, on loopback. `.ci/install --long` installs both. */
+/** Starts MinIO or SeaweedFS, and a proxy, on loopback. `.ci/install --gate` installs both. */
 export async function startS3Server(program: "minio" | "weed" = "minio"): Promise<S3Server> {
   await using stack = new AsyncDisposableStack();
   const home = await Deno.makeTempDir({ prefix: "pgraft-s3-" });

@@ -14,19 +14,23 @@ const MAX_SAID_CHARACTERS = 90;
 
 /**
  * `deno task sim --planted`: plants each bug in a copy of the tree and shows how the simulator catches it. Further
- * arguments select bugs by name.
+ * arguments select bugs by name, and `--shard=2/8` the second of eight parts.
  *
  * @param args The command-line arguments.
  * @returns The exit code: 0 when every bug was caught.
  */
 export async function runPlanted(args: string[]): Promise<number> {
-  const names = parseArgs(args, { boolean: ["planted"] })._.map(String);
+  const options = parseArgs(args, { boolean: ["planted"], string: ["shard"], default: { shard: "1/1" } });
+  const [shard = 1, shards = 1] = options.shard.split("/").map(Number);
+  const names = options._.map(String);
   const unknown = names.filter((name) => !isKnown(name));
   if (unknown.length > 0) {
     print(`No planted bug is called ${unknown.join(", ")}`);
     return 2;
   }
-  const bugs = BUGS.filter(({ name }) => names.length === 0 || names.includes(name));
+  const bugs = BUGS.filter((_, index) => index % shards === shard - 1).filter(({ name }) =>
+    names.length === 0 || names.includes(name)
+  );
   const left = bugs[Symbol.iterator]();
   let failed = 0;
   const work = async (): Promise<void> => {
@@ -38,7 +42,7 @@ export async function runPlanted(args: string[]): Promise<number> {
   };
   await Promise.all(Array.from({ length: TRIALS_AT_ONCE }, work));
   print(`${bugs.length} planted, ${bugs.length - failed} caught`);
-  return failed === 0 ? 0 : 1;
+  return failed === 0 && bugs.length > 0 ? 0 : 1;
 }
 
 function isKnown(name: string): boolean {

@@ -1,5 +1,4 @@
 import { assertEquals, assertMatch } from "@std/assert";
-import { longTest } from "../../kits/long.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 
 async function runExample(...args: string[]): Promise<string> {
@@ -26,7 +25,7 @@ Deno.test("docs/examples/distributed.ts loses two leaders and no write, in memor
   assertMatch(text, /\nConsistent\.\n$/);
 });
 
-longTest("docs/examples/distributed.ts does so over files, and again on what it left", async () => {
+Deno.test("docs/examples/distributed.ts does so over files, and again on what it left", async () => {
   const directory = await Deno.makeTempDir({ prefix: "pgraft-test-" });
   try {
     for (let run = 0; run < 2; run++) {

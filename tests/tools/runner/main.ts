@@ -1,43 +1,52 @@
 /**
- * `deno task test [PATH…] [--quick] [--slowest] [FLAG…]` runs the tests, or those in the given files and folders.
+ * `deno task test [PATH…] [--quick | --extended] [--slowest] [FLAG…]` runs the default tests, or all tests in the given
+ * files and folders.
  *
- * `--quick` leaves out what needs PostgreSQL and the documentation's examples, and `--slowest` lists the slowest tests. Other flags, such as
- * `--filter`, go to `deno test`. `TEST_LANES` sets how many groups run at once. Types are not checked here, but by
- * `deno task check`. If PostgreSQL is not installed, a build from npm is used, and tests that need a program which that
- * lacks are skipped.
+ * `--quick` runs only what needs no PostgreSQL, `--extended` what `.ci/run` adds to the default tests, and `--slowest`
+ * lists the slowest tests. Other flags, such as `--filter`, go to `deno test`. `TEST_LANES` sets how many jobs run at
+ * once. Types are checked by `deno task check`. If PostgreSQL is not installed, a build from npm is used.
  *
  * @module
  */
 import { relative, resolve } from "node:path";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
-import { examplesJob, listFiles, planJobs } from "./groups.ts";
+import { examplesJob, listFiles, planJobs, type TestJob } from "./jobs.ts";
+import { CI_CLUSTER_TESTS, isExtended, runsByDefault } from "./levels.ts";
 import { runJobs } from "./run.ts";
 
-const OWN_FLAGS = ["--quick", "--slowest"];
-/** Clusters mostly wait, so there are more lanes than processors. */
-const LANES_PER_PROCESSOR = 2;
+const RUNNER_FLAGS = ["--quick", "--extended", "--slowest"];
+/** Clusters mostly wait, so there are more lanes than CPUs. */
+const LANES_PER_CPU = 2;
 const MAX_LANES = 8;
-const JOB_TIMEOUT_MS = 20 * 60_000;
 
-const words = Deno.args.filter((word) => !OWN_FLAGS.includes(word));
+async function selectJobs(paths: readonly string[]): Promise<TestJob[]> {
+  if (Deno.args.includes("--extended")) {
+    return [...planJobs([...await listFiles("tests/postgres", "_test.ts"), ...CI_CLUSTER_TESTS]), await examplesJob()];
+  }
+  const files = await listFiles("", "_test.ts");
+  if (paths.length === 0) return planJobs(files.filter(runsByDefault));
+
+  const isSelected = (file: string): boolean => paths.some((path) => `${file}/`.startsWith(`${path}/`));
+  const examples = await examplesJob();
+  const jobs = [...planJobs(files.filter(isSelected)), { ...examples, files: examples.files.filter(isSelected) }];
+  return jobs.filter((job) => job.files.length > 0);
+}
+
+const words = Deno.args.filter((word) => !RUNNER_FLAGS.includes(word));
 const firstFlag = words.findIndex((word) => word.startsWith("-"));
 const args = firstFlag < 0 ? [] : words.slice(firstFlag);
 const paths = words.slice(0, words.length - args.length).map((path) => relative(REPOSITORY_ROOT, resolve(path)));
-const isWanted = (file: string): boolean =>
-  paths.length === 0 || paths.some((path) => path === "" || file === path || file.startsWith(`${path}/`));
 
-const examples = await examplesJob();
-const jobs = [
-  ...await planJobs((await listFiles("", "_test.ts")).filter(isWanted)),
-  ...Deno.args.includes("--quick") ? [] : [{ ...examples, files: examples.files.filter(isWanted) }],
-].filter(({ files, needsPostgres }) => files.length > 0 && !(needsPostgres && Deno.args.includes("--quick")));
-const lanes = Number(Deno.env.get("TEST_LANES")) ||
-  Math.min(LANES_PER_PROCESSOR * navigator.hardwareConcurrency, MAX_LANES);
+const jobs = (await selectJobs(paths)).filter(({ kind }) => kind === "unit" || !Deno.args.includes("--quick"));
+const hasGateTests = jobs.some(({ kind, files }) =>
+  kind === "cluster" && !files.every((file) => runsByDefault(file) || isExtended(file))
+);
+const defaultLanes = hasGateTests ? 1 : Math.min(LANES_PER_CPU * navigator.hardwareConcurrency, MAX_LANES);
+const lanes = Number(Deno.env.get("TEST_LANES")) || defaultLanes;
 
 Deno.exitCode = await runJobs(jobs, {
   lanes: Math.max(1, Math.min(lanes, jobs.length)),
   args,
   showsSlowest: Deno.args.includes("--slowest"),
-  isLong: false,
-  jobTimeoutMs: JOB_TIMEOUT_MS,
+  storage: hasGateTests ? "real" : "fast",
 });

@@ -6,7 +6,6 @@ export interface TestCase {
   readonly name: string;
   readonly outcome: "passed" | "failed" | "skipped";
   readonly seconds: number;
-  /** The start of a failure's error. */
   readonly error: string;
   /** The command that runs it again. */
   readonly command: string;
@@ -33,32 +32,29 @@ function decodeXml(text: string): string {
  *
  * @param ownFile The file that was run, if it was only one. The report names a kit if that defined the test.
  */
-export function readReport(xml: string, ownFile: string | null, isLong: boolean): TestCase[] {
+export function readReport(xml: string, ownFile: string | undefined): TestCase[] {
   return [...xml.matchAll(CASE)].map(([, title = "", path = "", time, body = ""]) => {
     const name = decodeXml(title);
     const file = ownFile ?? decodeXml(path).replace(/^\.\/|[#$]\d.*/g, "");
     const failure = FAILURE.exec(body);
     const [test = ""] = name.split(STEP_SEPARATOR);
-    const filter = /_(test|long)\.ts$/.test(file) ? ` --filter '${test.replaceAll("'", "'\\''")}'` : "";
+    const filter = file.endsWith("_test.ts") ? ` --filter '${test.replaceAll("'", "'\\''")}'` : "";
     return {
       file,
       name,
       outcome: failure ? "failed" : body.includes("<skipped") ? "skipped" : "passed",
       seconds: Number(time),
-      error: decodeXml(failure?.[1] ?? "").trim().slice(0, MAX_ERROR_CHARACTERS),
-      command: commandFor(file, isLong) + filter,
+      error: decodeXml(failure?.[1] ?? "").trim(),
+      command: `deno task test ${file}${filter}`,
     };
   });
 }
 
-/** The name of a file for `deno task test:long`, such as `backup/faults` or `cluster/sql/functions`. */
-export function longNameOf(file: string): string {
-  return file.replace(/^tests\/(long\/)?/, "").replace(/_(test|long)\.ts$/, "");
-}
-
-/** The command that runs a file. */
-export function commandFor(file: string, isLong: boolean): string {
-  return isLong ? `deno task test:long ${longNameOf(file)}` : `deno task test ${file}`.trim();
+/** Whether tests failed, and all of them because a program is not installed. A report has errors only as text. */
+export function lacksProgram(cases: readonly TestCase[]): boolean {
+  const failed = withoutParents(cases.filter(({ outcome }) => outcome === "failed"));
+  return failed.length > 0 &&
+    failed.every(({ error }) => /MissingProgramError|NotFound: Failed to spawn '[\w-]+'/.test(error));
 }
 
 /** Such as `12 passed, 0 failed`. */
@@ -76,7 +72,7 @@ export function formatProblems(cases: readonly TestCase[]): string[] {
       `Skipped: ${name}\n  ${command}`
     ),
     ...withoutParents(failed).map(({ name, command, error }) =>
-      `Failed: ${name}\n${error.replaceAll(/^/gm, "    ")}\n  ${command}`
+      `Failed: ${name}\n${error.slice(0, MAX_ERROR_CHARACTERS).replaceAll(/^/gm, "    ")}\n  ${command}`
     ),
   ];
 }

@@ -1,0 +1,22 @@
+import { assertEquals } from "@std/assert";
+import {
+  flagsOfNode,
+  makeTestTarget,
+  onPrimary,
+  untilRestorable,
+  withPreview,
+} from "../../kits/postgres/backup_kit.ts";
+import { withPgCluster } from "../../kits/postgres/mod.ts";
+import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
+
+Deno.test("a restore has the rows that were written after the base backup", async () => {
+  await using repository = await makeTestTarget();
+  await withPgCluster({ size: 1, flags: { ...LONG_TIMEOUT_FLAGS, ...repository.flags } }, async (cluster) => {
+    await untilRestorable(cluster);
+    await onPrimary(cluster, "create table orders as select generate_series(1, 7) as id");
+    await untilRestorable(cluster);
+    await withPreview(flagsOfNode(cluster.node(1)), "pgraft restore --preview --to latest", async (session) => {
+      assertEquals((await session.query("select count(*) from orders")).rows, [["7"]]);
+    });
+  });
+});

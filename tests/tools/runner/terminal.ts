@@ -1,0 +1,19 @@
+/** The shell's exit code for SIGINT. */
+export const EXIT_INTERRUPTED = 130;
+
+/** Returns a signal that aborts on SIGINT, SIGTERM or SIGHUP, so that the caller can clean up. */
+export function interruptSignal(): AbortSignal {
+  const interrupt = new AbortController();
+  for (const signal of ["SIGINT", "SIGTERM", "SIGHUP"] as const) {
+    Deno.addSignalListener(signal, () => interrupt.abort());
+  }
+  return interrupt.signal;
+}
+
+/** Prints synchronously, so that the lines of concurrent jobs do not interleave. */
+export function print(text: string): void {
+  const bytes = new TextEncoder().encode(`${text}\n`);
+  for (let offset = 0; offset < bytes.length;) {
+    offset += Deno.stdout.writeSync(bytes.subarray(offset));
+  }
+}
