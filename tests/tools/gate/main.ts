@@ -94,8 +94,9 @@ async function main(args: string[]): Promise<number> {
 }
 
 try {
-  Deno.exitCode = await main(Deno.args);
+  // The timers of unexpired timeouts would keep the process alive.
+  Deno.exit(await main(Deno.args));
 } catch (error) {
   print(messageOf(error));
-  Deno.exitCode = EXIT.error;
+  Deno.exit(EXIT.error);
 }
