@@ -86,7 +86,8 @@ Deno.test("certificates may expire under streams, and renewed ones are taken whi
   withCertificates(async (directory) => {
     const authority = await makeAuthority(directory);
     const short = await issueAll(authority, "", { lifeMs: SHORT_LIFE_MS });
-    const endsAtMs = Date.now() + SHORT_LIFE_MS;
+    // A certificate is valid through the last second of its validity period.
+    const endsAtMs = Date.now() + SHORT_LIFE_MS + 1000;
     await withCluster(peersOverTls(directory), async (cluster) => {
       okValue(await cluster.node(1).client.put("a", "before"));
       await until(() => Date.now() > endsAtMs || null, { what: "the certificates have expired" });
