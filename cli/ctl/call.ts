@@ -13,7 +13,6 @@ import { NAMES_HEADER } from "../../server/platform/http/contract.ts";
 import { CommandFailure, EXIT } from "../framework/failure.ts";
 import { compact } from "../framework/text.ts";
 import { ApiFailure, SOCKET_ADVICE } from "./api_failure.ts";
-import type { ClientOptions } from "./client.ts";
 import type { ApiRequest } from "./request.ts";
 import {
   type AttemptOutcome,
@@ -98,7 +97,7 @@ export class Call {
 
   /** Moves the endpoint that answers to the front of `endpoints`. */
   constructor(
-    private readonly options: ClientOptions,
+    private readonly options: CallOptions,
     private readonly endpoints: Endpoint[],
     private readonly request: ApiRequest,
   ) {

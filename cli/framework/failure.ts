@@ -3,7 +3,6 @@
  *
  * @module
  */
-import type { Io } from "./io.ts";
 import { escapeLine } from "./text.ts";
 
 /** The exit codes of pgraft's commands. */
@@ -60,7 +59,7 @@ export function usageFailure(message: string, ...hints: readonly string[]): Comm
  * Tells a user who may not read the node's configuration to use sudo; does nothing for root. The generic advice for
  * an unreadable file is to change its owner, which would lock the node's user out.
  */
-export function refuseWithoutSudo(io: Io, alternative = ""): void {
-  if (io.isRoot) return;
+export function refuseWithoutSudo({ isRoot }: { readonly isRoot: boolean }, alternative = ""): void {
+  if (isRoot) return;
   throw commandFailure(`Only root and the node's user may read its configuration: run this with sudo${alternative}`);
 }

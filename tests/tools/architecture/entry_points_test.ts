@@ -6,7 +6,7 @@ import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 const ENTRY_POINTS: readonly (readonly [what: string, use: RegExp, files: readonly string[]])[] = [
   ["an HTTP port gets its limits from HttpListener", /Deno\.serve\(|\bhttp2?\.create\w*Server\(/, [
     // On loopback, and only in the demo.
-    "cli/demo/live.ts",
+    "cli/demo/browser.ts",
     // For users of the Raft library; a node passes its own dialer.
     "raft/transport/client.ts",
     // These two serve Unix sockets.
