@@ -43,7 +43,7 @@ Deno.test("ident never authenticates a routed client", () => {
         encryption: "tls",
         login,
       }, 0);
-      return verdict.kind === "admitted" && !verdict.fits(AUTHENTICATION_CODE.ok) ? "password" : verdict.kind;
+      return verdict.kind === "admitted" && !verdict.allowsMethod(AUTHENTICATION_CODE.ok) ? "password" : verdict.kind;
     });
     assertEquals(results, expected, `${client}: ${hba}`);
   }

@@ -84,7 +84,7 @@ export interface RouteSource {
 export interface RouterOptions {
   /** A new object has new values. The ports and the number of threads stay as they were at the start. */
   settings(): RouterSettings;
-  /** The router's certificate and the authority of PostgreSQL's; null without TLS. */
+  /** The router's certificate and the CA of PostgreSQL's; null without TLS. */
   readonly certificates: RouterCertificates | null;
   /** The servers' client authentication rules. */
   readonly access: HbaCheckSettings;

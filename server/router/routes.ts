@@ -108,7 +108,7 @@ export function routersToJson(node: LocalNode): ResponseOf<typeof ROUTER_API["GE
   const members = node.members().flatMap(({ id }) => node.state(MEMBER_TABLE).get(id) ?? []);
   return {
     routers: alternatePlaces(members.filter(({ router }) => router)).flatMap(({ router }) => router ?? []),
-    // A witness has no PostgreSQL, and the same authority signs its own certificate.
+    // A witness has no PostgreSQL, and the same CA signs its own certificate.
     ca_file: postgresql.tlsCa ?? (node.kind === "witness" ? raft.tlsCa : null),
     failover_timeout_ms: failoverTimeoutMs(node.state(CLUSTER)),
   };

@@ -101,7 +101,8 @@ select pg_catalog.pg_is_in_recovery() as "inRecovery",
      and r.rolsuper and o.rolsuper) as plain`;
 
 /**
- * Installs the extension's files on this node and, where its server is the primary, creates the functions in a database.
+ * Installs the extension's files on this node and, where its server is the primary, creates the functions in a
+ * database.
  *
  * @throws {Problem} If PostgreSQL rejects the installation.
  */

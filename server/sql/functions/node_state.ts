@@ -1,5 +1,6 @@
 /**
- * Reads the node's Raft state for the status functions. Those must also work before the node has joined a cluster, so the getters then return zero or `unknown` instead of throwing.
+ * Reads the node's Raft state for the status functions. Those must also work before the node has joined a cluster, so
+ * the getters then return zero or `unknown` instead of throwing.
  *
  * @module
  */

@@ -190,7 +190,7 @@ export class Libc {
     return this.call.getsockopt(fd, SOL_SOCKET, SO_ERROR, this.#option, this.#size) === 0 && this.#option[0] === 0;
   }
 
-  ownAddress(fd: number): HostPort {
+  localAddress(fd: number): HostPort {
     this.#size[0] = MAX_ADDRESS_BYTES;
     this.call.getsockname(fd, this.#address, this.#size);
     return decodeAddress(this.#address);

@@ -34,7 +34,7 @@ const FD_WORD = IS_PACKED ? 1 : 2;
 
 const BUFFER_BYTES = 64 * 1024;
 /** A server's answers to a request for encryption. */
-export const ENCRYPTION_ANSWER = { tls: codeOf("S"), gss: codeOf("G"), none: codeOf("N") };
+export const ENCRYPTION_RESPONSE = { tls: codeOf("S"), gss: codeOf("G"), none: codeOf("N") };
 
 /** The epoll event flags. */
 export const POLL_EVENT = {
@@ -216,7 +216,7 @@ export class Socket {
   *requestTls(): RouterScript<void> {
     yield* this.sendAll(encodeSslRequest());
     const [answer] = yield* this.receiveSome(new Uint8Array(1));
-    if (answer !== ENCRYPTION_ANSWER.tls) throw new Error("the server declines TLS");
+    if (answer !== ENCRYPTION_RESPONSE.tls) throw new Error("the server declines TLS");
   }
 
   /** Performs the TLS handshake: with a client whose first bytes were read, or with the server of this name. */

@@ -152,7 +152,7 @@ function register(
   statement: PendingCancel["statement"],
   onDone: () => void,
 ): PendingCancel {
-  const cancel = { request, statement, held: null, connections: new Map(), onDone };
+  const cancel = { request, statement, heldFor: null, connections: new Map(), onDone };
   loop.cancels.add(cancel);
   return cancel;
 }
@@ -166,7 +166,7 @@ function dispatch(loop: Loop, cancel: PendingCancel, targets: readonly RoutingTa
     const { epoch } = target;
     if (epoch === 0) forward(loop, cancel, target);
     else {
-      cancel.held = target;
+      cancel.heldFor = target;
       loop.ask(
         { kind: "held_cancel", epoch, pid: cancel.request.pid },
         (verdict) => applyVerdict(loop, cancel, verdict),
@@ -178,22 +178,22 @@ function dispatch(loop: Loop, cancel: PendingCancel, targets: readonly RoutingTa
 
 /** Forwards or drops a held request according to its {@linkcode CancelVerdict}. */
 function applyVerdict(loop: Loop, cancel: PendingCancel, verdict: string | null): void {
-  const { held, statement } = cancel;
-  if (!held) return;
-  cancel.held = null;
+  const { heldFor, statement } = cancel;
+  if (!heldFor) return;
+  cancel.heldFor = null;
   if (verdict === "after_wait") loop.counters.held_cancels += 1;
   // The session's next statement must not be cancelled.
   const isRunning = statement
     ? statement.session.stage === "open" && statement.session.readable?.backend.readyCount === statement.readyCount
     : verdict === "at_once";
-  if (isRunning && verdict !== "over" && held.epoch === loop.table.epoch) forward(loop, cancel, held);
+  if (isRunning && verdict !== "over" && heldFor.epoch === loop.table.epoch) forward(loop, cancel, heldFor);
   finishIfDone(loop, cancel);
 }
 
 /** Drops held requests whose epoch has ended. */
 export function dropOldCancels(loop: Loop): void {
   for (const cancel of loop.cancels) {
-    if (cancel.held?.epoch !== loop.table.epoch) applyVerdict(loop, cancel, "over");
+    if (cancel.heldFor?.epoch !== loop.table.epoch) applyVerdict(loop, cancel, "over");
   }
 }
 
@@ -230,5 +230,5 @@ function disconnect(loop: Loop, cancel: PendingCancel, socket: Socket): void {
 }
 
 function finishIfDone(loop: Loop, cancel: PendingCancel): void {
-  if (cancel.held === null && cancel.connections.size === 0 && loop.cancels.delete(cancel)) cancel.onDone();
+  if (cancel.heldFor === null && cancel.connections.size === 0 && loop.cancels.delete(cancel)) cancel.onDone();
 }

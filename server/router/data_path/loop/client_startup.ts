@@ -7,7 +7,7 @@
 import { Buffer } from "node:buffer";
 import { openFileLimit, shareFiles } from "../../../../base/mod.ts";
 import { WOULD_BLOCK } from "../io/libc.ts";
-import { CONNECTION_LOST, ENCRYPTION_ANSWER, POLL_EVENT } from "../io/sockets.ts";
+import { CONNECTION_LOST, ENCRYPTION_RESPONSE, POLL_EVENT } from "../io/sockets.ts";
 import type { RouterScript } from "../scripts/exchange.ts";
 import { readClientHello } from "../wire/client_hello.ts";
 import { readProxyHeader } from "../wire/proxy_header.ts";
@@ -53,7 +53,7 @@ function onClientWithoutRelay(session: Session, events: number): void {
       return receive(session);
     case "refusing": {
       const size = client.receive();
-      if (size > 0) client.send(session.held);
+      if (size > 0) client.send(session.buffered);
       if (size !== WOULD_BLOCK) session.close();
       return;
     }
@@ -76,15 +76,15 @@ function receive(session: Session): void {
   const size = session.client.receive();
   if (size === WOULD_BLOCK) return;
   if (size <= 0) return session.close();
-  session.held = Buffer.concat([session.held, session.loop.poller.buffer.subarray(0, size)]);
+  session.buffered = Buffer.concat([session.buffered, session.loop.poller.buffer.subarray(0, size)]);
   if (session.awaitsProxyHeader) consumeProxyHeader(session);
-  if (!session.awaitsProxyHeader && session.held.length > 0) handleFirstPacket(session);
+  if (!session.awaitsProxyHeader && session.buffered.length > 0) handleFirstPacket(session);
 }
 
 /** Takes the client's address from the PROXY header. If that is incomplete or refused, the session still awaits it. */
 function consumeProxyHeader(session: Session): void {
   const { access, shared, nowMs } = session.loop;
-  const header = readProxyHeader(session.held);
+  const header = readProxyHeader(session.buffered);
   if (header.kind === "partial") return;
   if (header.kind === "bad") {
     return refuseClient(
@@ -94,7 +94,7 @@ function consumeProxyHeader(session: Session): void {
     );
   }
   const { size, from } = header;
-  session.held = session.held.slice(size);
+  session.buffered = session.buffered.slice(size);
   if (from && !access.mayClaimAddress(session.from.host, from.host, nowMs)) {
     return refuseClient(
       session,
@@ -122,17 +122,17 @@ function consumeProxyHeader(session: Session): void {
  *    readable, which it must be to move. TLS that passes through is relayed unread.
  */
 function handleFirstPacket(session: Session): void {
-  const { loop, held, hasTls } = session;
-  const packet = parseFirstPacket(held);
+  const { loop, buffered, hasTls } = session;
+  const packet = parseFirstPacket(buffered);
   const { kind } = packet;
-  session.asksEncryption = false;
+  session.hasEncryptionRequest = false;
   if (kind === "partial") return;
   if (kind === "bad") return refuseClient(session, "bad_startup", packet.why);
   if (hasTls && kind !== "session" && kind !== "cancel") {
     return refuseClient(session, "bad_startup", "it asks for TLS twice");
   }
   // Data after the request would reach the server before the router has checked the login.
-  if (kind === "encryption" && held.length > ENCRYPTION_REQUEST_BYTES) {
+  if (kind === "encryption" && buffered.length > ENCRYPTION_REQUEST_BYTES) {
     return refuseClient(session, "bad_startup", "data follows its request for encryption");
   }
   if (kind !== "tls" && session.clientTls === "agreed") return session.close();
@@ -149,12 +149,12 @@ function handleFirstPacket(session: Session): void {
 
   session.releaseOpeningSlot();
   if (kind === "cancel") return beginCancel(session, packet);
-  session.asksEncryption = kind === "encryption";
+  session.hasEncryptionRequest = kind === "encryption";
   if (kind === "session") {
-    const login = readLogin(held);
+    const login = readLogin(buffered);
     if (login === null) return refuseClient(session, "bad_startup", "invalid startup packet");
     if (login.setsReadAfter) return refuseClient(session, "removed_option");
-    session.readable = new ReadableSession(held, login);
+    session.readable = new ReadableSession(buffered, login);
   }
   // If a server declined encryption, the session is already connected to it.
   if (session.server) forwardStartup(session, session.server);
@@ -166,14 +166,14 @@ function answerEncryptionRequest(session: Session, answer: "tls" | "none"): void
   // A server may have declined the other kind of encryption before.
   session.disconnectServer();
   session.releaseSessionSlot();
-  session.held = NO_BYTES;
+  session.buffered = NO_BYTES;
   session.clientTls = answer === "tls" ? "agreed" : "none";
-  if (!session.client.sendAtOnce(Uint8Array.of(ENCRYPTION_ANSWER[answer]))) session.close();
+  if (!session.client.sendAtOnce(Uint8Array.of(ENCRYPTION_RESPONSE[answer]))) session.close();
 }
 
 /** Decides who completes the client's TLS handshake, and starts it if that is the router. */
 function routeHandshake(session: Session): "incomplete" | "closed" | "passthrough" | "terminated" {
-  const hello = readClientHello(session.held);
+  const hello = readClientHello(session.buffered);
   if (hello === null) return "incomplete";
 
   // Like PostgreSQL, require ALPN for TLS without an SSLRequest, against protocol confusion.
@@ -189,12 +189,12 @@ function routeHandshake(session: Session): "incomplete" | "closed" | "passthroug
   return "terminated";
 }
 
-/** Completes the TLS handshake that the held bytes begin. The client's startup packet comes next. */
+/** Completes the TLS handshake that the buffered bytes begin. The client's startup packet comes next. */
 function* acceptTls(session: Session): RouterScript<void> {
-  const { client, held } = session;
-  session.held = NO_BYTES;
+  const { client, buffered } = session;
+  session.buffered = NO_BYTES;
   session.clientTls = "terminated";
-  yield* client.handshake(held);
+  yield* client.handshake(buffered);
   session.stage = "opening";
   client.watch(POLL_EVENT.readable);
 }

@@ -15,8 +15,8 @@ import { retryWaitingSessions } from "./connecting.ts";
 import { beginRound, followPlannedStop } from "./holding.ts";
 import type { Listeners } from "./listeners.ts";
 import { backendKeysOf, type LoopRequest, type RouterSettings, type ThreadCommand } from "./messages.ts";
-import { endIfIdle } from "./relay.ts";
-import { endOldSessions } from "./rerouting.ts";
+import { terminateIfIdle } from "./relay.ts";
+import { terminateOldSessions } from "./rerouting.ts";
 import { BYTES_FROM, type Loop } from "./state.ts";
 
 /** Runs any command but `stop`, which worker.ts handles. */
@@ -33,7 +33,7 @@ export function handleCommand(loop: Loop, listeners: Listeners, command: ThreadC
       return listeners.setDrained(command.isDrained);
     case "end_idle":
       loop.isShuttingDown = true;
-      return loop.sessions.forEach(endIfIdle);
+      return loop.sessions.forEach(terminateIfIdle);
     case "certificates":
       loop.certificates = command.files;
       return configureTls(loop);
@@ -93,7 +93,7 @@ function useRoutes(loop: Loop, { table, hba }: Routes): void {
   if (differs("tlsParameters")) configureTls(loop);
 
   for (const session of loop.waiting) session.retryMs = 0;
-  endOldSessions(loop);
+  terminateOldSessions(loop);
   followPlannedStop(loop);
   dropOldCancels(loop);
   retryWaitingSessions(loop);
@@ -150,7 +150,7 @@ function findClients({ sessions, libc }: Loop, backends: readonly string[]): Rec
   for (const { target, server, readable, from } of sessions) {
     if (!target || !server) continue;
     const pid = (readable?.movedKey ?? readable?.backend)?.pid ?? 0;
-    const [byPid, byPort] = backendKeysOf(target.member, pid, pid === 0 ? libc.ownAddress(server.fd) : target);
+    const [byPid, byPort] = backendKeysOf(target.member, pid, pid === 0 ? libc.localAddress(server.fd) : target);
     const key = pid === 0 ? byPort : byPid;
     if (wanted.has(key)) clients[key] = from.host;
   }

@@ -1,6 +1,6 @@
 /**
  * Takes a client from its first packet to an open session: chooses a server or waits for one, connects, checks
- * pg_hba.conf and starts the login. Until the server's first response is relayed, a failed connect is retried without
+ * pg_hba.conf and starts the login. Until the first packet is forwarded, a failed connect is retried without
  * the client noticing.
  *
  * @module
@@ -15,7 +15,7 @@ import {
   rawTextOf,
 } from "../../../../pg/protocol/mod.ts";
 import { WOULD_BLOCK } from "../io/libc.ts";
-import { ENCRYPTION_ANSWER, POLL_EVENT, type Socket } from "../io/sockets.ts";
+import { ENCRYPTION_RESPONSE, POLL_EVENT, type Socket } from "../io/sockets.ts";
 import type { RoutingTarget } from "../route_table.ts";
 import { NoResponseError, type RouterScript, ServerError } from "../scripts/exchange.ts";
 import { isScramRequest, relayScram } from "../scripts/log_in.ts";
@@ -53,15 +53,16 @@ function connectToTarget(session: Session): void {
 
 /** Queues a session that has no server or no login slot. Only a new arrival can be refused for a full queue. */
 function enterWaitingRoom(session: Session): void {
-  const { loop: { settings, waiting, shared, nowMs }, stage, failed } = session;
+  const { loop: { settings, waiting, shared, nowMs }, stage, failedMembers } = session;
   session.releaseLoginSlot();
-  const isNew = stage !== "waiting" && failed.length === 0;
+  const isNew = stage !== "waiting" && failedMembers.length === 0;
   if (!shared.claim("waiting", session.slot, isNew ? settings.maxWaiting : Infinity)) {
     return refuseClient(session, "waiting_full");
   }
-  // Every usable server has failed, so start over after a pause.
-  if (failed.length > 0 && session.retryMs <= nowMs) {
-    session.failed = [];
+
+  // Give the servers that have failed another chance after a pause.
+  if (failedMembers.length > 0 && session.retryMs <= nowMs) {
+    session.failedMembers = [];
     session.retryMs = nowMs + RETRY_MS;
   }
   session.stage = "waiting";
@@ -92,14 +93,15 @@ export function openServer(session: Session, target: RoutingTarget): Socket | nu
   return server;
 }
 
+/** Handles a server's events in the stages in which neither the relay nor a script reads it. */
 function onServerWithoutRelay(session: Session, events: number): void {
   const { server } = session;
   if (!server) return;
   switch (session.stage) {
     case "connecting":
       return onConnected(session, server);
-    case "asking":
-      return onEncryptionAnswer(session, server);
+    case "requesting_encryption":
+      return onEncryptionResponse(session, server);
     case "held":
       // An event of this iteration may be from before the hold.
       if (events & ~POLL_EVENT.readable & ~POLL_EVENT.writable) parkSession(session);
@@ -110,6 +112,9 @@ function onServerWithoutRelay(session: Session, events: number): void {
   }
 }
 
+/**
+ * Continues after the TCP connect. If the client uses TLS with the router's consent, the server must agree to it too.
+ */
 function onConnected(session: Session, server: Socket): void {
   const { loop: { libc }, portKind, hasTls } = session;
   const { member, name } = present(session.target, "a target");
@@ -144,7 +149,7 @@ export function failConnect(session: Session, why = ""): void {
 }
 
 function noteFailure(session: Session, { member, host, port }: RoutingTarget): void {
-  session.failed = [...session.failed, member];
+  session.failedMembers = [...session.failedMembers, member];
   session.connectError = `node ${member} can't be reached at ${host} port ${port}`;
 }
 
@@ -157,7 +162,10 @@ export function startupPacketFor({ portKind, target }: Session, { startup, login
     : startup;
 }
 
-/** Checks the client's real address against pg_hba.conf. Without `encryption` it is that of a readable session. */
+/**
+ * Checks the client's real address against pg_hba.conf. An unreadable session counts as TLS, unless `encryption` says
+ * otherwise.
+ */
 export function checkClientHba(
   { loop, from, target, server, readable, hasTls }: Session,
   encryption: RelayedConnection["encryption"] = readable && !hasTls ? "none" : "tls",
@@ -165,7 +173,7 @@ export function checkClientHba(
   const { host, member } = present(target, "a target");
   return loop.access.judge({
     client: from.host,
-    seen: loop.libc.ownAddress(present(server, "a server").fd).host,
+    seen: loop.libc.localAddress(present(server, "a server").fd).host,
     server: host,
     hbaVersions: loop.table.hbaVersions[member] ?? null,
     encryption,
@@ -180,31 +188,36 @@ function refuseByHba(session: Session, why: string): void {
 
 /** Forwards the client's first packet. */
 export function forwardStartup(session: Session, server: Socket): void {
-  const { loop, asksEncryption, readable, held } = session;
+  const { loop, hasEncryptionRequest, readable, buffered } = session;
   // A planned stop does not wait for a session that is being connected.
-  if (session.stage === "connecting" && session.target && loop.isHeldBack(session.target)) return connectAgain(session);
-  const verdict = asksEncryption ? null : checkClientHba(session);
+  if (session.stage === "connecting" && session.target && loop.isAboutToStop(session.target)) {
+    return connectAgain(session);
+  }
+
+  // A request for encryption is checked later, once the server's response has decided the encryption.
+  const verdict = hasEncryptionRequest ? null : checkClientHba(session);
   if (verdict?.kind === "refused") return refuseByHba(session, verdict.why);
-  const fits = verdict?.fits ?? (() => true);
+  const allowsMethod = verdict?.allowsMethod ?? (() => true);
   // The server may trust the router's address. If the client's own rule demands a password, nothing may reach the
   // server before it has asked for one.
-  const needsPassword = !fits(AUTHENTICATION_CODE.ok);
-  if (needsPassword && held.length > (readable?.startup.length ?? 0)) {
+  const needsPassword = !allowsMethod(AUTHENTICATION_CODE.ok);
+  if (needsPassword && buffered.length > (readable?.startup.length ?? 0)) {
     return refuseByHba(session, "the client has sent a message before it was asked for a password");
   }
 
   const bytes = readable
-    ? bytesOfRawText(startupPacketFor(session, readable) + rawTextOf(held, readable.startup.length))
-    : held;
-  session.held = NO_BYTES;
+    ? bytesOfRawText(startupPacketFor(session, readable) + rawTextOf(buffered, readable.startup.length))
+    : buffered;
+  session.buffered = NO_BYTES;
   session.lastTrafficMs = loop.nowMs;
   if (!server.sendAtOnce(bytes)) return session.close();
   loop.bytes[BYTES_FROM.client] = (loop.bytes[BYTES_FROM.client] ?? 0) + bytes.length;
-  if (asksEncryption) {
-    session.enter("asking");
+
+  if (hasEncryptionRequest) {
+    session.enter("requesting_encryption");
     server.watch(POLL_EVENT.readable);
   } else if (session.hasTls || needsPassword) {
-    session.run("negotiating", logIn(session, server, fits));
+    session.run("negotiating", logIn(session, server, allowsMethod));
   } else startRelay(session, server);
 }
 
@@ -212,25 +225,27 @@ export function forwardStartup(session: Session, server: Socket): void {
  * Handles the response to an encryption request. The encryption is passed through, or the client continues in
  * plaintext.
  */
-function onEncryptionAnswer(session: Session, server: Socket): void {
+function onEncryptionResponse(session: Session, server: Socket): void {
   const { client } = session;
-  const answer = new Uint8Array(1);
-  const size = server.receive(answer);
+  const response = new Uint8Array(1);
+  const size = server.receive(response);
   if (size === WOULD_BLOCK) return;
   if (size !== 1) return session.close();
-  const isEncrypted = answer[0] !== ENCRYPTION_ANSWER.none;
+
+  const isEncrypted = response[0] !== ENCRYPTION_RESPONSE.none;
   if (isEncrypted && session.loop.settings.tls === "terminate") {
     session.disconnectServer();
     return refuseClient(session, "no_certificate");
   }
   if (isEncrypted) {
-    const isGss = answer[0] === ENCRYPTION_ANSWER.gss;
+    const isGss = response[0] === ENCRYPTION_RESPONSE.gss;
     const verdict = checkClientHba(session, isGss ? "gss" : "tls");
     if (verdict.kind === "refused") return refuseByHba(session, verdict.why);
     // GSS sends no certificate, so one long message less is expected.
     if (isGss) session.longResponses = 1;
   }
-  if (!client.sendAtOnce(answer)) return session.close();
+
+  if (!client.sendAtOnce(response)) return session.close();
   if (isEncrypted) return startRelay(session, server);
   session.enter("opening");
   server.watch(POLL_EVENT.peerEnded);
@@ -238,7 +253,7 @@ function onEncryptionAnswer(session: Session, server: Socket): void {
 }
 
 /** Starts relaying once the server has answered the startup packet. Over TLS, the router itself takes part in SCRAM. */
-function* logIn(session: Session, socket: Socket, fits: (request: number) => boolean): RouterScript<void> {
+function* logIn(session: Session, socket: Socket, allowsMethod: (request: number) => boolean): RouterScript<void> {
   const { readable, from, hasTls } = session;
   const client = session.connectionTo(session.client);
   const server = session.connectionTo(socket);
@@ -249,19 +264,22 @@ function* logIn(session: Session, socket: Socket, fits: (request: number) => boo
       yield* client.send(encodeRawMessage("v", first.body));
       first = yield* server.receive();
     }
+
     const { type } = first;
     const body = type === "E" ? withCertificateHint(first.body) : first.body;
-    if (type === "R" && !fits(rawIntegerAt(body))) {
+    if (type === "R" && !allowsMethod(rawIntegerAt(body))) {
       throw new Error(
         `pg_hba.conf asks host "${from.host}" for a proof, but not the address from which the server sees the router`,
       );
     }
+
     let forClient = "";
     if (!hasTls || !isScramRequest(first)) {
       forClient = encodeRawMessage(type, body);
     } else if (readable) {
       readable.credential = yield* relayScram(client, server, body, (proof) => session.findVerifier(proof));
     }
+
     startRelay(session, socket);
     relayText(session, client.unread, "client");
     relayText(session, forClient + server.unread, "server");

@@ -24,8 +24,8 @@ import {
 /** The servers' client authentication rules. */
 export interface HbaCheckSettings {
   /**
-   * The rules of this node's file. They apply until the cluster has its own. pgraft's own lines are not among them: they
-   * admit only its members, which use no router.
+   * The rules of this node's file. They apply until the cluster has its own. pgraft's own lines are not among them:
+   * they admit only its members, which use no router.
    */
   readonly hba: string;
   /** The superuser and pgraft's own roles. */
@@ -50,8 +50,8 @@ export interface RelayedConnection {
 export type HbaVerdict =
   /** `why` is in PostgreSQL's wording. */
   | { readonly kind: "refused"; readonly why: string }
-  /** `fits` judges the code of the server's first authentication request. See {@linkcode fitsClientRule}. */
-  | { readonly kind: "admitted"; fits(request: number): boolean };
+  /** `allowsMethod` checks the code of the server's first authentication request. See {@linkcode fitsClientRule}. */
+  | { readonly kind: "admitted"; allowsMethod(request: number): boolean };
 
 /** An address of this machine, and its network. */
 interface NetworkInterface {
@@ -114,7 +114,7 @@ export class HbaCheck {
     const results = checks.map((check) => check(proxied, login, isLocal));
     const bypass = results.find((result) => result.bypass)?.bypass;
     if (bypass) return refused(describeBypass(bypass, connection));
-    return { kind: "admitted", fits: (request) => results.some(({ fits }) => fits(request)) };
+    return { kind: "admitted", allowsMethod: (request) => results.some(({ allowsMethod }) => allowsMethod(request)) };
   }
 
   #interfacesAt(nowMs: number): readonly NetworkInterface[] {
@@ -129,12 +129,12 @@ export class HbaCheck {
   }
 }
 
-/** Checks a client against one set of rules. The login is null if it is encrypted. */
+/** Checks a client against one set of rules. `bypass` is how it would circumvent them through the router, if at all. */
 type RuleCheck = (
   proxied: Omit<ProxiedLogin, "login" | "guarded">,
   login: HbaLogin | null,
   isLocal: boolean,
-) => { readonly bypass: HbaBypass | null; fits(request: number): boolean };
+) => { readonly bypass: HbaBypass | null; allowsMethod(request: number): boolean };
 
 function createRuleCheck({ guarded }: HbaCheckSettings, text: string): RuleCheck {
   const rules = parseHba(text);
@@ -142,10 +142,13 @@ function createRuleCheck({ guarded }: HbaCheckSettings, text: string): RuleCheck
   const hasIdent = rules.some(isIdentRule);
   return (proxied, login, isLocal) => {
     // Only ident can tell a local client from the router.
-    if (isLocal && !hasIdent) return { bypass: null, fits: () => true };
+    if (isLocal && !hasIdent) return { bypass: null, allowsMethod: () => true };
     if (login !== null) {
       const attempt = { ...proxied, login, guarded: isLocal ? [] : guarded };
-      return { bypass: findHbaBypass(rules, attempt), fits: (request) => fitsClientRule(rules, attempt, request) };
+      return {
+        bypass: findHbaBypass(rules, attempt),
+        allowsMethod: (request) => fitsClientRule(rules, attempt, request),
+      };
     }
 
     // Without a login, the result depends only on the encryption and on which rules the two addresses match.
@@ -156,7 +159,7 @@ function createRuleCheck({ guarded }: HbaCheckSettings, text: string): RuleCheck
       if (cache.size >= MAX_CACHED_RESULTS) cache.clear();
       cache.set(key, findEncryptedHbaBypass(rules, proxied));
     }
-    return { bypass: cache.get(key) ?? null, fits: () => true };
+    return { bypass: cache.get(key) ?? null, allowsMethod: () => true };
   };
 }
 

@@ -41,7 +41,7 @@ const INACTIVE_MS = 1000;
 
 /** How often sessions are checked while clients are held, and so wait for it. */
 const HOLDING_POLL_MS = 2;
-/** Each check visits all sessions, so with more than this many in a millisecond it is made less often. */
+/** Each check visits all sessions, so the interval grows by a millisecond for this many. */
 const SESSIONS_PER_POLL_MS = 50;
 /** How often they are checked during an inspection, while clients work. */
 const INSPECTING_POLL_MS = 10;
@@ -95,7 +95,7 @@ export function parkSession(session: Session): void {
   const move = present(readable?.move, "a held session's move");
   if (stage === "held" && server) {
     const blocker = knownBlocker(session);
-    if (blocker) return endUnmovedSession(session, blocker);
+    if (blocker) return terminateUnmovedSession(session, blocker);
   }
   // Each planned stop gives a session a full timeout, even if it was still being restored after the previous one.
   if (server && (stage === "held" || loop.isHolding)) session.routingSinceMs = loop.nowMs;
@@ -110,7 +110,7 @@ export function parkSession(session: Session): void {
 }
 
 /** Terminates a session that must leave its server and cannot move, with the reason. */
-export function endUnmovedSession(session: Session, why: MoveBlocker | Error): void {
+export function terminateUnmovedSession(session: Session, why: MoveBlocker | Error): void {
   const message = why instanceof Error
     ? `this session could not go on with another: ${why.message}`
     : `a session that ${why.text} can't move to another`;
@@ -316,7 +316,7 @@ function advanceStop(loop: Loop, stop: LoopStop, round: InspectionRound, affecte
 /** Whether the hold may begin, as far as this loop is concerned. */
 function isQuiet(loop: Loop, round: InspectionRound, affected: readonly Session[], preparedMs: number): boolean {
   const { nowMs, sessions, shared, settings: { quietTimeoutMs } } = loop;
-  if (loop.searching === 0 && affected.every((session) => isReadyForHold(session, round))) return true;
+  if (loop.pendingSearches === 0 && affected.every((session) => isReadyForHold(session, round))) return true;
   if (nowMs - preparedMs < quietTimeoutMs) return false;
 
   // After the timeout only the inspection queue is waited for, while it has time left and makes progress.

@@ -27,13 +27,13 @@ export function searchFor({ loop, readable, target }: Session, member = target?.
   const key = `${member}\0${database}`;
   const existing = loop.searches.get(key);
   if (existing) return existing.result.kind === "pending" ? null : existing;
-  if (loop.searching >= MAX_SEARCHING) return null;
+  if (loop.pendingSearches >= MAX_SEARCHING) return null;
 
-  const search: Search = { key, askedMs: loop.nowMs, result: { kind: "pending" } };
+  const search: Search = { key, startedMs: loop.nowMs, result: { kind: "pending" } };
   loop.searches.set(key, search);
-  loop.searching += 1;
+  loop.pendingSearches += 1;
   loop.ask({ kind: "search", member, database }, (answer) => {
-    loop.searching -= 1;
+    loop.pendingSearches -= 1;
     search.result = parseSearchResult(answer);
   });
   return null;
@@ -86,7 +86,7 @@ export function* inspectIdleSession(
   purpose: "survey" | "move",
 ): RouterScript<Inspection> {
   const { loop } = session;
-  const { startup, carried, hasStyleChanged, frontend, backend } = present(
+  const { startup, carriedSettings, hasStyleChanged, frontend, backend } = present(
     session.readable,
     "an idle session's messages",
   );
@@ -107,7 +107,13 @@ export function* inspectIdleSession(
   const hasUnknownNames = notes.markers.has("computed") && !facts.isListComplete;
   if (isMisencoded || hasUnknownNames) return blocked("computed_setting");
 
-  const names = [MOVE_SETTING, ...facts.settings, ...notes.settings, ...loop.settings.sessionSettings, ...carried];
+  const names = [
+    MOVE_SETTING,
+    ...facts.settings,
+    ...notes.settings,
+    ...loop.settings.sessionSettings,
+    ...carriedSettings,
+  ];
   const presetOf = (user: string) => facts.movePresets.findLast(({ role }) => role === user);
   const server = session.connectionTo(socket);
   const result = yield* inspectSession(server, {
@@ -117,7 +123,7 @@ export function* inspectIdleSession(
     hasStyleChanged: hasStyleChanged || notes.markers.has("hidden_style"),
     frontend,
     isSurvey: purpose === "survey",
-    mayBeNewer: session.lastTrafficMs > search.askedMs,
+    mayBeNewer: session.lastTrafficMs > search.startedMs,
     hadCursor: !!loop.round?.cursors.has(session),
   });
   if (result === null && loop.searches.get(search.key) === search) loop.searches.delete(search.key);

@@ -36,7 +36,7 @@ export class Listeners {
       const address = settings.listen[portKind];
       if (address === null) continue;
       const fd = libc.listen({ host: address.host, port: this.ports[portKind] ?? address.port });
-      this.ports[portKind] = libc.ownAddress(fd).port;
+      this.ports[portKind] = libc.localAddress(fd).port;
       this.#sockets.push(poller.add(fd, POLL_EVENT.readable, () => this.#accept(portKind, fd)));
     }
   }

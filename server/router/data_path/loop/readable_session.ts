@@ -37,7 +37,7 @@ export class ReadableSession {
   /** The result of the last inspection, valid until the client sends more. */
   inspected: SessionSnapshot | MoveBlocker | null = null;
   /** The custom settings that earlier moves have restored. PostgreSQL lists one only while its library is loaded. */
-  carried: readonly RawText[] = [];
+  carriedSettings: readonly RawText[] = [];
   /** Whether the style of dates or strings has changed since the client has prepared a statement. */
   hasStyleChanged = false;
   /**

@@ -10,7 +10,7 @@ import type { RoutingTarget } from "../route_table.ts";
 import { unloggedBlocker } from "../scripts/database_facts.ts";
 import type { RouterScript } from "../scripts/exchange.ts";
 import { MoveBlocker } from "../scripts/move_blocker.ts";
-import { endUnmovedSession } from "./holding.ts";
+import { terminateUnmovedSession } from "./holding.ts";
 import { inspectIdleSession, knownBlocker, searchFor } from "./inspecting.ts";
 import { resumeRelay } from "./relay.ts";
 import { isFinalFailure, moveSession } from "./restoring.ts";
@@ -32,10 +32,10 @@ const MAX_CONCURRENT_MOVES = 4;
 const SEARCH_TTL_MS = 30_000;
 
 /** Begins to evict and to rebalance a few readers. A planned stop or a survey has priority. */
-export function placeReaders(loop: Loop): void {
+export function balanceReaders(loop: Loop): void {
   if (loop.table.stop !== null || loop.round !== null) return;
-  for (const [key, { askedMs }] of loop.searches) {
-    if (loop.nowMs - askedMs > SEARCH_TTL_MS) loop.searches.delete(key);
+  for (const [key, { startedMs }] of loop.searches) {
+    if (loop.nowMs - startedMs > SEARCH_TTL_MS) loop.searches.delete(key);
   }
 
   const readers = [...loop.sessions].filter(({ portKind, target }) => portKind === "read_only" && target !== null);
@@ -107,7 +107,7 @@ function* moveReader(session: Session, target: RoutingTarget, search: Search): R
   const former = present(session.server, "its server");
   const stayOrTerminate = (why: MoveBlocker | Error | null, forClient = ""): void => {
     session.retryMs = loop.nowMs + MOVE_RETRY_MS;
-    if (why && mustLeave(session)) endUnmovedSession(session, why);
+    if (why && mustLeave(session)) terminateUnmovedSession(session, why);
     else resumeRelay(session, former, forClient);
   };
 
@@ -116,6 +116,7 @@ function* moveReader(session: Session, target: RoutingTarget, search: Search): R
   const inconclusive = session.retryMs > 0 ? new MoveBlocker("unreadable") : null;
   const blocker = knownBlocker(session);
   if (blocker) return stayOrTerminate(blocker);
+
   const { result, forClient } = yield* inspectIdleSession(session, former, search, "move");
   if (!result || result instanceof MoveBlocker) return stayOrTerminate(result ?? inconclusive, forClient);
   const needsUnlogged = formerTarget.epoch > 0 && unloggedBlocker(result.facts, null, session.user) !== null;
@@ -138,6 +139,7 @@ function* moveReader(session: Session, target: RoutingTarget, search: Search): R
   session.formerServer = null;
   if (failure === null) {
     session.retryMs = 0;
+    // Terminate lets the old backend exit cleanly.
     former.send(bytesOfRawText(encodeRawMessage("X")));
     return loop.poller.remove(former);
   }

@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { ENCRYPTION_ANSWER, POLL_EVENT } from "../io/sockets.ts";
+import { ENCRYPTION_RESPONSE, POLL_EVENT } from "../io/sockets.ts";
 import type { RouterScript } from "../scripts/exchange.ts";
 import type { ClientRefusalReason } from "../stats.ts";
 import { type ClientRefusal, encodeClientRefusal, parseFirstPacket } from "../wire/startup.ts";
@@ -12,20 +12,20 @@ import type { Session } from "./state.ts";
 
 /** Counts and logs a refusal, sends the error and closes the session. */
 export function refuseClient(session: Session, reason: ClientRefusalReason, detail = ""): void {
-  const { loop, client, held } = session;
+  const { loop, client, buffered } = session;
   loop.counters.refused[reason] += 1;
   const refusal = refusalOf(session, reason, detail);
   session.log("info", "The router refused a client", { door: session.portKind, reason, detail: refusal.message });
   session.leaveWaitingRoom();
 
-  if (session.asksEncryption && !session.server) {
+  if (session.hasEncryptionRequest && !session.server) {
     // The router has no certificate, so the client can display an error only after its request is declined.
-    if (client.sendAtOnce(Uint8Array.of(ENCRYPTION_ANSWER.none))) refuseAfterStartup(session, refusal);
+    if (client.sendAtOnce(Uint8Array.of(ENCRYPTION_RESPONSE.none))) refuseAfterStartup(session, refusal);
     else session.close();
     return;
   }
 
-  const isPassthroughHandshake = parseFirstPacket(held).kind === "tls" && !session.hasTls;
+  const isPassthroughHandshake = parseFirstPacket(buffered).kind === "tls" && !session.hasTls;
   if (isPassthroughHandshake && reason !== "startup_timeout" && loop.poller.openssl.hasCertificates) {
     return session.run("negotiating", refuseInsideTls(session, refusal));
   }
@@ -37,13 +37,13 @@ export function refuseClient(session: Session, reason: ClientRefusalReason, deta
 /** Keeps the error until the client has sent its startup packet. */
 function refuseAfterStartup(session: Session, refusal: ClientRefusal): void {
   session.enter("refusing");
-  session.held = encodeClientRefusal(refusal);
+  session.buffered = encodeClientRefusal(refusal);
   session.client.watch(POLL_EVENT.readable);
 }
 
 /** Completes a handshake that was meant for a server, so that the router can send the error. */
 function* refuseInsideTls(session: Session, refusal: ClientRefusal): RouterScript<void> {
-  yield* session.client.handshake(session.held);
+  yield* session.client.handshake(session.buffered);
   refuseAfterStartup(session, refusal);
 }
 

@@ -64,7 +64,7 @@ export function onRelayEvents(session: Session, events: number, side: Side): voi
     return;
   }
   if (!isServer) {
-    if (loop.isShuttingDown && endIfIdle(session)) return;
+    if (loop.isShuttingDown && terminateIfIdle(session)) return;
     if (loop.onTraffic?.(session)) return;
   }
 
@@ -81,7 +81,7 @@ export function onRelayEvents(session: Session, events: number, side: Side): voi
 }
 
 /** Ends a session that is between transactions, because the router stops. Returns whether it did. */
-export function endIfIdle(session: Session): boolean {
+export function terminateIfIdle(session: Session): boolean {
   if (!session.isIdle) return false;
   terminateForShutdown(session);
   return true;

@@ -6,12 +6,12 @@
  */
 import { MoveBlocker } from "../scripts/move_blocker.ts";
 import { connectAgain } from "./connecting.ts";
-import { endUnmovedSession, parkSession } from "./holding.ts";
+import { parkSession, terminateUnmovedSession } from "./holding.ts";
 import { knownBlocker } from "./inspecting.ts";
 import type { Loop, Session } from "./state.ts";
 
 /** Ends or reroutes the sessions that the routing table no longer allows. */
-export function endOldSessions(loop: Loop): void {
+export function terminateOldSessions(loop: Loop): void {
   const { epoch, readers } = loop.table;
   for (const session of [...loop.sessions]) {
     const { target, stage } = session;
@@ -35,7 +35,7 @@ function reroute(session: Session): void {
   const { loop: { table, isHolding }, readable, stage } = session;
   if (readable?.move) return parkSession(session);
   if (stage === "connecting") return connectAgain(session);
-  if (isHolding && !session.holdsLoginSlot) return endUnmovedSession(session, whyNotHeld(session));
+  if (isHolding && !session.holdsLoginSlot) return terminateUnmovedSession(session, whyNotHeld(session));
 
   const why = table.servers.length === 0 && table.why !== "" ? table.why : "the primary is changing";
   // No statement has run, so a pool may simply try again, and libpq continues with the next host.

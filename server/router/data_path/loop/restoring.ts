@@ -23,7 +23,7 @@ import { splitParameter } from "../wire/backend_parser.ts";
 import { lowerAscii } from "../wire/sql_patterns.ts";
 import { cancelKeyOf } from "../wire/startup.ts";
 import { checkClientHba, openServer, READ_ONLY_SETTING, startupPacketFor } from "./connecting.ts";
-import { endUnmovedSession, parkSession } from "./holding.ts";
+import { parkSession, terminateUnmovedSession } from "./holding.ts";
 import { knownBlocker, snapshotOfSession } from "./inspecting.ts";
 import { resumeRelay } from "./relay.ts";
 import type { Loop, Session } from "./state.ts";
@@ -71,7 +71,7 @@ export function restoreParkedSessions(loop: Loop): void {
     const target = loop.chooseTarget(session);
     if (target === null) {
       // Let the next attempt try all servers again.
-      session.failed = [];
+      session.failedMembers = [];
       continue;
     }
     if (awaitsUnloggedReport(session)) continue;
@@ -115,15 +115,15 @@ function* restore(session: Session, target: RoutingTarget): RouterScript<void> {
     const blocker = knownBlocker(session) ??
       unloggedBlocker(snapshot.facts, lostUnloggedFiles(session), session.user) ??
       (yield* moveSession(session, target, snapshot));
-    if (blocker) endUnmovedSession(session, blocker);
+    if (blocker) terminateUnmovedSession(session, blocker);
   } catch (error) {
     const failure = messageOf(error);
     if (isFinalFailure(error, { isFirstAttempt: move.failures === 0 })) {
-      return endUnmovedSession(session, new Error(failure));
+      return terminateUnmovedSession(session, new Error(failure));
     }
     move.failures += 1;
     move.failure = failure;
-    session.failed = [...session.failed, target.member];
+    session.failedMembers = [...session.failedMembers, target.member];
     session.retryMs = loop.nowMs + RETRY_MS;
     parkSession(session);
   }
@@ -166,7 +166,7 @@ export function* moveSession(
   const socket = yield* connectTo(session, target);
   const verdict = checkClientHba(session);
   if (verdict.kind === "refused") throw new MoveRefusedError(verdict.why);
-  if (credential?.kind === "none" && !verdict.fits(AUTHENTICATION_CODE.ok)) {
+  if (credential?.kind === "none" && !verdict.allowsMethod(AUTHENTICATION_CODE.ok)) {
     throw new MoveRefusedError("pg_hba.conf now asks for a password");
   }
 
@@ -198,13 +198,13 @@ export function* moveSession(
   }
 
   readable.movedKey = cancelKeyOf(keyData);
-  readable.carried = snapshot.settings.explicit.map(({ name }) => lowerAscii(name)).filter((name) =>
+  readable.carriedSettings = snapshot.settings.explicit.map(({ name }) => lowerAscii(name)).filter((name) =>
     name.includes(".")
   );
   readable.move = null;
   readable.inspected = null;
   backend.suspects = [];
-  session.failed = [];
+  session.failedMembers = [];
   loop.moving.delete(session);
   loop.counters.moved += 1;
   resumeRelay(session, socket, server.unread);

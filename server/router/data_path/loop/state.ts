@@ -2,7 +2,7 @@
  * The state of an event loop and of its sessions. The other files of this folder are functions that take a session from
  * stage to stage:
  *
- * - A new client: `opening` → (`waiting`) → `connecting` → (`asking` or `negotiating`) → `open`.
+ * - A new client: `opening` → (`waiting`) → `connecting` → (`requesting_encryption` or `negotiating`) → `open`.
  * - A planned stop: `open` → `inspecting` → `open` → `held` → `parked` → `restoring` → `open`.
  *
  * Only the loop's own thread touches this state, so it needs no locks. What the loops share is in shared_state.ts.
@@ -51,7 +51,7 @@ type SessionStage =
   /** Connecting to the server. */
   | "connecting"
   /** The client asked for encryption, and the server has not answered. */
-  | "asking"
+  | "requesting_encryption"
   /** Relaying in both directions. */
   | "open"
   /** The router terminates the client's TLS, and runs the handshakes or checks the password. */
@@ -101,7 +101,7 @@ export interface InspectionRound {
 export interface Search {
   /** The key in `Loop.searches`. */
   readonly key: string;
-  readonly askedMs: number;
+  readonly startedMs: number;
   result:
     | { readonly kind: "pending" }
     | { readonly kind: "failed"; readonly reason: string }
@@ -114,7 +114,7 @@ export interface PendingCancel {
   /** The statement to cancel, identified by its session's ReadyForQuery count; null for TLS passthrough. */
   readonly statement: { readonly session: Session; readonly readyCount: number } | null;
   /** The primary for which the request is held until the verdict. */
-  held: RoutingTarget | null;
+  heldFor: RoutingTarget | null;
   /** The connections that are forwarding the request, each with its deadline. */
   readonly connections: Map<Socket, number>;
   readonly onDone: () => void;
@@ -169,7 +169,7 @@ export class Loop {
   round: InspectionRound | null = null;
   /** The searches of this round, or recent ones for readers, and how many have not ended. */
   readonly searches = new Map<string, Search>();
-  searching = 0;
+  pendingSearches = 0;
   /**
    * A hook of the relay, called before a client is read and after its server was. If it returns true, the client is not
    * read. holding.ts owns it while there is a `round`, and readers.ts otherwise.
@@ -228,10 +228,10 @@ export class Loop {
    * Picks a session's server; null if there is none. The primary is chosen only under a valid lease, and a server that
    * is about to stop never.
    */
-  chooseTarget({ portKind, failed }: Session): RoutingTarget | null {
+  chooseTarget({ portKind, failedMembers }: Session): RoutingTarget | null {
     const { primary, standbys, fallback, lastResort } = this.table;
     const usable = (target?: RoutingTarget | null): RoutingTarget | null =>
-      target && !failed.includes(target.member) && !this.isHeldBack(target) ? target : null;
+      target && !failedMembers.includes(target.member) && !this.isAboutToStop(target) ? target : null;
     if (portKind === "read_write") return usable(this.#underLease(primary));
     for (let left = standbys.length; left > 0; left--) {
       const standby = usable(standbys[this.shared.nextRoundRobin(standbys.length)]);
@@ -251,7 +251,7 @@ export class Loop {
   }
 
   /** Whether a server is about to stop as planned, so that no login may begin there. */
-  isHeldBack({ member }: RoutingTarget): boolean {
+  isAboutToStop({ member }: RoutingTarget): boolean {
     return this.isHolding && !!this.stop?.members.includes(member);
   }
 
@@ -305,12 +305,12 @@ export class Session {
   /** What the router itself is doing on the session's connections. */
   script: RouterScript<void> | null = null;
 
-  /** Bytes from the client that are not forwarded yet. */
-  held = NO_BYTES;
+  /** Bytes from the client that are not forwarded yet. In `refusing`, the error to send instead. */
+  buffered = NO_BYTES;
   /** Whether a PROXY header is expected next. */
   awaitsProxyHeader: boolean;
-  /** Whether the held bytes are an encryption request. */
-  asksEncryption = false;
+  /** Whether the buffered bytes are an encryption request. */
+  hasEncryptionRequest = false;
   /** The router's part in the client's TLS. Written by client_startup.ts. */
   clientTls:
     /** The client uses plaintext, or negotiates encryption with the server itself. */
@@ -331,7 +331,7 @@ export class Session {
   /** Why the last connect failed; empty if none did. */
   connectError = "";
   /** The members that were unreachable. */
-  failed: readonly MemberId[] = [];
+  failedMembers: readonly MemberId[] = [];
 
   /** Whether the session holds a unit of the "opening" quota. */
   #hasOpening = true;

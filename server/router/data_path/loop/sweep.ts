@@ -7,8 +7,8 @@
 import { POLL_EVENT, type Socket } from "../io/sockets.ts";
 import { closeCancelConnections } from "./cancels.ts";
 import { failConnect, retryWaitingSessions } from "./connecting.ts";
-import { endUnmovedSession } from "./holding.ts";
-import { placeReaders } from "./readers.ts";
+import { terminateUnmovedSession } from "./holding.ts";
+import { balanceReaders } from "./readers.ts";
 import { refuseClient } from "./refusals.ts";
 import type { Loop, Session } from "./state.ts";
 
@@ -40,7 +40,7 @@ export function sweep(loop: Loop, elapsedMs: number): void {
   }
   closeCancelConnections(loop, loop.nowMs);
   retryWaitingSessions(loop);
-  placeReaders(loop);
+  balanceReaders(loop);
 }
 
 /**
@@ -82,13 +82,13 @@ function expire(session: Session): void {
   if (script) return session.resume("it took too long");
   switch (stage) {
     case "parked":
-      return endUnmovedSession(
+      return terminateUnmovedSession(
         session,
         new Error(loop.table.why || readable?.move?.failure || "no server took sessions in time"),
       );
     case "opening":
       // A client that sent nothing is taken for a load balancer's health check and gets no error.
-      if (session.held.length > 0) return refuseClient(session, "startup_timeout");
+      if (session.buffered.length > 0) return refuseClient(session, "startup_timeout");
       loop.counters.refused.startup_timeout += 1;
       return session.close();
     case "waiting": {

@@ -45,7 +45,9 @@ export class FrontendParser {
   isUnsynced = false;
   /** The body of the last Parse without a name, which PostgreSQL lists nowhere; empty for none. */
   unnamed: RawText = "";
-  /** Whether one such statement may have been a FETCH. After an error the server skips a Parse, and keeps the former. */
+  /**
+   * Whether one such statement may have been a FETCH. After an error the server skips a Parse, and keeps the former.
+   */
   hasFetched = false;
   /** Whether the client has prepared a statement that it may use again. */
   hasPrepared = false;

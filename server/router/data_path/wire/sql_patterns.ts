@@ -18,7 +18,9 @@ import type { RawText } from "../../../../pg/protocol/mod.ts";
 /** Where a statement may begin. A string that is a single word is data. */
 const START = String.raw`(?:^|[;\n\r$]|'(?!\w+'[^'])|\*/|\b(?:begin|then|else|loop)\b) `;
 const COMMENT = String.raw`/\*|--`;
+/** One character of a setting's name, including the dots. */
 const NAME = String.raw`[\w$.\x80-\uffff]`;
+/** One identifier of a dotted name. */
 const PART = String.raw`[\w$\x80-\uffff]+`;
 const SET = String.raw`set[\s"] (?:(?:session|local)[\s"] )?`;
 const EXECUTE = String.raw`\bexecute\b`;
@@ -127,8 +129,8 @@ export function foldSql(text: RawText): RawText {
 }
 
 /**
- * The markers in a folded text, with their causes. A long statement arrives in pieces, so `matched` collects the patterns
- * that any of its pieces has matched.
+ * The markers in a folded text, with their causes. A long statement arrives in pieces, so `matched` collects the
+ * patterns that any of its pieces has matched.
  */
 export function findMarkers(text: RawText, matched: Set<RegExp>): Map<MarkerKind, string> {
   for (const { patterns } of COMPILED_MARKERS) {
