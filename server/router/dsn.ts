@@ -5,7 +5,7 @@
  * @module
  */
 import { commandWord, formatHostPort, type HostPort } from "../../base/mod.ts";
-import { failoverTimeoutMs, type Place } from "../../pg/cluster/mod.ts";
+import type { Place } from "../../pg/cluster/mod.ts";
 
 export const DSN_FORMATS = ["libpq", "url", "jdbc", "env"] as const;
 /** How long a client waits for one router before it tries the next. */
