@@ -16,7 +16,7 @@ import { Envelopes, withEncoding } from "./repository/envelope.ts";
 import { findRestorePlan } from "./repository/find_plan.ts";
 import { generateBackupKey } from "./member.ts";
 import { readReach } from "./restore/reach.ts";
-import type { TargetAccess } from "./repository/repository.ts";
+import type { RepositoryAccess } from "./repository/repository.ts";
 import type { WorkerPool } from "./repository/worker_pool.ts";
 
 const OBJECTS = 200_000;
@@ -92,7 +92,7 @@ Deno.test("with 200,000 WAL objects, a restore plan or a recovery needs at most 
   const archive = await writeLargeArchive(storeOfArchive(plain, "a"));
   const { local: { config, machine } } = await idleNode();
   let requests = 0;
-  const access: TargetAccess = {
+  const access: RepositoryAccess = {
     name: "memory",
     settings: config.backup,
     raw: encodedView(plain, (count) => requests += count),

@@ -10,7 +10,7 @@ import {
   historyUpTo,
   type ObjectStore,
   openArchivedWal,
-  planRandomSecond,
+  planRandomRestore,
   planRestore,
   readArchiveContent,
   removeBackupObjects,
@@ -33,7 +33,12 @@ import type { NodeConfig } from "../platform/config/node_config.ts";
 import { findRestorePlan } from "./repository/find_plan.ts";
 import { generateBackupKey } from "./member.ts";
 import { describeState } from "./restore/restore.ts";
-import { accessTarget, type BackupTarget, createTargetMarker, writeEnding } from "./repository/repository.ts";
+import {
+  accessRepository,
+  type BackupRepository,
+  createRepositoryMarker,
+  writeEndNotice,
+} from "./repository/repository.ts";
 
 const SEGMENT = 4096;
 const KEYS = [generateBackupKey()];
@@ -60,7 +65,7 @@ const ARCHIVE = sampleArchive({
 
 interface Scene {
   readonly root: string;
-  readonly target: BackupTarget;
+  readonly target: BackupRepository;
   readonly store: ObjectStore;
   /** Says which backup and timeline a restore uses and where its WAL ends, or why it is refused. */
   find(to: RestoreTarget, more?: object): Promise<string>;
@@ -69,8 +74,8 @@ interface Scene {
 async function withArchive(run: (scene: Scene) => Promise<void>): Promise<void> {
   const root = await Deno.makeTempDir({ prefix: "pgraft-losses-" });
   try {
-    using access = await accessTarget(root, {} as NodeConfig["backup"], new AbortController().signal);
-    await createTargetMarker(access, "shop");
+    using access = await accessRepository(root, {} as NodeConfig["backup"], new AbortController().signal);
+    await createRepositoryMarker(access, "shop");
     const target = await openAsWriter(root, KEYS);
     const store = target.archive("a");
     for (const timeline of [2, 3]) {
@@ -214,8 +219,8 @@ Deno.test("the latest state is refused if anything in the target shows that ther
     assertMatch(await find(LATEST), /although backup 10 had it.*--allow-short/);
   });
   await withArchive(async ({ root, find }) => {
-    using access = await accessTarget(root, {} as NodeConfig["backup"], new AbortController().signal);
-    await writeEnding(access, "a", "s3://new");
+    using access = await accessRepository(root, {} as NodeConfig["backup"], new AbortController().signal);
+    await writeEndNotice(access, "a", "s3://new");
     assertMatch(await find(LATEST), /left this archive .* in s3:..new.*--allow-short/);
     assertMatch(await find(LATEST, { allowShort: true }), WHOLE);
   });
@@ -258,13 +263,13 @@ Deno.test("a scheduled test restores a second after an incremental backup of the
     const archive = { ...ARCHIVE, backups: [...ARCHIVE.backups, sampleBackup(3)] };
     await addSampleBackup(store, archive, sampleBackup(3));
     const content = present(await readArchiveContent(store), "an archive");
-    const plan = planRandomSecond(content, archive, 0.5);
+    const plan = planRandomRestore(content, archive, 0.5);
     assertEquals([plan?.chain.map(({ id }) => id), plan?.stop], [["1", "2"], {
       kind: "time",
       atMs: backupDay(2.5) + 60_000,
     }]);
     const missing = [{ kind: "backup", id: "1", why: "" }] as const;
-    assertEquals(planRandomSecond(content, { ...archive, missing }, 0.5)?.backup.id, "3");
+    assertEquals(planRandomRestore(content, { ...archive, missing }, 0.5)?.backup.id, "3");
   }));
 
 Deno.test("several archives require --archive, even if one has no backup", () =>

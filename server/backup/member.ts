@@ -12,7 +12,7 @@ import {
   missingKeys,
   NO_ARCHIVE,
   parseWalHistory,
-  targetProblems,
+  repositoryProblems,
   type WalArchive,
   type WalHistory,
   withKeys,
@@ -36,7 +36,7 @@ export const KEY_ID_BYTES = 8;
 const MIN_DIFFERENT_DIGITS = 8;
 
 /** The local PostgreSQL while it is the open primary, or streams in the open epoch. Its WAL is then that epoch's. */
-export interface ServingCopy {
+export interface ServingInstance {
   readonly role: "primary" | "standby";
   readonly epoch: number;
   readonly systemId: string;
@@ -61,7 +61,7 @@ export function archiveOfDatabase(machine: NodeMachine): WalArchive | null {
 /** A data member as all steps of the backup service see it: its PostgreSQL, and the archive's state. */
 export class BackupMember {
   readonly node: LocalNode;
-  #copy: ServingCopy | null = null;
+  #copy: ServingInstance | null = null;
 
   constructor(readonly ha: Ha, readonly local: LocalPostgres) {
     this.node = ha.node;
@@ -84,7 +84,7 @@ export class BackupMember {
   }
 
   /** A member's role in an epoch, while that is open and the member serves. */
-  roleIn(epoch: number, id = this.node.id): ServingCopy["role"] | null {
+  roleIn(epoch: number, id = this.node.id): ServingInstance["role"] | null {
     const { phase } = this.ha.state();
     if (phase.kind !== "open" || phase.epoch !== epoch || this.ha.reports.isLost(id)) return null;
     const { primary, following } = this.ha.reports.report(id) ?? {};
@@ -103,7 +103,7 @@ export class BackupMember {
   }
 
   /** Describes the local copy; null while it does not serve. Files are read once per epoch. */
-  async servingCopy(): Promise<ServingCopy | null> {
+  async servingInstance(): Promise<ServingInstance | null> {
     const epoch = openEpochOf(this.node.machine);
     const role = this.roleIn(epoch);
     if (role === null) return null;
@@ -121,9 +121,9 @@ export class BackupMember {
   }
 
   /** A step that runs while the local copy serves in a role. */
-  step(role: "primary" | "any", run: (copy: ServingCopy) => Promise<void>): Step {
+  step(role: "primary" | "any", run: (copy: ServingInstance) => Promise<void>): Step {
     return async () => {
-      const copy = await this.servingCopy();
+      const copy = await this.servingInstance();
       if (copy === null) return false;
       if (role === "any" || role === copy.role) await run(copy);
       return true;
@@ -140,16 +140,16 @@ export class BackupMember {
   }
 
   /** How far a copy has flushed or replayed the WAL of its epoch. */
-  async walEnd({ epoch, role }: ServingCopy): Promise<Lsn> {
+  async walEnd({ epoch, role }: ServingInstance): Promise<Lsn> {
     const [row] = await this.query<{ lsn: string }>(WAL_END_QUERY);
     if (this.roleIn(epoch) === role) return requireLsn(row?.lsn);
     throw new Error(`This node no longer serves in epoch ${epoch}`);
   }
 
   /** This member's target, if all archiving members can use it; else null. */
-  readyTarget(): Pick<WalArchive, "target" | "marker"> | null {
+  readyRepository(): Pick<WalArchive, "target" | "marker"> | null {
     const own = this.state().targets[this.node.id];
-    const problems = targetProblems(this.state(), archivingMembers(this.ha.state()), (id) => this.node.nameOf(id));
+    const problems = repositoryProblems(this.state(), archivingMembers(this.ha.state()), (id) => this.node.nameOf(id));
     return own?.kind === "usable" && problems.length === 0 ? own : null;
   }
 }
@@ -184,13 +184,13 @@ export function parseBackupKeys(text: string, path: string): BackupKey[] {
   });
 }
 
-export async function readKeptKeys(directory: string): Promise<BackupKey[]> {
+export async function readStoredKeys(directory: string): Promise<BackupKey[]> {
   const path = join(directory, BACKUP_KEYS_FILE);
   const text = await readFileIfThere(path);
   return text === null ? [] : parseBackupKeys(text, path);
 }
 
-export async function readGivenKeys(keyFile: string | null): Promise<BackupKey[]> {
+export async function readConfiguredKeys(keyFile: string | null): Promise<BackupKey[]> {
   if (keyFile === null) return [];
   await checkSecretAccess(keyFile);
   return parseBackupKeys(await Deno.readTextFile(keyFile), keyFile);
@@ -198,7 +198,7 @@ export async function readGivenKeys(keyFile: string | null): Promise<BackupKey[]
 
 /** Reads the keys on a node's machine. */
 export async function readLocalKeys({ node, backup: { keyFile } }: NodeConfig): Promise<LocalKeys> {
-  return { kept: await readKeptKeys(node.dataDir), given: await readGivenKeys(keyFile) };
+  return { kept: await readStoredKeys(node.dataDir), given: await readConfiguredKeys(keyFile) };
 }
 
 /** The keys with which a restore on this machine reads the archive, oldest first. */
@@ -215,8 +215,8 @@ export function changesForLocalKeys(ring: readonly BackupKey[], { kept, given }:
 }
 
 /** Writes keys to a node's file, where a restore finds them without a cluster. A key that is there is never dropped. */
-export async function keepKeys(directory: string, ring: readonly BackupKey[]): Promise<void> {
-  const kept = await readKeptKeys(directory);
+export async function storeKeys(directory: string, ring: readonly BackupKey[]): Promise<void> {
+  const kept = await readStoredKeys(directory);
   // A node that replays its log knows less than its file, and must not put an old key last.
   if (missingKeys(kept, ring).length === 0) return;
   await writePrivateFile(

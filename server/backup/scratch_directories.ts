@@ -1,7 +1,7 @@
 import { access, constants } from "node:fs/promises";
 import { basename, dirname, join } from "node:path";
 import { currentUserAndGroup, nullIfMissing } from "../../base/mod.ts";
-import { NoRoom, type TemporaryServerOptions } from "../../pg/backup/postgres/mod.ts";
+import { InsufficientSpace, type TemporaryServerOptions } from "../../pg/backup/postgres/mod.ts";
 import type { Binaries, Instance } from "../../pg/instance/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 
@@ -32,7 +32,7 @@ export async function temporaryDestinationOf(
 export async function requireScratchDirectory({ dataDir }: Pick<TemporaryServerOptions, "dataDir">): Promise<void> {
   const directory = dirname(dataDir);
   await access(directory, constants.W_OK | constants.X_OK).catch(() => {
-    throw new NoRoom(
+    throw new InsufficientSpace(
       `${currentUserAndGroup().user} can't write to ${directory}: make that directory and chown it, or choose another with scratch_dir in [backup] or --dir`,
     );
   });

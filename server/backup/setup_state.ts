@@ -48,13 +48,13 @@ export const BACKUP_SETUP = valuePart<SetupState, SetupCommand, { readonly kind:
 });
 
 /** The settings that lead to the archive, as one text to compare. A bucket's name alone may be that of two services. */
-export function wayOf(texts: SettingTexts): string {
+export function locationKeyOf(texts: SettingTexts): string {
   return Object.keys(texts).filter(leadsToArchive).toSorted().map((name) => `${name}=${texts[name]}`).join(" ");
 }
 
 /** Picks the backup settings from those of a cluster, and adds the credentials that go with them. */
 export function setupOf(state: SetupState, shared: SettingTexts): BackupSetup {
-  const { credentials } = state.next?.way === wayOf(shared) ? state.next : state;
+  const { credentials } = state.next?.way === locationKeyOf(shared) ? state.next : state;
   const texts = Object.fromEntries(Object.entries(shared).filter(([name]) => name.startsWith("backup.")));
   return { texts, credentials };
 }

@@ -3,12 +3,12 @@ import { configFrom, MINIMAL_ARGS } from "../../tests/kits/server/config/config_
 import { idleNode } from "../../tests/kits/server/node_kit.ts";
 import { initialSharedSettings } from "../platform/config/shared_settings.ts";
 import type { LocalNode } from "../platform/local_node.ts";
-import { applySetup, localSetup, setupOf, type SetupState, wayOf } from "./setup_state.ts";
+import { applySetup, localSetup, locationKeyOf, setupOf, type SetupState } from "./setup_state.ts";
 
 const EMPTY: SetupState = { credentials: null, next: null };
 
 function wayTo(target: string): string {
-  return wayOf({ "backup.target": target });
+  return locationKeyOf({ "backup.target": target });
 }
 
 function credentialsAt(state: SetupState, ...targets: string[]): (string | null)[] {
@@ -29,7 +29,7 @@ Deno.test("new credentials count only with their target, also after an interrupt
 
 Deno.test("new credentials do not go to the former endpoint of a bucket with the same name", () => {
   const at = (host: string) => ({ "backup.target": "s3://a", "backup.s3_endpoint": `https://${host}` });
-  const state = applySetup(EMPTY, { type: "prepare", way: wayOf(at("new")), credentials: "B", former: "A" });
+  const state = applySetup(EMPTY, { type: "prepare", way: locationKeyOf(at("new")), credentials: "B", former: "A" });
   assertEquals(["old", "new"].map((host) => setupOf(state, at(host)).credentials), ["A", "B"]);
 });
 

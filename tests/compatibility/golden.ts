@@ -16,7 +16,7 @@ import { readClusterPast } from "../../server/backup/repository/cluster_records.
 import { findRestorePlan } from "../../server/backup/repository/find_plan.ts";
 import { parseBackupKeys } from "../../server/backup/member.ts";
 import { readKeySnapshot } from "../../server/backup/repository/saved_keys.ts";
-import { accessTarget } from "../../server/backup/repository/repository.ts";
+import { accessRepository } from "../../server/backup/repository/repository.ts";
 import { STATE_PARTS } from "../../server/node.ts";
 import type { NodeConfig } from "../../server/platform/config/node_config.ts";
 import { NodeMachine } from "../../server/platform/state/machine.ts";
@@ -147,7 +147,7 @@ export async function hashOfRaftDirectory(directory: string, id: number, cluster
 /** The hash of all that a restore takes from a target: the files, the WAL, the keys and the configuration. */
 export async function hashOfTarget(directory: string): Promise<string> {
   const { signal } = new AbortController();
-  using access = await accessTarget(directory, {} as NodeConfig["backup"], signal);
+  using access = await accessRepository(directory, {} as NodeConfig["backup"], signal);
   const choice = { to: { kind: "latest" }, archive: null, from: null, oldKeys: false, unverified: false } as const;
   const { plan } = await findRestorePlan(access, GOLDEN_KEYS, choice);
   const manifest = await readPlannedManifest(plan);

@@ -9,7 +9,7 @@ import {
 import { createManifest, encodePart } from "../../pg/backup/postgres/manifest.ts";
 import { updateClusterRecords } from "../../server/backup/repository/cluster_records.ts";
 import { saveKeySnapshot } from "../../server/backup/repository/saved_keys.ts";
-import { accessTarget, createTargetMarker } from "../../server/backup/repository/repository.ts";
+import { accessRepository, createRepositoryMarker } from "../../server/backup/repository/repository.ts";
 import { encodeKvOperation } from "../../server/kv/operation.ts";
 import type { NodeConfig } from "../../server/platform/config/node_config.ts";
 import { backupDay, sampleArchive, sampleBackup } from "../kits/pg/archive/archive_kit.ts";
@@ -25,8 +25,8 @@ const CONFIG = { parameters: { work_mem: "8MB" }, hba: [{ name: "app", rule: "ho
  * a whole segment of WAL, a part of the next, and the cluster's configuration.
  */
 export async function writeSampleTarget(directory: string): Promise<void> {
-  using access = await accessTarget(directory, {} as NodeConfig["backup"], new AbortController().signal);
-  await createTargetMarker(access, GOLDEN_CLUSTER);
+  using access = await accessRepository(directory, {} as NodeConfig["backup"], new AbortController().signal);
+  await createRepositoryMarker(access, GOLDEN_CLUSTER);
   const archive = sampleArchive({ segmentBytes: SEGMENT_BYTES });
   const store = (await openAsWriter(directory, GOLDEN_KEYS)).archive(archive.id);
   const encrypted = (await openAsWriter(directory, GOLDEN_KEYS, true)).archive(archive.id);

@@ -14,7 +14,11 @@ import {
 } from "../../../pg/backup/archive/mod.ts";
 import { createManifest, encodePart } from "../../../pg/backup/postgres/mod.ts";
 import { generateBackupKey } from "../../../server/backup/member.ts";
-import { accessTarget, createTargetMarker, openTarget } from "../../../server/backup/repository/repository.ts";
+import {
+  accessRepository,
+  createRepositoryMarker,
+  openRepository,
+} from "../../../server/backup/repository/repository.ts";
 import { loadBackupSettings } from "../../../server/platform/config/load.ts";
 import { type CliResult, runMain } from "../../../tests/kits/cli/cli_kit.ts";
 import { backupDay, sampleArchive, sampleBackup } from "../../../tests/kits/pg/archive/archive_kit.ts";
@@ -100,9 +104,9 @@ async function makeSample(encrypts = true): Promise<Sample> {
   await Deno.mkdir(path);
   await Deno.writeTextFile(keyFile, key.secret, { mode: 0o600 });
   const { backup } = await loadBackupSettings([], {}, () => Promise.resolve(null));
-  using access = await accessTarget(path, backup, new AbortController().signal);
-  await createTargetMarker(access, "shop");
-  const target = present(await openTarget(access, () => ({ keys: [key], encrypts, waivers: null })), "a target");
+  using access = await accessRepository(path, backup, new AbortController().signal);
+  await createRepositoryMarker(access, "shop");
+  const target = present(await openRepository(access, () => ({ keys: [key], encrypts, waivers: null })), "a target");
   await createJsonObject(target.store, `archives/${ID}`, storedIdentityOf(ARCHIVE));
   const store = target.archive(ID);
   await storeWal(store, HISTORY.slice(0, 2), SEGMENT, [FORK_LSN + 80]);

@@ -11,7 +11,7 @@ import {
   backupKeys,
   CATALOG_FOLDERS,
   createCatalogEntry,
-  findLackedKey,
+  findMissingKey,
   historyKey,
   IDENTITY_KEY,
   listKeys,
@@ -45,7 +45,7 @@ import { createArchiveMetadata, type ReadWalRange } from "./wal_writer.ts";
 const MAX_HOLES = 20;
 const MAX_DAMAGED_COPIES = 5;
 /** Segments that one audit writes again at most. */
-const MAX_MENDED_SEGMENTS = 64;
+const MAX_REPAIRED_SEGMENTS = 64;
 const MAX_LISTINGS = 4;
 
 /** The objects that an archive has in its target. */
@@ -123,7 +123,7 @@ function defectsOfHoles(
 }
 
 /** Archives the segments of a span once more. Returns false if no member has them all. */
-async function mendWal(
+async function repairWal(
   store: ObjectStore,
   archive: WalArchive,
   span: WalSpan,
@@ -132,7 +132,7 @@ async function mendWal(
   const { segmentBytes, history, position } = archive;
   const first = Math.floor(span.fromLsn / segmentBytes);
   const end = Math.ceil(Math.min(span.toLsn, position.lsn) / segmentBytes);
-  if (end - first > MAX_MENDED_SEGMENTS) return false;
+  if (end - first > MAX_REPAIRED_SEGMENTS) return false;
   for (const segment of numbersBetween(first, end)) {
     const endLsn = Math.min(position.lsn, (segment + 1) * segmentBytes);
     const startLsn = segment * segmentBytes;
@@ -151,18 +151,18 @@ async function mendWal(
   return true;
 }
 
-function findLacked(backup: BaseBackup, keys: ReadonlySet<string>): string | null {
-  return findLackedKey(backup, keys) ?? backup.extras?.find((key) => !keys.has(key)) ?? null;
+function findMissingObject(backup: BaseBackup, keys: ReadonlySet<string>): string | null {
+  return findMissingKey(backup, keys) ?? backup.extras?.find((key) => !keys.has(key)) ?? null;
 }
 
 /** Returns why a backup can't be restored, after writing again what another copy or the state has. */
-async function mendBackup(
+async function repairBackup(
   store: ObjectStore,
   archive: WalArchive,
   backup: BaseBackup,
   { keys }: Inventory,
 ): Promise<string | null> {
-  const lacked = findLacked(backup, keys);
+  const lacked = findMissingObject(backup, keys);
   if (lacked !== null) return `The object ${archive.id}/${lacked} is missing`;
   const { entries, manifest, manifestCopy } = backupKeys(backup.id);
   for (const copies of [[manifest, manifestCopy], entries]) {
@@ -198,7 +198,7 @@ export async function auditArchive(
   if (!hasMetadata) await createArchiveMetadata(store, archive);
   const missing: Defect[] = [];
   for (const backup of archive.backups) {
-    const why = await mendBackup(store, archive, backup, found);
+    const why = await repairBackup(store, archive, backup, found);
     if (why !== null) missing.push({ kind: "backup", id: backup.id, why });
   }
   const holes = findHoles(archive, found);
@@ -208,7 +208,7 @@ export async function auditArchive(
     toLsn % archive.segmentBytes === 0
   );
   for (const span of [...holes, ...unread]) {
-    if (await mendWal(store, archive, span, readWal)) mended.push(span);
+    if (await repairWal(store, archive, span, readWal)) mended.push(span);
   }
   const why = ({ fromLsn, toLsn }: WalSpan): string =>
     `The WAL from ${formatLsn(fromLsn)} to ${formatLsn(toLsn)} is missing`;
@@ -224,7 +224,7 @@ export function defectsOfDamage(archive: WalArchive, found: Inventory, damage: R
   const defects: Defect[] = [];
   for (const backup of archive.backups) {
     const { entries, manifest, manifestCopy } = backupKeys(backup.id);
-    const lacked = findLacked(backup, keys);
+    const lacked = findMissingObject(backup, keys);
     const suspects = [
       ...entries.some((key) => keys.has(key)) ? [] : entries,
       ...lacked === null ? [] : [lacked, ...lacked === manifest ? [manifestCopy] : []],

@@ -72,7 +72,7 @@ export function hasGapWithin({ gaps, missing, damaged }: WalArchive, startLsn: L
 }
 
 /** The backups of which nothing is known to be missing or damaged: nor of their WAL, nor of those that they build on. */
-export function soundBackups(archive: WalArchive): BaseBackup[] {
+export function intactBackups(archive: WalArchive): BaseBackup[] {
   const unsound = new Set(defectsOf(archive).flatMap((one) => one.kind === "backup" ? one.id : []));
   for (const { id, parent } of archive.backups) if (parent !== null && unsound.has(parent)) unsound.add(id);
   return archive.backups.filter(({ id, isAbandoned, startLsn, endLsn }) =>
@@ -87,12 +87,12 @@ export function soundBackups(archive: WalArchive): BaseBackup[] {
 export function parentForIncremental(archive: WalArchive, incarnation: number): BaseBackup | null {
   const newest = newestBackup(archive);
   if (newest?.incarnation !== incarnation || newest.hasOldKey || newest.badPage) return null;
-  return soundBackups(archive).includes(newest) ? newest : null;
+  return intactBackups(archive).includes(newest) ? newest : null;
 }
 
 /** The backups from which the newest archived state can be reached. */
 export function currentBackups(archive: WalArchive): BaseBackup[] {
-  return soundBackups(archive).filter(({ isAbandoned, isStandalone, startLsn }) =>
+  return intactBackups(archive).filter(({ isAbandoned, isStandalone, startLsn }) =>
     !isAbandoned && !isStandalone && !hasGapWithin(archive, startLsn, Infinity)
   );
 }
@@ -112,7 +112,7 @@ export function whyNotDelete(archive: WalArchive, ids: readonly string[]): strin
   const child = backups.find(({ parent }) => parent !== null && ids.includes(parent));
   if (child) return `Backup ${child.id} builds on it; delete that first`;
   // A damaged backup protects nothing, and may be what fills the repository.
-  const restorable = soundBackups(archive).filter(({ isAbandoned }) => !isAbandoned);
+  const restorable = intactBackups(archive).filter(({ isAbandoned }) => !isAbandoned);
   const isDeleted = (backup?: BaseBackup): boolean => backup !== undefined && ids.includes(backup.id);
   // After a gap no backup reaches the present, and a full repository accepts no new one.
   if (isDeleted(restorable.at(-1)) && currentBackups({ ...archive, backups }).length === 0) {
@@ -176,7 +176,7 @@ export function dueBackupTask(archive: WalArchive, policy: BackupPolicy, nowMs: 
     failed.length === 0 || Math.abs(nowMs - (failed.at(-1)?.endedAtMs ?? 0)) >= backoffMs(failed.length, retry);
   const last = newestBackup(archive);
   // An older backup may still reach the present, but a restore without the cluster would begin with the damaged one.
-  const newest = last && soundBackups(archive).includes(last) ? trustedBackup(archive) : null;
+  const newest = last && intactBackups(archive).includes(last) ? trustedBackup(archive) : null;
   const failedTests = failedBackupJobs(archive, "test");
   const isTestDue = newest && isDue(archive.tested?.atMs, policy.testIntervalMs) && mayTry(failedTests, TEST_RETRY);
   // Backups that take longer than their interval must leave room for a test.
@@ -201,8 +201,8 @@ function periodOf(atMs: number, intervalMs: number, { startTimeMs }: BackupPolic
 }
 
 /** The backups that stay past `keep_for`: by an operator's wish, one for each month, and the newest that passed a test. */
-function lastingBackups(archive: WalArchive, { keepMonthly }: BackupPolicy, nowMs: number): BaseBackup[] {
-  const sound = soundBackups(archive).filter(({ isAbandoned }) => !isAbandoned);
+function longTermBackups(archive: WalArchive, { keepMonthly }: BackupPolicy, nowMs: number): BaseBackup[] {
+  const sound = intactBackups(archive).filter(({ isAbandoned }) => !isAbandoned);
   const monthOf = (atMs: number): number => 12 * new Date(atMs).getUTCFullYear() + new Date(atMs).getUTCMonth();
   const byMonth = Map.groupBy(sound.filter(({ parent }) => parent === null), ({ endedAtMs }) => monthOf(endedAtMs));
   return [
@@ -218,7 +218,7 @@ function lastingBackups(archive: WalArchive, { keepMonthly }: BackupPolicy, nowM
  */
 export function dueExpiry(archive: WalArchive, policy: BackupPolicy, nowMs: number): BackupChange | null {
   const { backups } = archive;
-  const usable = soundBackups(archive).filter(({ isAbandoned, isStandalone }) => !isAbandoned && !isStandalone);
+  const usable = intactBackups(archive).filter(({ isAbandoned, isStandalone }) => !isAbandoned && !isStandalone);
   const byAge = usable.findLast(({ endedAtMs }) => endedAtMs <= nowMs - policy.keepForMs);
   const fulls = usable.filter(({ parent }) => parent === null);
   // With too few, all stay. Only standalone backups, which have expired before, may then still go.
@@ -230,7 +230,7 @@ export function dueExpiry(archive: WalArchive, policy: BackupPolicy, nowMs: numb
     return needed;
   };
   const recent = withParents(backups.slice(first).filter(({ isStandalone }) => !isStandalone));
-  const lasting = withParents(lastingBackups(archive, policy, nowMs));
+  const lasting = withParents(longTermBackups(archive, policy, nowMs));
   const old = backups.filter(({ id }) => !recent.has(id));
   const expired = old.filter(({ id }) => !lasting.has(id)).map(({ id }) => id);
   if (expired.length > 0) return whyNotDelete(archive, expired) === null ? { type: "delete", ids: expired } : null;
@@ -251,10 +251,10 @@ export function dueFormerArchive(
   const sinceMs = nowMs - policy.keepForMs;
   const fulls = current.filter(({ parent }) => parent === null);
   if (!archive || fulls.length < policy.keepFull || !current.some(({ endedAtMs }) => endedAtMs <= sinceMs)) return null;
-  const isAnyTested = soundBackups(archive).some(({ isTested }) => isTested);
+  const isAnyTested = intactBackups(archive).some(({ isTested }) => isTested);
   return former.find((old) => {
     const backups = old.backups.map((one) => isAnyTested ? { ...one, isTested: false } : one);
     return old.major < archive.major && old.position.atMs <= sinceMs &&
-      lastingBackups({ ...old, backups }, policy, nowMs).length === 0;
+      longTermBackups({ ...old, backups }, policy, nowMs).length === 0;
   }) ?? null;
 }

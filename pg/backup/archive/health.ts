@@ -4,11 +4,11 @@ import {
   currentBackups,
   defectsOf,
   failedBackupJobs,
+  intactBackups,
   REPEATED_FAILURES,
-  soundBackups,
   whyNotDelete,
 } from "./catalog.ts";
-import { areKeysKept, BACKUP_KEYS_FILE, isEncrypting } from "./reducer.ts";
+import { areKeysConfirmed, BACKUP_KEYS_FILE, isEncrypting } from "./reducer.ts";
 import type { ArchiveState, BackupPolicy, WalArchive } from "./types.ts";
 
 const MAX_LAG_MS = 60_000;
@@ -72,7 +72,7 @@ function ago(elapsedMs: number): string {
 }
 
 /** Why the data members do not all reach one target. */
-export function targetProblems({ targets }: ArchiveState, members: readonly number[], nameOf: NameOf): string[] {
+export function repositoryProblems({ targets }: ArchiveState, members: readonly number[], nameOf: NameOf): string[] {
   const reports = members.map((id) => ({ id, report: targets[id] }));
   const markers = new Set(reports.flatMap(({ report }) => report?.kind === "usable" ? [report.marker] : []));
   return [
@@ -108,7 +108,7 @@ function* ownershipProblems(archive: WalArchive, nowMs: number): Generator<Backu
 /** Storage services report a lack of space in many ways, so this accompanies every failed write. */
 function hintIfFull(archive: WalArchive): string {
   const idle = { ...archive, jobs: [] };
-  const newest = soundBackups(archive).at(-1);
+  const newest = intactBackups(archive).at(-1);
   const deletable = archive.backups.find(({ id, isKept }) =>
     !isKept && id !== newest?.id && whyNotDelete(idle, [id]) === null
   );
@@ -237,7 +237,7 @@ type Restorability =
  * WAL is complete, no failed test restore, and a recent audit that has seen
  * the objects in the target. While archiving fails, the target may be gone with all that the audit has seen.
  */
-function claimRestorable(archive: WalArchive, policy: BackupPolicy, nowMs: number): Restorability {
+function assessRestorability(archive: WalArchive, policy: BackupPolicy, nowMs: number): Restorability {
   if (currentBackups(archive).length === 0) return { kind: "no_backup" };
   if (failedBackupJobs(archive, "test").some(({ hasFailedRestore }) => hasFailedRestore)) {
     return { kind: "test_failed" };
@@ -272,7 +272,7 @@ export function backupHealthOf(
   const policy = commonBackupPolicy(state, members);
   if (policy === null) return null;
   const { archive } = state;
-  const problems = targetProblems(state, members, nameOf).map((text) =>
+  const problems = repositoryProblems(state, members, nameOf).map((text) =>
     problem("backup_target", "a node can't use the backup target", text)
   );
   if (!archive || archive.closedBy !== null) {
@@ -284,7 +284,7 @@ export function backupHealthOf(
         : [problem("backup_missing", "nothing is archived", "The primary has not begun to archive")],
     };
   }
-  if (isEncrypting(state, members) && !areKeysKept(state)) {
+  if (isEncrypting(state, members) && !areKeysConfirmed(state)) {
     problems.push(
       problem(
         "backup_key",
@@ -296,7 +296,7 @@ export function backupHealthOf(
   const how = (archive.tested?.isRestored ? "" : " by reading only") +
     (currentBackups(archive).some(({ isTested }) => isTested) ? "" : " but not with these backups");
   const tested = archive.tested ? `tested ${ago(nowMs - archive.tested.atMs)}${how}` : "not tested yet";
-  const restorability = claimRestorable(archive, policy, nowMs);
+  const restorability = assessRestorability(archive, policy, nowMs);
   const claim = describeRestorability(restorability);
   return {
     text: restorability.kind === "restorable" ? `${claim}, ${tested}` : claim,

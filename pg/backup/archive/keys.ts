@@ -94,7 +94,7 @@ export async function listCatalog(store: ObjectStore): Promise<string[]> {
 }
 
 /** What a backup lacks of its own objects, given the keys in its folder; null if it has all. */
-export function findLackedKey({ id, parts }: BaseBackup, there: ReadonlySet<string>): string | null {
+export function findMissingKey({ id, parts }: BaseBackup, there: ReadonlySet<string>): string | null {
   const { manifest, manifestCopy, part } = backupKeys(id);
   if (!there.has(manifest) && !there.has(manifestCopy)) return manifest;
   return numbersBetween(0, parts).map(part).find((key) => !there.has(key)) ?? null;
@@ -138,8 +138,8 @@ export class ReplacedKey extends ArchiveDamage {
 }
 
 /** The target does not answer now, and another try may work. A refusal, as for wrong credentials, is a plain error. */
-export class TargetAway extends Error {
-  override readonly name = "TargetAway";
+export class RepositoryUnavailable extends Error {
+  override readonly name = "RepositoryUnavailable";
 }
 
 export function oldFormatError(subject: string): Error {

@@ -100,7 +100,7 @@ function nextState(state: ArchiveState, command: ArchiveCommand, entry: ArchiveE
     };
   }
   if (command.type === "keep" && former.some(({ backups }) => findBackup(backups, command.id))) {
-    return { ...state, former: former.map((one) => withMarks(one, [command.id], { isKept: command.isKept })) };
+    return { ...state, former: former.map((one) => updateBackups(one, [command.id], { isKept: command.isKept })) };
   }
   if (command.type === "begin") {
     const archive = newArchive(command.identity, command.epoch, command.history);
@@ -159,7 +159,7 @@ function applyPrimaryChange(
       return { ...archive, expiredClaims: change.number };
     case "resume":
       if (archive.epoch === epoch) return archive;
-      return { ...withoutBackupJob(onHistory(archive, change.history), epoch), epoch };
+      return { ...withoutBackupJob(switchHistory(archive, change.history), epoch), epoch };
     case "advance":
       return change.to.lsn >= archive.position.lsn
         ? { ...archive, position: change.to, trouble: null }
@@ -202,7 +202,7 @@ function withGap(archive: WalArchive, toLsn: number, why: string): WalArchive {
 }
 
 /** The old primary may have archived WAL that the new one lacks. The new one goes on from where they part. */
-function onHistory(archive: WalArchive, given: WalHistory): WalArchive {
+function switchHistory(archive: WalArchive, given: WalHistory): WalArchive {
   const { position } = archive;
   // A timeline keeps its time, so that its history in the target never gets a second content.
   const history = given.map((one) =>
@@ -247,10 +247,10 @@ function applyBackupChange(archive: WalArchive, change: BackupChange, entry: Arc
       };
     }
     case "trim":
-      return withMarks(archive, change.ids, { isStandalone: true });
+      return updateBackups(archive, change.ids, { isStandalone: true });
     case "keep":
       return findBackup(backups, change.id)
-        ? withMarks(archive, [change.id], { isKept: change.isKept })
+        ? updateBackups(archive, [change.id], { isKept: change.isKept })
         : refused("It is deleted");
     case "removed":
       return { ...archive, garbage: garbage.filter((id) => id !== change.id) };
@@ -265,9 +265,9 @@ function applyBackupChange(archive: WalArchive, change: BackupChange, entry: Arc
   const done = withJob(archive, { ...ended, state: "done" });
   const { result, atMs } = change;
   if (result.kind === "test") {
-    const isOfAll = job.task.kind === "test" && job.task.backup === null;
+    const isFullTest = job.task.kind === "test" && job.task.backup === null;
     const tested = { atMs, tookMs: Math.max(0, atMs - job.createdAtMs), isRestored: result.isRestored };
-    return withMarks(isOfAll ? { ...done, tested } : done, result.passed, { isTested: true, damage: null });
+    return updateBackups(isFullTest ? { ...done, tested } : done, result.passed, { isTested: true, damage: null });
   }
   if (job.epoch !== entry.openEpoch) return refused("The primary has changed");
   if (!hasWalOf(archive, result.backup)) return refused("The archive lacks WAL that the backup needs");
@@ -277,10 +277,10 @@ function applyBackupChange(archive: WalArchive, change: BackupChange, entry: Arc
 function failJob(archive: WalArchive, job: BackupJob, fault?: JobFault): WalArchive {
   if (job.task.kind !== "test") return { ...withJob(archive, job), garbage: [...archive.garbage, job.id] };
   if (!fault) return withJob(archive, job);
-  return withMarks(withJob(archive, { ...job, hasFailedRestore: true }), fault.damaged, { damage: job.text });
+  return updateBackups(withJob(archive, { ...job, hasFailedRestore: true }), fault.damaged, { damage: job.text });
 }
 
-function withMarks(archive: WalArchive, ids: readonly string[], marks: Partial<BaseBackup>): WalArchive {
+function updateBackups(archive: WalArchive, ids: readonly string[], marks: Partial<BaseBackup>): WalArchive {
   return { ...archive, backups: archive.backups.map((one) => ids.includes(one.id) ? { ...one, ...marks } : one) };
 }
 
@@ -359,7 +359,7 @@ export function isEncrypting({ targets }: ArchiveState, members: readonly number
 }
 
 /** Whether an operator has shown a copy of all keys. */
-export function areKeysKept({ keys, keptKeys }: ArchiveState): boolean {
+export function areKeysConfirmed({ keys, keptKeys }: ArchiveState): boolean {
   return keptKeys === keys.length;
 }
 

@@ -1,10 +1,10 @@
 import { forEachInParallel, formatLsn, type Lsn } from "../../../base/mod.ts";
-import { backupChain, findBackup, hasGapWithin, soundBackups } from "./catalog.ts";
+import { backupChain, findBackup, hasGapWithin, intactBackups } from "./catalog.ts";
 import {
   ArchiveDamage,
   backupKeys,
   damageOf,
-  findLackedKey,
+  findMissingKey,
   historyKey,
   listCatalog,
   listKeys,
@@ -128,7 +128,7 @@ export async function readArchiveContent(
   const chain = selected ? backupChain(entries, selected) : [];
   await forEachInParallel(select ? chain : entries, MAX_READS, async (backup) => {
     const { id } = backup;
-    const key = findLackedKey(backup, new Set(await listKeys(store, backupKeys(id).folder)));
+    const key = findMissingKey(backup, new Set(await listKeys(store, backupKeys(id).folder)));
     if (key) refused.push({ id, why: `Backup ${id} can't be used: the object ${identity?.id}/${key} is missing` });
   });
   refused.sort((a, b) => ids.indexOf(a.id) - ids.indexOf(b.id));
@@ -226,8 +226,8 @@ export function whyShort(
  * Plans a scheduled test: a random second of the oldest chain that the cluster counts on, after an incremental backup
  * if the chain has one. A restore needs that chain longest, and no other test reads it. `random` is below 1.
  */
-export function planRandomSecond(content: ArchiveContent, archive: WalArchive, random: number): RestorePlan | null {
-  const trusted = soundBackups(archive).filter(({ isStandalone, hasOldKey }) => !isStandalone && !hasOldKey);
+export function planRandomRestore(content: ArchiveContent, archive: WalArchive, random: number): RestorePlan | null {
+  const trusted = intactBackups(archive).filter(({ isStandalone, hasOldKey }) => !isStandalone && !hasOldKey);
   const all = plansOf(content, { kind: "latest" }).filter(({ backup }) => findBackup(trusted, backup.id));
   const windows = all.map((plan, at) => ({ plan, next: all[at + 1]?.backup })).filter((
     { plan: { backup, stretch }, next },

@@ -203,7 +203,7 @@ export interface BackupPolicy {
 }
 
 /** What a member finds at its configured target. */
-export type TargetReport =
+export type RepositoryReport =
   & { readonly target: string; readonly policy: BackupPolicy; readonly encrypts: boolean }
   & ({ readonly kind: "usable"; readonly marker: string } | { readonly kind: "unusable"; readonly why: string });
 
@@ -226,7 +226,7 @@ export interface BackupKey {
 /** The replicated state of backups. */
 export interface ArchiveState {
   /** By member ID. A member without a target is absent. */
-  readonly targets: Readonly<Record<number, TargetReport>>;
+  readonly targets: Readonly<Record<number, RepositoryReport>>;
   readonly archive: WalArchive | null;
   /** Oldest first. */
   readonly former: readonly FormerArchive[];
@@ -311,7 +311,7 @@ export type BackupChange =
 
 /** A change of {@linkcode ArchiveState}. */
 export type ArchiveCommand =
-  | { readonly type: "target"; readonly member: number; readonly report: TargetReport | null }
+  | { readonly type: "target"; readonly member: number; readonly report: RepositoryReport | null }
   | { readonly type: "recover" }
   | (PrimaryArchiveChange & { readonly epoch: number })
   | BackupChange

@@ -29,7 +29,7 @@ export interface ArchivedWal {
   /** Oldest first. */
   readonly stretches: readonly WalStretch[];
   /** A stretch's time is only part of an object's name. This reads that object, and throws if the store refuses it. */
-  proveTime(stretch: WalStretch): Promise<void>;
+  authenticateEndTime(stretch: WalStretch): Promise<void>;
   /** Returns a segment, with zeros from `endLsn` on. */
   readSegment(segment: number, endLsn: Lsn): Promise<Bytes>;
   /** Like `readSegment`, but a damaged or lost object only ends the WAL early. */
@@ -157,7 +157,7 @@ export function archivedWalOf(
     segmentBytes,
     stretches: stretchesOf(pieces, Math.max(0, ...backupEnds ?? [])),
     readUpToDamage,
-    async proveTime({ endLsn, atMs }): Promise<void> {
+    async authenticateEndTime({ endLsn, atMs }): Promise<void> {
       const last = pieces.findLast((one) => one.endLsn === endLsn && one.atMs === atMs);
       if (last) await store.read(last.key);
     },

@@ -31,7 +31,7 @@ import {
   writeDurably,
 } from "../../instance/mod.ts";
 import { type BackupManifest, percentOf } from "./manifest.ts";
-import { requireRestoreRoom, unpackBackup, type UnpackDestination } from "./unpack.ts";
+import { requireRestoreSpace, unpackBackup, type UnpackDestination } from "./unpack.ts";
 
 const MAX_OPEN_FILES = 8;
 const READ_BYTES = 256 * 1024;
@@ -84,7 +84,7 @@ async function writeWal(plan: RestorePlan, destination: UnpackDestination): Prom
     const firstLsn = segment * segmentBytes;
     destination.signal.throwIfAborted();
     destination.onProgress(`Writing WAL, ${percentOf(firstLsn - startLsn, endLsn - startLsn)}`);
-    await requireRestoreRoom(destination, 0);
+    await requireRestoreSpace(destination, 0);
     const { bytes, damage, endLsn: readLsn } = await wal.readUpToDamage(segment, endLsn);
     for (const { kind, lsn, text } of scanner.scan(bytes, firstLsn, readLsn)) {
       if (kind !== "create_tablespace" || text === "" || lsn < startLsn || lsn >= endLsn) continue;

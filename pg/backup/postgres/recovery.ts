@@ -43,7 +43,7 @@ import { type BitFlip, flipsToInPlace, hasInPlaceTablespaces, withFlips } from "
 import { countUnpacked } from "./journal.ts";
 import { type BackupManifest, percentOf } from "./manifest.ts";
 import { startTemporaryServer, type TemporaryServerOptions } from "./temporary_server.ts";
-import { requireRestoreRoom, type RestoreDestination, syncRestoredData, unpackBackup } from "./unpack.ts";
+import { requireRestoreSpace, type RestoreDestination, syncRestoredData, unpackBackup } from "./unpack.ts";
 
 const STATEMENT_TIMEOUT_MS = 60_000;
 const MAX_STARTS = 5;
@@ -258,17 +258,17 @@ export async function installRestore(
   destination: Pick<RestoreDestination, "onProgress">,
   fill: (dataDir: string) => Promise<RecoveredState>,
 ): Promise<RecoveredState> {
-  const canGoOn = async (): Promise<boolean> =>
+  const canResume = async (): Promise<boolean> =>
     await countUnpacked(plan, data.staging) > 0 || await isReplaying(plan, data.staging);
   // The server of a run that was killed may still be at work.
   await killProcessesIn(data.staging);
-  if (await canGoOn()) {
+  if (await canResume()) {
     destination.onProgress(`Going on with the files that an earlier restore has left in ${data.staging}`);
   }
   try {
-    return await data.install(fill, canGoOn);
+    return await data.install(fill, canResume);
   } catch (error) {
-    if (await canGoOn()) {
+    if (await canResume()) {
       destination.onProgress(`The unpacked files stay in ${data.staging}, and the same command goes on there`);
     }
     throw error;
@@ -323,7 +323,7 @@ class WalFeed {
     }
     const usableBytes = (this.#withheld?.lsn ?? this.#cut?.endLsn ?? endLsn) - segmentLsn;
     if (usableBytes <= 0) return null;
-    await requireRestoreRoom(this.destination, 0);
+    await requireRestoreSpace(this.destination, 0);
     this.destination.onProgress(`Replaying WAL, ${percentOf(segmentLsn - startLsn, endLsn - startLsn)}`);
     return withFlips((await this.#read(segment)).bytes, segmentLsn, this.#flips).fill(0, usableBytes);
   }

@@ -1,5 +1,5 @@
 import { backoffMs, type Clock, pause } from "../../../base/mod.ts";
-import { type ObjectStore, TargetAway } from "../archive/mod.ts";
+import { type ObjectStore, RepositoryUnavailable } from "../archive/mod.ts";
 import { CLOCK } from "../../instance/mod.ts";
 import type { BackupProgress } from "./manifest.ts";
 
@@ -26,10 +26,10 @@ export function withRetries(
       try {
         return await call();
       } catch (error) {
-        if (!(error instanceof TargetAway)) throw error;
+        if (!(error instanceof RepositoryUnavailable)) throw error;
         endMs ??= clock.nowMs() + MAX_WAIT_MINUTES * 60_000;
         if (clock.nowMs() >= endMs) {
-          throw new TargetAway(`The target has been away for ${MAX_WAIT_MINUTES} minutes. ${error.message}`);
+          throw new RepositoryUnavailable(`The target has been away for ${MAX_WAIT_MINUTES} minutes. ${error.message}`);
         }
         onProgress(`Waiting up to ${MAX_WAIT_MINUTES} minutes for the target. ${error.message}`);
         await pause(clock, backoffMs(failures, RETRY_DELAY), signal);

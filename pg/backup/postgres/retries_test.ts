@@ -1,6 +1,6 @@
 import { assertEquals, assertRejects } from "@std/assert";
 import type { Clock, Timer } from "../../../base/mod.ts";
-import { ArchiveDamage, type ObjectStore, TargetAway } from "../archive/mod.ts";
+import { ArchiveDamage, type ObjectStore, RepositoryUnavailable } from "../archive/mod.ts";
 import { withRetries } from "./retries.ts";
 
 Deno.test("a call waits for a target that is away, but not for ever, and not for a refusal", async () => {
@@ -24,8 +24,12 @@ Deno.test("a call waits for a target that is away, but not for ever, and not for
     };
     return withRetries(store, { signal: new AbortController().signal, onProgress: () => {} }, clock).list("");
   };
-  assertEquals(await list(new TargetAway("No answer"), 600_000), ["a"]);
-  await assertRejects(() => list(new TargetAway("No answer"), Infinity), TargetAway, "15 minutes. No answer");
+  assertEquals(await list(new RepositoryUnavailable("No answer"), 600_000), ["a"]);
+  await assertRejects(
+    () => list(new RepositoryUnavailable("No answer"), Infinity),
+    RepositoryUnavailable,
+    "15 minutes. No answer",
+  );
   await assertRejects(() => list(new ArchiveDamage("Damaged"), 1), ArchiveDamage);
   await assertRejects(() => list(new Error("Wrong secret"), 1), Error, "Wrong secret");
 });

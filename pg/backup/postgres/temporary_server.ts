@@ -194,7 +194,7 @@ export async function startTemporaryServer(
 }
 
 /** Removes a temporary copy, and ends the server that a killed process has left in it. */
-export async function removeTemporaryCopy(dataDir: string): Promise<void> {
+export async function removeTemporaryInstance(dataDir: string): Promise<void> {
   if (!await pathExists(dataDir)) return;
   await killProcessesIn(dataDir);
   await destroyPath(dataDir, { kind: "scratch" });

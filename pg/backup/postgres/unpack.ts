@@ -1,6 +1,6 @@
 import { basename, dirname, isAbsolute, join } from "node:path";
 import { forEachInParallel, nullIfMissing, nullIfSystemError, numbersBetween, syncPath } from "../../../base/mod.ts";
-import { ArchiveDamage, backupKeys, type RestorePlan, TargetAway } from "../archive/mod.ts";
+import { ArchiveDamage, backupKeys, RepositoryUnavailable, type RestorePlan } from "../archive/mod.ts";
 import {
   type Binaries,
   freeBytesAt,
@@ -37,12 +37,12 @@ export interface RestoreDestination {
 export type UnpackDestination = Omit<RestoreDestination, "binaries"> & Partial<RestoreDestination>;
 
 /** A restore does not fit on its disk. */
-export class NoRoom extends Error {
-  override readonly name = "NoRoom";
+export class InsufficientSpace extends Error {
+  override readonly name = "InsufficientSpace";
 }
 
 /** Throws unless a directory's disk has room for so many bytes, and a reserve. */
-export async function requireRestoreRoom(
+export async function requireRestoreSpace(
   { dataDir: directory, purpose }: UnpackDestination,
   bytes: number,
 ): Promise<void> {
@@ -52,7 +52,7 @@ export async function requireRestoreRoom(
   const otherwise = purpose === "node"
     ? "use another machine"
     : "choose another disk with --dir, or scratch_dir in [backup]";
-  throw new NoRoom(
+  throw new InsufficientSpace(
     `The restore needs ${Math.ceil((bytes + RESERVE_BYTES[purpose]) / MB)} MB in ${dirname(directory)}, ` +
       `and ${freeMb} MB are free: free some, or ${otherwise}`,
   );
@@ -76,7 +76,7 @@ export async function checkDestination(
   const bytesHere = (all: BackupManifest["files"]): number =>
     totalBytesOf(all.filter(({ path }) => purpose === "temporary" || !path.startsWith("pg_tblspc/")));
   // What an earlier restore has left is either used or removed.
-  await requireRestoreRoom(destination, bytesHere(files) - bytesHere((await listBackup(destination.dataDir)).files));
+  await requireRestoreSpace(destination, bytesHere(files) - bytesHere((await listBackup(destination.dataDir)).files));
 }
 
 async function placeTablespace(
@@ -130,7 +130,7 @@ export async function unpackBackup(
         numbersBetween(Math.max(0, kept - first), parts),
         concurrencyOf(store),
         async (number) => {
-          await requireRestoreRoom(destination, 0);
+          await requireRestoreSpace(destination, 0);
           const key = backupKeys(id).part(number);
           const paths = await runDataTask(store, { kind: "unpack", key, dataDir, isDurable, shrunk }, signal);
           advance(1);
@@ -141,7 +141,8 @@ export async function unpackBackup(
     }
   } catch (error) {
     // Any other error may be the disk's, and then what was written since the last save is in doubt.
-    const isDiskSound = signal.aborted || [TargetAway, ArchiveDamage, NoRoom].some((kind) => error instanceof kind);
+    const isDiskSound = signal.aborted ||
+      [RepositoryUnavailable, ArchiveDamage, InsufficientSpace].some((kind) => error instanceof kind);
     if (isDiskSound) await journal?.save().catch(nullIfSystemError);
     throw error;
   }
@@ -178,7 +179,7 @@ export async function verifyPageChecksums({ store }: RestorePlan, destination: R
   const advance = startProgress("Checking pages", totalBytesOf(files), destination.onProgress);
   let pages = 0;
   await forEachInParallel(files, concurrencyOf(store), async ({ path, bytes }) => {
-    if (bytes > MB) await requireRestoreRoom(destination, 0);
+    if (bytes > MB) await requireRestoreSpace(destination, 0);
     const checked = await runDataTask(store, { kind: "check_pages", dataDir, path }, signal);
     pages += checked;
     advance(bytes);

@@ -6,8 +6,8 @@ import {
   type BaseBackup,
   type Bytes,
   type ObjectStore,
+  RepositoryUnavailable,
   type RestorePlan,
-  TargetAway,
 } from "../archive/mod.ts";
 import type { BackupFile, Binaries } from "../../instance/mod.ts";
 import { countUnpacked } from "./journal.ts";
@@ -37,7 +37,7 @@ async function makeChain(): Promise<
     read(key): Promise<Bytes | null> {
       if (!key.includes("manifest")) reads.push(key);
       return away.delete(key)
-        ? Promise.reject(new TargetAway("Away"))
+        ? Promise.reject(new RepositoryUnavailable("Away"))
         : Promise.resolve(objects.get(key)?.slice() ?? null);
     },
     list: () => Promise.resolve([]),
@@ -79,7 +79,7 @@ Deno.test("an unpacking goes on where it stopped, and only with its own files", 
   const stopAt = async (key: string): Promise<string> => {
     const dataDir = join(root, crypto.randomUUID());
     away.add(key);
-    await assertRejects(() => unpack(dataDir), TargetAway);
+    await assertRejects(() => unpack(dataDir), RepositoryUnavailable);
     reads.length = 0;
     return dataDir;
   };

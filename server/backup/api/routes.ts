@@ -1,7 +1,7 @@
 import { formatLsn, messageOf, present } from "../../../base/mod.ts";
 import {
   activeBackupJob,
-  areKeysKept,
+  areKeysConfirmed,
   type BackupChange,
   type BackupHealth,
   backupHealthOf,
@@ -11,10 +11,10 @@ import {
   currentBackups,
   defectsOf,
   findBackup,
+  intactBackups,
   isEncrypting,
   type KeyChange,
   oldestNeededLsn,
-  soundBackups,
   type WalArchive,
   whyNotDelete,
 } from "../../../pg/backup/archive/mod.ts";
@@ -77,7 +77,7 @@ export function backupRoutes(ha: Ha): Route[] {
       const why = whyNotDelete(archive, [backup.id]);
       if (why !== null) throw new Problem("conflict", why);
       if (!isDryRun) await changeBackups(ha.node, call, { type: "delete", ids: [backup.id] });
-      return backupWriter(archive)(backup);
+      return backupSerializer(archive)(backup);
     },
     "PUT /v1/backups/:backup/keep": async ({ backup: wanted, body: { keep: isKept } }, call) => {
       const own = await requireArchive(ha, call);
@@ -85,7 +85,7 @@ export function backupRoutes(ha: Ha): Route[] {
         own;
       const backup = requireBackup(archive, wanted);
       await propose(ha.node, call, { type: "keep", id: backup.id, isKept });
-      return { ...backupWriter(archive)(backup), is_kept: isKept };
+      return { ...backupSerializer(archive)(backup), is_kept: isKept };
     },
     "POST /v1/backup-key": (_input, call) =>
       changeKeys(ha, call, { type: "keys", keys: [generateBackupKey()], replaces: true, atMs: Date.now() }),
@@ -143,7 +143,7 @@ function backupKeyToJson({ machine }: LocalNode): BackupKeyJson | null {
     ? {
       id: key.id,
       encrypts: isEncrypting(state, archivingMembers(machine.get(CLUSTER))),
-      is_kept: areKeysKept(state),
+      is_kept: areKeysConfirmed(state),
     }
     : null;
 }
@@ -153,8 +153,8 @@ export function backupJobToJson({ id, task, state, member, text }: BackupJob): B
 }
 
 /** Returns the function that converts this archive's backups. */
-function backupWriter(archive: WalArchive): (backup: BaseBackup) => BackupJson {
-  const [current, sound] = [new Set(currentBackups(archive)), new Set(soundBackups(archive))];
+function backupSerializer(archive: WalArchive): (backup: BaseBackup) => BackupJson {
+  const [current, sound] = [new Set(currentBackups(archive)), new Set(intactBackups(archive))];
   const damageOf = ({ id }: BaseBackup): string =>
     defectsOf(archive).find((one) => one.kind === "backup" && one.id === id)?.why ??
       "Its WAL, or a backup that it builds on, is missing or damaged";
@@ -218,10 +218,10 @@ export function backupsToJson(node: LocalNode): BackupsJson {
       major: one.major,
       lsn: formatLsn(one.position.lsn),
       archived_at_ms: one.position.atMs,
-      backups: one.backups.map(backupWriter(one)).map((backup) => ({ ...backup, reaches_present: false })),
+      backups: one.backups.map(backupSerializer(one)).map((backup) => ({ ...backup, reaches_present: false })),
     })),
     key: backupKeyToJson(node),
-    backups: archive?.backups.map(backupWriter(archive)) ?? [],
+    backups: archive?.backups.map(backupSerializer(archive)) ?? [],
     jobs: archive?.jobs.map(backupJobToJson) ?? [],
   };
 }

@@ -26,7 +26,7 @@ import { logAtDebug, logger } from "../../platform/observe/logger.ts";
 import { Question } from "../../platform/question.ts";
 import { ARCHIVE, archivingMembers } from "../member.ts";
 import { BACKUP_SETUP_API, type BackupSettingsChange, type BackupSettingsJson } from "../schemas.ts";
-import { BACKUP_SETUP, currentSetup, formatCredentials, setupOf, wayOf } from "../setup_state.ts";
+import { BACKUP_SETUP, currentSetup, formatCredentials, locationKeyOf, setupOf } from "../setup_state.ts";
 import type { Trial, TrialResult } from "../repository/verification.ts";
 
 /** A target that needs longer for a few small objects is of no use, and an operator waits. */
@@ -43,8 +43,8 @@ const LOG = logger("backup");
 async function answerTrial(node: LocalNode, trial: Trial): Promise<{ found: TrialResult | null; why: string | null }> {
   const timeout = AbortSignal.timeout(CHECK_TIMEOUT_MS);
   try {
-    const { tryTarget } = await import("../repository/verification.ts");
-    return { found: await tryTarget(node, trial, AbortSignal.any([node.signal, timeout])), why: null };
+    const { runTrialStep } = await import("../repository/verification.ts");
+    return { found: await runTrialStep(node, trial, AbortSignal.any([node.signal, timeout])), why: null };
   } catch (error) {
     const silence = `The target has not answered in ${CHECK_TIMEOUT_MS / 1000} s: check its address and the network`;
     return { found: null, why: timeout.aborted ? silence : messageOf(error) };
@@ -180,7 +180,7 @@ export class BackupSettings {
     const movesCredentials = setsCredentials || credentials !== former.credentials ||
       node.state(BACKUP_SETUP).next !== null;
     if (movesCredentials) {
-      const way = wayOf(change.next.cluster.shared ?? {});
+      const way = locationKeyOf(change.next.cluster.shared ?? {});
       const prepare = { type: "prepare", way, credentials, former: former.credentials } as const;
       await node.internal.proposeStep(BACKUP_SETUP, prepare, call.deadline);
     }

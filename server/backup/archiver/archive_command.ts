@@ -19,9 +19,9 @@ import { type CommandProgress, headOfHistory } from "../../../pg/backup/archive/
 import { historyFileName, segmentOf, segmentOfName } from "../../../pg/instance/mod.ts";
 import { logger } from "../../platform/observe/logger.ts";
 import { type WalBacklog, walFileOf, wholeSegmentOf } from "./backlog.ts";
-import type { BackupMember, ServingCopy } from "../member.ts";
+import type { BackupMember, ServingInstance } from "../member.ts";
 
-const MAX_OFFERED = 16;
+const MAX_QUEUED = 16;
 const RETRY_MS = { refused: 60_000, missing: 5000 };
 /** A file is given up when the command has refused it this often, each time after it had taken another. */
 const MAX_REFUSALS = 3;
@@ -41,7 +41,7 @@ interface ArchiverStats {
 }
 
 /** A file that a former primary may not have archived. */
-interface OwedFile {
+interface InheritedFile {
   readonly name: string;
   /** Null for a history file. */
   readonly segment: number | null;
@@ -55,13 +55,13 @@ interface OwedFile {
 }
 
 /** A former primary may have archived WAL beyond the fork. That does not count for the timelines after it. */
-function cutAtFork({ history, segmentBytes }: ServingCopy, progress: CommandProgress): CommandProgress {
+function cutAtFork({ history, segmentBytes }: ServingInstance, progress: CommandProgress): CommandProgress {
   const fork = history.find(({ timeline }) => timeline > progress.timeline);
   const lsn = Math.min(progress.lsn, fork?.beginLsn ?? Infinity);
   return { ...progress, lsn: lsn - lsn % segmentBytes };
 }
 
-function owedFiles(copy: ServingCopy, progress: CommandProgress): OwedFile[] {
+function inheritedFiles(copy: ServingInstance, progress: CommandProgress): InheritedFile[] {
   const { history, segmentBytes } = copy;
   const { timeline, beginLsn } = headOfHistory(history);
   const fromLsn = cutAtFork(copy, progress).lsn;
@@ -76,7 +76,7 @@ function owedFiles(copy: ServingCopy, progress: CommandProgress): OwedFile[] {
 }
 
 /** How far the command has come, if it still lacks the named files. */
-function progressOf(copy: ServingCopy, names: readonly string[], flushedLsn: Lsn): CommandProgress {
+function progressOf(copy: ServingInstance, names: readonly string[], flushedLsn: Lsn): CommandProgress {
   const { systemId, segmentBytes, history } = copy;
   const least = (pattern: RegExp, valueOf: (name: string) => number, most: number): number =>
     names.filter((name) => pattern.test(name)).reduce((min, name) => Math.min(min, valueOf(name)), most);
@@ -105,14 +105,14 @@ export class ArchiveCommand {
   #isOn = false;
   /** Whether the cluster knew how far the former primaries had come. */
   #isResumed = false;
-  #owed = new Map<string, OwedFile>();
+  #owed = new Map<string, InheritedFile>();
 
   constructor(
     private readonly member: BackupMember,
     private readonly backlog: Pick<WalBacklog, "read" | "limitBytes">,
   ) {}
 
-  async run(copy: ServingCopy): Promise<void> {
+  async run(copy: ServingInstance): Promise<void> {
     const { member } = this;
     const { epoch } = copy;
     if (this.#epoch !== epoch) await this.#begin(copy);
@@ -120,7 +120,7 @@ export class ArchiveCommand {
     if (this.#isOn) {
       // In this order, each finished segment has its mark.
       const flushedLsn = await member.walEnd(copy);
-      const ready = await this.#handOn(copy);
+      const ready = await this.#queueFiles(copy);
       progress = progressOf(copy, [...ready, ...this.#owed.keys()], flushedLsn);
     }
     if (JSON.stringify(progress) !== JSON.stringify(member.state().command)) {
@@ -128,13 +128,13 @@ export class ArchiveCommand {
     }
   }
 
-  async #begin(copy: ServingCopy): Promise<void> {
+  async #begin(copy: ServingInstance): Promise<void> {
     const [row] = await this.member.local.instance.query<{ mode: string }>(
       "select pg_catalog.current_setting('archive_mode') as mode",
     );
     const { command } = this.member.state();
     const isResumed = command?.systemId === copy.systemId;
-    const owed = isResumed ? owedFiles(copy, command) : [];
+    const owed = isResumed ? inheritedFiles(copy, command) : [];
     this.#owed = new Map(owed.map((file) => [file.name, file]));
     this.#isResumed = isResumed;
     this.#isOn = row?.mode === "on";
@@ -142,7 +142,7 @@ export class ArchiveCommand {
   }
 
   /** Returns the files that PostgreSQL's archiver has yet to take, apart from the owed ones. */
-  async #handOn(copy: ServingCopy): Promise<string[]> {
+  async #queueFiles(copy: ServingInstance): Promise<string[]> {
     const ready = (await listNames(this.#statusPath(""))).flatMap((name) => /^(.*)\.ready$/.exec(name)?.[1] ?? []);
     const others = ready.filter((name) => !this.#owed.has(name));
     // No recovery lacks a marked file of a former timeline that is not owed, and a command that refuses one would never
@@ -158,15 +158,15 @@ export class ArchiveCommand {
       if (/\.(partial|backup)$/.test(name) && name !== stats.lastFailed) continue;
       await this.#markDone(name);
     }
-    await this.#settleOffers(copy, new Set(ready), stats);
-    await this.#offerDue(copy, stats);
+    await this.#collectResults(copy, new Set(ready), stats);
+    await this.#queueDue(copy, stats);
     // The archiver sleeps for a minute unless it is woken.
     if (stats.pid !== null) sendSignal(stats.pid, "SIGUSR1");
     return others.filter((name) => !isStray(name));
   }
 
   /** Finds out what the archiver has done with the owed files. */
-  async #settleOffers(copy: ServingCopy, ready: ReadonlySet<string>, stats: ArchiverStats): Promise<void> {
+  async #collectResults(copy: ServingInstance, ready: ReadonlySet<string>, stats: ArchiverStats): Promise<void> {
     for (const [name, file] of this.#owed) {
       if (ready.has(name)) {
         file.offeredAt ??= stats.failed;
@@ -180,7 +180,7 @@ export class ArchiveCommand {
   }
 
   /** The former primary may have archived a file just before it went, and some commands refuse one that they have. */
-  async #withdraw(copy: ServingCopy, file: OwedFile, { archived }: ArchiverStats): Promise<void> {
+  async #withdraw(copy: ServingInstance, file: InheritedFile, { archived }: ArchiverStats): Promise<void> {
     const { clock } = this.member.node;
     // An old segment keeps its .ready file. Else a checkpoint may recycle it, and the backlog drop its copy before the retry.
     const safeLsn = await this.member.walEnd(copy) - this.backlog.limitBytes / 2;
@@ -195,10 +195,10 @@ export class ArchiveCommand {
     LOG.warning("archive_command refuses a file of the former primary", { file: file.name });
   }
 
-  async #offerDue(copy: ServingCopy, stats: ArchiverStats): Promise<void> {
+  async #queueDue(copy: ServingInstance, stats: ArchiverStats): Promise<void> {
     const { clock } = this.member.node;
     const waiting = [...this.#owed.values()].filter(({ offeredAt }) => offeredAt === null);
-    const room = Math.max(0, MAX_OFFERED - (this.#owed.size - waiting.length));
+    const room = Math.max(0, MAX_QUEUED - (this.#owed.size - waiting.length));
     const due = waiting.filter(({ dueMs, refusedAt }) => dueMs <= clock.nowMs() || stats.archived > refusedAt)
       .sort((a, b) => a.dueMs - b.dueMs);
     for (const file of due.slice(0, room)) {
@@ -218,7 +218,7 @@ export class ArchiveCommand {
   }
 
   /** Marks a file as ready. Returns false if no member has it. */
-  async #offer(copy: ServingCopy, { name, segment }: OwedFile): Promise<boolean> {
+  async #offer(copy: ServingInstance, { name, segment }: InheritedFile): Promise<boolean> {
     const path = this.member.walPath(name);
     const status = this.#statusPath(name);
     // Without this mark, no checkpoint removes the file.

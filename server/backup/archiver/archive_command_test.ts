@@ -8,12 +8,12 @@ import { idleNode } from "../../../tests/kits/server/node_kit.ts";
 import type { LocalPostgres } from "../../ha/postgres/local_postgres.ts";
 import { ArchiveCommand } from "./archive_command.ts";
 import { type WalBacklog, walFileOf } from "./backlog.ts";
-import { BackupMember, type ServingCopy } from "../member.ts";
+import { BackupMember, type ServingInstance } from "../member.ts";
 
 const SEGMENT = 16 * 1024 ** 2;
 const HEAD = 42;
 /** Timeline 4 is a filler. */
-const COPY: ServingCopy = {
+const COPY: ServingInstance = {
   role: "primary",
   epoch: 3,
   systemId: "7",

@@ -27,11 +27,11 @@ import { segmentOf } from "../../../pg/instance/mod.ts";
 import { readWalEnd } from "../../members/site_recovery.ts";
 import { logAtDebug, logger } from "../../platform/observe/logger.ts";
 import { moveSlot, type WalBacklog, walFileOf, wholeSegmentOf } from "./backlog.ts";
-import { archivingMembers, type BackupMember, generateBackupKey, type ServingCopy } from "../member.ts";
-import type { TargetCheck } from "../repository/verification.ts";
+import { archivingMembers, type BackupMember, generateBackupKey, type ServingInstance } from "../member.ts";
+import type { RepositoryMonitor } from "../repository/verification.ts";
 
 /** How long a segment that no member gives is waited for. All later WAL waits with it. */
-const MISSING_WAIT_MS = { someAway: 300_000, allServing: 20_000 };
+const MISSING_WAIT_MS = { someDown: 300_000, allServing: 20_000 };
 /** Several segments are in memory at a time. */
 const MAX_SEGMENT_BYTES = 64 * 1024 ** 2;
 /** More WAL in one round is not searched for anything but probes. */
@@ -41,7 +41,7 @@ const TICK_SLACK_MS = 500;
 const LOG = logger("backup");
 
 /** Adds the time of each timeline's grant, by which a restore finds the timeline of a past second. */
-function timedHistory({ ha }: BackupMember, { history }: ServingCopy): WalHistory {
+function timedHistory({ ha }: BackupMember, { history }: ServingInstance): WalHistory {
   const state = ha.state();
   return history.map((one) => {
     const record = state.history.find(({ epoch }) => grantOf(state, epoch)?.timeline === one.timeline);
@@ -51,7 +51,7 @@ function timedHistory({ ha }: BackupMember, { history }: ServingCopy): WalHistor
 
 async function beginArchive(
   member: BackupMember,
-  copy: ServingCopy,
+  copy: ServingInstance,
   { target, marker }: Pick<WalArchive, "target" | "marker">,
 ): Promise<void> {
   const { epoch, systemId, segmentBytes } = copy;
@@ -98,7 +98,7 @@ async function declareGap(
 }
 
 /** PostgreSQL may keep more WAL than the backlog does. What is still there is not given up. */
-async function firstPresentLsn(member: BackupMember, copy: ServingCopy, fromLsn: Lsn, limitLsn: Lsn): Promise<Lsn> {
+async function firstPresentLsn(member: BackupMember, copy: ServingInstance, fromLsn: Lsn, limitLsn: Lsn): Promise<Lsn> {
   for (let lsn = fromLsn; lsn < limitLsn;) {
     const range = wholeSegmentOf(copy, Math.floor(lsn / copy.segmentBytes));
     if (await pathExists(member.walPath(walFileOf(copy, range)))) return lsn;
@@ -108,7 +108,11 @@ async function firstPresentLsn(member: BackupMember, copy: ServingCopy, fromLsn:
 }
 
 /** Begins, ends and resumes the archive, and bounds its backlog. This needs no answer from the target. */
-export async function manageArchive(member: BackupMember, copy: ServingCopy, maxBacklogBytes: number): Promise<void> {
+export async function manageArchive(
+  member: BackupMember,
+  copy: ServingInstance,
+  maxBacklogBytes: number,
+): Promise<void> {
   const { epoch, segmentBytes } = copy;
   const { archive, targets } = member.state();
   const members = archivingMembers(member.ha.state());
@@ -116,7 +120,7 @@ export async function manageArchive(member: BackupMember, copy: ServingCopy, max
     // Only a major upgrade and its rollback change a cluster's system identifier.
     return await member.propose({ type: "end", epoch, isFollowed: archive.systemId !== copy.systemId });
   }
-  const own = member.readyTarget();
+  const own = member.readyRepository();
   if (own && own.marker !== archive?.marker) return await beginArchive(member, copy, own);
   if (!archive) return;
   if (archive.closedBy !== null) return await beginArchive(member, copy, archive);
@@ -137,7 +141,7 @@ export async function manageArchive(member: BackupMember, copy: ServingCopy, max
 }
 
 /** Returns null if the data directory is no longer that of the epoch's primary. */
-async function readFinalLsn(member: BackupMember, copy: ServingCopy): Promise<Lsn | null> {
+async function readFinalLsn(member: BackupMember, copy: ServingInstance): Promise<Lsn | null> {
   if (member.local.instance.processes.isOccupied()) return member.roleIn(copy.epoch) && await member.walEnd(copy);
   const end = await readWalEnd(member.node.config);
   return end?.epoch === copy.epoch ? end.lsn : null;
@@ -146,7 +150,7 @@ async function readFinalLsn(member: BackupMember, copy: ServingCopy): Promise<Ls
 /** What the primary remembers while it writes to one archive in one epoch. */
 interface Tenure {
   readonly id: string;
-  readonly copy: ServingCopy;
+  readonly copy: ServingInstance;
   readonly writer: WalWriter;
   /** When the last upload of all flushed WAL began, by the monotonic clock. */
   flushedAtMs: number;
@@ -164,12 +168,12 @@ export class Archiver {
 
   constructor(
     private readonly member: BackupMember,
-    private readonly targets: TargetCheck,
+    private readonly targets: RepositoryMonitor,
     private readonly backlog: WalBacklog,
     private readonly ownership: Ownership,
   ) {}
 
-  async run(copy: ServingCopy): Promise<void> {
+  async run(copy: ServingInstance): Promise<void> {
     const { member } = this;
     const { archive } = member.state();
     if (archive?.epoch !== copy.epoch) return;
@@ -294,11 +298,11 @@ export class Archiver {
     if (!archivingMembers(member.ha.state()).every((id) => member.roleIn(archive.epoch, id))) {
       missing.allAskedMs = nowMs;
     }
-    const { someAway, allServing } = MISSING_WAIT_MS;
-    if (nowMs - missing.sinceMs >= someAway || nowMs - missing.allAskedMs >= allServing) {
+    const { someDown, allServing } = MISSING_WAIT_MS;
+    if (nowMs - missing.sinceMs >= someDown || nowMs - missing.allAskedMs >= allServing) {
       return await declareGap(member, archive, toLsn, "no member that could be reached had that WAL");
     }
-    const minutes = someAway / 60_000;
+    const minutes = someDown / 60_000;
     throw new Error(
       `No member gives the WAL after ${formatLsn(archive.position.lsn)}: ` +
         `start any that is down within ${minutes} minutes`,

@@ -9,25 +9,25 @@ import {
   type WalArchive,
   type WalHistory,
 } from "../../../pg/backup/archive/mod.ts";
-import { removeTemporaryCopy, segmentFileName } from "../../../pg/backup/postgres/mod.ts";
+import { removeTemporaryInstance, segmentFileName } from "../../../pg/backup/postgres/mod.ts";
 import { branchesOf, type ClusterState, continuesTimeline, grantOf } from "../../../pg/cluster/mod.ts";
 import { segmentOf, type WalFile } from "../../../pg/instance/mod.ts";
 import { logger } from "../../platform/observe/logger.ts";
 import { Archiver, manageArchive } from "./archiver.ts";
 import type { WalBacklog } from "./backlog.ts";
 import { ClusterRecorder } from "../repository/cluster_records.ts";
-import { runOwnJob } from "./jobs.ts";
-import { archiveOfDatabase, type BackupMember, keepKeys, type Step } from "../member.ts";
+import { runAssignedJob } from "./jobs.ts";
+import { archiveOfDatabase, type BackupMember, type Step, storeKeys } from "../member.ts";
 import type { KeySnapshot } from "../repository/saved_keys.ts";
 import { Scheduler } from "./scheduler.ts";
 import { temporaryDestinationOf } from "../scratch_directories.ts";
-import { TargetCheck } from "../repository/verification.ts";
+import { RepositoryMonitor } from "../repository/verification.ts";
 
 const LOG = logger("backup");
 /** How many segments one call reads, all at once. */
 const MAX_SEGMENTS = 4;
 
-function createOwnership(member: BackupMember, targets: TargetCheck): Ownership {
+function createOwnership(member: BackupMember, targets: RepositoryMonitor): Ownership {
   return new Ownership({
     nowMs: () => member.node.clock.nowMs(),
     randomNonce: () => crypto.randomUUID(),
@@ -55,13 +55,13 @@ export class Archiving {
   readonly steps: Readonly<Record<string, Step>>;
   readonly archiver: Archiver;
   readonly #member: BackupMember;
-  readonly #targets: TargetCheck;
+  readonly #targets: RepositoryMonitor;
   /** Listing an archive is slow, so a listing is used for as long as it has what is asked for. */
   #listed: { readonly epoch: number; readonly wal: ArchivedWal } | null = null;
 
   constructor(member: BackupMember, backlog: WalBacklog, exportKeys: () => KeySnapshot) {
     const { local, node: { config } } = this.#member = member;
-    const targets = this.#targets = new TargetCheck(member);
+    const targets = this.#targets = new RepositoryMonitor(member);
     const ownership = createOwnership(member, targets);
     const archiver = this.archiver = new Archiver(member, targets, backlog, ownership);
     const scheduler = new Scheduler(member, targets, backlog, ownership);
@@ -71,7 +71,7 @@ export class Archiving {
     this.steps = {
       async keys(): Promise<void> {
         const { keys } = member.state();
-        if (keys !== keptKeys) await keepKeys(config.node.dataDir, keys);
+        if (keys !== keptKeys) await storeKeys(config.node.dataDir, keys);
         keptKeys = keys;
       },
       target: () => targets.run(),
@@ -83,17 +83,17 @@ export class Archiving {
       upload: member.step("primary", (copy) => archiver.run(copy)),
       cluster: member.step("primary", (copy) => recorder.run(copy)),
       schedule: member.step("primary", (copy) => scheduler.run(copy)),
-      tend: member.step("primary", (copy) => scheduler.tendTarget(copy)),
+      tend: member.step("primary", (copy) => scheduler.maintainRepository(copy)),
       expire: member.step("primary", (copy) => scheduler.expireFormer(copy)),
       async job(): Promise<void> {
         // A scratch directory that can't be used must not keep backups from being made.
         if (!isClean) {
-          await removeTemporaryCopy((await temporaryDestinationOf(config, local, "test")).dataDir).catch((error) =>
+          await removeTemporaryInstance((await temporaryDestinationOf(config, local, "test")).dataDir).catch((error) =>
             LOG.warning("The copy of an earlier test restore could not be removed", { why: messageOf(error) })
           );
         }
         isClean = true;
-        await runOwnJob(member, targets, exportKeys);
+        await runAssignedJob(member, targets, exportKeys);
       },
     };
   }

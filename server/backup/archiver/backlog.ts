@@ -29,7 +29,7 @@ import {
   walSegmentName,
 } from "../../../pg/instance/mod.ts";
 import { BACKLOG_DIRECTORY } from "../../platform/state/data_directory.ts";
-import { archivingMembers, type BackupMember, type ServingCopy } from "../member.ts";
+import { archivingMembers, type BackupMember, type ServingInstance } from "../member.ts";
 
 /** A segment is normally archived sooner, and is never copied. */
 const SAVE_AFTER_MS = 4000;
@@ -39,7 +39,7 @@ const MAX_SAVES_PER_ROUND = 16;
 const FREE_BYTES = { toGrow: 512 * 1024 ** 2, toStay: 256 * 1024 ** 2 };
 const SAVED_NAME = /^\d+-([0-9A-F]{24})$/;
 
-export function wholeSegmentOf({ history, segmentBytes }: ServingCopy, segment: number): WalRange {
+export function wholeSegmentOf({ history, segmentBytes }: ServingInstance, segment: number): WalRange {
   return {
     timeline: timelineOfSegment(history, segment, segmentBytes),
     startLsn: segment * segmentBytes,
@@ -48,17 +48,17 @@ export function wholeSegmentOf({ history, segmentBytes }: ServingCopy, segment: 
 }
 
 /** The name of the file that has a range. */
-export function walFileOf({ segmentBytes }: ServingCopy, { timeline, startLsn }: WalRange): string {
+export function walFileOf({ segmentBytes }: ServingInstance, { timeline, startLsn }: WalRange): string {
   return walSegmentName(timeline, segmentOf(startLsn, segmentBytes), segmentBytes);
 }
 
-function savedNameOf(copy: ServingCopy, range: WalRange): string {
+function savedNameOf(copy: ServingInstance, range: WalRange): string {
   return `${copy.systemId}-${walFileOf(copy, range)}`;
 }
 
 async function readRange(
   path: string,
-  { segmentBytes }: ServingCopy,
+  { segmentBytes }: ServingInstance,
   { startLsn, endLsn }: WalRange,
 ): Promise<Bytes | null> {
   using file = await nullIfMissing(Deno.open(path));
@@ -71,7 +71,7 @@ async function readRange(
 }
 
 /** The finished segments to keep. PostgreSQL itself keeps those that its own `archive_command` waits for. */
-function wantedSegments(member: BackupMember, copy: ServingCopy, endLsn: Lsn, limitBytes: number): number[] {
+function wantedSegments(member: BackupMember, copy: ServingInstance, endLsn: Lsn, limitBytes: number): number[] {
   const { archive, command } = member.state();
   const numberOf = (lsn = Infinity): number => segmentOf(lsn, copy.segmentBytes);
   const commandEnd = copy.role === "primary" ? numberOf(headOfHistory(copy.history).beginLsn) : Infinity;
@@ -106,7 +106,7 @@ export class WalBacklog {
   readonly #member: BackupMember;
   readonly #directory: string;
   /** The copy of the last round, and its unfinished segment. */
-  #last: { readonly copy: ServingCopy; readonly head: number } | null = null;
+  #last: { readonly copy: ServingInstance; readonly head: number } | null = null;
   /** When to save each segment that waits, and whether that has failed before. */
   #waiting = new Map<number, { readonly dueMs: number; readonly isMissing: boolean }>();
   /** False once it is known that nothing is kept. */
@@ -126,7 +126,7 @@ export class WalBacklog {
   }
 
   /** The available space is the free space plus the WAL on that disk (R41), which may include the saved segments. */
-  async #measureSpace({ segmentBytes }: ServingCopy): Promise<void> {
+  async #measureSpace({ segmentBytes }: ServingInstance): Promise<void> {
     const member = this.#member;
     const [saved, wal] = [await nullIfMissing(Deno.stat(this.#directory)), await Deno.stat(member.walPath())];
     const savedBytes = (await listNames(this.#directory)).length * segmentBytes;
@@ -136,12 +136,12 @@ export class WalBacklog {
   }
 
   /** Saves and releases segments, as the cluster's state says. */
-  async keep(copy: ServingCopy): Promise<void> {
+  async keep(copy: ServingInstance): Promise<void> {
     const member = this.#member;
     const { archive, command } = member.state();
     if (!archive && !command) {
       // The primary makes the slot before it begins an archive.
-      if (member.readyTarget()) this.#mayKeep = true;
+      if (member.readyRepository()) this.#mayKeep = true;
       else if (this.#mayKeep) await this.#keepNothing();
       return;
     }
@@ -184,7 +184,7 @@ export class WalBacklog {
   }
 
   /** Reads WAL that a copy has reached, here or from another member; null if nobody gives it. */
-  async read(copy: ServingCopy, range: WalRange): Promise<Bytes | null> {
+  async read(copy: ServingInstance, range: WalRange): Promise<Bytes | null> {
     const { ha, node } = this.#member;
     const here = await this.#readHere(copy, range);
     if (here || range.endLsn % copy.segmentBytes !== 0) return here;
@@ -221,23 +221,23 @@ export class WalBacklog {
   }
 
   /** Reads WAL from this node's disk. The caller knows that the data directory has not been rewound. */
-  async readLocal(copy: ServingCopy, range: WalRange): Promise<Bytes | null> {
+  async readLocal(copy: ServingInstance, range: WalRange): Promise<Bytes | null> {
     return await readRange(this.#member.walPath(walFileOf(copy, range)), copy, range) ??
       await this.#readSaved(copy, range);
   }
 
-  async #readHere(copy: ServingCopy, range: WalRange): Promise<Bytes | null> {
+  async #readHere(copy: ServingInstance, range: WalRange): Promise<Bytes | null> {
     const bytes = await this.readLocal(copy, range);
     // A copy that does not serve may be in the middle of a rewind.
     return this.#member.roleIn(copy.epoch) ? bytes : await this.#readSaved(copy, range);
   }
 
-  #readSaved(copy: ServingCopy, range: WalRange): Promise<Bytes | null> {
+  #readSaved(copy: ServingInstance, range: WalRange): Promise<Bytes | null> {
     return readRange(join(this.#directory, savedNameOf(copy, range)), copy, range);
   }
 
   /** Removes the saved segments that are not wanted, and returns the others. */
-  async #release(copy: ServingCopy, head: number, wanted: ReadonlySet<number>): Promise<Set<number>> {
+  async #release(copy: ServingInstance, head: number, wanted: ReadonlySet<number>): Promise<Set<number>> {
     const kept = new Set<number>();
     for (const name of await listNames(this.#directory)) {
       const segment = segmentOfName(SAVED_NAME.exec(name)?.[1] ?? "", copy.segmentBytes);
@@ -250,7 +250,7 @@ export class WalBacklog {
     return kept;
   }
 
-  async #saveDue(copy: ServingCopy): Promise<void> {
+  async #saveDue(copy: ServingInstance): Promise<void> {
     const { clock, signal } = this.#member.node;
     const due = [...this.#waiting].filter(([, { dueMs }]) => dueMs <= clock.nowMs());
     for (const [segment] of due.slice(0, MAX_SAVES_PER_ROUND)) {
@@ -267,7 +267,7 @@ export class WalBacklog {
     }
   }
 
-  async #save(copy: ServingCopy, segment: number, bytes: Bytes): Promise<void> {
+  async #save(copy: ServingInstance, segment: number, bytes: Bytes): Promise<void> {
     await Deno.mkdir(this.#directory, { recursive: true, mode: 0o700 });
     await writePrivateFile(join(this.#directory, savedNameOf(copy, wholeSegmentOf(copy, segment))), bytes);
     this.#waiting.delete(segment);

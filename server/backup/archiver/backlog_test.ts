@@ -9,12 +9,12 @@ import { idleNode } from "../../../tests/kits/server/node_kit.ts";
 import type { LocalPostgres } from "../../ha/postgres/local_postgres.ts";
 import { BACKLOG_DIRECTORY } from "../../platform/state/data_directory.ts";
 import { WalBacklog } from "./backlog.ts";
-import { BackupMember, type ServingCopy } from "../member.ts";
+import { BackupMember, type ServingInstance } from "../member.ts";
 
 const SEGMENT = 4096;
 /** What a WAL file counts as on the disk, so that changes of the real free space do not affect the result. */
 const HUGE_BYTES = 2 ** 50;
-const COPY: ServingCopy = {
+const COPY: ServingInstance = {
   role: "standby",
   epoch: 2,
   systemId: "7",

@@ -18,7 +18,7 @@ import {
   newestBackup,
   openArchivedWal,
   parentForIncremental,
-  planRandomSecond,
+  planRandomRestore,
   planRestore,
   readArchiveContent,
   removeBackupObjects,
@@ -31,9 +31,9 @@ import {
 import {
   type BackupProgress,
   copyBaseBackup,
-  NoRoom,
+  InsufficientSpace,
   readPlannedManifest,
-  removeTemporaryCopy,
+  removeTemporaryInstance,
   ReplayFailure,
   restoreDatabase,
   type RetryOptions,
@@ -46,8 +46,8 @@ import { logAtDebug, logger } from "../../platform/observe/logger.ts";
 import type { BackupMember } from "../member.ts";
 import { type KeySnapshot, saveKeySnapshot } from "../repository/saved_keys.ts";
 import { requireScratchDirectory, temporaryDestinationOf } from "../scratch_directories.ts";
-import type { BackupTarget } from "../repository/repository.ts";
-import type { TargetCheck } from "../repository/verification.ts";
+import type { BackupRepository } from "../repository/repository.ts";
+import type { RepositoryMonitor } from "../repository/verification.ts";
 
 const POLL_MS = 20;
 const PROGRESS_INTERVAL_MS = 1000;
@@ -62,7 +62,7 @@ interface Work {
   readonly member: BackupMember;
   readonly job: BackupJob;
   readonly archive: WalArchive;
-  readonly target: BackupTarget;
+  readonly target: BackupRepository;
   readonly exportKeys: () => KeySnapshot;
   readonly signal: AbortSignal;
   readonly onProgress: BackupProgress;
@@ -106,7 +106,7 @@ async function refuseDamagedDatabase(
   if (damage !== null) throw new Error(`${damage}: make the backup again`);
 }
 
-async function makeBackup(work: Work, { name, isKept }: Exclude<BackupTask, { kind: "test" }>): Promise<Outcome> {
+async function takeBackup(work: Work, { name, isKept }: Exclude<BackupTask, { kind: "test" }>): Promise<Outcome> {
   const { member, job, archive, target, signal, onProgress } = work;
   const { dataDir, superuser } = member.node.config.postgresql;
   const { maxRate } = member.settings;
@@ -192,7 +192,7 @@ async function planTest({ member, archive, target }: Work, task: BackupTask & { 
   const wanted = task.backup === null ? newestBackup(now) : findBackup(now.backups, task.backup);
   const plan = content &&
     (task.isScheduled
-      ? planRandomSecond(content, now, Math.random())
+      ? planRandomRestore(content, now, Math.random())
       : await planRestore(content, task.backup === null ? { kind: "latest" } : { kind: "name", name: task.backup }));
   if (!plan || !task.isScheduled && plan.backup.id !== wanted?.id) {
     throw new ArchiveDamage(
@@ -231,13 +231,13 @@ async function restoreAsTest({ member, signal, onProgress }: Work, plan: Restore
     const to = plan.stop.kind === "time" ? new Date(plan.stop.atMs).toISOString() : formatLsn(lsn);
     return `Backup ${plan.backup.id} was restored to ${to}, and ${pages}`;
   } finally {
-    await removeTemporaryCopy(destination.dataDir);
+    await removeTemporaryInstance(destination.dataDir);
   }
 }
 
 async function testRestore(work: Work, task: BackupTask & { kind: "test" }): Promise<Outcome> {
-  const isOfAll = task.backup === null;
-  const [defect] = isOfAll ? await readEveryObject(work) : [];
+  const isFullTest = task.backup === null;
+  const [defect] = isFullTest ? await readEveryObject(work) : [];
   // The schedule goes on with what is left, since the defect is a finding by now.
   if (defect && !task.isScheduled) throw new Error(defect.why);
   let restored: string[] = [];
@@ -250,7 +250,7 @@ async function testRestore(work: Work, task: BackupTask & { kind: "test" }): Pro
     return await restoreAsTest(work, plan).then(
       (text) => ({ text, result: { kind: "test", passed, isRestored: true } }),
       (error) => {
-        if (!(error instanceof NoRoom) || !isOfAll) throw error;
+        if (!(error instanceof InsufficientSpace) || !isFullTest) throw error;
         const text = `Every object was read and checked, but no backup was restored. ${error.message}`;
         return { text, result: { kind: "test", passed, isRestored: false } };
       },
@@ -278,7 +278,7 @@ async function supervise(given: Omit<Work, "signal" | "onProgress">): Promise<Ou
     onProgress: (now) => text = now,
   };
   const work: Work = { ...given, ...retry, target: given.target.retrying(retry) };
-  const running = task.kind === "test" ? testRestore(work, task) : makeBackup(work, task);
+  const running = task.kind === "test" ? testRestore(work, task) : takeBackup(work, task);
   const settled = endOf(running);
   while (!await withTimeout(settled, { clock: member.node.clock, timeoutMs: PROGRESS_INTERVAL_MS })) {
     const why = whyAborted(member, given.job);
@@ -295,9 +295,9 @@ async function supervise(given: Omit<Work, "signal" | "onProgress">): Promise<Ou
 }
 
 /** Runs the job that this member was given, if there is one. */
-export async function runOwnJob(
+export async function runAssignedJob(
   member: BackupMember,
-  targets: TargetCheck,
+  targets: RepositoryMonitor,
   exportKeys: () => KeySnapshot,
 ): Promise<void> {
   const { archive } = member.state();

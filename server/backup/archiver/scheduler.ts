@@ -24,9 +24,9 @@ import { activeUpgrade } from "../../../pg/cluster/mod.ts";
 import { logger } from "../../platform/observe/logger.ts";
 import type { WalBacklog } from "./backlog.ts";
 import { listArchives } from "../repository/find_plan.ts";
-import { archivingMembers, type BackupMember, type ServingCopy } from "../member.ts";
-import type { BackupTarget } from "../repository/repository.ts";
-import type { TargetCheck } from "../repository/verification.ts";
+import { archivingMembers, type BackupMember, type ServingInstance } from "../member.ts";
+import type { BackupRepository } from "../repository/repository.ts";
+import type { RepositoryMonitor } from "../repository/verification.ts";
 
 /** A job fails when its member has been away for this long. */
 const MEMBER_WAIT_MS = 15_000;
@@ -60,13 +60,13 @@ export class Scheduler {
 
   constructor(
     private readonly member: BackupMember,
-    private readonly targets: TargetCheck,
+    private readonly targets: RepositoryMonitor,
     private readonly backlog: WalBacklog,
     private readonly ownership: Ownership,
   ) {}
 
   /** Starts, assigns and watches jobs, and lets backups expire. */
-  async run(copy: ServingCopy): Promise<void> {
+  async run(copy: ServingInstance): Promise<void> {
     const { member } = this;
     const { ha, node: { clock } } = member;
     const { archive } = member.state();
@@ -96,7 +96,7 @@ export class Scheduler {
   }
 
   /** Removes the objects which the state no longer needs, and audits the rest. One loop does both, so they never race. */
-  async tendTarget(copy: ServingCopy): Promise<void> {
+  async maintainRepository(copy: ServingInstance): Promise<void> {
     const { archive } = this.member.state();
     if (archive?.epoch !== copy.epoch) return;
     const job = activeBackupJob(archive);
@@ -112,7 +112,7 @@ export class Scheduler {
   }
 
   /** Lets the archive from before a major upgrade expire. That may take long, so it has a loop of its own. */
-  async expireFormer({ epoch }: ServingCopy): Promise<void> {
+  async expireFormer({ epoch }: ServingInstance): Promise<void> {
     const { member } = this;
     const { archive, former } = member.state();
     const policy = this.#policy();
@@ -137,7 +137,7 @@ export class Scheduler {
     return commonBackupPolicy(this.member.state(), archivingMembers(this.member.ha.state()));
   }
 
-  async #cleanUp(target: BackupTarget, archive: WalArchive): Promise<void> {
+  async #cleanUp(target: BackupRepository, archive: WalArchive): Promise<void> {
     const store = target.archive(archive.id);
     for (const id of archive.garbage) {
       await this.ownership.requireForDeletion(archive);
@@ -156,7 +156,7 @@ export class Scheduler {
     else await this.member.propose({ type: "claims_expired", epoch: archive.epoch, archive: archive.id, number });
   }
 
-  async #auditIfDue(target: BackupTarget, copy: ServingCopy): Promise<void> {
+  async #auditIfDue(target: BackupRepository, copy: ServingInstance): Promise<void> {
     const { member } = this;
     const { epoch } = copy;
     const { archive } = member.state();

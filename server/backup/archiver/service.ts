@@ -50,7 +50,7 @@ export class BackupService {
       backlog: member.step("any", (copy) => backlog.keep(copy)),
       archive_command: member.step("primary", (copy) => archiveCommand.run(copy)),
       load: async () => {
-        if (this.#hasHadTarget()) await this.#load();
+        if (this.#hasHadRepository()) await this.#load();
       },
     });
     // This runs alongside the switchover of a stopping primary, and does not delay it.
@@ -61,7 +61,7 @@ export class BackupService {
   /** What the agent takes from the archive. */
   readonly ports: Pick<AgentPorts, "readArchivedWal" | "saveUnarchivedWal" | "archiveFinalWal"> = {
     archiveFinalWal: () => this.#flush(),
-    readArchivedWal: async (...args) => this.#hasHadTarget() ? (await this.#load()).readArchivedWal(...args) : [],
+    readArchivedWal: async (...args) => this.#hasHadRepository() ? (await this.#load()).readArchivedWal(...args) : [],
     saveUnarchivedWal: () =>
       this.#backlog.saveBeforeClone().catch((error) =>
         LOG.warning("Unarchived WAL could not be saved before the clone", { why: messageOf(error) })
@@ -84,7 +84,7 @@ export class BackupService {
     if (why !== null) LOG.warning("The last WAL was not archived", { why });
   }
 
-  #hasHadTarget(): boolean {
+  #hasHadRepository(): boolean {
     const { node, settings } = this.#member;
     const { keys, targets } = this.#member.state();
     return settings.target !== null || keys.length > 0 || node.id in targets;

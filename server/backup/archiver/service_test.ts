@@ -27,8 +27,8 @@ Deno.test("the backup service has timers only while there is something to archiv
   const stateOf = node.state.bind(node);
   Object.assign(node, { state: (part: StatePart) => part === ARCHIVE ? state : stateOf(part) });
   const copy = { role: "standby", epoch: 1 };
-  const { servingCopy } = BackupMember.prototype;
-  Object.assign(BackupMember.prototype, { servingCopy: () => Promise.resolve(copy) });
+  const { servingInstance } = BackupMember.prototype;
+  Object.assign(BackupMember.prototype, { servingInstance: () => Promise.resolve(copy) });
   const instance = { data: { socketDir: root } };
   const service = new BackupService(
     ha,
@@ -48,7 +48,7 @@ Deno.test("the backup service has timers only while there is something to archiv
     await timersAfter({ systemId: "7", timeline: 1, lsn: 0 }, LOOPS);
   } finally {
     await service[Symbol.asyncDispose]();
-    Object.assign(BackupMember.prototype, { servingCopy });
+    Object.assign(BackupMember.prototype, { servingInstance });
     await Deno.remove(root, { recursive: true });
   }
 });

@@ -1,6 +1,6 @@
 import * as v from "valibot";
 import { type Clock, withTimeout } from "../../../base/mod.ts";
-import { TargetAway } from "../../../pg/backup/archive/mod.ts";
+import { RepositoryUnavailable } from "../../../pg/backup/archive/mod.ts";
 import { importAwsModule } from "../../platform/os/aws_module.ts";
 import type { fetchRoleKeys, RoleKeys, RoleSource } from "./aws_library.ts";
 
@@ -77,6 +77,8 @@ export class AwsRole {
     } finally {
       this.#askedAtMs = clock.nowMs();
     }
-    throw new TargetAway(`There are no credentials for S3, and the ${source} gives none (${why}): ${ADVICE[source]}`);
+    throw new RepositoryUnavailable(
+      `There are no credentials for S3, and the ${source} gives none (${why}): ${ADVICE[source]}`,
+    );
   }
 }

@@ -19,8 +19,8 @@ import {
 } from "../../../pg/backup/archive/mod.ts";
 import type { ConfigVersion } from "../../../pg/cluster/mod.ts";
 import { type NamedToken, TOKENS } from "../../platform/tokens.ts";
-import { archivingMembers, type BackupMember, type ServingCopy } from "../member.ts";
-import type { TargetCheck } from "./verification.ts";
+import { archivingMembers, type BackupMember, type ServingInstance } from "../member.ts";
+import type { RepositoryMonitor } from "./verification.ts";
 
 const FOLDER = "cluster";
 const COPIES = ["a", "b"];
@@ -75,7 +75,7 @@ function readRecord(store: ObjectStore, { keys }: ListedRecord): Promise<Cluster
   return readAnyCopy(keys, (key) => readJsonObject<ClusterRecord>(store, key));
 }
 
-async function readIfSound(store: ObjectStore, listed: ListedRecord | undefined): Promise<ClusterRecord | null> {
+async function readIfIntact(store: ObjectStore, listed: ListedRecord | undefined): Promise<ClusterRecord | null> {
   return listed ? await readRecord(store, listed).catch(nullIfDamaged) : null;
 }
 
@@ -122,7 +122,7 @@ export async function updateClusterRecords(
   { neededFromMs, nowMs }: { readonly neededFromMs: number; readonly nowMs: number },
 ): Promise<void> {
   const listed = await listRecords(store);
-  const last = await readIfSound(store, listed.at(-1));
+  const last = await readIfIntact(store, listed.at(-1));
   const state = await readState();
   const isNeeded = (at: number, all: readonly { atMs: number }[]): boolean =>
     (all[at + 1]?.atMs ?? Infinity) > neededFromMs;
@@ -144,7 +144,7 @@ export async function updateClusterRecords(
       continue;
     }
     for (const key of keysOf(one).filter((key) => !one.keys.includes(key))) {
-      const record = await readIfSound(store, one);
+      const record = await readIfIntact(store, one);
       if (record) await createJsonObject(store, key, record);
     }
   }
@@ -153,7 +153,7 @@ export async function updateClusterRecords(
 /** Reads what was in force at a time. */
 export async function readClusterPast(store: ObjectStore, atMs: number): Promise<ClusterPast> {
   const listed = await listRecords(store);
-  const newest = await readIfSound(store, listed.at(-1));
+  const newest = await readIfIntact(store, listed.at(-1));
   const at = listed.findLastIndex((one) => one.atMs <= atMs);
   const [chosen, next] = [listed[at], listed[at + 1]];
   if (!chosen) return { record: null, newest, doubts: ["The archive lacks the cluster's record of that time"] };
@@ -176,11 +176,11 @@ export class ClusterRecorder {
 
   constructor(
     private readonly member: BackupMember,
-    private readonly targets: TargetCheck,
+    private readonly targets: RepositoryMonitor,
     private readonly ownership: Ownership,
   ) {}
 
-  async run({ epoch }: ServingCopy): Promise<void> {
+  async run({ epoch }: ServingInstance): Promise<void> {
     const { ha, node } = this.member;
     const { archive, keys } = this.member.state();
     if (archive?.epoch !== epoch) return;

@@ -16,7 +16,7 @@ import {
   withTimeout,
   writeNewFile,
 } from "../../../base/mod.ts";
-import { ArchiveDamage, type Bytes, type ObjectStore, TargetAway } from "../../../pg/backup/archive/mod.ts";
+import { ArchiveDamage, type Bytes, type ObjectStore, RepositoryUnavailable } from "../../../pg/backup/archive/mod.ts";
 import { logAtDebug } from "../../platform/observe/logger.ts";
 import { isOldDraft, MAX_NAMES, maxBytesOf, oversizedObject } from "./object_names.ts";
 
@@ -65,9 +65,9 @@ async function requireNeighbor(folder: string, path: string, neighbors: Neighbor
 }
 
 /** Never makes the target itself: a missing one may be a file system that is not mounted. */
-async function makeFolder(root: string, folder: string, neighbors: Neighbors): Promise<void> {
+async function ensureFolder(root: string, folder: string, neighbors: Neighbors): Promise<void> {
   if (folder === "." || await nullIfMissing(Deno.stat(join(root, folder)))) return;
-  await makeFolder(root, dirname(folder), neighbors);
+  await ensureFolder(root, dirname(folder), neighbors);
   await inFolder(root, dirname(folder), async (parent) => {
     await requireNeighbor(parent, folder, neighbors);
     await Deno.mkdir(parent + basename(folder), { mode: 0o700 }).catch((error) => {
@@ -83,8 +83,8 @@ async function createFile(
   bytes: Uint8Array,
   neighbors: Neighbors,
 ): Promise<"created" | "exists"> {
-  await makeFolder(root, DRAFTS, neighbors);
-  await makeFolder(root, dirname(key), neighbors);
+  await ensureFolder(root, DRAFTS, neighbors);
+  await ensureFolder(root, dirname(key), neighbors);
   return await inFolder(root, DRAFTS, (drafts) =>
     inFolder(root, dirname(key), async (folder) => {
       await requireNeighbor(folder, key, neighbors);
@@ -169,13 +169,13 @@ export function createDirectoryStore(root: string, signal: AbortSignal, neighbor
         overdue += 1;
         endOf(work).then(() => overdue -= 1);
       }
-      throw new TargetAway("it does not answer");
+      throw new RepositoryUnavailable("it does not answer");
     } catch (error) {
       signal.throwIfAborted();
       if (error instanceof ArchiveDamage) throw error;
       // The rest names a draft, and would make each failure look new.
       const [why] = messageOf(error).split(" (os error");
-      throw new (error instanceof TargetAway || AWAY.test(messageOf(error)) ? TargetAway : Error)(
+      throw new (error instanceof RepositoryUnavailable || AWAY.test(messageOf(error)) ? RepositoryUnavailable : Error)(
         `The directory ${root} can't be used (${why}): ${adviceFor(error, root)}`,
         { cause: error },
       );

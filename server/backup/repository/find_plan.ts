@@ -27,7 +27,13 @@ import {
   whyShort,
 } from "../../../pg/backup/archive/mod.ts";
 import type { Waivers } from "./envelope.ts";
-import { type BackupTarget, openForRestore, readEnding, requireKnownFormat, type TargetAccess } from "./repository.ts";
+import {
+  type BackupRepository,
+  openForRestore,
+  readEndNotice,
+  type RepositoryAccess,
+  requireKnownFormat,
+} from "./repository.ts";
 
 /** A plan, and what an operator should know about it. */
 export interface FoundPlan {
@@ -63,7 +69,7 @@ interface Candidate {
 }
 
 /** The IDs of a target's archives, oldest first. */
-export async function listArchives({ store }: Pick<BackupTarget, "store">): Promise<string[]> {
+export async function listArchives({ store }: Pick<BackupRepository, "store">): Promise<string[]> {
   return [
     ...new Set((await store.list(ARCHIVES_FOLDER)).flatMap((name) => /^[\da-f-]+(?=\.|$)/.exec(name)?.[0] ?? [])),
   ];
@@ -71,8 +77,8 @@ export async function listArchives({ store }: Pick<BackupTarget, "store">): Prom
 
 /** Like {@linkcode listArchives}, but throws if the target has no archive, or not the wanted one. */
 export async function requireArchives(
-  access: TargetAccess,
-  target: Pick<BackupTarget, "store">,
+  access: RepositoryAccess,
+  target: Pick<BackupRepository, "store">,
   wanted: string | null,
 ): Promise<string[]> {
   const { name } = access;
@@ -121,12 +127,12 @@ function findShortfall(content: ArchiveContent, plan: RestorePlan, choice: Resto
 }
 
 /** Returns null if the identity is lost, damaged or has an unknown key. */
-export function readIdentity(target: BackupTarget, id: string): Promise<StoredIdentity | null> {
+export function readIdentity(target: BackupRepository, id: string): Promise<StoredIdentity | null> {
   return readJsonObject<StoredIdentity>(target.archive(id), IDENTITY_KEY).catch(nullIfDamaged);
 }
 
 /** Lists archives with their time ranges, on a line each. */
-async function describeArchives(target: BackupTarget, ids: readonly string[]): Promise<string> {
+async function describeArchives(target: BackupRepository, ids: readonly string[]): Promise<string> {
   let text = "";
   for (const id of ids) {
     const lines = await readArchiveContent(target.archive(id)).then(
@@ -142,7 +148,7 @@ async function describeArchives(target: BackupTarget, ids: readonly string[]): P
  * The archive that follows all others through major upgrades; null if there is none. Any other archive may belong to a
  * rehearsal or a copy, and nothing in the repository tells which cluster is the real one (R50).
  */
-async function findLastOfUpgrades(target: BackupTarget, ids: readonly string[]): Promise<StoredIdentity | null> {
+async function findLastOfUpgrades(target: BackupRepository, ids: readonly string[]): Promise<StoredIdentity | null> {
   for (const id of ids) {
     const identity = await readIdentity(target, id);
     if (identity && ids.every((other) => other === id || identity.follows.includes(other))) return identity;
@@ -170,7 +176,7 @@ function describeTarget(to: RestoreTarget): string {
  * @throws {Error} If no archive has that state, or the choice is ambiguous. It says what would work.
  */
 export async function findRestorePlan(
-  access: TargetAccess,
+  access: RepositoryAccess,
   keys: readonly BackupKey[],
   choice: RestoreChoice,
 ): Promise<FoundPlan> {
@@ -207,7 +213,9 @@ export async function findRestorePlan(
   const { id } = content.identity;
   const unused = to.kind === "latest" && id !== ids.at(-1) ? [`The newer archive ${ids.at(-1)} is not used`] : [];
   const end = await describeEnd(plan, choice);
-  const shortfall = to.kind === "latest" ? findShortfall(content, plan, choice) ?? await readEnding(access, id) : null;
+  const shortfall = to.kind === "latest"
+    ? findShortfall(content, plan, choice) ?? await readEndNotice(access, id)
+    : null;
   if (shortfall !== null && !choice.allowShort) {
     throw new ArchiveDamage(
       `${shortfall}. Unless you can get what is missing, add --allow-short to restore only up to ${end}`,
@@ -227,7 +235,7 @@ export async function findRestorePlan(
 
 /** The latest state needs the last object, so a key that can't read it is refused here, and not hours later. */
 function describeEnd({ wal, stretch }: RestorePlan, { to, allowShort }: RestoreChoice): Promise<string> {
-  return wal.proveTime(stretch).then(
+  return wal.authenticateEndTime(stretch).then(
     () => new Date(stretch.atMs).toISOString(),
     (error) => {
       if (to.kind !== "latest" || allowShort) return `an unknown time: ${messageOf(error)}`;

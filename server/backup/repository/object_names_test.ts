@@ -4,16 +4,16 @@ import { ArchiveDamage } from "../../../pg/backup/archive/mod.ts";
 import { removeBackupObjects } from "../../../pg/backup/archive/cleanup.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { maxBytesOf } from "./object_names.ts";
-import { accessTarget, type TargetAccess } from "./repository.ts";
+import { accessRepository, type RepositoryAccess } from "./repository.ts";
 
 const MB = 1024 ** 2;
 const FOREIGN = ["..\\[:local,ssh='touch x':]", "notes.txt", "a b", "%2e%2e", "x?y", "\u001b[2J"];
 
-async function withTarget(run: (access: TargetAccess, root: string) => Promise<void>): Promise<void> {
+async function withTarget(run: (access: RepositoryAccess, root: string) => Promise<void>): Promise<void> {
   const root = await Deno.makeTempDir({ prefix: "pgraft-store-" });
   try {
     await Deno.writeTextFile(join(root, "pgraft-target.json"), "{}");
-    using access = await accessTarget(root, {} as NodeConfig["backup"], new AbortController().signal);
+    using access = await accessRepository(root, {} as NodeConfig["backup"], new AbortController().signal);
     await run(access, root);
   } finally {
     await Deno.remove(root, { recursive: true });

@@ -18,7 +18,7 @@ import {
   withDeadline,
   withTimeout,
 } from "../../../base/mod.ts";
-import { ArchiveDamage, type Bytes, type ObjectStore, TargetAway } from "../../../pg/backup/archive/mod.ts";
+import { ArchiveDamage, type Bytes, type ObjectStore, RepositoryUnavailable } from "../../../pg/backup/archive/mod.ts";
 import { createDirectClient } from "../../../raft/transport/mod.ts";
 import { slowestTransferMs } from "./directory.ts";
 import { isOldDraft, MAX_TRANSFER_BYTES, maxBytesOf, oversizedObject } from "./object_names.ts";
@@ -61,7 +61,7 @@ export function rcloneReason(text: string): string {
     .slice(0, MAX_REASON_CHARACTERS);
 }
 
-function makeUploadFolder(): string {
+function createUploadFolder(): string {
   try {
     return Deno.makeTempDirSync({ prefix: "pgraft-rclone-" });
   } catch (error) {
@@ -72,7 +72,7 @@ function makeUploadFolder(): string {
 /** A running rclone. It listens on loopback, for whoever has the password from its environment. */
 class Daemon {
   /** Holds each upload while rclone copies it. */
-  readonly folder = makeUploadFolder();
+  readonly folder = createUploadFolder();
   /** Resolves when the process has ended. */
   readonly ended: Promise<void>;
   /** The calls under way. */
@@ -81,18 +81,18 @@ class Daemon {
   readonly #client = createDirectClient({});
   readonly #origin = Promise.withResolvers<string | null>();
   readonly #stop = Promise.withResolvers<void>();
-  #lastWords: string | null = null;
+  #exitReason: string | null = null;
 
   constructor(clock: Clock) {
     this.ended = this.#run(clock).catch(messageOf).then((words) => {
-      this.#lastWords = words;
+      this.#exitReason = words;
       this.#origin.resolve(null);
       this.#client.close();
     });
   }
 
   get hasEnded(): boolean {
-    return this.#lastWords !== null;
+    return this.#exitReason !== null;
   }
 
   stop(): void {
@@ -102,7 +102,7 @@ class Daemon {
   /** Returns the answer, or null if rclone says that the object or folder is missing. */
   async request(path: string, input: object | null, signal: AbortSignal, key?: string): Promise<Bytes | null> {
     const origin = await abortable(this.#origin.promise, signal);
-    if (origin === null || this.hasEnded) throw new Error(this.#lastWords ?? "");
+    if (origin === null || this.hasEnded) throw new Error(this.#exitReason ?? "");
     const { status, body } = await fetch(`${origin}/${path}`, {
       headers: {
         authorization: `Basic ${btoa(`pgraft:${this.#password}`)}`,
@@ -116,7 +116,7 @@ class Daemon {
     const bytes = body ? await readBounded(body, key ? maxBytesOf(key) : MAX_TRANSFER_BYTES, signal) : new Uint8Array();
     if (bytes === null) throw key ? oversizedObject(key) : new Error("an answer is too large");
     if (status === 200) return bytes;
-    const { error } = parseAnswer(FAILURE, bytes);
+    const { error } = parseResponse(FAILURE, bytes);
     if (status === 404 && /(object|directory) not found$/.test(error)) return null;
     throw new Error(error);
   }
@@ -150,7 +150,7 @@ function abortable<T>(promise: Promise<T>, signal: AbortSignal): Promise<T> {
   return Promise.race([promise, new Promise<never>((_, reject) => signal.addEventListener("abort", reject))]);
 }
 
-function parseAnswer<T>(schema: v.GenericSchema<unknown, T>, bytes: Bytes | null): T {
+function parseResponse<T>(schema: v.GenericSchema<unknown, T>, bytes: Bytes | null): T {
   const result = v.safeParse(v.pipe(v.string(), v.parseJson(), schema), new TextDecoder().decode(bytes ?? undefined));
   if (result.success) return result.output;
   throw new Error("its answer is not that of rclone 1.60 or newer");
@@ -170,7 +170,7 @@ function operate({ daemon, signal, fs }: Call, operation: string, input: object)
 
 async function listFolder(call: Call, remote: string): Promise<string[]> {
   const answer = await operate(call, "list", { remote, opt: { filesOnly: true, noModTime: true, noMimeType: true } });
-  return answer === null ? [] : parseAnswer(LIST, answer).list.map(({ Name }) => Name).sort();
+  return answer === null ? [] : parseResponse(LIST, answer).list.map(({ Name }) => Name).sort();
 }
 
 /** Returns whether the object was there. */
@@ -192,7 +192,7 @@ async function transfer(
 /** Removes what nodes were uploading when they died, and returns whether uploads need drafts. */
 async function prepareUploads(call: Call): Promise<boolean> {
   // In a bucket an object appears whole. Elsewhere a file grows under its name.
-  if (parseAnswer(INFO, await operate(call, "fsinfo", {})).Features.BucketBased) return false;
+  if (parseResponse(INFO, await operate(call, "fsinfo", {})).Features.BucketBased) return false;
   for (const name of await listFolder(call, DRAFTS)) {
     if (isOldDraft(name)) await removeObject(call, `${DRAFTS}/${name}`);
   }
@@ -200,7 +200,7 @@ async function prepareUploads(call: Call): Promise<boolean> {
 }
 
 async function upload(call: Call, key: string, bytes: Bytes, needsDraft: boolean): Promise<"created" | "exists"> {
-  if (parseAnswer(STAT, await operate(call, "stat", { remote: key, opt: { filesOnly: true } })).item) return "exists";
+  if (parseResponse(STAT, await operate(call, "stat", { remote: key, opt: { filesOnly: true } })).item) return "exists";
   // From a file, because rclone can take a stream that breaks off for a short object.
   const { folder } = call.daemon;
   const name = `${Date.now()}-${crypto.randomUUID()}`;
@@ -297,7 +297,7 @@ export class RcloneStore implements ObjectStore, AsyncDisposable {
       if (this.#current === daemon) this.#current = null;
       this.#signal.throwIfAborted();
       const why = rcloneReason(messageOf(error).replaceAll(basename(daemon.folder), ""));
-      throw new TargetAway(
+      throw new RepositoryUnavailable(
         `rclone failed to ${verb} in ${fs} (${why}): make "rclone lsf ${fs}" work for pgraft's user`,
       );
     } finally {

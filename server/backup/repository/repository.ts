@@ -26,8 +26,8 @@ import { WorkerPool } from "./worker_pool.ts";
 
 const FORMAT = 2;
 const MARKER_KEY = "pgraft-target.json";
-const ENDINGS_FOLDER = "ended";
-const MAX_ENDING_BYTES = 500;
+const END_NOTICES_FOLDER = "ended";
+const MAX_END_NOTICE_BYTES = 500;
 const MARKER = v.pipe(
   v.string(),
   v.parseJson(),
@@ -45,7 +45,7 @@ const NEWER_MARKER = v.pipe(
 );
 
 /** The way to a target, which has not been looked at yet. */
-export interface TargetAccess extends Disposable {
+export interface RepositoryAccess extends Disposable {
   readonly name: string;
   readonly settings: NodeConfig["backup"];
   /** The objects as they are stored. */
@@ -56,7 +56,7 @@ export interface TargetAccess extends Disposable {
 }
 
 /** A target whose marker has been read. */
-export interface BackupTarget {
+export interface BackupRepository {
   /** Members that read the same ID see the same target. */
   readonly marker: string;
   readonly cluster: string;
@@ -68,19 +68,19 @@ export interface BackupTarget {
   /** Throws unless the marker is still there. An unmounted directory looks empty. */
   confirm(): Promise<void>;
   /** The same target for long work, whose calls wait while it is away. */
-  retrying(retry: RetryOptions): BackupTarget;
+  retrying(retry: RetryOptions): BackupRepository;
 }
 
 /**
  * Prepares the way to a target, and loads the code for its kind. The signal ends all its calls. With `onProgress` it is
  * for long work, which waits while the target is away.
  */
-export async function accessTarget(
+export async function accessRepository(
   name: string,
   settings: NodeConfig["backup"],
   signal: AbortSignal,
   onProgress?: BackupProgress,
-): Promise<TargetAccess> {
+): Promise<RepositoryAccess> {
   using stack = new DisposableStack();
   const raw = withOwnObjects(await openStore(name, settings, signal, stack), name);
   const workers = new WorkerPool(name, settings, signal);
@@ -103,7 +103,7 @@ async function openStore(
     return createDirectoryStore(name, signal, (top) => [MARKER_KEY, "probes"].includes(top) ? [] : [MARKER_KEY]);
   }
   if (name.startsWith("s3:")) {
-    return stack.use(await (await import("./s3.ts")).openS3Target(name, settings, signal));
+    return stack.use(await (await import("./s3.ts")).openS3Repository(name, settings, signal));
   }
   const { RcloneStore } = await import("./rclone.ts");
   return stack.adopt(
@@ -113,7 +113,7 @@ async function openStore(
 }
 
 /** Reads the marker's text, if there is one. Throws if the target has a format that this build does not know. */
-export async function requireKnownFormat({ raw, name }: TargetAccess): Promise<string | null> {
+export async function requireKnownFormat({ raw, name }: RepositoryAccess): Promise<string | null> {
   const bytes = await raw.read(MARKER_KEY);
   const text = bytes && new TextDecoder().decode(bytes);
   const marker = v.safeParse(MARKER, text);
@@ -125,7 +125,7 @@ export async function requireKnownFormat({ raw, name }: TargetAccess): Promise<s
   );
 }
 
-export async function readMarker(access: TargetAccess): Promise<v.InferOutput<typeof MARKER> | null> {
+export async function readMarker(access: RepositoryAccess): Promise<v.InferOutput<typeof MARKER> | null> {
   const text = await requireKnownFormat(access);
   if (text === null) return null;
   const { success, output } = v.safeParse(MARKER, text);
@@ -134,20 +134,20 @@ export async function readMarker(access: TargetAccess): Promise<v.InferOutput<ty
 }
 
 /** Leaves word in a target that the cluster goes on without one of its archives. */
-export async function writeEnding({ raw }: TargetAccess, archive: string, next: string): Promise<void> {
+export async function writeEndNotice({ raw }: RepositoryAccess, archive: string, next: string): Promise<void> {
   const where = next === "" ? "without backups" : `in ${next}`;
   const text = `The cluster left this archive at ${new Date().toISOString()}, and went on ${where}`;
-  await raw.create(`${ENDINGS_FOLDER}/${archive}`, new TextEncoder().encode(text));
+  await raw.create(`${END_NOTICES_FOLDER}/${archive}`, new TextEncoder().encode(text));
 }
 
 /** That word has no proof, since it can only make a restore ask for a flag. */
-export async function readEnding({ raw }: TargetAccess, archive: string): Promise<string | null> {
-  const bytes = await raw.read(`${ENDINGS_FOLDER}/${archive}`);
-  return bytes && new TextDecoder().decode(bytes.subarray(0, MAX_ENDING_BYTES)).replace(/[^ -~]/g, "?");
+export async function readEndNotice({ raw }: RepositoryAccess, archive: string): Promise<string | null> {
+  const bytes = await raw.read(`${END_NOTICES_FOLDER}/${archive}`);
+  return bytes && new TextDecoder().decode(bytes.subarray(0, MAX_END_NOTICE_BYTES)).replace(/[^ -~]/g, "?");
 }
 
 /** The error for a target that had a marker. */
-export function markerIsGone(name: string): Error {
+export function missingMarkerError(name: string): Error {
   return new Error(
     `${name} no longer holds this cluster's archive. Mount it. If it is mounted, somebody has removed or forged ${MARKER_KEY}: put that back, or begin anew with pgraft ctl backup off and pgraft ctl backup setup`,
   );
@@ -156,25 +156,28 @@ export function markerIsGone(name: string): Error {
 /**
  * Opens a target; null if it has no marker. It changes nothing.
  */
-export async function openTarget(access: TargetAccess, protection: () => Protection): Promise<BackupTarget | null> {
+export async function openRepository(
+  access: RepositoryAccess,
+  protection: () => Protection,
+): Promise<BackupRepository | null> {
   const marker = await readMarker(access);
-  return marker && targetWith(marker, access, protection);
+  return marker && repositoryWith(marker, access, protection);
 }
 
 /** Opens a target to read from it, which needs no marker. */
 export function openForRestore(
-  access: TargetAccess,
+  access: RepositoryAccess,
   keys: readonly BackupKey[],
   waivers: Waivers | null = null,
-): BackupTarget {
-  return targetWith({ id: "", cluster: "" }, access, () => ({ keys, encrypts: false, waivers }));
+): BackupRepository {
+  return repositoryWith({ id: "", cluster: "" }, access, () => ({ keys, encrypts: false, waivers }));
 }
 
-function targetWith(
+function repositoryWith(
   marker: { id: string; cluster: string },
-  access: TargetAccess,
+  access: RepositoryAccess,
   protection: () => Protection,
-): BackupTarget {
+): BackupRepository {
   const { name, retry, settings: { compress } } = access;
   const raw = retry ? withRetries(access.raw, retry) : access.raw;
   const { id, cluster } = marker;
@@ -193,7 +196,7 @@ function targetWith(
     async verify(archive, keys, signal): Promise<Map<string, ArchiveDamage>> {
       const damaged = new Map<string, ArchiveDamage>();
       const onProgress = retry?.onProgress ?? (() => {});
-      const store = targetWith(marker, { ...access, retry: { signal, onProgress } }, protection).archive(archive);
+      const store = repositoryWith(marker, { ...access, retry: { signal, onProgress } }, protection).archive(archive);
       await forEachInParallel(keys, concurrencyOf(store), async (key) => {
         await runDataTask(store, { kind: "check_object", key }, signal).catch((error) =>
           damaged.set(key, damageOf(error))
@@ -202,19 +205,19 @@ function targetWith(
       return damaged;
     },
     async confirm(): Promise<void> {
-      if ((await readMarker({ ...access, raw }))?.id !== marker.id) throw markerIsGone(name);
+      if ((await readMarker({ ...access, raw }))?.id !== marker.id) throw missingMarkerError(name);
     },
-    retrying: (retry) => targetWith(marker, { ...access, retry }, protection),
+    retrying: (retry) => repositoryWith(marker, { ...access, retry }, protection),
   };
 }
 
 /** The target breaks what pgraft relies on, so nothing may be stored there. */
-export class UnfitTarget extends Error {
-  override readonly name = "UnfitTarget";
+export class UnsuitableRepository extends Error {
+  override readonly name = "UnsuitableRepository";
 }
 
 /** Throws unless this node may write to a repository. Returns whether it has an atomic create-if-absent. */
-export async function requireWritableTarget({ raw, name }: TargetAccess): Promise<boolean> {
+export async function probeRepository({ raw, name }: RepositoryAccess): Promise<boolean> {
   const key = `probes/${crypto.randomUUID()}`;
   await raw.create(key, Uint8Array.of(1));
   await raw.create(key, Uint8Array.of(2));
@@ -222,7 +225,7 @@ export async function requireWritableTarget({ raw, name }: TargetAccess): Promis
   const isListed = (await raw.list("probes")).some((one) => key === `probes/${one}`);
   await raw.remove(key);
   if (kept?.length !== 1 || !isListed) {
-    throw new UnfitTarget(
+    throw new UnsuitableRepository(
       `${name} does not return and list what was just stored there: correct it, or use another target`,
     );
   }
@@ -231,8 +234,8 @@ export async function requireWritableTarget({ raw, name }: TargetAccess): Promis
 }
 
 /** Gives a target to a cluster, unless it has a marker by now. A lost marker goes only where its archive is. */
-export async function createTargetMarker(
-  { name, raw }: TargetAccess,
+export async function createRepositoryMarker(
+  { name, raw }: RepositoryAccess,
   cluster: string,
   lost?: Pick<ArchiveIdentity, "id" | "marker">,
 ): Promise<void> {

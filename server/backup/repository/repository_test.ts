@@ -10,9 +10,9 @@ import {
   createJsonObject,
   NO_ARCHIVE,
   type ObjectStore,
+  repositoryProblems,
   type RestoreTarget,
   storedIdentityOf,
-  targetProblems,
   type WalArchive,
 } from "../../../pg/backup/archive/mod.ts";
 import {
@@ -32,23 +32,23 @@ import { findRestorePlan } from "./find_plan.ts";
 import { ARCHIVE, BackupMember, generateBackupKey } from "../member.ts";
 import { readArchiveReach } from "../restore/reach.ts";
 import {
-  accessTarget,
-  type BackupTarget,
-  createTargetMarker,
-  requireWritableTarget,
-  type TargetAccess,
+  accessRepository,
+  type BackupRepository,
+  createRepositoryMarker,
+  probeRepository,
+  type RepositoryAccess,
 } from "./repository.ts";
-import { TargetCheck } from "./verification.ts";
+import { RepositoryMonitor } from "./verification.ts";
 
 const CONFIG = await configFrom({ args: MINIMAL_ARGS });
 const KEYS = [generateBackupKey()];
 const { signal } = new AbortController();
 
-function testTarget(title: string, run: (access: TargetAccess) => Promise<void>): void {
+function testTarget(title: string, run: (access: RepositoryAccess) => Promise<void>): void {
   Deno.test(title, async () => {
     const root = await Deno.makeTempDir({ prefix: "pgraft-target-" });
     try {
-      using access = await accessTarget(root, CONFIG.backup, signal);
+      using access = await accessRepository(root, CONFIG.backup, signal);
       await run(access);
     } finally {
       await Deno.remove(root, { recursive: true });
@@ -79,9 +79,9 @@ async function problemsOf(setups: readonly Setup[], state: ArchiveState = NO_ARC
         return Promise.resolve();
       },
     });
-    await new TargetCheck(member).run();
+    await new RepositoryMonitor(member).run();
   }
-  return targetProblems(state, setups.map((_, at) => at + 1), (id) => `node ${id}`).join();
+  return repositoryProblems(state, setups.map((_, at) => at + 1), (id) => `node ${id}`).join();
 }
 
 testTarget(
@@ -112,7 +112,7 @@ testTarget(
 
 testTarget("a target that has lost its marker is refused, and gets no new one", async (access) => {
   const { name, raw } = access;
-  await createTargetMarker(access, "shop");
+  await createRepositoryMarker(access, "shop");
   const { marker, confirm } = await openAsWriter(name, KEYS);
   await confirm();
   await raw.remove("pgraft-target.json");
@@ -137,21 +137,21 @@ testTarget("a recovery does not judge a target of a newer format", async ({ name
 testTarget("storage without create-if-absent is recognized, and storage that forgets is refused", async (access) => {
   const { raw } = access;
   const create: ObjectStore["create"] = (key, bytes) => raw.remove(key).then(() => raw.create(key, bytes));
-  assertEquals(await requireWritableTarget(access), true);
-  assertEquals(await requireWritableTarget({ ...access, raw: { ...raw, create } }), false);
-  assertEquals(await requireWritableTarget({ ...access, name: "rclone:remote:path" }), false);
+  assertEquals(await probeRepository(access), true);
+  assertEquals(await probeRepository({ ...access, raw: { ...raw, create } }), false);
+  assertEquals(await probeRepository({ ...access, name: "rclone:remote:path" }), false);
   const cases: [Partial<ObjectStore>, string][] = [
     [{ read: () => Promise.resolve(null) }, "does not return and list"],
     [{ list: () => Promise.resolve([]) }, "does not return and list"],
   ];
   for (const [flaw, want] of cases) {
-    await assertRejects(() => requireWritableTarget({ ...access, raw: { ...raw, ...flaw } }), Error, want);
+    await assertRejects(() => probeRepository({ ...access, raw: { ...raw, ...flaw } }), Error, want);
   }
   assertEquals(await listNames(`${access.name}/probes`), []);
 });
 
 /** Adds an archive with WAL up to day 5, and more after a gap. */
-async function addArchive(target: BackupTarget, id: string, days: number[]): Promise<void> {
+async function addArchive(target: BackupRepository, id: string, days: number[]): Promise<void> {
   const [archive, store] = [sampleArchive({ id }), target.archive(id)];
   await createArchiveMetadata(store, archive);
   for (const day of days) await addSampleBackup(store, archive, sampleBackup(day));
@@ -175,7 +175,7 @@ testTarget("findRestorePlan() takes the newest backup that fits, or says what wo
     );
   const latest = { kind: "latest" } as const;
   assertMatch(await find(latest), /holds no archive/);
-  await createTargetMarker(access, "shop");
+  await createRepositoryMarker(access, "shop");
   assertMatch(await find(latest), /holds no archive/);
   const target = await openAsWriter(access.name, KEYS);
   await addArchive(target, "a", [1, 3]);
@@ -209,7 +209,7 @@ testTarget("findRestorePlan() takes the newest backup that fits, or says what wo
 
 testTarget("a repository of format 1 is rejected and left untouched, with or without its marker", async (access) => {
   const { name, raw } = access;
-  await createTargetMarker(access, "shop");
+  await createRepositoryMarker(access, "shop");
   const store = (await openAsWriter(name, KEYS)).archive("a");
   const identity = storedIdentityOf(sampleArchive());
   await createArchiveMetadata(store, sampleArchive());
@@ -228,7 +228,7 @@ testTarget("a repository of format 1 is rejected and left untouched, with or wit
 });
 
 testTarget("readArchiveReach() reports a later archive of the same cluster as the successor", async (access) => {
-  await createTargetMarker(access, "shop");
+  await createRepositoryMarker(access, "shop");
   const target = await openAsWriter(access.name, KEYS);
   const foreign = await openAsWriter(access.name, [generateBackupKey()]);
   await addArchive(target, "b", []);
@@ -238,7 +238,7 @@ testTarget("readArchiveReach() reports a later archive of the same cluster as th
     [ARCHIVE, { ...NO_ARCHIVE, keys: KEYS, archive: sampleArchive({ id: "b" }) }],
   ]);
   const survivor = { get: (part: StatePart) => states.get(part) } as NodeMachine;
-  const cases: [string, BackupTarget, Partial<WalArchive>, string | null][] = [
+  const cases: [string, BackupRepository, Partial<WalArchive>, string | null][] = [
     ["earlier", target, { id: "a" }, null],
     ["later", target, { id: "c" }, "c"],
     ["started with a slow clock", target, { id: "a", origin: { id: "b", closedBy: "recovery" } }, "a"],

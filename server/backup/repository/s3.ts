@@ -9,7 +9,7 @@ import {
   Watchdog,
   withDeadline,
 } from "../../../base/mod.ts";
-import { type Bytes, type ObjectStore, TargetAway } from "../../../pg/backup/archive/mod.ts";
+import { type Bytes, type ObjectStore, RepositoryUnavailable } from "../../../pg/backup/archive/mod.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { readSecretFile } from "../../platform/config/secret_file.ts";
 import { AwsRole } from "./aws_role.ts";
@@ -17,7 +17,7 @@ import { slowestTransferMs } from "./directory.ts";
 import { MAX_NAMES, MAX_TRANSFER_BYTES, maxBytesOf } from "./object_names.ts";
 
 /** How long a server may send nothing, not counting the time for an upload. */
-const SILENCE_TIMEOUT_MS = 15_000;
+const IDLE_TIMEOUT_MS = 15_000;
 const REQUEST_TIMEOUT_MS = slowestTransferMs(MAX_TRANSFER_BYTES);
 const MAX_ERROR_BYTES = 16_384;
 /** Some servers refuse a wrong clock as they refuse missing rights. S3 allows this much. */
@@ -78,7 +78,7 @@ function urlOf({ base, bucket }: S3Session, { key, query = {} }: S3Request): URL
   return url;
 }
 
-async function fetchWhole(
+async function fetchBuffered(
   { client, clock }: S3Session,
   url: URL,
   init: RequestInit & { readonly body: Bytes | null },
@@ -87,8 +87,8 @@ async function fetchWhole(
 ): Promise<S3Response | S3Failure> {
   using watchdog = new Watchdog(clock, deadline);
   const { signal } = watchdog;
-  watchdog.arm(SILENCE_TIMEOUT_MS + slowestTransferMs(init.body?.length ?? 0));
-  const onProgress = (): void => watchdog.arm(SILENCE_TIMEOUT_MS);
+  watchdog.arm(IDLE_TIMEOUT_MS + slowestTransferMs(init.body?.length ?? 0));
+  const onProgress = (): void => watchdog.arm(IDLE_TIMEOUT_MS);
   try {
     const { status, headers, body: stream } = await fetch(url, { ...init, client, signal, redirect: "manual" });
     onProgress();
@@ -132,7 +132,7 @@ async function sendS3Request(session: S3Session, request: S3Request): Promise<S3
     clock,
     REQUEST_TIMEOUT_MS,
     signal,
-    (deadline) => fetchWhole(session, url, init, deadline, request.maxBytes),
+    (deadline) => fetchBuffered(session, url, init, deadline, request.maxBytes),
   );
   signal.throwIfAborted();
   return result;
@@ -343,7 +343,7 @@ export function parseS3Credentials(text: string): S3Credentials {
 }
 
 function errorOf({ bucket, base }: S3Session, { kind, why, advice }: S3Failure): Error {
-  return new (kind === "final" ? Error : TargetAway)(
+  return new (kind === "final" ? Error : RepositoryUnavailable)(
     `The bucket ${bucket} at ${base.origin} can't be used (${why}): ${advice}`,
   );
 }
@@ -499,7 +499,7 @@ export async function readS3Credentials(file: string | null): Promise<S3Credenti
 }
 
 /** Opens a target of the form `s3://BUCKET/PREFIX`. */
-export async function openS3Target(
+export async function openS3Repository(
   name: string,
   settings: NodeConfig["backup"],
   signal: AbortSignal,

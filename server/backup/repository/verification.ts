@@ -8,7 +8,7 @@ import {
   isEncrypting,
   nullIfDamaged,
   oldFormatError,
-  type TargetReport,
+  type RepositoryReport,
   type WalArchive,
 } from "../../../pg/backup/archive/mod.ts";
 import { BACKUP_CREDENTIALS_FILE, type BackupSetup, keepBackupSetup } from "../../platform/config/backup_setup.ts";
@@ -35,17 +35,17 @@ import { listArchives } from "./find_plan.ts";
 import { POLICY_SETTINGS } from "../../platform/config/sections/backup.ts";
 import { BACKUP_SETUP, formatCredentials, localSetup } from "../setup_state.ts";
 import {
-  accessTarget,
-  type BackupTarget,
-  createTargetMarker,
-  markerIsGone,
+  accessRepository,
+  type BackupRepository,
+  createRepositoryMarker,
+  missingMarkerError,
   openForRestore,
-  openTarget,
+  openRepository,
+  probeRepository,
   readMarker,
-  requireWritableTarget,
-  type TargetAccess,
-  UnfitTarget,
-  writeEnding,
+  type RepositoryAccess,
+  UnsuitableRepository,
+  writeEndNotice,
 } from "./repository.ts";
 
 const CHECK_INTERVAL_MS = { usable: 60_000, unusable: 2000 };
@@ -54,7 +54,7 @@ const MAX_ACCESSES = 16;
 const LOG = logger("backup");
 
 /** Whether an object of an archive passes its proof. A directory that is not mounted has none. */
-async function holdsArchive({ store }: BackupTarget, id: string): Promise<boolean> {
+async function holdsArchive({ store }: BackupRepository, id: string): Promise<boolean> {
   const keys = [`${ARCHIVES_FOLDER}/${id}`];
   for (const folder of [`${id}/history`, `${id}/catalog`]) {
     keys.push(...(await store.list(folder)).map((name) => `${folder}/${name}`));
@@ -71,7 +71,7 @@ async function holdsArchive({ store }: BackupTarget, id: string): Promise<boolea
  * @throws {Error} If the target is another cluster's, or no longer has the archive.
  */
 async function expectedMarker(
-  access: TargetAccess,
+  access: RepositoryAccess,
   cluster: string,
   { archive, keys }: ArchiveState,
 ): Promise<string | null> {
@@ -88,7 +88,7 @@ async function expectedMarker(
   if (target ? target.id === archive.marker : await holdsArchive(openForRestore(access, keys), archive.id)) {
     return archive.marker;
   }
-  throw markerIsGone(name);
+  throw missingMarkerError(name);
 }
 
 /** Shares permanent S3 credentials from a restore, a file or the environment, so that nodes that join need none. */
@@ -102,20 +102,20 @@ async function shareCredentials({ node, settings }: BackupMember, file: string |
 }
 
 /** A member's view of its target. */
-export class TargetCheck {
+export class RepositoryMonitor {
   readonly #member: BackupMember;
   /** Outlives the signal of the node, which uploads its last WAL while it stops. */
   readonly #closing = new AbortController();
   /** The last is in use. */
-  readonly #accesses: TargetAccess[] = [];
+  readonly #accesses: RepositoryAccess[] = [];
   /** The cluster's settings at the last look. */
   #setup: BackupSetup | null = null;
   #keys: LocalKeys = { kept: [], given: [] };
   /** It can be read. The report says whether it can be written too. */
-  #target: BackupTarget | null = null;
-  #report: TargetReport | null = null;
+  #target: BackupRepository | null = null;
+  #report: RepositoryReport | null = null;
   #looking: Promise<void> | null = null;
-  #lookedMs = -Infinity;
+  #checkedAtMs = -Infinity;
 
   constructor(member: BackupMember) {
     this.#member = member;
@@ -125,7 +125,7 @@ export class TargetCheck {
   async run(): Promise<void> {
     const member = this.#member;
     const { id } = member.node;
-    await this.#lookIfDue();
+    await this.#checkIfDue();
     // Before the report, so that the primary makes a key only if no member brings one.
     for (const change of changesForLocalKeys(member.state().keys, this.#keys)) await member.propose(change);
     if (JSON.stringify(member.state().targets[id] ?? null) === JSON.stringify(this.#report)) return;
@@ -136,8 +136,8 @@ export class TargetCheck {
   }
 
   /** Returns the target, even if it is full, or throws why this member does not reach the archive's. */
-  async require(archive: WalArchive): Promise<BackupTarget> {
-    if (this.#report === null || !this.#isCurrent()) await this.#lookIfDue();
+  async require(archive: WalArchive): Promise<BackupRepository> {
+    if (this.#report === null || !this.#isCurrent()) await this.#checkIfDue();
     const target = this.#target;
     if (target?.marker === archive.marker) return target;
     const name = this.#member.node.nameOf(this.#member.node.id);
@@ -157,10 +157,10 @@ export class TargetCheck {
     return isDeepStrictEqual(this.#setup, localSetup(this.#member.node));
   }
 
-  async #lookIfDue(): Promise<void> {
+  async #checkIfDue(): Promise<void> {
     // An upload may fail because the marker is lost.
     const isWell = this.#report?.kind === "usable" && !this.#member.state().archive?.trouble;
-    const dueMs = this.#lookedMs + CHECK_INTERVAL_MS[isWell ? "usable" : "unusable"];
+    const dueMs = this.#checkedAtMs + CHECK_INTERVAL_MS[isWell ? "usable" : "unusable"];
     if (this.#isCurrent() && this.#member.node.clock.nowMs() < dueMs) return;
     await (this.#looking ??= this.#look().finally(() => this.#looking = null));
   }
@@ -177,21 +177,21 @@ export class TargetCheck {
     if (settings.target === null) this.#target = this.#report = null;
     else this.#report = await this.#reportOn(settings.target, settings);
     this.#setup = setup;
-    this.#lookedMs = node.clock.nowMs();
+    this.#checkedAtMs = node.clock.nowMs();
     if (this.#report?.kind === "usable") await shareCredentials(this.#member, settings.s3CredentialsFile);
   }
 
-  async #reportOn(target: string, settings: NodeConfig["backup"]): Promise<TargetReport> {
+  async #reportOn(target: string, settings: NodeConfig["backup"]): Promise<RepositoryReport> {
     const { config, signal } = this.#member.node;
     const keys = Object.keys(POLICY_SETTINGS) as (keyof BackupPolicy)[];
     const policy = Object.fromEntries(keys.map((key) => [key, settings[key]])) as Record<keyof BackupPolicy, number>;
     const wishes = { policy, encrypts: settings.encrypt || settings.keyFile !== null };
-    let opened: BackupTarget | null = null;
+    let opened: BackupRepository | null = null;
     try {
       this.#keys = await readLocalKeys(config);
       const access = await this.#access(target, settings);
       opened = await this.#open(access, wishes.encrypts);
-      if (this.#report?.kind !== "usable" || this.#report.marker !== opened.marker) await requireWritableTarget(access);
+      if (this.#report?.kind !== "usable" || this.#report.marker !== opened.marker) await probeRepository(access);
       this.#target = opened;
       return { kind: "usable", target, ...wishes, marker: opened.marker };
     } catch (error) {
@@ -199,20 +199,20 @@ export class TargetCheck {
       const why = messageOf(error);
       if (this.#report?.kind !== "unusable") LOG.error("The backup target can't be used", { why });
       // Removals need no room, and are what makes room.
-      this.#target = error instanceof UnfitTarget ? null : opened;
+      this.#target = error instanceof UnsuitableRepository ? null : opened;
       return { kind: "unusable", target, ...wishes, why };
     }
   }
 
-  async #access(target: string, settings: NodeConfig["backup"]): Promise<TargetAccess> {
+  async #access(target: string, settings: NodeConfig["backup"]): Promise<RepositoryAccess> {
     const last = this.#accesses.at(-1);
     if (last && JSON.stringify(last.settings) === JSON.stringify(settings)) return last;
-    const access = await accessTarget(target, settings, this.#closing.signal);
+    const access = await accessRepository(target, settings, this.#closing.signal);
     if (this.#accesses.push(access) > MAX_ACCESSES) this.#accesses.shift()?.[Symbol.dispose]();
     return access;
   }
 
-  async #open(access: TargetAccess, encrypts: boolean): Promise<BackupTarget> {
+  async #open(access: RepositoryAccess, encrypts: boolean): Promise<BackupRepository> {
     const member = this.#member;
     const { ha, node: { clusterName } } = member;
     const protection = (): Protection => ({
@@ -220,22 +220,22 @@ export class TargetCheck {
       encrypts: encrypts || isEncrypting(member.state(), archivingMembers(ha.state())),
       waivers: null,
     });
-    const found = await openTarget(access, protection);
+    const found = await openRepository(access, protection);
     if (found?.cluster === clusterName && found.marker === member.state().archive?.marker) return found;
     if (found === null) await ha.confirm();
     const marker = await expectedMarker(access, clusterName, member.state());
     if (found === null) {
       if (member.settings.target !== access.name) throw new Error("The backup target has just been changed");
-      await requireWritableTarget(access);
+      await probeRepository(access);
       const { archive } = member.state();
-      if (marker === null) await createTargetMarker(access, clusterName);
+      if (marker === null) await createRepositoryMarker(access, clusterName);
       else if (marker === archive?.marker) {
-        await createTargetMarker(access, clusterName, archive);
+        await createRepositoryMarker(access, clusterName, archive);
         LOG.warning("The backup target had lost its marker, which is written again");
       }
     }
-    const target = found ?? await openTarget(access, protection);
-    if (target?.cluster !== clusterName) throw markerIsGone(access.name);
+    const target = found ?? await openRepository(access, protection);
+    if (target?.cluster !== clusterName) throw missingMarkerError(access.name);
     return target;
   }
 }
@@ -256,7 +256,7 @@ export interface TrialResult {
 }
 
 /** Runs a step of a trial. Nothing but the probe stays in the target. */
-export async function tryTarget(
+export async function runTrialStep(
   node: LocalNode,
   { setup, probe, step }: Trial,
   signal: AbortSignal,
@@ -272,9 +272,9 @@ export async function tryTarget(
     await writePrivateFile(draft, credentials);
   }
   const s3CredentialsFile = credentials === null ? settings.s3CredentialsFile : draft;
-  const access = stack.use(await accessTarget(target, { ...settings, s3CredentialsFile }, signal));
+  const access = stack.use(await accessRepository(target, { ...settings, s3CredentialsFile }, signal));
   const key = `probes/${probe}`;
-  if (typeof step === "object") await writeEnding(access, step.ended, step.next);
+  if (typeof step === "object") await writeEndNotice(access, step.ended, step.next);
   if (step === "put") await access.raw.create(key, Uint8Array.of(1));
   if (step === "remove") await access.raw.remove(key);
   if (step === "find" && await access.raw.read(key) === null) {
@@ -287,5 +287,5 @@ export async function tryTarget(
   const protection = Object.entries(changedBackupTexts(config)).filter(([name]) =>
     protectsBackups(name) && !leadsToArchive(name)
   ).map(([name, text]) => `${name}=${text}`).join(" ");
-  return { marker, protection, hasAtomicCreate: await requireWritableTarget(access) };
+  return { marker, protection, hasAtomicCreate: await probeRepository(access) };
 }

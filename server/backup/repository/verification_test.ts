@@ -9,7 +9,7 @@ import {
   historyKey,
   IDENTITY_KEY,
   NO_ARCHIVE,
-  targetProblems,
+  repositoryProblems,
   type WalArchive,
 } from "../../../pg/backup/archive/mod.ts";
 import { sampleArchive } from "../../../tests/kits/pg/archive/archive_kit.ts";
@@ -18,20 +18,20 @@ import { idleNode } from "../../../tests/kits/server/node_kit.ts";
 import type { LocalPostgres } from "../../ha/postgres/local_postgres.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { BackupMember, generateBackupKey } from "../member.ts";
-import { accessTarget, createTargetMarker } from "./repository.ts";
-import { TargetCheck } from "./verification.ts";
+import { accessRepository, createRepositoryMarker } from "./repository.ts";
+import { RepositoryMonitor } from "./verification.ts";
 
 const KEYS = [generateBackupKey()];
 
 /** A member that has just started, with an archive in a directory. */
 async function withArchive(
-  run: (check: TargetCheck, archive: WalArchive, problems: () => string) => Promise<void>,
+  run: (check: RepositoryMonitor, archive: WalArchive, problems: () => string) => Promise<void>,
 ): Promise<void> {
   const root = await Deno.makeTempDir({ prefix: "pgraft-target-" });
   try {
     const { local, sql } = await idleNode([`--backup-target=${root}`, "--cluster-name=shop"]);
-    using access = await accessTarget(root, local.config.backup, local.signal);
-    await createTargetMarker(access, "shop");
+    using access = await accessRepository(root, local.config.backup, local.signal);
+    await createRepositoryMarker(access, "shop");
     const archive = sampleArchive({ target: root, marker: (await openAsWriter(root, KEYS)).marker });
     let state: ArchiveState = { ...NO_ARCHIVE, keys: KEYS, archive };
     const ha = Object.assign(sql.context.ha, { confirm: () => Promise.resolve() });
@@ -42,7 +42,11 @@ async function withArchive(
         return Promise.resolve();
       },
     });
-    await run(new TargetCheck(member), archive, () => targetProblems(state, [local.id], (id) => `node ${id}`).join());
+    await run(
+      new RepositoryMonitor(member),
+      archive,
+      () => repositoryProblems(state, [local.id], (id) => `node ${id}`).join(),
+    );
   } finally {
     await Deno.remove(root, { recursive: true });
   }
@@ -95,7 +99,7 @@ Deno.test("neither an object nor the marker gets into a directory that has just 
     await check.run();
     assertMatch(problems(), /no longer holds/);
     // A member that has seen the archive a moment ago.
-    using access = await accessTarget(target, {} as NodeConfig["backup"], new AbortController().signal);
-    await assertRejects(() => createTargetMarker(access, "shop", archive), Error, "mount it");
+    using access = await accessRepository(target, {} as NodeConfig["backup"], new AbortController().signal);
+    await assertRejects(() => createRepositoryMarker(access, "shop", archive), Error, "mount it");
     assertEquals((await listNames(target)).filter((name) => name !== ".drafts"), []);
   }));

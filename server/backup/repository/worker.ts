@@ -2,7 +2,7 @@ import { messageOf, Scope, systemClock, withTimeout } from "../../../base/mod.ts
 import { type Bytes, storeOfArchive } from "../../../pg/backup/archive/mod.ts";
 import { withRetries } from "../../../pg/backup/postgres/mod.ts";
 import { Envelopes, withEncoding } from "./envelope.ts";
-import { accessTarget } from "./repository.ts";
+import { accessRepository } from "./repository.ts";
 import {
   performWorkerTask,
   readFrames,
@@ -25,7 +25,7 @@ export async function runBackupWorker(): Promise<void> {
   if (first.done || first.value.message.type !== "open") return;
   const scope = new Scope();
   const { name, settings } = first.value.message;
-  using access = await accessTarget(name, settings, scope.signal);
+  using access = await accessRepository(name, settings, scope.signal);
   sendFrame(writer, { type: "ready", version: WORKER_VERSION });
   const running = new Map<number, Scope>();
 

@@ -14,12 +14,12 @@ import {
   type Bytes,
   type ObjectStore,
   ReplacedKey,
-  TargetAway,
+  RepositoryUnavailable,
 } from "../../../pg/backup/archive/mod.ts";
 import {
   type BackupProgress,
   type DelegatingStore,
-  NoRoom,
+  InsufficientSpace,
   type RetryOptions,
 } from "../../../pg/backup/postgres/mod.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
@@ -55,9 +55,9 @@ const MAX_STDERR_CHARACTERS = 300;
 const STDERR_TIMEOUT_MS = 1000;
 const KEPT_ERRORS: Readonly<Record<string, new (message: string) => Error>> = {
   ArchiveDamage,
-  NoRoom,
+  InsufficientSpace,
   ReplacedKey,
-  TargetAway,
+  RepositoryUnavailable,
 };
 const LOG = logger("backup");
 

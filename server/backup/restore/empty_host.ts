@@ -9,10 +9,10 @@ import { keepBackupSetup, withKeptCredentials } from "../../platform/config/back
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { readClusterPast } from "../repository/cluster_records.ts";
 import { findRestorePlan } from "../repository/find_plan.ts";
-import { keepKeys, readRestoreKeys } from "../member.ts";
+import { readRestoreKeys, storeKeys } from "../member.ts";
 import { type NamedSecrets, withNamedSecrets } from "./named_secrets.ts";
 import type { RestoreOptions } from "./restore.ts";
-import { accessTarget } from "../repository/repository.ts";
+import { accessRepository } from "../repository/repository.ts";
 
 /** A node that was set up for a restore. */
 export interface RestoringNode {
@@ -30,9 +30,9 @@ interface FormerCluster {
   readonly encrypts: boolean;
 }
 
-async function surveyTarget(config: NodeConfig, target: string, options: RestoreOptions): Promise<FormerCluster> {
+async function inspectArchive(config: NodeConfig, target: string, options: RestoreOptions): Promise<FormerCluster> {
   const keys = await readRestoreKeys(config);
-  using access = await accessTarget(target, config.backup, options.signal);
+  using access = await accessRepository(target, config.backup, options.signal);
   const { plan, notes, identity } = await findRestorePlan(access, keys, options);
   const { superuser } = await readPlannedManifest(plan);
   // In doubt, what was encrypted must not go on in clear.
@@ -60,7 +60,7 @@ export async function setUpForRestore(
     planned,
     secrets,
     null,
-    (config) => surveyTarget(config, present(backup.target, "a target"), options),
+    (config) => inspectArchive(config, present(backup.target, "a target"), options),
   );
   if (options.isDryRun) {
     const done = "Dry run: the key fits, and the target has that state. The version and the room were not checked.";
@@ -81,7 +81,7 @@ export async function setUpForRestore(
   const { config, configFile } = await initFirstNode({ ...choices, settings }, ["all"], []);
   // If the restore fails, a start must not found an empty database.
   await removeBootstrapFile(config);
-  await keepKeys(config.node.dataDir, keys);
+  await storeKeys(config.node.dataDir, keys);
   // The node gives them to its cluster, so the others need none of their own.
   const credentials = secrets.s3CredentialsFile ?? null;
   await keepBackupSetup(config.node.dataDir, { texts: {}, credentials });

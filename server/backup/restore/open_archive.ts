@@ -21,9 +21,9 @@ import {
 import { segmentOf, walSegmentName } from "../../../pg/instance/mod.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { findRestorePlan, requireArchives, type RestoreChoice } from "../repository/find_plan.ts";
-import { readGivenKeys, readKeptKeys } from "../member.ts";
+import { readConfiguredKeys, readStoredKeys } from "../member.ts";
 import type { Waivers } from "../repository/envelope.ts";
-import { accessTarget, openForRestore, type TargetAccess } from "../repository/repository.ts";
+import { accessRepository, openForRestore, type RepositoryAccess } from "../repository/repository.ts";
 
 /** Where the archives and their keys are. */
 export interface ArchiveSource {
@@ -81,23 +81,23 @@ interface ExportOptions extends Omit<RestoreChoice, "to"> {
   readonly onProgress: (text: string) => void;
 }
 
-function accessOf({ backup, signal }: ArchiveSource, onProgress?: BackupProgress): Promise<TargetAccess> {
+function accessOf({ backup, signal }: ArchiveSource, onProgress?: BackupProgress): Promise<RepositoryAccess> {
   if (backup.target === null) throw new Error("No target is named: give --target, or set target in [backup]");
-  return accessTarget(backup.target, backup, signal, onProgress);
+  return accessRepository(backup.target, backup, signal, onProgress);
 }
 
 async function keysOf({ backup: { keyFile }, dataDir }: ArchiveSource): Promise<readonly BackupKey[]> {
-  const kept = await readKeptKeys(dataDir).catch((error) => {
+  const kept = await readStoredKeys(dataDir).catch((error) => {
     // Whoever has a copy of the key need not be the node's user.
     if (keyFile !== null && error instanceof Deno.errors.PermissionDenied) return [];
     throw error;
   });
-  return withKeys(kept, await readGivenKeys(keyFile), true);
+  return withKeys(kept, await readConfiguredKeys(keyFile), true);
 }
 
 /** The wanted archives of a target, oldest first. */
 async function chooseArchives(
-  access: TargetAccess,
+  access: RepositoryAccess,
   source: ArchiveSource,
   choice: ArchiveChoice,
 ): Promise<{ readonly id: string; readonly store: ObjectStore }[]> {

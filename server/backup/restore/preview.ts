@@ -1,15 +1,15 @@
 import { join } from "node:path";
 import { systemClock, withTimeout } from "../../../base/mod.ts";
 import {
-  requireRestoreRoom,
+  requireRestoreSpace,
   startTemporaryServer,
   type TemporaryServer,
   type TemporaryServerOptions,
 } from "../../../pg/backup/postgres/mod.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
-import { type CopyOptions, PastCopy } from "./temporary_instance.ts";
+import { TemporaryInstance, type TemporaryInstanceOptions } from "./temporary_instance.ts";
 
-const ROOM_INTERVAL_MS = 5000;
+const SPACE_CHECK_INTERVAL_MS = 5000;
 /** A preview that was forgotten gives its room back. */
 const MAX_PREVIEW_MS = 7 * 86_400_000;
 
@@ -23,9 +23,9 @@ export interface OpenPreview {
 }
 
 async function keepOpen(server: TemporaryServer, destination: TemporaryServerOptions): Promise<void> {
-  const limits = { clock: systemClock(), timeoutMs: ROOM_INTERVAL_MS, signal: destination.signal };
-  for (let leftMs = MAX_PREVIEW_MS; leftMs > 0 && !destination.signal.aborted; leftMs -= ROOM_INTERVAL_MS) {
-    await requireRestoreRoom(destination, 0);
+  const limits = { clock: systemClock(), timeoutMs: SPACE_CHECK_INTERVAL_MS, signal: destination.signal };
+  for (let leftMs = MAX_PREVIEW_MS; leftMs > 0 && !destination.signal.aborted; leftMs -= SPACE_CHECK_INTERVAL_MS) {
+    await requireRestoreSpace(destination, 0);
     const ended = await withTimeout(server.ended, limits);
     if (ended) throw new Error(`The preview's PostgreSQL has ended: ${ended.value}`);
   }
@@ -34,10 +34,10 @@ async function keepOpen(server: TemporaryServer, destination: TemporaryServerOpt
 /** Opens a past state read-only beside this machine's node, until the signal. Then the copy is removed. */
 export async function previewRestore(
   config: NodeConfig,
-  options: CopyOptions,
+  options: TemporaryInstanceOptions,
   onOpen: (preview: OpenPreview) => Promise<void>,
 ): Promise<void> {
-  await using copy = await PastCopy.prepare(config, options);
+  await using copy = await TemporaryInstance.prepare(config, options);
   const { destination, superuser } = copy;
   const text = await copy.restore();
   if (text === null) return;

@@ -16,16 +16,16 @@ import type { NodeMachine } from "../../platform/state/machine.ts";
 import { listArchives, readIdentity } from "../repository/find_plan.ts";
 import { ARCHIVE, archiveOfDatabase, REACH_TIMEOUT_MS, readLocalKeys } from "../member.ts";
 import {
-  accessTarget,
-  type BackupTarget,
+  accessRepository,
+  type BackupRepository,
   openForRestore,
   readMarker,
+  type RepositoryAccess,
   requireKnownFormat,
-  type TargetAccess,
 } from "../repository/repository.ts";
 
 /** The archives that the cluster, or a copy of it, has started while this node was down. A restored cluster's is none. */
-async function findSuccessors(target: BackupTarget, machine: NodeMachine): Promise<string[]> {
+async function findSuccessors(target: BackupRepository, machine: NodeMachine): Promise<string[]> {
   const { archive } = machine.get(ARCHIVE);
   const { bootstrappedAtMs = 0 } = machine.get(CLUSTER);
   const successors: string[] = [];
@@ -41,7 +41,7 @@ async function findSuccessors(target: BackupTarget, machine: NodeMachine): Promi
 }
 
 async function readOwnArchive(
-  target: BackupTarget,
+  target: BackupRepository,
   archive: WalArchive | null,
 ): Promise<Omit<ArchiveReach, "successor">> {
   if (archive === null) return { history: [], stretches: [], timeline: 0 };
@@ -50,14 +50,18 @@ async function readOwnArchive(
   const ranges = await listArchivedWal(store, archive.position.folder);
   const histories = await readHistories(store);
   const history = newestHistory(histories);
-  const { stretches, proveTime } = archivedWalOf(store, { ranges, histories }, history, archive.segmentBytes);
+  const { stretches, authenticateEndTime } = archivedWalOf(store, { ranges, histories }, history, archive.segmentBytes);
   const last = stretches.at(-1);
-  if (last) await proveTime(last);
+  if (last) await authenticateEndTime(last);
   const timeline = Math.max(0, ...histories.keys(), ...new Set(ranges.map((one) => one.timeline)));
   return { history, stretches, timeline };
 }
 
-export async function readReach(access: TargetAccess, config: NodeConfig, machine: NodeMachine): Promise<ArchiveReach> {
+export async function readReach(
+  access: RepositoryAccess,
+  config: NodeConfig,
+  machine: NodeMachine,
+): Promise<ArchiveReach> {
   const { archive, keys } = machine.get(ARCHIVE);
   await requireKnownFormat(access);
   // A node that was down may get a newer key from its files.
@@ -81,7 +85,7 @@ export async function readArchiveReach(config: NodeConfig, machine: NodeMachine)
   if (target === null) return { ok: false, reason: `node ${config.node.id} has no backup target` };
   await using scope = new Scope();
   const read = async (): Promise<ArchiveReach> => {
-    using access = await accessTarget(target, config.backup, scope.signal);
+    using access = await accessRepository(target, config.backup, scope.signal);
     return await readReach(access, config, machine);
   };
   try {

@@ -16,7 +16,7 @@ import {
   installRestore,
   readPlannedManifest,
   type RecoveredState,
-  removeTemporaryCopy,
+  removeTemporaryInstance,
   restoreDatabase,
   type TemporaryServerOptions,
 } from "../../../pg/backup/postgres/mod.ts";
@@ -34,11 +34,11 @@ import { readSecretFile } from "../../platform/config/secret_file.ts";
 import { changedBackupTexts } from "../../platform/config/shared_settings.ts";
 import { readClusterPast } from "../repository/cluster_records.ts";
 import { findRestorePlan, type RestoreChoice } from "../repository/find_plan.ts";
-import { keepKeys, readRestoreKeys } from "../member.ts";
+import { readRestoreKeys, storeKeys } from "../member.ts";
 import { restoredClusterOf } from "./restored_cluster.ts";
 import { readKeySnapshot } from "../repository/saved_keys.ts";
 import { lockRestore, temporaryDestinationOf } from "../scratch_directories.ts";
-import { accessTarget } from "../repository/repository.ts";
+import { accessRepository } from "../repository/repository.ts";
 
 const PROBE_TIMEOUT_MS = 2000;
 const FIRST_NODE_POLL_MS = 500;
@@ -76,7 +76,7 @@ async function prepare(
   if (backup.target === null) throw new Error("No archive is named: give --target, or set target in [backup]");
   const keys = await readRestoreKeys(config);
   const { plan, notes, identity } = await findRestorePlan(
-    stack.use(await accessTarget(backup.target, backup, signal, onProgress)),
+    stack.use(await accessRepository(backup.target, backup, signal, onProgress)),
     keys,
     choice,
   );
@@ -99,7 +99,7 @@ async function prepare(
     onProgress,
   };
   await lockRestore(destination, stack);
-  await removeTemporaryCopy(destination.dataDir);
+  await removeTemporaryInstance(destination.dataDir);
   // The image sets the version for an empty volume before it knows that of the backup.
   if ((postgresql.version ?? binaries.major) !== binaries.major) await rememberBinaries(instance.data.runDir, binaries);
   return { keys, isSameCluster: identity.cluster === config.cluster.name, plan, manifest, instance, destination };
@@ -299,7 +299,7 @@ export async function restoreLocalNode(config: NodeConfig, given: BootstrapOptio
   }
   using _lock = await lockLocalNode(config);
   await refuseUsedNode(config);
-  await keepKeys(node.dataDir, prepared.keys);
+  await storeKeys(node.dataDir, prepared.keys);
   const { s3CredentialsFile } = config.backup;
   if (prepared.isSameCluster && s3CredentialsFile !== null) {
     await writePrivateFile(join(node.dataDir, BACKUP_CREDENTIALS_FILE), await readSecretFile(s3CredentialsFile));

@@ -5,7 +5,7 @@ import {
   checkDestination,
   databaseOfMainFork,
   readPlannedManifest,
-  removeTemporaryCopy,
+  removeTemporaryInstance,
   restoreDatabase,
   startTemporaryServer,
   type TemporaryServerOptions,
@@ -25,7 +25,7 @@ import { findRestorePlan, type FoundPlan, type RestoreChoice } from "../reposito
 import { readRestoreKeys } from "../member.ts";
 import { describeState } from "./restore.ts";
 import { lockRestore, requireScratchDirectory, temporaryDestinationOf } from "../scratch_directories.ts";
-import { accessTarget } from "../repository/repository.ts";
+import { accessRepository } from "../repository/repository.ts";
 
 /** Each commit that only seemed to drop the table costs a whole restore. */
 const MAX_RESTORES = 5;
@@ -39,7 +39,7 @@ export interface TableName {
   readonly name: string;
 }
 
-export interface CopyOptions extends RestoreChoice {
+export interface TemporaryInstanceOptions extends RestoreChoice {
   /** Where the copy is kept, instead of `scratch_dir`. */
   readonly dir?: string | null;
   /** The only database that is needed. */
@@ -91,25 +91,25 @@ async function binariesOfMajor(config: NodeConfig, major: number): Promise<Binar
 }
 
 /** A past state of the database beside this machine's node. Disposal removes it. */
-export class PastCopy implements AsyncDisposable {
+export class TemporaryInstance implements AsyncDisposable {
   private constructor(
     readonly destination: TemporaryServerOptions,
     readonly superuser: string,
-    private readonly options: CopyOptions,
+    private readonly options: TemporaryInstanceOptions,
     private readonly find: (to: RestoreTarget) => Promise<FoundPlan>,
     private readonly first: FoundPlan,
     private readonly held: DisposableStack,
   ) {}
 
   /** Finds the archive, the programs and the place. Nothing is restored yet. */
-  static async prepare(config: NodeConfig, options: CopyOptions): Promise<PastCopy> {
+  static async prepare(config: NodeConfig, options: TemporaryInstanceOptions): Promise<TemporaryInstance> {
     const { backup, postgresql } = config;
     const { signal, onProgress, dir } = options;
     if (!postgresql.managed) throw new Error("This node is a witness: run this on one with PostgreSQL");
     if (backup.target === null) throw new Error("This node knows no backup target: run pgraft ctl backup setup TARGET");
     using held = new DisposableStack();
     const keys = await readRestoreKeys(config);
-    const access = held.use(await accessTarget(backup.target, backup, signal, onProgress));
+    const access = held.use(await accessRepository(backup.target, backup, signal, onProgress));
     const find = (to: RestoreTarget): Promise<FoundPlan> => findRestorePlan(access, keys, { ...options, to });
     const first = await find(options.to);
     const { major, superuser } = await readPlannedManifest(first.plan);
@@ -124,12 +124,12 @@ export class PastCopy implements AsyncDisposable {
     };
     await lockRestore(destination, held);
     await requireScratchDirectory(destination);
-    return new PastCopy(destination, superuser, options, find, first, held.move());
+    return new TemporaryInstance(destination, superuser, options, find, first, held.move());
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
     using _held = this.held;
-    await removeTemporaryCopy(this.destination.dataDir);
+    await removeTemporaryInstance(this.destination.dataDir);
   }
 
   /** Leaves a copy that is shut down. Returns its state in words, or null after a dry run. */
@@ -200,7 +200,7 @@ export class PastCopy implements AsyncDisposable {
     const others = databases.flatMap(([one, name]) => oid && one !== oid && !ALWAYS_RESTORED.includes(name) ? one : []);
     const isNeeded = ({ path }: { readonly path: string }): boolean => !others.includes(databaseOfMainFork(path) ?? "");
     const needed = { ...manifest, files: manifest.files.filter(isNeeded) };
-    await removeTemporaryCopy(this.destination.dataDir);
+    await removeTemporaryInstance(this.destination.dataDir);
     await checkDestination(needed, this.destination);
     if (isDryRun) {
       onProgress("Dry run: this can be restored here.");
@@ -214,7 +214,7 @@ export class PastCopy implements AsyncDisposable {
     const restoredOid = await this.#whileOpen((queryIn) => removeOtherDatabases(queryIn("postgres"), database));
     if (others.length === 0 || restoredOid === oid) return text;
     onProgress(`${database} was made or renamed after the backup, so all databases are needed`);
-    await removeTemporaryCopy(this.destination.dataDir);
+    await removeTemporaryInstance(this.destination.dataDir);
     return describeState(await restoreDatabase(plan, manifest, this.destination), plan);
   }
 }

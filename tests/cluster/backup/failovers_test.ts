@@ -4,7 +4,7 @@ import { formatLsn, numbersBetween, present } from "../../../base/mod.ts";
 import { headOfHistory } from "../../../pg/backup/archive/mod.ts";
 import { segmentOf, walSegmentName } from "../../../pg/instance/mod.ts";
 import { findRestorePlan } from "../../../server/backup/repository/find_plan.ts";
-import { accessTarget } from "../../../server/backup/repository/repository.ts";
+import { accessRepository } from "../../../server/backup/repository/repository.ts";
 import type { NodeConfig } from "../../../server/platform/config/node_config.ts";
 import {
   assertHasRows,
@@ -34,7 +34,7 @@ const FAULTS: readonly ((primary: PgNode) => unknown)[] = [
 
 /** Has pg_waldump check each record's checksum and its link to the one before. Returns their number. */
 async function countRecords({ root, path }: TestTarget): Promise<number> {
-  using access = await accessTarget(path, {} as NodeConfig["backup"], new AbortController().signal);
+  using access = await accessRepository(path, {} as NodeConfig["backup"], new AbortController().signal);
   const { backup, wal, stretch: { endLsn } } = (await findRestorePlan(access, [], {
     oldKeys: false,
     unverified: true,

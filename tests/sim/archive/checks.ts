@@ -6,12 +6,12 @@ import {
   backupKeys,
   type BaseBackup,
   currentBackups,
+  intactBackups,
   nullIfDamaged,
   planRestore,
   readArchiveContent,
   type RestorePlan,
   sharedWalEnd,
-  soundBackups,
   timelineEndLsn,
   type WalArchive,
   whyShort,
@@ -150,7 +150,7 @@ export async function checkPromisedBackups(sim: ArchiveSim): Promise<void> {
   const archive = committedArchive(sim);
   if (archive.closedBy !== null) return;
   const content = await readArchiveContent(faultlessStore(sim)).catch(nullIfDamaged);
-  for (const one of soundBackups(archive)) if (!one.isAbandoned) await checkBackup(sim, content, one);
+  for (const one of intactBackups(archive)) if (!one.isAbandoned) await checkBackup(sim, content, one);
   if (currentBackups(archive).length === 0) return;
   const plan = content && await planRestore(content, { kind: "latest" });
   if (!plan || plan.stretch.endLsn < archive.position.lsn) {

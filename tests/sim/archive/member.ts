@@ -182,7 +182,7 @@ function switchSegment(branch: WalBranch): void {
   branch.flushedLsn = Math.ceil(branch.flushedLsn / SIM_SEGMENT_BYTES) * SIM_SEGMENT_BYTES;
 }
 
-async function makeBackup({ sim, process, store, sleep }: ArchivePorts, job: BackupJob): Promise<BaseBackup> {
+async function takeBackup({ sim, process, store, sleep }: ArchivePorts, job: BackupJob): Promise<BaseBackup> {
   const { id, task } = job;
   const incarnation = job.epoch % 2;
   const walFolder = process.view.position.folder;
@@ -226,7 +226,7 @@ function worker(ports: ArchivePorts): Step {
     if (job.state === "running") return await fail();
     await propose({ type: "progress", id, text: "" });
     try {
-      const backup = await makeBackup(ports, job);
+      const backup = await takeBackup(ports, job);
       await propose({
         type: "finish",
         id,

@@ -184,8 +184,8 @@ export const ARCHIVE_BUGS: readonly PlantedBug[] = [
     standsFor: "R50",
     edits: [{
       file: "pg/backup/archive/reducer.ts",
-      old: "withoutBackupJob(onHistory(archive, change.history), epoch)",
-      new: "onHistory(archive, change.history)",
+      old: "withoutBackupJob(switchHistory(archive, change.history), epoch)",
+      new: "switchHistory(archive, change.history)",
     }],
   },
 ].map((bug) => ({ ...bug, simulator: "archive", seeds: 500, says: "Violation" }));

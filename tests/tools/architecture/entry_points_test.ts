@@ -26,7 +26,7 @@ const ENTRY_POINTS: readonly (readonly [what: string, use: RegExp, files: readon
   ]],
   [
     "a backup target is opened only behind withOwnObjects()",
-    /\b(?:createDirectoryStore|openS3Target|new RcloneStore)\(/,
+    /\b(?:createDirectoryStore|openS3Repository|new RcloneStore)\(/,
     [
       "server/backup/repository/directory.ts",
       "server/backup/repository/s3.ts",
