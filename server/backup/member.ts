@@ -204,7 +204,7 @@ export async function readLocalKeys({ node, backup: { keyFile } }: NodeConfig): 
 /** The keys with which a restore on this machine reads the archive, oldest first. */
 export async function readRestoreKeys(config: NodeConfig): Promise<BackupKey[]> {
   const { kept, given } = await readLocalKeys(config);
-  return withKeys(kept, given, true);
+  return withKeys(kept, given, { replaces: true });
 }
 
 /** What gives a cluster the local keys that it lacks. */
@@ -221,7 +221,7 @@ export async function storeKeys(directory: string, ring: readonly BackupKey[]): 
   if (missingKeys(kept, ring).length === 0) return;
   await writePrivateFile(
     join(directory, BACKUP_KEYS_FILE),
-    withKeys(ring, kept, false).map(({ secret }) => `${secret}\n`).join(""),
+    withKeys(ring, kept, { replaces: false }).map(({ secret }) => `${secret}\n`).join(""),
   );
 }
 

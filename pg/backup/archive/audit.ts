@@ -1,12 +1,15 @@
 /**
- * Compares a target with what the cluster believes is in it. The state says what should be there, so an object that
- * somebody has removed is found although nothing in the target refers to it.
+ * Audits an archive: compares the repository's listings with the replicated state, and repairs what it can. Because the
+ * state says what should exist, a deleted object is noticed even if no other object refers to it.
+ *
+ * An audit only lists objects. Test restores read them, and use {@linkcode defectsOfDamage} to classify the failures.
  *
  * @module
  */
 import { forEachInParallel, formatLsn, numbersBetween } from "../../../base/mod.ts";
 import { hasGapWithin, overlaps, walOfBackup } from "./catalog.ts";
 import { removeLateBackups } from "./cleanup.ts";
+import { headOfHistory, timelineEndLsn, timelineOfSegment } from "./history.ts";
 import {
   backupKeys,
   CATALOG_FOLDERS,
@@ -15,20 +18,10 @@ import {
   historyKey,
   IDENTITY_KEY,
   listKeys,
-  nullIfDamaged,
   readHistories,
-  readObject,
 } from "./keys.ts";
-import {
-  type BaseBackup,
-  type Defect,
-  headOfHistory,
-  type ObjectStore,
-  timelineEndLsn,
-  timelineOfSegment,
-  type WalArchive,
-  type WalSpan,
-} from "./types.ts";
+import { nullIfDamaged, type ObjectStore, readObject } from "./object_store.ts";
+import type { BaseBackup, Defect, WalArchive, WalSpan } from "./types.ts";
 import { type ListedWal, piecesOf, stretchesOf } from "./wal.ts";
 import {
   createFolderEntries,
@@ -41,22 +34,23 @@ import {
 } from "./wal_index.ts";
 import { createArchiveMetadata, type ReadWalRange } from "./wal_writer.ts";
 
-/** More holes are merged into the last, which only makes less count as restorable. */
+/** Further holes are merged into the last one. That is safe, because it only understates what can be restored. */
 const MAX_HOLES = 20;
 const MAX_DAMAGED_COPIES = 5;
-/** Segments that one audit writes again at most. */
+/** A hole of more segments is not repaired. */
 const MAX_REPAIRED_SEGMENTS = 64;
 const MAX_LISTINGS = 4;
 
-/** The objects that an archive has in its target. */
+/** The objects that an archive has in its repository. */
 export interface Inventory extends ListedWal {
-  /** Of all other objects that the state knows. */
+  /** The keys of the listed objects other than WAL. */
   readonly keys: ReadonlySet<string>;
 }
 
 /** A quick audit trusts the summaries of full WAL folders, so its cost does not grow with the archive. */
 export type AuditDepth = "full" | "quick";
 
+/** Lists the archive's WAL, its metadata, and the objects of each backup in the state. */
 export async function takeInventory(store: ObjectStore, archive: WalArchive, depth: AuditDepth): Promise<Inventory> {
   const { backups, history } = archive;
   const keys = new Set<string>();
@@ -71,6 +65,7 @@ export async function takeInventory(store: ObjectStore, archive: WalArchive, dep
   return { keys, ranges: await listRanges(store, walFolders), histories: await readHistories(store, [history]) };
 }
 
+/** Recreates missing index entries, without which readers would not find a WAL folder. */
 async function repairWalIndex(store: ObjectStore, { position }: WalArchive): Promise<void> {
   const folders = await listWalFolders(store);
   const entries = new Set(folders.flatMap(({ entries }) => entries));
@@ -83,23 +78,20 @@ async function repairWalIndex(store: ObjectStore, { position }: WalArchive): Pro
 function neededWal(archive: WalArchive): WalSpan[] {
   const usable = archive.backups.filter(({ isAbandoned }) => !isAbandoned);
   const first = usable.find(({ isStandalone }) => !isStandalone);
-  return [
-    ...usable.filter(({ isStandalone }) => isStandalone).map((one) => walOfBackup(archive, one)),
-    ...first ? [{ fromLsn: walOfBackup(archive, first).fromLsn, toLsn: archive.position.lsn }] : [],
-  ];
+  const spans = usable.filter(({ isStandalone }) => isStandalone).map((backup) => walOfBackup(archive, backup));
+  if (first) spans.push({ fromLsn: walOfBackup(archive, first).fromLsn, toLsn: archive.position.lsn });
+  return spans;
 }
 
+/** Returns the needed WAL that is neither in the listing nor in a gap that the state already records. */
 function findHoles(archive: WalArchive, listed: ListedWal): WalSpan[] {
-  const stretches = stretchesOf(piecesOf(listed, archive.history), archive.position.lsn).map((
-    { startLsn, endLsn },
-  ) => ({
-    fromLsn: startLsn,
-    toLsn: endLsn,
-  }));
+  const stretches = stretchesOf(piecesOf(listed, archive.history), archive.position.lsn)
+    .map(({ startLsn, endLsn }) => ({ fromLsn: startLsn, toLsn: endLsn }));
   const covered = [...stretches, ...archive.gaps].sort((a, b) => a.fromLsn - b.fromLsn);
   return neededWal(archive).flatMap((needed) => {
     const holes: WalSpan[] = [];
     let lsn = needed.fromLsn;
+    // The sentinel reveals a hole at the very end.
     for (const { fromLsn, toLsn } of [...covered, { fromLsn: needed.toLsn, toLsn: Infinity }]) {
       if (fromLsn > lsn && lsn < needed.toLsn) holes.push({ fromLsn: lsn, toLsn: Math.min(fromLsn, needed.toLsn) });
       lsn = Math.max(lsn, toLsn);
@@ -113,16 +105,15 @@ function defectsOfHoles(
   holes: readonly WalSpan[],
   why: (hole: WalSpan) => string,
 ): Defect[] {
-  const toLsn = Math.max(...holes.map((one) => one.toLsn));
-  return holes.slice(0, MAX_HOLES).map((hole, at) => ({
-    kind: "wal",
-    why: why(hole),
-    fromLsn: hole.fromLsn,
-    toLsn: Math.ceil((at === MAX_HOLES - 1 ? toLsn : hole.toLsn) / segmentBytes) * segmentBytes,
-  }));
+  const lastEndLsn = Math.max(...holes.map(({ toLsn }) => toLsn));
+  return holes.slice(0, MAX_HOLES).map((hole, index) => {
+    const endLsn = index === MAX_HOLES - 1 ? lastEndLsn : hole.toLsn;
+    const toLsn = Math.ceil(endLsn / segmentBytes) * segmentBytes;
+    return { kind: "wal", why: why(hole), fromLsn: hole.fromLsn, toLsn };
+  });
 }
 
-/** Archives the segments of a span once more. Returns false if no member has them all. */
+/** Uploads the segments of a span again, from the nodes' disks. Returns whether all of them were repaired. */
 async function repairWal(
   store: ObjectStore,
   archive: WalArchive,
@@ -133,18 +124,20 @@ async function repairWal(
   const first = Math.floor(span.fromLsn / segmentBytes);
   const end = Math.ceil(Math.min(span.toLsn, position.lsn) / segmentBytes);
   if (end - first > MAX_REPAIRED_SEGMENTS) return false;
+
   for (const segment of numbersBetween(first, end)) {
     const endLsn = Math.min(position.lsn, (segment + 1) * segmentBytes);
     const startLsn = segment * segmentBytes;
     const bytes = await readWal({ timeline: timelineOfSegment(history, segment, segmentBytes), startLsn, endLsn });
     if (bytes === null) return false;
+
     // The state knows only the time of the archive's end.
     const atMs = endLsn === position.lsn ? position.atMs : 0;
     // No writer has claim 0, so the segment gets a folder of its own.
     const folder = walFolderName(0, headOfHistory(history).timeline, startLsn);
     await createFolderEntries(store, folder);
     const key = walObjectKey(folder, { startLsn, endLsn, durableLsn: startLsn, atMs });
-    // An existing object is the damaged one.
+    // Objects are immutable, so a damaged object under the same key can't be replaced.
     if (await store.create(key, bytes) === "exists") return false;
     await createFolderSummary(store, folder, endLsn, atMs);
   }
@@ -155,35 +148,41 @@ function findMissingObject(backup: BaseBackup, keys: ReadonlySet<string>): strin
   return findMissingKey(backup, keys) ?? backup.extras?.find((key) => !keys.has(key)) ?? null;
 }
 
-/** Returns why a backup can't be restored, after writing again what another copy or the state has. */
+/** Recreates a backup's missing manifest copies and catalog entries. Returns why it is beyond repair, or null. */
 async function repairBackup(
   store: ObjectStore,
   archive: WalArchive,
   backup: BaseBackup,
   { keys }: Inventory,
 ): Promise<string | null> {
-  const lacked = findMissingObject(backup, keys);
-  if (lacked !== null) return `The object ${archive.id}/${lacked} is missing`;
+  const missingKey = findMissingObject(backup, keys);
+  if (missingKey !== null) return `The object ${archive.id}/${missingKey} is missing`;
+
   const { entries, manifest, manifestCopy } = backupKeys(backup.id);
   for (const copies of [[manifest, manifestCopy], entries]) {
-    const [lost, kept] = [copies.find((key) => !keys.has(key)), copies.find((key) => keys.has(key))];
+    const lost = copies.find((key) => !keys.has(key));
     if (lost === undefined) continue;
+
+    // The state has all that a catalog entry needs, as long as the backup's timeline is on the current history.
     if (copies === entries && timelineEndLsn(archive.history, backup.timeline) > 0) {
       await createCatalogEntry(store, archive, backup);
-    } else if (kept === undefined) return `The object ${archive.id}/${lost} is missing`;
-    // A new object would hide that the content has a replaced key.
-    else if (!backup.hasOldKey) {
-      const bytes = await readObject(store, kept).catch(nullIfDamaged);
-      if (bytes === null) return `The object ${archive.id}/${lost} is missing, and its copy is damaged`;
-      await store.create(lost, bytes);
+      continue;
     }
+
+    const surviving = copies.find((key) => keys.has(key));
+    if (surviving === undefined) return `The object ${archive.id}/${lost} is missing`;
+    // Copying would authenticate content with the active key that only a retired key vouches for.
+    if (backup.hasOldKey) continue;
+    const bytes = await readObject(store, surviving).catch(nullIfDamaged);
+    if (bytes === null) return `The object ${archive.id}/${lost} is missing, and its copy is damaged`;
+    await store.create(lost, bytes);
   }
   return null;
 }
 
 /**
- * Lists the target, writes again what it can, and returns what stays missing. Only the primary may run it, once it has
- * archived on its timeline, and not while it removes objects.
+ * Lists the repository, repairs what it can, and returns what is still missing. Only the primary may run this, after
+ * its first upload on its timeline, and never concurrently with the removal of expired objects.
  */
 export async function auditArchive(
   store: ObjectStore,
@@ -193,65 +192,75 @@ export async function auditArchive(
 ): Promise<{ readonly missing: Defect[]; readonly mended: WalSpan[] }> {
   await removeLateBackups(store, archive);
   await repairWalIndex(store, archive);
-  const found = await takeInventory(store, archive, depth);
-  const hasMetadata = found.keys.has(IDENTITY_KEY) && found.keys.has(historyKey(archive.position.timeline));
+  const inventory = await takeInventory(store, archive, depth);
+  const hasMetadata = inventory.keys.has(IDENTITY_KEY) && inventory.keys.has(historyKey(archive.position.timeline));
   if (!hasMetadata) await createArchiveMetadata(store, archive);
+
   const missing: Defect[] = [];
   for (const backup of archive.backups) {
-    const why = await repairBackup(store, archive, backup, found);
+    const why = await repairBackup(store, archive, backup, inventory);
     if (why !== null) missing.push({ kind: "backup", id: backup.id, why });
   }
-  const holes = findHoles(archive, found);
-  const mended: WalSpan[] = [];
-  // Only whole segments are WAL that could not be read. The other kind stands for a damaged history.
-  const unread = archive.damaged.filter((one) => one.kind === "wal").filter(({ toLsn }) =>
-    toLsn % archive.segmentBytes === 0
-  );
-  for (const span of [...holes, ...unread]) {
-    if (await repairWal(store, archive, span, readWal)) mended.push(span);
+
+  const holes = findHoles(archive, inventory);
+  const repaired: WalSpan[] = [];
+  // Unreadable WAL always ends at a segment boundary. Any other WAL defect stands for a damaged history object.
+  const unreadable = archive.damaged
+    .filter((defect) => defect.kind === "wal")
+    .filter(({ toLsn }) => toLsn % archive.segmentBytes === 0);
+  for (const span of [...holes, ...unreadable]) {
+    if (await repairWal(store, archive, span, readWal)) repaired.push(span);
   }
+
   const why = ({ fromLsn, toLsn }: WalSpan): string =>
     `The WAL from ${formatLsn(fromLsn)} to ${formatLsn(toLsn)} is missing`;
-  return {
-    mended,
-    missing: [...missing, ...defectsOfHoles(archive, holes.filter((one) => !mended.includes(one)), why)],
-  };
+  const remaining = holes.filter((hole) => !repaired.includes(hole));
+  return { mended: repaired, missing: [...missing, ...defectsOfHoles(archive, remaining, why)] };
 }
 
-/** Says what damaged objects cost. `damage` has the reason for each, by its key. */
-export function defectsOfDamage(archive: WalArchive, found: Inventory, damage: ReadonlyMap<string, string>): Defect[] {
-  const keys = found.keys.difference(damage);
+/** Works out which backups and WAL are lost to damaged objects. `damage` maps their keys to error messages. */
+export function defectsOfDamage(
+  archive: WalArchive,
+  inventory: Inventory,
+  damage: ReadonlyMap<string, string>,
+): Defect[] {
+  const keys = inventory.keys.difference(damage);
   const defects: Defect[] = [];
   for (const backup of archive.backups) {
     const { entries, manifest, manifestCopy } = backupKeys(backup.id);
-    const lacked = findMissingObject(backup, keys);
-    const suspects = [
-      ...entries.some((key) => keys.has(key)) ? [] : entries,
-      ...lacked === null ? [] : [lacked, ...lacked === manifest ? [manifestCopy] : []],
-    ];
-    const why = suspects.map((key) => damage.get(key)).find((one) => one !== undefined);
+    const missingKey = findMissingObject(backup, keys);
+    const unusable: string[] = [];
+    if (!entries.some((key) => keys.has(key))) unusable.push(...entries);
+    if (missingKey !== null) unusable.push(missingKey);
+    if (missingKey === manifest) unusable.push(manifestCopy);
+    const why = unusable.map((key) => damage.get(key)).find((message) => message !== undefined);
     if (why !== undefined) defects.push({ kind: "backup", id: backup.id, why });
   }
-  const bad = found.ranges.filter((one) => damage.has(one.key));
-  const whyOf = (hole: WalSpan): string => {
-    const object = bad.find(({ startLsn, endLsn }) => overlaps(hole, startLsn, endLsn));
-    return object && damage.get(object.key) || "";
+
+  // Holes that no damaged object explains are left to the audit.
+  const damagedRanges = inventory.ranges.filter(({ key }) => damage.has(key));
+  const intactRanges = inventory.ranges.filter(({ key }) => !damage.has(key));
+  const causeOf = (hole: WalSpan): string => {
+    const range = damagedRanges.find(({ startLsn, endLsn }) => overlaps(hole, startLsn, endLsn));
+    return range ? damage.get(range.key) ?? "" : "";
   };
-  const holes = findHoles(archive, { ...found, ranges: found.ranges.filter((one) => !bad.includes(one)) }).filter(
-    whyOf,
-  );
-  defects.push(...defectsOfHoles(archive, holes, whyOf));
-  // Without the newest history, the WAL since the last backup of an earlier timeline can't be placed.
+  const holes = findHoles(archive, { ...inventory, ranges: intactRanges }).filter((hole) => causeOf(hole) !== "");
+  defects.push(...defectsOfHoles(archive, holes, causeOf));
+
+  // The newest timeline's WAL is unusable without its history, unless a backup's catalog entry has a copy of it.
   const { timeline, beginLsn } = headOfHistory(archive.history);
   const why = damage.get(historyKey(timeline));
-  if (why !== undefined && !archive.backups.some((one) => one.timeline === timeline)) {
+  if (why !== undefined && !archive.backups.some((backup) => backup.timeline === timeline)) {
     defects.push({ kind: "wal", why, fromLsn: beginLsn, toLsn: beginLsn + 1 });
   }
+
   if (defects.length > 0) return defects;
   return [...damage.values()].slice(0, MAX_DAMAGED_COPIES).map((why) => ({ kind: "copy", why }));
 }
 
-/** The objects that may rightly have a key which was replaced: all from before the first backup with the new one. */
+/**
+ * Returns the objects that may legitimately have a retired key: those from before the first backup with the new key.
+ */
 export function keysWithReplacedKey({ backups }: WalArchive, { keys, ranges }: Inventory): Set<string> {
   const firstLsn = backups.find(({ hasOldKey }) => !hasOldKey)?.startLsn ?? Infinity;
   const old = new Set(backups.filter(({ hasOldKey }) => hasOldKey).map(({ id }) => id));

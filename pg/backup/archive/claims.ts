@@ -8,13 +8,17 @@
  *
  * @module
  */
-import { ArchiveDamage, claimKey, damageOf, IDENTITY_KEY } from "./keys.ts";
-import type { ArchiveCommand, Claim, ObjectStore, WalArchive } from "./types.ts";
+import { claimKey, IDENTITY_KEY } from "./keys.ts";
+import { ArchiveDamage, damageOf, type ObjectStore } from "./object_store.ts";
+import type { ArchiveCommand, Claim, WalArchive } from "./types.ts";
 
-/** A copy that is older than this always loses to a running original. */
+/** How often the primary renews its claim. A snapshot older than this always loses to a running original. */
 export const CLAIM_INTERVAL_MS = 60_000;
 
-/** Returns null if there is no such claim. An unreadable one may have a copy's new key, so it matches no nonce. */
+/**
+ * Reads a claim's nonce, or null if the claim does not exist. An unreadable claim may have been written by a copy of
+ * the cluster with a new key, so it yields a nonce that matches none.
+ */
 async function readNonce(store: ObjectStore, number: number): Promise<string | null> {
   const bytes = await store.read(claimKey(number)).catch(damageOf);
   if (bytes instanceof ArchiveDamage) return "";
@@ -28,9 +32,11 @@ async function readNonce(store: ObjectStore, number: number): Promise<string | n
  * finding one proves that the absent ones after it were never written.
  */
 export async function checkClaim(store: ObjectStore, { number, nonce }: Claim): Promise<"held" | "unwritten" | "lost"> {
+  // Another primary has already extended the chain.
   if (await readNonce(store, number + 1) !== null) return "lost";
   const stored = await readNonce(store, number);
   if (stored !== null) return stored === nonce ? "held" : "lost";
+
   // The first claim has no predecessor, but it is written before any other object.
   const hasExpired = number === 1
     ? await store.read(IDENTITY_KEY).catch(damageOf) !== null
@@ -72,10 +78,14 @@ export class Ownership {
     this.#ports = ports;
   }
 
+  /** Appends a new claim to the chain if one is due. Concurrent callers share one renewal. */
   async renewIfDue(archive: WalArchive): Promise<void> {
     const { tenure, atMs } = this.#renewed;
     if (tenure === tenureOf(archive) && this.#ports.nowMs() - atMs < CLAIM_INTERVAL_MS) return;
-    await (this.#renewing ??= this.#renew(archive).finally(() => this.#renewing = null));
+    this.#renewing ??= this.#renew(archive).finally(() => {
+      this.#renewing = null;
+    });
+    await this.#renewing;
   }
 
   /** Throws unless objects may be created, and returns the current state. Only the first call needs a quorum. */
@@ -88,6 +98,8 @@ export class Ownership {
 
   /** Throws unless objects may be deleted. A full repository accepts no new claim, so the previous one is enough. */
   async requireForDeletion(archive: WalArchive): Promise<void> {
+    // Storage services report a lack of space in many ways, so any failure falls back to verifying the last claim. That
+    // throws in turn if the claim is lost or the repository is unavailable.
     await this.requireForUpload(archive).catch(() => this.#verify(archive));
   }
 
@@ -107,7 +119,7 @@ export class Ownership {
     if (isWritten) return claim;
     const store = await this.#ports.openStore(archive);
     await store.create(claimKey(claim.number), new TextEncoder().encode(claim.nonce));
-    // The result of the call is no proof: a retry finds its own object, and some storage overwrites.
+    // Read the claim back instead of trusting `create`: a retry finds its own object, and some storage overwrites.
     if ((await this.#verify(archive)).isWritten) return claim;
     throw new NotOwner(`The repository does not return ${claimKey(claim.number)}, which was just written`);
   }

@@ -1,7 +1,15 @@
+/**
+ * Deletes objects that the replicated state no longer needs. The caller must first verify that this cluster owns the
+ * archive (`claims.ts`). Every function can be interrupted and run again.
+ *
+ * @module
+ */
 import { destroy, forEachInParallel, numbersBetween } from "../../../base/mod.ts";
 import { oldestNeededLsn, overlaps, walOfBackup } from "./catalog.ts";
+import { headOfHistory } from "./history.ts";
 import { backupKeys, claimKey, listCatalog, listKeys } from "./keys.ts";
-import { headOfHistory, type ObjectStore, type WalArchive } from "./types.ts";
+import type { ObjectStore } from "./object_store.ts";
+import type { WalArchive } from "./types.ts";
 import { claimOfFolder, listWalFolders, listWalObjects, WAL_INDEX } from "./wal_index.ts";
 
 const MAX_REMOVALS = 4;
@@ -13,15 +21,19 @@ const KEPT_CLAIMS = 3;
 /** Deletes the WAL that no backup needs. An outdated state only deletes less, so a former primary does no harm. */
 export async function removeExpiredWal(store: ObjectStore, archive: WalArchive): Promise<void> {
   const neededLsn = oldestNeededLsn(archive);
-  const spans = archive.backups.map((one) => walOfBackup(archive, one));
+  const spans = archive.backups.map((backup) => walOfBackup(archive, backup));
   for (const { name, timeline, startLsn, summary, entries } of await listWalFolders(store)) {
     if (startLsn >= neededLsn || timeline > headOfHistory(archive.history).timeline) continue;
+
+    // The summary promises that the folder is complete, so it must be deleted before any object.
     if (summary) await removeKeys(store, [summary.key]);
     const objects = await listWalObjects(store, name, timeline);
-    const expired = objects.filter((one) =>
-      one.endLsn <= neededLsn && !spans.some((span) => overlaps(span, one.startLsn, one.endLsn))
+    const expired = objects.filter((object) =>
+      object.endLsn <= neededLsn && !spans.some((span) => overlaps(span, object.startLsn, object.endLsn))
     );
     await removeKeys(store, expired.map(({ key }) => key));
+
+    // The writer may still add to the current folder, so only older folders leave the index.
     if (expired.length === objects.length && name < archive.position.folder) await removeKeys(store, entries);
   }
 }
@@ -29,11 +41,13 @@ export async function removeExpiredWal(store: ObjectStore, archive: WalArchive):
 /** Deletes claims from before the oldest retained WAL, oldest first (R50). Returns the last expired number. */
 export async function removeExpiredClaims(store: ObjectStore, { backups, expiredClaims }: WalArchive): Promise<number> {
   const oldest = backups.find(({ isStandalone }) => !isStandalone);
-  const last = Math.min(oldest ? claimOfFolder(oldest.walFolder) - KEPT_CLAIMS : 0, expiredClaims + MAX_EXPIRED_CLAIMS);
+  const lastUnneeded = oldest ? claimOfFolder(oldest.walFolder) - KEPT_CLAIMS : 0;
+  const last = Math.min(lastUnneeded, expiredClaims + MAX_EXPIRED_CLAIMS);
   for (let number = expiredClaims + 1; number <= last; number++) await removeKeys(store, [claimKey(number)]);
   return Math.max(expiredClaims, last);
 }
 
+/** Deletes a backup. Its catalog entries go first, so that no restore chooses a partly deleted backup. */
 export async function removeBackupObjects(store: ObjectStore, id: string): Promise<void> {
   const { entries, folder } = backupKeys(id);
   await removeKeys(store, entries);
@@ -41,22 +55,23 @@ export async function removeBackupObjects(store: ObjectStore, id: string): Promi
 }
 
 /**
- * Removes backups whose entry has arrived after their removal: from a job that had failed, or from the audit of a former
- * primary. Any other that has a part stays, because this state may be outdated too.
+ * Deletes catalog entries that were written after their backup was deleted, by a failed job or by a former primary's
+ * audit. Any other unknown backup that still has data is left alone, because our state may be the outdated one.
  */
 export async function removeLateBackups(store: ObjectStore, archive: WalArchive): Promise<void> {
   const { backups, jobs } = archive;
   for (const id of await listCatalog(store)) {
-    if (backups.some((one) => one.id === id)) continue;
+    if (backups.some((backup) => backup.id === id)) continue;
     if (jobs.some((job) => job.id === id && job.state === "failed")) await removeBackupObjects(store, id);
+
     const { entries, folder, manifest, manifestCopy } = backupKeys(id);
     if ((await listKeys(store, folder)).some((key) => key !== manifest && key !== manifestCopy)) continue;
-    // Only the entries: if the listing was wrong, the audit of a primary that knows the backup writes them again.
+    // Delete only the entries. If the listing was wrong, a primary that knows the backup recreates them in its audit.
     await removeKeys(store, entries);
   }
 }
 
-/** Removes a whole archive. Its backups go first, so that no restore begins with one whose WAL is gone. */
+/** Removes a whole archive. Its backups go first, so that no restore begins with one whose WAL no longer exists. */
 export async function removeArchive(store: ObjectStore, archive: WalArchive): Promise<void> {
   const { garbage, jobs, expiredClaims, claim } = archive;
   for (const id of new Set([...await listCatalog(store), ...garbage, ...jobs.map(({ id }) => id)])) {

@@ -1,20 +1,33 @@
 /**
- * Finds the commits that dropped a table, in the WAL alone.
+ * Searches archived WAL for the commit that dropped a table, given only the table's name.
  *
- * No record has the table's name. But a commit lists the OIDs that it dropped, and a hash of each catalog key that it
- * changed. The keys of a table and of its array type are (name, schema) and (_name, schema), and such a hash is the XOR
- * of its two parts. So two hashes that differ as those of the two names do point to that name, in whichever schema. The
- * commit may also have made or renamed that table, so the caller must look into the restored catalog.
+ * No WAL record contains that name. But a commit lists the OIDs that it dropped, and its cache invalidations carry a
+ * hash of each catalog key that it changed. A table's key is (name, schema), its array type's is (_name, schema), and a
+ * key's hash is the XOR of its two parts. XORing both hashes cancels the schema, and leaves a fingerprint that depends
+ * on the name alone.
+ *
+ * A match may also be a commit that created or renamed the table, so the caller must check the restored catalog.
+ *
+ * @module
  */
 import { clipIdentifier, type Lsn } from "../../../base/mod.ts";
 import type { ArchivedWal } from "./wal.ts";
 import { type CommitRecord, createWalScanner } from "./wal_records.ts";
 
+/** The `XACT_XINFO_HAS_*` flags, which say which sections a commit record has. */
 const COMMIT_HAS = { database: 1, subtransactions: 2, files: 4, invalidations: 8, drops: 256 };
+/** The size of one item in each list section. */
+const ITEM_BYTES = { subtransaction: 4, file: 12, drop: 12, wideDrop: 16, invalidation: 16 };
+/** The flags, the database's OID and its tablespace's OID precede the lists. */
+const FIRST_LIST_OFFSET = 12;
+/** The offset of the OID in a dropped statistics entry, and of the hash in a catalog cache invalidation. */
+const ITEM_VALUE_OFFSET = 8;
+/** `PGSTAT_KIND_RELATION`. */
 const DROPPED_RELATION = 2;
 
 /** Older versions do not list what a commit has dropped. */
 const FIRST_MAJOR = 15;
+/** From this version on, a dropped statistics entry has a 64-bit object ID. */
 const WIDE_DROPS_MAJOR = 18;
 
 /** A commit that has probably dropped a table of some name. */
@@ -37,12 +50,16 @@ function hashOfName(name: string): number {
   const view = new DataView(padded.buffer);
   const rotate = (word: number, bits: number): number => word << bits | word >>> 32 - bits;
   const start = 0x9e3779b9 + key.length + 3_923_095;
-  let [a, b, c] = [start, start, start];
-  for (let at = 0;; at += 12) {
-    const isLast = key.length - at < 12;
-    a = a + view.getInt32(at, true) | 0;
-    b = b + view.getInt32(at + 4, true) | 0;
-    c = c + (view.getInt32(at + 8, true) << (isLast ? 8 : 0)) | 0;
+  let a = start;
+  let b = start;
+  let c = start;
+
+  // The input is consumed three words at a time. Each mixing step updates one word, and rotates the words' roles.
+  for (let offset = 0;; offset += 12) {
+    const isLast = key.length - offset < 12;
+    a = a + view.getInt32(offset, true) | 0;
+    b = b + view.getInt32(offset + 4, true) | 0;
+    c = c + (view.getInt32(offset + 8, true) << (isLast ? 8 : 0)) | 0;
     if (isLast) break;
     for (const bits of [4, 6, 8, 16, 19, 4]) [a, b, c] = [b, c + b | 0, a - c ^ rotate(c, bits)];
   }
@@ -56,36 +73,42 @@ async function commitsIn(wal: SearchedWal, segment: number, endLsn: Lsn): Promis
   const nextSegmentLsn = (segment + 1) * segmentBytes;
   const commits: CommitRecord[] = [];
   const scanner = createWalScanner((commit) => commits.push(commit));
-  for (let one = segment; one * segmentBytes < endLsn; one++) {
-    scanner.scan(await wal.readSegment(one, endLsn), one * segmentBytes, endLsn);
+  for (let current = segment; current * segmentBytes < endLsn; current++) {
+    scanner.scan(await wal.readSegment(current, endLsn), current * segmentBytes, endLsn);
     if (!scanner.mayBeInCommit() || scanner.lastRecordLsn() >= nextSegmentLsn) break;
   }
   return commits.filter(({ lsn }) => lsn < nextSegmentLsn);
 }
 
-function dropIn({ lsn, atMs, details }: CommitRecord, major: number, difference: number): TableDrop | null {
+/** Parses a commit record, and returns what it dropped if its invalidations match a name's fingerprint. */
+function dropIn({ lsn, atMs, details }: CommitRecord, major: number, fingerprint: number): TableDrop | null {
   const view = new DataView(details.buffer, details.byteOffset);
-  const word = (at: number): number => view.getUint32(at, true);
-  const has = details.length === 0 ? 0 : word(0);
+  const word = (offset: number): number => view.getUint32(offset, true);
+  const flags = details.length === 0 ? 0 : word(0);
   // The drop of a temporary table lists no files.
-  if (!(has & COMMIT_HAS.database && has & COMMIT_HAS.files)) return null;
+  if (!(flags & COMMIT_HAS.database && flags & COMMIT_HAS.files)) return null;
   const databaseOid = word(4);
-  let at = 12;
-  /** Passes a list, and returns where its items begin. */
+
+  let offset = FIRST_LIST_OFFSET;
+  /** Consumes a list section, which is a count followed by items, and returns the offsets of the items. */
   const nextList = (flag: number, itemBytes: number): number[] => {
-    if (!(has & flag)) return [];
-    const [count, first] = [word(at), at + 4];
-    at = first + count * itemBytes;
-    return Array.from({ length: count }, (_, number) => first + number * itemBytes);
+    if (!(flags & flag)) return [];
+    const count = word(offset);
+    const first = offset + Uint32Array.BYTES_PER_ELEMENT;
+    offset = first + count * itemBytes;
+    return Array.from({ length: count }, (_, index) => first + index * itemBytes);
   };
-  nextList(COMMIT_HAS.subtransactions, 4);
-  nextList(COMMIT_HAS.files, 12);
-  const oids = nextList(COMMIT_HAS.drops, major < WIDE_DROPS_MAJOR ? 12 : 16)
-    .filter((item) => word(item) === DROPPED_RELATION).map((item) => word(item + 8));
-  const hashes = new Set(
-    nextList(COMMIT_HAS.invalidations, 16).filter((item) => view.getInt8(item) >= 0).map((item) => word(item + 8) | 0),
-  );
-  const hasName = hashes.values().some((hash) => hashes.has(hash ^ difference));
+  nextList(COMMIT_HAS.subtransactions, ITEM_BYTES.subtransaction);
+  nextList(COMMIT_HAS.files, ITEM_BYTES.file);
+  const drops = nextList(COMMIT_HAS.drops, major < WIDE_DROPS_MAJOR ? ITEM_BYTES.drop : ITEM_BYTES.wideDrop);
+  const invalidations = nextList(COMMIT_HAS.invalidations, ITEM_BYTES.invalidation);
+
+  const oids = drops.filter((item) => word(item) === DROPPED_RELATION).map((item) => word(item + ITEM_VALUE_OFFSET));
+  // A negative ID marks an invalidation of something other than a catalog cache entry.
+  const cacheEntries = invalidations.filter((item) => view.getInt8(item) >= 0);
+  const hashes = new Set(cacheEntries.map((item) => view.getInt32(item + ITEM_VALUE_OFFSET, true)));
+
+  const hasName = hashes.values().some((hash) => hashes.has(hash ^ fingerprint));
   return hasName && oids.length > 0 ? { lsn, atMs: Math.floor(atMs), databaseOid, oids } : null;
 }
 
@@ -100,12 +123,12 @@ export async function* findTableDrops(
     throw new Error(`The WAL of PostgreSQL ${major} does not tell which table a commit has dropped: give --time`);
   }
   const { segmentBytes } = wal;
-  const difference = hashOfName(name) ^ hashOfName(clipIdentifier(`_${name}`));
+  const fingerprint = hashOfName(name) ^ hashOfName(clipIdentifier(`_${name}`));
   for (const { startLsn, endLsn } of wal.stretches.toReversed()) {
     for (let segment = Math.ceil(endLsn / segmentBytes) - 1; segment * segmentBytes >= startLsn; segment--) {
       onSegment();
       const commits = await commitsIn(wal, segment, endLsn);
-      yield* commits.toReversed().flatMap((commit) => dropIn(commit, major, difference) ?? []);
+      yield* commits.toReversed().flatMap((commit) => dropIn(commit, major, fingerprint) ?? []);
     }
   }
 }

@@ -1,16 +1,16 @@
+/**
+ * Derives the health of backups from the replicated state: a one-line summary and a list of findings. The summary says
+ * "restorable" only on recent evidence, and "not known" otherwise.
+ *
+ * @module
+ */
 import { formatLsn, type NameOf } from "../../../base/mod.ts";
-import {
-  commonBackupPolicy,
-  currentBackups,
-  defectsOf,
-  failedBackupJobs,
-  intactBackups,
-  REPEATED_FAILURES,
-  whyNotDelete,
-} from "./catalog.ts";
-import { areKeysConfirmed, BACKUP_KEYS_FILE, isEncrypting } from "./reducer.ts";
+import { currentBackups, defectsOf, failedBackupJobs, intactBackups, whyNotDelete } from "./catalog.ts";
+import { areKeysConfirmed, BACKUP_KEYS_FILE, isEncrypting } from "./key_ring.ts";
+import { commonBackupPolicy, REPEATED_FAILURES } from "./schedule.ts";
 import type { ArchiveState, BackupPolicy, WalArchive } from "./types.ts";
 
+/** How far archiving may lag, beyond `upload_interval`. */
 const MAX_LAG_MS = 60_000;
 /** A job is overdue after two intervals and this time. */
 const GRACE_MS = 3_600_000;
@@ -41,9 +41,9 @@ type BackupProblemCode =
 export interface BackupProblem {
   /** The code of its finding. */
   readonly code: BackupProblemCode;
-  /** A warning does not keep the present from being restored. */
+  /** With a warning, the latest state can still be restored. */
   readonly severity: "problem" | "warning";
-  /** A clause that names it. */
+  /** A short, lowercase summary. */
   readonly title: string;
   /** The whole message, which is also shown without the title. */
   readonly text: string;
@@ -53,7 +53,7 @@ export interface BackupProblem {
 export interface BackupHealth {
   /** Such as `Restorable to 1 s ago, tested 3 days ago`. */
   readonly text: string;
-  /** The first part of that: the claim, without the test. */
+  /** `text` without the part about the last test. */
   readonly claim: string;
   readonly problems: readonly BackupProblem[];
 }
@@ -71,23 +71,22 @@ function ago(elapsedMs: number): string {
   return `${Math.max(0, Math.round(elapsedMs / unitMs))} ${unit} ago`;
 }
 
-/** Why the data members do not all reach one target. */
+/** Returns why the nodes can't all use the same repository. Empty if they can. */
 export function repositoryProblems({ targets }: ArchiveState, members: readonly number[], nameOf: NameOf): string[] {
-  const reports = members.map((id) => ({ id, report: targets[id] }));
-  const markers = new Set(reports.flatMap(({ report }) => report?.kind === "usable" ? [report.marker] : []));
-  return [
-    ...reports.flatMap(({ id, report }) => {
-      if (!report) {
-        return [`${nameOf(id)} has reported no backup target: run pgraft ctl backup setup TARGET`];
-      }
-      return report.kind === "usable" ? [] : [`${nameOf(id)}: ${report.why}`];
-    }),
-    ...markers.size > 1
-      ? [
-        "The members see different backup targets. A directory must be one that all of them share, such as an NFS mount",
-      ]
-      : [],
-  ];
+  const problems: string[] = [];
+  const markers = new Set<string>();
+  for (const id of members) {
+    const report = targets[id];
+    if (!report) problems.push(`${nameOf(id)} has reported no backup target: run pgraft ctl backup setup TARGET`);
+    else if (report.kind === "unusable") problems.push(`${nameOf(id)}: ${report.why}`);
+    else markers.add(report.marker);
+  }
+  if (markers.size > 1) {
+    problems.push(
+      "The members see different backup targets. A directory must be one that all of them share, such as an NFS mount",
+    );
+  }
+  return problems;
 }
 
 function isOverdue(elapsedMs: number, intervalMs: number): boolean {
@@ -105,7 +104,7 @@ function* ownershipProblems(archive: WalArchive, nowMs: number): Generator<Backu
   );
 }
 
-/** Storage services report a lack of space in many ways, so this accompanies every failed write. */
+/** Advises how to free space. Storage services report being full in many ways, so every failed write gets this hint. */
 function hintIfFull(archive: WalArchive): string {
   const idle = { ...archive, jobs: [] };
   const newest = intactBackups(archive).at(-1);
@@ -137,26 +136,27 @@ function* walProblems(archive: WalArchive, policy: BackupPolicy, nowMs: number):
   }
 }
 
-/** A defect that leaves no backup of the present is the problem. Any other only costs some of the past. */
+/** Reports damaged, missing and overdue backups. Damage is only a warning while the latest state can be restored. */
 function* baseBackupProblems(archive: WalArchive, policy: BackupPolicy, nowMs: number): Generator<BackupProblem> {
-  const newest = currentBackups(archive).at(-1);
+  const current = currentBackups(archive);
+  const newest = current.at(-1);
   const gap = archive.gaps.at(-1);
   const defects = defectsOf(archive);
-  const costly = defects.filter(({ kind }) => kind !== "copy");
-  const more = costly.length > 1 ? `. There are ${costly.length - 1} more defects` : "";
-  if (costly.length > 0) {
-    const what = `${costly.at(-1)?.why}${more}`;
+  const losses = defects.filter(({ kind }) => kind !== "copy");
+  const more = losses.length > 1 ? `. There are ${losses.length - 1} more defects` : "";
+  if (losses.length > 0) {
+    const detail = `${losses.at(-1)?.why}${more}`;
     yield newest
       ? warning(
         "backup_past_damaged",
         "some of the past can't be restored",
-        `Some of the past can't be restored, though all since backup ${currentBackups(archive)[0]?.id} can. ${what}. ` +
+        `Some of the past can't be restored, though all since backup ${current[0]?.id} can. ${detail}. ` +
           "This ends when the objects are back and pgraft ctl backup verify passes, or the older backups are deleted",
       )
       : problem(
         "backup_damaged",
         "the archive is damaged",
-        `The present can't be restored until the next backup. ${what}. Find out who changes the target`,
+        `The present can't be restored until the next backup. ${detail}. Find out who changes the target`,
       );
   } else if (defects.length > 0) {
     yield warning(
@@ -165,7 +165,8 @@ function* baseBackupProblems(archive: WalArchive, policy: BackupPolicy, nowMs: n
       `No restore needs it yet. ${defects[0]?.why}. Remove it, and pgraft ctl backup verify writes it again`,
     );
   }
-  if (!newest && costly.length > 0) return;
+
+  if (!newest && losses.length > 0) return;
   if (!newest && gap) {
     yield problem(
       "backup_gap",
@@ -174,8 +175,12 @@ function* baseBackupProblems(archive: WalArchive, policy: BackupPolicy, nowMs: n
         "Nothing after it can be restored until the next backup",
     );
   } else if (!newest || newest.hasOldKey) {
-    const what = `here is no base backup ${newest ? "with the new key " : ""}yet`;
-    yield problem("backup_missing", `t${what}`, `T${what}; pgraft ctl backup list shows whether one is under way`);
+    const missing = newest ? "base backup with the new key" : "base backup";
+    yield problem(
+      "backup_missing",
+      `there is no ${missing} yet`,
+      `There is no ${missing} yet; pgraft ctl backup list shows whether one is under way`,
+    );
   } else if (isOverdue(nowMs - newest.endedAtMs, policy.intervalMs)) {
     yield problem(
       "backup_overdue",
@@ -194,6 +199,7 @@ function* jobProblems(archive: WalArchive, policy: BackupPolicy, nowMs: number):
       `Backups keep failing: ${failedBackups.at(-1)?.text}. ${hintIfFull(archive)}`,
     );
   }
+
   const failedTests = failedBackupJobs(archive, "test");
   const damage = failedTests.findLast(({ hasFailedRestore }) => hasFailedRestore);
   if (damage) {
@@ -233,9 +239,9 @@ type Restorability =
   | { readonly kind: "restorable" | "unaudited" | "failing"; readonly ageMs: number };
 
 /**
- * The claim that the present can be restored, up to the age of the archive's end. It needs a base backup from which the
- * WAL is complete, no failed test restore, and a recent audit that has seen
- * the objects in the target. While archiving fails, the target may be gone with all that the audit has seen.
+ * Decides whether the latest archived state is known to be restorable. That requires a base backup with complete WAL
+ * after it, no failed test restore, and a recent audit. Archiving must work too, because a failure may mean that the
+ * repository has been lost since the audit.
  */
 function assessRestorability(archive: WalArchive, policy: BackupPolicy, nowMs: number): Restorability {
   if (currentBackups(archive).length === 0) return { kind: "no_backup" };
@@ -262,7 +268,15 @@ function describeRestorability(claim: Restorability): string {
   }
 }
 
-/** Judges the backups; null if no data member has a target. */
+function describeLastTest(archive: WalArchive, nowMs: number): string {
+  if (!archive.tested) return "not tested yet";
+  let text = `tested ${ago(nowMs - archive.tested.atMs)}`;
+  if (!archive.tested.isRestored) text += " by reading only";
+  if (!currentBackups(archive).some(({ isTested }) => isTested)) text += " but not with these backups";
+  return text;
+}
+
+/** Returns the health of backups, or null if no database node has a repository. */
 export function backupHealthOf(
   state: ArchiveState,
   members: readonly number[],
@@ -293,9 +307,8 @@ export function backupHealthOf(
       ),
     );
   }
-  const how = (archive.tested?.isRestored ? "" : " by reading only") +
-    (currentBackups(archive).some(({ isTested }) => isTested) ? "" : " but not with these backups");
-  const tested = archive.tested ? `tested ${ago(nowMs - archive.tested.atMs)}${how}` : "not tested yet";
+
+  const tested = describeLastTest(archive, nowMs);
   const restorability = assessRestorability(archive, policy, nowMs);
   const claim = describeRestorability(restorability);
   return {
@@ -303,9 +316,9 @@ export function backupHealthOf(
     claim,
     problems: [
       ...ownershipProblems(archive, nowMs),
-      ...[walProblems, baseBackupProblems, jobProblems].flatMap((
-        find,
-      ) => [...find(archive, policy, nowMs)]),
+      ...walProblems(archive, policy, nowMs),
+      ...baseBackupProblems(archive, policy, nowMs),
+      ...jobProblems(archive, policy, nowMs),
       ...badPageProblems(archive, nameOf),
       ...problems,
     ],

@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { formatWalHistory, parseWalHistory, sharedWalEnd, timelineEndLsn, timelineOfSegment } from "./types.ts";
+import { formatWalHistory, parseWalHistory, sharedWalEnd, timelineEndLsn, timelineOfSegment } from "./history.ts";
 
 const HISTORY = [{ timeline: 1, beginLsn: 0 }, { timeline: 2, beginLsn: 0x180 }, { timeline: 12, beginLsn: 0x300 }];
 

@@ -7,9 +7,10 @@ import {
   sampleBackupJob,
   usableTarget,
 } from "../../../tests/kits/pg/archive/archive_kit.ts";
-import { dueBackupTask } from "./catalog.ts";
+import { dueBackupTask } from "./schedule.ts";
 import { backupHealthOf } from "./health.ts";
-import { applyArchiveCommand, withKeys } from "./reducer.ts";
+import { withKeys } from "./key_ring.ts";
+import { applyArchiveCommand } from "./reducer.ts";
 import { type ArchiveCommand, type ArchiveState, type BackupKey, NO_ARCHIVE } from "./types.ts";
 
 const ENTRY = { index: 1, openEpoch: 2 };
@@ -43,7 +44,7 @@ Deno.test("withKeys() drops no key, and never goes back to an old one", () => {
     ["bc", "ab", true, "abc"],
   ] as const;
   for (const [ring, keys, replaces, want] of cases) {
-    assertEquals(withKeys(keysOf(ring), keysOf(keys), replaces), keysOf(want));
+    assertEquals(withKeys(keysOf(ring), keysOf(keys), { replaces }), keysOf(want));
   }
 });
 

@@ -1,19 +1,24 @@
-import { decodeJson, encodeJson, forEachInParallel, hex, numbersBetween, present } from "../../../base/mod.ts";
-import {
-  type BaseBackup,
-  type Bytes,
-  type CatalogEntry,
-  historyUpTo,
-  type ObjectStore,
-  parseWalHistory,
-  type StoredIdentity,
-  type WalArchive,
-  type WalHistory,
-} from "./types.ts";
+/**
+ * The layout of an archive in the repository, and access to its metadata. Keys are relative to the archive:
+ *
+ * - `base/ID/`: the manifest and the parts of a base backup
+ * - `catalog/ID` and `index/ID`: two copies of its catalog entry
+ * - `index/identity`: the archive's identity
+ * - `history/TIMELINE`: timeline histories
+ * - `wal/` and `wal-index/`: see `wal_index.ts`
+ * - `claims/NUMBER`: see `claims.ts`
+ * - `cluster/`: the cluster's configuration over time
+ *
+ * @module
+ */
+import { forEachInParallel, hex, numbersBetween } from "../../../base/mod.ts";
+import { historyUpTo, parseWalHistory, type WalHistory } from "./history.ts";
+import { createJsonObject, nullIfDamaged, type ObjectStore, readObject } from "./object_store.ts";
+import type { BaseBackup, CatalogEntry, StoredIdentity, WalArchive } from "./types.ts";
 
 const MAX_READS = 8;
 
-/** The folder that lists a target's archives, with a copy of each one's catalog. */
+/** The folder that lists a repository's archives, with a copy of each one's catalog. */
 export const ARCHIVES_FOLDER = "archives";
 export const IDENTITY_KEY = "index/identity";
 /** Each entry is stored in both, so that the loss of one object loses no backup. */
@@ -37,17 +42,17 @@ async function readArchivedHistory(store: ObjectStore, timeline: number): Promis
   return parseWalHistory(timeline, new TextDecoder().decode(await readObject(store, historyKey(timeline))));
 }
 
-/** Reads all histories, by timeline. Each also gives those of its older timelines, so the loss of one rarely matters. */
+/** Reads all histories, by timeline. A history includes those of its ancestors, so losing one rarely matters. */
 export async function readHistories(
   store: ObjectStore,
   known: readonly WalHistory[] = [],
 ): Promise<Map<number, WalHistory>> {
-  const found = [...known];
+  const available = [...known];
   await forEachInParallel(await listArchivedTimelines(store), MAX_READS, async (timeline) => {
-    found.push(await readArchivedHistory(store, timeline).catch(nullIfDamaged) ?? []);
+    available.push(await readArchivedHistory(store, timeline).catch(nullIfDamaged) ?? []);
   });
   const histories = new Map<number, WalHistory>();
-  for (const history of found) {
+  for (const history of available) {
     for (const { timeline } of history) {
       if (!histories.has(timeline)) histories.set(timeline, historyUpTo(history, timeline));
     }
@@ -73,7 +78,7 @@ export function backupKeys(id: string): {
 } {
   const folder = `base/${id}`;
   return {
-    entries: CATALOG_FOLDERS.map((one) => `${one}/${id}`),
+    entries: CATALOG_FOLDERS.map((catalog) => `${catalog}/${id}`),
     folder,
     manifest: `${folder}/manifest`,
     manifestCopy: `${folder}/manifest.copy`,
@@ -83,7 +88,9 @@ export function backupKeys(id: string): {
 
 /** Lists the keys in folders. */
 export async function listKeys(store: ObjectStore, ...folders: string[]): Promise<string[]> {
-  const lists = await Promise.all(folders.map(async (one) => (await store.list(one)).map((name) => `${one}/${name}`)));
+  const lists = await Promise.all(
+    folders.map(async (folder) => (await store.list(folder)).map((name) => `${folder}/${name}`)),
+  );
   return lists.flat();
 }
 
@@ -93,11 +100,11 @@ export async function listCatalog(store: ObjectStore): Promise<string[]> {
   return [...new Set(keys.flatMap((key) => /\/([\d-]+)$/.exec(key)?.[1] ?? []))].sort();
 }
 
-/** What a backup lacks of its own objects, given the keys in its folder; null if it has all. */
-export function findMissingKey({ id, parts }: BaseBackup, there: ReadonlySet<string>): string | null {
+/** Returns the first required object of a backup that is not among `existing`, or null if it is complete. */
+export function findMissingKey({ id, parts }: BaseBackup, existing: ReadonlySet<string>): string | null {
   const { manifest, manifestCopy, part } = backupKeys(id);
-  if (!there.has(manifest) && !there.has(manifestCopy)) return manifest;
-  return numbersBetween(0, parts).map(part).find((key) => !there.has(key)) ?? null;
+  if (!existing.has(manifest) && !existing.has(manifestCopy)) return manifest;
+  return numbersBetween(0, parts).map(part).find((key) => !existing.has(key)) ?? null;
 }
 
 export function storedIdentityOf(archive: WalArchive): StoredIdentity {
@@ -118,28 +125,13 @@ export function storedIdentityOf(archive: WalArchive): StoredIdentity {
   };
 }
 
-/** Enters a backup on the archive's history in the target's catalog. */
+/** Writes both catalog entries of a backup, which makes it visible to restores. */
 export async function createCatalogEntry(store: ObjectStore, archive: WalArchive, backup: BaseBackup): Promise<void> {
-  // What the cluster learns of a backup later stays in its state.
+  // Objects are immutable, so the fields that can change later exist only in the replicated state.
   const { isKept: _1, isTested: _2, damage: _3, isStandalone: _4, isAbandoned: _5, hasOldKey: _6, ...facts } = backup;
   const history = historyUpTo(archive.history, backup.timeline);
   const entry: CatalogEntry = { ...facts, identity: storedIdentityOf(archive), history };
   for (const key of backupKeys(backup.id).entries) await createJsonObject(store, key, entry);
-}
-
-/** What is in the archive is wrong or missing. A target that is away, or a lack of room, is no damage. */
-export class ArchiveDamage extends Error {
-  override readonly name: string = "ArchiveDamage";
-}
-
-/** An object is intact, but has a key that is no longer trusted. */
-export class ReplacedKey extends ArchiveDamage {
-  override readonly name = "ReplacedKey";
-}
-
-/** The target does not answer now, and another try may work. A refusal, as for wrong credentials, is a plain error. */
-export class RepositoryUnavailable extends Error {
-  override readonly name = "RepositoryUnavailable";
 }
 
 export function oldFormatError(subject: string): Error {
@@ -149,44 +141,17 @@ export function oldFormatError(subject: string): Error {
   );
 }
 
-/** Reads an object that must exist. */
-export async function readObject(store: ObjectStore, key: string): Promise<Bytes> {
-  const bytes = await store.read(key);
-  if (bytes !== null) return bytes;
-  throw new ArchiveDamage(
-    `The archive lacks ${key}. If it has not just expired, find out who removes objects, and make a full backup`,
-  );
-}
-
-/** Reads what {@linkcode createJsonObject} has stored. */
-export async function readJsonObject<T>(store: ObjectStore, key: string): Promise<T> {
-  return decodeJson(await readObject(store, key));
-}
-
-/** Reads the first sound copy of an object. If all are missing or damaged, it throws what is wrong with the first. */
-export async function readAnyCopy<T>(keys: readonly string[], read: (key: string) => Promise<T>): Promise<T> {
-  let first: ArchiveDamage | null = null;
-  for (const key of keys) {
-    try {
-      return await read(key);
-    } catch (error) {
-      if (!(error instanceof ArchiveDamage)) throw error;
-      first ??= error;
-    }
-  }
-  throw present(first, "a copy");
-}
-
-/** Stores a value, unless its key is taken. */
-export function createJsonObject(store: ObjectStore, key: string, value: object): Promise<"created" | "exists"> {
-  return store.create(key, encodeJson(value));
-}
-
-/** The part of a target that one archive has. A listing shows no folders, so its `index` is in {@linkcode ARCHIVES_FOLDER}. */
+/**
+ * Returns a view of one archive within a repository. Listings show no subfolders, so archives could not be discovered
+ * by their own folders. The `index` folder is therefore mapped to names in {@linkcode ARCHIVES_FOLDER}.
+ */
 export function storeOfArchive(store: ObjectStore, id: string): ObjectStore {
-  const own = `${ARCHIVES_FOLDER}/${id}`;
-  const pathOf = (key: string): string =>
-    key === IDENTITY_KEY ? own : key.startsWith("index/") ? key.replace("index/", `${own}.`) : `${id}/${key}`;
+  const identityPath = `${ARCHIVES_FOLDER}/${id}`;
+  const pathOf = (key: string): string => {
+    if (key === IDENTITY_KEY) return identityPath;
+    if (key.startsWith("index/")) return key.replace("index/", `${identityPath}.`);
+    return `${id}/${key}`;
+  };
   return {
     create: (key, bytes) => store.create(pathOf(key), bytes),
     read: (key) => store.read(pathOf(key)),
@@ -197,16 +162,4 @@ export function storeOfArchive(store: ObjectStore, id: string): ObjectStore {
         .map(([, name = "identity"]) => name);
     },
   };
-}
-
-/** For `catch()`: other errors, such as a target that is away, say nothing about the object. */
-export function nullIfDamaged(error: unknown): null {
-  if (error instanceof ArchiveDamage) return null;
-  throw error;
-}
-
-/** Like {@linkcode nullIfDamaged}, for a caller that wants to say what is damaged. */
-export function damageOf(error: unknown): ArchiveDamage {
-  if (error instanceof ArchiveDamage) return error;
-  throw error;
 }

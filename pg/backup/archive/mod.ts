@@ -1,6 +1,9 @@
 /**
- * The WAL archive and its base backups: the replicated state, the layout in the target, and all decisions. Disks and
- * the network come in as ports, so that the simulator runs this code.
+ * The WAL archive and its base backups: the replicated state, the layout in the repository, and all decisions about
+ * them. Storage and the network are passed in as interfaces, so the simulator runs this code unchanged.
+ *
+ * Start with `types.ts` and `reducer.ts` for the state, and `layout.ts` for the repository. `wal_writer.ts` is the
+ * write path, and `restore_plan.ts` the read path.
  *
  * May import: base.
  *
@@ -10,11 +13,17 @@ export * from "./audit.ts";
 export * from "./catalog.ts";
 export * from "./claims.ts";
 export * from "./cleanup.ts";
+export * from "./content.ts";
 export * from "./dropped_tables.ts";
 export * from "./health.ts";
+export * from "./history.ts";
+export * from "./job_reducer.ts";
+export * from "./key_ring.ts";
 export * from "./keys.ts";
+export * from "./object_store.ts";
 export * from "./reducer.ts";
 export * from "./restore_plan.ts";
+export * from "./schedule.ts";
 export * from "./types.ts";
 export * from "./wal.ts";
 export * from "./wal_index.ts";

@@ -7,14 +7,8 @@ import {
   sampleBackupJob,
   usableTarget,
 } from "../../../tests/kits/pg/archive/archive_kit.ts";
-import {
-  commonBackupPolicy,
-  dueBackupTask,
-  dueExpiry,
-  dueFormerArchive,
-  parentForIncremental,
-  whyNotDelete,
-} from "./catalog.ts";
+import { parentForIncremental, whyNotDelete } from "./catalog.ts";
+import { commonBackupPolicy, dueBackupTask, dueExpiry, dueFormerArchive } from "./schedule.ts";
 import { type BackupPolicy, type BaseBackup, NO_ARCHIVE, type WalArchive } from "./types.ts";
 
 Deno.test("dueBackupTask() follows the calendar, and waits after a failure", () => {

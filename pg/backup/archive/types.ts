@@ -1,9 +1,18 @@
-import { formatLsn, type Lsn, parseLsn, present } from "../../../base/mod.ts";
+/**
+ * The replicated state of backups, and the commands that change it.
+ *
+ * These types are stored in the Raft log, in snapshots and partly in the repository, so their field names are a
+ * persisted format. In them, `target` means the backup repository.
+ *
+ * @module
+ */
+import type { Lsn } from "../../../base/mod.ts";
+import type { WalHistory } from "./history.ts";
 
 /** A finished base backup. It needs its parent, and the archived WAL from its start to its end. */
 export interface BaseBackup {
   readonly id: string;
-  /** Given by an operator. */
+  /** An optional name, chosen by an operator. */
   readonly name: string | null;
   /** The backup that has the unchanged pages; null for a full backup. */
   readonly parent: string | null;
@@ -20,17 +29,17 @@ export interface BaseBackup {
   readonly databaseBytes: number;
   readonly storedBytes: number;
   readonly parts: number;
-  /** The keys of its objects beside the database. A restore does without them, and says so. */
+  /** The keys of additional objects, such as the key-value store. If they are lost, a restore only warns. */
   readonly extras?: readonly string[];
   /** The SHA-256 of its manifest. */
   readonly manifestDigest: string;
-  /** Its key was replaced, so no member reads it by itself. */
+  /** Its key has been rotated out, so it is read only at an operator's request. */
   readonly hasOldKey?: true;
   /** A failover has discarded WAL before its end. Only its own state can be restored. */
   readonly isAbandoned?: true;
-  /** Names a page with a wrong checksum. */
+  /** Describes the first page with a wrong checksum, if there was one. */
   readonly badPage: string | null;
-  /** An operator keeps it for good. */
+  /** An operator keeps it permanently. */
   readonly isKept?: boolean;
   /** It has passed a test. */
   readonly isTested?: boolean;
@@ -40,21 +49,21 @@ export interface BaseBackup {
   readonly isStandalone?: true;
 }
 
-/** A backup in the target. With what stands here, it can be restored when all other small objects are lost. */
+/** A backup's record in the repository. It is self-contained, so a restore survives the loss of other metadata. */
 export interface CatalogEntry extends BaseBackup {
   readonly identity: StoredIdentity;
   /** Up to its own timeline. */
   readonly history: WalHistory;
 }
 
-/** What is missing or damaged in the target, by what it costs. */
+/** A missing or damaged object, classified by what can no longer be restored. */
 export type Defect =
   & { readonly why: string }
   & (
     | { readonly kind: "backup"; readonly id: string }
-    /** It ends with its segment, whose later part PostgreSQL can't read without the start. */
+    /** The range extends to the end of a segment, because PostgreSQL can't read a segment without its start. */
     | { readonly kind: "wal"; readonly fromLsn: Lsn; readonly toLsn: Lsn }
-    /** Another object has the same content. */
+    /** A redundant object. Everything can still be restored. */
     | { readonly kind: "copy" }
   );
 
@@ -67,7 +76,7 @@ export interface AbandonedTimeline {
   readonly atMs: number;
 }
 
-/** WAL that was given up. */
+/** A range of WAL that the primary could not archive, and has skipped. */
 interface WalGap {
   readonly fromLsn: Lsn;
   readonly toLsn: Lsn;
@@ -85,9 +94,9 @@ export type BackupTask =
   }
   | {
     readonly kind: "test";
-    /** Null reads every object, and restores the present. */
+    /** The backup to restore. With null, the test verifies every object and restores the latest state. */
     readonly backup: string | null;
-    /** Restores a random second of the oldest chain instead of the present. */
+    /** Restores a random time within the oldest chain instead of the latest state. */
     readonly isScheduled?: true;
   };
 
@@ -101,7 +110,7 @@ export interface BackupJob {
   readonly member: number;
   /** The epoch in which it was requested, and later assigned. */
   readonly epoch: number;
-  /** What it does now, or how it ended. */
+  /** The current progress, or the final result. */
   readonly text: string;
   readonly createdAtMs: number;
   readonly endedAtMs: number | null;
@@ -111,11 +120,11 @@ export interface BackupJob {
 
 /** What never changes about an archive. Each database gets its own, so none writes over another's. */
 export interface ArchiveIdentity {
-  /** Its folder in the target. */
+  /** Its folder in the repository. */
   readonly id: string;
   readonly cluster: string;
   readonly target: string;
-  /** The ID in the target's marker. */
+  /** The ID in the repository's marker. */
   readonly marker: string;
   readonly systemId: string;
   readonly major: number;
@@ -130,10 +139,10 @@ export interface ArchiveIdentity {
   readonly beganAtMs: number;
 }
 
-/** The part of an identity that the target has. */
+/** The part of an identity that the repository has. */
 export type StoredIdentity = Omit<ArchiveIdentity, "firstLsn">;
 
-/** How far an archive is whole. */
+/** The position up to which WAL has been archived. */
 export interface ArchivedPosition {
   /** The timeline of the last upload; 0 at first, and after a gap. */
   readonly timeline: number;
@@ -172,13 +181,13 @@ export interface WalArchive extends ArchiveIdentity {
   readonly garbage: readonly string[];
   readonly jobs: readonly BackupJob[];
   readonly abandoned: readonly AbandonedTimeline[];
-  /** When the target was last listed and compared with this state. */
+  /** When the repository was last listed and compared with this state. */
   readonly auditedAtMs: number | null;
-  /** What that audit could not find or write again. */
+  /** What that audit found missing and could not repair. */
   readonly missing: readonly Defect[];
   /** What the last test could not read. */
   readonly damaged: readonly Defect[];
-  /** The last test of the whole archive that passed. Without room for a copy it only reads. */
+  /** The last successful full test. If disk space was short, it has only verified the objects. */
   readonly tested: { readonly atMs: number; readonly tookMs: number; readonly isRestored: boolean } | null;
 }
 
@@ -188,7 +197,7 @@ export interface FormerArchive extends WalArchive {
   readonly isExpired?: true;
 }
 
-/** When backups are made, and how long they stay. An interval of 0 means never. */
+/** When backups are created, and how long they stay. An interval of 0 means never. */
 export interface BackupPolicy {
   readonly uploadIntervalMs: number;
   readonly intervalMs: number;
@@ -202,12 +211,12 @@ export interface BackupPolicy {
   readonly keepMonthly: number;
 }
 
-/** What a member finds at its configured target. */
+/** A node's backup settings, and the result of its last check of the repository. */
 export type RepositoryReport =
   & { readonly target: string; readonly policy: BackupPolicy; readonly encrypts: boolean }
   & ({ readonly kind: "usable"; readonly marker: string } | { readonly kind: "unusable"; readonly why: string });
 
-/** How far the user's own `archive_command` has come. */
+/** The progress of the user's own `archive_command`. */
 export interface CommandProgress {
   readonly systemId: string;
   /** The newest timeline up to which it has the history files. */
@@ -216,7 +225,7 @@ export interface CommandProgress {
   readonly lsn: Lsn;
 }
 
-/** A key that proves objects, and encrypts them on request. */
+/** A key that authenticates objects, and optionally encrypts them. */
 export interface BackupKey {
   /** Each object carries it. It is no secret. */
   readonly id: string;
@@ -225,7 +234,7 @@ export interface BackupKey {
 
 /** The replicated state of backups. */
 export interface ArchiveState {
-  /** By member ID. A member without a target is absent. */
+  /** By member ID. A member without a repository is absent. */
   readonly targets: Readonly<Record<number, RepositoryReport>>;
   readonly archive: WalArchive | null;
   /** Oldest first. */
@@ -233,10 +242,11 @@ export interface ArchiveState {
   readonly command: CommandProgress | null;
   /** Oldest first. None is ever dropped, and the last is in use. */
   readonly keys: readonly BackupKey[];
-  /** How many keys there were when an operator last showed a copy of all. */
+  /** How many keys there were when an operator last confirmed a copy of them. */
   readonly keptKeys: number;
 }
 
+/** Adds keys to the ring, or confirms that an operator holds a copy of it. */
 export type KeyChange =
   | {
     readonly type: "keys";
@@ -250,22 +260,28 @@ export type KeyChange =
 /** A change that only the open primary may make. */
 export type PrimaryArchiveChange =
   | { readonly type: "begin"; readonly identity: ArchiveIdentity; readonly history: WalHistory }
+  /** Stops archiving. With `isFollowed`, as after a major upgrade, the archive becomes a former one. */
   | { readonly type: "end"; readonly isFollowed?: boolean }
+  /** Starts the removal of a former archive. */
   | { readonly type: "expire"; readonly archive: string }
+  /** Drops a former archive from the state. */
   | { readonly type: "forget"; readonly archive: string }
   | { readonly type: "command"; readonly progress: CommandProgress | null }
   | { readonly type: "claims_expired"; readonly archive: string; readonly number: number }
   | { readonly type: "claim"; readonly archive: string; readonly claim: Claim }
   | { readonly type: "claim_lost"; readonly archive: string; readonly number: number }
+  /** Takes the archive over in a new epoch. */
   | { readonly type: "resume"; readonly history: WalHistory }
   | { readonly type: "advance"; readonly archive: string; readonly to: ArchivedPosition }
   | { readonly type: "gap"; readonly archive: string; readonly toLsn: Lsn; readonly why: string }
+  /** Reports why uploads fail. The next `advance` clears it. */
   | { readonly type: "trouble"; readonly why: string }
   | {
     readonly type: "audit";
     readonly archive: string;
     readonly atMs: number;
     readonly missing: readonly Defect[];
+    /** The WAL that the audit has uploaded again. */
     readonly mended: readonly WalSpan[];
   }
   | { readonly type: "assign" } & Pick<BackupJob, "id" | "member">;
@@ -273,7 +289,7 @@ export type PrimaryArchiveChange =
 /** WAL between two positions. */
 export type WalSpan = Pick<WalGap, "fromLsn" | "toLsn">;
 
-/** What a job has made or found. */
+/** The result of a successful job. */
 export type JobResult =
   | { readonly kind: "backup"; readonly backup: BaseBackup }
   | { readonly kind: "test"; readonly passed: readonly string[]; readonly isRestored: boolean };
@@ -288,6 +304,7 @@ export interface JobFault {
 export type BackupChange =
   | { readonly type: "request"; readonly task: BackupTask; readonly atMs: number }
   | { readonly type: "progress"; readonly id: string; readonly text: string }
+  /** Reports the result of verifying every object. */
   | { readonly type: "read"; readonly id: string; readonly damaged: readonly Defect[] }
   | {
     readonly type: "finish";
@@ -307,6 +324,7 @@ export type BackupChange =
   /** Lets the WAL after these backups expire. */
   | { readonly type: "trim"; readonly ids: readonly string[] }
   | { readonly type: "keep"; readonly id: string; readonly isKept: boolean }
+  /** Reports that a deleted backup's objects have been removed. */
   | { readonly type: "removed"; readonly id: string };
 
 /** A change of {@linkcode ArchiveState}. */
@@ -320,9 +338,11 @@ export type ArchiveCommand =
 /** The result of an {@linkcode ArchiveCommand}. */
 export type ArchiveResult =
   | { readonly kind: "done"; readonly newestJob: BackupJob | null }
-  | { readonly kind: "refused"; readonly why: string };
+  | ArchiveRefusal;
 
-/** Where a command stands in the Raft log. */
+export type ArchiveRefusal = { readonly kind: "refused"; readonly why: string };
+
+/** The context of the Raft log entry that carries a command. */
 export interface ArchiveEntry {
   readonly index: number;
   /** 0 while no primary is open. */
@@ -338,81 +358,3 @@ export const NO_ARCHIVE: ArchiveState = {
   keys: [],
   keptKeys: 0,
 };
-
-/** The timelines that lead to one, oldest first. */
-export type WalHistory = readonly {
-  readonly timeline: number;
-  readonly beginLsn: Lsn;
-  readonly beganAtMs?: number;
-}[];
-
-/** Parses PostgreSQL's history file of a timeline. */
-export function parseWalHistory(timeline: number, text: string): WalHistory {
-  const lines = [...text.matchAll(/^\s*(\d+)\s+(\w+\/\w+)(?:\tpgraft (\d+))?/gm)];
-  return [...lines.map(([, number]) => Number(number)), timeline].map((one, at) => {
-    const [, , lsn = "", time] = lines[at - 1] ?? [];
-    return {
-      timeline: one,
-      beginLsn: parseLsn(lsn) ?? 0,
-      ...time && { beganAtMs: Number(time) },
-    };
-  });
-}
-
-/** Writes a history file. PostgreSQL ignores the third column. */
-export function formatWalHistory(history: WalHistory): string {
-  return history.slice(1).map(({ beginLsn, beganAtMs }, at) => {
-    const note = beganAtMs === undefined ? "pgraft" : `pgraft ${beganAtMs}`;
-    return `${history[at]?.timeline}\t${formatLsn(beginLsn)}\t${note}\n`;
-  }).join("");
-}
-
-/** The bytes of a history file. */
-export function encodeWalHistory(history: WalHistory): Bytes {
-  return new TextEncoder().encode(formatWalHistory(history));
-}
-
-/** The history of one of a history's timelines; empty if it has no such timeline. */
-export function historyUpTo(history: WalHistory, timeline: number): WalHistory {
-  return history.slice(0, history.findIndex((one) => one.timeline === timeline) + 1);
-}
-
-/** The newest timeline of a history. */
-export function headOfHistory(history: WalHistory): WalHistory[number] {
-  return present(history.at(-1), "a timeline");
-}
-
-/** Where a history leaves a timeline: infinity for its newest, and 0 for one that it does not contain. */
-export function timelineEndLsn(history: WalHistory, timeline: number): Lsn {
-  const at = history.findLastIndex((one) => one.timeline === timeline);
-  return at < 0 ? 0 : history[at + 1]?.beginLsn ?? Infinity;
-}
-
-/** The timeline in the name of a segment's file: that of its last byte. The file also has the bytes before a fork. */
-export function timelineOfSegment(history: WalHistory, segment: number, segmentBytes: number): number {
-  return present(history.findLast(({ beginLsn }) => beginLsn < (segment + 1) * segmentBytes), "a timeline").timeline;
-}
-
-/** Up to where two histories have the same WAL. */
-export function sharedWalEnd(one: WalHistory, other: WalHistory): Lsn {
-  const common = one.findLast(({ timeline }) => timelineEndLsn(other, timeline) > 0)?.timeline ?? 0;
-  return Math.min(timelineEndLsn(one, common), timelineEndLsn(other, common));
-}
-
-/**
- * Where backups are kept. Keys consist of letters, digits and `._-`, in parts that `/` separates. An object has 65 MB
- * at most. Each call has a time limit, and rejects with a sentence for an operator.
- */
-export interface ObjectStore {
-  /** Stores an object unless its key is taken. Either way, the object under that key is then whole and durable. */
-  create(key: string, bytes: Bytes): Promise<"created" | "exists">;
-  /** Returns null only if the target says that there is no such object. */
-  read(key: string): Promise<Bytes | null>;
-  /** Returns the sorted names of the objects that are directly in a folder, such as `a/wal`. */
-  list(folder: string): Promise<string[]>;
-  /** Removes an object if it exists. */
-  remove(key: string): Promise<void>;
-}
-
-/** Bytes that `fetch` and Web Crypto accept. */
-export type Bytes = Uint8Array<ArrayBuffer>;

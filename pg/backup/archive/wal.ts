@@ -1,20 +1,22 @@
+/**
+ * Reads archived WAL. The primary also uploads partial segments, so a segment may be spread over many objects, which
+ * can overlap or come from several timelines. This module works out which WAL is contiguous on a given history, and
+ * reassembles segments from the objects.
+ *
+ * @module
+ */
 import { forEachInParallel, formatLsn, type Lsn } from "../../../base/mod.ts";
-import { ArchiveDamage, damageOf, readHistories } from "./keys.ts";
-import {
-  type BaseBackup,
-  type Bytes,
-  type ObjectStore,
-  sharedWalEnd,
-  timelineEndLsn,
-  type WalHistory,
-} from "./types.ts";
+import { sharedWalEnd, timelineEndLsn, type WalHistory } from "./history.ts";
+import { readHistories } from "./keys.ts";
+import { ArchiveDamage, type Bytes, damageOf, type ObjectStore } from "./object_store.ts";
+import type { BaseBackup } from "./types.ts";
 import { type ArchivedRange, listArchivedWal, listWalObjects, type WalObject } from "./wal_index.ts";
 
 const MAX_DOWNLOADS = 8;
 /** A recovery reads a few segments ahead, and a segment of a quiet database spans several folders. */
 const MAX_CACHED_FOLDERS = 16;
 
-/** WAL without a hole. */
+/** A contiguous range of WAL. */
 export interface WalStretch {
   readonly startLsn: Lsn;
   readonly endLsn: Lsn;
@@ -28,7 +30,7 @@ export interface ArchivedWal {
   readonly segmentBytes: number;
   /** Oldest first. */
   readonly stretches: readonly WalStretch[];
-  /** A stretch's time is only part of an object's name. This reads that object, and throws if the store refuses it. */
+  /** Verifies a stretch's `atMs`, which comes from an object's name, by reading that object. Throws if it is forged. */
   authenticateEndTime(stretch: WalStretch): Promise<void>;
   /** Returns a segment, with zeros from `endLsn` on. */
   readSegment(segment: number, endLsn: Lsn): Promise<Bytes>;
@@ -46,7 +48,7 @@ export interface SegmentRead {
   readonly damage: ArchiveDamage | null;
 }
 
-/** A range, up to where a history leaves its timeline. */
+/** An archived range whose `endLsn` is clipped to a history. `storedEndLsn` is its end before clipping. */
 type Piece = ArchivedRange & { readonly storedEndLsn: Lsn };
 
 /** What an archive's listings have shown. */
@@ -56,11 +58,18 @@ export interface ListedWal {
   readonly histories: ReadonlyMap<number, WalHistory>;
 }
 
-/** The WAL of a history. A primary also uploads WAL of earlier timelines, which counts even if its own is abandoned. */
+/**
+ * Clips the archived ranges to a history, and sorts them. A range of an abandoned timeline still counts up to the fork,
+ * because its primary may have uploaded WAL that both histories share.
+ */
 export function piecesOf({ ranges, histories }: ListedWal, history: WalHistory): Piece[] {
   const ends = new Map([...histories].map(([timeline, other]) => [timeline, sharedWalEnd(history, other)]));
   return ranges
-    .map((one) => ({ ...one, storedEndLsn: one.endLsn, endLsn: Math.min(one.endLsn, ends.get(one.timeline) ?? 0) }))
+    .map((range) => ({
+      ...range,
+      storedEndLsn: range.endLsn,
+      endLsn: Math.min(range.endLsn, ends.get(range.timeline) ?? 0),
+    }))
     .filter(({ startLsn, endLsn }) => startLsn < endLsn)
     .sort((a, b) => a.startLsn - b.startLsn || b.endLsn - a.endLsn);
 }
@@ -76,22 +85,28 @@ export function piecesOf({ ranges, histories }: ListedWal, history: WalHistory):
 export function stretchesOf(pieces: readonly Piece[], knownLsn: Lsn): WalStretch[] {
   const stretches: { startLsn: Lsn; endLsn: Lsn; atMs: number }[] = [];
   const durableLsn = pieces.reduce(
-    (lsn, one) => Math.max(lsn, one.kind === "object" ? one.durableLsn : one.endLsn),
+    (lsn, piece) => Math.max(lsn, piece.kind === "object" ? piece.durableLsn : piece.endLsn),
     knownLsn,
   );
   for (const { startLsn, endLsn, atMs } of pieces) {
     const last = stretches.at(-1);
-    if (last && startLsn > last.endLsn && last.endLsn >= durableLsn) break;
-    if (!last || startLsn > last.endLsn) stretches.push({ startLsn, endLsn, atMs });
-    // A segment that was written again has no time.
-    else if (endLsn >= last.endLsn) Object.assign(last, { endLsn, atMs: atMs || last.atMs });
+    if (!last || startLsn > last.endLsn) {
+      const isUnfinishedUpload = last !== undefined && last.endLsn >= durableLsn;
+      if (isUnfinishedUpload) break;
+      stretches.push({ startLsn, endLsn, atMs });
+    } else if (endLsn >= last.endLsn) {
+      last.endLsn = endLsn;
+      // A segment that an audit has uploaded again has the time 0.
+      if (atMs !== 0) last.atMs = atMs;
+    }
   }
   return stretches;
 }
 
 /**
- * Fills a buffer with the WAL from `startLsn` on, and returns how far that has worked. `failed` receives the objects
- * that are damaged, or gone (null).
+ * Fills a buffer with the WAL from `startLsn` on, and returns how far it got.
+ *
+ * @param failed Collects the keys of unusable objects, each with its error, or with null if it is missing.
  */
 async function assemble(
   store: ObjectStore,
@@ -102,21 +117,24 @@ async function assemble(
 ): Promise<Pick<SegmentRead, "endLsn" | "atMs">> {
   const endLsn = startLsn + into.length;
   let lsn = startLsn;
-  const needed = pieces.filter((piece) => {
-    const isNext = lsn < endLsn && piece.startLsn <= lsn && piece.endLsn > lsn &&
-      !failed.has(piece.key);
-    if (isNext) lsn = piece.endLsn;
-    return isNext;
-  });
-  const before = failed.size;
+  const needed: Piece[] = [];
+  for (const piece of pieces) {
+    if (lsn >= endLsn) break;
+    if (piece.startLsn > lsn || piece.endLsn <= lsn || failed.has(piece.key)) continue;
+    needed.push(piece);
+    lsn = piece.endLsn;
+  }
+
+  const failuresBefore = failed.size;
   await forEachInParallel(needed, MAX_DOWNLOADS, async ({ key, ...piece }) => {
     const bytes = await store.read(key).catch(damageOf);
     if (bytes instanceof ArchiveDamage) failed.set(key, bytes);
     else if (bytes?.length !== piece.storedEndLsn - piece.startLsn) failed.set(key, null);
     else into.set(bytes.subarray(0, Math.min(piece.endLsn, endLsn) - piece.startLsn), piece.startLsn - startLsn);
   });
-  // Other objects may have the same WAL.
-  if (failed.size > before) return await assemble(store, pieces, startLsn, into, failed);
+
+  // Try again without the failed objects, since overlapping ones may hold the same WAL.
+  if (failed.size > failuresBefore) return await assemble(store, pieces, startLsn, into, failed);
   return { endLsn: Math.min(lsn, endLsn), atMs: needed.at(-1)?.atMs ?? 0 };
 }
 
@@ -130,6 +148,7 @@ export function archivedWalOf(
   const pieces = piecesOf(listed, history);
   const backupEnds = listed.backups?.map(({ endLsn, timeline }) => Math.min(endLsn, timelineEndLsn(history, timeline)));
   const cache = new Map<string, WalObject[]>();
+
   async function objectsOf(range: ArchivedRange): Promise<WalObject[]> {
     if (range.kind === "object") return [range];
     const objects = cache.get(range.folder) ?? await listWalObjects(store, range.folder, range.timeline);
@@ -137,6 +156,7 @@ export function archivedWalOf(
     cache.set(range.folder, objects);
     return objects;
   }
+
   async function readUpToDamage(segment: number, wantedLsn: Lsn): Promise<SegmentRead> {
     const startLsn = segment * segmentBytes;
     const bytes = new Uint8Array(segmentBytes);
@@ -145,20 +165,22 @@ export function archivedWalOf(
     for (const range of listed.ranges) {
       if (range.startLsn < startLsn + into.length && range.endLsn > startLsn) ranges.push(...await objectsOf(range));
     }
+
     const failed = new Map<string, ArchiveDamage | null>();
     const { endLsn, atMs } = await assemble(store, piecesOf({ ...listed, ranges }, history), startLsn, into, failed);
     if (endLsn === startLsn + into.length) return { bytes, endLsn, atMs, damage: null };
-    const damage = failed.values().find((one) => one !== null) ??
+    const damage = failed.values().find((error) => error !== null) ??
       new ArchiveDamage(`The archive has lost WAL after ${formatLsn(endLsn)}; it may have just expired`);
     return { bytes: bytes.fill(0, endLsn - startLsn), endLsn, atMs, damage };
   }
+
   return {
     history,
     segmentBytes,
     stretches: stretchesOf(pieces, Math.max(0, ...backupEnds ?? [])),
     readUpToDamage,
     async authenticateEndTime({ endLsn, atMs }): Promise<void> {
-      const last = pieces.findLast((one) => one.endLsn === endLsn && one.atMs === atMs);
+      const last = pieces.findLast((piece) => piece.endLsn === endLsn && piece.atMs === atMs);
       if (last) await store.read(last.key);
     },
     async readSegment(segment, endLsn): Promise<Bytes> {

@@ -8,7 +8,7 @@
  * @module
  */
 import { forEachInParallel, hex, type Lsn } from "../../../base/mod.ts";
-import type { ObjectStore } from "./types.ts";
+import type { ObjectStore } from "./object_store.ts";
 
 export const WAL_INDEX = "wal-index";
 const MAX_LISTINGS = 8;
@@ -58,16 +58,18 @@ export function walFolderName(claim: number, timeline: number, startLsn: Lsn): s
   return `${hex(claim, 8)}-${hex(timeline, 8)}-${hex(startLsn, 16)}`;
 }
 
+/** Returns the claim number with which a folder's name starts. */
 export function claimOfFolder(folder: string): number {
   return parseInt(folder, 16);
 }
 
+/** Returns a WAL object's key. It carries all metadata, so a listing is enough to plan a restore. */
 export function walObjectKey(folder: string, object: Omit<WalObject, "kind" | "key" | "timeline">): string {
   const { startLsn, endLsn, durableLsn, atMs } = object;
   return `wal/${folder}/${hex(startLsn, 16)}-${hex(endLsn, 16)}-${hex(durableLsn, 16)}-${atMs}`;
 }
 
-/** Nothing would reveal the loss of the newest folder's entry, so it is stored twice. */
+/** Returns the keys of a folder's index entries. There are two, as the loss of the newest would go unnoticed. */
 export function folderEntryKeys(folder: string): string[] {
   return [`${WAL_INDEX}/${folder}.a`, `${WAL_INDEX}/${folder}.b`];
 }
@@ -76,6 +78,7 @@ export async function createFolderEntries(store: ObjectStore, folder: string): P
   for (const key of folderEntryKeys(folder)) await store.create(key, new Uint8Array());
 }
 
+/** Marks a folder as full, and records where its WAL ends. */
 export async function createFolderSummary(
   store: ObjectStore,
   folder: string,
@@ -92,10 +95,11 @@ export async function listWalFolders(store: ObjectStore): Promise<WalFolder[]> {
     const [, name, timeline = "", start = "", end, time] = ENTRY_NAME.exec(entry) ?? [];
     if (name === undefined) continue;
     const key = `${WAL_INDEX}/${entry}`;
-    const first = { timeline: parseInt(timeline, 16), startLsn: parseInt(start, 16) };
-    let { summary = null, entries = [] } = folders.get(name) ?? {};
-    if (end) summary = { kind: "summary", key, folder: name, ...first, endLsn: parseInt(end, 16), atMs: Number(time) };
-    folders.set(name, { name, ...first, summary, entries: [...entries, key] });
+    const origin = { timeline: parseInt(timeline, 16), startLsn: parseInt(start, 16) };
+    const folder = folders.get(name) ?? { name, ...origin, summary: null, entries: [] };
+    let { summary } = folder;
+    if (end) summary = { kind: "summary", key, folder: name, ...origin, endLsn: parseInt(end, 16), atMs: Number(time) };
+    folders.set(name, { ...folder, summary, entries: [...folder.entries, key] });
   }
   return [...folders.values()];
 }
@@ -126,5 +130,5 @@ export async function listArchivedWal(store: ObjectStore, since = ""): Promise<A
   const folders = await listWalFolders(store);
   // After a restart, the previous writer may have got further than it had committed.
   const first = folders.findLastIndex(({ name }) => name < since);
-  return await listRanges(store, folders.filter(({ summary }, at) => at >= first || summary));
+  return await listRanges(store, folders.filter(({ summary }, index) => index >= first || summary));
 }

@@ -1,20 +1,47 @@
+/**
+ * A minimal reader of PostgreSQL's WAL format. It recognises the few records that backups care about: restore points,
+ * `CREATE TABLESPACE`, commits, and pgraft's own write probes.
+ *
+ * WAL consists of pages with a header each (`XLogPageHeaderData`), which carry a stream of records (`XLogRecord`). A
+ * record may span pages and segments. Checksums are not verified here; PostgreSQL does that during replay.
+ *
+ * @module
+ */
 import type { Lsn } from "../../../base/mod.ts";
 
 const PAGE_BYTES = 8192;
 const PAGE_HEADER_BYTES = { short: 24, long: 40 };
 const PAGE_FLAGS = { continuesRecord: 1, longHeader: 2 };
+/** The offsets of `xlp_info`, `xlp_pageaddr` and `xlp_rem_len` in a page header. */
+const PAGE_OFFSETS = { flags: 2, address: 8, remainingBytes: 16 };
+
 const RECORD_HEADER_BYTES = 24;
-/** Where a record has its flags, followed by its resource manager. */
-const INFO_AT = 16;
-/** The bytes that each kind of header between a record's own header and its data takes. */
+const RECORD_ALIGNMENT = 8;
+const XID_OFFSET = 4;
+/** The offset of `xl_info` in a record. `xl_rmid` follows it. */
+const INFO_OFFSET = 16;
+/** The sizes of the headers that may precede a record's main data, by their `XLR_BLOCK_ID_*`. */
 const DATA_HEADER_BYTES: Readonly<Record<number, number>> = { 255: 2, 254: 5, 253: 3, 252: 5 };
+/** A header with this or a higher ID gives the length of the main data, and is the last header. */
 const FIRST_LENGTH_HEADER = 254;
 
-/** The records that matter, by resource manager and operation, with the place of the text in their data. */
-const KINDS: ReadonlyMap<number, { readonly kind: NotableWalRecord["kind"]; readonly textAt: number }> = new Map([[
-  0x0070,
-  { kind: "restore_point", textAt: 8 },
-], [0x0500, { kind: "create_tablespace", textAt: 4 }]]);
+// An operation is a record's resource manager in the high byte, and the upper half of `xl_info` in the low byte.
+const OPERATION_MASK = 0xfff0;
+const UNKNOWN_OPERATION = -1;
+const RESTORE_POINT = 0x0070;
+const COMMIT = 0x0100;
+const COMMIT_PREPARED = 0x0130;
+const CREATE_TABLESPACE = 0x0500;
+const LOGICAL_MESSAGE = 0x1500;
+/** Set in a commit's operation if more fields follow its timestamp. */
+const HAS_INFO = 0x80;
+const TIMESTAMP_BYTES = 8;
+
+/** The notable operations, each with the offset of its text in the main data. */
+const KINDS: ReadonlyMap<number, Pick<NotableWalRecord, "kind" | "textAt">> = new Map([
+  [RESTORE_POINT, { kind: "restore_point", textAt: TIMESTAMP_BYTES }],
+  [CREATE_TABLESPACE, { kind: "create_tablespace", textAt: 4 }],
+]);
 
 /** A restore point with its name, or a new tablespace with its directory. */
 export interface NotableWalRecord {
@@ -40,9 +67,9 @@ interface WalScanner {
   scan(segment: Uint8Array, startLsn: Lsn, endLsn: Lsn): NotableWalRecord[];
   /** Where the last whole record begins. */
   lastRecordLsn(): Lsn;
-  /** Whether a notable record goes on in the next segment. */
+  /** Whether a notable record continues in the next segment. */
   isInNotableRecord(): boolean;
-  /** Whether a commit may go on in the next segment. */
+  /** Whether a commit may continue in the next segment. */
   mayBeInCommit(): boolean;
 }
 
@@ -57,23 +84,30 @@ interface Cursor {
   readonly onCommit: ((commit: CommitRecord) => void) | undefined;
 }
 
+function alignedLength(recordBytes: number): number {
+  return Math.ceil(recordBytes / RECORD_ALIGNMENT) * RECORD_ALIGNMENT;
+}
+
 function isWantedCommit({ operation, onCommit }: Cursor): boolean {
   return onCommit !== undefined && [COMMIT, COMMIT_PREPARED].includes(operation & ~HAS_INFO);
 }
 
+/** Returns the main data of the record that was just read. */
 function dataOf({ body }: Cursor): Uint8Array {
-  let at = 0;
-  for (let id = 0; id < FIRST_LENGTH_HEADER && at < body.length; at += DATA_HEADER_BYTES[id] ?? Infinity) {
-    id = body[at] ?? 0;
+  let offset = 0;
+  while (offset < body.length) {
+    const id = body[offset] ?? 0;
+    offset += DATA_HEADER_BYTES[id] ?? Infinity;
+    if (id >= FIRST_LENGTH_HEADER) break;
   }
-  return Uint8Array.from(body.slice(at));
+  return Uint8Array.from(body.slice(offset));
 }
 
 /** A commit's data begins with its time, in microseconds since 2000. */
 function commitOf(cursor: Cursor): CommitRecord {
   const data = dataOf(cursor);
   const atMs = Date.UTC(2000, 0) + Number(new DataView(data.buffer).getBigInt64(0, true)) / 1000;
-  return { lsn: cursor.lsn, atMs, details: data.subarray(8) };
+  return { lsn: cursor.lsn, atMs, details: data.subarray(TIMESTAMP_BYTES) };
 }
 
 function notableRecordOf(cursor: Cursor): NotableWalRecord | null {
@@ -85,119 +119,138 @@ function notableRecordOf(cursor: Cursor): NotableWalRecord | null {
   return { kind: known.kind, lsn, text, length, textAt: length - rest.length };
 }
 
-function scanPage(cursor: Cursor, page: Uint8Array, pageLsn: Lsn, found: NotableWalRecord[]): void {
+/** Advances the cursor over one page, and appends the notable records that end on it. */
+function scanPage(cursor: Cursor, page: Uint8Array, pageLsn: Lsn, records: NotableWalRecord[]): void {
   if (page.length < PAGE_HEADER_BYTES.short) return;
   const view = new DataView(page.buffer, page.byteOffset);
-  const flags = view.getUint16(2, true);
-  let leftBytes = flags & PAGE_FLAGS.continuesRecord ? view.getUint32(16, true) : 0;
-  let at = flags & PAGE_FLAGS.longHeader ? PAGE_HEADER_BYTES.long : PAGE_HEADER_BYTES.short;
-  while (at < page.length) {
-    if (leftBytes === 0) {
-      leftBytes = view.getUint32(at, true);
-      if (leftBytes === 0) return;
-      cursor.lsn = pageLsn + at;
-      cursor.seenBytes = cursor.body.length = 0;
-      cursor.operation = -1;
+  const flags = view.getUint16(PAGE_OFFSETS.flags, true);
+  let remainingBytes = flags & PAGE_FLAGS.continuesRecord ? view.getUint32(PAGE_OFFSETS.remainingBytes, true) : 0;
+  let offset = flags & PAGE_FLAGS.longHeader ? PAGE_HEADER_BYTES.long : PAGE_HEADER_BYTES.short;
+  while (offset < page.length) {
+    if (remainingBytes === 0) {
+      // A new record starts with its total length. Zero means that the rest of the page is unused.
+      remainingBytes = view.getUint32(offset, true);
+      if (remainingBytes === 0) return;
+      cursor.lsn = pageLsn + offset;
+      cursor.seenBytes = 0;
+      cursor.body.length = 0;
+      cursor.operation = UNKNOWN_OPERATION;
     }
+
     const { seenBytes } = cursor;
-    const count = Math.min(leftBytes, page.length - at);
-    if (seenBytes <= INFO_AT && seenBytes + count > INFO_AT) {
-      cursor.operation = view.getUint16(at + INFO_AT - seenBytes, true) & 0xfff0;
+    const count = Math.min(remainingBytes, page.length - offset);
+    // Even the header may be split between two pages.
+    if (seenBytes <= INFO_OFFSET && seenBytes + count > INFO_OFFSET) {
+      cursor.operation = view.getUint16(offset + INFO_OFFSET - seenBytes, true) & OPERATION_MASK;
     }
     if (KINDS.has(cursor.operation) || isWantedCommit(cursor)) {
-      cursor.body.push(...page.subarray(at + Math.max(0, RECORD_HEADER_BYTES - seenBytes), at + count));
+      cursor.body.push(...page.subarray(offset + Math.max(0, RECORD_HEADER_BYTES - seenBytes), offset + count));
     }
     cursor.seenBytes += count;
-    leftBytes -= count;
-    if (leftBytes > 0) return;
+    remainingBytes -= count;
+    if (remainingBytes > 0) return;
+
     cursor.lastRecordLsn = cursor.lsn;
     const record = notableRecordOf(cursor);
-    if (record) found.push(record);
+    if (record) records.push(record);
     if (isWantedCommit(cursor)) cursor.onCommit?.(commitOf(cursor));
-    at += Math.ceil(count / 8) * 8;
+    offset += alignedLength(count);
   }
 }
 
 /** Creates a scanner. It skips the rest of a record that began before its first segment. */
 export function createWalScanner(onCommit?: Cursor["onCommit"]): WalScanner {
-  const cursor: Cursor = { lsn: 0, seenBytes: Infinity, operation: -1, body: [], lastRecordLsn: 0, onCommit };
+  const cursor: Cursor = {
+    lsn: 0,
+    seenBytes: Infinity,
+    operation: UNKNOWN_OPERATION,
+    body: [],
+    lastRecordLsn: 0,
+    onCommit,
+  };
+  const isInRecord = (): boolean => cursor.lsn > cursor.lastRecordLsn;
   return {
     scan(segment, startLsn, endLsn): NotableWalRecord[] {
       const bytes = segment.subarray(0, endLsn - startLsn);
-      const found: NotableWalRecord[] = [];
-      for (let at = 0; at < bytes.length; at += PAGE_BYTES) {
-        scanPage(cursor, bytes.subarray(at, at + PAGE_BYTES), startLsn + at, found);
+      const records: NotableWalRecord[] = [];
+      for (let offset = 0; offset < bytes.length; offset += PAGE_BYTES) {
+        scanPage(cursor, bytes.subarray(offset, offset + PAGE_BYTES), startLsn + offset, records);
       }
-      return found;
+      return records;
     },
     lastRecordLsn: () => cursor.lastRecordLsn,
-    isInNotableRecord: () => KINDS.has(cursor.operation) && cursor.lsn > cursor.lastRecordLsn,
-    mayBeInCommit: () => (cursor.operation === -1 || isWantedCommit(cursor)) && cursor.lsn > cursor.lastRecordLsn,
+    isInNotableRecord: () => isInRecord() && KINDS.has(cursor.operation),
+    mayBeInCommit: () => isInRecord() && (cursor.operation === UNKNOWN_OPERATION || isWantedCommit(cursor)),
   };
 }
 
-/** Where a byte of a record is. The headers of pages lie in between. */
+/** Returns the LSN of the byte at an offset within a record, skipping page headers. */
 export function lsnInRecord(recordLsn: Lsn, offset: number, segmentBytes: number): Lsn {
-  const room = PAGE_BYTES - recordLsn % PAGE_BYTES;
-  if (offset < room) return recordLsn + offset;
-  const header = (recordLsn + room) % segmentBytes === 0 ? PAGE_HEADER_BYTES.long : PAGE_HEADER_BYTES.short;
-  return lsnInRecord(recordLsn + room + header, offset - room, segmentBytes);
+  const bytesLeftOnPage = PAGE_BYTES - recordLsn % PAGE_BYTES;
+  if (offset < bytesLeftOnPage) return recordLsn + offset;
+  const header = (recordLsn + bytesLeftOnPage) % segmentBytes === 0 ? PAGE_HEADER_BYTES.long : PAGE_HEADER_BYTES.short;
+  return lsnInRecord(recordLsn + bytesLeftOnPage + header, offset - bytesLeftOnPage, segmentBytes);
 }
 
-/** Whether all pages that begin in these bytes are at their own position, or unused. A recycled file has older ones. */
+/** Whether each page that begins in these bytes is unused or has the expected address. This detects recycled files. */
 export function hasOwnWalPages(bytes: Uint8Array, startLsn: Lsn): boolean {
   const view = new DataView(bytes.buffer, bytes.byteOffset);
-  for (
-    let at = (PAGE_BYTES - startLsn % PAGE_BYTES) % PAGE_BYTES;
-    at + PAGE_HEADER_BYTES.short <= bytes.length;
-    at += PAGE_BYTES
-  ) {
-    const address = Number(view.getBigUint64(at + 8, true));
-    if (address !== 0 && address !== startLsn + at) return false;
+  const firstPageOffset = (PAGE_BYTES - startLsn % PAGE_BYTES) % PAGE_BYTES;
+  for (let offset = firstPageOffset; offset + PAGE_HEADER_BYTES.short <= bytes.length; offset += PAGE_BYTES) {
+    const address = Number(view.getBigUint64(offset + PAGE_OFFSETS.address, true));
+    if (address !== 0 && address !== startLsn + offset) return false;
   }
   return true;
 }
 
-/** A resource manager and an operation, as in {@linkcode KINDS}. */
-const COMMIT = 0x0100;
-const COMMIT_PREPARED = 0x0130;
-const LOGICAL_MESSAGE = 0x1500;
-/** The commit's flag that says that it has more fields. */
-const HAS_INFO = 0x80;
 /** What PostgreSQL logs because of the probes: a checkpoint, its start, and the running transactions. */
 const HOUSEKEEPING = [0x0010, 0x00e0, 0x0810];
 /** A probe's message is empty, and ends with its prefix. */
 const PROBE_BYTES = 57;
 const PROBE_END = "pgraft\0";
 
-/** Whether WAL that begins with a record has nothing but the write probes of pgraft. In doubt it has more. */
-export function hasOnlyProbes(wal: Uint8Array, startLsn: Lsn): boolean {
+/** Returns the record stream without page headers, or null if it starts with the continuation of a record. */
+function stripPageHeaders(wal: Uint8Array, startLsn: Lsn): Uint8Array | null {
   const bytes = new Uint8Array(wal.length);
   let length = 0;
-  for (let at = 0; at < wal.length;) {
-    const end = Math.min(wal.length, at + PAGE_BYTES - (startLsn + at) % PAGE_BYTES);
-    if ((startLsn + at) % PAGE_BYTES === 0) {
-      const flags = wal[at + 2] ?? 0;
-      if (at === 0 && flags & PAGE_FLAGS.continuesRecord) return false;
-      at += flags & PAGE_FLAGS.longHeader ? PAGE_HEADER_BYTES.long : PAGE_HEADER_BYTES.short;
+  for (let offset = 0; offset < wal.length;) {
+    const end = Math.min(wal.length, offset + PAGE_BYTES - (startLsn + offset) % PAGE_BYTES);
+    if ((startLsn + offset) % PAGE_BYTES === 0) {
+      const flags = wal[offset + PAGE_OFFSETS.flags] ?? 0;
+      if (offset === 0 && flags & PAGE_FLAGS.continuesRecord) return null;
+      offset += flags & PAGE_FLAGS.longHeader ? PAGE_HEADER_BYTES.long : PAGE_HEADER_BYTES.short;
     }
-    bytes.set(wal.subarray(at, end), length);
-    length += Math.max(0, end - at);
-    at = end;
+    bytes.set(wal.subarray(offset, end), length);
+    length += Math.max(0, end - offset);
+    offset = end;
   }
+  return bytes.subarray(0, length);
+}
+
+/**
+ * Whether WAL contains only pgraft's write probes, which means that the database is idle. `startLsn` must be the start
+ * of a record. Returns false when in doubt.
+ */
+export function hasOnlyProbes(wal: Uint8Array, startLsn: Lsn): boolean {
+  const bytes = stripPageHeaders(wal, startLsn);
+  if (bytes === null) return false;
+  const { length } = bytes;
+
   const view = new DataView(bytes.buffer);
-  const probes = new Set<number>();
-  for (let at = 0; at < length;) {
-    const size = at + RECORD_HEADER_BYTES <= length ? view.getUint32(at, true) : 0;
-    if (size < RECORD_HEADER_BYTES || at + size > length) return false;
-    const xid = view.getUint32(at + 4, true);
-    const operation = view.getUint16(at + INFO_AT, true) & 0xfff0;
-    const ending = String.fromCharCode(...bytes.subarray(at + size - PROBE_END.length, at + size));
-    if (operation === LOGICAL_MESSAGE && size === PROBE_BYTES && ending === PROBE_END) probes.add(xid);
-    else if (!HOUSEKEEPING.includes(operation) && !((operation & ~HAS_INFO) === COMMIT && probes.has(xid))) {
-      return false;
-    }
-    at += Math.ceil(size / 8) * 8;
+  const probeXids = new Set<number>();
+  for (let offset = 0; offset < length;) {
+    const size = offset + RECORD_HEADER_BYTES <= length ? view.getUint32(offset, true) : 0;
+    if (size < RECORD_HEADER_BYTES || offset + size > length) return false;
+
+    const xid = view.getUint32(offset + XID_OFFSET, true);
+    const operation = view.getUint16(offset + INFO_OFFSET, true) & OPERATION_MASK;
+    const ending = String.fromCharCode(...bytes.subarray(offset + size - PROBE_END.length, offset + size));
+    const isProbe = operation === LOGICAL_MESSAGE && size === PROBE_BYTES && ending === PROBE_END;
+    const isProbeCommit = (operation & ~HAS_INFO) === COMMIT && probeXids.has(xid);
+    if (!isProbe && !isProbeCommit && !HOUSEKEEPING.includes(operation)) return false;
+
+    if (isProbe) probeXids.add(xid);
+    offset += alignedLength(size);
   }
   return true;
 }

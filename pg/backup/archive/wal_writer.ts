@@ -1,15 +1,15 @@
+/**
+ * Uploads the primary's WAL, in the layout that `wal_index.ts` describes. The caller decides when to upload, verifies
+ * that this cluster owns the archive, and commits the writer's position afterwards.
+ *
+ * @module
+ */
 import { forEachInParallel, type Lsn } from "../../../base/mod.ts";
 import { oldestNeededLsn } from "./catalog.ts";
-import { createJsonObject, historyKey, IDENTITY_KEY, storedIdentityOf } from "./keys.ts";
-import {
-  type ArchivedPosition,
-  type Bytes,
-  encodeWalHistory,
-  headOfHistory,
-  type ObjectStore,
-  timelineOfSegment,
-  type WalArchive,
-} from "./types.ts";
+import { encodeWalHistory, headOfHistory, timelineOfSegment } from "./history.ts";
+import { historyKey, IDENTITY_KEY, storedIdentityOf } from "./keys.ts";
+import { type Bytes, createJsonObject, type ObjectStore } from "./object_store.ts";
+import type { ArchivedPosition, WalArchive } from "./types.ts";
 import { createFolderEntries, createFolderSummary, walFolderName, walObjectKey, type WalRange } from "./wal_index.ts";
 
 const MAX_UPLOADS = 4;
@@ -57,7 +57,7 @@ export class WalWriter {
     this.#position = archive.position;
   }
 
-  /** Where the next upload starts. The committed position is ahead once WAL has been given up. */
+  /** Returns where the next upload starts. After a gap, the committed position is ahead of the writer's. */
   positionIn({ position }: WalArchive): ArchivedPosition {
     return position.lsn > this.#position.lsn ? position : this.#position;
   }
@@ -70,9 +70,11 @@ export class WalWriter {
   /** Uploads one round of objects towards a position. Returns false if no node has the WAL of the first. */
   async upload(store: ObjectStore, archive: WalArchive, flushed: FlushedWal, readWal: ReadWalRange): Promise<boolean> {
     const from = this.positionIn(archive);
+    // A folder's summary promises contiguous WAL, so a gap starts a new folder.
     if (from !== this.#position) this.#folder = null;
     this.#position = from;
     if (from.lsn >= flushed.lsn) return true;
+
     const { timeline } = headOfHistory(archive.history);
     // After a failover or a gap, the archive may lack the segment's header, which recovery reads first.
     const startLsn = from.timeline === timeline ? from.lsn : from.lsn - from.lsn % archive.segmentBytes;
@@ -80,6 +82,7 @@ export class WalWriter {
     for (const range of nextRanges(archive, startLsn, flushed.lsn)) {
       const bytes = await readWal(range);
       if (bytes === null) break;
+      // Only the object that reaches the flushed position contains all commits up to the flush time.
       const atMs = range.endLsn === flushed.lsn ? flushed.atMs : from.atMs;
       objects.push({ ...range, durableLsn: from.lsn, atMs, bytes });
     }
@@ -99,15 +102,16 @@ export class WalWriter {
       await createFolderEntries(store, name);
       this.#folder = { name, startLsn, objects: 0 };
     }
+
     const folder = this.#folder.name;
-    await forEachInParallel(objects, MAX_UPLOADS, (one) => store.create(walObjectKey(folder, one), one.bytes));
+    await forEachInParallel(objects, MAX_UPLOADS, (object) => store.create(walObjectKey(folder, object), object.bytes));
     this.#folder.objects += objects.length;
     this.#position = { timeline, folder, lsn: last.endLsn, atMs: last.atMs };
     return true;
   }
 }
 
-/** Nodes keep no WAL before this position for an archive. */
+/** Returns the start of the oldest segment that nodes retain while it waits to be archived. */
 export function backlogStartLsn(flushedLsn: Lsn, maxBacklogBytes: number, segmentBytes: number): Lsn {
   return Math.max(0, Math.floor((flushedLsn - maxBacklogBytes) / segmentBytes)) * segmentBytes;
 }

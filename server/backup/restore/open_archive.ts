@@ -92,7 +92,7 @@ async function keysOf({ backup: { keyFile }, dataDir }: ArchiveSource): Promise<
     if (keyFile !== null && error instanceof Deno.errors.PermissionDenied) return [];
     throw error;
   });
-  return withKeys(kept, await readConfiguredKeys(keyFile), true);
+  return withKeys(kept, await readConfiguredKeys(keyFile), { replaces: true });
 }
 
 /** The wanted archives of a target, oldest first. */

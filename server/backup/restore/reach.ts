@@ -66,7 +66,7 @@ export async function readReach(
   await requireKnownFormat(access);
   // A node that was down may get a newer key from its files.
   const { kept, given } = await readLocalKeys(config);
-  const target = openForRestore(access, withKeys(withKeys(keys, kept, false), given, true));
+  const target = openForRestore(access, withKeys(withKeys(keys, kept, { replaces: false }), given, { replaces: true }));
   const reach = await readOwnArchive(target, archiveOfDatabase(machine));
   // A directory that is not mounted is empty too.
   if (reach.timeline === 0) {

@@ -28,8 +28,8 @@ export const ARCHIVE_BUGS: readonly PlantedBug[] = [
     standsFor: "The archive is whole across failovers",
     edits: [{
       file: "pg/backup/archive/wal_writer.ts",
-      old: "store.create(walObjectKey(folder, one), one.bytes)",
-      new: "Promise.resolve(void store.create(walObjectKey(folder, one), one.bytes).catch(() => {}))",
+      old: "store.create(walObjectKey(folder, object), object.bytes)",
+      new: "Promise.resolve(void store.create(walObjectKey(folder, object), object.bytes).catch(() => {}))",
     }],
   },
   {
@@ -38,15 +38,15 @@ export const ARCHIVE_BUGS: readonly PlantedBug[] = [
     standsFor: "Only what nothing needs is removed",
     edits: [{
       file: "pg/backup/archive/cleanup.ts",
-      old: "one.endLsn <= neededLsn && !spans.some((span) => overlaps(span, one.startLsn, one.endLsn))",
-      new: "one.startLsn <= neededLsn && spans.length > 0",
+      old: "object.endLsn <= neededLsn && !spans.some((span) => overlaps(span, object.startLsn, object.endLsn))",
+      new: "object.startLsn <= neededLsn && spans.length > 0",
     }],
   },
   {
     name: "archive_needed_parent_expires",
     wrong: "A backup expires although a kept one builds on it",
     standsFor: "Only what nothing needs is removed",
-    edits: [{ file: "pg/backup/archive/catalog.ts", old: "needed.add(parent);", new: "continue;" }, {
+    edits: [{ file: "pg/backup/archive/schedule.ts", old: "needed.add(parent);", new: "continue;" }, {
       file: "pg/backup/archive/catalog.ts",
       old: "if (child) return",
       new: "if (false) return",
@@ -84,7 +84,7 @@ export const ARCHIVE_BUGS: readonly PlantedBug[] = [
     standsFor: "A listed backup can be restored",
     edits: [{
       file: "pg/backup/archive/cleanup.ts",
-      old: "if (backups.some((one) => one.id === id)) continue;",
+      old: "if (backups.some((backup) => backup.id === id)) continue;",
       new: "continue;",
     }],
   },
@@ -104,7 +104,7 @@ export const ARCHIVE_BUGS: readonly PlantedBug[] = [
     standsFor: "Restorable is a fact about the target",
     edits: [{
       file: "pg/backup/archive/audit.ts",
-      old: "const holes = findHoles(archive, found);",
+      old: "const holes = findHoles(archive, inventory);",
       new: "const holes = [];",
     }],
   },
@@ -112,7 +112,7 @@ export const ARCHIVE_BUGS: readonly PlantedBug[] = [
     name: "archive_child_of_lost_part",
     wrong: "A backup counts although its parent lacks a part",
     standsFor: "Restorable is a fact about the target",
-    edits: [{ file: "pg/backup/archive/catalog.ts", old: "unsound.add(id);", new: "continue;" }],
+    edits: [{ file: "pg/backup/archive/catalog.ts", old: "damagedIds.add(id);", new: "continue;" }],
   },
   {
     name: "archive_latest_ignores_hole",

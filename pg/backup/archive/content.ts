@@ -1,0 +1,120 @@
+/**
+ * Reads what an archive contains from the repository alone. After a disaster the cluster's state is lost, so restores
+ * must not depend on it.
+ *
+ * @module
+ */
+import { forEachInParallel } from "../../../base/mod.ts";
+import { backupChain } from "./catalog.ts";
+import { headOfHistory, sharedWalEnd, type WalHistory } from "./history.ts";
+import {
+  backupKeys,
+  findMissingKey,
+  listCatalog,
+  listKeys,
+  newestHistory,
+  oldFormatError,
+  readHistories,
+} from "./keys.ts";
+import { ArchiveDamage, damageOf, type ObjectStore, readAnyCopy, readJsonObject } from "./object_store.ts";
+import type { AbandonedTimeline, BaseBackup, CatalogEntry, StoredIdentity } from "./types.ts";
+import { type ArchivedWal, archivedWalOf, type ListedWal } from "./wal.ts";
+import { listArchivedWal } from "./wal_index.ts";
+
+const MAX_READS = 8;
+
+/** An abandoned timeline in the repository, with the time in which it was the primary's. */
+export interface TimedAbandonedTimeline extends AbandonedTimeline {
+  /** Null if the timeline's history object is missing or damaged. */
+  readonly history: WalHistory | null;
+  readonly fromMs: number;
+  readonly untilMs: number;
+}
+
+/** What an archive holds. It is read from the repository alone. */
+export interface ArchiveContent extends ListedWal {
+  readonly store: ObjectStore;
+  readonly identity: StoredIdentity;
+  /** Oldest first. */
+  readonly backups: readonly BaseBackup[];
+  /** The WAL on the newest history. */
+  readonly wal: ArchivedWal;
+  /** The WAL that is not on that history, oldest first. */
+  readonly abandoned: readonly TimedAbandonedTimeline[];
+  /** The backups that are not trusted, can't be read or lack an object, oldest first. */
+  readonly refused: readonly { readonly id: string; readonly why: string }[];
+}
+
+async function readCatalogEntry(store: ObjectStore, id: string): Promise<CatalogEntry> {
+  const entry = await readAnyCopy(backupKeys(id).entries, (key) => readJsonObject<CatalogEntry>(store, key));
+  // The repository's marker has the format too, but a restore works without it.
+  if (entry.walFolder === undefined) throw oldFormatError(`Archive ${entry.identity.id}`);
+  return entry;
+}
+
+/** Finds the timelines that have archived WAL beyond the point where the newest history forked from them. */
+function findAbandoned({ ranges, histories }: ListedWal, newest: WalHistory): TimedAbandonedTimeline[] {
+  const heads = [...histories.values()].map(headOfHistory).sort((a, b) => a.timeline - b.timeline);
+  const abandoned: TimedAbandonedTimeline[] = [];
+  for (const [timeline, timelineRanges] of Map.groupBy(ranges, (range) => range.timeline)) {
+    const history = histories.get(timeline) ?? null;
+    const { endLsn, atMs } = timelineRanges.reduce((last, range) => range.endLsn > last.endLsn ? range : last);
+    const forkLsn = history ? sharedWalEnd(history, newest) : 0;
+    if (endLsn <= forkLsn) continue;
+
+    const fromMs = heads.findLast((head) => head.timeline <= timeline)?.beganAtMs ?? 0;
+    const untilMs = heads.find((head) => head.timeline > timeline)?.beganAtMs ?? Infinity;
+    abandoned.push({ timeline, history, forkLsn, endLsn, atMs, fromMs, untilMs });
+  }
+  return abandoned.sort((a, b) => a.timeline - b.timeline);
+}
+
+/**
+ * Reads an archive, on the history of its last primary. Returns null if it has no backup.
+ *
+ * @param select Limits the listings to one backup's chain and the WAL after it. If it returns null, no backup is listed.
+ */
+export async function readArchiveContent(
+  store: ObjectStore,
+  select?: (backups: readonly BaseBackup[]) => BaseBackup | null,
+): Promise<ArchiveContent | null> {
+  const entries: CatalogEntry[] = [];
+  const ids = await listCatalog(store);
+  const refused: { id: string; why: string }[] = [];
+  // One damaged backup must not hide the others.
+  await forEachInParallel(ids, MAX_READS, async (id) => {
+    const entry = await readCatalogEntry(store, id).catch(damageOf);
+    if (entry instanceof ArchiveDamage) refused.push({ id, why: entry.message });
+    else entries.push(entry);
+  });
+  entries.sort((a, b) => a.timeline - b.timeline || a.endLsn - b.endLsn);
+  const identity = entries[0]?.identity;
+
+  // A backup is usable only if all of its objects exist.
+  const selected = select?.(entries);
+  const chain = selected ? backupChain(entries, selected) : [];
+  await forEachInParallel(select ? chain : entries, MAX_READS, async (backup) => {
+    const { id } = backup;
+    const key = findMissingKey(backup, new Set(await listKeys(store, backupKeys(id).folder)));
+    if (key) refused.push({ id, why: `Backup ${id} can't be used: the object ${identity?.id}/${key} is missing` });
+  });
+  refused.sort((a, b) => ids.indexOf(a.id) - ids.indexOf(b.id));
+
+  const backups = entries.filter(({ id }) => !refused.some((refusal) => refusal.id === id));
+  if (backups.length === 0 && refused.length > 0) throw new ArchiveDamage(refused.at(-1)?.why);
+  if (!identity) return null;
+
+  // A primary stores its history before its WAL. Reading in the opposite order ensures that a concurrent failover never
+  // shows us WAL without its history.
+  const ranges = await listArchivedWal(store, selected?.walFolder);
+  const listed = { ranges, backups, histories: await readHistories(store, backups.map(({ history }) => history)) };
+  const wal = archivedWalOf(store, listed, newestHistory(listed.histories), identity.segmentBytes);
+  return { ...listed, store, identity, refused, wal, abandoned: findAbandoned(listed, wal.history) };
+}
+
+/** The same archive on the history of another timeline; null if that is not known. */
+export function contentOnTimeline(content: ArchiveContent, timeline: number): ArchiveContent | null {
+  const history = content.histories.get(timeline);
+  if (!history) return null;
+  return { ...content, abandoned: [], wal: archivedWalOf(content.store, content, history, content.wal.segmentBytes) };
+}

@@ -1,0 +1,177 @@
+/**
+ * The part of the backup state machine that handles jobs and the list of base backups.
+ *
+ * A job moves through the states waiting, assigned and running, and ends as done or failed. At most one job is active,
+ * and it is always the last in `jobs`.
+ *
+ * @module
+ */
+import { activeBackupJob, findBackup, hasGapWithin, newestBackup, whyNotDelete } from "./catalog.ts";
+import { compactTime } from "./keys.ts";
+import type {
+  ArchiveEntry,
+  ArchiveRefusal,
+  BackupChange,
+  BackupJob,
+  BackupTask,
+  BaseBackup,
+  JobFault,
+  WalArchive,
+} from "./types.ts";
+
+/** How many jobs the state remembers, counted separately for backups and for test restores. */
+const MAX_JOBS = 12;
+/** The limit includes deleted backups whose objects have not been removed yet. */
+const MAX_BACKUPS = 2000;
+
+export function refused(why: string): ArchiveRefusal {
+  return { kind: "refused", why };
+}
+
+/**
+ * Fails the active backup job, unless it belongs to `keptEpoch`. Even a waiting job fails: if this cluster was started
+ * from a snapshot, the original cluster has already used the job's ID (R50).
+ */
+export function withoutBackupJob(archive: WalArchive, keptEpoch?: number): WalArchive {
+  const job = activeBackupJob(archive);
+  if (job === null || job.task.kind === "test" || job.epoch === keptEpoch) return archive;
+  return failJob(archive, { ...job, state: "failed", text: "The primary has changed", endedAtMs: job.createdAtMs });
+}
+
+/** Applies a change of jobs and backups, or returns why it is refused. */
+export function applyBackupChange(
+  archive: WalArchive,
+  change: BackupChange,
+  entry: ArchiveEntry,
+): WalArchive | ArchiveRefusal {
+  const { backups, garbage } = archive;
+  switch (change.type) {
+    case "request": {
+      const why = whyNoJob(archive, change.task);
+      return why === null ? withNewJob(archive, change.task, change.atMs, entry) : refused(why);
+    }
+    case "delete": {
+      const why = whyNotDelete(archive, change.ids);
+      if (why !== null) return refused(why);
+      return {
+        ...archive,
+        backups: backups.filter(({ id }) => !change.ids.includes(id)),
+        garbage: [...garbage, ...change.ids.toReversed()],
+      };
+    }
+    case "trim":
+      return updateBackups(archive, change.ids, { isStandalone: true });
+    case "keep":
+      return findBackup(backups, change.id)
+        ? updateBackups(archive, [change.id], { isKept: change.isKept })
+        : refused("It is deleted");
+    case "removed":
+      return { ...archive, garbage: garbage.filter((id) => id !== change.id) };
+  }
+
+  // The remaining commands report on a job, which may have been cancelled or failed in the meantime.
+  const job = activeBackupJob(archive);
+  if (job?.id !== change.id) return refused(`Job ${change.id} has ended`);
+  switch (change.type) {
+    case "read":
+      return { ...archive, damaged: change.damaged };
+    case "progress":
+      return withJob(archive, { ...job, state: "running", text: change.text });
+    case "fail":
+      return failJob(archive, { ...job, state: "failed", text: change.text, endedAtMs: change.atMs }, change.fault);
+    case "finish":
+      return finishJob(archive, job, change, entry);
+  }
+}
+
+function finishJob(
+  archive: WalArchive,
+  job: BackupJob,
+  { text, atMs, result }: Extract<BackupChange, { type: "finish" }>,
+  entry: ArchiveEntry,
+): WalArchive | ArchiveRefusal {
+  const done = withJob(archive, { ...job, state: "done", text, endedAtMs: atMs });
+  if (result.kind === "test") {
+    const isFullTest = job.task.kind === "test" && job.task.backup === null;
+    const tested = { atMs, tookMs: Math.max(0, atMs - job.createdAtMs), isRestored: result.isRestored };
+    return updateBackups(isFullTest ? { ...done, tested } : done, result.passed, { isTested: true, damage: null });
+  }
+
+  // A backup is listed only if it can be restored: it is on the current history, and its WAL is archived.
+  if (job.epoch !== entry.openEpoch) return refused("The primary has changed");
+  if (!hasWalOf(archive, result.backup)) return refused("The archive lacks WAL that the backup needs");
+  return { ...done, backups: [...archive.backups, result.backup] };
+}
+
+/** Records a failed job. A failed backup leaves objects to remove, and a failed test may mark backups as damaged. */
+function failJob(archive: WalArchive, job: BackupJob, fault?: JobFault): WalArchive {
+  if (job.task.kind !== "test") return { ...withJob(archive, job), garbage: [...archive.garbage, job.id] };
+  if (!fault) return withJob(archive, job);
+  return updateBackups(withJob(archive, { ...job, hasFailedRestore: true }), fault.damaged, { damage: job.text });
+}
+
+export function updateBackups(archive: WalArchive, ids: readonly string[], fields: Partial<BaseBackup>): WalArchive {
+  return {
+    ...archive,
+    backups: archive.backups.map((backup) => ids.includes(backup.id) ? { ...backup, ...fields } : backup),
+  };
+}
+
+/** Gives the waiting job to a member. */
+export function assignBackupJob(
+  archive: WalArchive,
+  { id, member }: Pick<BackupJob, "id" | "member">,
+  epoch: number,
+): WalArchive | ArchiveRefusal {
+  const job = activeBackupJob(archive);
+  if (job?.id !== id || job.state !== "waiting") return refused(`Job ${id} does not wait`);
+  return withJob(archive, { ...job, state: "assigned", member, epoch });
+}
+
+/** Whether all WAL from the start to the end of a new backup is archived and has not expired. */
+function hasWalOf(archive: WalArchive, { startLsn, endLsn }: BaseBackup): boolean {
+  const keptLsn = newestBackup(archive)?.startLsn ?? archive.firstLsn;
+  return startLsn >= keptLsn && endLsn <= archive.position.lsn && !hasGapWithin(archive, startLsn, endLsn);
+}
+
+/** Replaces the active job. */
+function withJob(archive: WalArchive, job: BackupJob): WalArchive {
+  return { ...archive, jobs: archive.jobs.with(-1, job) };
+}
+
+function withNewJob(archive: WalArchive, task: BackupTask, createdAtMs: number, entry: ArchiveEntry): WalArchive {
+  const job: BackupJob = {
+    id: `${compactTime(createdAtMs)}-${entry.index}`,
+    task,
+    state: "waiting",
+    member: 0,
+    epoch: entry.openEpoch,
+    text: "",
+    createdAtMs,
+    endedAtMs: null,
+  };
+
+  const jobs = [...archive.jobs, job];
+  const dropped = jobs.filter((other) => (other.task.kind === "test") === (task.kind === "test")).slice(0, -MAX_JOBS);
+  return { ...archive, jobs: jobs.filter((other) => !dropped.includes(other)) };
+}
+
+/** Returns why a task can't be started now, or null if it can. */
+function whyNoJob(archive: WalArchive, task: BackupTask): string | null {
+  const other = activeBackupJob(archive);
+  if (other) return `Job ${other.id} is under way; wait for it, or end it with pgraft ctl backup cancel`;
+  if (task.kind === "test") {
+    const backup = task.backup === null ? newestBackup(archive) : findBackup(archive.backups, task.backup);
+    if (backup?.hasOldKey) {
+      return `Backup ${backup.id} has a replaced key, so no member runs it by itself; test a newer one, or open it with pgraft ctl backup open`;
+    }
+    return backup ? null : "There is no such backup; pgraft ctl backup list shows them";
+  }
+
+  if (archive.backups.length + archive.garbage.length >= MAX_BACKUPS) {
+    return `There are ${MAX_BACKUPS} backups; delete some, or lower keep_for in [backup]`;
+  }
+  return task.name !== null && findBackup(archive.backups, task.name)
+    ? `A backup is named ${task.name} already; choose another name`
+    : null;
+}
