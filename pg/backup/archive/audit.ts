@@ -19,7 +19,7 @@ import {
   IDENTITY_KEY,
   listKeys,
   readHistories,
-} from "./keys.ts";
+} from "./layout.ts";
 import { nullIfDamaged, type ObjectStore, readObject } from "./object_store.ts";
 import type { BaseBackup, Defect, WalArchive, WalSpan } from "./types.ts";
 import { type ListedWal, piecesOf, stretchesOf } from "./wal.ts";

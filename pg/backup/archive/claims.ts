@@ -8,7 +8,7 @@
  *
  * @module
  */
-import { claimKey, IDENTITY_KEY } from "./keys.ts";
+import { claimKey, IDENTITY_KEY } from "./layout.ts";
 import { ArchiveDamage, damageOf, type ObjectStore } from "./object_store.ts";
 import type { ArchiveCommand, Claim, WalArchive } from "./types.ts";
 

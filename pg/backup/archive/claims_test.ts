@@ -2,7 +2,7 @@ import { assertEquals, assertRejects } from "@std/assert";
 import { sampleArchive } from "../../../tests/kits/pg/archive/archive_kit.ts";
 import { createMemoryStore } from "../../../tests/kits/pg/archive/memory_store.ts";
 import { checkClaim, CLAIM_INTERVAL_MS, NotOwner, Ownership, type OwnershipPorts } from "./claims.ts";
-import { claimKey, IDENTITY_KEY } from "./keys.ts";
+import { claimKey, IDENTITY_KEY } from "./layout.ts";
 import { ArchiveDamage } from "./object_store.ts";
 import { applyArchiveCommand } from "./reducer.ts";
 import type { ObjectStore } from "./object_store.ts";

@@ -7,7 +7,7 @@
 import { destroy, forEachInParallel, numbersBetween } from "../../../base/mod.ts";
 import { oldestNeededLsn, overlaps, walOfBackup } from "./catalog.ts";
 import { headOfHistory } from "./history.ts";
-import { backupKeys, claimKey, listCatalog, listKeys } from "./keys.ts";
+import { backupKeys, claimKey, listCatalog, listKeys } from "./layout.ts";
 import type { ObjectStore } from "./object_store.ts";
 import type { WalArchive } from "./types.ts";
 import { claimOfFolder, listWalFolders, listWalObjects, WAL_INDEX } from "./wal_index.ts";

@@ -15,7 +15,7 @@ import {
   newestHistory,
   oldFormatError,
   readHistories,
-} from "./keys.ts";
+} from "./layout.ts";
 import { ArchiveDamage, damageOf, type ObjectStore, readAnyCopy, readJsonObject } from "./object_store.ts";
 import type { AbandonedTimeline, BaseBackup, CatalogEntry, StoredIdentity } from "./types.ts";
 import { type ArchivedWal, archivedWalOf, type ListedWal } from "./wal.ts";

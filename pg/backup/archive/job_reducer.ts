@@ -7,7 +7,7 @@
  * @module
  */
 import { activeBackupJob, findBackup, hasGapWithin, newestBackup, whyNotDelete } from "./catalog.ts";
-import { compactTime } from "./keys.ts";
+import { compactTime } from "./layout.ts";
 import type {
   ArchiveEntry,
   ArchiveRefusal,

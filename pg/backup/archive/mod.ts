@@ -19,7 +19,7 @@ export * from "./health.ts";
 export * from "./history.ts";
 export * from "./job_reducer.ts";
 export * from "./key_ring.ts";
-export * from "./keys.ts";
+export * from "./layout.ts";
 export * from "./object_store.ts";
 export * from "./reducer.ts";
 export * from "./restore_plan.ts";

@@ -8,7 +8,7 @@ import { formatLsn, type Lsn } from "../../../base/mod.ts";
 import { backupChain, findBackup, hasGapWithin, intactBackups } from "./catalog.ts";
 import { type ArchiveContent, contentOnTimeline } from "./content.ts";
 import { headOfHistory, timelineEndLsn } from "./history.ts";
-import { historyKey } from "./keys.ts";
+import { historyKey } from "./layout.ts";
 import { ArchiveDamage, type ObjectStore } from "./object_store.ts";
 import type { AbandonedTimeline, BaseBackup, WalArchive } from "./types.ts";
 import type { ArchivedWal, WalStretch } from "./wal.ts";

@@ -7,7 +7,7 @@
  */
 import { forEachInParallel, formatLsn, type Lsn } from "../../../base/mod.ts";
 import { sharedWalEnd, timelineEndLsn, type WalHistory } from "./history.ts";
-import { readHistories } from "./keys.ts";
+import { readHistories } from "./layout.ts";
 import { ArchiveDamage, type Bytes, damageOf, type ObjectStore } from "./object_store.ts";
 import type { BaseBackup } from "./types.ts";
 import { type ArchivedRange, listArchivedWal, listWalObjects, type WalObject } from "./wal_index.ts";

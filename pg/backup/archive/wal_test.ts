@@ -3,7 +3,7 @@ import { present } from "../../../base/mod.ts";
 import { addSampleBackup, sampleArchive, sampleBackup } from "../../../tests/kits/pg/archive/archive_kit.ts";
 import { createMemoryStore } from "../../../tests/kits/pg/archive/memory_store.ts";
 import { auditArchive } from "./audit.ts";
-import { listKeys } from "./keys.ts";
+import { listKeys } from "./layout.ts";
 import { ArchiveDamage } from "./object_store.ts";
 import type { ObjectStore } from "./object_store.ts";
 import type { WalArchive } from "./types.ts";

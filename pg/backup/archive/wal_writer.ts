@@ -7,7 +7,7 @@
 import { forEachInParallel, type Lsn } from "../../../base/mod.ts";
 import { oldestNeededLsn } from "./catalog.ts";
 import { encodeWalHistory, headOfHistory, timelineOfSegment } from "./history.ts";
-import { historyKey, IDENTITY_KEY, storedIdentityOf } from "./keys.ts";
+import { historyKey, IDENTITY_KEY, storedIdentityOf } from "./layout.ts";
 import { type Bytes, createJsonObject, type ObjectStore } from "./object_store.ts";
 import type { ArchivedPosition, WalArchive } from "./types.ts";
 import { createFolderEntries, createFolderSummary, walFolderName, walObjectKey, type WalRange } from "./wal_index.ts";

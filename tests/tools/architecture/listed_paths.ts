@@ -102,7 +102,7 @@ export const FUNCTIONS_THAT_USE_FILES: Readonly<Record<string, readonly string[]
 /** By file, the arguments of deletions that affect neither data nor WAL, and so need no `destroy()`. */
 export const HARMLESS_DELETIONS: Readonly<Record<string, readonly string[]>> = {
   // Stores that forward a call, and repository objects other than backups and WAL.
-  "pg/backup/archive/keys.ts": ["pathOf(key)"],
+  "pg/backup/archive/layout.ts": ["pathOf(key)"],
   "pg/backup/postgres/retries.ts": ["key"],
   "server/backup/repository/cluster_records.ts": ["key"],
   "server/backup/repository/directory.ts": ["drafts + name", "folder + basename(key)", "folder + name"],
