@@ -6,7 +6,8 @@ import {
   createCatalogEntry,
   WalWriter,
 } from "../../pg/backup/archive/mod.ts";
-import { createManifest, encodePart } from "../../pg/backup/postgres/manifest.ts";
+import { createManifest } from "../../pg/backup/postgres/manifest.ts";
+import { encodePart } from "../../pg/backup/postgres/part.ts";
 import { updateClusterRecords } from "../../server/backup/repository/cluster_records.ts";
 import { saveKeySnapshot } from "../../server/backup/repository/saved_keys.ts";
 import { accessRepository, createRepositoryMarker } from "../../server/backup/repository/repository.ts";

@@ -1,4 +1,10 @@
-/** Writes a backup as `pg_basebackup` would, for a PostgreSQL without pgraft. */
+/**
+ * Exports a backup in the format of `pg_basebackup`, for use without pgraft. The result is a data directory with the
+ * WAL up to the recovery target in `pg_wal`, and a `backup_manifest` that `pg_verifybackup` accepts. Exporting needs no
+ * PostgreSQL binaries.
+ *
+ * @module
+ */
 import { createHash } from "node:crypto";
 import { isAbsolute, join } from "node:path";
 import {
@@ -12,14 +18,6 @@ import {
   syncPath,
 } from "../../../base/mod.ts";
 import {
-  createWalScanner,
-  encodeWalHistory,
-  type RestorePlan,
-  timelineEndLsn,
-  type WalHistory,
-  type WalRange,
-} from "../archive/mod.ts";
-import {
   formatSettings,
   historyFileName,
   makePrivate,
@@ -30,15 +28,25 @@ import {
   walSegmentName,
   writeDurably,
 } from "../../instance/mod.ts";
-import { type BackupManifest, percentOf } from "./manifest.ts";
-import { requireRestoreSpace, unpackBackup, type UnpackDestination } from "./unpack.ts";
+import {
+  createWalScanner,
+  encodeWalHistory,
+  type RestorePlan,
+  timelineEndLsn,
+  type WalHistory,
+  type WalRange,
+} from "../archive/mod.ts";
+import { requireRestoreSpace, type UnpackDestination } from "./destination.ts";
+import type { BackupManifest } from "./manifest.ts";
+import { percentOf } from "./progress.ts";
+import { unpackBackup } from "./unpack.ts";
 
 const MAX_OPEN_FILES = 8;
 const READ_BYTES = 256 * 1024;
-/** An adopted postgresql.conf may name the files of the member that it came from. */
-const MEMBERS_FILES = /^[ \t]*(?:data_directory|hba_file|ident_file|external_pid_file)\b/gim;
-/** The copy must not wait for standbys, write to the cluster's archive, take its subscribed rows, or need certificates. */
-const STANDALONE = {
+/** Settings with which an adopted postgresql.conf may point to files of the original node. */
+const PATH_SETTINGS = /^[ \t]*(?:data_directory|hba_file|ident_file|external_pid_file)\b/gim;
+/** The exported server must not wait for standbys, write to the archive, consume subscriptions or need certificates. */
+const STANDALONE_SETTINGS = {
   synchronous_standby_names: "",
   primary_conninfo: "",
   archive_mode: "off",
@@ -46,11 +54,11 @@ const STANDALONE = {
   ssl: "off",
 };
 
-/** What an export has. */
+/** The result of an export. */
 export interface ExportedBackup {
   /** Its WAL ends here. */
   readonly endLsn: Lsn;
-  /** The directories of tablespaces that its WAL makes. */
+  /** The directories of the tablespaces that its WAL creates. */
   readonly newLocations: readonly string[];
 }
 
@@ -72,6 +80,7 @@ async function writeWal(plan: RestorePlan, destination: UnpackDestination): Prom
   const { history, segmentBytes } = wal;
   const { startLsn } = backup;
   let endLsn = stop.kind === "lsn" ? stop.lsn : stretch.endLsn;
+  // For a time, the WAL ends before the first later commit, but never before the backup is consistent.
   const scanner = createWalScanner(({ lsn, atMs }) => {
     if (stop.kind === "time" && atMs > stop.atMs && lsn >= startLsn) {
       endLsn = Math.min(endLsn, Math.max(lsn, backup.endLsn));
@@ -80,36 +89,41 @@ async function writeWal(plan: RestorePlan, destination: UnpackDestination): Prom
   const newLocations: string[] = [];
   const write = (name: string, bytes: Uint8Array): Promise<void> =>
     writeDurably(join(destination.dataDir, "pg_wal", name), bytes);
+
   for (let segment = segmentOf(startLsn, segmentBytes); segment * segmentBytes < endLsn; segment++) {
     const firstLsn = segment * segmentBytes;
     destination.signal.throwIfAborted();
     destination.onProgress(`Writing WAL, ${percentOf(firstLsn - startLsn, endLsn - startLsn)}`);
     await requireRestoreSpace(destination, 0);
+
     const { bytes, damage, endLsn: readLsn } = await wal.readUpToDamage(segment, endLsn);
     for (const { kind, lsn, text } of scanner.scan(bytes, firstLsn, readLsn)) {
       if (kind !== "create_tablespace" || text === "" || lsn < startLsn || lsn >= endLsn) continue;
       await refuseUsedLocation(text, lsn);
       newLocations.push(text);
     }
+
     if (damage && readLsn < endLsn) {
       if (!plan.mayEndEarly || stop.kind !== "latest" || readLsn < backup.endLsn) throw damage;
       destination.onProgress(`The WAL ends early. ${damage.message}`);
       endLsn = readLsn;
     }
+
     // As in PostgreSQL's own pg_wal, each timeline has a file of the segment in which it ends.
     const ranges = rangesOf(history, Math.max(startLsn, firstLsn), Math.min(endLsn, firstLsn + segmentBytes));
     for (const range of ranges.toReversed()) {
       await write(walSegmentName(range.timeline, segment, segmentBytes), bytes.fill(0, range.endLsn - firstLsn));
     }
   }
-  for (const [at, { timeline, beginLsn }] of history.entries()) {
-    if (at === 0 || beginLsn >= endLsn) continue;
-    await write(historyFileName(timeline), encodeWalHistory(history.slice(0, at + 1)));
+
+  for (const [index, { timeline, beginLsn }] of history.entries()) {
+    if (index === 0 || beginLsn >= endLsn) continue;
+    await write(historyFileName(timeline), encodeWalHistory(history.slice(0, index + 1)));
   }
   return { endLsn, newLocations };
 }
 
-/** The replay of `CREATE TABLESPACE` uses the original directory, where a running member may have its files. */
+/** Throws unless a new tablespace's directory is empty. Replay would write there, into a running node's files. */
 async function refuseUsedLocation(location: string, lsn: Lsn): Promise<void> {
   if ((await listNames(location)).length === 0) return;
   throw new Error(
@@ -118,19 +132,20 @@ async function refuseUsedLocation(location: string, lsn: Lsn): Promise<void> {
   );
 }
 
-/** `timeline` is the one to follow; null if the WAL stays on that of the backup. */
+/** Adapts the configuration files. `timeline` is the one to follow, or null if the WAL stays on the backup's. */
 async function writeSettings(dataDir: string, timeline: number | null): Promise<void> {
   const edit = async (name: string, change: (text: string) => string): Promise<void> =>
     await writeDurably(join(dataDir, name), change(await readTextFileIfExists(join(dataDir, name)) ?? ""));
-  // Only an archive recovery changes the timeline. It reads pg_wal when its command fails.
-  const recovery = {
-    restore_command: "false",
-    recovery_target_timeline: String(timeline),
-    // A hot standby stops at each limit that the primary has raised.
-    hot_standby: "off",
-  };
-  const settings = new Map(Object.entries({ ...STANDALONE, ...timeline !== null && recovery }));
-  await edit("postgresql.conf", (text) => text.replaceAll(MEMBERS_FILES, "#$&"));
+  const settings = new Map(Object.entries(STANDALONE_SETTINGS));
+  if (timeline !== null) {
+    // Only archive recovery follows a timeline switch. It falls back to pg_wal when restore_command fails.
+    settings.set("restore_command", "false");
+    settings.set("recovery_target_timeline", String(timeline));
+    // A hot standby would stop wherever the primary raised a limit such as max_connections.
+    settings.set("hot_standby", "off");
+  }
+
+  await edit("postgresql.conf", (text) => text.replaceAll(PATH_SETTINGS, "#$&"));
   await edit("postgresql.auto.conf", (text) => {
     const kept = text.split("\n").filter((line) => {
       const name = parameterNameOf(line);
@@ -160,7 +175,7 @@ async function syncAndDescribeFile(dataDir: string, path: string, buffer: Uint8A
   });
 }
 
-/** All versions of PostgreSQL read version 1. Its checksum covers all lines but the last. */
+/** Formats `backup_manifest` in version 1, which every PostgreSQL reads. The checksum covers all but the last line. */
 function formatStockManifest(files: readonly string[], ranges: readonly WalRange[]): string {
   const wal = ranges.map(({ timeline, startLsn, endLsn }) =>
     JSON.stringify({ "Timeline": timeline, "Start-LSN": formatLsn(startLsn), "End-LSN": formatLsn(endLsn) })
@@ -178,31 +193,34 @@ async function writeExport(
   const { dataDir, signal } = destination;
   const { backup, wal: { history } } = plan;
   await unpackBackup(plan, manifest, destination);
-  // If this process is killed, PostgreSQL must not start on a part of the WAL.
+
+  // Hide pg_control for now, so that PostgreSQL can't start on incomplete WAL if this process is killed.
   const control = join(dataDir, "global", "pg_control");
   await renameDurably(control, `${control}.unfinished`);
   const exported = await writeWal(plan, destination);
   const timelines = rangesOf(history, backup.startLsn, exported.endLsn).map(({ timeline }) => timeline);
   await writeSettings(dataDir, timelines.length > 1 ? Math.max(...timelines) : null);
   await renameDurably(`${control}.unfinished`, control);
+
   const paths = ["backup_label", ...manifest.files.map(({ path }) => path)];
   const lines: string[] = [];
-  const spare: Uint8Array[] = [];
+  const spareBuffers: Uint8Array[] = [];
   await forEachInParallel(paths, MAX_OPEN_FILES, async (path) => {
     signal.throwIfAborted();
     destination.onProgress(`Writing the manifest, ${percentOf(lines.length, paths.length)}`);
-    const buffer = spare.pop() ?? new Uint8Array(READ_BYTES);
+    const buffer = spareBuffers.pop() ?? new Uint8Array(READ_BYTES);
     lines.push(await syncAndDescribeFile(dataDir, path, buffer));
-    spare.push(buffer);
+    spareBuffers.push(buffer);
   });
   const folders = ["..", ...manifest.directories, ...manifest.tablespaces.map(({ path }) => path)];
   await forEachInParallel(folders, MAX_OPEN_FILES, (path) => syncPath(join(dataDir, path)));
+
   const ranges = rangesOf(history, backup.startLsn, backup.endLsn);
   await writeDurably(join(dataDir, "backup_manifest"), formatStockManifest(lines.sort(), ranges));
   return exported;
 }
 
-/** Gives tablespaces the new directories that `mapping` has for their old ones. */
+/** Relocates tablespaces, like `pg_basebackup --tablespace-mapping`. */
 export function mapTablespaces(manifest: BackupManifest, mapping: ReadonlyMap<string, string>): BackupManifest {
   const known = manifest.tablespaces.map(({ location }) => location);
   const unknown = mapping.keys().find((location) => !known.includes(location));
@@ -220,17 +238,17 @@ function directoriesOf({ tablespaces }: BackupManifest, dataDir: string): string
   return [dataDir, ...tablespaces.map(({ location }) => location).filter((location) => isAbsolute(location))];
 }
 
-/** Throws unless all directories of an export are empty or missing, and apart. It changes nothing. */
+/** Throws unless the export's directories are all empty or missing, and none is inside another. Changes nothing. */
 export async function checkExportDirectories(manifest: BackupManifest, dataDir: string): Promise<void> {
   const directories = directoriesOf(manifest, dataDir);
-  for (const [at, path] of directories.entries()) {
-    const outer = directories.find((other, otherAt) => otherAt !== at && `${path}/`.startsWith(`${other}/`));
+  for (const [index, path] of directories.entries()) {
+    const outer = directories.find((other, otherIndex) => otherIndex !== index && `${path}/`.startsWith(`${other}/`));
     if (outer) {
       throw new Error(`The tablespaces and the data need directories of their own, but ${path} is in ${outer}`);
     }
     if ((await listNames(path)).length === 0) continue;
     throw new Error(
-      at === 0
+      index === 0
         ? `${path} is not empty: name a new directory`
         : `${path}, where the backup has a tablespace, is not empty: add --tablespace-mapping ${path}=NEW_DIRECTORY`,
     );

@@ -1,18 +1,25 @@
+/**
+ * The journal that lets an interrupted restore resume unpacking. It is a file in the data directory, with the number of
+ * parts that are durably written and the identity of the backups that they come from.
+ *
+ * @module
+ */
 import { dirname, join } from "node:path";
 import { forEachInParallel, readTextFileIfExists, removeIfThere, syncPath } from "../../../base/mod.ts";
-import type { RestorePlan } from "../archive/mod.ts";
 import { CLOCK, writeDurably } from "../../instance/mod.ts";
+import type { RestorePlan } from "../archive/mod.ts";
 
 const JOURNAL_FILE = "pgraft_unpacked";
 const SAVE_INTERVAL_MS = 5000;
+/** How many fsync calls run concurrently. */
 export const MAX_SYNCS = 16;
 
-/** The digests pin every part of every backup, so no restore goes on with another one's files. */
+/** Identifies a backup chain by its manifest digests, so that a restore never resumes on another one's files. */
 function identityOf(chain: RestorePlan["chain"]): string {
   return chain.map(({ id, manifestDigest }) => `${id} ${manifestDigest}\n`).join("");
 }
 
-/** How many parts of these backups an earlier restore has left in a directory; 0 if it can't go on. */
+/** Returns how many parts of a chain an earlier restore has unpacked into a directory; 0 if it can't be resumed. */
 export async function countUnpacked({ chain }: Pick<RestorePlan, "chain">, dataDir: string): Promise<number> {
   const text = await readTextFileIfExists(join(dataDir, JOURNAL_FILE)) ?? "";
   const [, count, identity] = /^(\d+)\n(.*)$/s.exec(text) ?? [];
@@ -20,17 +27,20 @@ export async function countUnpacked({ chain }: Pick<RestorePlan, "chain">, dataD
 }
 
 /**
- * Records how many parts of a restore are on disk, counted through its chain of backups. To write all later ones again,
- * in their order, gives the same files, whatever a power loss has left of them.
+ * Tracks the progress of unpacking. Parts are numbered across the whole chain, and only the finished prefix is
+ * recorded. Writing the later parts again, in order, gives the same files, whatever a power loss has left of them.
  */
 export class UnpackJournal {
   readonly #dataDir: string;
   readonly #identity: string;
   /** The parts that are finished while an earlier one is not. */
-  readonly #early = new Set<number>();
+  readonly #outOfOrder = new Set<number>();
   readonly #unsynced: Set<string>;
+  /** The length of the finished prefix. */
   #count: number;
   #dueMs = CLOCK.nowMs() + SAVE_INTERVAL_MS;
+  /** False during a save, and permanently after a failed one: a second fsync would not report the lost writes. */
+  #canSave = true;
 
   constructor({ chain }: Pick<RestorePlan, "chain">, dataDir: string, count: number, directories: readonly string[]) {
     this.#dataDir = dataDir;
@@ -39,26 +49,30 @@ export class UnpackJournal {
     this.#unsynced = new Set(directories);
   }
 
+  /** Records a finished part and the files that it wrote to, and saves the journal if that is due. */
   async add(number: number, paths: readonly string[]): Promise<void> {
     for (const path of paths) this.#unsynced.add(path);
-    this.#early.add(number);
-    while (this.#early.delete(this.#count)) this.#count += 1;
+    this.#outOfOrder.add(number);
+    while (this.#outOfOrder.delete(this.#count)) this.#count += 1;
     if (CLOCK.nowMs() >= this.#dueMs) await this.save();
   }
 
+  /** Syncs the written files, and only then records the count. */
   async save(): Promise<void> {
-    // One save runs at a time, and none after a failed one: a second fsync would not report the lost writes.
-    if (this.#dueMs === Infinity) return;
-    this.#dueMs = Infinity;
+    if (!this.#canSave) return;
+    this.#canSave = false;
+
     const count = this.#count;
     const paths = new Set([...this.#unsynced].flatMap((path) => [path, dirname(path)]));
     this.#unsynced.clear();
     await forEachInParallel(paths, MAX_SYNCS, (path) => syncPath(join(this.#dataDir, path)));
     await writeDurably(join(this.#dataDir, JOURNAL_FILE), `${count}\n${this.#identity}`);
+
     this.#dueMs = CLOCK.nowMs() + SAVE_INTERVAL_MS;
+    this.#canSave = true;
   }
 
-  /** This must be durable before anything else changes the files. */
+  /** Removes the journal durably. Call this before anything else modifies the unpacked files. */
   async remove(): Promise<void> {
     await removeIfThere(join(this.#dataDir, JOURNAL_FILE));
     await syncPath(this.#dataDir);

@@ -1,17 +1,24 @@
 /**
- * PostgreSQL's files on their way to and from an archive: base backups, recovery, and the check of all pages.
+ * Moves PostgreSQL's files to and from an archive: base backups, recovery, export and page verification.
+ *
+ * Start with `base_backup.ts` for a backup, and with `recovery.ts` for a restore. Both hand the heavy work to the tasks
+ * in `tasks.ts`.
  *
  * May import: base, pg/backup/archive, pg/cluster, pg/instance.
  *
  * @module
  */
 export * from "./base_backup.ts";
+export * from "./destination.ts";
 export * from "./export.ts";
 export * from "./manifest.ts";
 export * from "./pages.ts";
+export * from "./part.ts";
+export * from "./progress.ts";
 export * from "./recovery.ts";
 export * from "./retries.ts";
 export * from "./tasks.ts";
 export * from "./temporary_server.ts";
 export * from "./unpack.ts";
+export * from "./wal_feed.ts";
 export * from "./wal_files.ts";

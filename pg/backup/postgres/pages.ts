@@ -1,3 +1,9 @@
+/**
+ * PostgreSQL's data pages. Backups read a page's LSN to skip unchanged pages, and verify its checksum to detect
+ * corruption early.
+ *
+ * @module
+ */
 import { join } from "node:path";
 import { type Lsn, nullIfMissing, pause, readFully } from "../../../base/mod.ts";
 import { CLOCK, type Piece } from "../../instance/mod.ts";
@@ -6,6 +12,7 @@ import { CLOCK, type Piece } from "../../instance/mod.ts";
 export const DATA_PAGE_BYTES = 8192;
 const PAGE_WORDS = DATA_PAGE_BYTES / 4;
 const PAGES_PER_FILE = 131_072;
+/** The path of a relation file. Captures the database's OID, the fork's suffix and the segment number. */
 const RELATION = /^(?:global|(?:base|pg_tblspc\/\d+\/PG_\w+)\/(\d+))\/\d+(_[a-z]+)?(?:\.(\d+))?$/;
 const FNV_PRIME = 16_777_619;
 /** The checksum is the low half of this 32-bit word of a page. */
@@ -24,7 +31,7 @@ const SEEDS = [
   0x783125bb, 0x6ca8eaa2, 0xe407eac6, 0x4b5cfc3e, 0x9fbf8c76, 0x15ca20be, 0xf2ca9fd3, 0x959bd756,
 ];
 
-/** The database whose table or index a file is the main fork of; null for all other files. */
+/** Returns the database's OID if a file is the main fork of one of its relations, and null otherwise. */
 export function databaseOfMainFork(path: string): string | null {
   const [, database = null, fork] = RELATION.exec(path) ?? [];
   return fork === undefined ? database : null;
@@ -44,11 +51,11 @@ function lsnOfPage(page: Uint8Array): Lsn {
   return view.getUint32(0, true) * 2 ** 32 + view.getUint32(4, true);
 }
 
-/** Whether a page is as it was at a position. A page that no WAL record has touched yet tells nothing. */
+/** Whether a page is known to be unchanged since an LSN. A page that has not been WAL-logged counts as changed. */
 export function isPageUnchanged(page: Uint8Array, sinceLsn: Lsn): boolean {
   if (page.length < DATA_PAGE_BYTES) return false;
   const lsn = lsnOfPage(page);
-  // An index build writes 1 at first.
+  // Index builds use the placeholder LSN 1.
   return lsn > 1 && lsn < sinceLsn;
 }
 
@@ -63,17 +70,17 @@ export function pageChecksum(page: Uint8Array, block: number): number {
   const word = words[CHECKSUM_WORD] ?? 0;
   words[CHECKSUM_WORD] = word & ~0xffff;
   let total = block;
-  // Each step of a sum waits for the one before, so the processor is given four sums at a time.
+  // Each step of a sum depends on the previous one. Interleaving four sums keeps the CPU's pipeline busy.
   for (let column = 0; column < SEEDS.length; column += 4) {
     let a = (SEEDS[column] ?? 0) | 0;
     let b = (SEEDS[column + 1] ?? 0) | 0;
     let c = (SEEDS[column + 2] ?? 0) | 0;
     let d = (SEEDS[column + 3] ?? 0) | 0;
-    for (let at = column; at < PAGE_WORDS; at += SEEDS.length) {
-      a = mix(a, words[at]);
-      b = mix(b, words[at + 1]);
-      c = mix(c, words[at + 2]);
-      d = mix(d, words[at + 3]);
+    for (let position = column; position < PAGE_WORDS; position += SEEDS.length) {
+      a = mix(a, words[position]);
+      b = mix(b, words[position + 1]);
+      c = mix(c, words[position + 2]);
+      d = mix(d, words[position + 3]);
     }
     // Two rounds of zeros follow the page.
     total ^= mix(mix(a)) ^ mix(mix(b)) ^ mix(mix(c)) ^ mix(mix(d));
@@ -82,26 +89,27 @@ export function pageChecksum(page: Uint8Array, block: number): number {
   return (total >>> 0) % 0xffff + 1;
 }
 
-/** A new page has only zeros, and no checksum. */
+/** Whether a page matches its checksum. A new page has none, and is valid if it is all zeros. */
 export function hasValidChecksum(page: Uint8Array, block: number): boolean {
   const stored = new DataView(page.buffer, page.byteOffset).getUint16(4 * CHECKSUM_WORD, true);
   return stored === 0 ? page.every((byte) => byte === 0) : stored === pageChecksum(page, block);
 }
 
-/** Returns false if the file no longer has the page. */
+/** Reads a page again, into `page`. Returns false if the file has been truncated or deleted. */
 async function readPageAgain(path: string, offset: number, page: Uint8Array): Promise<boolean> {
   using file = await nullIfMissing(Deno.open(path));
   if (!file) return false;
   await file.seek(offset, Deno.SeekMode.Start);
-  const again = new Uint8Array(page.length);
-  if (await readFully(file, again) < again.length) return false;
-  page.set(again);
+  const reread = new Uint8Array(page.length);
+  if (await readFully(file, reread) < reread.length) return false;
+  page.set(reread);
   return true;
 }
 
 /**
- * Checks the pages that a backup has read from a running server, and returns a sentence on the first bad one. A failing
- * page is read again, into the piece. One that was changed after `startLsn` does not count, since the WAL replaces it.
+ * Verifies the pages that a backup has read from a running server, and describes the first corrupt one. A mismatch may
+ * be a torn read, so the page is read again, into the piece. A page modified after `startLsn` is ignored, because
+ * replay overwrites it.
  */
 export async function findBadPage(
   dataDir: string,
@@ -110,16 +118,16 @@ export async function findBadPage(
 ): Promise<string | null> {
   const firstBlock = firstCheckedBlock(path);
   if (firstBlock === null) return null;
-  for (let at = 0; at + DATA_PAGE_BYTES <= data.length; at += DATA_PAGE_BYTES) {
-    const page = data.subarray(at, at + DATA_PAGE_BYTES);
-    const block = firstBlock + (offset + at) / DATA_PAGE_BYTES;
+  for (let position = 0; position + DATA_PAGE_BYTES <= data.length; position += DATA_PAGE_BYTES) {
+    const page = data.subarray(position, position + DATA_PAGE_BYTES);
+    const block = firstBlock + (offset + position) / DATA_PAGE_BYTES;
     for (let rereads = 0; !hasValidChecksum(page, block); rereads++) {
       const lsn = lsnOfPage(page);
       if (lsn >= startLsn && lsn < startLsn + MAX_WAL_BYTES) break;
       const pauseMs = REREAD_PAUSES_MS[rereads];
       if (pauseMs === undefined) return `Block ${block} of ${path} has a wrong checksum`;
       await pause(CLOCK, pauseMs);
-      if (!await readPageAgain(join(dataDir, path), offset + at, page)) return null;
+      if (!await readPageAgain(join(dataDir, path), offset + position, page)) return null;
     }
   }
   return null;

@@ -1,25 +1,26 @@
 /**
- * The work on a backup's bytes, in tasks that share no state, so that other processes can run them.
+ * The CPU-heavy work of backups and restores: storing, unpacking and verifying parts. Tasks and their results are plain
+ * data and share no state, so they can run in worker processes.
  *
  * @module
  */
 import { closeSync, openSync } from "node:fs";
 import { join } from "node:path";
 import { freeNow, type Lsn, readFully, withLibc } from "../../../base/mod.ts";
-import { ArchiveDamage, type Bytes, type ObjectStore, readObject } from "../archive/mod.ts";
 import { type BackupFile, type Piece, readPieces, writePieces } from "../../instance/mod.ts";
-import { decodePart, encodePart, type PartPiece } from "./manifest.ts";
+import { ArchiveDamage, type Bytes, type ObjectStore, readObject } from "../archive/mod.ts";
 import { DATA_PAGE_BYTES, findBadPage, firstCheckedBlock, hasValidChecksum, isPageUnchanged } from "./pages.ts";
+import { decodePart, encodePart, type PartPiece } from "./part.ts";
 
 /** A part is about this large. No range of a task may be planned larger. */
 export const PART_BYTES = 8 * 1024 * 1024;
-/** A part ends at about this many pieces, so that their list fits into the room for it. */
+/** A part ends at about this many pieces, so that its index fits into `INDEX_BYTES`. */
 export const MAX_PIECES = 512;
 const READ_BYTES = 1024 * 1024;
 const INDEX_BYTES = 1024 * 1024;
 /** Only a file that has grown since it was listed fills a part so far. */
 const MAX_PART_BYTES = 2 * PART_BYTES;
-const OWN_CONCURRENCY = 4;
+const IN_PROCESS_CONCURRENCY = 4;
 const FADVISE = { posix_fadvise: { parameters: ["i32", "i64", "i64", "i32"], result: "i32" } } as const;
 const FADV_DONTNEED = 4;
 
@@ -29,7 +30,7 @@ export interface FileRange {
   readonly offset: number;
   /** Null for the file's end, wherever that is by now. */
   readonly end: number | null;
-  /** The file's size in the parent, if its pages tell when they changed; else 0. */
+  /** The file's size in the parent backup, or 0 if the file can't be backed up incrementally. */
   readonly knownBytes: number;
 }
 
@@ -46,21 +47,21 @@ interface StoreTask {
 }
 
 interface StoredPart {
-  /** How far each file was read. One that is gone is absent. */
+  /** How far each file was read. One that no longer exists is absent. */
   readonly files: readonly BackupFile[];
   readonly readBytes: number;
   readonly badPage: string | null;
-  /** What did not fit. */
+  /** The ranges that did not fit into the part. */
   readonly rest: readonly FileRange[];
 }
 
-/** Writes a part into a copy. */
+/** Writes a part into a data directory. */
 interface UnpackTask {
   readonly kind: "unpack";
   readonly key: string;
   readonly dataDir: string;
   readonly isDurable: boolean;
-  /** The files that are shorter by now. Those that are gone have 0 bytes. */
+  /** The final sizes of files that a later backup has truncated. Deleted files have 0 bytes. */
   readonly shrunk: readonly BackupFile[];
 }
 
@@ -81,27 +82,27 @@ interface TaskResults {
   readonly check_pages: number;
 }
 
-/** A store that has other processes run the tasks on its objects. */
+/** A store whose tasks run in worker processes. */
 export interface DelegatingStore extends ObjectStore {
   /** How many tasks at a time keep them busy. */
   readonly concurrency: number;
   delegate(task: DataTask, signal: AbortSignal): Promise<unknown>;
 }
 
+/** Returns how many tasks should run concurrently on a store. */
 export function concurrencyOf(store: ObjectStore | DelegatingStore): number {
-  return "concurrency" in store ? store.concurrency : OWN_CONCURRENCY;
+  return "concurrency" in store ? store.concurrency : IN_PROCESS_CONCURRENCY;
 }
 
-/** Runs a task, in another process if the store has one. Once it has settled, it writes no more. */
+/** Runs a task, in a worker if the store has any. Once the promise has settled, the task no longer writes. */
 export async function runDataTask<T extends DataTask>(
   store: ObjectStore | DelegatingStore,
   task: T,
   signal: AbortSignal,
 ): Promise<TaskResults[T["kind"]]> {
   signal.throwIfAborted();
-  return await ("delegate" in store ? store.delegate(task, signal) : perform(store, task, signal)) as TaskResults[
-    T["kind"]
-  ];
+  const running = "delegate" in store ? store.delegate(task, signal) : perform(store, task, signal);
+  return await running as TaskResults[T["kind"]];
 }
 
 function perform(store: ObjectStore, task: DataTask, signal: AbortSignal): Promise<TaskResults[DataTask["kind"]]> {
@@ -124,29 +125,33 @@ interface Part {
   bytes: number;
 }
 
-/** The buffers of stored parts. A new one would cost a page fault for every 4 kB. */
+/** A pool of part buffers. A fresh buffer costs a page fault for every 4 kB. */
 const SPARE_BUFFERS: WeakRef<Bytes>[] = [];
 
 /** Adds to a part those pages of a piece that the parent lacks. */
 function keepChanges(part: Part, { path, offset, data }: Piece, knownBytes: number, sinceLsn: Lsn): void {
   const { buffer, pieces } = part;
   const step = knownBytes > offset ? DATA_PAGE_BYTES : data.length;
-  for (let at = 0; at < data.length; at += step) {
-    const page = data.subarray(at, at + step);
-    if (offset + at + step <= knownBytes && isPageUnchanged(page, sinceLsn)) continue;
+  for (let position = 0; position < data.length; position += step) {
+    const page = data.subarray(position, position + step);
+    if (offset + position + step <= knownBytes && isPageUnchanged(page, sinceLsn)) continue;
     buffer.set(page, part.bytes);
     part.bytes += page.length;
+
+    // Adjacent pages extend the previous piece, which keeps the index small.
     const [lastPath, lastOffset = 0, lastLength = 0] = pieces.at(-1) ?? [];
-    if (lastPath === path && lastOffset + lastLength === offset + at) {
+    if (lastPath === path && lastOffset + lastLength === offset + position) {
       pieces[pieces.length - 1] = [path, lastOffset, lastLength + page.length];
-    } else pieces.push([path, offset + at, page.length]);
+    } else {
+      pieces.push([path, offset + position, page.length]);
+    }
   }
 }
 
 /**
  * Reads the ranges in their order, and stores as one object the pages that the parent backup lacks. A file whose pages
  * don't tell when they changed is stored whole. The server writes meanwhile, so a page may be torn and a file may grow
- * or vanish; the replay of the backup's WAL mends that.
+ * or vanish; replaying the backup's WAL repairs that.
  *
  * No further range is begun once the part has `PART_BYTES` or `MAX_PIECES`. One that was begun is read to its end,
  * unless the part reaches `MAX_PART_BYTES`. What is left is returned as `rest`, for the next part. The buffer has room
@@ -163,6 +168,7 @@ async function storePart(store: ObjectStore, task: StoreTask, signal: AbortSigna
   const rest: FileRange[] = [];
   let readBytes = 0;
   let badPage: string | null = null;
+
   for (const range of ranges) {
     if (part.bytes >= PART_BYTES || part.pieces.length >= MAX_PIECES) {
       rest.push(range);
@@ -181,12 +187,13 @@ async function storePart(store: ObjectStore, task: StoreTask, signal: AbortSigna
       readBytes += data.length;
     }
   }
+
   await store.create(key, encodePart(buffer, part.bytes, part.pieces));
   SPARE_BUFFERS.push(new WeakRef(buffer));
   return { files, readBytes, badPage, rest };
 }
 
-/** Frees the cache of a piece that is on disk. The next one then takes the same memory, which costs less than fresh. */
+/** Evicts a synced piece from the page cache. The next piece reuses that memory, which is cheaper than fresh pages. */
 function uncache(dataDir: string, { path, offset, data }: Piece): void {
   if (Deno.build.os !== "linux") return;
   const fd = openSync(join(dataDir, path), "r");
@@ -205,9 +212,14 @@ async function unpackPart(store: ObjectStore, task: UnpackTask, signal: AbortSig
     return bytes > 0 ? [{ ...piece, data: piece.data.subarray(0, bytes) }] : [];
   });
   const files = Map.groupBy(wanted, ({ path }) => path);
+
   signal.throwIfAborted();
   await writePieces(task.dataDir, files, task.isDurable);
-  if (task.isDurable) { for (const piece of wanted) if (piece.data.length >= READ_BYTES) uncache(task.dataDir, piece); }
+  if (task.isDurable) {
+    for (const piece of wanted) {
+      if (piece.data.length >= READ_BYTES) uncache(task.dataDir, piece);
+    }
+  }
   freeNow(part);
   return [...files.keys()];
 }
@@ -220,8 +232,8 @@ async function checkPages(dataDir: string, path: string, signal: AbortSignal): P
   for (let length = READ_BYTES; length === READ_BYTES;) {
     signal.throwIfAborted();
     length = await readFully(file, buffer);
-    for (let at = 0; at + DATA_PAGE_BYTES <= length; at += DATA_PAGE_BYTES, pages++) {
-      if (hasValidChecksum(buffer.subarray(at, at + DATA_PAGE_BYTES), firstBlock + pages)) continue;
+    for (let position = 0; position + DATA_PAGE_BYTES <= length; position += DATA_PAGE_BYTES, pages++) {
+      if (hasValidChecksum(buffer.subarray(position, position + DATA_PAGE_BYTES), firstBlock + pages)) continue;
       throw new ArchiveDamage(
         `Block ${firstBlock + pages} of ${path} has a wrong checksum. ` +
           "Check the disk of the member that made the backup, clone it anew, and make a full backup",

@@ -1,3 +1,9 @@
+/**
+ * Runs an isolated PostgreSQL on a restored data directory, to replay WAL or to let an operator query it. It listens
+ * only on a private Unix socket, and can run beside the node's own server.
+ *
+ * @module
+ */
 import { join } from "node:path";
 import {
   destroyPath,
@@ -21,25 +27,25 @@ import {
   socketIn,
   spawnCommand,
 } from "../../instance/mod.ts";
+import type { RestoreDestination } from "./destination.ts";
 import { hasInPlaceTablespaces } from "./in_place.ts";
-import type { RestoreDestination } from "./unpack.ts";
 
 const POLL_MS = 50;
 const STOP_TIMEOUT_MS = 3_600_000;
 const QUIT_TIMEOUT_MS = 5000;
 const LOG_CHARS = 8000;
-/** The error about a configuration file names no cause. That is in the lines before it. */
+/** Matches fatal errors in the server's log, and the earlier lines that give the cause of a configuration error. */
 const ERROR = /\b(?:FATAL|PANIC|LOG(?=: +(?:invalid value|unrecognized config|could not open config))): +(.*)/g;
-/** The primary may have raised its limit since the backup, and neither pg_control nor the WAL records that. */
+/** A generous limit for replication origins: neither pg_control nor the WAL records when the primary raised its own. */
 const MAX_ORIGINS = 10_000;
 
 /**
- * Asks this process for each file, over the server's own input and output. If this process dies, the signal ends the
- * server: an exit code would tell it that the archive ends here.
+ * Requests each WAL file from this process, over the server's standard output and input. If this process dies, the
+ * command kills itself, which aborts recovery. An exit code would tell PostgreSQL that the archive ends here.
  */
 const RESTORE_COMMAND = "echo pgraft-restore %f; read -r code || kill -KILL $$; exit $code";
 
-/** The copy has the settings of a member. It must reach nobody, run no jobs, and fit beside a running node. */
+/** Overrides of the node's restored settings. The server must contact nobody, run no jobs, and use few resources. */
 const SETTINGS: Readonly<Record<string, string>> = {
   listen_addresses: "",
   primary_conninfo: "",
@@ -64,21 +70,21 @@ const SETTINGS: Readonly<Record<string, string>> = {
   cluster_name: "pgraft_restore",
 };
 
-/** Where a restored copy runs. */
+/** Options of {@linkcode startTemporaryServer}. */
 export interface TemporaryServerOptions extends RestoreDestination {
   /** A directory that only this OS user can enter. Whoever reaches the socket is trusted. */
   readonly socketDir: string;
-  /** It only names the socket. */
+  /** Only part of the socket's name. No TCP port is opened. */
   readonly port: number;
   /** The node's own parameters. Its libraries and locales replace those of the backup, which it may lack. */
   readonly parameters: ReadonlyMap<string, string>;
 }
 
-/** A PostgreSQL on a restored copy, which has a socket and no port. Disposal ends it at once. */
+/** A running temporary server. Disposal shuts it down in immediate mode. */
 export interface TemporaryServer extends AsyncDisposable {
-  /** Resolves with true once it takes connections, and with false if it ends before that. */
+  /** Resolves with true once it accepts connections, or with false if it exits before that. */
   untilReady(): Promise<boolean>;
-  /** Resolves when it has ended, with the errors in its log. */
+  /** Resolves when it has exited, with the errors from its log. */
   readonly ended: Promise<string>;
   connect(user: string, database: string): Promise<DedicatedConnection>;
   /** Shuts it down cleanly, or throws. */
@@ -88,7 +94,8 @@ export interface TemporaryServer extends AsyncDisposable {
 /** Returns a file of the archive; null if there is none. */
 type ProvideWalFile = (name: string) => Promise<Uint8Array | null>;
 
-async function answerRequests(child: Deno.ChildProcess, dataDir: string, provide: ProvideWalFile): Promise<void> {
+/** Serves the requests of {@linkcode RESTORE_COMMAND} until the server exits. */
+async function serveWalRequests(child: Deno.ChildProcess, dataDir: string, provide: ProvideWalFile): Promise<void> {
   const writer = child.stdin.getWriter();
   try {
     // One short line comes at a time, so none is split.
@@ -119,13 +126,18 @@ async function launch(
   const hbaFile = join(socketDir, `restore_${port}_hba.conf`);
   await Deno.writeTextFile(hbaFile, "local all all trust\n", { mode: 0o600 });
   await removeIfThere(join(socketDir, `.s.PGSQL.${port}.lock`));
+
   const control = await readControl(dataDir);
-  const all = {
-    ...control.ok && Object.fromEntries(control.value.leastSettings),
-    ...Object.fromEntries([...parameters].filter(([name]) => /^lc_|_preload_libraries$/.test(name))),
-    ...SETTINGS,
-    [binaries.major < 18 ? "max_replication_slots" : "max_active_replication_origins"]: MAX_ORIGINS,
-    ...purpose === "temporary" && hasInPlaceTablespaces(binaries) && { allow_in_place_tablespaces: "on" },
+  const minimums = control.ok ? control.value.leastSettings : [];
+  const localesAndLibraries = [...parameters].filter(([name]) => /^lc_|_preload_libraries$/.test(name));
+  const originsLimit = binaries.major < 18 ? "max_replication_slots" : "max_active_replication_origins";
+  const overrides: Record<string, string | number> = { ...SETTINGS, [originsLimit]: MAX_ORIGINS };
+  if (purpose === "temporary" && hasInPlaceTablespaces(binaries)) overrides.allow_in_place_tablespaces = "on";
+
+  const effective = {
+    ...Object.fromEntries(minimums),
+    ...Object.fromEntries(localesAndLibraries),
+    ...overrides,
     ...settings,
     // An adopted postgresql.conf may name the files of the member that it came from.
     data_directory: dataDir,
@@ -135,10 +147,10 @@ async function launch(
     unix_socket_directories: `"${socketDir}"`,
     port,
   };
-  return spawnCommand(join(binaries.dir, "postgres"), ["-D", dataDir, ...settingFlags(Object.entries(all))], {});
+  return spawnCommand(join(binaries.dir, "postgres"), ["-D", dataDir, ...settingFlags(Object.entries(effective))], {});
 }
 
-/** Starts PostgreSQL on a restored copy. With `provide`, it gets its WAL from there. */
+/** Starts PostgreSQL on a restored data directory. With `provide`, it gets its WAL from there. */
 export async function startTemporaryServer(
   destination: TemporaryServerOptions,
   settings: Readonly<Record<string, string>>,
@@ -146,17 +158,22 @@ export async function startTemporaryServer(
 ): Promise<TemporaryServer> {
   const { dataDir, socketDir, port, signal } = destination;
   const child = await launch(destination, { ...settings, restore_command: provide ? RESTORE_COMMAND : "" });
+  // A failure to provide WAL is thrown by untilReady().
   const failures: unknown[] = [];
-  const answering = answerRequests(child, dataDir, provide ?? (() => Promise.resolve(null))).catch((error) =>
+  const serving = serveWalRequests(child, dataDir, provide ?? (() => Promise.resolve(null))).catch((error) =>
     failures.push(error)
   );
+
   let isRunning = true;
-  const exited = child.status.finally(() => isRunning = false);
-  const ended = Promise.all([readErrors(child), exited, answering]).then(([errors]) => errors);
+  const exited = child.status.finally(() => {
+    isRunning = false;
+  });
+  const ended = Promise.all([readErrors(child), exited, serving]).then(([errors]) => errors);
+
   return {
     ended,
     async untilReady(): Promise<boolean> {
-      // Recovery takes as long as the WAL is, so only the signal limits it.
+      // Recovery time grows with the amount of WAL, so there is no timeout. Only the signal ends the wait.
       while (isRunning && failures.length === 0) {
         signal.throwIfAborted();
         if (/^ready\s*$/m.test(await readTextFileIfExists(join(dataDir, "postmaster.pid")) ?? "")) return true;
@@ -193,7 +210,7 @@ export async function startTemporaryServer(
   };
 }
 
-/** Removes a temporary copy, and ends the server that a killed process has left in it. */
+/** Deletes a temporary instance's directory, after killing any server that a crashed process has left running in it. */
 export async function removeTemporaryInstance(dataDir: string): Promise<void> {
   if (!await pathExists(dataDir)) return;
   await killProcessesIn(dataDir);

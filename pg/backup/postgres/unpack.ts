@@ -1,9 +1,12 @@
-import { basename, dirname, isAbsolute, join } from "node:path";
+/**
+ * Writes a base backup into a data directory. The backups of a chain are unpacked in order, so each incremental backup
+ * overwrites the pages that changed. The parts of one backup are unpacked in parallel.
+ *
+ * @module
+ */
+import { basename, isAbsolute, join } from "node:path";
 import { forEachInParallel, nullIfMissing, nullIfSystemError, numbersBetween, syncPath } from "../../../base/mod.ts";
-import { ArchiveDamage, backupKeys, RepositoryUnavailable, type RestorePlan } from "../archive/mod.ts";
 import {
-  type Binaries,
-  freeBytesAt,
   listBackup,
   makeDirectories,
   makeLocation,
@@ -13,72 +16,29 @@ import {
   totalBytesOf,
   writePieces,
 } from "../../instance/mod.ts";
+import { ArchiveDamage, backupKeys, RepositoryUnavailable, type RestorePlan } from "../archive/mod.ts";
+import {
+  checkDestination,
+  InsufficientSpace,
+  requireRestoreSpace,
+  type RestoreDestination,
+  type UnpackDestination,
+} from "./destination.ts";
 import { countUnpacked, MAX_SYNCS, UnpackJournal } from "./journal.ts";
-import { type BackupManifest, type BackupProgress, readManifest, startProgress } from "./manifest.ts";
+import { type BackupManifest, readManifest } from "./manifest.ts";
 import { firstCheckedBlock } from "./pages.ts";
+import { startProgress } from "./progress.ts";
 import { concurrencyOf, runDataTask } from "./tasks.ts";
 
-const MB = 1024 * 1024;
-/** A restore ends before less than this is free. A temporary copy shares the disk with a running node. */
-const RESERVE_BYTES = { node: 256 * MB, temporary: 1024 * MB };
 const SYNC_TIMEOUT_MS = 86_400_000;
-
-/** Where a backup is restored. */
-export interface RestoreDestination {
-  readonly binaries: Binaries;
-  readonly dataDir: string;
-  /** A temporary copy has its tablespaces within its directory, and is not made durable. */
-  readonly purpose: "temporary" | "node";
-  readonly signal: AbortSignal;
-  readonly onProgress: BackupProgress;
-}
-
-/** Where files are only written, which needs no PostgreSQL. */
-export type UnpackDestination = Omit<RestoreDestination, "binaries"> & Partial<RestoreDestination>;
-
-/** A restore does not fit on its disk. */
-export class InsufficientSpace extends Error {
-  override readonly name = "InsufficientSpace";
-}
-
-/** Throws unless a directory's disk has room for so many bytes, and a reserve. */
-export async function requireRestoreSpace(
-  { dataDir: directory, purpose }: UnpackDestination,
-  bytes: number,
-): Promise<void> {
-  const freeBytes = await freeBytesAt(directory);
-  if (freeBytes >= bytes + RESERVE_BYTES[purpose]) return;
-  const freeMb = Math.floor(freeBytes / MB);
-  const otherwise = purpose === "node"
-    ? "use another machine"
-    : "choose another disk with --dir, or scratch_dir in [backup]";
-  throw new InsufficientSpace(
-    `The restore needs ${Math.ceil((bytes + RESERVE_BYTES[purpose]) / MB)} MB in ${dirname(directory)}, ` +
-      `and ${freeMb} MB are free: free some, or ${otherwise}`,
-  );
-}
+/** During verification, free space is checked before each file that is larger than this. */
+const LARGE_FILE_BYTES = 1024 * 1024;
 
 export function readPlannedManifest({ store, backup }: RestorePlan): Promise<BackupManifest> {
   return readManifest(store, backup);
 }
 
-/** Throws if a backup can't be restored at a destination. It changes nothing. */
-export async function checkDestination(
-  { major, files }: BackupManifest,
-  destination: UnpackDestination,
-): Promise<void> {
-  const { binaries, purpose } = destination;
-  if (binaries && major !== binaries.major) {
-    throw new Error(
-      `The backup is of PostgreSQL ${major}, and ${binaries.dir} has ${binaries.version}: install ${major}, and name it with bin_dir in [postgresql]`,
-    );
-  }
-  const bytesHere = (all: BackupManifest["files"]): number =>
-    totalBytesOf(all.filter(({ path }) => purpose === "temporary" || !path.startsWith("pg_tblspc/")));
-  // What an earlier restore has left is either used or removed.
-  await requireRestoreSpace(destination, bytesHere(files) - bytesHere((await listBackup(destination.dataDir)).files));
-}
-
+/** Creates a tablespace's directory, and returns the path that its link in `pg_tblspc` must point to. */
 async function placeTablespace(
   { dataDir, purpose }: UnpackDestination,
   { path, location }: Tablespace,
@@ -89,12 +49,33 @@ async function placeTablespace(
   return inside;
 }
 
-/** Somebody may have removed files between two runs, as in a tablespace's directory. */
+/** Finds a file that is missing or has the wrong size, as when somebody emptied a tablespace between two runs. */
 async function findChangedFile(dataDir: string, { files }: BackupManifest): Promise<string | null> {
   for (const { path, bytes } of files) {
     if ((await nullIfMissing(Deno.stat(join(dataDir, path))))?.size !== bytes) return join(dataDir, path);
   }
   return null;
+}
+
+/** One backup of a chain. */
+interface Layer {
+  readonly id: string;
+  readonly parts: number;
+  /** Its files that are shorter in the final backup, with their final sizes. Deleted files have 0 bytes. */
+  readonly shrunk: BackupManifest["files"];
+}
+
+async function readLayers({ store, chain }: RestorePlan, final: BackupManifest): Promise<Layer[]> {
+  const finalSizes = new Map(final.files.map(({ path, bytes }) => [path, bytes]));
+  const layers: Layer[] = [];
+  for (const backup of chain) {
+    const { parts, files } = await readManifest(store, backup);
+    const shrunk = files
+      .filter(({ path, bytes }) => (finalSizes.get(path) ?? 0) < bytes)
+      .map(({ path }) => ({ path, bytes: finalSizes.get(path) ?? 0 }));
+    layers.push({ id: backup.id, parts, shrunk });
+  }
+  return layers;
 }
 
 /**
@@ -106,58 +87,58 @@ export async function unpackBackup(
   manifest: BackupManifest,
   destination: UnpackDestination,
 ): Promise<void> {
-  const { store, chain } = plan;
+  const { store } = plan;
   const { dataDir, signal } = destination;
   await checkDestination(manifest, destination);
+
   const isDurable = destination.purpose === "node";
-  const kept = await countUnpacked(plan, dataDir);
-  if (kept === 0) await makeDirectories(dataDir, manifest, (tablespace) => placeTablespace(destination, tablespace));
-  const journal = isDurable ? new UnpackJournal(plan, dataDir, kept, manifest.directories) : null;
-  const sizes = new Map(manifest.files.map(({ path, bytes }) => [path, bytes]));
-  const layers = [];
-  for (const backup of chain) {
-    const { parts, files } = await readManifest(store, backup);
-    // An older backup of the chain may have files that are shorter by now, or gone.
-    const shrunk = files.filter(({ path, bytes }) => (sizes.get(path) ?? 0) < bytes);
-    layers.push({ id: backup.id, parts, shrunk: shrunk.map(({ path }) => ({ path, bytes: sizes.get(path) ?? 0 })) });
+  const resumedParts = await countUnpacked(plan, dataDir);
+  if (resumedParts === 0) {
+    await makeDirectories(dataDir, manifest, (tablespace) => placeTablespace(destination, tablespace));
   }
+  const journal = isDurable ? new UnpackJournal(plan, dataDir, resumedParts, manifest.directories) : null;
+  const layers = await readLayers(plan, manifest);
   const total = layers.reduce((sum, { parts }) => sum + parts, 0);
-  const advance = startProgress("Unpacking", total, destination.onProgress, kept);
-  let first = 0;
+
+  const advance = startProgress("Unpacking", total, destination.onProgress, resumedParts);
+  let firstPart = 0;
   try {
     for (const { id, parts, shrunk } of layers) {
       await forEachInParallel(
-        numbersBetween(Math.max(0, kept - first), parts),
+        numbersBetween(Math.max(0, resumedParts - firstPart), parts),
         concurrencyOf(store),
         async (number) => {
           await requireRestoreSpace(destination, 0);
           const key = backupKeys(id).part(number);
           const paths = await runDataTask(store, { kind: "unpack", key, dataDir, isDurable, shrunk }, signal);
           advance(1);
-          await journal?.add(first + number, paths);
+          await journal?.add(firstPart + number, paths);
         },
       );
-      first += parts;
+      firstPart += parts;
     }
   } catch (error) {
-    // Any other error may be the disk's, and then what was written since the last save is in doubt.
-    const isDiskSound = signal.aborted ||
+    // Save the progress only after errors that can't be the disk's. Otherwise the recent writes may be lost.
+    const isDiskHealthy = signal.aborted ||
       [RepositoryUnavailable, ArchiveDamage, InsufficientSpace].some((kind) => error instanceof kind);
-    if (isDiskSound) await journal?.save().catch(nullIfSystemError);
+    if (isDiskHealthy) await journal?.save().catch(nullIfSystemError);
     throw error;
   }
+
+  // Empty files appear in no part.
   const empty = manifest.files.flatMap(({ path, bytes }) => bytes === 0 ? path : []);
   await writePieces(dataDir, empty.map((path) => [path, []]), isDurable);
-  const changed = kept > 0 ? await findChangedFile(dataDir, manifest) : null;
+  const changed = resumedParts > 0 ? await findChangedFile(dataDir, manifest) : null;
   if (changed !== null) {
     await journal?.remove();
     throw new Error(`${changed} was changed since the earlier restore: run this again, and it begins anew`);
   }
+
   await Deno.writeTextFile(join(dataDir, "backup_label"), manifest.label, { mode: 0o600 });
   if (!journal) return;
   // With many tables this takes long, so the journal stays until the end.
-  const rest = ["backup_label", ...manifest.directories, ...empty];
-  await forEachInParallel(rest, MAX_SYNCS, (path) => syncPath(join(dataDir, path)));
+  const unsynced = ["backup_label", ...manifest.directories, ...empty];
+  await forEachInParallel(unsynced, MAX_SYNCS, (path) => syncPath(join(dataDir, path)));
   await journal.remove();
 }
 
@@ -179,7 +160,7 @@ export async function verifyPageChecksums({ store }: RestorePlan, destination: R
   const advance = startProgress("Checking pages", totalBytesOf(files), destination.onProgress);
   let pages = 0;
   await forEachInParallel(files, concurrencyOf(store), async ({ path, bytes }) => {
-    if (bytes > MB) await requireRestoreSpace(destination, 0);
+    if (bytes > LARGE_FILE_BYTES) await requireRestoreSpace(destination, 0);
     const checked = await runDataTask(store, { kind: "check_pages", dataDir, path }, signal);
     pages += checked;
     advance(bytes);

@@ -11,7 +11,8 @@ import {
 } from "../archive/mod.ts";
 import type { BackupFile, Binaries } from "../../instance/mod.ts";
 import { countUnpacked } from "./journal.ts";
-import { type BackupManifest, createManifest, encodePart } from "./manifest.ts";
+import { type BackupManifest, createManifest } from "./manifest.ts";
+import { encodePart } from "./part.ts";
 import { unpackBackup } from "./unpack.ts";
 
 const LAYOUT = {

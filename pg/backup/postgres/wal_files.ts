@@ -1,5 +1,13 @@
-/** An archive's WAL as the files that a stock `restore_command` is asked for. */
+/**
+ * Presents archived WAL as the segment and history files that a stock PostgreSQL requests with `restore_command`.
+ *
+ * PostgreSQL treats a missing file as the end of the archive, and promotes. So a file is reported as absent only if
+ * nothing follows it. Lost or expired WAL is an error.
+ *
+ * @module
+ */
 import { formatLsn, type Lsn } from "../../../base/mod.ts";
+import { FILLER_TEXT, segmentOfName } from "../../instance/mod.ts";
 import {
   type ArchiveContent,
   ArchiveDamage,
@@ -11,9 +19,8 @@ import {
   timelineEndLsn,
   timelineOfSegment,
 } from "../archive/mod.ts";
-import { FILLER_TEXT, segmentOfName } from "../../instance/mod.ts";
 
-/** Without its history, WAL of this timeline or of the newest one would pass for absent, and a recovery end before it. */
+/** Throws if the history of the wanted or the newest timeline is lost, which would make its WAL look absent. */
 function requireHistories({ abandoned, wal }: ArchiveContent, wanted: number | null): void {
   const newest = headOfHistory(wal.history).timeline;
   const lost = abandoned.find(({ history, timeline }) => !history && (timeline > newest || timeline === wanted));
@@ -32,13 +39,13 @@ function historyFileOf(content: ArchiveContent, timeline: number): Uint8Array | 
   return new TextEncoder().encode(history ? formatWalHistory(history) : FILLER_TEXT);
 }
 
-/** The WAL of the newest history if that has a file of this name, because only there all later WAL is seen. */
+/** Finds the history that contains a segment file. The newest is preferred, because only it shows all later WAL. */
 function walOfFile(content: ArchiveContent, timeline: number, segment: number): ArchivedWal | null {
   const hasFile = ({ history, segmentBytes }: ArchivedWal): boolean =>
     timelineOfSegment(history, segment, segmentBytes) === timeline;
   if (hasFile(content.wal)) return content.wal;
-  const own = contentOnTimeline(content, timeline);
-  return own && hasFile(own.wal) ? own.wal : null;
+  const onTimeline = contentOnTimeline(content, timeline);
+  return onTimeline && hasFile(onTimeline.wal) ? onTimeline.wal : null;
 }
 
 /** How far the WAL of a history is known to have reached. */
@@ -53,8 +60,10 @@ async function readSegmentFile(content: ArchiveContent, timeline: number, segmen
     requireHistories(content, timeline);
     return null;
   }
+
   const firstLsn = segment * wal.segmentBytes;
-  const endLsn = wal.stretches.find((one) => one.startLsn <= firstLsn && firstLsn < one.endLsn)?.endLsn ?? firstLsn;
+  const endLsn = wal.stretches.find((stretch) => stretch.startLsn <= firstLsn && firstLsn < stretch.endLsn)?.endLsn ??
+    firstLsn;
   // A recovery ends at a file that is missing or has zeros, so both must mean that nothing follows.
   if (endLsn < firstLsn + wal.segmentBytes) {
     if (endLsn < knownEndLsn(content, wal)) {
@@ -71,7 +80,7 @@ async function readSegmentFile(content: ArchiveContent, timeline: number, segmen
 /**
  * Returns a segment or a history file by PostgreSQL's name for it. The last segment is filled up with zeros.
  *
- * @returns Null only if a recovery may end for want of this file.
+ * @returns Null only if it is correct for recovery to end without this file.
  */
 export async function readStockWalFile(content: ArchiveContent, name: string): Promise<Uint8Array | null> {
   const timeline = parseInt(name.slice(0, 8), 16);
