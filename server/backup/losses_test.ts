@@ -31,14 +31,10 @@ import {
 import { openAsWriter } from "../../tests/kits/server/backup/writer_kit.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { findRestorePlan } from "./repository/find_plan.ts";
-import { generateBackupKey } from "./member.ts";
+import { generateBackupKey } from "./key_files.ts";
 import { describeState } from "./restore/restore.ts";
-import {
-  accessRepository,
-  type BackupRepository,
-  createRepositoryMarker,
-  writeEndNotice,
-} from "./repository/repository.ts";
+import { writeEndNotice } from "./repository/marker.ts";
+import { accessRepository, type BackupRepository, createRepositoryMarker } from "./repository/repository.ts";
 
 const SEGMENT = 4096;
 const KEYS = [generateBackupKey()];

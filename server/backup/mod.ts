@@ -1,7 +1,14 @@
 /**
- * The replicated state and API schemas of backups.
+ * Backups on a node, built on the formats and decisions in `pg/backup`. This folder has what its subfolders share: the
+ * replicated state, key files and API schemas. Start with `member.ts`, then `archiver/service.ts`.
  *
- * May import: base, pg, server/ha, server/platform.
+ * - `storage/`: drivers for directories, S3 and rclone
+ * - `repository/`: encoding, encryption and workers on top of a driver
+ * - `archiver/`: the background loops that archive WAL and take backups
+ * - `restore/`: restores, temporary instances and exports
+ * - `api/`: HTTP routes and metrics
+ *
+ * May import: base.
  *
  * @module
  */

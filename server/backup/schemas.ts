@@ -1,9 +1,15 @@
+/**
+ * The contracts of the backup API: routes, permissions, and the schemas of requests and responses. The handlers are in
+ * `api/`.
+ *
+ * @module
+ */
 import * as v from "valibot";
 import { BACKUP_HEALTH_SCHEMA } from "../ha/schemas.ts";
 import { booleanParameter, type Contracts, type JsonOf, requiredStringParameter } from "../platform/http/contract.ts";
 import { described, responseSchema, UINT } from "../platform/http/schemas.ts";
 
-/** The name of a backup. It starts with a letter, so that it is no time and no ID. */
+/** A backup's name must start with a letter, so that it can't be mistaken for a time or an ID. */
 const BACKUP_NAME_PATTERN = /^(?!latest$)[A-Za-z][\w.-]{0,62}$/;
 
 const BACKUP_RESPONSE = responseSchema("A base backup", {
@@ -96,6 +102,7 @@ function hasDryRunParameter(_body: string, query: URLSearchParams): boolean {
   return ["true", ""].includes(query.get("dry_run") ?? "false");
 }
 
+/** The routes for backups, jobs and keys. */
 export const BACKUP_API = {
   "GET /v1/backups": { access: "read", summary: "The archive, its backups and their jobs", response: BACKUPS_RESPONSE },
   "DELETE /v1/backups/:backup": {
@@ -177,6 +184,7 @@ const SETTINGS_CHANGE = v.strictObject({
 /** A change of the cluster's backup settings. */
 export type BackupSettingsChange = JsonOf<typeof SETTINGS_CHANGE>;
 
+/** The routes for the backup settings. */
 export const BACKUP_SETUP_API = {
   "GET /v1/backup-settings": { access: "read", summary: "The backup settings", response: BACKUP_SETTINGS_RESPONSE },
   "PATCH /v1/backup-settings": {

@@ -1,3 +1,13 @@
+/**
+ * The cluster's S3 credentials. They are replicated separately from the configuration, which has a history and is shown
+ * by the API.
+ *
+ * Changing the repository and its credentials therefore takes several log entries, and may be interrupted. To keep
+ * credentials from ever being sent to the wrong service, `prepare` first stages them for the new location only. Then
+ * the configuration changes, and `commit` finishes the change.
+ *
+ * @module
+ */
 import { type BackupSetup, withKeptCredentials } from "../platform/config/backup_setup.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import type { SettingTexts } from "../platform/config/report.ts";
@@ -5,11 +15,10 @@ import { leadsToArchive } from "../platform/config/shared_settings.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { valuePart } from "../platform/state/machine.ts";
 
-/** What backups need beside the cluster's configuration. No route shows it, and it has no history. */
 export interface SetupState {
   /** The text of a file with S3 credentials that an operator has given for all nodes. */
   readonly credentials: string | null;
-  /** Those of a change that is under way. They count together with their way, which is another entry of the log. */
+  /** Staged credentials. They apply while the configuration's {@linkcode locationKeyOf} equals `way`. */
   readonly next: { readonly way: string; readonly credentials: string | null } | null;
   /**
    * The credentials of the first node that had any, for nodes without their own. Undefined until a node has shared
@@ -20,7 +29,7 @@ export interface SetupState {
 
 type SetupCommand =
   | { readonly type: "share"; readonly credentials: string }
-  /** `former` are those in force, which may be the prepared ones of a change that was interrupted. */
+  /** `former` are those in effect, which may be the prepared ones of a change that was interrupted. */
   | {
     readonly type: "prepare";
     readonly way: string;
@@ -32,6 +41,7 @@ type SetupCommand =
 export function applySetup(state: SetupState, command: SetupCommand): SetupState {
   switch (command.type) {
     case "share":
+      // Only the first offer counts: an existing `fallback`, even null, overrides this one.
       return { fallback: command.credentials, ...state };
     case "prepare":
       return { ...state, credentials: command.former, next: { way: command.way, credentials: command.credentials } };
@@ -47,7 +57,7 @@ export const BACKUP_SETUP = valuePart<SetupState, SetupCommand, { readonly kind:
   apply: (state, command) => ({ state: applySetup(state, command), result: { kind: "done" } }),
 });
 
-/** The settings that lead to the archive, as one text to compare. A bucket's name alone may be that of two services. */
+/** Identifies a repository's location by all settings that affect it. Two services may have buckets of one name. */
 export function locationKeyOf(texts: SettingTexts): string {
   return Object.keys(texts).filter(leadsToArchive).toSorted().map((name) => `${name}=${texts[name]}`).join(" ");
 }
@@ -65,15 +75,17 @@ export function currentSetup(node: LocalNode): BackupSetup {
 
 /** Adds the fallback credentials, unless this node has its own, which it must be able to rotate. */
 export function localSetup(node: LocalNode, setup: BackupSetup = currentSetup(node)): BackupSetup {
-  const hasOwn = node.config.backup.s3CredentialsFile !== null || Deno.env.get("AWS_ACCESS_KEY_ID");
-  return hasOwn ? setup : { ...setup, credentials: setup.credentials ?? node.state(BACKUP_SETUP).fallback ?? null };
+  const hasLocalCredentials = node.config.backup.s3CredentialsFile !== null || Deno.env.get("AWS_ACCESS_KEY_ID");
+  if (hasLocalCredentials) return setup;
+  return { ...setup, credentials: setup.credentials ?? node.state(BACKUP_SETUP).fallback ?? null };
 }
 
+/** Formats credentials as an AWS credentials file. */
 export function formatCredentials(accessKeyId: string, secretAccessKey: string): string {
   return `aws_access_key_id = ${accessKeyId}\naws_secret_access_key = ${secretAccessKey}\n`;
 }
 
-/** A member's settings, which name the cluster's S3 credentials if it has any. */
+/** Returns a node's configuration, pointing to the file with the cluster's S3 credentials if there are any. */
 export function configForBackups(node: LocalNode): NodeConfig {
   return localSetup(node).credentials === null ? node.config : withKeptCredentials(node.config);
 }

@@ -1,5 +1,5 @@
 import type { MemberStatus, RaftStatus } from "../../raft/mod.ts";
-import { backupHealthToJson } from "../backup/api/routes.ts";
+import { backupHealthToJson } from "../backup/api/status.ts";
 import { evidenceOf, placeOf } from "../ha/availability/evidence.ts";
 import { layoutToJson } from "../ha/availability/layout.ts";
 import { whyNotRestart } from "../ha/availability/service.ts";

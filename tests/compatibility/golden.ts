@@ -14,7 +14,7 @@ import { createFileLogStore } from "../../raft/log/mod.ts";
 import { startSingleMemberCluster } from "../../raft/mod.ts";
 import { readClusterPast } from "../../server/backup/repository/cluster_records.ts";
 import { findRestorePlan } from "../../server/backup/repository/find_plan.ts";
-import { parseBackupKeys } from "../../server/backup/member.ts";
+import { parseBackupKeys } from "../../server/backup/key_files.ts";
 import { readKeySnapshot } from "../../server/backup/repository/saved_keys.ts";
 import { accessRepository } from "../../server/backup/repository/repository.ts";
 import { STATE_PARTS } from "../../server/node.ts";

@@ -27,7 +27,7 @@ export const BACKUP_KEY_COMMANDS: readonly CliCommand[] = [
     examples: { [CONFIRM_LINE]: "End the warning of an encrypted archive" },
     args: { file: requiredArgument(textType("FILE"), "Your copy of backup_keys, or - for standard input") },
     run: async ({ args: { file } }, session) => {
-      const { parseBackupKeys } = await import("../../../server/backup/member.ts");
+      const { parseBackupKeys } = await import("../../../server/backup/key_files.ts");
       const text = await readExactText(session.io, file);
       const key = await session.client.call("PUT /v1/backup-key/copy", {
         body: { key_ids: parseBackupKeys(text, file).map(({ id }) => id) },

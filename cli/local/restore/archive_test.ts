@@ -13,7 +13,7 @@ import {
   WalWriter,
 } from "../../../pg/backup/archive/mod.ts";
 import { createManifest, encodePart } from "../../../pg/backup/postgres/mod.ts";
-import { generateBackupKey } from "../../../server/backup/member.ts";
+import { generateBackupKey } from "../../../server/backup/key_files.ts";
 import {
   accessRepository,
   createRepositoryMarker,

@@ -1,6 +1,9 @@
 /**
- * Closes the gap in a user's own archive. A standby marks all WAL as archived, so PostgreSQL never archives what a
- * former primary had left. The cluster's state says where that one stopped, and the next marks it as ready again.
+ * Keeps the archive of a user's own `archive_command` complete across failovers.
+ *
+ * A standby marks all WAL as archived, so after a promotion PostgreSQL never archives what the former primary left
+ * unfinished. The replicated state records how far that primary got, and the new one marks the files after that as
+ * ready again. Those are the inherited files.
  *
  * @module
  */
@@ -18,16 +21,16 @@ import {
 import { type CommandProgress, headOfHistory } from "../../../pg/backup/archive/mod.ts";
 import { historyFileName, segmentOf, segmentOfName } from "../../../pg/instance/mod.ts";
 import { logger } from "../../platform/observe/logger.ts";
-import { type WalBacklog, walFileOf, wholeSegmentOf } from "./backlog.ts";
 import type { BackupMember, ServingInstance } from "../member.ts";
+import { type WalBacklog, walFileOf, wholeSegmentOf } from "./backlog.ts";
 
 const MAX_QUEUED = 16;
-const RETRY_MS = { refused: 60_000, missing: 5000 };
-/** A file is given up when the command has refused it this often, each time after it had taken another. */
-const MAX_REFUSALS = 3;
-/** How long the members are asked for a file. */
+const RETRY_MS = { rejected: 60_000, missing: 5000 };
+/** A file is skipped after this many rejections, counting only those after the command had accepted another file. */
+const MAX_REJECTIONS = 3;
+/** How long the other nodes are searched for a missing file. */
 const MISSING_WAIT_MS = 300_000;
-const ARCHIVER = `
+const ARCHIVER_STATS_QUERY = `
 select archived_count::pg_catalog.float8 as archived, failed_count::pg_catalog.float8 as failed, last_failed_wal as "lastFailed",
   (select pid from pg_catalog.pg_stat_activity where backend_type = 'archiver') as pid
 from pg_catalog.pg_stat_archiver`;
@@ -45,186 +48,209 @@ interface InheritedFile {
   readonly name: string;
   /** Null for a history file. */
   readonly segment: number | null;
-  /** The archiver's failures when the file was marked as ready; null while it is not. */
-  offeredAt: number | null;
-  /** The archiver's successes at the file's last refusal. */
-  refusedAt: number;
+  /** The archiver's failure count when the file was marked as ready. Null while the file is not queued. */
+  failedCountWhenQueued: number | null;
+  /** The archiver's success count at the file's last rejection. A higher count shows that the command works. */
+  archivedCountWhenRejected: number;
+  /** When to queue the file again. */
   dueMs: number;
-  refusals: number;
+  rejections: number;
+  /** Since when no node has provided the file. */
   missingSinceMs: number | null;
 }
 
-/** A former primary may have archived WAL beyond the fork. That does not count for the timelines after it. */
+/** Limits the progress to the next fork. WAL that a former primary archived beyond it is not on this history. */
 function cutAtFork({ history, segmentBytes }: ServingInstance, progress: CommandProgress): CommandProgress {
   const fork = history.find(({ timeline }) => timeline > progress.timeline);
   const lsn = Math.min(progress.lsn, fork?.beginLsn ?? Infinity);
   return { ...progress, lsn: lsn - lsn % segmentBytes };
 }
 
-function inheritedFiles(copy: ServingInstance, progress: CommandProgress): InheritedFile[] {
-  const { history, segmentBytes } = copy;
+/** Lists the files between the recorded progress and the start of this primary's timeline. */
+function inheritedFiles(serving: ServingInstance, progress: CommandProgress): InheritedFile[] {
+  const { history, segmentBytes } = serving;
   const { timeline, beginLsn } = headOfHistory(history);
-  const fromLsn = cutAtFork(copy, progress).lsn;
-  return [
-    // Fillers too (R17): a recovery looks for newer timelines one number after the other.
-    ...numbersBetween(progress.timeline + 1, timeline).map((one) => ({ name: historyFileName(one), segment: null })),
-    ...numbersBetween(segmentOf(fromLsn, segmentBytes), segmentOf(beginLsn, segmentBytes)).map((segment) => ({
-      name: walFileOf(copy, wholeSegmentOf(copy, segment)),
-      segment,
-    })),
-  ].map((file) => ({ ...file, offeredAt: null, refusedAt: Infinity, dueMs: 0, refusals: 0, missingSinceMs: null }));
+  const fromLsn = cutAtFork(serving, progress).lsn;
+  // Filler timelines are included, because recovery probes for newer timelines one number at a time (R17).
+  const histories = numbersBetween(progress.timeline + 1, timeline)
+    .map((number) => ({ name: historyFileName(number), segment: null }));
+  const segments = numbersBetween(segmentOf(fromLsn, segmentBytes), segmentOf(beginLsn, segmentBytes))
+    .map((segment) => ({ name: walFileOf(serving, wholeSegmentOf(serving, segment)), segment }));
+  return [...histories, ...segments].map((file) => ({
+    ...file,
+    failedCountWhenQueued: null,
+    archivedCountWhenRejected: Infinity,
+    dueMs: 0,
+    rejections: 0,
+    missingSinceMs: null,
+  }));
 }
 
-/** How far the command has come, if it still lacks the named files. */
-function progressOf(copy: ServingInstance, names: readonly string[], flushedLsn: Lsn): CommandProgress {
-  const { systemId, segmentBytes, history } = copy;
-  const least = (pattern: RegExp, valueOf: (name: string) => number, most: number): number =>
-    names.filter((name) => pattern.test(name)).reduce((min, name) => Math.min(min, valueOf(name)), most);
-  return cutAtFork(copy, {
-    systemId,
-    timeline: least(/\.history$/, (name) => parseInt(name, 16) - 1, headOfHistory(history).timeline),
-    lsn: least(/^\w{24}$/, (name) => segmentOfName(name, segmentBytes), segmentOf(flushedLsn, segmentBytes)) *
-      segmentBytes,
-  });
+/** Computes the command's progress from the names of the files that it has not archived yet. */
+function progressOf(serving: ServingInstance, names: readonly string[], flushedLsn: Lsn): CommandProgress {
+  const { systemId, segmentBytes, history } = serving;
+  let { timeline } = headOfHistory(history);
+  let segment = segmentOf(flushedLsn, segmentBytes);
+  for (const name of names) {
+    if (name.endsWith(".history")) timeline = Math.min(timeline, parseInt(name, 16) - 1);
+    else if (/^\w{24}$/.test(name)) segment = Math.min(segment, segmentOfName(name, segmentBytes));
+  }
+  return cutAtFork(serving, { systemId, timeline, lsn: segment * segmentBytes });
 }
 
 /**
- * Hands files on to the primary's `archive_command`, and records how far that has come.
+ * Feeds inherited files to the primary's `archive_command`, and records its progress. Each round:
  *
- * At the start of an epoch, the files between the recorded progress and the new timeline are owed. Each round then:
- *
- * 1. Marks as done the `.ready` files of former timelines that are not owed.
- * 2. Settles the offers. A file that is `.done` is owed no more. One that the command has refused is withdrawn for a
- *    while, because the archiver would retry it forever and take no other.
- * 3. Offers the next files: it fetches each from the backlog if pg_wal lacks it, and writes its `.ready` file.
- * 4. Commits the oldest file that is still ready or owed as the progress, for the next primary.
+ * 1. Marks stray `.ready` files of former timelines as done.
+ * 2. Collects results. A file that is `.done` is finished. One that the command has rejected is withdrawn for a while,
+ *    because PostgreSQL would retry it forever and archive nothing else.
+ * 3. Queues the next files: fetches each from the backlog if pg_wal lacks it, and writes its `.ready` file.
+ * 4. Commits the oldest unarchived file as the progress, for the next primary.
  */
-export class ArchiveCommand {
+export class ArchiveCommandFeeder {
   #epoch = 0;
-  /** Whether `archive_mode` is on in that epoch. With `always`, each standby archives by itself. */
-  #isOn = false;
-  /** Whether the cluster knew how far the former primaries had come. */
-  #isResumed = false;
-  #owed = new Map<string, InheritedFile>();
+  /**
+   * What this epoch's primary has to do:
+   *
+   * - `off`: nothing. `archive_mode` is off, or it is `always` and each standby archives on its own.
+   * - `fresh`: record the progress. That of earlier primaries is unknown, so no files are inherited.
+   * - `resumed`: also archive the inherited files.
+   */
+  #mode: "off" | "fresh" | "resumed" = "off";
+  #inherited = new Map<string, InheritedFile>();
 
   constructor(
     private readonly member: BackupMember,
     private readonly backlog: Pick<WalBacklog, "read" | "limitBytes">,
   ) {}
 
-  async run(copy: ServingInstance): Promise<void> {
+  async run(serving: ServingInstance): Promise<void> {
     const { member } = this;
-    const { epoch } = copy;
-    if (this.#epoch !== epoch) await this.#begin(copy);
+    const { epoch } = serving;
+    if (this.#epoch !== epoch) await this.#begin(serving);
+
     let progress: CommandProgress | null = null;
-    if (this.#isOn) {
-      // In this order, each finished segment has its mark.
-      const flushedLsn = await member.walEnd(copy);
-      const ready = await this.#queueFiles(copy);
-      progress = progressOf(copy, [...ready, ...this.#owed.keys()], flushedLsn);
+    if (this.#mode !== "off") {
+      // Read the LSN first, so that every segment before it already has its status file.
+      const flushedLsn = await member.walEnd(serving);
+      const ready = await this.#queueFiles(serving);
+      progress = progressOf(serving, [...ready, ...this.#inherited.keys()], flushedLsn);
     }
     if (JSON.stringify(progress) !== JSON.stringify(member.state().command)) {
       await member.propose({ type: "command", epoch, progress });
     }
   }
 
-  async #begin(copy: ServingInstance): Promise<void> {
+  async #begin(serving: ServingInstance): Promise<void> {
     const [row] = await this.member.local.instance.query<{ mode: string }>(
       "select pg_catalog.current_setting('archive_mode') as mode",
     );
     const { command } = this.member.state();
-    const isResumed = command?.systemId === copy.systemId;
-    const owed = isResumed ? inheritedFiles(copy, command) : [];
-    this.#owed = new Map(owed.map((file) => [file.name, file]));
-    this.#isResumed = isResumed;
-    this.#isOn = row?.mode === "on";
-    this.#epoch = copy.epoch;
+    const isResumed = command?.systemId === serving.systemId;
+    const inherited = isResumed ? inheritedFiles(serving, command) : [];
+    this.#inherited = new Map(inherited.map((file) => [file.name, file]));
+    if (row?.mode !== "on") this.#mode = "off";
+    else this.#mode = isResumed ? "resumed" : "fresh";
+    this.#epoch = serving.epoch;
   }
 
-  /** Returns the files that PostgreSQL's archiver has yet to take, apart from the owed ones. */
-  async #queueFiles(copy: ServingInstance): Promise<string[]> {
+  /** Runs steps 1 to 3. Returns the files that are waiting for the archiver, other than the inherited ones. */
+  async #queueFiles(serving: ServingInstance): Promise<string[]> {
     const ready = (await listNames(this.#statusPath(""))).flatMap((name) => /^(.*)\.ready$/.exec(name)?.[1] ?? []);
-    const others = ready.filter((name) => !this.#owed.has(name));
-    // No recovery lacks a marked file of a former timeline that is not owed, and a command that refuses one would never
-    // get further. Such marks are left by an earlier time as a primary, copied by a rewind, or made by a checkpoint.
-    const { timeline } = headOfHistory(copy.history);
-    const isStray = (name: string): boolean => this.#isResumed && parseInt(name.slice(0, 8), 16) < timeline;
+    const others = ready.filter((name) => !this.#inherited.has(name));
+
+    // A ready file of a former timeline that is not inherited is stray: left from an earlier term as primary, copied by
+    // a rewind, or marked by a checkpoint. No recovery needs it, and a command that rejects it would be stuck.
+    const { timeline } = headOfHistory(serving.history);
+    const isStray = (name: string): boolean => this.#mode === "resumed" && parseInt(name.slice(0, 8), 16) < timeline;
     const stray = others.filter(isStray);
-    if (this.#owed.size + stray.length === 0) return ready;
-    const [row] = await this.member.query<ArchiverStats>(ARCHIVER);
+    if (this.#inherited.size + stray.length === 0) return ready;
+
+    const [row] = await this.member.query<ArchiverStats>(ARCHIVER_STATS_QUERY);
     const stats = present(row, "the archiver's statistics");
     for (const name of stray) {
       // No later primary archives .partial and .backup files. Let archive_command try once.
       if (/\.(partial|backup)$/.test(name) && name !== stats.lastFailed) continue;
       await this.#markDone(name);
     }
-    await this.#collectResults(copy, new Set(ready), stats);
-    await this.#queueDue(copy, stats);
+
+    await this.#collectResults(serving, new Set(ready), stats);
+    await this.#queueDue(serving, stats);
     // The archiver sleeps for a minute unless it is woken.
     if (stats.pid !== null) sendSignal(stats.pid, "SIGUSR1");
     return others.filter((name) => !isStray(name));
   }
 
-  /** Finds out what the archiver has done with the owed files. */
-  async #collectResults(copy: ServingInstance, ready: ReadonlySet<string>, stats: ArchiverStats): Promise<void> {
-    for (const [name, file] of this.#owed) {
+  /** Finds out what the archiver has done with the queued files. */
+  async #collectResults(serving: ServingInstance, ready: ReadonlySet<string>, stats: ArchiverStats): Promise<void> {
+    for (const [name, file] of this.#inherited) {
       if (ready.has(name)) {
-        file.offeredAt ??= stats.failed;
-        if (name === stats.lastFailed && stats.failed !== file.offeredAt) await this.#withdraw(copy, file, stats);
-      } else if (file.offeredAt !== null) {
-        file.offeredAt = null;
+        file.failedCountWhenQueued ??= stats.failed;
+        const isRejected = name === stats.lastFailed && stats.failed !== file.failedCountWhenQueued;
+        if (isRejected) await this.#withdraw(serving, file, stats);
+      } else if (file.failedCountWhenQueued !== null) {
+        file.failedCountWhenQueued = null;
         // A checkpoint that was in progress may have removed the file with its new mark.
-        if (await pathExists(this.#statusPath(`${name}.done`))) this.#owed.delete(name);
+        if (await pathExists(this.#statusPath(`${name}.done`))) this.#inherited.delete(name);
       }
     }
   }
 
-  /** The former primary may have archived a file just before it went, and some commands refuse one that they have. */
-  async #withdraw(copy: ServingInstance, file: InheritedFile, { archived }: ArchiverStats): Promise<void> {
+  /**
+   * Takes a rejected file out of the queue for a while. The former primary may have archived it just before it failed,
+   * and some commands reject files that they already have.
+   */
+  async #withdraw(serving: ServingInstance, file: InheritedFile, { archived }: ArchiverStats): Promise<void> {
     const { clock } = this.member.node;
-    // An old segment keeps its .ready file. Else a checkpoint may recycle it, and the backlog drop its copy before the retry.
-    const safeLsn = await this.member.walEnd(copy) - this.backlog.limitBytes / 2;
-    if ((file.segment ?? Infinity) * copy.segmentBytes < safeLsn) return;
+    // An old segment keeps its .ready file. Otherwise a checkpoint could recycle it, and the backlog could drop its
+    // copy before the retry.
+    const safeLsn = await this.member.walEnd(serving) - this.backlog.limitBytes / 2;
+    if ((file.segment ?? Infinity) * serving.segmentBytes < safeLsn) return;
+
     await this.#markDone(file.name);
-    if (archived > file.refusedAt) file.refusals += 1;
-    file.offeredAt = null;
-    file.refusedAt = archived;
-    file.dueMs = clock.nowMs() + RETRY_MS.refused;
-    if (file.refusals < MAX_REFUSALS) return;
-    this.#owed.delete(file.name);
+    if (archived > file.archivedCountWhenRejected) file.rejections += 1;
+    file.failedCountWhenQueued = null;
+    file.archivedCountWhenRejected = archived;
+    file.dueMs = clock.nowMs() + RETRY_MS.rejected;
+    if (file.rejections < MAX_REJECTIONS) return;
+    this.#inherited.delete(file.name);
     LOG.warning("archive_command refuses a file of the former primary", { file: file.name });
   }
 
-  async #queueDue(copy: ServingInstance, stats: ArchiverStats): Promise<void> {
+  /** Queues the files that are due, and gives up on those that have been missing for too long. */
+  async #queueDue(serving: ServingInstance, stats: ArchiverStats): Promise<void> {
     const { clock } = this.member.node;
-    const waiting = [...this.#owed.values()].filter(({ offeredAt }) => offeredAt === null);
-    const room = Math.max(0, MAX_QUEUED - (this.#owed.size - waiting.length));
-    const due = waiting.filter(({ dueMs, refusedAt }) => dueMs <= clock.nowMs() || stats.archived > refusedAt)
+    const waiting = [...this.#inherited.values()].filter(({ failedCountWhenQueued }) => failedCountWhenQueued === null);
+    const capacity = Math.max(0, MAX_QUEUED - (this.#inherited.size - waiting.length));
+    const due = waiting.filter(({ dueMs, archivedCountWhenRejected }) =>
+      dueMs <= clock.nowMs() || stats.archived > archivedCountWhenRejected
+    )
       .sort((a, b) => a.dueMs - b.dueMs);
-    for (const file of due.slice(0, room)) {
-      if (await this.#offer(copy, file)) {
-        file.offeredAt = stats.failed;
+    for (const file of due.slice(0, capacity)) {
+      if (await this.#queue(serving, file)) {
+        file.failedCountWhenQueued = stats.failed;
         file.missingSinceMs = null;
         continue;
       }
+
       const nowMs = clock.nowMs();
       file.missingSinceMs ??= nowMs;
-      file.refusedAt = Infinity;
+      file.archivedCountWhenRejected = Infinity;
       file.dueMs = nowMs + RETRY_MS.missing;
       if (nowMs - file.missingSinceMs < MISSING_WAIT_MS) continue;
-      this.#owed.delete(file.name);
+      this.#inherited.delete(file.name);
       LOG.error("The archive of archive_command has a gap", { file: file.name });
     }
   }
 
   /** Marks a file as ready. Returns false if no member has it. */
-  async #offer(copy: ServingInstance, { name, segment }: InheritedFile): Promise<boolean> {
+  async #queue(serving: ServingInstance, { name, segment }: InheritedFile): Promise<boolean> {
     const path = this.member.walPath(name);
     const status = this.#statusPath(name);
-    // Without this mark, no checkpoint removes the file.
+    // Removing the .done file first keeps checkpoints from recycling the segment.
     await removeIfThere(`${status}.done`);
     if (!await pathExists(path)) {
-      const bytes = segment === null ? null : await this.backlog.read(copy, wholeSegmentOf(copy, segment));
+      const bytes = segment === null ? null : await this.backlog.read(serving, wholeSegmentOf(serving, segment));
       if (bytes === null) return false;
       await writePrivateFile(path, bytes, `${path}.pgraft-new`);
     }

@@ -6,7 +6,7 @@ import { historyFileName, walSegmentName } from "../../../pg/instance/mod.ts";
 import { type ManualClock, manualClock } from "../../../tests/kits/raft/http/clock_kit.ts";
 import { idleNode } from "../../../tests/kits/server/node_kit.ts";
 import type { LocalPostgres } from "../../ha/postgres/local_postgres.ts";
-import { ArchiveCommand } from "./archive_command.ts";
+import { ArchiveCommandFeeder } from "./archive_command.ts";
 import { type WalBacklog, walFileOf } from "./backlog.ts";
 import { BackupMember, type ServingInstance } from "../member.ts";
 
@@ -76,7 +76,7 @@ async function newPrimary(command: World["command"]): Promise<Primary> {
     const name = walFileOf(copy, range);
     return Promise.resolve(world.missing.has(name) ? null : new TextEncoder().encode(name));
   };
-  const archiveCommand = new ArchiveCommand(await memberIn(root, world), { read, limitBytes: 20 * SEGMENT });
+  const archiveCommand = new ArchiveCommandFeeder(await memberIn(root, world), { read, limitBytes: 20 * SEGMENT });
   return {
     world,
     path,

@@ -1,3 +1,9 @@
+/**
+ * The backup service of a database node. It runs each step of archiving in its own loop, so a slow repository in one
+ * step delays neither the other steps nor a failover.
+ *
+ * @module
+ */
 import { delayToNextTick, messageOf, Scope, Waker, withTimeout } from "../../../base/mod.ts";
 import type { AgentPorts } from "../../../pg/agent/mod.ts";
 import type { ArchiveState } from "../../../pg/backup/archive/mod.ts";
@@ -5,28 +11,27 @@ import type { Ha } from "../../ha/ha.ts";
 import type { LocalPostgres } from "../../ha/postgres/local_postgres.ts";
 import { openEpochOf } from "../../ha/state.ts";
 import { logger } from "../../platform/observe/logger.ts";
-import { ArchiveCommand } from "./archive_command.ts";
-import type { Archiving } from "./archiving.ts";
-import { WalBacklog } from "./backlog.ts";
 import { BackupMember, type Step } from "../member.ts";
 import type { KeySnapshot } from "../repository/saved_keys.ts";
 import { BACKUP_SETUP } from "../setup_state.ts";
+import { ArchiveCommandFeeder } from "./archive_command.ts";
+import type { Archiving } from "./archiving.ts";
+import { WalBacklog } from "./backlog.ts";
 
 const INTERVAL_MS = 1000;
-/** A step fails a few times in each failover. */
+/** Steps fail a few times in every failover, so only a long series of failures is worth a warning. */
 const WARN_AFTER_FAILURES = 30;
 /** A step may wait for a checkpoint, which must not delay the node's stop. */
 const STOP_WAIT_MS = 5000;
 /** How long a stop or a major upgrade waits for the last WAL to be archived. */
 const FLUSH_WAIT_MS = 5000;
 const LOG = logger("backup");
-/** A job goes from one member to the next, and has its last WAL archived, without waiting for the ticks of these. */
+/** The steps that are woken when a job changes, so that it does not wait for their next tick. */
 const JOB_STEPS = ["tend", "schedule", "job", "upload"];
 
 /**
- * Archiving and backups on a data member, until its node stops. Each step has its own loop, and no failover waits for
- * any of them. While backups are off, the steps have no timer. They then run once in each epoch and after each change
- * of the archive's state, to notice an `archive_command` and to remove what was kept.
+ * Runs the loops until the node stops. While backups are off they have no timer, and run only after a change of the
+ * epoch, the settings or the archive's state. That is enough to notice an `archive_command` and to clean up.
  */
 export class BackupService {
   readonly #member: BackupMember;
@@ -37,18 +42,22 @@ export class BackupService {
   #archiving: Promise<Archiving> | null = null;
 
   constructor(ha: Ha, local: LocalPostgres, exportKeys: () => KeySnapshot) {
-    const member = this.#member = new BackupMember(ha, local);
-    const backlog = this.#backlog = new WalBacklog(member);
-    const archiveCommand = new ArchiveCommand(member, backlog);
+    const member = new BackupMember(ha, local);
+    const backlog = new WalBacklog(member);
+    const archiveCommand = new ArchiveCommandFeeder(member, backlog);
+    const scope = new Scope(ha.node.signal);
+    this.#member = member;
+    this.#backlog = backlog;
     this.#exportKeys = exportKeys;
-    const scope = this.#scope = new Scope(ha.node.signal);
+    this.#scope = scope;
+
     ha.node.peers.downloads.push(async (name) => {
       const segment = await backlog.serve(name);
       return segment && ReadableStream.from([segment]);
     });
     this.#start({
-      backlog: member.step("any", (copy) => backlog.keep(copy)),
-      archive_command: member.step("primary", (copy) => archiveCommand.run(copy)),
+      backlog: member.step("any", (serving) => backlog.keep(serving)),
+      archive_command: member.step("primary", (serving) => archiveCommand.run(serving)),
       load: async () => {
         if (this.#hasHadRepository()) await this.#load();
       },
@@ -58,7 +67,7 @@ export class BackupService {
     scope.onAbort(this.#wakeOnChange());
   }
 
-  /** What the agent takes from the archive. */
+  /** The operations that the agent calls. */
   readonly ports: Pick<AgentPorts, "readArchivedWal" | "saveUnarchivedWal" | "archiveFinalWal"> = {
     archiveFinalWal: () => this.#flush(),
     readArchivedWal: async (...args) => this.#hasHadRepository() ? (await this.#load()).readArchivedWal(...args) : [],
@@ -75,6 +84,7 @@ export class BackupService {
     await withTimeout(this.#scope.close(), { clock: this.#member.node.clock, timeoutMs: STOP_WAIT_MS });
   }
 
+  /** Archives the remaining WAL, with a timeout. Failures are only logged, because they must not prevent a shutdown. */
   async #flush(): Promise<void> {
     const archiving = await this.#archiving;
     if (!archiving) return;
@@ -90,12 +100,14 @@ export class BackupService {
     return settings.target !== null || keys.length > 0 || node.id in targets;
   }
 
+  /** Loads the repository code and starts its loops, once. */
   #load(): Promise<Archiving> {
-    return this.#archiving ??= import("./archiving.ts").then(({ Archiving }) => {
+    this.#archiving ??= import("./archiving.ts").then(({ Archiving }) => {
       const archiving = new Archiving(this.#member, this.#backlog, this.#exportKeys);
       this.#start(archiving.steps);
       return archiving;
     });
+    return this.#archiving;
   }
 
   #start(steps: Readonly<Record<string, Step>>): void {
@@ -106,20 +118,24 @@ export class BackupService {
     return this.#member.settings.target !== null || archive !== null || command !== null;
   }
 
+  /** Runs a step until the signal aborts. Every error is logged, and the step is retried at the next tick. */
   async #repeat(task: string, step: Step, signal: AbortSignal): Promise<void> {
     const { node } = this.#member;
     const { clock } = node;
     const waker = new Waker(clock);
     this.#wakers.set(task, waker);
     signal.addEventListener("abort", waker.wake);
-    for (let failures = 0; !signal.aborted;) {
+
+    let failures = 0;
+    while (!signal.aborted) {
       let isDone = false;
       try {
         isDone = node.stage !== "running" || await step() !== false;
         failures = 0;
       } catch (error) {
         const fields = { task, why: messageOf(error) };
-        if (++failures === WARN_AFTER_FAILURES) LOG.warning("A task of the backup service keeps failing", fields);
+        failures += 1;
+        if (failures === WARN_AFTER_FAILURES) LOG.warning("A task of the backup service keeps failing", fields);
         else LOG.debug("A task of the backup service is tried again", fields);
       }
       if (isDone && !this.#isOn(this.#member.state())) await waker.sleep();
@@ -127,25 +143,29 @@ export class BackupService {
     }
   }
 
-  /** Returns a function that unsubscribes. */
+  /** Wakes the loops that a change of the replicated state concerns. Returns a function that unsubscribes. */
   #wakeOnChange(): () => void {
     const { node } = this.#member;
     const { raft, machine } = node;
     let state = this.#member.state();
     let epoch = openEpochOf(machine);
-    let [config, setup] = [node.config, machine.get(BACKUP_SETUP)];
+    let config = node.config;
+    let setup = machine.get(BACKUP_SETUP);
     return raft.onChange(() => {
-      const [former, formerEpoch] = [state, epoch];
+      const previous = state;
+      const hasNewEpoch = epoch !== openEpochOf(machine);
       const hasNewSettings = config !== node.config || setup !== machine.get(BACKUP_SETUP);
-      [config, setup] = [node.config, machine.get(BACKUP_SETUP)];
       state = this.#member.state();
       epoch = openEpochOf(machine);
-      if (state === former && epoch === formerEpoch && !hasNewSettings) return;
-      const wakesAll = hasNewSettings || !this.#isOn(former) || !this.#isOn(state);
-      const hasNewJobs = state.archive?.jobs !== former.archive?.jobs ||
-        state.archive?.missing !== former.archive?.missing || state.archive?.epoch !== former.archive?.epoch;
+      config = node.config;
+      setup = machine.get(BACKUP_SETUP);
+      if (state === previous && !hasNewEpoch && !hasNewSettings) return;
+
+      const wakesAll = hasNewSettings || !this.#isOn(previous) || !this.#isOn(state);
+      const concernsJobs = state.archive?.jobs !== previous.archive?.jobs ||
+        state.archive?.missing !== previous.archive?.missing || state.archive?.epoch !== previous.archive?.epoch;
       for (const [task, waker] of this.#wakers) {
-        if (wakesAll || hasNewJobs && JOB_STEPS.includes(task)) waker.wake();
+        if (wakesAll || (concernsJobs && JOB_STEPS.includes(task))) waker.wake();
       }
     });
   }

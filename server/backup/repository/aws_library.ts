@@ -1,5 +1,6 @@
 /**
- * The only module that imports AWS's library. It has a bundle of its own, so that only a node that uses a role loads it.
+ * A thin adapter to the AWS SDK's credential providers, and the only module that imports the SDK. It is bundled
+ * separately, so that only nodes that use an IAM role load it.
  *
  * @module
  */
@@ -9,10 +10,10 @@ import { getDefaultRoleAssumerWithWebIdentity } from "@aws-sdk/nested-clients/st
 import { fromInstanceMetadata } from "@smithy/credential-provider-imds";
 
 const TIMEOUT_MS = { local: 2000, sts: 10_000 };
-/** The library would write to the console. */
+/** Silences the SDK, which would write to the console. */
 const logger = { debug(): void {}, info(): void {}, warn(): void {}, error(): void {} };
 
-/** Who gives out a role's credentials. */
+/** The service that issues a role's credentials. */
 export type RoleSource = "web identity" | "container role" | "instance role";
 
 /** The temporary credentials of a role. */
@@ -23,7 +24,7 @@ export interface RoleKeys {
   readonly expiration?: Date;
 }
 
-/** Asks for new credentials. The library finds addresses and tokens in AWS's usual variables. */
+/** Fetches new credentials. The SDK finds endpoints and tokens in the standard AWS environment variables. */
 export function fetchRoleKeys(source: RoleSource, region: string): Promise<RoleKeys> {
   const local = { logger, timeout: TIMEOUT_MS.local, maxRetries: 1 };
   switch (source) {
@@ -37,7 +38,7 @@ export function fetchRoleKeys(source: RoleSource, region: string): Promise<RoleK
         throwOnRequestTimeout: true,
         httpsAgent: { keepAlive: false },
       };
-      // Left to itself, the library imports this client at the first call, when root may have been dropped.
+      // By default the SDK imports this client lazily, when the process may already have dropped root privileges.
       const roleAssumerWithWebIdentity = getDefaultRoleAssumerWithWebIdentity({ region, requestHandler });
       return fromTokenFile({ logger, roleAssumerWithWebIdentity })();
     }

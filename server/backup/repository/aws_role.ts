@@ -1,3 +1,9 @@
+/**
+ * S3 credentials from an IAM role, used when none are configured. They are temporary, so they are cached and renewed
+ * before they expire.
+ *
+ * @module
+ */
 import * as v from "valibot";
 import { type Clock, withTimeout } from "../../../base/mod.ts";
 import { RepositoryUnavailable } from "../../../pg/backup/archive/mod.ts";
@@ -6,7 +12,7 @@ import type { fetchRoleKeys, RoleKeys, RoleSource } from "./aws_library.ts";
 
 /** AWS has new credentials ready at least this long before the old ones expire. */
 const RENEW_BEFORE_MS = 5 * 60_000;
-/** Between two requests for credentials, while the old ones are still valid. */
+/** The minimum time between renewal attempts while the cached credentials are still valid. */
 const RENEW_PAUSE_MS = 20_000;
 const TIMEOUT_MS = 40_000;
 
@@ -19,7 +25,7 @@ const ADVICE: Readonly<Record<RoleSource, string>> = {
 const WORD = v.fallback(v.nullable(v.pipe(v.string(), v.regex(/^[\w.-]{1,64}$/))), null);
 const LIBRARY_ERROR = v.object({ name: WORD, code: WORD, statusCode: v.fallback(v.nullable(v.number()), null) });
 
-/** The library's sentences may quote a token, or an answer with a secret. */
+/** Describes an SDK error by its status or code only. Its message may quote a token or a secret. */
 function describe(error: unknown): string {
   const { success, output } = v.safeParse(LIBRARY_ERROR, error);
   if (!success) return "no answer";
@@ -27,7 +33,7 @@ function describe(error: unknown): string {
   return output.code ?? output.name?.replace(/^(Credentials)?ProviderError$/, "no usable answer") ?? "no answer";
 }
 
-/** In the order of AWS's own tools. */
+/** Picks the credential source from the environment, with the same precedence as AWS's own tools. */
 function findSource(): RoleSource {
   const isSet = (name: string): boolean => Boolean(Deno.env.get(name));
   if (isSet("AWS_WEB_IDENTITY_TOKEN_FILE")) return "web identity";
@@ -42,26 +48,34 @@ function findSource(): RoleSource {
 export class AwsRole {
   #keys: RoleKeys | null = null;
   #renewing: Promise<RoleKeys> | null = null;
-  #askedAtMs = -Infinity;
+  #attemptedAtMs = -Infinity;
 
   constructor(private readonly region: string, private readonly clock: Clock, private readonly signal: AbortSignal) {}
 
-  /** Renews the credentials shortly before they expire. While that fails, the old ones serve to their end. */
+  /** Returns valid credentials. If renewal fails, the cached ones are used until they expire. */
   async keys(): Promise<RoleKeys> {
-    const old = this.#keys;
-    const leftMs = (): number => (old?.expiration?.getTime() ?? Infinity) - Date.now();
-    const isPausing = this.clock.nowMs() - this.#askedAtMs < RENEW_PAUSE_MS;
-    if (old && leftMs() > (isPausing ? 0 : RENEW_BEFORE_MS)) return old;
+    const cached = this.#keys;
+    const remainingMs = (): number => (cached?.expiration?.getTime() ?? Infinity) - Date.now();
+    const isPausing = this.clock.nowMs() - this.#attemptedAtMs < RENEW_PAUSE_MS;
+    if (cached && remainingMs() > (isPausing ? 0 : RENEW_BEFORE_MS)) return cached;
+
+    // Concurrent requests share one renewal.
+    this.#renewing ??= this.#renew().finally(() => {
+      this.#renewing = null;
+    });
+
     try {
-      return this.#keys = await (this.#renewing ??= this.#renew().finally(() => this.#renewing = null));
+      this.#keys = await this.#renewing;
+      return this.#keys;
     } catch (error) {
-      if (old && leftMs() > 0) return old;
+      if (cached && remainingMs() > 0) return cached;
       throw error;
     }
   }
 
   async #renew(): Promise<RoleKeys> {
-    const [source, clock, signal] = [findSource(), this.clock, this.signal];
+    const { clock, signal } = this;
+    const source = findSource();
     const library = await importAwsModule<{ fetchRoleKeys: typeof fetchRoleKeys }>();
     let why = "no answer in time";
     try {
@@ -75,7 +89,7 @@ export class AwsRole {
       signal.throwIfAborted();
       why = describe(error);
     } finally {
-      this.#askedAtMs = clock.nowMs();
+      this.#attemptedAtMs = clock.nowMs();
     }
     throw new RepositoryUnavailable(
       `There are no credentials for S3, and the ${source} gives none (${why}): ${ADVICE[source]}`,

@@ -4,7 +4,7 @@ import { ArchiveDamage, type Bytes, type ObjectStore } from "../../../pg/backup/
 import type { ConfigVersion } from "../../../pg/cluster/mod.ts";
 import type { NamedToken } from "../../platform/tokens.ts";
 import { readClusterPast, updateClusterRecords } from "./cluster_records.ts";
-import { restoredClusterOf } from "../restore/restored_cluster.ts";
+import { formatNote, restoredClusterOf } from "../restore/restored_cluster.ts";
 
 const SETTINGS = { synchronousMode: "quorum", maximumLagBytes: 1, failoverTimeoutMs: 1, kvQuotaBytes: 1 } as const;
 const OPEN = { name: "open", rule: "host all all all trust" };
@@ -81,7 +81,7 @@ Deno.test("a restored cluster has the rules, the mode and the tokens of its time
   ) {
     const { cluster, notes } = await restoredAt(objects, atMs);
     assertEquals([cluster.hba.length, cluster.cluster.synchronousMode, cluster.tokens.length], [rules, mode, tokens]);
-    assertMatch(notes.join("\n"), said);
+    assertMatch(notes.map(formatNote).join("\n"), said);
   }
   const { cluster } = await restoredAt(objects, 350, ["postgresql.parameters.work_mem", "postgresql.hba.open"]);
   assertEquals([cluster.parameters, cluster.hba], [{ archive_mode: "off", work_mem: "1MB" }, [OPEN]]);
@@ -110,7 +110,10 @@ Deno.test("a restore warns if both copies of a record are lost or damaged", asyn
       if (harm === "damage one") objects.set(key, new Uint8Array());
       else objects.delete(key);
     }
-    assertMatch((await restoredAt(objects, 250)).notes.join("\n"), /^Warning: [^]*Check these pg_hba rules.*: open/);
+    assertMatch(
+      (await restoredAt(objects, 250)).notes.map(formatNote).join("\n"),
+      /^Warning: [^]*Check these pg_hba rules.*: open/,
+    );
   }
 });
 
@@ -120,5 +123,5 @@ Deno.test("records are written anew if they can't be read, and expire with the b
   assertEquals([objects.size, (await restoredAt(objects, 250)).cluster.cluster.synchronousMode], [6, "strict"]);
   for (const key of objects.keys()) objects.set(key, new Uint8Array());
   await update(objects, 600, 250);
-  assertMatch((await restoredAt(objects, Infinity)).notes.join(), /^Restored version 3/);
+  assertMatch((await restoredAt(objects, Infinity)).notes.map(formatNote).join(), /^Restored version 3/);
 });

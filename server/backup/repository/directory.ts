@@ -1,12 +1,19 @@
-import { type FileHandle, open, rmdir } from "node:fs/promises";
+/**
+ * A repository in a directory, typically an NFS mount that all nodes share. It defends against three hazards:
+ *
+ * - The file system may be unmounted, leaving an empty mount point. See {@linkcode MountGuard}.
+ * - The mount may hang. Every call has a timeout, and no new call starts while one is stuck.
+ * - Others may write to the directory. Symbolic links and named pipes must not redirect or block us.
+ *
+ * @module
+ */
 import { constants } from "node:fs";
+import { type FileHandle, open, rmdir } from "node:fs/promises";
 import { basename, dirname, join, resolve } from "node:path";
 import {
-  commandWord,
-  currentUserAndGroup,
   endOf,
   listNames,
-  messageOf,
+  nullIf,
   nullIfMissing,
   nullIfSystemError,
   readFully,
@@ -18,82 +25,92 @@ import {
 } from "../../../base/mod.ts";
 import { ArchiveDamage, type Bytes, type ObjectStore, RepositoryUnavailable } from "../../../pg/backup/archive/mod.ts";
 import { logAtDebug } from "../../platform/observe/logger.ts";
-import { isOldDraft, MAX_NAMES, maxBytesOf, oversizedObject } from "./object_names.ts";
+import { directoryError, nullIfNotFound } from "./directory_errors.ts";
+import { isOldDraft, MAX_NAMES, maxBytesOf, newDraftName, oversizedObject } from "./object_names.ts";
 
 const TIMEOUT_MS = 60_000;
-/** Objects are written here, and linked to their keys when they are whole. */
+/** Objects are written in this folder, and hard-linked to their keys once they are complete. */
 const DRAFTS = ".drafts";
-const SLOWEST_BYTES_PER_MS = 64;
-/** What a network file system gives while its server is away: ENOENT, EIO, ENOTCONN, ETIMEDOUT, EHOSTDOWN, ESTALE. */
-const AWAY = /\(os error (2|5|107|110|112|116)\)/;
 
-/** It never waits, as it would for ever at a named pipe. */
-function openToRead(path: string, flags: number): Promise<FileHandle> {
-  return open(path, constants.O_RDONLY | constants.O_NONBLOCK | flags).catch((error) => {
-    // In the words of Deno's own calls, which are judged alike.
-    const [, first = "", rest = ""] = /^\w+: (.)([^,]*)/.exec(error.message) ?? [];
-    const message = `${first.toUpperCase()}${rest} (os error ${-error.errno})`;
-    if (error.code === "ENOENT") throw new Deno.errors.NotFound(message);
-    throw error.code === "EACCES" ? new Deno.errors.PermissionDenied(message) : new Error(message);
-  });
-}
-
-/**
- * Runs a function with a path that leads to a folder of the target and nowhere else, even while somebody replaces that
- * folder. Whoever can write to the target could otherwise link it to the data directory, and have that deleted.
- */
-async function inFolder<T>(root: string, folder: string, run: (path: string) => Promise<T>): Promise<T> {
-  const path = resolve(await Deno.realPath(root), folder);
-  const opened = await openToRead(path, constants.O_DIRECTORY);
-  try {
-    const held = Deno.build.os === "linux" ? `/proc/self/fd/${opened.fd}` : path;
-    if (await Deno.realPath(held) !== path) throw new Error(`${folder} is behind a symbolic link`);
-    return await run(`${held}/`);
-  } finally {
-    await opened.close();
+/** The file system has not completed a call in time. */
+class MountTimeout extends RepositoryUnavailable {
+  constructor() {
+    super("it does not answer");
   }
 }
 
-/** For a new name at the top of the target, the names of which one must be there already. Empty for none. */
-type Neighbors = (name: string) => readonly string[];
+/** Opens a path for reading, without blocking on a named pipe. `Deno.open` takes no such flags. */
+function openToRead(path: string, flags: number): Promise<FileHandle> {
+  return open(path, constants.O_RDONLY | constants.O_NONBLOCK | flags);
+}
 
-/** `folder` is held open, so it can't be unmounted between this check and the write. */
-async function requireNeighbor(folder: string, path: string, neighbors: Neighbors): Promise<void> {
-  const names = dirname(path) === "." && path !== DRAFTS ? neighbors(path) : [];
+/** Returns a path that refers to an open file even if its name is replaced. Only Linux has such paths. */
+function pinnedPath(file: FileHandle, path: string): string {
+  return Deno.build.os === "linux" ? `/proc/self/fd/${file.fd}` : path;
+}
+
+/**
+ * Calls `run` with a path, ending in a slash, that is pinned to a folder of the repository. Without this, anyone who
+ * can write to the repository could swap the folder for a link to the data directory, and have us delete that.
+ */
+async function inFolder<T>(root: string, folder: string, run: (path: string) => Promise<T>): Promise<T> {
+  const path = resolve(await Deno.realPath(root), folder);
+  await using handle = await openToRead(path, constants.O_DIRECTORY);
+  const pinned = pinnedPath(handle, path);
+  if (await Deno.realPath(pinned) !== path) throw new Error(`${folder} is behind a symbolic link`);
+  return await run(`${pinned}/`);
+}
+
+/**
+ * Prevents writes to an empty mount point. Given a name that is about to be created at the top of the repository, it
+ * returns names of which at least one must already exist there. An empty list allows the write.
+ */
+type MountGuard = (name: string) => readonly string[];
+
+/** Applies the guard to a new path. `folder` is held open, so it can't be unmounted between the check and the write. */
+async function requireMounted(folder: string, path: string, guard: MountGuard): Promise<void> {
+  const names = dirname(path) === "." && path !== DRAFTS ? guard(path) : [];
   if (names.length === 0) return;
   await Promise.any(names.map((name) => Deno.lstat(folder + name))).catch(({ errors }) => Promise.reject(errors[0]));
 }
 
-/** Never makes the target itself: a missing one may be a file system that is not mounted. */
-async function ensureFolder(root: string, folder: string, neighbors: Neighbors): Promise<void> {
+/** Creates a folder and its parents durably. Never creates the root, whose absence may mean that it is not mounted. */
+async function ensureFolder(root: string, folder: string, guard: MountGuard): Promise<void> {
   if (folder === "." || await nullIfMissing(Deno.stat(join(root, folder)))) return;
-  await ensureFolder(root, dirname(folder), neighbors);
+  await ensureFolder(root, dirname(folder), guard);
   await inFolder(root, dirname(folder), async (parent) => {
-    await requireNeighbor(parent, folder, neighbors);
-    await Deno.mkdir(parent + basename(folder), { mode: 0o700 }).catch((error) => {
-      if (!(error instanceof Deno.errors.AlreadyExists)) throw error;
-    });
+    await requireMounted(parent, folder, guard);
+    await Deno.mkdir(parent + basename(folder), { mode: 0o700 }).catch(nullIf(Deno.errors.AlreadyExists));
     await syncPath(parent);
   });
+}
+
+/** Publishes a draft atomically. Unlike a rename, a link never replaces an existing file. */
+async function linkIfAbsent(draft: string, path: string): Promise<"created" | "exists"> {
+  try {
+    await Deno.link(draft, path);
+    return "created";
+  } catch (error) {
+    if (error instanceof Deno.errors.AlreadyExists) return "exists";
+    throw error;
+  }
 }
 
 async function createFile(
   root: string,
   key: string,
   bytes: Uint8Array,
-  neighbors: Neighbors,
+  guard: MountGuard,
 ): Promise<"created" | "exists"> {
-  await ensureFolder(root, DRAFTS, neighbors);
-  await ensureFolder(root, dirname(key), neighbors);
+  await ensureFolder(root, DRAFTS, guard);
+  await ensureFolder(root, dirname(key), guard);
   return await inFolder(root, DRAFTS, (drafts) =>
     inFolder(root, dirname(key), async (folder) => {
-      await requireNeighbor(folder, key, neighbors);
-      const draft = `${drafts}${Date.now()}-${crypto.randomUUID()}`;
+      await requireMounted(folder, key, guard);
+      const draft = drafts + newDraftName();
       try {
         await writeNewFile(draft, bytes);
-        // Unlike a rename, a link never replaces a file.
-        const result = await Deno.link(draft, folder + basename(key)).then(() => "created" as const, (error) =>
-          error instanceof Deno.errors.AlreadyExists ? "exists" as const : Promise.reject(error));
+        const result = await linkIfAbsent(draft, folder + basename(key));
         await syncPath(folder);
         return result;
       } finally {
@@ -102,7 +119,7 @@ async function createFile(
     }));
 }
 
-/** Removes what nodes were writing when they died. */
+/** Removes the drafts that crashed nodes have left behind. */
 function removeOldDrafts(root: string): Promise<void> {
   return inFolder(root, DRAFTS, async (drafts) => {
     for (const name of await listNames(drafts)) {
@@ -114,13 +131,15 @@ function removeOldDrafts(root: string): Promise<void> {
 async function readFile(root: string, key: string): Promise<Bytes> {
   const path = join(root, key);
   if (!(await Deno.lstat(path)).isFile) throw new Error(`${basename(path)} is no regular file`);
-  // Somebody may replace the file now. What is open can't change, and a pipe has no size.
-  await using opened = await openToRead(path, constants.O_NOFOLLOW);
-  const { size } = await opened.stat();
+
+  // The file may be replaced after that check. A link then fails to open, and a pipe has size 0, so it is not read.
+  await using handle = await openToRead(path, constants.O_NOFOLLOW);
+  const { size } = await handle.stat();
   if (size > maxBytesOf(key)) throw oversizedObject(key);
+
   const bytes = new Uint8Array(size);
   if (size === 0) return bytes;
-  using file = await Deno.open(Deno.build.os === "linux" ? `/proc/self/fd/${opened.fd}` : path);
+  using file = await Deno.open(pinnedPath(handle, path));
   return bytes.subarray(0, await readFully(file, bytes));
 }
 
@@ -134,66 +153,59 @@ async function removeFile(root: string, key: string): Promise<void> {
 async function listFiles(path: string): Promise<string[]> {
   const names: string[] = [];
   for await (const { isFile, name } of Deno.readDir(path)) {
-    if (isFile && names.push(name) > MAX_NAMES) throw new Error("a folder has too many objects");
+    if (isFile) names.push(name);
+    if (names.length > MAX_NAMES) throw new Error("a folder has too many objects");
   }
   return names.sort();
 }
 
-function adviceFor(error: unknown, root: string): string {
-  const { user } = currentUserAndGroup();
-  if (error instanceof Deno.errors.PermissionDenied) {
-    return `let the user ${user} read and write it, with one user ID on all members`;
-  }
-  return error instanceof Deno.errors.NotFound
-    ? `mount it, or make it with sudo install -d -o ${user} ${commandWord(root)}`
-    : "check its file system";
-}
-
 /**
- * Keeps objects as files. The file system must have hard links, as NFS does.
+ * Creates a store that keeps objects as files. The file system must support hard links, as NFS does.
  *
  * @param root An existing directory.
  * @param signal Ends the wait for all calls.
  */
-export function createDirectoryStore(root: string, signal: AbortSignal, neighbors: Neighbors = () => []): ObjectStore {
-  // A call on a hung mount holds a thread, and the node's own files need the same threads.
-  let overdue = 0;
+export function createDirectoryStore(root: string, signal: AbortSignal, guard: MountGuard = () => []): ObjectStore {
+  let stuckCalls = 0;
   let cleaning: Promise<void> | null = null;
-  const call = async <T>(run: () => Promise<T>): Promise<T> => {
+
+  async function withinTimeout<T>(run: () => Promise<T>): Promise<T> {
+    // A call on a hung mount can't be cancelled, and occupies a thread that the node needs for its own files.
+    if (stuckCalls > 0) throw new MountTimeout();
+    const work = run();
+    const result = await withTimeout(work, { clock: systemClock(), timeoutMs: TIMEOUT_MS, signal });
+    if (result) return result.value;
+
+    stuckCalls += 1;
+    endOf(work).then(() => {
+      stuckCalls -= 1;
+    });
+    throw new MountTimeout();
+  }
+
+  async function call<T>(run: () => Promise<T>): Promise<T> {
     signal.throwIfAborted();
     try {
-      if (overdue === 0) {
-        const work = run();
-        const result = await withTimeout(work, { clock: systemClock(), timeoutMs: TIMEOUT_MS, signal });
-        if (result) return result.value;
-        overdue += 1;
-        endOf(work).then(() => overdue -= 1);
-      }
-      throw new RepositoryUnavailable("it does not answer");
+      return await withinTimeout(run);
     } catch (error) {
       signal.throwIfAborted();
       if (error instanceof ArchiveDamage) throw error;
-      // The rest names a draft, and would make each failure look new.
-      const [why] = messageOf(error).split(" (os error");
-      throw new (error instanceof RepositoryUnavailable || AWAY.test(messageOf(error)) ? RepositoryUnavailable : Error)(
-        `The directory ${root} can't be used (${why}): ${adviceFor(error, root)}`,
-        { cause: error },
-      );
+      throw directoryError(root, error);
     }
-  };
+  }
+
   return {
     create: (key, bytes) =>
       call(async () => {
-        await (cleaning ??= removeOldDrafts(root).catch(logAtDebug("Old drafts were not removed from the target")));
-        return await createFile(root, key, bytes, neighbors);
+        // This cleanup runs once, and its failure must not prevent uploads.
+        cleaning ??= removeOldDrafts(root).catch(logAtDebug("Old drafts were not removed from the target"));
+        await cleaning;
+        return await createFile(root, key, bytes, guard);
       }),
-    read: (key) => call(() => nullIfMissing(readFile(root, key))),
-    list: (folder) => call(async () => await nullIfMissing(inFolder(root, folder, listFiles)) ?? []),
-    remove: (key) => call(async () => void await nullIfMissing(removeFile(root, key))),
+    read: (key) => call(() => readFile(root, key).catch(nullIfNotFound)),
+    list: (folder) => call(async () => await inFolder(root, folder, listFiles).catch(nullIfNotFound) ?? []),
+    async remove(key): Promise<void> {
+      await call(() => removeFile(root, key).catch(nullIfNotFound));
+    },
   };
-}
-
-/** Returns how long the slowest supported link needs for so many bytes. */
-export function slowestTransferMs(sizeBytes: number): number {
-  return Math.ceil(sizeBytes / SLOWEST_BYTES_PER_MS);
 }

@@ -3,8 +3,9 @@ import { Buffer } from "node:buffer";
 import { messageOf } from "../../../base/mod.ts";
 import { type ObjectStore, readObject } from "../../../pg/backup/archive/mod.ts";
 import { randomObject } from "../../../tests/kits/server/store/mod.ts";
-import { generateBackupKey } from "../member.ts";
-import { Envelopes, type ObjectEncoding, type Protection, withEncoding } from "./envelope.ts";
+import { generateBackupKey } from "../key_files.ts";
+import { type ObjectEncoding, withEncoding } from "./encoding.ts";
+import { Envelopes, type Protection } from "./envelope.ts";
 
 const BLOCK = 512 * 1024;
 const KEY = generateBackupKey();

@@ -1,17 +1,20 @@
+/**
+ * Turns an operator's restore request into a plan. It selects the archive, plans within it, and refuses to guess: an
+ * ambiguous archive, or a "latest" state that is known to be incomplete, needs an explicit flag.
+ *
+ * @module
+ */
 import { formatLsn, type Lsn, messageOf } from "../../../base/mod.ts";
 import {
   type ArchiveContent,
   ArchiveDamage,
-  ARCHIVES_FOLDER,
   backupChain,
   type BackupKey,
   type BaseBackup,
   contentOnTimeline,
   describeAbandoned,
-  describeRestorable,
   findBackup,
   headOfHistory,
-  IDENTITY_KEY,
   listRanges,
   listWalFolders,
   newestBackupBefore,
@@ -19,21 +22,16 @@ import {
   type ObjectStore,
   planRestore,
   readArchiveContent,
-  readJsonObject,
   type RestorePlan,
   type RestoreTarget,
   type StoredIdentity,
   timelineEndLsn,
   whyShort,
 } from "../../../pg/backup/archive/mod.ts";
+import { describeArchives, findLastOfUpgrades, requireArchives } from "./archives.ts";
 import type { Waivers } from "./envelope.ts";
-import {
-  type BackupRepository,
-  openForRestore,
-  readEndNotice,
-  type RepositoryAccess,
-  requireKnownFormat,
-} from "./repository.ts";
+import { readEndNotice } from "./marker.ts";
+import { type BackupRepository, openForRestore, type RepositoryAccess } from "./repository.ts";
 
 /** A plan, and what an operator should know about it. */
 export interface FoundPlan {
@@ -42,18 +40,21 @@ export interface FoundPlan {
   readonly notes: readonly string[];
 }
 
-/** What an operator asks of a restore. */
+/** An operator's restore request. */
 export interface RestoreChoice extends Waivers {
   readonly to: RestoreTarget;
-  /** An archive's ID; null to search all of the target. */
+  /** An archive's ID; null to search all of the repository. */
   readonly archive: string | null;
   /** The backup to begin with; null for the newest that fits. */
   readonly from: string | null;
   /** An abandoned timeline to follow; by default that of the wanted time, or else the newest. */
   readonly timeline?: number | null;
-  /** Whether the latest state may be one before a hole. */
+  /** Whether "latest" may stop at missing or damaged WAL. */
   readonly allowShort?: boolean;
-  /** How far a running cluster says that its archive reaches. An idle one uploads nothing, so the target can't tell. */
+  /**
+   * The archived position according to a running cluster. An idle cluster uploads nothing, so this may be later than
+   * what the repository shows.
+   */
   readonly known?: {
     readonly archive: string;
     readonly lsn: Lsn;
@@ -68,52 +69,44 @@ interface Candidate {
   readonly plan: RestorePlan | null;
 }
 
-/** The IDs of a target's archives, oldest first. */
-export async function listArchives({ store }: Pick<BackupRepository, "store">): Promise<string[]> {
-  return [
-    ...new Set((await store.list(ARCHIVES_FOLDER)).flatMap((name) => /^[\da-f-]+(?=\.|$)/.exec(name)?.[0] ?? [])),
-  ];
+interface ChosenArchive extends Candidate {
+  readonly plan: RestorePlan;
 }
 
-/** Like {@linkcode listArchives}, but throws if the target has no archive, or not the wanted one. */
-export async function requireArchives(
-  access: RepositoryAccess,
-  target: Pick<BackupRepository, "store">,
-  wanted: string | null,
-): Promise<string[]> {
-  const { name } = access;
-  await requireKnownFormat(access);
-  const ids = await listArchives(target);
-  if (ids.length === 0) throw new Error(`${name} holds no archive of pgraft: check the target, and that it is mounted`);
-  if (wanted === null || ids.includes(wanted)) return ids;
-  throw new Error(`${name} has no archive ${wanted}, but: ${ids.join(", ")}`);
+/** Returns the chain of the requested backup, or else all backups that are not known to be damaged. */
+function eligibleBackups({ backups }: ArchiveContent, { from, known }: RestoreChoice): BaseBackup[] {
+  if (from === null) return backups.filter(({ id }) => !known?.damaged?.includes(id));
+  const requested = findBackup(backups, from);
+  return requested ? backupChain(backups, requested) : [];
 }
 
 async function planChoice(content: ArchiveContent, choice: RestoreChoice): Promise<RestorePlan | null> {
-  const { to, from, timeline = null, known } = choice;
+  const { to, timeline = null, known } = choice;
   const followed = timeline === null ? content : contentOnTimeline(content, timeline);
   if (followed === null) return null;
-  const first = from === null ? null : findBackup(content.backups, from);
-  const sound = content.backups.filter((one) => !known?.damaged?.includes(one.id));
-  const usable = { ...followed, backups: from === null ? sound : first ? backupChain(content.backups, first) : [] };
+  const usable = { ...followed, backups: eligibleBackups(content, choice) };
   const plan = await planRestore(usable, to);
-  if (plan || to.kind !== "time" || known?.archive !== content.identity.id || to.atMs > known.atMs) return plan;
+  if (plan) return plan;
+
+  // A time after the last upload is still reachable if the cluster confirms that it has been idle since.
+  if (to.kind !== "time" || known?.archive !== content.identity.id || to.atMs > known.atMs) return null;
   const latest = await planRestore(usable, { kind: "latest" });
   const isIdleSince = latest && latest.stretch.endLsn >= known.lsn && latest.backup.endedAtMs <= to.atMs;
   return isIdleSince ? { ...latest, stop: to } : null;
 }
 
-/** Lists only what the most likely backup needs. The others are examined if the plan does not start from that one. */
+/** Reads an archive and plans the restore. Listings are slow, so it first tries only the most likely backup. */
 async function readCandidate(store: ObjectStore, choice: RestoreChoice): Promise<Candidate | null> {
   let likely: BaseBackup | null = null;
-  const partial = await readArchiveContent(
-    store,
-    (backups) =>
-      likely = choice.from === null ? newestBackupBefore(backups, choice.to) : findBackup(backups, choice.from),
-  );
-  const plan = partial && likely ? await planChoice(partial, choice) : null;
-  if (partial && plan?.backup === likely) return { content: partial, plan };
-  const content = partial && await readArchiveContent(store);
+  const partial = await readArchiveContent(store, (backups) => {
+    likely = choice.from === null ? newestBackupBefore(backups, choice.to) : findBackup(backups, choice.from);
+    return likely;
+  });
+  if (partial === null) return null;
+  const plan = likely ? await planChoice(partial, choice) : null;
+  if (plan?.backup === likely) return { content: partial, plan };
+
+  const content = await readArchiveContent(store);
   return content && { content, plan: await planChoice(content, choice) };
 }
 
@@ -126,37 +119,7 @@ function findShortfall(content: ArchiveContent, plan: RestorePlan, choice: Resto
     `but the target lacks it after ${formatLsn(plan.stretch.endLsn)}`;
 }
 
-/** Returns null if the identity is lost, damaged or has an unknown key. */
-export function readIdentity(target: BackupRepository, id: string): Promise<StoredIdentity | null> {
-  return readJsonObject<StoredIdentity>(target.archive(id), IDENTITY_KEY).catch(nullIfDamaged);
-}
-
-/** Lists archives with their time ranges, on a line each. */
-async function describeArchives(target: BackupRepository, ids: readonly string[]): Promise<string> {
-  let text = "";
-  for (const id of ids) {
-    const lines = await readArchiveContent(target.archive(id)).then(
-      (content) => content ? [...describeRestorable(content), ...content.refused.slice(-1).map(({ why }) => why)] : [],
-      (error) => [messageOf(error)],
-    );
-    for (const line of lines.length > 0 ? lines : ["no finished backup"]) text += `\n  archive ${id}: ${line}`;
-  }
-  return text;
-}
-
-/**
- * The archive that follows all others through major upgrades; null if there is none. Any other archive may belong to a
- * rehearsal or a copy, and nothing in the repository tells which cluster is the real one (R50).
- */
-async function findLastOfUpgrades(target: BackupRepository, ids: readonly string[]): Promise<StoredIdentity | null> {
-  for (const id of ids) {
-    const identity = await readIdentity(target, id);
-    if (identity && ids.every((other) => other === id || identity.follows.includes(other))) return identity;
-  }
-  return null;
-}
-
-function describeTarget(to: RestoreTarget): string {
+function describeRecoveryTarget(to: RestoreTarget): string {
   switch (to.kind) {
     case "latest":
       return "the latest state";
@@ -169,80 +132,96 @@ function describeTarget(to: RestoreTarget): string {
   }
 }
 
+/** Whether WAL was archived after a time. Only the last two folders are listed. */
+async function hasWalAfter(store: ObjectStore, timeMs: number): Promise<boolean> {
+  const folders = await listWalFolders(store);
+  const ranges = await listRanges(store, folders.slice(-2));
+  return ranges.some(({ atMs }) => atMs > timeMs);
+}
+
+/** Finds the one archive among `ids` that can reach the recovery target. Throws if there are none or several. */
+async function chooseArchive(
+  name: string,
+  repository: BackupRepository,
+  ids: readonly string[],
+  choice: RestoreChoice,
+): Promise<ChosenArchive> {
+  const { to, from } = choice;
+  const ambiguous = async (): Promise<Error> =>
+    new Error(`${name} has several archives. Choose one with --archive:${await describeArchives(repository, ids)}`);
+  const last = ids.length > 1 ? await findLastOfUpgrades(repository, ids) : null;
+  if (ids.length > 1 && last === null) throw await ambiguous();
+
+  let chosen: ChosenArchive | null = null;
+  for (const id of ids) {
+    const store = repository.archive(id);
+    const isFormer = last !== null && id !== last.id;
+    if (isFormer) {
+      // If it has grown since the upgrade, only a copy of its cluster was upgraded.
+      if (await hasWalAfter(store, last.beganAtMs)) throw await ambiguous();
+      if (to.kind === "latest" && from === null) continue;
+    }
+
+    // A former archive may have a retired key, which must not prevent restores from the current one.
+    const reading = readCandidate(store, choice);
+    const candidate = await (isFormer ? reading.catch(nullIfDamaged) : reading);
+    if (!candidate?.plan) continue;
+    if (chosen) throw await ambiguous();
+    chosen = { content: candidate.content, plan: candidate.plan };
+  }
+  if (chosen) return chosen;
+
+  const wanted = describeRecoveryTarget(to) + (from === null ? "" : ` after a backup ${from}`);
+  const hint = last ? "\nAn archive that a major upgrade or its rollback has left needs --archive" : "";
+  throw new Error(`${name} does not have ${wanted}. It has${await describeArchives(repository, ids)}${hint}`);
+}
+
 /**
- * Finds the way to a state in a target.
+ * Plans a restore from a repository.
  *
- * @param keys Those that prove its objects, oldest first.
- * @throws {Error} If no archive has that state, or the choice is ambiguous. It says what would work.
+ * @param keys The key ring that authenticates its objects, oldest first.
+ * @throws {Error} If no archive has that state, or the choice is ambiguous. The message says what can be restored.
  */
 export async function findRestorePlan(
   access: RepositoryAccess,
   keys: readonly BackupKey[],
   choice: RestoreChoice,
 ): Promise<FoundPlan> {
-  const { to, archive: only, from, unverified } = choice;
-  const target = openForRestore(access, keys, choice);
-  const ids = await requireArchives(access, target, only);
-  const searched = only === null ? ids : [only];
-  const ambiguous = async (): Promise<Error> =>
-    new Error(`${access.name} has several archives. Choose one with --archive:${await describeArchives(target, ids)}`);
-  const last = searched.length > 1 ? await findLastOfUpgrades(target, ids) : null;
-  if (searched.length > 1 && last === null) throw await ambiguous();
-  let chosen: Candidate | null = null;
-  for (const id of searched) {
-    const store = target.archive(id);
-    const isFormer = last !== null && id !== last.id;
-    if (isFormer) {
-      // If it has grown since the upgrade, only a copy of its cluster was upgraded.
-      const newest = await listRanges(store, (await listWalFolders(store)).slice(-2));
-      if (newest.some(({ atMs }) => atMs > last.beganAtMs)) throw await ambiguous();
-      if (to.kind === "latest" && from === null) continue;
-    }
-    // A former archive may have a replaced key, which must not prevent restores from the current one.
-    const reading = readCandidate(store, choice);
-    const candidate = await (isFormer ? reading.catch(nullIfDamaged) : reading);
-    if (candidate?.plan && chosen) throw await ambiguous();
-    if (candidate?.plan) chosen = candidate;
-  }
-  if (!chosen?.plan) {
-    const wanted = describeTarget(to) + (from === null ? "" : ` after a backup ${from}`);
-    const hint = last ? "\nAn archive that a major upgrade or its rollback has left needs --archive" : "";
-    throw new Error(`${access.name} does not have ${wanted}. It has${await describeArchives(target, searched)}${hint}`);
-  }
-  const { plan, content } = chosen;
-  const { id } = content.identity;
-  const unused = to.kind === "latest" && id !== ids.at(-1) ? [`The newer archive ${ids.at(-1)} is not used`] : [];
+  const repository = openForRestore(access, keys, choice);
+  const ids = await requireArchives(access, repository, choice.archive);
+  const searched = choice.archive === null ? ids : [choice.archive];
+  const { plan, content } = await chooseArchive(access.name, repository, searched, choice);
+  const { identity } = content;
+
   const end = await describeEnd(plan, choice);
-  const shortfall = to.kind === "latest"
-    ? findShortfall(content, plan, choice) ?? await readEndNotice(access, id)
-    : null;
-  if (shortfall !== null && !choice.allowShort) {
-    throw new ArchiveDamage(
-      `${shortfall}. Unless you can get what is missing, add --allow-short to restore only up to ${end}`,
-    );
+  const notes = [...notesOn(plan, content, end)];
+  if (choice.to.kind === "latest") {
+    const shortfall = findShortfall(content, plan, choice) ?? await readEndNotice(access, identity.id);
+    if (shortfall !== null && !choice.allowShort) {
+      throw new ArchiveDamage(
+        `${shortfall}. Unless you can get what is missing, add --allow-short to restore only up to ${end}`,
+      );
+    }
+    if (shortfall !== null) notes.push(shortfall);
+    if (identity.id !== ids.at(-1)) notes.push(`The newer archive ${ids.at(-1)} is not used`);
   }
-  return {
-    plan: { ...plan, mayEndEarly: choice.allowShort === true },
-    identity: content.identity,
-    notes: [
-      ...notesOn(plan, content, end),
-      ...shortfall === null ? [] : [shortfall],
-      ...unused,
-      ...unverified ? ["With --unverified, a forged object is not noticed"] : [],
-    ],
-  };
+  if (choice.unverified) notes.push("With --unverified, a forged object is not noticed");
+  return { plan: { ...plan, mayEndEarly: choice.allowShort === true }, identity, notes };
 }
 
-/** The latest state needs the last object, so a key that can't read it is refused here, and not hours later. */
-function describeEnd({ wal, stretch }: RestorePlan, { to, allowShort }: RestoreChoice): Promise<string> {
-  return wal.authenticateEndTime(stretch).then(
-    () => new Date(stretch.atMs).toISOString(),
-    (error) => {
-      if (to.kind !== "latest" || allowShort) return `an unknown time: ${messageOf(error)}`;
-      if (error instanceof ArchiveDamage) error.message += ". With --allow-short, the restore ends before that object";
-      throw error;
-    },
-  );
+/**
+ * Returns the time at which a plan's WAL ends, after authenticating the last object. A restore of the latest state
+ * needs that object, so it fails here rather than hours later. Other restores only report the error.
+ */
+async function describeEnd({ wal, stretch }: RestorePlan, { to, allowShort }: RestoreChoice): Promise<string> {
+  try {
+    await wal.authenticateEndTime(stretch);
+  } catch (error) {
+    if (to.kind !== "latest" || allowShort) return `an unknown time: ${messageOf(error)}`;
+    if (error instanceof ArchiveDamage) error.message += ". With --allow-short, the restore ends before that object";
+    throw error;
+  }
+  return new Date(stretch.atMs).toISOString();
 }
 
 function* notesOn(
@@ -252,8 +231,8 @@ function* notesOn(
 ): Generator<string> {
   yield `Backup ${backup.id} of the cluster ${identity.cluster}, with WAL up to ${end}`;
   yield* refused.filter(({ id }) => id > backup.id).map(({ why }) => why);
-  const left = abandoned.find(({ timeline }) => timeline === headOfHistory(wal.history).timeline);
-  if (left) yield `This follows ${describeAbandoned(left)}, which a failover has left behind`;
+  const followed = abandoned.find(({ timeline }) => timeline === headOfHistory(wal.history).timeline);
+  if (followed) yield `This follows ${describeAbandoned(followed)}, which a failover has left behind`;
   const older = backups.findLast(({ endLsn, timeline }) =>
     endLsn < (chain[0]?.endLsn ?? 0) && endLsn <= timelineEndLsn(wal.history, timeline)
   );

@@ -1,7 +1,12 @@
 /**
- * Access to backup repositories.
+ * Access to backup repositories. An object passes through these layers on its way to storage: the worker pool, the
+ * archive's folder, compression (`encoding.ts`), authentication and encryption (`envelope.ts`), retries, and a driver
+ * from `../storage`.
  *
- * May import: base, pg, raft, server/backup, server/members, server/platform.
+ * Start with `repository.ts`, which assembles the layers. `monitor.ts` is how a running node obtains its repository,
+ * and `find_plan.ts` is how a restore searches one.
+ *
+ * May import: base.
  *
  * @module
  */

@@ -1,6 +1,7 @@
 /**
- * The names and sizes of pgraft's objects. Others may write to a target too, so every target is used through
- * {@linkcode withOwnObjects}: a foreign name gets no further, and no object is read beyond its size.
+ * Limits on the names and sizes of objects. Others may write to a repository too, so its contents are untrusted input.
+ * Every store is wrapped in {@linkcode withOwnObjects}, which filters out foreign names, and the drivers read no more
+ * of an object than {@linkcode maxBytesOf} allows.
  *
  * @module
  */
@@ -8,12 +9,15 @@ import { ArchiveDamage, type ObjectStore } from "../../../pg/backup/archive/mod.
 import { logger } from "../../platform/observe/logger.ts";
 
 const MB = 1024 ** 2;
-/** The most that a target may send for one object or listing. */
+/** The most that a repository may send for one object or listing. */
 export const MAX_TRANSFER_BYTES = 80 * MB;
-/** With more, a listing fails. */
+/** A listing with more names fails. */
 export const MAX_NAMES = 2_000_000;
 /** What the envelope and a compression that gains nothing may add to an object. */
 const OVERHEAD_BYTES = MB;
+const SLOWEST_BYTES_PER_MS = 64;
+/** The size limits of objects other than WAL, manifests and the key-value store. */
+const MAX_BYTES = { partOrRecord: 16 * MB + OVERHEAD_BYTES, markerOrNotice: MB / 16, metadata: 4 * MB };
 const MAX_SHOWN_CHARS = 80;
 const REPORT_INTERVAL_MS = 3_600_000;
 
@@ -27,13 +31,18 @@ const DRAFT_LIFETIME_MS = 3_600_000;
 
 const LOG = logger("backup");
 
-/** How large an object can be, by its key. */
+/** Returns how long a transfer takes on the slowest supported link. Drivers add this to their timeouts. */
+export function slowestTransferMs(sizeBytes: number): number {
+  return Math.ceil(sizeBytes / SLOWEST_BYTES_PER_MS);
+}
+
+/** Returns the size limit of an object. That of a WAL object follows from the LSN range in its key. */
 export function maxBytesOf(key: string): number {
   const [, start, end] = /(?:^|\/)wal\/[^/]+\/([\dA-F]{16})-([\dA-F]{16})-/.exec(key) ?? [];
   if (start && end) return Math.min(MAX_TRANSFER_BYTES, parseInt(end, 16) - parseInt(start, 16) + OVERHEAD_BYTES);
   if (/\/base\/[^/]+\/(?:manifest|kv)/.test(key)) return MAX_TRANSFER_BYTES;
-  if (/\/(?:base|cluster)\//.test(key)) return 16 * MB + OVERHEAD_BYTES;
-  return /^(?:pgraft-target|ended)\b/.test(key) ? MB / 16 : 4 * MB;
+  if (/\/(?:base|cluster)\//.test(key)) return MAX_BYTES.partOrRecord;
+  return /^(?:pgraft-target|ended)\b/.test(key) ? MAX_BYTES.markerOrNotice : MAX_BYTES.metadata;
 }
 
 /** The error for an object that is larger than {@linkcode maxBytesOf} allows. */
@@ -43,35 +52,40 @@ export function oversizedObject(key: string): ArchiveDamage {
   );
 }
 
-/** Whether a name in the folder of drafts is that of one which a node was writing when it died. */
+/** Returns a unique name for a draft, which is the temporary file of an upload. */
+export function newDraftName(): string {
+  return `${Date.now()}-${crypto.randomUUID()}`;
+}
+
+/** Whether a draft is so old that its writer must have crashed. */
 export function isOldDraft(name: string): boolean {
   return DRAFT_NAME.test(name) && Date.now() - parseInt(name, 10) > DRAFT_LIFETIME_MS;
 }
 
-/** Lets only pgraft's own names into a store, and out of its listings. Foreign objects are reported, and stay. */
-export function withOwnObjects(store: ObjectStore, target: string): ObjectStore {
+/** Wraps a store so that it rejects invalid keys and hides foreign objects. Those are logged, and never deleted. */
+export function withOwnObjects(store: ObjectStore, repository: string): ObjectStore {
   let reportedMs = -Infinity;
-  const own = (key: string): string => {
+  const validated = (key: string): string => {
     if (KEY.test(key)) return key;
-    throw new ArchiveDamage(`${shown(key)} is no name of an object; find out who else writes to ${target}`);
+    throw new ArchiveDamage(`${printable(key)} is no name of an object; find out who else writes to ${repository}`);
   };
   return {
     async create(key, bytes): Promise<"created" | "exists"> {
-      if (bytes.length > maxBytesOf(own(key))) throw new Error(`${key} would be too large to be read again`);
+      if (bytes.length > maxBytesOf(validated(key))) throw new Error(`${key} would be too large to be read again`);
       return await store.create(key, bytes);
     },
-    read: async (key) => await store.read(own(key)),
-    remove: async (key) => await store.remove(own(key)),
+    read: async (key) => await store.read(validated(key)),
+    remove: async (key) => await store.remove(validated(key)),
     async list(folder): Promise<string[]> {
-      const names = await store.list(own(folder));
+      const names = await store.list(validated(folder));
       const foreign = names.find((name) => !OWN_NAME.test(name));
       if (foreign === undefined) return names;
       if (performance.now() - reportedMs > REPORT_INTERVAL_MS) {
         reportedMs = performance.now();
         LOG.warning("The backup target has an object that is not pgraft's; it is ignored. Find out who put it there", {
-          target,
+          target: repository,
           folder,
-          name: shown(foreign),
+          name: printable(foreign),
         });
       }
       return names.filter((name) => OWN_NAME.test(name));
@@ -79,6 +93,6 @@ export function withOwnObjects(store: ObjectStore, target: string): ObjectStore 
   };
 }
 
-function shown(name: string): string {
+function printable(name: string): string {
   return name.slice(0, MAX_SHOWN_CHARS).replaceAll(/[^ -~]/g, "?");
 }

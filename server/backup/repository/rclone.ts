@@ -1,176 +1,47 @@
 /**
- * Targets that rclone reaches. One `rclone rcd` serves all calls: a process for each would cost a login and a tenth of
- * a second of CPU, several times a second.
+ * A repository in any storage that rclone supports. The store's operations are mapped to rclone's remote control API,
+ * which `rclone_daemon.ts` provides.
  *
  * @module
  */
-import { basename, join } from "node:path";
 import * as v from "valibot";
-import {
-  type Clock,
-  endOf,
-  followText,
-  inOwnSession,
-  messageOf,
-  readBounded,
-  removeIfThere,
-  systemClock,
-  withDeadline,
-  withTimeout,
-} from "../../../base/mod.ts";
+import { basename, join } from "node:path";
+import { type Clock, endOf, messageOf, removeIfThere, systemClock, withDeadline } from "../../../base/mod.ts";
 import { ArchiveDamage, type Bytes, type ObjectStore, RepositoryUnavailable } from "../../../pg/backup/archive/mod.ts";
-import { createDirectClient } from "../../../raft/transport/mod.ts";
-import { slowestTransferMs } from "./directory.ts";
-import { isOldDraft, MAX_TRANSFER_BYTES, maxBytesOf, oversizedObject } from "./object_names.ts";
+import { isOldDraft, MAX_TRANSFER_BYTES, newDraftName, slowestTransferMs } from "./object_names.ts";
+import { parseResponse, RcloneDaemon } from "./rclone_daemon.ts";
 
-/** The time for the transfer is added to this. */
+/** The timeout of a call, excluding the time for the transfer. */
 const TIMEOUT_MS = 60_000;
-const EXIT_TIMEOUT_MS = 5000;
-const MAX_LOG_CHARACTERS = 2000;
 const MAX_REASON_CHARACTERS = 300;
 const DRAFTS = ".drafts";
 
-/** When standard input closes, also because pgraft was killed, the uploads' folder and the process group go. */
-const SUPERVISOR = `exec 3<&0
-(read -r _ <&3; rm -rf -- "$1"; kill -9 0) >/dev/null 2>&1 &
-shift && exec "$@" </dev/null 3<&-`;
-const COMMAND = [
-  "rclone",
-  "rcd",
-  "--rc-addr=127.0.0.1:0",
-  "--rc-serve",
-  "--ignore-existing",
-  "--ask-password=false",
-  // The port is read from the log, which a variable might send elsewhere.
-  "--log-level=NOTICE",
-  "--log-file=",
-  "--low-level-retries=3",
-  "--contimeout=15s",
-  "--timeout=30s",
-];
-
-const FAILURE = v.object({ error: v.string() });
 const INFO = v.object({ Features: v.object({ BucketBased: v.boolean() }) });
 const STAT = v.object({ item: v.nullable(v.object({})) });
 const LIST = v.object({ list: v.array(v.object({ Name: v.string() })) });
 
-/** Drops what may be a secret, such as a signed URL's query, and what would make each failure look new. */
+/** Sanitises an rclone error. Removes possible secrets, and the parts that differ between repeats of one failure. */
 export function rcloneReason(text: string): string {
   const [line = ""] = text.split("\n");
   return line.replace(/^[\d/]+ [\d:]+ |\?[^\s"]*|(?<=:\/\/)[^\s/]*@|\S+->|\d{13}-[\da-f-]{36}|\p{Cc}/gu, "")
     .slice(0, MAX_REASON_CHARACTERS);
 }
 
-function createUploadFolder(): string {
-  try {
-    return Deno.makeTempDirSync({ prefix: "pgraft-rclone-" });
-  } catch (error) {
-    throw new Error(`rclone has no folder for uploads (${messageOf(error)}): set TMPDIR to a writable directory`);
-  }
-}
-
-/** A running rclone. It listens on loopback, for whoever has the password from its environment. */
-class Daemon {
-  /** Holds each upload while rclone copies it. */
-  readonly folder = createUploadFolder();
-  /** Resolves when the process has ended. */
-  readonly ended: Promise<void>;
-  /** The calls under way. */
-  calls = 0;
-  readonly #password = crypto.randomUUID();
-  readonly #client = createDirectClient({});
-  readonly #origin = Promise.withResolvers<string | null>();
-  readonly #stop = Promise.withResolvers<void>();
-  #exitReason: string | null = null;
-
-  constructor(clock: Clock) {
-    this.ended = this.#run(clock).catch(messageOf).then((words) => {
-      this.#exitReason = words;
-      this.#origin.resolve(null);
-      this.#client.close();
-    });
-  }
-
-  get hasEnded(): boolean {
-    return this.#exitReason !== null;
-  }
-
-  stop(): void {
-    this.#stop.resolve();
-  }
-
-  /** Returns the answer, or null if rclone says that the object or folder is missing. */
-  async request(path: string, input: object | null, signal: AbortSignal, key?: string): Promise<Bytes | null> {
-    const origin = await abortable(this.#origin.promise, signal);
-    if (origin === null || this.hasEnded) throw new Error(this.#exitReason ?? "");
-    const { status, body } = await fetch(`${origin}/${path}`, {
-      headers: {
-        authorization: `Basic ${btoa(`pgraft:${this.#password}`)}`,
-        "content-type": "application/json",
-        "accept-encoding": "identity",
-      },
-      ...(input && { method: "POST", body: JSON.stringify(input) }),
-      client: this.#client,
-      signal,
-    }).catch(() => Promise.reject(new Error("it has ended")));
-    const bytes = body ? await readBounded(body, key ? maxBytesOf(key) : MAX_TRANSFER_BYTES, signal) : new Uint8Array();
-    if (bytes === null) throw key ? oversizedObject(key) : new Error("an answer is too large");
-    if (status === 200) return bytes;
-    const { error } = parseResponse(FAILURE, bytes);
-    if (status === 404 && /(object|directory) not found$/.test(error)) return null;
-    throw new Error(error);
-  }
-
-  async #run(clock: Clock): Promise<string> {
-    const { program, args } = inOwnSession("/bin/sh", ["-c", SUPERVISOR, "sh", this.folder, ...COMMAND]);
-    const child = new Deno.Command(program, {
-      args: [...args],
-      cwd: "/",
-      env: { RCLONE_RC_USER: "pgraft", RCLONE_RC_PASS: this.#password },
-      stdin: "piped",
-      stdout: "null",
-      stderr: "piped",
-    }).spawn();
-    await using log = followText(child.stderr, (text) => {
-      const [, origin] = /Serving remote control on \W?(http:\/\/127\.0\.0\.1:\d+)\//.exec(text) ?? [];
-      if (origin) this.#origin.resolve(origin);
-      return text.slice(-MAX_LOG_CHARACTERS);
-    });
-    await Promise.race([child.status, this.#stop.promise]);
-    await child.stdin.close();
-    const limits = { clock, timeoutMs: EXIT_TIMEOUT_MS };
-    const status = await withTimeout(child.status, limits);
-    if (status?.value.code === 127) return "it is not installed";
-    return (await log.text(limits)).split("\n").at(-1) || "it has ended";
-  }
-}
-
-function abortable<T>(promise: Promise<T>, signal: AbortSignal): Promise<T> {
-  signal.throwIfAborted();
-  return Promise.race([promise, new Promise<never>((_, reject) => signal.addEventListener("abort", reject))]);
-}
-
-function parseResponse<T>(schema: v.GenericSchema<unknown, T>, bytes: Bytes | null): T {
-  const result = v.safeParse(v.pipe(v.string(), v.parseJson(), schema), new TextDecoder().decode(bytes ?? undefined));
-  if (result.success) return result.output;
-  throw new Error("its answer is not that of rclone 1.60 or newer");
-}
-
-/** What one call of the store works with. */
+/** The context of one store operation. */
 interface Call {
-  readonly daemon: Daemon;
+  readonly daemon: RcloneDaemon;
   readonly signal: AbortSignal;
   /** Such as `azure:backups/shop`. */
   readonly fs: string;
 }
 
 function operate({ daemon, signal, fs }: Call, operation: string, input: object): Promise<Bytes | null> {
-  return daemon.request(`operations/${operation}`, { fs, ...input }, signal);
+  return daemon.request({ kind: "operation", name: operation, input: { fs, ...input } }, signal);
 }
 
 async function listFolder(call: Call, remote: string): Promise<string[]> {
-  const answer = await operate(call, "list", { remote, opt: { filesOnly: true, noModTime: true, noMimeType: true } });
-  return answer === null ? [] : parseResponse(LIST, answer).list.map(({ Name }) => Name).sort();
+  const response = await operate(call, "list", { remote, opt: { filesOnly: true, noModTime: true, noMimeType: true } });
+  return response === null ? [] : parseResponse(LIST, response).list.map(({ Name }) => Name).sort();
 }
 
 /** Returns whether the object was there. */
@@ -180,18 +51,18 @@ async function removeObject(call: Call, remote: string): Promise<boolean> {
 
 async function transfer(
   call: Call,
-  operation: string,
+  operation: "copyfile" | "movefile",
   srcFs: string,
   srcRemote: string,
   dstRemote: string,
 ): Promise<void> {
-  const answer = await operate(call, operation, { srcFs, srcRemote, dstFs: call.fs, dstRemote });
-  if (answer === null) throw new Error("the bucket, the folder or the upload is missing");
+  const response = await operate(call, operation, { srcFs, srcRemote, dstFs: call.fs, dstRemote });
+  if (response === null) throw new Error("the bucket, the folder or the upload is missing");
 }
 
-/** Removes what nodes were uploading when they died, and returns whether uploads need drafts. */
+/** Returns whether uploads need a draft, and if so removes the drafts that crashed nodes have left behind. */
 async function prepareUploads(call: Call): Promise<boolean> {
-  // In a bucket an object appears whole. Elsewhere a file grows under its name.
+  // In a bucket, an object appears atomically. Elsewhere a partly written file would be visible under its key.
   if (parseResponse(INFO, await operate(call, "fsinfo", {})).Features.BucketBased) return false;
   for (const name of await listFolder(call, DRAFTS)) {
     if (isOldDraft(name)) await removeObject(call, `${DRAFTS}/${name}`);
@@ -201,9 +72,10 @@ async function prepareUploads(call: Call): Promise<boolean> {
 
 async function upload(call: Call, key: string, bytes: Bytes, needsDraft: boolean): Promise<"created" | "exists"> {
   if (parseResponse(STAT, await operate(call, "stat", { remote: key, opt: { filesOnly: true } })).item) return "exists";
-  // From a file, because rclone can take a stream that breaks off for a short object.
+
+  // Upload from a file, because rclone can mistake an interrupted stream for a short object.
   const { folder } = call.daemon;
-  const name = `${Date.now()}-${crypto.randomUUID()}`;
+  const name = newDraftName();
   const draft = `${DRAFTS}/${name}`;
   try {
     await Deno.writeFile(join(folder, name), bytes, { createNew: true, mode: 0o600 });
@@ -211,6 +83,7 @@ async function upload(call: Call, key: string, bytes: Bytes, needsDraft: boolean
   } finally {
     await removeIfThere(join(folder, name));
   }
+
   if (!needsDraft) return "created";
   await transfer(call, "movefile", call.fs, draft, key);
   // If the key was taken meanwhile, rclone has left the draft where it was.
@@ -218,16 +91,17 @@ async function upload(call: Call, key: string, bytes: Bytes, needsDraft: boolean
 }
 
 /**
- * Keeps objects in a remote of rclone. rclone has no conditional put: it looks, and then writes. So of two processes
- * that create one key at the same moment both may succeed, and the later object stays.
+ * Stores objects in an rclone remote. rclone has no conditional put, and checks before it writes. So if two processes
+ * create one key at the same moment, both may succeed, and the later object wins.
  */
 export class RcloneStore implements ObjectStore, AsyncDisposable {
   readonly #closing = new AbortController();
   readonly #signal: AbortSignal;
-  /** The one for new calls, and those that finish old ones. */
-  readonly #daemons = new Set<Daemon>();
+  /** The number of active calls of each daemon: the current one, and retired ones that are finishing theirs. */
+  readonly #activeCalls = new Map<RcloneDaemon, number>();
+  /** The uploads in progress. Those of one key are serialised, which makes `create` atomic within this process. */
   readonly #creating = new Map<string, Promise<unknown>>();
-  #current: Daemon | null = null;
+  #current: RcloneDaemon | null = null;
   #needsDrafts: boolean | null = null;
 
   /** @param remote Such as `azure:backups/shop`. */
@@ -235,14 +109,13 @@ export class RcloneStore implements ObjectStore, AsyncDisposable {
     this.#signal = AbortSignal.any([signal, this.#closing.signal]);
   }
 
-  // Fields, because the layers above a store take its functions without the object.
+  // These are arrow functions because the layers above a store copy its methods without binding them.
   readonly create = async (key: string, bytes: Bytes): Promise<"created" | "exists"> => {
     while (this.#creating.has(key)) await endOf(this.#creating.get(key));
-    const creating = this.#call(
-      "store",
-      bytes.length,
-      async (call) => upload(call, key, bytes, this.#needsDrafts ??= await prepareUploads(call)),
-    ).finally(() => this.#creating.delete(key));
+    const creating = this.#call("store", bytes.length, async (call) => {
+      this.#needsDrafts ??= await prepareUploads(call);
+      return await upload(call, key, bytes, this.#needsDrafts);
+    }).finally(() => this.#creating.delete(key));
     this.#creating.set(key, creating);
     return await creating;
   };
@@ -251,7 +124,7 @@ export class RcloneStore implements ObjectStore, AsyncDisposable {
     return this.#call(
       "read",
       MAX_TRANSFER_BYTES,
-      ({ daemon, fs, signal }) => daemon.request(`[${fs}]/${key}`, null, signal, key),
+      ({ daemon, fs, signal }) => daemon.request({ kind: "download", fs, key }, signal),
     );
   };
 
@@ -266,21 +139,35 @@ export class RcloneStore implements ObjectStore, AsyncDisposable {
   /** Ends all calls and processes. Never rejects. */
   async [Symbol.asyncDispose](): Promise<void> {
     this.#closing.abort();
-    for (const daemon of this.#daemons) daemon.stop();
-    await Promise.all([...this.#daemons].map(({ ended }) => ended));
+    const daemons = [...this.#activeCalls.keys()];
+    for (const daemon of daemons) daemon.stop();
+    await Promise.all(daemons.map(({ ended }) => ended));
   }
 
-  #daemon(): Daemon {
-    if (this.#current?.hasEnded === false) return this.#current;
-    for (const old of this.#daemons) if (old.hasEnded) this.#daemons.delete(old);
-    this.#daemons.add(this.#current = new Daemon(this.clock));
+  /** Registers a call with the current daemon, which is started if necessary. */
+  #acquire(): RcloneDaemon {
+    if (this.#current === null || this.#current.hasEnded) {
+      for (const daemon of this.#activeCalls.keys()) {
+        if (daemon.hasEnded) this.#activeCalls.delete(daemon);
+      }
+      this.#current = new RcloneDaemon(this.clock);
+    }
+    this.#activeCalls.set(this.#current, (this.#activeCalls.get(this.#current) ?? 0) + 1);
     return this.#current;
   }
 
+  /** Ends a call, and stops a retired daemon after its last one. */
+  #release(daemon: RcloneDaemon): void {
+    const calls = (this.#activeCalls.get(daemon) ?? 1) - 1;
+    this.#activeCalls.set(daemon, calls);
+    if (calls === 0 && daemon !== this.#current) daemon.stop();
+  }
+
+  /** Runs an operation with a timeout. rclone's errors carry no codes, so all of them count as transient. */
   async #call<T>(verb: string, sizeBytes: number, run: (call: Call) => Promise<T>): Promise<T> {
     this.#signal.throwIfAborted();
-    const [daemon, fs] = [this.#daemon(), this.remote];
-    daemon.calls += 1;
+    const fs = this.remote;
+    const daemon = this.#acquire();
     try {
       return await withDeadline(
         this.clock,
@@ -293,7 +180,7 @@ export class RcloneStore implements ObjectStore, AsyncDisposable {
       );
     } catch (error) {
       if (error instanceof ArchiveDamage) throw error;
-      // The next call gets new connections, and a configuration that may have been corrected.
+      // Retire the daemon, so that the next call gets new connections and rereads a possibly corrected configuration.
       if (this.#current === daemon) this.#current = null;
       this.#signal.throwIfAborted();
       const why = rcloneReason(messageOf(error).replaceAll(basename(daemon.folder), ""));
@@ -301,8 +188,7 @@ export class RcloneStore implements ObjectStore, AsyncDisposable {
         `rclone failed to ${verb} in ${fs} (${why}): make "rclone lsf ${fs}" work for pgraft's user`,
       );
     } finally {
-      daemon.calls -= 1;
-      if (daemon.calls === 0 && daemon !== this.#current) daemon.stop();
+      this.#release(daemon);
     }
   }
 }

@@ -1,4 +1,10 @@
-import * as v from "valibot";
+/**
+ * Opens a backup repository, in two steps. {@linkcode accessRepository} selects the storage driver, and gives access to
+ * the raw objects. {@linkcode openRepository} or {@linkcode openForRestore} then adds compression, authentication and
+ * the workers.
+ *
+ * @module
+ */
 import { forEachInParallel } from "../../../base/mod.ts";
 import {
   type ArchiveDamage,
@@ -8,7 +14,6 @@ import {
   createJsonObject,
   damageOf,
   type ObjectStore,
-  oldFormatError,
   storeOfArchive,
 } from "../../../pg/backup/archive/mod.ts";
 import {
@@ -20,60 +25,42 @@ import {
 } from "../../../pg/backup/postgres/mod.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { createDirectoryStore } from "./directory.ts";
+import { withEncoding } from "./encoding.ts";
+import { Envelopes, type Protection, type Waivers } from "./envelope.ts";
+import { MARKER_KEY, missingMarkerError, readMarker, REPOSITORY_FORMAT } from "./marker.ts";
 import { withOwnObjects } from "./object_names.ts";
-import { Envelopes, type Protection, type Waivers, withEncoding } from "./envelope.ts";
 import { WorkerPool } from "./worker_pool.ts";
 
-const FORMAT = 2;
-const MARKER_KEY = "pgraft-target.json";
-const END_NOTICES_FOLDER = "ended";
-const MAX_END_NOTICE_BYTES = 500;
-const MARKER = v.pipe(
-  v.string(),
-  v.parseJson(),
-  v.object({ format: v.picklist([1, FORMAT]), id: v.string(), cluster: v.string() }),
-);
-
-/** What every later format keeps in its marker, so that this build can say which version it needs. */
-const NEWER_MARKER = v.pipe(
-  v.string(),
-  v.parseJson(),
-  v.object({
-    format: v.pipe(v.number(), v.minValue(FORMAT + 1)),
-    since: v.pipe(v.string(), v.regex(/^[\w.-]{1,40}$/)),
-  }),
-);
-
-/** The way to a target, which has not been looked at yet. */
+/** A connection to a repository's storage, whose contents have not been checked yet. */
 export interface RepositoryAccess extends Disposable {
   readonly name: string;
   readonly settings: NodeConfig["backup"];
   /** The objects as they are stored. */
   readonly raw: ObjectStore;
-  /** Unless null, calls wait for a target that has gone away. */
+  /** If set, calls are retried while the repository is unavailable. */
   readonly retry: RetryOptions | null;
   readonly workers: WorkerPool;
 }
 
-/** A target whose marker has been read. */
+/** An open repository, whose objects are encoded on writing and authenticated on reading. */
 export interface BackupRepository {
-  /** Members that read the same ID see the same target. */
+  /** Members that read the same ID see the same repository. */
   readonly marker: string;
   readonly cluster: string;
   readonly store: ObjectStore;
   /** The objects of one archive. `onStored` gets the size of each new one. */
   archive(id: string, onStored?: (bytes: number) => void): ObjectStore;
-  /** Reads and checks objects of an archive. Returns why each damaged or missing one is, by its key. */
+  /** Reads and authenticates objects of an archive. Returns the errors of the damaged or missing ones, by key. */
   verify(archive: string, keys: readonly string[], signal: AbortSignal): Promise<Map<string, ArchiveDamage>>;
   /** Throws unless the marker is still there. An unmounted directory looks empty. */
   confirm(): Promise<void>;
-  /** The same target for long work, whose calls wait while it is away. */
+  /** Returns a view for long operations, whose calls are retried while the repository is unavailable. */
   retrying(retry: RetryOptions): BackupRepository;
 }
 
 /**
- * Prepares the way to a target, and loads the code for its kind. The signal ends all its calls. With `onProgress` it is
- * for long work, which waits while the target is away.
+ * Connects to a repository, loading its driver on demand. The signal aborts all calls. Long operations pass
+ * `onProgress`, which enables retries and receives reports of the waiting.
  */
 export async function accessRepository(
   name: string,
@@ -85,7 +72,7 @@ export async function accessRepository(
   const raw = withOwnObjects(await openStore(name, settings, signal, stack), name);
   const workers = new WorkerPool(name, settings, signal);
   stack.defer(workers.close);
-  // A wrong address is said at once, and not waited for.
+  // The first read is not retried, so that a wrong address fails immediately.
   if (onProgress) await raw.read(MARKER_KEY);
   const owned = stack.move();
   const retry = onProgress ? { signal, onProgress } : null;
@@ -99,63 +86,23 @@ async function openStore(
   stack: DisposableStack,
 ): Promise<ObjectStore> {
   if (name.startsWith("/")) {
-    // An object in a directory that is not mounted would be lost, and would pass for the archive.
+    // Objects written to an empty mount point would be lost, so all but the marker and probes require the marker.
     return createDirectoryStore(name, signal, (top) => [MARKER_KEY, "probes"].includes(top) ? [] : [MARKER_KEY]);
   }
   if (name.startsWith("s3:")) {
-    return stack.use(await (await import("./s3.ts")).openS3Repository(name, settings, signal));
+    const { openS3Repository } = await import("./s3.ts");
+    return stack.use(await openS3Repository(name, settings, signal));
   }
   const { RcloneStore } = await import("./rclone.ts");
-  return stack.adopt(
-    new RcloneStore(name.slice("rclone:".length), signal),
-    (store) => void store[Symbol.asyncDispose](),
-  );
+  const store = new RcloneStore(name.slice("rclone:".length), signal);
+  // Disposal never rejects, and the caller need not wait for rclone to exit.
+  stack.defer(() => {
+    store[Symbol.asyncDispose]();
+  });
+  return store;
 }
 
-/** Reads the marker's text, if there is one. Throws if the target has a format that this build does not know. */
-export async function requireKnownFormat({ raw, name }: RepositoryAccess): Promise<string | null> {
-  const bytes = await raw.read(MARKER_KEY);
-  const text = bytes && new TextDecoder().decode(bytes);
-  const marker = v.safeParse(MARKER, text);
-  if (marker.success && marker.output.format < FORMAT) throw oldFormatError(name);
-  const { success, output } = v.safeParse(NEWER_MARKER, text);
-  if (!success) return text;
-  throw new Error(
-    `${name} has backups of format ${output.format}, which need pgraft ${output.since} or later: install that`,
-  );
-}
-
-export async function readMarker(access: RepositoryAccess): Promise<v.InferOutput<typeof MARKER> | null> {
-  const text = await requireKnownFormat(access);
-  if (text === null) return null;
-  const { success, output } = v.safeParse(MARKER, text);
-  if (success) return output;
-  throw new Error(`${MARKER_KEY} in ${access.name} is damaged: put a copy of it back`);
-}
-
-/** Leaves word in a target that the cluster goes on without one of its archives. */
-export async function writeEndNotice({ raw }: RepositoryAccess, archive: string, next: string): Promise<void> {
-  const where = next === "" ? "without backups" : `in ${next}`;
-  const text = `The cluster left this archive at ${new Date().toISOString()}, and went on ${where}`;
-  await raw.create(`${END_NOTICES_FOLDER}/${archive}`, new TextEncoder().encode(text));
-}
-
-/** That word has no proof, since it can only make a restore ask for a flag. */
-export async function readEndNotice({ raw }: RepositoryAccess, archive: string): Promise<string | null> {
-  const bytes = await raw.read(`${END_NOTICES_FOLDER}/${archive}`);
-  return bytes && new TextDecoder().decode(bytes.subarray(0, MAX_END_NOTICE_BYTES)).replace(/[^ -~]/g, "?");
-}
-
-/** The error for a target that had a marker. */
-export function missingMarkerError(name: string): Error {
-  return new Error(
-    `${name} no longer holds this cluster's archive. Mount it. If it is mounted, somebody has removed or forged ${MARKER_KEY}: put that back, or begin anew with pgraft ctl backup off and pgraft ctl backup setup`,
-  );
-}
-
-/**
- * Opens a target; null if it has no marker. It changes nothing.
- */
+/** Opens a repository without changing it. Returns null if it has no marker. */
 export async function openRepository(
   access: RepositoryAccess,
   protection: () => Protection,
@@ -164,7 +111,7 @@ export async function openRepository(
   return marker && repositoryWith(marker, access, protection);
 }
 
-/** Opens a target to read from it, which needs no marker. */
+/** Opens a repository to read from it, which needs no marker. */
 export function openForRestore(
   access: RepositoryAccess,
   keys: readonly BackupKey[],
@@ -186,13 +133,10 @@ function repositoryWith(
     marker: id,
     cluster,
     store: withEncoding(raw, { compress, envelopes }),
-    archive: (archive, onStored) =>
-      access.workers.storeFor(storeOfArchive(withEncoding(raw, { compress, envelopes }, onStored), archive), {
-        archive,
-        protection,
-        retry,
-        onStored,
-      }),
+    archive(archive, onStored): ObjectStore {
+      const inProcess = storeOfArchive(withEncoding(raw, { compress, envelopes }, onStored), archive);
+      return access.workers.storeFor(inProcess, { archive, protection, retry, onStored });
+    },
     async verify(archive, keys, signal): Promise<Map<string, ArchiveDamage>> {
       const damaged = new Map<string, ArchiveDamage>();
       const onProgress = retry?.onProgress ?? (() => {});
@@ -205,35 +149,41 @@ function repositoryWith(
       return damaged;
     },
     async confirm(): Promise<void> {
-      if ((await readMarker({ ...access, raw }))?.id !== marker.id) throw missingMarkerError(name);
+      if ((await readMarker({ name, raw }))?.id !== marker.id) throw missingMarkerError(name);
     },
     retrying: (retry) => repositoryWith(marker, { ...access, retry }, protection),
   };
 }
 
-/** The target breaks what pgraft relies on, so nothing may be stored there. */
+/** The storage lacks read-after-write consistency, so it must not be used at all. */
 export class UnsuitableRepository extends Error {
   override readonly name = "UnsuitableRepository";
 }
 
-/** Throws unless this node may write to a repository. Returns whether it has an atomic create-if-absent. */
+/**
+ * Tests that this node can write, read, list and delete. Returns whether the storage has an atomic create-if-absent.
+ */
 export async function probeRepository({ raw, name }: RepositoryAccess): Promise<boolean> {
   const key = `probes/${crypto.randomUUID()}`;
   await raw.create(key, Uint8Array.of(1));
   await raw.create(key, Uint8Array.of(2));
-  const kept = await raw.read(key);
-  const isListed = (await raw.list("probes")).some((one) => key === `probes/${one}`);
+  const stored = await raw.read(key);
+  const isListed = (await raw.list("probes")).some((probe) => key === `probes/${probe}`);
   await raw.remove(key);
-  if (kept?.length !== 1 || !isListed) {
+  if (stored?.length !== 1 || !isListed) {
     throw new UnsuitableRepository(
       `${name} does not return and list what was just stored there: correct it, or use another target`,
     );
   }
-  // rclone checks, and then writes.
-  return kept[0] === 1 && !name.startsWith("rclone:");
+  // rclone passes this test, but only because it checks before it writes.
+  return stored[0] === 1 && !name.startsWith("rclone:");
 }
 
-/** Gives a target to a cluster, unless it has a marker by now. A lost marker goes only where its archive is. */
+/**
+ * Writes the marker that assigns a repository to a cluster, unless one exists.
+ *
+ * @param lost The archive whose lost marker is to be restored. A directory must still contain that archive.
+ */
 export async function createRepositoryMarker(
   { name, raw }: RepositoryAccess,
   cluster: string,
@@ -242,5 +192,9 @@ export async function createRepositoryMarker(
   const store = lost && name.startsWith("/")
     ? createDirectoryStore(name, new AbortController().signal, () => [lost.id, ARCHIVES_FOLDER])
     : raw;
-  await createJsonObject(store, MARKER_KEY, { format: FORMAT, id: lost?.marker ?? crypto.randomUUID(), cluster });
+  await createJsonObject(store, MARKER_KEY, {
+    format: REPOSITORY_FORMAT,
+    id: lost?.marker ?? crypto.randomUUID(),
+    cluster,
+  });
 }

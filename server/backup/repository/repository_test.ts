@@ -29,7 +29,8 @@ import type { LocalPostgres } from "../../ha/postgres/local_postgres.ts";
 import { CLUSTER } from "../../ha/state.ts";
 import type { NodeMachine, StatePart } from "../../platform/state/machine.ts";
 import { findRestorePlan } from "./find_plan.ts";
-import { ARCHIVE, BackupMember, generateBackupKey } from "../member.ts";
+import { generateBackupKey } from "../key_files.ts";
+import { ARCHIVE, BackupMember } from "../member.ts";
 import { readArchiveReach } from "../restore/reach.ts";
 import {
   accessRepository,

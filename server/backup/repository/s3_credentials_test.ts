@@ -1,5 +1,5 @@
 import { assert, assertEquals, assertThrows } from "@std/assert";
-import { parseS3Credentials } from "./s3.ts";
+import { parseS3Credentials } from "./s3_credentials.ts";
 
 const KEYS = "aws_access_key_id = id\naws_secret_access_key = s/+=\n";
 

@@ -1,5 +1,6 @@
 /**
- * The key-value store in a backup's folder, with which it expires.
+ * Saves the cluster's key-value store with each base backup, and reads it back for a restore. The snapshot consists of
+ * numbered parts and an index in the backup's folder, so it expires with the backup.
  *
  * @module
  */
@@ -21,11 +22,11 @@ const PART_BYTES = 8 * 1024 ** 2;
 /** Changes with the encoding of the store's commands. */
 const FORMAT = 2;
 
-/** The key-value store at one revision. That feature is above this one, so the wiring passes it in. */
+/** The key-value store at one revision. Backups may not import that feature, so the node passes snapshots in. */
 export interface KeySnapshot {
   readonly revision: number;
   readonly count: number;
-  /** They fill an empty store. */
+  /** The encoded commands that rebuild the store from empty. */
   readonly commands: Iterable<Uint8Array>;
 }
 
@@ -40,35 +41,41 @@ function indexKey(backup: string): string {
   return `${backupKeys(backup).folder}/kv`;
 }
 
-/** With the revision in its name, a second attempt at a backup mixes nothing with the first. */
+/** Returns a part's key. It includes the revision, so that the parts of two attempts never mix. */
 function partKey(backup: string, revision: number, part: number): string {
   return `${indexKey(backup)}-${revision}-${part}`;
 }
 
-/** Returns the keys of the objects. */
+/** Stores a snapshot, and returns the keys of the objects that it wrote. */
 export async function saveKeySnapshot(
   store: ObjectStore,
   backup: string,
   { revision, count, commands }: KeySnapshot,
 ): Promise<string[]> {
-  let [parts, bytes] = [0, 0];
-  const waiting: Uint8Array[] = [];
-  const flush = (): Promise<unknown> =>
-    store.create(partKey(backup, revision, parts++), joinCommands(waiting.splice(0)));
-  for (const command of commands) {
-    waiting.push(command);
-    bytes += command.length;
-    await setImmediate();
-    if (bytes < PART_BYTES) continue;
-    await flush();
-    bytes = 0;
+  let parts = 0;
+  let pending: Uint8Array[] = [];
+  let pendingBytes = 0;
+  async function flush(): Promise<void> {
+    await store.create(partKey(backup, revision, parts), joinCommands(pending));
+    parts += 1;
+    pending = [];
+    pendingBytes = 0;
   }
-  if (waiting.length > 0) await flush();
+
+  for (const command of commands) {
+    pending.push(command);
+    pendingBytes += command.length;
+    // A large store must not block the node's event loop.
+    await setImmediate();
+    if (pendingBytes >= PART_BYTES) await flush();
+  }
+  if (pending.length > 0) await flush();
+
   await createJsonObject(store, indexKey(backup), { format: FORMAT, revision, count, parts } satisfies KeyIndex);
   return [indexKey(backup), ...numbersBetween(0, parts).map((part) => partKey(backup, revision, part))];
 }
 
-/** Returns the error if an object is lost or damaged, which must not keep the database from being restored. */
+/** Reads a backup's snapshot. Damage is returned rather than thrown, so that the database can still be restored. */
 export async function readKeySnapshot(store: ObjectStore, backup: string): Promise<KeySnapshot | ArchiveDamage> {
   try {
     const { format, revision, count, parts } = await readJsonObject<KeyIndex>(store, indexKey(backup));

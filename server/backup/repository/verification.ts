@@ -1,6 +1,13 @@
+/**
+ * Keeps a running node connected to its backup repository. The monitor reopens the repository when the settings change,
+ * checks it periodically, and reports the result to the cluster. The primary begins an archive only once all nodes
+ * report the same marker.
+ *
+ * @module
+ */
 import { join } from "node:path";
 import { isDeepStrictEqual } from "node:util";
-import { messageOf, pathExists, present, removeIfThere, writePrivateFile } from "../../../base/mod.ts";
+import { messageOf, pathExists } from "../../../base/mod.ts";
 import {
   ARCHIVES_FOLDER,
   type ArchiveState,
@@ -13,47 +20,32 @@ import {
 } from "../../../pg/backup/archive/mod.ts";
 import { BACKUP_CREDENTIALS_FILE, type BackupSetup, keepBackupSetup } from "../../platform/config/backup_setup.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
-import {
-  BACKUP_TARGET,
-  changedBackupTexts,
-  leadsToArchive,
-  protectsBackups,
-  withSharedSettings,
-} from "../../platform/config/shared_settings.ts";
-import type { LocalNode } from "../../platform/local_node.ts";
-import { logAtDebug, logger } from "../../platform/observe/logger.ts";
-import {
-  ARCHIVE,
-  archivingMembers,
-  type BackupMember,
-  changesForLocalKeys,
-  type LocalKeys,
-  readLocalKeys,
-} from "../member.ts";
-import type { Protection } from "./envelope.ts";
-import { listArchives } from "./find_plan.ts";
 import { POLICY_SETTINGS } from "../../platform/config/sections/backup.ts";
+import { BACKUP_TARGET } from "../../platform/config/shared_settings.ts";
+import { logAtDebug, logger } from "../../platform/observe/logger.ts";
+import { changesForLocalKeys, type LocalKeys, readLocalKeys } from "../key_files.ts";
+import { archivingMembers, type BackupMember } from "../member.ts";
 import { BACKUP_SETUP, formatCredentials, localSetup } from "../setup_state.ts";
+import { listArchives } from "./archives.ts";
+import type { Protection } from "./envelope.ts";
+import { missingMarkerError, readMarker } from "./marker.ts";
 import {
   accessRepository,
   type BackupRepository,
   createRepositoryMarker,
-  missingMarkerError,
   openForRestore,
   openRepository,
   probeRepository,
-  readMarker,
   type RepositoryAccess,
   UnsuitableRepository,
-  writeEndNotice,
 } from "./repository.ts";
 
 const CHECK_INTERVAL_MS = { usable: 60_000, unusable: 2000 };
-/** A job goes on with the settings that it began with, so the ways to the target outlast this many changes. */
+/** A running job keeps the connection that it started with, so this many connections stay open after changes. */
 const MAX_ACCESSES = 16;
 const LOG = logger("backup");
 
-/** Whether an object of an archive passes its proof. A directory that is not mounted has none. */
+/** Whether a repository contains an authentic object of an archive. An unmounted directory has none. */
 async function holdsArchive({ store }: BackupRepository, id: string): Promise<boolean> {
   const keys = [`${ARCHIVES_FOLDER}/${id}`];
   for (const folder of [`${id}/history`, `${id}/catalog`]) {
@@ -66,80 +58,87 @@ async function holdsArchive({ store }: BackupRepository, id: string): Promise<bo
 }
 
 /**
- * The marker that a target has, or has lost although the archive is there; null for a new target. It changes nothing.
+ * Returns the marker ID that a repository has, or should have because it contains the cluster's archive. Returns null
+ * for a new repository. Changes nothing.
  *
- * @throws {Error} If the target is another cluster's, or no longer has the archive.
+ * @throws {Error} If the repository belongs to another cluster, or has lost the archive.
  */
-async function expectedMarker(
+export async function expectedMarker(
   access: RepositoryAccess,
   cluster: string,
   { archive, keys }: ArchiveState,
 ): Promise<string | null> {
   const { name } = access;
-  const target = await readMarker(access);
-  if (target && target.cluster !== cluster) {
-    throw new Error(`${name} belongs to the cluster ${target.cluster}: give this one a directory or prefix of its own`);
+  const marker = await readMarker(access);
+  if (marker !== null) {
+    if (marker.cluster !== cluster) {
+      throw new Error(
+        `${name} belongs to the cluster ${marker.cluster}: give this one a directory or prefix of its own`,
+      );
+    }
+    if (archive?.target === name && marker.id !== archive.marker) throw missingMarkerError(name);
+    return marker.id;
   }
-  for (const id of target ? [] : await listArchives({ store: access.raw })) {
+
+  for (const id of await listArchives({ store: access.raw })) {
     // Only format 1 has objects directly in this folder.
     if ((await access.raw.list(`${id}/wal`)).length > 0) throw oldFormatError(name);
   }
-  if (archive?.target !== name) return target?.id ?? null;
-  if (target ? target.id === archive.marker : await holdsArchive(openForRestore(access, keys), archive.id)) {
-    return archive.marker;
-  }
+  if (archive?.target !== name) return null;
+  if (await holdsArchive(openForRestore(access, keys), archive.id)) return archive.marker;
   throw missingMarkerError(name);
 }
 
 /** Shares permanent S3 credentials from a restore, a file or the environment, so that nodes that join need none. */
 async function shareCredentials({ node, settings }: BackupMember, file: string | null): Promise<void> {
   if (node.state(BACKUP_SETUP).fallback !== undefined || !settings.target?.startsWith("s3:")) return;
-  const { readS3Credentials } = await import("./s3.ts");
-  const own = await readS3Credentials(file).catch(logAtDebug("No S3 credentials were shared"));
-  if (!own || own.sessionToken !== null) return;
-  const credentials = formatCredentials(own.accessKeyId, own.secretAccessKey);
+  const { readS3Credentials } = await import("./s3_credentials.ts");
+  const local = await readS3Credentials(file).catch(logAtDebug("No S3 credentials were shared"));
+  if (!local || local.sessionToken !== null) return;
+  const credentials = formatCredentials(local.accessKeyId, local.secretAccessKey);
   await node.internal.propose(BACKUP_SETUP, { type: "share", credentials });
 }
 
-/** A member's view of its target. */
+/** One node's view of its repository. */
 export class RepositoryMonitor {
   readonly #member: BackupMember;
   /** Outlives the signal of the node, which uploads its last WAL while it stops. */
   readonly #closing = new AbortController();
-  /** The last is in use. */
+  /** The connections to the repository. The last has the current settings. */
   readonly #accesses: RepositoryAccess[] = [];
-  /** The cluster's settings at the last look. */
+  /** The cluster's settings at the last check. */
   #setup: BackupSetup | null = null;
-  #keys: LocalKeys = { kept: [], given: [] };
-  /** It can be read. The report says whether it can be written too. */
-  #target: BackupRepository | null = null;
+  #keys: LocalKeys = { stored: [], configured: [] };
+  /** Set while the repository is readable. The report says whether it is also writable. */
+  #repository: BackupRepository | null = null;
   #report: RepositoryReport | null = null;
-  #looking: Promise<void> | null = null;
+  #checking: Promise<void> | null = null;
   #checkedAtMs = -Infinity;
 
   constructor(member: BackupMember) {
     this.#member = member;
   }
 
-  /** Looks at the target if that is due, and tells the cluster of a change. */
+  /** Checks the repository if that is due, and commits the report if it has changed. */
   async run(): Promise<void> {
     const member = this.#member;
     const { id } = member.node;
     await this.#checkIfDue();
-    // Before the report, so that the primary makes a key only if no member brings one.
+    // Share local keys before reporting, so that the primary generates a key only if no node has one.
     for (const change of changesForLocalKeys(member.state().keys, this.#keys)) await member.propose(change);
+
     if (JSON.stringify(member.state().targets[id] ?? null) === JSON.stringify(this.#report)) return;
-    // A node that replays its log must not report on settings of the past.
+    // A node that is still replaying its log must not report on outdated settings.
     await member.ha.confirm();
-    if (!this.#isCurrent() || this.#looking) return;
+    if (!this.#isCurrent() || this.#checking) return;
     await member.propose({ type: "target", member: id, report: this.#report });
   }
 
-  /** Returns the target, even if it is full, or throws why this member does not reach the archive's. */
+  /** Returns the repository that holds an archive, even if it is full. Throws if this node can't reach it. */
   async require(archive: WalArchive): Promise<BackupRepository> {
     if (this.#report === null || !this.#isCurrent()) await this.#checkIfDue();
-    const target = this.#target;
-    if (target?.marker === archive.marker) return target;
+    const repository = this.#repository;
+    if (repository?.marker === archive.marker) return repository;
     const name = this.#member.node.nameOf(this.#member.node.id);
     throw new Error(
       this.#report?.kind === "unusable"
@@ -153,65 +152,84 @@ export class RepositoryMonitor {
     for (const access of this.#accesses) access[Symbol.dispose]();
   }
 
+  /** Whether the settings are unchanged since the last check. */
   #isCurrent(): boolean {
     return isDeepStrictEqual(this.#setup, localSetup(this.#member.node));
   }
 
   async #checkIfDue(): Promise<void> {
-    // An upload may fail because the marker is lost.
-    const isWell = this.#report?.kind === "usable" && !this.#member.state().archive?.trouble;
-    const dueMs = this.#checkedAtMs + CHECK_INTERVAL_MS[isWell ? "usable" : "unusable"];
+    // Check more often while uploads fail, because a lost marker may be the cause.
+    const isHealthy = this.#report?.kind === "usable" && !this.#member.state().archive?.trouble;
+    const dueMs = this.#checkedAtMs + CHECK_INTERVAL_MS[isHealthy ? "usable" : "unusable"];
     if (this.#isCurrent() && this.#member.node.clock.nowMs() < dueMs) return;
-    await (this.#looking ??= this.#look().finally(() => this.#looking = null));
+    this.#checking ??= this.#check().finally(() => {
+      this.#checking = null;
+    });
+    await this.#checking;
   }
 
-  async #look(): Promise<void> {
+  async #check(): Promise<void> {
     // A restore has already used the credentials that it left. Any others are shared only once they have worked.
     const restored = join(this.#member.node.config.node.dataDir, BACKUP_CREDENTIALS_FILE);
     if (await pathExists(restored)) await shareCredentials(this.#member, restored);
+
     const { settings, node } = this.#member;
     const setup = localSetup(node);
-    // A restored cluster may have no target yet. The former one is then needed to restore again.
+    // Save the settings on disk, for restores. A restored cluster may have no repository yet, and then keeps the
+    // previous settings so that the restore can be repeated.
     const keepsFormer = settings.target === null && !(BACKUP_TARGET in setup.texts);
     if (!keepsFormer && !this.#isCurrent()) await keepBackupSetup(node.config.node.dataDir, setup);
-    if (settings.target === null) this.#target = this.#report = null;
-    else this.#report = await this.#reportOn(settings.target, settings);
+
+    if (settings.target === null) {
+      this.#repository = null;
+      this.#report = null;
+    } else {
+      const { report, repository } = await this.#inspect(settings.target, settings);
+      this.#repository = repository;
+      this.#report = report;
+    }
     this.#setup = setup;
     this.#checkedAtMs = node.clock.nowMs();
     if (this.#report?.kind === "usable") await shareCredentials(this.#member, settings.s3CredentialsFile);
   }
 
-  async #reportOn(target: string, settings: NodeConfig["backup"]): Promise<RepositoryReport> {
+  /** Opens and tests the repository. Any failure becomes the reason in the report. */
+  async #inspect(
+    target: string,
+    settings: NodeConfig["backup"],
+  ): Promise<{ report: RepositoryReport; repository: BackupRepository | null }> {
     const { config, signal } = this.#member.node;
     const keys = Object.keys(POLICY_SETTINGS) as (keyof BackupPolicy)[];
     const policy = Object.fromEntries(keys.map((key) => [key, settings[key]])) as Record<keyof BackupPolicy, number>;
-    const wishes = { policy, encrypts: settings.encrypt || settings.keyFile !== null };
+    const configured = { policy, encrypts: settings.encrypt || settings.keyFile !== null };
     let opened: BackupRepository | null = null;
     try {
       this.#keys = await readLocalKeys(config);
       const access = await this.#access(target, settings);
-      opened = await this.#open(access, wishes.encrypts);
-      if (this.#report?.kind !== "usable" || this.#report.marker !== opened.marker) await probeRepository(access);
-      this.#target = opened;
-      return { kind: "usable", target, ...wishes, marker: opened.marker };
+      opened = await this.#open(access, configured.encrypts);
+      const isKnownWritable = this.#report?.kind === "usable" && this.#report.marker === opened.marker;
+      if (!isKnownWritable) await probeRepository(access);
+      return { report: { kind: "usable", target, ...configured, marker: opened.marker }, repository: opened };
     } catch (error) {
       signal.throwIfAborted();
       const why = messageOf(error);
       if (this.#report?.kind !== "unusable") LOG.error("The backup target can't be used", { why });
-      // Removals need no room, and are what makes room.
-      this.#target = error instanceof UnsuitableRepository ? null : opened;
-      return { kind: "unusable", target, ...wishes, why };
+      // A full repository fails the probe, but must stay open so that expired backups can be deleted from it.
+      const repository = error instanceof UnsuitableRepository ? null : opened;
+      return { report: { kind: "unusable", target, ...configured, why }, repository };
     }
   }
 
-  async #access(target: string, settings: NodeConfig["backup"]): Promise<RepositoryAccess> {
+  async #access(name: string, settings: NodeConfig["backup"]): Promise<RepositoryAccess> {
     const last = this.#accesses.at(-1);
     if (last && JSON.stringify(last.settings) === JSON.stringify(settings)) return last;
-    const access = await accessRepository(target, settings, this.#closing.signal);
-    if (this.#accesses.push(access) > MAX_ACCESSES) this.#accesses.shift()?.[Symbol.dispose]();
+    const access = await accessRepository(name, settings, this.#closing.signal);
+    this.#accesses.push(access);
+    if (this.#accesses.length > MAX_ACCESSES) this.#accesses.shift()?.[Symbol.dispose]();
     return access;
   }
 
+  /** Opens the repository, after writing its marker if it is new or has lost it. */
   async #open(access: RepositoryAccess, encrypts: boolean): Promise<BackupRepository> {
     const member = this.#member;
     const { ha, node: { clusterName } } = member;
@@ -220,11 +238,13 @@ export class RepositoryMonitor {
       encrypts: encrypts || isEncrypting(member.state(), archivingMembers(ha.state())),
       waivers: null,
     });
-    const found = await openRepository(access, protection);
-    if (found?.cluster === clusterName && found.marker === member.state().archive?.marker) return found;
-    if (found === null) await ha.confirm();
+    const existing = await openRepository(access, protection);
+    if (existing?.cluster === clusterName && existing.marker === member.state().archive?.marker) return existing;
+
+    // With an outdated state, an unmounted directory could be mistaken for a new repository.
+    if (existing === null) await ha.confirm();
     const marker = await expectedMarker(access, clusterName, member.state());
-    if (found === null) {
+    if (existing === null) {
       if (member.settings.target !== access.name) throw new Error("The backup target has just been changed");
       await probeRepository(access);
       const { archive } = member.state();
@@ -234,58 +254,9 @@ export class RepositoryMonitor {
         LOG.warning("The backup target had lost its marker, which is written again");
       }
     }
-    const target = found ?? await openRepository(access, protection);
-    if (target?.cluster !== clusterName) throw missingMarkerError(access.name);
-    return target;
-  }
-}
 
-/** What a member does with a target that is not committed yet. The probe shows whether all members see one place. */
-export interface Trial {
-  readonly setup: BackupSetup;
-  readonly probe: string;
-  readonly step: "check" | "put" | "find" | "remove" | { readonly ended: string; readonly next: string };
-}
-
-/** What the step `check` has found. */
-export interface TrialResult {
-  readonly marker: string | null;
-  /** The node's encryption and retention settings that differ from the defaults. */
-  readonly protection: string;
-  readonly hasAtomicCreate: boolean;
-}
-
-/** Runs a step of a trial. Nothing but the probe stays in the target. */
-export async function runTrialStep(
-  node: LocalNode,
-  { setup, probe, step }: Trial,
-  signal: AbortSignal,
-): Promise<TrialResult | null> {
-  const config = withSharedSettings(node.settings.own, setup.texts);
-  const settings = config.backup;
-  const target = present(settings.target, "the target that is tried");
-  const { credentials } = localSetup(node, setup);
-  await using stack = new AsyncDisposableStack();
-  const draft = join(node.config.node.dataDir, "run", `credentials-${crypto.randomUUID()}`);
-  if (credentials !== null) {
-    stack.defer(async () => void await removeIfThere(draft));
-    await writePrivateFile(draft, credentials);
+    const repository = existing ?? await openRepository(access, protection);
+    if (repository?.cluster !== clusterName) throw missingMarkerError(access.name);
+    return repository;
   }
-  const s3CredentialsFile = credentials === null ? settings.s3CredentialsFile : draft;
-  const access = stack.use(await accessRepository(target, { ...settings, s3CredentialsFile }, signal));
-  const key = `probes/${probe}`;
-  if (typeof step === "object") await writeEndNotice(access, step.ended, step.next);
-  if (step === "put") await access.raw.create(key, Uint8Array.of(1));
-  if (step === "remove") await access.raw.remove(key);
-  if (step === "find" && await access.raw.read(key) === null) {
-    throw new Error(
-      `It does not see what another member has stored in ${access.name}: use a bucket, or a directory that all members share, such as an NFS mount`,
-    );
-  }
-  if (step !== "check") return null;
-  const marker = await expectedMarker(access, node.clusterName, node.state(ARCHIVE));
-  const protection = Object.entries(changedBackupTexts(config)).filter(([name]) =>
-    protectsBackups(name) && !leadsToArchive(name)
-  ).map(([name, text]) => `${name}=${text}`).join(" ");
-  return { marker, protection, hasAtomicCreate: await probeRepository(access) };
 }

@@ -17,7 +17,8 @@ import { openAsWriter } from "../../../tests/kits/server/backup/writer_kit.ts";
 import { idleNode } from "../../../tests/kits/server/node_kit.ts";
 import type { LocalPostgres } from "../../ha/postgres/local_postgres.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
-import { BackupMember, generateBackupKey } from "../member.ts";
+import { generateBackupKey } from "../key_files.ts";
+import { BackupMember } from "../member.ts";
 import { accessRepository, createRepositoryMarker } from "./repository.ts";
 import { RepositoryMonitor } from "./verification.ts";
 

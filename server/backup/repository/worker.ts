@@ -1,7 +1,14 @@
+/**
+ * The main loop of a backup worker process. It opens the repository that its parent names, and runs the parent's tasks
+ * concurrently. The other side is `worker_process.ts`.
+ *
+ * @module
+ */
 import { messageOf, Scope, systemClock, withTimeout } from "../../../base/mod.ts";
 import { type Bytes, storeOfArchive } from "../../../pg/backup/archive/mod.ts";
 import { withRetries } from "../../../pg/backup/postgres/mod.ts";
-import { Envelopes, withEncoding } from "./envelope.ts";
+import { withEncoding } from "./encoding.ts";
+import { Envelopes } from "./envelope.ts";
 import { accessRepository } from "./repository.ts";
 import {
   performWorkerTask,
@@ -12,17 +19,18 @@ import {
   type WorkerRequest,
 } from "./worker_protocol.ts";
 
-/** How long the tasks get to end the target's programs, once the parent is gone. */
+/** How long aborted tasks get to clean up after the parent has exited. */
 const EXIT_TIMEOUT_MS = 2000;
 
 /** Runs tasks for the parent process, until that closes the standard input or dies. */
 export async function runBackupWorker(): Promise<void> {
-  // Ctrl-C reaches the parent too, which ends the tasks in good order.
+  // Ctrl-C also reaches the parent, which cancels the tasks in an orderly way.
   Deno.addSignalListener("SIGINT", () => {});
   const writer = Deno.stdout.writable.getWriter();
   const frames = readFrames<WorkerRequest>(Deno.stdin.readable);
   const first = await frames.next();
   if (first.done || first.value.message.type !== "open") return;
+
   const scope = new Scope();
   const { name, settings } = first.value.message;
   using access = await accessRepository(name, settings, scope.signal);
@@ -30,14 +38,18 @@ export async function runBackupWorker(): Promise<void> {
   const running = new Map<number, Scope>();
 
   async function run({ id, archive, protection, shouldRetry, task }: TaskRequest, bytes: Bytes): Promise<void> {
-    await using own = new Scope(scope.signal);
-    const { signal } = own;
-    running.set(id, own);
+    await using taskScope = new Scope(scope.signal);
+    const { signal } = taskScope;
+    running.set(id, taskScope);
     const onProgress = (text: string): void => sendFrame(writer, { type: "progress", id, text });
     const raw = shouldRetry ? withRetries(access.raw, { signal, onProgress }) : access.raw;
     const encoding = { compress: settings.compress, envelopes: new Envelopes(() => protection) };
     let storedBytes = 0;
-    const store = storeOfArchive(withEncoding(raw, encoding, (size) => storedBytes += size), archive);
+    const countStored = (size: number): void => {
+      storedBytes += size;
+    };
+    const store = storeOfArchive(withEncoding(raw, encoding, countStored), archive);
+
     try {
       const result = await performWorkerTask(store, task, bytes, signal);
       if (result instanceof Uint8Array) sendFrame(writer, { type: "done", id, result: "bytes", storedBytes }, result);

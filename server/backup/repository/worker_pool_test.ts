@@ -7,8 +7,9 @@ import { type FileRange, runDataTask } from "../../../pg/backup/postgres/mod.ts"
 import { RUN_PGRAFT } from "../../../tests/kits/nodes/mod.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { createDirectoryStore } from "./directory.ts";
-import { generateBackupKey } from "../member.ts";
-import { Envelopes, type Protection, withEncoding } from "./envelope.ts";
+import { generateBackupKey } from "../key_files.ts";
+import { withEncoding } from "./encoding.ts";
+import { Envelopes, type Protection } from "./envelope.ts";
 import { WorkerPool } from "./worker_pool.ts";
 
 const SETTINGS = { compress: true, workers: 1 } as NodeConfig["backup"];

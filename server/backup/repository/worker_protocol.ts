@@ -1,26 +1,29 @@
 /**
- * What a process and its backup workers send each other, over the worker's standard input and output.
+ * The protocol between a process and its backup workers, over the worker's standard input and output.
+ *
+ * A frame is two 32-bit lengths in native byte order, a JSON message, and an optional binary payload. The parent sends
+ * `open`, and the worker replies `ready`. Each `run` then gets one `done` or `failed` with the same ID.
  *
  * @module
  */
 import { decodeJson, encodeJson, present, queueWrite } from "../../../base/mod.ts";
-import manifest from "../../../deno.json" with { type: "json" };
 import type { Bytes, ObjectStore } from "../../../pg/backup/archive/mod.ts";
 import { type DataTask, runDataTask } from "../../../pg/backup/postgres/mod.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import type { Protection } from "./envelope.ts";
+import manifest from "../../../deno.json" with { type: "json" };
 
 /** The hidden command that runs a worker. */
 export const WORKER_COMMAND = "backup-worker";
-/** An upgrade may replace the program under a running node. */
+/** Parent and worker must have the same version. An upgrade may replace the program under a running node. */
 export const WORKER_VERSION: string = manifest.version;
 const PREFIX_BYTES = 8;
 
-/** The bytes of `create` go with its request, and those of `read` with its reply. */
-export type WorkerTask = DataTask | { readonly kind: "create"; readonly key: string } | {
-  readonly kind: "read";
-  readonly key: string;
-};
+/** The work that a worker does. An object's bytes are the payload of a `create` request, or of a `read` reply. */
+export type WorkerTask =
+  | DataTask
+  | { readonly kind: "create"; readonly key: string }
+  | { readonly kind: "read"; readonly key: string };
 
 export interface TaskRequest {
   readonly type: "run";
@@ -32,7 +35,6 @@ export interface TaskRequest {
 }
 
 export type WorkerRequest =
-  /** Comes first. */
   | { readonly type: "open"; readonly name: string; readonly settings: NodeConfig["backup"] }
   | TaskRequest
   | { readonly type: "cancel"; readonly id: number };
@@ -40,10 +42,11 @@ export type WorkerRequest =
 export type WorkerReply =
   | { readonly type: "ready"; readonly version: string }
   | { readonly type: "progress"; readonly id: number; readonly text: string }
+  /** The result "bytes" stands for the frame's payload. */
   | { readonly type: "done"; readonly id: number; readonly result: unknown; readonly storedBytes: number }
   | { readonly type: "failed"; readonly id: number; readonly name: string; readonly message: string };
 
-/** Queues a message and its bytes. If the other side is gone, the reader of its messages finds that out. */
+/** Queues a frame. Write errors are not reported: the reader notices when the other side has exited. */
 export function sendFrame(
   writer: WritableStreamDefaultWriter<Uint8Array>,
   message: WorkerRequest | WorkerReply,
@@ -51,27 +54,34 @@ export function sendFrame(
 ): void {
   const json = encodeJson(message);
   const prefix = new Uint8Array(Uint32Array.of(json.length, bytes?.length ?? 0).buffer);
-  for (const chunk of [prefix, json, bytes]) if (chunk?.length) queueWrite(writer, chunk);
+  for (const chunk of [prefix, json, bytes]) {
+    if (chunk?.length) queueWrite(writer, chunk);
+  }
 }
 
 /** Reads messages until the stream ends. */
 export async function* readFrames<T>(stream: ReadableStream<Uint8Array>): AsyncGenerator<{ message: T; bytes: Bytes }> {
   const reader = stream.getReader({ mode: "byob" });
-  const take = async (length: number): Promise<Bytes | null> => {
+  const readExactly = async (length: number): Promise<Bytes | null> => {
     let bytes = new Uint8Array(length);
-    for (let at = 0; at < length;) {
-      const { done, value } = await reader.read(bytes.subarray(at));
+    for (let offset = 0; offset < length;) {
+      const { done, value } = await reader.read(bytes.subarray(offset));
       if (done) return null;
-      at += value.length;
+      offset += value.length;
+      // A BYOB read detaches the buffer that it was given, and returns it as a new object.
       bytes = new Uint8Array(value.buffer);
     }
     return bytes;
   };
-  for (let prefix = await take(PREFIX_BYTES); prefix; prefix = await take(PREFIX_BYTES)) {
-    const [jsonLength = 0, length = 0] = new Uint32Array(prefix.buffer);
-    const json = await take(jsonLength);
-    const bytes = json && await take(length);
-    if (!json || !bytes) return;
+
+  while (true) {
+    const prefix = await readExactly(PREFIX_BYTES);
+    if (prefix === null) return;
+    const [jsonLength = 0, payloadLength = 0] = new Uint32Array(prefix.buffer);
+    const json = await readExactly(jsonLength);
+    if (json === null) return;
+    const bytes = await readExactly(payloadLength);
+    if (bytes === null) return;
     yield { message: decodeJson<T>(json), bytes };
   }
 }

@@ -1,7 +1,10 @@
 /**
- * Restore and point-in-time recovery.
+ * The commands that read from a repository, most of which run without a cluster.
  *
- * May import: base, pg, server/backup, server/backup/repository, server/ha, server/members, server/platform.
+ * Start with `restore.ts`, which restores a node. `temporary_instance.ts` restores beside a running node,
+ * `open_archive.ts` lists and exports, and `reach.ts` tells a forced failover how far the archive reaches.
+ *
+ * May import: base.
  *
  * @module
  */

@@ -1,13 +1,19 @@
+/**
+ * Key and credential files that an operator names on the command line. They may be readable only by root, so they are
+ * read before the process drops its privileges, and then used through private temporary copies.
+ *
+ * @module
+ */
 import { join } from "node:path";
 import { messageOf, writePrivateFile } from "../../../base/mod.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { readFileIfThere } from "../../platform/config/secret_file.ts";
-import { parseBackupKeys } from "../member.ts";
+import { parseBackupKeys } from "../key_files.ts";
 
-/** The texts of the files that an operator has named on the command line, by the setting that they stand for. */
+/** The paths or contents of secret files, by the setting that each stands for. */
 export type NamedSecrets = Partial<Readonly<Record<"keyFile" | "s3CredentialsFile", string>>>;
 
-/** Reads such files before root is dropped. They may come from a safe or a stick, so any owner and mode will do. */
+/** Reads the files at these paths. They may be on removable media, so any owner and mode is accepted. */
 export async function readNamedSecrets(paths: NamedSecrets): Promise<NamedSecrets> {
   const texts = await Promise.all(
     Object.entries(paths).map(async ([setting, path]) => {
@@ -15,6 +21,7 @@ export async function readNamedSecrets(paths: NamedSecrets): Promise<NamedSecret
         throw new Error(`${path} can't be read: ${messageOf(cause)}`, { cause });
       });
       if (text === null) throw new Error(`There is no file ${path}: correct the path`);
+      // Validate now, while the error can still name the operator's file.
       if (setting === "keyFile") parseBackupKeys(text, path);
       return [setting, text];
     }),
@@ -25,7 +32,7 @@ export async function readNamedSecrets(paths: NamedSecrets): Promise<NamedSecret
 /**
  * Runs a function with settings that name private copies of the secrets, which this process and its workers can read.
  *
- * @param dir Where the copies are meanwhile; by default the system's temporary directory.
+ * @param dir Where to put the copies; null for the system's temporary directory.
  */
 export async function withNamedSecrets<T>(
   config: NodeConfig,
@@ -34,7 +41,10 @@ export async function withNamedSecrets<T>(
   run: (config: NodeConfig) => Promise<T>,
 ): Promise<T> {
   if (Object.keys(secrets).length === 0) return await run(config);
-  const folder = await Deno.makeTempDir({ prefix: "pgraft-secrets-", ...dir && { dir } });
+
+  const options: Deno.MakeTempOptions = { prefix: "pgraft-secrets-" };
+  if (dir) options.dir = dir;
+  const folder = await Deno.makeTempDir(options);
   try {
     const backup = { ...config.backup };
     for (const [setting, text] of Object.entries(secrets)) {

@@ -1,4 +1,9 @@
-/** `pgraft archive`: reads a target with its key alone, without a node and without PostgreSQL. */
+/**
+ * The `pgraft archive` commands: listing a repository, fetching a WAL file, and exporting a backup. They need only the
+ * repository and its keys, so the data stays accessible without a node or PostgreSQL.
+ *
+ * @module
+ */
 import { formatLsn, formatRoundedBytes, messageOf } from "../../../base/mod.ts";
 import {
   type ArchiveContent,
@@ -20,9 +25,10 @@ import {
 } from "../../../pg/backup/postgres/mod.ts";
 import { segmentOf, walSegmentName } from "../../../pg/instance/mod.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
-import { findRestorePlan, requireArchives, type RestoreChoice } from "../repository/find_plan.ts";
-import { readConfiguredKeys, readStoredKeys } from "../member.ts";
+import { readConfiguredKeys, readStoredKeys } from "../key_files.ts";
+import { requireArchives } from "../repository/archives.ts";
 import type { Waivers } from "../repository/envelope.ts";
+import { findRestorePlan, type RestoreChoice } from "../repository/find_plan.ts";
 import { accessRepository, openForRestore, type RepositoryAccess } from "../repository/repository.ts";
 
 /** Where the archives and their keys are. */
@@ -87,24 +93,25 @@ function accessOf({ backup, signal }: ArchiveSource, onProgress?: BackupProgress
 }
 
 async function keysOf({ backup: { keyFile }, dataDir }: ArchiveSource): Promise<readonly BackupKey[]> {
-  const kept = await readStoredKeys(dataDir).catch((error) => {
-    // Whoever has a copy of the key need not be the node's user.
+  const stored = await readStoredKeys(dataDir).catch((error) => {
+    // A user who supplies a key file need not be allowed to read the node's own.
     if (keyFile !== null && error instanceof Deno.errors.PermissionDenied) return [];
     throw error;
   });
-  return withKeys(kept, await readConfiguredKeys(keyFile), { replaces: true });
+  return withKeys(stored, await readConfiguredKeys(keyFile), { replaces: true });
 }
 
-/** The wanted archives of a target, oldest first. */
+/** The wanted archives of a repository, oldest first. */
 async function chooseArchives(
   access: RepositoryAccess,
   source: ArchiveSource,
   choice: ArchiveChoice,
 ): Promise<{ readonly id: string; readonly store: ObjectStore }[]> {
   const keys = await keysOf(source);
-  const target = openForRestore(access, keys, choice);
-  const ids = await requireArchives(access, target, choice.archive);
-  return ids.filter((id) => id === (choice.archive ?? id)).map((id) => ({ id, store: target.archive(id) }));
+  const repository = openForRestore(access, keys, choice);
+  const ids = await requireArchives(access, repository, choice.archive);
+  const chosen = choice.archive === null ? ids : [choice.archive];
+  return chosen.map((id) => ({ id, store: repository.archive(id) }));
 }
 
 function describeContent(content: ArchiveContent): Omit<ListedArchive, "id" | "is_readable"> {
@@ -123,23 +130,23 @@ function describeContent(content: ArchiveContent): Omit<ListedArchive, "id" | "i
       end_lsn: formatLsn(endLsn),
       archived_at_ms: atMs,
     })),
-    backups: backups.map((one) => ({
-      id: one.id,
-      name: one.name,
-      parent: one.parent,
-      timeline: one.timeline,
-      start_lsn: formatLsn(one.startLsn),
-      end_lsn: formatLsn(one.endLsn),
-      ended_at_ms: one.endedAtMs,
-      database_bytes: one.databaseBytes,
-      stored_bytes: one.storedBytes,
-      first_wal_file: walSegmentName(one.timeline, segmentOf(one.startLsn, segmentBytes), segmentBytes),
+    backups: backups.map((backup) => ({
+      id: backup.id,
+      name: backup.name,
+      parent: backup.parent,
+      timeline: backup.timeline,
+      start_lsn: formatLsn(backup.startLsn),
+      end_lsn: formatLsn(backup.endLsn),
+      ended_at_ms: backup.endedAtMs,
+      database_bytes: backup.databaseBytes,
+      stored_bytes: backup.storedBytes,
+      first_wal_file: walSegmentName(backup.timeline, segmentOf(backup.startLsn, segmentBytes), segmentBytes),
     })),
     problems: refused.map(({ why }) => why),
   };
 }
 
-/** Describes a target's archives, oldest first. One that can't be read does not hide the others. */
+/** Describes a repository's archives, oldest first. One that can't be read does not hide the others. */
 export async function listTarget(source: ArchiveSource, choice: ArchiveChoice): Promise<ListedArchive[]> {
   using access = await accessOf(source);
   const listed: ListedArchive[] = [];
@@ -154,17 +161,17 @@ export async function listTarget(source: ArchiveSource, choice: ArchiveChoice): 
       backups: [],
       problems: [],
     };
-    listed.push(
-      await readArchiveContent(store).then(
-        (content) => ({ ...empty, ...content && describeContent(content) }),
-        (error) => ({ ...empty, is_readable: false, problems: [messageOf(error)] }),
-      ),
-    );
+    try {
+      const content = await readArchiveContent(store);
+      listed.push(content ? { ...empty, ...describeContent(content) } : empty);
+    } catch (error) {
+      listed.push({ ...empty, is_readable: false, problems: [messageOf(error)] });
+    }
   }
   return listed;
 }
 
-/** Returns a segment or a history file; null only if a recovery may end for want of it. */
+/** Returns a segment or a history file. Null only if it is correct for recovery to end without it. */
 export async function readWalFile(
   source: ArchiveSource,
   choice: ArchiveChoice,
@@ -174,22 +181,24 @@ export async function readWalFile(
   const archives = await chooseArchives(access, source, choice);
   const ids = archives.map(({ id }) => id).join(", ");
   if (archives.length > 1) throw new Error(`${access.name} has several archives. Choose one with --archive: ${ids}`);
+  // Only WAL is needed, so no backup is selected for listing.
   const content = archives[0] && await readArchiveContent(archives[0].store, () => null);
   if (!content) throw new Error(`The archive ${ids} has no finished backup: see pgraft archive list`);
   return await readStockWalFile(content, name);
 }
 
-/** Writes a stock base backup. Returns what was done, one sentence for each line. */
+/** Exports a backup in the format of `pg_basebackup`. Returns the lines of a summary. */
 export async function exportFromTarget(source: ArchiveSource, options: ExportOptions): Promise<string[]> {
   const { directory: dataDir, from, onProgress } = options;
   using access = await accessOf(source, onProgress);
   const to: RestoreTarget = options.to ?? (from === null ? { kind: "latest" } : { kind: "name", name: from });
   // The backup alone needs none of the WAL after it.
   const allowShort = options.to === null || options.allowShort === true;
-  const found = await findRestorePlan(access, await keysOf(source), { ...options, to, allowShort });
-  for (const note of found.notes) onProgress(note);
-  const { backup } = found.plan;
-  const plan: RestorePlan = options.to ? found.plan : { ...found.plan, stop: { kind: "lsn", lsn: backup.endLsn } };
+  const planned = await findRestorePlan(access, await keysOf(source), { ...options, to, allowShort });
+  for (const note of planned.notes) onProgress(note);
+
+  const { backup } = planned.plan;
+  const plan: RestorePlan = options.to ? planned.plan : { ...planned.plan, stop: { kind: "lsn", lsn: backup.endLsn } };
   const manifest = mapTablespaces(await readPlannedManifest(plan), options.tablespaces);
   if (options.isDryRun) {
     await checkExportDirectories(manifest, dataDir);
@@ -198,6 +207,7 @@ export async function exportFromTarget(source: ArchiveSource, options: ExportOpt
       `in ${formatRoundedBytes(backup.databaseBytes)} without its WAL.`,
     ];
   }
+
   const destination = { dataDir, purpose: "node", signal: source.signal, onProgress } as const;
   const { endLsn, newLocations } = await exportBackup(plan, manifest, destination);
   const where = options.to ? "" : ", where the backup ends";

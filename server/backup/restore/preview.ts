@@ -1,3 +1,9 @@
+/**
+ * Opens a point in time as a read-only temporary instance, from which an operator can copy lost data while the cluster
+ * keeps running.
+ *
+ * @module
+ */
 import { join } from "node:path";
 import { systemClock, withTimeout } from "../../../base/mod.ts";
 import {
@@ -10,7 +16,7 @@ import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { TemporaryInstance, type TemporaryInstanceOptions } from "./temporary_instance.ts";
 
 const SPACE_CHECK_INTERVAL_MS = 5000;
-/** A preview that was forgotten gives its room back. */
+/** A forgotten preview ends after this time, and frees its disk space. */
 const MAX_PREVIEW_MS = 7 * 86_400_000;
 
 /** How to connect to a preview. */
@@ -18,10 +24,11 @@ export interface OpenPreview {
   readonly socketDir: string;
   readonly port: number;
   readonly superuser: string;
-  /** Its state, in words. */
+  /** A description of the restored state. */
   readonly text: string;
 }
 
+/** Waits for the signal or the time limit. Throws if PostgreSQL exits or the disk is nearly full. */
 async function keepOpen(server: TemporaryServer, destination: TemporaryServerOptions): Promise<void> {
   const limits = { clock: systemClock(), timeoutMs: SPACE_CHECK_INTERVAL_MS, signal: destination.signal };
   for (let leftMs = MAX_PREVIEW_MS; leftMs > 0 && !destination.signal.aborted; leftMs -= SPACE_CHECK_INTERVAL_MS) {
@@ -31,16 +38,18 @@ async function keepOpen(server: TemporaryServer, destination: TemporaryServerOpt
   }
 }
 
-/** Opens a past state read-only beside this machine's node, until the signal. Then the copy is removed. */
+/** Restores and starts a preview, calls `onOpen`, and runs until the signal aborts. Then it removes the instance. */
 export async function previewRestore(
   config: NodeConfig,
   options: TemporaryInstanceOptions,
   onOpen: (preview: OpenPreview) => Promise<void>,
 ): Promise<void> {
-  await using copy = await TemporaryInstance.prepare(config, options);
-  const { destination, superuser } = copy;
-  const text = await copy.restore();
+  await using instance = await TemporaryInstance.prepare(config, options);
+  const { destination, superuser } = instance;
+  const text = await instance.restore();
   if (text === null) return;
+
+  // Running it as a standby without an upstream makes it read-only.
   await Deno.writeTextFile(join(destination.dataDir, "standby.signal"), "");
   await using server = await startTemporaryServer(
     destination,

@@ -1,3 +1,9 @@
+/**
+ * Computes the configuration and API tokens with which a restored cluster starts, and the notes that tell the operator
+ * about them. Going back in time can bring back revoked tokens and removed pg_hba rules.
+ *
+ * @module
+ */
 import type { BackupManifest } from "../../../pg/backup/postgres/mod.ts";
 import type { ConfigVersion, NamedHbaRule } from "../../../pg/cluster/mod.ts";
 import { TIMING_SETTINGS } from "../../ha/config/setting_changes.ts";
@@ -7,14 +13,14 @@ import { type ClusterPast, withoutArchiving } from "../repository/cluster_record
 
 const ENCRYPT = "backup.encrypt";
 
-/** What decides about the state that a restored cluster begins with. */
+/** The inputs that determine a restored cluster's initial state. */
 export interface RestoreSources {
   readonly past: ClusterPast;
   /** The configuration in the backup's manifest, for when the record is lost. */
   readonly ofBackup: BackupManifest["config"];
   /** This node's own configuration. */
   readonly own: Pick<ConfigVersion, "parameters" | "hba" | "cluster">;
-  /** Whether the command has found `backup.encrypt` on. */
+  /** The effective value of `backup.encrypt` for the command. */
   readonly encrypts: boolean;
   /** The backup settings of the command. Empty if the new cluster must not write to that repository. */
   readonly backupTexts: Readonly<Record<string, string>>;
@@ -22,67 +28,117 @@ export interface RestoreSources {
   readonly flags: readonly string[];
 }
 
-function* notesOn(
-  { past: { record, newest, doubts }, own }: RestoreSources,
-  restored: RestoredCluster,
-): Generator<string> {
-  const { parameters, hba, cluster, tokens } = restored;
-  const names = (list: readonly { name: string }[]): string => list.map(({ name }) => name).join(", ");
-  yield* doubts.map((doubt) => `Warning: ${doubt}`);
-  yield record
-    ? `Restored version ${record.config.version} of the configuration, in the mode ${cluster.synchronousMode}`
-    : `Warning: the parameters and pg_hba rules are those of the base backup, the mode is ${cluster.synchronousMode}, and no API token is restored`;
-  if (doubts.length > 0) yield `Check these pg_hba rules with pgraft ctl config show: ${names(hba)}`;
-  if (cluster.synchronousMode === "strict") yield "In that mode, commits wait until a second node has joined";
-  if (cluster.survive === "zone") {
-    yield "With survive=zone, each node needs a zone: set zone in [node] here, and give the others --node-zone NAME";
+/** A line in the summary of a restore. A dry run shows only the warnings. */
+export interface RestoreNote {
+  readonly level: "info" | "warning";
+  readonly text: string;
+}
+
+export function infoNote(text: string): RestoreNote {
+  return { level: "info", text };
+}
+
+export function warningNote(text: string): RestoreNote {
+  return { level: "warning", text };
+}
+
+export function formatNote({ level, text }: RestoreNote): string {
+  return level === "warning" ? `Warning: ${text}` : text;
+}
+
+function namesOf(list: readonly { readonly name: string }[]): string {
+  return list.map(({ name }) => name).join(", ");
+}
+
+function rulesNotIn(rules: readonly NamedHbaRule[], others: readonly NamedHbaRule[]): NamedHbaRule[] {
+  return rules.filter(({ name, rule }) => !others.some((other) => other.name === name && other.rule === rule));
+}
+
+/** Says which configuration was restored, and what it requires. */
+function* configurationNotes(
+  { record, doubts }: ClusterPast,
+  { hba, cluster }: RestoredCluster,
+): Generator<RestoreNote> {
+  const mode = cluster.synchronousMode;
+  yield* doubts.map(warningNote);
+  if (record) {
+    yield infoNote(`Restored version ${record.config.version} of the configuration, in the mode ${mode}`);
+  } else {
+    yield warningNote(
+      `the parameters and pg_hba rules are those of the base backup, the mode is ${mode}, and no API token is restored`,
+    );
   }
-  const lacking = (rules: readonly NamedHbaRule[], others: readonly NamedHbaRule[]): NamedHbaRule[] =>
-    rules.filter(({ name, rule }) => !others.some((one) => one.name === name && one.rule === rule));
-  const removed = lacking(lacking(hba, newest?.config.hba ?? hba), record ? lacking(hba, record.config.hba) : []);
-  if (removed.length > 0) yield `These pg_hba rules were removed or changed later, and are back: ${names(removed)}`;
-  if (tokens.length > 0) yield `Restored these API tokens: ${names(tokens)}`;
-  const revoked = tokens.filter(({ hash }) => !newest?.tokens.some((one) => one.hash === hash));
+  if (doubts.length > 0) yield infoNote(`Check these pg_hba rules with pgraft ctl config show: ${namesOf(hba)}`);
+  if (mode === "strict") yield infoNote("In that mode, commits wait until a second node has joined");
+  if (cluster.survive === "zone") {
+    yield infoNote(
+      "With survive=zone, each node needs a zone: set zone in [node] here, and give the others --node-zone NAME",
+    );
+  }
+}
+
+/** Points out the access that the restore grants again, although it was withdrawn later. */
+function* accessNotes({ record, newest }: ClusterPast, { hba, tokens }: RestoredCluster): Generator<RestoreNote> {
+  const fromFlags = record ? rulesNotIn(hba, record.config.hba) : [];
+  const removed = rulesNotIn(rulesNotIn(hba, newest?.config.hba ?? hba), fromFlags);
+  if (removed.length > 0) {
+    yield infoNote(`These pg_hba rules were removed or changed later, and are back: ${namesOf(removed)}`);
+  }
+
+  if (tokens.length > 0) yield infoNote(`Restored these API tokens: ${namesOf(tokens)}`);
+  const revoked = tokens.filter(({ hash }) => !newest?.tokens.some((token) => token.hash === hash));
   if (revoked.length > 0) {
     const were = newest ? "were" : "may have been";
-    yield `These tokens ${were} revoked later, and work again until you run pgraft ctl token revoke: ${names(revoked)}`;
+    yield infoNote(
+      `These tokens ${were} revoked later, and work again until you run pgraft ctl token revoke: ${namesOf(revoked)}`,
+    );
   }
+}
+
+/** Names the settings in this node's file that the archive overrides. */
+function* overrideNotes(local: RestoreSources["own"], { parameters, hba }: RestoredCluster): Generator<RestoreNote> {
   const unused = [
-    ...Object.entries(own.parameters).filter(([name, value]) => parameters[name] !== value).map(([name]) => name),
-    ...lacking(own.hba, hba).map(({ name }) => `hba.${name}`),
+    ...Object.entries(local.parameters).filter(([name, value]) => parameters[name] !== value).map(([name]) => name),
+    ...rulesNotIn(local.hba, hba).map(({ name }) => `hba.${name}`),
   ];
-  if (unused.length > 0) yield `The archive overrides these settings of this node: ${unused.join(", ")}`;
+  if (unused.length > 0) yield infoNote(`The archive overrides these settings of this node: ${unused.join(", ")}`);
 }
 
 /**
- * The archive wins over the node's file, which still has what the cluster was bootstrapped with, such as a pg_hba rule that
- * was removed since. Only flags win over the archive.
+ * Merges the sources. Flags take precedence over the archive, and the archive over the node's file. That file still has
+ * the settings from the bootstrap, such as a pg_hba rule that has since been removed.
  */
-export function restoredClusterOf(sources: RestoreSources): { cluster: RestoredCluster; notes: string[] } {
-  const { past: { record, newest }, ofBackup, own, encrypts, backupTexts, flags } = sources;
+export function restoredClusterOf(sources: RestoreSources): { cluster: RestoredCluster; notes: RestoreNote[] } {
+  const { past, ofBackup, own: local, encrypts, backupTexts, flags } = sources;
+  const { record, newest } = past;
   const isFlag = (name: string): boolean => flags.some((flag) => flag.toLowerCase() === name.toLowerCase());
-  const former = record?.config ?? ofBackup ?? own;
-  const parameters = Object.entries(own.parameters).filter(([name]) =>
+
+  const former = record?.config ?? ofBackup ?? local;
+  const parameters = Object.entries(local.parameters).filter(([name]) =>
     name.startsWith("archive_") || isFlag(`postgresql.parameters.${name}`)
   );
-  const rules = own.hba.filter(({ name }) => isFlag(`postgresql.hba.${name}`));
-  const settings = CLUSTER_PROPERTIES.filter((name) => isFlag(`cluster.${CLUSTER_SETTINGS[name].key}`));
-  const archived = (record ?? newest)?.config.cluster ?? own.cluster;
-  // A copy must not write to the former cluster's target, and its nodes may be in another network.
+  const flagRules = local.hba.filter(({ name }) => isFlag(`postgresql.hba.${name}`));
+  const flagSettings = CLUSTER_PROPERTIES.filter((name) => isFlag(`cluster.${CLUSTER_SETTINGS[name].key}`));
+
+  const archived = (record ?? newest)?.config.cluster ?? local.cluster;
+  // Backup and timing settings are not restored: a copy of the cluster must not write to the original's repository, and
+  // may run in another network.
   const shared = Object.entries(archived.shared ?? {}).filter(([name]) =>
     !name.startsWith("backup.") && !TIMING_SETTINGS.includes(name) && !isFlag(name)
   );
-  // A flag, or the node's copy of the former settings, would be forgotten at the start.
+  // Encryption that comes from a flag or the saved settings would be lost at the start, so it becomes shared.
   if (encrypts && (isFlag(ENCRYPT) || newest?.config.cluster.shared?.[ENCRYPT])) shared.push([ENCRYPT, "true"]);
+
   const cluster = {
     parameters: { archive_mode: "off", ...withoutArchiving(former.parameters), ...Object.fromEntries(parameters) },
-    hba: [...new Map([...former.hba, ...rules].map((rule) => [rule.name, rule])).values()],
+    hba: [...new Map([...former.hba, ...flagRules].map((rule) => [rule.name, rule])).values()],
     cluster: {
       ...archived,
       shared: { ...backupTexts, ...Object.fromEntries(shared) },
-      ...Object.fromEntries(settings.map((name) => [name, own.cluster[name]])),
+      ...Object.fromEntries(flagSettings.map((name) => [name, local.cluster[name]])),
     },
     tokens: record?.tokens ?? [],
   };
-  return { cluster, notes: [...notesOn(sources, cluster)] };
+  const notes = [...configurationNotes(past, cluster), ...accessNotes(past, cluster), ...overrideNotes(local, cluster)];
+  return { cluster, notes };
 }

@@ -10,7 +10,7 @@ import {
 import { activeBackupJob } from "../../../pg/backup/archive/mod.ts";
 import { activeUpgrade, newestConfig } from "../../../pg/cluster/mod.ts";
 import { ARCHIVE } from "../../backup/member.ts";
-import { backupJobToJson, currentBackupHealth } from "../../backup/api/routes.ts";
+import { backupJobToJson, currentBackupHealth } from "../../backup/api/status.ts";
 import { evidenceOf, secondSiteOf } from "../../ha/availability/evidence.ts";
 import type { Ha } from "../../ha/ha.ts";
 import { SCHEDULE } from "../../ha/requests/schedule.ts";

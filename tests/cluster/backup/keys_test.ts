@@ -2,7 +2,7 @@ import { assertEquals, assertMatch, assertNotMatch } from "@std/assert";
 import { present } from "../../../base/mod.ts";
 import type { BackupKey } from "../../../pg/backup/archive/mod.ts";
 import { slotName } from "../../../pg/cluster/mod.ts";
-import { generateBackupKey } from "../../../server/backup/member.ts";
+import { generateBackupKey } from "../../../server/backup/key_files.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
 import { runBesideNode } from "../../kits/docs/shell_kit.ts";
 import { until } from "../../kits/nodes/mod.ts";

@@ -3,7 +3,7 @@ import { join } from "node:path";
 import { BUNDLE_FLAGS } from "../../../base/mod.ts";
 import { bundleProgram } from "../../../deploy/packaging/bundle.ts";
 import { AwsRole } from "../../../server/backup/repository/aws_role.ts";
-import type { S3Credentials } from "../../../server/backup/repository/s3.ts";
+import type { S3Credentials } from "../../../server/backup/repository/s3_credentials.ts";
 import { allocatePorts } from "../../kits/base/ports.ts";
 import { giveToNodes } from "../../kits/nodes/mod.ts";
 import { untilRestorable } from "../../kits/postgres/backup_kit.ts";

@@ -1,7 +1,7 @@
 import { assertEquals, assertMatch, assertNotEquals } from "@std/assert";
 import { dirname, join } from "node:path";
 import { pathExists } from "../../../base/mod.ts";
-import { generateBackupKey } from "../../../server/backup/member.ts";
+import { generateBackupKey } from "../../../server/backup/key_files.ts";
 import type { BackupsJson } from "../../../server/backup/schemas.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
 import { type InitMachine, openInitShell } from "../../kits/nodes/init_kit.ts";

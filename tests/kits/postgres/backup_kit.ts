@@ -1,7 +1,7 @@
 import { assert, assertEquals } from "@std/assert";
 import { basename, join } from "node:path";
 import { listNames, present, readCommandLine } from "../../../base/mod.ts";
-import { generateBackupKey } from "../../../server/backup/member.ts";
+import { generateBackupKey } from "../../../server/backup/key_files.ts";
 import type { BackupsJson } from "../../../server/backup/schemas.ts";
 import { runMain } from "../cli/cli_kit.ts";
 import { giveToNodes, type ManagedProcess, RUN_PGRAFT, startProcess, until } from "../nodes/mod.ts";

@@ -1,7 +1,7 @@
 import { join } from "node:path";
 import { present } from "../../../base/mod.ts";
 import { BACKUP_KEYS_FILE, type BackupKey, readObject } from "../../../pg/backup/archive/mod.ts";
-import { parseBackupKeys } from "../../../server/backup/member.ts";
+import { parseBackupKeys } from "../../../server/backup/key_files.ts";
 import { giveToNodes, until } from "../nodes/mod.ts";
 import { openAsWriter } from "../server/backup/writer_kit.ts";
 import { listWalKeys, type TestTarget, untilRestorable } from "./backup_kit.ts";

@@ -106,7 +106,7 @@ export const HARMLESS_DELETIONS: Readonly<Record<string, readonly string[]>> = {
   "pg/backup/postgres/retries.ts": ["key"],
   "server/backup/repository/cluster_records.ts": ["key"],
   "server/backup/repository/directory.ts": ["drafts + name", "folder + basename(key)", "folder + name"],
-  "server/backup/repository/object_names.ts": ["own(key)"],
+  "server/backup/repository/object_names.ts": ["validated(key)"],
   "server/backup/repository/rclone.ts": ["join(folder, name)"],
   // These extend a new file.
   "pg/backup/postgres/recovery.ts": ["bytes"],

@@ -1,0 +1,175 @@
+/**
+ * Presents the replicated backup state as health, JSON and metrics. Nothing here contacts the repository.
+ *
+ * @module
+ */
+import { formatLsn } from "../../../base/mod.ts";
+import {
+  areKeysConfirmed,
+  type BackupHealth,
+  backupHealthOf,
+  type BackupJob,
+  type BackupProblem,
+  type BaseBackup,
+  currentBackups,
+  defectsOf,
+  intactBackups,
+  isEncrypting,
+  oldestNeededLsn,
+  type WalArchive,
+} from "../../../pg/backup/archive/mod.ts";
+import { CLUSTER } from "../../ha/state.ts";
+import type { LocalNode } from "../../platform/local_node.ts";
+import { type CollectedMetric, gaugeOf } from "../../platform/observe/metrics.ts";
+import { namesIn } from "../../platform/state/parts.ts";
+import { ARCHIVE, archivingMembers } from "../member.ts";
+import type { BackupJobJson, BackupJson, BackupKeyJson, BackupsJson } from "../schemas.ts";
+
+/** How far backups protect the cluster; null if no member has a repository. */
+export function currentBackupHealth({ machine }: LocalNode): BackupHealth | null {
+  return backupHealthOf(machine.get(ARCHIVE), archivingMembers(machine.get(CLUSTER)), Date.now(), namesIn(machine));
+}
+
+/** Why the archive does not keep up with the primary; null if it does, or if there is none. */
+export function whyWalWaits(node: LocalNode): string | null {
+  const problems = currentBackupHealth(node)?.problems ?? [];
+  return problems.find(({ code }) => code === "backup_upload" || code === "backup_behind")?.text ?? null;
+}
+
+function textsOf(health: BackupHealth | null, severity: BackupProblem["severity"]): string[] {
+  return health?.problems.filter((problem) => problem.severity === severity).map(({ text }) => text) ?? [];
+}
+
+export function backupHealthToJson(node: LocalNode): BackupsJson["health"] {
+  const health = currentBackupHealth(node);
+  return health && { ...health, problems: textsOf(health, "problem") };
+}
+
+/** The key in use, without its secret; null before the first archive. */
+export function backupKeyToJson({ machine }: LocalNode): BackupKeyJson | null {
+  const state = machine.get(ARCHIVE);
+  const key = state.keys.at(-1);
+  if (!key) return null;
+  const encrypts = isEncrypting(state, archivingMembers(machine.get(CLUSTER)));
+  return { id: key.id, encrypts, is_kept: areKeysConfirmed(state) };
+}
+
+export function backupJobToJson({ id, task, state, member, text }: BackupJob): BackupJobJson {
+  return { id, kind: task.kind, state, member_id: member, text };
+}
+
+/** Returns a function that converts an archive's backups to JSON. The catalog is evaluated once for all of them. */
+export function backupSerializer(archive: WalArchive): (backup: BaseBackup) => BackupJson {
+  const current = new Set(currentBackups(archive));
+  const intact = new Set(intactBackups(archive));
+  const describeDamage = ({ id }: BaseBackup): string =>
+    defectsOf(archive).find((defect) => defect.kind === "backup" && defect.id === id)?.why ??
+      "Its WAL, or a backup that it builds on, is missing or damaged";
+  return (backup) => ({
+    id: backup.id,
+    name: backup.name,
+    parent: backup.parent,
+    timeline: backup.timeline,
+    member_id: backup.member,
+    start_lsn: formatLsn(backup.startLsn),
+    end_lsn: formatLsn(backup.endLsn),
+    started_at_ms: backup.startedAtMs,
+    ended_at_ms: backup.endedAtMs,
+    database_bytes: backup.databaseBytes,
+    stored_bytes: backup.storedBytes,
+    reaches_present: current.has(backup),
+    is_kept: backup.isKept === true,
+    is_standalone: backup.isStandalone === true,
+    is_tested: backup.isTested === true,
+    damage: intact.has(backup) ? null : describeDamage(backup),
+    bad_page: backup.badPage ?? null,
+  });
+}
+
+function archiveToJson(archive: WalArchive): BackupsJson["archive"] {
+  const { id, target, position, tested } = archive;
+  // What lies before the oldest retained backup no longer matters.
+  const oldestLsn = oldestNeededLsn(archive);
+  const abandoned = archive.abandoned.filter(({ forkLsn }) => forkLsn > oldestLsn);
+  const gaps = archive.gaps.filter(({ toLsn }) => toLsn > oldestLsn);
+  return {
+    id,
+    target,
+    timeline: position.timeline,
+    lsn: formatLsn(position.lsn),
+    archived_at_ms: position.atMs || null,
+    restorable_from_ms: archive.closedBy ? null : currentBackups(archive)[0]?.endedAtMs ?? null,
+    tested_at_ms: tested?.atMs ?? null,
+    test_took_ms: tested?.tookMs ?? null,
+    audited_at_ms: archive.auditedAtMs,
+    abandoned_timelines: abandoned.map(({ timeline, forkLsn, endLsn, atMs }) => ({
+      timeline,
+      fork_lsn: formatLsn(forkLsn),
+      end_lsn: formatLsn(endLsn),
+      until_ms: atMs,
+    })),
+    gaps: gaps.map(({ fromLsn, toLsn, afterMs, why }) => ({
+      from_lsn: formatLsn(fromLsn),
+      to_lsn: formatLsn(toLsn),
+      after_ms: afterMs,
+      why,
+    })),
+  };
+}
+
+/** The archive and its backups, as a node knows them. */
+export function backupsToJson(node: LocalNode): BackupsJson {
+  const { archive, former } = node.state(ARCHIVE);
+  return {
+    health: backupHealthToJson(node),
+    warnings: textsOf(currentBackupHealth(node), "warning"),
+    archive: archive && archiveToJson(archive),
+    former_archives: former.filter(({ backups }) => backups.length > 0).map((old) => ({
+      id: old.id,
+      major: old.major,
+      lsn: formatLsn(old.position.lsn),
+      archived_at_ms: old.position.atMs,
+      backups: old.backups.map(backupSerializer(old)).map((backup) => ({ ...backup, reaches_present: false })),
+    })),
+    key: backupKeyToJson(node),
+    backups: archive?.backups.map(backupSerializer(archive)) ?? [],
+    jobs: archive?.jobs.map(backupJobToJson) ?? [],
+  };
+}
+
+function secondsSince(atMs: number | null | undefined): number | null {
+  return atMs ? Math.max(0, Date.now() - atMs) / 1000 : null;
+}
+
+export const BACKUP_METRICS: readonly CollectedMetric<BackupsJson>[] = [
+  gaugeOf(
+    "pgraft_backup_problems",
+    "The problems that pgraft ctl backup list names; absent without a backup target",
+    ({ health }) => health?.problems.length ?? null,
+  ),
+  gaugeOf(
+    "pgraft_backup_archive_lag_seconds",
+    "How far the archive is behind",
+    ({ archive }) => secondsSince(archive?.archived_at_ms),
+  ),
+  gaugeOf(
+    "pgraft_backup_archive_gaps",
+    "Gaps in the WAL since the oldest backup",
+    ({ archive }) => archive?.gaps.length ?? null,
+  ),
+  gaugeOf(
+    "pgraft_backup_age_seconds",
+    "Time since the last base backup ended",
+    ({ backups }) => secondsSince(backups.at(-1)?.ended_at_ms),
+  ),
+  gaugeOf(
+    "pgraft_backup_test_age_seconds",
+    "Time since the last test restore that passed",
+    ({ archive }) => secondsSince(archive?.tested_at_ms),
+  ),
+  gaugeOf(
+    "pgraft_backup_test_duration_seconds",
+    "How long that test restore took",
+    ({ archive }) => archive?.test_took_ms ? archive.test_took_ms / 1000 : null,
+  ),
+];

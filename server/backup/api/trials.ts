@@ -1,0 +1,142 @@
+/**
+ * Coordinates the trial of new backup settings. Each database node tests the repository, and then looks for a probe
+ * object that one of them has written, which shows that they all reach the same storage.
+ *
+ * @module
+ */
+import { messageOf } from "../../../base/mod.ts";
+import type { Ha } from "../../ha/ha.ts";
+import type { BackupSetup } from "../../platform/config/backup_setup.ts";
+import { Problem } from "../../platform/http/problem.ts";
+import type { LocalNode } from "../../platform/local_node.ts";
+import { logAtDebug, logger } from "../../platform/observe/logger.ts";
+import { Question } from "../../platform/question.ts";
+import { ARCHIVE, archivingMembers } from "../member.ts";
+import type { Trial, TrialResult } from "../repository/trial.ts";
+
+/** An operator is waiting, and a repository that needs longer for a few small objects is unusable anyway. */
+const CHECK_TIMEOUT_MS = 20_000;
+const REPLY_TIMEOUT_MS = CHECK_TIMEOUT_MS + 5000;
+
+const NO_ATOMIC_CREATE =
+  "This storage has no atomic create-if-absent. If a copy of this cluster claims the archive at " +
+  "the same moment as the original, both can write to it for one round of uploads or deletions";
+
+const LOG = logger("backup");
+
+/** A node's reply to a step. `why` is set if the step has failed. */
+interface TrialReply {
+  readonly found: TrialResult | null;
+  readonly why: string | null;
+}
+
+type TrialReplies = Awaited<ReturnType<Question<Trial, TrialReply>["askEach"]>>;
+
+/** The result of a successful trial. */
+export interface TrialOutcome {
+  /** The nodes that could not take part. */
+  readonly down: readonly number[];
+  readonly warnings: readonly string[];
+}
+
+/** Runs a step on this node. Every failure becomes a reply, so a missing reply always means that the node is down. */
+async function answerTrial(node: LocalNode, trial: Trial): Promise<TrialReply> {
+  const timeout = AbortSignal.timeout(CHECK_TIMEOUT_MS);
+  try {
+    const { runTrialStep } = await import("../repository/trial.ts");
+    return { found: await runTrialStep(node, trial, AbortSignal.any([node.signal, timeout])), why: null };
+  } catch (error) {
+    const timedOut = `The target has not answered in ${CHECK_TIMEOUT_MS / 1000} s: check its address and the network`;
+    return { found: null, why: timeout.aborted ? timedOut : messageOf(error) };
+  }
+}
+
+export function setupRefused(reasons: readonly string[]): Problem {
+  return new Problem("conflict", `Nothing was changed. ${reasons.join(". ")}`);
+}
+
+/** Throws if the nodes differ in encryption or retention, which would silently weaken when some of them are removed. */
+function requireSameProtection(checks: TrialReplies["answers"]): void {
+  if (new Set(checks.map(({ answer }) => answer.found?.protection)).size <= 1) return;
+  const values = checks.map(({ member, answer }) => `${member} has ${answer.found?.protection || "the defaults"}`);
+  throw setupRefused([`The nodes' files differ: ${values.join("; ")}`, "Set these values for the whole cluster too"]);
+}
+
+/** Throws if a node has failed a step or has not replied. Nodes with the same error are named together. */
+function requireSuccess({ answers, missing }: TrialReplies): void {
+  const reasons: string[] = [];
+  for (const [why, group] of Map.groupBy(answers, ({ answer }) => answer.why)) {
+    if (why !== null) reasons.push(`${group.map(({ member }) => member).join(", ")}: ${why}`);
+  }
+  for (const { member } of missing) {
+    reasons.push(
+      `${member} does not answer, and a new target is checked from every data member: start it, or remove it with pgraft ctl nodes remove ${member}`,
+    );
+  }
+  if (reasons.length > 0) throw setupRefused(reasons);
+}
+
+/** Sends trial steps to the database nodes, and serves those that other nodes send. */
+export class RepositoryTrials {
+  readonly #ha: Ha;
+  readonly #question: Question<Trial, TrialReply>;
+
+  constructor(ha: Ha) {
+    this.#ha = ha;
+    this.#question = new Question(ha.node, "try_backup_target", (trial: Trial) => answerTrial(ha.node, trial), {
+      timeoutMs: REPLY_TIMEOUT_MS,
+    });
+  }
+
+  downNodes(): number[] {
+    return archivingMembers(this.#ha.state()).filter(this.#isDown);
+  }
+
+  /** Throws unless the nodes can use the repository with these settings. */
+  async run(setup: BackupSetup): Promise<TrialOutcome> {
+    const { node } = this.#ha;
+    const probe = crypto.randomUUID();
+    const send = (ids: readonly number[], step: Trial["step"]): Promise<TrialReplies> => {
+      const members = ids.map((id) => ({ id, name: node.nameOf(id) }));
+      return this.#question.askEach(members, { setup, probe, step }, this.#isDown);
+    };
+    const all = archivingMembers(this.#ha.state());
+    if (all.length === 0) {
+      throw setupRefused(["No member has a database yet; pgraft ctl status shows what they wait for"]);
+    }
+
+    // A new repository must be checked from every node. For the current one, nodes may be down.
+    const { answers, missing } = await send(all, "check");
+    const marker = answers[0]?.answer.found?.marker ?? null;
+    const isCurrentRepository = marker === node.state(ARCHIVE).archive?.marker;
+    requireSuccess({ answers, missing: isCurrentRepository ? [] : missing });
+    requireSameProtection(answers);
+
+    const up = answers.map(({ member_id }) => member_id);
+    const writer = up.slice(0, 1);
+    try {
+      requireSuccess(await send(writer, "put"));
+      requireSuccess(await send(up, "find"));
+    } finally {
+      // A leftover probe is one byte, so a failure to remove it must not hide the result.
+      await send(writer, "remove").then(requireSuccess).catch(logAtDebug("The probe was not removed from the target"));
+    }
+    const isAtomic = answers.every(({ answer }) => answer.found?.hasAtomicCreate);
+    return { down: all.filter((id) => !up.includes(id)), warnings: isAtomic ? [] : [NO_ATOMIC_CREATE] };
+  }
+
+  /**
+   * Has one node write an end notice to the former repository, so that a restore from there is not mistaken for the
+   * latest state. A failure is only logged, because that repository may no longer exist.
+   */
+  async endArchive(setup: BackupSetup, ended: string, next: string): Promise<void> {
+    const id = archivingMembers(this.#ha.state()).find((candidate) => !this.#isDown(candidate)) ?? this.#ha.node.id;
+    const why = await this.#question.ask(id, { setup, probe: "", step: { ended, next } }).then(
+      ({ why }) => why,
+      messageOf,
+    );
+    if (why !== null) LOG.warning("The former backup target was not told that its archive has ended", { why });
+  }
+
+  readonly #isDown = (id: number): boolean => id !== this.#ha.node.id && this.#ha.reports.isLost(id);
+}

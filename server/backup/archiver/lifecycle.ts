@@ -1,0 +1,136 @@
+/**
+ * The life cycle of the archive, driven by the primary: beginning one, resuming it after a failover, ending it, and
+ * skipping WAL when the backlog overflows. These steps change only the replicated state, so they also work while the
+ * repository is unavailable.
+ *
+ * @module
+ */
+import { formatLsn, formatRoundedBytes, type Lsn, pathExists, randomId } from "../../../base/mod.ts";
+import { backlogStartLsn, compactTime, type WalArchive, type WalHistory } from "../../../pg/backup/archive/mod.ts";
+import { grantOf } from "../../../pg/cluster/mod.ts";
+import { logger } from "../../platform/observe/logger.ts";
+import { generateBackupKey } from "../key_files.ts";
+import { archivingMembers, type BackupMember, type ServingInstance } from "../member.ts";
+import { walFileOf, wholeSegmentOf } from "./backlog.ts";
+import { ensureArchiveSlot } from "./slot.ts";
+
+const LOG = logger("backup");
+
+/** Adds to a history the time of each timeline's grant, by which point-in-time recovery chooses a timeline. */
+function timedHistory({ ha }: BackupMember, { history }: ServingInstance): WalHistory {
+  const state = ha.state();
+  return history.map((entry) => {
+    const record = state.history.find(({ epoch }) => grantOf(state, epoch)?.timeline === entry.timeline);
+    return record?.grantedAtMs ? { ...entry, beganAtMs: record.grantedAtMs } : entry;
+  });
+}
+
+/** Begins a new archive at the current segment, generating the first backup key if there is none. */
+async function beginArchive(
+  member: BackupMember,
+  serving: ServingInstance,
+  { target, marker }: Pick<WalArchive, "target" | "marker">,
+): Promise<void> {
+  const { epoch, systemId, segmentBytes } = serving;
+  if (member.state().keys.length === 0) {
+    const keys = [generateBackupKey()];
+    await member.propose({ type: "keys", keys, replaces: false, atMs: Date.now() });
+  }
+
+  // The slot keeps checkpoints from removing the current segment.
+  await ensureArchiveSlot(member);
+  const lsn = await member.walEnd(serving);
+
+  const beganAtMs = Date.now();
+  const id = `${compactTime(beganAtMs)}-${randomId()}`;
+  const cluster = member.node.clusterName;
+  const previous = member.state().archive ?? member.state().former.at(-1);
+  // Another cluster may still need the archives that this one has inherited.
+  const followed = previous?.closedBy ? [] : member.state().former.filter((former) => former.marker === marker);
+  const identity = {
+    origin: previous ? { id: previous.id, closedBy: previous.closedBy } : null,
+    id,
+    cluster,
+    target,
+    marker,
+    systemId,
+    major: member.local.binaries.major,
+    follows: followed.map(({ id }) => id),
+    segmentBytes,
+    bootstrappedAtMs: member.ha.state().bootstrappedAtMs ?? 0,
+    beganAtMs,
+    firstLsn: lsn - lsn % segmentBytes,
+  };
+  await member.propose({ type: "begin", epoch, history: timedHistory(member, serving), identity });
+  if (previous?.closedBy === "lost_claim") {
+    LOG.warning("Another cluster has claimed the archive", { archive: previous.id });
+  }
+  LOG.info("A new archive has begun", { target, archive: id });
+}
+
+/** Skips the WAL up to `toLsn`. Nothing after the gap can be restored until the next base backup. */
+export async function declareGap(
+  member: BackupMember,
+  { id, epoch, position }: WalArchive,
+  toLsn: Lsn,
+  why: string,
+): Promise<void> {
+  await member.propose({ type: "gap", epoch, archive: id, toLsn, why });
+  LOG.error("The archive has a gap", { from: formatLsn(position.lsn), to: formatLsn(toLsn), why });
+}
+
+/**
+ * Returns the first LSN still in `pg_wal`, at most `limitLsn`. PostgreSQL may retain more than the backlog requires.
+ */
+async function firstPresentLsn(
+  member: BackupMember,
+  serving: ServingInstance,
+  fromLsn: Lsn,
+  limitLsn: Lsn,
+): Promise<Lsn> {
+  for (let lsn = fromLsn; lsn < limitLsn;) {
+    const range = wholeSegmentOf(serving, Math.floor(lsn / serving.segmentBytes));
+    if (await pathExists(member.walPath(walFileOf(serving, range)))) return lsn;
+    lsn = range.endLsn;
+  }
+  return limitLsn;
+}
+
+/** Takes the next step in the archive's life cycle, if one is due. */
+export async function manageArchive(
+  member: BackupMember,
+  serving: ServingInstance,
+  maxBacklogBytes: number,
+): Promise<void> {
+  const { epoch, segmentBytes } = serving;
+  const { archive, targets } = member.state();
+  const members = archivingMembers(member.ha.state());
+  // Only a major upgrade and its rollback change a cluster's system identifier.
+  const isOtherDatabase = archive?.systemId !== serving.systemId;
+  const isTurnedOff = !members.some((id) => id in targets);
+  if (archive && (isOtherDatabase || isTurnedOff)) {
+    return await member.propose({ type: "end", epoch, isFollowed: isOtherDatabase });
+  }
+
+  const ready = member.readyRepository();
+  if (ready && ready.marker !== archive?.marker) return await beginArchive(member, serving, ready);
+
+  if (!archive) return;
+  if (archive.closedBy !== null) return await beginArchive(member, serving, archive);
+  if (archive.epoch !== epoch) {
+    return await member.propose({ type: "resume", epoch, history: timedHistory(member, serving) });
+  }
+
+  // Unarchived WAL must not fill the disk, so beyond the limit the archive gets a gap instead.
+  const reportedLsn = member.ha.reports.report(member.node.id)?.position?.lsn ?? 0;
+  const limitLsn = backlogStartLsn(reportedLsn, maxBacklogBytes, segmentBytes);
+  const keptLsn = await firstPresentLsn(member, serving, archive.position.lsn, limitLsn);
+  if (keptLsn > archive.position.lsn) {
+    await declareGap(
+      member,
+      archive,
+      keptLsn,
+      `more WAL waited than max_backlog, ${formatRoundedBytes(maxBacklogBytes)}`,
+    );
+  }
+}

@@ -1,0 +1,173 @@
+/**
+ * The job that tests backups. It reads and authenticates every object, restores a backup into a temporary instance as a
+ * disaster recovery would, and verifies the page checksums of the result.
+ *
+ * @module
+ */
+import { formatLsn } from "../../../base/mod.ts";
+import {
+  type ArchiveContent,
+  ArchiveDamage,
+  backupKeys,
+  type BackupTask,
+  damageOf,
+  type Defect,
+  defectsOfDamage,
+  findBackup,
+  keysWithReplacedKey,
+  newestBackup,
+  planRandomRestore,
+  planRestore,
+  readArchiveContent,
+  ReplacedKey,
+  type RestorePlan,
+  sharedWalEnd,
+  takeInventory,
+  type WalArchive,
+} from "../../../pg/backup/archive/mod.ts";
+import {
+  type BackupManifest,
+  InsufficientSpace,
+  readPlannedManifest,
+  removeTemporaryInstance,
+  ReplayFailure,
+  restoreDatabase,
+  type RestoreDestination,
+  startProgress,
+  verifyPageChecksums,
+} from "../../../pg/backup/postgres/mod.ts";
+import { requireScratchDirectory, temporaryDestinationOf } from "../scratch_directories.ts";
+import { type JobContext, type JobOutcome, TestRestoreFailure } from "./job_context.ts";
+
+/** How many objects are read between two progress reports. */
+const KEYS_PER_READ = 64;
+
+/** Reads and authenticates every object, which needs no disk space. Commits and returns the defects that it finds. */
+async function readEveryObject(
+  { member, job, archive, repository, signal, onProgress }: JobContext,
+): Promise<Defect[]> {
+  const store = repository.archive(archive.id);
+  const before = await takeInventory(store, archive, "full");
+  const keys = [...before.keys, ...before.ranges.map(({ key }) => key)];
+  const errors = new Map<string, Error>();
+  const advance = startProgress("Reading all objects", keys.length, onProgress);
+  for (let index = 0; index < keys.length; index += KEYS_PER_READ) {
+    for (const [key, error] of await repository.verify(archive.id, keys.slice(index, index + KEYS_PER_READ), signal)) {
+      errors.set(key, error);
+    }
+    advance(KEYS_PER_READ);
+  }
+
+  // Objects may have expired meanwhile, so list again with the current state. Missing objects are left to the audit.
+  const current = member.state().archive ?? archive;
+  const after = await takeInventory(store, current, "full");
+  const listed = new Set([...after.keys, ...after.ranges.map(({ key }) => key)]);
+  const mayHaveOldKey = keysWithReplacedKey(current, after);
+  const damage = new Map<string, string>();
+  for (const [key, error] of errors) {
+    const isExpected = error instanceof ReplacedKey && mayHaveOldKey.has(key);
+    if (listed.has(key) && !isExpected) damage.set(key, error.message);
+  }
+
+  const damaged = defectsOfDamage(current, after, damage);
+  await repository.confirm();
+  await member.propose({ type: "read", id: job.id, damaged });
+  return damaged;
+}
+
+async function planForTask(
+  content: ArchiveContent,
+  archive: WalArchive,
+  task: BackupTask & { kind: "test" },
+): Promise<RestorePlan | null> {
+  if (task.isScheduled) return planRandomRestore(content, archive, Math.random());
+  return await planRestore(content, task.backup === null ? { kind: "latest" } : { kind: "name", name: task.backup });
+}
+
+/** Plans from the repository alone, as after a disaster, and throws if the plan disagrees with the replicated state. */
+async function planTest(
+  { member, archive, repository }: JobContext,
+  task: BackupTask & { kind: "test" },
+): Promise<RestorePlan> {
+  const current = member.state().archive ?? archive;
+  const content = await readArchiveContent(repository.archive(archive.id));
+  const wanted = task.backup === null ? newestBackup(current) : findBackup(current.backups, task.backup);
+  const plan = content && await planForTask(content, current, task);
+  if (!plan || (!task.isScheduled && plan.backup.id !== wanted?.id)) {
+    throw new ArchiveDamage(
+      content?.refused.findLast(({ id }) => id >= (wanted?.id ?? ""))?.why ??
+        "The target lacks the backup or its WAL. Find out who removes objects, and make a full backup",
+    );
+  }
+
+  for (const { id, manifestDigest } of plan.chain) {
+    if (findBackup(current.backups, id)?.manifestDigest === manifestDigest) continue;
+    const key = `${archive.id}/${backupKeys(id).entries[0]}`;
+    throw new ArchiveDamage(
+      `The object ${key} is not in the cluster's catalog, so it may be forged or put back. ` +
+        "Find out who writes to the target, and make a full backup",
+    );
+  }
+
+  const { endLsn } = plan.stretch;
+  const expectedLsn = Math.min(current.position.lsn, sharedWalEnd(plan.wal.history, current.history));
+  if (plan.stop.kind === "latest" && endLsn < expectedLsn) {
+    throw new ArchiveDamage(`The target lacks the WAL after ${formatLsn(endLsn)}. Make a new backup`);
+  }
+  return plan;
+}
+
+/** Verifies the restored pages if that is possible, and describes the result. */
+async function verifyPages(
+  plan: RestorePlan,
+  manifest: BackupManifest,
+  destination: RestoreDestination,
+): Promise<string> {
+  if (plan.backup.badPage) return "it is known to have a bad page";
+  if (!manifest.hasChecksums) return "the database has no page checksums";
+  return `${await verifyPageChecksums(plan, destination)} pages have the right checksum`;
+}
+
+/** Restores a plan into a temporary instance, verifies it, and returns a summary. */
+async function restoreAsTest({ member, signal, onProgress }: JobContext, plan: RestorePlan): Promise<string> {
+  const destination = { ...await temporaryDestinationOf(member.node.config, member.local, "test"), signal, onProgress };
+  await requireScratchDirectory(destination);
+  const manifest = await readPlannedManifest(plan);
+  try {
+    const { lsn } = await restoreDatabase(plan, manifest, destination);
+    onProgress("Checking pages");
+    const pages = await verifyPages(plan, manifest, destination);
+    const to = plan.stop.kind === "time" ? new Date(plan.stop.atMs).toISOString() : formatLsn(lsn);
+    return `Backup ${plan.backup.id} was restored to ${to}, and ${pages}`;
+  } finally {
+    await removeTemporaryInstance(destination.dataDir);
+  }
+}
+
+/** Tests one backup, or the whole archive if the task names none. */
+export async function testRestore(context: JobContext, task: BackupTask & { kind: "test" }): Promise<JobOutcome> {
+  const isFullTest = task.backup === null;
+  const [defect] = isFullTest ? await readEveryObject(context) : [];
+  // A scheduled test continues, since health already reports the defect. An operator must not be told that all is well.
+  if (defect && !task.isScheduled) throw new Error(defect.why);
+
+  const plan = await planTest(context, task).catch((error) => {
+    throw new TestRestoreFailure(damageOf(error).message, { damaged: [] });
+  });
+  const { badPage } = plan.backup;
+  if (badPage && !task.isScheduled) throw new TestRestoreFailure(badPage, { damaged: [] });
+
+  const passed = badPage ? [] : plan.chain.map(({ id }) => id);
+  try {
+    const text = await restoreAsTest(context, plan);
+    return { text, result: { kind: "test", passed, isRestored: true } };
+  } catch (error) {
+    if (error instanceof InsufficientSpace && isFullTest) {
+      const text = `Every object was read and checked, but no backup was restored. ${error.message}`;
+      return { text, result: { kind: "test", passed, isRestored: false } };
+    }
+    if (error instanceof ArchiveDamage) throw new TestRestoreFailure(error.message, { damaged: [plan.backup.id] });
+    if (error instanceof ReplayFailure) throw new TestRestoreFailure(error.message, { damaged: [] });
+    throw error;
+  }
+}

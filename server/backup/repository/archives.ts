@@ -1,0 +1,73 @@
+/**
+ * Finds and describes the archives in a repository. There can be several, because every restore, recovery and major
+ * upgrade starts a new one.
+ *
+ * @module
+ */
+import { messageOf } from "../../../base/mod.ts";
+import {
+  ARCHIVES_FOLDER,
+  describeRestorable,
+  IDENTITY_KEY,
+  nullIfDamaged,
+  readArchiveContent,
+  readJsonObject,
+  type StoredIdentity,
+} from "../../../pg/backup/archive/mod.ts";
+import { requireKnownFormat } from "./marker.ts";
+import type { BackupRepository, RepositoryAccess } from "./repository.ts";
+
+/** The IDs of a repository's archives, oldest first. */
+export async function listArchives({ store }: Pick<BackupRepository, "store">): Promise<string[]> {
+  // The folder has `ID` for an archive's identity, and `ID.BACKUP` for its catalog entries. Either one reveals it.
+  const names = await store.list(ARCHIVES_FOLDER);
+  const ids = names.flatMap((name) => /^[\da-f-]+(?=\.|$)/.exec(name)?.[0] ?? []);
+  return [...new Set(ids)];
+}
+
+/** Like {@linkcode listArchives}, but throws if the repository has no archive, or not the wanted one. */
+export async function requireArchives(
+  access: RepositoryAccess,
+  repository: Pick<BackupRepository, "store">,
+  wanted: string | null,
+): Promise<string[]> {
+  const { name } = access;
+  await requireKnownFormat(access);
+  const ids = await listArchives(repository);
+  if (ids.length === 0) throw new Error(`${name} holds no archive of pgraft: check the target, and that it is mounted`);
+  if (wanted === null || ids.includes(wanted)) return ids;
+  throw new Error(`${name} has no archive ${wanted}, but: ${ids.join(", ")}`);
+}
+
+/** Returns null if the identity is lost, damaged or has an unknown key. */
+export function readIdentity(repository: BackupRepository, id: string): Promise<StoredIdentity | null> {
+  return readJsonObject<StoredIdentity>(repository.archive(id), IDENTITY_KEY).catch(nullIfDamaged);
+}
+
+/** Describes what each archive can restore, for an error message. An unreadable archive shows its error instead. */
+export async function describeArchives(repository: BackupRepository, ids: readonly string[]): Promise<string> {
+  let text = "";
+  for (const id of ids) {
+    const lines = await readArchiveContent(repository.archive(id)).then(
+      (content) => content ? [...describeRestorable(content), ...content.refused.slice(-1).map(({ why }) => why)] : [],
+      (error) => [messageOf(error)],
+    );
+    for (const line of lines.length > 0 ? lines : ["no finished backup"]) text += `\n  archive ${id}: ${line}`;
+  }
+  return text;
+}
+
+/**
+ * The archive that follows all others through major upgrades; null if there is none. Any other archive may belong to a
+ * rehearsal or a copy, and nothing in the repository tells which cluster is the real one (R50).
+ */
+export async function findLastOfUpgrades(
+  repository: BackupRepository,
+  ids: readonly string[],
+): Promise<StoredIdentity | null> {
+  for (const id of ids) {
+    const identity = await readIdentity(repository, id);
+    if (identity && ids.every((other) => other === id || identity.follows.includes(other))) return identity;
+  }
+  return null;
+}

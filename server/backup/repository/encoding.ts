@@ -1,0 +1,103 @@
+/**
+ * How an object's content is stored: compressed into a frame, which is then wrapped in an envelope (`envelope.ts`).
+ *
+ * A frame is `format (1 byte) | CRC-32 of name and content (4) | content length (4)`, followed by blocks that each
+ * start with their stored length. A block is compressed with zstd, unless that would not make it smaller.
+ *
+ * @module
+ */
+import { Buffer } from "node:buffer";
+import { setImmediate } from "node:timers/promises";
+import { constants, crc32, zstdCompressSync, zstdDecompressSync } from "node:zlib";
+import { dataViewOf, freeNow } from "../../../base/mod.ts";
+import type { Bytes, ObjectStore } from "../../../pg/backup/archive/mod.ts";
+import { damagedObject, type Envelopes } from "./envelope.ts";
+
+/** Compression yields after each block, because it runs on the node's event loop if no worker can be started. */
+const BLOCK_BYTES = 512 * 1024;
+const ZSTD = { params: { [constants.ZSTD_c_compressionLevel]: 1 }, chunkSize: 64 * 1024 };
+const FORMAT = 1;
+const CRC_OFFSET = 1;
+const CONTENT_LENGTH_OFFSET = 5;
+const FRAME_HEADER_BYTES = 9;
+const UINT32_BYTES = 4;
+const MAX_CONTENT_BYTES = 512 * 1024 * 1024;
+
+/** How objects are stored. */
+export interface ObjectEncoding {
+  readonly compress: boolean;
+  readonly envelopes: Envelopes;
+}
+
+async function pack(name: string, content: Bytes, compress: boolean): Promise<Bytes> {
+  const blocks: Uint8Array[] = [];
+  let crc = crc32(name);
+  for (let offset = 0; offset < content.length; offset += BLOCK_BYTES) {
+    if (offset > 0) await setImmediate();
+    const block = content.subarray(offset, offset + BLOCK_BYTES);
+    const compressed = compress ? zstdCompressSync(block, ZSTD) : block;
+    const stored = compressed.length < block.length ? compressed : block;
+    blocks.push(uint32(stored.length), stored);
+    crc = crc32(block, crc);
+  }
+  return Buffer.concat([Uint8Array.of(FORMAT), uint32(crc), uint32(content.length), ...blocks]);
+}
+
+function uint32(value: number): Buffer {
+  const bytes = Buffer.alloc(UINT32_BYTES);
+  bytes.writeUInt32BE(value);
+  return bytes;
+}
+
+async function unpack(name: string, packed: Bytes): Promise<Bytes> {
+  const view = dataViewOf(packed);
+  const length = view.getUint32(CONTENT_LENGTH_OFFSET);
+  if (view.getUint8(0) !== FORMAT || length > MAX_CONTENT_BYTES) throw new RangeError("Its header is wrong");
+
+  const content = new Uint8Array(length);
+  let crc = crc32(name);
+  let from = FRAME_HEADER_BYTES;
+  for (let to = 0; to < content.length; to += BLOCK_BYTES) {
+    if (to > 0) await setImmediate();
+    const start = from + UINT32_BYTES;
+    from = start + view.getUint32(from);
+    const stored = packed.subarray(start, from);
+    const block = content.subarray(to, to + BLOCK_BYTES);
+    const plain = stored.length === block.length
+      ? stored
+      : zstdDecompressSync(stored, { chunkSize: block.length + 64, maxOutputLength: block.length });
+    block.set(plain);
+    // Free only full blocks early. A small result may share its buffer with others.
+    if (plain !== stored && plain.length === BLOCK_BYTES) freeNow(plain as Bytes);
+    crc = crc32(block, crc);
+  }
+  if (from !== packed.length) throw new RangeError("Its length is wrong");
+  if (crc !== view.getUint32(CRC_OFFSET)) throw new RangeError("Its checksum is wrong");
+  return content;
+}
+
+/** Wraps a store so that it encodes and decodes objects. `onStored` receives the stored size of each new one. */
+export function withEncoding(
+  store: ObjectStore,
+  { compress, envelopes }: ObjectEncoding,
+  onStored?: (bytes: number) => void,
+): ObjectStore {
+  return {
+    list: store.list,
+    remove: store.remove,
+    async create(name, content): Promise<"created" | "exists"> {
+      const bytes = await envelopes.wrap(name, await pack(name, content, compress));
+      onStored?.(bytes.length);
+      return await store.create(name, bytes);
+    },
+    async read(name): Promise<Bytes | null> {
+      const bytes = await store.read(name);
+      if (bytes === null) return null;
+      const frame = await envelopes.open(name, bytes);
+      // Unpacking does no I/O, so any failure means a malformed frame.
+      return await unpack(name, frame).catch((cause) => {
+        throw damagedObject(name, cause);
+      });
+    },
+  };
+}

@@ -1,0 +1,79 @@
+/**
+ * The plain, unauthenticated objects at the top of a repository.
+ *
+ * The marker names the format and the owning cluster, and has a random ID. Nodes compare that ID to verify that they
+ * see the same repository, and its absence reveals an unmounted directory. An end notice records that the cluster has
+ * moved on from an archive.
+ *
+ * @module
+ */
+import * as v from "valibot";
+import { type ObjectStore, oldFormatError } from "../../../pg/backup/archive/mod.ts";
+
+/** The part of a repository's access that needs no keys. */
+interface RawRepository {
+  readonly name: string;
+  readonly raw: ObjectStore;
+}
+
+export const REPOSITORY_FORMAT = 2;
+export const MARKER_KEY = "pgraft-target.json";
+const END_NOTICES_FOLDER = "ended";
+const MAX_END_NOTICE_BYTES = 500;
+const MARKER = v.pipe(
+  v.string(),
+  v.parseJson(),
+  v.object({ format: v.picklist([1, REPOSITORY_FORMAT]), id: v.string(), cluster: v.string() }),
+);
+
+/** What every later format keeps in its marker, so that this build can say which version it needs. */
+const NEWER_MARKER = v.pipe(
+  v.string(),
+  v.parseJson(),
+  v.object({
+    format: v.pipe(v.number(), v.minValue(REPOSITORY_FORMAT + 1)),
+    since: v.pipe(v.string(), v.regex(/^[\w.-]{1,40}$/)),
+  }),
+);
+
+/** Reads the marker's text, if there is one. Throws if the repository has a format that this build does not know. */
+export async function requireKnownFormat({ raw, name }: RawRepository): Promise<string | null> {
+  const bytes = await raw.read(MARKER_KEY);
+  const text = bytes && new TextDecoder().decode(bytes);
+  const marker = v.safeParse(MARKER, text);
+  if (marker.success && marker.output.format < REPOSITORY_FORMAT) throw oldFormatError(name);
+  const { success, output } = v.safeParse(NEWER_MARKER, text);
+  if (!success) return text;
+  throw new Error(
+    `${name} has backups of format ${output.format}, which need pgraft ${output.since} or later: install that`,
+  );
+}
+
+/** Reads the marker, or returns null if there is none. Throws if it is damaged or has another format. */
+export async function readMarker(access: RawRepository): Promise<v.InferOutput<typeof MARKER> | null> {
+  const text = await requireKnownFormat(access);
+  if (text === null) return null;
+  const { success, output } = v.safeParse(MARKER, text);
+  if (success) return output;
+  throw new Error(`${MARKER_KEY} in ${access.name} is damaged: put a copy of it back`);
+}
+
+/** Records that the cluster has left an archive. `next` is the new repository, or empty if backups were turned off. */
+export async function writeEndNotice({ raw }: RawRepository, archive: string, next: string): Promise<void> {
+  const where = next === "" ? "without backups" : `in ${next}`;
+  const text = `The cluster left this archive at ${new Date().toISOString()}, and went on ${where}`;
+  await raw.create(`${END_NOTICES_FOLDER}/${archive}`, new TextEncoder().encode(text));
+}
+
+/** Reads an archive's end notice, if any. It needs no authentication: a forged one only makes a restore need a flag. */
+export async function readEndNotice({ raw }: RawRepository, archive: string): Promise<string | null> {
+  const bytes = await raw.read(`${END_NOTICES_FOLDER}/${archive}`);
+  return bytes && new TextDecoder().decode(bytes.subarray(0, MAX_END_NOTICE_BYTES)).replace(/[^ -~]/g, "?");
+}
+
+/** The error for a repository whose marker has disappeared or changed. */
+export function missingMarkerError(name: string): Error {
+  return new Error(
+    `${name} no longer holds this cluster's archive. Mount it. If it is mounted, somebody has removed or forged ${MARKER_KEY}: put that back, or begin anew with pgraft ctl backup off and pgraft ctl backup setup`,
+  );
+}

@@ -1,0 +1,178 @@
+/**
+ * A minimal S3 client: signs requests, sends them with timeouts and size limits, and retries transient failures.
+ *
+ * @module
+ */
+import { AwsV4Signer } from "aws4fetch";
+import { backoffMs, type Clock, pause, readBounded, Watchdog, withDeadline } from "../../../base/mod.ts";
+import { type Bytes, RepositoryUnavailable } from "../../../pg/backup/archive/mod.ts";
+import { MAX_TRANSFER_BYTES, slowestTransferMs } from "./object_names.ts";
+import type { S3Credentials } from "./s3_credentials.ts";
+import {
+  explainS3FetchError,
+  explainS3Response,
+  isNoSuchKey,
+  permanentFailure,
+  type S3Failure,
+  type S3Response,
+} from "./s3_responses.ts";
+
+/** How long a server may send nothing, not counting the time for an upload. */
+const IDLE_TIMEOUT_MS = 15_000;
+const REQUEST_TIMEOUT_MS = slowestTransferMs(MAX_TRANSFER_BYTES);
+
+const MAX_TRIES = 5;
+const MAX_TIMEOUTS = 2;
+const RETRY_DELAY = { firstMs: 100, maxMs: 800 };
+
+/** A smaller upload fits into the buffers of the sockets. */
+const LARGE_UPLOAD_BYTES = 65_536;
+
+/** What the requests of one store share. */
+export interface S3Session {
+  readonly bucket: string;
+  readonly region: string;
+  /** Called for each request, so that renewed credentials take effect immediately. */
+  readonly credentials: () => Promise<S3Credentials>;
+  /** Aborts all requests. */
+  readonly signal: AbortSignal;
+  /** The endpoint. */
+  readonly base: URL;
+  readonly client: Deno.HttpClient;
+  readonly clock: Clock;
+}
+
+/** A request to a bucket. */
+interface S3Request {
+  readonly method: "GET" | "PUT" | "DELETE";
+  /** With the prefix; null for the bucket itself. */
+  readonly key: string | null;
+  readonly query?: Readonly<Record<string, string>>;
+  readonly headers?: Readonly<Record<string, string>>;
+  readonly body?: Bytes;
+  /** The limit for the response. */
+  readonly maxBytes?: number;
+}
+
+/** Returns a request's URL, in path style. */
+function urlOf({ base, bucket }: S3Session, { key, query = {} }: S3Request): URL {
+  const url = new URL(base.origin);
+  const keyParts = key === null ? [] : key.split("/");
+  const parts = [bucket, ...keyParts].map(encodeURIComponent);
+  url.pathname = [base.pathname.replace(/\/+$/, ""), ...parts].join("/");
+  url.search = Object.entries(query).map(([name, value]) => `${name}=${encodeURIComponent(value)}`).join("&");
+  return url;
+}
+
+/** Fetches a complete response. Network errors and timeouts are returned as failures. */
+async function fetchBuffered(
+  { client, clock }: S3Session,
+  url: URL,
+  init: RequestInit & { readonly body: Bytes | null },
+  deadline: AbortSignal,
+  maxBytes: number | undefined,
+): Promise<S3Response | S3Failure> {
+  using watchdog = new Watchdog(clock, deadline);
+  const { signal } = watchdog;
+  watchdog.arm(IDLE_TIMEOUT_MS + slowestTransferMs(init.body?.length ?? 0));
+  const onProgress = (): void => watchdog.arm(IDLE_TIMEOUT_MS);
+  try {
+    const { status, headers, body: stream } = await fetch(url, { ...init, client, signal, redirect: "manual" });
+    onProgress();
+    const body = await readBounded(stream, maxBytes ?? MAX_TRANSFER_BYTES, signal, onProgress);
+    return body
+      ? { kind: "response", status, headers, body }
+      : permanentFailure("a response is too large", "check that only pgraft writes under the prefix");
+  } catch (error) {
+    if (!signal.aborted) return explainS3FetchError(error);
+    return {
+      kind: "timeout",
+      why: "the server does not answer in time",
+      advice: "check the endpoint, the network and the server's load",
+    };
+  }
+}
+
+/** Signs and sends a request once. Rejects only if the store has ended or the credentials can't be read. */
+async function sendS3Request(session: S3Session, request: S3Request): Promise<S3Response | S3Failure> {
+  const { clock, region, signal } = session;
+  const { method, body = null, headers = {} } = request;
+  signal.throwIfAborted();
+  const url = urlOf(session, request);
+  const credentials = await session.credentials();
+  if (/[^!-~]/.test(credentials.accessKeyId + (credentials.sessionToken ?? ""))) {
+    return permanentFailure(
+      "the access key or the session token has a space or a strange character",
+      "correct the credentials",
+    );
+  }
+
+  const signed = await new AwsV4Signer({
+    ...credentials,
+    sessionToken: credentials.sessionToken ?? "",
+    service: "s3",
+    region,
+    method,
+    url: url.href,
+    headers: { ...headers, ...await checksumHeaders(body) },
+  }).sign();
+  // Proxies change this header, so it is not signed.
+  signed.headers.set("accept-encoding", "identity");
+
+  const init = { method, body, headers: signed.headers };
+  const result = await withDeadline(
+    clock,
+    REQUEST_TIMEOUT_MS,
+    signal,
+    (deadline) => fetchBuffered(session, url, init, deadline, request.maxBytes),
+  );
+  signal.throwIfAborted();
+  return result;
+}
+
+/** Returns the payload checksums that S3 verifies. Buckets with Object Lock require `x-amz-checksum-sha256`. */
+async function checksumHeaders(body: Bytes | null): Promise<Record<string, string>> {
+  const digest = new Uint8Array(await crypto.subtle.digest("SHA-256", body ?? new Uint8Array()));
+  const headers = { "x-amz-content-sha256": digest.toHex() };
+  return body ? { ...headers, "x-amz-checksum-sha256": digest.toBase64() } : headers;
+}
+
+/** Turns a failure into the store's error, which is a {@linkcode RepositoryUnavailable} unless it is permanent. */
+export function s3Error({ bucket, base }: S3Session, { kind, why, advice }: S3Failure): Error {
+  const message = `The bucket ${bucket} at ${base.origin} can't be used (${why}): ${advice}`;
+  return kind === "final" ? new Error(message) : new RepositoryUnavailable(message);
+}
+
+/**
+ * Finds out why a large upload broke off. A server that rejects one may close the connection before its response can be
+ * read, so this requests one byte of the object and infers that response. Returns null if it can't.
+ */
+async function diagnoseBrokenUpload(session: S3Session, { key }: S3Request): Promise<S3Response | null> {
+  const result = await sendS3Request(session, { method: "GET", key, headers: { range: "bytes=0-0" } });
+  if (result.kind !== "response" || isNoSuchKey(result)) return null;
+  // The object exists, so the conditional upload would have failed its precondition.
+  if (result.status === 206) return { ...result, status: 412 };
+  return [301, 400, 403, 404].includes(result.status) ? result : null;
+}
+
+/** Sends a request until it gets an expected response. `permission` is the IAM action to name if access is denied. */
+export async function requestWithRetries(
+  session: S3Session,
+  permission: string,
+  request: S3Request,
+  isExpected: (response: S3Response) => boolean,
+): Promise<S3Response> {
+  const isLarge = (request.body?.length ?? 0) > LARGE_UPLOAD_BYTES;
+  let timeouts = 0;
+  for (let tries = 1;; tries++) {
+    let result = await sendS3Request(session, request);
+    if (result.kind === "broken" && isLarge) result = await diagnoseBrokenUpload(session, request) ?? result;
+    if (result.kind === "response") {
+      if (isExpected(result)) return result;
+      result = explainS3Response(result, session.region, permission);
+    }
+    if (result.kind === "timeout") timeouts += 1;
+    if (result.kind === "final" || tries === MAX_TRIES || timeouts === MAX_TIMEOUTS) throw s3Error(session, result);
+    await pause(session.clock, backoffMs(tries, RETRY_DELAY), session.signal);
+  }
+}

@@ -1,0 +1,183 @@
+/**
+ * Interprets S3 responses and network errors: whether a retry can help, and what the operator should do. The server's
+ * own sentences are never passed on, because they may quote a token or a request ID.
+ *
+ * @module
+ */
+import { tlsErrorCodeOf } from "../../../base/mod.ts";
+import type { Bytes } from "../../../pg/backup/archive/mod.ts";
+
+const MAX_ERROR_BYTES = 16_384;
+/** The clock skew that S3 tolerates. Some servers report more as a plain 403. */
+const MAX_SKEW_MINUTES = 15;
+
+/** A response with its complete body. */
+export interface S3Response {
+  readonly kind: "response";
+  readonly status: number;
+  readonly headers: Headers;
+  readonly body: Bytes;
+}
+
+/** Why a request failed. Every kind but `final` is retried. */
+export interface S3Failure {
+  readonly kind: "final" | "busy" | "broken" | "timeout";
+  readonly why: string;
+  readonly advice: string;
+}
+
+/** Describes a failure that a retry would not fix. */
+export function permanentFailure(why: string, advice: string): S3Failure {
+  return { kind: "final", why, advice };
+}
+
+/** The failure for a response that S3 would never give. */
+export const NOT_S3: S3Failure = permanentFailure(
+  "the server does not answer as S3 does",
+  "check that the endpoint is that of the S3 API, without the bucket's name",
+);
+
+const ENTITIES: Readonly<Record<string, string>> = { amp: "&", lt: "<", gt: ">", quot: '"', apos: "'" };
+
+/** Returns the texts of all XML elements that have this name and no children. */
+export function xmlTexts(xml: string, name: string): string[] {
+  return [...xml.matchAll(new RegExp(`<${name}>([^<]*)</${name}>`, "g"))].map(([, text = ""]) =>
+    text.replace(
+      /&(?:#(\d{1,6}|x[\da-fA-F]{1,5})|(\w{2,4}));/g,
+      (all, number, word) => number ? String.fromCodePoint(Number(`0${number}`)) : ENTITIES[word] ?? all,
+    )
+  );
+}
+
+/** Returns a text from the server if it is a single identifier, and so safe to show. */
+function wordOrNull(text: string | null | undefined): string | null {
+  return text && /^[\w.:-]{1,64}$/.test(text) ? text : null;
+}
+
+/** Returns a field of an error response, such as `Code`. */
+function errorField({ body }: S3Response, name: string): string | null {
+  const xml = new TextDecoder().decode(body.subarray(0, MAX_ERROR_BYTES));
+  return wordOrNull(xmlTexts(xml, name)[0]);
+}
+
+/** Describes clock skew coarsely, so that repeats of the failure have the same message. */
+function describeSkew(minutes: number): string {
+  if (Number.isNaN(minutes)) return "far from";
+  const size = Math.abs(minutes);
+  const amount = size < 100 ? `${Math.max(1, Math.round(size / 5)) * 5} min` : `${Math.round(size / 60)} h`;
+  return `about ${amount} ${minutes > 0 ? "ahead of" : "behind"}`;
+}
+
+function explainCode(code: string | null): S3Failure | null {
+  switch (code) {
+    case "InvalidAccessKeyId":
+      return permanentFailure("the access key is unknown", "check aws_access_key_id and the endpoint");
+    case "SignatureDoesNotMatch":
+      return permanentFailure("the secret does not match the access key", "check aws_secret_access_key");
+    case "ExpiredToken":
+    case "InvalidToken":
+    case "InvalidTokenId":
+      return permanentFailure("the session token is wrong or has expired", "renew the credentials");
+    case "NoSuchBucket":
+    case "InvalidBucketName":
+      return permanentFailure("it does not exist", "create it, or correct its name");
+    case "AuthorizationHeaderMalformed":
+    case "InvalidRegion":
+    case "PermanentRedirect":
+      return permanentFailure("the region is refused", "set the region and the endpoint of the bucket");
+    case "NotImplemented":
+      return permanentFailure(
+        "the server lacks If-None-Match, ListObjectsV2 or the encryption that is asked for",
+        "upgrade it, leave s3_encryption empty, or use another target",
+      );
+    case "InvalidStorageClass":
+      return permanentFailure("the server lacks the storage class", "correct s3_storage_class, or leave it empty");
+    case "InvalidObjectState":
+      return permanentFailure(
+        "an object was moved to an archive class",
+        "restore it there, and remove that lifecycle rule",
+      );
+    default:
+      return /^kms\b/i.test(code ?? "") && !code?.includes("Throttling")
+        ? permanentFailure(
+          `the KMS key can't be used: ${code}`,
+          "check s3_kms_key, and that the key is enabled in this region",
+        )
+        : null;
+  }
+}
+
+/** These come with status 400 when an upload was cut or damaged on its way. */
+const UPLOAD_CODES: readonly (string | null)[] = [
+  "RequestTimeout",
+  "IncompleteBody",
+  "XAmzContentSHA256Mismatch",
+  "BadDigest",
+  "XAmzContentChecksumMismatch",
+];
+
+/** Explains an unexpected response to a request that was signed for `region` and needs the IAM `permission`. */
+export function explainS3Response(response: S3Response, region: string, permission: string): S3Failure {
+  const { status, headers } = response;
+  if (status < 300) return NOT_S3;
+  const code = errorField(response, "Code");
+
+  const skewMinutes = (Date.now() - Date.parse(headers.get("date") ?? "")) / 60_000;
+  if (code === "RequestTimeTooSkewed" || (status === 403 && Math.abs(skewMinutes) > MAX_SKEW_MINUTES)) {
+    return permanentFailure(
+      `this machine's clock is ${describeSkew(skewMinutes)} the server's`,
+      "set both clocks with NTP",
+    );
+  }
+
+  const actualRegion = wordOrNull(headers.get("x-amz-bucket-region")) ?? errorField(response, "Region") ?? region;
+  if (status <= 400 && actualRegion !== region && !UPLOAD_CODES.includes(code)) {
+    return permanentFailure(`it is not in the region ${region}`, `set the region to ${actualRegion}`);
+  }
+  const known = explainCode(code);
+  if (known) return known;
+
+  const why = `the server answers ${status}${code ? ` ${code}` : ""}`;
+  if (status < 400) return permanentFailure("the server redirects", "set the endpoint to the bucket's final address");
+  if (status === 401 || status === 403) return permanentFailure(why, `give the access key the right ${permission}`);
+  if (status === 507) return permanentFailure(why, "make room on it");
+  if (status >= 500 || [408, 409, 429].includes(status) || UPLOAD_CODES.includes(code)) {
+    return { kind: "busy", why, advice: "check its health and its load" };
+  }
+  return permanentFailure(why, "check the endpoint and the bucket's settings");
+}
+
+/** Explains an error of `fetch`. Its own message is not used, because it varies with the key and the local port. */
+export function explainS3FetchError(error: unknown): S3Failure {
+  switch (tlsErrorCodeOf(error)) {
+    case null:
+    case "closed":
+      return {
+        kind: "broken",
+        why: "the server is unreachable or drops the connection",
+        advice: "check the endpoint, DNS and the network",
+      };
+    case "not_tls":
+    case "unexpected_tls":
+      return permanentFailure("the server speaks another protocol", "check the endpoint's port, and its http or https");
+    case "expired":
+    case "not_yet_valid":
+      return permanentFailure("the server's certificate is not valid now", "renew it, or set this machine's clock");
+    case "wrong_name":
+      return permanentFailure("the server's certificate is for another name", "use that name in the endpoint");
+    case "ca_as_server":
+    case "wrong_purpose":
+      return permanentFailure("the certificate is not made for a server", "issue one with CA:FALSE and serverAuth");
+    case "client_certificate_required":
+    case "client_certificate_refused":
+      return permanentFailure("the server wants a client certificate", "use an endpoint that needs none");
+    case "unknown_issuer":
+    case "invalid_certificate":
+      return permanentFailure("the server's certificate is not trusted", "configure the certificate of its CA");
+  }
+}
+
+/** Whether the object does not exist. The status is not enough: a missing bucket or a misrouted proxy gives 404 too. */
+export function isNoSuchKey(response: S3Response): boolean {
+  return response.status === 404 && errorField(response, "Code") === "NoSuchKey";
+}

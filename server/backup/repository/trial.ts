@@ -1,0 +1,93 @@
+/**
+ * Tries out new backup settings on one node before they are committed. The node that handles the request
+ * (`api/setup.ts`) sends each step to the database nodes.
+ *
+ * @module
+ */
+import { join } from "node:path";
+import { present, removeIfThere, writePrivateFile } from "../../../base/mod.ts";
+import type { BackupSetup } from "../../platform/config/backup_setup.ts";
+import type { NodeConfig } from "../../platform/config/node_config.ts";
+import {
+  changedBackupTexts,
+  leadsToArchive,
+  protectsBackups,
+  withSharedSettings,
+} from "../../platform/config/shared_settings.ts";
+import type { LocalNode } from "../../platform/local_node.ts";
+import { ARCHIVE } from "../member.ts";
+import { localSetup } from "../setup_state.ts";
+import { writeEndNotice } from "./marker.ts";
+import { accessRepository, probeRepository, type RepositoryAccess } from "./repository.ts";
+import { expectedMarker } from "./verification.ts";
+
+/**
+ * One step of a trial, as it is sent to a node:
+ *
+ * - `check` tests that the node can use the repository.
+ * - `put`, `find` and `remove` handle a probe object, which shows that all nodes see the same storage.
+ * - `{ ended, next }` writes an end notice to the repository that the cluster has just left.
+ */
+export interface Trial {
+  readonly setup: BackupSetup;
+  readonly probe: string;
+  readonly step: "check" | "put" | "find" | "remove" | { readonly ended: string; readonly next: string };
+}
+
+/** What the step `check` has found. */
+export interface TrialResult {
+  readonly marker: string | null;
+  /** The node's encryption and retention settings that differ from the defaults. */
+  readonly protection: string;
+  readonly hasAtomicCreate: boolean;
+}
+
+/** Runs one step of a trial. Only `check` has a result. */
+export async function runTrialStep(
+  node: LocalNode,
+  { setup, probe, step }: Trial,
+  signal: AbortSignal,
+): Promise<TrialResult | null> {
+  const config = withSharedSettings(node.settings.own, setup.texts);
+  const settings = config.backup;
+  const name = present(settings.target, "the target that is tried");
+
+  const { credentials } = localSetup(node, setup);
+  await using stack = new AsyncDisposableStack();
+  const temporaryFile = join(node.config.node.dataDir, "run", `credentials-${crypto.randomUUID()}`);
+  if (credentials !== null) {
+    stack.defer(() => removeIfThere(temporaryFile));
+    await writePrivateFile(temporaryFile, credentials);
+  }
+  const s3CredentialsFile = credentials === null ? settings.s3CredentialsFile : temporaryFile;
+  const access = stack.use(await accessRepository(name, { ...settings, s3CredentialsFile }, signal));
+
+  const key = `probes/${probe}`;
+  switch (step) {
+    case "check":
+      return await checkRepository(node, config, access);
+    case "put":
+      await access.raw.create(key, Uint8Array.of(1));
+      return null;
+    case "find":
+      if (await access.raw.read(key) !== null) return null;
+      throw new Error(
+        `It does not see what another member has stored in ${access.name}: use a bucket, or a directory that all members share, such as an NFS mount`,
+      );
+    case "remove":
+      await access.raw.remove(key);
+      return null;
+    default:
+      await writeEndNotice(access, step.ended, step.next);
+      return null;
+  }
+}
+
+async function checkRepository(node: LocalNode, config: NodeConfig, access: RepositoryAccess): Promise<TrialResult> {
+  const marker = await expectedMarker(access, node.clusterName, node.state(ARCHIVE));
+  const protection = Object.entries(changedBackupTexts(config))
+    .filter(([name]) => protectsBackups(name) && !leadsToArchive(name))
+    .map(([name, text]) => `${name}=${text}`)
+    .join(" ");
+  return { marker, protection, hasAtomicCreate: await probeRepository(access) };
+}

@@ -1,0 +1,206 @@
+/**
+ * The parent's handle on one backup worker: starts the process, sends it tasks, and matches its replies to them.
+ *
+ * @module
+ */
+import { getPriority } from "node:os";
+import { followText, normalNice, queueWrite, systemClock, type Timer, withTimeout } from "../../../base/mod.ts";
+import { ArchiveDamage, type Bytes, ReplacedKey, RepositoryUnavailable } from "../../../pg/backup/archive/mod.ts";
+import { type BackupProgress, InsufficientSpace } from "../../../pg/backup/postgres/mod.ts";
+import { logAtDebug } from "../../platform/observe/logger.ts";
+import {
+  readFrames,
+  sendFrame,
+  type TaskRequest,
+  WORKER_COMMAND,
+  WORKER_VERSION,
+  type WorkerReply,
+  type WorkerRequest,
+} from "./worker_protocol.ts";
+
+const START_TIMEOUT_MS = 60_000;
+
+/** A worker is killed if a task takes this long. The repository's own limits end every task sooner. */
+const TASK_TIMEOUT_MS = 2 * 3_600_000;
+const CANCEL_TIMEOUT_MS = 60_000;
+const MAX_STDERR_CHARACTERS = 300;
+const STDERR_TIMEOUT_MS = 1000;
+/** The error classes that callers test for, by name. They are reconstructed from a worker's reply. */
+const ERROR_CLASSES: Readonly<Record<string, new (message: string) => Error>> = {
+  ArchiveDamage,
+  InsufficientSpace,
+  ReplacedKey,
+  RepositoryUnavailable,
+};
+
+export type OpenRequest = Extract<WorkerRequest, { type: "open" }>;
+
+export interface WorkerPriority {
+  readonly nice: number;
+  /** The worker exits after this long without a task. */
+  readonly idleMs: number;
+}
+
+interface TaskOutcome {
+  readonly result: unknown;
+  readonly storedBytes: number;
+}
+
+interface PendingTask extends PromiseWithResolvers<TaskOutcome> {
+  readonly onProgress: BackupProgress | undefined;
+}
+
+/** One worker process. It exits when its standard input closes, so it never outlives this process. */
+export class WorkerProcess {
+  readonly priority: WorkerPriority;
+  /** Resolves with null once it accepts tasks, or with the reason why it failed to start. */
+  readonly started: Promise<string | null>;
+  /** Resolves when it has exited, with its exit status and last error output. */
+  readonly ended: Promise<string>;
+  readonly #clock = systemClock();
+  readonly #child: Deno.ChildProcess;
+  readonly #writer: WritableStreamDefaultWriter<Uint8Array>;
+  readonly #tasks = new Map<number, PendingTask>();
+  #nextId = 0;
+  /** The calls of `run` in progress, including those that wait for the start. */
+  #load = 0;
+  #idleTimer: Timer | null = null;
+  /** Only an open worker gets new tasks. A closing one has had its input closed, and has yet to exit. */
+  #state: "open" | "closing" | "exited" = "open";
+
+  constructor(command: readonly string[], open: OpenRequest, priority: WorkerPriority) {
+    this.priority = priority;
+    // nice(1) takes an increment to this process's own value.
+    const increment = Math.max(0, normalNice() + priority.nice - getPriority(0));
+    this.#child = new Deno.Command("nice", {
+      args: ["-n", String(increment), ...command, WORKER_COMMAND],
+      cwd: "/",
+      env: { NO_COLOR: "1", DENO_NO_UPDATE_CHECK: "1" },
+      stdin: "piped",
+      stdout: "piped",
+      stderr: "piped",
+    }).spawn();
+    this.#writer = this.#child.stdin.getWriter();
+    sendFrame(this.#writer, open);
+
+    const ready = Promise.withResolvers<string | null>();
+    this.ended = this.#supervise(ready.resolve);
+    const limits = { clock: this.#clock, timeoutMs: START_TIMEOUT_MS };
+    this.started = withTimeout(Promise.race([ready.promise, this.ended]), limits)
+      .then((result) => result ? result.value : "it does not start in time");
+  }
+
+  get isOpen(): boolean {
+    return this.#state === "open";
+  }
+
+  get load(): number {
+    return this.#load;
+  }
+
+  /**
+   * Runs a task. Returns null if the process failed to start. After an abort it still waits for the worker's reply or
+   * exit, so that the task no longer writes once the promise has settled.
+   */
+  async run(
+    request: Omit<TaskRequest, "id">,
+    bytes: Bytes | null,
+    signal: AbortSignal,
+    onProgress?: BackupProgress,
+  ): Promise<TaskOutcome | null> {
+    const id = this.#nextId++;
+    const kill = (): void => this.kill();
+    const timers = [this.#clock.after(TASK_TIMEOUT_MS, kill)];
+    const cancel = (): void => {
+      sendFrame(this.#writer, { type: "cancel", id });
+      timers.push(this.#clock.after(CANCEL_TIMEOUT_MS, kill));
+    };
+
+    this.#load += 1;
+    this.#idleTimer?.cancel();
+    try {
+      if (await this.started !== null) return null;
+      signal.throwIfAborted();
+      const task = { ...Promise.withResolvers<TaskOutcome>(), onProgress };
+      this.#tasks.set(id, task);
+      signal.addEventListener("abort", cancel);
+      sendFrame(this.#writer, { ...request, id }, bytes);
+      if (this.#state === "exited") this.#failTasks(await this.ended);
+      return await task.promise;
+    } finally {
+      signal.removeEventListener("abort", cancel);
+      for (const timer of timers) timer.cancel();
+      this.#tasks.delete(id);
+      this.#load -= 1;
+      if (this.#load === 0 && this.isOpen) {
+        this.#idleTimer = this.#clock.after(this.priority.idleMs, () => this.close());
+      }
+    }
+  }
+
+  close(): void {
+    if (this.isOpen) this.#state = "closing";
+    this.#idleTimer?.cancel();
+    queueWrite(this.#writer, null);
+  }
+
+  kill(): void {
+    this.close();
+    try {
+      this.#child.kill("SIGKILL");
+    } catch (error) {
+      // The process has normally exited already. This runs in timers, where an exception would crash the node.
+      logAtDebug("A backup worker was not killed")(error);
+    }
+  }
+
+  /** Reads replies until the process exits, then fails the remaining tasks. Returns why it exited. */
+  async #supervise(onStarted: (why: string | null) => void): Promise<string> {
+    await using stderr = followText(this.#child.stderr, (text) => text.slice(-MAX_STDERR_CHARACTERS));
+    try {
+      for await (const { message, bytes } of readFrames<WorkerReply>(this.#child.stdout)) {
+        if (message.type === "ready") {
+          onStarted(message.version === WORKER_VERSION ? null : `the installed pgraft is ${message.version} by now`);
+          continue;
+        }
+        this.#handleReply(message, bytes);
+      }
+    } catch (error) {
+      // Whatever broke the stream, no further reply can be read from it.
+      logAtDebug("A backup worker's reply was not read")(error);
+      this.kill();
+    }
+
+    this.close();
+    const { code, signal } = await this.#child.status;
+    const output = (await stderr.text({ clock: this.#clock, timeoutMs: STDERR_TIMEOUT_MS })).replace(/\s+/g, " ");
+    const status = signal ?? `exit code ${code}`;
+    const why = output === "" ? status : `${status}, "${output}"`;
+    this.#state = "exited";
+    this.#failTasks(why);
+    return why;
+  }
+
+  #handleReply(reply: Exclude<WorkerReply, { type: "ready" }>, bytes: Bytes): void {
+    const task = this.#tasks.get(reply.id);
+    if (!task) return;
+    switch (reply.type) {
+      case "progress":
+        return task.onProgress?.(reply.text);
+      case "done":
+        return task.resolve({
+          result: reply.result === "bytes" ? bytes : reply.result,
+          storedBytes: reply.storedBytes,
+        });
+      case "failed": {
+        const ErrorClass = ERROR_CLASSES[reply.name] ?? Error;
+        return task.reject(new ErrorClass(reply.message));
+      }
+    }
+  }
+
+  #failTasks(why: string): void {
+    const error = new Error(`A backup worker has ended (${why}): if memory is short, lower workers in [backup]`);
+    for (const { reject } of this.#tasks.values()) reject(error);
+  }
+}

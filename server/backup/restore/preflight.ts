@@ -1,0 +1,109 @@
+/**
+ * Decides whether this node should restore. The same command may run on every node, and must result in exactly one
+ * cluster: the first node restores, the others stay empty and clone it, and no node of the old cluster may be running.
+ *
+ * @module
+ */
+import { join } from "node:path";
+import { formatHostPort, type HostPort, isListening, listNames, pollUntil, systemClock } from "../../../base/mod.ts";
+import type { NodeConfig } from "../../platform/config/node_config.ts";
+
+const PROBE_TIMEOUT_MS = 2000;
+const FIRST_NODE_POLL_MS = 500;
+const FIRST_NODE_WAIT_MS = 7 * 86_400_000;
+
+interface PreflightOptions {
+  /** Whether this node restores, whatever its ID. */
+  readonly isHere: boolean;
+  /** Whether existing data or a running cluster skips the restore, instead of failing it. */
+  readonly isIfEmpty: boolean;
+  readonly signal: AbortSignal;
+  readonly onProgress: (text: string) => void;
+}
+
+async function hasData({ node, postgresql }: NodeConfig): Promise<boolean> {
+  return [...await listNames(postgresql.dataDir), ...await listNames(join(node.dataDir, "raft"))].length > 0;
+}
+
+/** Throws if the node has a database or a Raft log. */
+export async function refuseUsedNode(config: NodeConfig): Promise<void> {
+  const { node, postgresql } = config;
+  if (!await hasData(config)) return;
+  throw new Error(
+    `Node ${node.id} has data, and a restore bootstraps a new cluster. Use pgraft ctl rescue to look at the past beside it, ` +
+      `or stop all members and move ${node.dataDir} and ${postgresql.dataDir} away on each`,
+  );
+}
+
+async function findListening(addresses: readonly HostPort[]): Promise<HostPort | null> {
+  for (const address of addresses) {
+    if (await isListening(address, PROBE_TIMEOUT_MS)) return address;
+  }
+  return null;
+}
+
+/** Finds a host on which both pgraft and PostgreSQL run. pgraft alone is not enough: it may be another empty node. */
+async function findRunningDatabase({ cluster, postgresql }: NodeConfig): Promise<string | null> {
+  for (const { host, port } of cluster.members.map(({ address }) => address)) {
+    if (await findListening([{ host, port }]) && await findListening([{ host, port: postgresql.advertise.port }])) {
+      return host;
+    }
+  }
+  return null;
+}
+
+/**
+ * Throws if pgraft or PostgreSQL runs on any node. PostgreSQL outlives its node by default, and would keep accepting
+ * writes that nobody archives.
+ */
+export async function refuseRunningMembers({ cluster, postgresql: { advertise } }: NodeConfig): Promise<void> {
+  const members = cluster.members.flatMap(({ address }) => [address, { host: address.host, port: advertise.port }]);
+  await refuseListening([advertise, ...members]);
+}
+
+async function refuseListening(addresses: readonly HostPort[]): Promise<void> {
+  const address = await findListening(addresses);
+  if (address === null) return;
+  throw new Error(
+    `A node or its PostgreSQL runs at ${formatHostPort(address)}: ` +
+      "run pgraft stop --postgres on all members first, or there would be two clusters",
+  );
+}
+
+/** Waits until another node runs. If this one started first, the restoring node would take it for the old cluster's. */
+async function waitForFirstNode(
+  { cluster: { members } }: NodeConfig,
+  { signal, onProgress }: PreflightOptions,
+): Promise<void> {
+  const [first] = members;
+  if (!first) return;
+  onProgress(`Waiting until node ${first.id} has restored the database`);
+  const limits = { clock: systemClock(), everyMs: FIRST_NODE_POLL_MS, timeoutMs: FIRST_NODE_WAIT_MS, signal };
+  if (await pollUntil(() => findListening(members.map(({ address }) => address)), limits)) return;
+  throw new Error(`Node ${first.id} has not started: see its log`);
+}
+
+/** Returns why this node restores nothing, or null if it should restore. Throws if a restore would be unsafe. */
+export async function whySkipRestore(config: NodeConfig, options: PreflightOptions): Promise<string | null> {
+  const { node, cluster: { members: [first] }, postgresql } = config;
+  const { isHere, isIfEmpty } = options;
+  if (isIfEmpty && await hasData(config)) return `Node ${node.id} has data, so nothing is restored`;
+  await refuseUsedNode(config);
+
+  const running = isIfEmpty ? await findRunningDatabase(config) : null;
+  if (running !== null) return `The cluster runs on ${running}, so ${node.name} restores nothing, and joins`;
+
+  if (isHere || first?.id === node.id) {
+    await refuseRunningMembers(config);
+    return null;
+  }
+
+  // The first node may already be running the restored cluster, so only the local PostgreSQL is checked.
+  await refuseListening([postgresql.advertise]);
+  if (isIfEmpty) {
+    await waitForFirstNode(config, options);
+    return `Node ${node.id} restores nothing itself, and joins`;
+  }
+  const firstNode = first ? `node ${first.id}` : "the node that has members in [cluster]";
+  return `Node ${node.id} is ready, and restores nothing itself. Run pgraft restore on ${firstNode}, and follow its output; this node then clones it. If that node is a witness or gone, add --here on one node`;
+}
