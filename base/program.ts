@@ -29,7 +29,7 @@ export const SIDE_MODULES = {
   // A backup worker would need half a second to load the whole program.
   "worker.js": "server/backup/repository/worker_main.ts",
   // AWS's credential library is large, and few nodes need it.
-  "aws.js": "server/backup/repository/aws_library.ts",
+  "aws.js": "server/backup/storage/aws_library.ts",
 } as const;
 
 export function sideModuleUrl(name: keyof typeof SIDE_MODULES): string {

@@ -8,7 +8,7 @@
  * - `restore/`: restores, temporary instances and exports
  * - `api/`: HTTP routes and metrics
  *
- * May import: base.
+ * May import: base, pg, server/ha, server/platform.
  *
  * @module
  */

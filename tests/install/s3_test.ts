@@ -1,7 +1,7 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { createHash } from "node:crypto";
-import { createS3Store, type S3StoreOptions } from "../../server/backup/repository/s3.ts";
-import type { S3Credentials } from "../../server/backup/repository/s3_credentials.ts";
+import { createS3Store, type S3StoreOptions } from "../../server/backup/storage/s3.ts";
+import type { S3Credentials } from "../../server/backup/storage/s3_credentials.ts";
 import { hasProgram } from "../kits/programs.ts";
 import { type S3Server, startS3Server } from "../kits/s3/mod.ts";
 import { assertStored, checkStoreContract, createSkippingClock, randomObject } from "../kits/server/store/mod.ts";

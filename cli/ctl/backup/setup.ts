@@ -44,7 +44,7 @@ const SETTING_OPTIONS: object = Object.fromEntries(SETTINGS.map(({ key, type, he
 
 /** Reads S3 credentials from a file, or from the environment if `source` is `env`. */
 async function readCredentials(io: Io, source: string): Promise<NonNullable<BackupSettingsChange["s3_credentials"]>> {
-  const { parseS3Credentials } = await import("../../../server/backup/repository/s3_credentials.ts");
+  const { parseS3Credentials } = await import("../../../server/backup/storage/s3_credentials.ts");
   const { accessKeyId, secretAccessKey, sessionToken } = source === "env"
     ? {
       accessKeyId: io.env["AWS_ACCESS_KEY_ID"],

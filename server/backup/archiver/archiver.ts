@@ -24,7 +24,7 @@ import { segmentOf } from "../../../pg/instance/mod.ts";
 import { readWalEnd } from "../../members/site_recovery.ts";
 import { logAtDebug, logger } from "../../platform/observe/logger.ts";
 import { archivingMembers, type BackupMember, type ServingInstance } from "../member.ts";
-import type { RepositoryMonitor } from "../repository/verification.ts";
+import type { RepositoryMonitor } from "../repository/monitor.ts";
 import type { WalBacklog } from "./backlog.ts";
 import { declareGap } from "./lifecycle.ts";
 

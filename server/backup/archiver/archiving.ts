@@ -22,7 +22,7 @@ import { logger } from "../../platform/observe/logger.ts";
 import { storeKeys } from "../key_files.ts";
 import { archiveOfDatabase, type BackupMember, type Step } from "../member.ts";
 import type { KeySnapshot } from "../repository/saved_keys.ts";
-import { RepositoryMonitor } from "../repository/verification.ts";
+import { RepositoryMonitor } from "../repository/monitor.ts";
 import { temporaryDestinationOf } from "../scratch_directories.ts";
 import { Archiver } from "./archiver.ts";
 import type { WalBacklog } from "./backlog.ts";

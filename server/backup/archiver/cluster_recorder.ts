@@ -7,7 +7,7 @@ import { isEncrypting, type Ownership } from "../../../pg/backup/archive/mod.ts"
 import { TOKENS } from "../../platform/tokens.ts";
 import { archivingMembers, type BackupMember, type ServingInstance } from "../member.ts";
 import { type RecordedState, updateClusterRecords } from "../repository/cluster_records.ts";
-import type { RepositoryMonitor } from "../repository/verification.ts";
+import type { RepositoryMonitor } from "../repository/monitor.ts";
 
 const CHECK_INTERVAL_MS = 3_600_000;
 

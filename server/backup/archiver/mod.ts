@@ -4,7 +4,7 @@
  * Start with `service.ts`, which runs the loops, and `archiving.ts`, which lists them. WAL passes through `backlog.ts`
  * and `archiver.ts`. A job passes through `scheduler.ts` and `jobs.ts`.
  *
- * May import: base.
+ * May import: base, pg, server/backup, server/backup/repository, server/ha, server/members, server/platform.
  *
  * @module
  */

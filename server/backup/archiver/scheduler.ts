@@ -31,7 +31,7 @@ import { logger } from "../../platform/observe/logger.ts";
 import { archivingMembers, type BackupMember, type ServingInstance } from "../member.ts";
 import { listArchives } from "../repository/archives.ts";
 import type { BackupRepository } from "../repository/repository.ts";
-import type { RepositoryMonitor } from "../repository/verification.ts";
+import type { RepositoryMonitor } from "../repository/monitor.ts";
 import type { WalBacklog } from "./backlog.ts";
 
 /** A job fails when its node has been unreachable for this long. */

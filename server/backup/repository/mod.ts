@@ -6,7 +6,7 @@
  * Start with `repository.ts`, which assembles the layers. `monitor.ts` is how a running node obtains its repository,
  * and `find_plan.ts` is how a restore searches one.
  *
- * May import: base.
+ * May import: base, pg, server/backup, server/backup/storage, server/members, server/platform.
  *
  * @module
  */

@@ -24,11 +24,11 @@ import {
   withRetries,
 } from "../../../pg/backup/postgres/mod.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
-import { createDirectoryStore } from "./directory.ts";
+import { createDirectoryStore } from "../storage/directory.ts";
 import { withEncoding } from "./encoding.ts";
 import { Envelopes, type Protection, type Waivers } from "./envelope.ts";
 import { MARKER_KEY, missingMarkerError, readMarker, REPOSITORY_FORMAT } from "./marker.ts";
-import { withOwnObjects } from "./object_names.ts";
+import { withOwnObjects } from "../storage/object_names.ts";
 import { WorkerPool } from "./worker_pool.ts";
 
 /** A connection to a repository's storage, whose contents have not been checked yet. */
@@ -90,10 +90,10 @@ async function openStore(
     return createDirectoryStore(name, signal, (top) => [MARKER_KEY, "probes"].includes(top) ? [] : [MARKER_KEY]);
   }
   if (name.startsWith("s3:")) {
-    const { openS3Repository } = await import("./s3.ts");
+    const { openS3Repository } = await import("../storage/s3.ts");
     return stack.use(await openS3Repository(name, settings, signal));
   }
-  const { RcloneStore } = await import("./rclone.ts");
+  const { RcloneStore } = await import("../storage/rclone.ts");
   const store = new RcloneStore(name.slice("rclone:".length), signal);
   // Disposal never rejects, and the caller need not wait for rclone to exit.
   stack.defer(() => {

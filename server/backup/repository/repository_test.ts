@@ -39,7 +39,7 @@ import {
   probeRepository,
   type RepositoryAccess,
 } from "./repository.ts";
-import { RepositoryMonitor } from "./verification.ts";
+import { RepositoryMonitor } from "./monitor.ts";
 
 const CONFIG = await configFrom({ args: MINIMAL_ARGS });
 const KEYS = [generateBackupKey()];

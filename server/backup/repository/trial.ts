@@ -19,7 +19,7 @@ import { ARCHIVE } from "../member.ts";
 import { localSetup } from "../setup_state.ts";
 import { writeEndNotice } from "./marker.ts";
 import { accessRepository, probeRepository, type RepositoryAccess } from "./repository.ts";
-import { expectedMarker } from "./verification.ts";
+import { expectedMarker } from "./monitor.ts";
 
 /**
  * One step of a trial, as it is sent to a node:

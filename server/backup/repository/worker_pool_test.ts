@@ -6,7 +6,7 @@ import { ArchiveDamage, readObject, storeOfArchive } from "../../../pg/backup/ar
 import { type FileRange, runDataTask } from "../../../pg/backup/postgres/mod.ts";
 import { RUN_PGRAFT } from "../../../tests/kits/nodes/mod.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
-import { createDirectoryStore } from "./directory.ts";
+import { createDirectoryStore } from "../storage/directory.ts";
 import { generateBackupKey } from "../key_files.ts";
 import { withEncoding } from "./encoding.ts";
 import { Envelopes, type Protection } from "./envelope.ts";

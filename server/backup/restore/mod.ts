@@ -4,7 +4,7 @@
  * Start with `restore.ts`, which restores a node. `temporary_instance.ts` restores beside a running node,
  * `open_archive.ts` lists and exports, and `reach.ts` tells a forced failover how far the archive reaches.
  *
- * May import: base.
+ * May import: base, pg, server/backup, server/backup/repository, server/ha, server/members, server/platform.
  *
  * @module
  */

@@ -2,7 +2,7 @@ import { assert, assertEquals, assertRejects } from "@std/assert";
 import { existsSync } from "node:fs";
 import { join } from "node:path";
 import { listNames, listPids, readCommandLine, readProcessStat, sendSignal } from "../../../base/mod.ts";
-import { RcloneStore } from "../../../server/backup/repository/rclone.ts";
+import { RcloneStore } from "../../../server/backup/storage/rclone.ts";
 import { printToTerminal } from "../../bench/measure/terminal.ts";
 import { readUsage } from "../../bench/measure/usage.ts";
 import { allocatePorts } from "../../kits/base/ports.ts";

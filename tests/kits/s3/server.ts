@@ -1,7 +1,7 @@
 import { join } from "node:path";
 import { AwsV4Signer } from "aws4fetch";
-import type { S3Credentials } from "../../../server/backup/repository/s3_credentials.ts";
-import { xmlTexts } from "../../../server/backup/repository/s3_responses.ts";
+import type { S3Credentials } from "../../../server/backup/storage/s3_credentials.ts";
+import { xmlTexts } from "../../../server/backup/storage/s3_responses.ts";
 import { allocatePorts } from "../base/ports.ts";
 import { until } from "../nodes/mod.ts";
 import { findProgram } from "../programs.ts";

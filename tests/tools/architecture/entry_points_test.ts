@@ -28,8 +28,8 @@ const ENTRY_POINTS: readonly (readonly [what: string, use: RegExp, files: readon
     "a backup target is opened only behind withOwnObjects()",
     /\b(?:createDirectoryStore|openS3Repository|new RcloneStore)\(/,
     [
-      "server/backup/repository/directory.ts",
-      "server/backup/repository/s3.ts",
+      "server/backup/storage/directory.ts",
+      "server/backup/storage/s3.ts",
       "server/backup/repository/repository.ts",
     ],
   ],

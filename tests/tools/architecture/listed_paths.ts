@@ -105,9 +105,9 @@ export const HARMLESS_DELETIONS: Readonly<Record<string, readonly string[]>> = {
   "pg/backup/archive/layout.ts": ["pathOf(key)"],
   "pg/backup/postgres/retries.ts": ["key"],
   "server/backup/repository/cluster_records.ts": ["key"],
-  "server/backup/repository/directory.ts": ["drafts + name", "folder + basename(key)", "folder + name"],
-  "server/backup/repository/object_names.ts": ["validated(key)"],
-  "server/backup/repository/rclone.ts": ["join(folder, name)"],
+  "server/backup/storage/directory.ts": ["drafts + name", "folder + basename(key)", "folder + name"],
+  "server/backup/storage/object_names.ts": ["validated(key)"],
+  "server/backup/storage/rclone.ts": ["join(folder, name)"],
   // These extend a new file.
   "pg/backup/postgres/recovery.ts": ["bytes"],
   "pg/upgrade/stream.ts": ['join(newDir, "pg_wal", name)'],

@@ -17,10 +17,10 @@ const ON_DEMAND = [
   "pg/backup/postgres/mod.ts",
   "server/adopt/adoption.ts",
   "server/backup/archiver/archiving.ts",
-  "server/backup/repository/directory.ts",
-  "server/backup/repository/rclone.ts",
+  "server/backup/storage/directory.ts",
+  "server/backup/storage/rclone.ts",
   "server/backup/repository/repository.ts",
-  "server/backup/repository/s3.ts",
+  "server/backup/storage/s3.ts",
   "server/router/data_path/loop/worker.ts",
   "server/router/router.ts",
 ];

@@ -4,7 +4,7 @@ import { ArchiveDamage } from "../../../pg/backup/archive/mod.ts";
 import { removeBackupObjects } from "../../../pg/backup/archive/cleanup.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { maxBytesOf } from "./object_names.ts";
-import { accessRepository, type RepositoryAccess } from "./repository.ts";
+import { accessRepository, type RepositoryAccess } from "../repository/repository.ts";
 
 const MB = 1024 ** 2;
 const FOREIGN = ["..\\[:local,ssh='touch x':]", "notes.txt", "a b", "%2e%2e", "x?y", "\u001b[2J"];

@@ -92,7 +92,7 @@ export async function expectedMarker(
 /** Shares permanent S3 credentials from a restore, a file or the environment, so that nodes that join need none. */
 async function shareCredentials({ node, settings }: BackupMember, file: string | null): Promise<void> {
   if (node.state(BACKUP_SETUP).fallback !== undefined || !settings.target?.startsWith("s3:")) return;
-  const { readS3Credentials } = await import("./s3_credentials.ts");
+  const { readS3Credentials } = await import("../storage/s3_credentials.ts");
   const local = await readS3Credentials(file).catch(logAtDebug("No S3 credentials were shared"));
   if (!local || local.sessionToken !== null) return;
   const credentials = formatCredentials(local.accessKeyId, local.secretAccessKey);

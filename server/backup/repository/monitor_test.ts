@@ -20,7 +20,7 @@ import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { generateBackupKey } from "../key_files.ts";
 import { BackupMember } from "../member.ts";
 import { accessRepository, createRepositoryMarker } from "./repository.ts";
-import { RepositoryMonitor } from "./verification.ts";
+import { RepositoryMonitor } from "./monitor.ts";
 
 const KEYS = [generateBackupKey()];
 
