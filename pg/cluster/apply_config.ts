@@ -1,5 +1,12 @@
+/**
+ * Applies changes of the cluster-wide configuration. Each adds a version, and names the version that it is based on, so
+ * that concurrent changes cannot overwrite each other.
+ *
+ * @module
+ */
 import type { ConfigureCommand } from "./commands.ts";
-import { type ClusterState, type ConfigVersion, MAX_CONFIGS, type Transition } from "./state.ts";
+import { type ConfigVersion, MAX_CONFIGS } from "./config.ts";
+import type { ClusterState, Transition } from "./state.ts";
 
 /** The current configuration; null before bootstrap. */
 export function newestConfig({ configs }: ClusterState): ConfigVersion | null {

@@ -7,7 +7,8 @@ import {
 } from "../../tests/kits/pg/cluster/command_kit.ts";
 import { applyAccepted, applyRefused } from "../../tests/kits/pg/cluster/state_kit.ts";
 import { newestConfig } from "./apply_config.ts";
-import { EMPTY_STATE, MAX_CONFIGS } from "./state.ts";
+import { MAX_CONFIGS } from "./config.ts";
+import { EMPTY_STATE } from "./state.ts";
 
 Deno.test("a configuration change applies only to the version that it is based on", () => {
   assertMatch(applyRefused(EMPTY_STATE, configureCommand(0, "1MB")), /no database/);

@@ -1,3 +1,12 @@
+/**
+ * Applies the commands that move the cluster from one epoch to the next: bootstrap, attempt, grant, promotion and
+ * opening.
+ *
+ * A command may come from a deposed leader or a delayed agent. So each function first checks that the state is still
+ * the one that the command expects (R10), and otherwise returns the reason for refusing it.
+ *
+ * @module
+ */
 import { addConfig } from "./apply_config.ts";
 import type {
   AppointCommand,
@@ -11,32 +20,23 @@ import type {
   PrepareSwitchoverCommand,
   PromotedCommand,
 } from "./commands.ts";
+import type { Draft } from "./draft.ts";
+import { type AttemptKind, type Grant, type GrantProof, MAX_GRANTS, type ProposedRule } from "./epoch.ts";
+import type { HistoryRecord } from "./history.ts";
+import { type Copy, isSameCopy } from "./identifiers.ts";
 import { isBelowFlushed, mayContinueTimeline } from "./lineage.ts";
 import { nameOf } from "./names.ts";
 import { siteOf, withActiveSite } from "./places.ts";
-import {
-  bindingRules,
-  currentPrimary,
-  grantOf,
-  isSameCopy,
-  newestEpoch,
-  newestRule,
-  primaryId,
-  requiredStandbyCount,
-  uncoveredRules,
-} from "./rules.ts";
+import { bindingRules, newestRule, requiredStandbyCount, uncoveredRules } from "./rules.ts";
 import {
   amendRecord,
   beginRecord,
-  type ClusterPhase,
   type ClusterState,
-  type Copy,
-  type Grant,
-  type GrantProof,
-  type HistoryRecord,
-  MAX_GRANTS,
+  currentPrimary,
+  grantOf,
+  newestEpoch,
   patchMember,
-  type ProposedRule,
+  primaryId,
   recordOf,
   type Transition,
 } from "./state.ts";
@@ -59,11 +59,12 @@ export function applyBootstrap(state: ClusterState, command: BootstrapDatabaseCo
   if (phase.kind !== "bootstrapping" || phase.bootstrapNode !== bootstrapNode || phase.attempt !== command.attempt) {
     return "Another bootstrap node was appointed";
   }
+
   const member = state.members.get(bootstrapNode);
   if (!member) return "The bootstrap node is no member";
   const winner: Copy = { id: bootstrapNode, incarnation };
   // All members registered before the first opening count, so no commit is ever on one disk only.
-  const members = new Map([...state.members].map(([id, one]) => [id, { ...one, counted: true }]));
+  const members = new Map([...state.members].map(([id, other]) => [id, { ...other, counted: true }]));
   members.set(bootstrapNode, { ...member, incarnation, counted: true });
   const { parameters, cluster, hba, timeline } = command;
   const next: ClusterState = {
@@ -104,6 +105,7 @@ export function applyBootstrap(state: ClusterState, command: BootstrapDatabaseCo
   });
 }
 
+/** Adds a grant and its first sync rule. The older rules stay in effect until the epoch opens (R1). */
 function startEpoch(
   state: ClusterState,
   grant: Grant,
@@ -121,7 +123,7 @@ function startEpoch(
   };
 }
 
-/** Ends the current epoch: all data members must seal for the next one (R11). */
+/** Ends the current epoch: all database nodes must seal for the next one (R11). */
 export function applyAttempt(state: ClusterState, command: AttemptCommand): Transition {
   const { phase } = state;
   const { epoch, expected } = command;
@@ -132,18 +134,20 @@ export function applyAttempt(state: ClusterState, command: AttemptCommand): Tran
   if (epoch !== newestEpoch(state) + 1) return "Another epoch is next";
   if (command.attempt.kind === "upgrade" && state.upgrade?.stage !== "holding") return "The upgrade is over";
   if (state.paused && command.attempt.kind === "automatic") return "Failover is paused";
+
   const from = primaryId(state);
   const next: ClusterState = {
     ...state,
     rules: bindingRules(state),
     phase: { kind: "sealing", epoch, attempt: command.attempt, catchUp: null },
   };
+
+  const { reason, detail, cause } = command;
+  const why = cause === undefined ? { reason, detail } : { reason, detail, cause };
   return beginRecord(next, {
     epoch,
     kind: recordKindOf(command),
-    reason: command.reason,
-    detail: command.detail,
-    ...command.cause !== undefined && { cause: command.cause },
+    ...why,
     from,
     lostAtMs: command.lostAtMs,
     detectedAtMs: command.atMs,
@@ -152,7 +156,8 @@ export function applyAttempt(state: ClusterState, command: AttemptCommand): Tran
 
 function recordKindOf({ attempt: { kind }, reason }: AttemptCommand): HistoryRecord["kind"] {
   if (kind === "automatic" || reason === "requested") return "failover";
-  return kind === "planned" ? "switchover" : kind === "upgrade" ? "restart" : kind;
+  if (kind === "planned") return "switchover";
+  return kind === "upgrade" ? "restart" : kind;
 }
 
 /** Makes a preferred member copy the WAL that it lacks (R16). */
@@ -167,25 +172,27 @@ export function forceAttempt(state: ClusterState, command: ForceCommand): Transi
   const { phase } = state;
   if (phase.kind !== "sealing" || phase.epoch !== command.epoch) return "That attempt is over";
   const { target, archive } = command;
-  const forced: ClusterPhase = { ...phase, attempt: { kind: "forced", target, ...archive && { archive } } };
-  return amendRecord({ ...state, phase: forced }, command.epoch, { kind: "forced" });
+  const attempt: AttemptKind = archive ? { kind: "forced", target, archive } : { kind: "forced", target };
+  return amendRecord({ ...state, phase: { ...phase, attempt } }, command.epoch, { kind: "forced" });
 }
 
 /** Grants an epoch, once (R2, R10, R17). */
 export function grantEpoch(state: ClusterState, command: GrantCommand): Transition {
   const { phase } = state;
-  const { epoch, winner, timeline, parent, startLsn, atMs } = command;
+  const { epoch, winner, timeline, parent, startLsn } = command;
   if (phase.kind !== "sealing" || phase.epoch !== epoch) return "That attempt is over";
   if (phase.attempt.kind === "upgrade") return "No epoch is granted during the pause of an upgrade";
-  const entered = withWinner(state, command);
-  if (typeof entered === "string") return entered;
-  const highest = Math.max(1, ...state.grants.map((one) => one.timeline));
+  const registered = withWinner(state, command);
+  if (typeof registered === "string") return registered;
+
+  // PostgreSQL would mistake two histories with one timeline ID for the same history (T27).
+  const highest = Math.max(1, ...state.grants.map((grant) => grant.timeline));
   const isContinued = timeline === highest && mayContinueTimeline(state, winner, parent);
   if (timeline <= highest && !isContinued) return `Timeline ${timeline} was granted before`;
   const refusal = refuseUncovered(state, command);
   if (refusal !== null) return refusal;
-  const lastOpened = newestRule(state)?.epoch ?? 0;
-  const next = startEpoch(entered, {
+
+  const grant: Draft<Grant> = {
     epoch,
     winner,
     timeline,
@@ -193,13 +200,28 @@ export function grantEpoch(state: ClusterState, command: GrantCommand): Transiti
     startLsn,
     promoted: false,
     proof: proofOf(state, command),
-    ...command.coverage === "covered" && parent < lastOpened && { lostEpoch: lastOpened },
-  }, command);
+  };
+
+  // The winner has no WAL of an epoch that had opened. Nodes that do have some must not be rewound (R38).
+  const lastOpened = newestRule(state)?.epoch ?? 0;
+  if (command.coverage === "covered" && parent < lastOpened) grant.lostEpoch = lastOpened;
+
+  let next = startEpoch(registered, grant, command);
+  // A forced grant abandons the older rules, which could never be covered (R31).
+  if (command.coverage === "forced") next = { ...next, rules: next.rules.slice(-1) };
+  return recordGrant(next, command);
+}
+
+/** Adds the winner, and why it won, to the epoch's history record. */
+function recordGrant(state: ClusterState, command: GrantCommand): ClusterState {
+  const { epoch, winner, timeline, startLsn, atMs } = command;
   const record = recordOf(state, epoch);
-  const isNamedByWinner = record?.kind === "failover" || record?.kind === "restart";
-  const kind = record?.from === winner.id ? "restart" : "failover";
-  const forced: ClusterState = command.coverage === "forced" ? { ...next, rules: next.rules.slice(-1) } : next;
-  return amendRecord(forced, epoch, {
+  if (!record) return state;
+
+  // Only the winner tells a failover from a restart.
+  let { kind } = record;
+  if (kind === "failover" || kind === "restart") kind = record.from === winner.id ? "restart" : "failover";
+  return amendRecord(state, epoch, {
     to: winner.id,
     timeline,
     startLsn,
@@ -209,18 +231,22 @@ export function grantEpoch(state: ClusterState, command: GrantCommand): Transiti
     possibleLoss: command.possibleLoss,
     damage: command.damage,
     grantedAtMs: atMs,
-    ...isNamedByWinner && { kind },
+    kind,
   });
 }
 
+/** Which seals show that the winner has every acknowledged commit. */
 function proofOf(state: ClusterState, { coverage, parent, sealed }: GrantCommand): GrantProof {
   if (coverage !== "covered") return "none";
   const primary = grantOf(state, parent)?.winner ?? null;
-  const isSealed = sealed.some((one) => isSameCopy(one, primary) && one.position?.epoch === parent);
+  const isSealed = sealed.some((seal) => isSameCopy(seal, primary) && seal.position?.epoch === parent);
   return isSealed ? "primary" : "standbys";
 }
 
-/** Checks that the winner's copy is its registered one. A forced grant registers the copy instead (R3, R31). */
+/**
+ * Checks that the winner's data directory is its registered one. A forced grant registers the data directory instead
+ * (R3, R31).
+ */
 function withWinner(state: ClusterState, { winner: { id, incarnation }, coverage }: GrantCommand): Transition {
   const member = state.members.get(id);
   if (!member) return "The winner is no member any more";
@@ -251,7 +277,10 @@ export function recordPromotion(state: ClusterState, command: PromotedCommand): 
   const { epoch, winner, switchLsn, atMs } = command;
   if (state.phase.kind !== "granted" || state.phase.epoch !== epoch) return "That epoch is over, or open already";
   if (!isSameCopy(currentPrimary(state), winner)) return "That epoch was granted to another";
-  const grants = state.grants.map((one) => one.epoch === epoch ? { ...one, startLsn: switchLsn, promoted: true } : one);
+
+  const grants = state.grants.map((grant) =>
+    grant.epoch === epoch ? { ...grant, startLsn: switchLsn, promoted: true } : grant
+  );
   return amendRecord({ ...state, grants }, epoch, { promotedAtMs: atMs, startLsn: switchLsn });
 }
 
@@ -263,6 +292,7 @@ export function openEpoch(state: ClusterState, command: OpenedCommand): Transiti
   if (!granted?.promoted || !isSameCopy(granted.winner, winner)) {
     return "That epoch was granted to another, or has not promoted";
   }
+
   const rules = state.rules.filter(({ number }) => number >= command.rule);
   const [rule] = rules;
   if (!rule || rule.number !== command.rule || rule.epoch !== epoch) return `Rule ${command.rule} is not in force`;

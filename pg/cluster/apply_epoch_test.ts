@@ -14,8 +14,7 @@ import {
 } from "../../tests/kits/pg/cluster/state_kit.ts";
 import type { AttemptCommand, ClusterCommand } from "./commands.ts";
 import { holdsLostWal } from "./lineage.ts";
-import { currentPrimary, newestEpoch, newestGrant } from "./rules.ts";
-import type { ClusterState } from "./state.ts";
+import { type ClusterState, currentPrimary, newestEpoch, newestGrant } from "./state.ts";
 
 Deno.test("one bootstrap node at a time is appointed, by compare-and-set (R34)", () => {
   const first = { type: "appoint", bootstrapNode: 1, after: 0 } as const;

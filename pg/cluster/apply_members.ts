@@ -1,3 +1,9 @@
+/**
+ * Applies the commands that register, change and remove database nodes. Each function returns the next state, or the
+ * reason for refusing the command.
+ *
+ * @module
+ */
 import type {
   AssignTaskCommand,
   DiscardedWalCommand,
@@ -6,14 +12,16 @@ import type {
   RegisterCommand,
   TagsCommand,
 } from "./commands.ts";
+import type { Draft } from "./draft.ts";
+import { type DataMember, type MemberTask, NEW_MEMBER } from "./members.ts";
 import { nameOf } from "./names.ts";
-import { activeEpoch, hasLeftRules, isNamedInRules, primaryId } from "./rules.ts";
+import { hasLeftRules, isNamedInRules } from "./rules.ts";
 import {
+  activeEpoch,
   amendRecord,
   type ClusterState,
-  type DataMember,
-  NEW_MEMBER,
   patchMember,
+  primaryId,
   recordOf,
   type Transition,
 } from "./state.ts";
@@ -23,44 +31,41 @@ export function registerMember(
   state: ClusterState,
   { id, name, host, port, version, mode: seed, verifier, zone, site }: RegisterCommand,
 ): Transition {
-  const known = state.members.get(id);
+  const existing = state.members.get(id);
+  const fields: Draft<typeof NEW_MEMBER> = { ...NEW_MEMBER, ...existing };
   // A member keeps its site. Otherwise a typo in one file could take all standbys out of the sync rule (R46).
-  const { zone: _, ...kept }: Partial<DataMember> = known ?? { ...site && { site } };
-  const member: DataMember = {
-    ...NEW_MEMBER,
-    ...kept,
-    ...zone && { zone },
-    ...name && { name },
-    id,
-    host,
-    port,
-    version,
-    verifier,
-  };
-  const next = patchMember(state, id, member);
+  if (!existing && site) fields.site = site;
+  delete fields.zone;
+  if (zone) fields.zone = zone;
+  if (name) fields.name = name;
+
+  const next = patchMember(state, id, { ...fields, id, host, port, version, verifier });
   return state.seeded || state.systemId !== null ? next : { ...next, mode: seed };
 }
 
 /**
  * Applies a command about one registered member. Most set a flag. These make up a member's life:
  *
- * - `enter` registers a new copy of the data (R4), and `count` includes the member in the quorum once it has caught up.
+ * - `enter` registers a new data directory of the data (R4), and `count` includes the member in the quorum once it has
+ *   caught up.
  * - A removal has three steps (R18). `leave` asks for a sync rule without the member. `exclude` records that the
- *   primary has taken its access away, and `forget` drops it. Both are refused while a rule names its copy, which may
- *   hold commits that no other standby has. `stay` takes a removal back, unless the member has left the Raft group.
+ *   primary has taken its access away, and `forget` drops it. Both are refused while a rule names its data directory,
+ *   which may hold commits that no other standby has. `stay` takes a removal back, unless the member has left the Raft
+ *   group.
  *
- * The primary can't change its copy, leave, or enter maintenance.
+ * The primary can't change its data directory, leave, or enter maintenance.
  */
 export function changeMember(state: ClusterState, command: MemberCommand): Transition {
   const { id } = command;
   const member = state.members.get(id);
   if (!member) return "The node is not a member";
+
   const change = (patch: Partial<DataMember>): ClusterState => patchMember(state, id, { ...member, ...patch });
   const isPrimary = primaryId(state) === id;
   switch (command.type) {
     case "enter":
-      // The previous copy was lost, or discarded when no sync rule of the epoch named it (R4). Rules that name it stay
-      // as they are, and the new copy does not cover them (R3).
+      // The previous data directory was lost, or discarded when no sync rule of the epoch named it (R4). Rules that
+      // name it stay as they are, and the new data directory does not cover them (R3).
       if (member.incarnation !== command.replaces) return "The member's data directory has changed meanwhile";
       if (activeEpoch(state) !== command.epoch) return "That epoch is over";
       return isPrimary ? "It is the primary" : change({ incarnation: command.incarnation });
@@ -68,7 +73,7 @@ export function changeMember(state: ClusterState, command: MemberCommand): Trans
       return member.counted ? "The node is already in the quorum" : change({ counted: true });
     case "leave":
       if (isPrimary) return "It is the primary; switch over first";
-      return change({ leaving: true, ...command.leftGroup && { leftGroup: true } });
+      return change(command.leftGroup ? { leaving: true, leftGroup: true } : { leaving: true });
     case "stay":
       // The member gets its role and slots back, and returns to the sync rule when it has caught up (R18).
       return member.leftGroup ? "The node is not a member" : change({ leaving: false, excluded: false });
@@ -101,11 +106,15 @@ function forgetMember(state: ClusterState, { id, incarnation }: DataMember): Tra
   return { ...state, members };
 }
 
-/** Cascading is limited to one level: in a cycle every standby would stream, but none would receive WAL. */
+/**
+ * Why a `cascade_from` tag is invalid; null if it is valid. Cascading is limited to one level: in a cycle every standby
+ * would stream, but none would receive WAL.
+ */
 function whyNoCascade({ members }: ClusterState, { id, tags: { cascadeFrom } }: TagsCommand): string | null {
   if (cascadeFrom === null) return null;
   const source = members.get(cascadeFrom);
   if (!source || cascadeFrom === id) return "It can't stream from itself, or from a node that is no member";
+
   const isChained = source.tags.cascadeFrom !== null ||
     [...members.values()].some(({ tags }) => tags.cascadeFrom === id);
   return isChained
@@ -118,17 +127,20 @@ export function recordDiscardedWal(state: ClusterState, command: DiscardedWalCom
   const { epoch, id, bytes, commits, mayBeAcknowledged } = command;
   const record = recordOf(state, epoch);
   if (!record) return "That epoch is forgotten";
-  const others = record.givenUp.filter((one) => one.id !== id);
+  const others = record.givenUp.filter((discarded) => discarded.id !== id);
   return amendRecord(state, epoch, { givenUp: [...others, { id, bytes, commits, mayBeAcknowledged }] });
 }
 
 /** Turns a member's maintenance mode on or off. */
 function applyMaintenance(state: ClusterState, member: DataMember, command: MaintenanceCommand): Transition {
   const { id, maintenance } = command;
-  const other = [...state.members.values()].find((one) => one.stopped && one.id !== id);
+  const other = [...state.members.values()].find((node) => node.stopped && node.id !== id);
   if (command.stopped && other) return `${nameOf(state, other.id)} is stopped already; start it first`;
-  const { stopped = command.stopped, ...rest } = member;
-  return patchMember(state, id, { ...rest, maintenance, ...maintenance && stopped && { stopped } });
+
+  const next: Draft<DataMember> = { ...member, maintenance };
+  delete next.stopped;
+  if (maintenance && (member.stopped || command.stopped)) next.stopped = true;
+  return patchMember(state, id, next);
 }
 
 /** Assigns a task to a member. It replaces an unfinished earlier task. */
@@ -137,11 +149,15 @@ function applyAssignTask(state: ClusterState, member: DataMember, command: Assig
   if (state.upgrade?.kept?.id === id) {
     return "That node is the way back from the upgrade: run pgraft ctl upgrade finish first";
   }
+
+  // Two tasks that were each checked to leave enough standbys may not do so together.
   const other = state.members.values().find(({ task }) =>
     task && task.number > checkedAfter && (task.kind === "restart" || task.kind === "reinit")
   );
   if (other) return `${nameOf(state, other.id)} was told to ${other.task?.kind} at the same moment: try again`;
+
   const number = state.lastTask + 1;
-  const next = { number, kind, inPlace, ...discards && { discards }, atMs, outcome: null };
+  const request = discards ? { kind, inPlace, discards } : { kind, inPlace };
+  const next: MemberTask = { number, ...request, atMs, outcome: null };
   return { ...patchMember(state, id, { ...member, task: next }), lastTask: number };
 }

@@ -9,7 +9,7 @@ import {
   rule,
   sealingState,
 } from "../../tests/kits/pg/cluster/state_kit.ts";
-import { MAX_RULES } from "./state.ts";
+import { MAX_RULES } from "./epoch.ts";
 
 Deno.test("old and new rule are both in force until the new one has been proved (R18)", () => {
   const propose = { type: "propose_rule", epoch: 1, replaces: 1, standbys: [copy(2)], required: 1 } as const;

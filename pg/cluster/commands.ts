@@ -1,32 +1,19 @@
+/**
+ * The commands that change the replicated state. They are stored in the Raft log, so their fields are a persisted
+ * format.
+ *
+ * Most name the epoch, version or number that they are based on, and are refused if it has changed (R10). `atMs` is the
+ * proposer's wall-clock time in Unix milliseconds, because the reducer cannot read a clock.
+ *
+ * @module
+ */
 import type { Lsn } from "../../base/mod.ts";
-import type {
-  ArchiveFinding,
-  AttemptKind,
-  CatchUp,
-  CleanEnd,
-  ClusterSettings,
-  ConfigVersion,
-  Copy,
-  CopyIncarnation,
-  DiscardedWal,
-  Epoch,
-  EpochEndDetail,
-  EpochEndReason,
-  FlushedPosition,
-  HistoryRecord,
-  MemberId,
-  NamedHbaRule,
-  Place,
-  ProposedRule,
-  SealedAt,
-  SyncMode,
-  Tags,
-  TaskKind,
-  TaskOutcome,
-  Timeline,
-  UpgradeFailure,
-  UpgradeRequest,
-} from "./state.ts";
+import type { ClusterSettings, ConfigVersion, NamedHbaRule, SyncMode } from "./config.ts";
+import type { ArchiveFinding, AttemptKind, CatchUp, FlushedPosition, ProposedRule, SealedAt } from "./epoch.ts";
+import type { DiscardedWal, EpochEndDetail, EpochEndReason, HistoryRecord } from "./history.ts";
+import type { Copy, CopyIncarnation, Epoch, MemberId, Timeline } from "./identifiers.ts";
+import type { Place, Tags, TaskKind, TaskOutcome } from "./members.ts";
+import type { CleanEnd, UpgradeFailure, UpgradeRequest } from "./upgrade_state.ts";
 
 /** An agent registers its member, or updates the member's data. */
 export interface RegisterCommand extends Place {
@@ -76,7 +63,7 @@ export type UpgradeCommand =
   & { readonly type: "upgrade"; readonly number: number; readonly atMs: number }
   & (
     | { readonly step: "begin"; readonly request: UpgradeRequest }
-    /** A member has the programs and the libraries. The primary has also rehearsed. */
+    /** A member has the binaries and the libraries. The primary has also rehearsed. */
     | {
       readonly step: "prepared";
       readonly id: MemberId;
@@ -93,7 +80,7 @@ export type UpgradeCommand =
     | { readonly step: "commit" | "release" | "finish" | "rollback" }
   );
 
-/** Ends the current epoch: every data member must seal (R11). */
+/** Ends the current epoch: every database node must seal (R11). */
 export interface AttemptCommand {
   readonly type: "attempt";
   readonly epoch: Epoch;
@@ -125,7 +112,7 @@ export interface ForceCommand {
 
 /** The basis on which an epoch is granted. */
 export type Coverage =
-  /** The sealed copies cover every sync rule in force (R2). */
+  /** The sealed data directories cover every sync rule in effect (R2). */
   | "covered"
   /** An operator abandons the uncovered sync rules (R31). */
   | "forced";
@@ -164,7 +151,7 @@ export interface OpenedCommand {
   readonly atMs: number;
 }
 
-/** Adds a sync rule to the newest epoch. The old rule stays in force for now (R18). */
+/** Adds a sync rule to the newest epoch. The old rule stays in effect for now (R18). */
 export interface ProposeRuleCommand extends ProposedRule {
   readonly type: "propose_rule";
   readonly epoch: Epoch;
@@ -186,6 +173,7 @@ export interface FlushedCommand extends FlushedPosition {
   readonly type: "flushed";
 }
 
+/** Replaces a member's tags. */
 export interface TagsCommand {
   readonly type: "tags";
   readonly id: MemberId;

@@ -1,13 +1,18 @@
-/** The deadlines of a failover and of a switchover. */
+/**
+ * The timeouts of a failover and of a switchover. They decide how soon the cluster acts. Whether a failover may happen
+ * at all is decided by the coverage of the sync rules (R2).
+ *
+ * @module
+ */
 import { newestConfig } from "./apply_config.ts";
 import type { ClusterState } from "./state.ts";
 
 export const DEFAULT_FAILOVER_TIMEOUT_MS = 10_000;
 
-/** The longer the queue, the more often a login or a commit waits in it: once for each so much of the wait. */
+/** A login or commit is assumed to queue for the CPU once per this much wait, so its delay grows quadratically. */
 const WAIT_STEP_MS = 10;
 const MAX_STARVED_MS = 80_000;
-/** An idle standby sends its status once a second. */
+/** The lower bound of the stream timeout. An idle standby sends its status once a second. */
 const MIN_STREAM_TIMEOUT_MS = 2000;
 
 /** The cluster's `failover_timeout`. A node that does not know the configuration yet uses the default. */
@@ -23,11 +28,13 @@ export function streamTimeoutMs(failoverMs: number): number {
   return Math.max(MIN_STREAM_TIMEOUT_MS, Math.round(failoverMs / 2));
 }
 
+/** Each field is the time for which the described condition may last. */
 export type FailoverDeadlines = Readonly<ReturnType<typeof failoverDeadlines>>;
 
 /**
- * Decisions that terminate sessions or lower durability derive from `failover_timeout`. `election_timeout` governs only
- * cheap, reversible ones, and is a lower bound where a Raft election must fit in.
+ * Derives all failover timeouts from two settings. Decisions that terminate sessions or lower durability depend on
+ * `failover_timeout`. `election_timeout` governs only cheap, reversible ones, and is a lower bound where a Raft
+ * election must fit in.
  */
 // deno-lint-ignore explicit-function-return-type explicit-module-boundary-types -- The table is its own type.
 export function failoverDeadlines(electionMs: number, failoverMs: number) {
@@ -36,7 +43,10 @@ export function failoverDeadlines(electionMs: number, failoverMs: number) {
     staleMs: Math.min(electionMs, failoverMs),
     /** A primary that has failed continuously is replaced, or continues without its standby (R6, R7, R9, R40). */
     failoverMs,
-    /** A primary with neither a leader nor confirmed commits rejects clients. An election must fit in after an outage (R28). */
+    /**
+     * A primary with neither a leader nor confirmed commits rejects clients. An election must fit in after an outage
+     * (R28).
+     */
     fenceMs: Math.max(failoverMs, electionMs) + 2 * electionMs,
     /** PostgreSQL runs without its agent, which may be restarting (R7, R8). */
     agentGraceMs: Math.max(3000, 3 * electionMs, failoverMs),
@@ -66,9 +76,9 @@ export function failoverDeadlines(electionMs: number, failoverMs: number) {
     repairMs: 1000,
     /** A standby has reached its new primary and does not stream, and is restarted. */
     stuckMs: 3000,
-    /** A copy that the newest sync rule omits waits for older rules to be retired, and is then cloned. */
+    /** A data directory that the newest sync rule omits waits for older rules to be retired, and is then cloned. */
     retireMs: 5000,
-    /** A rewound copy makes no progress towards consistency, and is cloned. */
+    /** A rewound data directory makes no progress towards consistency, and is cloned. */
     rewoundNoProgressMs: 60_000,
   };
 }
@@ -83,7 +93,7 @@ export const SWITCHOVER = {
   catchUpMs: 3000,
   /** The target copies the failover slots. PostgreSQL's worker pauses for ten seconds after an error. */
   slotsMs: 20_000,
-  /** Standbys keep streaming while the primary shuts down. The stream ends by itself after the last checkpoint. */
+  /** Standbys keep streaming while the primary shuts down. The stream ends automatically after the last checkpoint. */
   shutdownMs: 5000,
   /** The target and the old primary seal. */
   sealMs: 2000,
@@ -98,7 +108,7 @@ export const SWITCHOVER = {
 } as const;
 
 /**
- * The time that a server gets beyond its deadline if its postmaster waits for a processor. The load would follow a
+ * The time that a server gets beyond its deadline if its postmaster waits for the CPU. The load would follow a
  * failover, and starve the next primary too (R39).
  */
 export function starvedMs(cpuWaitMs = 0): number {

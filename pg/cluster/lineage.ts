@@ -1,19 +1,29 @@
-import type { Lsn } from "../../base/mod.ts";
-import { grantOf, isSameCopy, newestGrant } from "./rules.ts";
-import type { ClusterState, Copy, Epoch, Grant, Position, Timeline } from "./state.ts";
+/**
+ * Locates a data directory's WAL in the tree of epochs.
+ *
+ * Each grant names its parent epoch and the LSN at which it forks from it. The history of an epoch is its path to the
+ * root. Comparing a position with that path tells whether a node can follow, must be rewound, or has WAL that must not
+ * be destroyed (R29, R38).
+ *
+ * @module
+ */
+import { type Lsn, present } from "../../base/mod.ts";
+import type { Grant } from "./epoch.ts";
+import { type Copy, type Epoch, isSameCopy, type Position, type Timeline } from "./identifiers.ts";
+import { type ClusterState, grantOf, newestGrant } from "./state.ts";
 
-/** How a copy's WAL relates to the history of an epoch (R29). */
+/** How a data directory's WAL relates to the history of an epoch (R29). */
 type HistoryRelation =
-  /** The copy's WAL is a prefix of that history. */
+  /** The data directory's WAL is a prefix of that history. */
   | { readonly kind: "prefix" }
-  /** The copy has diverged at `sinceLsn`. */
+  /** The data directory has diverged at `sinceLsn`. */
   | { readonly kind: "diverged"; readonly sinceLsn: Lsn; readonly from: Epoch }
   /** The kept grants do not reach back to the fork point. */
   | { readonly kind: "unknown" };
 
 /**
- * Returns the position of a copy that followed an epoch and whose WAL ends at `lsn`. WAL before the start of an epoch
- * belongs to its ancestors (R14). Timeline numbers may collide, so they are not used (T12, T27).
+ * Returns the position of a data directory that followed an epoch and whose WAL ends at `lsn`. WAL before the start of
+ * an epoch belongs to its ancestors (R14). Timeline numbers may collide, so they are not used (T12, T27).
  */
 export function positionOf(state: ClusterState, followed: Epoch, lsn: Lsn): Position {
   let epoch = followed;
@@ -22,6 +32,7 @@ export function positionOf(state: ClusterState, followed: Epoch, lsn: Lsn): Posi
     if (!grant || grant.parent === 0 || lsn > grant.startLsn) break;
     epoch = grant.parent;
   }
+
   // A standby whose agent is down keeps streaming from a primary that has restarted on the same timeline (R42).
   for (const grant of state.grants) {
     const isNext = grant.parent === epoch && lsn > grant.startLsn;
@@ -36,7 +47,8 @@ export function continuesTimeline(state: ClusterState, { parent, timeline }: Gra
 }
 
 /**
- * Whether a copy is the last primary, with WAL of its own epoch at the end. No other may continue the timeline (R42).
+ * Whether a data directory is the last primary, with WAL of its own epoch at the end. No other may continue the
+ * timeline (R42).
  */
 export function mayContinueTimeline(state: ClusterState, copy: Copy, parent: Epoch): boolean {
   const last = newestGrant(state);
@@ -50,23 +62,20 @@ export function comparePositions(a: Position, b: Position): number {
 
 /** Returns how WAL that ends at `position` relates to the history of `epoch`. */
 export function relationTo(state: ClusterState, position: Position, epoch: Epoch): HistoryRelation {
-  const branches = branchesOf(state, epoch);
-  let at: Epoch = position.epoch;
-  let endLsn = position.lsn;
-  for (;;) {
-    const limit = branches.get(at);
-    if (limit !== undefined) {
-      if (endLsn <= limit) {
-        const isOwn = at !== position.epoch;
-        return isOwn ? { kind: "diverged", sinceLsn: endLsn, from: at } : { kind: "prefix" };
-      }
-      return { kind: "diverged", sinceLsn: limit, from: at };
-    }
-    const grant = grantOf(state, at);
+  const forks = branchesOf(state, epoch);
+
+  // Walk up to the newest epoch that both histories share.
+  let shared = position;
+  while (!forks.has(shared.epoch)) {
+    const grant = grantOf(state, shared.epoch);
     if (!grant || grant.parent === 0) return { kind: "unknown" };
-    endLsn = grant.startLsn;
-    at = grant.parent;
+    shared = { epoch: grant.parent, lsn: grant.startLsn };
   }
+
+  const forkLsn = present(forks.get(shared.epoch), "the fork point");
+  if (shared.epoch === position.epoch && position.lsn <= forkLsn) return { kind: "prefix" };
+  // The histories differ from the point at which the first of them left the shared epoch.
+  return { kind: "diverged", sinceLsn: Math.min(shared.lsn, forkLsn), from: shared.epoch };
 }
 
 /**
@@ -100,8 +109,8 @@ export function isBelowFlushed({ flushed }: ClusterState, position: Position): b
 }
 
 /**
- * Whether a copy has whole records that the primary which wrote them no longer had when it sealed. Only a damaged disk
- * explains that. They may have been acknowledged, and this may be their only copy (R38).
+ * Whether a data directory has complete records that the primary which wrote them no longer had when it sealed. Only a
+ * damaged disk explains that. They may have been acknowledged, and this may be their only copy (R38).
  */
 export function holdsLostWal(state: ClusterState, position: Position, epoch: Epoch): boolean {
   let grant = grantOf(state, epoch);
@@ -113,8 +122,8 @@ export function holdsLostWal(state: ClusterState, position: Position, epoch: Epo
 }
 
 /**
- * Whether a copy was the primary of its position's epoch, and has less of that epoch's WAL than a standby had. Its
- * tables may then have changes that no WAL describes (R38).
+ * Whether a data directory was the primary of its position's epoch, and has less of that epoch's WAL than a standby
+ * had. Its tables may then have changes that no WAL describes (R38).
  */
 export function hasLostOwnWal(state: ClusterState, copy: Copy, position: Position, epoch: Epoch): boolean {
   const forkLsn = branchesOf(state, epoch).get(position.epoch) ?? 0;
@@ -122,8 +131,8 @@ export function hasLostOwnWal(state: ClusterState, copy: Copy, position: Positio
     position.lsn < forkLsn;
 }
 
-/** Whether WAL that a copy has beyond the cluster's history may hold acknowledged commits (R38). */
+/** Whether WAL that a data directory has beyond the cluster's history may hold acknowledged commits (R38). */
 export function mayBeAcknowledged(state: ClusterState, position: Position, epoch: Epoch): boolean {
   return holdsLostWal(state, position, epoch) ||
-    state.grants.some((one) => one.epoch > position.epoch && one.proof === "none");
+    state.grants.some((grant) => grant.epoch > position.epoch && grant.proof === "none");
 }

@@ -1,5 +1,9 @@
 /**
- * The replicated state of the PostgreSQL cluster, as pure functions: the primary, the sync rules and their history.
+ * The replicated state of the PostgreSQL cluster, and the pure functions that change it: the primary, the sync rules
+ * and their history.
+ *
+ * Start with `epoch.ts` for the protocol's concepts, then `state.ts` and `reducer.ts`. Numbers such as R2 and T8 refer
+ * to docs/internals/rules.md.
  *
  * May import: base.
  *
@@ -8,11 +12,19 @@
 export * from "./apply_config.ts";
 export * from "./archived.ts";
 export * from "./commands.ts";
+export * from "./config.ts";
 export * from "./deadlines.ts";
+export * from "./draft.ts";
+export * from "./epoch.ts";
+export * from "./history.ts";
+export * from "./identifiers.ts";
 export * from "./lineage.ts";
+export * from "./members.ts";
 export * from "./names.ts";
 export * from "./places.ts";
 export * from "./reducer.ts";
 export * from "./rules.ts";
+export * from "./slots.ts";
 export * from "./state.ts";
 export * from "./upgrade.ts";
+export * from "./upgrade_state.ts";

@@ -1,12 +1,80 @@
-import { nodeArgument } from "../../base/mod.ts";
-import type { ClusterState, MemberId } from "./state.ts";
+/**
+ * The names of nodes: in messages, and in PostgreSQL's replication settings, slots and roles.
+ *
+ * @module
+ */
+import { nodeArgument, present } from "../../base/mod.ts";
+import type { SyncRule } from "./epoch.ts";
+import type { Copy, Epoch, MemberId } from "./identifiers.ts";
+import type { ClusterState } from "./state.ts";
 
-/** What a sentence calls a data member. */
+/** A node's name for messages. */
 export function nameOf({ members }: Pick<ClusterState, "members">, id: MemberId): string {
   return members.get(id)?.name ?? `node ${id}`;
 }
 
-/** A data member as the argument of a `ctl` command. */
+/** A database node as the argument of a `ctl` command. */
 export function argumentFor({ members }: ClusterState, id: MemberId): string {
   return nodeArgument(id, members.get(id)?.name);
+}
+
+/** A standby name that no walreceiver uses. If it is the only name in the list, every commit waits (R5). */
+export const PLACEHOLDER_NAME = "pgraft_nobody";
+
+/** The list that every node starts with, so that it is never empty at a promotion (T8, T9, T22). */
+export const PLACEHOLDER_LIST = `ANY 1 ("${PLACEHOLDER_NAME}")`;
+
+/** An epoch without sync rules. A standby with it in its `application_name` confirms no commits. */
+export const UNCOUNTED: Epoch = 0;
+
+/** The group role of all members' replication roles. Nobody logs in as it. */
+const REPLICATION_GROUP = "pgraft_replication";
+
+/**
+ * Renders a sync rule as `synchronous_standby_names`. Never empty for k >= 1 (R5). With fewer than k standbys,
+ * placeholders fill the list so that commits wait.
+ */
+export function synchronousStandbyNames(rule: Pick<SyncRule, "standbys" | "required" | "epoch">): string {
+  if (rule.required === 0) return "";
+  const names = rule.standbys.map((copy) => `"${applicationName(copy, rule.epoch)}"`);
+  while (names.length < rule.required) names.push(`"${PLACEHOLDER_NAME}${names.length || ""}"`);
+  return `ANY ${rule.required} (${names.join(", ")})`;
+}
+
+/**
+ * The `application_name` of a data directory's replication connection: unique, explicit, never `*` (R3, T10, T11). It
+ * includes the epoch, because an old conninfo still reaches a host that has become primary again. A standby that has
+ * not recorded the new epoch must not confirm its commits: it would report a position in another epoch (R15).
+ */
+export function applicationName({ id, incarnation }: Copy, epoch: Epoch): string {
+  return `pgraft_${id}_${incarnation.toString(36)}_${epoch}`;
+}
+
+/** A data directory and the epoch for which it was configured to stream. */
+interface NamedCopy {
+  readonly copy: Copy;
+  readonly epoch: Epoch;
+}
+
+/** Parses a name made by {@linkcode applicationName}; null for other names. */
+export function copyOfName(name: string): NamedCopy | null {
+  const match = /^pgraft_(\d+)_([0-9a-z]+)_(\d+)$/.exec(name);
+  if (!match) return null;
+  const incarnation = parseInt(present(match[2], "an incarnation"), 36);
+  return { copy: { id: Number(match[1]), incarnation }, epoch: Number(match[3]) };
+}
+
+/** The name of a member's replication slot on its upstream. */
+export function slotName(id: MemberId): string {
+  return `pgraft_${id}`;
+}
+
+/** Whether a slot name comes from {@linkcode slotName}. */
+export function isSlotName(name: string): boolean {
+  return /^pgraft_\d+$/.test(name);
+}
+
+/** The role that a member uses to stream, clone and rewind. */
+export function roleName(id: MemberId): string {
+  return `${REPLICATION_GROUP}_${id}`;
 }

@@ -1,15 +1,17 @@
+/**
+ * Failure domains. Zones are close together, so commits can wait for a standby in another one (R45). Sites are far
+ * apart: only the primary's site confirms commits, and the nodes of the others are remote (R46).
+ *
+ * @module
+ */
 import { newestConfig } from "./apply_config.ts";
-import { countedMembers, newestGrant, newestRule, requiredStandbyCount } from "./rules.ts";
-import {
-  type ClusterState,
-  type DataMember,
-  DEFAULT_SITE,
-  type MemberId,
-  patchMember,
-  type Place,
-  type SyncRule,
-} from "./state.ts";
+import type { SyncRule } from "./epoch.ts";
+import type { MemberId } from "./identifiers.ts";
+import { type DataMember, DEFAULT_SITE, type Place } from "./members.ts";
+import { countedMembers, newestRule, requiredStandbyCount } from "./rules.ts";
+import { type ClusterState, newestGrant, patchMember } from "./state.ts";
 
+/** A node's site, or the default site if it names none. */
 export function siteOf(place: Place | undefined): string {
   return place?.site ?? DEFAULT_SITE;
 }
@@ -19,7 +21,8 @@ export function siteOf(place: Place | undefined): string {
  * so a switch of site that fails before its barrier returns to the former site.
  */
 export function activeSite(state: ClusterState): string | null {
-  const primary = state.members.get((newestRule(state)?.primary ?? newestGrant(state)?.winner)?.id ?? 0);
+  const newestPrimary = newestRule(state)?.primary ?? newestGrant(state)?.winner;
+  const primary = state.members.get(newestPrimary?.id ?? 0);
   return primary ? siteOf(primary) : null;
 }
 
@@ -28,33 +31,35 @@ export function withActiveSite(state: ClusterState, site: string | null): Cluste
   if (site === null) return state;
   let next = state;
   for (const member of state.members.values()) {
-    if (Boolean(member.isRemote) === (siteOf(member) !== site)) continue;
-    const { isRemote, ...rest } = member;
-    // All copies of the new site count at once, so that its first sync rule has the full k.
-    next = patchMember(
-      next,
-      member.id,
-      isRemote ? { ...rest, counted: rest.counted || rest.incarnation !== null } : { ...rest, isRemote: true },
-    );
+    const { isRemote: wasRemote, ...local } = member;
+    const isRemote = siteOf(member) !== site;
+    if (isRemote && !wasRemote) {
+      next = patchMember(next, member.id, { ...local, isRemote });
+    } else if (!isRemote && wasRemote) {
+      // All nodes of the new site that have data count at once, so that its first sync rule has the full k.
+      next = patchMember(next, member.id, { ...local, counted: local.counted || local.incarnation !== null });
+    }
   }
   return next;
 }
 
-/** 2 in the same zone, 1 in the same site, else 0. */
+/** Ranks how close two nodes are: 2 in the same zone, 1 in the same site, and 0 otherwise. */
 export function nearness(a: Place | undefined, b: Place | undefined): number {
   if (siteOf(a) !== siteOf(b)) return 0;
   return a?.zone !== undefined && a.zone === b?.zone ? 2 : 1;
 }
 
+/** The distinct zones of some nodes, sorted. */
 export function zonesOf(places: readonly Place[]): string[] {
   return [...new Set(places.flatMap(({ zone }) => zone ?? []))].sort();
 }
 
-/** A node without a zone may be in any. */
+/** Whether two nodes are known to be in different zones. A node without a zone may be in any. */
 export function isInOtherZone(a: Place | undefined, b: Place | undefined): boolean {
   return a?.zone !== undefined && b?.zone !== undefined && a.zone !== b.zone;
 }
 
+/** Whether every acknowledged commit must be in two zones. */
 export function mustSurviveZone(state: ClusterState): boolean {
   return state.mode !== "off" && newestConfig(state)?.cluster.survive === "zone";
 }
@@ -65,16 +70,22 @@ export interface ZoneSides {
   readonly outside: readonly DataMember[];
 }
 
-/** Null if the majority rule applies: no zone has to be survived, that rule survives each, or there is only one (R45). */
+/**
+ * Splits a primary's standbys by zone, if its sync rule must depend on zones (R45). Returns null if the ordinary quorum
+ * rule applies: zones do not matter, that rule survives the loss of any zone, or there is only one.
+ */
 export function zoneSidesOf(state: ClusterState, primary: MemberId): ZoneSides | null {
   if (!mustSurviveZone(state)) return null;
   const counted = countedMembers(state);
-  const own = state.members.get(primary);
+  const primaryMember = state.members.get(primary);
   const required = requiredStandbyCount(state);
-  if (counted.every((lost) => counted.filter((one) => isInOtherZone(lost, one)).length > required)) return null;
+  const survivesZoneOf = (lost: DataMember): boolean =>
+    counted.filter((member) => isInOtherZone(lost, member)).length > required;
+  if (counted.every(survivesZoneOf)) return null;
+
   const { inside = [], outside = [] } = Object.groupBy(
     counted.filter(({ id }) => id !== primary),
-    (one) => isInOtherZone(own, one) ? "outside" : "inside",
+    (member) => isInOtherZone(primaryMember, member) ? "outside" : "inside",
   );
   return outside.length === 0 ? null : { inside, outside };
 }
@@ -84,7 +95,9 @@ export function spansZones({ members }: ClusterState, { primary, standbys, requi
   return standbys.filter(({ id }) => !isInOtherZone(members.get(primary.id), members.get(id))).length < required;
 }
 
-/** Whether commits may be in one zone only, although `survive` asks for two. An older rule counts until its retirement. */
+/**
+ * Whether commits may be in one zone only, although `survive` asks for two. An older rule counts until its retirement.
+ */
 export function isInOneZone(state: ClusterState): boolean {
   return mustSurviveZone(state) && state.rules.some((rule) => !spansZones(state, rule));
 }

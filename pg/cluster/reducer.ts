@@ -1,3 +1,10 @@
+/**
+ * The entry point of the state machine. Every node applies the same commands in the same order, so everything reachable
+ * from here must be deterministic. That includes the order of keys, which snapshots preserve and `tests/compatibility`
+ * checks.
+ *
+ * @module
+ */
 import { applyConfigure } from "./apply_config.ts";
 import {
   applyAttempt,
@@ -19,10 +26,12 @@ import type {
   ProposeRuleCommand,
   RetireRulesCommand,
 } from "./commands.ts";
+import { MAX_RULES } from "./epoch.ts";
+import { isSameCopy } from "./identifiers.ts";
 import { comparePositions } from "./lineage.ts";
 import { activeSite, withActiveSite } from "./places.ts";
-import { activeEpoch, currentPrimary, isSameCopy, newestRule } from "./rules.ts";
-import { type ClusterState, MAX_RULES, type Transition } from "./state.ts";
+import { newestRule } from "./rules.ts";
+import { activeEpoch, type ClusterState, currentPrimary, type Transition } from "./state.ts";
 import { applyUpgrade, followPhase } from "./upgrade.ts";
 
 /** The state after a command, and the command's result. */
@@ -37,10 +46,12 @@ interface AppliedClusterCommand {
  */
 export function applyCommand(state: ClusterState, command: ClusterCommand): AppliedClusterCommand {
   const change = changeOf(state, command);
-  return typeof change === "string" ? { state, result: { kind: "refused", why: change } } : {
-    state: followPhase(withActiveSite(change, activeSite(change)), "atMs" in command ? command.atMs : 0),
-    result: { kind: "done" },
-  };
+  if (typeof change === "string") return { state, result: { kind: "refused", why: change } };
+
+  // The remote nodes and the stage of an upgrade are derived from the rest, so that no command can forget them.
+  const withSites = withActiveSite(change, activeSite(change));
+  const next = followPhase(withSites, "atMs" in command ? command.atMs : 0);
+  return { state: next, result: { kind: "done" } };
 }
 
 /**
@@ -96,16 +107,17 @@ function changeOf(state: ClusterState, command: ClusterCommand): Transition {
 }
 
 /**
- * The first step of a sync rule change: the old and the new rule are both in force (R18). If the change cannot finish
- * because its standbys are gone, a further rule replaces it, and all of them are in force.
+ * The first step of a sync rule change: the old and the new rule are both in effect (R18). If the change cannot finish
+ * because its standbys are gone, a further rule replaces it, and all of them are in effect.
  */
 function proposeRule(state: ClusterState, command: ProposeRuleCommand): Transition {
   const { epoch, replaces, standbys, required } = command;
   if (activeEpoch(state) !== epoch) return "That epoch is over";
   const old = newestRule(state);
   if (old?.number !== replaces) return "The rule has changed meanwhile";
-  const own = state.rules.filter((rule) => rule.epoch === epoch);
-  if (own.length >= MAX_RULES) return "Too many rules are in force";
+
+  const rulesOfEpoch = state.rules.filter((rule) => rule.epoch === epoch);
+  if (rulesOfEpoch.length >= MAX_RULES) return "Too many rules are in force";
   const number = state.lastRule + 1;
   const { primary } = old;
   return {

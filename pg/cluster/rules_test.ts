@@ -8,22 +8,21 @@ import {
   openState,
   rule,
 } from "../../tests/kits/pg/cluster/state_kit.ts";
+import type { SealedAt } from "./epoch.ts";
+import type { Copy } from "./identifiers.ts";
+import { applicationName, copyOfName, PLACEHOLDER_LIST, synchronousStandbyNames } from "./names.ts";
 import {
-  applicationName,
   bindingRules,
-  copyOfName,
   isCovered,
   isNamedInRules,
   isRuleChanging,
   isSameRule,
   mustReconnect,
-  PLACEHOLDER_LIST,
   requiredStandbyCount,
-  synchronousStandbyNames,
   transitionalRules,
   uncoveredRules,
 } from "./rules.ts";
-import type { ClusterState, Copy, SealedAt } from "./state.ts";
+import type { ClusterState } from "./state.ts";
 
 function sealed(one: Copy): SealedAt {
   return { ...one, position: { epoch: 1, lsn: 1 } };

@@ -1,67 +1,46 @@
 /**
- * The replicated state of a major upgrade in place (R44).
+ * The state transitions of an in-place major upgrade (R44). Start with {@linkcode applyUpgrade}.
  *
  * @module
  */
 import { prepareSwitchover } from "./apply_epoch.ts";
 import type { UpgradeCommand } from "./commands.ts";
-import {
-  copyOf,
-  countedMembers,
-  countsForQuorum,
-  currentPrimary,
-  hasCopy,
-  isSameCopy,
-  newestEpoch,
-  primaryId,
-  requiredStandbyCount,
-} from "./rules.ts";
+import type { AttemptKind, Grant } from "./epoch.ts";
+import type { HistoryRecord } from "./history.ts";
+import { type Copy, hasCopy, isSameCopy } from "./identifiers.ts";
+import { countedMembers, countsForQuorum, requiredStandbyCount } from "./rules.ts";
 import {
   amendRecord,
-  type AttemptKind,
   beginRecord,
   type ClusterState,
-  type Copy,
-  type Grant,
-  type HistoryRecord,
+  copyOf,
+  currentPrimary,
+  newestEpoch,
   patchMember,
+  primaryId,
   type Transition,
+} from "./state.ts";
+import {
+  awaitsAnalysis,
+  expectedPauseMs,
+  isUncommitted,
   type Upgrade,
   type UpgradeEvent,
   type UpgradeFailure,
   type UpgradeRequest,
   type UpgradeStage,
-} from "./state.ts";
+} from "./upgrade_state.ts";
 
 /** pg_upgrade begins a new history. */
 const FIRST_TIMELINE = 1;
 
-/** The stop, the standbys' links and the start add about this much to pg_upgrade. */
-const PAUSE_FACTOR = 1.5;
-export const MAX_ANALYSES = 3;
-
 type Step<Name> = Extract<UpgradeCommand, { step: Name }>;
-
-/** Whether any failure still brings the old version back. */
-export function isUncommitted({ stage }: Upgrade): boolean {
-  return stage === "preparing" || stage === "holding" || stage === "paused";
-}
-
-/** How long clients will wait; null before the rehearsal. */
-export function expectedPauseMs({ rehearsalMs }: Upgrade): number | null {
-  return rehearsalMs && Math.round(PAUSE_FACTOR * rehearsalMs);
-}
-
-/** Whether the new primary still has to gather the planner's statistics, and has a try left. */
-export function awaitsAnalysis({ stage, isAnalyzed, failedAnalyses }: Upgrade): boolean {
-  return stage === "open" && !isAnalyzed && failedAnalyses < MAX_ANALYSES;
-}
 
 /** The upgrade that has not ended; null for none. */
 export function activeUpgrade({ upgrade }: ClusterState): Upgrade | null {
-  return upgrade && (isUncommitted(upgrade) || upgrade.stage === "committed" || upgrade.stage === "open")
-    ? upgrade
-    : null;
+  if (!upgrade) return null;
+  const isActive = isUncommitted(upgrade) || upgrade.stage === "committed" || upgrade.stage === "open";
+  return isActive ? upgrade : null;
 }
 
 /** Whether an upgrade was rolled back, and the old version has not opened since. */
@@ -89,14 +68,15 @@ export function linkedStandbys({ members }: ClusterState, { linked, primary }: U
  * recorded first, then its new directory, and then those of the standbys.
  *
  * `commit` divides the upgrade in two. Before it, `fail` brings the old version back with all its data. After it the
- * only way back is `rollback` to the kept copy, until `release` or `finish` gives that up. A step that is late or out
- * of order is refused by the upgrade's number or by its stage.
+ * only way to undo it is `rollback` to the kept data directory, until `release` or `finish` gives that up. A step that
+ * is late or out of order is refused by the upgrade's number or by its stage.
  */
 export function applyUpgrade(state: ClusterState, command: UpgradeCommand): Transition {
   if (command.step === "begin") return begin(state, command);
   if (command.step === "removal_failed") return recordFailedRemoval(state, command);
   const upgrade = activeUpgrade(state);
   if (upgrade?.number !== command.number) return "That upgrade is over";
+
   const { stage } = upgrade;
   const { atMs } = command;
   const record = (event: UpgradeEvent, patch: Partial<Upgrade>): ClusterState =>
@@ -139,11 +119,14 @@ export function applyUpgrade(state: ClusterState, command: UpgradeCommand): Tran
   }
 }
 
-/** Brings an upgrade in line with the phase after any command. Any other change of primary before the commit ends it. */
+/**
+ * Brings an upgrade in line with the phase after any command. Any other change of primary before the commit ends it.
+ */
 export function followPhase(state: ClusterState, atMs: number): ClusterState {
   const { phase } = state;
   const upgrade = activeUpgrade(state);
   if (!upgrade || upgrade.stage === "open") return state;
+
   const { stage, epoch } = upgrade;
   const time = atMs || (upgrade.steps.at(-1)?.atMs ?? 0);
   if (stage === "committed") {
@@ -153,12 +136,17 @@ export function followPhase(state: ClusterState, atMs: number): ClusterState {
   if (phase.kind === "sealing" && phase.attempt.kind === "upgrade") {
     return stage === "paused" ? state : enterStage(state, upgrade, "paused", time);
   }
+
   const isSameEpoch = phase.kind === "open" && phase.epoch === epoch;
-  if (isSameEpoch && (phase.switchover !== null) === (stage === "holding")) return state;
+  // Only the stage `holding` has a pending switchover: the upgrade's own.
+  const expectsSwitchover = stage === "holding";
+  const hasSwitchover = phase.kind === "open" && phase.switchover !== null;
+  if (isSameEpoch && hasSwitchover === expectsSwitchover) return state;
   const kind = isSameEpoch && stage === "holding" ? "not_ready" : "primary_changes";
   return withStep(state, upgrade, { kind: "failed", why: { kind } }, time, { stage: "failed", notes: [] });
 }
 
+/** Updates the upgrade, and appends an event to its log. */
 function withStep(
   state: ClusterState,
   upgrade: Upgrade,
@@ -197,10 +185,12 @@ function begin(state: ClusterState, { number, request, atMs }: Step<"begin">): T
   if (number !== (former?.number ?? 0) + 1) return "Another upgrade has begun meanwhile";
   if (phase.kind !== "open" || phase.switchover || !primary) return "The primary is being changed: try again";
   if (state.paused) return "Failover is paused, and an upgrade relies on it: run pgraft ctl resume first";
+
   const standbys = countedMembers(state).filter(({ id }) => id !== primary.id);
   if (standbys.length < standbysNeeded(state, request)) {
     return "No standby can be spared to keep the old version: leave --keep-old out, or add a member";
   }
+
   const upgrade: Upgrade = {
     ...request,
     number,
@@ -225,6 +215,7 @@ function begin(state: ClusterState, { number, request, atMs }: Step<"begin">): T
   return enterStage(state, upgrade, "preparing", atMs);
 }
 
+/** Records one node's preparation. After the last one, the pause is prepared like a switchover. */
 function recordPrepared(
   state: ClusterState,
   upgrade: Upgrade,
@@ -236,6 +227,7 @@ function recordPrepared(
   if ((upgrade.hasChecksums ?? hasChecksums) !== hasChecksums) {
     return fail(state, upgrade, { kind: hasChecksums ? "checksums_on" : "checksums_off", member: id }, atMs);
   }
+
   const next: Upgrade = {
     ...upgrade,
     hasChecksums,
@@ -244,21 +236,24 @@ function recordPrepared(
     rehearsalMs: rehearsalMs ?? upgrade.rehearsalMs,
     notes: [...new Set([...upgrade.notes, ...notes])],
   };
-  if (!state.members.keys().every((one) => next.prepared.includes(one))) return { ...state, upgrade: next };
-  const [expectedMs, limitMs] = [expectedPauseMs(next) ?? 0, upgrade.maxPauseMs];
+  if (!state.members.keys().every((member) => next.prepared.includes(member))) return { ...state, upgrade: next };
+
+  const expectedMs = expectedPauseMs(next) ?? 0;
+  const limitMs = upgrade.maxPauseMs;
   if (expectedMs > limitMs) return fail(state, next, { kind: "pause_too_long", expectedMs, limitMs }, atMs);
   if (upgrade.isDryRun) return enterStage(state, next, "rehearsed", atMs);
   const holding = prepareSwitchover(state, { type: "switchover", epoch: upgrade.epoch, target: null });
   return typeof holding === "string" ? holding : enterStage(holding, next, "holding", atMs);
 }
 
-/** It comes after the upgrade has ended. */
+/** Records that a node could not remove leftover files. This happens after the upgrade has ended. */
 function recordFailedRemoval(state: ClusterState, { id, why }: { id: number; why: string }): Transition {
   const { upgrade } = state;
   if (!upgrade) return "There was no upgrade";
   return { ...state, upgrade: { ...upgrade, failedRemovals: { ...upgrade.failedRemovals, [id]: why } } };
 }
 
+/** Records that a node has the new data directory on disk. */
 function recordLinked(state: ClusterState, upgrade: Upgrade, { copy, systemId, atMs }: Step<"linked">): Transition {
   const isPrimary = isSameCopy(copy, upgrade.primary);
   if (upgrade.end === null || hasCopy(upgrade.linked, copy)) return "That copy is not awaited";
@@ -268,6 +263,7 @@ function recordLinked(state: ClusterState, upgrade: Upgrade, { copy, systemId, a
   return withStep(state, upgrade, { kind: "linked", member: copy.id }, atMs, { systemId, linked });
 }
 
+/** Aborts an uncommitted upgrade. If the primary is already stopped, it restarts on the old version. */
 function fail(state: ClusterState, upgrade: Upgrade, why: UpgradeFailure, atMs: number): ClusterState {
   const { phase } = state;
   const failed = withStep(state, upgrade, { kind: "failed", why }, atMs, { stage: "failed", notes: [] });
@@ -282,18 +278,22 @@ function fail(state: ClusterState, upgrade: Upgrade, why: UpgradeFailure, atMs: 
 }
 
 /**
- * The new database gets a history of its own, whose first epoch ends where pg_upgrade has left it. All linked copies
- * are equal, and no client has written to them, so no sync rule is in force. The primary then restarts as usual (R42).
+ * Commits the upgrade. The new database gets a history of its own, whose first epoch ends where pg_upgrade has left it.
+ * All linked data directories are equal, and no client has written to them, so no sync rule is in effect. The primary
+ * then restarts as usual (R42).
  */
 function commit(state: ClusterState, upgrade: Upgrade, atMs: number): Transition {
   const { systemId, primary, linked, to } = upgrade;
   const standbys = linkedStandbys(state, upgrade);
   if (systemId === null || state.systemId === null) return "The primary does not have the new directory";
   if (standbys.length < standbysNeeded(state, upgrade)) return "Too few standbys have the new directory";
+
+  // A standby that the barrier does not need stays on the old version, for a rollback.
   const kept = standbys.length > requiredStandbyCount(state) ? standbys.at(-1) ?? null : null;
-  const members = new Map([...state.members].map(([id, one]) => {
+  const members = new Map([...state.members].map(([id, member]) => {
     const copy = copyOf(state, id);
-    return [id, copy && hasCopy(linked, copy) && !isSameCopy(copy, kept) ? one : { ...one, incarnation: null }];
+    const isUpgraded = copy !== null && hasCopy(linked, copy) && !isSameCopy(copy, kept);
+    return [id, isUpgraded ? member : { ...member, incarnation: null }];
   }));
   const first: Grant = {
     epoch: newestEpoch(state),
@@ -324,7 +324,7 @@ function commit(state: ClusterState, upgrade: Upgrade, atMs: number): Transition
   );
 }
 
-/** Registers the kept copy, which then takes its new directory. That ends the way back. */
+/** Registers the kept data directory, which then takes its new directory. A rollback is impossible afterwards. */
 function release(state: ClusterState, upgrade: Upgrade, atMs: number): ClusterState {
   const { id, incarnation } = upgrade.kept ?? upgrade.primary;
   const member = state.members.get(id);
@@ -335,23 +335,26 @@ function release(state: ClusterState, upgrade: Upgrade, atMs: number): ClusterSt
   });
 }
 
-/** The routers and the statistics still need an upgrade that has not opened, so only its way back ends then. */
+/** Ends an open upgrade. One that has not opened stays active, because the routers and the analysis still need it. */
 function finish(state: ClusterState, atMs: number): ClusterState {
   const { upgrade } = state;
   return upgrade?.stage === "open" ? enterStage(state, upgrade, "finished", atMs) : state;
 }
 
 /**
- * Restarts the kept copy in the old database's history. It is not forced: a copy that was left out of the upgrade may
- * lack commits, so none may win below the old version's end (R38).
+ * Restarts the kept data directory in the old database's history. It is not forced: a data directory that was left out
+ * of the upgrade may lack commits, so none may win below the old version's end (R38).
  */
 function rollBack(state: ClusterState, upgrade: Upgrade, atMs: number): Transition {
   const { kept, former, formerMajor, to, end } = upgrade;
   if (!kept || !former || !end || !state.members.has(kept.id) || state.systemId === null) {
     return "No member has the old version any more: restore a backup from before the upgrade";
   }
+
   const members = new Map(
-    [...state.members].map(([id, one]) => [id, { ...one, incarnation: id === kept.id ? kept.incarnation : null }]),
+    [...state.members].map((
+      [id, member],
+    ) => [id, { ...member, incarnation: id === kept.id ? kept.incarnation : null }]),
   );
   const epoch = newestEpoch(state) + 1;
   const next: ClusterState = {

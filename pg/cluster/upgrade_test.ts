@@ -21,8 +21,8 @@ import {
   upgradeStep,
 } from "../../tests/kits/pg/cluster/upgrade_kit.ts";
 import type { ClusterCommand } from "./commands.ts";
-import { copyOf } from "./rules.ts";
-import type { ClusterPhase, ClusterState } from "./state.ts";
+import type { ClusterPhase } from "./epoch.ts";
+import { type ClusterState, copyOf } from "./state.ts";
 
 Deno.test("an upgrade passes its stages, and only the commit changes the database (R44)", () => {
   const states = [preparingState(), holdingState(), pausedState(), linkedState(1, 2, 3), committedUpgradeState()];

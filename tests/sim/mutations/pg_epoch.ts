@@ -236,7 +236,7 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     standsFor: "R3, R15",
     edits: [
       {
-        file: "pg/cluster/rules.ts",
+        file: "pg/cluster/names.ts",
         old: "_${incarnation.toString(36)}_${epoch}`;",
         new: "_${incarnation.toString(36)}_${Math.min(epoch, 1)}`;",
       },

@@ -29,7 +29,7 @@ const OWN: readonly Omit<PgBug, "seeds">[] = [
     name: "clone_covers",
     wrong: "A clone counts as the copy that it replaced.",
     standsFor: "R3",
-    edits: [{ file: "pg/cluster/rules.ts", old: " && a.incarnation === b.incarnation", new: "" }],
+    edits: [{ file: "pg/cluster/identifiers.ts", old: " && a.incarnation === b.incarnation", new: "" }],
   },
   {
     name: "rules_never_mix",

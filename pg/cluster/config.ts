@@ -1,0 +1,55 @@
+/**
+ * The cluster-wide configuration. It is versioned as a whole, so each node can report which version it has applied.
+ *
+ * @module
+ */
+
+/** How many configuration versions are kept. */
+export const MAX_CONFIGS = 50;
+
+/**
+ * The synchronous replication mode. With `quorum`, the survivor of two nodes may commit alone; `strict` blocks commits
+ * instead (R6). With `off`, commits wait for no standby (R30).
+ */
+export type SyncMode = "quorum" | "strict" | "off";
+
+/** The cluster-wide settings other than PostgreSQL's parameters. */
+export interface ClusterSettings {
+  readonly synchronousMode: SyncMode;
+  /** How much WAL mode `off` may lose in a forced failover. */
+  readonly maximumLagBytes: number;
+  /** How long a primary that is slow but alive gets before it is replaced (R39). */
+  readonly failoverTimeoutMs: number;
+  /** How much memory keys may take, and how much of the replicated log is kept. */
+  readonly kvQuotaBytes: number;
+  /** With `zone`, every acknowledged commit is in two zones (R45). */
+  readonly survive?: "node" | "zone";
+  /** The zone to which the primary returns. */
+  readonly preferredZone?: string | null;
+  /** Node settings that apply to every node, as unparsed values by name. */
+  readonly shared?: Readonly<Record<string, string>>;
+}
+
+/** One line of pg_hba.conf that an operator has written. */
+export interface NamedHbaRule {
+  /** The name by which operators change the rule. */
+  readonly name: string;
+  /** The line, in the syntax of pg_hba.conf. */
+  readonly rule: string;
+}
+
+/** One version of the cluster-wide configuration. */
+export interface ConfigVersion {
+  /** Counts from 1. */
+  readonly version: number;
+  /** The complete set of cluster-wide PostgreSQL parameters, by lower-case name. */
+  readonly parameters: Readonly<Record<string, string>>;
+  readonly cluster: ClusterSettings;
+  /** The pg_hba rules of all members, in order. */
+  readonly hba: readonly NamedHbaRule[];
+  /** The author's name, as given by the author. */
+  readonly author: string;
+  readonly comment: string;
+  /** Unix milliseconds. */
+  readonly atMs: number;
+}

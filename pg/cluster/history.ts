@@ -1,0 +1,145 @@
+/**
+ * The history of primary changes, and the reasons that it records.
+ *
+ * Reasons are stored as codes and member IDs, and are turned into messages only for display. A `text` field holds the
+ * message of an error.
+ *
+ * @module
+ */
+import type { Lsn } from "../../base/mod.ts";
+import type { ArchiveFinding, SealedAt, SyncRule } from "./epoch.ts";
+import type { Epoch, MemberId, MemberPosition, Position, Timeline } from "./identifiers.ts";
+import type { UpgradeFailure } from "./upgrade_state.ts";
+
+/** How many history records are kept. */
+export const MAX_HISTORY = 100;
+
+/** One change of primary. Times are Unix milliseconds, by the clock of the node that proposed the step. */
+export interface HistoryRecord {
+  readonly epoch: Epoch;
+  readonly kind: "bootstrap" | "failover" | "switchover" | "forced" | "restart";
+  readonly reason: EpochEndReason;
+  readonly detail: EpochEndDetail;
+  /** For `open_failed`: a value that is equal for two winners that failed in the same way. */
+  readonly cause?: string;
+  /** The old primary; 0 for none. */
+  readonly from: MemberId;
+  /** The new primary; 0 until the epoch is granted. */
+  readonly to: MemberId;
+  readonly timeline: Timeline;
+  readonly startLsn: Lsn;
+  readonly sealed: readonly SealedAt[];
+  /** Null until the epoch is granted. */
+  readonly why: WinnerReason | null;
+  /** The sync rules that a forced failover abandoned. */
+  readonly gaveUp: readonly SyncRule[];
+  /** Null if no acknowledged commit was lost. */
+  readonly possibleLoss: PossibleLoss | null;
+  readonly damage: readonly Damage[];
+  readonly lostAtMs: number;
+  readonly detectedAtMs: number;
+  readonly grantedAtMs: number | null;
+  readonly promotedAtMs: number | null;
+  readonly barrierAtMs: number | null;
+  readonly openedAtMs: number | null;
+  /** How long no write was acknowledged, as the probes saw it; null while unknown. */
+  readonly gapMs: number | null;
+  /** The WAL past the fork point that members discarded when they rejoined. */
+  readonly givenUp: readonly DiscardedWal[];
+}
+
+/** Why an epoch ends. */
+export type EpochEndReason =
+  | "postmaster_gone"
+  | "postmaster_hung"
+  /** An I/O error, a read-only file system, a failed fork, or logins that fail with SQLSTATE class 58. */
+  | "system_error"
+  | "disk_full"
+  | "node_gone"
+  | "node_silent"
+  | "agent_gone"
+  | "takeover_failed"
+  /** The winner runs and continues trying, but its promotion or its barrier fails. */
+  | "open_failed"
+  | "unreachable"
+  | "shut_down"
+  | "restart"
+  | "requested"
+  | "switchover"
+  | "forced"
+  | "upgrade"
+  | "bootstrap";
+
+/** What has ended an epoch. */
+export type EpochEndDetail =
+  | { readonly kind: "no_database" | "failover_requested" | "wal_mismatch" | "shut_down" | "stopped" }
+  | { readonly kind: "error"; readonly text: string }
+  | { readonly kind: "switchover"; readonly target: MemberId | null }
+  | {
+    readonly kind: "stopping" | "data_gone" | "site_switch_stuck" | "restart_requested" | "started_again";
+    readonly member: MemberId;
+  }
+  | { readonly kind: "lost_before_opening" | "wal_stopped"; readonly member: MemberId; readonly isGone: boolean }
+  | { readonly kind: "agent_absent"; readonly member: MemberId; readonly ms: number }
+  | { readonly kind: "hung" | "unreached"; readonly member: MemberId; readonly address: string; readonly ms: number }
+  | { readonly kind: "open_failed"; readonly member: MemberId; readonly text: string }
+  | { readonly kind: "standstill"; readonly member: MemberId; readonly server: string; readonly ms: number }
+  | { readonly kind: "majority_lost"; readonly member: MemberId; readonly site: string | null }
+  | { readonly kind: "upgrade" | "rollback"; readonly oldMajor: number; readonly newMajor: number | null }
+  | { readonly kind: "upgrade_failed"; readonly why: UpgradeFailure };
+
+/** Why an epoch went to its winner. */
+export type WinnerReason =
+  | { readonly kind: "created" | "adopted" }
+  | {
+    readonly kind: "highest" | "named";
+    readonly winner: MemberPosition;
+    readonly others: readonly (MemberPosition & { readonly lacks: Shortcoming })[];
+    readonly archive?: ArchiveFinding | undefined;
+  };
+
+/** What a sealed member lacks, compared with the winner. */
+export type Shortcoming =
+  | "behind"
+  | "unheard"
+  | "remote"
+  | "ineligible"
+  | "unregistered"
+  | "needs_recovery"
+  | "not_target"
+  | "just_failed"
+  | "stopped"
+  | "unreachable"
+  | "refuses_logins"
+  | "steps_down"
+  | "fewer_slots"
+  | "replay_backlog"
+  | "lower_priority"
+  | "other_zone"
+  | "not_former_primary"
+  | "further_away"
+  | "higher_id"
+  | "no_candidate";
+
+/** Why acknowledged commits may be missing. */
+export type PossibleLoss =
+  | { readonly kind: "rollback" | "lost_alone" | "forced" }
+  | { readonly kind: "below_flushed"; readonly position: Position; readonly flushed: Position };
+
+/** An old primary whose WAL ends before what it had sent (R38). */
+export interface Damage extends MemberPosition {
+  readonly sent: Position;
+  /** Whether its commits waited for no standby, so that no other data directory need have them. */
+  readonly wasAlone: boolean;
+}
+
+/** The WAL that a member discarded to follow the new primary (R29). */
+export interface DiscardedWal {
+  readonly id: MemberId;
+  /** Null if it could not be counted. */
+  readonly bytes: number | null;
+  /** Null if it could not be counted. */
+  readonly commits: number | null;
+  /** False if no client was told that any of it had committed. */
+  readonly mayBeAcknowledged: boolean;
+}
