@@ -1,11 +1,15 @@
 /**
- * Reconciles one node's PostgreSQL with the replicated state: observe, plan, execute one step, repeat.
+ * The agent reconciles one node's PostgreSQL with the replicated state. It executes decisions; `pg/policy` makes them.
  *
- * May import: base, pg/cluster, pg/instance, pg/policy, pg/protocol, pg/upgrade.
+ * Start with the loop in `agent.ts`. It observes through `view_builder.ts` and acts through `executor.ts`. Numbers such
+ * as R12 and T8 refer to docs/internals/rules.md.
+ *
+ * May import: base, pg/agent/config, pg/agent/core, pg/agent/observe, pg/agent/steps, pg/cluster, pg/policy.
  *
  * @module
  */
 export * from "./agent.ts";
-export * from "./peers.ts";
+export * from "./core/machine.ts";
 export * from "./core/ports.ts";
 export * from "./core/stores.ts";
+export * from "./peers.ts";

@@ -1,4 +1,17 @@
-import { type ClusterState, comparePositions, currentPrimary, type MemberId, type Position } from "../cluster/mod.ts";
+/**
+ * Collects the reports of all agents, and derives from their arrival times which agents are alive. The result is the
+ * input of the leader's `decide()`, and the local agent's knowledge of the other nodes.
+ *
+ * @module
+ */
+import {
+  type ClusterState,
+  comparePositions,
+  type Draft,
+  type MemberId,
+  type Position,
+  primaryId,
+} from "../cluster/mod.ts";
 import {
   type AgentReport,
   areSessionsHeld,
@@ -17,13 +30,16 @@ const MAX_POSITIONS = 256;
 /** The last report and the liveness of one member's agent. */
 interface AgentRecord {
   report: AgentReport | null;
+  /** The last report that it made as a primary. */
   asPrimary?: PrimaryReport;
-  gist: string;
+  /** Identifies the significant content of the last report. */
+  fingerprint: string;
   heardAtMs: number;
   /** When the last evidence arrived that a commit could succeed on it. */
   committedAtMs: number;
   /** When a process was last found at the member's address. */
   presentAtMs: number;
+  /** When its process was found to be down; null if it has reported since. */
   goneSinceMs: number | null;
 }
 
@@ -36,15 +52,17 @@ export function isPostgresRunning(report: Pick<AgentReport, "state"> | null): bo
 export class AgentReports {
   /** How many reports came, and how many of them were of a PostgreSQL that did not run. */
   readonly counts = { all: 0, down: 0 };
-  /** Called after each report, and when a process is found up or gone. Most reports are no news. */
-  readonly listeners: ((isNews: boolean) => void)[] = [];
+  /** Called after each report, and when a process is found up or down. Most reports change nothing significant. */
+  readonly listeners: ((hasChanged: boolean) => void)[] = [];
   /** The members, witnesses too, whose Raft log waited for space when they were last measured. */
   fullRaftDisks: readonly MemberId[] = [];
   readonly #agents = new Map<MemberId, AgentRecord>();
-  /** The members whose process is connected, and has not reported since. It may connect before this node has started. */
+  /**
+   * The members whose process is connected, and has not reported since. It may connect before this node has started.
+   */
   readonly #starting = new Set<MemberId>();
   #startedAtMs: number | null = null;
-  /** Where the open primary was when, oldest first. */
+  /** Timestamped positions of the open primary, oldest first. */
   #positions: (Position & { readonly atMs: number })[] = [];
 
   constructor(private readonly node: Pick<AgentOptions, "clock" | "electionTimeoutMs">) {}
@@ -54,19 +72,19 @@ export class AgentReports {
     return this.#startedAtMs !== null;
   }
 
-  /** An agent that is never heard counts as silent from now on. */
+  /** Starts accepting reports. For an agent that never reports, the timeout counts from now. */
   start(): void {
     this.#agents.clear();
     this.#startedAtMs = this.node.clock.nowMs();
   }
 
-  /** Returns whether the report is news. */
+  /** Stores a report, unless it is outdated. Returns whether anything significant has changed. */
   record(report: AgentReport): boolean {
     const agent = this.#agentOf(report.id);
     if (!this.isStarted || isOlder(report, agent.report)) return false;
-    const gist = gistOf(report);
-    const isNews = gist !== agent.gist || this.isLost(report.id);
-    agent.gist = gist;
+    const fingerprint = fingerprintOf(report);
+    const hasChanged = fingerprint !== agent.fingerprint || this.isLost(report.id);
+    agent.fingerprint = fingerprint;
     this.counts.all += 1;
     if (!isPostgresRunning(report)) this.counts.down += 1;
     this.#recordStreamedWal(report, agent.report);
@@ -76,14 +94,18 @@ export class AgentReports {
     const { primary, position } = report;
     if (showsCommit(report, agent.asPrimary)) agent.committedAtMs = agent.heardAtMs;
     if (primary) agent.asPrimary = primary;
-    // A primary that answers no query goes on committing, and its report repeats the last position that was seen.
+
+    // A primary that responds to no query continues committing, and its report repeats the last position that was seen.
     if (primary?.open && !primary.isUnresponsive && position) this.#recordPosition(position, agent.heardAtMs);
     this.#starting.delete(report.id);
-    for (const listener of this.listeners) listener(isNews);
-    return isNews;
+    for (const listener of this.listeners) listener(hasChanged);
+    return hasChanged;
   }
 
-  /** A primary without its agent has no write probe. If it was committing until then, new WAL is the evidence. */
+  /**
+   * Credits an upstream with the WAL that its standby has received. A primary without its agent has no write probe. If
+   * it was committing until then, new WAL is the evidence.
+   */
   #recordStreamedWal({ following, position }: AgentReport, previous: AgentReport | null): void {
     const hasAdvanced = position && previous?.position && position.lsn > previous.position.lsn;
     if (!hasAdvanced || !following?.streaming || !this.isLost(following.upstream)) return;
@@ -96,22 +118,26 @@ export class AgentReports {
     const last = this.#positions.at(-1);
     // A deposed primary may still report.
     if (last && position.epoch < last.epoch) return;
-    if (this.#positions.push({ ...position, atMs }) <= MAX_POSITIONS) return;
-    this.#positions = this.#positions.filter((_, at) => at % 2 === 0 || at > MAX_POSITIONS / 2);
+
+    this.#positions.push({ ...position, atMs });
+    if (this.#positions.length <= MAX_POSITIONS) return;
+    // Drop every second sample of the older half.
+    this.#positions = this.#positions.filter((_, index) => index % 2 === 0 || index > MAX_POSITIONS / 2);
   }
 
   /** How long ago the primary last reported no more WAL than a member has; null if this node never saw that. */
   behindMs(id: MemberId): number | null {
     const position = this.report(id)?.position;
-    const reached = position && this.#positions.findLast((one) => comparePositions(one, position) <= 0);
+    const reached = position && this.#positions.findLast((sample) => comparePositions(sample, position) <= 0);
     return reached ? this.node.clock.nowMs() - reached.atMs : null;
   }
 
-  /** Records that a member's process is up or gone. */
+  /** Records that a member's process is up or down. */
   presence(id: MemberId, isPresent: boolean): void {
     if (isPresent) this.#starting.add(id);
     else this.#starting.delete(id);
     if (!this.isStarted) return;
+
     const agent = this.#agentOf(id);
     // Only a report proves that the agent is back: its process may still be starting.
     if (isPresent) agent.presentAtMs = this.node.clock.nowMs();
@@ -119,11 +145,12 @@ export class AgentReports {
     for (const listener of this.listeners) listener(true);
   }
 
+  /** The current observation of each agent that is known. */
   observations(): Observations {
     return new Map([...this.#agents.keys(), ...this.#starting].map((id) => [id, this.#observe(id)]));
   }
 
-  /** Whether a member's agent is gone or silent. */
+  /** Whether a member's agent is down or unreachable. */
   isLost(id: MemberId): boolean {
     return this.#observe(id).agent !== "alive";
   }
@@ -136,7 +163,7 @@ export class AgentReports {
   #agentOf(id: MemberId): AgentRecord {
     const atMs = this.#startedAtMs ?? this.node.clock.nowMs();
     const agent = this.#agents.get(id) ??
-      { report: null, gist: "", heardAtMs: atMs, committedAtMs: atMs, presentAtMs: atMs, goneSinceMs: null };
+      { report: null, fingerprint: "", heardAtMs: atMs, committedAtMs: atMs, presentAtMs: atMs, goneSinceMs: null };
     if (this.isStarted) this.#agents.set(id, agent);
     return agent;
   }
@@ -145,15 +172,17 @@ export class AgentReports {
     const { heardAtMs, committedAtMs, presentAtMs, goneSinceMs, report, asPrimary } = this.#agentOf(id);
     const { clock, electionTimeoutMs } = this.node;
     const silentMs = clock.nowMs() - heardAtMs;
-    return {
-      agent: goneSinceMs !== null ? "gone" : silentMs >= electionTimeoutMs ? "silent" : "alive",
+    const liveness = silentMs >= electionTimeoutMs ? "silent" : "alive";
+    const observation: Draft<Observation> = {
+      agent: goneSinceMs === null ? liveness : "gone",
       silentMs,
       absentMs: clock.nowMs() - Math.max(heardAtMs, presentAtMs),
       report,
       sinceCommitMs: clock.nowMs() - committedAtMs,
-      ...asPrimary && { asPrimary },
-      ...this.#starting.has(id) && { isStarting: true },
     };
+    if (asPrimary) observation.asPrimary = asPrimary;
+    if (this.#starting.has(id)) observation.isStarting = true;
+    return observation;
   }
 }
 
@@ -163,12 +192,15 @@ function showsCommit({ primary, loginsRefused }: AgentReport, previous: PrimaryR
   return !previous?.open || previous.epoch !== primary.epoch || primary.probeLsn > previous.probeLsn;
 }
 
-/** A report without what changes by itself: its times, and the positions of a server that writes or streams. */
-function gistOf(report: AgentReport): string {
-  const moving = report.primary?.open || report.following?.streaming
+/**
+ * Serializes a report without the fields that always change: times, and the positions of a server that writes or
+ * streams.
+ */
+function fingerprintOf(report: AgentReport): string {
+  const volatileKeys = report.primary?.open || report.following?.streaming
     ? /^sequence$|[mM]s$|[lL]sn$/
     : /^sequence$|[mM]s$/;
-  return JSON.stringify(report, (key, value) => moving.test(key) ? undefined : value);
+  return JSON.stringify(report, (key, value) => volatileKeys.test(key) ? undefined : value);
 }
 
 /** Sequence numbers are comparable only within one boot of the agent (R10). */
@@ -202,14 +234,15 @@ export function peerAgentPorts(reports: AgentReports, state: () => ClusterState)
       if (primary?.epoch !== epoch) return "unheard";
       return primary.hasCheckpoint ? "checkpointed" : "promoted";
     },
-    isAdmitted: (verifier) =>
-      reports.report(currentPrimary(state())?.id ?? 0)?.primary?.admitted.includes(verifierFingerprint(verifier)) ===
-        true,
+    isAdmitted(verifier): boolean {
+      const admitted = reports.report(primaryId(state()))?.primary?.admitted ?? [];
+      return admitted.includes(verifierFingerprint(verifier));
+    },
     hasRoom: (id) => report(id)?.state === "streaming" && report(id)?.hasRoom === true,
     areSessionsHeld(waitedMs): boolean {
-      const seen = reports.observations();
-      const stop = plannedStopOf(state(), seen);
-      return !stop || areSessionsHeld(seen, stop, waitedMs);
+      const observations = reports.observations();
+      const stop = plannedStopOf(state(), observations);
+      return !stop || areSessionsHeld(observations, stop, waitedMs);
     },
   };
 }

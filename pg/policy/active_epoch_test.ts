@@ -10,7 +10,8 @@ import {
   type SyncRule,
 } from "../cluster/mod.ts";
 import { decide } from "./decide.ts";
-import type { Observation, PrimaryReport } from "./report.ts";
+import type { Observation } from "./decision.ts";
+import type { PrimaryReport } from "./report.ts";
 
 type Others = Readonly<Record<number, Observation>>;
 

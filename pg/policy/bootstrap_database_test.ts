@@ -3,7 +3,8 @@ import { member, membersById } from "../../tests/kits/pg/cluster/state_kit.ts";
 import { alive, policyInput, report, unheard } from "../../tests/kits/pg/policy/policy_kit.ts";
 import { type ClusterState, EMPTY_STATE } from "../cluster/mod.ts";
 import { decide } from "./decide.ts";
-import type { AgentReport, Observation } from "./report.ts";
+import type { Observation } from "./decision.ts";
+import type { AgentReport } from "./report.ts";
 
 /** Three members that have registered; an attempt of node 1, where one is asked for. */
 function state(attempt = 0, bootstrapNode = 1): ClusterState {

@@ -1,3 +1,9 @@
+/**
+ * Ranks the sealed nodes of an attempt (R16). Safety needs only that the winner has the highest position in a set that
+ * covers every sync rule. Everything else here is preference: which such set to use, and how to break ties.
+ *
+ * @module
+ */
 import type { Lsn } from "../../base/mod.ts";
 import {
   type ClusterState,
@@ -5,7 +11,6 @@ import {
   type Copy,
   copyOf,
   type Coverage,
-  type Damage,
   type DataMember,
   type EpochEndReason,
   type HistoryRecord,
@@ -25,7 +30,6 @@ import {
   siteOf,
   uncoveredRules,
 } from "../cluster/mod.ts";
-import { currentReport, type PolicyInput } from "./report.ts";
 
 /** A replay backlog up to this size takes negligible time. */
 const READY_BYTES = 1 << 24;
@@ -52,7 +56,7 @@ export interface SealedMember {
 }
 
 /** Failures after which a member may serve as a standby, but should not become primary again at once. */
-const LASTING_REASONS: readonly EpochEndReason[] = [
+const PERSISTENT_FAILURES: readonly EpochEndReason[] = [
   "postmaster_hung",
   "system_error",
   "disk_full",
@@ -77,20 +81,22 @@ export function selectCandidates(
   coverage: Coverage,
 ): readonly SealedMember[] {
   const alive = all.filter(({ isAlive }) => isAlive);
-  const failed = failedOf(state, phase);
-  const sound = alive.filter(({ member }) => member.id !== failed);
+  if (coverage === "forced") return hasPossibleWinner(state, alive, coverage) ? alive : all;
+
+  const failed = failedPrimaryOf(state, phase);
+  const healthy = alive.filter(({ member }) => member.id !== failed);
   const tried = failuresSinceOpening(state).filter(({ reason }) => reason === "open_failed").map(({ from }) => from);
-  const promising = sound.filter(({ member: { id }, isUnreachable }) =>
-    id === targetOf(phase) || !isUnreachable && !tried.includes(id)
+  const promising = healthy.filter(({ member: { id }, isUnreachable }) =>
+    id === targetOf(phase) || (!isUnreachable && !tried.includes(id))
   );
-  const choices = coverage === "covered"
-    ? [promising, sound, alive].flatMap((some) => [some.filter(isReady), some])
-    : [alive];
-  const suffices = (some: readonly SealedMember[]): boolean =>
-    bringsWinner(state, some, coverage) &&
-    (coverage !== "covered" ||
-      uncoveredRules(state, [...some.map(toSealedAt), ...others]).length === 0 &&
-        some.some(({ position }) => !isBelowFlushed(state, position)));
+
+  // Try the most selective set first, and each set first without the nodes that need a recovery.
+  const choices = [promising, healthy, alive].flatMap((subset) => [subset.filter(isReady), subset]);
+  const suffices = (subset: readonly SealedMember[]): boolean => {
+    const coversRules = uncoveredRules(state, [...subset.map(toSealedAt), ...others]).length === 0;
+    const reachesFlushed = subset.some(({ position }) => !isBelowFlushed(state, position));
+    return coversRules && reachesFlushed && hasPossibleWinner(state, subset, coverage);
+  };
   return choices.find(suffices) ?? all;
 }
 
@@ -111,23 +117,23 @@ export function targetOf({ attempt }: SealingPhase): MemberId | null {
 }
 
 /** The primary that just had a persistent failure, or that an operator wants replaced; 0 for none. */
-function failedOf(state: ClusterState, phase: SealingPhase): MemberId {
+function failedPrimaryOf(state: ClusterState, phase: SealingPhase): MemberId {
   const record = recordOf(state, phase.epoch);
-  const isLasting = record !== undefined && record.from !== targetOf(phase) && LASTING_REASONS.includes(record.reason);
-  return isLasting ? record.from : 0;
+  const isPersistent = record !== undefined && record.from !== targetOf(phase) &&
+    PERSISTENT_FAILURES.includes(record.reason);
+  return isPersistent ? record.from : 0;
 }
 
-/** Whether an eligible member among `some` has the highest position or can catch up to it. */
-function bringsWinner(state: ClusterState, some: readonly SealedMember[], coverage: Coverage): boolean {
-  const best = mostAdvanced(some);
-  return best !== null &&
-    some.some((one) =>
-      mayWin(state, one, coverage) &&
-      (comparePositions(one.position, best.position) === 0 || (best.isAlive && canCatchUp(state, one, best)))
-    );
+/** Whether an eligible member among `subset` has the highest position or can catch up to it. */
+function hasPossibleWinner(state: ClusterState, subset: readonly SealedMember[], coverage: Coverage): boolean {
+  const best = mostAdvanced(subset);
+  if (best === null) return false;
+  const canReachBest = (candidate: SealedMember): boolean =>
+    comparePositions(candidate.position, best.position) === 0 || (best.isAlive && canCatchUp(state, candidate, best));
+  return subset.some((candidate) => mayWin(state, candidate, coverage) && canReachBest(candidate));
 }
 
-/** A standby that has diverged cannot catch up. */
+/** Whether a node can fetch the WAL that it lacks from `best`. One that has diverged cannot. */
 export function canCatchUp(state: ClusterState, { position }: SealedMember, best: SealedMember): boolean {
   return relationTo(state, position, best.position.epoch).kind === "prefix";
 }
@@ -140,19 +146,19 @@ export function toSealedAt({ copy, position }: SealedMember): SealedAt & MemberP
 /** The first member with the highest position; null if the list is empty. */
 export function mostAdvanced(sealed: readonly SealedMember[]): SealedMember | null {
   let best: SealedMember | null = null;
-  for (const one of sealed) {
-    if (!best || comparePositions(one.position, best.position) > 0) best = one;
+  for (const candidate of sealed) {
+    if (!best || comparePositions(candidate.position, best.position) > 0) best = candidate;
   }
   return best;
 }
 
 /**
- * Whether a member may become primary. No sync rule could count on an unregistered copy (R3), so such a copy may win
- * only a forced failover, where no other may be left (R31).
+ * Whether a member may become primary. No sync rule could count on an unregistered data directory (R3), so such a data
+ * directory may win only a forced failover, where no other may be left (R31).
  */
 export function mayWin(state: ClusterState, { member, copy, isAlive }: SealedMember, coverage: Coverage): boolean {
-  const isEntered = isSameCopy(copyOf(state, member.id), copy);
-  return isAlive && isEligibleNow(state, member) && (isEntered || coverage === "forced");
+  const isRegistered = isSameCopy(copyOf(state, member.id), copy);
+  return isAlive && isEligibleNow(state, member) && (isRegistered || coverage === "forced");
 }
 
 /** Whether the operator lets a member become primary. */
@@ -160,39 +166,41 @@ export function isEligible({ tags, maintenance, leaving, isRemote }: DataMember)
   return !tags.nofailover && !maintenance && !leaving && !isRemote;
 }
 
-/** A member of another site may win only an attempt whose target is in that site (R46). */
+/** Whether a member may win this attempt. A remote one may only if the attempt's target is in its site (R46). */
 function isEligibleNow({ phase, members }: ClusterState, { isRemote, ...member }: DataMember): boolean {
   const target = phase.kind === "sealing" ? members.get(targetOf(phase) ?? 0) : undefined;
-  return isEligible(member) && (!isRemote || target !== undefined && siteOf(target) === siteOf(member));
+  const isInTargetSite = target !== undefined && siteOf(target) === siteOf(member);
+  return isEligible(member) && (!isRemote || isInTargetSite);
 }
 
-/** A member with a higher score is preferred. The other has the shortcoming. */
-type Preference = readonly [lacks: Shortcoming, score: (one: SealedMember) => number | boolean];
+/** One tie-breaker. */
+interface Preference {
+  /** The node with the higher score is preferred; true is higher than false. */
+  readonly score: (candidate: SealedMember) => number | boolean;
+  /** What the history records about a node that loses on this score. */
+  readonly lacks: Shortcoming;
+}
 
 /** What decides among equal positions, most important first (R16). */
 function preferences(state: ClusterState, phase: SealingPhase): Preference[] {
-  const wasPrimary = ({ copy }: SealedMember): boolean => isSameCopy(copy, newestGrant(state)?.winner);
+  const formerPrimary = newestGrant(state)?.winner;
+  const preferredZone = newestConfig(state)?.cluster.preferredZone ?? null;
+  const wasPrimary = ({ copy }: SealedMember): boolean => isSameCopy(copy, formerPrimary);
   return [
-    ["not_target", ({ member }) => member.id === targetOf(phase)],
-    ["just_failed", ({ member }) => member.id !== failedOf(state, phase)],
-    ["stopped", ({ isRunning }) => isRunning],
-    ["unreachable", ({ isUnreachable }) => !isUnreachable],
-    ["refuses_logins", ({ refusesLogins }) => !refusesLogins],
+    { lacks: "not_target", score: ({ member }) => member.id === targetOf(phase) },
+    { lacks: "just_failed", score: ({ member }) => member.id !== failedPrimaryOf(state, phase) },
+    { lacks: "stopped", score: ({ isRunning }) => isRunning },
+    { lacks: "unreachable", score: ({ isUnreachable }) => !isUnreachable },
+    { lacks: "refuses_logins", score: ({ refusesLogins }) => !refusesLogins },
     // In a switchover, the old primary wins only if no other member can.
-    ["steps_down", (one) => phase.attempt.kind !== "planned" || !wasPrimary(one)],
-    ["fewer_slots", ({ logicalSlots }) => logicalSlots ?? 0],
-    ["replay_backlog", ({ position, replayLsn }) => position.lsn - replayLsn <= READY_BYTES],
-    ["lower_priority", ({ member }) => member.tags.failoverPriority],
-    [
-      "other_zone",
-      ({ member }) => member.zone === (newestConfig(state)?.cluster.preferredZone ?? null),
-    ],
-    ["not_former_primary", wasPrimary],
-    [
-      "further_away",
-      ({ member }) => nearness(member, state.members.get(newestGrant(state)?.winner.id ?? 0)),
-    ],
-    ["higher_id", ({ member }) => -member.id],
+    { lacks: "steps_down", score: (candidate) => phase.attempt.kind !== "planned" || !wasPrimary(candidate) },
+    { lacks: "fewer_slots", score: ({ logicalSlots }) => logicalSlots ?? 0 },
+    { lacks: "replay_backlog", score: ({ position, replayLsn }) => position.lsn - replayLsn <= READY_BYTES },
+    { lacks: "lower_priority", score: ({ member }) => member.tags.failoverPriority },
+    { lacks: "other_zone", score: ({ member }) => member.zone === preferredZone },
+    { lacks: "not_former_primary", score: wasPrimary },
+    { lacks: "further_away", score: ({ member }) => nearness(member, state.members.get(formerPrimary?.id ?? 0)) },
+    { lacks: "higher_id", score: ({ member }) => -member.id },
   ];
 }
 
@@ -202,9 +210,14 @@ export function chooseWinner(
   phase: SealingPhase,
   top: readonly SealedMember[],
 ): SealedMember | null {
-  const scores = preferences(state, phase).map(([, score]) => score);
-  const compare = (a: SealedMember, b: SealedMember): number =>
-    scores.map((score) => Number(score(b)) - Number(score(a))).find((difference) => difference !== 0) ?? 0;
+  const tieBreakers = preferences(state, phase);
+  const compare = (a: SealedMember, b: SealedMember): number => {
+    for (const { score } of tieBreakers) {
+      const difference = Number(score(b)) - Number(score(a));
+      if (difference !== 0) return difference;
+    }
+    return 0;
+  };
   return top.toSorted(compare)[0] ?? null;
 }
 
@@ -213,60 +226,15 @@ export function whyNotChosen(
   state: ClusterState,
   phase: SealingPhase,
   winner: SealedMember,
-  one: SealedMember,
+  candidate: SealedMember,
 ): Shortcoming {
-  if (comparePositions(one.position, winner.position) < 0) return "behind";
-  if (!one.isAlive) return "unheard";
-  if (!isEligibleNow(state, one.member)) {
-    return one.member.isRemote ? "remote" : "ineligible";
+  if (comparePositions(candidate.position, winner.position) < 0) return "behind";
+  if (!candidate.isAlive) return "unheard";
+  if (!isEligibleNow(state, candidate.member)) {
+    return candidate.member.isRemote ? "remote" : "ineligible";
   }
-  if (!isSameCopy(copyOf(state, one.member.id), one.copy)) return "unregistered";
-  if (!isReady(one)) return "needs_recovery";
-  const [lacks] = preferences(state, phase).find(([, score]) => score(one) < score(winner)) ?? [];
-  return lacks ?? "no_candidate";
-}
-
-/**
- * Finds the sealed primaries that have lost WAL. A primary sends only what it has flushed, so within its epoch no
- * standby is ever ahead of it (R38).
- */
-export function findDamage(state: ClusterState, sealed: readonly SealedMember[]): Damage[] {
-  const { rules, flushed, grants } = state;
-  // A winner that was lost before it opened may not seal, but its grant says what it had received.
-  const forks = grants.map(({ parent, startLsn }) => ({ epoch: parent, lsn: startLsn }));
-  const known: Position[] = [...sealed.map(({ position }) => position), ...forks, ...flushed ? [flushed] : []].toSorted(
-    (a, b) => comparePositions(b, a),
-  );
-  return sealed.flatMap(({ copy, position }) => {
-    const own = rules.filter((rule) => isSameCopy(rule.primary, copy));
-    const sent = known.find((one) => own.some(({ epoch }) => epoch === one.epoch));
-    if (!sent || comparePositions(position, sent) >= 0) return [];
-    return { id: copy.id, position, sent, wasAlone: own.some(({ required }) => required === 0) };
-  });
-}
-
-/**
- * The members to wait for before trusting a primary's own report of its end of WAL. After a crash only the others can
- * show that it has lost some (R38).
- */
-export function awaitedEvidence(
-  state: ClusterState,
-  { attempt, epoch }: SealingPhase,
-  sealed: readonly SealedMember[],
-  blank: readonly SealedAt[],
-  { observations, settings, phaseMs }: PolicyInput,
-): number[] {
-  const trusted = sealed.filter(({ copy, isShutDown }) =>
-    isShutDown && attempt.kind === "planned" || !state.rules.some(({ primary }) => isSameCopy(primary, copy))
-  );
-  const covering = [...trusted.map(toSealedAt), ...blank];
-  if (uncoveredRules(state, covering).length === 0) return [];
-  if (phaseMs >= settings.evidenceMs) return [];
-  return [...state.members.values()].filter(({ id, incarnation, stopped }) => {
-    const seen = observations.get(id);
-    const isUp = seen?.isStarting || (seen?.absentMs ?? phaseMs) < settings.staleMs && seen?.agent !== "gone";
-    const report = currentReport(observations, id);
-    const hasNothing = report && (report.sealed === epoch || report.incarnation === null || report.state === "failed");
-    return incarnation !== null && !stopped && isUp && !hasNothing && !sealed.some(({ member }) => member.id === id);
-  }).map(({ id }) => id);
+  if (!isSameCopy(copyOf(state, candidate.member.id), candidate.copy)) return "unregistered";
+  if (!isReady(candidate)) return "needs_recovery";
+  const decisive = preferences(state, phase).find(({ score }) => score(candidate) < score(winner));
+  return decisive?.lacks ?? "no_candidate";
 }

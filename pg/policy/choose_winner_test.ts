@@ -15,7 +15,7 @@ import { alive, policyInput, sealedReport, unheard } from "../../tests/kits/pg/p
 import { fiveNodes, membersSealedAt, outcome } from "../../tests/kits/pg/policy/sealing_kit.ts";
 import type { ClusterState, EpochEndReason, Tags } from "../cluster/mod.ts";
 import { decide } from "./decide.ts";
-import type { Observation } from "./report.ts";
+import type { Observation } from "./decision.ts";
 
 Deno.test("the highest position wins, by epoch first (R14, R16)", () => {
   assertEquals(outcome(membersSealedAt({ 2: 90, 3: 91 })), ["grant", 3]);

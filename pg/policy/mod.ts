@@ -1,27 +1,40 @@
 /**
- * The pure decisions of high availability: what the Raft leader does about the members (`decide`), and what each agent
- * does to its own PostgreSQL (`plan`).
+ * The pure decisions of high availability. This folder holds what the Raft leader decides about the cluster, and
+ * `local/` what each agent decides about its own PostgreSQL.
+ *
+ * Start with `decide.ts`. A failover continues in `primary_failure.ts`, `sealing.ts` and `grant.ts`. Numbers such as R2
+ * and T8 refer to docs/internals/rules.md.
  *
  * May import: base, pg/cluster.
  *
  * @module
  */
 export * from "./choose_winner.ts";
-export * from "./local/clone_source.ts";
-export * from "./local/invariants.ts";
 export * from "./decide.ts";
+export * from "./decision.ts";
+export * from "./local/clone_source.ts";
+export * from "./local/disk_space.ts";
+export * from "./local/durable_state.ts";
+export * from "./local/invariants.ts";
 export * from "./local/local_data.ts";
+export * from "./local/local_failure.ts";
 export * from "./local/logical_slots.ts";
 export * from "./local/plan.ts";
-export * from "./local/plan_upkeep.ts";
+export * from "./local/plan_access.ts";
 export * from "./local/plan_primary.ts";
 export * from "./local/plan_sealing.ts";
+export * from "./local/plan_upgrade.ts";
+export * from "./local/plan_upkeep.ts";
+export * from "./local/redact.ts";
+export * from "./local/report_of.ts";
+export * from "./local/server_view.ts";
+export * from "./local/steps.ts";
+export * from "./local/view.ts";
 export * from "./planned_stop.ts";
 export * from "./primary_failure.ts";
 export * from "./report.ts";
-export * from "./local/report_of.ts";
 export * from "./service.ts";
 export * from "./sites.ts";
 export * from "./survival.ts";
+export * from "./trouble.ts";
 export * from "./upgrade.ts";
-export * from "./local/view.ts";

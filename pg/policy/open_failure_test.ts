@@ -18,8 +18,8 @@ import {
 } from "../../tests/kits/pg/policy/policy_kit.ts";
 import { fiveNodes, membersSealedAt, outcome } from "../../tests/kits/pg/policy/sealing_kit.ts";
 import { beginRecord, type ClusterState, type MemberId } from "../cluster/mod.ts";
+import type { Observation } from "./decision.ts";
 import { assessPrimary } from "./primary_failure.ts";
-import type { Observation } from "./report.ts";
 
 /** Node 1 has opened and crashed. Since then these winners have failed to open, and node 2 is granted. */
 function afterFailures(...failures: readonly (readonly [MemberId, string])[]): ClusterState {

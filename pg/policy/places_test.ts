@@ -13,7 +13,8 @@ import {
   rule,
 } from "../../tests/kits/pg/policy/policy_kit.ts";
 import { addConfig, type ClusterState, isInOneZone, withActiveSite } from "../cluster/mod.ts";
-import type { AgentReport, Observations } from "./report.ts";
+import type { Observations } from "./decision.ts";
+import type { AgentReport } from "./report.ts";
 import { nextVoteChange, relayFor } from "./sites.ts";
 import { type PlacedNode, whyZoneLossStops } from "./survival.ts";
 

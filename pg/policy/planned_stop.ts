@@ -1,13 +1,14 @@
+/**
+ * Coordinates a switchover or restart between the leader, the agents and the routers (R32, R36). Each derives the same
+ * planned stop from the state and the reports. PostgreSQL stops once the target is ready and the routers hold their
+ * sessions, or have timed out.
+ *
+ * @module
+ */
 import { type ClusterState, type MemberId, primaryId, SWITCHOVER } from "../cluster/mod.ts";
 import { isEligible } from "./choose_winner.ts";
-import {
-  type AgentReport,
-  currentReport,
-  type Observations,
-  type PolicyFinding,
-  type PolicyInput,
-  type RouterReport,
-} from "./report.ts";
+import { currentReport, type Observations, type PolicyFinding, type PolicyInput } from "./decision.ts";
+import type { AgentReport, RouterReport } from "./report.ts";
 import { areStandbysReady } from "./upgrade.ts";
 
 /** A target may lack this much WAL when a switchover begins. */
@@ -31,18 +32,28 @@ export function plannedStopOf(state: ClusterState, observations: Observations = 
     const primary = primaryId(state);
     return target === null ? switchover : { ...switchover, members: [primary, target] };
   }
-  const restarting = [...members.values()].filter(({ task }) => task?.kind === "restart" && task.outcome === null);
-  const stops = new Map([
-    ...liveReports(observations).flatMap(({ id, serverStop }) => serverStop ? [[id, serverStop] as const] : []),
-    ...restarting.map(({ id, task }) => [id, `${task?.number}`] as const),
-  ]);
-  return stops.size === 0 ? null : { id: `stop ${[...stops.values()].toSorted()}`, members: [...stops.keys()] };
+  return plannedRestartsOf(state, observations);
+}
+
+/** Combines all pending restarts into one stop. Its ID changes whenever the set does. */
+function plannedRestartsOf({ members }: ClusterState, observations: Observations): PlannedStop | null {
+  const stops = new Map<MemberId, string>();
+  for (const { id, serverStop } of liveReports(observations)) {
+    if (serverStop) stops.set(id, serverStop);
+  }
+
+  for (const { id, task } of members.values()) {
+    if (task?.kind === "restart" && task.outcome === null) stops.set(id, String(task.number));
+  }
+  if (stops.size === 0) return null;
+  return { id: `stop ${[...stops.values()].toSorted()}`, members: [...stops.keys()] };
 }
 
 function liveReports(observations: Observations): AgentReport[] {
   return [...observations.keys()].flatMap((id) => currentReport(observations, id) ?? []);
 }
 
+/** The router reports of all reachable nodes. */
 export function liveRouters(observations: Observations): RouterReport[] {
   return liveReports(observations).flatMap(({ router }) => router ?? []);
 }
@@ -52,8 +63,8 @@ export function isStopPrepared(state: ClusterState, observations: Observations):
   const { phase } = state;
   if (phase.kind !== "open") return false;
   const primary = observations.get(primaryId(state))?.report?.primary;
-  return phase.switchover === null ||
-    primary?.epoch === phase.epoch && primary.switchover === phase.switchover.number;
+  if (phase.switchover === null) return true;
+  return primary?.epoch === phase.epoch && primary.switchover === phase.switchover.number;
 }
 
 /**
@@ -67,16 +78,18 @@ export function isTargetReady(state: ClusterState, observations: Observations, p
   const { phase, members } = state;
   if (phase.kind !== "open" || !phase.switchover) return true;
   if (state.upgrade?.stage === "holding") return areStandbysReady(state, observations);
+
   const { number, target } = phase.switchover;
   const primary = observations.get(primaryId(state))?.report;
-  const leastLsn = preparedMs >= SWITCHOVER.catchUpMs ? 0 : (primary?.replayLsn ?? 0) - TARGET_LAG_BYTES;
+  const minLsn = preparedMs >= SWITCHOVER.catchUpMs ? 0 : (primary?.replayLsn ?? 0) - TARGET_LAG_BYTES;
   return liveReports(observations).some((report) => {
     const { id, following, replayLsn, readyForSwitchover } = report;
     const member = members.get(id);
     const isWanted = target === null ? member && isEligible(member) : id === target;
-    const hasSlots = preparedMs >= SWITCHOVER.slotsMs || lackedSlots(state, observations, id).length === 0;
-    return isWanted && hasSlots && !report.isStopping && readyForSwitchover === number &&
-      following?.epoch === phase.epoch && following.streaming && replayLsn >= leastLsn;
+    const hasSlots = preparedMs >= SWITCHOVER.slotsMs || missingSlots(state, observations, id).length === 0;
+    const isIdle = !report.isStopping && readyForSwitchover === number;
+    const isCaughtUp = following?.epoch === phase.epoch && following.streaming && replayLsn >= minLsn;
+    return isWanted && hasSlots && isIdle && isCaughtUp;
   });
 }
 
@@ -85,20 +98,20 @@ export function areSessionsHeld(observations: Observations, { id }: PlannedStop,
   const hasSlots = liveReports(observations).some(({ logicalSlots }) => logicalSlots?.length);
   const targetMs = hasSlots ? SWITCHOVER.slotsMs : SWITCHOVER.catchUpMs;
   return liveRouters(observations).every(({ stop, stage, patienceMs }) =>
-    stop === id && stage === "held" || preparedMs >= targetMs + patienceMs
+    (stop === id && stage === "held") || preparedMs >= targetMs + patienceMs
   );
 }
 
 /** The primary's failover slots that a member could not serve. */
-function lackedSlots(state: ClusterState, observations: Observations, id: MemberId): string[] {
+function missingSlots(state: ClusterState, observations: Observations, id: MemberId): string[] {
   const slotsOf = (member: MemberId): readonly string[] => observations.get(member)?.report?.logicalSlots ?? [];
   return slotsOf(primaryId(state)).filter((name) => !slotsOf(id).includes(name));
 }
 
 /** Names the slots that would be lost if a standby took over now. */
-export function findLackedSlots(state: ClusterState, { observations }: PolicyInput): PolicyFinding[] {
+export function findMissingSlots(state: ClusterState, { observations }: PolicyInput): PolicyFinding[] {
   return [...state.members.values()].filter(isEligible).flatMap(({ id: member }) => {
-    const slots = observations.get(member)?.agent === "alive" ? lackedSlots(state, observations, member) : [];
+    const slots = observations.get(member)?.agent === "alive" ? missingSlots(state, observations, member) : [];
     return slots.length === 0 ? [] : { kind: "lacks_slots", member, slots };
   });
 }

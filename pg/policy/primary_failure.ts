@@ -1,3 +1,11 @@
+/**
+ * The leader's failure detector: decides whether the primary is lost (R7).
+ *
+ * Proof of a failure counts at once, and silence only after `failover_timeout`. A failover terminates every session, so
+ * a primary that is still alive is replaced only if another node can do better (R39, R49).
+ *
+ * @module
+ */
 import { formatHostPort } from "../../base/mod.ts";
 import {
   activeEpoch,
@@ -23,7 +31,8 @@ import {
   type Observations,
   type PolicyInput,
   type PrimaryAssessment,
-} from "./report.ts";
+} from "./decision.ts";
+import type { PrimaryFailure } from "./report.ts";
 import { isStreaming } from "./service.ts";
 
 /** The failures in which the primary's machine and its PostgreSQL are alive. */
@@ -32,15 +41,15 @@ const ALIVE_REASONS: readonly EpochEndReason[] = ["postmaster_hung", "system_err
 /** How often one node is replaced for the same failure before it stays, whatever the others could do (R49). */
 const MAX_FAILED_TAKEOVERS = 3;
 
-/** Assesses the copy that is or is becoming the primary (R7). */
+/** Assesses the data directory that is or is becoming the primary (R7). */
 export function assessPrimary(state: ClusterState, input: PolicyInput): PrimaryAssessment {
   const primary = currentPrimary(state);
   if (!primary) return { kind: "fine" };
-  const seen = input.observations.get(primary.id);
-  if (seen?.agent === "alive" && seen.silentMs < input.settings.failoverMs) {
-    return assessAlive(state, primary, seen, input);
+  const observation = input.observations.get(primary.id);
+  if (observation?.agent === "alive" && observation.silentMs < input.settings.failoverMs) {
+    return assessAlive(state, primary, observation, input);
   }
-  return assessUnheard(state, primary, seen ?? null, input);
+  return assessUnreachable(state, primary, observation ?? null, input);
 }
 
 /**
@@ -48,7 +57,7 @@ export function assessPrimary(state: ClusterState, input: PolicyInput): PrimaryA
  * from an earlier primary, so the downtime includes takeovers that have failed.
  */
 export function downtimeMs(observations: Observations): number {
-  const sinceCommitMs = Math.min(...observations.values().map((seen) => seen.sinceCommitMs));
+  const sinceCommitMs = Math.min(...observations.values().map((observation) => observation.sinceCommitMs));
   return sinceCommitMs === Infinity ? 0 : sinceCommitMs;
 }
 
@@ -66,6 +75,7 @@ function assessAlive(
     const { failure } = report;
     return unlessIrreplaceable(state, primary, input, { ...failure, kind: "lost" });
   }
+
   const member = primary.id;
   if (report?.incarnation !== primary.incarnation) {
     // A report from before the grant proves nothing.
@@ -80,6 +90,7 @@ function assessAlive(
       detail: { kind: "site_switch_stuck", member },
     };
   }
+
   const lostMs = unreachedMs(state, primary, input);
   if (lostMs < input.settings.failoverMs + starvedMs(report.cpuWaitMs)) return { kind: "fine" };
   const { host = "", port = 0 } = state.members.get(member) ?? {};
@@ -92,7 +103,7 @@ function assessAlive(
   });
 }
 
-/** Whether a winner waits in vain for the standbys of its site, while the former site could go on (R47). */
+/** Whether a winner waits in vain for the standbys of its site, while the former site could continue (R47). */
 function isSwitchStuck(state: ClusterState, winner: Copy, input: PolicyInput): boolean {
   if (state.phase.kind !== "granted" || input.phaseMs < input.settings.siteSwitchMs) return false;
   const former = state.members.get(bindingRules(state).at(-1)?.primary.id ?? 0);
@@ -111,11 +122,7 @@ function successorsOf(state: ClusterState, primary: Copy, { observations }: Poli
   });
 }
 
-/**
- * A primary that is alive is stopped only if another member can take over (R39). A winner that can't open also stays
- * if the failure follows the data: all possible successors have failed in the same way since the last opening, or the
- * epoch keeps coming back to this one (R49).
- */
+/** Returns `loss`, unless the primary is alive and no other node could do better (R39). */
 function unlessIrreplaceable(
   state: ClusterState,
   primary: Copy,
@@ -128,24 +135,10 @@ function unlessIrreplaceable(
     return loss.reason === "system_error" ? hasSystemError === false : !hasSystemError;
   });
   const hasSuccessor = successors.length > 0;
-  if (loss.reason === "open_failed" || loss.reason === "unreachable") {
-    const alike = failuresSinceOpening(state).filter(({ reason, cause }) =>
-      reason === loss.reason && cause === loss.cause
-    );
-    const hasFailed = (id: MemberId): boolean => alike.some(({ from }) => from === id);
-    // It may have won again only because the untried nodes could not cover the rules yet, so it yields when they can.
-    // A node in crash recovery does not count: it would seal too late, and use up the attempts.
-    const untried = input.observations.entries().filter(([id, seen]) =>
-      seen.report?.role === "standby" && !hasFailed(id)
-    );
-    // A promoted winner does not yield again, because that would discard an operator's repair.
-    const mayYield = !newestGrant(state)?.promoted && couldCoverWithout(state, primary, new Map(untried));
-    const maxFailures = mayYield ? MAX_FAILED_TAKEOVERS : 1;
-    const isExhausted = alike.filter(({ from }) => from === primary.id).length >= maxFailures;
-    if (isExhausted || hasSuccessor && successors.every(({ id }) => hasFailed(id))) {
-      return { kind: "watch", why: "others_failed", failure: loss };
-    }
+  if (isFailoverFutile(state, primary, successors, input, loss)) {
+    return { kind: "watch", why: "others_failed", failure: loss };
   }
+
   const stays: PrimaryAssessment = { kind: "watch", why: "no_successor", failure: loss };
   // Such a winner still seals, and so covers the rules for its successor.
   if (loss.reason === "open_failed") return hasSuccessor ? loss : stays;
@@ -153,6 +146,36 @@ function unlessIrreplaceable(
   // In mode off the primary's agent, which is alive, covers the rule by sealing (R30).
   const canCover = state.mode === "off" || couldCoverWithout(state, primary, input.observations);
   return hasSuccessor && canCover ? loss : stays;
+}
+
+/**
+ * Whether the failure follows the data, so that another failover would not help: since the last opening, all possible
+ * successors have failed in the same way, or the epoch keeps returning to this node (R49).
+ */
+function isFailoverFutile(
+  state: ClusterState,
+  primary: Copy,
+  successors: readonly DataMember[],
+  { observations }: PolicyInput,
+  failure: PrimaryFailure,
+): boolean {
+  if (failure.reason !== "open_failed" && failure.reason !== "unreachable") return false;
+  const similar = failuresSinceOpening(state).filter(({ reason, cause }) =>
+    reason === failure.reason && cause === failure.cause
+  );
+  const failuresOf = (id: MemberId): number => similar.filter(({ from }) => from === id).length;
+  const haveAllFailed = successors.length > 0 && successors.every(({ id }) => failuresOf(id) > 0);
+
+  // It may have won again only because the untried nodes could not cover the rules yet, so it yields when they can.
+  // A node in crash recovery does not count: it would seal too late, and use up the attempts.
+  const untried = observations.entries().filter(([id, { report }]) =>
+    report?.role === "standby" && failuresOf(id) === 0
+  );
+
+  // A promoted winner does not yield again, because that would discard an operator's repair.
+  const mayYield = !newestGrant(state)?.promoted && couldCoverWithout(state, primary, new Map(untried));
+  const isExhausted = failuresOf(primary.id) >= (mayYield ? MAX_FAILED_TAKEOVERS : 1);
+  return isExhausted || haveAllFailed;
 }
 
 /**
@@ -174,21 +197,23 @@ function unreachedMs(state: ClusterState, primary: Copy, { observations }: Polic
  * The primary's agent is down or unreachable, so the standbys' reports decide (R7 b, c). Proof that PostgreSQL is down
  * counts at once. Silence counts after `failover_timeout`, and only if a standby could take over.
  */
-function assessUnheard(
+function assessUnreachable(
   state: ClusterState,
   primary: Copy,
-  seen: Observation | null,
+  observation: Observation | null,
   input: PolicyInput,
 ): PrimaryAssessment {
   const { settings } = input;
-  const silentMs = seen?.silentMs ?? input.phaseMs;
-  const isGone = seen?.agent === "gone";
+  const silentMs = observation?.silentMs ?? input.phaseMs;
+  const isGone = observation?.agent === "gone";
   const member = primary.id;
   const watch = { kind: "watch", isGone, silentMs } as const;
   const stream = streamState(state, primary, input);
   const isDown = stream.kind === "refused";
   if (!isGone && !isDown && silentMs < settings.failoverMs) return { ...watch, why: "too_early" };
   if (!couldCoverWithout(state, primary, input.observations)) return { ...watch, why: "uncovered" };
+
+  // A winner cannot open without its agent, so there are no sessions to protect.
   if (state.phase.kind === "granted") {
     return {
       kind: "lost",
@@ -197,6 +222,7 @@ function assessUnheard(
     };
   }
   if (!isDown && successorsOf(state, primary, input).length === 0) return { ...watch, why: "no_standby" };
+
   const isSilent = stream.kind === "followed" && Math.min(silentMs, stream.silentMs) >= settings.failoverMs;
   if (isDown || isSilent) {
     return {
@@ -205,12 +231,15 @@ function assessUnheard(
       detail: { kind: "wal_stopped", member, isGone },
     };
   }
+
+  // PostgreSQL may have outlived its agent, which gets time to restart (R7 c).
   if (state.members.get(primary.id)?.away) return { ...watch, why: "away" };
   // If the stream has fallen silent too, the whole machine is unreachable, and its timeout is still running.
   if (stream.kind === "followed" && stream.silentMs >= silentMs - settings.staleMs) {
     return { ...watch, why: "too_early" };
   }
-  const absentMs = seen?.absentMs ?? input.phaseMs;
+
+  const absentMs = observation?.absentMs ?? input.phaseMs;
   if (absentMs < settings.agentGraceMs) return { ...watch, why: stream.kind === "unseen" ? "unseen" : "flows" };
   return { kind: "lost", reason: "agent_gone", detail: { kind: "agent_absent", member, ms: silentMs } };
 }
@@ -224,12 +253,16 @@ type StreamState =
   | { readonly kind: "unseen" };
 
 function streamState(state: ClusterState, primary: Copy, { observations, settings }: PolicyInput): StreamState {
-  const streams = [...observations].flatMap(([id, seen]) => {
+  const streams = [...observations].flatMap(([id, observation]) => {
     const following = state.members.has(id) ? currentReport(observations, id)?.following : null;
     if (following?.upstream !== primary.id || following.epoch !== activeEpoch(state)) return [];
-    return { isRefused: !following.streaming && following.refused, silentMs: following.silentMs + seen.silentMs };
+    return {
+      isRefused: !following.streaming && following.refused,
+      silentMs: following.silentMs + observation.silentMs,
+    };
   });
   if (streams.length === 0) return { kind: "unseen" };
+
   // One refusal is enough: a killed container refuses connections only until its address is removed.
   const isRefused = streams.some(({ isRefused }) => isRefused);
   const isFlowing = streams.some(({ isRefused, silentMs }) => !isRefused && silentMs < settings.staleMs);

@@ -1,23 +1,26 @@
+/**
+ * The report that each agent broadcasts about its node. Reports are not written to the Raft log. Every node keeps the
+ * latest ones in memory, and the leader decides from them.
+ *
+ * This is a wire format. Flags and lists are omitted while they do not apply, which keeps the usual report small.
+ *
+ * @module
+ */
 import type { Lsn } from "../../base/mod.ts";
 import {
-  type ClusterCommand,
   type Copy,
   type CopyIncarnation,
-  type Damage,
+  type Draft,
   type Epoch,
   type EpochEndDetail,
   type EpochEndReason,
-  type FailoverDeadlines,
   hasCopy,
   type MemberId,
-  type MemberPosition,
   type Position,
   type ProposedRule,
-  type SyncRule,
   type Timeline,
-  type UpgradeFailure,
-  type WinnerReason,
 } from "../cluster/mod.ts";
+import type { Trouble } from "./trouble.ts";
 
 /** The state of a member's PostgreSQL, as the API shows it. */
 export type InstanceState =
@@ -46,7 +49,7 @@ export interface PrimaryReport {
   readonly confirmedLsn: Lsn;
   /** The end of the newest acknowledged write probe. Each advance is evidence that a commit could succeed. */
   readonly probeLsn: Lsn;
-  /** Set while PostgreSQL answers no query. The data on the standbys is then stale. */
+  /** Set while PostgreSQL responds to no query. `standbys` and `absent` are then stale. */
   readonly isUnresponsive?: true;
   /** Set while the write probe gets no answer, although its deadline may not have passed. */
   readonly isStalled?: true;
@@ -77,7 +80,7 @@ export interface FollowReport {
   readonly silentMs: number;
   /** Whether the upstream's port refuses connections. */
   readonly refused: boolean;
-  /** How long the standby has tried in vain to get WAL; 0 if it gets some, or if the cause is its own. */
+  /** How long the standby has failed to get WAL; 0 if it gets some, or if the cause is its own. */
   readonly unreachedMs: number;
 }
 
@@ -119,18 +122,23 @@ export type CopySource =
 /** The progress of a clone. */
 export interface CopyProgress {
   readonly source: CopySource;
-  /** Null while the rest does not shrink. */
+  /** The estimated remaining time; null if there is no estimate. */
   readonly leftMs: number | null;
   readonly doneBytes: number;
   /** The source's estimate; it may grow. */
   readonly totalBytes: number;
 }
 
-/**
- * How far a router has come before a planned stop. `waiting`: a long transaction is open. `quiet`: none is. `holding`:
- * new statements wait, and open transactions end. `held`: the stop may begin.
- */
-export type RouterStage = "waiting" | "quiet" | "holding" | "held";
+/** A router's progress towards a planned stop. */
+export type RouterStage =
+  /** A long transaction is open. */
+  | "waiting"
+  /** No long transaction is open. */
+  | "quiet"
+  /** New statements are queued, while open transactions finish. */
+  | "holding"
+  /** The stop may begin. */
+  | "held";
 
 /** What a primary's unlogged relations held when it shut down cleanly. */
 export interface UnloggedReport {
@@ -156,261 +164,130 @@ export interface PrimaryFailure {
   readonly cause?: string;
 }
 
-/** The waits and the work of a member that need no particulars. */
-export type Wait =
-  | "removed"
-  | "kept_stopped"
-  | "no_leader"
-  | "no_database"
-  | "unregistered"
-  | "pledged_ahead"
-  | "no_grant"
-  | "no_rule"
-  | "unmanaged_data"
-  | "no_data"
-  | "starting"
-  | "reading_wal"
-  | "replaying"
-  | "fetching_wal"
-  | "recovering_rewind"
-  | "replay_blocked"
-  | "disk_full"
-  | "start_delayed"
-  | "recovery_delayed"
-  | "awaits_last_wal"
-  | "awaits_promotion"
-  | "awaits_opening"
-  | "sealed"
-  | "sealed_shut_down"
-  | "primary_failed"
-  | "primary_stopped"
-  | "fenced";
+/** The node's data directory and WAL: the evidence from which a winner is chosen. */
+interface DataReport {
+  /** The node follows no epoch below this one (R12). */
+  readonly pledge: Epoch;
+  /** The data directory that the report describes; null for none. */
+  readonly incarnation: CopyIncarnation | null;
+  /** The attempt that the data directory is sealed for; 0 for none. */
+  readonly sealed: Epoch;
+  /** The end of the data directory's WAL; null without valid data. */
+  readonly position: Position | null;
+  /** The last epoch that the data directory was configured to follow or was primary in; absent if unknown. */
+  readonly followed?: Epoch;
+  /** The highest timeline in the data directory. */
+  readonly timeline: Timeline;
+  readonly replayLsn: Lsn;
+  /** The oldest LSN from which others can stream from this server; absent if not yet checked. */
+  readonly oldestLsn?: Lsn;
+  /** Set while PostgreSQL is stopped after a primary's clean shutdown. */
+  readonly isShutDown?: true;
+  /** Set if the data directory is kept as it is, because it has WAL that its primary had lost (R38). */
+  readonly isKept?: true;
+  /** The member has an existing database for the cluster to adopt. */
+  readonly adopts?: boolean;
+}
 
-/** A member's problem, or what it waits for. A `member` is the other one that it concerns. */
-export type Trouble =
-  | { readonly kind: Wait }
-  | { readonly kind: "error"; readonly text: string }
-  | { readonly kind: "job"; readonly job: string }
-  | {
-    readonly kind: "bootstrap" | "unreached" | "source_unheard" | "shut_out" | "catching_up" | "awaits_checkpoint";
-    readonly member: MemberId;
-  }
-  | { readonly kind: "foreign_data"; readonly systemId: string }
-  | { readonly kind: "replay_backlog"; readonly bytes: number }
-  | { readonly kind: "awaits_standbys"; readonly required: number }
-  | { readonly kind: "keeps_old_version"; readonly major: number }
-  /** A standby keeps failing to start, or exits before it streams. */
-  | { readonly kind: "start_failed"; readonly text: string }
-  /** It has WAL that the primary which wrote it had lost (R38). */
-  | { readonly kind: "holds_lost_wal"; readonly position: Position };
+/** The node's failures, and the results of its checks. */
+interface HealthReport {
+  /** Set if the member has failed as a primary. */
+  readonly failure?: PrimaryFailure & { readonly epoch: Epoch };
+  /** Why the node is not serving; null if it is healthy. */
+  readonly trouble: Trouble | null;
+  /** Set while PostgreSQL runs and does not answer. */
+  readonly isUnanswered?: true;
+  /** Whether the node has a local system error; absent until its PostgreSQL has been checked (R9). */
+  readonly hasSystemError?: boolean;
+  /** Whether a database cannot be opened on this node. It affects status, but not failover. */
+  readonly hasFailedDatabase?: boolean;
+  /** The agent's or the postmaster's longest recent wait for the CPU; absent for none. */
+  readonly cpuWaitMs?: number;
+  /** Set while the disk has enough free space to take over from a full one. */
+  readonly hasRoom?: boolean;
+  /** A primary's first few subscriptions that could lose rows in a failover; absent for none (T40). */
+  readonly unsafeSubscriptions?: readonly { readonly name: string; readonly database: string }[];
+}
+
+/** Whether clients can log in. */
+interface LoginReport {
+  /** Set while a standby is closed to clients, which it may be although it streams. */
+  readonly isClosed?: true;
+  /** Why clients cannot log in although the server is open; absent if they can. */
+  readonly loginsRefused?: string;
+  /** Set while the login checks keep timing out, for example on a locked catalog. */
+  readonly areLoginsUnknown?: true;
+  /** Why a primary's agent can't open a new session, and how to fix that. No successor could open. */
+  readonly agentRefused?: string;
+  /** Set while all connection slots for clients are taken. Open sessions continue, so the node stays ready. */
+  readonly isFull?: boolean;
+  /** The version of the configuration whose pg_hba rules are in effect; 0 for the node's own file. */
+  readonly hbaVersion?: number;
+  /** The version whose pg_hba rules this member's PostgreSQL refuses. */
+  readonly hbaRefusedVersion?: number;
+}
+
+/** Which other nodes this one can reach. */
+interface NetworkReport {
+  /** The streaming standbys to whose PostgreSQL this member cannot connect. */
+  readonly unreachable?: readonly MemberId[];
+  /** The members of the Raft group that this one is not in contact with; absent for none. */
+  readonly unreachedNodes?: readonly MemberId[];
+  /** How long ago this member has last connected to each standby's PostgreSQL; absent if its last try has failed. */
+  readonly connectedMs?: Readonly<Record<MemberId, number>>;
+}
+
+/** The progress of a clone or rewind. */
+interface RejoinReport {
+  /** The progress of the running clone; absent for none. */
+  readonly copy?: CopyProgress;
+  /** The member needs a clone and waits until the sync rules release its data directory (R4). */
+  readonly needsClone: boolean;
+  /** The member must be rewound and waits for the primary's checkpoint (T17); otherwise absent. */
+  readonly awaitsCheckpoint?: boolean;
+}
+
+/** The coordination of switchovers and restarts. */
+interface PlannedStopReport {
+  /** Set once the agent has begun to shut down, together with PostgreSQL or not. */
+  readonly isStopping?: true;
+  /** A random ID, set while this standby waits for the routers to hold its sessions before it stops (R36). */
+  readonly serverStop?: string;
+  /** The pending switchover, if this standby has nothing left to do for it; else 0. */
+  readonly readyForSwitchover: number;
+  /** The logical slots with `failover = true` that this server could serve as a primary; absent for none. */
+  readonly logicalSlots?: readonly string[];
+  readonly unlogged?: UnloggedReport;
+  /** Absent without a router. */
+  readonly router?: RouterReport;
+}
 
 /** The state of its PostgreSQL that an agent periodically sends to all members (R10). */
-export interface AgentReport {
+export interface AgentReport
+  extends DataReport, HealthReport, LoginReport, NetworkReport, RejoinReport, PlannedStopReport {
   readonly id: MemberId;
   /** A random ID of the agent's process. */
   readonly boot: string;
   /** Counts up within a boot. */
   readonly sequence: number;
-  readonly pledge: Epoch;
-  /** The copy that the report describes; null for none. */
-  readonly incarnation: CopyIncarnation | null;
   readonly state: InstanceState;
   readonly role: "primary" | "standby" | "none";
-  /** The attempt that the copy is sealed for; 0 for none. */
-  readonly sealed: Epoch;
-  /** The end of the copy's WAL; null without valid data. */
-  readonly position: Position | null;
-  /** Set while PostgreSQL is stopped after a primary's clean shutdown. */
-  readonly isShutDown?: true;
-  /** Set while a standby is closed to clients, which it may be although it streams. */
-  readonly isClosed?: true;
-  /** Set if the copy is kept as it is, because it has WAL that its primary had lost (R38). */
-  readonly isKept?: true;
-  /** Set once the agent has begun to shut down, together with PostgreSQL or not. */
-  readonly isStopping?: true;
-  /** A random ID, set while this standby waits for the routers to hold its sessions before it stops (R36). */
-  readonly serverStop?: string;
-  readonly unlogged?: UnloggedReport;
-  /** The last epoch that the copy was configured to follow or was primary in; absent if unknown. */
-  readonly followed?: Epoch;
-  /** The highest timeline in the data directory. */
-  readonly timeline: Timeline;
-  readonly replayLsn: Lsn;
-  /** Set if the member has failed as a primary. */
-  readonly failure?: PrimaryFailure & { readonly epoch: Epoch };
-  /** Whether the node has a local system error; absent until its PostgreSQL has been checked (R9). */
-  readonly hasSystemError?: boolean;
-  /** Why clients cannot log in although the server is open; absent if they can. */
-  readonly loginsRefused?: string;
-  /** Set while PostgreSQL has long kept the checks that clients can log in waiting, as a lock on a catalog does. */
-  readonly areLoginsUnknown?: true;
-  /** Why a primary's agent can't log in anew, with the cure. No successor could open. */
-  readonly agentRefused?: string;
-  /** Set while all connection slots for clients are taken. Open sessions continue, so the node stays ready. */
-  readonly isFull?: boolean;
-  /** The streaming standbys to whose PostgreSQL this member cannot connect. */
-  readonly unreachable?: readonly MemberId[];
-  /** The members of the Raft group that this one is not in contact with; absent for none. */
-  readonly unreachedNodes?: readonly MemberId[];
-  /** Whether a database cannot be opened on this node. It affects status, but not failover. */
-  readonly hasFailedDatabase?: boolean;
-  /** How long ago this member has last connected to each standby's PostgreSQL; absent if its last try has failed. */
-  readonly connectedMs?: Readonly<Record<MemberId, number>>;
-  /** The version of the configuration whose pg_hba rules are in force; 0 for the node's own file. */
-  readonly hbaVersion?: number;
-  /** The version whose pg_hba rules this member's PostgreSQL refuses. */
-  readonly hbaRefusedVersion?: number;
   readonly primary: PrimaryReport | null;
   readonly following: FollowReport | null;
   /** The result of the user's command for the latest role change; absent for none. */
   readonly roleChange?: RoleChange;
-  /** The progress of the running clone; absent for none. */
-  readonly copy?: CopyProgress;
-  /** The member has an existing database for the cluster to adopt. */
-  readonly adopts?: boolean;
-  /** The member needs a clone and waits until the sync rules release its copy (R4). */
-  readonly needsClone: boolean;
-  /** The member must be rewound and waits for the primary's checkpoint (T17); otherwise absent. */
-  readonly awaitsCheckpoint?: boolean;
   readonly config: ConfigReport;
-  /** Null for none. */
-  readonly trouble: Trouble | null;
-  /** Set while PostgreSQL runs and does not answer. */
-  readonly isUnanswered?: true;
-  /** The agent's or the postmaster's longest recent wait for a processor; absent for none. */
-  readonly cpuWaitMs?: number;
-  /** The oldest LSN from which others can stream from this server; absent if not yet checked. */
-  readonly oldestLsn?: Lsn;
-  /** Set while the disk has enough free space to take over from a full one. */
-  readonly hasRoom?: boolean;
-  /** The logical slots with `failover = true` that this server could serve as a primary; absent for none. */
-  readonly logicalSlots?: readonly string[];
-  /** A primary's first few subscriptions that could lose rows in a failover; absent for none (T40). */
-  readonly unsafeSubscriptions?: readonly { readonly name: string; readonly database: string }[];
   /** The version of the server that answered last; absent before that. */
   readonly version?: string;
-  /** The pending switchover, if this standby has nothing left to do for it; else 0. */
-  readonly readyForSwitchover: number;
-  /** Absent without a router. */
-  readonly router?: RouterReport;
 }
 
-/** The leader's observation of one member. */
-export interface Observation {
-  /** `gone`: its stream broke and a reconnect is refused; `silent`: nothing came for an election timeout. */
-  readonly agent: "alive" | "silent" | "gone";
-  /** The time since its last report. */
-  readonly silentMs: number;
-  /** Like `silentMs`, but a new process at the member's address also resets it: that may still be starting (R7 c). */
-  readonly absentMs: number;
-  /** Its process has connected, and has sent no report since: it may still be confirming its state (R15). */
-  readonly isStarting?: true;
-  readonly report: AgentReport | null;
-  /** What it last reported as a primary. The reports of a server that stops no longer have that (R30). */
-  readonly asPrimary?: PrimaryReport;
-  /** The age of the last evidence that a commit could succeed on it, or else the time since this node's start. */
-  readonly sinceCommitMs: number;
-}
+/** A report without its boot ID and sequence number. */
+export type UnnumberedReport = Omit<AgentReport, "boot" | "sequence">;
 
-/** The leader's observations of all members. */
-export type Observations = ReadonlyMap<MemberId, Observation>;
+/** The fields that one component adds to a report. */
+export type ReportPart = Draft<Partial<UnnumberedReport>>;
 
-/** The timeouts and limits of the policy. */
-export interface PolicySettings extends FailoverDeadlines {
-  /** Whether the cluster adopts a member's existing database instead of creating one. */
-  readonly adopts?: boolean;
-}
-
-/** The input of {@linkcode decide} besides the state. */
-export interface PolicyInput {
-  readonly observations: Observations;
-  readonly settings: PolicySettings;
-  /** How long this leader has seen the current phase. A switchover's request and its checkpoint each begin one. */
-  readonly phaseMs: number;
-  /** The members of the Raft group. */
-  readonly raftMembers: readonly MemberId[];
-  /** Unix milliseconds, for the history only. */
-  readonly wallMs: number;
-}
-
-/** The health of the current primary. With `watch`, something is wrong, but a failover is premature or would not help. */
-export type PrimaryAssessment =
-  | { readonly kind: "fine" }
-  | { readonly kind: "watch"; readonly why: "unreported" }
-  /** It has failed, and stays. */
-  | { readonly kind: "watch"; readonly why: "others_failed" | "no_successor"; readonly failure: PrimaryFailure }
-  /** Its agent is gone or silent. */
-  | {
-    readonly kind: "watch";
-    readonly why: "too_early" | "uncovered" | "no_standby" | "away" | "flows" | "unseen";
-    readonly isGone: boolean;
-    readonly silentMs: number;
-  }
-  | PrimaryFailure & { readonly kind: "lost" };
-
-/** One explanation from the policy. */
-export type PolicyFinding =
-  | PrimaryAssessment
-  | {
-    readonly kind:
-      | "paused"
-      | "crash_loop"
-      | "no_bootstrap_node"
-      | "gathering"
-      | "awaits_adoption"
-      | "no_data"
-      | "awaits_seals"
-      | "awaits_target"
-      | "best_copy"
-      | "restart";
-  }
-  | {
-    readonly kind:
-      | "initializing"
-      | "adopting"
-      | "awaits_bootstrap_node"
-      | "bootstrap_node_lost"
-      | "degraded"
-      | "recovery"
-      | "highest_unreachable";
-    readonly member: MemberId;
-  }
-  | { readonly kind: "several_databases" | "evidence"; readonly members: readonly MemberId[] }
-  | { readonly kind: "catching_up" | "catch_up_lost"; readonly member: MemberId; readonly source: MemberId }
-  | { readonly kind: "lacks_slots"; readonly member: MemberId; readonly slots: readonly string[] }
-  | { readonly kind: "uncovered"; readonly missing: readonly MemberId[]; readonly rules: readonly SyncRule[] }
-  | { readonly kind: "wal_lost"; readonly missing: readonly MemberId[]; readonly sealed: readonly MemberPosition[] }
-  | { readonly kind: "chosen"; readonly member: MemberId; readonly why: WinnerReason }
-  | { readonly kind: "damaged"; readonly damage: Damage }
-  | { readonly kind: "upgrade"; readonly failure: UpgradeFailure | null };
-
-/** The command to propose, if any, and the reasons. */
-export interface Decision {
-  readonly command: ClusterCommand | null;
-  readonly findings: readonly PolicyFinding[];
-}
-
-/** The decision to wait, and why. */
-export function wait(...findings: PolicyFinding[]): Decision {
-  return { command: null, findings };
-}
-
-/**
- * Whether a member's agent is gone, or has been silent for a timeout. A new leader may have no observation yet, and
- * counts from the beginning of the phase.
- */
-export function isUnheard(id: MemberId, input: PolicyInput, timeoutMs = input.settings.failoverMs): boolean {
-  const seen = input.observations.get(id);
-  return seen?.agent === "gone" || (seen?.silentMs ?? input.phaseMs) >= timeoutMs;
-}
-
-/** A member's report as evidence: null once its agent has been silent for an election timeout. */
-export function currentReport(observations: Observations, id: MemberId): AgentReport | null {
-  const seen = observations.get(id);
-  return seen?.agent === "alive" ? seen.report : null;
-}
-
-/** Whether enough standbys stream for commits to go on under a rule. */
+/** Whether enough standbys stream for commits to continue under a rule. */
 export function isMet(rule: ProposedRule, standbys: readonly StandbyView[]): boolean {
   return standbys.filter(({ copy, streaming }) => streaming && hasCopy(rule.standbys, copy)).length >= rule.required;
 }

@@ -1,9 +1,16 @@
+/**
+ * The leader's decisions during an attempt: wait until enough nodes have sealed, and then choose the next primary.
+ *
+ * A sealed node receives no more WAL, so its position is final. Once the sealed nodes cover every sync rule, one of
+ * them has each acknowledged commit, and the old primary can get no further commit acknowledged (R2).
+ *
+ * @module
+ */
 import {
   type ClusterState,
   comparePositions,
   type Copy,
   copyOf,
-  countedMembers,
   type Coverage,
   type Damage,
   type DataMember,
@@ -13,29 +20,18 @@ import {
   isBelowFlushed,
   isRollingBack,
   isSameCopy,
-  mayContinueTimeline,
   newestGrant,
-  type Position,
-  type PossibleLoss,
-  type ProposedRule,
   recordOf,
-  requiredStandbyCount,
   type SealedAt,
   type SealingPhase,
-  siteOf,
   SWITCHOVER,
   type SyncRule,
-  type Timeline,
   uncoveredRules,
-  type WinnerReason,
-  withActiveSite,
-  zoneSidesOf,
 } from "../cluster/mod.ts";
+import { abandonCatchUp, decideOptionalCatchUp, decideRequiredCatchUp } from "./catch_up.ts";
 import {
-  awaitedEvidence,
   canCatchUp,
   chooseWinner,
-  findDamage,
   isReady,
   mayWin,
   mostAdvanced,
@@ -43,92 +39,116 @@ import {
   selectCandidates,
   targetOf,
   toSealedAt,
-  whyNotChosen,
 } from "./choose_winner.ts";
-import { type AgentReport, type Decision, isUnheard, type PolicyFinding, type PolicyInput, wait } from "./report.ts";
+import { type Decision, type PolicyInput, wait } from "./decision.ts";
+import { decideGrant, type GrantEvidence } from "./grant.ts";
+import { awaitedEvidence, damageFindings, findDamage } from "./lost_wal.ts";
+import type { AgentReport } from "./report.ts";
 
-/**
- * Grants the epoch once every sync rule in force is covered (R2), or explains what is missing.
- *
- * A sealed member takes no more WAL, so its position is final. A rule is covered if so many of its copies are sealed that
- * one of them has each commit that was acknowledged under it.
- *
- * 1. `all` are the members that are sealed for this epoch, and know their position.
- * 2. `sound` are those without a former primary that has lost WAL (R38). `usable` may win: the sound ones, or in a forced
- *    failover without any, all.
- * 3. `covering` count towards the rules: the sound ones, and `others`, which can't win but hide no commit.
- * 4. Wait for a recovery's target (R48).
- * 5. Wait until no rule is uncovered, and a usable copy reaches what standbys had flushed. Only an operator
- *    overrules that.
- * 6. Wait for the positions that would show whether the old primary has lost WAL.
- * 7. Choose among the most advanced. If none of them may win, one that may first catches up.
- */
+/** The nodes that have sealed for an attempt, by what they can be trusted with. */
+interface Seals {
+  /** All that know their position. */
+  readonly all: readonly SealedMember[];
+  /** The former primaries among them that have lost WAL (R38). */
+  readonly damage: readonly Damage[];
+  /** The rest of `all`. */
+  readonly intact: readonly SealedMember[];
+  /** Nodes that cannot win, but count towards coverage because they hide no commit. */
+  readonly others: readonly SealedAt[];
+}
+
+/** Grants the epoch once every sync rule in effect is covered (R2), or explains what is missing. */
 export function decideSealing(state: ClusterState, phase: SealingPhase, input: PolicyInput): Decision {
   const abandoned = abandonCatchUp(phase, input);
   if (abandoned) return abandoned;
-  const isForced = phase.attempt.kind === "forced";
-  // An old copy that has begun to change over may be ahead of the kept one, with nothing that a client wrote (R44).
-  const reports = sealReports(state, phase.epoch, input).filter(({ copy }) =>
-    isForced || !isRollingBack(state) || isSameCopy(copyOf(state, copy.id), copy)
-  );
-  // A forced failover may lose data, so it ignores members that died after their report (R31).
-  const all = withoutLaggards(phase, sealedMembers(reports).filter((one) => one.isAlive || !isForced), input);
-  const damage = findDamage(state, all);
-  const sound = all.filter((one) => !damage.some(({ id }) => id === one.member.id));
-  // With k = 0 no other copy can cover the rule, so waiting would recover nothing.
-  const others = [
-    ...sealedBlank(reports),
-    ...all.filter(({ member }) => damage.some(({ id, wasAlone }) => wasAlone && id === member.id)).map(toSealedAt),
-  ];
-  // Only an operator makes a damaged copy the primary, and only if no other is left.
-  const usable = isForced && sound.length === 0 ? all : sound;
-  const covering = [...sound.map(toSealedAt), ...others];
-  const uncovered = uncoveredRules(state, covering);
-  const isShort = state.flushed !== null && usable.every(({ position }) => isBelowFlushed(state, position));
-  // An archive that is ahead proves a loss, whatever the sync rules of an outdated log say (R43).
-  const isArchiveAhead = phase.attempt.kind === "forced" && phase.attempt.archive?.isAhead === true;
+
+  const seals = collectSeals(state, phase, input);
+  const { all, damage, intact, others } = seals;
   if (lacksTarget(phase, all)) return wait({ kind: "best_copy" });
-  const coverage = coverageOf(phase, uncovered, isShort || isArchiveAhead);
-  if (coverage === null) return waitFor(state, { all, covering, uncovered, damage });
-  const awaited = isForced ? [] : awaitedEvidence(state, phase, sound, others, input);
+
+  const { attempt } = phase;
+  const isForced = attempt.kind === "forced";
+  // Only an operator makes a damaged node the primary, and only if no other is left.
+  const usable = isForced && intact.length === 0 ? all : intact;
+
+  // Wait for as long as acknowledged commits may be missing. Only an operator overrules that (R31).
+  const uncovered = uncoveredRules(state, [...intact.map(toSealedAt), ...others]);
+  const lacksFlushedWal = state.flushed !== null && usable.every(({ position }) => isBelowFlushed(state, position));
+  // An archive that is ahead proves a loss, whatever the sync rules of an outdated log say (R43).
+  const isArchiveAhead = isForced && attempt.archive?.isAhead === true;
+  const mayLoseCommits = uncovered.length > 0 || lacksFlushedWal || isArchiveAhead;
+  if (mayLoseCommits && !isForced) return waitForCoverage(state, seals, uncovered);
+  const coverage: Coverage = mayLoseCommits ? "forced" : "covered";
+
+  // Wait for the positions that would show whether the old primary has lost WAL (R38).
+  const awaited = isForced ? [] : awaitedEvidence(state, phase, intact, others, input);
   if (awaited.length > 0) return wait({ kind: "evidence", members: awaited });
-  const choice = { others, coverage, uncovered, damage, input };
+
+  const evidence = { sealed: usable, others, coverage, uncovered, damage, input };
   const kept = keptTarget(state, phase, usable);
-  if (kept) return grant(state, phase, kept, { ...choice, coverage: "forced", sealed: usable });
-  const sealed = awaitsRestart(state, phase, usable, input)
-    ? usable
-    : selectCandidates(state, phase, usable, others, coverage);
-  return chooseAmong(state, phase, { ...choice, sealed });
+  if (kept) return decideGrant(state, phase, kept, { ...evidence, coverage: "forced" });
+  if (awaitsRestart(state, phase, usable, input)) return chooseAmong(state, phase, evidence);
+  return chooseAmong(state, phase, { ...evidence, sealed: selectCandidates(state, phase, usable, others, coverage) });
 }
 
-/** A leader that has only just started has heard from nobody, and would grant the epoch to its own copy (R48). */
+function collectSeals(state: ClusterState, phase: SealingPhase, input: PolicyInput): Seals {
+  const isForced = phase.attempt.kind === "forced";
+  let reports = sealReports(state, phase.epoch, input);
+  if (isRollingBack(state) && !isForced) {
+    // A node that has begun to upgrade may be ahead of the kept one, but not by anything that a client wrote (R44).
+    reports = reports.filter(({ copy }) => isSameCopy(copyOf(state, copy.id), copy));
+  }
+
+  // A forced failover may lose data, so it ignores members that died after their report (R31).
+  const all = withoutLaggards(phase, sealedMembers(reports).filter(({ isAlive }) => isAlive || !isForced), input);
+  const damage = findDamage(state, all);
+  const damageOf = ({ member }: SealedMember): Damage | undefined => damage.find(({ id }) => id === member.id);
+  const intact = all.filter((candidate) => !damageOf(candidate));
+
+  // With k = 0 no other node can cover the rule, so waiting would recover nothing.
+  const damagedAlone = all.filter((candidate) => damageOf(candidate)?.wasAlone);
+  return { all, damage, intact, others: [...sealsWithoutPosition(reports), ...damagedAlone.map(toSealedAt)] };
+}
+
+/**
+ * Whether a site recovery still waits for its target. A leader that has only just started has heard from nobody, and
+ * would grant the epoch to its own node (R48).
+ */
 function lacksTarget({ attempt }: SealingPhase, sealed: readonly SealedMember[]): boolean {
   if (attempt.kind !== "forced" || !attempt.awaitsTarget) return false;
-  return !sealed.some((one) => one.member.id === attempt.target && isReady(one));
+  return !sealed.some((candidate) => candidate.member.id === attempt.target && isReady(candidate));
 }
 
-function chooseAmong(state: ClusterState, phase: SealingPhase, choice: Choice): Decision {
-  const { sealed, coverage, input } = choice;
+/** Grants the epoch to the best of the most advanced candidates. If none of those may win, another catches up first. */
+function chooseAmong(state: ClusterState, phase: SealingPhase, evidence: GrantEvidence): Decision {
+  const { sealed, coverage, input } = evidence;
   const best = mostAdvanced(sealed);
   if (!best) return wait({ kind: "no_data" });
   if (isTooEarly(state, phase, input)) return wait({ kind: "awaits_seals" });
+
   const isRestart = awaitsRestart(state, phase, sealed, input);
-  const eligible = sealed.filter((one) =>
-    isRestart ? one.member.id === targetOf(phase) && one.isAlive : mayWin(state, one, coverage)
+  const eligible = sealed.filter((candidate) =>
+    isRestart ? candidate.member.id === targetOf(phase) && candidate.isAlive : mayWin(state, candidate, coverage)
   );
   // A node with a system error would only be replaced again, so a healthy one catches up with it instead (R9).
   const healthy = eligible.filter(({ member: { id } }) =>
     id === targetOf(phase) || !input.observations.get(id)?.report?.hasSystemError
   );
-  const able = healthy.some((one) => one.isRunning && canCatchUp(state, one, best)) ? healthy : eligible;
-  const top = able.filter(({ position }) => comparePositions(position, best.position) === 0);
+  const canHealthyWin = healthy.some((candidate) => candidate.isRunning && canCatchUp(state, candidate, best));
+  const preferred = canHealthyWin ? healthy : eligible;
+
+  // Only the highest position is sure to contain every acknowledged commit (R16).
+  const top = preferred.filter(({ position }) => comparePositions(position, best.position) === 0);
   const winner = chooseWinner(state, phase, top);
   if (isRestart && !winner) return wait({ kind: "restart" });
-  if (!winner) return catchUpFor(state, phase, able, best, input);
-  const forTarget = catchUpForTarget(state, phase, able, winner, input);
+  if (!winner) return decideRequiredCatchUp(state, phase, preferred, best, input);
+
+  const forTarget = decideOptionalCatchUp(state, phase, preferred, winner, input);
   if (forTarget) return forTarget;
   if (awaitsSuccessor(state, phase, winner, input)) return wait({ kind: "awaits_target" });
-  return isReady(winner) ? grant(state, phase, winner, choice) : wait({ kind: "recovery", member: winner.member.id });
+  return isReady(winner)
+    ? decideGrant(state, phase, winner, evidence)
+    : wait({ kind: "recovery", member: winner.member.id });
 }
 
 /** Whether only the old primary may win: during a pause always, and otherwise while its start may still succeed. */
@@ -139,14 +159,16 @@ function awaitsRestart(
   { observations, settings, phaseMs }: PolicyInput,
 ): boolean {
   if (attempt.kind !== "restart") return false;
-  const seen = observations.get(attempt.target);
+  const observation = observations.get(attempt.target);
   // It has sealed without data, or has lost WAL (R38).
-  const cannotWin = seen?.report?.sealed === epoch && !usable.some(({ member }) => member.id === attempt.target);
-  const mayStart = seen?.agent === "alive" && seen.report?.state !== "failed" && !cannotWin;
-  return paused || phaseMs < settings.restartMs && mayStart;
+  const cannotWin = observation?.report?.sealed === epoch && !usable.some(({ member }) => member.id === attempt.target);
+  const mayStart = observation?.agent === "alive" && observation.report?.state !== "failed" && !cannotWin;
+  return paused || (phaseMs < settings.restartMs && mayStart);
 }
 
-/** The target of a forced failover, if it is a copy that was kept for WAL which its primary had lost (R38). */
+/**
+ * The target of a forced failover, if it is a data directory that was kept for WAL which its primary had lost (R38).
+ */
 function keptTarget(
   state: ClusterState,
   { attempt }: SealingPhase,
@@ -154,20 +176,22 @@ function keptTarget(
 ): SealedMember | null {
   if (attempt.kind !== "forced") return null;
   const epoch = newestGrant(state)?.epoch ?? 0;
-  return sealed.find((one) =>
-    one.member.id === attempt.target && mayWin(state, one, "forced") && one.isRunning &&
-    holdsLostWal(state, one.position, epoch)
-  ) ?? null;
+  const target = sealed.find(({ member }) => member.id === attempt.target);
+  if (!target?.isRunning || !mayWin(state, target, "forced")) return null;
+  return holdsLostWal(state, target.position, epoch) ? target : null;
 }
 
-/** An operator who allows loss and names a target does not wait for a recovery that may never end. */
+/**
+ * Drops the nodes that are still in recovery, if the attempt allows it. An operator who allows loss and names a target
+ * does not wait for a recovery that may never end.
+ */
 function withoutLaggards(
   { attempt }: SealingPhase,
   sealed: readonly SealedMember[],
   { phaseMs }: PolicyInput,
 ): readonly SealedMember[] {
-  const isOver = attempt.kind === "forced" && attempt.target !== null && phaseMs >= SWITCHOVER.successorMs;
-  return isOver && sealed.some(isReady) ? sealed.filter(isReady) : sealed;
+  const hasTimedOut = attempt.kind === "forced" && attempt.target !== null && phaseMs >= SWITCHOVER.successorMs;
+  return hasTimedOut && sealed.some(isReady) ? sealed.filter(isReady) : sealed;
 }
 
 /** The report of a member that is sealed for an attempt. */
@@ -178,64 +202,71 @@ interface SealReport {
   readonly report: AgentReport;
 }
 
+/** The reports that are sealed for `epoch`. A seal for an earlier attempt says nothing about this one (R10). */
 function sealReports(state: ClusterState, epoch: Epoch, { observations }: PolicyInput): SealReport[] {
   return [...state.members.values()].flatMap((member) => {
-    const seen = observations.get(member.id);
-    const report = seen?.report;
+    const observation = observations.get(member.id);
+    const report = observation?.report;
     if (report?.sealed !== epoch || report.incarnation === null) return [];
+
     const copy = { id: member.id, incarnation: report.incarnation };
-    const isAlive = seen?.agent === "alive" && !report.isStopping;
+    const isAlive = observation?.agent === "alive" && !report.isStopping;
     return [{ member, copy, isAlive, report }];
   });
 }
 
+/** The sealed members whose position is known. */
 function sealedMembers(reports: readonly SealReport[]): SealedMember[] {
   return reports.flatMap(({ member, copy, isAlive, report }) => {
-    const refusesLogins = report.loginsRefused !== undefined;
-    const { position, replayLsn } = report;
-    const logicalSlots = report.logicalSlots?.length ?? 0;
-    const isRunning = report.role === "standby";
-    const isShutDown = report.isShutDown === true;
-    const isUnreachable = reports.some((other) => other.report.unreachable?.includes(member.id));
-    const traits = { refusesLogins, isUnreachable, logicalSlots, isRunning, isShutDown };
-    return position === null ? [] : [{ member, copy, isAlive, position, replayLsn, ...traits }];
+    if (report.position === null) return [];
+    return {
+      member,
+      copy,
+      isAlive,
+      position: report.position,
+      replayLsn: report.replayLsn,
+      isRunning: report.role === "standby",
+      isShutDown: report.isShutDown === true,
+      refusesLogins: report.loginsRefused !== undefined,
+      isUnreachable: reports.some((other) => other.report.unreachable?.includes(member.id)),
+      logicalSlots: report.logicalSlots?.length ?? 0,
+    };
   });
 }
 
 /** The sealed members whose position is unknown. They cover only epochs that they never followed. */
-function sealedBlank(reports: readonly SealReport[]): SealedAt[] {
+function sealsWithoutPosition(reports: readonly SealReport[]): SealedAt[] {
   return reports.flatMap(({ copy, report: { position, followed } }) =>
     position !== null || followed === undefined ? [] : [{ ...copy, position, followed }]
   );
 }
 
-function coverageOf({ attempt }: SealingPhase, uncovered: readonly SyncRule[], isShort: boolean): Coverage | null {
-  if (uncovered.length === 0 && !isShort) return "covered";
-  return attempt.kind === "forced" ? "forced" : null;
-}
-
 /**
- * A switchover waits for its target, which seals when the old primary has ended its stream. A forced failover waits for
- * all live members to seal, so that it loses as little as possible (R31).
+ * Whether a requested attempt should wait for more seals. A switchover waits for its target, which seals when the old
+ * primary has ended its stream. A forced failover waits for all live members to seal, so that it loses as little as
+ * possible (R31).
  */
 function isTooEarly(
   state: ClusterState,
   { attempt, epoch }: SealingPhase,
   { phaseMs, observations }: PolicyInput,
 ): boolean {
-  const isAsked = attempt.kind === "planned" || attempt.kind === "forced";
-  if (!isAsked || phaseMs >= SWITCHOVER.sealMs) return false;
-  const old = newestGrant(state)?.winner.id ?? 0;
+  const isRequested = attempt.kind === "planned" || attempt.kind === "forced";
+  if (!isRequested || phaseMs >= SWITCHOVER.sealMs) return false;
+  const oldPrimary = newestGrant(state)?.winner.id ?? 0;
   const awaited = attempt.kind === "forced" || attempt.target === null ? [...state.members.keys()] : [attempt.target];
   return awaited.some((id) => {
-    if (id === old && attempt.kind === "planned") return false;
+    if (id === oldPrimary && attempt.kind === "planned") return false;
     if (attempt.kind === "planned" && id !== attempt.target && state.members.get(id)?.isRemote) return false;
-    const seen = observations.get(id);
-    return seen?.agent === "alive" && seen.report?.sealed !== epoch;
+    const observation = observations.get(id);
+    return observation?.agent === "alive" && observation.report?.sealed !== epoch;
   });
 }
 
-/** An old primary, or a winner that has failed to open, may seal long before the standby that should take over (R32, R49). */
+/**
+ * Whether the outgoing primary would win only because it sealed first. An old primary, or a winner that has failed to
+ * open, may seal long before the standby that should take over (R32, R49).
+ */
 function awaitsSuccessor(
   state: ClusterState,
   { attempt, epoch }: SealingPhase,
@@ -245,213 +276,24 @@ function awaitsSuccessor(
   const stepsDown = attempt.kind === "planned" || recordOf(state, epoch)?.reason === "open_failed";
   if (!stepsDown || phaseMs >= SWITCHOVER.successorMs) return false;
   if (!isSameCopy(winner.copy, newestGrant(state)?.winner)) return false;
+
   const awaited = attempt.kind === "automatic" || attempt.target === null
     ? [...state.members.keys()]
     : [attempt.target];
   return awaited.some((id) => {
-    const seen = observations.get(id);
-    return seen?.agent !== "gone" && seen?.report?.role === "standby" && seen.silentMs < SWITCHOVER.sealMs &&
-      seen.report.sealed !== epoch;
+    const observation = observations.get(id);
+    if (!observation || observation.agent === "gone" || observation.silentMs >= SWITCHOVER.sealMs) return false;
+    return observation.report?.role === "standby" && observation.report.sealed !== epoch;
   });
 }
 
-/** The named target takes what it lacks from the member that would win otherwise (R32). */
-function catchUpForTarget(
-  state: ClusterState,
-  phase: SealingPhase,
-  able: readonly SealedMember[],
-  winner: SealedMember,
-  input: PolicyInput,
-): Decision | null {
-  const id = targetOf(phase);
-  if (id === null || id === winner.member.id) return null;
-  if (input.phaseMs >= SWITCHOVER.successorMs) return null;
-  const { epoch, catchUp } = phase;
-  const finding: PolicyFinding = { kind: "catching_up", member: id, source: winner.member.id };
-  if (catchUp?.target.id === id) {
-    const isAlive = input.observations.get(id)?.agent === "alive";
-    return isAlive ? wait(finding) : null;
-  }
-  const target = able.find(({ member }) => member.id === id);
-  if (!target?.isRunning || !canCatchUp(state, target, winner)) return null;
-  return {
-    command: {
-      type: "catch_up",
-      epoch,
-      catchUp: { source: winner.copy, target: target.copy, ...winner.position, isOptional: true },
-    },
-    findings: [finding],
-  };
-}
-
-/** Cancels a catch-up whose source is dead, or that is optional and late. The target seals again where it is. */
-function abandonCatchUp({ epoch, catchUp }: SealingPhase, input: PolicyInput): Decision | null {
-  if (!catchUp) return null;
-  const isLate = catchUp.isOptional && input.phaseMs >= SWITCHOVER.successorMs;
-  if (!isLate && !isUnheard(catchUp.source.id, input, input.settings.staleMs)) return null;
-  return {
-    command: { type: "catch_up", epoch, catchUp: null },
-    findings: [{ kind: "catch_up_lost", member: catchUp.target.id, source: catchUp.source.id }],
-  };
-}
-
-/** No eligible member has the highest position, so the best of them first takes the missing WAL (R16). */
-function catchUpFor(
-  state: ClusterState,
-  phase: SealingPhase,
-  willing: readonly SealedMember[],
-  best: SealedMember,
-  { observations }: PolicyInput,
-): Decision {
-  const { epoch, catchUp } = phase;
-  const able = willing.filter((one) => canCatchUp(state, one, best));
-  const runner = mostAdvanced(able);
-  const target = chooseWinner(
-    state,
-    phase,
-    able.filter(({ position }) => runner !== null && comparePositions(position, runner.position) === 0),
-  );
-  // A node that is shutting down cannot win, but it still serves its WAL (R30).
-  if (observations.get(best.member.id)?.agent !== "alive" || !target) {
-    return wait({ kind: "highest_unreachable", member: best.member.id });
-  }
-  // A target is not sealed meanwhile. Switching to another target would let neither finish.
-  const isUnderWay = isSameCopy(catchUp?.source, best.copy) &&
-    (isSameCopy(catchUp?.target, target.copy) || observations.get(catchUp?.target.id ?? 0)?.agent === "alive");
-  return {
-    command: isUnderWay ? null : {
-      type: "catch_up",
-      epoch,
-      catchUp: { source: best.copy, target: target.copy, epoch: best.position.epoch, lsn: best.position.lsn },
-    },
-    findings: [{ kind: "catching_up", member: target.member.id, source: best.member.id }],
-  };
-}
-
-interface Choice {
-  readonly sealed: readonly SealedMember[];
-  /** The members that cover rules, and can't win. */
-  readonly others: readonly SealedAt[];
-  readonly coverage: Coverage;
-  readonly uncovered: readonly SyncRule[];
-  readonly damage: readonly Damage[];
-  readonly input: PolicyInput;
-}
-
-function grant(state: ClusterState, phase: SealingPhase, winner: SealedMember, choice: Choice): Decision {
-  const { epoch } = phase;
-  const { sealed, others, coverage, uncovered, damage, input } = choice;
-  const { copy, position } = winner;
-  const archive = phase.attempt.kind === "forced" ? phase.attempt.archive : undefined;
-  // The lost site may still promote in steps of 4. This one adds 2 to the timeline ID, so that none collide (R48).
-  const isSiteRecovery = winner.member.isRemote && coverage === "forced";
-  const why = { ...whyChosen(state, phase, winner, sealed), archive };
-  return {
-    command: {
-      type: "grant",
-      epoch,
-      winner: copy,
-      timeline: timelineFor(state, winner, coverage, input, archive?.timeline ?? 0) +
-        (isSiteRecovery ? TIMELINE_STEP / 2 : 0),
-      parent: position.epoch,
-      startLsn: position.lsn,
-      ...ruleFor(withActiveSite(state, siteOf(winner.member)), copy, input),
-      coverage,
-      sealed: [...sealed.map(toSealedAt), ...others],
-      why,
-      gaveUp: coverage === "forced" ? uncovered : [],
-      possibleLoss: possibleLossOf(state, position, choice),
-      damage,
-      atMs: input.wallMs,
-    },
-    findings: [{ kind: "chosen", member: copy.id, why }, ...damageFindings(damage)],
-  };
-}
-
-function damageFindings(damage: readonly Damage[]): PolicyFinding[] {
-  return damage.map((damage) => ({ kind: "damaged", damage }));
-}
-
-function possibleLossOf(state: ClusterState, position: Position, { coverage, damage }: Choice): PossibleLoss | null {
-  if (coverage === "covered") {
-    if (isRollingBack(state)) return { kind: "rollback" };
-    return damage.some(({ wasAlone }) => wasAlone) ? { kind: "lost_alone" } : null;
-  }
-  const { flushed } = state;
-  return flushed && isBelowFlushed(state, position) ? { kind: "below_flushed", position, flushed } : { kind: "forced" };
-}
-
-/**
- * The gap between granted timelines. A standby promoted by hand takes the number after the newest that it knows. That
- * must not be a granted number, or its WAL would pass for the epoch's (T27).
- */
-const TIMELINE_STEP = 4;
-
-/**
- * A timeline above all granted ones and all that were created without a grant (R17). A primary that has shut down
- * cleanly keeps its own (R42).
- */
-function timelineFor(
-  state: ClusterState,
-  { copy, position, isShutDown }: SealedMember,
-  coverage: Coverage,
-  { observations }: PolicyInput,
-  archived: Timeline,
-): number {
-  const last = newestGrant(state);
-  const isRestart = isShutDown && coverage === "covered" && mayContinueTimeline(state, copy, position.epoch);
-  if (last && isRestart && last.timeline >= archived) return last.timeline;
-  const seen = [...observations.values()].map(({ report }) => report?.timeline ?? 0);
-  const granted = state.grants.map(({ timeline }) => timeline);
-  return Math.max(1, archived, ...seen, ...granted) + TIMELINE_STEP;
-}
-
-/**
- * The first sync rule of an epoch: all other members in n, dead or alive, or the degraded rule if none is left (R6).
- * Where that would not survive a zone, any one of those that are reached in other zones (R45).
- */
-function ruleFor(state: ClusterState, winner: Copy, input: PolicyInput): ProposedRule {
-  const required = requiredStandbyCount(state);
-  if (required === 0) return { standbys: [], required };
-  const isReached = ({ id }: DataMember): boolean => !isUnheard(id, input);
-  const copiesOf = (members: readonly DataMember[]): Copy[] => members.flatMap(({ id }) => copyOf(state, id) ?? []);
-  const counted = countedMembers(state);
-  const others = counted.filter(({ id }) => id !== winner.id);
-  const sides = zoneSidesOf(state, winner.id);
-  const mayDegrade = state.mode === "quorum";
-  const isAlone = !others.some(isReached) && (sides ? sides.inside.length === 0 : counted.length === 2);
-  if (isAlone && mayDegrade) return { standbys: [], required: 0 };
-  if (!sides) return { standbys: copiesOf(others), required };
-  const reached = [sides.outside, mayDegrade ? sides.inside : []].map((side) => side.filter(isReached));
-  return { standbys: copiesOf(reached.find(({ length }) => length > 0) ?? sides.outside), required: 1 };
-}
-
-function whyChosen(
-  state: ClusterState,
-  phase: SealingPhase,
-  winner: SealedMember,
-  sealed: readonly SealedMember[],
-): WinnerReason {
-  const best = mostAdvanced(sealed) ?? winner;
-  return {
-    kind: comparePositions(winner.position, best.position) === 0 ? "highest" : "named",
-    winner: toSealedAt(winner),
-    others: sealed.filter((one) => one !== winner).map((one) => ({
-      ...toSealedAt(one),
-      lacks: whyNotChosen(state, phase, winner, one),
-    })),
-  };
-}
-
-/** Says what is missing. If waiting may not help, also what each copy holds. */
-function waitFor(
+/** Says what is missing. If waiting may not help, also what each data directory holds. */
+function waitForCoverage(
   { members }: ClusterState,
-  { all, covering, uncovered, damage }: Pick<Choice, "uncovered" | "damage"> & {
-    readonly all: readonly SealedMember[];
-    readonly covering: readonly Copy[];
-  },
+  { all, others, damage }: Seals,
+  uncovered: readonly SyncRule[],
 ): Decision {
-  const sealed = [...covering, ...all.map(({ copy }) => copy)];
+  const sealed = [...others, ...all.map(({ copy }) => copy)];
   const missing = [...members.keys()].filter((id) =>
     !hasCopy(sealed, { id, incarnation: members.get(id)?.incarnation ?? 0 })
   );

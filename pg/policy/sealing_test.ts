@@ -19,7 +19,7 @@ import {
 import { fiveNodes, membersSealedAt, type ObservedMembers, outcome } from "../../tests/kits/pg/policy/sealing_kit.ts";
 import type { ClusterState } from "../cluster/mod.ts";
 import { decide } from "./decide.ts";
-import type { Observation } from "./report.ts";
+import type { Observation } from "./decision.ts";
 
 Deno.test("a member in maintenance is granted no epoch, but its copy counts", () => {
   const state = sealingState({ members: membersById(member(1), member(2, { maintenance: true }), member(3)) });

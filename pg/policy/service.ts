@@ -1,3 +1,9 @@
+/**
+ * Derives from the agents' reports whether the cluster accepts writes, and which standbys really stream. Status and
+ * health checks use this. A positive result needs recent evidence; the absence of errors is not enough.
+ *
+ * @module
+ */
 import {
   type ClusterState,
   type EpochEndDetail,
@@ -6,16 +12,24 @@ import {
   newestRule,
   primaryId,
 } from "../cluster/mod.ts";
-import { type AgentReport, currentReport, type Observations } from "./report.ts";
+import { currentReport, type Observations } from "./decision.ts";
+import type { AgentReport } from "./report.ts";
 
-/** A shorter absence may only mean that the standby's report is newer than the primary's. */
+/**
+ * How long the primary must miss a standby to contradict it. A shorter absence may only mean that the standby's report
+ * is newer than the primary's.
+ */
 const MIN_ABSENT_MS = 1000;
-/** A slow disk may keep a WAL receiver from reading for a shorter time. */
+/**
+ * How long a stream must be idle to count as stalled. A slow disk may keep a WAL receiver from reading for a shorter
+ * time.
+ */
 export const MIN_STALLED_MS = 5000;
 
 /** How long an acknowledged write probe is evidence that the primary is writable. There are two a second. */
 const MAX_COMMIT_AGE_MS = 3000;
 
+/** A voting member of the Raft group. */
 export interface Voter {
   readonly id: MemberId;
   /** Whether it was in contact within an election timeout. */
@@ -74,6 +88,7 @@ export function claimWritable(state: ClusterState, observations: Observations, g
       .every((report) => report?.state === "failed" && report.position === null);
     return { kind: isEmpty ? "no_usable_data" : "choosing" };
   }
+
   const primary = primaryId(state);
   const report = currentReport(observations, primary);
   const failure = report?.failure?.epoch === phase.epoch ? report.failure : null;
@@ -83,6 +98,7 @@ export function claimWritable(state: ClusterState, observations: Observations, g
     if (failure?.reason === "open_failed") return { kind: "open_failed", primary, detail: failure.detail };
     return { kind: newestGrant(state)?.promoted && streaming < required ? "awaits_standby" : "promoting", primary };
   }
+
   if (!report) return { kind: "unheard", primary };
   if (report.primary?.epoch !== phase.epoch) return { kind: "not_serving", primary };
   if (!report.primary.open) return { kind: "closed", primary };
@@ -98,27 +114,27 @@ export function claimWritable(state: ClusterState, observations: Observations, g
   return { kind: sinceCommitMs < MAX_COMMIT_AGE_MS ? "writable" : "no_commits", primary };
 }
 
-/** Whether a report shows the current primary open and well. */
+/** Whether a report shows the current primary accepting connections, without a failure. */
 export function isOpenPrimary({ phase }: ClusterState, report: AgentReport | null): boolean {
   return phase.kind === "open" && report?.primary?.epoch === phase.epoch && report.primary.open && !report.failure;
 }
 
-/** Whether the voters that are reached would be a majority without some members. */
+/** Whether the voters that are reached would be a quorum without some members. */
 export function hasMajority(
   voters: readonly Voter[],
   without: readonly MemberId[],
 ): boolean {
-  return 2 * voters.filter(({ id, isReached }) => isReached && !without.includes(id)).length > voters.length;
+  const remaining = voters.filter(({ id, isReached }) => isReached && !without.includes(id));
+  return remaining.length > voters.length / 2;
 }
 
-/** The standbys of the sync rule that stream from the primary. Their own reports count if it answers no query. */
+/** The standbys of the sync rule that stream from the primary. Their own reports count if it responds to no query. */
 export function confirmingStandbys(state: ClusterState, observations: Observations): MemberId[] {
   const primary = currentReport(observations, primaryId(state))?.primary;
-  return (newestRule(state)?.standbys ?? []).map(({ id }) => id).filter((id) =>
-    primary?.isUnresponsive
-      ? currentReport(observations, id)?.following?.streaming
-      : primary?.standbys.some(({ copy, streaming }) => streaming && copy.id === id)
-  );
+  if (!primary) return [];
+  const ids = newestRule(state)?.standbys.map(({ id }) => id) ?? [];
+  if (primary.isUnresponsive) return ids.filter((id) => currentReport(observations, id)?.following?.streaming);
+  return ids.filter((id) => primary.standbys.some(({ copy, streaming }) => streaming && copy.id === id));
 }
 
 /** The members that can't connect to a standby that streams. */
@@ -142,10 +158,12 @@ export function whyUnconfirmed(observations: Observations, id: MemberId): "catch
     const isBehind = (upstream.report.position?.lsn ?? 0) > (position?.lsn ?? Infinity);
     return isBehind && following.silentMs >= MIN_STALLED_MS ? "stalled" : null;
   }
-  const absent = upstream.report.primary?.absent.find((one) => one.id === id);
+
+  const absent = upstream.report.primary?.absent.find((standby) => standby.id === id);
   if (!absent || absent.ms < MIN_ABSENT_MS) return null;
   // The last report of a frozen node still says that WAL arrives.
-  return Math.max(following.silentMs, observations.get(id)?.silentMs ?? 0) < MIN_ABSENT_MS ? "catches_up" : "stalled";
+  const silentMs = Math.max(following.silentMs, observations.get(id)?.silentMs ?? 0);
+  return silentMs < MIN_ABSENT_MS ? "catches_up" : "stalled";
 }
 
 /** Whether a standby says that it streams, and its upstream does not contradict. */
@@ -153,7 +171,7 @@ export function isStreaming(observations: Observations, id: MemberId): boolean {
   return currentReport(observations, id)?.state === "streaming" && whyUnconfirmed(observations, id) === null;
 }
 
-/** How many data members the primary's site has. */
+/** How many database nodes the primary's site has. */
 export function countLocalMembers({ members }: Pick<ClusterState, "members">): number {
   return [...members.values()].filter(({ isRemote }) => !isRemote).length;
 }

@@ -1,8 +1,14 @@
+/**
+ * Decisions for a cluster with several sites: how WAL reaches a remote site (R46), and how the Raft votes follow the
+ * primary to another one (R47).
+ *
+ * @module
+ */
 import { activeSite, type ClusterState, currentPrimary, type MemberId, siteOf } from "../cluster/mod.ts";
 import type { AgentReport } from "./report.ts";
 import type { PlacedNode } from "./survival.ts";
 
-/** A standby that lacks more WAL is behind. */
+/** The lag above which a remote standby counts as behind. */
 export const MAX_SITE_LAG_BYTES = 16 << 20;
 
 /**
@@ -15,21 +21,27 @@ export function relayFor(
   reportOf: (id: MemberId) => AgentReport | null,
 ): MemberId | null {
   const { phase, members } = state;
-  const own = members.get(id);
-  if (!own?.isRemote || phase.kind !== "open") return null;
-  const crossesLink = (one: MemberId): boolean => {
-    const following = reportOf(one)?.following;
+  const self = members.get(id);
+  if (!self?.isRemote || phase.kind !== "open") return null;
+
+  const crossesLink = (candidate: MemberId): boolean => {
+    const following = reportOf(candidate)?.following;
     return following?.epoch === phase.epoch && following.streaming && following.upstream === currentPrimary(state)?.id;
   };
   const { position, following } = reportOf(id) ?? {};
-  const isUseful = (one: MemberId): boolean =>
-    following?.upstream === one && following.streaming ||
-    (reportOf(one)?.position?.lsn ?? 0) >= (position?.lsn ?? 0) - MAX_SITE_LAG_BYTES;
-  const [first = id] = [...members.values()].filter((one) => siteOf(one) === siteOf(own) && !one.leaving).map((one) =>
-    one.id
-  )
-    .filter((one) => crossesLink(one) && isUseful(one)).sort((a, b) => a - b);
-  return first === id ? null : first;
+  const isUsable = (candidate: MemberId): boolean => {
+    const isCurrentRelay = following?.upstream === candidate && following.streaming;
+    const lagBytes = (position?.lsn ?? 0) - (reportOf(candidate)?.position?.lsn ?? 0);
+    return isCurrentRelay || lagBytes <= MAX_SITE_LAG_BYTES;
+  };
+
+  const neighbors = [...members.values()].filter((member) => siteOf(member) === siteOf(self) && !member.leaving);
+  const relays = neighbors.map((member) => member.id).filter((candidate) =>
+    crossesLink(candidate) && isUsable(candidate)
+  );
+  if (relays.length === 0) return null;
+  const relay = Math.min(...relays);
+  return relay === id ? null : relay;
 }
 
 /** One change of the Raft group. */
@@ -46,14 +58,17 @@ export function nextVoteChange(state: ClusterState, nodes: readonly PlacedNode[]
   if (state.phase.kind !== "open") return null;
   const { local = [], remote = [] } = Object.groupBy(
     nodes,
-    (one) => siteOf(one) === activeSite(state) ? "local" : "remote",
+    (node) => siteOf(node) === activeSite(state) ? "local" : "remote",
   );
   if (remote.length === 0) return null;
+
   const learners = local.filter(({ isVoter }) => !isVoter);
   const learner = learners.find(({ isReached }) => isReached) ?? learners[0];
   if (learner) return { kind: "promote", id: learner.id };
+
   const successor = local.find(({ isReached }) => isReached);
   if (successor && remote.some(({ id }) => id === leader)) return { kind: "transfer", id: successor.id };
+
   const voters = remote.filter(({ isVoter }) => isVoter);
   const voter = voters.find(({ isReached }) => !isReached) ?? voters[0];
   return voter ? { kind: "demote", id: voter.id } : null;

@@ -1,9 +1,9 @@
 import { assertEquals } from "@std/assert";
 import { openState, sealingState } from "../../tests/kits/pg/cluster/state_kit.ts";
 import { alive, policyInput, primaryReport, report, sealedReport } from "../../tests/kits/pg/policy/policy_kit.ts";
-import { decide } from "./decide.ts";
 import { SWITCHOVER } from "../cluster/mod.ts";
-import type { Decision, Observation } from "./report.ts";
+import { decide } from "./decide.ts";
+import type { Decision, Observation } from "./decision.ts";
 
 /** Decides on a switchover whose checkpoint is done. The primary has the slot `s`, and so have the `holders`. */
 function decideSwitchover(target: number | null, holders: readonly number[], phaseMs: number): Decision {

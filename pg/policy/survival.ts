@@ -1,9 +1,12 @@
 /**
- * The claim that writes go on, with every acknowledged commit, after some members are lost. It has no model of a
- * failover of its own: it shows `decide()` the reports that would follow the loss, and applies its commands.
+ * Predicts whether writes would continue, with every acknowledged commit, after some nodes are lost.
+ *
+ * There is no second model of a failover that could drift from the real one. The prediction feeds `decide()` the
+ * reports that would follow the loss, and applies its commands to a scratch state.
  *
  * @module
  */
+import { present } from "../../base/mod.ts";
 import {
   applyCommand,
   type ClusterState,
@@ -18,19 +21,21 @@ import {
   zonesOf,
 } from "../cluster/mod.ts";
 import { decide } from "./decide.ts";
-import { type AgentReport, currentReport, type Observation, type Observations } from "./report.ts";
+import { currentReport, type Observation, type Observations } from "./decision.ts";
+import type { AgentReport } from "./report.ts";
 import { cutOffFrom, hasMajority, isStreaming, type Voter } from "./service.ts";
 
 /** How long a connection to a standby's port counts as evidence that the next would succeed. */
 export const MAX_CONNECTION_AGE_MS = 4500;
-/** The combinations grow quickly, so no more is ever claimed. */
+/** The largest number of simultaneous losses that is tried. The combinations grow quickly. */
 const MAX_SPARE_NODES = 3;
 /** A failover takes two commands. A pending switchover, upgrade or change of the sync rule may come before them. */
 const MAX_COMMANDS = 8;
 /** The rehearsal looks at the moment when every timeout has passed. */
 const LONG_AGO_MS = 86_400_000;
+/** Arbitrary timeouts, all far below `LONG_AGO_MS`. */
 const SETTINGS = failoverDeadlines(1000, 1000);
-const GONE: Observation = {
+const LOST_NODE: Observation = {
   agent: "gone",
   silentMs: LONG_AGO_MS,
   absentMs: LONG_AGO_MS,
@@ -51,7 +56,7 @@ export type Obstacle =
   | { readonly kind: "cut_off"; readonly member: MemberId; readonly from: readonly MemberId[] }
   | { readonly kind: "agent_refused"; readonly detail: string };
 
-/** How many nodes may be lost in any combination, and what speaks against one more. */
+/** How many nodes may be lost in any combination, and what prevents losing one more. */
 export interface Survival {
   readonly spareNodes: number;
   readonly obstacle: Obstacle | null;
@@ -63,28 +68,29 @@ export function claimSurvival(state: ClusterState, observations: Observations, v
   const ids = [...new Set([...voters, ...local].map(({ id }) => id))];
   let losses: MemberId[][] = [[]];
   for (let spareNodes = 0; spareNodes < MAX_SPARE_NODES; spareNodes++) {
+    // Extend each set only by higher IDs, so that every combination occurs once.
     losses = losses.flatMap((lost) => ids.filter((id) => id > Math.max(0, ...lost)).map((id) => [...lost, id]));
-    const obstacle = firstOf(losses.flatMap((lost) => whyLossStops(state, observations, voters, lost) ?? []));
+    const obstacle = mostCertain(losses.flatMap((lost) => whyLossStops(state, observations, voters, lost) ?? []));
     if (obstacle) return { spareNodes, obstacle };
   }
   return { spareNodes: MAX_SPARE_NODES, obstacle: null };
 }
 
-/** A certain obstacle goes before a lack of evidence. */
-function firstOf(obstacles: readonly Obstacle[]): Obstacle | null {
+/** The blocker to report. A certain one takes precedence over a lack of evidence. */
+function mostCertain(obstacles: readonly Obstacle[]): Obstacle | null {
   return obstacles.find(({ kind }) => kind !== "unknown") ?? obstacles[0] ?? null;
 }
 
 /**
- * Why writes would stop if some members were lost now; null if the evidence shows that they would go on.
+ * Why writes would stop if some members were lost now; null if the evidence shows that they would continue.
  *
- * 1. A majority of the voters must be left, with room for their Raft logs.
+ * 1. A quorum of the voters must be left, with disk space for their Raft logs.
  * 2. Only the primary and the standbys with a current report that they stream are counted on. The rest count as lost.
  * 3. The policy decides until it has granted an epoch, or has nothing more to do. Nobody knows which standby would have
  *    the most WAL, so a failover is rehearsed once with each of them ahead.
- * 4. Enough standbys of the sync rule that results must be left, and be known to reach a new primary. A winner
- *    that has to catch up must be known to reach its source.
- * 5. The primary must itself reach a majority. That the node which is asked does so says nothing of the other links.
+ * 4. Enough standbys of the sync rule that results must be left, and be known to reach a new primary. A winner that has
+ *    to catch up must be known to reach its source.
+ * 5. The primary must itself reach a quorum. Its links may differ from those of the node that runs this check.
  */
 export function whyLossStops(
   state: ClusterState,
@@ -96,33 +102,48 @@ export function whyLossStops(
   const full = voters.filter(({ isDiskFull }) => isDiskFull).map(({ id }) => id);
   const voteless = [...lost, ...full];
   if (!hasMajority(voters, voteless)) return { kind: "disk_full", member: full[0] ?? 0 };
+
   const primary = primaryId(state);
-  const left = [...state.members.keys()].filter((id) =>
+  const survivors = [...state.members.keys()].filter((id) =>
     !lost.includes(id) && (id === primary || isStreaming(observations, id))
   );
   const whyCutOff = (member: MemberId): Obstacle | null => {
     const from = currentReport(observations, member)?.unreachedNodes ?? [];
     return hasMajority(voters, [...voteless, ...from]) ? null : { kind: "cut_off", member, from };
   };
-  if (left.includes(primary)) {
-    return whyCommitsWait(rehearse(state, observations, left, primary), left) ?? whyCutOff(primary);
+  if (survivors.includes(primary)) {
+    return whyCommitsWait(rehearse(state, observations, survivors, primary), survivors) ?? whyCutOff(primary);
   }
   if (state.paused) return { kind: "paused" };
+
   const detail = currentReport(observations, primary)?.agentRefused;
   if (detail) return { kind: "agent_refused", detail };
-  if (left.length === 0) return { kind: "no_successor" };
-  return firstOf(left.flatMap((ahead) => {
-    const after = rehearse(state, observations, left, ahead);
+  if (survivors.length === 0) return { kind: "no_successor" };
+
+  const whyFailoverFails = (ahead: MemberId): Obstacle | null => {
+    const after = rehearse(state, observations, survivors, ahead);
     if (after.phase.kind !== "granted") return { kind: after.phase.kind === "open" ? "uncovered" : "no_successor" };
     if (after.history.at(-1)?.possibleLoss) return { kind: "uncovered" };
-    const { winner, startLsn = 0 } = newestGrant(after) ?? {};
-    const hasCaughtUp = winner?.id !== ahead && startLsn > (state.flushed?.lsn ?? 0);
-    // Members try the ports of their own site only.
-    const needsSource = hasCaughtUp && !state.members.get(ahead)?.isRemote;
-    const isSourceKnown = !needsSource || connectedTo(observations, ahead).includes(winner?.id ?? 0);
-    return whyCommitsWait(after, left) ?? whyCutOff(winner?.id ?? 0) ?? whyWinnerFails(after, observations, left) ??
-      (isSourceKnown ? [] : { kind: "unknown", member: ahead });
-  }));
+    return whyCommitsWait(after, survivors) ??
+      whyCutOff(primaryId(after)) ??
+      whyWinnerFails(after, observations, survivors) ??
+      whyCatchUpFails(state, after, observations, ahead);
+  };
+  return mostCertain(survivors.flatMap((ahead) => whyFailoverFails(ahead) ?? []));
+}
+
+/** Checks that a winner which had to catch up is known to reach its source, the node that was `ahead`. */
+function whyCatchUpFails(
+  before: ClusterState,
+  after: ClusterState,
+  observations: Observations,
+  ahead: MemberId,
+): Obstacle | null {
+  const { winner, startLsn } = present(newestGrant(after), "the rehearsed grant");
+  const hasCaughtUp = winner.id !== ahead && startLsn > (before.flushed?.lsn ?? 0);
+  // Members check the ports of their own site only.
+  if (!hasCaughtUp || before.members.get(ahead)?.isRemote) return null;
+  return connectedTo(observations, ahead).includes(winner.id) ? null : { kind: "unknown", member: ahead };
 }
 
 /** The first zone whose loss would stop writes now, and why; null if there is none. */
@@ -133,46 +154,60 @@ export function whyZoneLossStops(
 ): { readonly zone: string; readonly obstacle: Obstacle } | null {
   const nodes = [...voters, ...state.members.values().filter(({ isRemote }) => !isRemote)];
   for (const zone of zonesOf([...voters, ...countedMembers(state)])) {
-    const lost = nodes.filter((one) => !isInOtherZone({ zone }, one)).map(({ id }) => id);
+    const lost = nodes.filter((node) => !isInOtherZone({ zone }, node)).map(({ id }) => id);
     const obstacle = whyLossStops(state, observations, voters, lost);
     if (obstacle) return { zone, obstacle };
   }
   return null;
 }
 
-function whyCommitsWait(state: ClusterState, left: readonly MemberId[]): Obstacle | null {
+/** Checks that enough synchronous standbys survive. */
+function whyCommitsWait(state: ClusterState, survivors: readonly MemberId[]): Obstacle | null {
   const { standbys = [], required = 0 } = newestRule(state) ?? {};
-  return standbys.filter(({ id }) => left.includes(id)).length < required ? { kind: "commits_wait" } : null;
+  return standbys.filter(({ id }) => survivors.includes(id)).length < required ? { kind: "commits_wait" } : null;
 }
 
-function whyWinnerFails(state: ClusterState, observations: Observations, left: readonly MemberId[]): Obstacle | null {
+/** Checks that clients and standbys could connect to the new primary. */
+function whyWinnerFails(
+  state: ClusterState,
+  observations: Observations,
+  survivors: readonly MemberId[],
+): Obstacle | null {
   const member = primaryId(state);
   if (currentReport(observations, member)?.loginsRefused !== undefined) return { kind: "logins_refused", member };
   if (cutOffFrom(observations, member).length > 0) return { kind: "unreachable", member };
+
   const connected = connectedTo(observations, member);
   // A winner that commits alone still needs an open port for its clients.
-  const isKnown = connected.length > 0 && !whyCommitsWait(state, left.filter((id) => connected.includes(id)));
+  const isKnown = connected.length > 0 && !whyCommitsWait(state, survivors.filter((id) => connected.includes(id)));
   return isKnown ? null : { kind: "unknown", member };
 }
 
-/** The members that have lately connected to a standby's PostgreSQL. */
+/** The members that have recently connected to a standby's PostgreSQL. */
 function connectedTo(observations: Observations, member: MemberId): MemberId[] {
-  return [...observations].filter(([id, { silentMs }]) =>
-    (currentReport(observations, id)?.connectedMs?.[member] ?? Infinity) + silentMs <= MAX_CONNECTION_AGE_MS
-  ).map(([id]) => id);
+  return [...observations].flatMap(([id, { silentMs }]) => {
+    const ageWhenReportedMs = currentReport(observations, id)?.connectedMs?.[member] ?? Infinity;
+    return ageWhenReportedMs + silentMs <= MAX_CONNECTION_AGE_MS ? [id] : [];
+  });
 }
 
 /** The state to which the policy would lead, if only some members were left. */
-function rehearse(before: ClusterState, known: Observations, left: readonly MemberId[], ahead: MemberId): ClusterState {
+function rehearse(
+  before: ClusterState,
+  known: Observations,
+  survivors: readonly MemberId[],
+  ahead: MemberId,
+): ClusterState {
   const raftMembers = [...before.members.keys()];
   let state = before;
   for (let count = 0; count < MAX_COMMANDS && state.phase.kind !== "granted"; count++) {
-    const observations = new Map<MemberId, Observation>(raftMembers.map((id) => [id, GONE]));
-    for (const id of left) {
-      const now = currentReport(known, id);
-      const report = now && reportAfterLoss(state, now, left, ahead);
+    const observations = new Map<MemberId, Observation>(raftMembers.map((id) => [id, LOST_NODE]));
+    for (const id of survivors) {
+      const current = currentReport(known, id);
+      const report = current && reportAfterLoss(state, current, survivors, ahead);
       observations.set(id, { agent: "alive", silentMs: 0, absentMs: 0, sinceCommitMs: 0, report });
     }
+
     const { command } = decide(state, {
       observations,
       settings: SETTINGS,
@@ -190,22 +225,23 @@ function rehearse(before: ClusterState, known: Observations, left: readonly Memb
 function reportAfterLoss(
   state: ClusterState,
   report: AgentReport,
-  left: readonly MemberId[],
+  survivors: readonly MemberId[],
   ahead: MemberId,
 ): AgentReport {
   const { phase, members, flushed } = state;
   const { id, primary, following } = report;
   if (primary) {
     // A standby that bulk writes keep behind catches up once commits wait.
-    const standbys = primary.standbys.filter(({ copy }) => left.includes(copy.id))
+    const standbys = primary.standbys.filter(({ copy }) => survivors.includes(copy.id))
       .map((standby) => ({ ...standby, flushLsn: primary.flushLsn }));
-    const absent = [...members.keys()].filter((id) => !left.includes(id)).map((id) => ({ id, ms: LONG_AGO_MS }));
+    const absent = [...members.keys()].filter((id) => !survivors.includes(id)).map((id) => ({ id, ms: LONG_AGO_MS }));
     return { ...report, primary: { ...primary, standbys, absent } };
   }
   if (phase.kind !== "sealing") {
-    const isCut = following !== null && !left.includes(following.upstream);
+    const isCut = following !== null && !survivors.includes(following.upstream);
     return isCut ? { ...report, following: { ...following, streaming: false, refused: true } } : report;
   }
+
   const isAhead = id === ahead || id === phase.catchUp?.target.id;
   const position = { epoch: newestRule(state)?.epoch ?? 0, lsn: (flushed?.lsn ?? 0) + Number(isAhead) };
   return { ...report, state: "sealed", sealed: phase.epoch, position, replayLsn: position.lsn, following: null };

@@ -22,9 +22,10 @@ import {
 } from "../../tests/kits/pg/policy/policy_kit.ts";
 import type { ClusterState } from "../cluster/mod.ts";
 import { decide } from "./decide.ts";
-import type { Observation } from "./report.ts";
-import { decideUpgrade, planUpgrade, planUpgradeChore } from "./upgrade.ts";
+import type { Observation } from "./decision.ts";
+import { planUpgrade, planUpgradeWork } from "./local/plan_upgrade.ts";
 import type { UpgradeView } from "./local/view.ts";
+import { decideUpgrade } from "./upgrade.ts";
 
 const NOTHING: UpgradeView = { major: 15, isStaged: false, linked: null, hasFormer: false };
 const LINKED: UpgradeView = { ...NOTHING, isStaged: true, linked: "8000" };
@@ -95,9 +96,7 @@ Deno.test("a new directory is removed only when it can't be needed (R44)", () =>
     [committedUpgradeState(), 3, null],
     [failed, 2, "discard"],
   ];
-  const chores = table.map(([state, id]) =>
-    planUpgradeChore(state, testView(id, { server: STOPPED, upgrade: LINKED }))
-  );
+  const chores = table.map(([state, id]) => planUpgradeWork(state, testView(id, { server: STOPPED, upgrade: LINKED })));
   assertEquals(chores, table.map(([, , work]) => work && { kind: "upgrade_work", work }));
 });
 

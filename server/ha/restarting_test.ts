@@ -2,7 +2,7 @@ import { assertEquals } from "@std/assert";
 import { member, membersById, openState, sealingState } from "../../tests/kits/pg/cluster/state_kit.ts";
 import { alive, policyInput, primaryReport, report, unheard } from "../../tests/kits/pg/policy/policy_kit.ts";
 import { type ClusterState, EMPTY_STATE } from "../../pg/cluster/mod.ts";
-import type { Observation } from "../../pg/policy/report.ts";
+import type { Observation } from "../../pg/policy/mod.ts";
 import { whyNotRestart } from "./availability/service.ts";
 
 interface Case {

@@ -1,6 +1,7 @@
 import { assertEquals, assertRejects } from "@std/assert";
 import type { Context } from "../core/context.ts";
-import { ClusterParameters, type ServerFiles } from "./server_files.ts";
+import { ClusterParameters } from "./parameters.ts";
+import type { ServerFiles } from "./server_files.ts";
 
 Deno.test("a configuration whose write has failed halfway is reloaded at the next try, and only once", async () => {
   let reloads = 0;

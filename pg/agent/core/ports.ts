@@ -1,19 +1,10 @@
-/** All that an agent knows of the world: its node, its PostgreSQL and its machine. */
-import { join } from "node:path";
-import {
-  type Clock,
-  connectTo,
-  type HostPort,
-  type Lsn,
-  nullIfClosed,
-  PEER_ADDRESSES,
-  type PortState,
-  probePort,
-  type Random,
-  readCpuWaitMs,
-  readTextFileIfExists,
-  writePrivateFile,
-} from "../../../base/mod.ts";
+/**
+ * The agent's dependencies on its node and on PostgreSQL. The server implements these interfaces for production, and
+ * the simulator implements them on virtual time, so both run the same agent.
+ *
+ * @module
+ */
+import type { Clock, HostPort, Lsn, Random } from "../../../base/mod.ts";
 import type {
   CatchUp,
   ClusterCommand,
@@ -44,18 +35,18 @@ import type {
   Wal,
   WalFile,
 } from "../../instance/mod.ts";
-import type { MajorUpgrade } from "../../upgrade/mod.ts";
 import type { AgentReport, AgentStep, SourceView } from "../../policy/mod.ts";
+import type { MajorUpgrade } from "../../upgrade/mod.ts";
 
 /** What an agent needs of its node. */
 export interface AgentPorts {
   /** The replicated state as it is applied here. */
   state(): ClusterState;
-  /** Calls `listener` after changes; returns how to end that. */
+  /** Calls `listener` after each change of the state. Returns a function that unsubscribes. */
   onChange(listener: () => void): () => void;
-  /** Resolves once everything committed before the call is applied here (R15); rejects in between. */
+  /** Runs a read-index: resolves once everything committed before the call is applied here (R15). */
   confirm(): Promise<void>;
-  /** Has a command committed and applied, wherever the leader is. */
+  /** Forwards a command to the leader, and resolves once it is committed and applied. */
   propose(command: ClusterCommand): Promise<CommandResult>;
   /** Sends a report to all members. */
   broadcast(report: AgentReport): void;
@@ -71,11 +62,11 @@ export interface AgentPorts {
   sourceOf(id: MemberId, epoch: Epoch): SourceView;
   /** Whether the primary reports that it accepts this verifier's password. */
   isAdmitted(verifier: string): boolean;
-  /** Whether the routers hold the sessions that the planned stop would end, or have had their time. */
+  /** Whether the routers hold the sessions that the planned stop would end, or have timed out. */
   areSessionsHeld(waitedMs: number): boolean;
   /** Whether this node was removed from the cluster. */
   isRemoved(): boolean;
-  /** Whether a member streams and has room on its disk. */
+  /** Whether a member streams and has free disk space. */
   hasRoom(id: MemberId): boolean;
   /** Requests a backup from another member's agent, in place of pg_basebackup. */
   openBackup(from: MemberId, signal: AbortSignal | undefined): AsyncIterable<Uint8Array>;
@@ -95,7 +86,7 @@ export interface AgentPorts {
   keepsUnarchivedWal(): boolean;
   /** Unix milliseconds, for the history. */
   wallMs(): number;
-  /** The server has read its configuration files again, or was looked at for the first time. */
+  /** Notifies the node that PostgreSQL has reloaded its configuration, or was observed for the first time. */
   configurationLoaded(): void;
   /** Returns and clears a pending request to reload settings. */
   takeReloadRequest(): boolean;
@@ -178,42 +169,6 @@ export interface Postgres extends
 /** The file operations of a major upgrade. */
 export type UpgradePort = Omit<MajorUpgrade, "send" | "whyNoWayBack">;
 
-/** What an agent needs of its machine: a directory of JSON files, and two ways to reach another member's port. */
-export interface Machine {
-  /** How long the agent has waited for a processor since its start. */
-  cpuWaitMs(): number;
-  makeDirectory(): Promise<void>;
-  /** Returns null if the file is missing. */
-  load<T>(name: string): Promise<T | null>;
-  /** Replaces a file atomically, with fsync. */
-  save(name: string, value: unknown): Promise<void>;
-  saveUnsynced(name: string, value: unknown): Promise<void>;
-  /** The last known IP addresses of a host name. */
-  addressesOf(host: string): readonly string[];
-  probePort(address: HostPort, signal: AbortSignal): Promise<PortState>;
-  /** Resolves once the postmaster at an address has shown that it is alive. */
-  ping(address: HostPort, signal: AbortSignal): Promise<void>;
-}
-
-/** This machine, with the agent's files in `directory`. */
-export function localMachine(directory: string): Machine {
-  return {
-    makeDirectory: () => Deno.mkdir(directory, { recursive: true, mode: 0o700 }),
-    load: async (name) => JSON.parse(await readTextFileIfExists(join(directory, name)) ?? "null"),
-    save: (name, value) => writePrivateFile(join(directory, name), `${JSON.stringify(value)}\n`),
-    saveUnsynced: (name, value) => Deno.writeTextFile(join(directory, name), JSON.stringify(value), { mode: 0o600 }),
-    addressesOf: (host) => PEER_ADDRESSES.lastKnown(host),
-    probePort,
-    cpuWaitMs: () => readCpuWaitMs(Deno.pid),
-    // The kernel accepts a connection even for a frozen postmaster. Only a live one closes it, and logs nothing.
-    async ping(address, signal): Promise<void> {
-      const connection = await connectTo(address, signal);
-      await connection.closeWrite().catch(nullIfClosed);
-      await connection.readable.pipeTo(new WritableStream(), { signal });
-    },
-  };
-}
-
 /** Settings of an agent. */
 export interface AgentOptions {
   readonly id: MemberId;
@@ -230,9 +185,9 @@ export interface AgentOptions {
   readonly mode: SyncMode;
   /** The cluster's other settings from that file; used only at bootstrap. */
   readonly cluster: Omit<ClusterSettings, "synchronousMode">;
-  /** This node's own parameters for PostgreSQL; they count at the bootstrap only. */
+  /** This node's own parameters for PostgreSQL; used only at bootstrap. */
   readonly parameters: ReadonlyMap<string, string>;
-  /** The pg_hba rules of this node's file. They count until the cluster has its own. */
+  /** The pg_hba rules of this node's file. They apply until the cluster has its own. */
   readonly hba: readonly NamedHbaRule[];
   /** Whether to adopt an existing database. */
   readonly adopt: boolean;
@@ -248,8 +203,8 @@ export interface AgentOptions {
   readonly log: InstanceLog;
   /** Sees each planned step before it runs. The simulator uses it to crash an agent within a step. */
   readonly onStep?: (step: AgentStep) => void;
-  /** Sees each chore before it runs. */
-  readonly onChore?: (chore: AgentStep) => void;
+  /** Sees each upkeep step before it runs. */
+  readonly onChore?: (step: AgentStep) => void;
 }
 
 /** The write probe's commits since the agent's start, and how long they took together without the standbys. */

@@ -1,9 +1,14 @@
+/**
+ * Stores the agent's durable state and its replication password, as two JSON files in the agent's directory.
+ *
+ * @module
+ */
 import { dirname } from "node:path";
 import { Mutex, randomHex, syncPath } from "../../../base/mod.ts";
 import type { Epoch } from "../../cluster/mod.ts";
 import { type DurableState, EMPTY_DURABLE_STATE, patchDurableState } from "../../policy/mod.ts";
 import { createScramVerifier } from "../../protocol/mod.ts";
-import { localMachine, type Machine } from "./ports.ts";
+import { localMachine, type Machine } from "./machine.ts";
 
 export const STATE_FILE = "agent.json";
 export const PASSWORD_FILE = "replication.json";
@@ -20,7 +25,7 @@ function generatePassword(): MemberPassword {
   return { password, verifier: createScramVerifier(password) };
 }
 
-/** What an agent keeps across restarts: its pledge, the identity of its copy, and its password. */
+/** What an agent keeps across restarts: its pledge, the identity of its data directory, and its password. */
 export class Store {
   #saved: DurableState;
   #password: MemberPassword;
@@ -31,12 +36,12 @@ export class Store {
     this.#password = password;
   }
 
-  /** Reads what an earlier agent has left. The first agent generates the password. */
+  /** Loads the files of an earlier run. The first run generates the password. */
   static async open(machine: Machine): Promise<Store> {
     await machine.makeDirectory();
-    const found = await machine.load<MemberPassword>(PASSWORD_FILE);
-    const password = found ?? generatePassword();
-    if (!found) await machine.save(PASSWORD_FILE, password);
+    const existing = await machine.load<MemberPassword>(PASSWORD_FILE);
+    const password = existing ?? generatePassword();
+    if (!existing) await machine.save(PASSWORD_FILE, password);
     return new Store(machine, await machine.load(STATE_FILE) ?? EMPTY_DURABLE_STATE, password);
   }
 
@@ -50,7 +55,7 @@ export class Store {
 
   /** Resolves once the change is synced to disk. Call it before acting on the change (R12, R15). */
   async update(patch: Partial<DurableState>): Promise<void> {
-    // One after the other: a job and the loop both save, and neither may undo the other's change.
+    // Updates are serialized: a job and the loop both save, and neither may undo the other's change.
     await this.#saving.run(async () => {
       const saved = patchDurableState(this.#saved, patch);
       await this.machine.save(STATE_FILE, saved);
@@ -59,8 +64,8 @@ export class Store {
   }
 
   /** Saves the data's epoch, and a pledge to it, before any WAL of that epoch is written or received. */
-  async enterEpoch(epoch: Epoch, more: Partial<DurableState> = {}): Promise<void> {
-    await this.update({ epoch, pledge: Math.max(this.#saved.pledge, epoch), ...more });
+  async enterEpoch(epoch: Epoch, patch: Partial<DurableState> = {}): Promise<void> {
+    await this.update({ epoch, pledge: Math.max(this.#saved.pledge, epoch), ...patch });
   }
 
   /** Registers a new password, then saves it. After a crash in between, the agent registers the old one again. */
@@ -82,7 +87,8 @@ export async function isManaged(directory: string): Promise<boolean> {
   const { incarnation, bootstrapAttempt, pledge, adopted } = await loadDurableState(directory);
   return incarnation !== null || bootstrapAttempt > 0 || pledge > 0 || adopted !== "";
 }
-/** Leaves a copy that exists already to the first agent of a directory. */
+
+/** Creates the durable state for an existing data directory, before the node's agent first starts. */
 export async function createDurableState(directory: string, state: Partial<DurableState>): Promise<void> {
   const machine = localMachine(directory);
   await machine.makeDirectory();

@@ -1,7 +1,7 @@
 import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { EMPTY_DURABLE_STATE } from "../../policy/mod.ts";
-import { localMachine } from "./ports.ts";
+import { localMachine } from "./machine.ts";
 import { isManaged, loadDurableState, Store } from "./stores.ts";
 
 function open(directory: string): Promise<Store> {

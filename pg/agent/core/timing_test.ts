@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { RecentPeak } from "./context.ts";
+import { RecentPeak } from "./timing.ts";
 
 Deno.test("RecentPeak keeps a peak for ten seconds, then falls to the highest sample since", () => {
   const peak = new RecentPeak();

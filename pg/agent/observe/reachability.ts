@@ -1,57 +1,67 @@
+/**
+ * Checks that this node can connect to the standbys of its site. A standby streams even if its port is blocked or its
+ * address is wrong, which would otherwise show only when it becomes the primary.
+ *
+ * @module
+ */
 import { delayToNextTick, withDeadline } from "../../../base/mod.ts";
 import { type DataMember, type MemberId, primaryId } from "../../cluster/mod.ts";
 import { type AgentReport, MAX_CONNECTION_AGE_MS } from "../../policy/mod.ts";
 import type { Context } from "../core/context.ts";
 
-/** A round must end before the last one's connections are too old to be evidence. */
+/** The interval between rounds. A round must end before the last one's connections are too old to be evidence. */
 const INTERVAL_MS = 2500;
 const TIMEOUT_MS = MAX_CONNECTION_AGE_MS - INTERVAL_MS;
-/** A primary's connections prove nothing that those of two standbys to each other do not. */
+/** The interval on a primary with several standbys, which already check each other. */
 const PRIMARY_INTERVAL_MS = 5000;
-/** A shorter failure may be a restart. */
+/** How long pings must fail before a standby is reported. A shorter failure may be a restart. */
 const MIN_FAILING_MS = 4000;
 
-/** The outcome of the last try, with its time or that of the first failure in a row. */
-interface Link {
-  readonly state: "connected" | "failing" | "unreachable";
-  readonly sinceMs: number;
-}
+/** The state of the connection to one standby. */
+type Link =
+  /** The last ping, sent at `sinceMs`, succeeded. */
+  | { readonly state: "connected"; readonly sinceMs: number }
+  /** Every ping since `sinceMs` has failed. The link is `unreachable` once that has lasted long enough to report. */
+  | { readonly state: "failing" | "unreachable"; readonly sinceMs: number; readonly error: unknown };
 
-/**
- * Checks that this member can connect to the standbys of its site. A standby streams even if its own port is blocked or
- * its address is wrong, which would otherwise show only when it becomes the primary.
- */
+/** Pings the standbys periodically, and keeps the state of each link. */
 export class Reachability {
   #links = new Map<MemberId, Link>();
 
-  /** @param probe Tells what a deadline gets on top while this node is short of processor time. */
+  /** @param probe Provides the time that is added to deadlines while this node is starved of CPU. */
   constructor(private readonly ctx: Context, private readonly probe: { readonly extraMs: number }) {}
 
   report(): Partial<AgentReport> {
     const { connected = [], unreachable } = Object.groupBy(this.#links, ([, { state }]) => state);
     const { nowMs } = this.ctx;
-    return {
-      connectedMs: Object.fromEntries(connected.map(([id, { sinceMs }]) => [id, Math.round(nowMs - sinceMs)])),
-      ...unreachable && { unreachable: unreachable.map(([id]) => id) },
-    };
+    const connectedMs = Object.fromEntries(connected.map(([id, { sinceMs }]) => [id, Math.round(nowMs - sinceMs)]));
+    if (!unreachable) return { connectedMs };
+    return { connectedMs, unreachable: unreachable.map(([id]) => id) };
   }
 
   async checkUntilStopped(): Promise<void> {
     const ctx = this.ctx;
     while (true) {
-      const isSpare = primaryId(ctx.state) === ctx.options.id && this.#links.size > 1;
-      await ctx.pause(delayToNextTick(ctx.nowMs, isSpare ? PRIMARY_INTERVAL_MS : INTERVAL_MS));
+      const isRedundant = primaryId(ctx.state) === ctx.options.id && this.#links.size > 1;
+      await ctx.pause(delayToNextTick(ctx.nowMs, isRedundant ? PRIMARY_INTERVAL_MS : INTERVAL_MS));
       if (ctx.scope.signal.aborted) return;
-      const own = ctx.state.members.get(ctx.options.id);
-      // No standby streams during a failover, which is when the finding is needed.
-      const { unreachable = [] } = this.report();
-      const standbys = [...ctx.state.members.values()].filter(({ id, site }) =>
-        own && id !== own.id && site === own.site &&
-        (ctx.ports.reportOf(id)?.state === "streaming" || unreachable.includes(id))
-      );
-      this.#links = new Map(this.#links.entries().filter(([id]) => standbys.some((one) => one.id === id)));
+
+      const standbys = this.#standbysToCheck();
+      this.#links = new Map(this.#links.entries().filter(([id]) => standbys.some((standby) => standby.id === id)));
       await Promise.all(standbys.map(async (member) => this.#links.set(member.id, await this.#check(member))));
     }
+  }
+
+  #standbysToCheck(): DataMember[] {
+    const { state, options, ports } = this.ctx;
+    const self = state.members.get(options.id);
+    if (!self) return [];
+
+    return [...state.members.values()].filter(({ id, site }) => {
+      if (id === self.id || site !== self.site) return false;
+      // An unreachable standby stays listed: none streams during a failover, which is when the result is needed.
+      return ports.reportOf(id)?.state === "streaming" || this.#links.get(id)?.state === "unreachable";
+    });
   }
 
   async #check(member: DataMember): Promise<Link> {
@@ -59,11 +69,13 @@ export class Reachability {
     try {
       await withDeadline(clock, TIMEOUT_MS, scope.signal, (signal) => machine.ping(member, signal));
       return { state: "connected", sinceMs: nowMs };
-    } catch {
+    } catch (error) {
+      // Any error, from the name lookup to a timeout, would also keep this node from streaming from there.
       const before = this.#links.get(member.id);
       const sinceMs = before && before.state !== "connected" ? before.sinceMs : nowMs;
       // A starved node misses the timeout by its own fault, and must not blame the standby's port.
-      return { state: nowMs - sinceMs >= MIN_FAILING_MS + this.probe.extraMs ? "unreachable" : "failing", sinceMs };
+      const isPersistent = nowMs - sinceMs >= MIN_FAILING_MS + this.probe.extraMs;
+      return { state: isPersistent ? "unreachable" : "failing", sinceMs, error };
     }
   }
 }

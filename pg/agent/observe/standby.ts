@@ -1,21 +1,23 @@
-import { type Clock, type Lsn, nullIfMissing, type PortState, withDeadline, withTimeout } from "../../../base/mod.ts";
-import {
-  type Epoch,
-  type FailoverDeadlines,
-  grantOf,
-  type MemberId,
-  newestEpoch,
-  streamTimeoutMs,
-} from "../../cluster/mod.ts";
+/**
+ * Builds the view of a standby: where its WAL ends, how far it has replayed, and whether it streams.
+ *
+ * PostgreSQL's own positions are unreliable after a restart (T12). So while a standby does not stream, its end of WAL
+ * is read from the files (R13).
+ *
+ * @module
+ */
+import { type Lsn, nullIfMissing, type PortState, withDeadline } from "../../../base/mod.ts";
+import { type Draft, type Epoch, grantOf, type MemberId, newestEpoch } from "../../cluster/mod.ts";
 import type { OutsideView, ServerObservation } from "../../instance/mod.ts";
 import type { StandbyServer, WalEnd } from "../../policy/mod.ts";
-import { BRIEFLY, type Context, Stopwatch } from "../core/context.ts";
+import { type Context, SHORT_QUERY } from "../core/context.ts";
+import { type UpstreamActivity, UpstreamWatch } from "./upstream_watch.ts";
 
-/** How long to wait for a refusal. A timeout proves nothing. */
-const REFUSAL_TIMEOUT_MS = 50;
+/** Stands for the postmaster's PID while the server is stopped. */
+export const NO_POSTMASTER = 0;
 
-/** What is seen of a standby, with a query or without. */
-interface StandbySigns extends
+/** The raw facts about a standby, from a query or from its files and processes. */
+interface StandbyFacts extends
   Pick<
     StandbyServer,
     "receiver" | "streaming" | "isReplayBlocked" | "sessions" | "unanswered" | "replayLsn" | "timeline" | "pausedFor"
@@ -28,26 +30,11 @@ interface StandbySigns extends
   readonly doneLsn: Lsn;
 }
 
-/** An observation of the walreceiver's activity. */
-interface UpstreamActivity {
-  /** A value that changes with every message. */
-  readonly messageId: string;
-  /** How long ago the last message came, by the server's clock, which may jump. */
-  readonly agoMs: number;
-}
-
-interface StreamSample {
-  pid: number | null;
-  readonly endLsn: Lsn;
-  /** The end of the upstream's WAL, by its last report; 0 if unknown. */
-  readonly upstreamLsn: Lsn;
-}
-
 /** Observes a standby's replay and its upstream (R7, R13). */
 export class Standby {
   readonly upstream: UpstreamWatch;
-  /** Whether the search for the end of WAL has more to read. */
-  isReading = false;
+  /** Whether the search for the end of WAL is incomplete. Each observation reads only a part. */
+  #isReading = false;
   /** The startup process, if it waited for WAL. */
   #waitingPid: number | null = null;
   /** The last replay position that a query returned. */
@@ -59,21 +46,26 @@ export class Standby {
     this.upstream = new UpstreamWatch(ctx.nowMs);
   }
 
-  /** Builds the view of a standby from its answer. */
+  get isReading(): boolean {
+    return this.#isReading;
+  }
+
+  /** Builds the view of a standby from the result of a query. */
   async observe(postmaster: number, seen: ServerObservation): Promise<StandbyServer> {
+    const { pg, ports, debug, saved: { upstream } } = this.ctx;
     const { receiver, isReplayBlocked, sessions } = seen;
     const receiveLsn = seen.receiveLsn ?? 0;
     const replayLsn = seen.replayLsn ?? 0;
-    // A walreceiver says so too for the moment before its upstream answers that the WAL is gone.
-    const { ports, saved: { upstream } } = this.ctx;
+    // A walreceiver briefly reports "streaming" even if its upstream has removed the WAL that it needs.
     const oldestLsn = upstream && ports.reportOf(upstream.id)?.oldestLsn;
     const streaming = receiver?.status === "streaming" && Math.max(receiveLsn, replayLsn) >= (oldestLsn ?? 0);
-    // If this query fails, the next observation asks again.
-    const pausedFor = seen.replayPaused && await this.ctx.pg.status.settingsBelowPrimary(BRIEFLY).catch(() => null);
+
+    // No error of this extra query may fail the observation. The next observation repeats it.
+    const pausedFor = seen.replayPaused ? await pg.status.settingsBelowPrimary(SHORT_QUERY).catch(debug) : null;
     this.#waitingPid = seen.startupWaits ? seen.startupPid : null;
     this.#replayLsn = seen.replayLsn;
-    return await this.#viewOf(postmaster, {
-      ...pausedFor && { pausedFor },
+
+    const facts: Draft<StandbyFacts> = {
       activity: receiver?.lastMessageAt
         ? { messageId: `${receiver.lastMessageAt} ${receiveLsn}`, agoMs: receiver.heardAgoMs ?? 0 }
         : null,
@@ -87,18 +79,19 @@ export class Standby {
       isReplayBlocked,
       sessions,
       unanswered: null,
-    });
+    };
+    if (pausedFor) facts.pausedFor = pausedFor;
+    return await this.#viewOf(postmaster, facts);
   }
 
   /**
-   * Builds the view of a standby that answers no query (R37). Replay is known only to the segment. That is enough,
+   * Builds the view of a standby that responds to no query (R37). Replay is known only to the segment. That is enough,
    * because a promotion replays the rest.
    */
   async observeFromOutside(
     postmaster: number,
     { receiver, replaying, isReplayBlocked, timeline }: OutsideView,
-    hasUpstream: boolean,
-    unanswered: string,
+    { hasUpstream, unanswered }: { hasUpstream: boolean; unanswered: string },
   ): Promise<StandbyServer> {
     const flushLsn = receiver?.flushLsn ?? null;
     return await this.#viewOf(postmaster, {
@@ -116,46 +109,53 @@ export class Standby {
     });
   }
 
+  /** Completes the facts with the end of WAL and the state of the upstream. */
   async #viewOf(
     postmaster: number,
-    { activity, pid, receiveLsn, doneLsn, ...signs }: StandbySigns,
+    { activity, pid, receiveLsn, doneLsn, ...facts }: StandbyFacts,
   ): Promise<StandbyServer> {
     const { saved, state, pg, ports, deadlines, nowMs } = this.ctx;
     const promoting = this.viewDuringPromotion(postmaster);
     if (promoting) return promoting;
+
     const { upstream } = this;
-    const { streaming, replayLsn } = signs;
-    this.isReading = false;
+    const { streaming, replayLsn } = facts;
+    this.#isReading = false;
     const [end, port] = await Promise.all([
       streaming ? null : this.readWalEnd(postmaster, this.#replayLsn),
       streaming || !saved.upstream ? "listening" as const : this.#probePort(saved.upstream.id),
     ]);
+
     // A promotion that began during the search may have put its timeline into the result.
-    const meanwhile = this.viewDuringPromotion(postmaster);
-    if (meanwhile) return meanwhile;
+    const promotingNow = this.viewDuringPromotion(postmaster);
+    if (promotingNow) return promotingNow;
+
     const endLsn = end?.lsn ?? Math.max(receiveLsn, replayLsn);
     const replayDone = (streaming || end !== null) && doneLsn >= endLsn;
     if (!streaming && !replayDone) upstream.recordReplaying(nowMs);
     upstream.recordActivity(activity, nowMs);
     const upstreamLsn = ports.reportOf(saved.upstream?.id ?? 0)?.position?.lsn ?? 0;
     const waits = upstream.recordStream({ pid, endLsn, upstreamLsn }, deadlines, nowMs);
+
     // A standby may report an outdated timeline, which would hide an ungranted promotion (R33).
-    const timeline = end?.timeline ?? signs.timeline;
-    const wanted = grantOf(state, saved.upstream?.epoch ?? 0)?.timeline ?? 0;
-    const ignoresHistory = !streaming && timeline < wanted && await pg.wal.history(wanted) !== null;
-    return {
-      ...signs,
+    const timeline = end?.timeline ?? facts.timeline;
+    const grantedTimeline = grantOf(state, saved.upstream?.epoch ?? 0)?.timeline ?? 0;
+    const ignoresHistory = !streaming && timeline < grantedTimeline && await pg.wal.history(grantedTimeline) !== null;
+
+    const server: Draft<StandbyServer> = {
+      ...facts,
       kind: "standby",
       endLsn,
       isEndKnown: end !== null,
-      ...end && receiveLsn > end.lsn && { hasInvalidWal: true },
       replayDone,
       timeline,
-      ...ignoresHistory && { ignoresHistory },
       silentMs: nowMs - upstream.messageAtMs,
       refused: saved.upstream !== null && upstream.recordPort(port),
       ...waits,
     };
+    if (end && receiveLsn > end.lsn) server.hasInvalidWal = true;
+    if (ignoresHistory) server.ignoresHistory = true;
+    return server;
   }
 
   async #probePort(id: MemberId): Promise<PortState["kind"]> {
@@ -164,43 +164,45 @@ export class Standby {
     return member ? await this.upstream.probePort(clock, (signal) => machine.probePort(member, signal)) : "unknown";
   }
 
-  /** Goes on with the search for the end of WAL in the files; null until it has got there (R37). */
+  /** Continues the search for the end of WAL in the files. Returns null until it is found (R37). */
   async readWalEnd(postmaster: number, replayLsn: Lsn | null): Promise<WalEnd | null> {
     const { saved, pg } = this.ctx;
-    const run = `${postmaster} ${saved.incarnation} ${postmaster ? 0 : saved.rewound}`;
+    // The search starts over whenever this key changes.
+    const rewound = postmaster === NO_POSTMASTER ? saved.rewound : 0;
+    const run = `${postmaster} ${saved.incarnation} ${rewound}`;
     const end = await nullIfMissing(pg.wal.findWalEnd({ run, replayLsn }));
-    this.isReading = end === "reading";
+    this.#isReading = end === "reading";
     return end === "reading" ? null : end;
   }
 
-  /** The new timeline is in the files before recovery ends. That must not look like a promotion without a grant. */
+  /**
+   * The frozen view of a standby that this agent is promoting; null for any other. The new timeline is in the files
+   * before recovery ends. That must not look like a promotion without a grant.
+   */
   viewDuringPromotion(postmaster: number): StandbyServer | null {
     const promoting = this.#promoting;
     return promoting?.pid === postmaster && promoting.epoch === newestEpoch(this.ctx.state) ? promoting.view : null;
   }
 
-  /** From now on the standby counts as it was before, however long its promotion takes, until the epoch ends. */
+  /** Freezes the view of the standby until its promotion or the epoch ends (R19). */
   async beginPromotion(server: StandbyServer): Promise<void> {
     const { pg, saved: { epoch } } = this.ctx;
     // A promotion ends a pause.
     const { pausedFor: _, ...view } = server;
-    this.#promoting = { pid: (await pg.processes.postmaster())?.pid ?? 0, epoch, view };
+    const postmaster = await pg.processes.postmaster();
+    this.#promoting = { pid: postmaster?.pid ?? NO_POSTMASTER, epoch, view };
   }
 
+  /** Whether this agent has already asked the running server to promote. */
   async isPromoting(): Promise<boolean> {
-    return this.viewDuringPromotion((await this.ctx.pg.processes.postmaster())?.pid ?? -1) !== null;
-  }
-
-  /** Resumes a replay that was paused by hand, which blocks any change of upstream (R12, T37). */
-  async resumeReplay(): Promise<void> {
-    const { pg, log } = this.ctx;
-    log("info", "Resuming the replay that somebody has paused");
-    await pg.query("select pg_catalog.pg_wal_replay_resume()", [], BRIEFLY);
+    const postmaster = await this.ctx.pg.processes.postmaster();
+    return postmaster !== null && this.viewDuringPromotion(postmaster.pid) !== null;
   }
 
   /**
-   * When the old timeline's stream ends, the startup process sleeps for up to `wal_retrieve_retry_interval` before it
-   * asks for the new one, and the barrier waits as long. A signal ends that sleep.
+   * Wakes the startup process. When the old timeline's stream ends, the startup process sleeps for up to
+   * `wal_retrieve_retry_interval` before it asks for the new one, and the barrier waits as long. A signal ends that
+   * sleep.
    */
   hurry(): void {
     if (this.#waitingPid !== null) this.ctx.pg.processes.signal(this.#waitingPid, "SIGHUP");
@@ -208,8 +210,9 @@ export class Standby {
   }
 
   /**
-   * An idle primary without its agent sends nothing for seconds. If its postmaster answers, that counts as a message on
-   * the stream, so that a dead agent is not taken for a dead primary (R7).
+   * Pings an upstream whose agent is unreachable. An idle primary without its agent sends nothing for seconds. If its
+   * postmaster answers, that counts as a message on the stream, so that a dead agent is not taken for a dead primary
+   * (R7).
    */
   async pingUnattended(overdueMs: number): Promise<void> {
     const ctx = this.ctx;
@@ -224,113 +227,21 @@ export class Standby {
         ctx.scope.signal,
         (signal) => ctx.machine.ping(member, signal),
       );
-    } catch {
+    } catch (error) {
+      // Only a response is evidence, so the cause of a failure does not matter.
+      ctx.debug(error);
       return;
     }
     if (ctx.saved.upstream !== upstream) return;
-    this.upstream.messageAtMs = Math.max(this.upstream.messageAtMs, sentAtMs);
+    this.upstream.recordPing(sentAtMs);
     ctx.waker.wake();
   }
 
   /** Forgets the replay of a stopped server. */
   forget(): void {
-    this.#waitingPid =
-      this.#replayLsn =
-      this.#promoting =
-        null;
-    this.isReading = false;
-  }
-}
-
-/** The signs of life of a standby's upstream. */
-export class UpstreamWatch {
-  messageAtMs: number;
-  #messageId = "";
-  #checkedAtMs = -Infinity;
-  /** The start of the wait for WAL, moved on by the time spent on replay. */
-  #unreachedSinceMs: number;
-  /** The most WAL received so far, and the walreceiver with which the wait for more began. */
-  #progress: Pick<StreamSample, "pid" | "endLsn"> = { pid: null, endLsn: 0 };
-  readonly #connection = new Stopwatch();
-  /** Whether its port has refused a connection, with no sign of life since. */
-  #isRefusing = false;
-  #isProbing = false;
-
-  constructor(nowMs: number) {
-    this.messageAtMs = this.#unreachedSinceMs = nowMs;
-  }
-
-  /** Restarts the measurement of silence for a new upstream. */
-  restart(nowMs: number): void {
-    this.messageAtMs = this.#unreachedSinceMs = nowMs;
-    this.#progress = { pid: null, endLsn: 0 };
-    this.#isRefusing = false;
-  }
-
-  /** PostgreSQL's clock may jump, so the time of a message is clamped to the interval since the last observation. */
-  recordActivity(sign: UpstreamActivity | null, nowMs: number): void {
-    if (sign && sign.messageId !== this.#messageId) {
-      this.#messageId = sign.messageId;
-      this.messageAtMs = Math.min(nowMs, Math.max(this.messageAtMs, this.#checkedAtMs, nowMs - sign.agoMs));
-    }
-    this.#checkedAtMs = nowMs;
-  }
-
-  /**
-   * Leaves the time since the last observation out of `unreachedMs`: the standby had local WAL to replay, and so did
-   * not ask for a stream. The silence before that still counts.
-   */
-  recordReplaying(nowMs: number): void {
-    this.#unreachedSinceMs = nowMs - Math.max(0, this.#checkedAtMs - this.#unreachedSinceMs);
-  }
-
-  /**
-   * Measures the wait for WAL across reconnections (R40). Only new WAL ends it, or a stream from an upstream that has
-   * nothing to send. A connection does not, because a path that drops large packets accepts every login.
-   */
-  recordStream(
-    { pid, endLsn, upstreamLsn }: StreamSample,
-    { failoverMs, staleMs }: FailoverDeadlines,
-    nowMs: number,
-  ): Pick<StandbyServer, "unreachedMs" | "blockedMs"> {
-    if (endLsn > this.#progress.endLsn || pid !== null && upstreamLsn <= endLsn) {
-      this.#progress = { pid, endLsn };
-      this.#unreachedSinceMs = nowMs;
-    }
-    const waitedMs = nowMs - this.#unreachedSinceMs;
-    const silentMs = nowMs - this.messageAtMs;
-    const blockedMs = Math.min(waitedMs, silentMs, this.#connection.unchangedMs(pid, nowMs));
-    if (pid === null) return { unreachedMs: waitedMs, blockedMs: 0 };
-
-    this.#progress.pid ??= pid;
-    // A new connection first receives the start of the current segment again, which is no failure.
-    if (pid !== this.#progress.pid) return { unreachedMs: silentMs >= staleMs ? waitedMs : 0, blockedMs };
-
-    // Until it has reconnected, this standby's own disk may be the cause. A late exit of its walreceiver does not count.
-    this.#unreachedSinceMs = Math.max(this.#unreachedSinceMs, nowMs - streamTimeoutMs(failoverMs));
-    return { unreachedMs: 0, blockedMs };
-  }
-
-  /**
-   * Returns whether the port counts as refusing. Silence does not undo a refusal: a killed container refuses
-   * connections only for a moment, until the engine removes its name and address.
-   */
-  recordPort(port: PortState["kind"]): boolean {
-    if (port !== "unknown") this.#isRefusing = port === "refused";
-    return this.#isRefusing;
-  }
-
-  /**
-   * Probes the port without delaying a failover. No signal ends a name lookup, and a lost DNS query takes seconds. Each
-   * lookup holds a thread, so only one probe runs at a time.
-   */
-  async probePort(clock: Clock, probe: (signal: AbortSignal) => Promise<PortState>): Promise<PortState["kind"]> {
-    if (this.#isProbing) return "unknown";
-    this.#isProbing = true;
-    const ending = new AbortController();
-    const probing = probe(ending.signal).finally(() => this.#isProbing = false);
-    const result = await withTimeout(probing, { clock, timeoutMs: REFUSAL_TIMEOUT_MS });
-    ending.abort();
-    return result?.value.kind ?? "unknown";
+    this.#waitingPid = null;
+    this.#replayLsn = null;
+    this.#promoting = null;
+    this.#isReading = false;
   }
 }

@@ -29,7 +29,10 @@ Deno.test("R19: an observation that a promotion overtakes does not show the new 
   const context = { nowMs: 0, state: grantedState(), saved: { epoch: 2, upstream: null }, server: before, pg };
   const standby: Standby = new Standby(context as unknown as Context);
 
-  assertEquals(await standby.observeFromOutside(POSTMASTER, OUTSIDE, false, "no answer"), before);
+  assertEquals(
+    await standby.observeFromOutside(POSTMASTER, OUTSIDE, { hasUpstream: false, unanswered: "no answer" }),
+    before,
+  );
 });
 
 Deno.test("R19: a promotion stays the agent's own after one look at which the server seemed to start", async () => {
@@ -47,7 +50,10 @@ Deno.test("R19: a promotion stays the agent's own after one look at which the se
 
   Object.assign(context, { server: { kind: "starting" } });
 
-  assertEquals(await standby.observeFromOutside(POSTMASTER, OUTSIDE, false, "no answer"), before);
+  assertEquals(
+    await standby.observeFromOutside(POSTMASTER, OUTSIDE, { hasUpstream: false, unanswered: "no answer" }),
+    before,
+  );
 });
 
 Deno.test("R41: a standby does not stream WAL that its upstream has removed, whatever its walreceiver says", async () => {

@@ -1,7 +1,7 @@
 import { assertEquals } from "@std/assert";
 import { systemClock } from "../../../base/mod.ts";
 import { failoverDeadlines } from "../../cluster/mod.ts";
-import { UpstreamWatch } from "./standby.ts";
+import { UpstreamWatch } from "./upstream_watch.ts";
 
 const HOUR_MS = 3_600_000;
 

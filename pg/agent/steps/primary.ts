@@ -1,3 +1,15 @@
+/**
+ * The steps that turn the winner of an epoch into a primary that accepts writes (R19, R20), in their order:
+ *
+ * 1. `applyRule` closes the standby and sets its synchronous standbys.
+ * 2. `promoteAndAnnounce` promotes it, and commits the fork point to the Raft log.
+ * 3. `commitBarrier` proves that enough standbys have all of its WAL.
+ * 4. `announceOpening` commits that, and only then admits clients.
+ *
+ * A running primary repeats steps 1 and 3, without closing, whenever its sync rule changes (R18).
+ *
+ * @module
+ */
 import { backoffMs, describeQuorum, formatLsn, type Lsn, messageOf, pollUntil } from "../../../base/mod.ts";
 import {
   type ClusterState,
@@ -12,28 +24,31 @@ import {
   newestRule,
   PLACEHOLDER_LIST,
   recordOf,
-  SWITCHOVER,
   synchronousStandbyNames,
   type SyncRule,
   type Timeline,
 } from "../../cluster/mod.ts";
+import { hasCode, InstanceError, lacksTransactionIds, type ReplicationRoles } from "../../instance/mod.ts";
 import {
-  hasCode,
-  InstanceError,
-  isSystemError,
-  lacksTransactionIds,
-  type ReplicationRoles,
-  sqlStateOf,
-  TOO_MANY_CONNECTIONS,
-} from "../../instance/mod.ts";
-import { awaitsStandbys, localEpoch, type LocalView, UNGRANTED } from "../../policy/mod.ts";
-import { BRIEFLY, type Context } from "../core/context.ts";
+  awaitsStandbys,
+  localEpoch,
+  type OpenFailure,
+  type StepOf,
+  type TakeoverView,
+  UNGRANTED,
+} from "../../policy/mod.ts";
+import type { ClusterParameters } from "../config/parameters.ts";
+import type { ServerFiles } from "../config/server_files.ts";
+import { type Context, SHORT_QUERY } from "../core/context.ts";
+import type { Reports } from "../core/reports.ts";
 import type { Observer } from "../observe/observer.ts";
-import type { ServerControl, ServerParts } from "./server.ts";
-import type { ClusterParameters, ServerFiles } from "../config/server_files.ts";
+import type { GuardKeeper } from "./guard.ts";
+import type { ServerParts } from "./parts.ts";
+import type { ServerControl } from "./server.ts";
+import type { StartHistory } from "./start_history.ts";
 
 /** If the winner last served this much earlier than the leader thinks, nobody has seen when writes stopped. */
-const UNSEEN_GAP_MS = 10_000;
+const UNOBSERVED_DOWNTIME_MS = 10_000;
 /** The pause before a winner tries again to promote or to pass its barrier. */
 const RETRY = { firstMs: 50, maxMs: 5000 };
 /** How long one try of the barrier lasts. */
@@ -46,56 +61,61 @@ const BARRIER_POLL_MS = 2;
 const LOGINS_TIMEOUT_MS = 5000;
 /** How long the server may take to stop, to start and to promote. */
 const RESTART_TIMEOUT_MS = 60_000;
-/** How long the checkpoint after a promotion may take. */
-const CHECKPOINT_TIMEOUT_MS = 600_000;
 
-/** The checkpoints before a switchover. The last begins so early that it ends before the leader gives up. */
-const CHECKPOINTS = { max: 3, shortMs: 150, withinMs: SWITCHOVER.cancelMs / 3 };
+/** The consecutive failed steps of a winner. */
+interface TakeoverFailures {
+  readonly epoch: Epoch;
+  readonly count: number;
+  readonly firstAtMs: number;
+  readonly lastAtMs: number;
+  readonly error: unknown;
+}
 
-/** How long the clients that reconnect after an opening have the machine to themselves. */
-const CLIENTS_FIRST_MS = 200;
-
-/** The steps of a winner and of a primary: sync rule, promotion, barrier, opening and checkpoints. */
+/** Executes the steps of a winner and of a primary. */
 export class Primary {
   readonly #ctx: Context;
   readonly #files: ServerFiles;
   readonly #parameters: ClusterParameters;
   readonly #observer: Observer;
+  readonly #reports: Reports;
+  readonly #starts: StartHistory;
+  readonly #guard: GuardKeeper;
   #barrierPassedAtMs = 0;
   /** The epoch in which a promotion with lower limits failed; 0 for none. */
   #loweringFailed = 0;
-  /** The epoch on whose timeline this primary has made a checkpoint. */
-  #checkpointEpoch = 0;
-  /** The last switchover whose checkpoint has finished, and the one whose checkpoint runs; 0 for none. */
-  #checkpointed = 0;
-  #checkpointingFor = 0;
-  /** The failed steps of this winner, until it gets on. */
-  #failed: { epoch: Epoch; count: number; firstAtMs: number; lastAtMs: number; error: unknown } | null = null;
+  /** Cleared when the promotion or the barrier succeeds. */
+  #failed: TakeoverFailures | null = null;
 
-  constructor({ ctx, files, parameters, observer }: ServerParts, private readonly server: ServerControl) {
+  constructor(
+    { ctx, files, parameters, observer, reports, starts, guard }: ServerParts,
+    private readonly server: ServerControl,
+  ) {
     this.#ctx = ctx;
     this.#files = files;
     this.#parameters = parameters;
     this.#observer = observer;
+    this.#reports = reports;
+    this.#starts = starts;
+    this.#guard = guard;
   }
 
-  view(): Pick<LocalView, "checkpointEpoch" | "checkpointed" | "checkpointingFor" | "openFailure"> {
-    const { state, nowMs } = this.#ctx;
-    if (state.phase.kind !== "granted" || state.phase.epoch !== this.#failed?.epoch) this.#failed = null;
-    const failed = this.#failed;
+  view(): TakeoverView {
+    return { barrier: this.server.barrierRule, openFailure: this.#openFailure() };
+  }
+
+  /** The failures of the current takeover. Those of an epoch that has opened or ended are dropped. */
+  #openFailure(): OpenFailure | null {
+    const { state: { phase }, nowMs } = this.#ctx;
+    if (phase.kind !== "granted" || phase.epoch !== this.#failed?.epoch) this.#failed = null;
+    if (!this.#failed) return null;
+
+    const { count, firstAtMs, lastAtMs, error } = this.#failed;
     return {
-      checkpointEpoch: this.#checkpointEpoch,
-      checkpointed: this.#checkpointed,
-      checkpointingFor: this.#checkpointingFor,
-      ...failed && {
-        openFailure: {
-          count: failed.count,
-          sinceMs: nowMs - failed.firstAtMs,
-          cause: failed.error instanceof InstanceError ? failed.error.sqlState ?? failed.error.code : "other",
-          message: messageOf(failed.error),
-          isRetryDue: nowMs - failed.lastAtMs >= backoffMs(failed.count, RETRY),
-        },
-      },
+      count,
+      sinceMs: nowMs - firstAtMs,
+      cause: error instanceof InstanceError ? error.sqlState ?? error.code : "other",
+      message: messageOf(error),
+      isRetryDue: nowMs - lastAtMs >= backoffMs(count, RETRY),
     };
   }
 
@@ -104,41 +124,44 @@ export class Primary {
     const { state, view, nowMs } = this.#ctx;
     const phase = view && localEpoch(state, view)?.phase;
     if (!view || phase?.kind !== "granted") return;
+
     const { count = 0, firstAtMs = nowMs } = this.#failed ?? {};
     this.#failed = awaitsStandbys(state, view.server)
       ? null
       : { epoch: phase.epoch, count: count + 1, firstAtMs, lastAtMs: nowMs, error };
   }
 
-  /** Has the server follow a rule: the placeholder for null (R18, R20). */
+  /** Sets `synchronous_standby_names` to a rule, or for null to the placeholder that blocks all commits (R18, R20). */
   async applyRule(rule: SyncRule | null): Promise<void> {
     const { log, server } = this.#ctx;
     const files = this.#files;
     const names = rule ? synchronousStandbyNames(rule) : PLACEHOLDER_LIST;
     if (rule && server?.kind === "standby") return await this.#preparePromotion(rule, names);
+
     const changed = await files.write({ names });
     // The list in effect is unknown until the reload is confirmed.
     if (changed) files.loaded({ rule: null });
     if (files.rendered.rule === null) await files.reloadSettings();
-    if (names === "") files.mayHaveBeenEmpty = true;
-    if (rule) await this.#endOldSenders(rule);
+    if (names === "") files.distrustStandbyList();
+    if (rule) await this.#terminateOldSenders(rule);
     files.loaded({ rule: rule?.number ?? 0 });
     if (rule && changed) log("info", `Commits wait for ${describeWait(this.#ctx.state, rule)}`);
   }
 
   /**
-   * Prepares the promotion concurrently, because writes are down: sync rule and closing in one reload, the fillers, and
-   * the data's epoch (R17, R19, R22).
+   * Prepares a standby for its promotion (R19). Writes are down, so three things run concurrently: saving the epoch,
+   * closing under the new sync rule, and creating the history files that make PostgreSQL choose the granted timeline
+   * (R17).
    */
   async #preparePromotion(rule: SyncRule, names: string): Promise<void> {
     const { pg, state, store, log } = this.#ctx;
     const grant = grantOf(state, rule.epoch);
     await Promise.all([
-      store.enterEpoch(rule.epoch, { ...grant && { promotesTo: grant.timeline } }),
+      store.enterEpoch(rule.epoch, grant ? { promotesTo: grant.timeline } : {}),
       this.server.close({ names }),
-      grant && pg.wal.createFillerHistory(grant.timeline),
+      grant ? pg.wal.createFillerHistory(grant.timeline) : null,
     ]);
-    if (names === "") this.#files.mayHaveBeenEmpty = true;
+    if (names === "") this.#files.distrustStandbyList();
     this.#files.loaded({ rule: rule.number });
     log("info", `Commits will wait for ${describeWait(this.#ctx.state, rule)}`);
   }
@@ -147,10 +170,10 @@ export class Primary {
    * Terminates walsenders that may still use the old list. Commits that they released must precede the barrier, or it
    * would not prove that the new rule's standbys hold them (R18, R20).
    */
-  async #endOldSenders(rule: SyncRule): Promise<void> {
+  async #terminateOldSenders(rule: SyncRule): Promise<void> {
     const { state, pg } = this.#ctx;
     if (!isRuleChanging(state)) return;
-    const { replication } = await pg.status.observe(BRIEFLY);
+    const { replication } = await pg.status.observe(SHORT_QUERY);
     await pg.sessions.endWalSenders(
       replication.map(({ name }) => name).filter((name) => {
         const named = copyOfName(name);
@@ -164,7 +187,8 @@ export class Primary {
     const { pg, log } = this.#ctx;
     // pg_hba.conf must admit the roles before the report says so.
     await this.#files.reconcileLogin();
-    for (const role of await pg.logins.setReplicationRoles(members, { timeoutMs: LOGINS_TIMEOUT_MS })) {
+    const impostors = await pg.logins.setReplicationRoles(members, { timeoutMs: LOGINS_TIMEOUT_MS });
+    for (const role of impostors) {
       log(
         "error",
         `The role ${role} streamed under the name of a member, as if it were a standby: its session was ended, and it may not stream any more (NOREPLICATION). See docs/guides/security.md`,
@@ -175,18 +199,21 @@ export class Primary {
   /** Promotes. The announcement and a first try of the barrier then run concurrently. */
   async promoteAndAnnounce(timeline: Timeline): Promise<void> {
     const promoted = this.#promote(timeline);
-    const { rendered, mayHaveBeenEmpty } = this.#files;
-    const rule = newestRule(this.#ctx.state);
-    const isInForce = rule !== null && rendered.rule === rule.number && !mayHaveBeenEmpty &&
-      rule.standbys.length >= rule.required;
-    // If it fails, a later step retries.
-    const barrier = isInForce && this.commitBarrier(rule, false, promoted).catch(this.#ctx.debug);
+    const barrier = this.#tryEarlyBarrier(promoted);
     try {
       await promoted;
       await this.announcePromotion(this.#ctx.saved.epoch, timeline);
     } finally {
       await barrier;
     }
+  }
+
+  /** Queues the barrier behind a promotion, if it needs no preparation. After any failure, a later step retries. */
+  async #tryEarlyBarrier(promoted: Promise<void>): Promise<void> {
+    const rule = newestRule(this.#ctx.state);
+    if (rule === null || rule.standbys.length < rule.required) return;
+    const isEnforced = this.#files.rendered.rule === rule.number && this.#files.view().standbyList === "enforced";
+    if (isEnforced) await this.commitBarrier({ rule, seeWaiting: false }, promoted).catch(this.#ctx.debug);
   }
 
   /** Promotes to the timeline of the grant (R17, R19). The guard begins while PostgreSQL is busy with it (R8). */
@@ -196,17 +223,18 @@ export class Primary {
       if (!await this.#observer.standby.isPromoting()) await pg.wal.createFillerHistory(timeline);
       const timeoutMs = this.#ctx.deadlines.promotionMs;
       if (server?.kind === "standby") await this.#observer.standby.beginPromotion(server);
-      await pg.promote({ timeoutMs, meanwhile: () => this.server.holdGuard() });
+      await pg.promote({ timeoutMs, meanwhile: () => this.#guard.hold() });
     }
+
     this.#failed = null;
-    this.server.hasPromotionDied = false;
+    this.#starts.recordPromotion("succeeded");
     log("info", `Promoted to timeline ${timeline}`);
   }
 
   /**
-   * Promotes without hot standby if a promotion with it has died (T44), or if a switchover is to lower the settings that
-   * standbys must match (T30). That needs an extra restart. The sync rule, closed pg_hba.conf and epoch are already on
-   * disk and bind the restarted server, even if the agent dies meanwhile.
+   * Promotes without hot standby if a promotion with it has died (T44), or if a switchover is to lower the settings
+   * that standbys must match (T30). That needs an extra restart. The sync rule, closed pg_hba.conf and epoch are
+   * already on disk and bind the restarted server, even if the agent dies meanwhile.
    */
   async #tryPromoteWithoutHotStandby(timeline: Timeline): Promise<boolean> {
     const { pg, state, log, saved: { epoch } } = this.#ctx;
@@ -215,20 +243,23 @@ export class Primary {
     if (mayLower) await this.#parameters.prepareStart();
     const names = mayLower ? (await pg.files.settingsToLower()).join(", ") : "";
     const lowers = names !== "";
-    if (!lowers && (!this.server.hasPromotionDied || this.#observer.isWarm)) return false;
+    const mustAvoidHotStandby = this.#starts.hasPromotionDied && !this.#observer.isWarm;
+    if (!lowers && !mustAvoidHotStandby) return false;
+
     log("info", `Restarting PostgreSQL during the promotion${lowers ? ` to lower ${names}` : ", without hot standby"}`);
-    this.#observer.isRestarting = true;
     try {
-      await pg.promoteWithoutHotStandby({ timeline, lowers, timeoutMs: RESTART_TIMEOUT_MS });
+      await this.#observer.duringRestart(() =>
+        pg.promoteWithoutHotStandby({ timeline, lowers, timeoutMs: RESTART_TIMEOUT_MS })
+      );
     } catch (error) {
       if (!lowers) throw error;
       this.#loweringFailed = epoch;
-      this.#parameters.fault = `${names} could not be lowered: ${messageOf(error)}`;
-      throw new Error(this.#parameters.fault);
-    } finally {
-      this.#observer.isRestarting = false;
+      const fault = `${names} could not be lowered: ${messageOf(error)}`;
+      this.#parameters.recordFault(fault);
+      throw new Error(fault, { cause: error });
     }
-    await this.server.holdGuard();
+
+    await this.#guard.hold();
     this.#parameters.resetStatus();
     return true;
   }
@@ -242,11 +273,13 @@ export class Primary {
       : (await pg.wal.history(timeline))?.switchLsn;
     if (switchLsn === undefined || incarnation === null) throw new Error(`There is no history of timeline ${timeline}`);
     if (switchLsn < (grant?.startLsn ?? 0)) {
+      // Acknowledged commits may be missing, so this data must neither open nor win again (R13).
       await store.enterEpoch(UNGRANTED);
       throw new Error(
         `Recovery ended at ${formatLsn(switchLsn)}, before the position that won the epoch: check this node's disk`,
       );
     }
+
     await this.#ctx.commit({
       type: "promoted",
       epoch,
@@ -257,21 +290,23 @@ export class Primary {
   }
 
   /**
-   * Passes the barrier: a synchronous commit returns, and k of the rule's copies are seen to hold it. That it returns
-   * proves nothing by itself (T8), so where the list may have been empty a commit must first be seen waiting under the
-   * placeholder (R20). Where PostgreSQL assigns no transaction IDs, nobody can commit: a record without an ID then
-   * takes the commit's place, and the checkpointer shows that the list is in force.
+   * Commits a transaction, and waits until k of the rule's standbys have flushed it. They then have all earlier WAL too
+   * (R20). `after` is a running promotion, for which the commit waits.
    */
-  async commitBarrier(rule: SyncRule, seeWaiting: boolean, after?: Promise<void>): Promise<void> {
+  async commitBarrier({ rule, seeWaiting }: Omit<StepOf<"barrier">, "kind">, after?: Promise<void>): Promise<void> {
     const { pg, log, clock, scope: { signal } } = this.#ctx;
-    if (seeWaiting) await this.#proveList(rule);
+    // A commit that returns proves nothing if PostgreSQL still ignores the list of standbys (T8).
+    if (seeWaiting) await this.#verifyStandbyList(rule);
     const timeoutMs = BARRIER_TIMEOUT_MS;
     const { lsn } = await pg.barrier({ timeoutMs, after }).catch((error) => {
+      // Near wraparound nobody can commit, so a WAL record without a transaction ID takes its place (T45).
       if (lacksTransactionIds(error)) return pg.writeRecord({ timeoutMs });
       if (!hasCode(error, "timeout")) throw error;
       throw new InstanceError("timeout", "Its first commit waits for a standby to confirm it");
     });
-    const isHeld = await pollUntil(async () => await this.#countHolders(rule, lsn) >= rule.required || null, {
+
+    const checkHolders = async (): Promise<true | null> => await this.#countHolders(rule, lsn) >= rule.required || null;
+    const isHeld = await pollUntil(checkHolders, {
       clock,
       timeoutMs,
       everyMs: BARRIER_POLL_MS,
@@ -283,35 +318,41 @@ export class Primary {
         `Timed out after ${timeoutMs} ms waiting until ${rule.required} standbys hold the barrier`,
       );
     }
+
     this.#failed = null;
-    this.server.barrierRule = rule.number;
-    this.#barrierPassedAtMs = this.#observer.probe.acknowledgedAtMs = clock.nowMs();
+    this.server.recordBarrier(rule);
+    this.#observer.probe.recordBarrier();
+    this.#barrierPassedAtMs = clock.nowMs();
     log("info", "A test commit is confirmed", { rule: rule.number });
   }
 
-  async #proveList(rule: SyncRule): Promise<void> {
+  /** Verifies that commits wait for standbys, by watching one block under the placeholder. Then applies `rule` (T8). */
+  async #verifyStandbyList(rule: SyncRule): Promise<void> {
     const { pg, log } = this.#ctx;
     const limit = { timeoutMs: SEE_WAITING_TIMEOUT_MS };
     try {
       await this.applyRule(null);
-      const isInForce = await pg.isCommitWaiting(limit).catch((error) =>
-        lacksTransactionIds(error) ? pg.isListPublished(limit) : Promise.reject(error)
-      );
-      if (!isInForce) throw new Error("Could not check that commits wait for standbys");
+      const isEnforced = await pg.isCommitWaiting(limit).catch((error) => {
+        if (!lacksTransactionIds(error)) throw error;
+        return pg.isListPublished(limit);
+      });
+      if (!isEnforced) throw new Error("Could not check that commits wait for standbys");
     } catch (error) {
-      // Under the placeholder no commit ends, also not the one that would cure this failure.
+      // Under the placeholder every commit blocks, including one that would fix this failure.
       await this.#files.apply({ names: synchronousStandbyNames(rule) });
       this.#files.loaded({ rule: null });
       throw error;
     }
-    this.#files.mayHaveBeenEmpty = false;
+
+    this.#files.confirmStandbyList();
     log("info", "Checked that commits wait for standbys");
     await this.applyRule(rule);
   }
 
+  /** Counts the rule's standbys that have flushed `lsn`. Two connections with the same name count once (T11). */
   async #countHolders(rule: SyncRule, lsn: Lsn): Promise<number> {
     if (rule.required === 0) return 0;
-    const { replication } = await this.#ctx.pg.status.observe(BRIEFLY);
+    const { replication } = await this.#ctx.pg.status.observe(SHORT_QUERY);
     const holders = new Set<string>();
     for (const { name, flushLsn } of replication) {
       const named = copyOfName(name);
@@ -323,76 +364,39 @@ export class Primary {
 
   /** Commits `opened` after k standbys hold the barrier commit. PostgreSQL accepts clients only after that (R20). */
   async announceOpening(epoch: Epoch, rule: number): Promise<void> {
-    const { pg, ports, state, store, log, nowMs, options: { id }, saved: { incarnation } } = this.#ctx;
+    const { pg, ports, store, log, nowMs, options: { id }, saved: { incarnation } } = this.#ctx;
     if (incarnation === null) throw new Error("This node has no valid data directory");
     const atMs = ports.wallMs();
-    const record = recordOf(state, epoch);
-    const gapMs = record ? Math.max(0, Math.round(atMs - record.lostAtMs)) : 0;
-    // After a stop of all nodes, the leader counts only from its own start.
-    const isGapKnown = record && record.kind !== "bootstrap" && nowMs - this.#ctx.servedAtMs <= gapMs + UNSEEN_GAP_MS;
     const proposed = ports.propose({
       type: "opened",
       epoch,
       winner: { id, incarnation },
       rule,
       barrierAtMs: Math.round(atMs - (nowMs - this.#barrierPassedAtMs)),
-      gapMs: isGapKnown ? gapMs : null,
+      gapMs: this.#downtimeMs(epoch, atMs),
       atMs,
     });
+
     // The open pg_hba.conf is written while the proposal is pending, but reloaded only after it is committed.
     this.#files.loaded({ hba: null });
     const [result] = await Promise.all([proposed, this.#files.write({ hba: "open" })]);
     if (result.kind === "refused") throw new Error(result.why);
+
     await pg.reload({ settle: false });
     this.#files.loaded({ hba: "open" });
     log("info", "Accepting clients as primary", { epoch: store.saved.epoch });
   }
 
-  /**
-   * Runs the checkpoint before a switchover (R32) in the background. Meanwhile the loop may have to apply a sync rule
-   * or fence the primary (R6, R28). If it fails, the switchover is cancelled while the primary still serves.
-   */
-  async checkpointFor(switchover: number): Promise<void> {
-    const { ports, store, log, warn, waker } = this.#ctx;
-    this.#checkpointingFor = switchover;
-    try {
-      // The checkpoint only shortens the shutdown, so a server that cannot be asked for it does without.
-      await this.#checkpointUntilShort().catch((error) =>
-        hasCode(error, "locked") || sqlStateOf(error) === TOO_MANY_CONNECTIONS || isSystemError(error) ||
-        Promise.reject(error)
-      );
-      this.#checkpointed = switchover;
-    } catch (error) {
-      log("warning", `Cancelling the switchover after a failed checkpoint: ${messageOf(error)}`);
-      await ports.propose({ type: "cancel_switchover", epoch: store.saved.epoch, number: switchover }).catch(warn);
-    }
-    this.#checkpointingFor = 0;
-    waker.wake();
-  }
+  /** How long writes were down before an opening, for the history; null if that is unknown. */
+  #downtimeMs(epoch: Epoch, openedAtMs: number): number | null {
+    const { state, nowMs } = this.#ctx;
+    const record = recordOf(state, epoch);
+    if (!record || record.kind === "bootstrap") return null;
 
-  /** The shutdown has to write what was changed during the last checkpoint, so a long one is followed by another. */
-  async #checkpointUntilShort(): Promise<void> {
-    const ctx = this.#ctx;
-    const firstMs = ctx.nowMs;
-    for (let count = 0; count < CHECKPOINTS.max && ctx.nowMs - firstMs < CHECKPOINTS.withinMs; count++) {
-      const startMs = ctx.nowMs;
-      await ctx.pg.checkpoint({ timeoutMs: SWITCHOVER.checkpointMs });
-      if (ctx.nowMs - startMs < CHECKPOINTS.shortMs) return;
-    }
-  }
-
-  /** Makes the checkpoint that others need before they are rewound to this primary, beside all steps (T17). */
-  async checkpointTimeline(): Promise<void> {
-    const ctx = this.#ctx;
-    const { epoch } = ctx.saved;
-    try {
-      await ctx.pause(ctx.state.phase.kind === "open" ? CLIENTS_FIRST_MS : 0);
-      await ctx.pg.ensureCheckpoint({ timeoutMs: CHECKPOINT_TIMEOUT_MS });
-      this.#checkpointEpoch = epoch;
-      ctx.waker.wake();
-    } catch (error) {
-      ctx.log("info", `The checkpoint after the promotion failed and will be retried: ${messageOf(error)}`);
-    }
+    const downtimeMs = Math.max(0, Math.round(openedAtMs - record.lostAtMs));
+    // After a stop of all nodes, the leader counts only from its own start.
+    const sinceServedMs = nowMs - this.#reports.servedAtMs;
+    return sinceServedMs <= downtimeMs + UNOBSERVED_DOWNTIME_MS ? downtimeMs : null;
   }
 }
 

@@ -1,6 +1,11 @@
+/**
+ * Estimates the remaining time of a clone, or of fetching WAL from the archive.
+ *
+ * @module
+ */
 import type { CopyProgress } from "../../policy/mod.ts";
 
-/** An earlier estimate would mostly measure the start. */
+/** The delay before the first estimate. An earlier estimate would mostly measure the start. */
 const ESTIMATE_AFTER_MS = 3000;
 
 /** A transfer's latest progress, and the first sample, from which its rate is measured. */
@@ -9,6 +14,7 @@ export interface Progress {
   readonly report: CopyProgress;
 }
 
+/** The bytes transferred and expected at one moment. */
 export type ProgressSample = Omit<CopyProgress, "leftMs">;
 
 /** Adds a sample. The total may grow, so the time left follows from how fast the remainder shrinks. */

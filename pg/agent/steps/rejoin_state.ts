@@ -52,6 +52,7 @@ interface FailedJobs {
   readonly error?: string;
 }
 
+/** What is running, what an operator has requested, and what has failed. */
 export interface RejoinState {
   readonly activity: { readonly kind: "idle" } | Running | Fetching;
   /** The reinit that an operator has requested. */
@@ -84,6 +85,7 @@ interface WalFetched {
   readonly tookMs: number;
 }
 
+/** Everything that changes a {@linkcode RejoinState}. */
 export type RejoinEvent =
   | JobEvent
   | WalFetched
@@ -106,9 +108,27 @@ export const INITIAL_REJOIN_STATE: RejoinState = {
   caughtUp: null,
 };
 
-/** Earlier epochs do not count: a new primary is a new source, and may need this node for its barrier (R21). */
+/**
+ * The jobs that have failed in an epoch. Earlier epochs do not count: a new primary is a new source, and may need this
+ * node for its barrier (R21).
+ */
 export function failedJobsIn({ failed }: RejoinState, epoch: Epoch): FailedJobs {
   return failed.epoch === epoch ? failed : NONE_FAILED;
+}
+
+/** Holds the current state, which changes only through events. */
+export class RejoinTracker {
+  #state = INITIAL_REJOIN_STATE;
+
+  constructor(private readonly time: { readonly nowMs: number }) {}
+
+  get state(): RejoinState {
+    return this.#state;
+  }
+
+  apply(event: RejoinEvent): void {
+    this.#state = nextRejoinState(this.#state, event, this.time.nowMs);
+  }
 }
 
 /** Returns the state after an event. Throws if the event is impossible in this state. */

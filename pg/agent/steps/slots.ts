@@ -1,3 +1,9 @@
+/**
+ * Maintains replication slots: the logical slots that must survive a failover (R35), and the physical slots that retain
+ * WAL for the other members (R41). Errors are only logged, because slots must never block a failover.
+ *
+ * @module
+ */
 import { type Lsn, messageOf } from "../../../base/mod.ts";
 import {
   type ClusterState,
@@ -15,17 +21,18 @@ import {
   unsettledSlots,
   wantedSlotSettings,
 } from "../../policy/mod.ts";
-import { BRIEFLY, type Context, Stopwatch } from "../core/context.ts";
-import type { Observer } from "../observe/observer.ts";
-import type { ServerParts } from "./server.ts";
 import type { ServerFiles } from "../config/server_files.ts";
+import { type Context, SHORT_QUERY } from "../core/context.ts";
+import { Stopwatch } from "../core/timing.ts";
+import type { Observer } from "../observe/observer.ts";
+import type { ServerParts } from "./parts.ts";
 
-/** How long the agent hurries a copy. One that takes longer waits for its consumer. */
+/** How long the agent speeds up a slot's synchronization. One that takes longer is waiting for its consumer. */
 const HURRY_MS = 30_000;
-/** The shortest interval between two tries to hurry. */
+/** The shortest interval between two such attempts. */
 const HURRY_INTERVAL_MS = 400;
 
-/** Looks after the failover slots (R35), and after the WAL that the members' slots keep (R41). */
+/** Applies the decisions of `pg/policy/local/logical_slots.ts`, and advances idle physical slots. */
 export class Slots {
   readonly #ctx: Context;
   readonly #files: ServerFiles;
@@ -50,7 +57,10 @@ export class Slots {
     const facts: SlotFacts = {
       local: failoverSlots,
       written,
-      reportedBy: (id) => ports.reportOf(id) && (ports.reportOf(id)?.logicalSlots ?? []),
+      reportedBy: (id) => {
+        const report = ports.reportOf(id);
+        return report ? report.logicalSlots ?? [] : null;
+      },
     };
     try {
       // A worker that waits for a frozen primary ignores a reload, and a promotion waits for the worker.
@@ -73,17 +83,19 @@ export class Slots {
   }
 
   /**
-   * A new copy becomes usable when the consumer has confirmed a later list of running transactions. By itself the
-   * primary writes one every 15 s, and the standby's worker sleeps for up to 30 s.
+   * Speeds up the synchronization of slots. A synchronized slot becomes usable when the consumer has confirmed a later
+   * snapshot of running transactions. Normally the primary logs one every 15 s, and the standby's worker sleeps for up
+   * to 30 s.
    */
   async #hurry({ phase }: ClusterState, { server }: LocalView, names: readonly string[]): Promise<void> {
     const { nowMs, pg } = this.#ctx;
     const switchover = phase.kind === "open" ? phase.switchover?.number : null;
     const unsettledMs = this.#unsettled.unchangedMs(`${names.join(",")} ${switchover}`, nowMs);
     if (names.length === 0 || unsettledMs >= HURRY_MS || nowMs - this.#hurriedAtMs < HURRY_INTERVAL_MS) return;
+
     this.#hurriedAtMs = nowMs;
     const { slotSyncPid } = this.#observer.logical;
-    if (server.kind === "primary") await pg.query("select pg_catalog.pg_log_standby_snapshot()", [], BRIEFLY);
+    if (server.kind === "primary") await pg.query("select pg_catalog.pg_log_standby_snapshot()", [], SHORT_QUERY);
     else if (slotSyncPid !== null) pg.processes.signal(slotSyncPid, "SIGHUP");
   }
 
@@ -93,8 +105,8 @@ export class Slots {
     const positions = new Map<string, Lsn>();
     for (const other of state.members.keys()) {
       const report = ports.reportOf(other);
-      const isOnHistory = other === currentPrimary(state)?.id ||
-        ports.isStreaming(other, epoch) && report?.following?.upstream !== id;
+      const streamsElsewhere = ports.isStreaming(other, epoch) && report?.following?.upstream !== id;
+      const isOnHistory = other === currentPrimary(state)?.id || streamsElsewhere;
       if (other !== id && isOnHistory && report?.position) positions.set(slotName(other), report.position.lsn);
     }
     try {
@@ -110,8 +122,9 @@ export class Slots {
 function neededBytes({ server, state }: Context): number {
   const rule = newestRule(state);
   if (server?.kind !== "primary" || !rule?.required) return 0;
-  const lags = server.standbys.filter((one) => one.flushLsn > 0 && hasCopy(rule.standbys, one.copy)).map((one) =>
-    server.flushLsn - one.flushLsn
-  ).toSorted((a, b) => a - b);
+  const lags = server.standbys
+    .filter(({ copy, flushLsn }) => flushLsn > 0 && hasCopy(rule.standbys, copy))
+    .map(({ flushLsn }) => server.flushLsn - flushLsn)
+    .toSorted((a, b) => a - b);
   return lags.slice(0, rule.required).at(-1) ?? 0;
 }

@@ -3,9 +3,9 @@ import { present } from "../../../base/mod.ts";
 import { openState } from "../../../tests/kits/pg/cluster/state_kit.ts";
 import { type ClusterCommand, patchMember } from "../../cluster/mod.ts";
 import type { Context } from "../core/context.ts";
-import { Jobs } from "./jobs.ts";
-import { MemberDuties } from "./membership.ts";
-import type { ServerControl, ServerParts } from "./server.ts";
+import { type JobParts, Jobs } from "./jobs.ts";
+import { RejoinTracker } from "./rejoin_state.ts";
+import { OperatorTasks, type TaskParts } from "./tasks.ts";
 
 Deno.test("a reinit ends when its node becomes the primary, so that no later demotion discards the copy", async () => {
   const task = { number: 1, kind: "reinit", inPlace: false, atMs: 0, outcome: null } as const;
@@ -24,14 +24,13 @@ Deno.test("a reinit ends when its node becomes the primary, so that no later dem
     log: () => {},
   };
   const ctx = world as unknown as Context;
-  const server = {} as ServerControl;
-  const jobs = new Jobs(ctx, server);
-  const duties = new MemberDuties({ ctx } as ServerParts, server, jobs);
-  await duties.runTask(task);
+  const jobs = new Jobs(ctx, new RejoinTracker(ctx), {} as JobParts);
+  const tasks = new OperatorTasks(ctx, { jobs } as TaskParts);
+  await tasks.runTask(task);
   assertEquals([jobs.mustClone, outcomes], [true, []]);
 
   world.server.kind = "primary";
-  await duties.runTask(task);
+  await tasks.runTask(task);
 
   assertEquals([jobs.mustClone, outcomes], [false, [false]]);
 });
@@ -52,16 +51,25 @@ for (
       view: { rendered: { hba: "closed" } },
       nowMs: 0,
       options: { id: 2 },
-      ports: { propose: ({ type }: ClusterCommand) => proposed.push(type) },
+      ports: {
+        propose: ({ type }: ClusterCommand) => proposed.push(type),
+        wallMs: () => 0,
+        areSessionsHeld: () => true,
+      },
+      saved: {},
+      waker: { wake: () => {} },
+      log: () => {},
     };
-    const duties = new MemberDuties({ ctx: world } as unknown as ServerParts, {} as ServerControl, {} as Jobs);
-    duties.startedTask = task.number;
-    await duties.runTask(task);
+    const parts = { jobs: { cancelClone: () => {} }, starts: { forgetCrashes: () => {} }, server: { stop: () => {} } };
+    const tasks = new OperatorTasks(world as unknown as Context, parts as unknown as TaskParts);
+    await tasks.runTask(task);
+    assertEquals(tasks.startedTask, task.number);
+    await tasks.runTask(task);
     assertEquals(proposed, []);
 
     world.view.rendered.hba = hba;
     world.nowMs = elapsedMs;
-    await duties.runTask(task);
+    await tasks.runTask(task);
 
     assertEquals(proposed, ["fulfil"]);
   });

@@ -1,3 +1,9 @@
+/**
+ * Executes this node's part of a major upgrade (R44). `pg/upgrade` does the file operations. This module runs them in
+ * the background, and commits their results to the Raft log.
+ *
+ * @module
+ */
 import { messageOf, pause, present } from "../../../base/mod.ts";
 import type { Epoch, MemberId, Programs, Upgrade, UpgradeCommand } from "../../cluster/mod.ts";
 import {
@@ -9,12 +15,13 @@ import {
 } from "../../policy/mod.ts";
 import type { Context } from "../core/context.ts";
 import type { ServerControl } from "./server.ts";
+import type { StartHistory } from "./start_history.ts";
 
-/** The pause after failed work that nobody was told of. */
+/** The delay before failed work is retried. */
 const RETRY_MS = 5000;
 
-type Outcome = UpgradeCommand extends infer Each ? Each extends unknown ? Omit<Each, "type" | "number" | "atMs"> : never
-  : never;
+/** The result of some work: an upgrade command without the fields that all of them share. */
+type Outcome<Command = UpgradeCommand> = Command extends unknown ? Omit<Command, "type" | "number" | "atMs"> : never;
 
 /** This member's part of a major upgrade (R44). One piece of work runs at a time. */
 export class Upgrading {
@@ -22,7 +29,11 @@ export class Upgrading {
   #abort = new AbortController();
   #failedRemovals = 0;
 
-  constructor(private readonly ctx: Context, private readonly server: ServerControl) {}
+  constructor(
+    private readonly ctx: Context,
+    private readonly server: ServerControl,
+    private readonly starts: StartHistory,
+  ) {}
 
   view(): UpgradeView {
     return { ...this.ctx.upgrade.view(), running: this.#running, failedRemovals: this.#failedRemovals };
@@ -32,30 +43,50 @@ export class Upgrading {
     this.#abort.abort();
   }
 
+  /** Starts work in the background. While the cluster is paused for the upgrade, the work owns the data directory. */
   start(work: UpgradeWork): void {
     const ctx = this.ctx;
-    const abort = this.#abort = new AbortController();
+    this.#abort = new AbortController();
     const upgrade = present(ctx.state.upgrade ?? null, "an upgrade");
-    const signal = AbortSignal.any([ctx.scope.signal, abort.signal]);
+    const signal = AbortSignal.any([ctx.scope.signal, this.#abort.signal]);
     const ownsData = stageOfWork(work) === "paused";
     this.#running = { work, number: upgrade.number };
     if (work === "prepare") this.#failedRemovals = 0;
-    if (ownsData) ctx.job = { kind: "upgrade", epoch: 0 };
-    ctx.scope.spawn(() =>
-      this.#run(work, upgrade, signal).catch(async (error) => {
+    if (ownsData) ctx.beginJob({ kind: "upgrade", epoch: 0 });
+
+    ctx.scope.spawn(async () => {
+      try {
+        await this.#run(work, upgrade, signal);
+      } catch (error) {
         if (signal.aborted) return;
-        ctx.log("warning", `A step of the major upgrade has failed: ${messageOf(error)}`, { step: work });
-        const isRetried = stageOfWork(work) === null && ++this.#failedRemovals < MAX_REMOVALS;
-        const why = redactParameterValues(ctx.state, messageOf(error)) ?? "";
-        const outcome = isRetried ? null : failureOf(work, ctx.options.id, why);
-        const isTold = outcome && await this.#propose(upgrade, outcome).then(() => true, () => false);
-        if (!isTold || work === "analyze") await pause(ctx.clock, RETRY_MS, signal);
-      }).finally(() => {
+        const isReported = await this.#reportFailure(work, upgrade, messageOf(error));
+        // In these cases the plan would start the same work again at once.
+        if (!isReported || work === "analyze") await pause(ctx.clock, RETRY_MS, signal);
+      } finally {
         this.#running = undefined;
-        if (ownsData) ctx.job = null;
+        if (ownsData) ctx.endJob();
         ctx.dataChanged();
-      })
-    );
+      }
+    });
+  }
+
+  /** Logs a failure, and returns whether it was committed too. A removal of files is retried a few times first. */
+  async #reportFailure(work: UpgradeWork, upgrade: Upgrade, message: string): Promise<boolean> {
+    const { log, debug, state, options } = this.ctx;
+    log("warning", `A step of the major upgrade has failed: ${message}`, { step: work });
+    if (work === "discard" || work === "drop_former") {
+      this.#failedRemovals += 1;
+      if (this.#failedRemovals < MAX_REMOVALS) return false;
+    }
+
+    try {
+      await this.#propose(upgrade, failureOf(work, options.id, redactParameterValues(state, message) ?? ""));
+      return true;
+    } catch (error) {
+      // Whether the command was refused or found no leader, the next plan decides if the work is still needed.
+      debug(error);
+      return false;
+    }
   }
 
   async #run(work: UpgradeWork, upgrade: Upgrade, signal: AbortSignal): Promise<void> {
@@ -63,8 +94,8 @@ export class Upgrading {
     const { to, primary, end, systemId } = upgrade;
     switch (work) {
       case "prepare": {
-        const found = await this.ctx.upgrade.prepare(upgrade, primary.id === id, signal);
-        return await this.#propose(upgrade, { step: "prepared", id, ...found });
+        const preparation = await this.ctx.upgrade.prepare(upgrade, primary.id === id, signal);
+        return await this.#propose(upgrade, { step: "prepared", id, ...preparation });
       }
       case "upgrade": {
         // After a restart of this agent, the first pg_upgrade has written WAL that no standby has.
@@ -74,8 +105,8 @@ export class Upgrading {
         if (data.kind !== "present" || data.controlState !== "shut down") {
           throw new Error("It has not shut down cleanly");
         }
-        const own = { systemId: data.systemId, timeline: data.timeline, checkpointLsn: data.checkpointLsn };
-        await this.#propose(upgrade, { step: "stopped", end: own });
+        const cleanEnd = { systemId: data.systemId, timeline: data.timeline, checkpointLsn: data.checkpointLsn };
+        await this.#propose(upgrade, { step: "stopped", end: cleanEnd });
         await ports.archiveFinalWal();
         log("info", `Running pg_upgrade to PostgreSQL ${to.major}`);
         return await this.ctx.upgrade.run(upgrade, signal);
@@ -102,6 +133,7 @@ export class Upgrading {
     }
   }
 
+  /** Throws if a process prevented a clean shutdown. */
   #refuseBlocked(): void {
     const [blocker] = this.server.blockers;
     if (blocker === undefined) return;
@@ -114,7 +146,7 @@ export class Upgrading {
     await this.ctx.commit({ type: "upgrade", number, atMs: this.ctx.ports.wallMs(), ...outcome });
   }
 
-  /** The new directory begins the new database's first epoch. That is saved first: it says nothing of the old one. */
+  /** Replaces the data directory with the upgraded one, after saving the new database's first epoch. */
   async swap(epoch: Epoch): Promise<void> {
     const { store, log } = this.ctx;
     await store.update({ epoch, upstream: null });
@@ -123,18 +155,27 @@ export class Upgrading {
     log("info", "The upgraded data is in place");
   }
 
+  /** Switches to the binaries of another major version. */
   async usePrograms(programs: Programs): Promise<void> {
-    const { log, failures } = this.ctx;
+    const { log } = this.ctx;
     await this.ctx.upgrade.usePrograms(programs);
-    failures.failedStarts = 0;
+    this.starts.forgetFailedStarts();
     log("info", `Using the programs of PostgreSQL ${programs.major}`);
   }
 }
 
+/** The command that reports failed work. Only a failed preparation or pg_upgrade aborts the upgrade. */
 function failureOf(work: UpgradeWork, id: MemberId, why: string): Outcome {
-  if (work === "link") return { step: "left_out", id, why };
-  if (work === "analyze") return { step: "analysis_failed", id, why };
-  return work === "prepare" || work === "upgrade"
-    ? { step: "fail", why: { kind: "error", member: id, text: why } }
-    : { step: "removal_failed", id, why };
+  switch (work) {
+    case "prepare":
+    case "upgrade":
+      return { step: "fail", why: { kind: "error", member: id, text: why } };
+    case "link":
+      return { step: "left_out", id, why };
+    case "analyze":
+      return { step: "analysis_failed", id, why };
+    case "discard":
+    case "drop_former":
+      return { step: "removal_failed", id, why };
+  }
 }

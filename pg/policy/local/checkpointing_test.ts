@@ -1,8 +1,14 @@
 import { assertEquals } from "@std/assert";
 import { grantedState, openState } from "../../../tests/kits/pg/cluster/state_kit.ts";
-import { cutStandby, primaryServer, testView, type ViewPatch } from "../../../tests/kits/pg/policy/policy_kit.ts";
+import {
+  cutStandby,
+  patchView,
+  primaryServer,
+  testView,
+  type ViewPatch,
+} from "../../../tests/kits/pg/policy/policy_kit.ts";
 import type { ClusterState } from "../../cluster/mod.ts";
-import { wantsCheckpoint } from "./local_data.ts";
+import { wantsCheckpoint } from "./plan_upkeep.ts";
 import type { RenderedState } from "./view.ts";
 
 /** Epoch 2 of node 2 is open. */
@@ -17,7 +23,7 @@ function wants(state: ClusterState, hba: RenderedState["hba"], isAwaited: boolea
     saved: { pledge: 2, epoch: 2, upstream: null },
     ...patch,
   });
-  return wantsCheckpoint(state, view, isAwaited);
+  return wantsCheckpoint(state, patchView(view, { isCheckpointAwaited: isAwaited }));
 }
 
 Deno.test("a primary makes its checkpoint once it is open, so that no client waits for it (T17)", () => {

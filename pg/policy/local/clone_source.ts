@@ -1,3 +1,8 @@
+/**
+ * Chooses the node from which a standby is cloned.
+ *
+ * @module
+ */
 import { type DataMember, type Place, siteOf } from "../../cluster/mod.ts";
 
 /**
@@ -9,13 +14,13 @@ import { type DataMember, type Place, siteOf } from "../../cluster/mod.ts";
  * @param failures How many clones in a row have failed.
  */
 export function chooseCloneSource(
-  own: Place | undefined,
+  destination: Place | undefined,
   primary: DataMember,
   standbys: readonly DataMember[],
   failures: number,
 ): DataMember {
-  const isTagged = (one: DataMember): number => Number(one !== primary && one.tags.clonefrom);
-  const isInSite = (one: DataMember): number => Number(siteOf(one) === siteOf(own));
+  const isTagged = (member: DataMember): number => Number(member !== primary && member.tags.clonefrom);
+  const isInSite = (member: DataMember): number => Number(siteOf(member) === siteOf(destination));
   const sources = [primary, ...standbys].toSorted((a, b) => isTagged(b) - isTagged(a) || isInSite(b) - isInSite(a));
   return sources[failures % sources.length] ?? primary;
 }

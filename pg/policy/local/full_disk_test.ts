@@ -1,6 +1,6 @@
 import { assert, assertEquals } from "@std/assert";
 import { applyAccepted, openState } from "../../../tests/kits/pg/cluster/state_kit.ts";
-import { yieldsForFullDisk } from "./local_data.ts";
+import { yieldsForFullDisk } from "./disk_space.ts";
 
 Deno.test("a full primary yields only to standbys that can go on without it", () => {
   const all = (): boolean => true;

@@ -1,7 +1,13 @@
+/**
+ * The last line of defense before the agent promotes, opens, rewinds or deletes. The executor checks every step here.
+ *
+ * @module
+ */
 import { invariant } from "../../../base/mod.ts";
 import { activeEpoch, type ClusterState, grantOf, holdsLostWal } from "../../cluster/mod.ts";
 import { isHeldByEpoch, knownPosition, localEpoch } from "./local_data.ts";
-import type { AgentStep, LocalView } from "./view.ts";
+import type { AgentStep } from "./steps.ts";
+import type { LocalView } from "./view.ts";
 
 /**
  * Asserts the preconditions of a step that cannot be undone. The plan establishes them through the order of its
@@ -10,20 +16,30 @@ import type { AgentStep, LocalView } from "./view.ts";
 export function assertStepIsSafe(state: ClusterState, view: LocalView, step: AgentStep): void {
   const { saved, server, rendered } = view;
   const epoch = activeEpoch(state);
-  const own = localEpoch(state, view);
+  const granted = localEpoch(state, view);
   const isInEpoch = saved.epoch === epoch && saved.pledge <= epoch;
   const isStreaming = server.kind === "standby" && server.streaming;
-  const hasOtherPrimary = own === null && grantOf(state, epoch)?.promoted === true;
+  const hasOtherPrimary = granted === null && grantOf(state, epoch)?.promoted === true;
   switch (step.kind) {
     case "promote":
-      invariant(isInEpoch && own?.grant.timeline === step.timeline && !own.grant.promoted, "promoting without a grant");
+      invariant(
+        isInEpoch && granted?.grant.timeline === step.timeline && !granted.grant.promoted,
+        "promoting without a grant",
+      );
       invariant(saved.upstream === null, "promoting with an upstream");
       invariant(rendered.hba === "closed", "promoting while accepting connections");
+      return;
+    case "announce_opening":
+      // This step admits clients too. The reducer checks its epoch, but cannot check the barrier.
+      invariant(
+        server.kind === "primary" && view.takeover.barrier === step.rule,
+        "announcing an opening before its barrier",
+      );
       return;
     case "open":
       invariant(isInEpoch, "opening outside the active epoch");
       invariant(
-        server.kind === "primary" ? own?.phase.kind === "open" : isStreaming,
+        server.kind === "primary" ? granted?.phase.kind === "open" : isStreaming,
         "opening before the barrier or the stream",
       );
       return;

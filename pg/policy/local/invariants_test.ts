@@ -1,6 +1,6 @@
 import { assertThrows } from "@std/assert";
 import { grantedState, openState } from "../../../tests/kits/pg/cluster/state_kit.ts";
-import { cutStandby, testView } from "../../../tests/kits/pg/policy/policy_kit.ts";
+import { cutStandby, primaryTestView, testView } from "../../../tests/kits/pg/policy/policy_kit.ts";
 import { assertStepIsSafe } from "./invariants.ts";
 
 const CLONE = { kind: "clone", epoch: 1, source: 1, lost: null } as const;
@@ -12,6 +12,11 @@ for (
     ["promoting without a grant", grantedState(), DISCONNECTED, { kind: "promote", timeline: 6 }],
     ["opening outside the active epoch", openState(), testView(1, { saved: { pledge: 2 } }), { kind: "open" }],
     ["opening before the barrier or the stream", openState(), DISCONNECTED, { kind: "open" }],
+    ["announcing an opening before its barrier", grantedState(), primaryTestView({ barrier: 1 }), {
+      kind: "announce_opening",
+      epoch: 2,
+      rule: 2,
+    }],
     ["rewinding with an upstream, or without another primary", openState(), testView(1), REWIND],
     ["replacing data without another primary", openState(), testView(1), CLONE],
     ["deleting WAL that no open primary holds", openState(), testView(3, { saved: { epoch: -1 } }), {

@@ -1,3 +1,10 @@
+/**
+ * Decides the settings that let logical replication slots survive a failover (R35). Standbys synchronize the primary's
+ * slots, and consumers receive only WAL that enough standbys have flushed. Otherwise a subscriber could hold rows that
+ * the next primary lacks.
+ *
+ * @module
+ */
 import {
   type ClusterState,
   currentPrimary,
@@ -9,8 +16,10 @@ import {
   slotName,
   type SlotSettings,
 } from "../../cluster/mod.ts";
-import { localEpoch, wantedSlots } from "./local_data.ts";
-import type { LocalView, PrimaryServer } from "./view.ts";
+import { localEpoch } from "./local_data.ts";
+import { wantedSlots } from "./plan_access.ts";
+import type { PrimaryServer } from "./server_view.ts";
+import type { LocalView } from "./view.ts";
 
 /** What an agent knows about failover slots. */
 export interface SlotFacts {
@@ -37,19 +46,23 @@ export function wantedSlotSettings(state: ClusterState, view: LocalView, facts: 
   if (server.kind === "primary") {
     if (!localEpoch(state, view)) return written;
     if (local.length === 0) return NO_SLOT_SETTINGS;
-    const slots = holdersOf(state, view, server) ?? wantedSlots(state, view.id);
+    const slots = awaitedStandbySlots(state, view, server) ?? wantedSlots(state, view.id);
     return { sendsFeedback: true, syncs: false, standbySlots: slots.join(",") };
   }
   if (server.kind !== "standby") return written;
-  const original = primarySlots(state, view, facts);
-  const isNeeded = local.length > 0 || (original ? original.length > 0 : written.standbySlots !== "");
+
+  const onPrimary = primarySlots(state, view, facts);
+  // While the primary does not report, the written settings tell whether it had slots.
+  const primaryHasSlots = onPrimary ? onPrimary.length > 0 : written.standbySlots !== "";
+  const isNeeded = local.length > 0 || primaryHasSlots;
   if (!isNeeded) return NO_SLOT_SETTINGS;
-  // PostgreSQL copies slots only from a primary. A copy that nothing advances must not hold vacuum back.
-  const isDirect = view.cascade === null;
+
+  // PostgreSQL copies slots only from a primary. A slot that nothing advances must not hold vacuum back.
+  const isDirect = view.peers.cascade === null;
   return {
     sendsFeedback: isDirect,
     // After an error the slot sync worker pauses for ten seconds, so it starts only when it can succeed.
-    syncs: isDirect && (written.syncs || original !== null),
+    syncs: isDirect && (written.syncs || onPrimary !== null),
     standbySlots: wantedSlots(state, view.id).join(","),
   };
 }
@@ -58,7 +71,11 @@ export function wantedSlotSettings(state: ClusterState, view: LocalView, facts: 
  * The slots of the standbys that consumers wait for; null while too few stream. WAL that k standbys of the sync rule
  * have flushed is as safe as an acknowledged commit, so a standby that is down can be left out.
  */
-function holdersOf(state: ClusterState, { rendered }: LocalView, { standbys }: PrimaryServer): string[] | null {
+function awaitedStandbySlots(
+  state: ClusterState,
+  { rendered }: LocalView,
+  { standbys }: PrimaryServer,
+): string[] | null {
   const rule = newestRule(state);
   if (!rule || rendered.hba === "closed") return null;
   const names = standbys.filter(({ copy, streaming }) =>
@@ -90,17 +107,20 @@ export function supersededSlots(state: ClusterState, view: LocalView, facts: Slo
   return facts.local.filter(({ isSynced }) => !isSynced).map(({ name }) => name);
 }
 
-/** The slots whose copies are missing or left over: on this standby, or on any that streams from this primary. */
+/** The slots that are not yet synchronized or dropped: on this standby, or on any that streams from this primary. */
 export function unsettledSlots(state: ClusterState, view: LocalView, facts: SlotFacts): string[] {
-  const own = usableSlotNames(facts.local);
+  const local = usableSlotNames(facts.local);
   const { server } = view;
   if (server.kind === "primary") {
     if (state.phase.kind !== "open") return [];
-    return own.filter((name) =>
+    return local.filter((name) =>
       server.standbys.some(({ copy }) => facts.reportedBy(copy.id)?.includes(name) === false)
     );
   }
-  const original = primarySlots(state, view, facts);
-  if (original === null) return [];
-  return [...original.filter((name) => !own.includes(name)), ...own.filter((name) => !original.includes(name))];
+
+  const onPrimary = primarySlots(state, view, facts);
+  if (onPrimary === null) return [];
+  const missing = onPrimary.filter((name) => !local.includes(name));
+  const obsolete = local.filter((name) => !onPrimary.includes(name));
+  return [...missing, ...obsolete];
 }

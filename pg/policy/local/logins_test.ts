@@ -1,7 +1,13 @@
 import { assertEquals } from "@std/assert";
 import { copy, grantedState, member, openState, rule } from "../../../tests/kits/pg/cluster/state_kit.ts";
 import { nextStepKind } from "../../../tests/kits/pg/policy/plan_kit.ts";
-import { loginsOf, primaryServer, primaryTestView, testView } from "../../../tests/kits/pg/policy/policy_kit.ts";
+import {
+  loginsOf,
+  patchView,
+  primaryServer,
+  primaryTestView,
+  testView,
+} from "../../../tests/kits/pg/policy/policy_kit.ts";
 import { type ClusterState, roleName } from "../../cluster/mod.ts";
 import { nextStep } from "./plan.ts";
 import { reportOf } from "./report_of.ts";
@@ -38,16 +44,16 @@ Deno.test("roles are created before the barrier, and a failure does not block it
     logins: loginsOf([1, 2]),
   });
   assertEquals(nextStepKind(state, view), "set_logins");
-  assertEquals(nextStepKind(state, { ...view, failures: 1 }), "barrier");
+  assertEquals(nextStepKind(state, patchView(view, { failedSteps: 1 })), "barrier");
 });
 
 Deno.test("the primary excludes a leaving member, and then reports that (R18)", () => {
   const view = primaryTestView({ logins: loginsOf(ALL) });
   const step = nextStep(leaving(), view);
   assertEquals(step.kind === "set_logins" && [...step.members.keys()], [1, 2].map(roleName));
-  const out = { ...view, logins: loginsOf([1, 2]) };
+  const out = patchView(view, { logins: loginsOf([1, 2]) });
   assertEquals(nextStep(leaving(), out), { kind: "set_slots", wanted: ["pgraft_2"] });
-  const gone = { ...out, slots: ["pgraft_2"] };
+  const gone = patchView(out, { slots: ["pgraft_2"] });
   assertEquals(nextStep(leaving(), gone), { kind: "propose", command: { type: "exclude", id: 3 } });
   assertEquals(nextStepKind(leaving(true), gone), "idle");
 });
@@ -62,7 +68,7 @@ Deno.test("a clone starts once the primary admits this member", () => {
   const state = openState({ rules: [rule([copy(2)], 1)] });
   const view = testView(3, { data: { kind: "empty" }, server: { kind: "stopped" } });
   assertEquals(nextStepKind(state, view), "clone");
-  const early = { ...view, isShutOut: true };
+  const early = patchView(view, { isShutOut: true });
   assertEquals(nextStepKind(state, early), "idle");
   assertEquals(reportOf(state, early).trouble, { kind: "shut_out", member: 1 });
 });

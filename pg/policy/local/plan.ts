@@ -1,3 +1,11 @@
+/**
+ * The entry point of an agent's decisions. It handles what applies to every node, and then dispatches on the node's
+ * role: `plan_sealing.ts` during an attempt, `plan_primary.ts` for the winner, and `plan_following.ts` for the others.
+ *
+ * Each planner returns the first step that is not done yet, so the order of its checks is the order of the protocol.
+ *
+ * @module
+ */
 import {
   type ClusterPhase,
   type ClusterState,
@@ -6,22 +14,23 @@ import {
   isSameCopy,
   newestGrant,
 } from "../../cluster/mod.ts";
-import { hasData, idle, localCopy, stopBrokenServer, underWay } from "./local_data.ts";
-import { planFirst, planRestart, planTask, planUpkeep } from "./plan_upkeep.ts";
+import { hasData, isShutDown, localCopy } from "./local_data.ts";
 import { planFollowing } from "./plan_following.ts";
 import { FENCE, isFenced, planPrimary } from "./plan_primary.ts";
-import { isShutDown, planSealing } from "./plan_sealing.ts";
-import { planUpgrade } from "../upgrade.ts";
-import { type AgentStep, isWaiting, type LocalView } from "./view.ts";
+import { planSealing } from "./plan_sealing.ts";
+import { planUpgrade } from "./plan_upgrade.ts";
+import { planPrerequisites, planRestart, planTask, planUpkeep } from "./plan_upkeep.ts";
+import { type AgentStep, awaitJob, idle, isWaiting, stopBrokenServer } from "./steps.ts";
+import type { LocalView } from "./view.ts";
 
 /** All that an agent does between two observations. */
 export interface Plan {
-  /** The chores that go before every step. */
-  readonly first: readonly AgentStep[];
+  /** The upkeep that runs before the steps. */
+  readonly prerequisites: readonly AgentStep[];
   /** The next step, and the one after it if that needs no new observation. */
   readonly steps: readonly [AgentStep, ...AgentStep[]];
-  /** The chores that are done only if the step waits or fails, so that no change of primary waits for them. */
-  readonly spare: readonly AgentStep[];
+  /** The upkeep that runs only if the step waits or fails, so that it never delays a change of primary. */
+  readonly deferred: readonly AgentStep[];
 }
 
 /**
@@ -31,23 +40,29 @@ export interface Plan {
 export function plan(state: ClusterState, view: LocalView): Plan {
   if (view.standing !== "confirmed") {
     const needsGuard = view.standing === "leaderless" && view.server.kind === "primary";
-    return { first: needsGuard ? [{ kind: "hold_guard" }] : [], steps: [planWithoutState(state, view)], spare: [] };
+    return {
+      prerequisites: needsGuard ? [{ kind: "hold_guard" }] : [],
+      steps: [planWithoutState(state, view)],
+      deferred: [],
+    };
   }
+
   const step = planRestart(state, view) ?? nextStep(state, view);
-  const then = planAhead(state, view, step);
-  // A step may fail for as long as the configuration that cures it is not in force.
-  const needsUpkeep = isWaiting(step) || view.failures > 0 && state.phase.kind === "open";
+  const followUp = planAhead(state, view, step);
+  // A step may fail for as long as the configuration that fixes it is not in effect.
+  const needsUpkeep = isWaiting(step) || (view.errors.failedSteps > 0 && state.phase.kind === "open");
+  const upkeep = needsUpkeep ? planUpkeep(state, view) : [];
   return {
-    first: [...planFirst(state, view)],
-    steps: then ? [step, then] : [step],
-    // The task comes last: it may stop the server, which the upkeep takes to be running.
-    spare: [...needsUpkeep ? planUpkeep(state, view) : [], ...planTask(state, view)],
+    prerequisites: [...planPrerequisites(state, view)],
+    steps: followUp ? [step, followUp] : [step],
+    // The task comes last: it may stop the server, which the upkeep assumes to be running.
+    deferred: [...upkeep, ...planTask(state, view)],
   };
 }
 
 /**
- * Until a read-index has succeeded, the state may be outdated (R15). A primary that was left running is still fenced
- * when no standby confirms commits (R28).
+ * The step of a node whose state is not confirmed. Until a read-index has succeeded, the state may be outdated (R15). A
+ * primary that was left running is still fenced when no standby confirms commits (R28).
  */
 function planWithoutState(state: ClusterState, view: LocalView): AgentStep {
   const { standing, server, rendered } = view;
@@ -63,8 +78,8 @@ function planWithoutState(state: ClusterState, view: LocalView): AgentStep {
 }
 
 /**
- * The step after one whose effect is certain, where an observation between them would cost too much: writes are down
- * before a promotion, and a primary that must stop still takes commits (R12, R33).
+ * Plans a second step without a new observation, by assuming the effect of the first. That saves time where it matters:
+ * writes are down before a promotion, and a primary that must stop still accepts commits (R12, R33).
  */
 function planAhead(state: ClusterState, view: LocalView, step: AgentStep): AgentStep | null {
   const { saved, server, rendered } = view;
@@ -74,6 +89,7 @@ function planAhead(state: ClusterState, view: LocalView, step: AgentStep): Agent
     return next.kind === "stop" ? next : null;
   }
   if (step.kind !== "set_rule" || !step.rule || server.kind !== "standby") return null;
+
   const next = nextStep(state, {
     ...view,
     saved: { ...saved, epoch: step.rule.epoch },
@@ -84,21 +100,26 @@ function planAhead(state: ClusterState, view: LocalView, step: AgentStep): Agent
 }
 
 /**
- * Finds the next step that brings the local PostgreSQL to its role. The state must have been confirmed with a read-index
- * since the process started (R15).
+ * Finds the next step that brings the local PostgreSQL to its role. The state must have been confirmed with a
+ * read-index since the process started (R15).
  */
 export function nextStep(state: ClusterState, view: LocalView): AgentStep {
   const { phase } = state;
   if (phase.kind === "unformed") return idle("no_database");
   if (phase.kind === "bootstrapping") return planBootstrap(phase, view);
+
+  // The pledge comes first, even during a job: without it this node cannot count as sealed (R12).
   if (phase.kind === "sealing" && view.saved.pledge < phase.epoch) return planPledge(state, view, phase.epoch);
-  if (view.job) return underWay(view.job.kind);
+  if (view.job) return awaitJob(view.job.kind);
+
   const overriding = planUpgrade(state, view) ?? planForeignData(state, view);
   if (overriding) return overriding;
   // A grant may have come after the operator's stop. A server that runs as a primary has its own rules (R33).
   const isPrimary = newestGrant(state)?.winner.id === view.id || view.server.kind === "primary";
   if (state.members.get(view.id)?.stopped && !isPrimary) return planStopped(view);
   if (phase.kind === "sealing") return planSealing(state, phase, view);
+
+  // Following an epoch below the pledge could let a deposed primary acknowledge commits again (R15).
   if (view.saved.pledge > phase.epoch) return idle("pledged_ahead");
   const grant = grantOf(state, phase.epoch);
   if (!grant) return idle("no_grant");
@@ -120,13 +141,17 @@ function mayStartUnconfirmed(state: ClusterState, view: LocalView): boolean {
 }
 
 /**
- * A standby that disconnects next saves the pledge with that step, in one fsync. It reports no seal before that (R12).
+ * Saves the promise to follow no earlier epoch. A standby that disconnects next saves the pledge with that step, in one
+ * fsync. It reports no seal before that (R12).
  */
 function planPledge(state: ClusterState, view: LocalView, epoch: Epoch): AgentStep {
   const next = nextStep(state, { ...view, saved: { ...view.saved, pledge: epoch } });
-  return next.kind === "cut_upstream" && view.failures === 0 ? { ...next, pledge: epoch } : { kind: "pledge", epoch };
+  return next.kind === "cut_upstream" && view.errors.failedSteps === 0
+    ? { ...next, pledge: epoch }
+    : { kind: "pledge", epoch };
 }
 
+/** Keeps PostgreSQL stopped for an operator's maintenance. */
 function planStopped({ server }: LocalView): AgentStep {
   // Processes that remain in the data directory may be the operator's own tools.
   if (server.kind === "stopped" || server.kind === "leftovers") return idle("kept_stopped");
@@ -134,13 +159,15 @@ function planStopped({ server }: LocalView): AgentStep {
   return { kind: "stop", mode: "fast", why: "An operator keeps it stopped" };
 }
 
+/** The appointed node creates or adopts a database, and announces it. The others wait (R34). */
 function planBootstrap(
   phase: Extract<ClusterPhase, { kind: "bootstrapping" }>,
   { id, data, saved, job, adopts }: LocalView,
 ): AgentStep {
   const { bootstrapNode, attempt } = phase;
-  if (job) return underWay(job.kind);
+  if (job) return awaitJob(job.kind);
   if (bootstrapNode !== id) return idle({ kind: "bootstrap", member: bootstrapNode });
+
   switch (data.kind) {
     case "empty":
       return { kind: "initialize", attempt };

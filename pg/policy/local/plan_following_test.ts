@@ -3,6 +3,7 @@ import { copy, grantAt, grantedState, openState, rule } from "../../../tests/kit
 import { EMPTY, nextStepKind, runPlan, STOPPED, UNUSABLE } from "../../../tests/kits/pg/policy/plan_kit.ts";
 import {
   cutStandby,
+  patchView,
   primaryServer,
   standby,
   testView,
@@ -11,7 +12,9 @@ import {
 import type { ClusterState, GrantProof, SyncRule } from "../../cluster/mod.ts";
 import { nextStep } from "./plan.ts";
 import { reportOf } from "./report_of.ts";
-import type { AgentStep, LocalView, PrimaryServer, StandbyServer } from "./view.ts";
+import type { PrimaryServer, StandbyServer } from "./server_view.ts";
+import type { AgentStep } from "./steps.ts";
+import type { LocalView } from "./view.ts";
 
 /** Epoch 2 of node 2 is open, and node 1 or 3 looks what it has to do. */
 function followed(patch: Partial<ClusterState> = {}): ClusterState {
@@ -73,7 +76,7 @@ Deno.test("a member that must be rewound waits until the primary has made a chec
   assertEquals([told.awaitsCheckpoint, told.state], [true, "running"]);
   // It is not given up before: it can still be sealed for the next epoch (R2, R12).
   assertEquals(told.position, { epoch: 1, lsn: 101 });
-  const ready = { ...view, source: "checkpointed" } as const;
+  const ready = patchView(view, { source: "checkpointed" });
   assertEquals(reportOf(followed(), ready).awaitsCheckpoint, undefined);
 });
 
@@ -174,7 +177,7 @@ Deno.test("unusable data is cloned over, unless it is another cluster's", () => 
 
 Deno.test("no copy is discarded for a clone while the primary does not report (R4, R12)", () => {
   const patch = { canRewind: false } as const;
-  const at = (source: LocalView["source"], state = followed()): AgentStep["kind"] =>
+  const at = (source: LocalView["peers"]["source"], state = followed()): AgentStep["kind"] =>
     nextStepKind(state, returning(cutStandby({ endLsn: 101, replayLsn: 101 }), { ...patch, source }));
   assertEquals(at("unheard", grantedState()), "idle");
   assertEquals(at("promoted", grantedState()), "clone");
@@ -191,11 +194,11 @@ Deno.test("an unresponsive server is stopped with the observed reason", () => {
 });
 
 Deno.test("a requested clone waits for an open primary, unless the standby cannot stream (R21)", () => {
-  const view = returning(cutStandby(), { mustClone: true });
+  const view = returning(cutStandby(), { reinit: "keep_old_data" });
   assertEquals(nextStepKind(followed({ rules: [] }), view), "clone");
   assertEquals(nextStepKind(grantedState(), view), "follow");
-  assertEquals(nextStepKind(grantedState(), { ...view, crashLoop: CRASH_LOOP }), "clone");
-  assertEquals(nextStepKind(grantedState(), { ...view, jobFailure: "No connection" }), "clone");
+  assertEquals(nextStepKind(grantedState(), patchView(view, { crashLoop: CRASH_LOOP })), "clone");
+  assertEquals(nextStepKind(grantedState(), patchView(view, { jobFailure: "No connection" })), "clone");
 });
 
 Deno.test("a copy is deleted before its clone only on request, if the open primary has all its WAL (R4)", () => {
@@ -207,7 +210,7 @@ Deno.test("a copy is deleted before its clone only on request, if the open prima
     ["it has followed this epoch", released, { saved: { epoch: 2 } }, "discard"],
     ["it ends at the fork, and does not start", released, { ...endingAt(100), failedStarts: 1 }, "discard"],
     ["a crash has interrupted the deletion", released, { data: EMPTY }, "discard"],
-    ["nobody has asked", released, { saved: { epoch: 2 }, mayDiscard: false }, "clone"],
+    ["nobody has asked", released, { saved: { epoch: 2 }, reinit: "keep_old_data" }, "clone"],
     ["it has diverged", released, endingAt(101), "clone"],
     ["its end is not known", released, {}, "clone"],
     ["it can't be read", released, { saved: { epoch: 2 }, data: UNUSABLE }, "clone"],
@@ -217,7 +220,7 @@ Deno.test("a copy is deleted before its clone only on request, if the open prima
     ["the newest rule names it", followed({ rules: [named] }), { saved: { epoch: 2 } }, "await_leave"],
   ];
   for (const [name, state, patch, expected] of cases) {
-    const asked = { server: STOPPED, mustClone: true, mayDiscard: true, ruleMs: 5000 };
+    const asked = { server: STOPPED, reinit: "discard_old_data", ruleMs: 5000 } as const;
     const step = nextStep(state, returning(cutStandby(), { ...asked, ...patch }));
     assertEquals(step.kind === "clone" && step.discards ? "discard" : step.kind, expected, name);
   }
@@ -241,7 +244,7 @@ Deno.test("a wiped or half written directory is cloned, but not one that fails t
   assertEquals(at({ data: EMPTY, saved: { incarnation: null } }), "clone");
   assertEquals(at({ data: UNUSABLE }), "clone");
   assertEquals(at({ saved: { incarnation: null } }), "clone");
-  assertEquals(at({ failures: 9, failedStarts: 4 }), "start");
+  assertEquals(at({ failedSteps: 9, failedStarts: 4 }), "start");
   assertEquals(at({ failedStarts: 50, crashLoop: CRASH_LOOP }), "start");
   assertEquals(at({ crashLoop: { ...CRASH_LOOP, isRetryDue: false } }), "idle");
   const lacksWal = { ...STOPPED, end: { lsn: 100, timeline: 2, isShort: true } };
@@ -353,7 +356,7 @@ Deno.test("what a diverged copy holds follows from the proof of the grant (R38)"
     at("primary", { server: { kind: "stopped", end }, failedStarts: 5, crashLoop: CRASH_LOOP }).kind,
     "keep",
   );
-  assertEquals(at("primary", { mustClone: true }).kind, "clone");
+  assertEquals(at("primary", { reinit: "keep_old_data" }).kind, "clone");
 });
 
 Deno.test("a standby whose disk is full does not blame its primary for the lost stream (R40)", () => {

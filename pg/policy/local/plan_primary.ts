@@ -1,19 +1,24 @@
+/**
+ * Plans the steps of the node that holds the current grant.
+ *
+ * A grant is good for one promotion. If the primary stops afterwards, it only reports that and waits for the next
+ * attempt: crash recovery would expose commits that no standby has confirmed (R24).
+ *
+ * @module
+ */
 import { type ClusterState, continuesTimeline, isRuleChanging, newestRule, type SyncRule } from "../../cluster/mod.ts";
 import {
   type ActiveEpoch,
-  HEALTHY_IDLE,
-  idle,
+  isShutDown,
   isUngrantedTimeline,
   knownEnd,
   knownPosition,
   markDataUngranted,
-  planExclusion,
-  planLogins,
-  planSlots,
-  stopBrokenServer,
 } from "./local_data.ts";
-import { isShutDown } from "./plan_sealing.ts";
-import type { AgentStep, LocalView, PrimaryServer, StandbyServer } from "./view.ts";
+import { planExclusion, planLogins, planSlots } from "./plan_access.ts";
+import type { PrimaryServer, StandbyServer } from "./server_view.ts";
+import { type AgentStep, HEALTHY_IDLE, idle, stopBrokenServer } from "./steps.ts";
+import type { LocalView } from "./view.ts";
 
 /** The step with which an isolated primary rejects clients. The agent logs its reason (R28). */
 export const FENCE: AgentStep = {
@@ -29,7 +34,7 @@ export function planPrimary(state: ClusterState, active: ActiveEpoch, view: Loca
       return idle("starting");
     case "hung":
     case "leftovers":
-      // Once this copy was primary, only an attempt ends its epoch. It then seals like all other copies.
+      // Once this node was primary, only an attempt ends its epoch. It then seals like all other nodes.
       return active.grant.promoted ? idle("primary_failed") : stopBrokenServer(server);
     case "stopped":
       // A former primary restarts during the next attempt (R24). So does one whose disk is an old snapshot.
@@ -37,7 +42,7 @@ export function planPrimary(state: ClusterState, active: ActiveEpoch, view: Loca
     case "standby":
       return active.grant.promoted || isPastTakeover(state, active, view, server)
         ? idle("primary_failed")
-        : takeOver(state, active, view, server);
+        : planTakeover(state, active, view, server);
     case "primary":
       return planPromoted(state, active, view, server);
   }
@@ -49,15 +54,16 @@ function planStart(state: ClusterState, { grant }: ActiveEpoch, view: LocalView)
   if (!rule || !continuesTimeline(state, grant) || !isShutDown(view)) {
     return { kind: "start" };
   }
+
   const end = knownEnd(view);
-  if (end === null && view.failedStarts === 0) return idle("reading_wal");
+  if (end === null && view.starts.failedStarts === 0) return idle("reading_wal");
   return end?.lsn === grant.startLsn ? { kind: "start_primary", rule } : { kind: "start" };
 }
 
 /**
  * Whether the winner can no longer take over. Either it promoted and stopped before it could announce that (a second
- * promotion would create another timeline), or the copy no longer matches the grant: an ungranted or late promotion has
- * added WAL since the seal, or the disk has lost some.
+ * promotion would create another timeline), or the data directory no longer matches the grant: an ungranted or late
+ * promotion has added WAL since the seal, or the disk has lost some.
  */
 export function isPastTakeover(
   state: ClusterState,
@@ -68,31 +74,40 @@ export function isPastTakeover(
   const { saved } = view;
   const { timeline } = server;
   if (timeline >= grant.timeline || isUngrantedTimeline(state, view, timeline)) return true;
+
   const position = knownPosition(state, view);
   if (position === null) return false;
-  return position.lsn < grant.startLsn || saved.epoch !== grant.epoch && position.epoch !== grant.parent;
+  return position.lsn < grant.startLsn || (saved.epoch !== grant.epoch && position.epoch !== grant.parent);
 }
 
-function takeOver(state: ClusterState, { grant }: ActiveEpoch, view: LocalView, server: StandbyServer): AgentStep {
+/** Prepares the winner's standby and promotes it. The order keeps clients out until the sync rule is enforced (R19). */
+function planTakeover(state: ClusterState, { grant }: ActiveEpoch, view: LocalView, server: StandbyServer): AgentStep {
   const { saved, rendered } = view;
   const rule = newestRule(state);
   if (!rule) return idle("no_rule");
   if (saved.upstream !== null || server.receiver) return { kind: "cut_upstream" };
+
   const slots = planSlots(state, view);
   // Slots need SQL, which must not block the promotion (R37). They are also made after it.
-  if (slots && view.failures === 0 && !server.unanswered) return slots;
+  if (slots && view.errors.failedSteps === 0 && !server.unanswered) return slots;
+
+  // The list of standbys is not replicated, so it must be set here before the first commit (T22).
   if (rendered.rule !== rule.number) return { kind: "set_rule", rule };
+  // A session left over from the standby could write right after the promotion (R22).
   if (rendered.hba !== "closed" || server.sessions > 0) {
     return { kind: "close" };
   }
+
+  // The grant rests on all flushed WAL, so all of it must be replayed (R13).
   if (!server.isEndKnown) return idle("reading_wal");
   if (!server.replayDone) return { kind: "unblock_replay" };
+  // After a crash, the saved epoch tells this promotion from one without a grant (R14).
   if (saved.epoch !== grant.epoch) return { kind: "own", epoch: grant.epoch };
-  return planPause(view) ?? { kind: "promote", timeline: grant.timeline };
+  return planBackoff(view) ?? { kind: "promote", timeline: grant.timeline };
 }
 
 /** A winner that fails again and again waits longer before each try. */
-function planPause({ openFailure }: LocalView): AgentStep | null {
+function planBackoff({ takeover: { openFailure } }: LocalView): AgentStep | null {
   return !openFailure || openFailure.isRetryDue ? null : idle({ kind: "error", text: openFailure.message });
 }
 
@@ -111,32 +126,38 @@ function planPromoted(state: ClusterState, active: ActiveEpoch, view: LocalView,
   const { phase, grant } = active;
   const { epoch } = phase;
   const rule = newestRule(state);
-  const isOther = isUngrantedTimeline(state, view, server.timeline);
-  if (view.saved.epoch !== epoch || !rule || isOther) {
+  const isUngranted = isUngrantedTimeline(state, view, server.timeline);
+  if (view.saved.epoch !== epoch || !rule || isUngranted) {
     const why = `PostgreSQL was promoted without the grant of epoch ${epoch}`;
     return markDataUngranted(state, view, server.timeline) ?? { kind: "stop", mode: "immediate", why };
   }
   if (!grant.promoted) return { kind: "announce_promotion", epoch, timeline: grant.timeline };
+
   // Create roles and slots before the barrier: a standby that needs them may be the only one that can confirm it. A
   // failure here must not block the takeover, so the two take turns.
   const access = planLogins(state, view) ?? planSlots(state, view);
-  if (access && view.failures % 2 === 0 && !server.unanswered) return access;
+  if (access && view.errors.failedSteps % 2 === 0 && !server.unanswered) return access;
+
   const fence = planFence(state, view, server);
   if (fence) return fence;
   const barrier = planBarrier(state, active, rule, view);
-  if (barrier && view.openFailure && view.lostMs >= view.deadlines.repairMs && !view.admitsRepair) {
-    return { kind: "admit_repair" };
-  }
-  if (barrier) return planPause(view) ?? barrier;
+  if (barrier) return planRepairAccess(view) ?? planBackoff(view) ?? barrier;
   if (phase.kind === "granted") return { kind: "announce_opening", epoch, rule: rule.number };
   if (view.rendered.hba !== "open") return { kind: "open" };
+
   const { switchover } = phase;
-  const isDone = switchover === null || view.checkpointed === switchover.number;
-  if (!isDone && view.checkpointingFor !== switchover.number) {
+  const isDone = switchover === null || view.checkpoints.preparedSwitchover === switchover.number;
+  if (!isDone && view.checkpoints.preparingSwitchover !== switchover.number) {
     return { kind: "checkpoint", switchover: switchover.number };
   }
   if (server.unanswered) return idle({ kind: "error", text: server.unanswered });
   return planSlots(state, view) ?? planExclusion(state, view) ?? HEALTHY_IDLE;
+}
+
+/** Lets an operator log in to a winner that cannot open, and that the leader has not replaced (R49). */
+function planRepairAccess({ takeover, elapsed, deadlines, settings }: LocalView): AgentStep | null {
+  const needsRepair = takeover.openFailure !== null && elapsed.lostMs >= deadlines.repairMs;
+  return needsRepair && !settings.admitsRepair ? { kind: "admit_repair" } : null;
 }
 
 /** An isolated primary closes itself to clients when that costs no writes (R28). */
@@ -149,18 +170,19 @@ function planFence(state: ClusterState, view: LocalView, server: PrimaryServer):
 function planBarrier(state: ClusterState, { phase }: ActiveEpoch, rule: SyncRule, view: LocalView): AgentStep | null {
   const { epoch } = phase;
   // If the standby list may have been empty, a commit must be seen waiting before the real names are set (T8).
-  const seeWaiting = view.mayHaveBeenEmpty && rule.required > 0;
+  const seeWaiting = view.settings.standbyList === "unverified" && rule.required > 0;
   if (view.rendered.rule !== rule.number && !seeWaiting) {
     return { kind: "set_rule", rule };
   }
   if (rule.standbys.length < rule.required) return idle({ kind: "awaits_standbys", required: rule.required });
+
   // Commits that were waiting when the primary fenced itself are in its WAL but on no standby. As after a start, it
   // opens only after standbys have flushed a newer commit (R24, R28).
   const { hba } = view.rendered;
   const wasClosed = hba === "closed" || hba === "closing";
   const isChanging = isRuleChanging(state);
   if (phase.kind === "open" && !isChanging && !wasClosed) return null;
-  if (view.barrier !== rule.number) {
+  if (view.takeover.barrier !== rule.number) {
     return { kind: "barrier", rule, seeWaiting };
   }
   if (phase.kind !== "open" || !isChanging) return null;
@@ -172,7 +194,7 @@ function planBarrier(state: ClusterState, { phase }: ActiveEpoch, rule: SyncRule
  * automatic failover can have replaced it (R30).
  */
 export function isFenced(state: ClusterState, view: LocalView): boolean {
-  const { sinceLeaderContactMs, unacknowledgedMs, deadlines } = view;
+  const { elapsed: { sinceLeaderContactMs, unacknowledgedMs }, deadlines } = view;
   const rule = newestRule(state);
   if (rule?.required === 0) return false;
   return sinceLeaderContactMs >= deadlines.fenceMs && unacknowledgedMs >= deadlines.fenceMs;

@@ -12,13 +12,15 @@ import { nextStepKind, runPlan, STOPPED } from "../../../tests/kits/pg/policy/pl
 import {
   cutStandby,
   loginsOf,
+  patchView,
   primaryServer,
   primaryTestView,
   testView,
   type ViewPatch,
 } from "../../../tests/kits/pg/policy/policy_kit.ts";
 import { nextStep } from "./plan.ts";
-import type { AgentStep, LocalView } from "./view.ts";
+import type { AgentStep } from "./steps.ts";
+import type { LocalView } from "./view.ts";
 
 Deno.test("a primary that stopped waits for a new grant, paused or not (R24, R33)", () => {
   const at = (server: LocalView["server"], paused = false): AgentStep["kind"] =>
@@ -54,8 +56,12 @@ Deno.test("nothing opens before the barrier of the newest rule has passed (R20, 
   const [, second] = grantedState().rules;
   assert(second);
   assertEquals(nextStep(grantedState(), view), { kind: "barrier", rule: second, seeWaiting: false });
-  assertEquals(nextStep(grantedState(), { ...view, barrier: 2 }), { kind: "announce_opening", epoch: 2, rule: 2 });
-  assertEquals(nextStepKind(grantedState(), { ...view, barrier: 1 }), "barrier");
+  assertEquals(nextStep(grantedState(), patchView(view, { barrier: 2 })), {
+    kind: "announce_opening",
+    epoch: 2,
+    rule: 2,
+  });
+  assertEquals(nextStepKind(grantedState(), patchView(view, { barrier: 1 })), "barrier");
   const newer = applyAccepted(grantedState(), {
     type: "propose_rule",
     epoch: 2,
@@ -63,14 +69,14 @@ Deno.test("nothing opens before the barrier of the newest rule has passed (R20, 
     standbys: [copy(3)],
     required: 1,
   });
-  assertEquals(nextStepKind(newer, { ...view, barrier: 2 }), "set_rule");
+  assertEquals(nextStepKind(newer, patchView(view, { barrier: 2 })), "set_rule");
 });
 
 Deno.test("where the list may have been empty a commit is seen waiting before the names go in (T8)", () => {
   const view = testView(2, {
     server: primaryServer({ timeline: 3 }),
     rendered: { hba: "closed", rule: 0 },
-    mayHaveBeenEmpty: true,
+    standbyList: "unverified",
     saved: { pledge: 2, epoch: 2, upstream: null },
   });
   const step = nextStep(grantedState(), view);
@@ -120,9 +126,9 @@ Deno.test("a close that an earlier agent began is completed, and opening needs a
 Deno.test("a switchover's checkpoint is made once, while the primary keeps serving (R32)", () => {
   const state = applyAccepted(openState(), { type: "switchover", epoch: 1, target: 2 });
   assertEquals(nextStep(state, primaryTestView()), { kind: "checkpoint", switchover: 1 });
-  assertEquals(nextStepKind(state, primaryTestView({ checkpointed: 1 })), "idle");
+  assertEquals(nextStepKind(state, primaryTestView({ preparedSwitchover: 1 })), "idle");
   // Beside it, a rule is followed and a lonely primary closes itself (R6, R28).
-  const during = primaryTestView({ checkpointingFor: 1 });
+  const during = primaryTestView({ preparingSwitchover: 1 });
   assertEquals(nextStepKind(state, during), "idle");
   const rendered = { ...during.rendered, rule: 0 };
   assertEquals(nextStepKind(state, { ...during, rendered }), "set_rule");

@@ -1,3 +1,10 @@
+/**
+ * Plans how a node seals for an attempt (R12). A primary stops, and a standby disconnects. Only then is its position
+ * final, and only then may it be reported: a standby that still streamed could confirm a commit that the next primary
+ * lacks (T13).
+ *
+ * @module
+ */
 import {
   type ClusterState,
   isSameCopy,
@@ -10,20 +17,21 @@ import {
 } from "../../cluster/mod.ts";
 import {
   hasData,
-  idle,
+  isShutDown,
   knownEnd,
   knownPosition,
   localCopy,
   localEpoch,
   markDataUngranted,
-  stopBrokenServer,
 } from "./local_data.ts";
 import { FETCH_AHEAD_BYTES } from "./plan_following.ts";
-import type { AgentStep, LocalView, StandbyServer } from "./view.ts";
+import type { StandbyServer } from "./server_view.ts";
+import { type AgentStep, idle, stopBrokenServer } from "./steps.ts";
+import type { LocalView } from "./view.ts";
 
 /**
- * Plans the seal after the pledge: the copy receives no more WAL, and confirms nothing past the position that it
- * reports (R12).
+ * Plans the seal after the pledge: the data directory receives no more WAL, and confirms nothing past the position that
+ * it reports (R12).
  */
 export function planSealing(state: ClusterState, phase: SealingPhase, view: LocalView): AgentStep {
   if (!hasData(state, view)) return idle("no_data");
@@ -42,43 +50,48 @@ export function planSealing(state: ClusterState, phase: SealingPhase, view: Loca
         { kind: "stop", mode: isOrderly(phase, view) ? "fast" : "immediate", why: `Epoch ${phase.epoch} begins` };
     case "stopped":
       if (isSameCopy(phase.catchUp?.target, localCopy(view))) return { kind: "start" };
-      if (isOnPurpose(state, phase) && isShutDown(view)) {
+      // It seals from its files. A start as a standby would empty its unlogged relations (R42).
+      if (isIntentionalStop(state, phase) && isShutDown(view)) {
         if (knownEnd(view)) return idle("sealed_shut_down");
-        if (view.phaseMs < SWITCHOVER.shutdownMs) return idle("reading_wal");
+        if (view.elapsed.phaseMs < SWITCHOVER.shutdownMs) return idle("reading_wal");
       }
-      return mayWait(state, phase, view) ? idle("recovery_delayed") : { kind: "start" };
+      return mayDelayStart(state, phase, view) ? idle("recovery_delayed") : { kind: "start" };
     case "standby":
       return sealStandby(state, phase, view, server);
   }
 }
 
-function isOnPurpose(state: ClusterState, { attempt: { kind }, epoch }: SealingPhase): boolean {
+function isIntentionalStop(state: ClusterState, { attempt: { kind }, epoch }: SealingPhase): boolean {
   return kind === "planned" || kind === "restart" || recordOf(state, epoch)?.reason === "shut_down";
 }
 
-/** With k >= 1 the standbys suffice and need no recovery. With k = 0 the old primary must start at once (R6). */
-function mayWait(state: ClusterState, { attempt }: SealingPhase, { phaseMs, saved, deadlines }: LocalView): boolean {
+/**
+ * Whether a stopped server delays its recovery. With k >= 1 the standbys suffice and need no recovery. With k = 0 the
+ * old primary must start at once (R6).
+ */
+function mayDelayStart(
+  state: ClusterState,
+  { attempt }: SealingPhase,
+  { elapsed, saved, deadlines }: LocalView,
+): boolean {
+  if (attempt.kind === "restart" || saved.upstream !== null) return false;
   const rule = newestRule(state);
-  return rule !== null && rule.required > 0 && phaseMs < deadlines.startDelayMs && attempt.kind !== "restart" &&
-    saved.upstream === null;
-}
-
-/** Whether PostgreSQL is stopped after a primary's clean shutdown, so that its start needs no recovery. */
-export function isShutDown({ server, data, saved }: LocalView): boolean {
-  return server.kind === "stopped" && saved.upstream === null && data.kind === "present" && data.shutdownLsn !== null;
+  return rule !== null && rule.required > 0 && elapsed.phaseMs < deadlines.startDelayMs;
 }
 
 /** Only a switchover lets the primary shut down cleanly. A failover has no time for that. */
-function isOrderly({ attempt }: SealingPhase, { phaseMs }: LocalView): boolean {
+function isOrderly({ attempt }: SealingPhase, { elapsed: { phaseMs } }: LocalView): boolean {
   return attempt.kind === "planned" && phaseMs < SWITCHOVER.shutdownMs;
 }
 
 function sealStandby(state: ClusterState, phase: SealingPhase, view: LocalView, server: StandbyServer): AgentStep {
   const { saved } = view;
-  const isCut = saved.upstream === null && !server.receiver;
-  const next = isCut && nextWal(state, phase, view);
-  if (next) return server.endLsn - server.replayLsn < FETCH_AHEAD_BYTES ? next : { kind: "unblock_replay" };
-  if (isCut) return idle(server.isEndKnown ? "sealed" : "reading_wal");
+  if (saved.upstream === null && !server.receiver) {
+    const catchUp = planCatchUp(state, phase, view);
+    if (!catchUp) return idle(server.isEndKnown ? "sealed" : "reading_wal");
+    return server.endLsn - server.replayLsn < FETCH_AHEAD_BYTES ? catchUp : { kind: "unblock_replay" };
+  }
+
   // The old primary's last record should arrive before the standby disconnects. A stream from a standby never ends.
   const isDirect = saved.upstream?.id === newestGrant(state)?.winner.id;
   if (isOrderly(phase, view) && server.streaming && isDirect) {
@@ -88,28 +101,28 @@ function sealStandby(state: ClusterState, phase: SealingPhase, view: LocalView, 
 }
 
 /** The target of a catch-up copies the WAL that it lacks before it may seal (R16). */
-function nextWal(state: ClusterState, { epoch, catchUp }: SealingPhase, view: LocalView): AgentStep | null {
+function planCatchUp(state: ClusterState, { epoch, catchUp }: SealingPhase, view: LocalView): AgentStep | null {
   const position = knownPosition(state, view);
   if (!position || !catchUp || !isSameCopy(catchUp.target, localCopy(view))) return null;
-  const fromLsn = Math.max(position.lsn, view.caughtUpLsn ?? 0);
+  const fromLsn = Math.max(position.lsn, view.walFetch.caughtUpLsn);
   const isBehind = fromLsn < catchUp.lsn && relationTo(state, position, catchUp.epoch).kind === "prefix";
   return isBehind ? { kind: "catch_up", epoch, catchUp, fromLsn } : null;
 }
 
-/** Whether this copy is sealed for the current attempt: its reported position can no longer grow. */
+/** Whether this data directory is sealed for the current attempt: its reported position can no longer grow. */
 export function isSealed(state: ClusterState, view: LocalView): boolean {
   const { phase } = state;
   const { saved, server, job } = view;
   if (phase.kind !== "sealing" || phase.attempt.kind === "upgrade" || job || !hasData(state, view)) return false;
   if (saved.pledge < phase.epoch || saved.upstream !== null) return false;
-  if (nextWal(state, phase, view)) return false;
+  if (planCatchUp(state, phase, view)) return false;
   const isReceiving = "receiver" in server && server.receiver === true;
   return !isReceiving && knownEnd(view) !== null;
 }
 
 /**
- * Whether this copy receives no WAL and its data is unusable: a rewind or clone is running, was interrupted, or has not
- * reached consistency. It can report only the last epoch that it followed.
+ * Whether this data directory receives no WAL and its data is unusable: a rewind or clone is running, was interrupted,
+ * or has not reached consistency. It can report only the last epoch that it followed.
  */
 export function isDetachedWithoutData(state: ClusterState, view: LocalView): boolean {
   const { saved, server, job } = view;

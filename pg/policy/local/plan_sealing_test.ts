@@ -12,7 +12,8 @@ import {
 import type { ClusterState, SyncRule } from "../../cluster/mod.ts";
 import { nextStep } from "./plan.ts";
 import { isSealed } from "./plan_sealing.ts";
-import type { AgentStep, LocalView } from "./view.ts";
+import type { AgentStep } from "./steps.ts";
+import type { LocalView } from "./view.ts";
 
 function planned(target: number | null = 2): ClusterState {
   return sealingState({ phase: { kind: "sealing", epoch: 2, attempt: { kind: "planned", target }, catchUp: null } });
@@ -22,7 +23,7 @@ Deno.test("the pledge comes before everything else in an attempt, also beside a 
   // A standby's disconnection and pledge go into one write, unless that has failed.
   assertEquals(nextStep(sealingState(), testView(2)), { kind: "cut_upstream", pledge: 2 });
   const views: readonly LocalView[] = [
-    testView(2, { failures: 1 }),
+    testView(2, { failedSteps: 1 }),
     primaryTestView(),
     testView(3, { data: EMPTY, server: STOPPED, saved: { incarnation: null } }),
     testView(3, { job: { kind: "clone", epoch: 1 } }),

@@ -9,13 +9,15 @@ import {
 import { committed, effectOf, nextStepKind, runPlan } from "../../../tests/kits/pg/policy/plan_kit.ts";
 import {
   cutStandby,
+  patchView,
   primaryTestView,
   standby,
   testView,
   type ViewPatch,
 } from "../../../tests/kits/pg/policy/policy_kit.ts";
 import { nextStep } from "./plan.ts";
-import type { AgentStep, LocalView } from "./view.ts";
+import type { AgentStep } from "./steps.ts";
+import type { LocalView } from "./view.ts";
 
 Deno.test("a standby seals, wins, and is closed and has replayed before it promotes (R12, R19, R20)", () => {
   const before = testView(2, {
@@ -77,7 +79,7 @@ Deno.test("a takeover resumes from wherever the agent died (R15)", () => {
     const step = nextStep(state, view);
     if (step.kind === "idle") break;
     // The agent is a new one, which has rendered nothing and passed no barrier itself.
-    const again = { ...view, rendered: { hba: null, rule: null, upstream: null }, barrier: 0, slots: [] };
+    const again = patchView(view, { rendered: { hba: null, rule: null, upstream: null }, barrier: 0, slots: [] });
     const end = runPlan(state, again);
     assertEquals(end.state.phase.kind, "open", step.kind);
     state = committed(state, view, step);
@@ -93,19 +95,13 @@ Deno.test("a promotion waits for each of its preconditions (R13, R19)", () => {
     rendered: { hba: "closed", rule: 2 },
     saved: { pledge: 2, upstream: null, epoch: 2 },
   });
-  const at = (patch: ViewPatch): AgentStep["kind"] =>
-    nextStepKind(granted, {
-      ...ready,
-      ...patch,
-      saved: { ...ready.saved, ...patch.saved },
-      rendered: { ...ready.rendered, ...patch.rendered },
-    });
+  const at = (patch: ViewPatch): AgentStep["kind"] => nextStepKind(granted, patchView(ready, patch));
   assertEquals(nextStep(granted, ready), { kind: "promote", timeline: 3 });
   assertEquals(at({ saved: { upstream: { id: 1, epoch: 1 } } }), "cut_upstream");
   assertEquals(at({ server: cutStandby({ receiver: true }) }), "cut_upstream");
   assertEquals(at({ slots: [] }), "set_slots");
   // No slot may be free: that must not prevent a promotion (T23).
-  assertEquals(at({ slots: [], failures: 1 }) === "set_slots", false);
+  assertEquals(at({ slots: [], failedSteps: 1 }) === "set_slots", false);
   assertEquals(at({ rendered: { hba: "closed", rule: 0 } }), "set_rule");
   assertEquals(at({ rendered: { hba: "open", rule: 2 } }), "close");
   assertEquals(at({ server: cutStandby({ sessions: 1 }) }), "close");

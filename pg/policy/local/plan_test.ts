@@ -18,7 +18,8 @@ import {
 } from "../../../tests/kits/pg/policy/policy_kit.ts";
 import { type ClusterPhase, type ClusterState, EMPTY_STATE } from "../../cluster/mod.ts";
 import { nextStep } from "./plan.ts";
-import type { AgentStep, LocalView } from "./view.ts";
+import type { AgentStep } from "./steps.ts";
+import type { LocalView } from "./view.ts";
 
 function bootstrapping(bootstrapNode: number, attempt = 1): ClusterState {
   const phase: ClusterPhase = { kind: "bootstrapping", bootstrapNode, attempt };

@@ -1,4 +1,5 @@
 import { assertEquals } from "@std/assert";
+import { present } from "../../../base/mod.ts";
 import {
   applyAccepted,
   grantCommand,
@@ -9,19 +10,19 @@ import {
 import { STOPPED } from "../../../tests/kits/pg/policy/plan_kit.ts";
 import {
   cutStandby,
+  patchView,
   primaryServer,
   primaryTestView,
   standby,
   testView,
 } from "../../../tests/kits/pg/policy/policy_kit.ts";
 import { type ClusterState, newestEpoch, patchMember } from "../../cluster/mod.ts";
-import { present } from "../../../base/mod.ts";
 import { plan } from "./plan.ts";
 import type { LocalView } from "./view.ts";
 
 function kindsOf(state: ClusterState, view: LocalView): string[] {
-  const { first, steps, spare } = plan(state, view);
-  return [...first, ...steps, ...spare].map(({ kind }) => kind);
+  const { prerequisites, steps, deferred } = plan(state, view);
+  return [...prerequisites, ...steps, ...deferred].map(({ kind }) => kind);
 }
 
 function stepsOf(state: ClusterState, view: LocalView): string[] {
@@ -61,7 +62,7 @@ Deno.test("a server that was promoted without a grant is marked and stopped on o
 
 Deno.test("replaced data is deleted only while its successor streams, and no job runs (R29)", () => {
   const drops = (view: LocalView): boolean =>
-    kindsOf(openState(), { ...view, mayHaveOldData: true }).includes("drop_old_data");
+    kindsOf(openState(), patchView(view, { mayHaveOldData: true })).includes("drop_old_data");
   assertEquals(drops(testView(2)), true);
   assertEquals(drops(testView(2, { server: standby({ streaming: false }) })), false);
   assertEquals(drops(testView(2, { job: { kind: "clone", epoch: 1 } })), false);
@@ -101,7 +102,10 @@ Deno.test("a restart ends the running clone of a reinit, and no other", () => {
   const aborts = (state: ClusterState, mustClone: boolean): boolean => {
     const ordered = patchMember(state, 3, { ...present(state.members.get(3), "node 3"), task });
     const job = { kind: "clone", epoch: newestEpoch(state) } as const;
-    return kindsOf(ordered, testView(3, { job, stall: { ms: 0, isSourceLost: false }, mustClone })).includes(
+    return kindsOf(
+      ordered,
+      testView(3, { job, stall: { ms: 0, isSourceLost: false }, reinit: mustClone ? "keep_old_data" : "none" }),
+    ).includes(
       "abort_job",
     );
   };

@@ -1,6 +1,6 @@
 import { assertEquals } from "@std/assert";
 import { openState } from "../../../tests/kits/pg/cluster/state_kit.ts";
-import { redactParameterValues } from "./report_of.ts";
+import { redactParameterValues } from "./redact.ts";
 
 Deno.test("redactParameterValues() removes only parameter values from a server's message", () => {
   const base = {

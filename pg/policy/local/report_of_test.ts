@@ -18,18 +18,14 @@ import {
   testView,
   type ViewPatch,
 } from "../../../tests/kits/pg/policy/policy_kit.ts";
+import type { AgentReport } from "../report.ts";
+import { type DurableState, EMPTY_DURABLE_STATE, patchDurableState } from "./durable_state.ts";
+import { awaitsStandbys, primaryFailureOf } from "./local_failure.ts";
 import { isFenced } from "./plan_primary.ts";
 import { isSealed } from "./plan_sealing.ts";
-import type { AgentReport } from "../report.ts";
-import { awaitsStandbys, primaryFailureOf, reportOf } from "./report_of.ts";
-import {
-  type DurableState,
-  EMPTY_DURABLE_STATE,
-  type LocalView,
-  type OpenFailure,
-  patchDurableState,
-  type ServerView,
-} from "./view.ts";
+import { reportOf } from "./report_of.ts";
+import type { ServerView } from "./server_view.ts";
+import type { LocalView, OpenFailure } from "./view.ts";
 
 /** What a member tells in the attempt on epoch 2, cut and pledged unless said otherwise. */
 function told(patch: ViewPatch = {}, state = sealingState()): Pick<AgentReport, "sealed" | "position"> {
@@ -166,7 +162,7 @@ Deno.test("a member reports that it waits to be released by the rules, and what 
   assertEquals(reportOf(openState(), testView(2)).trouble, null);
   const waiting = testView(2, { server: standby({ streaming: false }) });
   assertEquals(reportOf(openState(), waiting).trouble, { kind: "unreached", member: 1 });
-  const failing = testView(2, { failures: 1, failure: "No space left" });
+  const failing = testView(2, { failedSteps: 1, stepError: "No space left" });
   assertEquals(reportOf(openState(), failing).trouble, { kind: "error", text: "No space left" });
 });
 

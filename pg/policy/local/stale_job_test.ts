@@ -1,6 +1,6 @@
 import { assertEquals } from "@std/assert";
 import { grantedState, sealingState } from "../../../tests/kits/pg/cluster/state_kit.ts";
-import { isJobStale } from "./local_data.ts";
+import { isJobStale } from "./plan_upkeep.ts";
 
 Deno.test("a stalled copy job is aborted once there is a newer primary, and no sooner", () => {
   const clone = { kind: "clone", epoch: 1 } as const;
@@ -9,8 +9,8 @@ Deno.test("a stalled copy job is aborted once there is a newer primary, and no s
   assertEquals(isJobStale(next, clone, 9_999), false);
   assertEquals(isJobStale(next, { ...clone, kind: "rewind" }, 10_000), true);
   assertEquals(isJobStale(next, { ...clone, epoch: 2 }, 60_000), false);
-  assertEquals(isJobStale(next, { ...clone, epoch: 2 }, 10_000, true), true);
-  assertEquals(isJobStale(next, { ...clone, epoch: 2 }, 9_999, true), false);
+  assertEquals(isJobStale(next, { ...clone, epoch: 2 }, 10_000, { isDoubted: true }), true);
+  assertEquals(isJobStale(next, { ...clone, epoch: 2 }, 9_999, { isDoubted: true }), false);
   assertEquals(isJobStale(sealingState(), clone, 60_000), false);
   const adopting = { kind: "adopt", epoch: 0 } as const;
   assertEquals(isJobStale(next, adopting, 60_000), false);

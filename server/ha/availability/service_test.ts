@@ -11,7 +11,7 @@ import {
 import { alive, policyInput, primaryReport, report, unheard } from "../../../tests/kits/pg/policy/policy_kit.ts";
 import { type ClusterState, EMPTY_STATE } from "../../../pg/cluster/mod.ts";
 import { decide } from "../../../pg/policy/decide.ts";
-import type { Observation, StandbyView } from "../../../pg/policy/report.ts";
+import type { Observation, StandbyView } from "../../../pg/policy/mod.ts";
 import { type GroupView, whyUnconfirmed } from "../../../pg/policy/service.ts";
 import { availabilityHint } from "../../health/rules/availability.ts";
 import type { ServiceJson } from "../schemas.ts";

@@ -34,7 +34,7 @@ Deno.test("a parameter's value is redacted in the message of an error, and nowhe
     atMs: 0,
   });
   const texts = [
-    testView(2, { failures: 1, failure: "invalid value: berlin" }),
+    testView(2, { failedSteps: 1, stepError: "invalid value: berlin" }),
     testView(2, { data: { kind: "empty" }, saved: { incarnation: null }, source: "unheard" }),
   ].map((view) => troubleTextOf({ ...state, rules: [] }, report(2, reportOf({ ...state, rules: [] }, view))));
   assertEquals(texts, ["invalid value: …", "Waiting to hear berlin, to clone it"]);

@@ -8,7 +8,7 @@ import {
   sealedReport,
   unheard,
 } from "../../../tests/kits/pg/policy/policy_kit.ts";
-import type { Observation } from "../../../pg/policy/report.ts";
+import type { Observation } from "../../../pg/policy/mod.ts";
 import { explainMembers } from "./explain_members.ts";
 
 function codes(seen: Readonly<Record<number, Observation>>, state = openState()): string[] {

@@ -9,14 +9,15 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     edits: [
       {
         file: "pg/policy/local/plan_primary.ts",
-        old: "  if (view.barrier !== rule.number) {",
-        new: `  if (view.barrier !== rule.number && phase.kind === "open") {`,
+        old: "  if (view.takeover.barrier !== rule.number) {",
+        new: `  if (view.takeover.barrier !== rule.number && phase.kind === "open") {`,
       },
       {
         file: "pg/policy/local/plan_primary.ts",
         old: `  const wasClosed = hba === "closed" || hba === "closing";`,
         new: "  const wasClosed = false;",
       },
+      { file: "pg/policy/local/invariants.ts", old: " && view.takeover.barrier === step.rule", new: "" },
     ],
     seeds: 200,
   },
@@ -37,7 +38,7 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     standsFor: "R20",
     edits: [{
       file: "pg/policy/local/plan_primary.ts",
-      old: "if (access && view.failures % 2 === 0 && !server.unanswered) return access;",
+      old: "if (access && view.errors.failedSteps % 2 === 0 && !server.unanswered) return access;",
       new: 'if (access && phase.kind === "open") return access;',
     }],
     seeds: 100,
@@ -48,8 +49,8 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     standsFor: "R18",
     edits: [{
       file: "pg/policy/local/plan_primary.ts",
-      old: "  if (view.barrier !== rule.number) {",
-      new: `  if (view.barrier !== rule.number && phase.kind !== "open") {`,
+      old: "  if (view.takeover.barrier !== rule.number) {",
+      new: `  if (view.takeover.barrier !== rule.number && phase.kind !== "open") {`,
     }],
     seeds: 300,
   },
@@ -79,7 +80,7 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     standsFor: "R20, T8",
     edits: [{
       file: "pg/policy/local/plan_primary.ts",
-      old: "view.mayHaveBeenEmpty && rule.required > 0;",
+      old: 'view.settings.standbyList === "unverified" && rule.required > 0;',
       new: "false;",
     }],
     seeds: 300,
@@ -134,9 +135,8 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     standsFor: "R22",
     edits: [{
       file: "pg/policy/local/plan_primary.ts",
-      old:
-        '  if (rendered.hba !== "closed" || server.sessions > 0) {\n    return { kind: "close" };\n  }\n  if (!server.isEndKnown)',
-      new: "  if (!server.isEndKnown)",
+      old: '  if (rendered.hba !== "closed" || server.sessions > 0) {\n    return { kind: "close" };\n  }',
+      new: "",
     }, {
       file: "pg/agent/steps/primary.ts",
       old: "this.server.close({ names }),",
@@ -240,7 +240,7 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
         old: "_${incarnation.toString(36)}_${epoch}`;",
         new: "_${incarnation.toString(36)}_${Math.min(epoch, 1)}`;",
       },
-      { file: "pg/agent/observe/observer.ts", old: "return named?.epoch === saved.epoch", new: "return named" },
+      { file: "pg/agent/observe/standby_progress.ts", old: "named?.epoch !== this.ctx.saved.epoch", new: "!named" },
       { file: "pg/agent/steps/primary.ts", old: "named?.epoch !== rule.epoch ||", new: "!named ||" },
       { file: "tests/sim/pg/scenarios.ts", old: "_${epoch}`;", new: "_${Math.min(epoch, 1)}`;" },
     ],
@@ -251,7 +251,7 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     wrong: "Who must give up its copy waits for an opening that needs it.",
     standsFor: "R21",
     edits: [{
-      file: "pg/policy/local/plan_following.ts",
+      file: "pg/policy/local/plan_rebuild.ts",
       old: `  if (phase.kind !== "open" || !held) return false;`,
       new: "  if (!held) return false;",
     }],
@@ -296,7 +296,7 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     wrong: "A change of rule whose standbys are gone is waited for.",
     standsFor: "R18",
     edits: [{
-      file: "pg/policy/active_epoch.ts",
+      file: "pg/policy/sync_rule.ts",
       old: "isRuleChanging(state) && !primary.isUnresponsive && isMet(rule, primary.standbys)",
       new: "isRuleChanging(state)",
     }],
@@ -307,9 +307,9 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     wrong: "A primary makes the checkpoint that others need for a rewind only once it is open.",
     standsFor: "T17, R20",
     edits: [{
-      file: "pg/policy/local/local_data.ts",
-      old: "  return isOpen || isAwaited;",
-      new: "  return isOpen && (isOpen || isAwaited);",
+      file: "pg/policy/local/plan_upkeep.ts",
+      old: "  return isOpen || view.peers.isCheckpointAwaited;",
+      new: "  return isOpen;",
     }],
     seeds: 100,
   },

@@ -20,7 +20,7 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     standsFor: "R37",
     edits: [{
       file: "pg/policy/local/plan_primary.ts",
-      old: "if (slots && view.failures === 0 && !server.unanswered) return slots;",
+      old: "if (slots && view.errors.failedSteps === 0 && !server.unanswered) return slots;",
       new: "if (slots) return slots;",
     }],
     seeds: 1,
@@ -53,8 +53,8 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     standsFor: "R19",
     edits: [{
       file: "pg/agent/steps/server.ts",
-      old: "this.hasPromotionDied = true;",
-      new: "this.hasPromotionDied = false;",
+      old: 'recordPromotion("died")',
+      new: 'recordPromotion("succeeded")',
     }],
     seeds: 1,
   },
@@ -75,8 +75,8 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     standsFor: "R49",
     edits: [{
       file: "pg/policy/primary_failure.ts",
-      old: "if (isExhausted || hasSuccessor && successors.every(({ id }) => hasFailed(id))) {",
-      new: "if (isExhausted && hasFailed(0)) {",
+      old: "return isExhausted || haveAllFailed;",
+      new: "return false;",
     }],
     seeds: 1,
   },
@@ -85,7 +85,7 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     wrong: "A primary whose probe never commits stays the primary.",
     standsFor: "R9",
     edits: [{
-      file: "pg/agent/observe/observer.ts",
+      file: "pg/agent/observe/liveness_probe.ts",
       old: '{ reason: "postmaster_hung", detail: this.#hung }',
       new: "null",
     }],
@@ -96,7 +96,7 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     wrong: "A primary that waits for a lock counts as hung.",
     standsFor: "R37",
     edits: [{
-      file: "pg/policy/local/report_of.ts",
+      file: "pg/policy/local/local_failure.ts",
       old: "return server.failing && {",
       new:
         'return server.unanswered ? { reason: "postmaster_hung", detail: { kind: "stopped" } } : server.failing && {',
@@ -108,9 +108,9 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     wrong: "What a primary last said of its only standby is believed while a catalog is locked.",
     standsFor: "R6, R37",
     edits: [{
-      file: "pg/policy/active_epoch.ts",
-      old: "  if (primary.isUnresponsive) return",
-      new: "  if (primary.isUnresponsive === undefined && false) return",
+      file: "pg/policy/sync_rule.ts",
+      old: "  if (primary.isUnresponsive) return isUnheard",
+      new: "  if (primary.isUnresponsive === undefined && false) return isUnheard",
     }],
     seeds: 1,
   },
@@ -119,7 +119,7 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     wrong: "A primary that has crashed wins without a look at the members that are starting.",
     standsFor: "R38",
     edits: [{
-      file: "pg/policy/choose_winner.ts",
+      file: "pg/policy/lost_wal.ts",
       old: "if (phaseMs >= settings.evidenceMs) return [];",
       new: "if (phaseMs >= 0) return [];",
     }],
@@ -130,7 +130,7 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     wrong: "A primary with less WAL than its standby still covers its rule.",
     standsFor: "R38",
     edits: [{
-      file: "pg/policy/choose_winner.ts",
+      file: "pg/policy/lost_wal.ts",
       old: "comparePositions(position, sent) >= 0",
       new: "position.lsn >= 0",
     }],
@@ -204,7 +204,7 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     standsFor: "R40",
     edits: [{
       file: "pg/policy/local/plan_following.ts",
-      old: "server.isReplayBlocked && view.areCommitsWaiting",
+      old: "server.isReplayBlocked && view.peers.areCommitsWaiting",
       new: "false",
     }],
     seeds: 1,
@@ -215,7 +215,7 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     standsFor: "R40",
     edits: [{
       file: "pg/policy/local/plan_following.ts",
-      old: "server.isReplayBlocked && view.areCommitsWaiting",
+      old: "server.isReplayBlocked && view.peers.areCommitsWaiting",
       new: "server.isReplayBlocked",
     }],
     seeds: 1,
@@ -237,8 +237,8 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     standsFor: "R16, R40",
     edits: [{ file: "pg/policy/choose_winner.ts", old: '"unreachable", "requested",', new: '"requested",' }, {
       file: "pg/policy/choose_winner.ts",
-      old: "[some.filter(isReady), some]",
-      new: "[some]",
+      old: "[subset.filter(isReady), subset]",
+      new: "[subset]",
     }],
     seeds: 1,
   },
@@ -259,8 +259,8 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     standsFor: "R29",
     edits: [{
       file: "pg/policy/local/plan_following.ts",
-      old: "view.crashLoop && isProvenUnusable(state, active, view, server)",
-      new: "view.crashLoop",
+      old: "view.starts.crashLoop && isProvenUnusable(state, active, view, server)",
+      new: "view.starts.crashLoop",
     }],
     seeds: 1,
   },
@@ -280,8 +280,8 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     wrong: "A rewind that makes progress counts as stalled.",
     standsFor: "R29",
     edits: [{
-      file: "pg/agent/steps/jobs.ts",
-      old: 'this.#apply({ kind: "rewind_progressed" })',
+      file: "pg/agent/steps/rebuild.ts",
+      old: 'this.rejoin.apply({ kind: "rewind_progressed" })',
       new: "{}",
     }],
     seeds: 1,
@@ -291,7 +291,7 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     wrong: "A half-rewound directory takes the disk space of its clone.",
     standsFor: "R4",
     edits: [{
-      file: "pg/agent/steps/jobs.ts",
+      file: "pg/agent/steps/rebuild.ts",
       old: "data.isHalfRewound",
       new: "false",
     }],
@@ -313,7 +313,7 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     wrong: "A clean restart goes through recovery, which empties unlogged relations.",
     standsFor: "R42",
     edits: [{
-      file: "pg/policy/sealing.ts",
+      file: "pg/policy/grant.ts",
       old: "if (last && isRestart &&",
       new: "if (last && isRestart && archived < 0 &&",
     }],

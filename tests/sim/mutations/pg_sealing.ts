@@ -32,9 +32,9 @@ export const PG_SEALING_BUGS: readonly PgBug[] = [
         new: "  if (view.saved.pledge > phase.epoch + 1000)",
       },
       {
-        file: "pg/agent/agent.ts",
-        old: `#standing: LocalView["standing"] = "unconfirmed";`,
-        new: `#standing: LocalView["standing"] = "confirmed";`,
+        file: "pg/agent/observe/leader_contact.ts",
+        old: `#standing: Standing = "unconfirmed";`,
+        new: `#standing: Standing = "confirmed";`,
       },
     ],
     seeds: 100,
@@ -116,11 +116,11 @@ export const PG_SEALING_BUGS: readonly PgBug[] = [
     standsFor: "R16",
     edits: [{
       file: "pg/policy/sealing.ts",
-      old: `  const top = able.filter(({ position }) =>
+      old: `  const top = preferred.filter(({ position }) =>
     comparePositions(position, best.position) === 0
   );
   const winner`,
-      new: `  const top = able;
+      new: `  const top = preferred;
   const winner`,
     }],
     says: "without row",
@@ -139,7 +139,7 @@ export const PG_SEALING_BUGS: readonly PgBug[] = [
     wrong: "Mode strict goes on within the primary's zone.",
     standsFor: "R45",
     edits: [{
-      file: "pg/policy/active_epoch.ts",
+      file: "pg/policy/sync_rule.ts",
       old: `state.mode === "quorum" && !awaitsClones`,
       new: "!awaitsClones",
     }],
@@ -159,7 +159,7 @@ export const PG_SEALING_BUGS: readonly PgBug[] = [
     wrong: "An epoch's k follows from who is alive.",
     standsFor: "R6",
     edits: [{
-      file: "pg/policy/sealing.ts",
+      file: "pg/policy/sync_rule.ts",
       old: "copiesOf(others), required }",
       new: "copiesOf(others), required: others.every(isReached) ? required : 0 }",
     }],
@@ -170,7 +170,7 @@ export const PG_SEALING_BUGS: readonly PgBug[] = [
     wrong: "Of two the standby is left out though it streams.",
     standsFor: "R6",
     edits: [{
-      file: "pg/policy/active_epoch.ts",
+      file: "pg/policy/sync_rule.ts",
       old: "  if (!absent) return false;",
       new: `  if (!absent) return observations.get(copy.id)?.agent !== "alive";`,
     }],

@@ -27,10 +27,10 @@ export const PG_UPGRADE_BUGS: readonly PgBug[] = [
     wrong: "A member puts its new directory in place as soon as it has linked it.",
     standsFor: "R44",
     edits: [{
-      file: "pg/policy/upgrade.ts",
-      old: "if (copy && hasCopy(linked, copy) ||",
-      new: `if (copy && hasCopy(linked, copy) && !isPrimary && own.linked) return { kind: "swap", epoch: 0 };
-        if (copy && hasCopy(linked, copy) ||`,
+      file: "pg/policy/local/plan_upgrade.ts",
+      old: "if (isReported ||",
+      new: `if (isReported && !isPrimary && local.linked) return { kind: "swap", epoch: 0 };
+        if (isReported ||`,
     }],
     seeds: 1,
     says: "before the commit",

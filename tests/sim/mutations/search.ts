@@ -63,7 +63,7 @@ const OWN: readonly Omit<PgBug, "seeds">[] = [
     name: "fork_proves_nothing",
     wrong: "A primary with less WAL than an earlier winner had from it is trusted.",
     standsFor: "R38",
-    edits: [{ file: "pg/policy/choose_winner.ts", old: "...forks,", new: "" }],
+    edits: [{ file: "pg/policy/lost_wal.ts", old: ", ...forks", new: "" }],
   },
 ];
 

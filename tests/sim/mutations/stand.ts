@@ -19,8 +19,8 @@ export const STAND_BUGS: readonly StandBug[] = [
   bug(
     "seal_keeps_the_stream",
     "slow-seal",
-    ["pg/agent/steps/server.ts", "    await this.#files.write({ upstream: null });\n", ""],
-    ["pg/agent/steps/server.ts", "    await pg.sessions.stopReceiving({ timeoutMs: CUT_TIMEOUT_MS });\n", ""],
+    ["pg/agent/steps/streaming.ts", "    await this.#files.write({ upstream: null });\n", ""],
+    ["pg/agent/steps/streaming.ts", "    await pg.sessions.stopReceiving({ timeoutMs: CUT_TIMEOUT_MS });\n", ""],
     [
       "pg/agent/observe/standby.ts",
       "receiver: receiver !== null ||\n        (seen",
@@ -29,10 +29,10 @@ export const STAND_BUGS: readonly StandBug[] = [
     ["pg/agent/observe/standby.ts", "streaming ? null : this.readWalEnd(", "this.readWalEnd("],
   ),
   bug("fence_trusts_the_clock", "clock-jumps", [
-    "pg/agent/agent.ts",
+    "pg/agent/observe/leader_contact.ts",
     "hasLeader()) this.#leaderSeenAtMs = nowMs",
     "hasLeader()) this.#leaderSeenAtMs = Date.now()",
-  ], ["pg/agent/agent.ts", "sinceLeaderContactMs: nowMs -", "sinceLeaderContactMs: Date.now() -"]),
+  ], ["pg/agent/observe/leader_contact.ts", "return this.ctx.nowMs -", "return Date.now() -"]),
   bug("router_keeps_old_sessions", "frozen-node", [
     "server/router/data_path/loop/rerouting.ts",
     ": target.epoch === epoch;",
@@ -45,7 +45,7 @@ export const STAND_BUGS: readonly StandBug[] = [
   ]),
   bug("raft_log_not_synced", "any-majority", ["raft/log/log_writer.ts", "log.file.syncData()", "Promise.resolve()"]),
   bug("guard_never_acts", "dead-agent", [
-    "pg/agent/steps/server.ts",
+    "pg/agent/steps/guard.ts",
     "startGuard({ postmaster, graceMs })",
     "startGuard({ postmaster, graceMs: 600_000 })",
   ]),
@@ -54,7 +54,7 @@ export const STAND_BUGS: readonly StandBug[] = [
     "const { bavail, bsize }",
     "const { blocks: bavail, bsize }",
   ]),
-  bug("fence_ignores_standbys", "raft-stalls", ["pg/agent/observe/observer.ts", ", newest.startedAtMs)", ")"]),
+  bug("fence_ignores_standbys", "raft-stalls", ["pg/agent/observe/liveness_probe.ts", ", newest.startedAtMs)", ")"]),
   bug("commits_do_not_wait", "majority-lost", [
     "pg/instance/config/settings.ts",
     '["fsync", "on"],',

@@ -1,7 +1,7 @@
 import type { ClusterState } from "../../../../pg/cluster/mod.ts";
 import { type AgentStep, isWaiting, type LocalView, nextStep } from "../../../../pg/policy/mod.ts";
 import { applyAccepted, copy } from "../cluster/state_kit.ts";
-import { cutStandby, primaryServer } from "./policy_kit.ts";
+import { cutStandby, patchView, primaryServer } from "./policy_kit.ts";
 
 export function nextStepKind(state: ClusterState, view: LocalView): AgentStep["kind"] {
   return nextStep(state, view).kind;
@@ -30,9 +30,9 @@ export function effectOf(view: LocalView, step: AgentStep): LocalView {
         server: { ...server, receiver: false, streaming: false, isEndKnown: true },
       };
     case "set_logins":
-      return { ...view, logins: { roles: step.members, users: [] } };
+      return patchView(view, { logins: { roles: step.members, users: [] } });
     case "set_slots":
-      return { ...view, slots: step.wanted };
+      return patchView(view, { slots: step.wanted });
     case "set_rule":
       return { ...view, rendered: { ...rendered, rule: step.rule?.number ?? 0 } };
     case "close":
@@ -44,11 +44,16 @@ export function effectOf(view: LocalView, step: AgentStep): LocalView {
     case "promote":
       return { ...view, server: primaryServer({ timeline: step.timeline }) };
     case "barrier":
-      return { ...view, barrier: step.rule.number };
+      return patchView(view, { barrier: step.rule.number });
     case "open":
       return { ...view, rendered: { ...rendered, hba: "open" } };
     case "stop":
-      return { ...view, server: STOPPED, rendered: { hba: null, rule: null, upstream: null }, barrier: 0, slots: [] };
+      return patchView(view, {
+        server: STOPPED,
+        rendered: { hba: null, rule: null, upstream: null },
+        barrier: 0,
+        slots: [],
+      });
     case "start":
       return {
         ...view,

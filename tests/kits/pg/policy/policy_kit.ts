@@ -174,11 +174,50 @@ export function loginsOf(ids: readonly MemberId[], users = ids): Logins {
   return { roles: new Map(ids.map((id) => [roleName(id), member(id).verifier])), users: users.map(roleName) };
 }
 
+/** The groups of a view. Their field names are unique, so a test can set a field without naming its group. */
+const VIEW_GROUPS = [
+  "instance",
+  "health",
+  "settings",
+  "starts",
+  "takeover",
+  "checkpoints",
+  "rejoin",
+  "walFetch",
+  "errors",
+  "peers",
+  "elapsed",
+] as const;
+
+type GroupedFields =
+  & LocalView["instance"]
+  & LocalView["health"]
+  & LocalView["settings"]
+  & LocalView["starts"]
+  & LocalView["takeover"]
+  & LocalView["checkpoints"]
+  & LocalView["rejoin"]
+  & LocalView["walFetch"]
+  & LocalView["errors"]
+  & LocalView["peers"]
+  & LocalView["elapsed"];
+
 /** Overrides for a view. `saved` and `rendered` may be partial. */
-export type ViewPatch = Partial<Omit<LocalView, "saved" | "rendered">> & {
+export type ViewPatch = Partial<Omit<LocalView, "saved" | "rendered"> & GroupedFields> & {
   readonly saved?: Partial<DurableState>;
   readonly rendered?: Partial<RenderedState>;
 };
+
+/** Returns a view with some fields replaced, each in the group that has it. */
+export function patchView(view: LocalView, { saved, rendered, ...fields }: ViewPatch): LocalView {
+  let next = { ...view, saved: { ...view.saved, ...saved }, rendered: { ...view.rendered, ...rendered } };
+  for (const [name, value] of Object.entries(fields)) {
+    const group = VIEW_GROUPS.find((group) => name in view[group]);
+    if (!group && !(name in view)) throw new Error(`A view has no field ${name}`);
+    next = group ? { ...next, [group]: { ...next[group], [name]: value } } : { ...next, [name]: value };
+  }
+  return next;
+}
 
 /** The local view of an idle standby of node 1 in epoch 1. */
 export function testView(id: MemberId, { saved: savedPatch, ...patch }: ViewPatch = {}): LocalView {
@@ -191,55 +230,55 @@ export function testView(id: MemberId, { saved: savedPatch, ...patch }: ViewPatc
     ...savedPatch,
     followed: savedPatch?.followed ?? savedPatch?.epoch ?? 1,
   };
-  const { rendered, ...rest } = patch;
-  return {
+  const view: LocalView = {
     id,
     data: { kind: "present", systemId: "7000", timeline: 2, shutdownLsn: null },
     server: standby(),
     standing: "confirmed",
     isFirst: false,
-    hasDrift: false,
-    hasOldHost: false,
-    brokenLoginsMs: null,
-    mayHaveOldData: false,
-    startedTask: 0,
-    isCheckpointAwaited: false,
-    stuckMs: 0,
-    restartedEpoch: 0,
+    adopts: false,
     job: null,
-    barrier: 0,
-    slots: [1, 2, 3].filter((one) => one !== id).map(slotName),
-    logins: loginsOf([1, 2, 3], []),
-    isShutOut: false,
-    checkpointEpoch: 0,
-    checkpointed: 0,
-    checkpointingFor: 0,
-    mayHaveBeenEmpty: false,
-    canRewind: true,
-    source: "checkpointed",
-    rewindFailed: 0,
-    upstreamOldestLsn: null,
-    mayFetchWal: false,
-    areCommitsWaiting: false,
-    isShutDownByHand: false,
-    failedStarts: 0,
-    failures: 0,
-    failure: "",
+    startedTask: 0,
+    upgrade: null,
+    instance: {
+      slots: [1, 2, 3].filter((other) => other !== id).map(slotName),
+      idleSlots: [],
+      logins: loginsOf([1, 2, 3], []),
+      hasOldHost: false,
+      isShutDownByHand: false,
+    },
+    health: { freeBytes: Infinity, brokenLoginsMs: null, agentRefused: null, loginsRefused: null },
+    settings: { standbyList: "enforced", hasDrift: false, admitsRepair: false },
     config: { version: 0, pendingRestart: [], fault: null },
-    cascade: null,
-    mustClone: false,
-    sinceLeaderContactMs: 0,
-    unacknowledgedMs: 0,
+    starts: { failedStarts: 0, crashLoop: null, isHotStandbyDue: false, restartedEpoch: 0 },
+    takeover: { barrier: 0, openFailure: null },
+    checkpoints: { checkpointEpoch: 0, preparedSwitchover: 0, preparingSwitchover: 0 },
+    rejoin: { reinit: "none", canRewind: true, rewindFailed: 0, jobFailure: null, stall: null, mayHaveOldData: false },
+    walFetch: { mayFetchWal: false, fetchedFromLsn: 0, caughtUpLsn: 0 },
+    errors: { failedSteps: 0, stepError: "", upkeepError: null },
+    peers: {
+      source: "checkpointed",
+      isShutOut: false,
+      cascade: null,
+      upstreamOldestLsn: null,
+      areCommitsWaiting: false,
+      isCheckpointAwaited: false,
+    },
+    elapsed: {
+      phaseMs: 500,
+      ruleMs: 500,
+      noProgressMs: 500,
+      sinceLeaderContactMs: 0,
+      unacknowledgedMs: 0,
+      lostMs: 0,
+      stuckMs: 0,
+    },
     deadlines: POLICY_SETTINGS,
-    phaseMs: 500,
-    ruleMs: 500,
-    noProgressMs: 500,
-    lostMs: 0,
-    ...rest,
     saved,
     // The server is configured with the saved upstream.
-    rendered: { hba: "open", rule: 0, upstream: saved.upstream, ...rendered },
+    rendered: { hba: "open", rule: 0, upstream: saved.upstream },
   };
+  return patchView(view, patch);
 }
 
 /** The local view of node 1 as the open, idle primary of epoch 1. */

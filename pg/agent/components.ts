@@ -1,0 +1,92 @@
+/**
+ * Creates the components of an agent and connects them. Each depends only on those that are created before it.
+ *
+ * @module
+ */
+import { ClientRules } from "./config/client_rules.ts";
+import { ClusterParameters } from "./config/parameters.ts";
+import { ServerFiles } from "./config/server_files.ts";
+import { Context } from "./core/context.ts";
+import type { Machine } from "./core/machine.ts";
+import type { AgentOptions } from "./core/ports.ts";
+import { Reports } from "./core/reports.ts";
+import { Store } from "./core/stores.ts";
+import { LeaderContact } from "./observe/leader_contact.ts";
+import { Observer } from "./observe/observer.ts";
+import { Reachability } from "./observe/reachability.ts";
+import { DatabaseBootstrap } from "./steps/bootstrap.ts";
+import { Checkpoints } from "./steps/checkpoints.ts";
+import { GuardKeeper } from "./steps/guard.ts";
+import { Jobs } from "./steps/jobs.ts";
+import { Membership } from "./steps/membership.ts";
+import type { ServerParts } from "./steps/parts.ts";
+import { Primary } from "./steps/primary.ts";
+import { Rebuild } from "./steps/rebuild.ts";
+import { RejoinTracker } from "./steps/rejoin_state.ts";
+import { ServerControl } from "./steps/server.ts";
+import { Slots } from "./steps/slots.ts";
+import { StartHistory } from "./steps/start_history.ts";
+import { Streaming } from "./steps/streaming.ts";
+import { OperatorTasks } from "./steps/tasks.ts";
+import { Upgrading } from "./steps/upgrading.ts";
+import { WalFetcher } from "./steps/wal_fetcher.ts";
+
+/** All components of one agent. */
+export interface Components extends ServerParts {
+  readonly leader: LeaderContact;
+  readonly rules: ClientRules;
+  readonly reachability: Reachability;
+  readonly server: ServerControl;
+  readonly streaming: Streaming;
+  readonly primary: Primary;
+  readonly checkpoints: Checkpoints;
+  readonly slots: Slots;
+  readonly bootstrap: DatabaseBootstrap;
+  readonly walFetcher: WalFetcher;
+  readonly rebuild: Rebuild;
+  readonly jobs: Jobs;
+  readonly upgrading: Upgrading;
+  readonly membership: Membership;
+  readonly tasks: OperatorTasks;
+}
+
+/** Loads the files of an earlier run, and creates the components. It starts no background work. */
+export async function createComponents(options: AgentOptions, machine: Machine): Promise<Components> {
+  const ctx = new Context(options, machine, await Store.open(machine));
+  await ctx.upgrade.recover();
+  const files = new ServerFiles(ctx);
+  const parameters = new ClusterParameters(ctx, files);
+  await parameters.load();
+  await files.load();
+
+  const reports = new Reports(ctx);
+  const observer = new Observer(ctx, files, reports);
+  const starts = new StartHistory(ctx.clock, observer);
+  const parts: ServerParts = { ctx, files, parameters, reports, observer, starts, guard: new GuardKeeper(ctx) };
+
+  const server = new ServerControl(parts);
+  const rejoin = new RejoinTracker(ctx);
+  const bootstrap = new DatabaseBootstrap(ctx);
+  const walFetcher = new WalFetcher(ctx, server, rejoin);
+  const rebuild = new Rebuild(ctx, rejoin, { server, starts, walFetcher });
+  const jobs = new Jobs(ctx, rejoin, { starts, bootstrap, rebuild });
+  const membership = new Membership(ctx);
+  return {
+    ...parts,
+    leader: new LeaderContact(ctx),
+    rules: new ClientRules(ctx, files),
+    reachability: new Reachability(ctx, observer.probe),
+    server,
+    streaming: new Streaming(parts),
+    primary: new Primary(parts, server),
+    checkpoints: new Checkpoints(ctx),
+    slots: new Slots(parts),
+    bootstrap,
+    walFetcher,
+    rebuild,
+    jobs,
+    upgrading: new Upgrading(ctx, server, starts),
+    membership,
+    tasks: new OperatorTasks(ctx, { parameters, server, starts, jobs, membership }),
+  };
+}

@@ -1,0 +1,115 @@
+/**
+ * Checks periodically that clients can log in. The agent's sessions stay open, so they would not notice a broken
+ * pg_hba.conf.
+ *
+ * @module
+ */
+import { messageOf } from "../../../base/mod.ts";
+import { hasCode, type LoginCheck } from "../../instance/mod.ts";
+import { type Context, SHORT_QUERY } from "../core/context.ts";
+
+/** Caches the role names that a repair login needs (R22). */
+export const ROLES_FILE = "roles.json";
+/** The interval between two checks that clients can log in. */
+export const LOGIN_CHECK_INTERVAL_MS = 5000;
+/** The delay of the first check after an opening, when the clients that waited need the CPU. */
+const FIRST_CHECK_MS = 1000;
+
+/** The findings of the login check. */
+interface LoginStatus {
+  readonly result: LoginCheck;
+  /** Why PostgreSQL cannot parse pg_hba.conf; null if it can. */
+  readonly parseError: string | null;
+  /** Whether the last check timed out. The other fields are then from an earlier check. */
+  readonly isUnanswered: boolean;
+}
+
+const NO_FAILURE: LoginStatus = { result: { kind: "ok" }, parseError: null, isUnanswered: false };
+
+/** The periodic check that clients can log in. */
+export class LoginChecker {
+  #status = NO_FAILURE;
+  #dueAtMs = -Infinity;
+  /** The password of the role that checks logins; null until this primary has set one. */
+  #password: string | null = null;
+  #savedRoles = "[]";
+
+  constructor(private readonly ctx: Context) {}
+
+  get status(): LoginStatus {
+    return this.#status;
+  }
+
+  get isDue(): boolean {
+    return this.ctx.nowMs >= this.#dueAtMs;
+  }
+
+  /** Forgets the last check. The server is opening or closing. */
+  reset(): void {
+    this.#status = NO_FAILURE;
+    this.#password = null;
+    this.#dueAtMs = this.ctx.nowMs + FIRST_CHECK_MS;
+  }
+
+  /**
+   * Checks that PostgreSQL can parse its pg_hba file and, on the primary, that a login succeeds. Returns whether the
+   * file must be written and loaded again. A failure never causes a failover: the next primary would have the same
+   * configuration.
+   */
+  async run(): Promise<boolean> {
+    const { pg, nowMs, log } = this.ctx;
+    const nextAtMs = nowMs + LOGIN_CHECK_INTERVAL_MS;
+    this.#dueAtMs = nextAtMs;
+    try {
+      await this.#saveRoles();
+      const login = await this.#tryLogin();
+      this.#status = { ...this.#status, isUnanswered: false };
+      const parseError = await pg.status.findRulesFault(SHORT_QUERY);
+      const wasReset = this.#dueAtMs !== nextAtMs;
+      if (wasReset) return false;
+
+      const previous = this.#status;
+      if (parseError !== null && previous.parseError === null) {
+        log("error", `PostgreSQL can't read its pg_hba.conf: ${parseError}`);
+      }
+      if (login.kind === "refused" && previous.result.kind !== "refused") {
+        log("error", `Clients cannot log in. ${login.why}`);
+      }
+      // A file that has just been repaired must be loaded, too.
+      const mustReload = login.kind === "refused" || (parseError ?? previous.parseError) !== null;
+      this.#status = { result: login, parseError, isUnanswered: false };
+      return mustReload;
+    } catch (error) {
+      // A check that could not run says nothing about clients, whatever the cause.
+      const isUnanswered = hasCode(error, "locked") || hasCode(error, "timeout");
+      this.#status = { ...this.#status, isUnanswered };
+      log("debug", `Could not check that clients can log in: ${messageOf(error)}`);
+      return false;
+    }
+  }
+
+  /** Caches the role names. By the time a repair needs them, the agent may be unable to query them. */
+  async #saveRoles(): Promise<void> {
+    const { pg, machine } = this.ctx;
+    const roles = await pg.logins.listForIdent(SHORT_QUERY);
+    if (JSON.stringify(roles) === this.#savedRoles) return;
+    await machine.save(ROLES_FILE, roles).catch(this.ctx.warn);
+    this.#savedRoles = JSON.stringify(roles);
+  }
+
+  /** Logs in to a primary with a dedicated role. After a refusal, resets that role and tries once more. */
+  async #tryLogin(): Promise<LoginCheck> {
+    const { server, pg: { logins } } = this.ctx;
+    if (server?.kind !== "primary") return { kind: "ok" };
+    const first = this.#password === null ? null : await logins.checkLogin(this.#password);
+    if (first && first.kind !== "refused") return first;
+    // The role may have been dropped or changed, which says nothing about clients.
+    try {
+      this.#password = await logins.resetLoginCheckRole();
+    } catch (error) {
+      if (first) return first;
+      throw error;
+    }
+    return await logins.checkLogin(this.#password);
+  }
+}

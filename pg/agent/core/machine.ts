@@ -1,0 +1,55 @@
+/**
+ * The agent's access to its machine, as an interface that the simulator can replace.
+ *
+ * @module
+ */
+import { join } from "node:path";
+import {
+  connectTo,
+  type HostPort,
+  nullIfClosed,
+  PEER_ADDRESSES,
+  type PortState,
+  probePort,
+  readCpuWaitMs,
+  readTextFileIfExists,
+  writePrivateFile,
+} from "../../../base/mod.ts";
+
+/** What an agent needs of its machine: a directory of JSON files, and two ways to reach another member's port. */
+export interface Machine {
+  /** How long the agent has waited for the CPU since its start. */
+  cpuWaitMs(): number;
+  makeDirectory(): Promise<void>;
+  /** Reads and parses a file. Returns null if it is missing. */
+  load<T>(name: string): Promise<T | null>;
+  /** Replaces a file atomically, with fsync. */
+  save(name: string, value: unknown): Promise<void>;
+  /** Writes a file without fsync, so a crash may leave it truncated. */
+  saveUnsynced(name: string, value: unknown): Promise<void>;
+  /** The last known IP addresses of a host name. */
+  addressesOf(host: string): readonly string[];
+  /** Tells whether a port accepts or refuses connections. */
+  probePort(address: HostPort, signal: AbortSignal): Promise<PortState>;
+  /** Resolves once the postmaster at an address has shown that it is alive. */
+  ping(address: HostPort, signal: AbortSignal): Promise<void>;
+}
+
+/** This machine, with the agent's files in `directory`. */
+export function localMachine(directory: string): Machine {
+  return {
+    makeDirectory: () => Deno.mkdir(directory, { recursive: true, mode: 0o700 }),
+    load: async (name) => JSON.parse(await readTextFileIfExists(join(directory, name)) ?? "null"),
+    save: (name, value) => writePrivateFile(join(directory, name), `${JSON.stringify(value)}\n`),
+    saveUnsynced: (name, value) => Deno.writeTextFile(join(directory, name), JSON.stringify(value), { mode: 0o600 }),
+    addressesOf: (host) => PEER_ADDRESSES.lastKnown(host),
+    probePort,
+    cpuWaitMs: () => readCpuWaitMs(Deno.pid),
+    // The kernel accepts a connection even for a frozen postmaster. Only a live one closes it, and logs nothing.
+    async ping(address, signal): Promise<void> {
+      const connection = await connectTo(address, signal);
+      await connection.closeWrite().catch(nullIfClosed);
+      await connection.readable.pipeTo(new WritableStream(), { signal });
+    },
+  };
+}

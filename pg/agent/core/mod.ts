@@ -1,0 +1,8 @@
+/**
+ * What all components of an agent share: its dependencies, its durable state and its reports. Start with `context.ts`
+ * and `ports.ts`.
+ *
+ * May import: base, pg/cluster, pg/instance, pg/policy, pg/protocol, pg/upgrade.
+ *
+ * @module
+ */

@@ -1,0 +1,88 @@
+/**
+ * Broadcasts this node's reports. They double as its heartbeat: the leader considers a node unreachable when they stop.
+ *
+ * @module
+ */
+import { type Draft, starvedMs } from "../../cluster/mod.ts";
+import type { AgentReport, UnnumberedReport } from "../../policy/mod.ts";
+import { type Context, OBSERVE_TIMEOUT_MS } from "./context.ts";
+import { RecentPeak } from "./timing.ts";
+
+/** The longest normal observation, which makes two queries. */
+const MAX_OBSERVATION_MS = 2 * OBSERVE_TIMEOUT_MS;
+
+/** Sends this member's reports to all members. */
+export class Reports {
+  /** The agent's and the postmaster's waits for the CPU. */
+  readonly cpuWait: RecentPeak = new RecentPeak();
+  readonly #boot = crypto.randomUUID();
+  #sequence = 0;
+  #totalCpuWaitMs = Infinity;
+  /** The last report, when it was last sent, and when PostgreSQL was observed for it. */
+  #last: { report: UnnumberedReport; sentAtMs: number; observedAtMs: number } | null = null;
+  #servedAtMs = -Infinity;
+  #isStopping = false;
+  /** The ID of the announced stop of this standby; null for none. */
+  #serverStop: string | null = null;
+
+  constructor(private readonly ctx: Context) {}
+
+  /** When this node last accepted writes, or streamed, in an open epoch. */
+  get servedAtMs(): number {
+    return this.#servedAtMs;
+  }
+
+  /** Numbers a report, so that receivers can discard delayed ones (R10), and broadcasts it. */
+  send(report: UnnumberedReport, observedAtMs = this.ctx.nowMs): void {
+    const isServing = report.primary?.open || report.following?.streaming;
+    if (isServing && this.ctx.state.phase.kind === "open") this.#servedAtMs = observedAtMs;
+    this.#last = { report, sentAtMs: this.ctx.nowMs, observedAtMs };
+    this.#sequence += 1;
+
+    const message: Draft<AgentReport> = { ...report, boot: this.#boot, sequence: this.#sequence };
+    const cpuWaitMs = Math.floor(this.cpuWait.worstMs);
+    if (cpuWaitMs > 0) message.cpuWaitMs = cpuWaitMs;
+    if (this.#isStopping) message.isStopping = true;
+    if (this.#serverStop !== null) message.serverStop = this.#serverStop;
+    this.ctx.ports.broadcast(message);
+  }
+
+  /**
+   * Sends the last report again if the next is overdue, so that a slow query does not look like a dead node (R37). If
+   * an observation hangs for longer than its queries can take, the agent stops reporting, and `failover_timeout` runs.
+   */
+  repeat(overdueMs: number): void {
+    const { nowMs } = this.ctx;
+    const last = this.#last;
+    if (last === null || nowMs - last.sentAtMs < overdueMs) return;
+
+    const maxAgeMs = MAX_OBSERVATION_MS + starvedMs(this.cpuWait.worstMs);
+    if (nowMs - last.observedAtMs > maxAgeMs) return;
+    this.send(last.report, last.observedAtMs);
+  }
+
+  /** Tells the others that this agent shuts down, so that no primary switches over to it. */
+  agentStops(): void {
+    this.#isStopping = true;
+    this.repeat(0);
+  }
+
+  /** Tells the routers that this standby is about to stop, so that they hold its sessions (R36). */
+  announceServerStop(): void {
+    this.#serverStop = crypto.randomUUID();
+    this.repeat(0);
+  }
+
+  /** Withdraws that announcement with the next report. */
+  clearServerStop(): void {
+    this.#serverStop = null;
+  }
+
+  /** Records how long the agent has waited for a CPU since the last call. */
+  measureCpuWait(): void {
+    const { nowMs } = this.ctx;
+    const totalMs = this.ctx.machine.cpuWaitMs();
+    this.cpuWait.record(nowMs, Math.max(0, totalMs - this.#totalCpuWaitMs));
+    this.#totalCpuWaitMs = totalMs;
+  }
+}

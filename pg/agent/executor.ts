@@ -1,0 +1,152 @@
+/**
+ * The "execute" part of the agent's loop: dispatches each planned step to the component that implements it.
+ *
+ * @module
+ */
+import { type AgentStep, assertStepIsSafe, type LocalView } from "../policy/mod.ts";
+import type { Components } from "./components.ts";
+import { moveDataAside } from "./steps/incarnation.ts";
+
+/**
+ * Executes one step, after asserting the preconditions of those that cannot be undone. If it throws, the agent observes
+ * again, and then retries or plans another step.
+ */
+export async function executeStep(components: Components, step: AgentStep, view: LocalView): Promise<void> {
+  const { ctx, files, server, streaming, primary, checkpoints, jobs, walFetcher, upgrading } = components;
+  const { store, ports, pg, scope } = ctx;
+  // An earlier step of the same plan may have changed the files since the observation.
+  assertStepIsSafe(ctx.state, { ...view, saved: ctx.saved, rendered: files.rendered }, step);
+  switch (step.kind) {
+    case "idle":
+    case "await_leave":
+    case "await_checkpoint":
+    case "keep":
+      return;
+    case "pledge":
+      if (step.epoch > store.saved.pledge) await store.update({ pledge: step.epoch });
+      return;
+    case "own":
+      return await store.enterEpoch(step.epoch);
+    case "propose":
+      // A plan cannot read the clock, so the timestamp is filled in here.
+      return await ctx.commit("atMs" in step.command ? { ...step.command, atMs: ports.wallMs() } : step.command);
+    case "initialize":
+    case "adopt":
+    case "clone":
+    case "rewind":
+      return jobs.start(step);
+    case "upgrade_work":
+      return upgrading.start(step.work);
+    case "swap":
+      return await upgrading.swap(step.epoch);
+    case "use_programs":
+      return await upgrading.usePrograms(step.programs);
+    case "announce_bootstrap":
+      return await components.bootstrap.announce(step.attempt);
+    case "move_aside":
+      // After a rollback, only the archive has the commits of the new version.
+      await ports.archiveFinalWal();
+      return await moveDataAside(ctx, step.why);
+    case "fetch_wal":
+      return await walFetcher.fetchWal(step);
+    case "stop":
+      return await server.stop(step.mode, step.why);
+    case "start":
+      return await server.startStandby();
+    case "start_primary":
+      return await server.startPrimary(step.rule);
+    case "cut_upstream":
+      return await streaming.cutUpstream(step.pledge);
+    case "follow":
+      return await streaming.follow({ id: step.upstream, epoch: step.epoch });
+    case "recover_from":
+      return await streaming.recoverFrom({ id: step.upstream, epoch: step.epoch });
+    case "catch_up":
+      return await walFetcher.catchUp(step);
+    case "unblock_replay":
+      return await streaming.unblockReplay();
+    case "close":
+      if (step.why) ctx.log("warning", `Closing PostgreSQL to clients: ${step.why}`);
+      return await server.close();
+    case "admit_repair":
+      return await files.admitRepair();
+    case "open":
+      return await server.open();
+    case "set_slots":
+      return await pg.sessions.setSlots(step.wanted);
+    case "set_rule":
+      return await primary.applyRule(step.rule);
+    case "set_logins":
+      return await primary.setLogins(step.members);
+    case "promote":
+      return await primary.promoteAndAnnounce(step.timeline);
+    case "announce_promotion":
+      return await primary.announcePromotion(step.epoch, step.timeline);
+    case "barrier":
+      return await primary.commitBarrier(step);
+    case "announce_opening":
+      return await primary.announceOpening(step.epoch, step.rule);
+    case "retire_rules":
+      await ports.propose({
+        type: "retire_rules",
+        epoch: step.epoch,
+        primary: step.rule.primary,
+        rule: step.rule.number,
+      });
+      return;
+    case "checkpoint":
+      return scope.spawn(() => checkpoints.checkpointFor(step.switchover));
+    case "checkpoint_timeline":
+      return ctx.startOnce(step.kind, () => checkpoints.checkpointTimeline());
+    case "stop_stuck":
+      components.starts.recordStuckRestart(step.epoch);
+      return await server.stop("fast", step.why);
+    case "abort_job":
+      return jobs.abort();
+    case "abort_upgrade_work":
+      return upgrading.abort();
+    case "end_orphans":
+      return await pg.processes.endOrphans();
+    case "note_started":
+      return await server.noteStarted(step.server);
+    case "undo_drift":
+      return await files.undoDrift();
+    case "tend_logical_slots":
+      return await components.slots.reconcileLogical(view);
+    case "resume_replay":
+      return await streaming.resumeReplay();
+    case "hurry_stream":
+      return components.observer.standby.hurry();
+    case "reconnect_stream":
+      pg.sessions.terminateReceiver();
+      return;
+    case "hold_guard":
+      return await components.guard.hold();
+    case "release_guard":
+      return await components.guard.release();
+    case "drop_old_data":
+      return components.rebuild.dropOldData(step.upstream);
+    case "retain_wal":
+      return await components.slots.retainWal(step.epoch);
+    case "renew_login":
+      return await files.reconcileLogin();
+    case "apply_parameters":
+      return await components.parameters.reconcile();
+    case "apply_hba":
+      return await components.rules.reconcile();
+    case "keep_closed":
+      return await pg.keepClosed();
+    case "reload_if_asked":
+      if (!ports.takeReloadRequest()) return;
+      await pg.keepClosed();
+      await pg.reload({ settle: false });
+      return;
+    case "rotate_log":
+      // In the background, because the disk may be slow.
+      return ctx.startOnce(step.kind, () => pg.serverLog.rotate());
+    case "run_task":
+      return await components.tasks.runTask(step.task);
+    default:
+      return step satisfies never;
+  }
+}

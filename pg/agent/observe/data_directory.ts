@@ -1,0 +1,88 @@
+/**
+ * Classifies the content of the data directory. The result decides whether a clone may replace it, so anything that
+ * might be someone else's data, or might still be intact, bars a clone.
+ *
+ * @module
+ */
+import { messageOf } from "../../../base/mod.ts";
+import type { Draft } from "../../cluster/mod.ts";
+import type { DataState } from "../../instance/mod.ts";
+import { type DataView, isServerUp, type ServerView } from "../../policy/mod.ts";
+import type { Context } from "../core/context.ts";
+
+const FOREIGN_DATA: DataView = {
+  kind: "unusable",
+  barsClone: true,
+  why:
+    "The data directory holds a database of another cluster or version: correct data_dir in [postgresql], or move it away to have this node cloned",
+};
+
+/** Inspects the data directory. The last result is reused while a server runs on it, or a job may be changing it. */
+export async function observeData(ctx: Context, server: ServerView): Promise<DataView> {
+  const last = ctx.view?.data;
+  if (isServerUp(server) && last?.kind === "present" && last.shutdownLsn === null) return last;
+  if (ctx.job) return last ?? { kind: "empty" };
+  try {
+    return await inspectData(ctx, server);
+  } catch (error) {
+    // The node must keep reporting, so any error becomes part of the observation.
+    return inaccessibleData(ctx, messageOf(error));
+  }
+}
+
+async function inspectData(ctx: Context, server: ServerView): Promise<DataView> {
+  const { saved, pg } = ctx;
+  const content = await pg.data.inspect();
+  if (content.kind === "unusable" && content.isUnreadable) return inaccessibleData(ctx, content.reason);
+  if (content.kind === "present" && server.kind === "stopped") {
+    // A clone into an empty mount point would be hidden by the older files when their disk is back.
+    const why = await pg.data.whyNotMounted();
+    if (why !== null) return inaccessibleData(ctx, why);
+  }
+
+  const data = toDataView(content, server);
+  const isDatabase = content.kind === "present" || (content.kind === "unusable" && content.isOtherVersion);
+  if (!isDatabase) return data;
+
+  if (saved.incarnation === null) {
+    // The plan decides what happens to a usable database that has no identity yet.
+    if (data.kind === "present") return data;
+    // Another version's data can belong to this node only after an upgrade, when its clone was interrupted.
+    const wasUpgraded = ctx.state.formerSystemId !== undefined;
+    return wasUpgraded && await pg.data.readMark() !== null ? data : FOREIGN_DATA;
+  }
+
+  // Only the directory with this node's mark holds the commits that the node has confirmed (R3).
+  if (await pg.data.readMark() === String(saved.incarnation)) return data;
+  const isOfThisCluster = data.kind === "present" && data.systemId === ctx.state.systemId;
+  return isOfThisCluster ? { kind: "unusable", why: "The data directory holds another copy" } : FOREIGN_DATA;
+}
+
+/** The view of data that cannot be examined. It may be intact, so only an operator's reinit replaces it. */
+function inaccessibleData({ state, options }: Context, why: string): DataView {
+  const task = state.members.get(options.id)?.task;
+  const isReinitPending = task?.kind === "reinit" && task.outcome === null;
+  return isReinitPending ? { kind: "unusable", why } : { kind: "unusable", why, barsClone: true };
+}
+
+function toDataView(content: DataState, server: ServerView): DataView {
+  switch (content.kind) {
+    case "empty":
+      return { kind: "empty" };
+    case "unusable": {
+      const data: Draft<DataView> = { kind: "unusable", why: content.reason };
+      if (content.awaitsDisk) data.barsClone = true;
+      if (content.isHalfRewound) data.isHalfRewound = true;
+      return data;
+    }
+    case "present": {
+      const isCleanlyStopped = !isServerUp(server) && content.controlState === "shut down";
+      return {
+        kind: "present",
+        systemId: content.systemId,
+        timeline: Math.max(content.timeline, content.minRecoveryTimeline),
+        shutdownLsn: isCleanlyStopped ? content.checkpointLsn : null,
+      };
+    }
+  }
+}

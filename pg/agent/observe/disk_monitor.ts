@@ -1,0 +1,50 @@
+/**
+ * Samples the free space of the data and WAL disks. It has a separate loop, so that a hung disk delays no other check.
+ *
+ * @module
+ */
+import { delayToNextTick } from "../../../base/mod.ts";
+import { TAKEOVER_FREE_BYTES } from "../../policy/mod.ts";
+import type { Context } from "../core/context.ts";
+
+const DISK_INTERVAL_MS = 1000;
+/** A failed write may free its space again, so the free space counts as the lowest of this many samples. */
+const DISK_SAMPLES = 4;
+/** The delay after a failed measurement. It is long, because each call to a hung disk blocks a thread. */
+const DISK_RETRY_MS = 60_000;
+
+/** The recent free disk space. An unknown value counts neither as full nor as sufficient. */
+export class DiskMonitor {
+  /** Oldest first; null for a failed measurement. */
+  #samples: readonly (number | null)[] = [];
+
+  constructor(private readonly ctx: Context) {}
+
+  /** The latest sample; null if unknown. */
+  get latestFreeBytes(): number | null {
+    return this.#samples.at(-1) ?? null;
+  }
+
+  /** The lowest recent sample; infinite if unknown. */
+  get lowestFreeBytes(): number {
+    return Math.min(...this.#samples.filter((sample) => sample !== null));
+  }
+
+  /** Whether this node has enough space to take over from a primary whose disk is full. */
+  get hasSpace(): boolean {
+    return (this.latestFreeBytes ?? 0) >= TAKEOVER_FREE_BYTES;
+  }
+
+  async measureUntilStopped(): Promise<void> {
+    const ctx = this.ctx;
+    while (!ctx.scope.signal.aborted) {
+      // Any error means "unknown". For example, the data directory may not exist yet.
+      const freeBytes = await ctx.pg.data.diskFreeBytes().catch(ctx.debug) ?? null;
+      this.#samples = [...this.#samples, freeBytes].slice(-DISK_SAMPLES);
+
+      // Turns a smart shutdown into a fast one (R42). That reads the disk, so it runs only while the disk responds.
+      if (freeBytes !== null && ctx.isUp) await ctx.pg.processes.hurryShutdown().catch(ctx.warn);
+      await ctx.pause(delayToNextTick(ctx.nowMs, freeBytes === null ? DISK_RETRY_MS : DISK_INTERVAL_MS));
+    }
+  }
+}

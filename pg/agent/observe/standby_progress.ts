@@ -1,0 +1,65 @@
+/**
+ * Tracks the standbys of a primary. `pg_stat_replication` alone is not enough: a machine that has lost power keeps its
+ * walsender until that times out. So a standby that is behind and flushes nothing counts as absent too (R6, R40).
+ *
+ * @module
+ */
+import type { Lsn } from "../../../base/mod.ts";
+import { copyOfName, type MemberId } from "../../cluster/mod.ts";
+import type { ServerObservation } from "../../instance/mod.ts";
+import type { PrimaryServer, StandbyView } from "../../policy/mod.ts";
+import type { Context } from "../core/context.ts";
+
+/** Measures how long each member has been disconnected from this primary, or stalled. */
+export class StandbyProgress {
+  /** The last progress of each member that has not caught up. */
+  readonly #lastProgress = new Map<MemberId, { readonly flushLsn: Lsn; readonly atMs: number }>();
+
+  constructor(private readonly ctx: Context) {}
+
+  /** Records an observation of the primary, and returns the state of its standbys. */
+  record(observation: ServerObservation): Pick<PrimaryServer, "standbys" | "absent"> {
+    const { options, state, deadlines } = this.ctx;
+    const connected = this.#connectedStandbys(observation);
+    const absent: { id: MemberId; ms: number }[] = [];
+    for (const id of state.members.keys()) {
+      const stream = connected.find(({ copy, streaming }) => copy.id === id && streaming);
+      const isCaughtUp = stream !== undefined && stream.flushLsn >= (observation.flushLsn ?? 0);
+      if (id === options.id || isCaughtUp) {
+        this.#lastProgress.delete(id);
+        continue;
+      }
+      const ms = this.#measureStall(id, stream?.flushLsn ?? 0);
+      if (!stream || ms >= deadlines.staleMs) absent.push({ id, ms });
+    }
+
+    const standbys = connected.map((standby) => {
+      const isAbsent = absent.some(({ id }) => id === standby.copy.id);
+      return isAbsent ? { ...standby, streaming: false } : standby;
+    });
+    return { standbys, absent };
+  }
+
+  /** The standbys that are connected for this epoch. One that still names an older epoch confirms nothing (R3). */
+  #connectedStandbys({ replication }: ServerObservation): StandbyView[] {
+    return replication.flatMap(({ name, state, flushLsn }) => {
+      const named = copyOfName(name);
+      if (named?.epoch !== this.ctx.saved.epoch) return [];
+      return { copy: named.copy, streaming: state === "streaming", flushLsn: flushLsn ?? 0 };
+    });
+  }
+
+  /** Returns the time since a member last flushed new WAL. Losing or reopening the connection does not reset it. */
+  #measureStall(id: MemberId, flushLsn: Lsn): number {
+    const { nowMs } = this.ctx;
+    const last = this.#lastProgress.get(id);
+    if (last && flushLsn <= last.flushLsn) return nowMs - last.atMs;
+    this.#lastProgress.set(id, { flushLsn, atMs: nowMs });
+    return 0;
+  }
+
+  /** Discards the measurements of a server that has stopped. */
+  forget(): void {
+    this.#lastProgress.clear();
+  }
+}

@@ -1,0 +1,74 @@
+/**
+ * Creates or adopts the cluster's first database, on the node that the leader has appointed (R34).
+ *
+ * The leader may appoint another node meanwhile. Only the first accepted announcement counts, and a node that loses
+ * this race moves its database aside.
+ *
+ * @module
+ */
+import type { Context } from "../core/context.ts";
+import { assignIncarnation } from "./incarnation.ts";
+
+/** The bootstrap node's operations on its data directory. Each can be repeated after a crash. */
+export class DatabaseBootstrap {
+  constructor(private readonly ctx: Context) {}
+
+  /** Creates a new database with initdb. */
+  async initialize(bootstrapAttempt: number, signal: AbortSignal): Promise<void> {
+    const { pg, log, store, options } = this.ctx;
+    if (options.adopt) {
+      throw new Error("This node has no database to adopt: give adopt in [cluster] the same value on all nodes");
+    }
+
+    log("info", "Making a new database with initdb");
+    const firstContent = await options.firstContent();
+    // After a crash, this marks the directory as this node's unfinished work.
+    await store.update({ incarnation: null, bootstrapAttempt });
+    await pg.bootstrap.initialize({ firstContent, signal });
+    // The data starts epoch 1, if that is granted.
+    await assignIncarnation(this.ctx, { epoch: 1, bootstrapAttempt });
+  }
+
+  /** Adopts the existing database in place. */
+  async adopt(attempt: number): Promise<void> {
+    const { pg, log, store } = this.ctx;
+    const data = await pg.data.inspect();
+    if (data.kind !== "present") throw new Error("There is nothing to adopt");
+
+    log("info", `Adopting the database ${data.systemId}`, { attempt });
+    const resumes = store.saved.adopted === data.systemId;
+    // Record the adoption first, so that it resumes after a crash.
+    await store.update({ incarnation: null, adopted: data.systemId });
+    await pg.bootstrap.adopt({ resumes });
+    await assignIncarnation(this.ctx, { epoch: 1 });
+  }
+
+  /** Proposes the new database as the cluster's. Only one bootstrap node is accepted (R34). */
+  async announce(attempt: number): Promise<void> {
+    const { pg, ports, log, store, saved: { incarnation }, options: { id, parameters, cluster, hba } } = this.ctx;
+    const data = await pg.data.inspect();
+    if (data.kind !== "present" || incarnation === null) {
+      throw new Error("The new database is missing from the data directory");
+    }
+
+    const { systemId } = data;
+    const isAdopted = store.saved.adopted === systemId;
+    const tuned = isAdopted ? undefined : await this.ctx.options.tune?.();
+    const configured = Object.fromEntries([...parameters].map(([name, value]) => [name.toLowerCase(), value]));
+    const result = await ports.propose({
+      type: "found",
+      bootstrapNode: id,
+      attempt,
+      systemId,
+      incarnation,
+      ...tuned,
+      parameters: { ...tuned?.parameters, ...configured },
+      cluster,
+      hba,
+      timeline: await pg.wal.newestTimeline() + 1,
+      isAdopted,
+      atMs: ports.wallMs(),
+    });
+    if (result.kind === "done") log("info", `Created the database ${systemId}`);
+  }
+}

@@ -1,0 +1,184 @@
+/**
+ * Clones and rewinds the data directory (R29).
+ *
+ * The agent may crash at any line here. So the durable state never claims more than the directory holds: the old
+ * identity is dropped before the data is replaced, and the new identity or epoch is saved only after the data is
+ * complete.
+ *
+ * @module
+ */
+import { Mutex } from "../../../base/mod.ts";
+import { argumentFor, type Epoch, type MemberId, newestEpoch, slotName } from "../../cluster/mod.ts";
+import {
+  chooseCloneSource,
+  type DivergedWal,
+  type DurableState,
+  isOpenPrimary,
+  type StepOf,
+} from "../../policy/mod.ts";
+import type { Context } from "../core/context.ts";
+import { assignIncarnation, NO_INCARNATION } from "./incarnation.ts";
+import { failedJobsIn, type RejoinState, type RejoinTracker } from "./rejoin_state.ts";
+import type { ServerControl } from "./server.ts";
+import type { StartHistory } from "./start_history.ts";
+import type { WalFetcher } from "./wal_fetcher.ts";
+
+/** A rewind that runs for a week is considered stuck. One without progress is aborted much sooner. */
+const REWIND_TIMEOUT_MS = 7 * 24 * 3_600_000;
+
+/** The components that a rebuild uses. */
+interface RebuildParts {
+  readonly server: ServerControl;
+  readonly starts: StartHistory;
+  readonly walFetcher: WalFetcher;
+}
+
+/** The operations that bring the data directory onto the primary's history. `Jobs` runs them in the background. */
+export class Rebuild {
+  /** Held while replaced data is being deleted. */
+  readonly #deleting = new Mutex();
+
+  constructor(
+    private readonly ctx: Context,
+    private readonly rejoin: RejoinTracker,
+    private readonly parts: RebuildParts,
+  ) {}
+
+  /** Replaces the data directory with a clone. The old one is kept until the new one streams (R4, R29). */
+  async clone({ epoch, source, lost, discards }: StepOf<"clone">, signal: AbortSignal): Promise<void> {
+    const { pg, ports, state, store, log, options } = this.ctx;
+    const from = this.#chooseSource(epoch, source);
+    const address = this.ctx.addressOf(from);
+    const requested = this.rejoin.state.request;
+    const data = this.ctx.view?.data;
+    const origin = this.ctx.nameOf(from);
+
+    // A pending removal could otherwise delete the data that this clone sets aside.
+    await this.#deleting.run(() => pg.data.clearDropped());
+    if (pg.processes.isOccupied()) await pg.stop("fast");
+    this.parts.server.forget();
+    // There may be no disk space for the clone beside it. The incarnation stays, so the node can still seal (R2).
+    if (data?.kind === "unusable" && data.isHalfRewound) await pg.data.vacate({ kind: "half_rewound" });
+    if (discards) await this.#discard(epoch, source);
+    if (lost) await this.#reportDiscardedWal(epoch, lost);
+
+    // The old data directory receives no more WAL, but counts until it is replaced (R12).
+    await store.update({ upstream: null, ...reinitProgress(requested, { isCloned: false }) });
+    await ports.saveUnarchivedWal();
+
+    log("info", `Cloning from ${origin}`);
+    this.rejoin.apply({ kind: "clone_began", standby: from === source ? null : from });
+    await pg.rejoin.clone({
+      source: address,
+      ...this.ctx.login,
+      systemId: state.systemId,
+      slotName: slotName(options.id),
+      // The directory is about to be replaced and must lose its incarnation (R3).
+      beforeReplacing: () => store.update(NO_INCARNATION),
+      signal,
+      onProgress: (doneBytes, totalBytes) =>
+        this.rejoin.apply({
+          kind: "clone_progressed",
+          sample: { source: { kind: "member", id: from }, doneBytes, totalBytes },
+        }),
+      openBackup: (signal) => ports.openBackup(from, signal),
+    });
+
+    const progress = reinitProgress(requested, { isCloned: true });
+    await assignIncarnation(this.ctx, { epoch, rewound: 0, bootstrapAttempt: 0, ...progress });
+    this.parts.starts.forgetCrashes();
+    log("info", `Cloned from ${origin}`);
+  }
+
+  /** The node to clone from. Each failed clone moves on to the next candidate (R29). */
+  #chooseSource(epoch: Epoch, winner: MemberId): MemberId {
+    const { ports, state, options } = this.ctx;
+    const primary = state.members.get(winner);
+    if (!primary) return winner;
+
+    const standbys = [...state.members.values()].filter(({ id }) => id !== options.id && ports.isStreaming(id, epoch));
+    const { clones } = failedJobsIn(this.rejoin.state, epoch);
+    return chooseCloneSource(options.place, primary, standbys, clones).id;
+  }
+
+  /**
+   * Deletes the data directory to free space for its clone (R4). The disk may be too full to save anything, so
+   * the directory is renamed first, which leaves the node without a position even after a crash.
+   */
+  async #discard(epoch: Epoch, primary: MemberId): Promise<void> {
+    const { pg, ports, state, store } = this.ctx;
+    // Check the plan's precondition again, because stopping the server may have taken long.
+    if (newestEpoch(state) !== epoch || !isOpenPrimary(state, ports.reportOf(primary))) {
+      throw new Error(
+        `${this.ctx.nameOf(primary)} is not open as the primary, so the old copy is kept until one is`,
+      );
+    }
+
+    const reason = { kind: "held_by_primary", primary, epoch } as const;
+    await pg.data.vacate(reason);
+    await pg.data.dropOld(reason);
+    await store.update(NO_INCARNATION);
+  }
+
+  /** Removes the replaced data in the background once the clone streams (R29). */
+  dropOldData(upstream: MemberId): void {
+    const { pg, warn, scope } = this.ctx;
+    this.rejoin.apply({ kind: "old_data_dropped" });
+    scope.spawn(() => this.#deleting.run(() => pg.data.dropOld({ kind: "clone_streams", upstream })).catch(warn));
+  }
+
+  /** Rewinds diverged WAL. The incarnation stays (R29). */
+  async rewind({ epoch, source, lost }: StepOf<"rewind">, signal: AbortSignal): Promise<void> {
+    const { pg, log, store } = this.ctx;
+    const address = this.ctx.addressOf(source);
+    log("info", `Rewinding to ${this.ctx.nameOf(source)}`);
+    await pg.stop("fast");
+    this.parts.server.forget();
+    await this.#reportDiscardedWal(epoch, lost);
+
+    const result = await pg.rejoin.rewind({
+      ...this.ctx.login,
+      source: address,
+      reason: { kind: "diverged", epoch, sinceLsn: lost.sinceLsn },
+      timeoutMs: REWIND_TIMEOUT_MS,
+      latestForkLsn: store.saved.forkLsn,
+      onProgress: () => this.rejoin.apply({ kind: "rewind_progressed" }),
+      restoreWal: (lsn) => this.parts.walFetcher.restoreSegment(epoch, lsn),
+      signal,
+    });
+    if (result.kind === "not_started") {
+      const node = argumentFor(this.ctx.state, this.ctx.options.id);
+      throw new Error(`${result.why}. The rewind is retried; to clone instead, run pgraft ctl nodes reinit ${node}`);
+    }
+    if (result.kind === "failed") {
+      this.rejoin.apply({ kind: "rewind_impossible" });
+      return log("warning", `The rewind failed, a clone follows: ${result.why}`);
+    }
+
+    await pg.data.writeMark(String(store.saved.incarnation));
+    // The data is now on the epoch's history: WAL after the fork point comes from the source.
+    await store.update({ epoch, upstream: null, rewound: epoch });
+    log("info", `Rewound to ${this.ctx.nameOf(source)}`);
+  }
+
+  /** Reports the discarded WAL for the history (R29). */
+  async #reportDiscardedWal(epoch: Epoch, { sinceLsn, mayBeAcknowledged }: DivergedWal): Promise<void> {
+    const { pg, ports, log, options: { id } } = this.ctx;
+    const count = { bytes: null, commits: null, ...await pg.wal.countDiscardedWal(sinceLsn) };
+    if (mayBeAcknowledged && count.commits !== 0) {
+      log(
+        "warning",
+        "Possibly lost: discarding WAL that the new primary does not have, and whose commits may have been acknowledged",
+        count,
+      );
+    } else {
+      log("info", "Discarding WAL whose commits were never acknowledged", count);
+    }
+    await ports.propose({ type: "gave_up", id, epoch, ...count, mayBeAcknowledged });
+  }
+}
+
+/** The durable record of a requested clone, with which the operator's task resumes after a restart of the agent. */
+function reinitProgress(request: RejoinState["request"], { isCloned }: { isCloned: boolean }): Partial<DurableState> {
+  return request ? { reinit: { task: request.task, isCloned } } : {};
+}

@@ -1,0 +1,99 @@
+/**
+ * The steps that connect a standby to its upstream, and disconnect it.
+ *
+ * Their order keeps one invariant across crashes: if the durable state names no upstream, PostgreSQL receives no WAL. A
+ * seal relies on that (R12). So an upstream is saved before it is configured, and cleared after the walreceiver has
+ * exited.
+ *
+ * @module
+ */
+import { applicationName, slotName, UNCOUNTED } from "../../cluster/mod.ts";
+import type { UpstreamMember } from "../../policy/mod.ts";
+import type { ServerFiles } from "../config/server_files.ts";
+import { type Context, SHORT_QUERY } from "../core/context.ts";
+import type { Observer } from "../observe/observer.ts";
+import type { ServerParts } from "./parts.ts";
+
+/** How long the walreceiver may take to exit. */
+const CUT_TIMEOUT_MS = 5000;
+/** The poll intervals for a replay that is nearly done, and for one with more than `LONG_REPLAY_BYTES` left. */
+const REPLAY_POLL_MS = { short: 2, long: 20 };
+
+const LONG_REPLAY_BYTES = 2 ** 20;
+
+/** Controls the WAL stream and the replay of the local standby. */
+export class Streaming {
+  readonly #ctx: Context;
+  readonly #files: ServerFiles;
+  readonly #observer: Observer;
+
+  constructor({ ctx, files, observer }: ServerParts) {
+    this.#ctx = ctx;
+    this.#files = files;
+    this.#observer = observer;
+  }
+
+  /**
+   * Disconnects from the upstream and waits for the walreceiver to exit, so that no further commit is confirmed (T13).
+   * A `pledge` is saved with the same fsync.
+   */
+  async cutUpstream(pledge = 0): Promise<void> {
+    const { pg, store } = this.#ctx;
+    await this.#files.write({ upstream: null });
+    this.#files.loaded({ upstream: null });
+    await pg.sessions.stopReceiving({ timeoutMs: CUT_TIMEOUT_MS });
+    // A partly streamed first segment of a new timeline would hide WAL that this standby has confirmed (T46).
+    await pg.wal.removeUnfinishedFork();
+    await store.update({ upstream: null, pledge });
+  }
+
+  /** Saves the epoch and upstream, then starts streaming (R15). */
+  async follow(upstream: UpstreamMember): Promise<void> {
+    await this.#ctx.store.enterEpoch(upstream.epoch, { upstream });
+    await this.#stream(upstream);
+    this.#ctx.log("info", `Following ${this.#ctx.nameOf(upstream.id)}`, { epoch: upstream.epoch });
+  }
+
+  /** Streams the WAL that a rewound data directory needs to become consistent, without confirming commits (R29). */
+  async recoverFrom(upstream: UpstreamMember): Promise<void> {
+    await this.#ctx.store.update({ upstream, pledge: upstream.epoch });
+    await this.#stream({ id: upstream.id, epoch: UNCOUNTED });
+    this.#ctx.log("info", `Recovering from ${this.#ctx.nameOf(upstream.id)}`);
+  }
+
+  async #stream(upstream: UpstreamMember): Promise<void> {
+    const { saved: { incarnation }, nowMs, options: { id } } = this.#ctx;
+    const address = this.#ctx.addressOf(upstream.id);
+    if (incarnation === null) throw new Error("This node has no valid data directory");
+
+    this.#observer.standby.upstream.restart(nowMs);
+    await this.#files.apply({
+      upstream: {
+        ...address,
+        addresses: this.#ctx.machine.addressesOf(address.host),
+        applicationName: applicationName({ id, incarnation }, upstream.epoch),
+        slotName: slotName(id),
+      },
+    });
+    this.#files.loaded({ upstream });
+  }
+
+  /** Terminates the sessions that replay waits for, and gives it a moment (R13, R40). */
+  async unblockReplay(): Promise<void> {
+    const { pg, log, server, waker } = this.#ctx;
+    if (server?.kind !== "standby") return;
+    const sessions = server.isReplayBlocked ? await pg.sessions.endReplayBlockers(SHORT_QUERY) : 0;
+    if (sessions > 0) {
+      log("warning", "Terminated the sessions that blocked replay, because this standby is needed", { sessions });
+    }
+    const isLong = sessions > 0 || server.endLsn - server.replayLsn > LONG_REPLAY_BYTES;
+    await waker.sleep(isLong ? REPLAY_POLL_MS.long : REPLAY_POLL_MS.short);
+  }
+
+  /** Resumes a replay that was paused manually, which blocks any change of upstream (R12, T37). */
+  async resumeReplay(): Promise<void> {
+    const { pg, log } = this.#ctx;
+    log("info", "Resuming the replay that somebody has paused");
+    await pg.query("select pg_catalog.pg_wal_replay_resume()", [], SHORT_QUERY);
+  }
+}

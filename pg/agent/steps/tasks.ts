@@ -1,0 +1,142 @@
+/**
+ * Runs the tasks that an operator requests for one node: reload, restart, reinit and password rotation.
+ *
+ * A task stays in the replicated state until its outcome is committed. The plan calls `runTask()` repeatedly until
+ * then: first to start the task, and afterwards to check whether it has finished.
+ *
+ * @module
+ */
+import { messageOf } from "../../../base/mod.ts";
+import { type MemberTask, newestEpoch, type TaskOutcome } from "../../cluster/mod.ts";
+import { isHeldByEpoch, MAY_HAVE_OWN_WAL } from "../../policy/mod.ts";
+import type { ClusterParameters } from "../config/parameters.ts";
+import type { Context } from "../core/context.ts";
+import { Stopwatch } from "../core/timing.ts";
+import type { Jobs } from "./jobs.ts";
+import type { Membership } from "./membership.ts";
+import type { ServerControl } from "./server.ts";
+import type { StartHistory } from "./start_history.ts";
+
+const DONE: TaskOutcome = { done: true, why: "" };
+/** A task that has not started within this time expires. */
+const MAX_AGE_MS = 600_000;
+/** How long a data directory that is to be discarded has to find the end of its WAL. */
+const FIND_END_MS = 30_000;
+/** How long a restart waits for a running standby to accept connections. */
+const ACCEPT_WAIT_MS = 10_000;
+
+/** The components that tasks use. */
+export interface TaskParts {
+  readonly parameters: ClusterParameters;
+  readonly server: ServerControl;
+  readonly starts: StartHistory;
+  readonly jobs: Jobs;
+  readonly membership: Membership;
+}
+
+/** Starts this node's task, and commits its outcome. */
+export class OperatorTasks {
+  #startedTask = 0;
+  /** How long the task has waited to start. */
+  readonly #pending = new Stopwatch();
+  /** How long a restarted standby has been running. */
+  readonly #restarted = new Stopwatch();
+
+  constructor(private readonly ctx: Context, private readonly parts: TaskParts) {}
+
+  /** The number of the last started task; 0 for none. */
+  get startedTask(): number {
+    return this.#startedTask;
+  }
+
+  /** Begins an operator's task, or reports its outcome. */
+  async runTask(task: MemberTask): Promise<void> {
+    const { ports, state, server, options: { id } } = this.ctx;
+    // The task may have been replaced while the previous step ran.
+    if (state.members.get(id)?.task !== task) return;
+
+    const { number } = task;
+    if (task.kind === "reinit" && server?.kind === "primary") {
+      // It has won a failover meanwhile, so the task is refused after all.
+      this.parts.jobs.cancelClone();
+      this.#startedTask = 0;
+    }
+
+    let outcome: TaskOutcome | null = null;
+    if (this.#startedTask !== number) {
+      // Any error is the task's outcome, which the operator is waiting for.
+      outcome = await this.#begin(task).catch((error) => ({ done: false, why: messageOf(error) }));
+    } else if (this.#isDone(task)) {
+      outcome = DONE;
+    }
+    if (outcome) await ports.propose({ type: "fulfil", id, number, outcome });
+  }
+
+  /** Starts a task. Returns the outcome if it is known at once. */
+  async #begin(task: MemberTask): Promise<TaskOutcome | null> {
+    const { pg, ports, log, waker, isUp, nowMs, state, saved, view } = this.ctx;
+    const { number, kind, discards = false } = task;
+    const why = whyRefused(this.ctx, task);
+    if (why !== null) return { done: false, why };
+
+    const waitedMs = this.#pending.unchangedMs(number, nowMs);
+    // Before a restart, the routers get time to hold the sessions that they can move (R36).
+    if (kind === "restart" && isUp && !ports.areSessionsHeld(waitedMs)) return null;
+    if (discards) {
+      // Data is deleted only if the primary is known to have all of its WAL (R4).
+      const isHeld = view && isHeldByEpoch(state, view, newestEpoch(state));
+      if (isHeld === null && waitedMs < FIND_END_MS) return null;
+      if (!isHeld) return { done: false, why: MAY_HAVE_OWN_WAL };
+    }
+
+    log("info", `An operator asks for a ${kind}`);
+    this.#startedTask = number;
+    switch (kind) {
+      case "reload":
+        await pg.reload();
+        await this.parts.parameters.refreshStatus();
+        return DONE;
+      case "restart":
+        this.parts.jobs.cancelClone();
+        this.parts.starts.forgetCrashes();
+        await this.parts.server.stop("fast", "An operator asks for a restart");
+        waker.wake();
+        return null;
+      case "reinit":
+        if (saved.reinit?.task !== number || !saved.reinit.isCloned) this.parts.jobs.requestClone(task);
+        waker.wake();
+        return null;
+      case "password":
+        this.parts.membership.requestNewPassword();
+        return null;
+    }
+  }
+
+  #isDone({ kind, number, inPlace }: MemberTask): boolean {
+    const { server, isUp, ports, store, view, nowMs } = this.ctx;
+    switch (kind) {
+      case "reload":
+        return true;
+      case "restart":
+        if (!isUp || inPlace) return isUp;
+        // A standby rejects connections until it streams (T21), which it never does without a primary.
+        return view?.rendered.hba === "open" || this.#restarted.unchangedMs(number, nowMs) >= ACCEPT_WAIT_MS;
+      case "password":
+        return !this.parts.membership.isRotatingPassword && ports.isAdmitted(store.password.verifier);
+      case "reinit":
+        return !this.parts.jobs.mustClone && server?.kind === "standby" && server.streaming;
+    }
+  }
+}
+
+/**
+ * Why a task must not start; null if it may. Since the request, the task may have expired or the member may have become
+ * primary.
+ */
+function whyRefused({ server, ports, saved }: Context, { number, kind, inPlace, atMs }: MemberTask): string | null {
+  const hasBegun = saved.reinit?.task === number;
+  if (!hasBegun && ports.wallMs() - atMs > MAX_AGE_MS) return "The task has expired; request it again";
+  if (server?.kind !== "primary") return null;
+  if (kind === "reinit") return "The primary cannot be reinitialized: it is the source of all clones";
+  return kind === "restart" && !inPlace ? "The node has become the primary; request the restart again" : null;
+}

@@ -1,0 +1,134 @@
+/**
+ * Fetches WAL segments that a standby cannot get by streaming: from the archive if its upstream has removed them (R41),
+ * or from another node's agent during a failover (R16).
+ *
+ * @module
+ */
+import { formatLsn, type Lsn, Scope, withTimeout } from "../../../base/mod.ts";
+import { type CatchUp, type ClusterState, type Epoch, newestEpoch } from "../../cluster/mod.ts";
+import type { WalFile } from "../../instance/mod.ts";
+import type { StepOf, WalFetchView } from "../../policy/mod.ts";
+import type { Context } from "../core/context.ts";
+import type { RejoinTracker } from "./rejoin_state.ts";
+import type { ServerControl } from "./server.ts";
+
+/** A standby is cloned when reads from the archive have made no progress for this long (R41). */
+const MAX_STALLED_FETCH_MS = 30_000;
+/** After a repeated read, PostgreSQL gets time to ask its upstream for the rest. */
+const REPEATED_FETCH_PAUSE_MS = 500;
+
+/** Writes fetched segments to `pg_wal`, where recovery finds them. */
+export class WalFetcher {
+  constructor(
+    private readonly ctx: Context,
+    private readonly server: ServerControl,
+    private readonly rejoin: RejoinTracker,
+  ) {}
+
+  view(): WalFetchView {
+    const { ports, saved, state: { phase } } = this.ctx;
+    const { activity, archiveFailed, caughtUp } = this.rejoin.state;
+    return {
+      mayFetchWal: ports.hasArchive() && archiveFailed !== saved.epoch,
+      fetchedFromLsn: activity.kind === "fetching" ? activity.lastLsn : 0,
+      caughtUpLsn: phase.kind === "sealing" && caughtUp?.catchUp === phase.catchUp ? caughtUp.lsn : 0,
+    };
+  }
+
+  /**
+   * Copies the next segments from the archive (R41). It is a step of the agent's loop, so no WAL arrives after a seal
+   * (R12). The upstream has removed these segments, so no walreceiver writes to them.
+   */
+  async fetchWal({ epoch, fromLsn, toLsn }: StepOf<"fetch_wal">): Promise<void> {
+    const { pg, ports, log, store, saved: { upstream }, nowMs: startMs } = this.ctx;
+    const { activity } = this.rejoin.state;
+    const last = activity.kind === "fetching" ? activity : null;
+    if (!last) log("info", "The upstream has removed WAL that this standby needs: taking it from the archive");
+    const endLsn = Math.max(toLsn, ports.reportOf(upstream?.id ?? 0)?.position?.lsn ?? 0);
+    const isRepeated = last?.lastLsn === fromLsn;
+    let files: WalFile[] = [];
+    try {
+      if (!last || last.stalledMs < MAX_STALLED_FETCH_MS) files = await this.#readArchive(epoch, fromLsn, toLsn);
+    } finally {
+      // Only the time of the read counts, because no other source would help a slow replay.
+      const tookMs = this.ctx.nowMs - startMs;
+      this.rejoin.apply({ kind: "wal_fetched", fromLsn, endLsn, hasFailed: files.length === 0, tookMs });
+    }
+
+    if (files.length === 0) {
+      this.rejoin.apply({ kind: "archive_failed", epoch: store.saved.epoch });
+      log("warning", `The archive does not give the WAL at ${formatLsn(fromLsn)} either, so a clone follows`);
+      return;
+    }
+    for (const file of files) await pg.wal.putWalFile(file);
+    if (isRepeated) await this.ctx.waker.sleep(REPEATED_FETCH_PAUSE_MS);
+  }
+
+  /**
+   * Copies the next segment from a sealed member's agent. Its PostgreSQL may be stopped, or admit no login (R16, R37).
+   */
+  async catchUp({ epoch, catchUp, fromLsn }: StepOf<"catch_up">): Promise<void> {
+    const { pg, ports, store, log } = this.ctx;
+    const { segments, timeline, history, endLsn } = await this.#awaitWal(
+      epoch,
+      fromLsn,
+      ports.readMemberWal(catchUp, fromLsn),
+    );
+    await store.update({ epoch: catchUp.epoch });
+
+    // The history file arrives only with WAL of its timeline. Otherwise a promotion before the fork would name that
+    // timeline as its parent.
+    if (await pg.wal.history(timeline) === null) {
+      // A start aims at the newest timeline, also if the running server aims at that of a failed takeover.
+      await this.server.stop("fast", `Its WAL goes on with timeline ${timeline}`);
+      if (timeline > await pg.wal.newestTimeline()) await pg.wal.createFillerHistory(timeline);
+      await pg.wal.putWalFile(history);
+    }
+
+    for (const segment of segments) await pg.wal.putWalFile(segment);
+    // An observation that began before the last file was there must not pass for the seal (R12).
+    this.ctx.dataChanged();
+    this.rejoin.apply({ kind: "caught_up", catchUp, lsn: endLsn });
+    log(
+      "info",
+      `Took WAL from ${this.ctx.nameOf(catchUp.source.id)}, ` +
+        `up to ${formatLsn(endLsn)} of ${formatLsn(catchUp.lsn)}`,
+    );
+  }
+
+  /** Copies the archived segment that has an LSN, for a rewind. Returns false if it can't. */
+  async restoreSegment(epoch: Epoch, lsn: Lsn): Promise<boolean> {
+    const { pg, ports, warn } = this.ctx;
+    if (!ports.hasArchive()) return false;
+    try {
+      const [file] = await this.#readArchive(epoch, lsn, lsn + 1);
+      if (file) await pg.wal.putWalFile(file);
+      return file !== undefined;
+    } catch (error) {
+      // The rewind treats an unreadable segment like a missing one, whatever the cause.
+      warn(error);
+      return false;
+    }
+  }
+
+  #readArchive(epoch: Epoch, fromLsn: Lsn, toLsn: Lsn): Promise<WalFile[]> {
+    return this.#awaitWal(epoch, fromLsn, this.ctx.ports.readArchivedWal(epoch, fromLsn, toLsn));
+  }
+
+  /**
+   * Waits for a read, with a timeout. A new attempt, or the end of a catch-up, ends the wait: sealing must not wait for
+   * the archive or a lost member.
+   */
+  async #awaitWal<T>(epoch: Epoch, fromLsn: Lsn, reading: Promise<T>): Promise<T> {
+    const { ports, clock, scope, deadlines } = this.ctx;
+    await using waiting = new Scope(scope.signal);
+    const catchUpOf = ({ phase }: ClusterState): CatchUp | null => phase.kind === "sealing" ? phase.catchUp : null;
+    const catchUp = catchUpOf(ports.state());
+    waiting.defer(ports.onChange(() => {
+      if (newestEpoch(ports.state()) !== epoch || catchUpOf(ports.state()) !== catchUp) waiting.abort();
+    }));
+    const read = await withTimeout(reading, { clock, timeoutMs: deadlines.walFetchMs, signal: waiting.signal });
+    if (read) return read.value;
+    throw new Error(`The WAL at ${formatLsn(fromLsn)} did not arrive in time`);
+  }
+}

@@ -1,0 +1,198 @@
+/**
+ * The "observe" part of the agent's loop: assembles a consistent `LocalView` from the components, and reports it to all
+ * members.
+ *
+ * @module
+ */
+import { Mutex } from "../../base/mod.ts";
+import {
+  activeEpoch,
+  countsForQuorum,
+  currentPrimary,
+  type MemberId,
+  newestGrant,
+  newestRule,
+  primaryId,
+} from "../cluster/mod.ts";
+import {
+  type DataView,
+  type ElapsedView,
+  type HealthView,
+  isStuck,
+  type LocalView,
+  type PeersView,
+  primaryFailureOf,
+  relayFor,
+  reportOf,
+  type ServerView,
+} from "../policy/mod.ts";
+import type { Components } from "./components.ts";
+import type { Context } from "./core/context.ts";
+import { Stopwatch } from "./core/timing.ts";
+import { observeData } from "./observe/data_directory.ts";
+
+/**
+ * How long reports list the unlogged relations. By this time after an opening, every held session has moved or ended.
+ */
+const UNLOGGED_REPORT_MS = 60_000;
+
+/** Makes the agent's observations. */
+export class ViewBuilder {
+  readonly #observing = new Mutex();
+  readonly #stopwatches = {
+    phase: new Stopwatch(),
+    rule: new Stopwatch(),
+    progress: new Stopwatch(),
+    lost: new Stopwatch(),
+    stuck: new Stopwatch(),
+  };
+
+  constructor(private readonly components: Components) {}
+
+  /** Observes the local PostgreSQL and reports to all members. Calls are serialized, so that reports stay in order. */
+  observe(): Promise<LocalView> {
+    return this.#observing.run(() => this.#observeOnce());
+  }
+
+  async #observeOnce(): Promise<LocalView> {
+    const { ctx, observer } = this.components;
+    const { job, saved, dataChanges } = ctx;
+    const wasPromoted = newestGrant(ctx.state)?.promoted;
+    // The servers that pg_upgrade starts must be left alone.
+    const server: ServerView = job?.kind === "upgrade" ? { kind: "stopped" } : await observer.observeServer();
+    const data = await observeData(ctx, server);
+
+    // An observation that has missed the end of a job would repeat the job. And it must not be combined with newer
+    // durable state: more WAL may have arrived before the upstream was cleared (R12).
+    if (ctx.dataChanges !== dataChanges || ctx.saved !== saved) return await this.#observeOnce();
+    // A winner that was seen as a standby just before its promotion would pass for a primary that has failed (R19).
+    const isWinner = primaryId(ctx.state) === ctx.options.id;
+    if (isWinner && server.kind === "standby" && newestGrant(ctx.state)?.promoted !== wasPromoted) {
+      return await this.#observeOnce();
+    }
+
+    const view = this.#withFailureDurations(this.#assemble(data, server));
+    ctx.recordView(view);
+    if (view.standing === "confirmed") this.#report(view);
+    return view;
+  }
+
+  #report(view: LocalView): void {
+    const { ctx, observer, rules, reachability, jobs, server, reports } = this.components;
+    const progress = jobs.observeProgress(view.server);
+    const report = {
+      ...reportOf(ctx.state, view),
+      ...observer.report(view.server),
+      ...rules.report(),
+      ...reachability.report(),
+    };
+    if (progress) report.copy = progress;
+    if (server.unlogged && view.elapsed.phaseMs < UNLOGGED_REPORT_MS) report.unlogged = server.unlogged;
+    reports.send(report);
+  }
+
+  /** Collects each component's part of the view. It is synchronous, so all parts describe the same moment. */
+  #assemble(data: DataView, server: ServerView): LocalView {
+    const { components } = this;
+    const { ctx, files, leader } = components;
+    files.forgetMovedUpstream();
+    leader.refresh(files.rendered);
+    return {
+      id: ctx.options.id,
+      standing: leader.standing,
+      isFirst: ctx.view === null,
+      saved: ctx.saved,
+      data,
+      adopts: isAdoptable(ctx, data),
+      server,
+      instance: components.observer.view(),
+      health: healthOf(components, server),
+      rendered: files.rendered,
+      settings: files.view(),
+      config: components.parameters.view(components.rules.fault),
+      job: ctx.job,
+      startedTask: components.tasks.startedTask,
+      starts: components.starts.view(),
+      takeover: components.primary.view(),
+      checkpoints: components.checkpoints.view(),
+      rejoin: components.jobs.view(),
+      walFetch: components.walFetcher.view(),
+      upgrade: components.upgrading.view(),
+      errors: ctx.failures.view(),
+      peers: peersOf(ctx),
+      elapsed: this.#measureElapsed(server),
+      deadlines: ctx.deadlines,
+    };
+  }
+
+  #measureElapsed(server: ServerView): ElapsedView {
+    const { ctx: { state, nowMs }, leader, observer } = this.components;
+    const { phase } = state;
+    const phaseKey = `${phase.kind} ${"epoch" in phase ? phase.epoch : 0}`;
+    const progressKey = `${phaseKey} ${server.kind} ${"replayLsn" in server ? server.replayLsn : 0}`;
+    return {
+      phaseMs: this.#stopwatches.phase.unchangedMs(phaseKey, nowMs),
+      ruleMs: this.#stopwatches.rule.unchangedMs(state.lastRule, nowMs),
+      noProgressMs: this.#stopwatches.progress.unchangedMs(progressKey, nowMs),
+      sinceLeaderContactMs: leader.sinceContactMs,
+      unacknowledgedMs: nowMs - observer.probe.acknowledgedAtMs,
+      lostMs: 0,
+      stuckMs: 0,
+    };
+  }
+
+  /** Fills in the two durations whose conditions depend on the rest of the view. */
+  #withFailureDurations(view: LocalView): LocalView {
+    const { state, nowMs } = this.components.ctx;
+    const lostMs = this.#stopwatches.lost.trueMs(primaryFailureOf(state, view) !== null, nowMs);
+    const stuckMs = this.#stopwatches.stuck.trueMs(isStuck(state, view), nowMs);
+    return { ...view, elapsed: { ...view.elapsed, lostMs, stuckMs } };
+  }
+}
+
+function healthOf({ ctx, observer, rules }: Components, server: ServerView): HealthView {
+  const { status } = observer.system;
+  const hasSystemError = status.kind === "failing";
+  return {
+    freeBytes: observer.disk.lowestFreeBytes,
+    brokenLoginsMs: hasSystemError && status.error.mayNeedRestart ? ctx.nowMs - status.sinceMs : null,
+    // A read-only disk fails logins with the same SQLSTATE as a revoked privilege.
+    agentRefused: server.kind === "primary" && !hasSystemError ? ctx.pg.status.loginRefusal : null,
+    loginsRefused: observer.probe.whyUnreachable() ?? rules.whyLoginsFail(),
+  };
+}
+
+function peersOf(ctx: Context): PeersView {
+  const { ports, state, saved, store } = ctx;
+  const primary = currentPrimary(state);
+  return {
+    source: primary ? ports.sourceOf(primary.id, activeEpoch(state)) : "unheard",
+    isShutOut: !ports.isAdmitted(store.password.verifier),
+    cascade: cascadeOf(ctx),
+    upstreamOldestLsn: ports.reportOf(saved.upstream?.id ?? 0)?.oldestLsn ?? null,
+    areCommitsWaiting: areCommitsWaiting(ctx),
+    isCheckpointAwaited: state.members.keys().some((id) => ports.reportOf(id)?.awaitsCheckpoint),
+  };
+}
+
+/** Whether commits wait, and this member could confirm them. */
+function areCommitsWaiting({ options: { id }, ports, state }: Context): boolean {
+  const rule = newestRule(state);
+  const self = state.members.get(id);
+  if (!rule || !self || !countsForQuorum({ ...self, counted: true })) return false;
+  const streaming = rule.standbys.filter((standby) => standby.id !== id && ports.isStreaming(standby.id, rule.epoch));
+  return streaming.length < rule.required;
+}
+
+/** The standby to stream from: the configured one or the site's relay, as long as it streams itself (R46). */
+function cascadeOf({ options: { id }, ports, state }: Context): MemberId | null {
+  const source = state.members.get(id)?.tags.cascadeFrom ?? relayFor(state, id, ports.reportOf);
+  if (source === null || primaryId(state) === source || state.phase.kind !== "open") return null;
+  return ports.isStreaming(source, state.phase.epoch) ? source : null;
+}
+
+/** Whether adoption of the existing database is configured or has begun. */
+function isAdoptable({ options, saved }: Context, data: DataView): boolean {
+  if (data.kind !== "present" || saved.bootstrapAttempt > 0) return false;
+  return saved.adopted === data.systemId || (options.adopt && saved.adopted === "" && saved.incarnation === null);
+}

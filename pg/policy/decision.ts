@@ -1,0 +1,146 @@
+/**
+ * The input and the output of the leader's `decide()`: observations of the agents go in, and a command with its
+ * explanation comes out.
+ *
+ * @module
+ */
+import {
+  activeEpoch,
+  type ClusterCommand,
+  type ClusterState,
+  currentPrimary,
+  type Damage,
+  type FailoverDeadlines,
+  type MemberId,
+  type MemberPosition,
+  type SyncRule,
+  type UpgradeFailure,
+  type WinnerReason,
+} from "../cluster/mod.ts";
+import type { AgentReport, PrimaryFailure, PrimaryReport } from "./report.ts";
+
+/** The leader's observation of one member. */
+export interface Observation {
+  /** `gone`: its stream broke and a reconnect is refused; `silent`: nothing came for an election timeout. */
+  readonly agent: "alive" | "silent" | "gone";
+  /** The time since its last report. */
+  readonly silentMs: number;
+  /** Like `silentMs`, but a new process at the member's address also resets it: that may still be starting (R7 c). */
+  readonly absentMs: number;
+  /** Its process has connected, and has sent no report since: it may still be confirming its state (R15). */
+  readonly isStarting?: true;
+  readonly report: AgentReport | null;
+  /** What it last reported as a primary. The reports of a server that stops no longer have that (R30). */
+  readonly asPrimary?: PrimaryReport;
+  /** The age of the last evidence that a commit could succeed on it, or else the time since this node's start. */
+  readonly sinceCommitMs: number;
+}
+
+/** The leader's observations of all members. */
+export type Observations = ReadonlyMap<MemberId, Observation>;
+
+/** The timeouts and limits of the policy. */
+export interface PolicySettings extends FailoverDeadlines {
+  /** Whether the cluster adopts a member's existing database instead of creating one. */
+  readonly adopts?: boolean;
+}
+
+/** The input of {@linkcode decide} besides the state. */
+export interface PolicyInput {
+  readonly observations: Observations;
+  readonly settings: PolicySettings;
+  /** How long this leader has seen the current phase. A switchover's request and its checkpoint each begin one. */
+  readonly phaseMs: number;
+  /** The members of the Raft group. */
+  readonly raftMembers: readonly MemberId[];
+  /** Unix milliseconds, for the history only. */
+  readonly wallMs: number;
+}
+
+/**
+ * The health of the current primary. With `watch`, something is wrong, but a failover is premature or would not help.
+ */
+export type PrimaryAssessment =
+  | { readonly kind: "fine" }
+  | { readonly kind: "watch"; readonly why: "unreported" }
+  /** It has failed, but no other node would do better. */
+  | { readonly kind: "watch"; readonly why: "others_failed" | "no_successor"; readonly failure: PrimaryFailure }
+  /** Its agent is down or unreachable. */
+  | {
+    readonly kind: "watch";
+    readonly why: "too_early" | "uncovered" | "no_standby" | "away" | "flows" | "unseen";
+    readonly isGone: boolean;
+    readonly silentMs: number;
+  }
+  | PrimaryFailure & { readonly kind: "lost" };
+
+/** One explanation from the policy. */
+export type PolicyFinding =
+  | PrimaryAssessment
+  | {
+    readonly kind:
+      | "paused"
+      | "crash_loop"
+      | "no_bootstrap_node"
+      | "gathering"
+      | "awaits_adoption"
+      | "no_data"
+      | "awaits_seals"
+      | "awaits_target"
+      | "best_copy"
+      | "restart";
+  }
+  | {
+    readonly kind:
+      | "initializing"
+      | "adopting"
+      | "awaits_bootstrap_node"
+      | "bootstrap_node_lost"
+      | "degraded"
+      | "recovery"
+      | "highest_unreachable";
+    readonly member: MemberId;
+  }
+  | { readonly kind: "several_databases" | "evidence"; readonly members: readonly MemberId[] }
+  | { readonly kind: "catching_up" | "catch_up_lost"; readonly member: MemberId; readonly source: MemberId }
+  | { readonly kind: "lacks_slots"; readonly member: MemberId; readonly slots: readonly string[] }
+  | { readonly kind: "uncovered"; readonly missing: readonly MemberId[]; readonly rules: readonly SyncRule[] }
+  | { readonly kind: "wal_lost"; readonly missing: readonly MemberId[]; readonly sealed: readonly MemberPosition[] }
+  | { readonly kind: "chosen"; readonly member: MemberId; readonly why: WinnerReason }
+  | { readonly kind: "damaged"; readonly damage: Damage }
+  | { readonly kind: "upgrade"; readonly failure: UpgradeFailure | null };
+
+/** The command to propose, if any, and the reasons. */
+export interface Decision {
+  readonly command: ClusterCommand | null;
+  readonly findings: readonly PolicyFinding[];
+}
+
+/** The decision to wait, and why. */
+export function wait(...findings: PolicyFinding[]): Decision {
+  return { command: null, findings };
+}
+
+/**
+ * Whether a member's agent is gone, or has been silent for a timeout. A new leader may have no observation yet, and
+ * counts from the beginning of the phase.
+ */
+export function isUnheard(id: MemberId, input: PolicyInput, timeoutMs = input.settings.failoverMs): boolean {
+  const observation = input.observations.get(id);
+  return observation?.agent === "gone" || (observation?.silentMs ?? input.phaseMs) >= timeoutMs;
+}
+
+/** A member's report as evidence: null once its agent has been silent for an election timeout. */
+export function currentReport(observations: Observations, id: MemberId): AgentReport | null {
+  const observation = observations.get(id);
+  return observation?.agent === "alive" ? observation.report : null;
+}
+
+/** The current primary's report; null if it has not reported in this epoch. */
+export function reportOfPrimary(state: ClusterState, { observations }: PolicyInput): PrimaryReport | null {
+  const copy = currentPrimary(state);
+  const report = observations.get(copy?.id ?? 0)?.report;
+  return report?.primary?.epoch === activeEpoch(state) && report.incarnation === copy?.incarnation
+    ? report.primary
+    : null;
+}

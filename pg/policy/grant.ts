@@ -1,0 +1,136 @@
+/**
+ * Builds the command that grants an epoch to its winner: the new timeline, the first sync rule, and the evidence, which
+ * the reducer checks again and keeps in the history.
+ *
+ * @module
+ */
+import {
+  type ClusterState,
+  comparePositions,
+  type Coverage,
+  type Damage,
+  isBelowFlushed,
+  isRollingBack,
+  mayContinueTimeline,
+  newestGrant,
+  type Position,
+  type PossibleLoss,
+  type SealedAt,
+  type SealingPhase,
+  siteOf,
+  type SyncRule,
+  type Timeline,
+  type WinnerReason,
+  withActiveSite,
+} from "../cluster/mod.ts";
+import { mostAdvanced, type SealedMember, toSealedAt, whyNotChosen } from "./choose_winner.ts";
+import type { Decision, PolicyInput } from "./decision.ts";
+import { damageFindings } from "./lost_wal.ts";
+import { firstRuleOf } from "./sync_rule.ts";
+
+/**
+ * The gap between granted timelines. A standby promoted manually takes the number after the newest that it knows. That
+ * must not be a granted number, or its WAL would pass for the epoch's (T27).
+ */
+const TIMELINE_STEP = 4;
+
+/** The evidence on which a winner is chosen. */
+export interface GrantEvidence {
+  /** The candidates. */
+  readonly sealed: readonly SealedMember[];
+  /** The members that cover rules, and can't win. */
+  readonly others: readonly SealedAt[];
+  readonly coverage: Coverage;
+  readonly uncovered: readonly SyncRule[];
+  readonly damage: readonly Damage[];
+  readonly input: PolicyInput;
+}
+
+/** The decision to grant the attempt's epoch to `winner` (R17). */
+export function decideGrant(
+  state: ClusterState,
+  phase: SealingPhase,
+  winner: SealedMember,
+  evidence: GrantEvidence,
+): Decision {
+  const { epoch } = phase;
+  const { sealed, others, coverage, uncovered, damage, input } = evidence;
+  const { copy, position } = winner;
+  const archive = phase.attempt.kind === "forced" ? phase.attempt.archive : undefined;
+  // The lost site may still promote in steps of 4. This one adds 2 to the timeline ID, so that none collide (R48).
+  const isSiteRecovery = winner.member.isRemote && coverage === "forced";
+  const offset = isSiteRecovery ? TIMELINE_STEP / 2 : 0;
+  const timeline = timelineFor(state, winner, coverage, input, archive?.timeline ?? 0) + offset;
+  const why = { ...whyChosen(state, phase, winner, sealed), archive };
+  return {
+    command: {
+      type: "grant",
+      epoch,
+      winner: copy,
+      timeline,
+      parent: position.epoch,
+      startLsn: position.lsn,
+      ...firstRuleOf(withActiveSite(state, siteOf(winner.member)), copy, input),
+      coverage,
+      sealed: [...sealed.map(toSealedAt), ...others],
+      why,
+      gaveUp: coverage === "forced" ? uncovered : [],
+      possibleLoss: possibleLossOf(state, position, evidence),
+      damage,
+      atMs: input.wallMs,
+    },
+    findings: [{ kind: "chosen", member: copy.id, why }, ...damageFindings(damage)],
+  };
+}
+
+/** Why a winner at `position` may lack acknowledged commits; null if it has them all. */
+function possibleLossOf(
+  state: ClusterState,
+  position: Position,
+  { coverage, damage }: GrantEvidence,
+): PossibleLoss | null {
+  if (coverage === "covered") {
+    if (isRollingBack(state)) return { kind: "rollback" };
+    return damage.some(({ wasAlone }) => wasAlone) ? { kind: "lost_alone" } : null;
+  }
+  const { flushed } = state;
+  return flushed && isBelowFlushed(state, position) ? { kind: "below_flushed", position, flushed } : { kind: "forced" };
+}
+
+/**
+ * A timeline above all granted ones and all that were created without a grant (R17). A primary that has shut down
+ * cleanly keeps its own (R42).
+ */
+function timelineFor(
+  state: ClusterState,
+  { copy, position, isShutDown }: SealedMember,
+  coverage: Coverage,
+  { observations }: PolicyInput,
+  archived: Timeline,
+): number {
+  const last = newestGrant(state);
+  const isRestart = isShutDown && coverage === "covered" && mayContinueTimeline(state, copy, position.epoch);
+  if (last && isRestart && last.timeline >= archived) return last.timeline;
+
+  const reported = [...observations.values()].map(({ report }) => report?.timeline ?? 0);
+  const granted = state.grants.map(({ timeline }) => timeline);
+  return Math.max(1, archived, ...reported, ...granted) + TIMELINE_STEP;
+}
+
+/** Explains the choice for the history: what each other candidate lacked. */
+function whyChosen(
+  state: ClusterState,
+  phase: SealingPhase,
+  winner: SealedMember,
+  sealed: readonly SealedMember[],
+): WinnerReason {
+  const best = mostAdvanced(sealed) ?? winner;
+  return {
+    kind: comparePositions(winner.position, best.position) === 0 ? "highest" : "named",
+    winner: toSealedAt(winner),
+    others: sealed.filter((candidate) => candidate !== winner).map((candidate) => ({
+      ...toSealedAt(candidate),
+      lacks: whyNotChosen(state, phase, winner, candidate),
+    })),
+  };
+}

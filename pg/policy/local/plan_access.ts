@@ -1,0 +1,82 @@
+/**
+ * Keeps the replication roles and physical slots of the local server in line with the membership. A node that is being
+ * removed keeps its access until no sync rule names it, because commits may still wait for it (R18).
+ *
+ * @module
+ */
+import {
+  type ClusterState,
+  type DataMember,
+  hasLeftRules,
+  type MemberId,
+  roleName,
+  slotName,
+} from "../../cluster/mod.ts";
+import type { AgentStep } from "./steps.ts";
+import type { LocalView } from "./view.ts";
+
+const FINGERPRINT_CHARS = 12;
+
+/** The members that may still receive data (R18). */
+function admittedMembers(state: ClusterState): DataMember[] {
+  return [...state.members.values()].filter((member) => !hasLeftRules(state, member));
+}
+
+/** The physical slots that a member keeps for the others. */
+export function wantedSlots(state: ClusterState, localId: MemberId): string[] {
+  return admittedMembers(state).flatMap(({ id }) => id === localId ? [] : slotName(id)).toSorted();
+}
+
+/** Plans slots for all other members before they are needed (T23), and drops those of members that left. */
+export function planSlots(state: ClusterState, { id, instance: { slots } }: LocalView): AgentStep | null {
+  const wanted = wantedSlots(state, id);
+  const isCurrent = wanted.length === slots.length && wanted.every((name) => slots.includes(name));
+  return isCurrent ? null : { kind: "set_slots", wanted };
+}
+
+/**
+ * Plans the step that enables the wanted replication roles and disconnects all others. A standby gets its roles from
+ * the primary, but must terminate unwanted sessions itself.
+ */
+export function planLogins(state: ClusterState, view: LocalView): AgentStep | null {
+  const { roles, users } = view.instance.logins;
+  const members = new Map(admittedMembers(state).map(({ id, verifier }) => [roleName(id), verifier]));
+  const isWanted = (name: string): boolean => members.has(name);
+  const hasWantedRoles = roles.keys().every(isWanted) &&
+    members.entries().every(([name, verifier]) => roles.get(name) === verifier);
+  const mustChangeRoles = view.server.kind === "primary" && !hasWantedRoles;
+  return !mustChangeRoles && users.every(isWanted) ? null : { kind: "set_logins", members };
+}
+
+/** A short fingerprint of a verifier. A member looks for its own among those that the primary reports. */
+export function verifierFingerprint(verifier: string): string {
+  return verifier.slice(-FINGERPRINT_CHARS);
+}
+
+/** The fingerprints of the member passwords that this server accepts. */
+export function acceptedFingerprints({ instance }: LocalView): string[] {
+  return [...instance.logins.roles.values()].map(verifierFingerprint);
+}
+
+/** Proposes `exclude` for a leaving member that can no longer log in. */
+export function planExclusion(state: ClusterState, { server }: LocalView): AgentStep | null {
+  if (server.kind !== "primary") return null;
+  const leaving = state.members.values().find((member) => !member.excluded && hasLeftRules(state, member));
+  return leaving ? { kind: "propose", command: { type: "exclude", id: leaving.id } } : null;
+}
+
+/**
+ * A former primary's slots have the last feedback of its standbys, and would hold back vacuum forever. They are
+ * dropped, and the next step creates them again. The slot of a member that cascades from this one stays.
+ */
+export function planIdleSlots(
+  { members }: ClusterState,
+  { id, instance: { slots, idleSlots } }: LocalView,
+): AgentStep | null {
+  const unused = [...members.values()]
+    .filter(({ tags }) => tags.cascadeFrom !== id)
+    .map((member) => slotName(member.id))
+    .filter((name) => idleSlots.includes(name));
+  const wanted = slots.filter((name) => !unused.includes(name));
+  return wanted.length < slots.length ? { kind: "set_slots", wanted } : null;
+}

@@ -1,0 +1,138 @@
+/**
+ * An agent's steps in an in-place major upgrade (R44). The old and the new data directory share their table files, so
+ * only one version may ever run on them. These steps therefore take precedence over the node's role.
+ *
+ * @module
+ */
+import {
+  activeUpgrade,
+  awaitsAnalysis,
+  type ClusterState,
+  hasCopy,
+  isSameCopy,
+  isUncommitted,
+  primaryId,
+  type Programs,
+  type Upgrade,
+  type UpgradeStage,
+} from "../../cluster/mod.ts";
+import { isRegisteredCopy, localCopy } from "./local_data.ts";
+import { isServerUp } from "./server_view.ts";
+import { type AgentStep, awaitJob, idle, type UpgradeWork } from "./steps.ts";
+import type { LocalView, UpgradeView } from "./view.ts";
+
+/** After this many failed removals, the files stay until the next upgrade, or a restart of the agent. */
+export const MAX_REMOVALS = 3;
+
+/** The step during the upgrade's pause, or while the local data or binaries are of another version; otherwise null. */
+export function planUpgrade(state: ClusterState, view: LocalView): AgentStep | null {
+  const local = view.upgrade;
+  const upgrade = activeUpgrade(state);
+  if (!local) return null;
+  if (upgrade?.stage === "paused") return planPause(upgrade, local, view);
+
+  const { programs = programsToClone(state, view), systemId, formerSystemId } = state;
+  const { data, server } = view;
+  const isKept = isSameCopy(upgrade?.kept, localCopy(view));
+  const isLinked = local.linked === systemId && isRegisteredCopy(state, view);
+  const isFormer = data.kind === "present" && data.systemId === formerSystemId;
+  const hasOtherPrograms = programs !== undefined && programs.major !== local.major;
+  const isAffected = isKept || isLinked || isFormer || hasOtherPrograms;
+  if (!programs || !isAffected) return null;
+  if (server.kind !== "stopped") {
+    return {
+      kind: "stop",
+      mode: server.kind === "standby" ? "fast" : "immediate",
+      why: `The cluster runs PostgreSQL ${programs.major}`,
+    };
+  }
+  if (isKept) return idle({ kind: "keeps_old_version", major: local.major });
+
+  // A data directory that is older than every grant is cloned (R29).
+  if (isLinked) return { kind: "swap", epoch: state.grants.find(({ parent }) => parent === 0)?.epoch ?? 0 };
+  if (isFormer && local.major > (programs.major ?? 0)) {
+    return { kind: "move_aside", why: "The upgrade was rolled back" };
+  }
+  return { kind: "use_programs", programs };
+}
+
+/**
+ * The binaries that an empty node needs in order to clone the primary. It may have started with another installed
+ * version.
+ */
+function programsToClone(state: ClusterState, { data, job }: LocalView): Programs | undefined {
+  const major = parseInt(state.members.get(primaryId(state))?.version ?? "", 10);
+  return data.kind === "empty" && !job && major > 0 ? { major, binDir: null } : undefined;
+}
+
+/** Stops the server at the primary's last WAL record, builds the new data directory, and reports it. */
+function planPause(upgrade: Upgrade, local: UpgradeView, view: LocalView): AgentStep {
+  const { number, primary, end, systemId, linked, leftOut } = upgrade;
+  const { id, server } = view;
+  const copy = localCopy(view);
+  const isPrimary = isSameCopy(primary, copy);
+  const isReported = copy !== null && hasCopy(linked, copy);
+  if (copy && local.linked !== null && !isReported && (isPrimary || local.linked === systemId)) {
+    return {
+      kind: "propose",
+      command: { type: "upgrade", number, atMs: 0, step: "linked", copy, systemId: local.linked },
+    };
+  }
+  if (isReported || leftOut.includes(id) || local.running) return awaitJob("upgrade");
+  if (server.kind === "stopped") {
+    if (isPrimary) return work("upgrade");
+    // A standby builds its directory from the result of the primary's pg_upgrade.
+    return systemId === null ? awaitJob("upgrade") : work("link");
+  }
+
+  if (server.kind === "standby") {
+    // The stream ends after the primary's last record. What the standby has then replayed is verified from its files.
+    const mayAdvance = server.streaming || !server.replayDone;
+    const awaitsWal = end === null || (server.replayLsn <= end.checkpointLsn && mayAdvance);
+    if (awaitsWal) return server.isReplayBlocked ? { kind: "unblock_replay" } : awaitJob("upgrade");
+  }
+  return { kind: "stop", mode: isServerUp(server) ? "fast" : "immediate", why: "The major upgrade begins" };
+}
+
+/** Work beside the serving PostgreSQL: the preparation, the statistics, and the removal of what is no longer needed. */
+export function planUpgradeWork(state: ClusterState, view: LocalView): AgentStep | null {
+  const local = view.upgrade;
+  const upgrade = activeUpgrade(state);
+  if (local?.running) return isStillNeeded(state, local.running) ? null : { kind: "abort_upgrade_work" };
+  if (!local || view.job) return null;
+  if (upgrade?.stage === "preparing") return upgrade.prepared.includes(view.id) ? null : work("prepare");
+  if ((upgrade && isUncommitted(upgrade)) || planUpgrade(state, view)) return null;
+
+  const mayRemove = (local.failedRemovals ?? 0) < MAX_REMOVALS;
+  if (local.isStaged) return mayRemove ? work("discard") : null;
+  if (!upgrade) return local.hasFormer && mayRemove ? work("drop_former") : null;
+  const isOpen = view.server.kind === "primary" && view.rendered.hba === "open";
+  return isOpen && awaitsAnalysis(upgrade) ? work("analyze") : null;
+}
+
+function isStillNeeded({ upgrade }: ClusterState, { work, number }: NonNullable<UpgradeView["running"]>): boolean {
+  const stage = stageOfWork(work);
+  // Statistics are needed also after the operator has finished the upgrade.
+  if (stage === null || (stage === "open" && upgrade?.stage === "finished")) return true;
+  return upgrade?.number === number && upgrade.stage === stage;
+}
+
+/** The stage in which work is needed; null if it always is. */
+export function stageOfWork(name: UpgradeWork): UpgradeStage | null {
+  switch (name) {
+    case "prepare":
+      return "preparing";
+    case "upgrade":
+    case "link":
+      return "paused";
+    case "analyze":
+      return "open";
+    case "discard":
+    case "drop_former":
+      return null;
+  }
+}
+
+function work(name: UpgradeWork): AgentStep {
+  return { kind: "upgrade_work", work: name };
+}

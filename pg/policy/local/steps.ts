@@ -1,0 +1,199 @@
+/**
+ * The actions that a plan can request. They are plain values, which `pg/agent/executor.ts` executes.
+ *
+ * @module
+ */
+import type { Lsn } from "../../../base/mod.ts";
+import type {
+  CatchUp,
+  ClusterCommand,
+  Epoch,
+  MemberId,
+  MemberTask,
+  Programs,
+  SyncRule,
+  Timeline,
+} from "../../cluster/mod.ts";
+import type { Trouble, Wait } from "../trouble.ts";
+import type { PrimaryServer, ServerView, StandbyServer } from "./server_view.ts";
+
+/** The WAL that a data directory has beyond the cluster's history. */
+export interface DivergedWal {
+  readonly sinceLsn: Lsn;
+  readonly mayBeAcknowledged: boolean;
+}
+
+/** Work of a major upgrade. It runs in the background, and proposes its result itself. */
+export type UpgradeWork = "prepare" | "upgrade" | "link" | "analyze" | "discard" | "drop_former";
+
+/** A long operation that runs in the background of the agent's loop. */
+export interface Job {
+  readonly kind: "initialize" | "adopt" | "clone" | "rewind" | "upgrade";
+  /** The epoch in which the job started. */
+  readonly epoch: Epoch;
+}
+
+/**
+ * The next action of an agent on its PostgreSQL. Every step can be repeated, and the agent may crash during any of
+ * them: the next step is always planned from the observed state.
+ */
+export type AgentStep =
+  /** Does nothing. `why` says what the node waits for, and is null if it is healthy. */
+  | { readonly kind: "idle"; readonly why: Trouble | null }
+  /** Waits until no sync rule names the data directory that will be discarded (R4). */
+  | { readonly kind: "await_leave" }
+  /** Keeps a data directory that has WAL which its primary had lost, until an operator decides (R38). */
+  | { readonly kind: "keep"; readonly why: Trouble }
+  /** Waits until the primary reports the checkpoint that a rewind needs (T17). */
+  | { readonly kind: "await_checkpoint"; readonly source: MemberId }
+  /** Writes the pledge with fsync (R12). */
+  | { readonly kind: "pledge"; readonly epoch: Epoch }
+  /** Runs initdb and creates the replication role, as a job. */
+  | { readonly kind: "initialize"; readonly attempt: number }
+  /** Adopts the existing database, as a job. */
+  | { readonly kind: "adopt"; readonly attempt: number }
+  /** Begins work of a major upgrade (R44). */
+  | { readonly kind: "upgrade_work"; readonly work: UpgradeWork }
+  /** Puts the new version's directory in the place of the old one. */
+  | { readonly kind: "swap"; readonly epoch: Epoch }
+  /** Switches to the binaries of another major version. */
+  | { readonly kind: "use_programs"; readonly programs: Programs }
+  /** Proposes a command to the Raft log. */
+  | { readonly kind: "propose"; readonly command: ClusterCommand }
+  /** Proposes the new database as the cluster's. */
+  | { readonly kind: "announce_bootstrap"; readonly attempt: number }
+  /** Renames a data directory that does not belong to the cluster. */
+  | { readonly kind: "move_aside"; readonly why: string }
+  /** Closes PostgreSQL to clients and stops all its processes (R12, R22, R23, R26). */
+  | { readonly kind: "stop"; readonly mode: "fast" | "immediate"; readonly why: string }
+  /** Starts PostgreSQL as a closed standby without an upstream. */
+  | { readonly kind: "start" }
+  /** Starts PostgreSQL without recovery, closed and under the first sync rule of its new epoch (R42). */
+  | { readonly kind: "start_primary"; readonly rule: SyncRule }
+  /**
+   * Clears `primary_conninfo` and `restore_command`, and waits until the walreceiver is gone. The write that records
+   * this may also hold the pledge (R12).
+   */
+  | { readonly kind: "cut_upstream"; readonly pledge?: Epoch }
+  /** Saves the epoch and streams from a member. */
+  | { readonly kind: "follow"; readonly epoch: Epoch; readonly upstream: MemberId }
+  /**
+   * Streams the WAL that a rewound data directory needs to become consistent, under a name that no sync rule counts
+   * (R29).
+   */
+  | { readonly kind: "recover_from"; readonly epoch: Epoch; readonly upstream: MemberId }
+  /** Copies the next WAL that a sealed member has beyond this data directory, within the attempt for `epoch` (R16). */
+  | { readonly kind: "catch_up"; readonly epoch: Epoch; readonly catchUp: CatchUp; readonly fromLsn: Lsn }
+  /** Admits only pgraft and replication connections, and terminates all other sessions (R22). */
+  | { readonly kind: "close"; readonly why?: string }
+  /** Lets pgraft's OS user log in as any role, on a primary that can't open (R22). */
+  | { readonly kind: "admit_repair" }
+  /** Starts accepting client connections. */
+  | { readonly kind: "open" }
+  /** Applies a sync rule; null for the placeholder. */
+  | { readonly kind: "set_rule"; readonly rule: SyncRule | null }
+  /** Creates and drops the members' physical slots, so that exactly these exist. */
+  | { readonly kind: "set_slots"; readonly wanted: readonly string[] }
+  /** Enables the members' replication roles and terminates the sessions of all other replication roles. */
+  | {
+    readonly kind: "set_logins";
+    /** Maps each role to its password verifier. */
+    readonly members: ReadonlyMap<string, string>;
+  }
+  /** Terminates the sessions that block replay (R13, R40). */
+  | { readonly kind: "unblock_replay" }
+  /** Copies WAL that the upstream no longer has from the archive into `pg_wal` (R41). */
+  | {
+    readonly kind: "fetch_wal";
+    readonly epoch: Epoch;
+    readonly fromLsn: Lsn;
+    /** From here on the upstream can stream. */
+    readonly toLsn: Lsn;
+  }
+  /** Saves the epoch that the local data belongs to. */
+  | { readonly kind: "own"; readonly epoch: Epoch }
+  /** Promotes to a timeline of that number (R17, R19). */
+  | { readonly kind: "promote"; readonly timeline: Timeline }
+  /** Commits the fork point of the new timeline. */
+  | { readonly kind: "announce_promotion"; readonly epoch: Epoch; readonly timeline: Timeline }
+  /**
+   * Makes a commit that k standbys of the rule must flush. With `seeWaiting`, a commit must first be seen waiting
+   * (R20).
+   */
+  | { readonly kind: "barrier"; readonly rule: SyncRule; readonly seeWaiting: boolean }
+  /** Commits that the barrier has passed, and then accepts client connections (R20). */
+  | { readonly kind: "announce_opening"; readonly epoch: Epoch; readonly rule: number }
+  /** Retires the sync rules before this one (R18). */
+  | { readonly kind: "retire_rules"; readonly epoch: Epoch; readonly rule: SyncRule }
+  /** Starts the checkpoint that shortens the shutdown of a switchover (R32). */
+  | { readonly kind: "checkpoint"; readonly switchover: number }
+  /** Rewinds a diverged data directory to the primary's history, as a job (R29). */
+  | { readonly kind: "rewind"; readonly epoch: Epoch; readonly source: MemberId; readonly lost: DivergedWal }
+  /** Clones a new data directory, as a job (R4). */
+  | {
+    readonly kind: "clone";
+    readonly epoch: Epoch;
+    readonly source: MemberId;
+    /** Where the old data directory diverged, so that the discarded WAL can be counted; null if it has not. */
+    readonly lost: DivergedWal | null;
+    /** Set if the old data directory is deleted first. */
+    readonly discards?: true;
+  }
+  /** Stops a standby that would never stream, once in an epoch. */
+  | { readonly kind: "stop_stuck"; readonly epoch: Epoch; readonly why: string }
+  /** Records a successful start. A rewound data directory is then consistent. */
+  | { readonly kind: "note_started"; readonly server: StandbyServer | PrimaryServer }
+  /** Moves the slots of members that stream elsewhere, and fits the limit of all slots to the disk (R41). */
+  | { readonly kind: "retain_wal"; readonly epoch: Epoch }
+  /** Deletes the data that a clone has replaced, now that the clone streams (R29). */
+  | { readonly kind: "drop_old_data"; readonly upstream: MemberId }
+  /** Starts an operator's task, or reports its outcome. */
+  | { readonly kind: "run_task"; readonly task: MemberTask }
+  | { readonly kind: UpkeepKind };
+
+/** The steps that need no arguments, and do nothing if there is nothing to do. */
+type UpkeepKind =
+  | "abort_job"
+  | "abort_upgrade_work"
+  | "checkpoint_timeline"
+  | "end_orphans"
+  | "undo_drift"
+  | "tend_logical_slots"
+  | "resume_replay"
+  | "hurry_stream"
+  | "reconnect_stream"
+  | "hold_guard"
+  | "release_guard"
+  | "renew_login"
+  | "apply_parameters"
+  | "apply_hba"
+  | "keep_closed"
+  | "reload_if_asked"
+  | "rotate_log";
+
+/** Whether the step only waits for the next observation. */
+export function isWaiting({ kind }: AgentStep): boolean {
+  return kind === "idle" || kind === "await_leave" || kind === "await_checkpoint" || kind === "keep";
+}
+
+/** The step of one kind. */
+export type StepOf<Kind> = Extract<AgentStep, { kind: Kind }>;
+
+/** The step of a primary that serves clients, or of a standby that streams. */
+export const HEALTHY_IDLE: AgentStep = { kind: "idle", why: null };
+
+/** The step of a member that must wait, with the reason. */
+export function idle(why: Wait | Trouble): AgentStep {
+  return { kind: "idle", why: typeof why === "string" ? { kind: why } : why };
+}
+
+/** The step of a member that waits for its own job. */
+export function awaitJob(job: Job["kind"]): AgentStep {
+  return idle({ kind: "job", job });
+}
+
+/** The step that stops a hung server or orphaned processes, with the reason. */
+export function stopBrokenServer(server: Extract<ServerView, { kind: "hung" | "leftovers" }>): AgentStep {
+  const why = server.kind === "hung" ? server.detail : "The postmaster has exited and left processes";
+  return { kind: "stop", mode: "immediate", why };
+}
