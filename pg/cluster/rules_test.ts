@@ -57,11 +57,8 @@ Deno.test("another incarnation covers nothing (R3)", () => {
 
 Deno.test("a sealed copy without a position covers the epochs that it was never told to follow (R2, R3)", () => {
   const second = rule([2, 3], 1, { number: 2, epoch: 2 });
-  const blank = (one: Copy, followed?: number): SealedAt => ({
-    ...one,
-    position: null,
-    ...followed === undefined ? {} : { followed },
-  });
+  const blank = (one: Copy, followed?: number): SealedAt =>
+    followed === undefined ? { ...one, position: null } : { ...one, position: null, followed };
   const three = sealed(copy(3));
   assert(isCovered(second, [three, blank(copy(2), 1)]));
   assertEquals(isCovered(second, [three, blank(copy(2), 2)]), false);

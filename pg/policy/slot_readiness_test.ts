@@ -10,7 +10,7 @@ function decideSwitchover(target: number | null, holders: readonly number[], pha
   const state = openState({ phase: { kind: "open", epoch: 1, switchover: { number: 1, target } } });
   const slots = { logicalSlots: ["s"] };
   const ready = (id: number): Observation =>
-    alive(report(id, { readyForSwitchover: 1, ...holders.includes(id) && slots }));
+    alive(report(id, holders.includes(id) ? { readyForSwitchover: 1, ...slots } : { readyForSwitchover: 1 }));
   const seen = { 1: alive(primaryReport({ switchover: 1 }, slots)), 2: ready(2), 3: ready(3) };
   return decide(state, policyInput(seen, { phaseMs }));
 }
