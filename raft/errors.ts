@@ -1,3 +1,9 @@
+/**
+ * The errors of the library's public interface. Each code says whether the operation may have taken effect, which
+ * determines whether it is safe to retry.
+ *
+ * @module
+ */
 import type { NodeId } from "./core/mod.ts";
 
 /** The machine-readable cause of a {@linkcode RaftError}. */
@@ -37,7 +43,7 @@ export class RaftError extends Error {
   readonly leader: LeaderHint | null;
 
   /**
-   * Makes an error.
+   * Creates an error.
    *
    * @param code What went wrong.
    * @param message What happened, to what, and what to do.
@@ -59,7 +65,7 @@ export class DiskFullError extends Error {
   override readonly name = "DiskFullError";
 
   /**
-   * Makes the error.
+   * Creates the error.
    *
    * @param what What could not be written.
    * @param options The cause.

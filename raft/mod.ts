@@ -5,6 +5,8 @@
  * transport (`createMemoryNetwork`, `createHttpTransport` from `raft/transport`), and make a node with
  * `createRaftServer`.
  *
+ * Start with `ports.ts` and `node/types.ts` for the interfaces, and with `core/step.ts` for the algorithm.
+ *
  * May import: base, raft/core.
  *
  * @module

@@ -1,3 +1,9 @@
+/**
+ * The three interfaces that a Raft node is built from: the state machine, the log store and the transport. Raft's
+ * guarantees hold only if an implementation keeps the contracts described here.
+ *
+ * @module
+ */
 import type {
   ConfigurationAt,
   Entry,
@@ -10,7 +16,7 @@ import type {
   Term,
 } from "./core/mod.ts";
 
-/** The kinds of operations. The library treats them all alike. */
+/** The kinds of operations. The library treats them all alike. The log stores a kind as its position in this list. */
 export const RAFT_OPERATION_KINDS = [
   "wal_entry",
   "schema_change",
@@ -104,8 +110,8 @@ export interface SnapshotWriter {
 }
 
 /**
- * Where a node keeps its log, hard state and snapshots. Calls to `append`, `compact` and `reset` are made one after the
- * other; snapshots are written and read beside them.
+ * Stores a node's log, hard state and snapshots. Calls to `append`, `compact` and `reset` never overlap each other, but
+ * snapshots may be written and read concurrently with them.
  */
 export interface RaftLogStore {
   /**
@@ -143,11 +149,11 @@ export interface TransportEvents {
   /** A message for this node. */
   readonly message: (message: Message) => void;
   /**
-   * A peer's process is gone: its stream broke and a reconnect was refused, or another process answers in its place.
+   * A peer's process is down: its stream broke and a reconnect was refused, or another process answers in its place.
    * Also the answer to `probe`.
    */
   readonly gone: (peer: NodeId) => void;
-  /** The peer is reachable, or there is no evidence that it is gone. Also the answer to `probe`. */
+  /** The peer is reachable, or there is no evidence that it is down. Also the answer to `probe`. */
   readonly present: (peer: NodeId) => void;
 }
 
@@ -163,7 +169,7 @@ export interface RaftTransport {
    * @param at The configuration, for a transport that authenticates members by key.
    */
   setPeers(peers: ReadonlyMap<NodeId, string>, at?: ConfigurationAt): void;
-  /** Finds out whether a peer's process is gone, and answers through `gone` or `present`. */
+  /** Finds out whether a peer's process is down, and answers through `gone` or `present`. */
   probe(peer: NodeId): void;
   /** Stops delivering messages and closes the connections. */
   stop(): Promise<void>;

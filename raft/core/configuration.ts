@@ -1,3 +1,9 @@
+/**
+ * Cluster configurations as values: how a change transforms one, and the history that the log implies. `membership.ts`
+ * decides when a change is safe.
+ *
+ * @module
+ */
 import { decodeJson, encodeJson, invariant, present } from "../../base/mod.ts";
 import type { Configuration, Incarnation, Index, Member, NodeId } from "./types.ts";
 
@@ -72,6 +78,7 @@ export function changeConfiguration(
   if (change.kind === "add") {
     if (existing) return "duplicate_member";
     if (configuration.members.length >= MAX_MEMBERS) return "too_many_members";
+    // A new member has an empty log. As a voter it would enlarge the quorum before it could contribute to one.
     const { kind: _, ...fields } = change;
     return withMember(configuration, { ...fields, role: "learner" });
   }
@@ -92,7 +99,7 @@ export function changeConfiguration(
 }
 
 function withMember(configuration: Configuration, member: Member): Configuration {
-  const others = configuration.members.filter((m) => m.id !== member.id);
+  const others = configuration.members.filter((other) => other.id !== member.id);
   const members = [...others, member].sort((a, b) => a.id - b.id);
   return { ...configuration, members };
 }
@@ -100,7 +107,7 @@ function withMember(configuration: Configuration, member: Member): Configuration
 function withoutMember(configuration: Configuration, member: Member): Configuration | ChangeRefusal {
   const voters = votersOf(configuration);
   if (voters.length === 1 && voters[0] === member.id) return "last_voter";
-  const members = configuration.members.filter((m) => m.id !== member.id);
+  const members = configuration.members.filter((other) => other.id !== member.id);
   return { ...configuration, members };
 }
 
@@ -134,8 +141,8 @@ export function latestConfiguration(history: ConfigurationHistory): Configuratio
 /** The newest configuration made at or before `index`. */
 export function configurationAt(history: ConfigurationHistory, index: Index): ConfigurationAt {
   for (let i = history.length - 1; i > 0; i--) {
-    const at = present(history[i], "a configuration");
-    if (at.index <= index) return at;
+    const candidate = present(history[i], "a configuration");
+    if (candidate.index <= index) return candidate;
   }
   return present(history[0], "the oldest configuration");
 }
@@ -150,12 +157,12 @@ export function truncateConfigurations(history: ConfigurationHistory, index: Ind
 
 /** Drops the configurations older than the one in effect at the snapshot's `index`. */
 export function compactConfigurations(history: ConfigurationHistory, index: Index): void {
-  while (history.length > 1 && present(history[1], "it").index <= index) history.shift();
+  while (history.length > 1 && present(history[1], "the next configuration").index <= index) history.shift();
 }
 
-/** Describes a configuration briefly: `1 2 3w 4l`. */
+/** Describes a configuration briefly: `[1 2 3w 4l]` has two voters, a witness and a learner. */
 export function describeConfiguration(configuration: Configuration): string {
   const suffix = { voter: "", witness: "w", learner: "l" };
-  const members = configuration.members.map((m) => `${m.id}${suffix[m.role]}`);
+  const members = configuration.members.map(({ id, role }) => `${id}${suffix[role]}`);
   return `[${members.join(" ")}]`;
 }

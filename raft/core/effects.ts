@@ -1,3 +1,9 @@
+/**
+ * The interface between the core and its driver. The driver passes each event to `step` as a {@linkcode CoreInput}, and
+ * performs the {@linkcode Effects} that `drain` returns. The completion of any I/O is another input.
+ *
+ * @module
+ */
 import type { ChangeRefusal, ConfigurationChange } from "./configuration.ts";
 import type { Message, Proposal, ProposalRefusal } from "./messages.ts";
 import type { CoreOptions, Entry, HardState, Index, NodeId, SnapshotMeta, Term } from "./types.ts";
@@ -16,7 +22,7 @@ export type CoreInput =
     readonly change: ConfigurationChange;
     /** The index of the configuration that the change was decided on; null for any. */
     readonly expectedIndex: Index | null;
-    /** Skips the check that a majority of the new voters is alive. */
+    /** Skips the check that a quorum of the new voters is alive. */
     readonly force: boolean;
   }
   /** Requests a read index for a linearizable read. */
@@ -29,7 +35,9 @@ export type CoreInput =
   | { readonly kind: "bootstrapped" }
   /** All batches up to `seq` are durable. */
   | { readonly kind: "persisted"; readonly seq: number }
+  /** There is evidence that a peer's process is down, such as a refused connection. A timeout is no such evidence. */
   | { readonly kind: "peer_gone"; readonly peer: NodeId }
+  /** A peer is reachable, or at least not known to be down. */
   | { readonly kind: "peer_present"; readonly peer: NodeId }
   /** A local snapshot is durable. */
   | { readonly kind: "snapshot_taken"; readonly snapshot: SnapshotMeta }

@@ -1,3 +1,19 @@
+/**
+ * Leader election (paper
+ * 5.2), with three additions:
+ *
+ * - Pre-vote. A node increments its term only after a quorum has said that it would vote for it. So a partitioned node
+ * cannot depose the leader when it returns (dissertation
+ * 9.6).
+ * - Leader stickiness. A node that has recently heard from its leader rejects candidates (dissertation
+ * 4.2.3).
+ * - Fast elections. If the leader's process is known to be down, the survivors do not wait for the election timeout.
+ *
+ * They affect only when an election happens. Safety rests on {@linkcode decideVote}: one durable vote per term, and
+ * only for a candidate whose log is up to date.
+ *
+ * @module
+ */
 import { nextRandom } from "../../base/mod.ts";
 import { isConfigurationCommitted } from "./commit.ts";
 import { configurationAt, latestConfiguration, memberOf, votersOf } from "./configuration.ts";
@@ -18,8 +34,10 @@ import {
 /** Whether this node may become a candidate. */
 function mayCampaign(core: Core): boolean {
   const role = localMember(core)?.role ?? committedRole(core);
-  return (role === "voter" || role === "witness") && core.removedAt === 0 && core.receiving?.stage !== "installing" &&
-    !isDiskStalled(core);
+  if (role !== "voter" && role !== "witness") return false;
+  if (core.removedAt !== 0) return false;
+  // A leader must be able to append to its log.
+  return core.receiving?.stage !== "installing" && !isDiskStalled(core);
 }
 
 /**
@@ -51,7 +69,7 @@ export function startElection(core: Core): void {
 /** Starts an election without pre-vote, at the leader's request (dissertation §3.10). */
 export function startTransferElection(core: Core): void {
   if (!mayCampaign(core)) return;
-  becomeCandidate(core, true);
+  becomeCandidate(core, { transfer: true });
   resetElectionDeadline(core);
   requestVotes(core, "vote");
 }
@@ -66,6 +84,7 @@ function requestVotes(core: Core, kind: "pre_vote" | "vote"): void {
   };
   for (const voter of votersOf(configurationOf(core))) {
     if (voter === core.id) continue;
+    // A vote request waits until the new term is durable. A pre-vote changes no state, and names the future term.
     if (kind === "vote") sendWhenDurable(core, voter, body);
     else sendInTerm(core, voter, core.term + 1, body);
   }
@@ -94,7 +113,11 @@ function isPremature(core: Core, request: VoteRequest): boolean {
   return request.kind === "pre_vote" && request.term === core.term;
 }
 
-/** Whether the candidate is missing from the committed configuration, and its log is behind. */
+/**
+ * Whether the candidate is known to have been removed. A removed node gets no more entries, so it may never see its
+ * removal, and would campaign forever. A candidate with a newer log may instead be in a configuration not yet seen
+ * here.
+ */
 function isRemoved(core: Core, request: VoteRequest): boolean {
   if (!isConfigurationCommitted(core)) return false;
   const member = memberOf(configurationOf(core), request.from);
@@ -119,11 +142,14 @@ function isBoundToLeader(core: Core, request: VoteRequest): boolean {
   return core.leaderId !== 0 && core.leaderId !== request.from;
 }
 
-/** Votes before leader stickiness has expired only if this node itself finds the leader's process gone. */
+/**
+ * Handles a vote request that arrives while this node still follows a leader. The candidate's claim that the leader is
+ * down is not enough, because only its own link may have failed. So hold the request, and probe the leader.
+ */
 function considerEarlyVote(core: Core, request: VoteRequest): void {
   const { leaderId } = core;
-  const possible = request.early && core.role === "follower" && leaderId !== 0;
-  if (!possible) {
+  const mayVoteEarly = request.early && core.role === "follower" && leaderId !== 0;
+  if (!mayVoteEarly) {
     refuseVote(core, request);
     return;
   }
@@ -141,54 +167,62 @@ function decideVote(core: Core, request: VoteRequest): void {
   if (request.kind === "pre_vote") {
     if (!upToDate) {
       refuseVote(core, request);
-      campaignIfLeaderGone(core);
+      campaignIfLeaderDown(core);
       return;
     }
+    // A pre-vote is not binding, so nothing is persisted, and several candidates may get one.
     sendReply(core, request, request.term, { kind: "pre_vote_response", granted: true, removedAt: 0 });
     yieldToEarlierMember(core, request);
     return;
   }
+
+  // One vote per term means at most one leader per term. Every committed entry is on a quorum, so requiring an
+  // up-to-date log means that the winner has them all (paper §5.4.1).
   if (request.term > core.term) becomeFollower(core, request.term, 0);
-  const free = core.votedFor === 0 || core.votedFor === request.from;
-  if (!free || !upToDate) {
+  const canVote = core.votedFor === 0 || core.votedFor === request.from;
+  if (!canVote || !upToDate) {
     refuseVote(core, request);
-    if (!upToDate) campaignIfLeaderGone(core);
+    if (!upToDate) campaignIfLeaderDown(core);
     return;
   }
+
   if (core.role !== "follower") becomeFollower(core, core.term, 0);
   core.votedFor = request.from;
   resetElectionDeadline(core);
+  // Without waiting for the disk, a restart could forget this vote, and grant a second one in the same term.
   sendReplyWhenDurable(core, request, { kind: "vote_response", granted: true, removedAt: 0 });
 }
 
 /**
- * On a busy machine, two members' pre-votes cross, and both would vote for themselves. The one with the higher ID gives
- * up its round. It does so only in its first tries, because the other may be unable to win.
+ * Breaks a tie in a fast election. If two members' pre-votes cross, both would vote for themselves. So the one with the
+ * higher ID abandons its round, but only in its first few tries, because the other may be unable to win.
  */
 function yieldToEarlierMember(core: Core, { from }: VoteRequest): void {
-  if (!core.fast || core.role !== "pre_candidate" || from > core.id || core.fastTries > FAST_TRIES_BEFORE_BACKOFF) {
-    return;
-  }
+  if (!core.fast || core.role !== "pre_candidate") return;
+  if (from > core.id || core.fastTries > FAST_TRIES_BEFORE_BACKOFF) return;
   becomeFollower(core, core.term, 0);
   scheduleFastRetry(core, core.options.heartbeatIntervalMs);
 }
 
-/** Campaigns at once if the leader is gone. Called when this node's log is more up to date than the candidate's. */
-function campaignIfLeaderGone(core: Core): void {
-  const idle = core.role === "follower" && core.gone.has(core.leaderId);
-  if (idle) core.electionDeadlineMs = core.nowMs;
+/** Campaigns at once if the leader is down. Called when this node's log is more up to date than the candidate's. */
+function campaignIfLeaderDown(core: Core): void {
+  const isLeaderDown = core.role === "follower" && core.gone.has(core.leaderId);
+  if (isLeaderDown) core.electionDeadlineMs = core.nowMs;
 }
 
 /** Counts a vote or pre-vote. */
 export function onVoteResponse(core: Core, response: VoteResponse): void {
-  const ownIndex = latestConfiguration(core.configurations).index;
-  // A configuration with a higher index, but of an earlier term, was never committed.
-  const isNews = response.removedAt > 0 && (response.removedAt >= ownIndex || response.term > lastTerm(core.log));
-  if (isNews && core.role !== "leader") {
+  const configurationIndex = latestConfiguration(core.configurations).index;
+  // Believe a notice of removal unless this node has a newer configuration. One with a higher index, but of an earlier
+  // term, was never committed.
+  const learnsOfRemoval = response.removedAt > 0 &&
+    (response.removedAt >= configurationIndex || response.term > lastTerm(core.log));
+  if (learnsOfRemoval && core.role !== "leader") {
     core.removedAt = response.removedAt;
     becomeFollower(core, core.term, 0);
     return;
   }
+
   const expected = core.role === "pre_candidate" ? "pre_vote_response" : "vote_response";
   if (response.kind !== expected) return;
   if (core.role === "pre_candidate") {
@@ -210,7 +244,7 @@ function tallyPreVotes(core: Core): void {
     onElectionLost(core);
     return;
   }
-  becomeCandidate(core, false);
+  becomeCandidate(core, { transfer: false });
   // All votes must reach disk first, so even a fast election gets the full timeout.
   resetElectionDeadline(core);
   requestVotes(core, "vote");
@@ -226,7 +260,7 @@ export function onOwnVoteDurable(core: Core): void {
 }
 
 /**
- * The state of the election. Peers that are gone count as refusals. Otherwise two survivors of three that voted for
+ * The state of the election. Peers that are down count as refusals. Otherwise two survivors of three that voted for
  * themselves would both wait a whole timeout for the dead node's vote.
  */
 function outcomeOf(core: Core): ReturnType<typeof countVotes> {
@@ -239,7 +273,7 @@ function tallyVotes(core: Core): void {
   const outcome = outcomeOf(core);
   if (outcome === "won") return becomeLeader(core);
   if (outcome === "lost") return onElectionLost(core);
-  // A split vote while a member is still starting: that one has missed the request, and will never answer it.
+  // The vote is split. A member that is still starting has missed the request and will never respond, so retry early.
   if (core.fast && [...core.votes.values()].includes(false)) {
     scheduleFastRetry(core, (1 + nextRandom(core.random)) * core.options.heartbeatIntervalMs);
   }
@@ -254,17 +288,17 @@ function onElectionLost(core: Core): void {
 }
 
 /**
- * Schedules the next fast election. None can be won if a majority is gone, or if only this node cannot reach the
+ * Schedules the next fast election. None can be won if a quorum is down, or if only this node cannot reach the
  * leader, so the delay backs off up to the election timeout.
  */
 function scheduleFastRetry(core: Core, pauseMs: number): void {
   const doublings = Math.max(0, core.fastTries - FAST_TRIES_BEFORE_BACKOFF);
-  const grownMs = pauseMs * 2 ** doublings;
-  core.electionDeadlineMs = core.nowMs + Math.min(grownMs, core.options.electionTimeoutMs);
+  const backoffMs = pauseMs * 2 ** doublings;
+  core.electionDeadlineMs = core.nowMs + Math.min(backoffMs, core.options.electionTimeoutMs);
 }
 
 /**
- * Schedules an election before the timeout, because the leader's process is gone or the cluster is new. Members start
+ * Schedules an election before the timeout, because the leader's process is down or the cluster is new. Members start
  * one after the other, so that the first wins.
  */
 export function scheduleFastElection(core: Core): void {
@@ -276,18 +310,17 @@ export function scheduleFastElection(core: Core): void {
 
 /** The number of members that campaign before this one: voters before witnesses, then by id. */
 function rankOf(core: Core): number {
-  const own = localMember(core);
+  const self = localMember(core);
   let rank = 0;
   for (const member of configurationOf(core).members) {
-    const out = member.id === core.id || member.role === "learner" || core.gone.has(member.id);
-    if (out) continue;
-    const before = member.role === own?.role ? member.id < core.id : own?.role === "witness";
-    if (before) rank++;
+    if (member.id === core.id || member.role === "learner" || core.gone.has(member.id)) continue;
+    const goesFirst = member.role === self?.role ? member.id < core.id : self?.role === "witness";
+    if (goesFirst) rank++;
   }
   return rank;
 }
 
-/** Handles the held vote requests after a probe found the leader's process gone. */
+/** Handles the held vote requests after a probe found the leader's process down. */
 export function grantHeldVotes(core: Core): void {
   const held: VoteRequest[] = [...core.heldVotes.values()];
   core.heldVotes.clear();

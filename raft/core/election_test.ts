@@ -311,7 +311,7 @@ Deno.test("a leader that a candidate without a majority has deposed is elected a
   const { term } = electNode(cluster, 1);
   elapse(cluster, 200);
   // Node 3 has won its pre-vote just before the others heard of node 1.
-  becomeCandidate(coreAt(cluster, 3), false);
+  becomeCandidate(coreAt(cluster, 3), { transfer: false });
   elapse(cluster, 300);
   const leader = coreAt(cluster, 1);
   assertEquals([leader.role, leader.term], ["leader", term + 2]);

@@ -1,3 +1,9 @@
+/**
+ * Appends, truncates and commits entries, and keeps the state that is derived from the log in step: the configuration
+ * history, the leader's count of uncommitted bytes, and the writes in flight.
+ *
+ * @module
+ */
 import { invariant } from "../../base/mod.ts";
 import {
   type ConfigurationAt,
@@ -42,13 +48,14 @@ export function truncateFrom(core: Core, index: Index): void {
   for (const persist of core.persists) persist.lastIndex = Math.min(persist.lastIndex, index - 1);
 }
 
-/** Advances the commit index. */
+/** Advances the commit index, which never decreases. The caller has established that `index` is committed. */
 export function advanceCommit(core: Core, index: Index): void {
   invariant(index <= lastIndex(core.log), `can't commit ${index} beyond the log's end ${lastIndex(core.log)}`);
   if (index <= core.commit) return;
   if (core.leader) {
-    for (let at = core.commit + 1; at <= index; at++) core.leader.uncommittedBytes -= entrySize(entryAt(core.log, at));
+    for (let i = core.commit + 1; i <= index; i++) core.leader.uncommittedBytes -= entrySize(entryAt(core.log, i));
   }
+
   const before = configurationAt(core.configurations, core.commit);
   core.commit = index;
   const after = configurationAt(core.configurations, index);
@@ -69,7 +76,7 @@ function updateRemovedAt(core: Core, before: ConfigurationAt, after: Configurati
 /** Computes a new leader's uncommitted bytes from its log. */
 export function recountUncommitted(core: Core, leader: LeaderState): void {
   leader.uncommittedBytes = 0;
-  for (let at = core.commit + 1; at <= lastIndex(core.log); at++) {
-    leader.uncommittedBytes += entrySize(entryAt(core.log, at));
+  for (let i = core.commit + 1; i <= lastIndex(core.log); i++) {
+    leader.uncommittedBytes += entrySize(entryAt(core.log, i));
   }
 }

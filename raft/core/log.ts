@@ -1,10 +1,19 @@
+/**
+ * The in-memory log. All entries since the last compaction are kept here, so the core never reads from disk.
+ *
+ * @module
+ */
 import { invariant, present } from "../../base/mod.ts";
 import type { Entry, EntryKind, Index, Term } from "./types.ts";
 
 /** The overhead per entry that size limits count in addition to its data. */
 export const ENTRY_OVERHEAD_BYTES = 32;
 
-/** The log as the core sees it: in memory from its base on, durable up to `stableIndex`. */
+/**
+ * The entries after `baseIndex`, and how far they are written.
+ *
+ * Invariant: `baseIndex <= stableIndex <= savedIndex <= lastIndex(log)`.
+ */
 export interface Log {
   /** The position before the first entry. */
   baseIndex: Index;
@@ -75,7 +84,7 @@ export function sliceLog(log: Log, from: Index, maxEntries: number, maxBytes: nu
   return log.entries.slice(start, end);
 }
 
-/** The index after which the longest run of entries begins that ends at `last`, bounded by number and size. */
+/** Returns the index to compact to, so that at most `maxEntries` and `maxBytes` remain up to `last`. */
 export function indexBeforeTail(log: Log, last: Index, maxEntries: number, maxBytes: number): Index {
   let bytes = 0;
   let index = last;
@@ -130,7 +139,10 @@ export function clearLog(log: Log, index: Index, term: Term): void {
   log.stableIndex = index;
 }
 
-/** Whether a log that ends at (`index`, `term`) is at least as complete as this one (paper §5.4.1). */
+/**
+ * Whether a log that ends at (`index`, `term`) is at least as up to date as this one (paper
+ * 5.4.1). The term comes first, because a deposed leader may have a long tail of uncommitted entries.
+ */
 export function isUpToDate(log: Log, index: Index, term: Term): boolean {
   const ownTerm = lastTerm(log);
   return term > ownTerm || (term === ownTerm && index >= lastIndex(log));
@@ -141,7 +153,7 @@ export function isUpToDate(log: Log, index: Index, term: Term): boolean {
  * `index` has that term.
  */
 export function conflictByTerm(log: Log, index: Index, term: Term): Index {
-  let at = Math.min(index, lastIndex(log));
-  while (at > log.baseIndex && (termAt(log, at) ?? 0) > term) at--;
-  return Math.max(at, log.baseIndex);
+  let candidate = Math.min(index, lastIndex(log));
+  while (candidate > log.baseIndex && (termAt(log, candidate) ?? 0) > term) candidate--;
+  return Math.max(candidate, log.baseIndex);
 }

@@ -1,3 +1,12 @@
+/**
+ * Membership changes on the leader (dissertation
+ * 4.1).
+ *
+ * A change adds or removes at most one voter. Any quorum of the old configuration then overlaps any quorum of the new
+ * one, so the two cannot decide independently, and joint consensus is not needed.
+ *
+ * @module
+ */
 import { isConfigurationCommitted, maybeCommit } from "./commit.ts";
 import {
   changeConfiguration,
@@ -19,47 +28,54 @@ import type { Configuration } from "./types.ts";
 
 type ChangeInput = Extract<CoreInput, { kind: "change" }>;
 
-/** Changes the configuration by one step (dissertation §4.1). */
+/** Appends a membership change if it is safe, and reports the outcome. */
 export function onMembershipChange(core: Core, input: ChangeInput): void {
   const { requestId, change } = input;
   const { leader, outbox } = core;
-  const next = leader ? decideChange(core, leader, input) : "not_leader";
-  if (typeof next === "string" || !leader) {
-    const reason = typeof next === "string" ? next : "not_leader";
-    outbox.changes.push({ kind: "refused", requestId, reason });
+  if (!leader) {
+    outbox.changes.push({ kind: "refused", requestId, reason: "not_leader" });
     return;
   }
+  const next = decideChange(core, leader, input);
+  if (typeof next === "string") {
+    outbox.changes.push({ kind: "refused", requestId, reason: next });
+    return;
+  }
+
   const index = appendChange(core, leader, change, next);
   const { term } = core;
   outbox.changes.push({ kind: "appended", requestId, index, term });
 }
 
+/** Returns the new configuration, or the reason to refuse the change. */
 function decideChange(core: Core, leader: LeaderState, input: ChangeInput): Configuration | ChangeRefusal {
   const { change, expectedIndex, force } = input;
-  const obstacle = obstacleToChange(core, leader);
-  if (obstacle) return obstacle;
+  const blocker = changeBlocker(core, leader);
+  if (blocker) return blocker;
   const latest = latestConfiguration(core.configurations);
   if (expectedIndex !== null && expectedIndex !== latest.index) return "stale";
   if (change.kind === "demote" && change.id === core.id) return "is_leader";
+
   const next = changeConfiguration(latest.configuration, change);
   if (typeof next === "string") return next;
-  const behind = change.kind === "promote" && !hasCaughtUp(core, leader.progress.get(change.id));
-  if (behind) return "not_caught_up";
-  if (!force && !hasActiveMajority(core, leader, next)) return "would_lose_quorum";
+  const isLagging = change.kind === "promote" && !hasCaughtUp(core, leader.progress.get(change.id));
+  if (isLagging) return "not_caught_up";
+  // The new configuration applies at once. Without a live quorum, it could neither commit nor be changed back.
+  if (!force && !hasActiveQuorum(core, leader, next)) return "would_lose_quorum";
   return next;
 }
 
 /**
  * Why no change may start now, or null. Only one change runs at a time, and none before the leader has committed an
- * entry of its term. Otherwise two leaders could commit different changes with disjoint majorities.
+ * entry of its term. Otherwise two leaders could commit different changes with disjoint quorums.
  */
-function obstacleToChange(core: Core, leader: LeaderState): ChangeRefusal | null {
+function changeBlocker(core: Core, leader: LeaderState): ChangeRefusal | null {
   if (leader.transfer) return "transferring";
   if (core.commit < leader.termStartIndex) return "not_ready";
   return isConfigurationCommitted(core) ? null : "change_pending";
 }
 
-function hasActiveMajority(core: Core, leader: LeaderState, next: Configuration): boolean {
+function hasActiveQuorum(core: Core, leader: LeaderState, next: Configuration): boolean {
   const voters = votersOf(next);
   const active = voters.filter((voter) => {
     if (voter === core.id) return true;
@@ -80,7 +96,7 @@ export function maybePromote(core: Core, leader: LeaderState, progress: Progress
   const configuration = configurationOf(core);
   const member = memberOf(configuration, progress.id);
   if (member?.role !== "learner" || member.promoteTo === null) return;
-  if (obstacleToChange(core, leader) || !hasCaughtUp(core, progress)) return;
+  if (changeBlocker(core, leader) || !hasCaughtUp(core, progress)) return;
   const { id, promoteTo: role } = member;
   const change: ConfigurationChange = { kind: "promote", id, role };
   const next = changeConfiguration(configuration, change);
@@ -96,7 +112,7 @@ function appendChange(core: Core, leader: LeaderState, change: ConfigurationChan
     leader.progress.set(change.id, progress);
   }
   if (change.kind === "remove") leader.progress.delete(change.id);
-  // With fewer voters, pending entries may have a majority already.
+  // With fewer voters, pending entries may have a quorum already.
   maybeCommit(core);
   return index;
 }

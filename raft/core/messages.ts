@@ -1,3 +1,9 @@
+/**
+ * The messages between Raft nodes. Any of them may be lost, delayed, duplicated or reordered, so a response carries
+ * enough to be understood without its request. `transport/codec.ts` has the encoding.
+ *
+ * @module
+ */
 import type { Entry, EntryKind, Incarnation, Index, NodeId, SnapshotMeta, Term } from "./types.ts";
 
 /** The fields of every message: sender, receiver and term. */
@@ -16,13 +22,13 @@ export interface VoteRequest extends MessageEnvelope {
   readonly kind: "pre_vote" | "vote";
   readonly lastIndex: Index;
   readonly lastTerm: Term;
-  /** The candidate saw the leader's process gone: its stream broke and a reconnect was refused. */
+  /** The candidate saw the leader's process down: its stream broke and a reconnect was refused. */
   readonly early: boolean;
   /** The leader itself asked for this election. */
   readonly transfer: boolean;
 }
 
-/** Answers a {@linkcode VoteRequest}. */
+/** The response to a {@linkcode VoteRequest}. */
 export interface VoteResponse extends MessageEnvelope {
   readonly kind: "pre_vote_response" | "vote_response";
   readonly granted: boolean;
@@ -33,19 +39,20 @@ export interface VoteResponse extends MessageEnvelope {
 /** Replicates entries (paper §5.3). */
 export interface AppendRequest extends MessageEnvelope {
   readonly kind: "append";
+  /** The entry before `entries`. The follower accepts the request only if it has that entry. */
   readonly prevIndex: Index;
   readonly prevTerm: Term;
   readonly entries: readonly Entry[];
   readonly commit: Index;
 }
 
-/** Answers an {@linkcode AppendRequest}. A success is sent only after the entries are durable. */
+/** The response to an {@linkcode AppendRequest}. A success is sent only after the entries are durable. */
 export interface AppendResponse extends MessageEnvelope {
   readonly kind: "append_response";
   readonly ok: boolean;
   /** With `ok` the last index known to match; else the `prevIndex` that did not. */
   readonly index: Index;
-  /** Without `ok`: the hint for the leader's backtracking by term. */
+  /** Without `ok`: the last entry of the follower that can still match the leader's log. See `onAppend`. */
   readonly hintIndex: Index;
   readonly hintTerm: Term;
 }
@@ -59,7 +66,7 @@ export interface Heartbeat extends MessageEnvelope {
   readonly round: number;
 }
 
-/** Answers a {@linkcode Heartbeat}. */
+/** The response to a {@linkcode Heartbeat}. */
 export interface HeartbeatResponse extends MessageEnvelope {
   readonly kind: "heartbeat_response";
   readonly round: number;
@@ -73,7 +80,7 @@ export interface SnapshotChunk extends MessageEnvelope {
   readonly data: Uint8Array;
 }
 
-/** Answers a {@linkcode SnapshotChunk} with the receiver's progress. */
+/** The response to a {@linkcode SnapshotChunk} with the receiver's progress. */
 export interface SnapshotResponse extends MessageEnvelope {
   readonly kind: "snapshot_response";
   readonly index: Index;
@@ -124,7 +131,7 @@ export interface ReadIndexRequest extends MessageEnvelope {
   readonly requestId: number;
 }
 
-/** Answers a {@linkcode ReadIndexRequest}; an index of 0 refuses. */
+/** The response to a {@linkcode ReadIndexRequest}; an index of 0 refuses. */
 export interface ReadIndexResponse extends MessageEnvelope {
   readonly kind: "read_index_response";
   readonly requestId: number;

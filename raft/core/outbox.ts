@@ -1,3 +1,11 @@
+/**
+ * Addresses outgoing messages and queues them for the driver.
+ *
+ * A message that promises something about this node's state, such as a vote or an acknowledgement, must use a
+ * `WhenDurable` variant. Otherwise a crash could make the node forget a promise that another has relied on.
+ *
+ * @module
+ */
 import { memberOf } from "./configuration.ts";
 import type { ReadRefusal } from "./effects.ts";
 import type { Message, MessageBody, MessageEnvelope, VoteRequest } from "./messages.ts";

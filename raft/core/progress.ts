@@ -1,17 +1,28 @@
+/**
+ * What a leader knows about each follower's log, and the flow control that follows from it.
+ *
+ * @module
+ */
 import type { Index, NodeId, SnapshotMeta } from "./types.ts";
 
-/** How a leader sends to a follower. */
+/**
+ * How a leader sends to a follower. A follower starts in `probe`, moves to `replicate` at its first acknowledgement,
+ * and falls back at a rejection. It enters `snapshot` when the entry that it needs next has been compacted.
+ */
 export type ProgressState =
-  /** Looks for the last matching entry: one append at a time. */
+  /** The last matching entry is unknown. An append may well be rejected, so only one is `sent` at a time. */
   | { readonly kind: "probe"; sent: boolean }
-  /** Pipelines: appends are sent before earlier ones are acknowledged. */
+  /** The logs match. Appends are pipelined, and `next` advances without waiting for acknowledgements. */
   | { readonly kind: "replicate" }
-  /** Sends a snapshot; `waiting` while a chunk is on its way, `isUnreadable` once one could not be read. */
+  /** A snapshot is being sent, one chunk at a time. No appends are sent. */
   | {
     readonly kind: "snapshot";
     readonly snapshot: SnapshotMeta;
+    /** The offset of the current chunk. */
     offset: number;
+    /** Whether that chunk has been requested from the disk or sent. */
     waiting: boolean;
+    /** Whether reading it failed. The next retry then starts over with the newest snapshot. */
     isUnreadable: boolean;
     sentAtMs: number;
   };
@@ -25,9 +36,9 @@ export interface Inflight {
 /** The leader's replication state for one member. */
 export interface Progress {
   readonly id: NodeId;
-  /** The highest index known to be durable on the member. */
+  /** The highest index known to be durable on the member and equal to the leader's entry. */
   match: Index;
-  /** The next index to send. */
+  /** The next index to send; always above `match`. */
   next: Index;
   state: ProgressState;
   /** The highest commit index sent to the member. */
@@ -42,8 +53,9 @@ export interface Progress {
   ackedRound: number;
   /** When the member was last probed for a lost append. */
   probedAtMs: number;
-  /** Whether the transport reports the member's process as gone. */
+  /** Whether the transport reports the member's process as down. */
   gone: boolean;
+  /** The unacknowledged appends, oldest first. Empty unless the state is `replicate`. */
   readonly inflight: Inflight[];
   inflightBytes: number;
 }
@@ -95,13 +107,15 @@ export function addInflight(progress: Progress, lastIndex: Index, bytes: number)
 
 /** Records that the member has all entries up to `index`. Returns whether the match index advanced. */
 export function recordAck(progress: Progress, index: Index): boolean {
-  let answered = 0;
+  let acknowledged = 0;
   for (const sent of progress.inflight) {
     if (sent.lastIndex > index) break;
     progress.inflightBytes -= sent.bytes;
-    answered++;
+    acknowledged++;
   }
-  if (answered > 0) progress.inflight.splice(0, answered);
+  if (acknowledged > 0) progress.inflight.splice(0, acknowledged);
+
+  // Responses can be reordered, and an old one must not move `match` back.
   if (index <= progress.match) return false;
   progress.match = index;
   progress.next = Math.max(progress.next, index + 1);
@@ -121,13 +135,22 @@ export function freeOneInflight(progress: Progress): void {
 export function recordRejection(progress: Progress, rejected: Index, hint: Index): boolean {
   if (progress.state.kind === "snapshot") return false;
   if (progress.state.kind === "replicate") {
+    // A later acknowledgement has overtaken this rejection.
     if (rejected <= progress.match) return false;
+    // The logs match up to `match`, so an append after it was lost. Resume from there; the hint is not needed.
     becomeProbe(progress);
     return true;
   }
+
+  // Only the response to the current probe counts.
   if (progress.next - 1 !== rejected) return false;
-  // The member lacks an entry that it has acknowledged, so its disk was rolled back. Otherwise it would never catch up.
-  if (rejected <= progress.match) progress.match = progress.sentCommit = 0;
+  if (rejected <= progress.match) {
+    // The member lacks an entry that it has acknowledged, so its disk was rolled back. Unless the leader forgets what
+    // it knew, the member can never catch up.
+    progress.match = 0;
+    progress.sentCommit = 0;
+  }
+  // Go back at least one entry, and further if the hint allows, but not into the part that is known to match.
   progress.next = Math.max(Math.min(rejected, hint + 1), progress.match + 1, 1);
   progress.state.sent = false;
   return true;

@@ -1,16 +1,26 @@
+/**
+ * Linearizable reads without a log entry (ReadIndex, dissertation
+ * 6.4).
+ *
+ * A leader may have been deposed without knowing it. So it notes its commit index, and sends a round of heartbeats. If
+ * a quorum responds, no newer leader had been elected when the read began, and the read may run once that index is
+ * applied. There are no leases, so this does not depend on clocks.
+ *
+ * @module
+ */
 import type { ReadIndexRequest, ReadIndexResponse } from "./messages.ts";
 import { refuseRead, send } from "./outbox.ts";
 import type { Progress } from "./progress.ts";
 import { majorityValue } from "./quorum.ts";
 import { noteWaitingMember } from "./replication.ts";
-import { configurationOf, type Core, type LeaderState, type PendingRead, type ReadRound } from "./state.ts";
+import { configurationOf, type Core, type LeaderState, type PendingRead } from "./state.ts";
 import type { Index } from "./types.ts";
 
 /** Handles a local read request. */
 export function onRead(core: Core, requestId: number): void {
   const read: PendingRead = { requestId, from: 0 };
   if (core.leader) {
-    takeRead(core, core.leader, read);
+    queueRead(core, core.leader, read);
     return;
   }
   if (core.leaderId === 0) {
@@ -24,11 +34,11 @@ export function onRead(core: Core, requestId: number): void {
 export function onReadIndex(core: Core, request: ReadIndexRequest): void {
   const read = { requestId: request.requestId, from: request.from };
   noteWaitingMember(core, request.from);
-  if (core.leader) takeRead(core, core.leader, read);
+  if (core.leader) queueRead(core, core.leader, read);
   else refuseRead(core, read, "no_leader");
 }
 
-/** Handles a ReadIndex response. Its term is irrelevant: a majority confirmed it after the read began. */
+/** Handles a ReadIndex response. Its term is irrelevant: a quorum confirmed it after the read began. */
 export function onReadIndexResponse(core: Core, response: ReadIndexResponse): void {
   const { requestId, index } = response;
   core.outbox.reads.push(
@@ -36,7 +46,7 @@ export function onReadIndexResponse(core: Core, response: ReadIndexResponse): vo
   );
 }
 
-function takeRead(core: Core, leader: LeaderState, read: PendingRead): void {
+function queueRead(core: Core, leader: LeaderState, read: PendingRead): void {
   if (leader.queuedReads.length >= core.options.maxPendingReads) {
     refuseRead(core, read, "busy");
     return;
@@ -44,14 +54,19 @@ function takeRead(core: Core, leader: LeaderState, read: PendingRead): void {
   leader.queuedReads.push(read);
 }
 
-/** One value per voter: `own` for this node, `of(progress)` for the others. */
-export function perVoter(core: Core, leader: LeaderState, own: number, of: (progress: Progress) => number): number[] {
+/** Returns one value per voter: `own` for this node, and `valueOf(progress)` for the others. */
+export function perVoter(
+  core: Core,
+  leader: LeaderState,
+  own: number,
+  valueOf: (progress: Progress) => number,
+): number[] {
   const values: number[] = [];
   for (const member of configurationOf(core).members) {
     if (member.role === "learner") continue;
     const progress = leader.progress.get(member.id);
     if (member.id === core.id) values.push(own);
-    else values.push(progress ? of(progress) : -Infinity);
+    else values.push(progress ? valueOf(progress) : -Infinity);
   }
   return values;
 }
@@ -64,9 +79,13 @@ export function perVoter(core: Core, leader: LeaderState, own: number, of: (prog
 export function beginReadRound(core: Core, leader: LeaderState): boolean {
   if (leader.queuedReads.length === 0) return false;
   if (core.commit < leader.termStartIndex) return false;
+
+  // Wait for the previous round, unless it has taken so long that its heartbeats were probably lost.
   const pending = leader.readRounds[leader.readRounds.length - 1];
-  const waits = pending !== undefined && core.nowMs - pending.sentAtMs < core.options.heartbeatIntervalMs;
-  if (waits) return false;
+  const isRoundInFlight = pending !== undefined && core.nowMs - pending.sentAtMs < core.options.heartbeatIntervalMs;
+  if (isRoundInFlight) return false;
+
+  // The reads need a new round number: a response that was sent before they began proves nothing.
   leader.round += 1;
   leader.readRounds.push({
     round: leader.round,
@@ -77,18 +96,15 @@ export function beginReadRound(core: Core, leader: LeaderState): boolean {
   return true;
 }
 
-/** Answers the reads of every round that a majority has acknowledged. */
+/** Answers the reads of every round that a quorum has acknowledged. */
 export function confirmReads(core: Core, leader: LeaderState): void {
   if (leader.readRounds.length === 0) return;
   const confirmed = majorityValue(perVoter(core, leader, leader.round, (progress) => progress.ackedRound));
-  while (isConfirmed(leader.readRounds[0], confirmed)) {
-    const round = leader.readRounds.shift();
-    for (const read of round?.reads ?? []) answerRead(core, read, round?.index ?? 0);
+  while (leader.readRounds[0] && leader.readRounds[0].round <= confirmed) {
+    const { reads, index } = leader.readRounds[0];
+    leader.readRounds.shift();
+    for (const read of reads) answerRead(core, read, index);
   }
-}
-
-function isConfirmed(round: ReadRound | undefined, confirmed: number): boolean {
-  return round !== undefined && round.round <= confirmed;
 }
 
 function answerRead(core: Core, read: PendingRead, index: Index): void {

@@ -1,9 +1,15 @@
+/**
+ * The leader's side of log replication (paper
+ * 5.3): sending entries and the commit index, and handling the responses. `progress.ts` describes the state kept for
+ * each follower, and `append.ts` is the follower's side.
+ *
+ * @module
+ */
 import { invariant } from "../../base/mod.ts";
 import { maybeCommit } from "./commit.ts";
-import { appendAsLeader } from "./entries.ts";
 import { conflictByTerm, entrySize, lastIndex, type Log, sliceLog, termAt } from "./log.ts";
 import { maybePromote } from "./membership.ts";
-import type { AppendResponse, ForwardRefused, ForwardRequest, Proposal, ProposalRefusal } from "./messages.ts";
+import type { AppendResponse } from "./messages.ts";
 import { send } from "./outbox.ts";
 import {
   addInflight,
@@ -44,14 +50,17 @@ function replicateTo(core: Core, progress: Progress): void {
     startSendingSnapshot(core, progress);
     return;
   }
+
   if (state.kind === "probe") {
     if (state.sent) return;
     state.sent = true;
     sendAppend(core, progress, nextEntries(core, progress));
     return;
   }
+
+  // Pipeline: assume that each append will be accepted. If one is lost, the follower rejects the next.
   if (isBatching(core, progress)) return;
-  while (progress.next <= lastIndex(log) && hasRoom(core, progress)) {
+  while (progress.next <= lastIndex(log) && hasInflightCapacity(core, progress)) {
     const entries = nextEntries(core, progress);
     sendAppend(core, progress, entries);
     progress.next += entries.length;
@@ -65,9 +74,9 @@ function replicateTo(core: Core, progress: Progress): void {
  */
 function isBatching(core: Core, progress: Progress): boolean {
   const { log } = core;
-  const waiting = lastIndex(log) - progress.next + 1;
-  const isSmall = waiting > 0 && waiting < APPEND_BATCH_ENTRIES && progress.inflight.length > 0 &&
-    bytesOf(sliceLog(log, progress.next, waiting, APPEND_BATCH_BYTES)) < APPEND_BATCH_BYTES;
+  const unsent = lastIndex(log) - progress.next + 1;
+  const isSmall = unsent > 0 && unsent < APPEND_BATCH_ENTRIES && progress.inflight.length > 0 &&
+    bytesOf(sliceLog(log, progress.next, unsent, APPEND_BATCH_BYTES)) < APPEND_BATCH_BYTES;
   if (!isSmall || core.nowMs >= progress.batchDueMs) {
     progress.batchDueMs = Infinity;
     return false;
@@ -76,7 +85,7 @@ function isBatching(core: Core, progress: Progress): boolean {
   return true;
 }
 
-function hasRoom(core: Core, progress: Progress): boolean {
+function hasInflightCapacity(core: Core, progress: Progress): boolean {
   const { maxInflightMessages, maxInflightBytes } = core.options;
   return progress.inflight.length < maxInflightMessages && progress.inflightBytes < maxInflightBytes;
 }
@@ -135,19 +144,27 @@ export function onAppendResponse(core: Core, response: AppendResponse): void {
     onRejected(core, progress, response);
     return;
   }
+
   invariant(
     response.index <= lastIndex(core.log),
     `member ${progress.id} acknowledged ${response.index} beyond the log's end`,
   );
-  const news = recordAck(progress, response.index);
+  const hasAdvanced = recordAck(progress, response.index);
   leaveProbe(progress);
-  if (!news) return;
+  if (!hasAdvanced) return;
+
   maybeCommit(core);
+  // Committing its own removal makes a leader step down.
   if (core.leader !== leader) return;
   maybePromote(core, leader, progress);
   continueTransfer(core, leader, progress);
 }
 
+/**
+ * Chooses where to probe next. The follower's entries up to `hintIndex` have a term of at most `hintTerm`, so the
+ * leader's entries with a higher term cannot match. As both sides skip like this, finding the last common entry takes
+ * about one round trip per term instead of one per entry.
+ */
 function onRejected(core: Core, progress: Progress, response: AppendResponse): void {
   const { hintIndex, hintTerm } = response;
   const hint = conflictByTerm(core.log, hintIndex, hintTerm);
@@ -168,6 +185,7 @@ function leaveProbe(progress: Progress): void {
 export function probeIfStalled(core: Core, progress: Progress): void {
   // Rate limit: reads can make heartbeats very frequent, and a probe may carry a full append.
   if (core.nowMs - progress.probedAtMs < core.options.heartbeatIntervalMs) return;
+
   const { state } = progress;
   if (state.kind === "probe") {
     progress.probedAtMs = core.nowMs;
@@ -178,7 +196,7 @@ export function probeIfStalled(core: Core, progress: Progress): void {
   // The entry before `next` was just compacted, so a snapshot is about to be sent.
   if (progress.next <= core.log.baseIndex) return;
   progress.probedAtMs = core.nowMs;
-  if (!hasRoom(core, progress)) freeOneInflight(progress);
+  if (!hasInflightCapacity(core, progress)) freeOneInflight(progress);
   sendAppend(core, progress, []);
 }
 
@@ -187,69 +205,4 @@ export function noteWaitingMember(core: Core, id: NodeId): void {
   const progress = core.leader?.progress.get(id);
   if (!progress) return;
   progress.waitingUntilMs = core.nowMs + core.options.electionTimeoutMs * WAITING_MEMBER_RATIO;
-}
-
-/** Appends proposals on the leader, or forwards them to it. */
-export function onPropose(core: Core, proposals: readonly Proposal[]): void {
-  if (!core.leader) {
-    if (core.leaderId === 0) refuse(core, proposals, "not_leader");
-    else forward(core, proposals);
-    return;
-  }
-  for (const proposal of proposals) {
-    const reason = appendProposal(core, core.leader, proposal);
-    if (reason) refuse(core, [proposal], reason);
-  }
-}
-
-/** Appends proposals that another member forwarded, and reports the refused ones back. */
-export function onForward(core: Core, request: ForwardRequest): void {
-  noteWaitingMember(core, request.from);
-  const refused = new Map<ProposalRefusal, number[]>();
-  for (const proposal of request.proposals) {
-    const reason = core.leader ? appendProposal(core, core.leader, proposal) : "not_leader";
-    if (!reason) continue;
-    refused.set(reason, [...refused.get(reason) ?? [], proposal.id]);
-  }
-  const { leaderId } = core;
-  for (const [reason, ids] of refused) send(core, request.from, { kind: "forward_refused", ids, reason, leaderId });
-}
-
-/** Passes the leader's refusal on to the local proposer. */
-export function onForwardRefused(core: Core, message: ForwardRefused): void {
-  const { reason, leaderId } = message;
-  for (const id of message.ids) core.outbox.refused.push({ id, reason, leaderId, forwarded: true });
-}
-
-function appendProposal(core: Core, leader: LeaderState, proposal: Proposal): ProposalRefusal | null {
-  const { maxEntryBytes, maxUncommittedBytes } = core.options;
-  if (proposal.data.length > maxEntryBytes) return "too_large";
-  if (leader.transfer) return "transferring";
-  if (leader.uncommittedBytes >= maxUncommittedBytes) return "busy";
-  appendAsLeader(core, leader, proposal.kind, proposal.data);
-  return null;
-}
-
-function refuse(core: Core, proposals: readonly Proposal[], reason: ProposalRefusal): void {
-  for (const { id } of proposals) {
-    const { leaderId } = core;
-    core.outbox.refused.push({ id, reason, leaderId, forwarded: false });
-  }
-}
-
-/** Forwards proposals to the leader in messages of bounded size. */
-function forward(core: Core, proposals: readonly Proposal[]): void {
-  const { maxAppendBytes } = core.options;
-  let batch: Proposal[] = [];
-  let bytes = 0;
-  for (const proposal of proposals) {
-    if (batch.length > 0 && bytes + proposal.data.length > maxAppendBytes) {
-      send(core, core.leaderId, { kind: "forward", proposals: batch });
-      batch = [];
-      bytes = 0;
-    }
-    batch.push(proposal);
-    bytes += proposal.data.length;
-  }
-  if (batch.length > 0) send(core, core.leaderId, { kind: "forward", proposals: batch });
 }

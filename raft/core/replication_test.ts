@@ -26,7 +26,7 @@ import {
 import { latestConfiguration } from "./configuration.ts";
 import { lastIndex } from "./log.ts";
 import type { Message } from "./messages.ts";
-import { nextDeadlineMs } from "./step.ts";
+import { nextDeadlineMs } from "./timers.ts";
 import { COMMIT_NOTIFY_DELAY_MS, type Entry, type Term } from "./types.ts";
 
 const INITIAL = testConfiguration("1 2 3");

@@ -1,3 +1,9 @@
+/**
+ * The transitions between roles: follower, pre-candidate, candidate, leader. Any role can fall back to follower. Only
+ * these functions change a node's role or term.
+ *
+ * @module
+ */
 import { invariant } from "../../base/mod.ts";
 import { appendAsLeader, recountUncommitted } from "./entries.ts";
 import { lastIndex } from "./log.ts";
@@ -6,11 +12,14 @@ import { createProgress, type Progress } from "./progress.ts";
 import { configurationOf, type Core, endFastElections, resetElectionDeadline } from "./state.ts";
 import type { NodeId, Term } from "./types.ts";
 
-/** Becomes a follower of `leaderId` (0 if unknown) in `term` (paper §5.1). Only a new term clears the vote. */
+/**
+ * Becomes a follower of `leaderId` (0 if unknown) in `term` (paper
+ * 5.1). Only a new term clears the vote; otherwise a node that steps down could vote twice in one term.
+ */
 export function becomeFollower(core: Core, term: Term, leaderId: NodeId): void {
   invariant(term >= core.term, `term ${term} goes back from ${core.term}`);
-  const led = core.leader;
-  const stoodForElection = core.role !== "follower";
+  const formerLeadership = core.leader;
+  const changesRole = core.role !== "follower";
   if (term > core.term) {
     core.term = term;
     core.votedFor = 0;
@@ -20,8 +29,10 @@ export function becomeFollower(core: Core, term: Term, leaderId: NodeId): void {
   core.leader = null;
   core.votes.clear();
   core.transferElection = false;
-  if (led) refuseReads(core, led, "no_leader");
-  if (stoodForElection) resetElectionDeadline(core);
+
+  // A former leader can no longer confirm its reads. Refusing them lets the callers retry with the next one.
+  if (formerLeadership) refuseReads(core, formerLeadership, "no_leader");
+  if (changesRole) resetElectionDeadline(core);
   refuseHeldVotes(core);
 }
 
@@ -37,7 +48,7 @@ export function becomePreCandidate(core: Core): void {
 }
 
 /** Enters a new term with a vote for itself, which counts once it is durable (paper §5.2). */
-export function becomeCandidate(core: Core, transfer: boolean): void {
+export function becomeCandidate(core: Core, { transfer }: { readonly transfer: boolean }): void {
   invariant(core.role !== "leader", "a leader can't stand for election");
   core.role = "candidate";
   core.term += 1;
@@ -55,6 +66,7 @@ export function becomeLeader(core: Core): void {
   endFastElections(core);
   core.transferElection = false;
   core.votes.clear();
+
   const next = lastIndex(core.log) + 1;
   core.leader = {
     progress: initialProgress(core),
@@ -73,6 +85,7 @@ export function becomeLeader(core: Core): void {
   appendAsLeader(core, core.leader, "noop", new Uint8Array());
 }
 
+/** Starts by assuming that each follower has the leader's whole log. The first rejection corrects that. */
 function initialProgress(core: Core): Map<NodeId, Progress> {
   const progress = new Map<NodeId, Progress>();
   const next = lastIndex(core.log) + 1;

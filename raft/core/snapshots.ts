@@ -1,3 +1,13 @@
+/**
+ * Snapshot transfer and log compaction (paper
+ * 7): first the sender, then the receiver, then compaction.
+ *
+ * A snapshot travels one chunk at a time. Each response names the offset that the receiver wants next, so lost and
+ * duplicated chunks need no special handling. The driver does the I/O, and the core may have moved on by the time it
+ * completes. So each completion is checked against the current transfer.
+ *
+ * @module
+ */
 import { invariant } from "../../base/mod.ts";
 import { compactConfigurations } from "./configuration.ts";
 import type { CoreInput } from "./effects.ts";
@@ -70,6 +80,7 @@ export function onSnapshotResponse(core: Core, response: SnapshotResponse): void
     continueTransfer(core, leader, progress);
     return;
   }
+
   // Ignore a duplicate response.
   if (state.waiting && response.nextOffset === state.offset) return;
   state.offset = response.nextOffset;
@@ -90,10 +101,12 @@ export function onSnapshotChunk(core: Core, chunk: SnapshotChunk): void {
   const { snapshot, offset, data } = chunk;
   if (core.receiving?.stage === "installing") return;
   if (snapshot.index <= core.commit) {
+    // This node already has everything in the snapshot. Installing it would move the state machine backwards.
     discardReceiving(core);
-    respond(core, chunk, snapshot.index, 0, true);
+    acknowledgeSnapshot(core, chunk, snapshot.index);
     return;
   }
+
   if (!isSameTransfer(core.receiving, chunk)) {
     discardReceiving(core);
     core.receiving = {
@@ -105,10 +118,11 @@ export function onSnapshotChunk(core: Core, chunk: SnapshotChunk): void {
       stage: "idle",
     };
   }
+
   const { receiving } = core;
   if (!receiving || receiving.stage !== "idle") return;
   if (offset !== receiving.offset) {
-    respond(core, chunk, snapshot.index, receiving.offset, false);
+    requestOffset(core, chunk, snapshot.index, receiving.offset);
     return;
   }
   receiving.stage = "writing";
@@ -140,15 +154,19 @@ export function onChunkWritten(core: Core, input: Extract<CoreInput, { kind: "ch
   const { snapshot } = receiving;
   receiving.stage = "idle";
   if (snapshot.index <= core.commit) {
+    // Appends have overtaken the transfer while the chunk was being written.
     discardReceiving(core);
-    respond(core, receiving, snapshot.index, 0, true);
+    acknowledgeSnapshot(core, receiving, snapshot.index);
     return;
   }
   if (input.nextOffset < snapshot.sizeBytes) {
-    respond(core, receiving, snapshot.index, input.nextOffset, false);
+    requestOffset(core, receiving, snapshot.index, input.nextOffset);
     return;
   }
+
   receiving.stage = "installing";
+  // If the log has the snapshot's last entry, the entries after it may have been acknowledged, and must be kept.
+  // Otherwise the log is too short or has diverged, and the snapshot replaces it.
   const keepLog = termAt(core.log, snapshot.index) === snapshot.term;
   core.outbox.snapshots.push({ kind: "install", snapshot, keepLog });
 }
@@ -170,21 +188,23 @@ export function onSnapshotInstalled(core: Core, snapshot: SnapshotMeta): void {
     compactLog(core, snapshot.index);
   } else {
     clearLog(log, snapshot.index, snapshot.term);
+    // Writes in flight belong to the discarded log, and must not mark later entries as durable.
     for (const persist of core.persists) persist.lastIndex = Math.min(persist.lastIndex, snapshot.index);
     core.commit = snapshot.index;
     core.configurations.length = 0;
     core.configurations.push({ index: snapshot.configurationIndex, configuration: snapshot.configuration });
   }
   compactConfigurations(core.configurations, snapshot.index);
-  if (receiving) respond(core, receiving, snapshot.index, 0, true);
+  if (receiving) acknowledgeSnapshot(core, receiving, snapshot.index);
 }
 
-function respond(core: Core, requester: Requester, index: number, nextOffset: number, done: boolean): void {
-  const kind = "snapshot_response";
-  const body = { kind, index, nextOffset, done } as const;
-  // `done` also acknowledges entries, which may not be durable yet.
-  if (done) sendReplyWhenDurable(core, requester, body);
-  else sendReply(core, requester, core.term, body);
+function requestOffset(core: Core, sender: Requester, index: Index, nextOffset: number): void {
+  sendReply(core, sender, core.term, { kind: "snapshot_response", index, nextOffset, done: false });
+}
+
+/** Ends a transfer. This also acknowledges the entries up to `index`, so it waits until they are durable. */
+function acknowledgeSnapshot(core: Core, sender: Requester, index: Index): void {
+  sendReplyWhenDurable(core, sender, { kind: "snapshot_response", index, nextOffset: 0, done: true });
 }
 
 /** Discards the durable entries up to `index`. */
@@ -204,6 +224,7 @@ export function onSnapshotTaken(core: Core, snapshot: SnapshotMeta): void {
   if (core.snapshot && core.snapshot.index >= snapshot.index) return;
   core.snapshot = snapshot;
   compactConfigurations(core.configurations, snapshot.index);
+
   const { trailingEntries, trailingBytes, maxTrailingEntries, maxTrailingBytes } = core.options;
   let keepFrom = indexBeforeTail(core.log, snapshot.index, trailingEntries, trailingBytes);
   for (const { state } of core.leader?.progress.values() ?? []) {

@@ -1,3 +1,9 @@
+/**
+ * The state of a Raft node, and its construction from what was stored. It is plain data, which the other modules of the
+ * core modify in place. Start with {@linkcode Core}.
+ *
+ * @module
+ */
 import { invariant, nextRandom, type RandomState } from "../../base/mod.ts";
 import {
   configurationAt,
@@ -47,6 +53,7 @@ export interface ReadRound {
 export interface LeadershipTransfer {
   readonly target: NodeId;
   readonly deadlineMs: number;
+  /** Whether TimeoutNow has been sent. */
   sent: boolean;
 }
 
@@ -60,7 +67,7 @@ export interface LeaderState {
   commitNotifyDueMs: number;
   /** When the next heartbeat or quorum check is due. */
   dueMs: number;
-  /** The last round that was sent out. */
+  /** The number of the newest read round. Every heartbeat carries it. */
   round: number;
   /** Reads not yet assigned to a round. */
   readonly queuedReads: PendingRead[];
@@ -116,6 +123,8 @@ export interface Core {
   options: CoreOptions;
   readonly random: RandomState;
   nowMs: number;
+
+  // Role and term. See roles.ts.
   role: Role;
   term: Term;
   votedFor: NodeId;
@@ -123,38 +132,50 @@ export interface Core {
   leaderId: NodeId;
   /** The leader's incarnation. The local configuration may still have an older one. */
   leaderIncarnation: Incarnation;
+  /** Non-null exactly while the role is "leader". */
+  leader: LeaderState | null;
+
+  // The log, and what is derived from it. See entries.ts and snapshots.ts.
+  /** The highest index known to be committed. It never decreases, and never exceeds the log. */
   commit: Index;
   readonly log: Log;
   readonly configurations: ConfigurationHistory;
   /** The newest durable snapshot of this node. */
   snapshot: SnapshotMeta | null;
-  /** The hard state last handed to the driver for writing. The next field is the last durable one. */
+  receiving: SnapshotReceiveState | null;
+  /** The index of the committed configuration that removed this node, or 0. */
+  removedAt: Index;
+
+  // Persistence. See drain.ts.
+  /** The hard state that was last handed to the driver for writing. */
   savedHardState: HardState;
+  /** The hard state that the driver last reported as durable. */
   durableHardState: HardState;
+  /** The writes in flight, oldest first. */
   readonly persists: InflightPersist[];
   persistSeq: number;
+
+  // Elections. See election.ts.
   /** When a follower or candidate starts an election. */
   electionDeadlineMs: number;
   /** Until when this node has promised its leader to grant no vote (dissertation §6.4.1). */
   stickyUntilMs: number;
-  /** Peers whose process is gone. */
+  /** Peers whose process is down. */
   readonly gone: Set<NodeId>;
-  /** Whether elections are fast: the leader's process is gone or the cluster is new, and there is no leader yet. */
+  /** Whether elections are fast: the leader's process is down or the cluster is new, and there is no leader yet. */
   fast: boolean;
-  /** The peers that have connected since the start; null once there was a leader or a majority of them. */
+  /** The peers that have connected since startup. Null once they form a quorum, or a leader is known. */
   arrived: Set<NodeId> | null;
   /** The number of fast elections that this node has started in a row. */
   fastTries: number;
   /** Early vote requests that wait for a probe of the leader. */
   readonly heldVotes: Map<NodeId, VoteRequest>;
-  /** The index of the committed configuration that removed this node, or 0. */
-  removedAt: Index;
-  receiving: SnapshotReceiveState | null;
   /** The votes of the current election. */
   readonly votes: Map<NodeId, boolean>;
   /** Whether the current election is part of a leadership transfer. */
   transferElection: boolean;
-  leader: LeaderState | null;
+
+  /** The output since the last `drain`. */
   readonly outbox: Outbox;
 }
 
@@ -189,6 +210,7 @@ export interface CoreStart {
 export function createCore(start: CoreStart): Core {
   assertCoreOptions(start.options);
   const log = createLog(start.baseIndex, start.baseTerm, start.entries);
+  // The stored commit index may be stale, but anything in a snapshot or compacted away was committed.
   const commit = Math.max(start.hardState.commit, start.snapshot?.index ?? 0, start.baseIndex);
   invariant(commit <= lastIndex(log), `the commit index ${commit} lies beyond the log's end ${lastIndex(log)}`);
   const core: Core = {
@@ -271,10 +293,10 @@ export function localMember(core: Core): Member | undefined {
 /** The configuration that is known to be committed, and those after it. */
 function possibleConfigurations(core: Core): ConfigurationHistory {
   const { index } = configurationAt(core.configurations, core.commit);
-  return core.configurations.filter((at) => at.index >= index);
+  return core.configurations.filter((entry) => entry.index >= index);
 }
 
-/** Sets a random election deadline: T to 1.3 T from now, later for a witness. */
+/** Restarts the election timeout. It is randomized to make split votes rare (paper §5.2), and longer for a witness. */
 export function resetElectionDeadline(core: Core): void {
   const spread = 1 + nextRandom(core.random) * (ELECTION_SPREAD_RATIO - 1);
   const ratio = localMember(core)?.role === "witness" ? WITNESS_DELAY_RATIO : 1;

@@ -1,4 +1,9 @@
-import { invariant, nextRandom } from "../../base/mod.ts";
+/**
+ * The core's entry point. It dispatches each input, after discarding messages of a stale term or incarnation.
+ *
+ * @module
+ */
+import { invariant } from "../../base/mod.ts";
 import { onAppend, onHeartbeat, onLeaderContact } from "./append.ts";
 import { maybeCommit } from "./commit.ts";
 import { latestConfiguration, memberOf, votersOf } from "./configuration.ts";
@@ -12,14 +17,15 @@ import {
   startElection,
   startTransferElection,
 } from "./election.ts";
-import { broadcastHeartbeat, onHeartbeatResponse } from "./heartbeat.ts";
-import { hasCaughtUp, onMembershipChange } from "./membership.ts";
+import { onHeartbeatResponse } from "./heartbeat.ts";
+import { onMembershipChange } from "./membership.ts";
 import type { Message } from "./messages.ts";
 import { refuseHeldVotes, send, sendReply } from "./outbox.ts";
 import { becomeProbe } from "./progress.ts";
-import { majorityValue } from "./quorum.ts";
-import { onRead, onReadIndex, onReadIndexResponse, perVoter } from "./reads.ts";
-import { onAppendResponse, onForward, onForwardRefused, onPropose } from "./replication.ts";
+import { majority } from "./quorum.ts";
+import { onRead, onReadIndex, onReadIndexResponse } from "./reads.ts";
+import { onAppendResponse } from "./replication.ts";
+import { onForward, onForwardRefused, onPropose } from "./proposals.ts";
 import { becomeFollower } from "./roles.ts";
 import {
   onChunkFailed,
@@ -30,16 +36,10 @@ import {
   onSnapshotResponse,
   onSnapshotTaken,
 } from "./snapshots.ts";
-import {
-  configurationOf,
-  type Core,
-  endFastElections,
-  isDiskStalled,
-  type LeaderState,
-  resetElectionDeadline,
-} from "./state.ts";
-import { expireTransfer, startTransfer, transferToBestSuccessor } from "./transfer.ts";
-import { assertCoreOptions, type CoreOptions, type NodeId, WITNESS_YIELD_INTERVAL_RATIO } from "./types.ts";
+import { configurationOf, type Core, endFastElections, resetElectionDeadline } from "./state.ts";
+import { startTransfer } from "./transfer.ts";
+import { assertCoreOptions, type CoreOptions, type NodeId } from "./types.ts";
+import { onTime } from "./timers.ts";
 
 /**
  * Processes one input. This is the core's only entry point. Effects accumulate until `drain` returns them.
@@ -175,24 +175,27 @@ function enterTerm(core: Core, message: Message): boolean {
     case "read_index_response":
       return true;
     case "pre_vote_response":
+      // A granted pre-vote carries the term that this node has only proposed, so it is no reason to step down.
       if (message.granted) return true;
       break;
   }
+
   if (message.term < core.term) {
-    answerOldLeader(core, message);
+    notifyStaleLeader(core, message);
     return false;
   }
   if (message.term > core.term) {
     const isDeposed = core.leader !== null && core.leader.transfer === null;
     becomeFollower(core, message.term, 0);
-    // The others may still follow this node, and refuse the candidate for a whole timeout. Any other leader ends this.
+    // The others may still follow this node, and would reject the candidate for a whole timeout. So campaign again at
+    // once. Contact with any new leader cancels this.
     if (isDeposed) scheduleFastElection(core);
   }
   return true;
 }
 
 /** Sends the current term to a deposed leader, which might not learn of it otherwise. */
-function answerOldLeader(core: Core, message: Message): void {
+function notifyStaleLeader(core: Core, message: Message): void {
   if (message.kind !== "append" && message.kind !== "heartbeat") return;
   sendReply(core, message, core.term, { kind: "heartbeat_response", round: 0 });
 }
@@ -215,6 +218,8 @@ function onPersisted(core: Core, seq: number): void {
     if (persist.hardState) core.durableHardState = persist.hardState;
     for (const message of persist.messages) core.outbox.messages.push(message);
   }
+
+  // The node's own vote and entries count only now, and may complete a quorum.
   onOwnVoteDurable(core);
   maybeCommit(core);
 }
@@ -233,7 +238,7 @@ function setCoreOptions(core: Core, options: CoreOptions): void {
   leader.dueMs = Math.min(leader.dueMs, leader.heartbeatDueMs);
 }
 
-/** A peer's process is gone: its stream broke and a reconnect was refused. */
+/** A peer's process is down: its stream broke and a reconnect was refused. */
 function onPeerGone(core: Core, peer: NodeId): void {
   core.gone.add(peer);
   const progress = core.leader?.progress.get(peer);
@@ -241,18 +246,21 @@ function onPeerGone(core: Core, peer: NodeId): void {
     progress.gone = true;
     if (progress.state.kind !== "snapshot") becomeProbe(progress);
   }
+
   if (core.role !== "follower" || core.leaderId !== peer) return;
   scheduleFastElection(core);
   grantHeldVotes(core);
 }
 
-/** A peer is reachable, or there is no evidence that its process is gone. */
+/** A peer is reachable, or there is no evidence that its process is down. */
 function onPeerPresent(core: Core, peer: NodeId): void {
   const wasGone = core.gone.delete(peer);
   const progress = core.leader?.progress.get(peer);
   if (progress) progress.gone = false;
-  campaignWithMajority(core, peer);
+  campaignIfQuorumConnected(core, peer);
   if (core.role !== "follower" || core.leaderId !== peer) return;
+
+  // The leader is alive after all, so cancel whatever assumed that it was down.
   refuseHeldVotes(core);
   if (!wasGone || !core.fast) return;
   endFastElections(core);
@@ -260,77 +268,15 @@ function onPeerPresent(core: Core, peer: NodeId): void {
 }
 
 /**
- * After a restart of all nodes there is no leader to wait for. If there is one, the pre-vote fails and harms nothing.
+ * Campaigns as soon as a quorum has connected after startup: if all nodes have restarted, there is no leader to wait
+ * for. If there is one, the pre-vote fails harmlessly.
  */
-function campaignWithMajority(core: Core, peer: NodeId): void {
+function campaignIfQuorumConnected(core: Core, peer: NodeId): void {
   if (core.arrived === null || core.leaderId !== 0) return;
   const arrived = core.arrived.add(peer);
   const voters = votersOf(configurationOf(core));
-  const here = voters.filter((id) => id === core.id || arrived.has(id));
-  if (2 * here.length <= voters.length) return;
+  const connected = voters.filter((id) => id === core.id || arrived.has(id));
+  if (connected.length < majority(voters.length)) return;
   core.arrived = null;
   scheduleFastElection(core);
-}
-
-/** Handles expired timers. Runs before every input, so that a node that was paused does not act on stale state. */
-function onTime(core: Core): void {
-  if (core.leader) {
-    tickLeader(core, core.leader);
-    return;
-  }
-  if (core.nowMs >= core.electionDeadlineMs) startElection(core);
-}
-
-function tickLeader(core: Core, leader: LeaderState): void {
-  if (core.nowMs < leader.dueMs) return;
-  if (core.nowMs >= quorumLostAtMs(core, leader)) {
-    becomeFollower(core, core.term, 0);
-    return;
-  }
-  if (isDiskStalled(core)) {
-    transferToBestSuccessor(core, leader);
-    becomeFollower(core, core.term, 0);
-    return;
-  }
-  if (core.nowMs >= leader.heartbeatDueMs) {
-    leader.heartbeatDueMs = core.nowMs + core.options.heartbeatIntervalMs;
-    expireTransfer(core, leader);
-    broadcastHeartbeat(core, leader);
-    yieldAsWitness(core, leader);
-  }
-  // Responses can only postpone the loss of quorum, so this deadline is never too late.
-  leader.dueMs = Math.min(leader.heartbeatDueMs, quorumLostAtMs(core, leader));
-}
-
-/** When the leader loses its quorum if no further response arrives (dissertation §6.2). */
-function quorumLostAtMs(core: Core, leader: LeaderState): number {
-  const heardAtMs = majorityValue(perVoter(core, leader, core.nowMs, (progress) => progress.lastContactMs));
-  return heardAtMs + core.options.electionTimeoutMs;
-}
-
-/**
- * A leading witness transfers leadership once a data member has caught up. Proposals are refused during a transfer, so
- * a failed attempt is retried rarely, and with a random target.
- */
-function yieldAsWitness(core: Core, leader: LeaderState): void {
-  if (leader.transfer || core.nowMs < leader.yieldDueMs) return;
-  const configuration = configurationOf(core);
-  if (memberOf(configuration, core.id)?.role !== "witness") return;
-  const successors = configuration.members.filter((member) => {
-    const progress = leader.progress.get(member.id);
-    return member.role === "voter" && hasCaughtUp(core, progress);
-  });
-  const successor = successors[Math.floor(nextRandom(core.random) * successors.length)];
-  if (!successor) return;
-  leader.yieldDueMs = core.nowMs + core.options.electionTimeoutMs * WITNESS_YIELD_INTERVAL_RATIO;
-  startTransfer(core, successor.id);
-}
-
-/** When the core needs its next tick. */
-export function nextDeadlineMs(core: Core): number {
-  const { leader } = core;
-  if (!leader) return core.electionDeadlineMs;
-  let deadlineMs = Math.min(leader.dueMs, leader.commitNotifyDueMs);
-  for (const { batchDueMs } of leader.progress.values()) deadlineMs = Math.min(deadlineMs, batchDueMs);
-  return deadlineMs;
 }

@@ -1,3 +1,10 @@
+/**
+ * Leadership transfer (dissertation
+ * 3.10). The leader brings the target up to date, and tells it to start an election at once. The target still has to
+ * win that election, so a failed transfer is safe.
+ *
+ * @module
+ */
 import { memberOf } from "./configuration.ts";
 import type { TransferOutcome } from "./effects.ts";
 import { lastIndex } from "./log.ts";
@@ -5,6 +12,9 @@ import { send } from "./outbox.ts";
 import type { Progress } from "./progress.ts";
 import { configurationOf, type Core, type LeaderState } from "./state.ts";
 import type { NodeId } from "./types.ts";
+
+/** Less than one entry, so that it only breaks ties between equally long logs. */
+const VOTER_BONUS = 0.5;
 
 /**
  * Starts a leadership transfer (dissertation §3.10) to `target`, or with 0 to the best successor. The leader refuses
@@ -17,6 +27,7 @@ export function startTransfer(core: Core, target: NodeId): TransferOutcome {
   const progress = leader.progress.get(chosen);
   const member = memberOf(configurationOf(core), chosen);
   if (!progress || !member || member.role === "learner") return "no_target";
+
   // Keep the deadline: otherwise repeated requests for a failing transfer would block proposals forever.
   if (leader.transfer?.target === chosen) return "started";
   leader.transfer = { target: chosen, deadlineMs: core.nowMs + core.options.electionTimeoutMs, sent: false };
@@ -24,7 +35,7 @@ export function startTransfer(core: Core, target: NodeId): TransferOutcome {
   return "started";
 }
 
-/** Sends TimeoutNow once the target has the whole log. */
+/** Sends TimeoutNow once the target has the whole log. Any earlier, the voters might reject it as out of date. */
 export function continueTransfer(core: Core, leader: LeaderState, progress: Progress): void {
   const { transfer } = leader;
   if (!transfer || transfer.target !== progress.id || transfer.sent) return;
@@ -54,7 +65,7 @@ function bestSuccessor(core: Core, leader: LeaderState): NodeId {
   for (const member of configurationOf(core).members) {
     const progress = leader.progress.get(member.id);
     if (!progress || member.role === "learner" || !isRecentlyActive(core, progress)) continue;
-    const rank = progress.match + (member.role === "voter" ? 0.5 : 0);
+    const rank = progress.match + (member.role === "voter" ? VOTER_BONUS : 0);
     if (rank > bestRank) {
       best = member.id;
       bestRank = rank;
@@ -63,7 +74,7 @@ function bestSuccessor(core: Core, leader: LeaderState): NodeId {
   return best;
 }
 
-/** Whether a member answered within an election timeout and its process is not gone. */
+/** Whether a member answered within an election timeout and its process is not down. */
 export function isRecentlyActive(core: Core, progress: Progress): boolean {
   return !progress.gone && core.nowMs - progress.lastContactMs < core.options.electionTimeoutMs;
 }

@@ -1,10 +1,15 @@
+/**
+ * The basic types of the Raft core, its timing constants, and its configurable limits.
+ *
+ * @module
+ */
 import { invariant, MIN_HEARTBEATS } from "../../base/mod.ts";
 
 /** An election timeout is drawn from T to this many times T. */
 export const ELECTION_SPREAD_RATIO = 1.3;
-/** A witness waits this many times longer, so that a data member wins where one can. */
+/** A witness waits this many times longer, so that a voter wins where one can. */
 export const WITNESS_DELAY_RATIO = 1.5;
-/** The interval between a witness's attempts to transfer leadership to a data member, in election timeouts. */
+/** The interval between a witness's attempts to transfer leadership to a voter, in election timeouts. */
 export const WITNESS_YIELD_INTERVAL_RATIO = 10;
 /** How long a new commit index waits for an append to carry it. */
 export const COMMIT_NOTIFY_DELAY_MS = 2;
@@ -16,7 +21,7 @@ export const APPEND_BATCH_ENTRIES = 256;
 export const APPEND_BATCH_BYTES = 64 << 10;
 /** How long after its last request a member is notified of commits at once, in election timeouts. */
 export const WAITING_MEMBER_RATIO = 1;
-/** When the leader's process is gone, the survivors campaign this far apart. */
+/** When the leader's process is down, the survivors campaign this far apart. */
 export const FAST_ELECTION_STEP_MS = 20;
 /** The minimum random delay before a failed fast election is retried. */
 export const FAST_RETRY_MIN_MS = 10;
@@ -81,7 +86,7 @@ export interface SnapshotMeta {
   /** The last entry that the snapshot contains. */
   readonly index: Index;
   readonly term: Term;
-  /** The configuration in force at `index`, and the index of its entry. */
+  /** The configuration in effect at `index`, and the index of its entry. */
   readonly configuration: Configuration;
   readonly configurationIndex: Index;
   readonly sizeBytes: number;

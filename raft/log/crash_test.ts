@@ -17,7 +17,7 @@ import { type CrashPlan, type FileOperation, MemoryFileSystem } from "../../test
 import { storeEntries, storeEntry, TEST_IDENTITY, writeSnapshot } from "../../tests/kits/raft/file/store_kit.ts";
 import { DiskFullError } from "../errors.ts";
 import type { Entry, RaftLogStore, StoredLog } from "../mod.ts";
-import { CorruptLogError, StorageFailedError } from "./format.ts";
+import { CorruptLogError, StorageFailedError } from "./errors.ts";
 
 /** A short script with every kind of write to a store. */
 function storeScript(): StoreStep[] {

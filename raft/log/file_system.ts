@@ -1,3 +1,9 @@
+/**
+ * The file operations that the log store needs, and their implementation on Deno. The interface lets tests substitute a
+ * file system that loses unsynced data, tears writes or runs out of space.
+ *
+ * @module
+ */
 import { dirname } from "node:path";
 import { nullIfMissing, readFully, syncPath, writeAll } from "../../base/mod.ts";
 import { DiskFullError } from "../errors.ts";
@@ -41,7 +47,7 @@ export interface FileSystem {
   /** Opens an existing file for reading and writing. */
   open(name: string): Promise<StoreFile>;
   /**
-   * Makes a new file.
+   * Creates a new file.
    *
    * @throws {DiskFullError} When there is no space for it.
    */
@@ -65,18 +71,19 @@ export async function readStoreFile(files: FileSystem, name: string): Promise<Ui
   }
 }
 
+/** Converts an out-of-space error into a {@linkcode DiskFullError}, and returns any other error unchanged. */
 function asDiskFull(error: unknown, name: string): unknown {
   if (!(error instanceof Error) || !("code" in error)) return error;
   if (!NO_SPACE_CODES.includes(error.code)) return error;
   return new DiskFullError(`file "${name}"`, { cause: error });
 }
 
-function writeAllAtOnce(file: Deno.FsFile, data: Uint8Array): void {
+function writeAllSync(file: Deno.FsFile, data: Uint8Array): void {
   let count = file.writeSync(data);
   while (count < data.length) count += file.writeSync(data.subarray(count));
 }
 
-/** Equals no offset. */
+/** Differs from every offset, and so forces a seek. */
 const UNKNOWN_POSITION = -1;
 
 function denoFile(file: Deno.FsFile, name: string): StoreFile {
@@ -101,7 +108,7 @@ function denoFile(file: Deno.FsFile, name: string): StoreFile {
       await moveTo(offset);
       position = UNKNOWN_POSITION;
       try {
-        if (data.length <= MAX_DIRECT_BYTES) writeAllAtOnce(file, data);
+        if (data.length <= MAX_DIRECT_BYTES) writeAllSync(file, data);
         else await writeAll(file, data);
       } catch (error) {
         throw asDiskFull(error, name);
@@ -117,6 +124,7 @@ async function isDirectory(path: string): Promise<boolean> {
   return (await nullIfMissing(Deno.stat(path)))?.isDirectory ?? false;
 }
 
+/** Creates a directory and its missing parents. Each parent is synced, so that the new entry survives a crash. */
 async function makeDirectory(path: string): Promise<void> {
   if (await isDirectory(path)) return;
   const parent = dirname(path);
@@ -127,39 +135,39 @@ async function makeDirectory(path: string): Promise<void> {
 
 async function tryLock(path: string): Promise<FileLock | null> {
   const file = await Deno.open(path, { create: true, write: true, mode: 0o600 });
-  let held = false;
+  let isLocked = false;
   try {
-    held = await file.tryLock(true);
+    isLocked = await file.tryLock(true);
   } finally {
-    if (!held) file.close();
+    if (!isLocked) file.close();
   }
-  return held ? { release: () => file.close() } : null;
+  return isLocked ? { release: () => file.close() } : null;
 }
 
 /** Creates a {@linkcode FileSystem} for a local directory, which need not exist. */
 export function denoFileSystem(path: string): FileSystem {
-  const at = (name: string): string => `${path}/${name}`;
-  const guarded = async <T>(name: string, run: Promise<T>): Promise<T> => {
+  const pathOf = (name: string): string => `${path}/${name}`;
+  const mapDiskFull = async <T>(name: string, operation: Promise<T>): Promise<T> => {
     try {
-      return await run;
+      return await operation;
     } catch (error) {
       throw asDiskFull(error, name);
     }
   };
   return {
     prepare: () => makeDirectory(path),
-    lock: (name) => tryLock(at(name)),
+    lock: (name) => tryLock(pathOf(name)),
     list: async () => {
       const entries = await Array.fromAsync(Deno.readDir(path));
       return entries.filter(({ isFile }) => isFile).map(({ name }) => name);
     },
-    open: async (name) => denoFile(await Deno.open(at(name), { read: true, write: true }), name),
+    open: async (name) => denoFile(await Deno.open(pathOf(name), { read: true, write: true }), name),
     create: async (name) => {
       const options = { read: true, write: true, createNew: true, mode: 0o600 };
-      return denoFile(await guarded(name, Deno.open(at(name), options)), name);
+      return denoFile(await mapDiskFull(name, Deno.open(pathOf(name), options)), name);
     },
-    rename: (from, to) => guarded(to, Deno.rename(at(from), at(to))),
-    remove: (name) => Deno.remove(at(name)),
+    rename: (from, to) => mapDiskFull(to, Deno.rename(pathOf(from), pathOf(to))),
+    remove: (name) => Deno.remove(pathOf(name)),
     syncDirectory: () => syncPath(path),
   };
 }

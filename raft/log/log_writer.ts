@@ -1,9 +1,18 @@
+/**
+ * Appends records to the log's active segment, rolls over to the next, and deletes compacted ones.
+ *
+ * Records are never overwritten. Truncation is a later batch that repeats an index, and compaction is a record of its
+ * own. `recovery.ts` relies on this to distinguish a torn write from corruption.
+ *
+ * @module
+ */
 import { invariant, messageOf } from "../../base/mod.ts";
 import type { HardState, Index } from "../core/mod.ts";
 import { DiskFullError } from "../errors.ts";
 import type { LogBatch, LogIdentity } from "../ports.ts";
 import type { FileSystem, StoreFile } from "./file_system.ts";
-import { SECTOR_BYTES, StorageFailedError } from "./format.ts";
+import { SECTOR_BYTES } from "./format.ts";
+import { StorageFailedError } from "./errors.ts";
 import {
   BASE_RECORD_BYTES,
   batchBytes,
@@ -13,12 +22,12 @@ import {
   MAX_RECORD_BYTES,
   type RecordPosition,
 } from "./record.ts";
-import { encodeSegmentHeader, logSegmentName, type RecoveredSegment, SEGMENT_HEADER_BYTES } from "./recovery.ts";
+import { encodeSegmentHeader, logSegmentName, SEGMENT_HEADER_BYTES } from "./segment_header.ts";
+import type { RecoveredSegment } from "./recovery.ts";
+import type { SegmentAllocator } from "./segment_allocator.ts";
 
-/** Room at a segment's end for records without entries, so that a full disk can still be compacted. */
+/** Space reserved at a segment's end for records without entries, so that a full disk can still be compacted. */
 const RESERVED_BYTES = 4096;
-/** The size of one zero-fill write; small, so that it does not delay syncs of the active segment. */
-const FILL_CHUNK_BYTES = 256 * 1024;
 
 /** The write state of an open log. */
 export interface LogWriter {
@@ -33,6 +42,7 @@ export interface LogWriter {
   last: LogPosition;
   /** The segments before the active one. */
   older: RecoveredSegment[];
+  /** The number, file and size of the active segment. */
   sequence: number;
   file: StoreFile;
   sizeBytes: number;
@@ -42,8 +52,8 @@ export interface LogWriter {
   end: number;
   /** The offset up to which the active segment is durable. */
   durable: number;
-  /** Whether the last record can be lost without harm. */
-  sealed: boolean;
+  /** Whether losing the last record would be harmless. If not, {@linkcode writeSyncMarkers} has work to do. */
+  isTailExpendable: boolean;
   /** The failure that made the store unusable. */
   failure: StorageFailedError | null;
 }
@@ -75,17 +85,19 @@ function nextRecordPosition(log: LogWriter): RecordPosition {
  */
 export async function appendBatch(log: LogWriter, batch: LogBatch): Promise<void> {
   requireUsable(log);
-  requireFits(log, batch);
+  assertValidBatch(log, batch);
   const { entries } = batch;
   const size = batchBytes(batch);
   if (size > MAX_RECORD_BYTES) {
     throw new RangeError(`Batch of ${size} bytes exceeds the limit of ${MAX_RECORD_BYTES}: write it in parts`);
   }
-  await makeRoom(log, size, entries.length === 0 ? 0 : RESERVED_BYTES);
+
+  await ensureSpace(log, size, entries.length === 0 ? 0 : RESERVED_BYTES);
   await writeRecord(log, encodeBatch(batch, nextRecordPosition(log)));
-  const lazy = entries.length === 0 && isCommitOnly(log, batch);
-  if (!lazy) await syncLog(log);
-  log.sealed = lazy;
+  const skipsSync = entries.length === 0 && isCommitOnly(log, batch);
+  if (!skipsSync) await syncLog(log);
+
+  log.isTailExpendable = skipsSync;
   log.hardState = batch.hardState ?? log.hardState;
   const last = entries.at(-1);
   if (last !== undefined) {
@@ -101,7 +113,8 @@ function isCommitOnly(log: LogWriter, batch: LogBatch): boolean {
   return hardState.term === log.hardState.term && hardState.votedFor === log.hardState.votedFor;
 }
 
-function requireFits(log: LogWriter, batch: LogBatch): void {
+/** Asserts that a batch leaves no gap, keeps the vote consistent, and commits nothing beyond the log. */
+function assertValidBatch(log: LogWriter, batch: LogBatch): void {
   const first = batch.entries[0];
   const end = batch.entries.at(-1)?.index ?? log.last.index;
   const commit = batch.hardState?.commit ?? log.hardState.commit;
@@ -112,14 +125,15 @@ function requireFits(log: LogWriter, batch: LogBatch): void {
       `entry ${first.index} does not fit a log from ${base.index} to ${last.index}`,
     );
   }
-  requireLaterVote(log.hardState, batch.hardState ?? log.hardState);
+  assertValidVote(log.hardState, batch.hardState ?? log.hardState);
   invariant(commit <= end, `commit ${commit} exceeds the last entry ${end}`);
 }
 
-function requireLaterVote(before: HardState, after: HardState): void {
-  const once = after.votedFor === before.votedFor || before.votedFor === 0;
+/** Asserts that the term does not decrease, and that a vote does not change within its term. */
+function assertValidVote(before: HardState, after: HardState): void {
+  const keepsVote = after.votedFor === before.votedFor || before.votedFor === 0;
   invariant(
-    after.term > before.term || (after.term === before.term && once),
+    after.term > before.term || (after.term === before.term && keepsVote),
     `vote for ${after.votedFor} in term ${after.term} follows a vote for ` +
       `${before.votedFor} in term ${before.term}`,
   );
@@ -130,6 +144,7 @@ export async function compactSegments(log: LogWriter, base: LogPosition): Promis
   requireUsable(log);
   if (base.index <= log.base.index) return;
   invariant(base.index <= log.last.index, `compaction to ${base.index} exceeds the last entry ${log.last.index}`);
+  // The record must be durable first. Otherwise recovery would take the deleted segments for lost ones.
   await moveBase(log, "compact", base);
   while ((log.older[0]?.maxIndex ?? Infinity) <= base.index) {
     if (!await removeOldest(log)) return;
@@ -146,14 +161,16 @@ export async function resetLog(log: LogWriter, base: LogPosition): Promise<void>
   // All entries before the reset record are obsolete, whatever their index.
   log.older = log.older.map((segment) => ({ ...segment, maxIndex: 0 }));
   log.maxIndex = 0;
-  while (log.older.length > 0) if (!await removeOldest(log)) return;
+  while (log.older.length > 0) {
+    if (!await removeOldest(log)) return;
+  }
 }
 
 async function moveBase(log: LogWriter, kind: "compact" | "reset", base: LogPosition): Promise<void> {
-  await makeRoom(log, BASE_RECORD_BYTES, 0);
+  await ensureSpace(log, BASE_RECORD_BYTES, 0);
   await writeRecord(log, encodeBase(kind, base, nextRecordPosition(log)));
   await syncLog(log);
-  log.sealed = false;
+  log.isTailExpendable = false;
   log.base = base;
   const commit = Math.max(log.hardState.commit, base.index);
   log.hardState = { ...log.hardState, commit };
@@ -183,25 +200,27 @@ async function syncLog(log: LogWriter): Promise<void> {
   log.durable = log.end;
 }
 
-async function makeRoom(log: LogWriter, recordBytes: number, reservedBytes: number): Promise<void> {
+/** Rolls over to a new segment unless the record and the reserve fit into the active one. */
+async function ensureSpace(log: LogWriter, recordBytes: number, reservedBytes: number): Promise<void> {
   if (log.end + recordBytes + reservedBytes <= log.sizeBytes) return;
   // The next segment's header states that this one is durable up to its end.
   if (log.durable < log.end) await syncLog(log);
   const needed = SEGMENT_HEADER_BYTES + recordBytes + RESERVED_BYTES;
-  const fresh = await takeSegment(log, Math.max(log.segmentBytes, needed));
+  const next = await takeSegment(log, Math.max(log.segmentBytes, needed));
   const header = encodeSegmentHeader({
     identity: log.identity,
-    sequence: fresh.sequence,
+    sequence: next.sequence,
     previousEnd: log.end,
     hardState: log.hardState,
     base: log.base,
     last: log.last,
   });
+
   log.file.close();
   log.older.push({ sequence: log.sequence, maxIndex: log.maxIndex });
-  log.sequence = fresh.sequence;
-  log.file = fresh.file;
-  log.sizeBytes = fresh.sizeBytes;
+  log.sequence = next.sequence;
+  log.file = next.file;
+  log.sizeBytes = next.sizeBytes;
   log.maxIndex = 0;
   log.end = 0;
   log.durable = 0;
@@ -212,6 +231,7 @@ async function takeSegment(log: LogWriter, sizeBytes: number): ReturnType<Segmen
   try {
     return await log.allocator.take(log.sequence + 1, sizeBytes);
   } catch (error) {
+    // Nothing has been written yet, so the log remains usable on a full disk.
     if (error instanceof DiskFullError) throw error;
     return await latchFailure(log, Promise.reject(error));
   }
@@ -222,16 +242,16 @@ async function takeSegment(log: LogWriter, sizeBytes: number): ReturnType<Segmen
  * loss of one sector cannot remove both a record and its evidence.
  */
 export async function writeSyncMarkers(log: LogWriter): Promise<void> {
-  if (log.sealed || log.failure !== null) return;
+  if (log.isTailExpendable || log.failure !== null) return;
   const batch = { hardState: log.hardState, entries: [] };
-  const ownSector = Math.ceil(log.end / SECTOR_BYTES) * SECTOR_BYTES;
-  let sealedAt = 0;
-  while (sealedAt < ownSector) {
+  const nextSector = Math.ceil(log.end / SECTOR_BYTES) * SECTOR_BYTES;
+  let markerOffset = 0;
+  while (markerOffset < nextSector) {
     if (log.end + batchBytes(batch) > log.sizeBytes) return;
-    sealedAt = log.end;
+    markerOffset = log.end;
     await writeRecord(log, encodeBatch(batch, nextRecordPosition(log)));
   }
-  log.sealed = true;
+  log.isTailExpendable = true;
 }
 
 /** Writes the sync markers and closes the log's files. */
@@ -242,107 +262,5 @@ export async function closeLog(log: LogWriter): Promise<void> {
   } finally {
     log.file.close();
     await log.allocator.close();
-  }
-}
-
-/** A preallocated segment file. Its zeros are really written, so its space is reserved. */
-interface BlankSegment {
-  readonly sequence: number;
-  readonly file: StoreFile;
-  readonly sizeBytes: number;
-}
-
-async function fill(files: FileSystem, blank: BlankSegment, sizeBytes: number, fresh: boolean): Promise<BlankSegment> {
-  const zeros = new Uint8Array(Math.min(FILL_CHUNK_BYTES, sizeBytes));
-  let at = blank.sizeBytes;
-  while (at < sizeBytes) {
-    const chunk = zeros.subarray(0, Math.min(zeros.length, sizeBytes - at));
-    await blank.file.write(at, chunk);
-    await blank.file.syncData();
-    at += chunk.length;
-  }
-  if (fresh) await files.syncDirectory();
-  return { ...blank, sizeBytes: at };
-}
-
-/** Deletes a partly filled segment, to give a full disk its space back. */
-async function discard(files: FileSystem, blank: BlankSegment): Promise<void> {
-  blank.file.close();
-  await files.remove(logSegmentName(blank.sequence));
-}
-
-/** Keeps one preallocated segment ready. */
-export class SegmentAllocator {
-  #spare: BlankSegment | null = null;
-  #pending: Promise<void> | null = null;
-  /** Only one background attempt per segment, so that a nearly full disk is not filled repeatedly. */
-  #attempted = false;
-
-  constructor(
-    private readonly files: FileSystem,
-    /** The normal size of a segment. */
-    private readonly segmentBytes: number,
-    /** Receives background failures. */
-    private readonly warn: (message: string) => void,
-  ) {}
-
-  /** Starts preallocating the next segment in the background, unless one is ready. */
-  prepare(sequence: number): void {
-    if (this.#spare !== null || this.#attempted) return;
-    this.#attempted = true;
-    this.#pending = this.#makeAhead(sequence);
-  }
-
-  /**
-   * Returns a blank segment whose content and directory entry are durable.
-   *
-   * @throws {DiskFullError} When it cannot be reserved; a later call tries again.
-   */
-  async take(sequence: number, sizeBytes: number): Promise<BlankSegment> {
-    await this.#pending;
-    if (this.#spare === null || this.#spare.sizeBytes < sizeBytes) await this.#make(sequence, sizeBytes);
-    const taken = this.#spare;
-    this.#spare = null;
-    this.#attempted = false;
-    if (taken === null) throw new DiskFullError("the log's next segment");
-    return taken;
-  }
-
-  /** Reuses a blank segment found at startup. */
-  async adopt(sequence: number): Promise<void> {
-    const file = await this.files.open(logSegmentName(sequence));
-    this.#spare = { sequence, file, sizeBytes: await file.size() };
-    await file.syncData();
-    await this.files.syncDirectory();
-  }
-
-  /** Waits for background work and closes the spare file. */
-  async close(): Promise<void> {
-    await this.#pending;
-    this.#spare?.file.close();
-    this.#spare = null;
-  }
-
-  async #make(sequence: number, sizeBytes: number): Promise<void> {
-    const found = this.#spare;
-    const blank = found ?? { sequence, file: await this.files.create(logSegmentName(sequence)), sizeBytes: 0 };
-    this.#spare = null;
-    try {
-      this.#spare = await fill(this.files, blank, sizeBytes, found === null);
-    } catch (error) {
-      await discard(this.files, blank);
-      throw error;
-    }
-  }
-
-  async #makeAhead(sequence: number): Promise<void> {
-    try {
-      await this.#make(sequence, this.segmentBytes);
-    } catch (error) {
-      // take() retries and reports the error.
-      this.warn(`The log's next segment is not ready: ${messageOf(error)}`);
-    } finally {
-      this.#pending = null;
-    }
   }
 }

@@ -1,3 +1,8 @@
+/**
+ * A `RaftLogStore` without durability. It is also the shortest example of how to implement that interface.
+ *
+ * @module
+ */
 import { invariant } from "../../base/mod.ts";
 import type { Entry, HardState, SnapshotMeta } from "../core/mod.ts";
 import { RaftError } from "../errors.ts";
@@ -45,6 +50,7 @@ export function createMemoryLogStore(): RaftLogStore {
       Promise.try(() => {
         const [first] = batch.entries;
         if (first) {
+          // The batch replaces any entries from its first index on.
           const keep = first.index - base.baseIndex - 1;
           invariant(keep >= 0 && keep <= entries.length, `entry ${first.index} leaves a gap in the store`);
           entries.length = keep;
@@ -66,24 +72,29 @@ export function createMemoryLogStore(): RaftLogStore {
     beginSnapshot(meta): Promise<SnapshotWriter> {
       const pieces: Uint8Array<ArrayBuffer>[] = [];
       return Promise.resolve({
-        write: (data) => Promise.resolve(void pieces.push(data.slice())),
+        write(data): Promise<void> {
+          pieces.push(data.slice());
+          return Promise.resolve();
+        },
         async commit(): Promise<SnapshotMeta> {
           const bytes = await new Blob(pieces).bytes();
           const complete = { ...meta, sizeBytes: bytes.length };
           const others = snapshots.filter((snapshot) => snapshot.meta.index !== meta.index);
-          snapshots = [...others, { meta: complete, bytes }].sort((a, b) => a.meta.index - b.meta.index).slice(
-            -KEPT_SNAPSHOTS,
-          );
+          const oldestFirst = [...others, { meta: complete, bytes }].sort((a, b) => a.meta.index - b.meta.index);
+          snapshots = oldestFirst.slice(-KEPT_SNAPSHOTS);
           return complete;
         },
-        abort: () => Promise.resolve(void pieces.splice(0)),
+        abort(): Promise<void> {
+          pieces.length = 0;
+          return Promise.resolve();
+        },
       });
     },
     readSnapshot: (index, offset, maxBytes) =>
       Promise.try(() => {
-        const found = snapshots.find(({ meta }) => meta.index === index);
-        if (!found) throw new Error(`No snapshot at ${index}`);
-        return found.bytes.slice(offset, offset + maxBytes);
+        const snapshot = snapshots.find(({ meta }) => meta.index === index);
+        if (!snapshot) throw new Error(`No snapshot at ${index}`);
+        return snapshot.bytes.slice(offset, offset + maxBytes);
       }),
     close: () => Promise.resolve(),
   };

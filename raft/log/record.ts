@@ -1,3 +1,15 @@
+/**
+ * The on-disk format of a log record, which is the unit of atomic writing. Integers are little-endian.
+ *
+ * ```text
+ * record          header | payload | zero padding | LAST_BYTE
+ * batch payload   has hard state (4) | entry count (4) | [hard state (24)] | [first index (8) | entry...]
+ * entry           term (8) | data length (4) | kind (4) | data
+ * base payload    index (8) | term (8)
+ * ```
+ *
+ * @module
+ */
 import { crc32 } from "node:zlib";
 import { dataViewOf, invariant } from "../../base/mod.ts";
 import type { Entry, EntryKind, HardState, Index, Term } from "../core/mod.ts";
@@ -12,11 +24,33 @@ export const MAX_RECORD_BYTES = 256 * 1024 * 1024;
 export const RECORD_ALIGNMENT = 32;
 
 const HEADER_BYTES = 32;
+/**
+ * The offsets of the header's fields. `crc` covers the bytes before it, and is seeded with the segment's number.
+ * Together with `offset`, that makes a record valid only at the position where it was written.
+ */
+const HEADER = {
+  kind: 1,
+  payloadBytes: 4,
+  bodyCrc: 8,
+  offset: 12,
+  durable: 16,
+  zeroSectors: 20,
+  crc: 24,
+  endMark: 31,
+} as const;
+const BATCH_PREFIX_BYTES = 8;
+const ENTRY_COUNT_OFFSET = 4;
 const HARD_STATE_BYTES = 24;
+const HARD_STATE = { term: 0, commit: 8, votedFor: 16 } as const;
+const INDEX_BYTES = 8;
 const ENTRY_HEADER_BYTES = 16;
+const ENTRY = { term: 0, dataBytes: 8, kind: 12 } as const;
+const BASE_PAYLOAD_BYTES = 16;
+
 // Both marker bytes have several bits set, so that one bit flip cannot make them look unwritten.
 const FIRST_BYTE = 0xa7;
 const LAST_BYTE = 0xd3;
+// A kind is stored as its position in its list plus one, so the order is part of the format.
 const KINDS = ["batch", "compact", "reset"] as const;
 const ENTRY_KINDS: readonly EntryKind[] = ["noop", "configuration", "command"];
 
@@ -63,9 +97,9 @@ function recordBytes(payloadBytes: number): number {
 }
 
 function payloadBytes(batch: LogBatch): number {
-  let bytes = 8 + (batch.hardState === null ? 0 : HARD_STATE_BYTES);
+  let bytes = BATCH_PREFIX_BYTES + (batch.hardState === null ? 0 : HARD_STATE_BYTES);
   const { entries } = batch;
-  if (entries.length > 0) bytes += 8;
+  if (entries.length > 0) bytes += INDEX_BYTES;
   for (const entry of entries) bytes += ENTRY_HEADER_BYTES + entry.data.length;
   return bytes;
 }
@@ -76,25 +110,26 @@ export function batchBytes(batch: LogBatch): number {
 }
 
 /** The size of a record that moves the log's base. */
-export const BASE_RECORD_BYTES = recordBytes(16);
+export const BASE_RECORD_BYTES = recordBytes(BASE_PAYLOAD_BYTES);
 
+/** Counts the disk sectors between `start` and `end` that are all zeros. `position` is the file offset of `start`. */
 function countZeroSectors(bytes: Uint8Array, view: DataView, start: number, end: number, position: number): number {
   let count = 0;
   const skip = (SECTOR_BYTES - position % SECTOR_BYTES) % SECTOR_BYTES;
-  for (let at = start + skip; at + SECTOR_BYTES <= end; at += SECTOR_BYTES) {
+  for (let cursor = start + skip; cursor + SECTOR_BYTES <= end; cursor += SECTOR_BYTES) {
     // Fast path: a written sector rarely starts with a zero word.
-    if (view.getUint32(at, true) !== 0) continue;
-    if (isZero(bytes, at, at + SECTOR_BYTES)) count++;
+    if (view.getUint32(cursor, true) !== 0) continue;
+    if (isZero(bytes, cursor, cursor + SECTOR_BYTES)) count++;
   }
   return count;
 }
 
 function isZero(bytes: Uint8Array, from: number, to: number): boolean {
-  for (let at = from; at < to; at++) if (bytes[at] !== 0) return false;
+  for (let cursor = from; cursor < to; cursor++) if (bytes[cursor] !== 0) return false;
   return true;
 }
 
-/** Fills in header and end mark of a record whose payload is in position. */
+/** Fills in the header and the end mark of a record whose payload has been written. */
 function finishRecord(
   bytes: Uint8Array,
   view: DataView,
@@ -104,15 +139,15 @@ function finishRecord(
 ): Uint8Array {
   bytes[bytes.length - 1] = LAST_BYTE;
   bytes[0] = FIRST_BYTE;
-  bytes[1] = KINDS.indexOf(kind) + 1;
-  view.setUint32(4, payload, true);
-  view.setUint32(8, crc32(bytes.subarray(HEADER_BYTES)), true);
-  view.setUint32(12, position.offset, true);
-  view.setUint32(16, position.durable, true);
+  bytes[HEADER.kind] = KINDS.indexOf(kind) + 1;
+  view.setUint32(HEADER.payloadBytes, payload, true);
+  view.setUint32(HEADER.bodyCrc, crc32(bytes.subarray(HEADER_BYTES)), true);
+  view.setUint32(HEADER.offset, position.offset, true);
+  view.setUint32(HEADER.durable, position.durable, true);
   const zeros = countZeroSectors(bytes, view, 0, bytes.length, position.offset);
-  view.setUint32(20, zeros, true);
-  view.setUint32(24, crc32(bytes.subarray(0, 24), position.sequence >>> 0), true);
-  bytes[31] = LAST_BYTE;
+  view.setUint32(HEADER.zeroSectors, zeros, true);
+  view.setUint32(HEADER.crc, crc32(bytes.subarray(0, HEADER.crc), position.sequence >>> 0), true);
+  bytes[HEADER.endMark] = LAST_BYTE;
   return bytes;
 }
 
@@ -127,37 +162,42 @@ export function encodeBatch(batch: LogBatch, position: RecordPosition): Uint8Arr
   if (size > MAX_RECORD_BYTES) {
     throw new RangeError(`Batch of ${size} bytes exceeds the limit of ${MAX_RECORD_BYTES}: write it in parts`);
   }
+
   const bytes = new Uint8Array(size);
   const view = dataViewOf(bytes);
-  let at = HEADER_BYTES;
-  bytes[at] = batch.hardState === null ? 0 : 1;
-  view.setUint32(at + 4, batch.entries.length, true);
-  at += 8;
+  let cursor = HEADER_BYTES;
+  bytes[cursor] = batch.hardState === null ? 0 : 1;
+  view.setUint32(cursor + ENTRY_COUNT_OFFSET, batch.entries.length, true);
+  cursor += BATCH_PREFIX_BYTES;
   if (batch.hardState !== null) {
-    putHardState(view, at, batch.hardState);
-    at += HARD_STATE_BYTES;
+    putHardState(view, cursor, batch.hardState);
+    cursor += HARD_STATE_BYTES;
   }
-  putEntries(bytes, view, at, batch.entries);
+  putEntries(bytes, view, cursor, batch.entries);
   return finishRecord(bytes, view, "batch", payload, position);
 }
 
 /** Writes a hard state in 24 bytes. */
-export function putHardState(view: DataView, at: number, hardState: HardState): void {
-  setUint53(view, at, hardState.term);
-  setUint53(view, at + 8, hardState.commit);
-  setUint53(view, at + 16, hardState.votedFor);
+export function putHardState(view: DataView, cursor: number, hardState: HardState): void {
+  setUint53(view, cursor + HARD_STATE.term, hardState.term);
+  setUint53(view, cursor + HARD_STATE.commit, hardState.commit);
+  setUint53(view, cursor + HARD_STATE.votedFor, hardState.votedFor);
 }
 
 /** Reads what {@linkcode putHardState} wrote. */
-export function getHardState(view: DataView, at: number): HardState {
-  return { term: getUint53(view, at), votedFor: getUint53(view, at + 16), commit: getUint53(view, at + 8) };
+export function getHardState(view: DataView, cursor: number): HardState {
+  return {
+    term: getUint53(view, cursor + HARD_STATE.term),
+    votedFor: getUint53(view, cursor + HARD_STATE.votedFor),
+    commit: getUint53(view, cursor + HARD_STATE.commit),
+  };
 }
 
 function putEntries(bytes: Uint8Array, view: DataView, start: number, entries: readonly Entry[]): void {
   const first = entries[0];
   if (first === undefined) return;
   setUint53(view, start, first.index);
-  let at = start + 8;
+  let cursor = start + INDEX_BYTES;
   let index = first.index;
   for (const entry of entries) {
     const { data } = entry;
@@ -168,11 +208,11 @@ function putEntries(bytes: Uint8Array, view: DataView, start: number, entries: r
         `Entry of ${data.length} bytes exceeds the limit of ${MAX_RECORD_ENTRY_BYTES}: write less at once`,
       );
     }
-    setUint53(view, at, entry.term);
-    view.setUint32(at + 8, data.length, true);
-    bytes[at + 12] = ENTRY_KINDS.indexOf(entry.kind) + 1;
-    bytes.set(data, at + ENTRY_HEADER_BYTES);
-    at += ENTRY_HEADER_BYTES + data.length;
+    setUint53(view, cursor + ENTRY.term, entry.term);
+    view.setUint32(cursor + ENTRY.dataBytes, data.length, true);
+    bytes[cursor + ENTRY.kind] = ENTRY_KINDS.indexOf(entry.kind) + 1;
+    bytes.set(data, cursor + ENTRY_HEADER_BYTES);
+    cursor += ENTRY_HEADER_BYTES + data.length;
   }
 }
 
@@ -181,8 +221,8 @@ export function encodeBase(kind: "compact" | "reset", base: LogPosition, positio
   const bytes = new Uint8Array(BASE_RECORD_BYTES);
   const view = dataViewOf(bytes);
   setUint53(view, HEADER_BYTES, base.index);
-  setUint53(view, HEADER_BYTES + 8, base.term);
-  return finishRecord(bytes, view, kind, 16, position);
+  setUint53(view, HEADER_BYTES + INDEX_BYTES, base.term);
+  return finishRecord(bytes, view, kind, BASE_PAYLOAD_BYTES, position);
 }
 
 /** Reads a record's header; null if there is no valid one. */
@@ -193,18 +233,19 @@ export function readRecordHeader(
   sequence: number,
 ): RecordHeader | null {
   if (offset + HEADER_BYTES > bytes.length) return null;
-  if (bytes[offset] !== FIRST_BYTE || bytes[offset + 31] !== LAST_BYTE) return null;
-  const crc = crc32(bytes.subarray(offset, offset + 24), sequence >>> 0);
-  if (view.getUint32(offset + 24, true) !== crc) return null;
-  if (view.getUint32(offset + 12, true) !== offset) return null;
-  const kind = KINDS[(bytes[offset + 1] ?? 0) - 1];
+  if (bytes[offset] !== FIRST_BYTE || bytes[offset + HEADER.endMark] !== LAST_BYTE) return null;
+  const crc = crc32(bytes.subarray(offset, offset + HEADER.crc), sequence >>> 0);
+  if (view.getUint32(offset + HEADER.crc, true) !== crc) return null;
+  if (view.getUint32(offset + HEADER.offset, true) !== offset) return null;
+  const kind = KINDS[(bytes[offset + HEADER.kind] ?? 0) - 1];
   if (kind === undefined) return null;
-  const payload = view.getUint32(offset + 4, true);
+
+  const payload = view.getUint32(offset + HEADER.payloadBytes, true);
   return {
     kind,
-    bodyCrc: view.getUint32(offset + 8, true),
-    durable: view.getUint32(offset + 16, true),
-    zeroSectors: view.getUint32(offset + 20, true),
+    bodyCrc: view.getUint32(offset + HEADER.bodyCrc, true),
+    durable: view.getUint32(offset + HEADER.durable, true),
+    zeroSectors: view.getUint32(offset + HEADER.zeroSectors, true),
     sizeBytes: recordBytes(payload),
   };
 }
@@ -220,10 +261,14 @@ export function inspectRecord(bytes: Uint8Array, view: DataView, offset: number,
     const torn = raw[0] === 0 || raw[HEADER_BYTES - 1] === 0;
     return { state: torn ? "torn" : "damaged", what: "invalid record header" };
   }
+
   const last = offset + header.sizeBytes;
   if (last > bytes.length) return { state: "damaged", what: "the record exceeds the file" };
   const body = bytes.subarray(end, last);
   if (crc32(body) === header.bodyCrc) return { state: "record", header };
+
+  // A torn write leaves the segment's original zeros in place of the record's end, or of whole sectors. Any other
+  // difference cannot come from a crash.
   const zeros = countZeroSectors(bytes, view, offset, last, offset);
   const torn = bytes[last - 1] === 0 || zeros > header.zeroSectors;
   return { state: torn ? "torn" : "damaged", what: "wrong record checksum" };
@@ -235,24 +280,25 @@ export function decodeBatch(
   view: DataView,
   offset: number,
 ): { hardState: HardState | null; entries: Entry[] } {
-  let at = offset + HEADER_BYTES;
-  const flags = bytes[at];
-  const count = view.getUint32(at + 4, true);
-  at += 8;
-  const hardState = flags === 1 ? getHardState(view, at) : null;
-  if (hardState !== null) at += HARD_STATE_BYTES;
+  let cursor = offset + HEADER_BYTES;
+  const flags = bytes[cursor];
+  const count = view.getUint32(cursor + ENTRY_COUNT_OFFSET, true);
+  cursor += BATCH_PREFIX_BYTES;
+  const hardState = flags === 1 ? getHardState(view, cursor) : null;
+  if (hardState !== null) cursor += HARD_STATE_BYTES;
+
   const entries: Entry[] = [];
   if (count === 0) return { hardState, entries };
-  let index = getUint53(view, at);
-  at += 8;
+  let index = getUint53(view, cursor);
+  cursor += INDEX_BYTES;
   for (let n = 0; n < count; n++) {
-    const term = getUint53(view, at);
-    const length = view.getUint32(at + 8, true);
-    const kind = ENTRY_KINDS[(bytes[at + 12] ?? 0) - 1];
+    const term = getUint53(view, cursor + ENTRY.term);
+    const length = view.getUint32(cursor + ENTRY.dataBytes, true);
+    const kind = ENTRY_KINDS[(bytes[cursor + ENTRY.kind] ?? 0) - 1];
     invariant(kind !== undefined, `entry ${index} has an unknown kind`);
-    at += ENTRY_HEADER_BYTES;
-    entries.push({ index, term, kind, data: bytes.subarray(at, at + length) });
-    at += length;
+    cursor += ENTRY_HEADER_BYTES;
+    entries.push({ index, term, kind, data: bytes.subarray(cursor, cursor + length) });
+    cursor += length;
     index++;
   }
   return { hardState, entries };
@@ -260,5 +306,5 @@ export function decodeBatch(
 
 /** Decodes a validated record that moves the log's base. */
 export function decodeBase(view: DataView, offset: number): LogPosition {
-  return { index: getUint53(view, offset + HEADER_BYTES), term: getUint53(view, offset + HEADER_BYTES + 8) };
+  return { index: getUint53(view, offset + HEADER_BYTES), term: getUint53(view, offset + HEADER_BYTES + INDEX_BYTES) };
 }

@@ -1,5 +1,6 @@
 /**
- * Recovery distinguishes torn writes from corruption, and loses no acknowledged write.
+ * Rebuilds the log by replaying its segments at startup. A torn write at the end is truncated, since it was never
+ * acknowledged. Corruption must fail instead: truncating there could lose an acknowledged entry or vote.
  *
  * What a crash may leave. Segments are zeros until a record is written, and bytes are written once (a truncated tail is
  * zeroed again). So an unacknowledged write may show as any mix of its whole sectors and zeros, or as its first bytes
@@ -19,42 +20,28 @@
  *
  * @module
  */
-import { crc32 } from "node:zlib";
 import { dataViewOf, invariant, present } from "../../base/mod.ts";
 import type { Entry, HardState, Index } from "../core/mod.ts";
 import type { LogIdentity } from "../ports.ts";
-import {
-  CorruptLogError,
-  FORMAT_VERSION,
-  getUint53,
-  isUnwritten,
-  NewerFormatError,
-  SECTOR_BYTES,
-  setUint53,
-  trailingZerosStart,
-} from "./format.ts";
+import { CorruptLogError } from "./errors.ts";
+import { trailingZerosStart } from "./format.ts";
 import {
   decodeBase,
   decodeBatch,
-  getHardState,
   inspectRecord,
   type LogPosition,
-  putHardState,
   readRecordHeader,
   RECORD_ALIGNMENT,
   type RecordInspection,
   type RecordKind,
 } from "./record.ts";
-
-/** A segment's header fills its first sector. Magic, version and checksum keep their offsets in all versions. */
-export const SEGMENT_HEADER_BYTES: number = SECTOR_BYTES;
-
-const MAGIC = new TextEncoder().encode("PGRAFTLG");
-const CLUSTER_AT = 112;
-const CRC_AT = SEGMENT_HEADER_BYTES - 8;
-const LAST_BYTE = 0xd3;
-/** The longest cluster id, in UTF-8. */
-const MAX_CLUSTER_ID_BYTES = 255;
+import {
+  inspectSegmentHeader,
+  logSegmentName,
+  SEGMENT_HEADER_BYTES,
+  type SegmentHeader,
+  type SegmentHeaderInspection,
+} from "./segment_header.ts";
 
 /** A segment's file, as read. */
 export interface SegmentBytes {
@@ -83,7 +70,7 @@ interface RecoveredTail {
   /** Why the tail was truncated, or null. */
   readonly cut: string | null;
   /** Whether the last record can be lost without harm. */
-  readonly sealed: boolean;
+  readonly isTailExpendable: boolean;
 }
 
 /** The log recovered from the segments. */
@@ -118,7 +105,7 @@ interface Replay {
   /** The segments replayed so far. */
   segments: RecoveredSegment[];
   /** Whether the last record can be lost without harm. */
-  sealed: boolean;
+  isTailExpendable: boolean;
   durable: number;
 }
 
@@ -131,12 +118,14 @@ interface Replay {
  * @throws {NewerFormatError} When a newer version wrote a segment.
  */
 export function recoverSegments(segments: readonly SegmentBytes[]): RecoveredLog | null {
+  // The active segment is the last one with a valid header. Any after it must be merely preallocated.
   const heads = segments.map((segment) => inspectSegmentHeader(segment.bytes, segment.name));
   const active = heads.findLastIndex((head) => head.state === "header");
-  for (let at = active + 1; at < segments.length; at++) {
-    requireUnused(segmentAt(segments, at), present(heads[at], "head"));
+  for (let i = active + 1; i < segments.length; i++) {
+    requireUnused(segmentAt(segments, i), present(heads[i], "head"));
   }
   if (active < 0) return requireFresh(segments);
+
   const run = contiguousRun(segments, heads, active);
   const first = present(run[0], "first segment").header;
   const replay: Replay = {
@@ -147,20 +136,21 @@ export function recoverSegments(segments: readonly SegmentBytes[]): RecoveredLog
     needsBase: first.base.index < first.last.index,
     maxIndex: 0,
     segments: [],
-    sealed: true,
+    isTailExpendable: true,
     durable: 0,
   };
   let tail: RecoveredTail | null = null;
-  run.forEach(({ segment, header }, at) => {
+  for (const [i, { segment, header }] of run.entries()) {
     requireSameStore(first, header, segment);
     replay.maxIndex = 0;
-    const next = run[at + 1]?.header ?? null;
+    const next = run[i + 1]?.header ?? null;
     if (next === null) tail = replayLastSegment(segment, replay);
     else replayClosedSegment(segment, next.previousEnd, replay);
     const { maxIndex } = replay;
     replay.segments.push({ sequence: segment.sequence, maxIndex });
-  });
-  const end = present<RecoveredTail>(tail, "tail");
+  }
+
+  const end = present(tail, "tail");
   requireComplete(replay, present(run[0], "first segment"), end);
   return {
     identity: first.identity,
@@ -174,26 +164,28 @@ export function recoverSegments(segments: readonly SegmentBytes[]): RecoveredLog
   };
 }
 
-function segmentAt(segments: readonly SegmentBytes[], at: number): SegmentBytes {
-  return present(segments[at], `segment ${at}`);
+function segmentAt(segments: readonly SegmentBytes[], i: number): SegmentBytes {
+  return present(segments[i], `segment ${i}`);
 }
 
 /** Names another segment of the same directory. */
-function sibling(segment: SegmentBytes, sequence: number): string {
+function siblingPath(segment: SegmentBytes, sequence: number): string {
   const prefix = segment.name.slice(0, -logSegmentName(segment.sequence).length);
   return prefix + logSegmentName(sequence);
 }
 
+/** Throws unless a crash explains why the segment has no valid header. */
 function requireUnused(segment: SegmentBytes, head: SegmentHeaderInspection): void {
-  const proven = findSyncEvidence(segment, 0, 0);
-  if (head.state !== "damaged" && proven === null) return;
+  const evidenceOffset = findSyncEvidence(segment, 0, 0);
+  if (head.state !== "damaged" && evidenceOffset === null) return;
   throw new CorruptLogError(segment.name, 0, "invalid segment header");
 }
 
+/** Throws unless a store without any valid header is new, which it is if its numbering starts at 1. */
 function requireFresh(segments: readonly SegmentBytes[]): null {
   const first = segments[0];
   if (first === undefined || first.sequence === 1) return null;
-  const missing = sibling(first, first.sequence - 1);
+  const missing = siblingPath(first, first.sequence - 1);
   throw new CorruptLogError(missing, 0, "this segment of the log is missing");
 }
 
@@ -204,11 +196,11 @@ function contiguousRun(
   active: number,
 ): SegmentWithHeader[] {
   const run: SegmentWithHeader[] = [];
-  for (let at = active; at >= 0; at--) {
-    const segment = segmentAt(segments, at);
-    const follower = run[0]?.segment.sequence ?? segment.sequence + 1;
-    if (segment.sequence + 1 !== follower) break;
-    const head = present(heads[at], "head");
+  for (let i = active; i >= 0; i--) {
+    const segment = segmentAt(segments, i);
+    const nextSequence = run[0]?.segment.sequence ?? segment.sequence + 1;
+    if (segment.sequence + 1 !== nextSequence) break;
+    const head = present(heads[i], "head");
     if (head.state !== "header") throw new CorruptLogError(segment.name, 0, "invalid segment header");
     if (head.header.sequence !== segment.sequence) {
       const what = `it is segment ${head.header.sequence} under another name`;
@@ -227,15 +219,16 @@ function requireSameStore(first: SegmentHeader, header: SegmentHeader, segment: 
   throw new CorruptLogError(segment.name, 0, "it belongs to another store");
 }
 
+/** Throws if entries are missing at the start of the log, or committed ones at its end. */
 function requireComplete(replay: Replay, first: SegmentWithHeader, tail: RecoveredTail): void {
   if (replay.needsBase) {
-    const missing = sibling(first.segment, first.segment.sequence - 1);
+    const missing = siblingPath(first.segment, first.segment.sequence - 1);
     throw new CorruptLogError(missing, 0, "this segment of the log is missing");
   }
   const { commit } = replay.hardState;
   if (commit <= replay.last.index) return;
   throw new CorruptLogError(
-    sibling(first.segment, tail.sequence),
+    siblingPath(first.segment, tail.sequence),
     tail.end,
     `entries up to ${commit} were committed, the log ends at ${replay.last.index}`,
   );
@@ -260,18 +253,21 @@ function replayLastSegment(segment: SegmentBytes, replay: Replay): RecoveredTail
     durable: Math.min(replay.durable, offset),
     usedEnd,
     cut: null,
-    sealed: replay.sealed,
+    isTailExpendable: replay.isTailExpendable,
   };
   if (finding === null || usedEnd === offset) return tail;
+
+  // There is data after the last valid record. It may be truncated only if it can be a torn write.
   if (finding.state === "damaged") throw new CorruptLogError(name, offset, finding.what);
-  const proven = findSyncEvidence(segment, offset + RECORD_ALIGNMENT, offset);
-  if (proven !== null) {
-    const what = `${finding.what}, but a record at byte ${proven} was written after it was durable`;
+  const evidenceOffset = findSyncEvidence(segment, offset + RECORD_ALIGNMENT, offset);
+  if (evidenceOffset !== null) {
+    const what = `${finding.what}, but a record at byte ${evidenceOffset} was written after it was durable`;
     throw new CorruptLogError(name, offset, what);
   }
   return { ...tail, cut: finding.what };
 }
 
+/** Replays records up to `end` or the first invalid one. Returns where it stopped, and what is there. */
 function replayRecords(
   segment: SegmentBytes,
   end: number,
@@ -294,13 +290,13 @@ function replayRecords(
 function replayRecord(segment: SegmentBytes, view: DataView, offset: number, kind: RecordKind, replay: Replay): void {
   if (kind === "batch") return replayBatch(segment, view, offset, replay);
   const base = decodeBase(view, offset);
-  replay.sealed = false;
+  replay.isTailExpendable = false;
   if (kind === "reset") {
     replay.needsBase = false;
     replay.entries = [];
     replay.last = base;
     replay.maxIndex = 0;
-    replay.segments = replay.segments.map((each) => ({ ...each, maxIndex: 0 }));
+    replay.segments = replay.segments.map((earlier) => ({ ...earlier, maxIndex: 0 }));
   } else {
     if (base.index < replay.base.index) return;
     replay.needsBase = false;
@@ -314,7 +310,7 @@ function replayBatch(segment: SegmentBytes, view: DataView, offset: number, repl
   const batch = decodeBatch(segment.bytes, view, offset);
   const { term, votedFor } = replay.hardState;
   replay.hardState = batch.hardState ?? replay.hardState;
-  replay.sealed = batch.entries.length === 0 && term === replay.hardState.term &&
+  replay.isTailExpendable = batch.entries.length === 0 && term === replay.hardState.term &&
     votedFor === replay.hardState.votedFor;
   const first = batch.entries[0];
   const last = batch.entries.at(-1);
@@ -323,6 +319,8 @@ function replayBatch(segment: SegmentBytes, view: DataView, offset: number, repl
     const what = `entry ${first.index} follows entry ${replay.last.index}`;
     throw new CorruptLogError(segment.name, offset, what);
   }
+
+  // The batch replaces any entries from its first index on.
   const kept = first.index - 1 - replay.base.index;
   if (kept < replay.entries.length) replay.entries.length = Math.max(0, kept);
   for (const entry of batch.entries) {
@@ -339,112 +337,9 @@ function findSyncEvidence(segment: SegmentBytes, from: number, damage: number): 
   const { bytes, sequence } = segment;
   invariant(from % RECORD_ALIGNMENT === 0, `search begins at ${from}`);
   const view = dataViewOf(bytes);
-  for (let at = from; at < bytes.length; at += RECORD_ALIGNMENT) {
-    const header = readRecordHeader(bytes, view, at, sequence);
-    if (header !== null && header.durable > damage) return at;
+  for (let i = from; i < bytes.length; i += RECORD_ALIGNMENT) {
+    const header = readRecordHeader(bytes, view, i, sequence);
+    if (header !== null && header.durable > damage) return i;
   }
   return null;
-}
-
-/** A segment's header. It has the state that recovery needs to start at this segment. */
-interface SegmentHeader {
-  readonly identity: LogIdentity;
-  /** The segment's number; the first is 1. */
-  readonly sequence: number;
-  /** Where the segment before ends; 0 in the first. */
-  readonly previousEnd: number;
-  /** The hard state when the segment was begun. */
-  readonly hardState: HardState;
-  /** The log's base when the segment was begun. */
-  readonly base: LogPosition;
-  /** The log's last entry when the segment was begun. */
-  readonly last: LogPosition;
-}
-
-/** The result of inspecting a segment's header; see `RecordInspection` for the states. */
-type SegmentHeaderInspection =
-  | { readonly state: "header"; readonly header: SegmentHeader }
-  | { readonly state: "blank" | "torn" | "damaged" };
-
-/** Returns the file name of a segment. Names sort in numeric order. */
-export function logSegmentName(sequence: number): string {
-  return `${String(sequence).padStart(16, "0")}.log`;
-}
-
-/** Parses the number in a segment's file name; null for other files. */
-export function segmentSequence(name: string): number | null {
-  const digits = /^(\d{16})\.log$/.exec(name)?.[1];
-  return digits === undefined ? null : Number(digits);
-}
-
-/**
- * Encodes a segment's header as one sector.
- *
- * @throws {RangeError} When the cluster id is too long.
- */
-export function encodeSegmentHeader(header: SegmentHeader): Uint8Array {
-  const { identity } = header;
-  const clusterId = new TextEncoder().encode(identity.clusterId);
-  if (clusterId.length > MAX_CLUSTER_ID_BYTES) {
-    throw new RangeError(
-      `Cluster id of ${clusterId.length} bytes exceeds ${MAX_CLUSTER_ID_BYTES}: choose a shorter one`,
-    );
-  }
-  const bytes = new Uint8Array(SEGMENT_HEADER_BYTES);
-  const view = dataViewOf(bytes);
-  bytes.set(MAGIC);
-  view.setUint32(8, FORMAT_VERSION, true);
-  view.setUint32(12, clusterId.length, true);
-  setUint53(view, 16, header.sequence);
-  setUint53(view, 24, identity.nodeId);
-  setUint53(view, 32, identity.incarnation);
-  putHardState(view, 40, header.hardState);
-  setUint53(view, 64, header.base.index);
-  setUint53(view, 72, header.base.term);
-  setUint53(view, 80, header.last.index);
-  setUint53(view, 88, header.last.term);
-  setUint53(view, 96, header.previousEnd);
-  bytes.set(clusterId, CLUSTER_AT);
-  view.setUint32(CRC_AT, crc32(bytes.subarray(0, CRC_AT)), true);
-  bytes[SEGMENT_HEADER_BYTES - 1] = LAST_BYTE;
-  return bytes;
-}
-
-/**
- * Validates and decodes a segment's header, or says why there is none. `name` is for the error.
- *
- * @throws {NewerFormatError} When a newer version wrote it.
- */
-export function inspectSegmentHeader(bytes: Uint8Array, name: string): SegmentHeaderInspection {
-  if (bytes.length < SEGMENT_HEADER_BYTES) return isUnwritten(bytes) ? { state: "blank" } : { state: "torn" };
-  const head = bytes.subarray(0, SEGMENT_HEADER_BYTES);
-  const view = dataViewOf(head);
-  const whole = MAGIC.every((byte, at) => head[at] === byte) &&
-    view.getUint32(CRC_AT, true) === crc32(head.subarray(0, CRC_AT)) && head[SEGMENT_HEADER_BYTES - 1] === LAST_BYTE;
-  if (!whole) {
-    if (isUnwritten(head)) return { state: "blank" };
-    const torn = head[0] === 0 || head[SEGMENT_HEADER_BYTES - 1] === 0;
-    return { state: torn ? "torn" : "damaged" };
-  }
-  const version = view.getUint32(8, true);
-  if (version > FORMAT_VERSION) throw new NewerFormatError(name, version);
-  return { state: "header", header: decodeHeader(head, view) };
-}
-
-function decodeHeader(head: Uint8Array, view: DataView): SegmentHeader {
-  const length = view.getUint32(12, true);
-  invariant(length <= MAX_CLUSTER_ID_BYTES, `cluster id of ${length} bytes in a valid header`);
-  const clusterId = head.subarray(CLUSTER_AT, CLUSTER_AT + length);
-  return {
-    identity: {
-      clusterId: new TextDecoder().decode(clusterId),
-      nodeId: getUint53(view, 24),
-      incarnation: getUint53(view, 32),
-    },
-    sequence: getUint53(view, 16),
-    previousEnd: getUint53(view, 96),
-    hardState: getHardState(view, 40),
-    base: { index: getUint53(view, 64), term: getUint53(view, 72) },
-    last: { index: getUint53(view, 80), term: getUint53(view, 88) },
-  };
 }

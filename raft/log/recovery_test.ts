@@ -3,9 +3,10 @@ import { crc32 } from "node:zlib";
 import { dataViewOf, present } from "../../base/mod.ts";
 import { storeEntries, TEST_IDENTITY } from "../../tests/kits/raft/file/store_kit.ts";
 import type { LogBatch } from "../ports.ts";
-import { CorruptLogError, NewerFormatError } from "./format.ts";
+import { CorruptLogError, NewerFormatError } from "./errors.ts";
 import { encodeBase, encodeBatch, type LogPosition } from "./record.ts";
-import { encodeSegmentHeader, logSegmentName, recoverSegments, type SegmentBytes } from "./recovery.ts";
+import { encodeSegmentHeader, logSegmentName } from "./segment_header.ts";
+import { recoverSegments, type SegmentBytes } from "./recovery.ts";
 
 const START: LogPosition = { index: 0, term: 0 };
 

@@ -1,31 +1,32 @@
+/**
+ * Manages the snapshot files in a store's directory. A snapshot is written under a temporary name, synced, and then
+ * renamed, so a crash never leaves a partial file under a final name.
+ *
+ * @module
+ */
 import { crc32 } from "node:zlib";
-import { dataViewOf, decodeJson, encodeJson, invariant, messageOf } from "../../base/mod.ts";
-import type { Index, SnapshotMeta, Term } from "../core/mod.ts";
+import { invariant, messageOf } from "../../base/mod.ts";
+import type { Index, SnapshotMeta } from "../core/mod.ts";
 import type { SnapshotWriter } from "../ports.ts";
 import type { FileSystem, StoreFile } from "./file_system.ts";
+import { CorruptLogError, ForeignStoreError, SnapshotGoneError } from "./errors.ts";
 import {
-  CorruptLogError,
-  ForeignStoreError,
-  FORMAT_VERSION,
-  getUint53,
-  NewerFormatError,
-  setUint53,
-  SnapshotGoneError,
-} from "./format.ts";
+  checkSnapshotFile,
+  encodeSnapshotFileHeader,
+  encodeSnapshotTrailer,
+  isSnapshotName,
+  readBlocks,
+  SNAPSHOT_BLOCK_BYTES,
+  type SnapshotFile,
+  snapshotName,
+  type SnapshotSource,
+} from "./snapshot_file.ts";
 
 /** The number of snapshots kept. A slow member may still be receiving the older one. */
 const KEPT_SNAPSHOTS = 2;
 /** The limit on unsynced snapshot data, so that it does not delay syncs of the log. */
 const MAX_UNSYNCED_BYTES = 8 * 1024 * 1024;
 const TEMPORARY_SUFFIX = ".tmp";
-/** Each block of a snapshot's content has its own checksum, so that any part read can be checked. */
-const SNAPSHOT_BLOCK_BYTES = 64 * 1024;
-
-const MAGIC = new TextEncoder().encode("PGRAFTSN");
-const END_MAGIC = new TextEncoder().encode("NSTFARGP");
-const PREFIX_BYTES = 20;
-const TRAILER_BYTES = 32;
-const MAX_META_BYTES = 1024 * 1024;
 
 /** The snapshots of a store. */
 export interface SnapshotStore {
@@ -110,7 +111,7 @@ export async function readStoredSnapshot(
   offset: number,
   maxBytes: number,
 ): Promise<Uint8Array> {
-  const snapshot = snapshots.kept.find((each) => each.meta.index === index);
+  const snapshot = snapshots.kept.find((kept) => kept.meta.index === index);
   if (snapshot === undefined) throw new SnapshotGoneError(index);
   return await withSnapshot(snapshots, snapshot.name, (source) => readBlocks(source, snapshot, offset, maxBytes));
 }
@@ -139,12 +140,12 @@ export async function createSnapshotWriter(
 ): Promise<SnapshotWriter> {
   const temporary = `${snapshots.nextTemporary++}${TEMPORARY_SUFFIX}`;
   const { index, term, configuration, configurationIndex } = meta;
-  const described = { index, term, configuration, configurationIndex };
-  const head = encodeSnapshotFileHeader({ clusterId: snapshots.clusterId, ...described });
+  const metadata = { index, term, configuration, configurationIndex };
+  const head = encodeSnapshotFileHeader({ clusterId: snapshots.clusterId, ...metadata });
   const file = await snapshots.files.create(temporary);
   const writing: SnapshotWriteState = {
     snapshots,
-    meta: described,
+    meta: metadata,
     temporary,
     file,
     head,
@@ -161,6 +162,7 @@ export async function createSnapshotWriter(
   };
 }
 
+/** Awaits a write, and deletes the temporary file if it fails. */
 async function orAbort<T>(writing: SnapshotWriteState, work: Promise<T>): Promise<T> {
   try {
     return await work;
@@ -186,8 +188,8 @@ async function abortSnapshot(writing: SnapshotWriteState): Promise<void> {
 async function writeContent(writing: SnapshotWriteState, data: Uint8Array): Promise<void> {
   const { index } = writing.meta;
   invariant(writing.open, `the writer of snapshot ${index} is closed`);
-  const at = writing.head.length + writing.contentBytes;
-  await writing.file.write(at, data);
+  const position = writing.head.length + writing.contentBytes;
+  await writing.file.write(position, data);
   addChecksums(writing, data);
   writing.contentBytes += data.length;
   writing.unsyncedBytes += data.length;
@@ -196,18 +198,20 @@ async function writeContent(writing: SnapshotWriteState, data: Uint8Array): Prom
   await writing.file.syncData();
 }
 
+/** Extends the block checksums by `data`, which may start and end in the middle of a block. */
 function addChecksums(writing: SnapshotWriteState, data: Uint8Array): void {
   const { blockCrcs, contentBytes } = writing;
-  let at = 0;
-  while (at < data.length) {
-    const filled = (contentBytes + at) % SNAPSHOT_BLOCK_BYTES;
-    const part = data.subarray(at, at + SNAPSHOT_BLOCK_BYTES - filled);
-    if (filled === 0) blockCrcs.push(crc32(part));
-    else {
+  let position = 0;
+  while (position < data.length) {
+    const filled = (contentBytes + position) % SNAPSHOT_BLOCK_BYTES;
+    const part = data.subarray(position, position + SNAPSHOT_BLOCK_BYTES - filled);
+    if (filled === 0) {
+      blockCrcs.push(crc32(part));
+    } else {
       const block = blockCrcs.length - 1;
       blockCrcs[block] = crc32(part, blockCrcs[block]);
     }
-    at += part.length;
+    position += part.length;
   }
 }
 
@@ -218,6 +222,7 @@ async function commitSnapshot(writing: SnapshotWriteState): Promise<SnapshotMeta
   const end = encodeSnapshotTrailer(head, contentBytes, blockCrcs);
   await file.write(head.length + contentBytes, end);
   await file.syncData();
+
   const name = snapshotName(index, term);
   snapshots.arriving.add(name);
   try {
@@ -225,8 +230,10 @@ async function commitSnapshot(writing: SnapshotWriteState): Promise<SnapshotMeta
     writing.open = false;
     file.close();
     await snapshots.files.syncDirectory();
+
+    // Older snapshots may be deleted only now that this one is durable under its final name.
     const meta = { ...writing.meta, sizeBytes: contentBytes };
-    const rest = snapshots.kept.filter((each) => each.name !== name);
+    const rest = snapshots.kept.filter((kept) => kept.name !== name);
     rest.push({
       name,
       meta,
@@ -245,7 +252,7 @@ async function commitSnapshot(writing: SnapshotWriteState): Promise<SnapshotMeta
 
 /** Whether a snapshot must be kept. Checked per file, because others may be committed concurrently. */
 function isWanted(snapshots: SnapshotStore, name: string): boolean {
-  return snapshots.arriving.has(name) || snapshots.kept.some((each) => each.name === name);
+  return snapshots.arriving.has(name) || snapshots.kept.some((kept) => kept.name === name);
 }
 
 async function removeOlder(snapshots: SnapshotStore): Promise<void> {
@@ -257,158 +264,4 @@ async function removeOlder(snapshots: SnapshotStore): Promise<void> {
       snapshots.warn(`Snapshot "${name}" cannot be removed: ${messageOf(error)}`);
     }
   }
-}
-
-/** The header of a snapshot file. */
-interface SnapshotFileHeader extends Omit<SnapshotMeta, "sizeBytes"> {
-  readonly clusterId: string;
-}
-
-/** A complete snapshot's file. */
-export interface SnapshotFile {
-  readonly name: string;
-  readonly meta: SnapshotMeta;
-  readonly clusterId: string;
-  /** Where the content begins. */
-  readonly contentAt: number;
-  /** The checksum of each block. */
-  readonly blockCrcs: Uint32Array;
-}
-
-/** Returns the file name of a snapshot. Names sort in index order. */
-export function snapshotName(index: Index, term: Term): string {
-  const pad = (value: number): string => String(value).padStart(16, "0");
-  return `${pad(index)}-${pad(term)}.snapshot`;
-}
-
-/** Whether a file name is that of a committed snapshot, and not of a temporary or other file. */
-function isSnapshotName(name: string): boolean {
-  return /^\d{16}-\d{16}\.snapshot$/.test(name);
-}
-
-/** Encodes a snapshot's header. */
-function encodeSnapshotFileHeader(head: SnapshotFileHeader): Uint8Array {
-  const json = encodeJson(head);
-  const bytes = new Uint8Array(PREFIX_BYTES + json.length);
-  const view = dataViewOf(bytes);
-  bytes.set(MAGIC);
-  view.setUint32(8, FORMAT_VERSION, true);
-  view.setUint32(12, json.length, true);
-  bytes.set(json, PREFIX_BYTES);
-  view.setUint32(16, crc32(json, crc32(bytes.subarray(0, 16))), true);
-  return bytes;
-}
-
-/** Encodes what comes after a snapshot's content: the blocks' checksums and a trailer. */
-function encodeSnapshotTrailer(head: Uint8Array, contentBytes: number, blockCrcs: readonly number[]): Uint8Array {
-  const table = blockCrcs.length * 4;
-  const bytes = new Uint8Array(table + TRAILER_BYTES);
-  const view = dataViewOf(bytes);
-  blockCrcs.forEach((crc, at) => view.setUint32(at * 4, crc, true));
-  setUint53(view, table, contentBytes);
-  view.setUint32(table + 8, SNAPSHOT_BLOCK_BYTES, true);
-  view.setUint32(table + 12, crc32(head), true);
-  view.setUint32(table + 16, crc32(bytes.subarray(0, table + 16)), true);
-  bytes.set(END_MAGIC, table + 24);
-  return bytes;
-}
-
-/** A snapshot's open file. Errors name its path. */
-interface SnapshotSource {
-  readonly file: StoreFile;
-  readonly name: string;
-  readonly path: string;
-}
-
-async function readPart({ file, path }: SnapshotSource, offset: number, length: number): Promise<Uint8Array> {
-  const bytes = new Uint8Array(length);
-  const count = await file.read(offset, bytes);
-  if (count < length) throw new CorruptLogError(path, offset + count, "the file ends early");
-  return bytes;
-}
-
-async function readHead(source: SnapshotSource): Promise<{ bytes: Uint8Array; head: SnapshotFileHeader }> {
-  const { name, path } = source;
-  const prefix = await readPart(source, 0, PREFIX_BYTES);
-  const view = dataViewOf(prefix);
-  if (!MAGIC.every((byte, at) => prefix[at] === byte)) {
-    throw new CorruptLogError(path, 0, "it does not begin as a snapshot");
-  }
-  const length = view.getUint32(12, true);
-  if (length > MAX_META_BYTES) throw new CorruptLogError(path, 12, "its header is too long");
-  const bytes = await readPart(source, 0, PREFIX_BYTES + length);
-  const json = bytes.subarray(PREFIX_BYTES);
-  const crc = crc32(json, crc32(bytes.subarray(0, 16)));
-  if (crc !== view.getUint32(16, true)) throw new CorruptLogError(path, PREFIX_BYTES, "wrong checksum of its header");
-  const version = view.getUint32(8, true);
-  if (version > FORMAT_VERSION) throw new NewerFormatError(name, version);
-  // The checksum and version are valid, so the JSON needs no validation.
-  return { bytes, head: decodeJson(json) };
-}
-
-async function readSnapshotFile(source: SnapshotSource): Promise<SnapshotFile> {
-  const { file, name, path } = source;
-  const size = await file.size();
-  const { bytes, head } = await readHead(source);
-  const trailerAt = size - TRAILER_BYTES;
-  if (trailerAt < bytes.length) throw new CorruptLogError(path, size, "the file ends early");
-  const trailer = await readPart(source, trailerAt, TRAILER_BYTES);
-  const view = dataViewOf(trailer);
-  const sizeBytes = getUint53(view, 0);
-  const blocks = Math.ceil(sizeBytes / SNAPSHOT_BLOCK_BYTES);
-  const tableAt = bytes.length + sizeBytes;
-  const whole = END_MAGIC.every((byte, at) => trailer[24 + at] === byte) && tableAt + blocks * 4 === trailerAt &&
-    view.getUint32(12, true) === crc32(bytes);
-  if (!whole) throw new CorruptLogError(path, trailerAt, "its trailer does not fit");
-  const table = await readPart(source, tableAt, blocks * 4);
-  const crc = crc32(trailer.subarray(0, 16), crc32(table));
-  if (crc !== view.getUint32(16, true)) throw new CorruptLogError(path, tableAt, "wrong checksum of its trailer");
-  const blockCrcs = new Uint32Array(blocks);
-  const tableView = dataViewOf(table);
-  for (let at = 0; at < blocks; at++) blockCrcs[at] = tableView.getUint32(at * 4, true);
-  const { clusterId, ...rest } = head;
-  return { name, meta: { ...rest, sizeBytes }, clusterId, contentAt: bytes.length, blockCrcs };
-}
-
-/**
- * Reads a part of a snapshot's content and verifies its checksums; empty at the end.
- *
- * @throws {CorruptLogError} When it is damaged.
- */
-async function readBlocks(
-  source: SnapshotSource,
-  snapshot: SnapshotFile,
-  offset: number,
-  length: number,
-): Promise<Uint8Array> {
-  const size = snapshot.meta.sizeBytes;
-  const end = Math.min(size, offset + length);
-  if (offset >= end) return new Uint8Array(0);
-  const first = Math.floor(offset / SNAPSHOT_BLOCK_BYTES);
-  const from = first * SNAPSHOT_BLOCK_BYTES;
-  const to = Math.ceil(end / SNAPSHOT_BLOCK_BYTES) * SNAPSHOT_BLOCK_BYTES;
-  const span = Math.min(size, to) - from;
-  const bytes = await readPart(source, snapshot.contentAt + from, span);
-  for (let at = 0; at < span; at += SNAPSHOT_BLOCK_BYTES) {
-    const block = bytes.subarray(at, at + SNAPSHOT_BLOCK_BYTES);
-    const number = first + at / SNAPSHOT_BLOCK_BYTES;
-    if (crc32(block) !== snapshot.blockCrcs[number]) {
-      const where = snapshot.contentAt + from + at;
-      throw new CorruptLogError(source.path, where, "wrong checksum of a block");
-    }
-  }
-  return bytes.subarray(offset - from, end - from);
-}
-
-/**
- * Reads a snapshot file's metadata and verifies all of its checksums.
- *
- * @throws {CorruptLogError} When it is incomplete or damaged.
- * @throws {NewerFormatError} When a newer version wrote it.
- */
-async function checkSnapshotFile(source: SnapshotSource): Promise<SnapshotFile> {
-  const snapshot = await readSnapshotFile(source);
-  const step = SNAPSHOT_BLOCK_BYTES * 16;
-  for (let at = 0; at < snapshot.meta.sizeBytes; at += step) await readBlocks(source, snapshot, at, step);
-  return snapshot;
 }

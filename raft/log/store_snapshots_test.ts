@@ -11,8 +11,9 @@ import {
   writeSnapshot,
 } from "../../tests/kits/raft/file/store_kit.ts";
 import { denoFileSystem } from "./file_system.ts";
-import { CorruptLogError, FORMAT_VERSION, NewerFormatError, SnapshotGoneError } from "./format.ts";
-import { snapshotName } from "./snapshot_store.ts";
+import { CorruptLogError, NewerFormatError, SnapshotGoneError } from "./errors.ts";
+import { FORMAT_VERSION } from "./format.ts";
+import { snapshotName } from "./snapshot_file.ts";
 import { createFileLogStore } from "./store.ts";
 
 const HARD_STATE = { term: 3, votedFor: 2, commit: 0 };

@@ -4,9 +4,9 @@ import { withTempDirectory } from "../../tests/kits/base/directory.ts";
 import { assertSame } from "../../tests/kits/raft/file/crash_script.ts";
 import { flipBitAt, reopenedStore, SMALL_SEGMENTS } from "../../tests/kits/raft/file/directory_kit.ts";
 import { storeEntries, storeEntry, TEST_IDENTITY, writeSnapshot } from "../../tests/kits/raft/file/store_kit.ts";
-import { CorruptLogError, ForeignStoreError, StoreLockedError } from "./format.ts";
-import { logSegmentName } from "./recovery.ts";
-import { snapshotName } from "./snapshot_store.ts";
+import { CorruptLogError, ForeignStoreError, StoreLockedError } from "./errors.ts";
+import { logSegmentName } from "./segment_header.ts";
+import { snapshotName } from "./snapshot_file.ts";
 import { createFileLogStore } from "./store.ts";
 
 const HARD_STATE = { term: 3, votedFor: 2, commit: 0 };

@@ -24,7 +24,7 @@ import {
   NewerFormatError,
   StoreLockedError,
 } from "../log/mod.ts";
-import { SEGMENT_HEADER_BYTES } from "../log/recovery.ts";
+import { SEGMENT_HEADER_BYTES } from "../log/segment_header.ts";
 import type { RaftLogStore } from "../ports.ts";
 import { createMemoryNetwork } from "../transport/mod.ts";
 import { createRaftServer } from "./server.ts";

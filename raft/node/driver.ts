@@ -1,3 +1,11 @@
+/**
+ * Connects the pure core to the disk, the network and the state machine.
+ *
+ * Work happens in turns. A turn steps the core through all queued inputs, executes the effects, and applies committed
+ * entries. Completed I/O queues an input for a later turn, so the core is never re-entered.
+ *
+ * @module
+ */
 import { messageOf, present, randomBelow } from "../../base/mod.ts";
 import {
   type Configuration,
@@ -19,14 +27,19 @@ import {
 } from "../core/mod.ts";
 import { RaftError } from "../errors.ts";
 import type { LogBatch, StoredLog } from "../ports.ts";
-import { Applier, type SnapshotPolicy, Snapshots } from "./applier.ts";
-import { Operations, Proposals, Reads } from "./requests.ts";
-import type { DriverPorts } from "./types.ts";
+import { Applier } from "./applier.ts";
+import { type SnapshotPolicy, Snapshots } from "./snapshots.ts";
+import { Operations } from "./requests.ts";
+import { Proposals } from "./proposals.ts";
+import { Reads } from "./reads.ts";
+import type { DriverPorts } from "./driver_ports.ts";
 
 /** The maximum number of rounds of feeding and draining the core in one turn. */
 const MAX_ROUNDS_PER_TURN = 4;
 /** With at most this many entries, messages are sent before the disk write starts. */
 const MAX_ENTRIES_SENT_FIRST = 8;
+/** The exclusive upper bound of the random seed and of the first read request ID. */
+const RANDOM_BOUND = 0x7fffffff;
 
 type DiskWrite =
   | {
@@ -61,14 +74,15 @@ export class Driver {
   /** Starts as a follower. Nothing happens before the first `run`. */
   constructor(stored: StoredLog, options: CoreOptions, policy: SnapshotPolicy, private readonly ports: DriverPorts) {
     const { identity: { nodeId: id, incarnation }, ...log } = stored;
-    const seed = randomBelow(ports.random, 0x7fffffff);
+    const seed = randomBelow(ports.random, RANDOM_BOUND);
     const guarded = { ...ports, fail: (error: Error) => this.fail(error) };
     this.core = createCore({ ...log, id, incarnation, options, seed, nowMs: ports.nowMs() });
     this.proposals = new Proposals(ports);
-    this.reads = new Reads(ports, 1 + randomBelow(ports.random, 0x7fffffff));
+    this.reads = new Reads(ports, 1 + randomBelow(ports.random, RANDOM_BOUND));
     this.operations = new Operations(this.core);
     this.applier = new Applier(guarded, this.proposals);
     this.snapshots = new Snapshots(policy, this.core, this.applier, guarded, (input) => this.enqueue(input));
+
     if (!stored.snapshot) return;
     this.applier.restore(stored.snapshot, policy.readBytes, () => {
       this.applier.restoring = false;
@@ -90,6 +104,7 @@ export class Driver {
     return this.#writes.length;
   }
 
+  /** Queues an input for the core, and schedules a turn. */
   enqueue(input: CoreInput): void {
     if (this.stopped) return;
     this.inputs.push(input);
@@ -121,6 +136,7 @@ export class Driver {
     this.operations.failAll(reason);
   }
 
+  /** Stops the node after a fatal error, and reports it. */
   fail(cause: unknown): void {
     if (this.stopped) return;
     const reason = cause instanceof RaftError
@@ -140,18 +156,21 @@ export class Driver {
     }
     proposals.sweep(nowMs, core.options.electionTimeoutMs);
     reads.sweep(nowMs, core.options.electionTimeoutMs);
-    let more = false;
+
+    // Applying entries can release more requests, for example by opening the session. Submit those in the same turn.
+    let hasMoreToApply = false;
     for (let round = 0; round < MAX_ROUNDS_PER_TURN; round++) {
-      const fed = this.#submit(nowMs);
-      if (round > 0 && !fed) break;
+      const hasSubmitted = this.#submit(nowMs);
+      if (round > 0 && !hasSubmitted) break;
       this.#execute(drain(core));
-      more = applier.applyCommitted(core);
+      hasMoreToApply = applier.applyCommitted(core);
       reads.answer(applier.restoring ? 0 : applier.applied);
     }
+
     this.operations.settle(nowMs);
     this.#report();
     if (snapshots.isDue) snapshots.take();
-    if (more) this.ports.wake();
+    if (hasMoreToApply) this.ports.wake();
   }
 
   /** Passes pending proposals and reads to the core, if a leader is known. Returns whether there were any. */
@@ -159,7 +178,7 @@ export class Driver {
     const { term, leaderId } = this.core;
     if (leaderId === 0) return false;
     if (term !== this.#lastLeader.term || leaderId !== this.#lastLeader.leaderId) {
-      // The old leader may have lost them.
+      // The previous leader may have lost proposals. The session makes it safe to send them again.
       this.proposals.resend();
       this.#lastLeader = { term, leaderId };
     }
@@ -176,8 +195,8 @@ export class Driver {
     if (persist) {
       // Batches that wait for an earlier write are merged into one write.
       const last = this.#writes.at(-1);
-      const waits = this.#writes.length > (this.#isWriting ? 1 : 0);
-      if (last?.kind === "append" && waits) last.batches.push(persist);
+      const isLastQueued = this.#writes.length > (this.#isWriting ? 1 : 0);
+      if (last?.kind === "append" && isLastQueued) last.batches.push(persist);
       else this.#writes.push({ kind: "append", batches: [persist], queuedAtMs: ports.nowMs() });
     }
     for (const message of messages) ports.send(message);
@@ -187,6 +206,7 @@ export class Driver {
     for (const outcome of transfers) this.operations.onTransfer(outcome);
     for (const peer of probes) ports.probe(peer);
     for (const command of snapshots) this.#executeSnapshot(command);
+
     // The latency of a single put is a round trip plus a follower's disk write, not the leader's own write. So the
     // append is sent first (dissertation §10.2.1). A large batch is better written at once.
     const sendsFirst = isLeader && messages.length > 0 && persist !== null &&
@@ -198,7 +218,8 @@ export class Driver {
   #executeSnapshot(command: SnapshotCommand): void {
     switch (command.kind) {
       case "compact":
-        return void this.#writes.push(command);
+        this.#writes.push(command);
+        return;
       case "read_chunk":
         return this.snapshots.readChunk(command.to, command.snapshot, command.offset);
       case "write_chunk":
@@ -211,32 +232,38 @@ export class Driver {
           this.proposals.onSnapshot(this.applier.sessions, index);
           const done = (): void => this.enqueue({ kind: "installed", snapshot });
           if (command.keepLog) return done();
+          // The core accepts appends again once it hears of the installation, so the old log must be reset before that.
           this.#writes.push({ kind: "reset", index, term, done });
           this.#writeNext();
         });
     }
   }
 
+  /** Starts the oldest queued write, unless one is in progress. */
   #writeNext(): void {
     const [write] = this.#writes;
     if (this.#isWriting || !write) return;
     this.#isWriting = true;
     const { disk, observer, nowMs } = this.ports;
-    const written = (error: Error | null): void => {
+    const onWritten = (error: Error | null): void => {
       this.#isWriting = false;
+      // After a failed write or sync, the disk's content is unknown, and a retry could falsely succeed.
       if (error) return this.fail(error);
       this.#writes.shift();
       if (write.kind === "append") {
         const count = write.batches.reduce((sum, { entries }) => sum + entries.length, 0);
         observer.persisted?.(count, nowMs() - write.queuedAtMs);
         this.enqueue({ kind: "persisted", seq: present(write.batches.at(-1), "the last batch").seq });
-      } else write.done?.();
+      } else {
+        write.done?.();
+      }
       this.#writeNext();
     };
-    if (write.kind === "append") disk.append(mergeBatches(write.batches), written);
-    else disk[write.kind](write.index, write.term, written);
+    if (write.kind === "append") disk.append(mergeBatches(write.batches), onWritten);
+    else disk[write.kind](write.index, write.term, onWritten);
   }
 
+  /** Notifies the transport of a new configuration, and the listeners of any visible change. */
   #report(): void {
     const { id, role, term, leaderId, commit, snapshot, configurations } = this.core;
     const latest = latestConfiguration(configurations);
@@ -253,10 +280,10 @@ export class Driver {
   }
 }
 
-/** A later entry replaces the earlier entries from its index on. */
+/** Merges batches into one write. The last hard state wins, and a later entry replaces those from its index on. */
 function mergeBatches(batches: readonly PersistBatch[]): LogBatch {
-  const [only] = batches;
-  if (only && batches.length === 1) return only;
+  const [first] = batches;
+  if (first && batches.length === 1) return first;
   let hardState: HardState | null = null;
   const entries: Entry[] = [];
   for (const batch of batches) {

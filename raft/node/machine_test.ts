@@ -6,7 +6,7 @@ import { RaftError } from "../errors.ts";
 import type { RaftStateMachine } from "../ports.ts";
 import { callStateMachine } from "./applier.ts";
 import { Driver } from "./driver.ts";
-import type { DiskSnapshotWriter, DriverDisk, DriverPorts } from "./types.ts";
+import type { DiskSnapshotWriter, DriverDisk, DriverPorts } from "./driver_ports.ts";
 
 /** A machine whose snapshots are a generator, which copies nothing before it is asked to. */
 function lazyMachine(state: number[]): RaftStateMachine {

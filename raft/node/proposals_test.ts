@@ -1,8 +1,8 @@
 import { assert, assertEquals } from "@std/assert";
 import { present, seededRandom } from "../../base/mod.ts";
-import { PROPOSAL_SWEEP_MS, Proposals } from "./requests.ts";
+import { PROPOSAL_SWEEP_MS, Proposals } from "./proposals.ts";
 import { type CommandId, decodeSessionCommand, SESSION_WINDOW, Sessions } from "./sessions.ts";
-import type { DriverPorts } from "./types.ts";
+import type { DriverPorts } from "./driver_ports.ts";
 
 const TIMEOUT_MS = 60_000;
 const RESULT = new Uint8Array(1);

@@ -1,6 +1,6 @@
 import { assertEquals } from "@std/assert";
-import { Reads } from "./requests.ts";
-import type { DriverPorts } from "./types.ts";
+import { Reads } from "./reads.ts";
+import type { DriverPorts } from "./driver_ports.ts";
 
 const RESEND_AFTER_MS = 1000;
 const PORTS = { nowMs: () => 0, wake: () => {} } as DriverPorts;

@@ -1,3 +1,12 @@
+/**
+ * Client sessions, which make a proposal safe to resend (dissertation
+ * 6.3), and their encoding in entries and snapshots.
+ *
+ * A resent command may be committed twice. So each carries its session and a sequence number, and every member caches
+ * the result until the proposer acknowledges it. A duplicate gets the cached result, and is not applied.
+ *
+ * @module
+ */
 import { dataViewOf, invariant, present, SequenceMap, type Slab } from "../../base/mod.ts";
 import type { Index } from "../core/mod.ts";
 import { RAFT_OPERATION_KINDS, type RaftOperation } from "../ports.ts";
@@ -6,11 +15,19 @@ import { RAFT_OPERATION_KINDS, type RaftOperation } from "../ports.ts";
 const MAX_SESSIONS = 1024;
 /** How many commands of a session may be without an acknowledged result. */
 export const SESSION_WINDOW = 16384;
-const SESSION_HEADER_BYTES = 28;
-const RESULT_HEADER_BYTES = 12;
-/** The size of the header before the operation's data. */
-export const COMMAND_HEADER_BYTES = 20;
 
+// In a snapshot, a session is a header followed by its results. The objects give the offsets of the fields.
+const SESSION_HEADER_BYTES = 28;
+const SESSION = { id: 0, lastUsedIndex: 8, ackedBelow: 16, resultCount: 24 } as const;
+const RESULT_HEADER_BYTES = 12;
+const RESULT = { sequence: 0, length: 8 } as const;
+
+/** The size of a command's header, which precedes the operation's data. */
+export const COMMAND_HEADER_BYTES = 20;
+const COMMAND = { type: 0, session: 1, sequence: 7, ackedBelow: 13, operationKind: 19 } as const;
+const UINT48_BYTES = 6;
+
+// The types of command.
 const OPEN_SESSION = 0;
 const OPERATION = 1;
 
@@ -21,14 +38,11 @@ interface Session {
   readonly results: SequenceMap<Uint8Array>;
 }
 
-/**
- * The client sessions (dissertation §6.3). They are replicated state: every member detects the same duplicates, from
- * the log alone.
- */
+/** The table of sessions. It is replicated state, so even eviction must depend on the log alone, and not on a clock. */
 export class Sessions {
   readonly #byId = new Map<number, Session>();
 
-  /** Opening a session again changes nothing. */
+  /** Registers a session. Opening it again only marks it as used. */
   open(id: number, index: Index): void {
     const existing = this.#byId.get(id);
     if (existing) {
@@ -55,6 +69,7 @@ export class Sessions {
       session.ackedBelow = id.ackedBelow;
       results.dropBelow(id.ackedBelow);
     }
+
     if (id.sequence < session.ackedBelow) return "acknowledged";
     const result = results.get(id.sequence) ?? apply();
     results.set(id.sequence, result);
@@ -73,16 +88,16 @@ export class Sessions {
       const size = results.reduce((sum, [, result]) => sum + RESULT_HEADER_BYTES + result.length, SESSION_HEADER_BYTES);
       const bytes = new Uint8Array(size);
       const view = new DataView(bytes.buffer);
-      view.setFloat64(0, id);
-      view.setFloat64(8, lastUsedIndex);
-      view.setFloat64(16, ackedBelow);
-      view.setUint32(24, results.length);
-      let at = SESSION_HEADER_BYTES;
+      view.setFloat64(SESSION.id, id);
+      view.setFloat64(SESSION.lastUsedIndex, lastUsedIndex);
+      view.setFloat64(SESSION.ackedBelow, ackedBelow);
+      view.setUint32(SESSION.resultCount, results.length);
+      let offset = SESSION_HEADER_BYTES;
       for (const [sequence, result] of results) {
-        view.setFloat64(at, sequence);
-        view.setUint32(at + 8, result.length);
-        bytes.set(result, at + RESULT_HEADER_BYTES);
-        at += RESULT_HEADER_BYTES + result.length;
+        view.setFloat64(offset + RESULT.sequence, sequence);
+        view.setUint32(offset + RESULT.length, result.length);
+        bytes.set(result, offset + RESULT_HEADER_BYTES);
+        offset += RESULT_HEADER_BYTES + result.length;
       }
       return bytes;
     });
@@ -92,14 +107,18 @@ export class Sessions {
   restore(piece: Uint8Array): void {
     const view = dataViewOf(piece);
     const results = new SequenceMap<Uint8Array>();
-    let at = SESSION_HEADER_BYTES;
-    for (let left = view.getUint32(24); left > 0; left--) {
-      const length = view.getUint32(at + 8);
-      const start = at + RESULT_HEADER_BYTES;
-      results.set(view.getFloat64(at), piece.slice(start, start + length));
-      at = start + length;
+    let offset = SESSION_HEADER_BYTES;
+    for (let remaining = view.getUint32(SESSION.resultCount); remaining > 0; remaining--) {
+      const length = view.getUint32(offset + RESULT.length);
+      const start = offset + RESULT_HEADER_BYTES;
+      results.set(view.getFloat64(offset + RESULT.sequence), piece.slice(start, start + length));
+      offset = start + length;
     }
-    this.#byId.set(view.getFloat64(0), { lastUsedIndex: view.getFloat64(8), ackedBelow: view.getFloat64(16), results });
+    this.#byId.set(view.getFloat64(SESSION.id), {
+      lastUsedIndex: view.getFloat64(SESSION.lastUsedIndex),
+      ackedBelow: view.getFloat64(SESSION.ackedBelow),
+      results,
+    });
   }
 }
 
@@ -117,32 +136,33 @@ type SessionCommand =
   | { readonly kind: "operation"; readonly id: CommandId; readonly operation: RaftOperation };
 
 export function encodeOpenSession(session: number): Uint8Array {
-  const bytes = new Uint8Array(7);
-  bytes[0] = OPEN_SESSION;
-  writeUint48(bytes, 1, session);
+  const bytes = new Uint8Array(COMMAND.session + UINT48_BYTES);
+  bytes[COMMAND.type] = OPEN_SESSION;
+  writeUint48(bytes, COMMAND.session, session);
   return bytes;
 }
 
 /** Encodes an operation and its id into a slab. Entries created together are also freed together. */
 export function encodeOperation(id: CommandId, operation: RaftOperation, slab: Slab): Uint8Array {
   const bytes = slab.allocate(COMMAND_HEADER_BYTES + operation.data.length);
-  bytes[0] = OPERATION;
-  writeUint48(bytes, 1, id.session);
-  writeUint48(bytes, 7, id.sequence);
-  writeUint48(bytes, 13, id.ackedBelow);
-  bytes[19] = RAFT_OPERATION_KINDS.indexOf(operation.kind);
+  bytes[COMMAND.type] = OPERATION;
+  writeUint48(bytes, COMMAND.session, id.session);
+  writeUint48(bytes, COMMAND.sequence, id.sequence);
+  writeUint48(bytes, COMMAND.ackedBelow, id.ackedBelow);
+  bytes[COMMAND.operationKind] = RAFT_OPERATION_KINDS.indexOf(operation.kind);
   bytes.set(operation.data, COMMAND_HEADER_BYTES);
   return bytes;
 }
 
 /** Decodes a command; the operation's data is a view. */
 export function decodeSessionCommand(bytes: Uint8Array): SessionCommand {
-  const session = readUint48(bytes, 1);
-  if (bytes[0] === OPEN_SESSION) return { kind: "open_session", session };
-  const kind = present(RAFT_OPERATION_KINDS[bytes[19] ?? -1], `the operation kind ${bytes[19]}`);
+  const session = readUint48(bytes, COMMAND.session);
+  if (bytes[COMMAND.type] === OPEN_SESSION) return { kind: "open_session", session };
+  const code = bytes[COMMAND.operationKind];
+  const kind = present(RAFT_OPERATION_KINDS[code ?? -1], `the operation kind ${code}`);
   return {
     kind: "operation",
-    id: { session, sequence: readUint48(bytes, 7), ackedBelow: readUint48(bytes, 13) },
+    id: { session, sequence: readUint48(bytes, COMMAND.sequence), ackedBelow: readUint48(bytes, COMMAND.ackedBelow) },
     operation: { kind, data: bytes.subarray(COMMAND_HEADER_BYTES) },
   };
 }
@@ -150,7 +170,7 @@ export function decodeSessionCommand(bytes: Uint8Array): SessionCommand {
 /** Big-endian. A `Uint8Array` keeps the lowest eight bits of what is assigned. */
 function writeUint48(bytes: Uint8Array, offset: number, value: number): void {
   let rest = value;
-  for (let i = 5; i >= 0; i--) {
+  for (let i = UINT48_BYTES - 1; i >= 0; i--) {
     bytes[offset + i] = rest;
     rest = Math.floor(rest / 256);
   }
@@ -158,6 +178,6 @@ function writeUint48(bytes: Uint8Array, offset: number, value: number): void {
 
 function readUint48(bytes: Uint8Array, offset: number): number {
   let value = 0;
-  for (let i = 0; i < 6; i++) value = value * 256 + (bytes[offset + i] ?? 0);
+  for (let i = 0; i < UINT48_BYTES; i++) value = value * 256 + (bytes[offset + i] ?? 0);
   return value;
 }

@@ -4,7 +4,8 @@ import { createCounterMachine, encodeCounterOperation } from "../../docs/example
 import { createMemoryLogStore } from "../log/mod.ts";
 import type { RaftLogStore } from "../ports.ts";
 import { createMemoryNetwork } from "../transport/mod.ts";
-import { createRaftServer, startSingleMemberCluster } from "./server.ts";
+import { createRaftServer } from "./server.ts";
+import { startSingleMemberCluster } from "./single_member.ts";
 import type { RaftServer } from "./types.ts";
 
 const CLUSTER = { clusterId: "c", electionTimeoutMs: 200, heartbeatIntervalMs: 50 };

@@ -1,6 +1,6 @@
 import { assertEquals } from "@std/assert";
 import { createLog, type SnapshotMeta } from "../core/mod.ts";
-import { isSnapshotDue } from "./applier.ts";
+import { isSnapshotDue } from "./snapshots.ts";
 
 const POLICY = { distanceEntries: 10, minLogBytes: 4096, readBytes: 1024 };
 const OVERHEAD_BYTES = 32;

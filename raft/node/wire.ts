@@ -1,14 +1,22 @@
+/**
+ * Encoding helpers for authors of state machines: byte strings, a result format for refused operations, and a digest
+ * with which to compare replicas. Raft itself does not use them.
+ *
+ * @module
+ */
 import { Buffer } from "node:buffer";
 import { BYTES, type Format, reserveBytes, VARINT } from "../../base/mod.ts";
 
-/** Why a machine refused an operation. Every member refuses the same ones. */
+/** Why a state machine refused an operation. A reason is encoded as its position, so only append to this list. */
 const REFUSAL_REASONS = ["malformed", "invalid", "out_of_range", "full"] as const;
 /** First byte of the result of an operation that was carried out. */
 export const ACCEPTED = 0;
 const REFUSED = 1;
+/** A refusal is the status byte, the reason, and then the message. */
+const REFUSAL_HEADER_BYTES = 2;
 /** The initial digest (FNV-1a, 32 bits). */
 export const DIGEST_START = 0x811c9dc5;
-const PRIME = 0x01000193;
+const FNV_PRIME = 0x01000193;
 /** The target size of a snapshot piece; one large record may exceed it. */
 export const PIECE_BYTES = 64 * 1024;
 
@@ -16,8 +24,8 @@ export const PIECE_BYTES = 64 * 1024;
 export const BYTE_STRING: Format<ByteString> = {
   write(writer, value): void {
     VARINT.write(writer, value.length);
-    const at = reserveBytes(writer, value.length);
-    writeByteString(value, writer.bytes, at);
+    const offset = reserveBytes(writer, value.length);
+    writeByteString(value, writer.bytes, offset);
   },
   read: (reader) => bytesToByteString(BYTES.read(reader)),
 };
@@ -75,10 +83,10 @@ export interface MachineRefusal {
 /** Encodes a refusal. */
 export function encodeMachineRefusal(reason: MachineRefusalReason, message: string): Uint8Array {
   const text = new TextEncoder().encode(message);
-  const data = new Uint8Array(2 + text.length);
+  const data = new Uint8Array(REFUSAL_HEADER_BYTES + text.length);
   data[0] = REFUSED;
   data[1] = REFUSAL_REASONS.indexOf(reason);
-  data.set(text, 2);
+  data.set(text, REFUSAL_HEADER_BYTES);
   return data;
 }
 
@@ -92,7 +100,7 @@ export function decodeMachineRefusal(data: Uint8Array): MachineRefusal | null {
   if (status === ACCEPTED) return null;
   const reason = REFUSAL_REASONS[code];
   if (status !== REFUSED || reason === undefined) throw unreadableResultError();
-  const message = new TextDecoder().decode(data.subarray(2));
+  const message = new TextDecoder().decode(data.subarray(REFUSAL_HEADER_BYTES));
   return { type: "refused", reason, message };
 }
 
@@ -105,13 +113,13 @@ export function unreadableResultError(): RangeError {
 /** Adds a safe integer to a digest. */
 export function digestNumber(digest: number, value: number): number {
   const high = Math.floor(value / 0x100000000);
-  return Math.imul(Math.imul(digest ^ (value | 0), PRIME) ^ high, PRIME) >>> 0;
+  return Math.imul(Math.imul(digest ^ (value | 0), FNV_PRIME) ^ high, FNV_PRIME) >>> 0;
 }
 
 /** Adds a byte string and its length to a digest. */
 export function digestByteString(digest: number, value: ByteString): number {
   let hash = digestNumber(digest, value.length);
-  for (let i = 0; i < value.length; i++) hash = Math.imul(hash ^ value.charCodeAt(i), PRIME);
+  for (let i = 0; i < value.length; i++) hash = Math.imul(hash ^ value.charCodeAt(i), FNV_PRIME);
   return hash >>> 0;
 }
 

@@ -1,21 +1,18 @@
+/**
+ * Mutual authentication of peers, by challenge and response.
+ *
+ * The caller signs its request together with a single-use challenge from the server. The server signs its response
+ * together with the request, which includes the caller's nonce. So neither can be replayed.
+ *
+ * @module
+ */
 import { Buffer } from "node:buffer";
-import {
-  createHmac,
-  createPublicKey,
-  generateKeyPairSync,
-  hash,
-  randomBytes,
-  sign,
-  timingSafeEqual,
-  verify,
-} from "node:crypto";
+import { createHmac, hash, randomBytes, timingSafeEqual } from "node:crypto";
 import type { Clock } from "../../base/mod.ts";
 import type { Incarnation, Index, NodeId } from "../core/mod.ts";
+import { isSignedBy, type MemberKeys } from "./member_keys.ts";
 
-/** The number of key pairs that a node keeps. It limits how many key rotations an offline peer may miss. */
-export const MAX_KEY_PAIRS = 4;
-
-/** The fields of a request that its proof covers. */
+/** The fields of a request that are signed. */
 export interface SignedRequest {
   readonly method: string;
   readonly path: string;
@@ -24,7 +21,7 @@ export interface SignedRequest {
   readonly incarnation: Incarnation;
   readonly bootId: string;
   readonly to: NodeId;
-  /** Chosen at random by the caller. The response's proof covers it. */
+  /** Chosen at random by the caller, so that an old response cannot be replayed. */
   readonly nonce: string;
   /** Issued by the server for this request. */
   readonly challenge: string;
@@ -35,7 +32,7 @@ export interface SignedRequest {
   readonly body: Uint8Array;
 }
 
-/** The fields of a response that its proof covers. */
+/** The fields of a response that are signed. */
 export interface Responder {
   readonly nodeId: NodeId;
   readonly incarnation: Incarnation;
@@ -45,7 +42,7 @@ export interface Responder {
   readonly content: Uint8Array | null;
 }
 
-/** The proof that authenticates a request or a response. */
+/** The authentication tags of a request or a response. */
 export interface AuthProof {
   /** The HMAC under the cluster secret. */
   readonly mac: string;
@@ -67,6 +64,7 @@ type PeerAuthResult =
   | "wrong_key"
   | "wrong_secret"
   | "stale_challenge"
+  /** Too many challenges have been used recently. */
   | "busy";
 
 /**
@@ -115,14 +113,14 @@ export class Authenticator {
   }
 
   signRequest(request: SignedRequest): AuthProof {
-    return this.#prove(requestData(request));
+    return this.#sign(requestData(request));
   }
 
   signResponse(request: SignedRequest, responder: Responder): AuthProof {
-    return this.#prove(responseData(request, responder));
+    return this.#sign(responseData(request, responder));
   }
 
-  /** Verifies a request's proof and consumes its challenge. */
+  /** Authenticates a request, and consumes its challenge. */
   verifyRequest(request: SignedRequest, proof: AuthProof): PeerAuthResult {
     const verdict = this.#identify(request, proof);
     if (verdict === "unknown_member") this.#options.keys?.onUnknownPeer();
@@ -130,17 +128,18 @@ export class Authenticator {
     return this.#consume(request.challenge) ?? verdict;
   }
 
+  /** Authenticates a response: by signature if the responder is a listed member, and otherwise by the secret. */
   verifyResponse(request: SignedRequest, responder: Responder, proof: AuthProof): boolean {
     const { secret, keys } = this.#options;
     const data = responseData(request, responder);
     const member = keys?.memberOf(responder.nodeId);
-    if (!member) return equal(proof.mac, mac(secret(), data));
-    const isOwn = member.incarnation === responder.incarnation && isSignedBy(member.key, data, proof.signature);
-    if (!isOwn) keys?.onUnknownPeer();
-    return isOwn;
+    if (!member) return constantTimeEqual(proof.mac, mac(secret(), data));
+    const isAuthentic = member.incarnation === responder.incarnation && isSignedBy(member.key, data, proof.signature);
+    if (!isAuthentic) keys?.onUnknownPeer();
+    return isAuthentic;
   }
 
-  #prove(data: Uint8Array): AuthProof {
+  #sign(data: Uint8Array): AuthProof {
     const { secret, keys } = this.#options;
     return { mac: mac(secret(), data), signature: keys?.sign(data) ?? "" };
   }
@@ -153,24 +152,29 @@ export class Authenticator {
     if (member?.incarnation === request.incarnation) {
       return isSignedBy(member.key, data, proof.signature) ? "member" : "wrong_key";
     }
+
     // A joining node does not know the members yet, so it checks them by the secret, like newcomers.
     const knowsMembers = keys !== null && keys.index() > 0;
     if (knowsMembers && request.configurationIndex > 0) {
+      // The caller claims membership, but is not listed here. It was removed only if this node's configuration is
+      // committed and at least as new. Otherwise this node may be the one that is behind.
       const isNewer = keys.index() >= request.configurationIndex;
       return isNewer && keys.isCommitted() ? "removed" : "unknown_member";
     }
-    if (!equal(proof.mac, mac(secret(), data))) return "wrong_secret";
+    if (!constantTimeEqual(proof.mac, mac(secret(), data))) return "wrong_secret";
     return keys === null ? "member" : "newcomer";
   }
 
-  /** Returns why a challenge can't be used, or null. */
+  /** Marks a challenge as used and returns null, or returns why it cannot be used. */
   #consume(challenge: string): "stale_challenge" | "busy" | null {
     const { clock, challengeMs, maxUsedChallenges } = this.#options;
     const nowMs = clock.nowMs();
-    const [nonce = "", issued = "", seal = ""] = challenge.split(".");
-    const isFresh = equal(seal, mac(this.#processKey, encode([nonce, issued]))) &&
+    const [nonce = "", issued = "", tag = ""] = challenge.split(".");
+    const isFresh = constantTimeEqual(tag, mac(this.#processKey, encode([nonce, issued]))) &&
       nowMs - Number(issued) <= challengeMs;
     if (!isFresh) return "stale_challenge";
+
+    // The map is in order of expiry.
     for (const [used, expiresAtMs] of this.#expiryOfUsed) {
       if (expiresAtMs >= nowMs) break;
       this.#expiryOfUsed.delete(used);
@@ -182,8 +186,8 @@ export class Authenticator {
   }
 }
 
-function equal(given: string, expected: string): boolean {
-  const a = Buffer.from(given);
+function constantTimeEqual(actual: string, expected: string): boolean {
+  const a = Buffer.from(actual);
   const b = Buffer.from(expected);
   return a.length === b.length && timingSafeEqual(a, b);
 }
@@ -224,71 +228,4 @@ function responseData(request: SignedRequest, { nodeId, incarnation, bootId, con
     hash("sha256", requestData(request)),
     content ? hash("sha256", content) : "",
   ]);
-}
-
-/** A member's incarnation and key in the configuration. */
-export interface ListedMember {
-  readonly incarnation: Incarnation;
-  /** Its public key. */
-  readonly key: string;
-}
-
-/**
- * Per-member keys for authentication. With them, the secret only lets new nodes join. A member must sign with its
- * listed key, and an unlisted node cannot use streams, messages or downloads.
- */
-export interface MemberKeys {
-  /** Returns a node's entry, or null if it is not a member. */
-  memberOf(id: NodeId): ListedMember | null;
-  /** The index of the configuration that the entries come from. */
-  index(): Index;
-  /** The same index if that configuration lists this node, otherwise 0. */
-  ownIndex(): Index;
-  /** Whether that configuration is committed, so that its removals are final. */
-  isCommitted(): boolean;
-  /** Signs with every key pair that this node still has: a peer that was offline may know only an older one. */
-  sign(data: Uint8Array): string;
-  /** Called on contact with an unknown member or an unknown key. */
-  onUnknownPeer(): void;
-}
-
-/** A member's key pair in its stored form. */
-export interface KeyPair {
-  /** The public key, in base64url. */
-  readonly publicKey: string;
-  /** PKCS #8, as PEM. */
-  readonly privateKey: string;
-}
-
-/** Generates an Ed25519 key pair. */
-export function createKeyPair(): KeyPair {
-  const { publicKey, privateKey } = generateKeyPairSync("ed25519");
-  const { x } = publicKey.export({ format: "jwk" });
-  if (x === undefined) throw new Error("The public key has no content");
-  const pem = privateKey.export({ format: "pem", type: "pkcs8" });
-  return { publicKey: x, privateKey: pem.toString() };
-}
-
-/** Whether an untrusted value has the form of a public key. */
-export function isPublicKey(value: unknown): boolean {
-  return typeof value === "string" && /^[\w-]{43}$/.test(value);
-}
-
-/** Returns the signatures of several key pairs as one text. */
-export function signWith(pairs: readonly KeyPair[], data: Uint8Array): string {
-  return pairs.map(({ privateKey }) => sign(null, data, privateKey).toString("base64url")).join(",");
-}
-
-/** Whether an untrusted text of {@linkcode signWith} has a signature that is valid for a public key. */
-function isSignedBy(key: string, data: Uint8Array, signatures: string): boolean {
-  try {
-    const jwk = { kty: "OKP", crv: "Ed25519", x: key };
-    const publicKey = createPublicKey({ key: jwk, format: "jwk" });
-    return signatures.split(",", MAX_KEY_PAIRS).some((text) =>
-      verify(null, data, publicKey, Uint8Array.fromBase64(text, { alphabet: "base64url" }))
-    );
-  } catch {
-    // The key or a signature is malformed.
-    return false;
-  }
 }

@@ -1,3 +1,9 @@
+/**
+ * The calling side of the peer protocol. Each exchange fetches a challenge, sends a signed request, and verifies the
+ * response. `handler.ts` is the serving side.
+ *
+ * @module
+ */
 import { chunksOf, type HostPort, type Timer, Watchdog } from "../../base/mod.ts";
 import type { NodeId } from "../core/mod.ts";
 import { removedContent, type Responder, type SignedRequest } from "./auth.ts";
@@ -96,7 +102,7 @@ export class PeerClient {
     this.#dialer = dialer;
   }
 
-  /** Posts a body, and returns that of the response, which the peer's proof covers. */
+  /** Posts a body, and returns the authenticated body of the response. */
   async post(
     peer: CalledPeer,
     path: string,
@@ -105,19 +111,19 @@ export class PeerClient {
   ): Promise<Uint8Array> {
     using watchdog = new Watchdog(this.#context.clock, signal);
     watchdog.arm(timeoutMs, `${peer.address} did not answer in ${Math.round(timeoutMs)} ms`);
-    const [request, response] = await this.#request(peer, path, body, watchdog.signal);
+    const { request, response } = await this.#request(peer, path, body, watchdog.signal);
     const content = await response.bytes();
     await this.#verify(request, response, content);
     return content;
   }
 
-  /** Opens a stream or a download. The peer's proof covers its identity, but not the body. */
+  /** Opens a stream or a download. The peer's identity is authenticated, but the body is not. */
   async open(
     peer: CalledPeer,
     path: string,
     signal: AbortSignal,
   ): Promise<{ readonly bootId: string; readonly chunks: AsyncIterable<Uint8Array<ArrayBuffer>> }> {
-    const [request, response] = await this.#request(peer, path, new Uint8Array(), signal);
+    const { request, response } = await this.#request(peer, path, new Uint8Array(), signal);
     const { bootId } = await this.#verify(request, response, null);
     return { bootId, chunks: chunksOf(response, signal) };
   }
@@ -127,7 +133,7 @@ export class PeerClient {
     this.#retireShared();
   }
 
-  /** Requests in flight continue. */
+  /** Closes the shared clients. Requests in flight continue. */
   #retireShared(): void {
     this.#timer?.cancel();
     this.#timer = null;
@@ -150,21 +156,22 @@ export class PeerClient {
     path: string,
     body: Uint8Array<ArrayBuffer>,
     signal: AbortSignal,
-  ): Promise<[SignedRequest, Response]> {
+  ): Promise<{ request: SignedRequest; response: Response }> {
     const { self, versions, authenticator, keys } = this.#context;
     const address = parseAddress(peer.address);
     const tls = this.#dialer.tlsOptions();
     const proxy = await fallbackProxyFor(address.host);
-    const options = { ...tls, ...proxy && { proxy } };
+    const options: Deno.CreateHttpClientOptions = { ...tls };
+    if (proxy) options.proxy = proxy;
     const scheme = tls ? "https" : "http";
     const isStream = path === STREAM_PATH;
-    using own = isStream || this.#isClosed
+    using dedicatedClient = isStream || this.#isClosed
       ? createDirectClient({ ...options, http1: !isStream, http2: isStream })
       : null;
     const send = (path: string, init?: RequestInit): Promise<Response> =>
       fetch(`${scheme}://${peer.address}${path}`, {
         ...init,
-        client: own ?? this.#sharedClient(scheme, options),
+        client: dedicatedClient ?? this.#sharedClient(scheme, options),
         redirect: "error",
         signal,
       }).catch((error) => {
@@ -196,16 +203,18 @@ export class PeerClient {
     };
     const headers = signedRequestHeaders(request, authenticator.signRequest(request));
     const response = await send(path, { method, headers, body: isStream ? null : body });
-    // The agent may close PostgreSQL when it learns of its removal, so that refusal needs a proof.
+
+    // The agent may shut clients out when it learns of its removal, so that refusal must be authenticated.
     if (response.headers.get(REFUSAL_HEADER) === "removed") {
       const claim = "that this node was removed";
       await this.#verify(request, response, removedContent(request), claim);
     }
     if (!response.ok) await response.body?.cancel();
     ensureAccepted(response, `${method} ${path} to node ${request.to}`);
-    return [request, response];
+    return { request, response };
   }
 
+  /** Authenticates a response, or throws. `claim` completes the error message. */
   async #verify(
     request: SignedRequest,
     { headers, body }: Response,
@@ -234,8 +243,8 @@ export interface CallTimeout {
 
 function ensureAccepted({ ok, status, headers }: Response, what: string): void {
   if (ok) return;
-  const named = headers.get(REFUSAL_HEADER) ?? "";
-  const reason = isHandshakeRefusal(named) ? named : "malformed";
+  const header = headers.get(REFUSAL_HEADER) ?? "";
+  const reason = isHandshakeRefusal(header) ? header : "malformed";
   throw new HandshakeRefusedError(reason, `${what} was refused with ${status}: ${HANDSHAKE_REFUSALS[reason]}`);
 }
 
@@ -247,13 +256,13 @@ export function createDirectClient(options: Deno.CreateHttpClientOptions): Deno.
   if (!PROXY_VARIABLES.some((name) => Deno.env.has(name) || Deno.env.has(name.toLowerCase()))) {
     return Deno.createHttpClient(options);
   }
-  const former = Deno.env.get("NO_PROXY");
+  const previous = Deno.env.get("NO_PROXY");
   // In NO_PROXY, `*` matches only host names, not IP addresses. It would also disable an explicit proxy.
   Deno.env.set("NO_PROXY", options.proxy ? "" : "*,0.0.0.0/0,::/0");
   try {
     return Deno.createHttpClient(options);
   } finally {
-    if (former === undefined) Deno.env.delete("NO_PROXY");
-    else Deno.env.set("NO_PROXY", former);
+    if (previous === undefined) Deno.env.delete("NO_PROXY");
+    else Deno.env.set("NO_PROXY", previous);
   }
 }

@@ -1,3 +1,9 @@
+/**
+ * The binary encoding of the frames that peers exchange. A frame is a 32-bit length, a byte for its kind, and its
+ * fields in the order listed here. Decoding validates every field, so the core sees only well-formed messages.
+ *
+ * @module
+ */
 import {
   BYTES,
   checked,
@@ -58,7 +64,7 @@ const MEMBERS = checked(
     key: optional(TEXT, undefined),
   })),
   "members in the order of their ids",
-  (members) => members.every(({ id }, at) => id > (members[at - 1]?.id ?? 0)),
+  (members) => members.every(({ id }, i) => id > (members[i - 1]?.id ?? 0)),
 );
 
 /** A frame of one kind, without that field. */
@@ -75,7 +81,7 @@ const PING = recordOf({ sentAtUs: COUNT });
 const VOTE = recordOf({ ...ENVELOPE, lastIndex: COUNT, lastTerm: COUNT, early: FLAG, transfer: FLAG });
 const VOTE_RESPONSE = recordOf({ ...ENVELOPE, granted: FLAG, removedAt: COUNT });
 
-/** A frame's first byte is the position of its kind here. */
+/** The format of each kind. A kind is encoded as its position in this table, so only append to it. */
 const FORMATS: { readonly [Kind in Frame["kind"]]: Format<Body<Kind>> } = {
   ping: PING,
   pong: PING,
@@ -95,7 +101,7 @@ const FORMATS: { readonly [Kind in Frame["kind"]]: Format<Body<Kind>> } = {
       ),
     }),
     "entries that follow each other",
-    ({ prevIndex, entries }) => entries.every(({ index }, at) => index === prevIndex + 1 + at),
+    ({ prevIndex, entries }) => entries.every(({ index }, i) => index === prevIndex + 1 + i),
   ),
   append_response: recordOf({ ...ENVELOPE, ok: FLAG, index: COUNT, hintIndex: COUNT, hintTerm: COUNT }),
   heartbeat: recordOf({ ...ENVELOPE, commit: COUNT, round: COUNT }),
@@ -160,9 +166,13 @@ export function decodeFrame(content: Uint8Array): Frame {
   return decodeAs(FRAME, content);
 }
 
-/** @throws {FormatError} If the frame is a message with another sender or receiver. */
+/**
+ * Returns the frame, after checking that a peer is not speaking for another node.
+ *
+ * @throws {FormatError} If the frame is a message with another sender or receiver.
+ */
 export function checkAddressed(frame: Frame, from: NodeId, to: NodeId): Frame {
-  if (!("term" in frame) || frame.from === from && frame.to === to) return frame;
+  if (!("term" in frame) || (frame.from === from && frame.to === to)) return frame;
   throw new FormatError(`Node ${from} sent a message from node ${frame.from} to node ${frame.to}`);
 }
 
@@ -175,6 +185,7 @@ export class FrameDecoder {
     this.#maxFrameBytes = maxFrameBytes;
   }
 
+  /** The size of the buffer that holds an incomplete frame. */
   get heldBytes(): number {
     return this.#pending.bytes.length;
   }

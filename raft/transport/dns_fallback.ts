@@ -17,6 +17,9 @@ import { connectTo, PEER_ADDRESSES } from "../../base/mod.ts";
 const HANDSHAKE_TIMEOUT_MS = 5000;
 const MAX_CONNECTIONS = 256;
 const USERNAME = "pgraft";
+
+// The relay's three replies: select password authentication, accept the login, and report success with the address
+// 0.0.0.0:0.
 const USE_PASSWORD = Uint8Array.of(5, 2);
 const AUTHENTICATED = Uint8Array.of(1, 0);
 const CONNECTED = Uint8Array.of(5, 0, 0, 1, 0, 0, 0, 0, 0, 0);
@@ -40,10 +43,11 @@ export async function fallbackProxyFor(host: string): Promise<Deno.Proxy | null>
 /** Listens on loopback. The password keeps the machine's other processes out. */
 async function startRelay(): Promise<Deno.Proxy> {
   const password = crypto.randomUUID();
+  // The exact RFC 1929 login message to expect: version 1, then the user name and password with their lengths.
   const login = Buffer.from([1, USERNAME.length, ...Buffer.from(USERNAME), password.length, ...Buffer.from(password)]);
   const server = createServer({ noDelay: true }, async (client) => {
     client.on("error", () => client.destroy());
-    // The request that uses the connection reports the failure.
+    // Any failure closes the connection, and the `fetch` that uses it reports that.
     await serve(client, login).catch(() => client.destroy());
     client.destroySoon();
   });
@@ -57,6 +61,7 @@ async function startRelay(): Promise<Deno.Proxy> {
   return { transport: "socks5", url: `socks5h://127.0.0.1:${port}`, basicAuth: { username: USERNAME, password } };
 }
 
+/** Performs the SOCKS5 handshake, and relays bytes until either side closes. */
 async function serve(client: Socket, login: Buffer): Promise<void> {
   const closed = new AbortController();
   client.once("close", () => closed.abort());
@@ -64,6 +69,7 @@ async function serve(client: Socket, login: Buffer): Promise<void> {
   // The only client is Deno's, which writes each message in one piece and then waits for the reply.
   const receive = async (): Promise<Buffer> => (await once(client, "data", { signal }))[0];
 
+  // The greeting lists authentication methods, but the relay supports only one.
   await receive();
   client.write(USE_PASSWORD);
   const offered = await receive();

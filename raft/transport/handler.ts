@@ -1,3 +1,10 @@
+/**
+ * The serving side of the peer protocol. Anyone may reach this port, so a request is bounded in size, time and number
+ * before it is authenticated. A node that knows only the cluster secret may make named calls; everything else requires
+ * membership.
+ *
+ * @module
+ */
 import { endOf, every, messageOf, readBounded, Watchdog } from "../../base/mod.ts";
 import type { Incarnation, NodeId } from "../core/mod.ts";
 import { removedContent, type SignedRequest } from "./auth.ts";
@@ -57,7 +64,7 @@ export interface PeerHandlerOptions extends PeerServices {
   readonly peerOf: (id: NodeId) => Pick<Peer, "acceptStream" | "receive"> | null;
 }
 
-/** The serving side of the peer protocol. */
+/** Authenticates and routes the requests on the peer port. */
 export class PeerHandler {
   readonly #context: PeerContext;
   readonly #options: PeerHandlerOptions;
@@ -77,6 +84,7 @@ export class PeerHandler {
     if (refusal) return refusal;
     const inFlight = this.#inFlight.get(host) ?? 0;
     if (inFlight >= limits.maxServedRequests) return refuse("unavailable", "Too many requests at once; try again");
+
     if (request.method === "GET" && pathOf(request) === CHALLENGE_PATH) {
       const headers = {
         [CHALLENGE_HEADER]: authenticator.challenge(),
@@ -85,12 +93,13 @@ export class PeerHandler {
       };
       return new Response(null, { status: 204, headers });
     }
+
     this.#inFlight.set(host, inFlight + 1);
     try {
       return await this.#authenticate(request, trust);
     } finally {
-      const left = (this.#inFlight.get(host) ?? 0) - 1;
-      if (left > 0) this.#inFlight.set(host, left);
+      const remaining = (this.#inFlight.get(host) ?? 0) - 1;
+      if (remaining > 0) this.#inFlight.set(host, remaining);
       else this.#inFlight.delete(host);
     }
   };
@@ -104,6 +113,7 @@ export class PeerHandler {
         `The request body timed out, is incomplete or exceeds ${limits.maxRequestBytes} bytes`,
       );
     }
+
     const request = signedRequestOf(raw, body);
     if (request === null) return refuse("malformed", "The request does not identify its sender");
     const { from, to, version } = request;
@@ -112,6 +122,7 @@ export class PeerHandler {
     }
     if (request.clusterId !== self.clusterId) return refuse("foreign_cluster", "This node belongs to another cluster");
     if (to !== self.nodeId || from === self.nodeId) return refuse("wrong_node", `This is node ${self.nodeId}`);
+
     const verdict = authenticator.verifyRequest(request, readProof(raw.headers));
     switch (verdict) {
       case "member":
@@ -119,7 +130,7 @@ export class PeerHandler {
         trust?.();
         return await this.#route(request, verdict === "member");
       case "removed": {
-        // The caller is not authenticated, and with an HMAC it could test guesses of the secret offline.
+        // Send only the signature. The caller is not authenticated, and could use an HMAC to guess the secret offline.
         const signed = this.#sign(request, removedContent(request));
         const headers = { ...signed, [PROOF_HEADER]: "" };
         return refuse(verdict, `Node ${from} was removed`, headers);
@@ -135,39 +146,43 @@ export class PeerHandler {
     const { isServing, peerOf, onCall, onDownload } = this.#options;
     const { method, path, body, from: id, incarnation } = request;
     const isPost = method === "POST";
-    const unknown = `There is no ${method} ${path}`;
+    const notFound = `There is no ${method} ${path}`;
     if (!isServing()) return refuse("unavailable", "The node is stopping");
     if (isPost && path.startsWith(CALL_PATH) && onCall) {
       const name = path.slice(CALL_PATH.length);
       const caller = { id, incarnation, isMember };
       return this.#respond(request, await onCall(name, body, caller));
     }
+
     if (!isMember) return refuse("unknown_member", "Only members may use this path");
     if (isPost && path.startsWith(DOWNLOAD_PATH)) {
       const download = await onDownload?.(path.slice(DOWNLOAD_PATH.length));
-      return download
-        ? this.#respond(request, this.#whileMember(request, download))
-        : refuse("unavailable", `${unknown}, or no room for another`);
+      if (!download) return refuse("unavailable", `${notFound}, or no room for another`);
+      return this.#respond(request, this.#whileMember(request, download));
     }
-    if (isPost && path === MESSAGE_PATH) {
-      let message: Frame;
-      try {
-        message = checkAddressed(decodeFrame(body), id, request.to);
-      } catch (error) {
-        return refuse("malformed", messageOf(error));
-      }
-      if (!("term" in message)) return refuse("malformed", "This is no message");
-      peerOf(id)?.receive(message);
-      return this.#respond(request, new Uint8Array());
+    if (isPost && path === MESSAGE_PATH) return this.#receiveMessage(request);
+    if (method === "GET" && path === STREAM_PATH) {
+      const stream = peerOf(id)?.acceptStream();
+      if (!stream) return refuse("unavailable", "Too many non-members have a stream; try again");
+      return this.#respond(request, stream);
     }
-    if (method !== "GET" || path !== STREAM_PATH) return refuse("malformed", unknown);
-    const stream = peerOf(id)?.acceptStream();
-    return stream
-      ? this.#respond(request, stream)
-      : refuse("unavailable", "Too many non-members have a stream; try again");
+    return refuse("malformed", notFound);
   }
 
-  /** The proof covers a body of bytes, but not a streamed one. */
+  /** Delivers a Raft message that was sent as a request, because its sender has no stream to this node. */
+  #receiveMessage(request: SignedRequest): Response {
+    let frame: Frame;
+    try {
+      frame = checkAddressed(decodeFrame(request.body), request.from, request.to);
+    } catch (error) {
+      return refuse("malformed", messageOf(error));
+    }
+    if (!("term" in frame)) return refuse("malformed", "This is no message");
+    this.#options.peerOf(request.from)?.receive(frame);
+    return this.#respond(request, new Uint8Array());
+  }
+
+  /** Returns a signed response. The signature covers a body of bytes, but not a streamed one. */
   #respond(request: SignedRequest, body: Uint8Array<ArrayBuffer> | ReadableStream<Uint8Array>): Response {
     const headers = {
       "content-type": "application/octet-stream",
@@ -188,12 +203,13 @@ export class PeerHandler {
     const { clock, limits } = this.#context;
     using watchdog = new Watchdog(clock, undefined);
     watchdog.arm(limits.requestTimeoutMs, "The body timed out");
+    // The caller can break the read in many ways, and the error depends on the listener. All get the same refusal.
     return await readBounded(request.body, limits.maxRequestBytes, watchdog.signal).catch(() => null);
   }
 
   /**
    * Streams a download only while its reader is a member, and cancels the source on removal, even if nobody reads. A
-   * copy of a database ends with the newest WAL, so a removed member would get what was written since.
+   * base backup ends with the newest WAL, so a removed member would otherwise get data written after its removal.
    */
   #whileMember({ from, incarnation }: SignedRequest, source: ReadableStream<Uint8Array>): ReadableStream<Uint8Array> {
     const { keys, clock } = this.#context;
@@ -213,7 +229,7 @@ export class PeerHandler {
         output.enqueue(chunk);
       },
     });
-    // The reader gets any error.
+    // An error of the pipe reaches the reader through `readable`.
     const piping = source.pipeTo(writable);
     endOf(piping).then(timer.cancel);
     return readable;
@@ -252,7 +268,7 @@ function refuseBrowser({ headers, url }: Request, names: readonly string[]): Res
   const host = headers.get("host");
   const hostname = URL.parse(host ? `http://${host}` : url)?.hostname ?? "";
   const isAddress = /^\[|^\d+(\.\d+){3}$/.test(hostname);
-  const isOwn = (name: string): boolean => name.toLowerCase() === hostname;
-  if (isAddress || ["localhost", ...names].some(isOwn)) return null;
+  const matchesHost = (name: string): boolean => name.toLowerCase() === hostname;
+  if (isAddress || ["localhost", ...names].some(matchesHost)) return null;
   return refuse("wrong_name", `This node is not called "${hostname}"; use its raft.advertise or IP address`);
 }

@@ -3,23 +3,14 @@ import { seededRandom, systemClock } from "../../base/mod.ts";
 import { sampleMessage } from "../../tests/kits/raft/http/sample_messages_kit.ts";
 import { authenticatorOf, TEST_SECRET } from "../../tests/kits/raft/http/transport_kit.ts";
 import type { Message } from "../core/mod.ts";
-import {
-  Authenticator,
-  type AuthProof,
-  createKeyPair,
-  type ListedMember,
-  type MemberKeys,
-  removedContent,
-  type SignedRequest,
-  signWith,
-} from "./auth.ts";
+import { Authenticator, type AuthProof, removedContent, type SignedRequest } from "./auth.ts";
+import { createKeyPair, type ListedMember, type MemberKeys, signWith } from "./member_keys.ts";
 import { encodeFrame, FRAME_HEADER_BYTES } from "./codec.ts";
 import { PeerHandler, type PeerHandlerOptions } from "./handler.ts";
 import {
   CHALLENGE_HEADER,
   CHALLENGE_PATH,
   DOWNLOAD_PATH,
-  limitsFrom,
   MESSAGE_PATH,
   type PeerContext,
   randomToken,
@@ -29,6 +20,7 @@ import {
   signedRequestHeaders,
   STREAM_PATH,
 } from "./protocol.ts";
+import { limitsFrom } from "./limits.ts";
 
 const LIMITS = limitsFrom({ requestTimeoutMs: 50, maxServedRequests: 2 });
 const HERE = { host: "127.0.0.1" };

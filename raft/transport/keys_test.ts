@@ -1,14 +1,7 @@
 import { assert, assertEquals } from "@std/assert";
 import { systemClock } from "../../base/mod.ts";
-import {
-  Authenticator,
-  createKeyPair,
-  type KeyPair,
-  type ListedMember,
-  type MemberKeys,
-  type SignedRequest,
-  signWith,
-} from "./auth.ts";
+import { Authenticator, type SignedRequest } from "./auth.ts";
+import { createKeyPair, type KeyPair, type ListedMember, type MemberKeys, signWith } from "./member_keys.ts";
 
 const [ONE, TWO, OTHER] = [createKeyPair(), createKeyPair(), createKeyPair()];
 const listed = (incarnation: number, pair: KeyPair): ListedMember => ({ incarnation, key: pair.publicKey });

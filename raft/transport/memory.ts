@@ -1,16 +1,22 @@
+/**
+ * A `RaftTransport` for nodes in one process, for tests and examples. Messages are delivered asynchronously and in
+ * order. A stopped node is reported as down, whereas an isolated one only stops receiving and sending.
+ *
+ * @module
+ */
 import type { Message, NodeId } from "../core/mod.ts";
 import type { RaftTransport, TransportEvents } from "../ports.ts";
 
 /** An in-process network of nodes. */
 export interface MemoryNetwork {
-  /** Makes the transport of a node. */
+  /** Creates the transport of a node. */
   transport(id: NodeId): RaftTransport;
-  /** Partitions a node off, or reconnects it. Its messages are dropped, but it is not reported as gone. */
+  /** Partitions a node off, or reconnects it. Its messages are dropped, but it is not reported as down. */
   isolate(id: NodeId, isolated: boolean): void;
 }
 
 /**
- * Makes a network inside this process.
+ * Creates a network inside this process.
  *
  * @returns The network, without nodes.
  *
@@ -27,34 +33,34 @@ export interface MemoryNetwork {
 export function createMemoryNetwork(): MemoryNetwork {
   const nodes = new Map<NodeId, TransportEvents>();
   const isolated = new Set<NodeId>();
-  const passes = (from: NodeId, to: NodeId): boolean => !isolated.has(from) && !isolated.has(to);
-  const others = (id: NodeId): [NodeId, TransportEvents][] =>
-    [...nodes].filter(([other]) => other !== id && passes(id, other));
+  const canReach = (from: NodeId, to: NodeId): boolean => !isolated.has(from) && !isolated.has(to);
+  const reachablePeers = (id: NodeId): TransportEvents[] =>
+    [...nodes].filter(([other]) => other !== id && canReach(id, other)).map(([, events]) => events);
   return {
     transport: (id) => ({
       start(events): Promise<void> {
         nodes.set(id, events);
-        for (const [, other] of others(id)) queueMicrotask(() => other.present(id));
+        for (const peer of reachablePeers(id)) queueMicrotask(() => peer.present(id));
         return Promise.resolve();
       },
       send(message: Message): void {
         queueMicrotask(() => {
-          if (!nodes.has(id) || !passes(id, message.to)) return;
+          if (!nodes.has(id) || !canReach(id, message.to)) return;
           nodes.get(message.to)?.message(message);
         });
       },
       setPeers(): void {},
       probe(peer): void {
         queueMicrotask(() => {
-          const gone = passes(id, peer) && !nodes.has(peer);
+          const isDown = canReach(id, peer) && !nodes.has(peer);
           const events = nodes.get(id);
-          if (gone) events?.gone(peer);
+          if (isDown) events?.gone(peer);
           else events?.present(peer);
         });
       },
       stop(): Promise<void> {
         nodes.delete(id);
-        for (const [, other] of others(id)) queueMicrotask(() => other.gone(id));
+        for (const peer of reachablePeers(id)) queueMicrotask(() => peer.gone(id));
         return Promise.resolve();
       },
     }),

@@ -13,6 +13,8 @@ export * from "./auth.ts";
 export * from "./client.ts";
 export * from "./dns_fallback.ts";
 export * from "./handler.ts";
+export * from "./limits.ts";
+export * from "./member_keys.ts";
 export * from "./memory.ts";
 export * from "./peer.ts";
 export * from "./protocol.ts";

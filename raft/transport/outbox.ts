@@ -1,6 +1,12 @@
+/**
+ * The send queues of one peer. Heartbeats and votes overtake bulk data, so that a backlog of entries does not cause an
+ * election. Raft tolerates lost messages, so a full queue drops frames instead of blocking.
+ *
+ * @module
+ */
 import { Buffer } from "node:buffer";
 import { encodeFrame, type Frame } from "./codec.ts";
-import type { HttpTransportLimits } from "./protocol.ts";
+import type { HttpTransportLimits } from "./limits.ts";
 
 /** These keep their order. Other frames, such as votes and heartbeats, are urgent and overtake them. */
 const ORDERED: ReadonlySet<Frame["kind"]> = new Set([
@@ -28,8 +34,11 @@ export class Outbox {
   #orderedBytes = 0;
   #dropped = 0;
   #stream: ReadableStreamDefaultController<Uint8Array> | null = null;
+  /** Whether the reader is waiting for data. */
   #isPulled = false;
+  /** Whether a frame was sent since the last tick, which makes a keep-alive unnecessary. */
   #hasSent = false;
+  /** How long frames have been queued without the reader taking any. */
   #stalledMs = 0;
   #sincePingMs = 0;
 
@@ -57,17 +66,19 @@ export class Outbox {
   /** Starts a new stream, and closes the previous one. */
   open(): ReadableStream<Uint8Array> {
     this.close();
-    let own: ReadableStreamDefaultController<Uint8Array>;
+    let opened: ReadableStreamDefaultController<Uint8Array>;
     return new ReadableStream({
       start: (controller) => {
-        this.#stream = own = controller;
+        opened = controller;
+        this.#stream = controller;
       },
       pull: () => {
         this.#isPulled = true;
         this.#flush();
       },
       cancel: () => {
-        if (this.#stream !== own) return;
+        // A newer stream may have replaced this one.
+        if (this.#stream !== opened) return;
         this.#stream = null;
         this.close();
       },
@@ -79,32 +90,41 @@ export class Outbox {
     this.#stream?.close();
     this.#stream = null;
     this.#isPulled = false;
-    this.#stalledMs = this.#orderedBytes = 0;
+    this.#stalledMs = 0;
+    this.#orderedBytes = 0;
     this.#drop([...this.#urgent.splice(0), ...this.#ordered.splice(0)]);
   }
 
-  /**
-   * Queues a frame if there is a stream. A full urgent queue drops its oldest frame, and a full ordered queue the new
-   * one. Returns false if the frame exceeds `maxFrameBytes`.
-   */
+  /** Queues a frame, or drops it if there is no stream. Returns false if it exceeds `maxFrameBytes`. */
   send(frame: Frame): boolean {
-    const limits = this.#limits;
     const bytes = encodeFrame(frame);
     const queued = { bytes, isMessage: "term" in frame };
-    const fits = bytes.length <= limits.maxFrameBytes;
+    const fits = bytes.length <= this.#limits.maxFrameBytes;
     if (!fits || !this.isOpen) this.#drop([queued]);
-    else if (!ORDERED.has(frame.kind)) {
-      if (this.#urgent.push(queued) > limits.maxUrgentMessages) this.#drop(this.#urgent.splice(0, 1));
-    } else if (
-      this.#ordered.length < limits.maxQueueMessages && this.#orderedBytes + bytes.length <= limits.maxQueueBytes
-    ) {
-      this.#ordered.push(queued);
-      this.#orderedBytes += bytes.length;
-    } else this.#drop([queued]);
+    else if (ORDERED.has(frame.kind)) this.#queueOrdered(queued);
+    else this.#queueUrgent(queued);
+
     this.#hasSent = true;
-    // The frames of one turn go in one write.
+    // Defer the flush, so that all frames of one turn share a write.
     if (this.length === 1) queueMicrotask(() => this.#flush());
     return fits;
+  }
+
+  /** A full queue drops its oldest frame, which is the most likely to be obsolete. */
+  #queueUrgent(frame: QueuedFrame): void {
+    this.#urgent.push(frame);
+    if (this.#urgent.length > this.#limits.maxUrgentMessages) this.#drop(this.#urgent.splice(0, 1));
+  }
+
+  /** A full queue drops the new frame, because the follower would reject every append after a gap. */
+  #queueOrdered(frame: QueuedFrame): void {
+    const { maxQueueMessages, maxQueueBytes } = this.#limits;
+    if (this.#ordered.length >= maxQueueMessages || this.#orderedBytes + frame.bytes.length > maxQueueBytes) {
+      this.#drop([frame]);
+      return;
+    }
+    this.#ordered.push(frame);
+    this.#orderedBytes += frame.bytes.length;
   }
 
   /** Pings an idle stream, and closes a stalled one. Call it every `pingIntervalMs`. */
@@ -121,6 +141,7 @@ export class Outbox {
     this.#hasSent = false;
   }
 
+  /** Hands a waiting reader one chunk, with the urgent frames first. */
   #flush(): void {
     if (!this.#isPulled || this.length === 0) return;
     const chunks: Uint8Array[] = [];

@@ -5,7 +5,7 @@ import { encodeFrames, sampleMessage } from "../../tests/kits/raft/http/sample_m
 import type { Message } from "../core/mod.ts";
 import { type Frame, FrameDecoder } from "./codec.ts";
 import { Outbox } from "./outbox.ts";
-import { DEFAULT_LIMITS, type HttpTransportLimits } from "./protocol.ts";
+import { DEFAULT_LIMITS, type HttpTransportLimits } from "./limits.ts";
 
 const random = seededRandom(3);
 

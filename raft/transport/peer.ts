@@ -1,3 +1,13 @@
+/**
+ * The connection to one peer, and its failure detector. It distinguishes three kinds of failure:
+ *
+ * - Down: the stream broke and the port refuses connections, or a new process responds. Only this emits `gone`, which
+ * lets Raft elect a leader without waiting for the timeout.
+ * - Slow: the port accepts connections, but the process does not respond in time. Its timeouts are extended.
+ * - Unreachable: nothing responds. The stream is reopened with backoff.
+ *
+ * @module
+ */
 import {
   backoffMs,
   messageOf,
@@ -17,12 +27,12 @@ import { Outbox } from "./outbox.ts";
 import {
   type HandshakeRefusal,
   HandshakeRefusedError,
-  type HttpTransportLimits,
   MESSAGE_PATH,
   parseAddress,
   type PeerContext,
   STREAM_PATH,
 } from "./protocol.ts";
+import type { HttpTransportLimits } from "./limits.ts";
 
 /** A dying process may close its streams before its listener, so its port is probed several times. */
 const PROBES_AFTER_BREAK = 3;
@@ -31,7 +41,7 @@ const PROBES_AFTER_BREAK = 3;
  * which triggers a reconnect at once.
  */
 const MANY_REFUSALS = 64;
-/** A slow peer gets this multiple of the timeouts, and for so long after the last one. */
+/** A slow peer's timeouts are multiplied by `factor`, until `forMs` after the last one expired. */
 const SLOW = { factor: 8, forMs: 60_000 };
 /** These are sent in a request of their own while the peer has no stream from this node. Others are dropped. */
 const BY_REQUEST: ReadonlySet<Message["kind"]> = new Set([
@@ -48,7 +58,7 @@ export interface PeerStats {
   readonly address: string | null;
   /** When the incoming stream was established, by the transport's clock; null without one. */
   readonly receivingSinceMs: number | null;
-  /** Roughly how long that stream has been silent; null without one. A live peer pings an idle stream. */
+  /** Roughly how long that stream has carried no data; null without one. A live peer pings an idle stream. */
   readonly silentMs: number | null;
   /** Whether the outgoing stream is established. */
   readonly sending: boolean;
@@ -77,13 +87,13 @@ export interface PeerCallbacks {
 interface IncomingStream {
   readonly watchdog: Watchdog;
   readonly sinceMs: number;
-  /** Counted in ticks, so that a stalled local event loop does not make peers look silent. */
+  /** The time without data. Counted in ticks, so that a stalled local event loop is not blamed on the peer. */
   silentMs: number;
 }
 
 /**
- * One peer. This node keeps a stream open to the peer's address and receives in its response. So it hears only the
- * process at that address, and a refused connection there means that this process is gone.
+ * One peer. This node requests a stream from the peer's address, and receives in the response. So it hears only the
+ * process at that address, and a refused connection there means that this process is down.
  */
 export class Peer {
   readonly outbox: Outbox;
@@ -94,6 +104,8 @@ export class Peer {
   readonly #scope = new Scope();
   /** The refusals reported since a stream was last established. */
   readonly #reported = new Set<HandshakeRefusal>();
+
+  // The incoming stream
   #address: string | null = null;
   /** Aborted when the address changes. */
   #dialing = new AbortController();
@@ -104,15 +116,20 @@ export class Peer {
   #opening: Omit<IncomingStream, "silentMs"> | null = null;
   /** The boot id of the process that last answered. */
   #bootId: string | null = null;
-  #isProbing = false;
-  #hasTimedOut = false;
+
+  // Traffic
   #requestsInFlight = 0;
   #failedRequests = 0;
   #received = 0;
   #rttMs: number | null = null;
+
+  // Failure detection
+  #isProbing = false;
+  /** Whether the last stream, or the attempt to open it, was ended by its watchdog. */
+  #hasTimedOut = false;
   /**
-   * When the peer was last slow: its machine accepted connections, but its process did not answer in time. Each new handshake
-   * would take more of the processor time that it lacks, and none might ever finish.
+   * When the peer was last found slow. With normal timeouts, each new handshake would use more of the CPU time that it
+   * lacks, and none might ever finish.
    */
   #slowAtMs = -Infinity;
   #tickedAtMs = Infinity;
@@ -170,8 +187,8 @@ export class Peer {
   }
 
   /**
-   * Returns the body for the stream that the peer has opened. The peer is up, so a reconnect need not wait. Nor need it
-   * wait for a connection that has long been silent, which may lead to the address that a replaced container had.
+   * Returns the body of the stream that the peer has requested. The peer is evidently up, so reconnect to it now. A
+   * connection that has been idle for long is abandoned: it may lead to the old address of a replaced container.
    */
   acceptStream(): ReadableStream<Uint8Array> {
     const { clock, limits } = this.#context;
@@ -189,10 +206,11 @@ export class Peer {
   send(message: Message): void {
     const { maxRequestsInFlight, maxFrameBytes } = this.#context.limits;
     const address = this.#address;
-    if (
-      !this.outbox.isOpen && address !== null && BY_REQUEST.has(message.kind) &&
-      this.#requestsInFlight < maxRequestsInFlight
-    ) return this.#scope.spawn(() => this.#post(address, message));
+    const needsRequest = !this.outbox.isOpen && BY_REQUEST.has(message.kind);
+    if (needsRequest && address !== null && this.#requestsInFlight < maxRequestsInFlight) {
+      this.#scope.spawn(() => this.#post(address, message));
+      return;
+    }
     if (this.outbox.send(message)) return;
     const why = `Dropped one ${message.kind} over ${maxFrameBytes} bytes`;
     this.#events.onProblem?.(this.#id, why);
@@ -204,41 +222,49 @@ export class Peer {
     this.#events.message(message);
   }
 
-  /** Finds out whether the peer's process is gone, and emits `gone` or `present`. */
+  /** Finds out whether the peer's process is down, and emits `gone` or `present`. */
   probe(): void {
     const address = this.#address;
     if (address === null) return this.#events.present(this.#id);
     if (this.#isProbing) return;
     this.#isProbing = true;
     const { probeTimeoutMs } = this.#context.limits;
-    this.#scope.spawn((signal) =>
-      this.#probePort(address, probeTimeoutMs, signal).then((port) => {
-        this.#isProbing = false;
-        this.#events[port === "refused" ? "gone" : "present"](this.#id);
-      })
-    );
+    this.#scope.spawn(async (signal) => {
+      const port = await this.#probePort(address, probeTimeoutMs, signal);
+      this.#isProbing = false;
+      if (port === "refused") this.#events.gone(this.#id);
+      else this.#events.present(this.#id);
+    });
   }
 
-  /** Call it every `pingIntervalMs`. */
+  /** Sends keep-alives, and times out idle streams. Call it every `pingIntervalMs`. */
   tick(): void {
     const { clock, limits } = this.#context;
     const nowMs = clock.nowMs();
     if (nowMs - this.#tickedAtMs > 2 * limits.pingIntervalMs) this.#lateAtMs = nowMs;
     this.#tickedAtMs = nowMs;
     this.outbox.tick(nowMs);
-    const [stream, address] = [this.#incoming, this.#address];
+    this.#checkIncoming();
+  }
+
+  /** Aborts the incoming stream if it has carried no data for too long. */
+  #checkIncoming(): void {
+    const { limits } = this.#context;
+    const stream = this.#incoming;
+    const address = this.#address;
     if (stream === null || address === null) return;
-    const wasSilent = stream.silentMs > limits.silenceMs;
+
+    const wasOverdue = stream.silentMs > limits.silenceMs;
     stream.silentMs += limits.pingIntervalMs;
     const abort = (): void => stream.watchdog.abort("The peer sent no data within the timeout");
     if (stream.silentMs > limits.silenceMs * SLOW.factor) return abort();
-    if (wasSilent || stream.silentMs <= limits.silenceMs) return;
-    // If the port answers, the network is not to blame, and the stream is kept for longer.
-    this.#scope.spawn((signal) =>
-      this.#probePort(address, limits.pingIntervalMs, signal).then((port) => {
-        if (port !== "listening" && !this.#isLate && stream.silentMs > limits.silenceMs) abort();
-      })
-    );
+    if (wasOverdue || stream.silentMs <= limits.silenceMs) return;
+
+    // The normal timeout has just expired. If the port accepts connections, the peer is only slow: keep the stream.
+    this.#scope.spawn(async (signal) => {
+      const port = await this.#probePort(address, limits.pingIntervalMs, signal);
+      if (port !== "listening" && !this.#isLate && stream.silentMs > limits.silenceMs) abort();
+    });
   }
 
   async stop(): Promise<void> {
@@ -273,7 +299,7 @@ export class Peer {
     this.#events.onRefused?.(this.#id, error.reason);
   }
 
-  /** Connects without `fetch`, which is slower and names the cause of a failure only in a text. */
+  /** Tries a TCP connection. `fetch` would be slower, and reports the cause of a failure only as text. */
   async #probePort(
     address: string,
     timeoutMs: number,
@@ -283,44 +309,63 @@ export class Peer {
       this.#context.clock,
       timeoutMs,
       signal,
-      (within) => probePort(parseAddress(address), within),
+      (deadline) => probePort(parseAddress(address), deadline),
     );
     return signal.aborted ? "unknown" : kind;
+  }
+
+  /** Returns whether the peer's port refuses connections, and updates whether the peer counts as slow. */
+  async #isRefusing(address: string, signal: AbortSignal): Promise<boolean> {
+    const { clock, limits } = this.#context;
+    const port = await this.#probePort(address, limits.openTimeoutMs, signal);
+    if (port !== "listening") this.#slowAtMs = -Infinity;
+    else if (this.#hasTimedOut) this.#slowAtMs = clock.nowMs();
+    this.#hasTimedOut = false;
+    return port === "refused";
+  }
+
+  /** Like `#isRefusing`, but gives a dying process time to close its listener. */
+  async #startsRefusing(address: string, signal: AbortSignal): Promise<boolean> {
+    const { clock, limits } = this.#context;
+    for (let probes = 0; probes < PROBES_AFTER_BREAK; probes++) {
+      if (await this.#isRefusing(address, signal)) return true;
+      await pause(clock, limits.retryMinMs, signal);
+    }
+    return false;
   }
 
   /** Reconnects the stream in a loop. Emits `gone` when a stream broke and a connection is then refused. */
   async #keepReceiving(address: string, signal: AbortSignal): Promise<void> {
     const { clock, limits, random } = this.#context;
-    const probe = async (): Promise<boolean> => {
-      const port = await this.#probePort(address, limits.openTimeoutMs, signal);
-      if (port !== "listening") this.#slowAtMs = -Infinity;
-      else if (this.#hasTimedOut) this.#slowAtMs = clock.nowMs();
-      this.#hasTimedOut = false;
-      return port === "refused";
-    };
+    // Consecutive attempts that established no stream.
     let failures = 0;
+    // Streams that have broken since the last stable one.
     let quickBreaks = 0;
+    // Whether a stream has broken since `gone` was last emitted.
     let hasBroken = false;
+
     while (!signal.aborted) {
-      let isRefused = await probe();
-      const stoodMs = isRefused ? null : await this.#readStream(address, signal);
+      let isRefused = await this.#isRefusing(address, signal);
+      const lastedMs = isRefused ? null : await this.#readStream(address, signal);
       if (signal.aborted) return;
-      let attempts = failures += 1;
-      if (stoodMs !== null) {
-        // A wake from before the break is stale.
+
+      let attempts: number;
+      if (lastedMs === null) {
+        failures += 1;
+        attempts = failures;
+      } else {
+        // Discard any wake-up from before the break.
         this.#retry = new Waker(clock);
-        if (stoodMs >= limits.stableMs) quickBreaks = 0;
+        if (lastedMs >= limits.stableMs) quickBreaks = 0;
         // Two processes with the same id must not disconnect each other in a tight loop, so the reconnect after a quick
         // break is delayed. The probes are not: a dead peer must be detected quickly.
-        attempts = quickBreaks++;
+        attempts = quickBreaks;
+        quickBreaks += 1;
         failures = 0;
         hasBroken = true;
-        for (let n = 0; attempts > 0 && n < PROBES_AFTER_BREAK; n++) {
-          isRefused = await probe();
-          if (isRefused) break;
-          await pause(clock, limits.retryMinMs, signal);
-        }
+        if (attempts > 0) isRefused = await this.#startsRefusing(address, signal);
       }
+
       if (isRefused && hasBroken) {
         hasBroken = false;
         this.#events.gone(this.#id);
@@ -332,48 +377,60 @@ export class Peer {
 
   /** Opens a stream and reads it to its end. Returns how long it lasted, or null if it was not established. */
   async #readStream(address: string, signal: AbortSignal): Promise<number | null> {
-    const { self, clock, limits } = this.#context;
+    const { clock, limits } = this.#context;
     const id = this.#id;
     using watchdog = new Watchdog(clock, signal);
-    watchdog.signal.addEventListener("abort", () => this.#hasTimedOut = !signal.aborted);
+    watchdog.signal.addEventListener("abort", () => {
+      this.#hasTimedOut = !signal.aborted;
+    });
     watchdog.arm(limits.openTimeoutMs * this.#slowFactor, "The peer did not answer in time");
     this.#opening = { watchdog, sinceMs: clock.nowMs() };
+    // Every failure leads to a retry. Only refusals are reported, since a peer that is down fails all the time.
     const opened = await this.#client.open({ id, address }, STREAM_PATH, watchdog.signal).catch((error) =>
       this.#reportRefusal(error)
     );
     if (this.#opening?.watchdog === watchdog) this.#opening = null;
     if (!opened) return null;
     watchdog.disarm();
+
     const stream = { watchdog, sinceMs: clock.nowMs(), silentMs: 0 };
     if (!signal.aborted) {
-      const isReplaced = (this.#bootId ?? opened.bootId) !== opened.bootId;
+      // A new boot ID means that the peer restarted too quickly for a probe to be refused.
+      const isReplaced = this.#bootId !== null && this.#bootId !== opened.bootId;
       this.#bootId = opened.bootId;
       this.#incoming = stream;
       this.#reported.clear();
       if (isReplaced) this.#events.gone(id);
       this.#events.present(id);
     }
-    const decoder = new FrameDecoder(limits.maxFrameBytes);
-    let why = "The peer ended the stream";
-    let isDelivering = false;
-    try {
-      for await (const chunk of opened.chunks) {
-        stream.silentMs = 0;
-        const frames = decoder.decode(chunk);
-        for (const frame of frames) checkAddressed(frame, id, self.nodeId);
-        isDelivering = true;
-        for (const frame of frames) this.#deliver(frame);
-        isDelivering = false;
-      }
-    } catch (error) {
-      // An error of the node itself is a bug, and must not be mistaken for a broken stream.
-      if (isDelivering) throw error;
-      why = messageOf(error);
-    }
+
+    const why = await this.#deliverAll(opened.chunks, stream);
     if (signal.aborted) return null;
     this.#incoming = null;
     this.#events.onProblem?.(id, `The stream from the peer broke: ${why}`);
     return clock.nowMs() - stream.sinceMs;
+  }
+
+  /** Decodes and delivers frames until the stream ends or fails, and returns the reason. */
+  async #deliverAll(chunks: AsyncIterable<Uint8Array>, stream: IncomingStream): Promise<string> {
+    const { self, limits } = this.#context;
+    const decoder = new FrameDecoder(limits.maxFrameBytes);
+    let isDelivering = false;
+    try {
+      for await (const chunk of chunks) {
+        stream.silentMs = 0;
+        const frames = decoder.decode(chunk);
+        for (const frame of frames) checkAddressed(frame, this.#id, self.nodeId);
+        isDelivering = true;
+        for (const frame of frames) this.#deliver(frame);
+        isDelivering = false;
+      }
+      return "The peer ended the stream";
+    } catch (error) {
+      // An error of the node itself is a bug, and must not be mistaken for a broken stream.
+      if (isDelivering) throw error;
+      return messageOf(error);
+    }
   }
 
   #deliver(frame: Frame): void {
@@ -392,7 +449,7 @@ export class Peer {
   }
 }
 
-/** Returns the delay after a number of attempts in a row that led to no lasting stream. */
+/** Returns the backoff, with jitter, after a number of consecutive attempts that led to no stable stream. */
 export function retryDelayMs(
   attempts: number,
   isRefused: boolean,

@@ -1,6 +1,14 @@
-import { type Clock, type HostPort, invariant, type Random, randomHex, splitHostPort } from "../../base/mod.ts";
-import type { Authenticator, AuthProof, MemberKeys, Responder, SignedRequest } from "./auth.ts";
+/**
+ * The HTTP layer of the peer protocol, shared by `client.ts` and `handler.ts`: paths, headers, version negotiation and
+ * the reasons for refusing a peer.
+ *
+ * @module
+ */
+import { type Clock, type HostPort, type Random, randomHex, splitHostPort } from "../../base/mod.ts";
+import type { Authenticator, AuthProof, Responder, SignedRequest } from "./auth.ts";
+import type { MemberKeys } from "./member_keys.ts";
 import { isNodeId } from "./codec.ts";
+import type { HttpTransportLimits } from "./limits.ts";
 
 /** The versions of a protocol that a node speaks. */
 export interface VersionRange {
@@ -26,6 +34,11 @@ export const BOOT_HEADER = "raft-boot";
 export const CHALLENGE_HEADER = "raft-challenge";
 /** The HMAC. */
 export const PROOF_HEADER = "raft-proof";
+const CLUSTER_HEADER = "raft-cluster";
+const FROM_HEADER = "raft-from";
+const TO_HEADER = "raft-to";
+const NONCE_HEADER = "raft-nonce";
+const CONFIGURATION_HEADER = "raft-configuration";
 const SIGNATURE_HEADER = "raft-signature";
 /** A challenge has the responder's range, as `MIN-MAX`. A request has the version that its sender has chosen. */
 export const VERSION_HEADER = "raft-version";
@@ -84,13 +97,15 @@ export class HandshakeRefusedError extends Error {
  *
  * @throws {HandshakeRefusedError} If there is none.
  */
-export function chooseVersion(own: VersionRange, challenge: Headers): number {
-  const [, min = 0, max = 0] = /^(\d{1,9})-(\d{1,9})$/.exec(challenge.get(VERSION_HEADER) ?? "")?.map(Number) ?? [];
-  const version = Math.min(own.max, max);
-  if (version >= Math.max(own.min, min)) return version;
+export function chooseVersion(local: VersionRange, challenge: Headers): number {
+  const range = /^(\d{1,9})-(\d{1,9})$/.exec(challenge.get(VERSION_HEADER) ?? "");
+  const min = Number(range?.[1] ?? 0);
+  const max = Number(range?.[2] ?? 0);
+  const version = Math.min(local.max, max);
+  if (version >= Math.max(local.min, min)) return version;
   throw new HandshakeRefusedError(
     "other_protocol",
-    `Node ${numberIn(challenge, NODE_HEADER)} runs a version that is too ${min > own.max ? "new" : "old"} for this ` +
+    `Node ${numberIn(challenge, NODE_HEADER)} runs a version that is too ${min > local.max ? "new" : "old"} for this ` +
       "one: run neighbouring versions of pgraft",
   );
 }
@@ -111,11 +126,11 @@ export function identityHeaders(
 /** Encodes a request's signed fields and proof. A web page can't send them across origins without a CORS preflight. */
 export function signedRequestHeaders(request: SignedRequest, proof: AuthProof): Record<string, string> {
   return {
-    "raft-cluster": encodeURIComponent(request.clusterId),
-    "raft-from": String(request.from),
-    "raft-to": String(request.to),
-    "raft-nonce": request.nonce,
-    "raft-configuration": String(request.configurationIndex),
+    [CLUSTER_HEADER]: encodeURIComponent(request.clusterId),
+    [FROM_HEADER]: String(request.from),
+    [TO_HEADER]: String(request.to),
+    [NONCE_HEADER]: request.nonce,
+    [CONFIGURATION_HEADER]: String(request.configurationIndex),
     [VERSION_HEADER]: String(request.version),
     [CHALLENGE_HEADER]: request.challenge,
     ...identityHeaders(request, proof),
@@ -126,6 +141,7 @@ export function readProof(headers: Headers): AuthProof {
   return { mac: headers.get(PROOF_HEADER) ?? "", signature: headers.get(SIGNATURE_HEADER) ?? "" };
 }
 
+/** Parses a header as an unsigned integer. Returns NaN if it is missing or malformed. */
 function numberIn(headers: Headers, name: string): number {
   const text = headers.get(name) ?? "";
   return /^\d{1,16}$/.test(text) ? Number(text) : NaN;
@@ -133,9 +149,10 @@ function numberIn(headers: Headers, name: string): number {
 
 function clusterIn(headers: Headers): string | null {
   try {
-    return decodeURIComponent(headers.get("raft-cluster") ?? "") || null;
-  } catch {
-    return null;
+    return decodeURIComponent(headers.get(CLUSTER_HEADER) ?? "") || null;
+  } catch (error) {
+    if (error instanceof URIError) return null;
+    throw error;
   }
 }
 
@@ -143,11 +160,11 @@ function clusterIn(headers: Headers): string | null {
 export function signedRequestOf(request: Request, body: Uint8Array): SignedRequest | null {
   const { headers } = request;
   const clusterId = clusterIn(headers);
-  const from = numberIn(headers, "raft-from");
-  const to = numberIn(headers, "raft-to");
+  const from = numberIn(headers, FROM_HEADER);
+  const to = numberIn(headers, TO_HEADER);
   const incarnation = numberIn(headers, INCARNATION_HEADER);
   const bootId = headers.get(BOOT_HEADER) ?? "";
-  const nonce = headers.get("raft-nonce") ?? "";
+  const nonce = headers.get(NONCE_HEADER) ?? "";
   if (clusterId === null || !isNodeId(from) || !isNodeId(to)) return null;
   if (!Number.isSafeInteger(incarnation)) return null;
   if (!isToken(bootId) || !isToken(nonce)) return null;
@@ -162,7 +179,7 @@ export function signedRequestOf(request: Request, body: Uint8Array): SignedReque
     nonce,
     challenge: headers.get(CHALLENGE_HEADER) ?? "",
     version: numberIn(headers, VERSION_HEADER) || 0,
-    configurationIndex: numberIn(headers, "raft-configuration") || 0,
+    configurationIndex: numberIn(headers, CONFIGURATION_HEADER) || 0,
     body,
   };
 }
@@ -180,69 +197,6 @@ function isToken(text: string): boolean {
 /** Draws 128 random bits as hexadecimal digits. */
 export function randomToken(): string {
   return randomHex(16);
-}
-
-/** The transport's default limits. */
-export const DEFAULT_LIMITS = {
-  /** The largest frame that is sent or accepted. */
-  maxFrameBytes: 8 * 1024 * 1024,
-  /** The total size of ordered messages queued per peer. */
-  maxQueueBytes: 16 * 1024 * 1024,
-  /** The number of ordered messages queued per peer. */
-  maxQueueMessages: 4096,
-  /** The number of queued heartbeats, votes and other urgent frames; the oldest is dropped. */
-  maxUrgentMessages: 1024,
-  /** A write to a stream takes no more frames once it has this size. */
-  maxChunkBytes: 64 * 1024,
-  /** The largest note. */
-  maxNoteBytes: 64 * 1024,
-  /** The largest request body. */
-  maxRequestBytes: 1000,
-  /** How many requests may be in progress to one peer. */
-  maxRequestsInFlight: 4,
-  /** How many requests of one address are served at once, established streams not counted. */
-  maxServedRequests: 256,
-  /** How many nodes outside the peer list may have a stream. */
-  maxUnlistedPeers: 32,
-  /** How many used challenges are stored; beyond that, requests are refused. */
-  maxUsedChallenges: 4096,
-  /** How long a challenge can be answered. */
-  challengeMs: 5000,
-  /** The timeout of a stream's handshake. */
-  openTimeoutMs: 1000,
-  /** How long any other request may take, at either end. */
-  requestTimeoutMs: 500,
-  /** How long a probe waits for a refused connection before it reports the peer as present. */
-  probeTimeoutMs: 50,
-  /** The interval between pings on an idle stream. */
-  pingIntervalMs: 250,
-  /** How often the round trip is measured, also on a busy stream. */
-  rttIntervalMs: 1000,
-  /** A stream that receives nothing for this long is reopened. */
-  silenceMs: 1000,
-  /** A stream whose receiver reads nothing for this long is closed. */
-  stallMs: 2000,
-  /** The initial backoff between reconnects; the first reconnect is immediate. */
-  retryMinMs: 10,
-  /** The longest delay between attempts. */
-  retryMaxMs: 500,
-  /** The longest delay in the first seconds in which the peer refuses connections. */
-  retryRefusedMs: 100,
-  /** A stream that lasted this long resets the backoff. */
-  stableMs: 1000,
-};
-
-export type HttpTransportLimits = Readonly<typeof DEFAULT_LIMITS>;
-
-/** Applies the defaults to the limits and validates them. */
-export function limitsFrom(given: Partial<HttpTransportLimits> = {}): HttpTransportLimits {
-  const limits = { ...DEFAULT_LIMITS, ...given };
-  for (const [name, value] of Object.entries(limits)) {
-    invariant(Number.isSafeInteger(value) && value > 0, `the limit ${name} is a whole number above 0, got ${value}`);
-  }
-  invariant(limits.maxQueueBytes >= limits.maxFrameBytes, "the largest frame fits in an empty queue");
-  invariant(limits.silenceMs >= 2 * limits.pingIntervalMs, "silenceMs is at least twice pingIntervalMs");
-  return limits;
 }
 
 /**

@@ -1,6 +1,7 @@
 import { assertEquals } from "@std/assert";
 import { formatHostPort } from "../../base/mod.ts";
-import { limitsFrom, parseAddress } from "./protocol.ts";
+import { limitsFrom } from "./limits.ts";
+import { parseAddress } from "./protocol.ts";
 
 Deno.test("parseAddress() reads names, IPv4 and IPv6, and formatAddress() writes them back", () => {
   for (const text of ["node1:7400", "10.0.0.1:1", "[fe80::1%2]:1", "[fe80::1]:65535"]) {

@@ -1,3 +1,9 @@
+/**
+ * The `RaftTransport` over HTTP. It owns the listener and one `Peer` for each other node. Besides Raft's messages, it
+ * carries the application's own traffic: one-way notes, named calls, and downloads.
+ *
+ * @module
+ */
 import {
   type Clock,
   every,
@@ -11,7 +17,8 @@ import {
 } from "../../base/mod.ts";
 import type { Incarnation, Message, NodeId } from "../core/mod.ts";
 import type { RaftTransport, TransportEvents } from "../ports.ts";
-import { Authenticator, type MemberKeys } from "./auth.ts";
+import { Authenticator } from "./auth.ts";
+import type { MemberKeys } from "./member_keys.ts";
 import {
   type CalledPeer,
   type CallTimeout,
@@ -26,14 +33,13 @@ import { Peer, type PeerCallbacks, type PeerStats } from "./peer.ts";
 import {
   CALL_PATH,
   DOWNLOAD_PATH,
-  type HttpTransportLimits,
-  limitsFrom,
   parseAddress,
   type PeerContext,
   randomToken,
   type ServePeer,
   type VersionRange,
 } from "./protocol.ts";
+import { type HttpTransportLimits, limitsFrom } from "./limits.ts";
 
 export interface HttpTransportOptions extends PeerCallbacks, PeerServices {
   readonly nodeId: NodeId;
@@ -140,7 +146,8 @@ export class HttpTransport implements RaftTransport {
       isServing: () => this.#events !== null,
       peerOf: (id) => this.#peerOf(id),
     }).serve;
-    // The port closes first, so that a peer whose stream ends finds this node gone at once.
+
+    // The port closes first, so that a peer whose stream ends finds this node down at once.
     this.#scope.onAbort(() => this.#listener?.close());
     this.#scope.onAbort(() =>
       Promise.all(this.#peers.values().map((peer) => peer.stop())).finally(() => this.#client.close())
@@ -149,7 +156,8 @@ export class HttpTransport implements RaftTransport {
 
   /** Returns the listen address; null before the start, or without `listen`. */
   address(): HostPort | null {
-    return this.#events && (this.#listener?.address ?? null);
+    if (this.#events === null) return null;
+    return this.#listener?.address ?? null;
   }
 
   stats(): ReadonlyMap<NodeId, PeerStats> {
@@ -160,9 +168,11 @@ export class HttpTransport implements RaftTransport {
     invariant(!this.#events && !this.#scope.signal.aborted, "a transport starts once");
     this.#events = events;
     const { listen } = this.#options;
-    const listener = listen && await this.#dialer.listen(listen, this.handler);
+    const listener = listen ? await this.#dialer.listen(listen, this.handler) : null;
+    // stop() may have been called while the port was being opened.
     if (this.#scope.signal.aborted) return await listener?.close();
-    this.#listener = listener ?? null;
+    this.#listener = listener;
+
     const { clock, limits } = this.#context;
     this.#scope.onAbort(every(clock, limits.pingIntervalMs, () => this.#tick()).cancel);
     this.setPeers(this.#addresses);
@@ -173,8 +183,9 @@ export class HttpTransport implements RaftTransport {
     return this.#scope.close();
   }
 
-  /** This node opens streams only to these peers, once it has started. Its own address is ignored. */
+  /** Sets the peers from which this node requests streams, once it has started. Its own address is ignored. */
   setPeers(addresses: ReadonlyMap<NodeId, string>): void {
+    // Validate all addresses before changing anything.
     for (const address of addresses.values()) parseAddress(address);
     this.#addresses = new Map(addresses);
     if (this.#events === null) return;
@@ -246,6 +257,7 @@ export class HttpTransport implements RaftTransport {
     const isUnlisted = (id: NodeId): boolean => !this.#addresses.has(id);
     const unlisted = [...this.#peers.keys()].filter(isUnlisted).length;
     if (isUnlisted(id) && unlisted >= this.#context.limits.maxUnlistedPeers) return null;
+
     const peer = new Peer(id, this.#context, this.#client, {
       ...this.#options,
       message: (message) => this.#events?.message(message),
@@ -258,7 +270,8 @@ export class HttpTransport implements RaftTransport {
 
   #tick(): void {
     for (const [id, peer] of this.#peers) {
-      // Deferred to the tick, because a leader that removes itself still needs the responses to its last entry.
+      // Stop sending to a removed member. This waits for the tick, because a leader that removes itself still needs the
+      // responses to its last entry.
       if (this.#context.keys?.memberOf(id) === null) peer.outbox.close();
       peer.tick();
       if (peer.isUnused) this.#peers.delete(id);

@@ -20,7 +20,11 @@ export const DRIVER_BUGS: readonly RaftBug[] = [
     name: "refusal_of_one_attempt_counts_for_all",
     wrong: "A refused attempt counts for an earlier one that may be in a log.",
     standsFor: "refused proposal told as certain",
-    edits: [{ file: "raft/node/requests.ts", old: "waiter.open &= ~(1 << attempt);", new: "waiter.open = 0;" }],
+    edits: [{
+      file: "raft/node/proposals.ts",
+      old: "waiter.unresolvedAttempts &= ~(1 << attempt);",
+      new: "waiter.unresolvedAttempts = 0;",
+    }],
   },
   {
     name: "failed_sync_ignored",

@@ -37,8 +37,8 @@ export const ELECTION_BUGS: readonly RaftBug[] = [
     edits: [
       {
         file: "raft/core/election.ts",
-        old: "const free = core.votedFor === 0 || core.votedFor === request.from;",
-        new: "const free = true;",
+        old: "const canVote = core.votedFor === 0 || core.votedFor === request.from;",
+        new: "const canVote = true;",
       },
     ],
   },
@@ -96,7 +96,7 @@ export const ELECTION_BUGS: readonly RaftBug[] = [
         file: "raft/core/election.ts",
         old: `  requestVotes(core, "pre_vote");
   tallyPreVotes(core);`,
-        new: `  becomeCandidate(core, false);
+        new: `  becomeCandidate(core, { transfer: false });
   requestVotes(core, "vote");`,
       },
     ],
@@ -107,7 +107,7 @@ export const ELECTION_BUGS: readonly RaftBug[] = [
     standsFor: "dissertation §6.2: a stale leader never steps down",
     edits: [
       {
-        file: "raft/core/step.ts",
+        file: "raft/core/timers.ts",
         old: "return heardAtMs + core.options.electionTimeoutMs;",
         new: "return heardAtMs + Infinity;",
       },

@@ -122,7 +122,7 @@ export const MEMBERSHIP_BUGS: readonly RaftBug[] = [
     wrong: "A witness that leads never hands over to a data member.",
     standsFor: "a witness leads only when nobody else can",
     edits: [{
-      file: "raft/core/step.ts",
+      file: "raft/core/timers.ts",
       old: `    yieldAsWitness(core, leader);
 `,
       new: "",

@@ -30,7 +30,7 @@ export const READ_BUGS: readonly RaftBug[] = [
     name: "read_request_id_reused",
     wrong: "A restarted process numbers its reads anew, and takes the answer to its former self.",
     standsFor: "re-used read request id",
-    edits: [{ file: "raft/node/driver.ts", old: "1 + randomBelow(ports.random, 0x7fffffff)", new: "1" }],
+    edits: [{ file: "raft/node/driver.ts", old: "1 + randomBelow(ports.random, RANDOM_BOUND)", new: "1" }],
   },
   {
     name: "read_before_apply",

@@ -122,8 +122,8 @@ function matchesOfVoters(`,
     edits: [
       {
         file: "raft/core/entries.ts",
-        old: "core.leader.uncommittedBytes -= entrySize(entryAt(core.log, at));",
-        new: "core.leader.uncommittedBytes -= entryAt(core.log, at).data.length;",
+        old: "core.leader.uncommittedBytes -= entrySize(entryAt(core.log, i));",
+        new: "core.leader.uncommittedBytes -= entryAt(core.log, i).data.length;",
       },
     ],
   },

@@ -139,7 +139,7 @@ export const HARMLESS_DELETIONS: Readonly<Record<string, readonly string[]>> = {
   "server/adopt/member/takeover.ts": ["data.file(name)"],
   // The definition of removeIfThere(), Raft's own log segments, and the demo's temporary cluster.
   "base/files.ts": ["path"],
-  "raft/log/file_system.ts": ["at(name)"],
+  "raft/log/file_system.ts": ["pathOf(name)"],
   "cli/lab/directory.ts": ["root"],
 };
 

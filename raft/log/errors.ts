@@ -1,0 +1,74 @@
+/**
+ * The errors of the file log store. A full disk is not among them: any store reports that as `DiskFullError`.
+ *
+ * @module
+ */
+import { messageOf } from "../../base/mod.ts";
+import { FORMAT_VERSION } from "./format.ts";
+
+/** A file of the store has damage that no crash can explain. Nothing was changed. */
+export class CorruptLogError extends Error {
+  override readonly name = "CorruptLogError";
+
+  /** `what` describes the damage, as a sentence fragment. */
+  constructor(
+    /** The damaged or missing file. */
+    readonly file: string,
+    /** Where in the file the damage begins, in bytes. */
+    readonly offset: number,
+    what: string,
+  ) {
+    super(
+      `File "${file}" is damaged at byte ${offset}: ${what}. Nothing was changed; ` +
+        "delete the directory raft/, and the node takes the log from the others again. Never put an older copy of it back: the node could vote twice",
+    );
+  }
+}
+
+/** The directory belongs to another cluster or node. */
+export class ForeignStoreError extends Error {
+  override readonly name = "ForeignStoreError";
+}
+
+/** The directory was written by a newer version. */
+export class NewerFormatError extends Error {
+  override readonly name = "NewerFormatError";
+
+  constructor(file: string, version: number) {
+    super(
+      `File "${file}" has format version ${version}, this program knows versions up to ` +
+        `${FORMAT_VERSION}: start a newer pgraft`,
+    );
+  }
+}
+
+/** Another process, or another store in this process, uses the directory. */
+export class StoreLockedError extends Error {
+  override readonly name = "StoreLockedError";
+
+  constructor(directory: string) {
+    super(`Directory "${directory}" is in use by another process: stop that one, or choose another directory`);
+  }
+}
+
+/** A write or sync failed: what the disk holds is unknown until the store is opened again. */
+export class StorageFailedError extends Error {
+  override readonly name = "StorageFailedError";
+
+  constructor(directory: string, cause: unknown) {
+    const reason = messageOf(cause);
+    super(
+      `Storage in "${directory}" failed, and nothing more is written: ${reason}. Check the disk, then restart`,
+      { cause },
+    );
+  }
+}
+
+/** The requested snapshot was deleted or never existed. */
+export class SnapshotGoneError extends Error {
+  override readonly name = "SnapshotGoneError";
+
+  constructor(index: number) {
+    super(`Snapshot at index ${index} is not stored: use the newest`);
+  }
+}

@@ -1,0 +1,318 @@
+/**
+ * Opens a store's directory in two phases. The scan reads and validates everything without changing it, so a corrupt or
+ * foreign store is left as it was. The repair then removes the traces of a crash, and resumes the log.
+ *
+ * Start with {@linkcode openStore}.
+ *
+ * @module
+ */
+import { listNames, nullIfSystemError, present } from "../../base/mod.ts";
+import type { Entry } from "../core/mod.ts";
+import type { LogIdentity, StoredLog } from "../ports.ts";
+import { type FileLock, type FileSystem, readStoreFile } from "./file_system.ts";
+import { CorruptLogError, ForeignStoreError, StoreLockedError } from "./errors.ts";
+import { trailingZerosStart } from "./format.ts";
+import { type LogWriter, resetLog, writeSyncMarkers } from "./log_writer.ts";
+import { SegmentAllocator } from "./segment_allocator.ts";
+import {
+  encodeSegmentHeader,
+  inspectSegmentHeader,
+  logSegmentName,
+  SEGMENT_HEADER_BYTES,
+  segmentSequence,
+} from "./segment_header.ts";
+import { type RecoveredLog, recoverSegments, type SegmentBytes } from "./recovery.ts";
+import { findSnapshots, removeTemporarySnapshots, type SnapshotStore } from "./snapshot_store.ts";
+import { type SnapshotFile, snapshotName } from "./snapshot_file.ts";
+
+const LOCK_NAME = "lock";
+
+/** The location and settings of a store. */
+export interface StoreSettings {
+  readonly directory: string;
+  readonly files: FileSystem;
+  readonly segmentBytes: number;
+  readonly warn: (message: string) => void;
+}
+
+/** An open store. */
+export interface OpenStore {
+  readonly lock: FileLock;
+  readonly log: LogWriter;
+  readonly snapshots: SnapshotStore;
+}
+
+/** The directory's content at startup, before any repair. */
+interface StoreScan {
+  readonly identity: LogIdentity;
+  readonly log: RecoveredLog | null;
+  readonly segments: readonly SegmentBytes[];
+  readonly snapshots: SnapshotStore;
+  /** Whether the log matches the newest snapshot, or must be reset to it. */
+  readonly logAction: "keep" | "reset";
+}
+
+async function readSegments(settings: StoreSettings): Promise<SegmentBytes[]> {
+  const { directory, files } = settings;
+  const segments: SegmentBytes[] = [];
+  for (const name of (await files.list()).sort()) {
+    const sequence = segmentSequence(name);
+    if (sequence === null) continue;
+    const bytes = await readStoreFile(files, name);
+    segments.push({ name: `${directory}/${name}`, sequence, bytes });
+  }
+  return segments;
+}
+
+/**
+ * Checks whose log a directory holds, without opening or changing it.
+ *
+ * @throws {ForeignStoreError} If it is another cluster's or another node's.
+ */
+export async function refuseForeignStore(directory: string, expected: Omit<LogIdentity, "incarnation">): Promise<void> {
+  // If the directory is unreadable, opening the store reports that.
+  const names = await listNames(directory).catch(nullIfSystemError);
+  const name = names?.find((candidate) => segmentSequence(candidate) !== null);
+  if (name === undefined) return;
+  using file = await Deno.open(`${directory}/${name}`);
+  const bytes = new Uint8Array(SEGMENT_HEADER_BYTES);
+  await file.read(bytes);
+  const inspection = inspectSegmentHeader(bytes, `${directory}/${name}`);
+  if (inspection.state === "header") requireOwner(directory, inspection.header.identity, expected);
+}
+
+function requireOwner(directory: string, actual: LogIdentity, expected: Omit<LogIdentity, "incarnation">): void {
+  if (actual.clusterId === expected.clusterId && actual.nodeId === expected.nodeId) return;
+  throw new ForeignStoreError(
+    `Directory "${directory}" belongs to node ${actual.nodeId} of cluster ` +
+      `"${actual.clusterId}", not to node ${expected.nodeId} of cluster ` +
+      `"${expected.clusterId}": choose another directory`,
+  );
+}
+
+async function scanStore(settings: StoreSettings, identity: LogIdentity): Promise<StoreScan> {
+  const { directory, files, warn } = settings;
+  const segments = await readSegments(settings);
+  const log = recoverSegments(segments);
+  if (log !== null) requireOwner(directory, log.identity, identity);
+  const snapshots = await findSnapshots(files, directory, identity.clusterId, warn);
+  const snapshot = snapshots.kept[0] ?? null;
+  const damaged = snapshots.damaged[0];
+  if (log === null) {
+    if (snapshot === null && damaged === undefined) return { identity, log, segments, snapshots, logAction: "keep" };
+    const missing = `${directory}/${logSegmentName(1)}`;
+    const what = "there are snapshots, but the log is missing";
+    throw new CorruptLogError(missing, 0, what);
+  }
+  const logAction = reconcileSnapshot(settings, log, snapshot, damaged);
+  return { identity: log.identity, log, segments, snapshots, logAction };
+}
+
+/** Decides whether the log matches the newest snapshot, or must be reset after an interrupted installation. */
+function reconcileSnapshot(
+  settings: StoreSettings,
+  log: RecoveredLog,
+  snapshot: SnapshotFile | null,
+  damaged: CorruptLogError | undefined,
+): "keep" | "reset" {
+  const { base, entries } = log;
+  const { index, term } = snapshot?.meta ?? { index: 0, term: 0 };
+  if (base.index > index) {
+    // The log was compacted beyond the newest usable snapshot, so the entries between them are lost.
+    if (damaged !== undefined) throw damaged;
+    const missing = snapshotName(base.index, base.term);
+    const what = `the log begins after entry ${base.index}, and no snapshot that reaches it is there`;
+    throw new CorruptLogError(`${settings.directory}/${missing}`, 0, what);
+  }
+
+  const termInLog = base.index === index ? base.term : entries[index - base.index - 1]?.term ?? null;
+  if (termInLog === term) return "keep";
+  // An installation commits the snapshot first, and resets the log second. A crash may have come in between.
+  if (log.hardState.commit < index) return "reset";
+  const path = `${settings.directory}/${snapshotName(index, term)}`;
+  const what = `entry ${index} was committed with term ${termInLog} in the log`;
+  throw new CorruptLogError(path, 0, what);
+}
+
+/** Zeroes a torn tail, and rewrites and syncs the records that may be only in the page cache. */
+async function repairTail(settings: StoreSettings, scan: StoreScan, log: RecoveredLog): Promise<LogWriter["file"]> {
+  const { tail } = log;
+  const name = logSegmentName(tail.sequence);
+  const segment = present(scan.segments.find(({ sequence }) => sequence === tail.sequence), "last segment");
+  if (tail.cut !== null) {
+    settings.warn(
+      `File "${segment.name}" ends in a torn write at byte ${tail.end}: ${tail.cut}; ` +
+        `${tail.usedEnd - tail.end} bytes after the last valid record are truncated`,
+    );
+  }
+  const bytes = segment.bytes.slice(tail.durable, tail.usedEnd);
+  bytes.fill(0, tail.end - tail.durable);
+  const file = await settings.files.open(name);
+  try {
+    await file.write(tail.durable, bytes);
+    await file.syncData();
+  } catch (error) {
+    file.close();
+    throw error;
+  }
+  return file;
+}
+
+/** Keeps a blank segment that can serve as the next one, and deletes other leftover files. */
+async function removeLeftovers(settings: StoreSettings, scan: StoreScan, allocator: SegmentAllocator): Promise<void> {
+  const next = (scan.log?.tail.sequence ?? 0) + 1;
+  const unused = scan.log?.unused ?? scan.segments.map(({ sequence }) => sequence);
+  for (const sequence of scan.log?.leftover ?? []) await settings.files.remove(logSegmentName(sequence));
+  for (const { name, sequence, bytes } of scan.segments) {
+    if (!unused.includes(sequence)) continue;
+    const isBlank = trailingZerosStart(bytes, 0) === 0;
+    if (isBlank && sequence === next) {
+      await allocator.adopt(sequence);
+      continue;
+    }
+    if (!isBlank) settings.warn(`File "${name}" has an incomplete segment header and is removed`);
+    await settings.files.remove(logSegmentName(sequence));
+  }
+  await removeTemporarySnapshots(settings.files);
+}
+
+/** Returns a writer that continues a recovered log. */
+async function resumeLog(
+  settings: StoreSettings,
+  allocator: SegmentAllocator,
+  scan: StoreScan,
+  recovered: RecoveredLog,
+): Promise<LogWriter> {
+  const file = await repairTail(settings, scan, recovered);
+  const { tail, segments, entries, base } = recovered;
+  const last = entries.at(-1) ?? base;
+  const log: LogWriter = {
+    ...settings,
+    allocator,
+    identity: recovered.identity,
+    failure: null,
+    hardState: recovered.hardState,
+    base,
+    last: { index: last.index, term: last.term },
+    older: segments.slice(0, -1),
+    sequence: tail.sequence,
+    file,
+    sizeBytes: await file.size(),
+    maxIndex: segments.at(-1)?.maxIndex ?? 0,
+    end: tail.end,
+    durable: tail.end,
+    isTailExpendable: tail.isTailExpendable,
+  };
+  try {
+    const meta = scan.snapshots.kept[0]?.meta;
+    if (scan.logAction === "reset" && meta !== undefined) {
+      settings.warn(
+        `The log in "${settings.directory}" does not reach the snapshot at index ${meta.index}: ` +
+          "its installation was interrupted and is finished now",
+      );
+      await resetLog(log, { index: meta.index, term: meta.term });
+    }
+    await writeSyncMarkers(log);
+  } catch (error) {
+    file.close();
+    throw error;
+  }
+  return log;
+}
+
+/** Creates the first segment of a new store, and returns its writer. */
+async function beginLog(
+  settings: StoreSettings,
+  allocator: SegmentAllocator,
+  identity: LogIdentity,
+): Promise<LogWriter> {
+  const start = { index: 0, term: 0 };
+  const header = encodeSegmentHeader({
+    identity,
+    sequence: 1,
+    previousEnd: 0,
+    hardState: { term: 0, votedFor: 0, commit: 0 },
+    base: start,
+    last: start,
+  });
+  const first = await allocator.take(1, settings.segmentBytes);
+  try {
+    await first.file.write(0, header);
+    await first.file.syncData();
+  } catch (error) {
+    first.file.close();
+    throw error;
+  }
+  return {
+    ...settings,
+    allocator,
+    identity,
+    failure: null,
+    hardState: { term: 0, votedFor: 0, commit: 0 },
+    base: start,
+    last: start,
+    older: [],
+    sequence: 1,
+    file: first.file,
+    sizeBytes: first.sizeBytes,
+    maxIndex: 0,
+    end: SEGMENT_HEADER_BYTES,
+    durable: SEGMENT_HEADER_BYTES,
+    isTailExpendable: true,
+  };
+}
+
+/** Copies the entries' data if it is at most half of the segments: a view keeps its whole segment in memory. */
+function detach(scan: StoreScan, entries: Entry[]): Entry[] {
+  let segmentBytes = 0;
+  for (const segment of scan.segments) segmentBytes += segment.bytes.length;
+  let entryBytes = 0;
+  for (const entry of entries) entryBytes += entry.data.length;
+  if (entryBytes * 2 > segmentBytes) return entries;
+  return entries.map((entry) => ({ ...entry, data: entry.data.slice() }));
+}
+
+async function openLocked(
+  settings: StoreSettings,
+  identity: LogIdentity,
+  lock: FileLock,
+): Promise<{ store: OpenStore; stored: StoredLog }> {
+  const scan = await scanStore(settings, identity);
+  const allocator = new SegmentAllocator(settings.files, settings.segmentBytes, settings.warn);
+  try {
+    await removeLeftovers(settings, scan, allocator);
+    const log = scan.log === null
+      ? await beginLog(settings, allocator, identity)
+      : await resumeLog(settings, allocator, scan, scan.log);
+    allocator.prepare(log.sequence + 1);
+    const entries = scan.logAction === "keep" ? scan.log?.entries ?? [] : [];
+    const stored: StoredLog = {
+      identity: scan.identity,
+      hardState: log.hardState,
+      snapshot: scan.snapshots.kept[0]?.meta ?? null,
+      baseIndex: log.base.index,
+      baseTerm: log.base.term,
+      entries: detach(scan, entries),
+    };
+    return { store: { lock, log, snapshots: scan.snapshots }, stored };
+  } catch (error) {
+    await allocator.close();
+    throw error;
+  }
+}
+
+/** Opens a store: locks the directory and reads all of it before making any change. */
+export async function openStore(
+  settings: StoreSettings,
+  identity: LogIdentity,
+): Promise<{ store: OpenStore; stored: StoredLog }> {
+  await settings.files.prepare();
+  const lock = await settings.files.lock(LOCK_NAME);
+  if (lock === null) throw new StoreLockedError(settings.directory);
+  try {
+    return await openLocked(settings, identity, lock);
+  } catch (error) {
+    lock.release();
+    throw error;
+  }
+}

@@ -1,0 +1,188 @@
+/**
+ * Disaster recovery after the permanent loss of a quorum: turns one member's log into a new cluster.
+ *
+ * This bypasses consensus, and loses any committed entry that the member lacks. So the new cluster first runs as a
+ * draft in memory, which the caller can inspect and change, and then keep or discard.
+ *
+ * @module
+ */
+import { invariant, pollUntil, systemClock, systemRandom } from "../../base/mod.ts";
+import {
+  type Configuration,
+  decodeConfiguration,
+  encodeConfiguration,
+  type Entry,
+  type Member,
+  type NodeId,
+  type SnapshotMeta,
+} from "../core/mod.ts";
+import { createMemoryLogStore } from "../log/mod.ts";
+import type { RaftLogStore, SnapshotWriter, StoredLog } from "../ports.ts";
+import { createMemoryNetwork } from "../transport/mod.ts";
+import type { RaftServer, RaftServerOptions, RaftStatus } from "./types.ts";
+import { createRaftServer, openStore, SNAPSHOT_READ_BYTES } from "./server.ts";
+import { check } from "./validation.ts";
+
+/** How far a recovered cluster skips ahead: further than the old one can have advanced during a partition. */
+const RECOVERY_JUMP = { entries: 10_000_000_000, terms: 1_000_000 };
+const SNAPSHOT_WAIT = { timeoutMs: 300_000, everyMs: 10 };
+
+/** An in-memory single-member cluster, built from the log of a member whose cluster lost its quorum. */
+export interface SingleMemberCluster {
+  /** The configuration of the old cluster. */
+  readonly former: Configuration;
+  /** Where the member's log ended in the old cluster. */
+  readonly formerEnd: Pick<RaftStatus, "lastTerm" | "lastIndex">;
+  /** The member. It is the leader, and commits to memory only. */
+  readonly raft: RaftServer;
+  /**
+   * Stops the in-memory cluster and writes its new entries to the member's store atomically. From then on the member
+   * belongs to the new cluster.
+   *
+   * @param followers Former members that stay. They get a snapshot in place of their logs, and vote once they have it.
+   */
+  keep(followers?: readonly NodeId[]): Promise<void>;
+  /** Closes the store. Without a call of `keep`, all changes are discarded. */
+  close(): Promise<void>;
+}
+
+/**
+ * Starts a member in memory as a single-member cluster. Its store stays locked and unchanged.
+ *
+ * The whole log is committed, as by any new leader: an entry may be committed without this member knowing. The caller
+ * must give the member a new key, or the former members could still connect to it.
+ *
+ * @param options The member; its transport is not used.
+ * @throws {RaftError} If the store is empty, or the node is not a member.
+ */
+export async function startSingleMemberCluster(
+  options: Omit<RaftServerOptions, "transport">,
+): Promise<SingleMemberCluster> {
+  const { id, cluster, store } = options;
+  const stored = await openStore(options, systemRandom());
+  try {
+    const former = newestConfiguration(stored);
+    const draft = createMemoryLogStore();
+    await copyLog(store, stored, draft);
+    const first = soleMemberEntry(stored, former, id);
+    await draft.append({ hardState: { term: first.term, votedFor: id, commit: first.index }, entries: [first] });
+
+    const raft = createRaftServer({
+      ...options,
+      // No snapshots: `keep` needs all new entries.
+      cluster: { ...cluster, snapshotDistance: 0 },
+      store: draft,
+      transport: createMemoryNetwork().transport(id),
+    });
+    await raft.start();
+    raft.forceElection();
+
+    return {
+      former,
+      formerEnd: { lastIndex: first.index - 1, lastTerm: (stored.entries.at(-1) ?? stored.snapshot)?.term ?? 0 },
+      raft,
+      keep: async (followers) => {
+        if (followers) {
+          const staying = former.members.filter((member) => member.id !== id && followers.includes(member.id));
+          return await keepAsSnapshot(raft, draft, store, stored, staying);
+        }
+        await raft.stop({ transferLeadership: false });
+        const { hardState, entries } = await draft.open(stored.identity);
+        const newEntries = entries.filter(({ index }) => index >= first.index);
+        await store.append({ hardState, entries: newEntries });
+      },
+      close: async () => {
+        await raft.stop({ transferLeadership: false });
+        await store.close();
+      },
+    };
+  } catch (error) {
+    await store.close();
+    throw error;
+  }
+}
+
+/**
+ * Stores the draft as a snapshot far beyond every index and term of the old cluster, which may have kept running. So no
+ * follower mistakes an old entry for a new one, and every former member sees the new configuration as newer.
+ */
+async function keepAsSnapshot(
+  raft: RaftServer,
+  draft: RaftLogStore,
+  store: RaftLogStore,
+  { identity, hardState }: StoredLog,
+  followers: readonly Member[],
+): Promise<void> {
+  const { appliedIndex } = raft.status();
+  raft.takeSnapshot();
+  const isTaken = (): true | null => raft.status().snapshotIndex >= appliedIndex ? true : null;
+  await pollUntil(isTaken, { clock: systemClock(), ...SNAPSHOT_WAIT });
+  await raft.stop({ transferLeadership: false });
+  const { snapshot } = await draft.open(identity);
+  check(snapshot !== null && snapshot.index >= appliedIndex, "The snapshot took too long; try again");
+
+  const index = snapshot.index + RECOVERY_JUMP.entries;
+  const term = snapshot.term + RECOVERY_JUMP.terms;
+  const learners = followers.map((member): Member => ({
+    ...member,
+    role: "learner",
+    promoteTo: member.role === "witness" ? "witness" : "voter",
+  }));
+  const members = [...snapshot.configuration.members, ...learners].sort((a, b) => a.id - b.id);
+
+  // Committing the snapshot is the atomic switch to the new cluster. A crash before it leaves only a higher term.
+  await store.append({ hardState: { ...hardState, term, votedFor: 0 }, entries: [] });
+  const writer = await store.beginSnapshot({ index, term, configuration: { members }, configurationIndex: index });
+  await copySnapshot(draft, snapshot, writer);
+  await store.reset(index, term);
+}
+
+async function copySnapshot(from: RaftLogStore, { index, sizeBytes }: SnapshotMeta, to: SnapshotWriter): Promise<void> {
+  for (let offset = 0; offset < sizeBytes;) {
+    const piece = await from.readSnapshot(index, offset, SNAPSHOT_READ_BYTES);
+    invariant(piece.length > 0, "a snapshot is as long as its metadata says");
+    await to.write(piece);
+    offset += piece.length;
+  }
+  await to.commit();
+}
+
+function newestConfiguration({ entries, snapshot }: StoredLog): Configuration {
+  const newest = entries.findLast(({ kind }) => kind === "configuration");
+  const configuration = newest === undefined ? snapshot?.configuration : decodeConfiguration(newest.data);
+  check(configuration !== undefined, "The node belongs to no group yet");
+  return configuration;
+}
+
+async function copyLog(
+  store: RaftLogStore,
+  { identity, snapshot, baseIndex, entries }: StoredLog,
+  draft: RaftLogStore,
+): Promise<void> {
+  await draft.open(identity);
+  if (snapshot !== null) {
+    const { index, term } = snapshot;
+    await copySnapshot(store, snapshot, await draft.beginSnapshot(snapshot));
+    await draft.reset(index, term);
+  }
+  const from = snapshot?.index ?? baseIndex;
+  const uncompacted = entries.filter(({ index }) => index > from);
+  await draft.append({ hardState: null, entries: uncompacted });
+}
+
+/** The configuration entry that leaves only this member, in a term above all that it has seen. */
+function soleMemberEntry(
+  { identity, hardState, snapshot, entries }: StoredLog,
+  former: Configuration,
+  id: number,
+): Entry {
+  const self = former.members.find((member) => member.id === id && member.incarnation === identity.incarnation);
+  check(self !== undefined, `Node ${id} was removed from its group`, "membership");
+  const members = [{ ...self, role: "voter", promoteTo: null } as const];
+  return {
+    index: Math.max(entries.at(-1)?.index ?? 0, snapshot?.index ?? 0) + 1,
+    term: hardState.term + 1,
+    kind: "configuration",
+    data: encodeConfiguration({ ...former, members }),
+  };
+}
