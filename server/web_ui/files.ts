@@ -1,31 +1,78 @@
-// The files are imported as text, so that the binary and the bundle hold them.
+/**
+ * The web UI's static files. They are imported as text, so that the bundle and the binary contain them.
+ *
+ * @module
+ */
+import api from "./browser/core/api.js" with { type: "text" };
+import components from "./browser/core/components.js" with { type: "text" };
+import connection from "./browser/core/connection.js" with { type: "text" };
+import dialog from "./browser/core/dialog.js" with { type: "text" };
+import dom from "./browser/core/dom.js" with { type: "text" };
+import format from "./browser/core/format.js" with { type: "text" };
+import state from "./browser/core/state.js" with { type: "text" };
 import actions from "./browser/actions.js" with { type: "text" };
-import connection from "./browser/connection.js" with { type: "text" };
-import dialog from "./browser/dialog.js" with { type: "text" };
-import dom from "./browser/dom.js" with { type: "text" };
-import format from "./browser/format.js" with { type: "text" };
+import activity from "./browser/activity.js" with { type: "text" };
+import backups from "./browser/backups.js" with { type: "text" };
+import charts from "./browser/charts.js" with { type: "text" };
+import diagram from "./browser/diagram.js" with { type: "text" };
+import findings from "./browser/findings.js" with { type: "text" };
+import history from "./browser/history.js" with { type: "text" };
+import layout from "./browser/layout.js" with { type: "text" };
+import main from "./browser/main.js" with { type: "text" };
+import navigation from "./browser/navigation.js" with { type: "text" };
+import node from "./browser/node.js" with { type: "text" };
+import overview from "./browser/overview.js" with { type: "text" };
+import replay from "./browser/replay.js" with { type: "text" };
+import scene from "./browser/scene.js" with { type: "text" };
+import session from "./browser/session.js" with { type: "text" };
+import settings from "./browser/settings.js" with { type: "text" };
+import upgrade from "./browser/upgrade.js" with { type: "text" };
 import icon from "./browser/icon.svg" with { type: "text" };
 import template from "./browser/index.html" with { type: "text" };
-import main from "./browser/main.js" with { type: "text" };
-import overview from "./browser/overview.js" with { type: "text" };
-import picture from "./browser/picture.js" with { type: "text" };
-import state from "./browser/state.js" with { type: "text" };
 import style from "./browser/style.css" with { type: "text" };
-import views from "./browser/views.js" with { type: "text" };
 
 /** In dependency order: each module follows those that it imports. */
-const MODULES = [state, format, dom, connection, dialog, actions, picture, overview, views, main];
+const MODULES = [
+  state,
+  format,
+  dom,
+  api,
+  components,
+  connection,
+  dialog,
+  activity,
+  backups,
+  diagram,
+  replay,
+  settings,
+  history,
+  actions,
+  scene,
+  node,
+  charts,
+  findings,
+  overview,
+  upgrade,
+  navigation,
+  session,
+  layout,
+  main,
+];
 
-const IMPORT = /^import \{[^}]*\} from "\.\/\w+\.js";\n/gm;
-
-/** The HTML, with a placeholder for the members. */
-export const PAGE_TEMPLATE: string = template;
+const IMPORT = /^import \{[^}]*\} from "\.\/[\w/]+\.js";\n/gm;
 
 /**
- * The other files, by name. The modules are concatenated into one script, because a request for each took half the time
- * to the first paint. So no two of them may declare the same name.
+ * All modules as one script, because a request for each took half the time to the first paint. They share one scope, so
+ * no two may declare the same top-level name.
  */
-export const PAGE_FILES: ReadonlyMap<string, string> = new Map([["icon.svg", icon], ["style.css", style], [
-  "page.js",
-  MODULES.join("\n").replaceAll(IMPORT, ""),
-]]);
+const SCRIPT = MODULES.join("\n").replaceAll(IMPORT, "");
+
+/** The HTML, with a placeholder for the members' origins. */
+export const PAGE_TEMPLATE: string = template;
+
+/** The other files, by name. */
+export const PAGE_FILES: ReadonlyMap<string, string> = new Map([
+  ["icon.svg", icon],
+  ["style.css", style],
+  ["page.js", SCRIPT],
+]);

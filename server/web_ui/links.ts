@@ -1,6 +1,8 @@
 /**
- * Links that sign a browser in. The cluster's secret signs them, so `pgraft init` can make one before any node runs.
- * Each names the token that it becomes. The replicated table takes a name only once, so a link works only once.
+ * Single-use links that sign a browser in to the web UI.
+ *
+ * A link is signed with the cluster secret, so `pgraft init` can create one before any node runs. It contains the name
+ * of the token that it is exchanged for. Token names are unique in the replicated state, so it works only once.
  *
  * @module
  */
@@ -12,44 +14,50 @@ import { hashToken } from "../platform/tokens.ts";
 import { PAGE_RIGHTS } from "../api/web_ui_schemas.ts";
 
 export const LINK_LIFE_MS = 600_000;
-/** The node has yet to start. */
+/** The first link lasts longer, because the node has yet to be started. */
 const FIRST_LINK_LIFE_MS = 3_600_000;
+const TAG_DIGITS = 32;
+/** The expiry is written in base 36, to keep the link short. */
+const EXPIRY_RADIX = 36;
 
+/** The signed content of a link. */
 export interface PageLink {
+  /** The name of the session's token. */
   readonly name: string;
   readonly right: typeof PAGE_RIGHTS[number];
   readonly expiresAtMs: number;
-  /** How the hash of the named token that made it begins. The link ends with that token. */
+  /** A prefix of the hash of the named token that issued the link. The link is valid only as long as that token. */
   readonly by?: string;
 }
 
-function signed(secret: string, { name, right, expiresAtMs, by = "" }: PageLink): string {
-  const text = `${name}~${right}~${expiresAtMs.toString(36)}~${by}`;
-  return `${text}~${createHmac("sha256", secret).update(`page link ${text}`).digest("hex").slice(0, 32)}`;
+function encodeSigned(secret: string, { name, right, expiresAtMs, by = "" }: PageLink): string {
+  const text = `${name}~${right}~${expiresAtMs.toString(EXPIRY_RADIX)}~${by}`;
+  const tag = createHmac("sha256", secret).update(`page link ${text}`).digest("hex").slice(0, TAG_DIGITS);
+  return `${text}~${tag}`;
 }
 
-/** The secret stands after `#`, which a browser sends to nobody. */
-export function createPageLink(
-  { api }: NodeConfig,
-  secret: string,
-  wanted: PageLink,
-): { url: string; name: string } {
-  const name = `${wanted.name}-${randomId()}`;
-  const page = api.pageUrl ?? `${api.tlsCert === null ? "http" : "https"}://${formatHostPort(api.advertise)}`;
-  return { name, url: `${page.replace(/\/?$/, "/")}page#link=${signed(secret, { ...wanted, name })}` };
+/** Creates a link, and makes its name unique. The credential is in the URL fragment, which browsers never send. */
+export function createPageLink({ api }: NodeConfig, secret: string, link: PageLink): { url: string; name: string } {
+  const name = `${link.name}-${randomId()}`;
+  const scheme = api.tlsCert === null ? "http" : "https";
+  const baseUrl = api.pageUrl ?? `${scheme}://${formatHostPort(api.advertise)}`;
+  const credential = encodeSigned(secret, { ...link, name });
+  return { name, url: `${baseUrl.replace(/\/?$/, "/")}page#link=${credential}` };
 }
 
-/** Null unless the text is a link of this cluster that has not expired. */
+/** Returns a link's content, or null if it is malformed, expired, or not signed with this secret. */
 export function verifyPageLink(secret: string, text: string, nowMs: number): PageLink | null {
-  const [name = "", word, end = "", by = ""] = text.split("~");
-  const right = PAGE_RIGHTS.find((one) => one === word);
-  const link = right && { name, right, expiresAtMs: parseInt(end, 36), by };
-  return link && nowMs < link.expiresAtMs && timingSafeEqual(hashToken(text), hashToken(signed(secret, link)))
-    ? link
-    : null;
+  const [name = "", permission, expiry = "", by = ""] = text.split("~");
+  const right = PAGE_RIGHTS.find((known) => known === permission);
+  if (right === undefined) return null;
+
+  const link = { name, right, expiresAtMs: parseInt(expiry, EXPIRY_RADIX), by };
+  // Compare hashes, because timingSafeEqual() needs inputs of the same length.
+  const isAuthentic = timingSafeEqual(hashToken(text), hashToken(encodeSigned(secret, link)));
+  return isAuthentic && nowMs < link.expiresAtMs ? link : null;
 }
 
-/** What a new node prints. Such output is often kept, so the link can only read. */
+/** Returns the link that a new node prints. Such output often ends up in logs, so the link is read-only. */
 export async function firstLinkLines(config: NodeConfig): Promise<string> {
   const expiresAtMs = Date.now() + FIRST_LINK_LIFE_MS;
   const { url } = createPageLink(config, await readOwnSecret(config), { name: "first", right: "read", expiresAtMs });

@@ -4,9 +4,10 @@ import { present } from "../../base/mod.ts";
 import { sampleOf } from "../../tests/kits/server/api/sample_kit.ts";
 import { AUDIT_RESPONSE, SESSIONS_RESPONSE } from "../health/schemas.ts";
 import { browserOrigins, isMemberOrigin } from "../platform/http/access.ts";
-import { settingAction } from "./browser/actions.js";
-import { state } from "./browser/state.js";
-import { deedText, sessionTree } from "./browser/views.js";
+import { settingAction } from "./browser/settings.js";
+import { state } from "./browser/core/state.js";
+import { auditEntryText } from "./browser/history.js";
+import { sessionTree } from "./browser/activity.js";
 import { PAGE_FILES } from "./files.ts";
 import { pageDocument } from "./routes.ts";
 
@@ -16,10 +17,9 @@ Deno.test("the page's script holds every module once and imports nothing", () =>
   const script = PAGE_FILES.get("page.js") ?? "";
   const folder = new URL("./browser/", import.meta.url);
   const declared = (text: string): string[] =>
-    text.match(/(?<=^(?:export )?(?:async )?(?:function\*?|const|let) )\w+/gm) ?? [];
-  const names = readdirSync(folder).filter((name) => name.endsWith(".js")).flatMap((name) =>
-    declared(Deno.readTextFileSync(new URL(name, folder)))
-  );
+    text.match(/(?<=^(?:export )?(?:async )?(?:function\*?|class|const|let) )\w+/gm) ?? [];
+  const names = readdirSync(folder, { recursive: true, encoding: "utf8" }).filter((name) => name.endsWith(".js"))
+    .flatMap((name) => declared(Deno.readTextFileSync(new URL(name, folder))));
   assertEquals(declared(script).toSorted(), [...new Set(names)].toSorted());
   assertEquals(script.match(/^import\b.*/gm), null);
 });
@@ -76,9 +76,9 @@ for (const [name, blockers, tree] of TREES) {
   });
 }
 
-Deno.test("deedText() says in a sentence who did what", () => {
+Deno.test("auditEntryText() says in a sentence who did what", () => {
   const [entry] = sampleOf(AUDIT_RESPONSE, { calls: [{ caller: "token ann-0123abcd", outcome: "done" }] }).calls;
-  const text = (fields: object): string => deedText({ ...present(entry, "a call"), ...fields });
+  const text = (fields: object): string => auditEntryText({ ...present(entry, "a call"), ...fields });
   assertEquals(
     text({ call: "POST /v1/switchover", request: "target=2 role=null" }),
     "ann asked to switch over (to node 2).",

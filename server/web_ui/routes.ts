@@ -1,23 +1,21 @@
+/**
+ * Serves the web UI's HTML, script, styles and icon, with a strict content security policy. These routes need no
+ * authentication: they reveal only the members' addresses.
+ *
+ * @module
+ */
 import type { Members } from "../members/members.ts";
 import { requiredStringParameter } from "../platform/http/contract.ts";
 import { Problem } from "../platform/http/problem.ts";
-import { bindRoutes, defineRoute, type Route, type RouteCall, type RouteResponse } from "../platform/http/route.ts";
-import { findToken, isTokenName, makeToken, TOKENS } from "../platform/tokens.ts";
+import { defineRoute, type Route, type RouteCall, type RouteResponse } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { PAGE_FILES, PAGE_TEMPLATE } from "./files.ts";
-import { createPageLink, LINK_LIFE_MS, type PageLink, verifyPageLink } from "./links.ts";
-import { PAGE_API } from "../api/web_ui_schemas.ts";
+import { signInRoutes } from "./sign_in.ts";
 
-/** A cached script of an older version would not fit the node's answers. */
+/** Nothing is cached, because the script of an older version might not understand this node's responses. */
 const HEADERS = { "cache-control": "no-store", "x-content-type-options": "nosniff" };
 
-/** Enough of a token's hash to tell it from all others. */
-const MAKER_DIGITS = 16;
-const HOUR_MS = 3_600_000;
-/** How long a browser stays signed in. */
-const SESSION_LIFE_MS = { read: 7 * 24 * HOUR_MS, operate: 12 * HOUR_MS, administer: 12 * HOUR_MS };
-
-/** The page's routes. It shares `GET /` with the role checks, which are returned too. */
+/** Returns the web UI's routes together with `roleChecks`, because the two share `GET /`. */
 export function pageRoutes(members: Members, roleChecks: readonly Route[]): Route[] {
   return [
     ...roleChecks.map((route) => withPageAtRoot(members.node, route)),
@@ -27,62 +25,7 @@ export function pageRoutes(members: Members, roleChecks: readonly Route[]): Rout
   ];
 }
 
-function signInRoutes(members: Members): Route[] {
-  const { node } = members;
-  return bindRoutes(PAGE_API, {
-    "POST /v1/page/links": async ({ body }, { identity }) => {
-      node.requireMember();
-      if (!isTokenName(body.name)) {
-        throw new Problem("bad_request", "name: it must be letters, digits, dots and hyphens");
-      }
-      const [, maker = ""] = /^token (.*)/.exec(identity.caller) ?? [];
-      const by = node.state(TOKENS).values().find(({ name }) => name === maker)?.hash.slice(0, MAKER_DIGITS) ?? "";
-      const secret = await members.issueSecret();
-      return createPageLink(node.config, secret, { ...body, by, expiresAtMs: Date.now() + LINK_LIFE_MS });
-    },
-    "POST /v1/page/session": async (_input, { request, from }) => {
-      const text = request.headers.get("authorization")?.replace("Bearer ", "") ?? "";
-      const requireLink = (): PageLink => {
-        const link = verifyPageLink(members.secret(), text, Date.now());
-        if (link) return link;
-        throw new Problem("unauthorized", "This link has expired, or is not for this cluster");
-      };
-      // An unauthenticated caller must not be able to make the node ask its leader.
-      if (node.hasConfirmed) requireLink();
-      const { name, right, by } = await node.vouch(requireLink);
-      const used = new Problem("unauthorized", "This link has been used already");
-      // Whoever finds a used link must not be able to fill the Raft log.
-      const tokens = node.state(TOKENS);
-      const isUsed = (): boolean => node.state(TOKENS).values().some((one) => one.name === name);
-      if (isUsed()) throw used;
-      if (by && !tokens.keys().some((hash) => hash.startsWith(by) && findToken(tokens, hash, Date.now()))) {
-        throw new Problem("unauthorized", "The token that made this link has expired or was revoked");
-      }
-      const { secret, token } = makeToken({ name, right, prefix: "", isSession: true }, SESSION_LIFE_MS[right]);
-      const result = await node.proposer.propose(TOKENS, { type: "create", token });
-      if (result.kind === "refused") throw isUsed() ? used : new Problem("conflict", result.why);
-      const call = "POST /v1/page/session";
-      node.audit.record({
-        kind: "control",
-        caller: `token ${name}`,
-        from,
-        call,
-        request: { right },
-        outcome: "done",
-        tookMs: 0,
-      });
-      return { token: secret };
-    },
-    "DELETE /v1/page/session": async (_input, { identity }) => {
-      const own = node.state(TOKENS).values().find(({ name }) => identity.caller === `token ${name}`);
-      if (!own?.isSession) return { revoked: false };
-      await node.proposer.propose(TOKENS, { type: "revoke", name: own.name });
-      return { revoked: true };
-    },
-  });
-}
-
-/** Where links lead, because the status of `/` says whether the node is the primary. */
+/** The target of sign-in links. They avoid `/`, whose status code says whether the node is the primary. */
 function pageRoute(node: LocalNode): Route {
   return defineRoute("GET /page", {
     access: "open",
@@ -91,7 +34,7 @@ function pageRoute(node: LocalNode): Route {
   }, () => pageDocument(node.memberOrigins()));
 }
 
-/** The route of the page's scripts, styles and icon. They hold nothing of the cluster. */
+/** The route of the script, the styles and the icon. */
 function pageFileRoute(): Route {
   return defineRoute("GET /page/:file", {
     access: "open",
@@ -105,12 +48,15 @@ function pageFileRoute(): Route {
   });
 }
 
-/** Only a browser sends these. Some health checks accept HTML too, and must not take a standby for the primary. */
+/** Detects a browser by headers that only browsers send. Some health checks accept HTML too. */
 function isBrowser({ request: { headers } }: RouteCall): boolean {
   return headers.has("upgrade-insecure-requests") || headers.has("sec-fetch-dest");
 }
 
-/** Makes `GET /`, which load balancers ask for the primary, answer with the page if HTML is asked for. */
+/**
+ * Makes `GET /` return the web UI to clients that accept HTML. Load balancers use that route to find the primary, so
+ * anything but a browser still gets the role check's status code.
+ */
 function withPageAtRoot(node: LocalNode, route: Route): Route {
   if (route.path !== "/") return route;
   return {
@@ -131,7 +77,9 @@ const CONTENT_TYPES: Readonly<Record<string, string>> = {
   svg: "image/svg+xml",
 };
 
-/** Trusted types without a policy: no script of the page can turn a text into markup, even by mistake. */
+/**
+ * Returns the content security policy. It requires Trusted Types but allows no policy, so no text can become markup.
+ */
 function securityPolicyOf(origins: readonly string[]): string {
   return [
     "default-src 'none'",
@@ -148,7 +96,7 @@ function securityPolicyOf(origins: readonly string[]): string {
 }
 
 /**
- * The page's HTML.
+ * Returns the HTML document.
  *
  * @param origins The members that it may call, from `browserOrigins()`.
  */
@@ -161,7 +109,7 @@ export function pageDocument(origins: readonly string[]): RouteResponse {
   };
 }
 
-/** One of the page's other files; null if there is none of that name. */
+/** Returns a static file, or null if there is none of that name. */
 export function pageFile(name: string): RouteResponse | null {
   const text = PAGE_FILES.get(name);
   const contentType = CONTENT_TYPES[name.slice(name.lastIndexOf(".") + 1)];

@@ -15,14 +15,14 @@ const ENTRY_POINTS: readonly (readonly [what: string, use: RegExp, files: readon
     "server/platform/peers/dialer.ts",
   ]],
   ["a token is looked up only where LocalNode.vouch() follows", /\bfindToken\(/, [
-    "server/web_ui/routes.ts",
+    "server/web_ui/sign_in.ts",
     "server/platform/tokens.ts",
   ]],
   ["a link or a join token is checked only there too", /\b(?:verifyPageLink|joinTokenKey)\(/, [
     "server/members/join_token.ts",
     "server/members/admission.ts",
     "server/web_ui/links.ts",
-    "server/web_ui/routes.ts",
+    "server/web_ui/sign_in.ts",
   ]],
   [
     "a backup target is opened only behind withOwnObjects()",

@@ -1,21 +1,21 @@
 /**
- * The types of the page's scripts. No browser gets this file; `deno task check` holds the scripts to it, and so to the
- * routes' contracts.
+ * The types of the browser code. This file is not served: the scripts refer to it in JSDoc, and `deno task check`
+ * verifies them against it and against the routes' contracts.
  *
  * @module
  */
-import type * as health from "../../health/schemas.ts";
-import type { ResponseFrom, RouteName } from "../../api/mod.ts";
+import type * as health from "../../../health/schemas.ts";
+import type { ResponseFrom, RouteName } from "../../../api/mod.ts";
 
-export type * from "../../api/mod.ts";
-export type { BackupsJson } from "../../backup/schemas.ts";
-export type * from "../../ha/schemas.ts";
-export type * from "../../health/schemas.ts";
+export type * from "../../../api/mod.ts";
+export type { BackupsJson } from "../../../backup/schemas.ts";
+export type * from "../../../ha/schemas.ts";
+export type * from "../../../health/schemas.ts";
 
 /** What to show: an element, a text, nothing, or several of these. */
 export type Markup = Tag | string | number | null | false | readonly Markup[];
 
-/** An element. `key` tells it from its siblings, `on…` are handlers, and `style` holds CSS properties. */
+/** An element. Among its props, `key` identifies it among its siblings, `on…` are handlers, and `style` holds CSS. */
 export interface Tag {
   readonly name: string;
   readonly props: Readonly<Record<string, unknown>>;
@@ -30,50 +30,53 @@ export interface PageRequest {
   readonly body: unknown;
 }
 
-/** The last answer to a view's request, and why the newest attempt failed. */
-export interface ViewAnswer<T> {
+/** The last successful response to a view's request, and the error of the latest attempt if it failed. */
+export interface ViewResponse<T> {
   readonly value: T | null;
   readonly error: string | null;
 }
 
-/** All that changes while the page is open. */
+/** Everything that changes while the web UI is open. */
 export interface PageState {
   /** Null while nobody is signed in. */
   connection: Connection | null;
-  /** Why the last token was refused. */
-  refusal: string | null;
+  /** The message on the sign-in form. */
+  signInMessage: string | null;
   overview: health.OverviewJson | null;
   /** When the overview arrived, by `performance.now()`. */
   arrivedAtMs: number;
-  /** Why no node answers. */
-  silence: string | null;
-  /** The parts of the address after `#/`. */
+  /** Why no node is reachable; null while one is. */
+  connectionError: string | null;
+  /** The segments of the URL after `#/`. */
   route: readonly string[];
-  answers: { readonly [N in RouteName]?: ViewAnswer<ResponseFrom<N>> };
+  /** The responses to the current view's requests. */
+  responses: { readonly [N in RouteName]?: ViewResponse<ResponseFrom<N>> };
   samples: readonly health.ChartSampleJson[];
   /** The time in the charts that the pointer is on. */
   pointedAtMs: number | null;
   replay: { readonly step: number; readonly isPlaying: boolean };
   dialog: ActionDialog | null;
-  /** The room for the picture. */
-  pictureRem: number;
+  /** The width available to the cluster diagram. */
+  diagramRem: number;
   isDemo: boolean;
 }
 
-/** A token, and the node that the page follows with it. */
+/** A token, and the node that it is currently used with. */
 export interface Connection {
   readonly token: string;
   /** Whether the token came from a link. */
   readonly isSession: boolean;
   origin: string;
+  /** The most recent overview. */
   last: health.OverviewJson | null;
-  readonly ending: AbortController;
+  /** Aborted to close the connection. */
+  readonly controller: AbortController;
   onOverview(overview: health.OverviewJson): void;
 }
 
-/** One address of the page. */
+/** One screen of the web UI. */
 export interface PageView {
-  /** What it reads again and again while it is shown. */
+  /** Returns the requests to poll while the view is shown. */
   reads(overview: health.OverviewJson): readonly PageRequest[];
   render(overview: health.OverviewJson): Markup;
 }
@@ -81,37 +84,45 @@ export interface PageView {
 /** The values of a dialog's fields, by name. */
 export type FieldValues = Readonly<Record<string, string>>;
 
-/** Something that the operator can do. */
+/** An input of an action's dialog: a drop-down list if it has options, and otherwise a text or time field. */
+export interface ActionField {
+  readonly name: string;
+  readonly label: string;
+  /** The initial value. */
+  readonly value?: string;
+  readonly type?: "datetime-local";
+  readonly options?: readonly (readonly [value: string, label: string])[];
+  readonly isRequired?: boolean;
+}
+
+/** An operation that the user can preview and run. */
 export interface PageAction {
   readonly title: string;
-  /** The label of the button that does it. */
+  /** The label of the confirmation button. */
   readonly verb: string;
+  /** The permission that it requires. */
   readonly right: health.OverviewJson["right"];
-  readonly fields?: readonly {
-    readonly name: string;
-    readonly label: string;
-    readonly value?: string;
-    readonly type?: "datetime-local";
-    readonly options?: readonly (readonly [value: string, label: string])[];
-    readonly isRequired?: boolean;
-  }[];
-  /** The line that does the same in a terminal. */
+  readonly fields?: readonly ActionField[];
+  /** Returns the equivalent shell command. */
   command(values: FieldValues): string;
   /** The dry run. Rejects with the reason if the action would be refused. */
   plan(values: FieldValues): ActionPlan | Promise<ActionPlan>;
 }
 
-/** What would happen. */
+/** The result of a dry run. */
 export interface ActionPlan {
   readonly effects: readonly string[];
   /** Executes the plan. Null if there is nothing to do. */
   readonly run: (() => Promise<ActionOutcome>) | null;
 }
 
-/** What has happened, and the command that comes next. */
+/** A success message, possibly with a command for the user to run next. */
 export type ActionOutcome = string | { readonly text: string; readonly command: string };
 
-/** An open dialog. */
+/**
+ * An open dialog. Its stage advances through editing, planning, planned, running and done. A failed dry run is
+ * "refused", a failed run is "failed", and a plan becomes "outdated" when the primary changes.
+ */
 export interface ActionDialog {
   readonly action: PageAction;
   readonly values: FieldValues;
@@ -127,22 +138,28 @@ export interface ActionDialog {
     | { readonly kind: "refused" | "failed"; readonly why: string };
 }
 
-/** A node in the picture. */
+/** Client traffic from a router to a node. */
+export interface SceneFlow {
+  readonly to: number;
+  readonly kind: "writes" | "reads" | "idle";
+}
+
+/** A node in the cluster diagram. */
 export interface SceneNode {
   readonly id: number;
   readonly name: string;
   readonly address?: string;
-  /** Its site and zone, in words. */
+  /** The label of its site and zone. */
   readonly area?: string;
   readonly role: string;
   readonly state: string;
   readonly note: string;
   readonly tone: "primary" | "ok" | "warning" | "down";
-  /** Whom it streams from, and the words on that line. */
+  /** Its upstream, and the label of that line. */
   readonly stream: { readonly from: number; readonly label: string; readonly isLate: boolean } | null;
   readonly router: {
     readonly label: string;
     readonly isWaiting: boolean;
-    readonly flows: readonly { readonly to: number; readonly kind: "writes" | "reads" | "idle" }[];
+    readonly flows: readonly SceneFlow[];
   } | null;
 }

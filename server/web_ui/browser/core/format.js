@@ -1,13 +1,25 @@
+/**
+ * Formats sizes, times, counts and names for display.
+ *
+ * @module
+ */
 import { nodeNowMs, state } from "./state.js";
 
 const SIZE_UNITS = ["B", "kB", "MB", "GB", "TB"];
-/** @type {[number, string][]} */
-const TIME_UNITS = [[86_400_000, "days"], [3_600_000, "h"], [60_000, "min"]];
+const SECOND = { unitMs: 1000, unit: "s" };
+const TIME_UNITS = [{ unitMs: 86_400_000, unit: "days" }, { unitMs: 3_600_000, unit: "h" }, {
+  unitMs: 60_000,
+  unit: "min",
+}];
 const COUNT = new Intl.NumberFormat("en");
 const TIME = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" });
 const DAY = new Intl.DateTimeFormat("en-GB", { dateStyle: "medium" });
 
-/** @param {number} bytes */
+/**
+ * Formats a size in powers of 1024, as PostgreSQL does: "1.5 MB".
+ *
+ * @param {number} bytes
+ */
 export function sizeText(bytes) {
   const power = Math.floor(Math.log2(Math.max(1, bytes)) / 10);
   const step = Math.min(power, SIZE_UNITS.length - 1);
@@ -16,31 +28,42 @@ export function sizeText(bytes) {
   return `${amount.toFixed(digits)} ${SIZE_UNITS[step]}`;
 }
 
-/** @param {number} ms An age, to the second. */
+/**
+ * Formats an age in the largest unit that fits at least twice: "90 s", "3 h".
+ *
+ * @param {number} ms
+ */
 export function ageText(ms) {
-  const [unitMs, unit] = TIME_UNITS.find(([one]) => ms >= 2 * one) ?? [1000, "s"];
+  const { unitMs, unit } = TIME_UNITS.find((candidate) => ms >= 2 * candidate.unitMs) ?? SECOND;
   return `${Math.max(0, Math.floor(ms / unitMs))} ${unit}`;
 }
 
-/** @param {number} ms A measured time. Two clocks can make it negative. */
-export function spanText(ms) {
+/**
+ * Formats a measured duration: "0.4 ms", "1.2 s". A negative one, which clock skew can cause, is shown as 0.
+ *
+ * @param {number} ms
+ */
+export function durationText(ms) {
   if (ms >= 60_000) return ageText(ms);
   if (ms >= 1000) return `${(ms / 1000).toFixed(1)} s`;
-  return `${Math.max(0, ms).toFixed(ms < 10 && ms % 1 !== 0 ? 1 : 0)} ms`;
+  const digits = ms < 10 && !Number.isInteger(ms) ? 1 : 0;
+  return `${Math.max(0, ms).toFixed(digits)} ms`;
 }
 
 /**
+ * Formats a time in the browser's time zone, with the date unless it is today.
+ *
  * @param {number} atMs
- * @returns {string} In the reader's zone, with the day unless it is today.
  */
 export function timeText(atMs) {
   const day = DAY.format(atMs);
-  return `${day === DAY.format(nodeNowMs()) ? "" : `${day}, `}${TIME.format(atMs)}`;
+  const time = TIME.format(atMs);
+  return day === DAY.format(nodeNowMs()) ? time : `${day}, ${time}`;
 }
 
 /** @param {number} atMs */
 export function clockText(atMs) {
-  return TIME.format(atMs).slice(0, 5);
+  return TIME.format(atMs).slice(0, "HH:MM".length);
 }
 
 /**
@@ -48,16 +71,24 @@ export function clockText(atMs) {
  * @param {string} [noun] In the singular.
  */
 export function countText(count, noun) {
-  const words = noun ? ` ${noun}${count === 1 ? "" : "s"}` : "";
-  return `${COUNT.format(count)}${words}`;
+  if (!noun) return COUNT.format(count);
+  return `${COUNT.format(count)} ${noun}${count === 1 ? "" : "s"}`;
 }
 
-/** @param {string} text */
+/**
+ * Capitalizes a text, unless it begins with "pgraft" or an identifier such as `work_mem`.
+ *
+ * @param {string} text
+ */
 export function capitalized(text) {
   return text.replace(/^(?!pgraft|\w+_)./, (letter) => letter.toUpperCase());
 }
 
-/** @param {string} text A node's messages have no final period. */
+/**
+ * Adds the final period that the server's messages lack.
+ *
+ * @param {string} text
+ */
 export function asSentence(text) {
   return /[.:]$|^$/.test(text) ? text : `${text}.`;
 }
@@ -67,8 +98,12 @@ export function nodeName(id) {
   return byId(state.overview?.cluster.members, id)?.name ?? `node ${id}`;
 }
 
-/** @param {string} text A word of a command that somebody will paste into a shell. */
-export function pastedWord(text) {
+/**
+ * Quotes an argument for a POSIX shell, if necessary.
+ *
+ * @param {string} text
+ */
+export function shellQuote(text) {
   return /^[\w./:=+-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
 }
 
@@ -83,5 +118,5 @@ export function errorText(error) {
  * @param {number | null | undefined} id
  */
 export function byId(items, id) {
-  return items?.find((one) => one.id === id);
+  return items?.find((item) => item.id === id);
 }

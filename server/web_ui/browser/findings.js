@@ -1,0 +1,123 @@
+/**
+ * The overview's panel of health findings. Each shows its command, and a button or link that helps to fix it.
+ *
+ * @module
+ */
+/** @import { ClusterJson, FindingJson, Markup, OverviewJson } from "./core/types.ts" */
+import { commandBox, factList, panel, quiet } from "./core/components.js";
+import { actionButton } from "./core/dialog.js";
+import { h, tag } from "./core/dom.js";
+import { ageText, asSentence, byId, capitalized, countText, nodeName, timeText } from "./core/format.js";
+import { nodeNowMs } from "./core/state.js";
+import { maintenanceAction, pauseAction, replaceAction, restartAction } from "./actions.js";
+
+/** @param {OverviewJson} overview */
+export function isInContainers({ members }) {
+  return members.every(({ runs }) => runs === "container" || runs === "kubernetes");
+}
+
+const URGENCIES = { problem: "Act now. Seen", warning: "Look soon. Seen", notice: "Seen" };
+
+/**
+ * Says where to run a finding's command, judging by the program that it invokes.
+ *
+ * @param {OverviewJson} overview
+ * @param {FindingJson} finding
+ */
+function whereToRun(overview, { command, member_id: id }) {
+  const member = byId(overview.cluster.members, id);
+  if (/^(docker|kubectl)/.test(command)) return "where you manage the containers";
+  if (command.startsWith("pgraft ctl")) return isInContainers(overview) ? "in any node's container" : "on any node";
+  return member ? `on ${member.name} (${member.api.replace(/:\d+$/, "")})` : "on each missing node";
+}
+
+/**
+ * Returns a button that fixes a finding, or a link to its details.
+ *
+ * @param {OverviewJson} overview
+ * @param {FindingJson} finding
+ * @returns {Markup}
+ */
+function helpFor(overview, { code, check, member_id: id, since_ms: sinceMs }) {
+  const { cluster, change } = overview;
+  const member = byId(cluster.members, id);
+  /** @type {(href: string, text: string) => Markup} */
+  const link = (href, text) => h("a.button", { href }, text);
+  if (check === "backups") return link("#/backups", "Show the backups");
+  if (code.startsWith("upgrade")) return link("#/upgrade", "Show the upgrade");
+  switch (code) {
+    case "silent":
+      return member
+        ? [actionButton(`Replace ${member.name}…`, replaceAction(member)), link(`#/node/${id}`, `Show ${member.name}`)]
+        : null;
+    case "paused":
+      return actionButton("Resume…", pauseAction("resume"));
+    case "restart":
+      return actionButton("Restart…", restartAction(cluster, "--pending"));
+    case "maintenance":
+      return member ? actionButton("End it…", maintenanceAction(member)) : null;
+    case "locks":
+    case "connections":
+      return link("#/activity", "Show the sessions");
+    case "config":
+      return link("#/history", "Go back to a version");
+    case "failover":
+      return link(change?.lost_at_ms === sinceMs ? `#/change/${change.epoch}` : "#/history", "See what happened");
+    default:
+      return member ? link(`#/node/${member.id}`, `Show ${member.name}`) : null;
+  }
+}
+
+/**
+ * @param {OverviewJson} overview
+ * @param {FindingJson} finding
+ */
+function findingCard(overview, finding) {
+  const { code, title, text, command, member_id: id, since_ms: sinceMs } = finding;
+  const severity = finding.is_work ? "notice" : finding.severity;
+  const time = timeText(sinceMs);
+  const age = ageText(nodeNowMs() - sinceMs);
+  const help = helpFor(overview, finding);
+  // An upgrade pauses writes, but needs no intervention.
+  const urgency = URGENCIES[code === "upgrade" ? "notice" : severity];
+  return h(
+    `li.finding.${severity}`,
+    { key: `${code} ${id}`, "data-code": code },
+    tag("h3", capitalized(title)),
+    tag("small", code === "failover" ? `At ${time}, ${age} ago` : `${urgency} since ${time}, for ${age}`),
+    tag("p", asSentence(text)),
+    severity !== "notice" && [tag("small", `Run ${whereToRun(overview, finding)}:`), commandBox(command)],
+    help && tag("div.row", help),
+  );
+}
+
+/** @param {NonNullable<ClusterJson["sync"]>} sync */
+function syncStandbysText({ required, standbys }) {
+  const names = standbys.map(nodeName);
+  if (required === 0) return "no standby";
+  if (required === 1) return names.join(" or ");
+  return `${required} of ${names.join(", ")}`;
+}
+
+/**
+ * Renders the findings. If none needs attention, it adds a summary of the cluster.
+ *
+ * @param {OverviewJson} overview
+ */
+export function findingsPanel(overview) {
+  const { findings, sync, primary, members } = overview.cluster;
+  const versions = new Set(members.flatMap((member) => member.postgresql_version ?? []));
+  const hasOnlyNotices = findings.every(({ severity }) => severity === "notice");
+  return panel(
+    hasOnlyNotices ? "Nothing needs you" : "What needs you",
+    null,
+    tag("ul.findings", findings.map((finding) => findingCard(overview, finding))),
+    hasOnlyNotices && factList([
+      ["Primary", primary && nodeName(primary.id)],
+      ["Commits wait for", sync && syncStandbysText(sync)],
+      ["PostgreSQL", [...versions].join(", ")],
+      ["Members", countText(members.length)],
+    ]),
+    hasOnlyNotices && quiet("pgraft ctl doctor looks for what may cause trouble later."),
+  );
+}

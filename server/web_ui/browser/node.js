@@ -1,0 +1,150 @@
+/**
+ * The view of one node, at `#/node/ID`: its status, disks, replication slots and logs.
+ *
+ * @module
+ */
+/** @import { MemberJson, MemberVitalsJson, OverviewJson, PageView, ResponseFrom } from "./core/types.ts" */
+import { requestTo } from "./core/api.js";
+import {
+  dataTable,
+  diskBar,
+  factList,
+  hasPermission,
+  missingMembers,
+  panel,
+  quiet,
+  withResponse,
+} from "./core/components.js";
+import { actionButton } from "./core/dialog.js";
+import { h, tag } from "./core/dom.js";
+import { byId, countText, nodeName, sizeText, timeText } from "./core/format.js";
+import { state } from "./core/state.js";
+import { maintenanceAction, reloadAction, replaceAction, restartAction, switchoverAction } from "./actions.js";
+import { cloneProgressText, roleText, stateText } from "./scene.js";
+
+const LOG_LINES = 100;
+
+/** @param {OverviewJson} overview */
+function selectedMember(overview) {
+  return overview.cluster.members.find(({ id }) => `${id}` === state.route[1]);
+}
+
+/**
+ * @param {OverviewJson} overview
+ * @param {MemberJson} member
+ * @param {MemberVitalsJson | undefined} vitals
+ */
+function nodeFacts(overview, member, vitals) {
+  const { cluster } = overview;
+  const { upstream_id: upstream, order, host, port, tags } = member;
+  const sessions = vitals?.sessions ?? null;
+  const lag = `${sizeText(member.lag_bytes ?? 0)} to receive, ${sizeText(member.replay_lag_bytes ?? 0)} to replay`;
+  return factList([
+    [
+      "Role",
+      `${roleText(cluster, member)}, ${stateText(overview, member)}${cloneProgressText(member)}` +
+      (member.maintenance ? ", in maintenance" : ""),
+    ],
+    ["Trouble", member.trouble ?? member.config?.fault ?? null],
+    ["Streams from", upstream ? `${nodeName(upstream)}; ${lag}` : null],
+    ["Sessions", sessions === null ? null : `${countText(sessions)} of ${vitals?.connection_limit}`],
+    ["Waits for a restart", member.config?.pending_restart.join(", ") ?? null],
+    ["PostgreSQL", host ? `${member.postgresql_version} at ${host}:${port}` : null],
+    ["WAL", member.lsn ? `${member.lsn} on timeline ${member.timeline}` : null],
+    ["pgraft", `${vitals?.version} at ${member.api}`],
+    ["Raft", `${member.raft} at ${member.raft_address}`],
+    ["Tags", Object.entries(tags).flatMap(([name, value]) => value === true ? name : []).join(", ")],
+    ["Last task", order ? `${order.kind} at ${timeText(order.at_ms)}: ${order.state} ${order.why}` : null],
+  ]);
+}
+
+/** @param {MemberVitalsJson["disks"]} disks */
+function disksOf(disks) {
+  if (disks.length === 0) return quiet("The node has not reported its disks.");
+  return disks.map((disk) => diskBar(disk.path, disk));
+}
+
+/** @param {ResponseFrom<"GET /v1/slots">["slots"][number]} slot */
+function slotRow(slot) {
+  const reader = slot.active ? "connected" : "none";
+  return [
+    slot.name,
+    slot.database ? `${slot.type}, in ${slot.database}` : slot.type,
+    slot.wal_status === "lost" ? "has lost WAL" : reader,
+    sizeText(slot.retained_bytes),
+    slot.safe_bytes === null ? "no limit" : sizeText(Math.max(0, slot.safe_bytes)),
+  ];
+}
+
+function slotsTable() {
+  return withResponse("GET /v1/slots", ({ slots, missing }) => {
+    if (missing.length > 0) return missingMembers(missing);
+    return dataTable(
+      ["Slot", "Type", "Reader", "Keeps", "May keep more"],
+      slots.map(slotRow),
+      "It has no replication slots.",
+    );
+  });
+}
+
+/** @param {MemberJson} member */
+function logPanel({ id, kind }) {
+  const showsPostgres = state.route[2] === "postgresql";
+  const tabs = [
+    h("a.tab", { href: `#/node/${id}`, "aria-current": !showsPostgres && "true" }, "pgraft"),
+    kind === "data" &&
+    h("a.tab", { href: `#/node/${id}/postgresql`, "aria-current": showsPostgres && "true" }, "PostgreSQL"),
+  ];
+  if (!hasPermission("administer")) return panel("Log", null, quiet("Only administrators see the logs."));
+  return panel(
+    "Log",
+    tabs,
+    withResponse(
+      "GET /v1/nodes/:id/logs",
+      ({ lines }) =>
+        h("div.log", { tabindex: 0, role: "group", "aria-label": "Log lines" }, tag("pre", lines.join("\n"))),
+    ),
+  );
+}
+
+/** @type {PageView} */
+export const NODE_VIEW = {
+  reads(overview) {
+    const member = selectedMember(overview);
+    if (!member) return [];
+    const { id, kind } = member;
+    const postgresql = state.route[2] === "postgresql";
+    const requests = [];
+    if (kind === "data") requests.push(requestTo("GET /v1/slots", { node: id }));
+    if (hasPermission("administer")) {
+      requests.push(requestTo("GET /v1/nodes/:id/logs", { id, lines: LOG_LINES, postgresql }));
+    }
+    return requests;
+  },
+  render(overview) {
+    const { cluster, members } = overview;
+    const member = selectedMember(overview);
+    if (!member) return quiet("This node is not a member.");
+    const { id, name, kind, maintenance } = member;
+    const vitals = byId(members, id);
+    const actions = kind === "data" && [
+      id !== cluster.primary?.id && actionButton("Make it the primary…", switchoverAction(cluster, id)),
+      actionButton("Restart…", restartAction(cluster, `${id}`)),
+      actionButton("Reload…", reloadAction(cluster, `${id}`)),
+      actionButton(maintenance ? "End maintenance…" : "Maintenance…", maintenanceAction(member)),
+    ];
+    return [
+      tag(
+        "div.columns",
+        panel(
+          name,
+          vitals?.answers ? actions : actionButton("Replace…", replaceAction(member)),
+          nodeFacts(overview, member, vitals),
+        ),
+        panel("Disks", null, disksOf(vitals?.disks ?? [])),
+      ),
+      kind === "data" && panel("Replication slots", null, slotsTable()),
+      logPanel(member),
+    ];
+  },
+};

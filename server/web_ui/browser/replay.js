@@ -1,0 +1,231 @@
+/**
+ * Shows a change of primary from its history record: as a timeline on the overview, and as a step-by-step replay.
+ *
+ * @module
+ */
+/** @import { HistoryRecordJson, PageView, SceneNode } from "./core/types.ts" */
+import { requestTo } from "./core/api.js";
+import { panel, quiet, withResponse } from "./core/components.js";
+import { h, tag } from "./core/dom.js";
+import { asSentence, byId, capitalized, countText, durationText, nodeName, sizeText, timeText } from "./core/format.js";
+import { state, update } from "./core/state.js";
+import { clusterDiagram } from "./diagram.js";
+
+const PHASES = /** @type {const} */ (["detect", "seal", "promote", "barrier", "open"]);
+const PHASE_DESCRIPTIONS = {
+  detect: "the need is seen",
+  seal: "WAL is compared",
+  promote: "one takes over",
+  barrier: "a test commit",
+  open: "clients connect",
+};
+/** The steps of a replay: the time before the change, and then one for each phase. */
+const STEP = { before: 0, detect: 1, seal: 2, promote: 3, barrier: 4, open: 5 };
+export const REPLAY_STEPS = PHASES.length + 1;
+
+/**
+ * Returns how a node is shown at one step.
+ *
+ * @param {HistoryRecordJson} record
+ * @param {number} step
+ * @param {number} id
+ * @returns {Pick<SceneNode, "role" | "state" | "tone">}
+ */
+function pastStateOf({ from, to, kind, sealed }, step, id) {
+  if (id === from && step === STEP.before) return { role: "Primary", state: "running", tone: "primary" };
+  if (id === to) {
+    if (step === STEP.promote) return { role: "Taking over", state: "promoting", tone: "warning" };
+    if (step === STEP.barrier) return { role: "Taking over", state: "committing", tone: "warning" };
+    if (step === STEP.open) return { role: "Primary", state: "open", tone: "primary" };
+  }
+
+  const isSealed = sealed.some((member) => member.id === id);
+  if (id === from && (step === STEP.detect || !isSealed)) {
+    return kind === "switchover"
+      ? { role: "Old primary", state: "shut down", tone: "warning" }
+      : { role: "Old primary", state: "lost", tone: "down" };
+  }
+
+  if (!isSealed) return { role: "Standby", state: "not waited for", tone: "warning" };
+  if (step === STEP.before) return { role: "Standby", state: "streaming", tone: "ok" };
+  if (step === STEP.detect) return { role: "Standby", state: "no upstream", tone: "warning" };
+  if (step < STEP.barrier) return { role: "Standby", state: "sealed", tone: "warning" };
+  return { role: "Standby", state: "following", tone: "ok" };
+}
+
+/**
+ * Returns the cluster at one step. It includes only the members that the record names.
+ *
+ * @param {HistoryRecordJson} record
+ * @param {number} step
+ * @returns {SceneNode[]}
+ */
+function pastScene(record, step) {
+  const { from, to, sealed } = record;
+  const ids = new Set([from, to, ...sealed.map(({ id }) => id)].filter(Boolean));
+
+  // Standbys follow the new primary from the barrier on, but clients connect only after it. 0 means no node.
+  let upstream = 0;
+  if (step === STEP.before) upstream = from;
+  if (step >= STEP.barrier) upstream = to;
+  const primary = step === STEP.barrier ? 0 : upstream;
+  /** @type {SceneNode["router"]} */
+  const router = primary
+    ? { label: "connects", isWaiting: false, flows: [{ to: primary, kind: "writes" }] }
+    : { label: "holds", isWaiting: true, flows: [] };
+
+  return [...ids].sort((a, b) => a - b).map((id) => {
+    const shown = pastStateOf(record, step, id);
+    const lsn = byId(sealed, id)?.lsn;
+    return {
+      ...shown,
+      id,
+      name: nodeName(id),
+      note: step >= STEP.seal && lsn ? `WAL to ${lsn}` : "",
+      stream: upstream && shown.tone === "ok" ? { from: upstream, label: "WAL", isLate: false } : null,
+      router: shown.tone === "down" ? null : router,
+    };
+  });
+}
+
+/** @param {HistoryRecordJson} record */
+export function changeTitle({ kind, from, to }) {
+  const what = kind === "forced" ? "Forced failover" : capitalized(kind);
+  if (from === 0 || from === to) return `${what} on ${nodeName(to)}`;
+  return `${what} from ${nodeName(from)}${to ? ` to ${nodeName(to)}` : ""}`;
+}
+
+/** @param {HistoryRecordJson} record */
+function dataLossText({ gave_up: rules, possible_loss: reason }) {
+  if (rules.length > 0) return `These sync rules are given up, so commits may be lost: ${rules.join("; ")}.`;
+  if (reason) return `Commits may be lost, because ${reason}.`;
+  return "The leader waits for as many as the sync rules need.";
+}
+
+/**
+ * Returns an explanation for each step, in order.
+ *
+ * @param {HistoryRecordJson} record
+ */
+function stepExplanations(record) {
+  const { from, to, detail, why, sealed, timeline, given_up: discarded } = record;
+  const ends = sealed.map(({ id, lsn }) => `${nodeName(id)} at ${lsn ?? "no position"}`).join(", ");
+  const tails = discarded.filter(({ commits }) => commits !== 0).map(({ id, bytes, commits }) => {
+    const size = bytes === null ? "WAL" : sizeText(bytes);
+    const withCommits = commits === null ? "" : ` with ${countText(commits, "commit")}`;
+    return ` To follow, ${nodeName(id)} discarded ${size}${withCommits} that the new primary lacks.`;
+  });
+  const risk = dataLossText(record);
+  return [
+    from ? `${nodeName(from)} is the primary.` : "There is no primary yet.",
+    asSentence(detail),
+    `The members stop streaming, and say where their WAL ends${ends && `: ${ends}`}. ${risk}`,
+    to
+      ? `${nodeName(to)} is promoted on timeline ${timeline}. ${asSentence(capitalized(why))}`
+      : "No winner is chosen.",
+    "It commits once and waits as the sync rule says, so that no client reads what a further failure could take back.",
+    `The routers connect their clients to it.${tails.join("")}`,
+  ];
+}
+
+/**
+ * @param {number | null} ms The duration of a phase; null unless it has completed.
+ * @param {boolean} isActive
+ */
+function phaseStatus(ms, isActive) {
+  if (ms !== null) return { tone: "ok", label: durationText(ms) };
+  return isActive ? { tone: "warning", label: "now" } : { tone: "ahead", label: "–" };
+}
+
+/**
+ * Renders the phases of a change of primary on one time axis. It fills in as the change progresses.
+ *
+ * @param {HistoryRecordJson} record
+ */
+export function changeTimeline(record) {
+  const active = PHASES.findIndex((phase) => record.phases_ms[phase] === null);
+  const isOver = record.opened_at_ms !== null;
+  /** @param {number} count The number of phases to add up. */
+  const endOf = (count) =>
+    PHASES.slice(0, count).reduce((sum, phase) => sum + Math.max(0, record.phases_ms[phase] ?? 0), 0);
+  const totalMs = Math.max(1, endOf(PHASES.length));
+  const steps = PHASES.map((phase, index) => {
+    const isActive = !isOver && index === active;
+    const { tone, label } = phaseStatus(record.phases_ms[phase], isActive);
+    return h(
+      `li.${tone}`,
+      { "aria-current": isActive && "step" },
+      tag("span", capitalized(phase), tag("span.quiet", `: ${PHASE_DESCRIPTIONS[phase]}`)),
+      h("span.span", {
+        style: { "--from": `${endOf(index) / totalMs}`, "--share": `${(endOf(index + 1) - endOf(index)) / totalMs}` },
+      }),
+      tag("small.number", label),
+    );
+  });
+  return tag(
+    "div.stack.change",
+    tag(
+      "div.row.spread",
+      tag("h3", changeTitle(record), tag("span.quiet", ` · ${timeText(record.lost_at_ms)}`)),
+      isOver && h("a", { href: `#/change/${record.epoch}` }, "Replay"),
+    ),
+    tag("ol.phases", steps),
+  );
+}
+
+/**
+ * Returns the last step that a change reached. Another change may have superseded it before it completed.
+ *
+ * @param {HistoryRecordJson} record
+ */
+function lastStepOf({ opened_at_ms: openedAtMs, to }) {
+  if (openedAtMs !== null) return STEP.open;
+  return to ? STEP.promote : STEP.seal;
+}
+
+/** @param {HistoryRecordJson} record */
+function replayOf(record) {
+  const { replay: { isPlaying }, diagramRem } = state;
+  const times = [null, ...PHASES.map((phase) => record.phases_ms[phase])];
+  const last = lastStepOf(record);
+  const step = Math.min(state.replay.step, last);
+  const longestMs = Math.max(1, ...times.map((ms) => ms ?? 0));
+  const steps = stepExplanations(record).slice(0, last + 1).map((reason, index) => {
+    const ms = times[index] ?? null;
+    return h(
+      "li",
+      { "aria-current": index === step && "step" },
+      h(
+        "button.plain",
+        { type: "button", onclick: () => update({ replay: { step: index, isPlaying: false } }) },
+        capitalized(PHASES[index - 1] ?? "before"),
+      ),
+      h("span.bar", { style: { "--share": `${Math.max(0, ms ?? 0) / longestMs}` } }),
+      tag("span.number", ms === null ? "" : durationText(ms)),
+      tag("p", reason),
+    );
+  });
+
+  const toggle = () => update({ replay: { step: step === last ? 0 : step, isPlaying: !isPlaying } });
+  const downtime = record.gap_ms === null ? "" : ` Writes paused for about ${durationText(record.gap_ms)}.`;
+  return tag(
+    "div.columns.even",
+    panel(
+      `Replay: ${changeTitle(record)}`,
+      h("button", { type: "button", onclick: toggle }, isPlaying ? "Pause" : "Play"),
+      quiet(`At ${timeText(record.lost_at_ms)}.${downtime}`),
+      clusterDiagram(pastScene(record, step), diagramRem),
+    ),
+    panel("Steps", null, tag("ol.steps", steps)),
+  );
+}
+
+/** @type {PageView} */
+export const REPLAY_VIEW = {
+  reads: () => [requestTo("GET /v1/failover/history")],
+  render: () =>
+    withResponse("GET /v1/failover/history", ({ history }) => {
+      const record = history.find(({ epoch }) => `${epoch}` === state.route[1]);
+      return record ? replayOf(record) : quiet("This change of primary is not among the last 100.");
+    }),
+};

@@ -1,0 +1,156 @@
+/**
+ * Describes the live cluster for the diagram: each node's role, state and colour, and its connections.
+ *
+ * @module
+ */
+/** @import { ClusterJson, MemberJson, OverviewJson, SceneFlow, SceneNode } from "./core/types.ts" */
+import { ageText, byId, countText, sizeText } from "./core/format.js";
+
+/**
+ * @param {OverviewJson} overview
+ * @param {MemberJson} member
+ */
+export function stateText({ members }, { id, state, copy }) {
+  if (!byId(members, id)?.answers) return "no answer";
+  if (!copy?.total_bytes) return state;
+  const percent = Math.min(100, Math.floor(100 * copy.done_bytes / copy.total_bytes));
+  return `${state === "cloning" ? state : "catching up"} ${percent} %`;
+}
+
+/** @param {MemberJson} member */
+export function cloneProgressText({ copy }) {
+  if (!copy?.total_bytes) return "";
+  const remaining = copy.left_ms === null ? "" : `, ${ageText(copy.left_ms)} left`;
+  return ` from ${copy.source}${remaining}`;
+}
+
+/**
+ * Returns a node's role. Only the committed state can name the primary, so two are never shown.
+ *
+ * @param {ClusterJson} cluster
+ * @param {MemberJson} member
+ */
+export function roleText({ primary, has_quorum: hasQuorum }, { id, kind, role }) {
+  if (kind === "witness") return "Witness";
+  if (id === primary?.id) return "Primary";
+  if (role === "primary" && primary === null && hasQuorum) return "Taking over";
+  return role === "standby" ? "Standby" : "Member";
+}
+
+/**
+ * @param {OverviewJson} overview
+ * @param {MemberJson} member
+ * @returns {SceneNode["router"]}
+ */
+function routerOf({ cluster, members }, { id }) {
+  const { router, answers } = byId(members, id) ?? {};
+  if (!router || !answers) return null;
+  const primary = cluster.service?.writable ? cluster.primary : null;
+  const { read_write: writers, read_only: readers, waiting } = router;
+  const count = readers.reduce((sum, group) => sum + group.count, writers + waiting);
+
+  /** @type {SceneFlow[]} */
+  const flows = [];
+  if (primary) flows.push({ to: primary.id, kind: writers > 0 ? "writes" : "idle" });
+  for (const { node } of readers) {
+    if (byId(members, node)?.answers) flows.push({ to: node, kind: "reads" });
+  }
+  return { label: countText(count, "client"), isWaiting: primary === null || waiting > 0, flows };
+}
+
+/**
+ * Names a member's failure domain. The site is included only if there are several.
+ *
+ * @param {ClusterJson} cluster
+ * @param {MemberJson} member
+ */
+function areaOf({ layout }, { id, zone }) {
+  const sites = layout?.sites ?? [];
+  const site = sites.find(({ members }) => members.includes(id));
+  const parts = [];
+  if (site && sites.length > 1) parts.push(`Site ${site.name}`);
+  if (zone) parts.push(`Zone ${zone}`);
+  return parts.join(" · ");
+}
+
+/** @param {MemberJson} member */
+function isUp(member) {
+  return member.state === "running" || member.state === "streaming";
+}
+
+/**
+ * Returns a member's warnings and problems, including those that are consequences of another finding.
+ *
+ * @param {ClusterJson} cluster
+ * @param {MemberJson} member
+ */
+function warningsOf({ findings }, { id }) {
+  return findings
+    .flatMap((finding) => [finding, ...finding.consequences])
+    .filter((finding) => finding.member_id === id && finding.severity !== "notice");
+}
+
+/**
+ * @param {ClusterJson} cluster
+ * @param {MemberJson} member
+ * @returns {SceneNode["tone"]}
+ */
+function toneOf(cluster, member) {
+  if (member.state === "stopped" || member.state === "failed") return "down";
+  if (member.id === cluster.primary?.id) return cluster.service?.writable ? "primary" : "warning";
+  return isUp(member) && warningsOf(cluster, member).length === 0 ? "ok" : "warning";
+}
+
+/**
+ * @param {OverviewJson} overview
+ * @param {MemberJson} member
+ */
+function noteOf({ cluster, members }, member) {
+  const parts = [];
+  if (isUp(member)) {
+    const sessions = byId(members, member.id)?.sessions ?? null;
+    if (warningsOf(cluster, member).length > 0) parts.push("▲ needs you");
+    else if (sessions !== null) parts.push(countText(sessions, "session"));
+  }
+  if (member.raft === "leader" || member.raft === "learner") parts.push(`Raft ${member.raft}`);
+  return parts.join(" · ");
+}
+
+/**
+ * @param {ClusterJson} cluster
+ * @param {MemberJson} member
+ * @returns {SceneNode["stream"]}
+ */
+function streamOf(cluster, member) {
+  if (!member.upstream_id) return null;
+  const lagBytes = (member.lag_bytes ?? 0) + (member.replay_lag_bytes ?? 0);
+  return {
+    from: member.upstream_id,
+    // A non-breaking space keeps the number with its unit.
+    label: `lag ${sizeText(lagBytes).replace(" ", "\u00a0")}`,
+    isLate: warningsOf(cluster, member).some(({ code }) => code === "lag" || code === "replay_lag"),
+  };
+}
+
+/**
+ * Returns the cluster's nodes, with those of one failure domain next to each other.
+ *
+ * @param {OverviewJson} overview
+ * @returns {SceneNode[]}
+ */
+export function liveScene(overview) {
+  const { cluster } = overview;
+  const nodes = cluster.members.map((member) => ({
+    id: member.id,
+    name: member.name,
+    area: areaOf(cluster, member),
+    address: member.host ? `${member.host}:${member.port}` : member.api,
+    role: roleText(cluster, member),
+    state: member.maintenance ? "maintenance" : stateText(overview, member),
+    note: noteOf(overview, member),
+    tone: toneOf(cluster, member),
+    stream: streamOf(cluster, member),
+    router: routerOf(overview, member),
+  }));
+  return nodes.sort((a, b) => a.area.localeCompare(b.area));
+}

@@ -1,0 +1,128 @@
+/**
+ * The settings view, and the actions that change or roll back the configuration that all nodes share.
+ *
+ * @module
+ */
+/** @import { ActionPlan, BodyFor, PageAction, PageView, ResponseFrom } from "./core/types.ts" */
+import { call, requestTo } from "./core/api.js";
+import { dataTable, differenceText, panel, quiet, warningText, withResponse } from "./core/components.js";
+import { actionButton } from "./core/dialog.js";
+import { h, tag } from "./core/dom.js";
+import { nodeName, shellQuote } from "./core/format.js";
+
+const HBA_PREFIX = "hba.";
+
+/** @param {readonly string[] | null} parameters Those that need a restart; null if that is unknown. */
+function restartNotice(parameters) {
+  if (parameters === null) return "Some parameters take effect only after a restart.";
+  if (parameters.length === 0) return "It takes effect on all nodes at once, and no session ends.";
+  return `${parameters.join(", ")} takes effect after a restart, which you start when it suits you.`;
+}
+
+/**
+ * Previews a change of the configuration. Running it fails if someone else has changed the configuration since.
+ *
+ * @param {"POST /v1/config" | "POST /v1/config/rollback"} route
+ * @param {BodyFor<"POST /v1/config" | "POST /v1/config/rollback">} body
+ * @returns {Promise<ActionPlan>}
+ */
+async function planConfigChange(route, body) {
+  const checked = await call(route, { body: { ...body, dry_run: true } });
+  const { changes, version, needs_restart: restarts = null } = checked;
+  if (changes.length === 0) return { effects: ["Nothing differs from what is in force."], run: null };
+  return {
+    effects: [...changes.map(differenceText), restartNotice(restarts)],
+    async run() {
+      const applied = await call(route, { body: { ...body, expected_version: version } });
+      return `Version ${applied.version} is in force.`;
+    },
+  };
+}
+
+/**
+ * Returns the request body that sets a pg_hba rule, a cluster setting or a parameter. A null value resets it.
+ *
+ * @param {string} name
+ * @param {string | null} value
+ */
+async function settingBody(name, value) {
+  if (name.startsWith(HBA_PREFIX)) return { hba: { [name.slice(HBA_PREFIX.length)]: value } };
+  if (value !== null && name === "hba_order") return { hba_order: value.split(/\s*,\s*/) };
+  const { cluster } = await call("GET /v1/config");
+  return { [name in cluster ? "cluster" : "parameters"]: { [name]: value } };
+}
+
+/**
+ * @param {string} [name]
+ * @param {string} [value]
+ * @returns {PageAction}
+ */
+export function settingAction(name = "", value = "") {
+  return {
+    title: "Change a setting on all nodes",
+    verb: "Apply",
+    right: "administer",
+    fields: [
+      { name: "name", label: "Parameter, or hba.NAME for a rule", value: name, isRequired: true },
+      { name: "value", label: "Value; none resets it", value },
+      { name: "comment", label: "Why, for the history" },
+    ],
+    command({ name = "", value = "", comment }) {
+      const quotedName = shellQuote(name.trim() || "NAME");
+      const isReset = name !== "" && value.trim() === "";
+      const change = isReset ? `--unset ${quotedName}` : `${quotedName}=${shellQuote(value.trim() || "VALUE")}`;
+      const commentFlag = comment ? ` --comment ${shellQuote(comment)}` : "";
+      return `pgraft ctl config set ${change}${commentFlag}`;
+    },
+    async plan({ name = "", value = "", comment }) {
+      const body = await settingBody(name.trim(), value.trim() || null);
+      return await planConfigChange("POST /v1/config", { ...body, comment });
+    },
+  };
+}
+
+/**
+ * @param {number} version
+ * @returns {PageAction}
+ */
+export function rollbackAction(version) {
+  return {
+    title: `Go back to version ${version} of the configuration`,
+    verb: "Go back",
+    right: "administer",
+    command: () => `pgraft ctl config rollback ${version}`,
+    plan: () => planConfigChange("POST /v1/config/rollback", { version }),
+  };
+}
+
+/** @param {ResponseFrom<"GET /v1/config">} config */
+function settingsTable({ version, cluster, parameters, hba, members }) {
+  const rules = Object.fromEntries((hba ?? []).map(({ name, rule }) => [`hba.${name}`, rule]));
+  const rows = Object.entries({ ...cluster, ...parameters, ...rules }).map(([name, value]) => {
+    const pendingMembers = members.filter(({ pending_restart }) => pending_restart.includes(name));
+    const waiting = pendingMembers.map(({ id }) => nodeName(id)).join(", ");
+    return [
+      tag("code", name),
+      [
+        value === null ? quiet("Only administrators see it.") : tag("code", value),
+        waiting && warningText(`It waits for a restart of ${waiting}.`),
+      ],
+      actionButton("Change…", settingAction(name, value ?? "")),
+    ];
+  });
+  return [
+    dataTable(["Name", "Value", "Action"], rows, "Nothing is set."),
+    quiet(`This is version ${version}. `, h("a", { href: "#/history" }, "The history"), " has the earlier ones."),
+  ];
+}
+
+/** @type {PageView} */
+export const SETTINGS_VIEW = {
+  reads: () => [requestTo("GET /v1/config")],
+  render: () =>
+    panel(
+      "Settings of all nodes",
+      actionButton("Set a parameter…", settingAction()),
+      withResponse("GET /v1/config", settingsTable),
+    ),
+};

@@ -1,0 +1,125 @@
+/**
+ * The view of a major version upgrade, and the actions that start, cancel and finish one.
+ *
+ * @module
+ */
+/** @import { PageAction, PageView, ResponseFrom } from "./core/types.ts" */
+import { call, requestTo } from "./core/api.js";
+import { dataTable, factList, panel, warningText, withResponse } from "./core/components.js";
+import { actionButton } from "./core/dialog.js";
+import { capitalized, durationText, shellQuote, timeText } from "./core/format.js";
+import { describeSessionImpact } from "./actions.js";
+
+/**
+ * @param {ResponseFrom<"GET /v1/upgrade">["upgrade"]} last
+ * @returns {PageAction}
+ */
+function upgradeAction(last) {
+  const rehearsed = last?.stage === "rehearsed" ? last : null;
+  return {
+    title: "Upgrade PostgreSQL to a new major version",
+    verb: "Begin",
+    right: "administer",
+    fields: [
+      {
+        name: "to",
+        label: "Version, or the directory of its programs",
+        value: `${rehearsed?.to ?? ""}`,
+        isRequired: true,
+      },
+      {
+        name: "how",
+        label: "What to do",
+        options: [["--dry-run", "Only rehearse"], ["", "Upgrade"], ["--keep-old", "Upgrade, and keep a way back"]],
+      },
+    ],
+    command: ({ to = "", how }) => `pgraft ctl upgrade --to ${shellQuote(to.trim() || "VERSION")} ${how}`.trim(),
+    async plan({ to = "", how }) {
+      const body = { to: to.trim(), dry_run: how === "--dry-run", keep_old: how === "--keep-old" };
+      const effects = [
+        "Every member checks the new programs, and the primary tries pg_upgrade on a copy of the schema. Writes go on.",
+      ];
+      if (!body.dry_run) {
+        effects.push(
+          "Then clients wait while pg_upgrade runs. A failure, or a pause of 5 min, brings the old version back.",
+          body.keep_old
+            ? "One standby stays on the old version until you finish. It confirms no commits, and can't take over."
+            : "Once the new version takes clients, only a backup leads back.",
+          ...await describeSessionImpact(),
+        );
+      }
+      return {
+        effects,
+        run: () => call("POST /v1/upgrade", { body }).then(() => "It has begun. This page shows its steps."),
+      };
+    },
+  };
+}
+
+/**
+ * @param {"cancel" | "finish"} subcommand
+ * @returns {PageAction}
+ */
+function endUpgradeAction(subcommand) {
+  const effect = subcommand === "cancel"
+    ? "The cluster stays on the old version, and no commit is lost."
+    : "All members go over to the new version, and remove the old one's files. Then only a backup leads back.";
+  return {
+    title: `${capitalized(subcommand)} the upgrade`,
+    verb: `${capitalized(subcommand)} the upgrade`,
+    right: "administer",
+    command: () => `pgraft ctl upgrade ${subcommand}`,
+    plan: () => ({ effects: [effect], run: () => call(`POST /v1/upgrade/${subcommand}`).then(() => effect) }),
+  };
+}
+
+/**
+ * Returns the button for the one action that the upgrade's stage allows, if any.
+ *
+ * @param {ResponseFrom<"GET /v1/upgrade">["upgrade"]} upgrade
+ */
+function upgradeButton(upgrade) {
+  switch (upgrade?.stage) {
+    case "preparing":
+    case "holding":
+    case "paused":
+      return actionButton("Cancel…", endUpgradeAction("cancel"));
+    case "committed":
+      return null;
+    case "open":
+      return actionButton("Finish…", endUpgradeAction("finish"));
+    default:
+      return actionButton("Rehearse or upgrade…", upgradeAction(upgrade));
+  }
+}
+
+/** @param {ResponseFrom<"GET /v1/upgrade">} response */
+function upgradePanel({ upgrade }) {
+  const { stage = "", steps = [], notes = [] } = upgrade ?? {};
+  const startMs = steps[0]?.at_ms ?? 0;
+  return panel(
+    "Major upgrade",
+    upgradeButton(upgrade),
+    upgrade && factList([
+      [
+        upgrade.dry_run ? "Rehearsal" : "Upgrade",
+        `${upgrade.from} to ${upgrade.to ?? "?"}: ${stage.replace("_", " ")}`,
+      ],
+      ["Begun", `${timeText(startMs)} by ${upgrade.author}`],
+      ["pg_upgrade in the rehearsal", upgrade.rehearsal_ms && durationText(upgrade.rehearsal_ms)],
+      ["Clients waited", upgrade.pause_ms && durationText(upgrade.pause_ms)],
+    ]),
+    dataTable(
+      ["After", "Step"],
+      steps.map(({ at_ms, text }) => [durationText(at_ms - startMs), text]),
+      "There was none yet.",
+    ),
+    notes.map((note) => warningText(note)),
+  );
+}
+
+/** @type {PageView} */
+export const UPGRADE_VIEW = {
+  reads: () => [requestTo("GET /v1/upgrade")],
+  render: () => withResponse("GET /v1/upgrade", upgradePanel),
+};

@@ -1,0 +1,83 @@
+/**
+ * The routes that issue a sign-in link, exchange it for a session token, and revoke that token. See `links.ts`.
+ *
+ * @module
+ */
+import type { Members } from "../members/members.ts";
+import { Problem } from "../platform/http/problem.ts";
+import { bindRoutes, type Route, type RouteCall } from "../platform/http/route.ts";
+import { findToken, isTokenName, makeToken, TOKENS } from "../platform/tokens.ts";
+import type { LocalNode } from "../platform/local_node.ts";
+import { createPageLink, LINK_LIFE_MS, type PageLink, verifyPageLink } from "./links.ts";
+import { PAGE_API } from "../api/web_ui_schemas.ts";
+
+/** How much of the issuing token's hash a link includes: enough to identify it. */
+const ISSUER_HASH_DIGITS = 16;
+const HOUR_MS = 3_600_000;
+/** How long a browser stays signed in. */
+const SESSION_LIFE_MS = { read: 7 * 24 * HOUR_MS, operate: 12 * HOUR_MS, administer: 12 * HOUR_MS };
+
+export function signInRoutes(members: Members): Route[] {
+  const { node } = members;
+  return bindRoutes(PAGE_API, {
+    "POST /v1/page/links": async ({ body }, { identity }) => {
+      node.requireMember();
+      if (!isTokenName(body.name)) {
+        throw new Problem("bad_request", "name: it must be letters, digits, dots and hyphens");
+      }
+      const issuer = node.state(TOKENS).values().find(({ name }) => identity.caller === `token ${name}`);
+      const by = issuer?.hash.slice(0, ISSUER_HASH_DIGITS) ?? "";
+      const secret = await members.issueSecret();
+      return createPageLink(node.config, secret, { ...body, by, expiresAtMs: Date.now() + LINK_LIFE_MS });
+    },
+    "POST /v1/page/session": (_input, call) => createSession(members, call),
+    "DELETE /v1/page/session": async (_input, { identity }) => {
+      const token = node.state(TOKENS).values().find(({ name }) => identity.caller === `token ${name}`);
+      if (!token?.isSession) return { revoked: false };
+      await node.proposer.propose(TOKENS, { type: "revoke", name: token.name });
+      return { revoked: true };
+    },
+  });
+}
+
+/** Exchanges the link in the Authorization header for a new session token. */
+async function createSession(members: Members, { request, from }: RouteCall): Promise<{ token: string }> {
+  const { node } = members;
+  const credential = request.headers.get("authorization")?.replace("Bearer ", "") ?? "";
+  const requireLink = (): PageLink => {
+    const link = verifyPageLink(members.secret(), credential, Date.now());
+    if (link) return link;
+    throw new Problem("unauthorized", "This link has expired, or is not for this cluster");
+  };
+  // Check locally first, so that an unauthenticated caller cannot make the node contact its leader.
+  if (node.hasConfirmed) requireLink();
+  const { name, right, by } = await node.vouch(requireLink);
+
+  // The proposal would refuse a used link too, but whoever finds one must not be able to fill the Raft log.
+  const alreadyUsed = new Problem("unauthorized", "This link has been used already");
+  const isUsed = (): boolean => node.state(TOKENS).values().some((token) => token.name === name);
+  if (isUsed()) throw alreadyUsed;
+  if (by && !isIssuerValid(node, by)) {
+    throw new Problem("unauthorized", "The token that made this link has expired or was revoked");
+  }
+
+  const { secret, token } = makeToken({ name, right, prefix: "", isSession: true }, SESSION_LIFE_MS[right]);
+  const result = await node.proposer.propose(TOKENS, { type: "create", token });
+  if (result.kind === "refused") throw isUsed() ? alreadyUsed : new Problem("conflict", result.why);
+
+  node.audit.record({
+    kind: "control",
+    caller: `token ${name}`,
+    from,
+    call: "POST /v1/page/session",
+    request: { right },
+    outcome: "done",
+    tookMs: 0,
+  });
+  return { token: secret };
+}
+
+function isIssuerValid(node: LocalNode, hashPrefix: string): boolean {
+  const tokens = node.state(TOKENS);
+  return tokens.keys().some((hash) => hash.startsWith(hashPrefix) && findToken(tokens, hash, Date.now()));
+}
