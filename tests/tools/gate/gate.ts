@@ -99,15 +99,14 @@ export class Gate {
 
   async #run(job: GateJob, lane: string, { bundle, signal }: PassOptions): Promise<void> {
     const logPath = join(LOG_DIRECTORY, `${job.name}.log`);
-    await Deno.mkdir(dirname(join(REPOSITORY_ROOT, logPath)), { recursive: true });
-    using log = await Deno.create(join(REPOSITORY_ROOT, logPath));
+    const output = await createLog(join(REPOSITORY_ROOT, logPath));
     using load = sampleLoad();
     const started = new Date().toISOString();
     const startMs = performance.now();
     const seed = this.seedOf(job);
 
     print(`started  ${job.name}`);
-    const { result, details } = await execute(job, { bundle, lane, seed, args: [], output: log.writable, signal });
+    const { result, details } = await execute(job, { bundle, lane, seed, args: [], output, signal });
     const seconds = Math.round((performance.now() - startMs) / 1000);
 
     if (await hashSources(REPOSITORY_ROOT) !== this.hash) {
@@ -121,6 +120,13 @@ export class Gate {
     print([`${result.padEnd(8)} ${job.name} (${seconds} s); ${this.progress()}`, ...details].join("\n"));
     if (result === "failed") print(`Its output is in ${logPath}. To repeat it: deno task gate ${job.name} --debug`);
   }
+}
+
+/** A file's own `writable` buffers its output, which would hide the progress of a job that hangs. */
+async function createLog(path: string): Promise<WritableStream<Uint8Array>> {
+  await Deno.mkdir(dirname(path), { recursive: true });
+  await Deno.writeTextFile(path, "");
+  return new WritableStream({ write: (chunk) => Deno.writeFile(path, chunk, { append: true }) });
 }
 
 function sampleLoad(): Disposable & { mean(): number } {

@@ -72,9 +72,15 @@ export function formatProblems(cases: readonly TestCase[]): string[] {
       `Skipped: ${name}\n  ${command}`
     ),
     ...withoutParents(failed).map(({ name, command, error }) =>
-      `Failed: ${name}\n${error.slice(0, MAX_ERROR_CHARACTERS).replaceAll(/^/gm, "    ")}\n  ${command}`
+      `Failed: ${name}\n${summarize(error).replaceAll(/^/gm, "    ")}\n  ${command}`
     ),
   ];
+}
+
+/** The error of a cluster test consists of the nodes' logs, and the failed assertion is its cause. */
+function summarize(error: string): string {
+  const start = Math.max(0, error.indexOf("Caused by:"));
+  return error.slice(start, start + MAX_ERROR_CHARACTERS);
 }
 
 /** Lists the tests and steps that took longest. */
