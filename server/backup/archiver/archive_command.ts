@@ -23,41 +23,15 @@ import { historyFileName, segmentOf, segmentOfName } from "../../../pg/instance/
 import { logger } from "../../platform/observe/logger.ts";
 import type { BackupMember, ServingInstance } from "../member.ts";
 import { type WalBacklog, walFileOf, wholeSegmentOf } from "./backlog.ts";
+import { type ArchiverStats, InheritedFile } from "./inherited_file.ts";
 
 const MAX_QUEUED = 16;
-const RETRY_MS = { rejected: 60_000, missing: 5000 };
-/** A file is skipped after this many rejections, counting only those after the command had accepted another file. */
-const MAX_REJECTIONS = 3;
-/** How long the other nodes are searched for a missing file. */
-const MISSING_WAIT_MS = 300_000;
 const ARCHIVER_STATS_QUERY = `
-select archived_count::pg_catalog.float8 as archived, failed_count::pg_catalog.float8 as failed, last_failed_wal as "lastFailed",
+select archived_count::pg_catalog.float8 as archived, failed_count::pg_catalog.float8 as failed,
+  last_failed_wal as "lastFailed",
   (select pid from pg_catalog.pg_stat_activity where backend_type = 'archiver') as pid
 from pg_catalog.pg_stat_archiver`;
 const LOG = logger("backup");
-
-interface ArchiverStats {
-  readonly archived: number;
-  readonly failed: number;
-  readonly lastFailed: string | null;
-  readonly pid: number | null;
-}
-
-/** A file that a former primary may not have archived. */
-interface InheritedFile {
-  readonly name: string;
-  /** Null for a history file. */
-  readonly segment: number | null;
-  /** The archiver's failure count when the file was marked as ready. Null while the file is not queued. */
-  failedCountWhenQueued: number | null;
-  /** The archiver's success count at the file's last rejection. A higher count shows that the command works. */
-  archivedCountWhenRejected: number;
-  /** When to queue the file again. */
-  dueMs: number;
-  rejections: number;
-  /** Since when no node has provided the file. */
-  missingSinceMs: number | null;
-}
 
 /** Limits the progress to the next fork. WAL that a former primary archived beyond it is not on this history. */
 function cutAtFork({ history, segmentBytes }: ServingInstance, progress: CommandProgress): CommandProgress {
@@ -73,17 +47,10 @@ function inheritedFiles(serving: ServingInstance, progress: CommandProgress): In
   const fromLsn = cutAtFork(serving, progress).lsn;
   // Filler timelines are included, because recovery probes for newer timelines one number at a time (R17).
   const histories = numbersBetween(progress.timeline + 1, timeline)
-    .map((number) => ({ name: historyFileName(number), segment: null }));
+    .map((number) => new InheritedFile(historyFileName(number), null));
   const segments = numbersBetween(segmentOf(fromLsn, segmentBytes), segmentOf(beginLsn, segmentBytes))
-    .map((segment) => ({ name: walFileOf(serving, wholeSegmentOf(serving, segment)), segment }));
-  return [...histories, ...segments].map((file) => ({
-    ...file,
-    failedCountWhenQueued: null,
-    archivedCountWhenRejected: Infinity,
-    dueMs: 0,
-    rejections: 0,
-    missingSinceMs: null,
-  }));
+    .map((segment) => new InheritedFile(walFileOf(serving, wholeSegmentOf(serving, segment)), segment));
+  return [...histories, ...segments];
 }
 
 /** Computes the command's progress from the names of the files that it has not archived yet. */
@@ -185,11 +152,10 @@ export class ArchiveCommandFeeder {
   async #collectResults(serving: ServingInstance, ready: ReadonlySet<string>, stats: ArchiverStats): Promise<void> {
     for (const [name, file] of this.#inherited) {
       if (ready.has(name)) {
-        file.failedCountWhenQueued ??= stats.failed;
-        const isRejected = name === stats.lastFailed && stats.failed !== file.failedCountWhenQueued;
-        if (isRejected) await this.#withdraw(serving, file, stats);
-      } else if (file.failedCountWhenQueued !== null) {
-        file.failedCountWhenQueued = null;
+        file.markQueued(stats);
+        if (file.isRejected(stats)) await this.#withdraw(serving, file, stats);
+      } else if (file.isQueued) {
+        file.markDequeued();
         // A checkpoint that was in progress may have removed the file with its new mark.
         if (await pathExists(this.#statusPath(`${name}.done`))) this.#inherited.delete(name);
       }
@@ -200,19 +166,15 @@ export class ArchiveCommandFeeder {
    * Takes a rejected file out of the queue for a while. The former primary may have archived it just before it failed,
    * and some commands reject files that they already have.
    */
-  async #withdraw(serving: ServingInstance, file: InheritedFile, { archived }: ArchiverStats): Promise<void> {
+  async #withdraw(serving: ServingInstance, file: InheritedFile, stats: ArchiverStats): Promise<void> {
     const { clock } = this.member.node;
     // An old segment keeps its .ready file. Otherwise a checkpoint could recycle it, and the backlog could drop its
     // copy before the retry.
     const safeLsn = await this.member.walEnd(serving) - this.backlog.limitBytes / 2;
-    if ((file.segment ?? Infinity) * serving.segmentBytes < safeLsn) return;
+    if (file.segment !== null && file.segment * serving.segmentBytes < safeLsn) return;
 
     await this.#markDone(file.name);
-    if (archived > file.archivedCountWhenRejected) file.rejections += 1;
-    file.failedCountWhenQueued = null;
-    file.archivedCountWhenRejected = archived;
-    file.dueMs = clock.nowMs() + RETRY_MS.rejected;
-    if (file.rejections < MAX_REJECTIONS) return;
+    if (file.markRejected(stats, clock.nowMs()) === "retry") return;
     this.#inherited.delete(file.name);
     LOG.warning("archive_command refuses a file of the former primary", { file: file.name });
   }
@@ -220,26 +182,17 @@ export class ArchiveCommandFeeder {
   /** Queues the files that are due, and gives up on those that have been missing for too long. */
   async #queueDue(serving: ServingInstance, stats: ArchiverStats): Promise<void> {
     const { clock } = this.member.node;
-    const waiting = [...this.#inherited.values()].filter(({ failedCountWhenQueued }) => failedCountWhenQueued === null);
+    const waiting = [...this.#inherited.values()].filter((file) => !file.isQueued);
     const capacity = Math.max(0, MAX_QUEUED - (this.#inherited.size - waiting.length));
-    const due = waiting.filter(({ dueMs, archivedCountWhenRejected }) =>
-      dueMs <= clock.nowMs() || stats.archived > archivedCountWhenRejected
-    )
-      .sort((a, b) => a.dueMs - b.dueMs);
+    const due = waiting.filter((file) => file.isDue(stats, clock.nowMs())).sort((a, b) => a.dueMs - b.dueMs);
     for (const file of due.slice(0, capacity)) {
       if (await this.#queue(serving, file)) {
-        file.failedCountWhenQueued = stats.failed;
-        file.missingSinceMs = null;
-        continue;
+        file.markPresent();
+        file.markQueued(stats);
+      } else if (file.markMissing(clock.nowMs()) === "give_up") {
+        this.#inherited.delete(file.name);
+        LOG.error("The archive of archive_command has a gap", { file: file.name });
       }
-
-      const nowMs = clock.nowMs();
-      file.missingSinceMs ??= nowMs;
-      file.archivedCountWhenRejected = Infinity;
-      file.dueMs = nowMs + RETRY_MS.missing;
-      if (nowMs - file.missingSinceMs < MISSING_WAIT_MS) continue;
-      this.#inherited.delete(file.name);
-      LOG.error("The archive of archive_command has a gap", { file: file.name });
     }
   }
 
