@@ -149,7 +149,7 @@ export class BackupMember {
     throw new Error(`This node no longer serves in epoch ${epoch}`);
   }
 
-  /** This member's repository, if all archiving members can use it; else null. */
+  /** This node's repository, if all archiving nodes can use it; else null. */
   readyRepository(): Pick<WalArchive, "target" | "marker"> | null {
     const report = this.state().targets[this.node.id];
     const problems = repositoryProblems(this.state(), archivingMembers(this.ha.state()), (id) => this.node.nameOf(id));

@@ -28,8 +28,8 @@ async function readNonce(store: ObjectStore, number: number): Promise<string | n
 /**
  * Compares a cluster's last committed claim with the repository.
  *
- * An absent claim was either never written or has expired. Claims expire oldest first and are read here newest first, so
- * finding one proves that the absent ones after it were never written.
+ * An absent claim was either never written or has expired. Claims expire oldest first and are read here newest first,
+ * so finding one proves that the absent ones after it were never written.
  */
 export async function checkClaim(store: ObjectStore, { number, nonce }: Claim): Promise<"held" | "unwritten" | "lost"> {
   // Another primary has already extended the chain.

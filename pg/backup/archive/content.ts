@@ -72,7 +72,8 @@ function findAbandoned({ ranges, histories }: ListedWal, newest: WalHistory): Ti
 /**
  * Reads an archive, on the history of its last primary. Returns null if it has no backup.
  *
- * @param select Limits the listings to one backup's chain and the WAL after it. If it returns null, no backup is listed.
+ * @param select Chooses the one backup whose chain and later WAL are listed. If it returns null, no backup's objects
+ * are listed.
  */
 export async function readArchiveContent(
   store: ObjectStore,

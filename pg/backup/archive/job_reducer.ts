@@ -117,7 +117,7 @@ export function updateBackups(archive: WalArchive, ids: readonly string[], field
   };
 }
 
-/** Gives the waiting job to a member. */
+/** Assigns the waiting job to a node. */
 export function assignBackupJob(
   archive: WalArchive,
   { id, member }: Pick<BackupJob, "id" | "member">,
@@ -152,7 +152,8 @@ function withNewJob(archive: WalArchive, task: BackupTask, createdAtMs: number, 
   };
 
   const jobs = [...archive.jobs, job];
-  const dropped = jobs.filter((other) => (other.task.kind === "test") === (task.kind === "test")).slice(0, -MAX_JOBS);
+  const sameKind = jobs.filter((other) => (other.task.kind === "test") === (task.kind === "test"));
+  const dropped = sameKind.slice(0, -MAX_JOBS);
   return { ...archive, jobs: jobs.filter((other) => !dropped.includes(other)) };
 }
 

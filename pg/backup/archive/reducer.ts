@@ -176,12 +176,14 @@ function applyPrimaryChange(
 function withGap(archive: WalArchive, toLsn: number, why: string): WalArchive {
   const { position, gaps } = archive;
   if (toLsn <= position.lsn) return archive;
+
   const last = gaps.at(-1);
+  const extendsLast = last !== undefined && (last.toLsn === position.lsn || gaps.length >= MAX_GAPS);
   return {
     ...archive,
-    // The next object then begins with its segment, whose header a restore needs.
+    // Timeline 0 makes the writer start at the beginning of the segment, whose header a restore needs.
     position: { ...position, timeline: 0, lsn: toLsn },
-    gaps: last && (last.toLsn === position.lsn || gaps.length >= MAX_GAPS)
+    gaps: extendsLast
       ? gaps.with(-1, { ...last, toLsn })
       : [...gaps, { fromLsn: position.lsn, toLsn, afterMs: position.atMs, why }],
   };

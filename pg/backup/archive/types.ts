@@ -106,7 +106,7 @@ export interface BackupJob {
   readonly id: string;
   readonly task: BackupTask;
   readonly state: "waiting" | "assigned" | "running" | "done" | "failed";
-  /** The member that does the work; 0 while the job waits. */
+  /** The node that does the work; 0 while the job waits. */
   readonly member: number;
   /** The epoch in which it was requested, and later assigned. */
   readonly epoch: number;
@@ -234,7 +234,7 @@ export interface BackupKey {
 
 /** The replicated state of backups. */
 export interface ArchiveState {
-  /** By member ID. A member without a repository is absent. */
+  /** By node ID. A node without a repository is absent. */
   readonly targets: Readonly<Record<number, RepositoryReport>>;
   readonly archive: WalArchive | null;
   /** Oldest first. */

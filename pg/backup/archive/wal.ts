@@ -146,7 +146,10 @@ export function archivedWalOf(
   segmentBytes: number,
 ): ArchivedWal {
   const pieces = piecesOf(listed, history);
-  const backupEnds = listed.backups?.map(({ endLsn, timeline }) => Math.min(endLsn, timelineEndLsn(history, timeline)));
+  // A backup is listed only after its WAL is archived, so its end is known to have been durable.
+  const backupEnds = (listed.backups ?? []).map(({ endLsn, timeline }) =>
+    Math.min(endLsn, timelineEndLsn(history, timeline))
+  );
   const cache = new Map<string, WalObject[]>();
 
   async function objectsOf(range: ArchivedRange): Promise<WalObject[]> {
@@ -177,7 +180,7 @@ export function archivedWalOf(
   return {
     history,
     segmentBytes,
-    stretches: stretchesOf(pieces, Math.max(0, ...backupEnds ?? [])),
+    stretches: stretchesOf(pieces, Math.max(0, ...backupEnds)),
     readUpToDamage,
     async authenticateEndTime({ endLsn, atMs }): Promise<void> {
       const last = pieces.findLast((piece) => piece.endLsn === endLsn && piece.atMs === atMs);

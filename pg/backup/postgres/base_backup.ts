@@ -52,12 +52,10 @@ interface BaseBackupOptions extends Pick<BackupManifest, "major" | "superuser" |
   readonly onProgress: BackupProgress;
 }
 
+type CopiedFields = "parent" | "startLsn" | "endLsn" | "endedAtMs" | "databaseBytes" | "manifestDigest" | "badPage";
+
 /** A backup whose files are stored, but which is not in the catalog yet. */
-interface CopiedBackup extends
-  Pick<
-    BaseBackup,
-    "parent" | "startLsn" | "endLsn" | "endedAtMs" | "databaseBytes" | "manifestDigest" | "badPage" | "parts"
-  > {
+interface CopiedBackup extends Pick<BaseBackup, CopiedFields | "parts"> {
   /** Whether `pg_database` changed during the backup. If so, check the WAL with `findDamagedDatabase`. */
   readonly hasChangedDatabases: boolean;
 }
@@ -71,21 +69,21 @@ function* planTasks(
   // A task reads at full speed, so under a rate limit it gets no more than a part or a second's worth.
   const factor = Math.max(1, Math.min(INCREMENTAL_FACTOR, (maxRate || Infinity) / PART_BYTES));
   let ranges: FileRange[] = [];
-  let weight = 0;
+  let expectedBytes = 0;
   for (const { path, bytes } of files) {
     const knownBytes = parentSizes.get(path) ?? 0;
     for (let offset = 0; offset === 0 || offset < bytes; offset += PART_BYTES) {
       const end = Math.min(bytes, offset + PART_BYTES);
       const added = (end - offset) / (end <= knownBytes ? factor : 1);
-      if (weight + added > PART_BYTES || ranges.length === MAX_PIECES) {
+      if (expectedBytes + added > PART_BYTES || ranges.length === MAX_PIECES) {
         yield ranges;
         ranges = [];
-        weight = 0;
+        expectedBytes = 0;
       }
       // A relation's later growth is in the WAL. Other files may have been replaced by longer ones.
       const readsToEnd = end === bytes && databaseOfMainFork(path) === null;
       ranges.push({ path, offset, knownBytes, end: readsToEnd ? null : end });
-      weight += added;
+      expectedBytes += added;
     }
   }
   yield ranges;
@@ -109,10 +107,13 @@ async function storeParts(
   let firstBadPage: string | null = null;
 
   const copy = async (ranges: readonly FileRange[]): Promise<void> => {
+    // Ranges that do not fit into one part continue in another.
     while (ranges.length > 0) {
+      const key = backupKeys(id).part(parts);
+      parts += 1;
       const { files, readBytes, badPage, rest } = await runDataTask(store, {
         kind: "store",
-        key: backupKeys(id).part(parts++),
+        key,
         dataDir,
         ranges,
         sinceLsn: parent?.startLsn ?? 0,
@@ -123,6 +124,7 @@ async function storeParts(
       firstBadPage ??= badPage;
       advance(readBytes);
 
+      // All tasks share one rate limit: each pushes back the time at which reading may continue.
       if (maxRate > 0) dueMs = Math.max(dueMs, CLOCK.nowMs() - MAX_BURST_MS) + 1000 * readBytes / maxRate;
       if (dueMs > CLOCK.nowMs()) await pause(CLOCK, dueMs - CLOCK.nowMs(), signal);
       ranges = rest;

@@ -150,7 +150,7 @@ function keepChanges(part: Part, { path, offset, data }: Piece, knownBytes: numb
 
 /**
  * Reads the ranges in their order, and stores as one object the pages that the parent backup lacks. A file whose pages
- * don't tell when they changed is stored whole. The server writes meanwhile, so a page may be torn and a file may grow
+ * have no usable LSNs is stored in full. The server writes meanwhile, so a page may be torn and a file may grow
  * or vanish; replaying the backup's WAL repairs that.
  *
  * No further range is begun once the part has `PART_BYTES` or `MAX_PIECES`. One that was begun is read to its end,

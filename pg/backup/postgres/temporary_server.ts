@@ -139,7 +139,7 @@ async function launch(
     ...Object.fromEntries(localesAndLibraries),
     ...overrides,
     ...settings,
-    // An adopted postgresql.conf may name the files of the member that it came from.
+    // An adopted postgresql.conf may name the files of the node that it came from.
     data_directory: dataDir,
     hba_file: hbaFile,
     ident_file: "/dev/null",

@@ -126,7 +126,7 @@ export async function unpackBackup(
   }
 
   // Empty files appear in no part.
-  const empty = manifest.files.flatMap(({ path, bytes }) => bytes === 0 ? path : []);
+  const empty = manifest.files.filter(({ bytes }) => bytes === 0).map(({ path }) => path);
   await writePieces(dataDir, empty.map((path) => [path, []]), isDurable);
   const changed = resumedParts > 0 ? await findChangedFile(dataDir, manifest) : null;
   if (changed !== null) {

@@ -79,12 +79,16 @@ export class WalFeed {
     const isArchived = segment >= segmentOf(startLsn, segmentBytes) && segmentLsn < endLsn &&
       name === segmentFileName(this.plan.wal, segment);
     if (!isArchived) return null;
+
     await this.#scanThrough(segment);
     const usableBytes = (this.#withheld?.lsn ?? this.#damagedRead?.endLsn ?? endLsn) - segmentLsn;
     if (usableBytes <= 0) return null;
     await requireRestoreSpace(this.destination, 0);
     this.destination.onProgress(`Replaying WAL, ${percentOf(segmentLsn - startLsn, endLsn - startLsn)}`);
-    return withFlips((await this.#read(segment)).bytes, segmentLsn, this.#flips).fill(0, usableBytes);
+
+    const { bytes } = await this.#read(segment);
+    // PostgreSQL takes the zeros for the end of the WAL.
+    return withFlips(bytes, segmentLsn, this.#flips).fill(0, usableBytes);
   }
 
   /** Scans up to the end of a segment, or until something ends the WAL. */
@@ -109,9 +113,8 @@ export class WalFeed {
   async #read(segment: number): Promise<SegmentRead> {
     const { wal, stretch: { endLsn } } = this.plan;
     const downloads = this.#downloads;
-    const wanted = [
-      ...numbersBetween(segment, Math.min(segment + SEGMENTS_AHEAD, Math.ceil(endLsn / wal.segmentBytes))),
-    ];
+    const endSegment = Math.ceil(endLsn / wal.segmentBytes);
+    const wanted = [...numbersBetween(segment, Math.min(segment + SEGMENTS_AHEAD, endSegment))];
     for (const [number, download] of downloads) {
       if (wanted.includes(number)) continue;
       await endOf(download);

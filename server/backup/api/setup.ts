@@ -39,9 +39,9 @@ const KEYS_POLL_MS = 50;
 const LOG = logger("backup");
 
 function settingsToJson(node: LocalNode, { texts, credentials }: BackupSetup): BackupSettingsJson {
-  const { own } = node.settings;
-  const effective = withSharedSettings(own, texts);
-  const inFile = changedBackupTexts(own);
+  const local = node.settings.own;
+  const effective = withSharedSettings(local, texts);
+  const inFile = changedBackupTexts(local);
   const sourceOf = (name: string): "cluster" | "file" | "default" => {
     if (name in texts) return "cluster";
     return name in inFile ? "file" : "default";
@@ -56,7 +56,7 @@ function settingsToJson(node: LocalNode, { texts, credentials }: BackupSetup): B
   };
 }
 
-/** A change of the backup settings that the members have checked. */
+/** A change of the backup settings that the nodes have checked. */
 interface CheckedSetup extends TrialOutcome {
   readonly setup: BackupSetup;
   /** What was in effect when the check began. */
@@ -125,9 +125,8 @@ export class BackupSettings {
     const { node } = this.#ha;
     const state = node.state(BACKUP_SETUP);
     const shared = next.cluster.shared ?? {};
-    const repository = shared[BACKUP_TARGET] ?? node.settings.own.backup.target ??
-      node.state(ARCHIVE).archive?.target ??
-      "";
+    const configured = shared[BACKUP_TARGET] ?? node.settings.own.backup.target;
+    const repository = configured ?? node.state(ARCHIVE).archive?.target ?? "";
     const isBucket = repository.startsWith("s3:");
     if (keys && !isBucket) throw new Problem("bad_request", "Only an s3:// target takes credentials: leave them out");
 

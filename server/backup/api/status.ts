@@ -25,7 +25,7 @@ import { namesIn } from "../../platform/state/parts.ts";
 import { ARCHIVE, archivingMembers } from "../member.ts";
 import type { BackupJobJson, BackupJson, BackupKeyJson, BackupsJson } from "../schemas.ts";
 
-/** How far backups protect the cluster; null if no member has a repository. */
+/** How far backups protect the cluster; null if no node has a repository. */
 export function currentBackupHealth({ machine }: LocalNode): BackupHealth | null {
   return backupHealthOf(machine.get(ARCHIVE), archivingMembers(machine.get(CLUSTER)), Date.now(), namesIn(machine));
 }

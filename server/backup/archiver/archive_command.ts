@@ -196,7 +196,7 @@ export class ArchiveCommandFeeder {
     }
   }
 
-  /** Marks a file as ready. Returns false if no member has it. */
+  /** Marks a file as ready. Returns false if no node has it. */
   async #queue(serving: ServingInstance, { name, segment }: InheritedFile): Promise<boolean> {
     const path = this.member.walPath(name);
     const status = this.#statusPath(name);

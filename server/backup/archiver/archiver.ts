@@ -64,7 +64,7 @@ export class Archiver {
   #tenure: Tenure | null = null;
   #isCommitting = false;
   /** Since when a segment has been missing, and since when all nodes have been available to provide it. */
-  #missing: { sinceMs: number; allAskedMs: number } | null = null;
+  #missing: { sinceMs: number; allServingSinceMs: number } | null = null;
 
   constructor(
     private readonly member: BackupMember,
@@ -92,6 +92,7 @@ export class Archiver {
     } catch (error) {
       const why = messageOf(error);
       if (member.node.signal.aborted || member.node.stage === "removed") return;
+      // The same failure is recorded only once.
       if (this.#archiveOf(tenure) === null || why === archive.trouble) return;
       await member.propose({ type: "trouble", epoch: serving.epoch, why });
       LOG.error("WAL is not archived", { why });
@@ -202,6 +203,7 @@ export class Archiver {
         logAtDebug("The archive's position was not committed")(error);
       }
       this.#isCommitting = false;
+      // Only one commit is in flight, so catch up with the uploads that finished meanwhile.
       if (tenure.writer.positionIn(archive) !== to) this.#commitPosition(tenure);
     });
   }
@@ -210,13 +212,13 @@ export class Archiver {
   async #skipMissing(archive: WalArchive, toLsn: Lsn): Promise<void> {
     const { member } = this;
     const nowMs = member.node.clock.nowMs();
-    this.#missing ??= { sinceMs: nowMs, allAskedMs: nowMs };
+    this.#missing ??= { sinceMs: nowMs, allServingSinceMs: nowMs };
     const missing = this.#missing;
     if (!archivingMembers(member.ha.state()).every((id) => member.roleIn(archive.epoch, id))) {
-      missing.allAskedMs = nowMs;
+      missing.allServingSinceMs = nowMs;
     }
     const { someDown, allServing } = MISSING_WAIT_MS;
-    if (nowMs - missing.sinceMs >= someDown || nowMs - missing.allAskedMs >= allServing) {
+    if (nowMs - missing.sinceMs >= someDown || nowMs - missing.allServingSinceMs >= allServing) {
       return await declareGap(member, archive, toLsn, "no member that could be reached had that WAL");
     }
     const minutes = someDown / 60_000;

@@ -93,6 +93,7 @@ function wantedSegments(member: BackupMember, serving: ServingInstance, endLsn: 
   const archiveStart = numberOf(archive?.position.lsn);
   const commandStart = numberOf(command?.lsn);
   const oldestAllowed = numberOf(backlogStartLsn(endLsn, limitBytes, serving.segmentBytes));
+
   const first = Math.max(Math.min(archiveStart, commandStart), oldestAllowed);
   return [...numbersBetween(first, numberOf(endLsn))].filter((segment) =>
     segment >= archiveStart || segment < commandEnd
@@ -208,7 +209,7 @@ export class WalBacklog {
     return null;
   }
 
-  /** Downloads the segment at whose end a range ends. Returns null unless it is complete and valid. */
+  /** Downloads the segment that contains a range. Returns null unless it is complete and valid. */
   async #download(id: number, serving: ServingInstance, range: WalRange): Promise<Bytes | null> {
     const { node } = this.#member;
     const bytes = new Uint8Array(serving.segmentBytes);
@@ -225,7 +226,7 @@ export class WalBacklog {
     return length === bytes.length && hasOwnWalPages(bytes, range.endLsn - serving.segmentBytes) ? bytes : null;
   }
 
-  /** Reads a finished segment for another member. */
+  /** Reads a finished segment for another node. */
   async serve(name: string): Promise<Bytes | null> {
     const [, file] = SAVED_NAME.exec(name) ?? [];
     if (file === undefined) return null;
@@ -274,9 +275,10 @@ export class WalBacklog {
     const { clock, signal } = this.#member.node;
     const due = [...this.#waiting].filter(([, { dueMs }]) => dueMs <= clock.nowMs());
     for (const [segment] of due.slice(0, MAX_SAVES_PER_ROUND)) {
-      if (signal.aborted || await freeBytesAt(this.#directory) < Math.max(FREE_BYTES.toGrow, this.#otherDiskBytes)) {
-        return;
-      }
+      // On a separate disk, the backlog leaves at least as much space free as it occupies.
+      const reserveBytes = Math.max(FREE_BYTES.toGrow, this.#otherDiskBytes);
+      if (signal.aborted || await freeBytesAt(this.#directory) < reserveBytes) return;
+
       const range = wholeSegmentOf(serving, segment);
       const bytes = await this.read(serving, range);
       if (bytes === null) {

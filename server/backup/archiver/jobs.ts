@@ -79,8 +79,8 @@ export async function runAssignedJob(
   // A job must start only once, or the parts of two runs would mix. So make sure that our state is current.
   await member.ha.confirm();
   if (member.state().archive?.jobs.at(-1) !== job) return;
-  // A job that is already running was interrupted, or this machine is a snapshot. In that case it must not run, and
-  // then delete, a backup that the original has completed.
+  // A job that is already running was interrupted, and is not repeated. Nor is a backup of an earlier epoch: if this
+  // machine was started from a snapshot, it would redo, and then delete, a backup that the original has completed.
   if (job.state === "running" || whyAborted(member, job)) {
     return await fail(`It was interrupted on ${member.node.nameOf(job.member)}`);
   }

@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { messageOf } from "../../../base/mod.ts";
+import { invariant, messageOf } from "../../../base/mod.ts";
 import {
   activeBackupJob,
   auditArchive,
@@ -47,9 +47,12 @@ function chooseMember(member: BackupMember, archive: WalArchive, { task }: Backu
   if (task.kind !== "test") return node.id;
   const standbys = archivingMembers(ha.state()).filter((id) => {
     const report = member.state().targets[id];
-    return member.roleIn(archive.epoch, id) === "standby" && !ha.state().members.get(id)?.maintenance &&
-      report?.kind === "usable" && report.marker === archive.marker;
+    const seesArchive = report?.kind === "usable" && report.marker === archive.marker;
+    const isInMaintenance = ha.state().members.get(id)?.maintenance;
+    return seesArchive && !isInMaintenance && member.roleIn(archive.epoch, id) === "standby";
   });
+
+  // Nodes that have not failed come first, and then the one whose failure is the oldest.
   const failed = failedBackupJobs(archive, "test").map((job) => job.member);
   const [chosen = node.id] = [...standbys, node.id].sort((a, b) => failed.lastIndexOf(a) - failed.lastIndexOf(b));
   return chosen;
@@ -119,6 +122,7 @@ export class Scheduler {
       return await member.propose({ type: isLost ? "forget" : "expire", epoch, archive: old.id });
     }
 
+    invariant(old.id !== archive.id, `the current archive ${old.id} is listed as a former one`);
     await removeArchive(repository.archive(old.id), old);
     await repository.confirm();
     await member.propose({ type: "forget", epoch, archive: old.id });
@@ -153,6 +157,7 @@ export class Scheduler {
   async #cleanUp(repository: BackupRepository, archive: WalArchive): Promise<void> {
     const store = repository.archive(archive.id);
     for (const id of archive.garbage) {
+      invariant(!archive.backups.some((backup) => backup.id === id), `backup ${id} is both listed and garbage`);
       await this.ownership.requireForDeletion(archive);
       await removeBackupObjects(store, id);
       // Deletions in an unmounted directory appear to succeed, so check the marker before recording them.

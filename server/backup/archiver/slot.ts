@@ -15,7 +15,7 @@ const CREATE_SLOT = "select pg_catalog.pg_create_physical_replication_slot($1, t
 const ADVANCE_SLOT = "select pg_catalog.pg_replication_slot_advance($1, $2::pg_catalog.pg_lsn)";
 const DROP_SLOT = "select pg_catalog.pg_drop_replication_slot($1)";
 
-/** Creates the slot if it is missing or invalidated. Returns the position of an existing slot, or null for a new one. */
+/** Creates the slot if it is missing or invalidated. Returns the LSN of an existing slot, or null for a new one. */
 export async function ensureArchiveSlot(member: BackupMember): Promise<Lsn | null> {
   const [slot] = await member.query<{ lsn: string | null }>(READ_SLOT, ARCHIVE_SLOT);
   if (slot?.lsn) return requireLsn(slot.lsn);

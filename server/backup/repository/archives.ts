@@ -39,20 +39,29 @@ export async function requireArchives(
   throw new Error(`${name} has no archive ${wanted}, but: ${ids.join(", ")}`);
 }
 
-/** Returns null if the identity is lost, damaged or has an unknown key. */
+/** Reads an archive's identity. Returns null if it is lost, damaged or has an unknown key. */
 export function readIdentity(repository: BackupRepository, id: string): Promise<StoredIdentity | null> {
   return readJsonObject<StoredIdentity>(repository.archive(id), IDENTITY_KEY).catch(nullIfDamaged);
 }
 
-/** Describes what each archive can restore, for an error message. An unreadable archive shows its error instead. */
+/** Describes what an archive can restore. Any error becomes the description, so that it hides no other archive. */
+async function describeArchive(repository: BackupRepository, id: string): Promise<string[]> {
+  try {
+    const content = await readArchiveContent(repository.archive(id));
+    const lines = content ? describeRestorable(content) : [];
+    const refusal = content?.refused.at(-1);
+    if (refusal) lines.push(refusal.why);
+    return lines.length > 0 ? lines : ["no finished backup"];
+  } catch (error) {
+    return [messageOf(error)];
+  }
+}
+
+/** Describes archives on indented lines, to be appended to an error message. */
 export async function describeArchives(repository: BackupRepository, ids: readonly string[]): Promise<string> {
   let text = "";
   for (const id of ids) {
-    const lines = await readArchiveContent(repository.archive(id)).then(
-      (content) => content ? [...describeRestorable(content), ...content.refused.slice(-1).map(({ why }) => why)] : [],
-      (error) => [messageOf(error)],
-    );
-    for (const line of lines.length > 0 ? lines : ["no finished backup"]) text += `\n  archive ${id}: ${line}`;
+    for (const line of await describeArchive(repository, id)) text += `\n  archive ${id}: ${line}`;
   }
   return text;
 }

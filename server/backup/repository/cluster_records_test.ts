@@ -65,8 +65,8 @@ async function restoredAt(objects: Map<string, Bytes>, atMs: number, flags: stri
   ReturnType<typeof restoredClusterOf>
 > {
   const past = await readClusterPast(memoryStore(objects), atMs);
-  const own = { parameters: { work_mem: "1MB" }, hba: [OPEN], cluster: SETTINGS };
-  return restoredClusterOf({ past, ofBackup: CONFIGS[0] ?? null, own, encrypts: false, backupTexts: {}, flags });
+  const local = { parameters: { work_mem: "1MB" }, hba: [OPEN], cluster: SETTINGS };
+  return restoredClusterOf({ past, ofBackup: CONFIGS[0] ?? null, local, encrypts: false, backupTexts: {}, flags });
 }
 
 Deno.test("a restored cluster has the rules, the mode and the tokens of its time, not those of its file", async () => {

@@ -63,7 +63,7 @@ async function holdsArchive({ store }: BackupRepository, id: string): Promise<bo
  *
  * @throws {Error} If the repository belongs to another cluster, or has lost the archive.
  */
-export async function expectedMarker(
+export async function verifyMarker(
   access: RepositoryAccess,
   cluster: string,
   { archive, keys }: ArchiveState,
@@ -241,22 +241,30 @@ export class RepositoryMonitor {
     const existing = await openRepository(access, protection);
     if (existing?.cluster === clusterName && existing.marker === member.state().archive?.marker) return existing;
 
-    // With an outdated state, an unmounted directory could be mistaken for a new repository.
-    if (existing === null) await ha.confirm();
-    const marker = await expectedMarker(access, clusterName, member.state());
-    if (existing === null) {
-      if (member.settings.target !== access.name) throw new Error("The backup target has just been changed");
-      await probeRepository(access);
-      const { archive } = member.state();
-      if (marker === null) await createRepositoryMarker(access, clusterName);
-      else if (marker === archive?.marker) {
-        await createRepositoryMarker(access, clusterName, archive);
-        LOG.warning("The backup target had lost its marker, which is written again");
-      }
-    }
+    if (existing === null) await this.#writeMarker(access);
+    else await verifyMarker(access, clusterName, member.state());
 
     const repository = existing ?? await openRepository(access, protection);
     if (repository?.cluster !== clusterName) throw missingMarkerError(access.name);
     return repository;
+  }
+
+  /** Marks a new repository, or restores the marker of one that still contains the cluster's archive. */
+  async #writeMarker(access: RepositoryAccess): Promise<void> {
+    const member = this.#member;
+    const { clusterName } = member.node;
+    // With an outdated state, an unmounted directory could be mistaken for a new repository.
+    await member.ha.confirm();
+    const marker = await verifyMarker(access, clusterName, member.state());
+    if (member.settings.target !== access.name) throw new Error("The backup target has just been changed");
+    await probeRepository(access);
+
+    const { archive } = member.state();
+    if (marker === null) {
+      await createRepositoryMarker(access, clusterName);
+    } else if (marker === archive?.marker) {
+      await createRepositoryMarker(access, clusterName, archive);
+      LOG.warning("The backup target had lost its marker, which is written again");
+    }
   }
 }

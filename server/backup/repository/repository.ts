@@ -44,7 +44,7 @@ export interface RepositoryAccess extends Disposable {
 
 /** An open repository, whose objects are encoded on writing and authenticated on reading. */
 export interface BackupRepository {
-  /** Members that read the same ID see the same repository. */
+  /** Nodes that read the same ID see the same repository. */
   readonly marker: string;
   readonly cluster: string;
   readonly store: ObjectStore;

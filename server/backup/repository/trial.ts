@@ -19,7 +19,7 @@ import { ARCHIVE } from "../member.ts";
 import { localSetup } from "../setup_state.ts";
 import { writeEndNotice } from "./marker.ts";
 import { accessRepository, probeRepository, type RepositoryAccess } from "./repository.ts";
-import { expectedMarker } from "./monitor.ts";
+import { verifyMarker } from "./monitor.ts";
 
 /**
  * One step of a trial, as it is sent to a node:
@@ -84,7 +84,7 @@ export async function runTrialStep(
 }
 
 async function checkRepository(node: LocalNode, config: NodeConfig, access: RepositoryAccess): Promise<TrialResult> {
-  const marker = await expectedMarker(access, node.clusterName, node.state(ARCHIVE));
+  const marker = await verifyMarker(access, node.clusterName, node.state(ARCHIVE));
   const protection = Object.entries(changedBackupTexts(config))
     .filter(([name]) => protectsBackups(name) && !leadsToArchive(name))
     .map(([name, text]) => `${name}=${text}`)

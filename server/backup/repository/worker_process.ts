@@ -108,7 +108,8 @@ export class WorkerProcess {
     signal: AbortSignal,
     onProgress?: BackupProgress,
   ): Promise<TaskOutcome | null> {
-    const id = this.#nextId++;
+    const id = this.#nextId;
+    this.#nextId += 1;
     const kill = (): void => this.kill();
     const timers = [this.#clock.after(TASK_TIMEOUT_MS, kill)];
     const cancel = (): void => {

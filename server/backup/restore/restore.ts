@@ -99,7 +99,7 @@ async function prepare(
   };
   await lockRestore(destination, stack);
   await removeTemporaryInstance(destination.dataDir);
-  // The image sets the version for an empty volume before it knows that of the backup.
+  // The container image configures a version for an empty volume, before the backup's version is known.
   if ((postgresql.version ?? binaries.major) !== binaries.major) await rememberBinaries(instance.data.runDir, binaries);
   return { keys, isSameCluster: identity.cluster === config.cluster.name, plan, manifest, instance, destination };
 }
@@ -158,7 +158,7 @@ async function readRestoredCluster(
   const restored = restoredClusterOf({
     past: await readClusterPast(plan.store, Math.max(atMs, plan.backup.endedAtMs)),
     ofBackup: manifest.config,
-    own: {
+    local: {
       parameters: Object.fromEntries(parameters),
       hba,
       cluster: { synchronousMode, maximumLagBytes, failoverTimeoutMs, kvQuotaBytes, survive, preferredZone },
@@ -245,7 +245,7 @@ export async function restoreLocalNode(config: NodeConfig, options: BootstrapOpt
 
   const reached = await installRestore(instance.data, plan, destination, async (dataDir) => {
     const state = await restoreDatabase(plan, manifest, { ...destination, dataDir });
-    // Members that still have their data may have been started together with this one.
+    // Nodes that still have their data may have been started together with this one.
     if (isIfEmpty) await refuseRunningMembers(config);
     if (atMs !== null) return state;
 

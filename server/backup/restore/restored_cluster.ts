@@ -19,7 +19,7 @@ export interface RestoreSources {
   /** The configuration in the backup's manifest, for when the record is lost. */
   readonly ofBackup: BackupManifest["config"];
   /** This node's own configuration. */
-  readonly own: Pick<ConfigVersion, "parameters" | "hba" | "cluster">;
+  readonly local: Pick<ConfigVersion, "parameters" | "hba" | "cluster">;
   /** The effective value of `backup.encrypt` for the command. */
   readonly encrypts: boolean;
   /** The backup settings of the command. Empty if the new cluster must not write to that repository. */
@@ -96,7 +96,7 @@ function* accessNotes({ record, newest }: ClusterPast, { hba, tokens }: Restored
 }
 
 /** Names the settings in this node's file that the archive overrides. */
-function* overrideNotes(local: RestoreSources["own"], { parameters, hba }: RestoredCluster): Generator<RestoreNote> {
+function* overrideNotes(local: RestoreSources["local"], { parameters, hba }: RestoredCluster): Generator<RestoreNote> {
   const unused = [
     ...Object.entries(local.parameters).filter(([name, value]) => parameters[name] !== value).map(([name]) => name),
     ...rulesNotIn(local.hba, hba).map(({ name }) => `hba.${name}`),
@@ -109,7 +109,7 @@ function* overrideNotes(local: RestoreSources["own"], { parameters, hba }: Resto
  * the settings from the bootstrap, such as a pg_hba rule that has since been removed.
  */
 export function restoredClusterOf(sources: RestoreSources): { cluster: RestoredCluster; notes: RestoreNote[] } {
-  const { past, ofBackup, own: local, encrypts, backupTexts, flags } = sources;
+  const { past, ofBackup, local, encrypts, backupTexts, flags } = sources;
   const { record, newest } = past;
   const isFlag = (name: string): boolean => flags.some((flag) => flag.toLowerCase() === name.toLowerCase());
 

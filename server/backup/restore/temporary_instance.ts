@@ -70,8 +70,8 @@ interface FoundTable {
 
 function findTables(query: RunSql, { schema, name }: TableName): Promise<FoundTable[]> {
   return query(
-    `select c.oid::pg_catalog.int8::pg_catalog.float8, nspname as schema, relname as name, pg_catalog.format('%I.%I',
-      nspname, relname) as sql
+    `select c.oid::pg_catalog.int8::pg_catalog.float8, nspname as schema, relname as name,
+       pg_catalog.format('%I.%I', nspname, relname) as sql
      from pg_catalog.pg_class as c join pg_catalog.pg_namespace as n on n.oid = relnamespace
      where relname = $1 and $2::pg_catalog.name in ('', nspname) and relpersistence <> 't' order by nspname`,
     name,
@@ -152,7 +152,7 @@ export class TemporaryInstance implements AsyncDisposable {
     return beforeDrop ? await this.#restoreBeforeDrop(beforeDrop) : await this.#restore(this.initial);
   }
 
-  /** Restores to just before each commit that may have dropped the table, newest first, until the catalog confirms it. */
+  /** Restores to just before each candidate commit, newest first, until the catalog confirms the drop. */
   async #restoreBeforeDrop(beforeDrop: TableName): Promise<string | null> {
     const { database, signal, onProgress } = this.options;
     const { major, databaseNames } = await readPlannedManifest(this.initial.plan);

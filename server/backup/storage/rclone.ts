@@ -20,11 +20,20 @@ const INFO = v.object({ Features: v.object({ BucketBased: v.boolean() }) });
 const STAT = v.object({ item: v.nullable(v.object({})) });
 const LIST = v.object({ list: v.array(v.object({ Name: v.string() })) });
 
+const NOISE_PATTERNS = [
+  /^[\d/]+ [\d:]+ /, // The log's timestamp
+  /\?[^\s"]*/, // A URL's query, which may be a signature
+  /(?<=:\/\/)[^\s/]*@/, // A URL's credentials
+  /\S+->/, // A connection's local address
+  /\d{13}-[\da-f-]{36}/, // A draft's name
+  /\p{Cc}/u, // Control characters
+];
+const NOISE = new RegExp(NOISE_PATTERNS.map(({ source }) => source).join("|"), "gu");
+
 /** Sanitises an rclone error. Removes possible secrets, and the parts that differ between repeats of one failure. */
 export function rcloneReason(text: string): string {
   const [line = ""] = text.split("\n");
-  return line.replace(/^[\d/]+ [\d:]+ |\?[^\s"]*|(?<=:\/\/)[^\s/]*@|\S+->|\d{13}-[\da-f-]{36}|\p{Cc}/gu, "")
-    .slice(0, MAX_REASON_CHARACTERS);
+  return line.replace(NOISE, "").slice(0, MAX_REASON_CHARACTERS);
 }
 
 /** The context of one store operation. */

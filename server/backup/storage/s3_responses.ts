@@ -39,14 +39,18 @@ export const NOT_S3: S3Failure = permanentFailure(
 
 const ENTITIES: Readonly<Record<string, string>> = { amp: "&", lt: "<", gt: ">", quot: '"', apos: "'" };
 
+function decodeEntities(text: string): string {
+  return text.replace(/&(?:#(\d{1,6}|x[\da-fA-F]{1,5})|(\w{2,4}));/g, (entity, number, name) => {
+    // The leading zero turns "x41" into a hexadecimal literal, and leaves a decimal number unchanged.
+    if (number) return String.fromCodePoint(Number(`0${number}`));
+    return ENTITIES[name] ?? entity;
+  });
+}
+
 /** Returns the texts of all XML elements that have this name and no children. */
 export function xmlTexts(xml: string, name: string): string[] {
-  return [...xml.matchAll(new RegExp(`<${name}>([^<]*)</${name}>`, "g"))].map(([, text = ""]) =>
-    text.replace(
-      /&(?:#(\d{1,6}|x[\da-fA-F]{1,5})|(\w{2,4}));/g,
-      (all, number, word) => number ? String.fromCodePoint(Number(`0${number}`)) : ENTITIES[word] ?? all,
-    )
-  );
+  const elements = xml.matchAll(new RegExp(`<${name}>([^<]*)</${name}>`, "g"));
+  return Array.from(elements, ([, text = ""]) => decodeEntities(text));
 }
 
 /** Returns a text from the server if it is a single identifier, and so safe to show. */
@@ -97,14 +101,14 @@ function explainCode(code: string | null): S3Failure | null {
         "an object was moved to an archive class",
         "restore it there, and remove that lifecycle rule",
       );
-    default:
-      return /^kms\b/i.test(code ?? "") && !code?.includes("Throttling")
-        ? permanentFailure(
-          `the KMS key can't be used: ${code}`,
-          "check s3_kms_key, and that the key is enabled in this region",
-        )
-        : null;
   }
+
+  const isKmsError = code !== null && /^kms\b/i.test(code);
+  if (!isKmsError || code.includes("Throttling")) return null;
+  return permanentFailure(
+    `the KMS key can't be used: ${code}`,
+    "check s3_kms_key, and that the key is enabled in this region",
+  );
 }
 
 /** These come with status 400 when an upload was cut or damaged on its way. */
