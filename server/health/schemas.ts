@@ -1,3 +1,9 @@
+/**
+ * The API contract for status, health and diagnosis: the schemas of responses and request bodies, followed by the
+ * routes in `HEALTH_API`. The server, `pgraft ctl`, the web UI and the API reference all derive their types from it.
+ *
+ * @module
+ */
 import * as v from "valibot";
 import {
   CLUSTER_RESPONSE,
@@ -31,6 +37,7 @@ import { EVENT_KINDS, MAX_EVENTS } from "../platform/observe/event_journal.ts";
 
 /** The most lines that one request returns. */
 export const MAX_LOG_PAGE_LINES = 10_000;
+/** A measured value; null if it could not be measured. */
 const MEASURED = v.nullable(v.number());
 
 const LOG_PAGE_RESPONSE = responseSchema("Lines, oldest first", {
@@ -142,7 +149,7 @@ const SAMPLE = v.object({
 /** The cluster at one moment. A value is null if it could not be measured. */
 export type ChartSampleJson = JsonOf<typeof SAMPLE>;
 
-const MEMBER = v.object({
+const MEMBER_VITALS = v.object({
   id: UINT,
   version: described(v.string(), "Of pgraft"),
   runs: described(RUNS_AS, "What starts it"),
@@ -160,7 +167,7 @@ const MEMBER = v.object({
   ),
 });
 /** A member's last measurements. */
-export type MemberVitalsJson = JsonOf<typeof MEMBER>;
+export type MemberVitalsJson = JsonOf<typeof MEMBER_VITALS>;
 
 const OVERVIEW_RESPONSE = responseSchema("All that the page's first screen shows", {
   node: described(UINT, "The node that answers"),
@@ -172,13 +179,13 @@ const OVERVIEW_RESPONSE = responseSchema("All that the page's first screen shows
     detail: v.string(),
   }),
   cluster: v.object(CLUSTER_RESPONSE.entries),
-  members: v.array(MEMBER),
+  members: v.array(MEMBER_VITALS),
   dsn: described(v.nullable(v.string()), "The connection string for applications; null without routers"),
   origins: described(v.array(v.string()), "The members' APIs, as a browser can call them"),
   change: described(v.nullable(HISTORY_RECORD_SCHEMA), "The newest change of primary, also while it is under way"),
   sample: described(v.nullable(SAMPLE), "The newest sample of the charts"),
 });
-/** The page's first screen. */
+/** Everything on the web UI's first screen. */
 export type OverviewJson = JsonOf<typeof OVERVIEW_RESPONSE>;
 
 const WEBHOOK_RESPONSE = responseSchema("The webhook, without its URL", {
@@ -222,16 +229,16 @@ const REPORT_LINES = 1000;
 const DEFAULT_LINES = 50;
 const MAX_PID = 2 ** 31 - 1;
 const MAX_START_CHARS = 32;
-const NODE = optionalIntegerParameter(null, "Only this member", { min: 1 });
-const TARGET = v.strictObject({
+const NODE_FILTER = optionalIntegerParameter(null, "Only this member", { min: 1 });
+const SIGNAL_BODY = v.strictObject({
   pid: v.pipe(v.number(), v.integer(), v.minValue(1), v.maxValue(MAX_PID)),
   start: v.pipe(v.string(), v.maxLength(MAX_START_CHARS)),
 });
 
-const SIGNAL = {
+const SIGNAL_ROUTE = {
   access: "operate",
   params: MEMBER_ID,
-  body: TARGET,
+  body: SIGNAL_BODY,
   response: SIGNAL_RESPONSE,
   isLocal: true,
 } as const;
@@ -331,7 +338,7 @@ export const HEALTH_API = {
   "GET /v1/slots": {
     access: "read",
     summary: "The members' replication slots",
-    params: { node: NODE },
+    params: { node: NODE_FILTER },
     response: responseSchema("The replication slots", { slots: v.array(SLOT), missing: MISSING }),
     isLong: true,
   },
@@ -339,7 +346,7 @@ export const HEALTH_API = {
     access: "read",
     summary: "The members' sessions; only administrators see the statements",
     params: {
-      node: NODE,
+      node: NODE_FILTER,
       pid: optionalIntegerParameter(null, "Only this session", { max: MAX_PID }),
       shared: booleanParameter("Accept the answer that another caller got a moment ago; only without node and pid"),
     },
@@ -359,8 +366,8 @@ export const HEALTH_API = {
     response: AUDIT_RESPONSE,
   },
   "POST /v1/nodes/:id/cancel": {
-    ...SIGNAL,
+    ...SIGNAL_ROUTE,
     summary: "Cancel the statement with this PID and statement_start, unless it waits for standbys",
   },
-  "POST /v1/nodes/:id/terminate": { ...SIGNAL, summary: "End the session with this PID and session_start" },
+  "POST /v1/nodes/:id/terminate": { ...SIGNAL_ROUTE, summary: "End the session with this PID and session_start" },
 } satisfies Contracts;

@@ -1,3 +1,9 @@
+/**
+ * The status of this node and its cluster, for `/v1/status`, `/v1/cluster` and `/v1/nodes`. It is built from local
+ * state alone, so it is available without a quorum, and may be slightly stale.
+ *
+ * @module
+ */
 import type { MemberStatus, RaftStatus } from "../../raft/mod.ts";
 import { backupHealthToJson } from "../backup/api/status.ts";
 import { evidenceOf, placeOf } from "../ha/availability/evidence.ts";
@@ -67,13 +73,14 @@ function raftToJson(raft: RaftStatus): StatusJson["raft"] {
   };
 }
 
-/** The cluster as a node sees it, before it is judged. */
+/** The cluster as one node sees it, before the health rules are evaluated. */
 export type ClusterView = Omit<ClusterJson, "findings">;
 
+/** Combines Raft's status, the replicated state and the agents' reports. */
 export function clusterToJson(ha: Ha): ClusterView {
   const raft = ha.node.status();
   const service = serviceStatusOf(ha, raft);
-  const layout = layoutToJson(ha, service?.writable === true);
+  const layout = layoutToJson(ha, service);
   return {
     name: ha.node.clusterName,
     leader_id: raft.leaderId,
@@ -82,7 +89,7 @@ export function clusterToJson(ha: Ha): ClusterView {
     has_quorum: raft.leaderId !== 0,
     paused: ha.state().paused,
     service,
-    ...layout && { layout },
+    layout,
     primary: primaryToJson(ha),
     sync: syncToJson(ha),
     backup: backupHealthToJson(ha.node),
@@ -93,19 +100,25 @@ export function clusterToJson(ha: Ha): ClusterView {
 function memberToJson(ha: Ha, raft: RaftStatus, member: MemberStatus): MemberJson {
   const { api, ...identity } = ha.node.describe(member);
   const isReachable = ha.node.isReachable(member);
-  const voter = isReachable ? "follower" : "unavailable";
+  // `role`, `state` and `tags` are those of a witness. For a database node, the last line overrides them.
   return {
     ...identity,
     ...placeOf(ha, member.id),
     role: "none",
     state: isReachable ? "running" : "stopped",
-    raft: member.id === raft.leaderId ? "leader" : member.role === "learner" ? "learner" : voter,
+    raft: raftRoleOf(ha.node, raft, member),
     raft_address: member.address,
     api,
     last_contact_ms: ha.node.lastContactMs(member),
     tags: {},
     ...memberPostgresToJson(ha, member.id),
   };
+}
+
+function raftRoleOf(node: LocalNode, { leaderId }: RaftStatus, member: MemberStatus): MemberJson["raft"] {
+  if (member.id === leaderId) return "leader";
+  if (member.role === "learner") return "learner";
+  return node.isReachable(member) ? "follower" : "unavailable";
 }
 
 function nodesToJson(node: LocalNode): JsonOf<typeof NODES_RESPONSE> {
@@ -132,12 +145,12 @@ function nodesToJson(node: LocalNode): JsonOf<typeof NODES_RESPONSE> {
 }
 
 function requireNode(node: LocalNode, id: number): NodeJson {
-  const found = nodesToJson(node).nodes.find((one) => one.id === id);
-  if (found) return found;
+  const member = nodesToJson(node).nodes.find((candidate) => candidate.id === id);
+  if (member) return member;
   throw new Problem("not_found", `Node ${id} is no member of the cluster`);
 }
 /** How far a streaming standby's replay is behind the primary; null for other members. */
 export function bytesBehind(member: MemberJson): number | null {
-  const { state, lag_bytes: unsent = null, replay_lag_bytes: unplayed } = member;
-  return state === "streaming" && unsent !== null ? unsent + (unplayed ?? 0) : null;
+  const { state, lag_bytes: receiveLag = null, replay_lag_bytes: replayLag } = member;
+  return state === "streaming" && receiveLag !== null ? receiveLag + (replayLag ?? 0) : null;
 }

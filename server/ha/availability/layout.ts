@@ -12,10 +12,10 @@ import {
 } from "../../../pg/cluster/mod.ts";
 import type { PlacedNode } from "../../../pg/policy/mod.ts";
 import { Problem } from "../../platform/http/problem.ts";
-import { evidenceOf, placeOf, voterOf } from "./evidence.ts";
-import type { Ha } from "../ha.ts";
 import { whyUnfitForZones } from "../checks/topology.ts";
-import type { LayoutJson } from "../schemas.ts";
+import type { Ha } from "../ha.ts";
+import type { LayoutJson, ServiceJson } from "../schemas.ts";
+import { evidenceOf, placeOf, voterOf } from "./evidence.ts";
 import { describeZones } from "./service.ts";
 
 /** The Raft group. A voter that has not registered yet counts for the primary's site, and such a learner for none. */
@@ -94,7 +94,7 @@ function sitesOf(places: readonly Place[]): string[] {
 }
 
 /** What the cluster survives, and its sites. Undefined for a cluster without zones and with one site. */
-export function layoutToJson(ha: Ha, isWritable: boolean): LayoutJson | undefined {
+export function layoutToJson(ha: Ha, service: ServiceJson | null): LayoutJson | undefined {
   const state = ha.state();
   const nodes = placedNodes(ha);
   const voters = votersOf(ha);
@@ -102,7 +102,7 @@ export function layoutToJson(ha: Ha, isWritable: boolean): LayoutJson | undefine
   const { survive = "node" } = newestConfig(state)?.cluster ?? {};
   const hasZones = survive === "zone" || zonesOf(voters).length > 0;
   if (activeSite(state) === null || !hasZones && names.length < 2) return;
-  const zones = isWritable
+  const zones = service?.writable
     ? describeZones(evidenceOf(ha), voters)
     : { survives: false, text: "Does not survive the loss of every zone: it is not writable now" };
   return {

@@ -29,7 +29,7 @@ function availabilityOf(ha: Ha, service: ServiceJson | null): ClusterAvailabilit
   return service && {
     ...service,
     failoverCandidates: countFailoverCandidates(ha.state(), ha.reports.observations()),
-    layout: layoutToJson(ha, service.writable),
+    layout: layoutToJson(ha, service),
   };
 }
 

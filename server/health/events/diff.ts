@@ -9,6 +9,7 @@ import type { NameOf } from "../../../base/mod.ts";
 import {
   type ClusterPhase,
   type ClusterState,
+  type ConfigVersion,
   type DataMember,
   newestGrant,
   primaryId,
@@ -27,6 +28,14 @@ export const RAFT_ROLE_WORDS: Readonly<Record<string, string>> = {
   pre_candidate: "asking for an election",
   candidate: "a candidate",
   leader: "the leader",
+};
+
+/** Why the nodes seal, for the kinds of attempt that an operator starts. */
+const SEALING_PURPOSES: Readonly<Record<string, string>> = {
+  planned: "for a switchover",
+  upgrade: "for a major upgrade",
+  restart: "for a restart",
+  forced: "for a forced failover",
 };
 
 /** The reported state of a member's PostgreSQL. */
@@ -48,10 +57,10 @@ export interface ObservedState {
   readonly postgres: ReadonlyMap<number, ObservedPostgres>;
 }
 
-/** The words of a trouble hold times and positions that change with every report, so only its kind counts. */
-export function isSamePostgres(one: ObservedPostgres | undefined, other: ObservedPostgres): boolean {
-  const kindOf = ({ trouble, troubleCode }: ObservedPostgres): unknown => trouble === null ? null : troubleCode;
-  return one?.role === other.role && one.state === other.state && kindOf(one) === kindOf(other);
+/** Compares two reports by their codes. The text has times and WAL positions, which change with every report. */
+export function isSamePostgres(before: ObservedPostgres | undefined, after: ObservedPostgres): boolean {
+  const codeOf = ({ trouble, troubleCode }: ObservedPostgres): unknown => trouble === null ? null : troubleCode;
+  return before?.role === after.role && before.state === after.state && codeOf(before) === codeOf(after);
 }
 
 function event(kind: EventDraft["kind"], text: string, fields: EventDraft["fields"]): EventDraft {
@@ -62,7 +71,7 @@ function event(kind: EventDraft["kind"], text: string, fields: EventDraft["field
 export function eventsBetween(before: ObservedState, after: ObservedState, nameOf: NameOf): EventDraft[] {
   return [
     ...nodeEvents(nameOf, before, after),
-    ...before.cluster === after.cluster ? [] : clusterEvents(nameOf, before.cluster, after.cluster),
+    ...clusterEvents(nameOf, before.cluster, after.cluster),
     ...postgresEvents(nameOf, before, after),
   ];
 }
@@ -77,22 +86,10 @@ function* nodeEvents(nameOf: NameOf, before: ObservedState, after: ObservedState
     });
   }
   if (raft) {
-    const { leaderId, term, role, configurationIndex: index } = raft;
-    const was = before.raft;
-    // A leader's re-election in a later term is an event too.
-    const isSame = was?.leaderId === leaderId && (leaderId === 0 || was.term === term);
-    if (!isSame && (leaderId !== 0 || was)) {
-      yield event(
-        "leader",
-        leaderId === 0 ? `No leader is known, in term ${term}` : `${nameOf(leaderId)} leads in term ${term}`,
-        { leader_id: leaderId, term },
-      );
-    }
-    if (was?.role !== role) {
-      yield event("raft_role", `This node is ${RAFT_ROLE_WORDS[role]}, in term ${term}`, { role, term });
-    }
-    if (index !== 0 && index !== was?.configurationIndex) {
-      yield* groupEvents(nameOf, before.members, after.members, index);
+    yield* leadershipEvents(nameOf, before.raft, raft);
+    const index = raft.configurationIndex;
+    if (index !== 0 && index !== before.raft?.configurationIndex) {
+      yield* membershipEvents(nameOf, before.members, after.members, index);
     }
   }
   if (before.isDiskFull !== isDiskFull) {
@@ -104,16 +101,31 @@ function* nodeEvents(nameOf: NameOf, before: ObservedState, after: ObservedState
   }
 }
 
-function* groupEvents(
+function* leadershipEvents(nameOf: NameOf, before: Leadership | null, after: Leadership): Generator<EventDraft> {
+  const { leaderId, term, role } = after;
+  const fields = { leader_id: leaderId, term };
+  if (leaderId === 0) {
+    if (before && before.leaderId !== 0) yield event("leader", `No leader is known, in term ${term}`, fields);
+  } else if (before?.leaderId !== leaderId || before.term !== term) {
+    // A leader's re-election in a later term is an event too.
+    yield event("leader", `${nameOf(leaderId)} leads in term ${term}`, fields);
+  }
+
+  if (before?.role !== role) {
+    yield event("raft_role", `This node is ${RAFT_ROLE_WORDS[role]}, in term ${term}`, { role, term });
+  }
+}
+
+function* membershipEvents(
   nameOf: NameOf,
   before: ObservedState["members"],
   after: ObservedState["members"],
   index: number,
 ): Generator<EventDraft> {
-  const added = after.filter(({ id }) => !before.some((one) => one.id === id));
-  const removed = before.filter(({ id }) => !after.some((one) => one.id === id));
+  const added = after.filter(({ id }) => !before.some((member) => member.id === id));
+  const removed = before.filter(({ id }) => !after.some((member) => member.id === id));
   const changed = after.filter(({ id, role, address }) =>
-    before.some((one) => one.id === id && (one.role !== role || one.address !== address))
+    before.some((member) => member.id === id && (member.role !== role || member.address !== address))
   );
   const parts = [
     ...added.map(({ id, role }) => `${nameOf(id)} joined as a ${role}`),
@@ -131,19 +143,21 @@ function* groupEvents(
 }
 
 function* postgresEvents(nameOf: NameOf, before: ObservedState, { postgres }: ObservedState): Generator<EventDraft> {
-  for (const [id, now] of postgres) {
-    if (isSamePostgres(before.postgres.get(id), now)) continue;
-    const { role, state, trouble } = now;
-    const what = role === "none" ? "" : ` as ${role}`;
+  for (const [id, current] of postgres) {
+    if (isSamePostgres(before.postgres.get(id), current)) continue;
+    const { role, state, trouble } = current;
+    const asRole = role === "none" ? "" : ` as ${role}`;
     const why = trouble === null ? "" : `: ${trouble}`;
-    yield event("postgres", `PostgreSQL of ${nameOf(id)} is ${state}${what}${why}`, { id, role, state, trouble });
+    yield event("postgres", `PostgreSQL of ${nameOf(id)} is ${state}${asRole}${why}`, { id, role, state, trouble });
   }
 }
 
 function* clusterEvents(nameOf: NameOf, before: ClusterState, after: ClusterState): Generator<EventDraft> {
-  const phase = phaseEvent(nameOf, after.phase);
-  if (!isDeepStrictEqual(before.phase, after.phase)) yield phase;
-  const [former, primary] = [openPrimary(before), openPrimary(after)];
+  if (before === after) return;
+  if (!isDeepStrictEqual(before.phase, after.phase)) yield phaseEvent(nameOf, after.phase);
+
+  const former = openPrimary(before);
+  const primary = openPrimary(after);
   if (former.id !== primary.id || former.epoch !== primary.epoch) {
     const { id, epoch } = primary;
     const timeline = id === 0 ? 0 : newestGrant(after)?.timeline ?? 0;
@@ -155,10 +169,10 @@ function* clusterEvents(nameOf: NameOf, before: ClusterState, after: ClusterStat
   }
 
   for (const { epoch, kind, reason, detail, from, to, lostAtMs, openedAtMs } of after.history) {
-    const wasOpen = before.history.some((one) => one.epoch === epoch && one.openedAtMs !== null);
+    const wasOpen = before.history.some((record) => record.epoch === epoch && record.openedAtMs !== null);
     if (openedAtMs === null || wasOpen) continue;
-    const whom = from === 0 ? nameOf(to) : `${nameOf(to)} after ${nameOf(from)}`;
-    yield event("failover", `The ${kind} to epoch ${epoch} is complete: ${whom}`, {
+    const succession = from === 0 ? nameOf(to) : `${nameOf(to)} after ${nameOf(from)}`;
+    yield event("failover", `The ${kind} to epoch ${epoch} is complete: ${succession}`, {
       epoch,
       kind,
       reason,
@@ -176,16 +190,19 @@ function* clusterEvents(nameOf: NameOf, before: ClusterState, after: ClusterStat
   if (before.mode !== mode) yield event("mode", `The synchronous mode is ${mode}`, { mode });
 
   for (const id of new Set([...before.members.keys(), ...after.members.keys()])) {
-    yield* dataMemberEvents(nameOf, id, before.members.get(id), after.members.get(id));
+    yield* databaseNodeEvents(nameOf, id, before.members.get(id), after.members.get(id));
   }
 
-  const [was, is] = [before.configs.at(-1), after.configs.at(-1)];
-  if (!is || was?.version === is.version) return;
-  // Only names: a parameter's value may be secret.
-  const changed = diffParameters(was ? flattenConfigVersion(was) : {}, flattenConfigVersion(is)).map(({ name }) =>
-    name
-  );
-  const { version, author, comment } = is;
+  yield* configEvents(before.configs.at(-1), after.configs.at(-1));
+}
+
+function* configEvents(before?: ConfigVersion, after?: ConfigVersion): Generator<EventDraft> {
+  if (!after || before?.version === after.version) return;
+
+  const differences = diffParameters(before ? flattenConfigVersion(before) : {}, flattenConfigVersion(after));
+  // Report only the names: a parameter's value may be secret.
+  const changed = differences.map(({ name }) => name);
+  const { version, author, comment } = after;
   yield event("config", `Version ${version} of the configuration: ${changed.join(", ") || "no change"}`, {
     version,
     author,
@@ -196,32 +213,25 @@ function* clusterEvents(nameOf: NameOf, before: ClusterState, after: ClusterStat
 
 function phaseEvent(nameOf: NameOf, phase: ClusterPhase): EventDraft {
   const epoch = "epoch" in phase ? phase.epoch : 0;
-  const say = (text: string, more = {}): EventDraft => event("phase", text, { phase: phase.kind, epoch, ...more });
+  const toEvent = (text: string, fields = {}): EventDraft =>
+    event("phase", text, { phase: phase.kind, epoch, ...fields });
   switch (phase.kind) {
     case "unformed":
-      return say("There is no database yet");
+      return toEvent("There is no database yet");
     case "bootstrapping": {
       const { bootstrapNode, attempt } = phase;
-      return say(`${nameOf(bootstrapNode)} makes the database, attempt ${attempt}`, { bootstrapNode, attempt });
+      return toEvent(`${nameOf(bootstrapNode)} makes the database, attempt ${attempt}`, { bootstrapNode, attempt });
     }
     case "sealing": {
       const { attempt: { kind }, catchUp } = phase;
-      const how = kind === "planned"
-        ? "for a switchover"
-        : kind === "upgrade"
-        ? "for a major upgrade"
-        : kind === "restart"
-        ? "for a restart"
-        : kind === "forced"
-        ? "for a forced failover"
-        : "because the primary is lost";
+      const purpose = SEALING_PURPOSES[kind] ?? "because the primary is lost";
       const waits = catchUp ? `; ${nameOf(catchUp.target.id)} catches up from ${nameOf(catchUp.source.id)}` : "";
-      return say(`Every member seals for epoch ${epoch}, ${how}${waits}`, { attempt: kind });
+      return toEvent(`Every member seals for epoch ${epoch}, ${purpose}${waits}`, { attempt: kind });
     }
     case "granted":
-      return say(`Epoch ${epoch} is granted; its primary promotes`);
+      return toEvent(`Epoch ${epoch} is granted; its primary promotes`);
     case "open":
-      return say(
+      return toEvent(
         phase.switchover
           ? `A switchover from the primary of epoch ${epoch} is prepared`
           : `The primary of epoch ${epoch} is open for clients`,
@@ -237,27 +247,35 @@ export function openPrimary(state: ClusterState): { id: number; epoch: number } 
   return { id: primaryId(state), epoch: phase.epoch };
 }
 
-function* dataMemberEvents(nameOf: NameOf, id: number, was?: DataMember, is?: DataMember): Generator<EventDraft> {
-  if (was === is) return;
-  const say = (change: string, text: string): EventDraft =>
+function* databaseNodeEvents(
+  nameOf: NameOf,
+  id: number,
+  before?: DataMember,
+  after?: DataMember,
+): Generator<EventDraft> {
+  if (before === after) return;
+  const memberEvent = (change: string, text: string): EventDraft =>
     event("data_member", `${nameOf(id)} ${text}`, { id, change });
-  if (!is) return yield say("gone", "is no member any more");
-  if (!was) yield say("there", "is a member with PostgreSQL");
-  const { away, maintenance, task } = is;
-  if ((was?.away ?? false) !== away) {
-    yield away
-      ? say("away", "was stopped and left its PostgreSQL running")
-      : say("back", "manages its PostgreSQL again");
+  if (!after) {
+    yield memberEvent("gone", "is no member any more");
+    return;
   }
-  if (!was?.leaving && is.leaving) yield say("leaving", "is about to leave");
-  const tags = tagsToJson(is.tags);
-  if (was && JSON.stringify(tagsToJson(was.tags)) !== JSON.stringify(tags)) {
+  if (!before) yield memberEvent("there", "is a member with PostgreSQL");
+  const { away, maintenance, task } = after;
+  if ((before?.away ?? false) !== away) {
+    yield away
+      ? memberEvent("away", "was stopped and left its PostgreSQL running")
+      : memberEvent("back", "manages its PostgreSQL again");
+  }
+  if (!before?.leaving && after.leaving) yield memberEvent("leaving", "is about to leave");
+  const tags = tagsToJson(after.tags);
+  if (before && JSON.stringify(tagsToJson(before.tags)) !== JSON.stringify(tags)) {
     yield event("tags", `The tags of ${nameOf(id)} changed`, { id, tags });
   }
-  if ((was?.maintenance ?? false) !== maintenance) {
+  if ((before?.maintenance ?? false) !== maintenance) {
     yield event("maintenance", `${nameOf(id)} is ${maintenance ? "under" : "out of"} maintenance`, { id, maintenance });
   }
-  if (!task || was?.task === task) return;
+  if (!task || before?.task === task) return;
   const { number, kind, state, why } = taskToJson(task);
   yield event("task", `The ${kind} of ${nameOf(id)} is ${state}${why && `: ${why}`}`, {
     id,

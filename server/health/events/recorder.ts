@@ -4,19 +4,22 @@
  *
  * @module
  */
+import { messageOf } from "../../../base/mod.ts";
 import type { AgentReports } from "../../../pg/agent/mod.ts";
 import type { Leadership } from "../../../raft/mod.ts";
 import { troubleCodeOf, troubleTextOf } from "../../ha/messages/trouble.ts";
 import { AGENT_IS_SILENT } from "../../ha/schemas.ts";
 import { CLUSTER } from "../../ha/state.ts";
 import type { LocalNode } from "../../platform/local_node.ts";
+import { logger } from "../../platform/observe/logger.ts";
 import { eventsBetween, isSamePostgres, type ObservedPostgres, type ObservedState } from "./diff.ts";
 
 /** Writes changes of the node and the cluster to the journal. What the node replays at startup produces no events. */
 export class EventRecorder {
   /** The last observed state. */
   seen: ObservedState;
-  #replay: "behind" | "asking" | "caught up" = "behind";
+  /** How far the replay of the Raft log at startup is. It is `confirming` while a read is in flight. */
+  #replay: "behind" | "confirming" | "done" = "behind";
 
   constructor(private readonly node: LocalNode, private readonly reports: Pick<AgentReports, "report" | "isLost">) {
     this.seen = {
@@ -39,51 +42,66 @@ export class EventRecorder {
     const members = raft && raft.configurationIndex !== this.seen.raft?.configurationIndex
       ? node.raft.status().members
       : this.seen.members;
-    if (this.#replay !== "caught up") this.seen = { ...this.seen, cluster, members };
+    // Changes that are only replayed happened long ago, so adopt them without comparing.
+    if (this.#replay !== "done") this.seen = { ...this.seen, cluster, members };
     const { seen } = this;
     const isSame = seen.stage === stage && seen.isDiskFull === isDiskFull && seen.cluster === cluster &&
       isSameRaft(seen.raft, raft);
-    if (!isSame) this.#take({ stage, waitingFor, isDiskFull, raft, members, cluster });
-    if (this.#replay !== "behind" || !raft?.leaderId) return;
-    this.#replay = "asking";
-    // A linearizable read proves that all entries committed before it are applied.
-    node.background.spawn(() =>
-      node.raft.read(() => {
-        this.seen = { ...this.seen, cluster: node.state(CLUSTER) };
-        this.#replay = "caught up";
-      }).catch(() => this.#replay = "behind")
-    );
+    if (!isSame) this.#advance({ stage, waitingFor, isDiskFull, raft, members, cluster });
+
+    if (this.#replay === "behind" && raft?.leaderId) {
+      this.#replay = "confirming";
+      node.background.spawn(() => this.#confirmReplay());
+    }
   }
 
   /** Also checks the agents' reports. */
+  /** Like `observe`, and also checks the agents' reports. */
   observeAll(): void {
     this.observe();
-    const { seen, reports } = this;
+
     const postgres = new Map<number, ObservedPostgres>();
     let hasChanged = false;
-    for (const id of seen.cluster.members.keys()) {
-      const [former, report] = [seen.postgres.get(id), reports.report(id)];
-      const now: ObservedPostgres | undefined = !report
-        ? former
-        : reports.isLost(id)
-        ? { role: "none", state: "stopped", trouble: AGENT_IS_SILENT }
-        : { ...report, trouble: troubleTextOf(seen.cluster, report), troubleCode: troubleCodeOf(report) };
-      if (!now) continue;
-      hasChanged ||= !isSamePostgres(former, now);
-      postgres.set(id, now);
+    for (const id of this.seen.cluster.members.keys()) {
+      const current = this.#observePostgres(id);
+      if (!current) continue;
+      if (!isSamePostgres(this.seen.postgres.get(id), current)) hasChanged = true;
+      postgres.set(id, current);
     }
-    if (hasChanged) this.#take({ postgres });
+    if (hasChanged) this.#advance({ postgres });
   }
 
-  #take(change: Partial<ObservedState>): void {
+  #observePostgres(id: number): ObservedPostgres | undefined {
+    const report = this.reports.report(id);
+    if (!report) return this.seen.postgres.get(id);
+    if (this.reports.isLost(id)) return { role: "none", state: "stopped", trouble: AGENT_IS_SILENT };
+    return { ...report, trouble: troubleTextOf(this.seen.cluster, report), troubleCode: troubleCodeOf(report) };
+  }
+
+  /** Ends the replay. A linearizable read proves that all entries committed before it have been applied. */
+  async #confirmReplay(): Promise<void> {
+    try {
+      await this.node.raft.read(() => {
+        this.seen = { ...this.seen, cluster: this.node.state(CLUSTER) };
+        this.#replay = "done";
+      });
+    } catch (error) {
+      // Whatever the reason, the next observation tries again.
+      this.#replay = "behind";
+      logger("node").debug("The end of the log's replay was not confirmed", { reason: messageOf(error) });
+    }
+  }
+
+  /** Updates the observed state, and records an event for each difference. */
+  #advance(change: Partial<ObservedState>): void {
     const before = this.seen;
     this.seen = { ...before, ...change };
     for (const event of eventsBetween(before, this.seen, this.node.nameOf)) this.node.journal.record(event);
   }
 }
 
-function isSameRaft(one: Leadership | null, other: Leadership | null): boolean {
-  return (["role", "term", "leaderId", "configurationIndex"] as const).every((field) =>
-    one?.[field] === other?.[field]
-  );
+function isSameRaft(a: Leadership | null, b: Leadership | null): boolean {
+  if (!a || !b) return a === b;
+  return a.role === b.role && a.term === b.term && a.leaderId === b.leaderId &&
+    a.configurationIndex === b.configurationIndex;
 }

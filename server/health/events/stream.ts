@@ -20,7 +20,7 @@ import { HEALTH_API } from "../schemas.ts";
 import { type ObservedState, openPrimary } from "./diff.ts";
 import type { EventRecorder } from "./recorder.ts";
 
-/** More are refused as busy. */
+/** The limit on concurrent streams. Further clients are rejected as busy. */
 export const MAX_EVENT_SUBSCRIBERS = 200;
 /** The delay before a client reconnects. */
 const RETRY_MS = 1000;
@@ -49,45 +49,53 @@ export class EventStreams {
     private readonly now: () => object,
   ) {}
 
+  /**
+   * Opens a stream. It starts with a `now` event, followed by the `last` past events, and then by new ones unless
+   * `once` is set.
+   */
   follow(
     { last, kinds, once }: { readonly last: number; readonly kinds: string; readonly once: boolean },
     { headers, signal }: Pick<Request, "headers" | "signal">,
   ): ReadableStream<ServerSentEventMessage> {
     const { id, journal, signal: stopSignal } = this.node;
-    const wanted = kindsOf(kinds);
-    const known = headers.get("last-event-id");
-    const position = known === null
+    const wanted = parseKinds(kinds);
+    const lastEventId = headers.get("last-event-id");
+    const position = lastEventId === null
       ? Math.max(journal.oldest() - 1, journal.last() - last)
-      : positionOf(journal, known);
+      : positionOf(journal, lastEventId);
+
     if (this.#count >= MAX_EVENT_SUBSCRIBERS) {
       throw busyProblem(`${MAX_EVENT_SUBSCRIBERS} clients follow this node's events; end some, or ask another node`);
     }
-    // Without a position, all retained events are sent.
+    // The client's ID is from another journal if there is no position. It then gets all retained events.
     let isForeign = position === null;
-    let after = position ?? journal.oldest() - 1;
+    let cursor = position ?? journal.oldest() - 1;
     const message = (event: string, body: object): ServerSentEventMessage => ({
       event,
-      id: `${journal.boot}-${after}`,
+      id: `${journal.boot}-${cursor}`,
       data: JSON.stringify({ node: id, ...body }),
     });
+
     return followStream<ServerSentEventMessage>({
       signal,
       first: { ...message("now", this.now()), retry: RETRY_MS },
       keepAlive: () => ({ comment: "nothing new" }),
       next: (end) => {
-        const lost = isForeign ? null : journal.oldest() - 1 - after;
+        // The journal is bounded, so it may have dropped events that a slow client has not read. Null: unknown.
+        const lost = isForeign ? null : journal.oldest() - 1 - cursor;
         if (lost === null || lost > 0) {
           isForeign = false;
-          after = journal.oldest() - 1;
+          cursor = journal.oldest() - 1;
           const detail = lost === null
             ? "Last-Event-ID is from another node or from an earlier start of this one, so events may be missing"
             : `${lost} events are not remembered any more`;
           return [message("lost", { lost, detail })];
         }
-        while (after < journal.last()) {
-          const one = journal.at(++after);
-          if (one && wanted.includes(one.kind)) {
-            return [message(one.kind, { at_ms: one.atMs, text: one.text, ...one.fields })];
+        while (cursor < journal.last()) {
+          cursor += 1;
+          const entry = journal.at(cursor);
+          if (entry && wanted.includes(entry.kind)) {
+            return [message(entry.kind, { at_ms: entry.atMs, text: entry.text, ...entry.fields })];
           }
         }
         if (stopSignal.aborted) {
@@ -114,7 +122,7 @@ export class EventStreams {
   }
 }
 
-function kindsOf(text: string): readonly string[] {
+function parseKinds(text: string): readonly string[] {
   const known: readonly string[] = EVENT_KINDS;
   const kinds = text === "" ? known : splitCommaList(text);
   const unknown = kinds.find((kind) => !known.includes(kind));

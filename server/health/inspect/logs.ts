@@ -16,6 +16,7 @@ import type { LogPageJson } from "../schemas.ts";
 const MAX_PAGE_BYTES = 1024 * 1024;
 /** A cursor holds a digest of this many bytes before it, because rotation keeps the file and replaces its content. */
 const MARK_BYTES = 256;
+const MARK_CHARS = 12;
 const LINE_FEED = 10;
 
 /** Which part of a log is wanted. */
@@ -26,9 +27,9 @@ export interface LogPageRequest {
   readonly after: string;
 }
 
-function parseCursor(cursor: string): { mark: string; at: number } {
-  const [, mark, at] = /^(\w+)-(\d{1,15})$/.exec(cursor) ?? [];
-  if (mark !== undefined) return { mark, at: Number(at) };
+function parseCursor(cursor: string): { mark: string; position: number } {
+  const [, mark, position] = /^(\w+)-(\d{1,15})$/.exec(cursor) ?? [];
+  if (mark !== undefined) return { mark, position: Number(position) };
   throw new Problem("bad_request", "after: give the cursor of a response");
 }
 
@@ -43,8 +44,8 @@ export function pageOfAgentLog(
   { lines, after }: LogPageRequest,
 ): LogPageJson {
   const newest = events.at(-1)?.sequence ?? 0;
-  const { mark, at } = after === "" ? { mark: run, at: Math.max(0, newest - lines) } : parseCursor(after);
-  const seen = mark === run ? at : 0;
+  const { mark, position } = after === "" ? { mark: run, position: Math.max(0, newest - lines) } : parseCursor(after);
+  const seen = mark === run ? position : 0;
   const page = events.filter(({ sequence }) => sequence > seen).slice(0, lines);
   return {
     lines: page.map(({ atMs, level, source, message }) => {
@@ -66,10 +67,10 @@ async function readRange(path: string, from: number, length: number): Promise<Ui
   return bytes.subarray(0, await readFully(file, bytes));
 }
 
-/** The cursor behind `bytes`, which begin at `from` in their file. */
-function cursorBehind(from: number, bytes: Uint8Array): string {
+/** Returns the cursor for the end of `bytes`, which begin at offset `from` of their file. */
+function cursorAfter(from: number, bytes: Uint8Array): string {
   const hash = createHash("sha256").update(bytes.subarray(-MARK_BYTES));
-  return `${hash.digest("hex").slice(0, 12)}-${from + bytes.length}`;
+  return `${hash.digest("hex").slice(0, MARK_CHARS)}-${from + bytes.length}`;
 }
 
 function linesOf(bytes: Uint8Array): string[] {
@@ -77,24 +78,26 @@ function linesOf(bytes: Uint8Array): string[] {
   return new TextDecoder().decode(bytes).replace(/\n$/, "").split("\n");
 }
 
+/** Reads the last `count` complete lines, within the last `maxBytes` of a file. Also returns the file's size. */
 async function readTail(path: string, count: number, maxBytes: number): Promise<{ page: LogPageJson; size: number }> {
   const size = (await nullIfMissing(Deno.stat(path)))?.size ?? 0;
   const from = Math.max(0, size - maxBytes);
   const bytes = await readRange(path, from, maxBytes);
-  const whole = bytes.subarray(0, bytes.lastIndexOf(LINE_FEED) + 1);
-  const all = linesOf(whole).slice(from === 0 ? 0 : 1);
+  const completeLines = bytes.subarray(0, bytes.lastIndexOf(LINE_FEED) + 1);
+  // Unless the read began at the start of the file, its first line is partial.
+  const all = linesOf(completeLines).slice(from === 0 ? 0 : 1);
   const lines = all.slice(Math.max(0, all.length - count));
   const gap = from > 0 && lines.length < count;
-  return { page: { lines, cursor: cursorBehind(from, whole), gap }, size };
+  return { page: { lines, cursor: cursorAfter(from, completeLines), gap }, size };
 }
 
-/** Returns null if the cursor is not one of this file. */
+/** Reads the lines after a cursor. Returns null if the cursor does not match this file's content. */
 async function readAfter(path: string, { lines, after }: LogPageRequest): Promise<LogPageJson | null> {
-  const { at } = parseCursor(after);
-  const from = Math.max(0, at - MARK_BYTES);
+  const { position } = parseCursor(after);
+  const from = Math.max(0, position - MARK_BYTES);
   const bytes = await readRange(path, from, MAX_PAGE_BYTES);
-  const start = at - from;
-  if (cursorBehind(from, bytes.subarray(0, start)) !== after) return null;
+  const start = position - from;
+  if (cursorAfter(from, bytes.subarray(0, start)) !== after) return null;
   let end = start;
   for (let count = 0; count < lines; count++) {
     const next = bytes.indexOf(LINE_FEED, end) + 1;
@@ -103,7 +106,7 @@ async function readAfter(path: string, { lines, after }: LogPageRequest): Promis
     if (next === 0) break;
     end = next;
   }
-  return { lines: linesOf(bytes.subarray(start, end)), cursor: cursorBehind(from, bytes.subarray(0, end)), gap: false };
+  return { lines: linesOf(bytes.subarray(start, end)), cursor: cursorAfter(from, bytes.subarray(0, end)), gap: false };
 }
 
 /** Returns a part of PostgreSQL's log, also across its last rotation. */
@@ -111,16 +114,19 @@ export async function readServerLogPage(path: string, request: LogPageRequest): 
   const rotated = `${path}.1`;
   if (request.after === "") {
     const { page, size } = await readTail(path, request.lines, MAX_PAGE_BYTES);
-    const lacking = request.lines - page.lines.length;
-    if (lacking === 0 || page.gap) return page;
-    const older = (await readTail(rotated, lacking, MAX_PAGE_BYTES - size)).page;
+    const missingLines = request.lines - page.lines.length;
+    if (missingLines === 0 || page.gap) return page;
+    const older = (await readTail(rotated, missingLines, MAX_PAGE_BYTES - size)).page;
     return { ...page, lines: [...older.lines, ...page.lines], gap: older.gap };
   }
+
   const page = await readAfter(path, request);
   if (page !== null) return page;
+
+  // The log has been rotated. Finish the rotated file, and then continue at the start of the new one.
   const rest = await readAfter(rotated, request);
   if (rest !== null && rest.lines.length > 0) return rest;
-  const after = cursorBehind(0, new Uint8Array());
+  const after = cursorAfter(0, new Uint8Array());
   const first = await readServerLogPage(path, { ...request, after });
   return { ...first, gap: rest === null };
 }

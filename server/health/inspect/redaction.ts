@@ -10,10 +10,15 @@ import { isSecretName, REDACTED, redactText } from "../../platform/observe/redac
 /** A shorter secret is hidden where it is set, but not searched for: it would match everywhere. */
 const MIN_SEARCHED_CHARS = 6;
 /** Commands, connection strings and the parameters of extensions may hold anything. */
-const FREE_PARAMETER = /command|conninfo|\./i;
+const FREE_TEXT_PARAMETER = /command|conninfo|\./i;
+/** The options of a pg_hba rule, which may contain an LDAP or RADIUS password. */
 const HBA_OPTIONS = /"?\w+"?=.*/s;
 
-const SEVERITY =
+/**
+ * Splits a line of the server log into its prefix, its severity and its message. A continuation line starts with a tab,
+ * and does not match.
+ */
+const LOG_LINE =
   /^(?!\t)(.*?\b(LOG|WARNING|ERROR|FATAL|PANIC|HINT|DETAIL|STATEMENT|CONTEXT|QUERY|NOTICE|INFO|DEBUG): {2})(.*)$/s;
 /** What precedes a statement or a value in the server's own messages. */
 const BEFORE_VALUE =
@@ -50,7 +55,7 @@ export function redactConfig<C extends RedactableConfig>(config: C): { shown: C;
   };
   const parameters = Object.fromEntries(
     Object.entries(config.parameters).map(([name, value]) => {
-      const isSecret = FREE_PARAMETER.test(name) || (isSecretName(name) && name !== "password_encryption");
+      const isSecret = FREE_TEXT_PARAMETER.test(name) || (isSecretName(name) && name !== "password_encryption");
       return [name, isSecret ? hide(value) : value];
     }),
   );
@@ -58,10 +63,10 @@ export function redactConfig<C extends RedactableConfig>(config: C): { shown: C;
   return { shown: { ...config, parameters, hba }, secrets };
 }
 
-/** Keeps the server's own messages. Statements, their details, quoted values and the output of programs go. */
+/** Keeps PostgreSQL's own messages, and removes statements, details, quoted values and the output of programs. */
 export function redactServerLog(lines: readonly string[]): string[] {
   return lines.map((line) => {
-    const [, head = "", severity = "", message = ""] = SEVERITY.exec(line) ?? [];
+    const [, head = "", severity = "", message = ""] = LOG_LINE.exec(line) ?? [];
     const isKnown = severity === "LOG" && KNOWN_LOG.test(message);
     if (isKnown || ["FATAL", "PANIC"].includes(severity)) return head + message.replace(BEFORE_VALUE, `$1${REDACTED}`);
     if (["WARNING", "ERROR"].includes(severity)) return head + message.replace(/["'].*|(?<=: ).*/s, REDACTED);
@@ -71,11 +76,11 @@ export function redactServerLog(lines: readonly string[]): string[] {
 
 /** Hides known secrets, and whatever looks like one, in every text of a JSON value. */
 export function redactDeeply<T>(value: T, secrets: readonly string[]): T {
-  // The agent's log quotes values as JSON does.
+  // The agent's log escapes values as JSON does. Longer secrets go first, in case one contains another.
   const searched = secrets.filter(({ length }) => length >= MIN_SEARCHED_CHARS)
-    .flatMap((one) => [one, JSON.stringify(one).slice(1, -1)])
+    .flatMap((secret) => [secret, JSON.stringify(secret).slice(1, -1)])
     .toSorted((a, b) => b.length - a.length);
   const redact = (text: string): string =>
-    redactText(searched.reduce((rest, one) => rest.replaceAll(one, REDACTED), text));
-  return JSON.parse(JSON.stringify(value), (_name, one) => typeof one === "string" ? redact(one) : one);
+    redactText(searched.reduce((rest, secret) => rest.replaceAll(secret, REDACTED), text));
+  return JSON.parse(JSON.stringify(value), (_name, field) => typeof field === "string" ? redact(field) : field);
 }

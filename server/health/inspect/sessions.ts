@@ -1,12 +1,23 @@
+/**
+ * Lists the sessions of the local PostgreSQL, and cancels or terminates one.
+ *
+ * Cancelling needs care under synchronous replication: a commit whose wait for standbys is cancelled returns success,
+ * although a failover could lose it. See `CANCEL`.
+ *
+ * @module
+ */
 import { type Clock, messageOf, pollUntil } from "../../../base/mod.ts";
 import type { InspectQuery } from "../../ha/postgres/inspect.ts";
 import { Problem } from "../../platform/http/problem.ts";
-import { readServerLogPage } from "./logs.ts";
+import { logAtDebug } from "../../platform/observe/logger.ts";
 import { MAX_LOG_PAGE_LINES, type SessionJson, type SignalJson } from "../schemas.ts";
+import { readServerLogPage } from "./logs.ts";
 
 const MAX_SESSIONS = 500;
 const MAX_STATEMENT_CHARS = 1024;
-/** The shorter a statement, or a procedure's transaction, the likelier it commits between the look and the signal. */
+/**
+ * A younger statement or transaction is not cancelled, since it is likely to commit between the check and the signal.
+ */
 const MIN_CANCEL_AGE_MS = 1000;
 /** How long a cancel waits until the statement is old enough, and is not writing WAL. */
 const CANCEL_WAIT = { timeoutMs: MIN_CANCEL_AGE_MS + 500, everyMs: 20 };
@@ -24,7 +35,7 @@ interface LocalSessions {
   readonly total: number;
 }
 
-/** The session or statement that an operator saw. A PID alone may be another's by now. */
+/** Identifies the session or statement that an operator saw. A PID alone may have been reused since. */
 export interface SignalTarget {
   readonly pid: number;
   /** The `statement_start` for a cancel, the `session_start` for a terminate. */
@@ -45,7 +56,7 @@ export function millisecondsSince(column: string): string {
   return `(1000 * extract(epoch from greatest(pg_catalog.now(), ${column}) - ${column}))::bigint`;
 }
 
-/** In a queue for one lock each session is blocked by all before it. */
+/** Limits the blockers listed per session. In a lock queue, each session is blocked by all that precede it. */
 const MAX_BLOCKERS = 20;
 
 const SESSIONS = `
@@ -82,9 +93,10 @@ const TERMINATE = `
 select case when pg_catalog.pg_terminate_backend(pid) then 'sent' else 'gone' end as verdict, waits_for_standbys
 from ${CLIENT_ACTIVITY} where session_start = $2`;
 
+/** For each signal, the query that sends it, and the condition under which its target still exists. */
 const SIGNALS = {
-  cancel: { send: CANCEL, lasts: "statement_start = $2 and state = 'active'" },
-  terminate: { send: TERMINATE, lasts: "session_start = $2" },
+  cancel: { send: CANCEL, stillExists: "statement_start = $2 and state = 'active'" },
+  terminate: { send: TERMINATE, stillExists: "session_start = $2" },
 };
 
 const REFUSALS = {
@@ -104,7 +116,7 @@ interface Attempt {
 export async function querySessions(query: InspectQuery, pid: number | null): Promise<LocalSessions> {
   const rows = await query<LocalSession & { total: number }>(SESSIONS, [pid]);
   return {
-    // Cut here: PostgreSQL would stumble over a text from a database of another encoding.
+    // Truncate here. In SQL that would fail on a text from a database with another encoding.
     sessions: rows.map(({ total: _, statement, ...session }) => ({
       ...session,
       statement: statement?.slice(0, MAX_STATEMENT_CHARS) ?? null,
@@ -124,24 +136,27 @@ export async function signalSession(
   kind: "cancel" | "terminate",
   { pid, start }: SignalTarget,
 ): Promise<SignalJson> {
-  const { send, lasts } = SIGNALS[kind];
-  const attempt = await pollUntil<Attempt>(async () => {
+  const { send, stillExists } = SIGNALS[kind];
+  const trySignal = async (): Promise<Attempt | null> => {
     const [row] = await query<Attempt>(send, [pid, start]).catch((cause) => {
-      const detail = `Session ${pid} may have got the signal`;
-      throw new Problem("outcome_unknown", `${detail}: ${messageOf(cause)}`);
+      throw new Problem("outcome_unknown", `Session ${pid} may have got the signal: ${messageOf(cause)}`);
     });
-    return row?.verdict === "may_commit" ? null : row ?? { verdict: "gone" };
-  }, { clock, ...CANCEL_WAIT }) ?? { verdict: "may_commit" };
+    if (!row) return { verdict: "gone" };
+    return row.verdict === "may_commit" ? null : row;
+  };
+  const attempt = await pollUntil(trySignal, { clock, ...CANCEL_WAIT }) ?? { verdict: "may_commit" };
   if (attempt.verdict !== "sent") {
     const detail = `Session ${pid} ${REFUSALS[attempt.verdict]}`;
     throw new Problem("conflict", detail);
   }
-  const remains = `select pid from ${CLIENT_ACTIVITY} where ${lasts}`;
-  const ended = await pollUntil(async () => (await query(remains, [pid, start])).length === 0 || null, {
-    clock,
-    ...END_WAIT,
-  }).catch(() => null);
-  return { pid, ended: ended !== null, waited_for_standbys: attempt.waits_for_standbys === true };
+
+  const hasEnded = async (): Promise<true | null> => {
+    const rows = await query(`select pid from ${CLIENT_ACTIVITY} where ${stillExists}`, [pid, start]);
+    return rows.length === 0 ? true : null;
+  };
+  // The signal has been sent, so no error from here on may fail the request.
+  const ended = await pollUntil(hasEnded, { clock, ...END_WAIT }).catch(logAtDebug("Could not watch a session end"));
+  return { pid, ended: ended === true, waited_for_standbys: attempt.waits_for_standbys === true };
 }
 
 /**

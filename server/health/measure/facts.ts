@@ -11,7 +11,7 @@ import type { Machine } from "../../ha/postgres/tuning.ts";
 import type { RouterJson } from "../../router/schemas.ts";
 import type { LockWaits, RoleDefault, ServerFacts, SubscriptionFacts } from "./server_facts.ts";
 
-/** What the rules need of a member beyond its agent's report. */
+/** What the health rules need to know about a node, beyond its agent's report. */
 export interface Measured {
   readonly nowMs: number;
   readonly superuser: string;
@@ -24,7 +24,7 @@ export interface Measured {
   /** Whether its router must terminate TLS, but has no certificate. */
   readonly routerLacksCertificate?: boolean;
   /** The CPU quota in cores, if the node has just used it up. */
-  readonly throttledAtCores?: number;
+  readonly throttledAtCores?: number | undefined;
   readonly certificates: readonly CertificateFacts[];
   /** Null unless PostgreSQL serves and answers in time. */
   readonly server: ServerFacts | null;
@@ -37,13 +37,13 @@ export interface Measured {
   readonly failure: string | null;
 }
 
-/** What a member measures every few seconds, for all members. */
+/** What a node measures every few seconds, and sends to all other nodes. */
 export interface Vitals extends Measured {
   readonly commits: CommitRate | null;
   readonly router: Pick<RouterJson, "sessions" | "waiting"> | null;
 }
 
-/** What a member gathers for the doctor, including what is costly to find or to send. */
+/** What a node collects on demand for the doctor, including what is expensive to measure or to send. */
 export interface Examination extends Measured {
   readonly version: string;
   readonly system: string;
@@ -82,7 +82,7 @@ export interface Disk {
   readonly usage: { readonly freeBytes: number; readonly sizeBytes: number } | null;
 }
 
-/** What a member found when it tried one port of another. */
+/** The result of one node's attempt to connect to a port of another. */
 export interface LinkFacts {
   readonly to: number;
   readonly port: "Raft" | "PostgreSQL";
@@ -108,10 +108,11 @@ export interface CommitCounters {
   readonly probe: ProbeTotals;
 }
 
-/** Null on a server whose probe has committed nothing meanwhile, such as a standby. */
+/** Computes the rate between two readings. Returns null if the agent's probe committed nothing, as on a standby. */
 export function commitRateBetween(before: CommitCounters, after: CommitCounters): CommitRate | null {
   const probes = after.probe.commits - before.probe.commits;
   if (probes <= 0) return null;
+  // Each transaction that writes consumes a transaction ID.
   const writes = Math.max(0, after.nextXid - before.nextXid - probes);
   return {
     writesPerSecond: 1000 * writes / (after.atMs - before.atMs),

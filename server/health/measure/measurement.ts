@@ -3,44 +3,56 @@
  *
  * @module
  */
-import { type Clock, messageOf, withTimeout } from "../../../base/mod.ts";
+import { type Clock, messageOf, type Result, withTimeout } from "../../../base/mod.ts";
 
 /** Anyone may scrape, so a result is reused for this long. */
 export const MEASURE_INTERVAL_MS = 1000;
 /** How long a scrape waits. The other metrics matter most when a disk or PostgreSQL hangs. */
 export const MEASURE_TIMEOUT_MS = 500;
 
-/**
- * A value that takes I/O to get. One attempt runs at a time, so a hung disk holds one thread and not one per scrape.
- */
+/** A cached value. Only one attempt runs at a time, so a hung disk blocks one thread instead of one per scrape. */
 export class Measurement<T> {
-  /** Null if the last attempt failed or is overdue. */
-  value: T | null = null;
-  failure: string | null = null;
+  #result: Result<T | null> = { ok: true, value: null };
+  /** When the next attempt may start; `Infinity` while one is running. */
   #dueAtMs = -Infinity;
-  #awaited = Promise.resolve();
+  #lastRefresh = Promise.resolve();
 
+  /** @param measure Returns null if there is nothing to measure, such as a server that is not running. */
   constructor(private readonly clock: Clock, private readonly measure: () => Promise<T | null>) {}
 
-  /** Measures again if that is due. Never rejects. */
+  /** The latest value; null if there is none, or if the last attempt failed or is overdue. */
+  get value(): T | null {
+    return this.#result.ok ? this.#result.value : null;
+  }
+
+  /** Why the last attempt failed; null if it did not. */
+  get failure(): string | null {
+    return this.#result.ok ? null : this.#result.reason;
+  }
+
+  /** Measures again if that is due. Resolves within `MEASURE_TIMEOUT_MS`, and never rejects. */
   refresh(): Promise<void> {
-    const { clock } = this;
-    if (clock.nowMs() < this.#dueAtMs) return this.#awaited;
-    return this.#awaited = withTimeout(this.#attempt(), { clock, timeoutMs: MEASURE_TIMEOUT_MS }).then((done) => {
-      if (done === null) this.#set(null, "It did not answer in time");
-    });
+    if (this.clock.nowMs() >= this.#dueAtMs) this.#lastRefresh = this.#attemptWithTimeout();
+    return this.#lastRefresh;
+  }
+
+  /** An attempt continues after the timeout, and stores its result when it ends. */
+  async #attemptWithTimeout(): Promise<void> {
+    const finished = await withTimeout(this.#attempt(), { clock: this.clock, timeoutMs: MEASURE_TIMEOUT_MS });
+    if (finished === null) this.#result = { ok: false, reason: "It did not answer in time" };
   }
 
   async #attempt(): Promise<void> {
     this.#dueAtMs = Infinity;
-    await this.measure().then((value) => this.#set(value, null), (error) => this.#set(null, messageOf(error)));
-    // There was nothing to measure, which costs nothing to find out again: a server may serve a moment later.
-    const isEmpty = this.value === null && this.failure === null;
-    this.#dueAtMs = this.clock.nowMs() + (isEmpty ? 0 : MEASURE_INTERVAL_MS);
-  }
+    try {
+      this.#result = { ok: true, value: await this.measure() };
+    } catch (error) {
+      // Any error is a result here: the health rules report it.
+      this.#result = { ok: false, reason: messageOf(error) };
+    }
 
-  #set(value: T | null, failure: string | null): void {
-    this.value = value;
-    this.failure = failure;
+    // An empty result is not cached. It costs nothing to check again, and a server may be up a moment later.
+    const isEmpty = this.#result.ok && this.#result.value === null;
+    this.#dueAtMs = this.clock.nowMs() + (isEmpty ? 0 : MEASURE_INTERVAL_MS);
   }
 }

@@ -1,28 +1,25 @@
+/**
+ * Measures this node's disks, certificates and PostgreSQL. There are three levels of detail: `refresh` for a metrics
+ * scrape, `vitals` for the health rules, and `examine` for the doctor.
+ *
+ * An error in a query does not fail a measurement. It is returned in `failure`, and becomes a finding.
+ *
+ * @module
+ */
 import { statfs } from "node:fs/promises";
 import { join } from "node:path";
-import {
-  formatHostPort,
-  type HostPort,
-  isLoopback,
-  messageOf,
-  openFileLimit,
-  probePort,
-  readCpuGroup,
-  shareResult,
-  withDeadline,
-  withTimeout,
-} from "../../../base/mod.ts";
+import { isLoopback, messageOf, openFileLimit, readCpuGroup, shareResult, withTimeout } from "../../../base/mod.ts";
 import { tlsPaths } from "../../../pg/instance/mod.ts";
 import { ExtensionWatch } from "../../catalog/extensions.ts";
 import type { Ha } from "../../ha/ha.ts";
 import { jsonQueryOf } from "../../ha/postgres/inspect.ts";
 import { measureMachine } from "../../ha/postgres/resources.ts";
-import type { BootstrapPeer } from "../../members/bootstrap.ts";
 import type { Members } from "../../members/members.ts";
 import { configValue, type NodeConfig } from "../../platform/config/node_config.ts";
 import { KNOWN_SETTINGS } from "../../platform/config/setting_names.ts";
-import { type CertificateExpiry, firstExpiry } from "../../platform/tls/verify.ts";
 import { defineListenerMetrics } from "../../platform/node_metrics.ts";
+import { logAtDebug } from "../../platform/observe/logger.ts";
+import { type CertificateExpiry, firstExpiry } from "../../platform/tls/verify.ts";
 import type { Routing } from "../../router/service.ts";
 import {
   type CertificateFacts,
@@ -30,10 +27,10 @@ import {
   commitRateBetween,
   type Disk,
   type Examination,
-  type LinkFacts,
   type Measured,
   type Vitals,
 } from "./facts.ts";
+import { probeLinks } from "./links.ts";
 import { MEASURE_TIMEOUT_MS, Measurement } from "./measurement.ts";
 import { CERTIFICATE_GAUGE, GAUGES } from "./metrics.ts";
 import { CHART_INTERVAL_MS } from "./monitor.ts";
@@ -42,12 +39,12 @@ import { SubscriptionWatch } from "./subscriptions.ts";
 
 /** Every member asks once for each sample. They share a measurement, and the next sample gets a new one. */
 const SHARED_MS = 0.8 * CHART_INTERVAL_MS;
-const PROBE_TIMEOUT_MS = 2000;
-/** With very many databases, the doctor shows what the look before has found. */
+/** How long the doctor waits for the scan of extensions. After that it shows the previous scan's result. */
 const EXTENSIONS_TIMEOUT_MS = 2000;
 
-/** Measures this node's disks, certificates and PostgreSQL when somebody asks: a scrape, a member or the doctor. */
+/** Takes measurements on demand. It has no timer of its own. */
 export class Meter {
+  /** Returns the periodic measurement. Callers within one sampling interval share it. */
   readonly vitals: () => Promise<Vitals>;
   readonly #ha: Ha;
   readonly #disks: readonly (Omit<Disk, "usage"> & { usage: Measurement<Disk["usage"]> })[];
@@ -55,19 +52,22 @@ export class Meter {
   readonly #serverExpiry: Measurement<CertificateExpiry>;
   readonly #extensions: ExtensionWatch;
   readonly #subscriptions = new SubscriptionWatch();
-  /** Of the last query, and of the last vitals. */
+  /** The commit counters from the latest query. */
   #counters: CommitCounters | null = null;
-  #reported: CommitCounters | null = null;
+  /** The counters at the previous `vitals`, from which the commit rate is computed. */
+  #previousCounters: CommitCounters | null = null;
+  /** The cgroup's count of throttled periods, and when it last increased. */
   #throttled = { periods: 0, atMs: -Infinity };
 
   constructor(private readonly members: Members, private readonly routing: Routing) {
-    const { node } = this.#ha = members.ha;
+    this.#ha = members.ha;
+    const { node } = members.ha;
     const { clock, config, metrics: { collectors } } = node;
-    const { managed, dataDir } = config.postgresql;
-    this.#disks = Object.entries({
-      node: config.node.dataDir,
-      ...managed && { postgresql: dataDir, wal: join(dataDir, "pg_wal") },
-    }).map(([directory, path]) => ({ directory, path, usage: new Measurement(clock, () => measureDisk(path)) }));
+    this.#disks = Object.entries(directoriesOf(config)).map(([directory, path]) => ({
+      directory,
+      path,
+      usage: new Measurement(clock, () => measureDisk(path)),
+    }));
     this.#server = new Measurement(clock, () => this.#queryServer());
     this.#extensions = new ExtensionWatch(this.#ha);
     this.#serverExpiry = new Measurement(clock, () => this.#readServerExpiry());
@@ -94,73 +94,79 @@ export class Meter {
     return this.#server.value;
   }
 
+  /** Collects everything that the doctor needs from this node. */
   async examine(): Promise<Examination> {
-    const ha = this.#ha;
-    const { node, local } = ha;
-    const { config } = node;
-    const [links, machine, database] = await Promise.all([
-      Promise.all(
-        node.otherMembers().flatMap((peer) => {
-          const postgres = ha.local && ha.state().members.get(peer.id);
-          return [this.#probeRaft(peer), ...postgres ? [this.#probePostgres(peer.id, postgres)] : []];
-        }),
-      ),
-      this.#measureMachine(),
-      local && ha.inspect(async (query) => {
-        const server = await queryServer(query, local.binaries.major, ha.agent.databases.failures);
-        const locks = server.mayWaitForLock ? await queryLocks(query) : null;
-        return { server, locks, weakCommits: await queryWeakCommits(query) };
-      }).catch((error) => ({ failure: messageOf(error) })),
-      withTimeout(this.#extensions.refresh(), { clock: node.clock, timeoutMs: EXTENSIONS_TIMEOUT_MS }),
+    const { node: { config, clock, version }, local } = this.#ha;
+    const [links, host, database] = await Promise.all([
+      probeLinks(this.members),
+      this.#measureHost(),
+      this.#examineDatabase(),
+      withTimeout(this.#extensions.refresh(), { clock, timeoutMs: EXTENSIONS_TIMEOUT_MS }),
     ]);
+
     const { os, arch } = Deno.build;
     return {
-      version: node.version,
+      version,
       system: `${os} ${Deno.osRelease()} ${arch}, ${navigator.hardwareConcurrency} processors`,
-      settings: Object.fromEntries(
-        KNOWN_SETTINGS.map((
-          { name, section, property, row },
-        ) => [name, row.type.format(configValue(config, section, property))]),
-      ),
+      settings: formatSettings(config),
       maxOpenFiles: Number.isFinite(openFileLimit()) ? openFileLimit() : null,
-      machine: ha.local && await measureMachine(config, ha.local.binaries),
-      withoutTls: tlsSections(config).filter((one) =>
-        config[one].tlsCert === null && !isLoopback(config[one].listen.host)
-      ),
+      machine: local && await measureMachine(config, local.binaries),
+      withoutTls: sectionsWithoutTls(config),
       links,
       weakCommits: [],
-      ...machine,
+      ...host,
       ...database,
-      lackingExtensions: this.#extensions.lacking,
-      failedDatabases: this.#ha.agent.databases.failures,
-      failingSubscriptions: this.#subscriptions.failing,
+      ...this.#backgroundResults(),
     };
   }
 
   /** Measures what the findings need. */
   async measure(): Promise<Measured> {
-    const [machine, server] = await Promise.all([this.#measureMachine(), this.serverFacts()]);
+    const [host, server] = await Promise.all([this.#measureHost(), this.serverFacts()]);
     if (server) this.#extensions.tick();
+    const measured = { ...host, server, failure: this.#server.failure, ...this.#backgroundResults() };
+    if (!server?.mayWaitForLock) return measured;
+
+    try {
+      // pg_locks can be large, so it is read on a separate connection.
+      return { ...measured, locks: await this.#ha.inspect(queryLocks) };
+    } catch (error) {
+      return { ...measured, failure: messageOf(error) };
+    }
+  }
+
+  async #examineDatabase(): Promise<Partial<Examination>> {
+    const { local, agent, inspect } = this.#ha;
+    if (!local) return {};
+    try {
+      return await inspect(async (query) => {
+        const server = await queryServer(query, local.binaries.major, agent.databases.failures);
+        const locks = server.mayWaitForLock ? await queryLocks(query) : null;
+        return { server, locks, weakCommits: await queryWeakCommits(query) };
+      });
+    } catch (error) {
+      return { failure: messageOf(error) };
+    }
+  }
+
+  /** The latest results of the checks that span several measurements. */
+  #backgroundResults(): Pick<Measured, "lackingExtensions" | "failedDatabases" | "failingSubscriptions"> {
     return {
-      ...machine,
-      server,
-      failure: this.#server.failure,
       lackingExtensions: this.#extensions.lacking,
       failedDatabases: this.#ha.agent.databases.failures,
       failingSubscriptions: this.#subscriptions.failing,
-      // pg_locks can be large, so it is read on a connection of its own.
-      ...server?.mayWaitForLock &&
-        await this.#ha.inspect(queryLocks).then((locks) => ({ locks }), (error) => ({ failure: messageOf(error) })),
     };
   }
 
   async #measureVitals(): Promise<Vitals> {
     const [measured, router] = await Promise.all([
       this.measure(),
-      this.routing.router?.stats().catch(() => null),
+      // A router that restarts or hangs must not hide the other measurements.
+      this.routing.router?.stats().catch(logAtDebug("The router gave no statistics")),
     ]);
-    const before = this.#reported;
-    const counters = this.#reported = measured.server && this.#counters;
+    const before = this.#previousCounters;
+    const counters = measured.server ? this.#counters : null;
+    this.#previousCounters = counters;
     return {
       ...measured,
       commits: before && counters && commitRateBetween(before, counters),
@@ -168,7 +174,7 @@ export class Meter {
     };
   }
 
-  /** Uses a connection that stays open, and asks nothing during a takeover. */
+  /** Queries PostgreSQL on a persistent connection. Returns null during a failover, which it must not disturb. */
   async #queryServer(): Promise<ServerFacts | null> {
     const ha = this.#ha;
     const instance = ha.servingInstance();
@@ -184,23 +190,19 @@ export class Meter {
     const probe = ha.agent.probeTotals();
     this.#counters = probe && { atMs: ha.node.clock.nowMs(), nextXid: server.nextXid, probe };
     // PostgreSQL clears `flush_lag` for a moment whenever a standby has caught up. The last value is still the best.
-    const senders = server.senders.map((one) => ({
-      ...one,
-      flushLagMs: one.flushLagMs ??
-        this.#server.value?.senders.find((last) => last.application_name === one.application_name)?.flushLagMs ?? null,
-    }));
+    const senders = server.senders.map((sender) => {
+      const previous = this.#server.value?.senders.find((old) => old.application_name === sender.application_name);
+      return { ...sender, flushLagMs: sender.flushLagMs ?? previous?.flushLagMs ?? null };
+    });
     return { ...server, senders };
   }
 
-  async #measureMachine(): Promise<Measured> {
+  async #measureHost(): Promise<Measured> {
     await this.#refreshFiles();
     const { config } = this.#ha.node;
-    const cpu = readCpuGroup();
     const nowMs = Date.now();
-    if (cpu && cpu.throttled > this.#throttled.periods) this.#throttled = { periods: cpu.throttled, atMs: nowMs };
     return {
-      ...cpu && cpu.cores < Infinity && nowMs - this.#throttled.atMs < CHART_INTERVAL_MS &&
-        { throttledAtCores: cpu.cores },
+      throttledAtCores: this.#exhaustedCpuQuota(nowMs),
       nowMs,
       superuser: config.postgresql.superuser,
       socketDir: this.#ha.local?.instance.data.socketDir ?? null,
@@ -215,6 +217,15 @@ export class Meter {
     };
   }
 
+  /** Returns the CPU quota in cores, if the process was throttled within the last sampling interval. */
+  #exhaustedCpuQuota(nowMs: number): number | undefined {
+    const cpu = readCpuGroup();
+    if (!cpu) return undefined;
+    if (cpu.throttled > this.#throttled.periods) this.#throttled = { periods: cpu.throttled, atMs: nowMs };
+    const isRecent = nowMs - this.#throttled.atMs < CHART_INTERVAL_MS;
+    return isRecent && cpu.cores < Infinity ? cpu.cores : undefined;
+  }
+
   async #refreshFiles(): Promise<void> {
     await Promise.all([this.#serverExpiry.refresh(), ...this.#disks.map(({ usage }) => usage.refresh())]);
   }
@@ -227,18 +238,18 @@ export class Meter {
   #certificates(): CertificateFacts[] {
     const { config, credentials: { certificates } } = this.#ha.node;
     const sources = [
-      ["api", config.api, certificates.api?.expiry()],
-      ["peers", config.raft, certificates.peers?.expiry()],
-      ["postgresql", config.postgresql, this.#serverExpiry.value],
+      { server: "api", files: config.api, expiry: certificates.api?.expiry() },
+      { server: "peers", files: config.raft, expiry: certificates.peers?.expiry() },
+      { server: "postgresql", files: config.postgresql, expiry: this.#serverExpiry.value },
     ] as const;
-    const found = sources.flatMap(([server, { tlsCert, tlsCa }, expiry]): CertificateFacts[] => {
+    const facts = sources.flatMap(({ server, files: { tlsCert, tlsCa }, expiry }): CertificateFacts[] => {
       if (!expiry) return [];
       const path = expiry.file === "ca" ? tlsCa : tlsCert;
       return [{ server, path: path ?? "", expiresAtMs: expiry.expiresAtMs }];
     });
     const expiresAtMs = this.routing.attached?.certificateExpiryMs() ?? Infinity;
-    if (expiresAtMs < Infinity) found.push({ server: "router", path: "ROUTER_TLS_CERT", expiresAtMs });
-    return found;
+    if (expiresAtMs < Infinity) facts.push({ server: "router", path: "ROUTER_TLS_CERT", expiresAtMs });
+    return facts;
   }
 
   /** Reads PostgreSQL's copies, because the configured files may be a renewal that was rejected. */
@@ -248,39 +259,27 @@ export class Meter {
     const { cert, ca } = tlsPaths({ runDir: join(node.dataDir, "run") });
     return firstExpiry({ cert: await Deno.readTextFile(cert), ca: await Deno.readTextFile(ca) });
   }
-
-  /** A member answers this call only after both sides have authenticated. */
-  async #probeRaft(peer: BootstrapPeer): Promise<LinkFacts> {
-    const { clock } = this.#ha.node;
-    const link = { to: peer.id, port: "Raft", address: peer.address, error: null } as const;
-    const sentMs = clock.nowMs();
-    try {
-      const { nowMs } = await this.members.queryBootstrap(peer);
-      if (nowMs === undefined) return link;
-      const roundTripMs = Math.ceil(clock.nowMs() - sentMs);
-      return { ...link, clock: { aheadMs: nowMs + roundTripMs / 2 - Date.now(), roundTripMs } };
-    } catch (error) {
-      return { ...link, error: messageOf(error) };
-    }
-  }
-
-  async #probePostgres(to: number, address: HostPort): Promise<LinkFacts> {
-    const state = await withDeadline(
-      this.#ha.node.clock,
-      PROBE_TIMEOUT_MS,
-      undefined,
-      (signal) => probePort(address, signal),
-    );
-    const why = state.kind === "unknown" ? state.why : "connection refused";
-    const error = state.kind === "listening" ? null : why;
-    return { to, port: "PostgreSQL", address: formatHostPort(address), error };
-  }
 }
 
-type TlsSection = "raft" | "api" | "postgresql";
+/** The directories whose disks are measured, by their label in the metrics. */
+function directoriesOf({ node, postgresql }: NodeConfig): Record<string, string> {
+  if (!postgresql.managed) return { node: node.dataDir };
+  return { node: node.dataDir, postgresql: postgresql.dataDir, wal: join(postgresql.dataDir, "pg_wal") };
+}
 
-function tlsSections({ postgresql }: NodeConfig): TlsSection[] {
-  return postgresql.managed ? ["raft", "api", "postgresql"] : ["raft", "api"];
+function formatSettings(config: NodeConfig): Record<string, string> {
+  const settings: Record<string, string> = {};
+  for (const { name, section, property, row } of KNOWN_SETTINGS) {
+    settings[name] = row.type.format(configValue(config, section, property));
+  }
+  return settings;
+}
+
+/** Lists the configuration sections whose listener other machines can reach without TLS. */
+function sectionsWithoutTls(config: NodeConfig): string[] {
+  const sections: ("raft" | "api" | "postgresql")[] = ["raft", "api"];
+  if (config.postgresql.managed) sections.push("postgresql");
+  return sections.filter((section) => config[section].tlsCert === null && !isLoopback(config[section].listen.host));
 }
 
 async function measureDisk(path: string): Promise<Disk["usage"]> {

@@ -11,16 +11,18 @@ import type { SlotFacts } from "./server_facts.ts";
 export const CERTIFICATE_GAUGE = gaugeOf<readonly CertificateFacts[]>(
   "pgraft_certificate_expiry_timestamp_seconds",
   "When the certificate in use or one of its issuers expires, as a Unix time, by server: api, peers, postgresql or router (standalone)",
-  (all) => all.map(({ server, expiresAtMs }) => ({ labels: { server }, value: expiresAtMs / 1000 })),
+  (certificates) => certificates.map(({ server, expiresAtMs }) => ({ labels: { server }, value: expiresAtMs / 1000 })),
 );
 
 type Gauge = CollectedMetric<Pick<Measured, "disks" | "server" | "isRaftDiskFull">>;
 
+/** Reads one sample for each directory whose disk could be measured. */
 function perDisk(field: "freeBytes" | "sizeBytes"): Gauge["read"] {
   return ({ disks }) =>
     disks.flatMap(({ directory, usage }) => usage ? { labels: { directory }, value: usage[field] } : []);
 }
 
+/** Reads one sample for each permanent replication slot. */
 function perSlot(read: (slot: SlotFacts) => number): Gauge["read"] {
   return ({ server }) =>
     server &&
@@ -33,7 +35,11 @@ function perSlot(read: (slot: SlotFacts) => number): Gauge["read"] {
 export const GAUGES: readonly Gauge[] = [
   gaugeOf("pgraft_disk_free_bytes", "Free space by directory: node, postgresql or wal", perDisk("freeBytes")),
   gaugeOf("pgraft_disk_size_bytes", "Size of the file system by directory", perDisk("sizeBytes")),
-  gaugeOf("pgraft_disk_full", "Whether writes to the Raft log wait for space", ({ isRaftDiskFull }) => +isRaftDiskFull),
+  gaugeOf(
+    "pgraft_disk_full",
+    "Whether writes to the Raft log wait for space",
+    ({ isRaftDiskFull }) => Number(isRaftDiskFull),
+  ),
   gaugeOf(
     "pgraft_postgresql_connections",
     "Client sessions of this node's PostgreSQL, including pgraft's own",
@@ -44,7 +50,11 @@ export const GAUGES: readonly Gauge[] = [
     "max_connections without the reserved connections",
     ({ server }) => server?.connectionLimit ?? null,
   ),
-  gaugeOf("pgraft_postgresql_slot_active", "Whether the replication slot is in use", perSlot(({ active }) => +active)),
+  gaugeOf(
+    "pgraft_postgresql_slot_active",
+    "Whether the replication slot is in use",
+    perSlot(({ active }) => Number(active)),
+  ),
   gaugeOf(
     "pgraft_postgresql_slot_retained_bytes",
     "WAL that the replication slot keeps on this node",
@@ -53,6 +63,6 @@ export const GAUGES: readonly Gauge[] = [
   gaugeOf(
     "pgraft_postgresql_slot_lost",
     "Whether PostgreSQL has removed WAL that the replication slot needs",
-    perSlot((slot) => +(slot.wal_status === "lost")),
+    perSlot((slot) => Number(slot.wal_status === "lost")),
   ),
 ];

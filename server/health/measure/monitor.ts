@@ -1,68 +1,100 @@
+/**
+ * Keeps the latest vitals of all nodes, and an hour of samples for the web UI's charts. Every node keeps them in memory
+ * for the whole cluster, so they survive the loss of the primary.
+ *
+ * @module
+ */
 import { messageOf } from "../../../base/mod.ts";
+import { logAtDebug } from "../../platform/observe/logger.ts";
 import type { Question } from "../../platform/question.ts";
-import type { Vitals } from "./facts.ts";
-import { senderTo } from "./server_facts.ts";
-import { bytesBehind } from "../status.ts";
 import type { ChartSampleJson } from "../schemas.ts";
-import type { ClusterView } from "../status.ts";
+import { bytesBehind, type ClusterView } from "../status.ts";
+import type { Measured, Vitals } from "./facts.ts";
+import { senderTo } from "./server_facts.ts";
 
-/** How long a member's last whole measurement stands in for those that fail. */
-const STAND_IN_MS = 15_000;
+/** How long a node's last successful measurement is used in place of failed ones. */
+const GRACE_MS = 15_000;
 /** The time between two samples. */
 export const CHART_INTERVAL_MS = 5000;
-const KEPT_MS = 3_600_000;
-const MAX_SAMPLES = KEPT_MS / CHART_INTERVAL_MS;
+const RETENTION_MS = 3_600_000;
+const MAX_SAMPLES = RETENTION_MS / CHART_INTERVAL_MS;
 
 /** By member ID. Of a member that did not answer, only `failure` is known. */
 type VitalsByMember = ReadonlyMap<number, Partial<Vitals>>;
 
-/** A node's memory of its cluster. Every node keeps one for all members, so a dead primary takes nothing with it. */
+/** The remote calls with which a monitor polls a node. */
+interface PeerCalls {
+  readonly vitals: Pick<Question<null, Vitals>, "ask">;
+  readonly samples: Pick<Question<null, readonly ChartSampleJson[]>, "ask">;
+}
+
+/** One node's record of the cluster's measurements. */
 export class Monitor {
-  vitals: VitalsByMember = new Map();
-  /** The last hour, oldest first. */
-  samples: readonly ChartSampleJson[] = [];
-  readonly #wholeAtMs = new Map<number, number>();
-  #hasPast = false;
+  #vitals: VitalsByMember = new Map();
+  #samples: readonly ChartSampleJson[] = [];
+  /** For each node, when its grace period began. */
+  readonly #measuredAtMs = new Map<number, number>();
+  #isBackfilled = false;
 
   constructor(private readonly wallMs: () => number) {}
 
-  /** Asks the reachable members for their vitals, and adds a sample of the cluster as it is when they have answered. */
-  async measure(
-    ask: {
-      readonly vitals: Pick<Question<null, Vitals>, "ask">;
-      readonly samples: Pick<Question<null, readonly ChartSampleJson[]>, "ask">;
-    },
-    reachable: readonly number[],
-    cluster: () => ClusterView,
-  ): Promise<void> {
-    const answers = new Map<number, Partial<Vitals>>(
-      await Promise.all(
-        reachable.map(async (id) =>
-          [id, await ask.vitals.ask(id, null).catch((error) => ({ failure: messageOf(error) }))] as const
-        ),
-      ),
-    );
-    const nowMs = this.wallMs();
-    this.vitals = new Map([...answers].map(([id, now]) => [id, this.#orStandIn(id, now, nowMs)]));
-    this.samples = appendSamples(this.samples, [chartSampleOf(nowMs, cluster(), answers)]);
-    // A node that has just started has none of the last hour.
-    if (this.#hasPast || [...answers.values()].filter(({ disks }) => disks).length < 2) return;
-    this.#hasPast = true;
-    const all = await Promise.all(reachable.map((id) => ask.samples.ask(id, null).catch(() => [])));
-    const [longest = []] = all.sort((a, b) => b.length - a.length);
-    this.samples = appendSamples(longest, this.samples);
+  get vitals(): VitalsByMember {
+    return this.#vitals;
   }
 
-  /** A member that is in trouble is often late, and its findings must not vanish just then. */
-  #orStandIn(id: number, now: Partial<Vitals>, nowMs: number): Partial<Vitals> {
-    const before = this.vitals.get(id);
-    if (!now.failure || !before) this.#wholeAtMs.set(id, nowMs);
-    const standsIn = now.failure && nowMs - (this.#wholeAtMs.get(id) ?? 0) <= STAND_IN_MS;
-    return standsIn ? { ...before ?? now, failure: null } : now;
+  /** The last hour, oldest first. */
+  get samples(): readonly ChartSampleJson[] {
+    return this.#samples;
+  }
+
+  /** Polls the reachable nodes, and appends a sample. `cluster` is read once they have responded. */
+  async measure(calls: PeerCalls, reachable: readonly number[], cluster: () => ClusterView): Promise<void> {
+    const polls = reachable.map(async (id): Promise<[number, Partial<Vitals>]> => {
+      // Any error is kept as the node's result, and becomes a finding.
+      const vitals = await calls.vitals.ask(id, null).catch((error) => ({ failure: messageOf(error) }));
+      return [id, vitals];
+    });
+    const responses = new Map(await Promise.all(polls));
+
+    const nowMs = this.wallMs();
+    this.#vitals = new Map([...responses].map(([id, vitals]) => [id, this.#withGrace(id, vitals, nowMs)]));
+    this.#samples = appendSamples(this.#samples, [chartSampleOf(nowMs, cluster(), responses)]);
+
+    // This node is one of the responders, so a second one is a peer.
+    const hasPeer = [...responses.values()].filter(({ disks }) => disks).length >= 2;
+    if (hasPeer && !this.#isBackfilled) await this.#backfill(calls, reachable);
+  }
+
+  /** Merges a measurement that was taken between two polls. */
+  update(id: number, measured: Measured): void {
+    this.#vitals = new Map(this.#vitals).set(id, { ...this.#vitals.get(id), ...measured });
+  }
+
+  /** Copies the samples from before this node's start from the node that has the most. Best effort, and tried once. */
+  async #backfill(calls: PeerCalls, reachable: readonly number[]): Promise<void> {
+    this.#isBackfilled = true;
+    const logFailure = logAtDebug("A node gave no chart samples");
+    const responses = await Promise.all(reachable.map((id) => calls.samples.ask(id, null).catch(logFailure)));
+    const [longest = []] = responses.map((samples) => samples ?? []).sort((a, b) => b.length - a.length);
+    this.#samples = appendSamples(longest, this.#samples);
+  }
+
+  /**
+   * Replaces a failed measurement with the previous one for a while. A node that has a problem often responds late,
+   * and its findings must not disappear just then.
+   */
+  #withGrace(id: number, latest: Partial<Vitals>, nowMs: number): Partial<Vitals> {
+    const previous = this.#vitals.get(id);
+    if (!latest.failure || !previous) this.#measuredAtMs.set(id, nowMs);
+
+    const ageMs = nowMs - (this.#measuredAtMs.get(id) ?? 0);
+    if (!latest.failure || ageMs > GRACE_MS) return latest;
+    const substitute = previous ?? latest;
+    return { ...substitute, failure: null };
   }
 }
 
-/** A commit is flushed on the primary, and then waits for the fastest standbys of the sync rule. */
+/** Estimates the commit latency: the primary's own flush, plus the wait for the fastest synchronous standbys. */
 function commitMsOf({ sync }: ClusterView, { commits, server }: Partial<Vitals>): number | null {
   if (!commits) return null;
   const { required = 0, standbys = [] } = sync ?? {};
@@ -74,7 +106,7 @@ function commitMsOf({ sync }: ClusterView, { commits, server }: Partial<Vitals>)
 /** Condenses the members' measurements to one sample. */
 export function chartSampleOf(nowMs: number, cluster: ClusterView, vitals: VitalsByMember): ChartSampleJson {
   const primary = vitals.get(cluster.primary?.id ?? 0) ?? {};
-  const lags = cluster.members.flatMap((one) => bytesBehind(one) ?? []);
+  const lags = cluster.members.flatMap((member) => bytesBehind(member) ?? []);
   const counts = [...vitals.values()].flatMap(({ server }) => server?.sessions ?? []);
   return {
     at_ms: nowMs,
@@ -89,6 +121,6 @@ export function chartSampleOf(nowMs: number, cluster: ClusterView, vitals: Vital
 function appendSamples(earlier: readonly ChartSampleJson[], later: readonly ChartSampleJson[]): ChartSampleJson[] {
   const firstMs = later[0]?.at_ms ?? Infinity;
   const all = [...earlier.filter(({ at_ms }) => at_ms < firstMs), ...later];
-  const oldestMs = (all.at(-1)?.at_ms ?? 0) - KEPT_MS;
+  const oldestMs = (all.at(-1)?.at_ms ?? 0) - RETENTION_MS;
   return all.filter(({ at_ms }) => at_ms > oldestMs).slice(-MAX_SAMPLES);
 }

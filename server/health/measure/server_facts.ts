@@ -12,9 +12,9 @@ import type { InspectQuery } from "../../ha/postgres/inspect.ts";
 import { CLIENT_ACTIVITY, millisecondsSince } from "../inspect/sessions.ts";
 import type { SlotJson } from "../schemas.ts";
 
-/** A shorter wait for a lock is everyday work. */
+/** A shorter wait for a lock is normal. */
 const LONG_LOCK_WAIT_MS = 3000;
-/** An archiver that works takes some file within this time. It may sleep for a minute first. */
+/** A working archiver processes some file within this time. It may sleep for a minute first. */
 const ARCHIVE_WAIT_MS = 120_000;
 
 type LocalSlot = Omit<SlotJson, "member" | "member_id">;
@@ -52,7 +52,7 @@ export interface SubscriptionFacts {
   readonly errors: number;
 }
 
-/** What a PostgreSQL says of itself. */
+/** The row of `serverQuery`. */
 export interface ServerFacts {
   readonly startedAtMs: number;
   /** As in `server_version_num`. */
@@ -86,11 +86,11 @@ export interface ServerFacts {
   readonly hiddenWarnings: readonly RoleDefault[];
   /** The names in postgresql.auto.conf. */
   readonly altered: readonly string[];
-  /** The names whose lines there pgraft has made comments. */
+  /** The parameters that pgraft has commented out in that file. */
   readonly disabled: readonly string[];
 }
 
-/** Whom a default of `ALTER ROLE` or `ALTER DATABASE` is for. Null stands for all. */
+/** The scope of a default from `ALTER ROLE` or `ALTER DATABASE`. Null means all. */
 export interface RoleDefault {
   readonly role: string | null;
   readonly database: string | null;
@@ -117,7 +117,7 @@ const MAX_SUBSCRIPTIONS = 100;
 const MAX_DATABASES = 10;
 const ABOVE_WARNING = "error";
 
-/** The versions differ in the names of their error counters. */
+/** Selects `SubscriptionFacts`. The error counters are matched by a pattern, because their names vary by version. */
 const SUBSCRIPTIONS = `
 select s.oid::bigint as id, s.subname as name, d.datname as database, errors,
   exists (select from pg_catalog.pg_stat_subscription as w
@@ -149,7 +149,10 @@ select datname as database, datcollversion as recorded, here
 from pg_catalog.pg_database, pg_catalog.pg_database_collation_actual_version(oid) as here
 where oid <> all ('{${skipped.map(({ oid }) => oid)}}') and datcollversion <> here order by 1 limit ${MAX_DATABASES}`;
 
-/** PostgreSQL counts no failure for a command that is not found, is killed or hangs. Only the waiting files show it. */
+/**
+ * Whether `archive_command` fails. PostgreSQL counts no failure for a command that is not found, is killed or hangs, so
+ * the query also looks for files that have waited too long.
+ */
 const IS_ARCHIVE_FAILING = `
 select case when pg_catalog.current_setting('archive_mode') = 'off' or pg_catalog.pg_is_in_recovery() then false
   when last_failed_time > coalesce(last_archived_time, '-infinity') then true
@@ -157,14 +160,17 @@ select case when pg_catalog.current_setting('archive_mode') = 'off' or pg_catalo
   else exists (select from pg_catalog.pg_ls_archive_statusdir() where name like '%.ready' and modification < since) end
 from pg_catalog.pg_stat_archiver, lateral (select pg_catalog.now() - '${ARCHIVE_WAIT_MS} ms'::pg_catalog.interval as since) as waited`;
 
-/** PostgreSQL 14 keeps neither the errors of a subscription nor the version of a database's collation. */
+/**
+ * Wraps a query so that it returns a JSON array, which is empty on PostgreSQL 14. That version records neither
+ * subscription errors nor the collation versions of databases.
+ */
 function rowsSince15(major: number, query: string): string {
   return major < 15 ? "'[]'::pg_catalog.json" : `array(select pg_catalog.to_json(one) from (${query}) as one)`;
 }
 
 /**
- * Columns that not every version has are read through JSON. The read-only default is read from the files, because
- * pgraft's own sessions override it.
+ * Builds the one query that returns all `ServerFacts`. Columns that only some versions have are read through JSON. The
+ * read-only default is read from the files, because pgraft's own sessions override it.
  */
 const serverQuery = (major: number, failed: readonly DatabaseFailure[]): string => `
 select extract(epoch from pg_catalog.pg_postmaster_start_time()) * 1000 as "startedAtMs",
@@ -235,16 +241,17 @@ export async function queryServer(
   return present(row, "one row");
 }
 
-/** Reading pg_locks stops the lock manager for a moment, so call this only if somebody may wait. */
+/** Finds the longest lock wait. Reading `pg_locks` briefly blocks the lock manager, so check `mayWaitForLock` first. */
 export async function queryLocks(query: InspectQuery): Promise<LockWaits | null> {
   return (await query<LockWaits>(LOCK_WAITS))[0] ?? null;
 }
 
+/** Lists the roles and databases whose default `synchronous_commit` does not wait for a standby's flush. */
 export function queryWeakCommits(query: InspectQuery): Promise<RoleDefault[]> {
   return query(roleDefaults("synchronous_commit=(off|local|remote_write|false|no|0)"));
 }
 
 /** The row of `pg_stat_replication` for a member that streams from this server. */
 export function senderTo(id: number, server?: ServerFacts | null): WalSenderFacts | undefined {
-  return server?.senders.find((one) => copyOfName(one.application_name)?.copy.id === id);
+  return server?.senders.find((sender) => copyOfName(sender.application_name)?.copy.id === id);
 }

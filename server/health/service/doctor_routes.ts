@@ -4,10 +4,12 @@
  *
  * @module
  */
+import { nullIf } from "../../../base/mod.ts";
 import { serverLogOf } from "../../ha/ha.ts";
 import { historyToJson } from "../../ha/status/history.ts";
 import { explainToJson } from "../../ha/status/responses.ts";
 import type { JsonOf } from "../../platform/http/contract.ts";
+import { Problem } from "../../platform/http/problem.ts";
 import { bindRoutes, type Route } from "../../platform/http/route.ts";
 import { type GatheredAnswers, Question } from "../../platform/question.ts";
 import { type LogPageRequest, pageOfAgentLog, readServerLogPage } from "../inspect/logs.ts";
@@ -15,15 +17,15 @@ import { redactConfig, redactDeeply, redactServerLog } from "../inspect/redactio
 import { type BUG_REPORT_RESPONSE, HEALTH_API } from "../schemas.ts";
 import type { Health } from "./health.ts";
 
-/** The routes that examine the whole cluster, and read its logs. None needs a majority. */
+/** Binds the routes, and registers the remote calls with which other nodes fetch this node's data. */
 export function doctorRoutes(health: Health): Route[] {
   const { node } = health;
-  const run = Date.now().toString(36);
+  const runId = Date.now().toString(36);
   const examination = new Question(node, "facts", (_input: null) => health.meter.examine());
   const agentLog = new Question(
     node,
     "agent_log",
-    (page: LogPageRequest) => pageOfAgentLog(node.host.recentLogs(), run, page),
+    (page: LogPageRequest) => pageOfAgentLog(node.host.recentLogs(), runId, page),
   );
   const serverLog = new Question(node, "postgresql_log", (page: LogPageRequest) => {
     health.ha.requireInstance();
@@ -36,47 +38,49 @@ export function doctorRoutes(health: Health): Route[] {
     const cluster = ha && await health.checked();
     const members = cluster?.members ?? [node];
     const tail = { lines, after: "" };
-    const [facts, agents, servers] = await Promise.all([
+    const [facts, agentLogs, serverLogs] = await Promise.all([
       examination.askEach(members, null),
       agentLog.askEach(members, tail),
       serverLog.askEach(members.filter(({ kind }) => kind === "data"), tail),
     ]);
     const configs = ha?.state().configs.map(redactConfig) ?? [];
-    const missing = [facts, agents, servers].flatMap((one) => one.missing);
+    const secrets = [health.members.storedSecret(), ...configs.flatMap((config) => config.secrets)];
+
+    const missing = new Set<string>();
+    if (!cluster) missing.add(node.waitingFor ?? "The node has not joined yet");
+    for (const { why } of [...facts.missing, ...agentLogs.missing, ...serverLogs.missing]) missing.add(why);
     return redactDeeply({
       created_at: new Date().toISOString(),
       created_by: node.name,
       version: node.version,
-      missing: [
-        ...cluster ? [] : [node.waitingFor ?? "The node has not joined yet"],
-        ...new Set(missing.map(({ why }) => why)),
-      ],
+      missing: [...missing],
       parts: {
         doctor: cluster && health.diagnose(facts),
         cluster,
         raft: ha && node.raft.status(),
         explain: ha && explainToJson(ha),
-        ...ha && historyToJson(ha),
+        history: ha ? historyToJson(ha).history : undefined,
         configurations: configs.map(({ shown }) => shown),
         members: byMember(facts, (all) => all),
-        agent_logs: byMember(agents, ({ lines }) => lines),
-        postgresql_logs: byMember(servers, ({ lines }) => redactServerLog(lines)),
+        agent_logs: byMember(agentLogs, ({ lines }) => lines),
+        postgresql_logs: byMember(serverLogs, ({ lines }) => redactServerLog(lines)),
       },
-    }, [health.members.storedSecret(), ...configs.flatMap(({ secrets }) => secrets)]);
+    }, secrets);
   }
 
   return bindRoutes(HEALTH_API, {
-    "GET /v1/doctor": async () =>
-      health.diagnose(
-        await examination.askEach(node.members(), null),
-        await health.routing.askMoveRisks().catch(() => null) ?? undefined,
-      ),
+    "GET /v1/doctor": async () => {
+      const examinations = await examination.askEach(node.members(), null);
+      // Without a primary that responds, the check of sessions is reported as incomplete.
+      const risks = await health.routing.askMoveRisks().catch(nullIf(Problem));
+      return health.diagnose(examinations, risks ?? undefined);
+    },
     "GET /v1/report": ({ lines }) => gatherReport(lines),
     "GET /v1/nodes/:id/logs": ({ id, postgresql, lines, after }) =>
       (postgresql ? serverLog : agentLog).ask(id, { lines, after }),
   });
 }
 
-function byMember<T>({ answers }: GatheredAnswers<T>, show: (answer: T) => unknown): Record<string, unknown> {
-  return Object.fromEntries(answers.map(({ member_id, answer }) => [member_id, show(answer)]));
+function byMember<T>({ answers }: GatheredAnswers<T>, format: (answer: T) => unknown): Record<string, unknown> {
+  return Object.fromEntries(answers.map(({ member_id, answer }) => [member_id, format(answer)]));
 }

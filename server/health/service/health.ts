@@ -1,7 +1,14 @@
+/**
+ * Runs health monitoring on a node: polls all nodes for their vitals, assembles the input of the rules, and provides
+ * the findings to the routes, the metrics and the webhook.
+ *
+ * @module
+ */
 import {
   delayToNextTick,
   ipBytes,
   messageOf,
+  nullIf,
   pause,
   PEER_ADDRESSES,
   shareResult,
@@ -9,42 +16,43 @@ import {
 } from "../../../base/mod.ts";
 import { activeBackupJob } from "../../../pg/backup/archive/mod.ts";
 import { activeUpgrade, newestConfig } from "../../../pg/cluster/mod.ts";
-import { ARCHIVE } from "../../backup/member.ts";
 import { backupJobToJson, currentBackupHealth } from "../../backup/api/status.ts";
+import { ARCHIVE } from "../../backup/member.ts";
+import { jobToJson } from "../../ha/api/job_routes.ts";
 import { evidenceOf, secondSiteOf } from "../../ha/availability/evidence.ts";
+import { countFailoverCandidates } from "../../ha/availability/service.ts";
+import { findUnroutableRules, type UnroutableRule } from "../../ha/config/router_rules.ts";
 import type { Ha } from "../../ha/ha.ts";
 import { SCHEDULE } from "../../ha/requests/schedule.ts";
-import { findUnroutableRules, type UnroutableRule } from "../../ha/config/router_rules.ts";
-import { jobToJson } from "../../ha/api/job_routes.ts";
-import type { ClusterJson } from "../../ha/schemas.ts";
-import { countFailoverCandidates } from "../../ha/availability/service.ts";
+import type { ClusterJson, MemberJson } from "../../ha/schemas.ts";
 import type { Members } from "../../members/members.ts";
-import { type ExpiringToken, listExpiringTokens, TOKENS } from "../../platform/tokens.ts";
+import { Problem } from "../../platform/http/problem.ts";
 import type { LocalNode } from "../../platform/local_node.ts";
 import { logAtDebug, logger } from "../../platform/observe/logger.ts";
 import { gaugeOf, type MetricRegistry } from "../../platform/observe/metrics.ts";
 import { type GatheredAnswers, PeriodicQuestion, Question } from "../../platform/question.ts";
 import { MEMBER_TABLE } from "../../platform/state/parts.ts";
+import { type ExpiringToken, listExpiringTokens, TOKENS } from "../../platform/tokens.ts";
 import type { MoveRisks } from "../../router/queries.ts";
 import { routersToJson } from "../../router/routes.ts";
 import type { Routing } from "../../router/service.ts";
-import { availabilityHint } from "../rules/availability.ts";
 import { EventRecorder } from "../events/recorder.ts";
-import { type Examination, hasExpiredCertificate } from "../measure/facts.ts";
 import { Findings, withFindings, withMeasurements } from "../findings/findings.ts";
 import { FINDINGS_GAUGE } from "../findings/metrics.ts";
+import { type Examination, hasExpiredCertificate } from "../measure/facts.ts";
 import { MEASURE_TIMEOUT_MS } from "../measure/measurement.ts";
 import { Meter } from "../measure/meter.ts";
 import { CHART_INTERVAL_MS, Monitor } from "../measure/monitor.ts";
+import { availabilityHint } from "../rules/availability.ts";
 import { type Facts, lacksMeasurement, type MemberFacts } from "../rules/facts.ts";
+import { workOf } from "../rules/work.ts";
 import type { DoctorJson } from "../schemas.ts";
 import { clusterToJson, type ClusterView } from "../status.ts";
 import { Webhook } from "../webhook/webhook.ts";
-import { workOf } from "../rules/work.ts";
 
-/** Until the node runs, nothing announces a change of its stage. */
+/** The poll interval during startup, when nothing signals a change of the node's stage. */
 const STARTING_POLL_MS = 500;
-/** How long an answer waits for a measurement that is missing. It then says that it is. */
+/** How long a request waits for a missing measurement, before the node is reported as unmeasured. */
 const MISSING_WAIT_MS = 2000;
 const LOG = logger("api");
 const TOKEN_GAUGE = gaugeOf<ExpiringToken>(
@@ -63,13 +71,17 @@ export class Health {
   readonly monitor = new Monitor(() => Date.now());
   readonly #questions;
   readonly #findings = new Findings();
-  readonly #measureMissing = shareResult(() => this.#askForMissing(), { nowMs: () => 0, forMs: 0 });
+  /** Concurrent callers share one round of calls. Nothing is cached after it. */
+  readonly #measureMissing = shareResult(() => this.#fetchMissing(), { nowMs: () => 0, forMs: 0 });
   #unroutable: { key: string; rules: UnroutableRule[] } | null = null;
 
   constructor(readonly members: Members, readonly routing: Routing, private readonly keys: () => Facts["keys"]) {
-    const ha = this.ha = members.ha;
-    const node = this.node = ha.node;
-    const meter = this.meter = new Meter(members, routing);
+    const { ha } = members;
+    const { node } = ha;
+    const meter = new Meter(members, routing);
+    this.ha = ha;
+    this.node = node;
+    this.meter = meter;
     this.recorder = new EventRecorder(node, ha.reports);
     this.webhook = new Webhook(node, () => this.cluster());
     ha.reports.listeners.push((isNews) => {
@@ -85,15 +97,15 @@ export class Health {
     };
   }
 
-  /** The cluster with its findings, from the current state and the last vitals. It needs no leader, and asks nobody. */
+  /** Returns the cluster and its findings, from the current state and the last vitals. It does no I/O. */
   cluster(): ClusterJson {
     const view = clusterToJson(this.ha);
     return withFindings(view, this.#findings.of(this.#facts(view, this.monitor.vitals)));
   }
 
   /**
-   * The same, after measuring what the last vitals lack: everything after this node's start, and a server that has
-   * begun to serve since. Otherwise it asks nobody.
+   * Like `cluster`, but first fetches missing measurements: all of them after this node's start, and those of a server
+   * that has come up since the last poll.
    */
   async checked(timeoutMs = MISSING_WAIT_MS): Promise<ClusterJson> {
     const cluster = this.cluster();
@@ -102,7 +114,7 @@ export class Health {
     return this.cluster();
   }
 
-  /** Applies the same rules to what the members have answered to the question `facts`. */
+  /** Evaluates all rules, including the doctor's, on the nodes' examinations. */
   diagnose({ answers, missing }: GatheredAnswers<Examination>, risks?: MoveRisks): DoctorJson {
     const measured = new Map<number, Partial<Examination>>();
     for (const { member_id, answer } of answers) measured.set(member_id, answer);
@@ -115,7 +127,7 @@ export class Health {
     });
   }
 
-  /** Measures the cluster until the node stops, also while nobody asks: the charts and the findings' times need it. */
+  /** Polls the cluster until the node stops. The charts and the findings' start times need continuous data. */
   async run(): Promise<void> {
     const { node, ha } = this;
     const { clock, signal } = node;
@@ -126,12 +138,9 @@ export class Health {
       await pause(clock, delayToNextTick(clock.nowMs(), isRunning ? CHART_INTERVAL_MS : STARTING_POLL_MS), signal);
       if (!isRunning || signal.aborted) continue;
       try {
-        const reachable = node.status().members.filter((one) => node.isReachable(one));
-        await this.monitor.measure(this.#questions, reachable.map(({ id }) => id), () => clusterToJson(ha));
-        ha.reports.fullRaftDisks = [...this.monitor.vitals].flatMap(([id, one]) => one.isRaftDiskFull ? id : []);
-        this.cluster();
+        await this.#poll();
       } catch (error) {
-        // All nodes judge the same answers, so an error here must not end them.
+        // All nodes evaluate the same data, so rethrowing could stop every node at once.
         LOG.debug("The cluster was not measured", { reason: messageOf(error) });
       }
     }
@@ -140,35 +149,46 @@ export class Health {
   /** Fetches the router's statistics, measures the resources, and returns the node's metrics. */
   async measure(): Promise<MetricRegistry> {
     // While the router restarts, its last statistics are used.
-    await Promise.all([
-      this.routing.router?.stats().catch(logAtDebug("The router gave no statistics")),
-      this.meter.refresh(),
-      this.node.stage === "running" && this.checked(MEASURE_TIMEOUT_MS),
-    ]);
+    const routerStats = this.routing.router?.stats().catch(logAtDebug("The router gave no statistics"));
+    const resources = this.meter.refresh();
+    const findings = this.node.stage === "running" ? this.checked(MEASURE_TIMEOUT_MS) : null;
+    await Promise.all([routerStats, resources, findings]);
     return this.node.metrics.collectors;
   }
 
-  /**
-   * A failure may be over by now. But no answer waits again for a member that did not answer, or is known to be in
-   * trouble.
-   */
-  #unmeasured(view: ClusterView): MemberFacts[] {
-    return view.members.map((one) => withMeasurements(one, this.monitor.vitals.get(one.id)))
-      .filter((one) => one.failure ? one.disks && !one.trouble : lacksMeasurement(one, view));
+  /** Takes one sample of the whole cluster. */
+  async #poll(): Promise<void> {
+    const { node, ha, monitor } = this;
+    const reachable = node.status().members.filter((member) => node.isReachable(member));
+    await monitor.measure(this.#questions, reachable.map(({ id }) => id), () => clusterToJson(ha));
+    ha.reports.fullRaftDisks = [...monitor.vitals].filter(([, vitals]) => vitals.isRaftDiskFull).map(([id]) => id);
+
+    // Evaluating the rules records when each finding was first seen.
+    this.cluster();
   }
 
-  async #askForMissing(): Promise<void> {
-    const { monitor } = this;
+  /** Lists the nodes whose measurement is missing, and worth waiting for. */
+  #unmeasured(view: ClusterView): MemberFacts[] {
+    const members = view.members.map((member) => withMeasurements(member, this.monitor.vitals.get(member.id)));
+    return members.filter((member) => {
+      if (!member.failure) return lacksMeasurement(member, view);
+      // A failed query may succeed now. But do not wait for a node that did not respond, or that reports an error.
+      const hasResponded = member.disks !== undefined;
+      return hasResponded && !member.trouble;
+    });
+  }
+
+  async #fetchMissing(): Promise<void> {
     await Promise.all(
       this.#unmeasured(clusterToJson(this.ha)).map(async ({ id }) => {
-        const measured = await this.#questions.measure.ask(id, null).catch(() => null);
+        const measured = await this.#questions.measure.ask(id, null).catch(nullIf(Problem));
         if (measured === null || measured.failure) return;
-        monitor.vitals = new Map(monitor.vitals).set(id, { ...monitor.vitals.get(id), ...measured });
+        this.monitor.update(id, measured);
       }),
     );
   }
 
-  /** Cached, because the check is quadratic in the number of rules. */
+  /** Lists the pg_hba rules that exclude the routers. Cached, because the check is quadratic in the rules. */
   #unroutableRules(): UnroutableRule[] {
     const { node, ha } = this;
     const { version, hba = [] } = newestConfig(ha.state()) ?? {};
@@ -181,27 +201,26 @@ export class Health {
     return this.#unroutable.rules;
   }
 
+  #memberFacts(member: MemberJson): MemberFacts {
+    const { following, cpuWaitMs = 0 } = this.ha.reports.report(member.id) ?? {};
+    const { upstream = null, unreachedMs = 0 } = following ?? {};
+    return {
+      ...member,
+      unreached: unreachedMs > 0 ? upstream : null,
+      isKeptStopped: this.ha.state().members.get(member.id)?.stopped ?? false,
+      cpuWaitMs,
+      runs: this.node.state(MEMBER_TABLE).get(member.id)?.runs,
+    };
+  }
+
+  /** Assembles the input of the rules. */
   #facts(view: ClusterView, measured: ReadonlyMap<number, Partial<Examination>>): Facts {
     const { ha, node } = this;
     const { archive } = node.state(ARCHIVE);
     const backupJob = archive && activeBackupJob(archive);
     return {
       ...view,
-      members: view.members.map((one) => {
-        const { following, cpuWaitMs = 0 } = ha.reports.report(one.id) ?? {};
-        const { upstream = null, unreachedMs = 0 } = following ?? {};
-        const isKeptStopped = ha.state().members.get(one.id)?.stopped ?? false;
-        return withMeasurements(
-          {
-            ...one,
-            unreached: unreachedMs > 0 ? upstream : null,
-            isKeptStopped,
-            cpuWaitMs,
-            runs: node.state(MEMBER_TABLE).get(one.id)?.runs,
-          },
-          measured.get(one.id),
-        );
-      }),
+      members: view.members.map((member) => withMeasurements(this.#memberFacts(member), measured.get(member.id))),
       nowMs: Date.now(),
       nameOf: (id) => node.knownName(id) ?? node.nameOf(id),
       history: ha.state().history,

@@ -19,29 +19,31 @@ import { querySlots } from "../measure/server_facts.ts";
 import { HEALTH_API, type SESSIONS_RESPONSE, type SignalJson } from "../schemas.ts";
 import type { Health } from "./health.ts";
 
-/** Shorter than the default timeout of `ctl`. */
+/** The options of the remote call that sends a signal. Its timeout is shorter than the default of `ctl`. */
 const SIGNAL = { timeoutMs: 9000, isChange: true };
 
-/** Each look at the sessions opens a connection on every member, and many pages may look. */
+/** How long a list of sessions is reused. Each listing opens a connection on every node, and many browsers may poll. */
 const SHARED_SESSIONS_MS = 1500;
 
 /** The routes for the slots, sessions and audit log of any member. */
 export function inspectRoutes({ node, ha, routing }: Health): Route[] {
-  const ownSlots = new Question(node, "slots", (_input: null) => ha.inspect(querySlots));
-  const ownSessions = new Question(
+  const slotsCall = new Question(node, "slots", (_input: null) => ha.inspect(querySlots));
+  const sessionsCall = new Question(
     node,
     "sessions",
     (pid: number | null) => ha.inspect((query) => querySessions(query, pid)),
   );
-  const ownAudit = new Question(node, "audit", (limit: number) => node.audit.changes().slice(-limit));
-  const gather = async (only: number | null, pid: number | null): Promise<JsonOf<typeof SESSIONS_RESPONSE>> => {
-    const { answers, missing } = await ownSessions.askEach(chosenMembers(node, only), pid);
+  const auditCall = new Question(node, "audit", (limit: number) => node.audit.changes().slice(-limit));
+
+  const listSessions = async (only: number | null, pid: number | null): Promise<JsonOf<typeof SESSIONS_RESPONSE>> => {
+    const { answers, missing } = await sessionsCall.askEach(chosenMembers(node, only), pid);
     const listed = answers.flatMap(({ answer, ...member }) =>
-      answer.sessions.map(({ client_port: port, ...one }) => ({
-        session: { ...member, ...one },
-        keys: backendKeysOf(member.member_id, one.pid, { host: one.client ?? "", port: port ?? 0 }),
+      answer.sessions.map(({ client_port: port, ...row }) => ({
+        session: { ...member, ...row },
+        keys: backendKeysOf(member.member_id, row.pid, { host: row.client ?? "", port: port ?? 0 }),
       }))
     );
+    // PostgreSQL sees only the router's address. The routers know the real clients.
     const { clients } = await routing.askRouters({ kind: "clients", backends: listed.flatMap(({ keys }) => keys) });
     return {
       sessions: listed.map(({ session, keys: [byPid, byPort] }) => {
@@ -52,11 +54,12 @@ export function inspectRoutes({ node, ha, routing }: Health): Route[] {
       missing,
     };
   };
-  const gatherShared = shareResult(async () => await gather(null, null), {
+  const listSessionsCached = shareResult(async () => await listSessions(null, null), {
     nowMs: () => node.clock.nowMs(),
     forMs: SHARED_SESSIONS_MS,
   });
-  const signal = (kind: "cancel" | "terminate") => {
+
+  const signalHandler = (kind: "cancel" | "terminate") => {
     const question = new Question(node, kind, (target: SignalTarget) =>
       ha.inspect((query) => {
         const send = (): Promise<SignalJson> => signalSession(query, node.clock, kind, target);
@@ -67,32 +70,34 @@ export function inspectRoutes({ node, ha, routing }: Health): Route[] {
       return question.ask(id, body);
     };
   };
+
   return bindRoutes(HEALTH_API, {
     "GET /v1/slots": async ({ node: only }) => {
-      const { answers, missing } = await ownSlots.askEach(chosenMembers(node, only), null);
+      const { answers, missing } = await slotsCall.askEach(chosenMembers(node, only), null);
       const slots = answers.flatMap(({ answer, ...member }) => answer.map((slot) => ({ ...member, ...slot })));
       return { slots, missing };
     },
     "GET /v1/sessions": async ({ node, pid, shared }, { identity }) => {
-      const found = shared && node === null && pid === null ? await gatherShared() : await gather(node, pid);
-      const hidden = hasRight(identity, "administer") ? {} : { statement: null };
-      return {
-        ...found,
-        sessions: found.sessions.map((one) => ({ ...one, ...hidden })),
-      };
+      const response = shared && node === null && pid === null
+        ? await listSessionsCached()
+        : await listSessions(node, pid);
+      if (hasRight(identity, "administer")) return response;
+      // A statement may contain user data.
+      return { ...response, sessions: response.sessions.map((session) => ({ ...session, statement: null })) };
     },
     "GET /v1/audit": async ({ limit }) => {
-      const { answers, missing } = await ownAudit.askEach(node.members(), limit);
+      const { answers, missing } = await auditCall.askEach(node.members(), limit);
       const calls = answers.flatMap(({ answer, ...member }) =>
         answer.map(({ atMs, summary, ...call }) => ({ ...member, ...call, at_ms: atMs, request: summary }))
       ).sort((a, b) => b.at_ms - a.at_ms).slice(0, limit);
       return { calls, missing };
     },
-    "POST /v1/nodes/:id/cancel": signal("cancel"),
-    "POST /v1/nodes/:id/terminate": signal("terminate"),
+    "POST /v1/nodes/:id/cancel": signalHandler("cancel"),
+    "POST /v1/nodes/:id/terminate": signalHandler("terminate"),
   });
 }
 
+/** Returns the node with the ID `only`, or all database nodes for null. */
 function chosenMembers(node: LocalNode, only: number | null): ReturnType<LocalNode["members"]> {
   const chosen = node.members().filter(({ id, kind }) => only === null ? kind === "data" : id === only);
   if (only === null || chosen.length > 0) return chosen;

@@ -1,3 +1,9 @@
+/**
+ * The routes for the web UI's first screen. One response has the summary, the findings and each node's vitals, so that
+ * the screen shows one consistent moment.
+ *
+ * @module
+ */
 import { isMemberSilent } from "../../ha/schemas.ts";
 import { historyRecordToJson } from "../../ha/status/history.ts";
 import { bindRoutes, jsonResponse, type Route } from "../../platform/http/route.ts";
@@ -12,11 +18,11 @@ import { HEALTH_API, type MemberVitalsJson, type OverviewJson } from "../schemas
 import type { Health } from "./health.ts";
 import { OverviewStreams } from "./overview_streams.ts";
 
-/** The routes that the page's first screen reads. */
+/** Binds `/v1/overview` and `/v1/charts`. */
 export function overviewRoutes(health: Health): Route[] {
   const streams = new OverviewStreams(health.node, () => {
     const overview = overviewToJson(health);
-    // A line can't wait, so this measures what is missing for the next one.
+    // Rendering is synchronous, so fetch missing measurements in the background, for the next update.
     health.node.background.spawn(() => health.checked().catch(logAtDebug("The cluster was not measured")));
     return overview;
   });
@@ -49,6 +55,7 @@ function vitalsToJson(
   };
 }
 
+/** Returns the connection string for applications, which lists all routers; null without a router. */
 function dsnOf(node: LocalNode): string | null {
   const { routers: all, ca_file: caFile, failover_timeout_ms: failoverTimeoutMs } = routersToJson(node);
   const routers = all.flatMap(({ host, read_write: port }) => port === null ? [] : { host, port });
@@ -57,7 +64,7 @@ function dsnOf(node: LocalNode): string | null {
     : formatConnection("url", { routers, user: "USER", database: "DATABASE", caFile, failoverTimeoutMs });
 }
 
-/** Throws on a node that is starting or was removed: it does not know how the cluster is. */
+/** Builds the overview. Throws on a node that is starting or was removed, whose view of the cluster is unreliable. */
 function overviewToJson(health: Health): Omit<OverviewJson, "right"> {
   const { node, ha, monitor } = health;
   node.requireMember();

@@ -3,53 +3,56 @@
  *
  * @module
  */
-import { every, systemClock, type Timer } from "../../../base/mod.ts";
+import { every, messageOf, systemClock, type Timer } from "../../../base/mod.ts";
 import type { Right } from "../../platform/http/contract.ts";
 import { busyProblem } from "../../platform/http/problem.ts";
 import type { RouteResponse } from "../../platform/http/route.ts";
 import { followStream } from "../../platform/http/streams.ts";
 import type { LocalNode } from "../../platform/local_node.ts";
+import { logger } from "../../platform/observe/logger.ts";
 
-/** How many pages a node serves at once; more are refused as busy, and go to another node. */
+/** The limit on concurrent streams. Further browsers are rejected as busy, and try another node. */
 export const MAX_OVERVIEW_STREAMS = 500;
 /** The time between two lines while nothing happens. */
 const REFRESH_MS = 2000;
-/** A failover makes many events. They share a line, so that open pages take little from the takeover. */
-const GATHER_MS = 100;
-/** The client then calls again, so a revoked token stops working. */
+/** Events within this time share one update, so that open browsers take little CPU time from a failover. */
+const DEBOUNCE_MS = 100;
+/** A stream ends after this time. The client must then authenticate again, so a revoked token stops working. */
 const STREAM_LIFE_MS = 60_000;
 
-/** Streams of overviews. All share each line, so a hundred pages cost one rendering. A slow client skips lines. */
+/** The open streams. They share each rendering, and a slow client skips updates instead of queueing them. */
 export class OverviewStreams {
   readonly #listeners = new Set<() => void>();
+  /** The current line for each permission level. Cleared whenever the overview may have changed. */
   readonly #lines = new Map<Right, Uint8Array>();
   #stopWatching = (): void => {};
 
   constructor(private readonly node: Pick<LocalNode, "journal" | "signal">, private readonly render: () => object) {}
 
-  follow(right: Right, signal: AbortSignal): RouteResponse {
+  /** Opens a stream that starts with the current overview. */
+  follow(permission: Right, signal: AbortSignal): RouteResponse {
     const listeners = this.#listeners;
     if (listeners.size >= MAX_OVERVIEW_STREAMS) {
       throw busyProblem(`${MAX_OVERVIEW_STREAMS} pages follow this node; ask another node`);
     }
+    // Nothing invalidates the cache while there is no listener.
     if (listeners.size === 0) this.#lines.clear();
     const endMs = performance.now() + STREAM_LIFE_MS;
-    let sent = this.#line(right);
+    let sent = this.#line(permission);
     const stream = followStream<Uint8Array>({
       signal,
       first: sent,
       keepAlive: () => null,
       next: (end) => {
-        try {
-          if (!this.node.signal.aborted && performance.now() <= endMs) {
-            const line = this.#line(right);
-            return line === sent ? [] : [sent = line];
-          }
-        } catch {
-          // The client's next call gets the error.
+        const isOver = this.node.signal.aborted || performance.now() > endMs;
+        const line = isOver ? null : this.#tryLine(permission);
+        if (line === null) {
+          end();
+          return [];
         }
-        end();
-        return [];
+        if (line === sent) return [];
+        sent = line;
+        return [line];
       },
       subscribe: ({ changed }) => {
         if (listeners.size === 0) this.#watch();
@@ -63,34 +66,45 @@ export class OverviewStreams {
     return { status: 200, contentType: "application/x-ndjson", text: "", stream };
   }
 
-  #line(right: Right): Uint8Array {
-    const line = this.#lines.get(right) ?? new TextEncoder().encode(`${JSON.stringify({ right, ...this.render() })}\n`);
-    this.#lines.set(right, line);
+  /** Returns null on any error. A stream cannot carry one, but the client gets it when it reconnects. */
+  #tryLine(permission: Right): Uint8Array | null {
+    try {
+      return this.#line(permission);
+    } catch (error) {
+      logger("api").debug("An overview stream ends early", { reason: messageOf(error) });
+      return null;
+    }
+  }
+
+  #line(permission: Right): Uint8Array {
+    const line = this.#lines.get(permission) ??
+      new TextEncoder().encode(`${JSON.stringify({ right: permission, ...this.render() })}\n`);
+    this.#lines.set(permission, line);
     return line;
   }
 
   /** Tells all streams when the overview may have changed. There are timers only while somebody listens. */
   #watch(): void {
     const { journal, signal } = this.node;
-    const tell = (): void => {
+    const notify = (): void => {
       this.#lines.clear();
       for (const listener of [...this.#listeners]) listener();
     };
     const clock = systemClock();
-    let gathering: Timer | null = null;
-    const ticking = every(clock, REFRESH_MS, tell);
+    let debounce: Timer | null = null;
+    const ticker = every(clock, REFRESH_MS, notify);
     const unsubscribe = journal.onEvent(() => {
-      gathering ??= clock.after(GATHER_MS, () => {
-        gathering = null;
-        tell();
+      debounce ??= clock.after(DEBOUNCE_MS, () => {
+        debounce = null;
+        notify();
       });
     });
-    signal.addEventListener("abort", tell);
+    signal.addEventListener("abort", notify);
     this.#stopWatching = () => {
-      ticking.cancel();
-      gathering?.cancel();
+      ticker.cancel();
+      debounce?.cancel();
       unsubscribe();
-      signal.removeEventListener("abort", tell);
+      signal.removeEventListener("abort", notify);
     };
   }
 }

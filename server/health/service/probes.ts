@@ -18,6 +18,7 @@ const READY_LAG_ENTRIES = 10_000;
 
 const NO_LOGINS = "No client can log in to PostgreSQL; pgraft ctl status says why";
 
+/** The response of `/readyz`: both the node and its PostgreSQL must be usable. */
 export function readiness({ node, ha, routing }: Health): JsonOf<typeof READY_RESPONSE> {
   // A load balancer would otherwise send no readers to the standby that this node offers them.
   const offersStandby = !node.signal.aborted && routing.attached?.source.routes().table.lastResort;
@@ -26,7 +27,7 @@ export function readiness({ node, ha, routing }: Health): JsonOf<typeof READY_RE
   return reason === null ? { ready: true } : { ready: false, reason };
 }
 
-/** Why the node can't serve, in words; null when it can. */
+/** Returns why the node cannot serve requests; null if it can. */
 export function notReadyReason(node: LocalNode): string | null {
   if (node.signal.aborted) return "The node is stopping";
   const stage = node.stage;
@@ -60,19 +61,19 @@ export function postgresNotReadyReason(
 
 /** Why etcd's or Patroni's health check would fail, in words; null if both pass. */
 export function unhealthyReason(ha: Ha, exclude = ""): string | null {
-  const isLockedOut = whyPrimaryRefusesLogins(ha) !== null;
-  const reason = notReadyReason(ha.node) ?? (isLockedOut ? NO_LOGINS : null);
-  if (reason !== null || ha.node.kind === "witness" || exclude === "postgresql") return reason;
-  return isPostgresRunning(ha.reports.report(ha.node.id) ?? null)
-    ? null
-    : "PostgreSQL does not run; pgraft ctl status says more";
+  const reason = notReadyReason(ha.node);
+  if (reason !== null) return reason;
+  if (whyPrimaryRefusesLogins(ha) !== null) return NO_LOGINS;
+  if (ha.node.kind === "witness" || exclude === "postgresql") return null;
+
+  const isRunning = isPostgresRunning(ha.reports.report(ha.node.id) ?? null);
+  return isRunning ? null : "PostgreSQL does not run; pgraft ctl status says more";
 }
 
 /** The line of `systemctl status`. Every local user can read it, so it gives only the reasons that `/readyz` gives. */
 export function serviceStatus({ node, reports }: Ha): string {
   const report = reports.report(node.id);
-  const postgres = node.kind === "witness"
-    ? "Witness"
-    : postgresNotReadyReason(report ?? "not started") ?? (report?.primary ? "Primary, open" : "Standby, streaming");
+  const role = report?.primary ? "Primary, open" : "Standby, streaming";
+  const postgres = node.kind === "witness" ? "Witness" : postgresNotReadyReason(report ?? "not started") ?? role;
   return notReadyReason(node) ?? `${postgres}; the Raft leader is ${node.nameOf(node.raft.leadership().leaderId)}`;
 }

@@ -1,3 +1,8 @@
+/**
+ * Lists the routes for health and diagnosis, and defines the unauthenticated probes among them.
+ *
+ * @module
+ */
 import { stringParameter } from "../../platform/http/contract.ts";
 import { defineRoute, type Route } from "../../platform/http/route.ts";
 import { HEALTH_RESPONSE, LIVE_RESPONSE, READY_RESPONSE } from "../../platform/http/schemas.ts";
@@ -7,7 +12,7 @@ import { inspectRoutes } from "./inspect_routes.ts";
 import { readiness, unhealthyReason } from "./probes.ts";
 import { tuningRoutes } from "./tuning_routes.ts";
 
-/** The routes that say how a node and its cluster are, and look into any member. */
+/** Returns the routes. The last argument of a probe says whether its HTTP status is a success. */
 export function healthRoutes(health: Health): Route[] {
   return [
     ...(["GET /livez", "GET /liveness"] as const).map((name) =>

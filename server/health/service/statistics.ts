@@ -1,24 +1,31 @@
+/**
+ * `GET /v1/statistics`: the total size of the databases and the most expensive statements, from the primary.
+ *
+ * @module
+ */
 import { shareResult } from "../../../base/mod.ts";
 import type { Ha } from "../../ha/ha.ts";
 import type { InspectQuery } from "../../ha/postgres/inspect.ts";
 import { primaryToJson } from "../../ha/status/responses.ts";
-import { Problem } from "../../platform/http/problem.ts";
 import { hasRight } from "../../platform/http/permissions.ts";
+import { Problem } from "../../platform/http/problem.ts";
 import { bindRoutes, type Route } from "../../platform/http/route.ts";
+import { logAtDebug } from "../../platform/observe/logger.ts";
 import { Question } from "../../platform/question.ts";
 import { HEALTH_API, type StatisticsJson } from "../schemas.ts";
 
 const MAX_STATEMENTS = 10;
-/** Adding up the sizes visits every file, and many pages may ask. */
-const SHARED_MS = 15_000;
+/** How long a result is reused. Computing the size visits every file, and many browsers may poll. */
+const CACHE_MS = 15_000;
 
-const SIZE = "select pg_catalog.sum(pg_catalog.pg_database_size(oid)) as bytes from pg_catalog.pg_database";
-const SCHEMA = `
+const TOTAL_SIZE = "select pg_catalog.sum(pg_catalog.pg_database_size(oid)) as bytes from pg_catalog.pg_database";
+/** Selects the schema of pg_stat_statements, if the extension is installed and its library is loaded. */
+const EXTENSION_SCHEMA = `
 select extnamespace::pg_catalog.regnamespace as name from pg_catalog.pg_extension
 where extname = 'pg_stat_statements' and pg_catalog.current_setting('shared_preload_libraries') ~ extname`;
 
-/** pgraft's own statements are left out. They are the superuser's, and name the catalog or pgraft. */
-function costliestIn(schema: string): string {
+/** Selects the statements with the most total time, except pgraft's own, which are recognised by user and text. */
+function topStatementsQuery(schema: string): string {
   return `
 select pg_catalog.left(query, 1024) as statement, datname as database, calls, mean_exec_time as mean_ms, total_exec_time as total_ms
 from ${schema}.pg_stat_statements left join pg_catalog.pg_database on oid = dbid
@@ -27,25 +34,30 @@ order by total_exec_time desc limit ${MAX_STATEMENTS}`;
 }
 
 async function queryStatistics(query: InspectQuery): Promise<StatisticsJson> {
-  const [schema] = await query<{ name: string }>(SCHEMA);
+  const [schema] = await query<{ name: string }>(EXTENSION_SCHEMA);
   const statements = schema
-    ? await query<NonNullable<StatisticsJson["statements"]>[number]>(costliestIn(schema.name))
+    ? await query<NonNullable<StatisticsJson["statements"]>[number]>(topStatementsQuery(schema.name))
     : null;
-  const [size] = await query<{ bytes: number }>(SIZE).catch(() => []);
-  return { database_bytes: size?.bytes ?? null, statements };
+  // This times out on a database with very many files. The statements are useful even so.
+  const sizes = await query<{ bytes: number }>(TOTAL_SIZE).catch(logAtDebug("The databases' size is unknown"));
+  return { database_bytes: sizes?.[0]?.bytes ?? null, statements };
 }
 
 export function statisticsRoutes(ha: Ha): Route[] {
   const { node } = ha;
-  const own = shareResult(() => ha.inspect(queryStatistics), { nowMs: () => node.clock.nowMs(), forMs: SHARED_MS });
-  const question = new Question(node, "statistics", (_input: null) => own());
+  const queryCached = shareResult(() => ha.inspect(queryStatistics), {
+    nowMs: () => node.clock.nowMs(),
+    forMs: CACHE_MS,
+  });
+  const question = new Question(node, "statistics", (_input: null) => queryCached());
   return bindRoutes(HEALTH_API, {
     "GET /v1/statistics": async (_input, { identity }) => {
       const primary = primaryToJson(ha);
       if (!primary) throw new Problem("conflict", "No primary is open; pgraft ctl explain says why");
-      const found = await question.ask(primary.id, null);
-      if (hasRight(identity, "administer")) return found;
-      return { ...found, statements: found.statements?.map((one) => ({ ...one, statement: null })) ?? null };
+      const statistics = await question.ask(primary.id, null);
+      if (hasRight(identity, "administer")) return statistics;
+      // A statement may contain user data.
+      return { ...statistics, statements: statistics.statements?.map((row) => ({ ...row, statement: null })) ?? null };
     },
   });
 }

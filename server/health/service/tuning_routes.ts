@@ -1,50 +1,89 @@
+/**
+ * `GET /v1/tuning`: proposes PostgreSQL parameters for the smallest database node, and changes nothing. Values that an
+ * operator has set are marked, so that `pgraft ctl tune` can leave them alone.
+ *
+ * @module
+ */
 import { currentClusterConfig } from "../../ha/config/versions.ts";
 import type { Ha } from "../../ha/ha.ts";
 import { measureMachine } from "../../ha/postgres/resources.ts";
-import { describeMachine, PRELOAD, smallestOf, tuneFor, wasTuned } from "../../ha/postgres/tuning.ts";
+import { describeMachine, type Machine, PRELOAD, smallestOf, tuneFor, wasTuned } from "../../ha/postgres/tuning.ts";
 import { Problem } from "../../platform/http/problem.ts";
 import { bindRoutes, type Route } from "../../platform/http/route.ts";
-import { Question } from "../../platform/question.ts";
+import { logAtDebug } from "../../platform/observe/logger.ts";
+import { type GatheredAnswers, Question } from "../../platform/question.ts";
 import { HEALTH_API } from "../schemas.ts";
 
-/** What an adopted postgresql.conf has set. initdb writes the stock 128 MB there itself. */
+/**
+ * Selects the parameters that are set outside pgraft's file, as in an adopted postgresql.conf. It ignores the default
+ * `shared_buffers` of 128 MB, which initdb writes there.
+ */
 const SET_ELSEWHERE = `
 select name, pg_catalog.current_setting(name) as value from pg_catalog.pg_settings
 where name = any (pg_catalog.string_to_array($1, ' ')) and sourcefile not like '%/pgraft_parameters.conf'
   and setting <> boot_val and (name, setting) <> ('shared_buffers', '16384')`;
 
+interface Setting {
+  readonly name: string;
+  readonly value: string;
+}
+
+/** What one node contributes to a proposal. */
+interface TuningInput {
+  readonly machine: Machine;
+  /** The result of `SET_ELSEWHERE`; null if PostgreSQL could not be queried. */
+  readonly rows: Setting[] | null;
+}
+
 export function tuningRoutes(ha: Ha): Route[] {
   const { node } = ha;
-  const question = new Question(node, "machine", async (_input: null) => {
-    const machine = await measureMachine(node.config, ha.local?.binaries);
-    const names = ["max_connections", ...tuneFor(machine, {}).map(({ name }) => name)].join(" ");
-    // A server may be down because it lacks the memory.
-    const rows = await ha.inspect((query) => query<{ name: string; value: string }>(SET_ELSEWHERE, [names]))
-      .catch(() => null);
-    return { machine, rows };
-  });
+  const question = new Question(node, "machine", (_input: null) => measureForTuning(ha));
+
   return bindRoutes(HEALTH_API, {
     "GET /v1/tuning": async (_input, call) => {
       const state = (await ha.confirmedFor(call)).state();
       const { version, parameters } = currentClusterConfig(state);
-      const { answers, missing } = await question.askEach(node.members().filter(({ kind }) => kind === "data"), null);
-      const why = missing[0]?.why ?? (answers.some(({ answer }) => answer.rows) ? null : "No PostgreSQL answers");
-      if (why !== null) throw new Problem("conflict", `Every data member must be measured for this. ${why}`);
-      const elsewhere = answers.flatMap(({ answer }) => answer.rows ?? []).map(({ name, value }) => [name, value]);
-      const altered = Object.assign({}, ...(await ha.settings.altered()).answers.map(({ answer }) => answer));
-      const given: Record<string, string> = { ...Object.fromEntries(elsewhere), ...parameters, ...altered };
-      const machine = smallestOf(answers.map(({ answer }) => answer.machine));
+      const databaseNodes = node.members().filter(({ kind }) => kind === "data");
+      const inputs = requireComplete(await question.askEach(databaseNodes, null));
+
+      const external = inputs.flatMap(({ rows }) => rows ?? []).map(({ name, value }) => [name, value]);
+      const altered: Record<string, string> = {};
+      for (const { answer } of (await ha.settings.altered()).answers) Object.assign(altered, answer);
+      // In PostgreSQL's order of precedence, lowest first.
+      const effective: Record<string, string> = { ...Object.fromEntries(external), ...parameters, ...altered };
+
+      const isSetByOperator = (name: string): boolean => {
+        // The proposed libraries include the operator's, so that proposal overrides nothing.
+        if (!(name in effective) || name === PRELOAD) return false;
+        return name in altered || !wasTuned(name, state.configs);
+      };
+      const machine = smallestOf(inputs.map((input) => input.machine));
       return {
         version,
         machine: describeMachine(machine),
-        parameters: tuneFor(machine, given).map((one) => ({
-          ...one,
-          current: given[one.name] ?? null,
-          // The proposed libraries include the operator's.
-          by_operator: one.name in given && one.name !== PRELOAD &&
-            (one.name in altered || !wasTuned(one.name, state.configs)),
+        parameters: tuneFor(machine, effective).map((proposal) => ({
+          ...proposal,
+          current: effective[proposal.name] ?? null,
+          by_operator: isSetByOperator(proposal.name),
         })),
       };
     },
   });
+}
+
+async function measureForTuning(ha: Ha): Promise<TuningInput> {
+  const machine = await measureMachine(ha.node.config, ha.local?.binaries);
+  const names = ["max_connections", ...tuneFor(machine, {}).map(({ name }) => name)].join(" ");
+  // No error may fail the request: PostgreSQL may be down for lack of memory, which tuning would fix.
+  const rows = await ha.inspect((query) => query<Setting>(SET_ELSEWHERE, [names]))
+    .catch(logAtDebug("PostgreSQL's parameters were not read for tuning"));
+  return { machine, rows: rows ?? null };
+}
+
+/** Throws unless every machine was measured, and at least one PostgreSQL responded. */
+function requireComplete({ answers, missing }: GatheredAnswers<TuningInput>): TuningInput[] {
+  const inputs = answers.map(({ answer }) => answer);
+  if (missing.length === 0 && inputs.some(({ rows }) => rows)) return inputs;
+  const reason = missing[0]?.why ?? "No PostgreSQL answers";
+  throw new Problem("conflict", `Every data member must be measured for this. ${reason}`);
 }
