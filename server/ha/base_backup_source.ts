@@ -5,7 +5,7 @@
  */
 import type { Instance } from "../../pg/instance/mod.ts";
 
-/** Each base backup costs the primary a session, a slot and a full read of its data. */
+/** The limit on concurrent backups. Each costs the source a session, a slot and a full read of its data. */
 const MAX_BACKUPS = 4;
 
 /** The bytes of a base backup that is sent to a peer. */
@@ -19,15 +19,17 @@ export function createBackupSource(instance: Instance | null): () => BackupStrea
   let running = 0;
   return () => {
     if (instance === null || running >= MAX_BACKUPS) return null;
-    const backup = withEndCallback(instance.backup(), () => running -= 1);
+    const backup = withEndCallback(instance.backup(), () => {
+      running -= 1;
+    });
     running += 1;
     return backup;
   };
 }
 
 /** Calls `onEnd` once when the stream ends, fails or is cancelled. */
-function withEndCallback(feed: BackupStream, onEnd: () => void): BackupStream {
-  const reader = feed.getReader();
+function withEndCallback(source: BackupStream, onEnd: () => void): BackupStream {
+  const reader = source.getReader();
   let hasEnded = false;
   const end = (): void => {
     if (!hasEnded) onEnd();

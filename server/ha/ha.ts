@@ -1,3 +1,11 @@
+/**
+ * The handle through which the server reads and changes the PostgreSQL cluster.
+ *
+ * A node creates one `Ha`. `forCall` and `asLeaderOf` derive lightweight views of it, which share its components and
+ * only restrict when a command may be proposed.
+ *
+ * @module
+ */
 import { join } from "node:path";
 import { AgentReports } from "../../pg/agent/mod.ts";
 import type { ClusterCommand, ClusterState, CommandResult } from "../../pg/cluster/mod.ts";
@@ -8,25 +16,23 @@ import { type CallDeadline, proposeLimitsFor } from "../platform/http/call_deadl
 import { Problem } from "../platform/http/problem.ts";
 import type { RouteCall } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
-import { DatabaseCheck } from "./postgres/database_check.ts";
-import { createInspectConnection, type InspectQuery } from "./postgres/inspect.ts";
 import { LocalAgent } from "./local_agent.ts";
-import type { LocalPostgres } from "./postgres/local_postgres.ts";
 import { MemberSettings } from "./member_settings.ts";
 import { PolicyLoop } from "./policy_loop.ts";
+import { DatabaseCheck } from "./postgres/database_check.ts";
+import { createInspectConnection, type InspectQuery } from "./postgres/inspect.ts";
+import type { LocalPostgres } from "./postgres/local_postgres.ts";
 import { CLUSTER } from "./state.ts";
 
-/** What limits the commands of a caller. */
+/** Restricts when a view may propose commands. */
 type Limit =
-  /**
-   * No change starts after a call's deadline. The steps after a committed command still run, so none stays half done.
-   */
-  | { readonly deadline: CallDeadline }
-  /** A former leader must not repeat a step that its successor has taken. */
-  | { readonly term: Term }
-  | null;
+  | { readonly kind: "none" }
+  /** No change starts after a call's deadline. The steps after a committed command still run, so none is left half done. */
+  | { readonly kind: "deadline"; readonly deadline: CallDeadline }
+  /** Only the leader of this term may propose. A former leader must not repeat a step that its successor has taken. */
+  | { readonly kind: "term"; readonly term: Term };
 
-/** The PostgreSQL cluster as this node knows it, and the way to change it. */
+/** This node's view of the PostgreSQL cluster. */
 export class Ha {
   private constructor(
     readonly node: LocalNode,
@@ -53,15 +59,15 @@ export class Ha {
       agent,
       new MemberSettings(node, local, reports, agent),
       inspect,
-      null,
+      { kind: "none" },
     );
     return ha;
   }
 
-  /** @throws {Problem} Unless the node is a member. */
+  /** Returns a view that respects an API call's deadline. Throws unless the node is a member. */
   forCall({ deadline }: Pick<RouteCall, "deadline">): Ha {
     this.node.requireMember();
-    return this.#limited({ deadline });
+    return this.#limited({ kind: "deadline", deadline });
   }
 
   /** Like `forCall`, and sees every change that was committed before the call. */
@@ -71,16 +77,18 @@ export class Ha {
     return ha;
   }
 
+  /** Returns a view whose commands fail once this node no longer leads in `term`. */
   asLeaderOf(term: Term): Ha {
-    return this.#limited({ term });
+    return this.#limited({ kind: "term", term });
   }
 
-  /** @throws {Problem} Until the node has joined. */
+  /** Returns this view. Throws until the node has joined the cluster. */
   joined(): Ha {
     this.node.requireJoined();
     return this;
   }
 
+  /** The locally applied state, which may be stale. Call `confirm` before basing a change on it. */
   state(): ClusterState {
     return this.node.state(CLUSTER);
   }
@@ -90,16 +98,22 @@ export class Ha {
     const { node, limit } = this;
     return node.raft.read(
       () => {},
-      limit && "deadline" in limit ? { timeoutMs: proposeLimitsFor(limit.deadline).timeoutMs } : {},
+      limit.kind === "deadline" ? { timeoutMs: proposeLimitsFor(limit.deadline).timeoutMs } : {},
     );
   }
 
+  /** Commits a command, and returns the reducer's result. */
   async propose(command: ClusterCommand): Promise<CommandResult> {
     const { node: { internal, raft }, limit } = this;
-    if (limit === null) return await internal.propose(CLUSTER, command);
-    if ("deadline" in limit) return await internal.proposeStep(CLUSTER, command, limit.deadline);
-    if (raft.leadership().term !== limit.term) throw new RaftError("not_leader", "The leader has changed");
-    return await internal.propose(CLUSTER, command, { forward: false });
+    switch (limit.kind) {
+      case "none":
+        return await internal.propose(CLUSTER, command);
+      case "deadline":
+        return await internal.proposeStep(CLUSTER, command, limit.deadline);
+      case "term":
+        if (raft.leadership().term !== limit.term) throw new RaftError("not_leader", "The leader has changed");
+        return await internal.propose(CLUSTER, command, { forward: false });
+    }
   }
 
   /** The local PostgreSQL while it is open or streams. Measurements must not disturb a start, a stop or a takeover. */
@@ -118,7 +132,7 @@ export class Ha {
     throw new Problem("conflict", "It is a witness, which has no PostgreSQL");
   }
 
-  /** An operator's queries must not disturb a takeover. */
+  /** Returns the instance for an operator's query. Throws during a failover, which queries must not disturb. */
   requireQueryable(): Instance {
     const instance = this.requireInstance();
     if (this.reports.isStarted && this.state().phase.kind === "open") return instance;

@@ -1,3 +1,9 @@
+/**
+ * Runs the agent that manages this node's PostgreSQL. The agent (pg/agent) reaches the cluster only through its ports,
+ * so that it can be simulated. This file implements them with Raft and the peer connections.
+ *
+ * @module
+ */
 import { join } from "node:path";
 import { pause, PEER_ADDRESSES, systemRandom } from "../../base/mod.ts";
 import {
@@ -10,8 +16,9 @@ import {
   startAgent,
 } from "../../pg/agent/mod.ts";
 import type { ClusterState, ConfigVersion } from "../../pg/cluster/mod.ts";
-import type { InstanceLog } from "../../pg/instance/mod.ts";
-import type { AgentReport, RouterReport } from "../../pg/policy/mod.ts";
+import type { Binaries, InstanceLog } from "../../pg/instance/mod.ts";
+import type { AgentReport, RoleChange, RouterReport } from "../../pg/policy/mod.ts";
+import type { NodeConfig } from "../platform/config/node_config.ts";
 import { initialSharedSettings } from "../platform/config/shared_settings.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
@@ -33,7 +40,7 @@ const UPGRADE_DOWNLOAD = "upgrade";
 /** The timeout of the linearizable read that confirms the state (R15). The agent then retries. */
 const CONFIRM_TIMEOUT_MS = 1000;
 
-/** A report that is no news is not sent again so soon. In a failover it would take the processor from every member. */
+/** The minimum interval between unchanged reports. In a failover, more would take CPU time from every node. */
 const REPEAT_REPORT_MS = 40;
 
 const RESOLVE_INTERVAL_MS = 5000;
@@ -59,6 +66,7 @@ export class LocalAgent {
   readonly #sendReport: SendNote<AgentReport>;
   /** Null on a witness, and until the node is a member. */
   #running: { readonly agent: Agent; readonly hook: RoleHook } | null = null;
+  #reportSentAtMs = -Infinity;
 
   constructor(
     private readonly node: LocalNode,
@@ -84,18 +92,18 @@ export class LocalAgent {
     };
   }
 
+  /** Starts the agent, once the node is a member. Does nothing on a witness. */
   async start({ routerReport, ...services }: AgentServices): Promise<void> {
-    const [node, local, reports, sendReport] = [this.node, this.local, this.reports, this.#sendReport];
+    const { node, local, reports, databases } = this;
     if (!local) return;
-    // This node may lead before its own agent has reported, and must wait for that copy as for any other (R38).
+    // This node may lead before its own agent has reported, and must wait for that report as for any other (R38).
     reports.presence(node.id, true);
     const { id, raft, clock, config: { cluster, postgresql, node: { dataDir } } } = node;
     const state = (): ClusterState => node.state(CLUSTER);
     const log: InstanceLog = (level, message, fields) => LOG[level](message, fields);
     node.scope.spawn(() => keepMembersResolved(node));
     const hook = new RoleHook(node, log);
-    const { databases } = this;
-    let sentAtMs = -Infinity;
+    const tuning = postgresql.tune ? { tune: () => tuneNewCluster(node.config, local.binaries) } : {};
     const agent = await startAgent({
       id,
       instance: local.instance,
@@ -122,18 +130,7 @@ export class LocalAgent {
       hba: postgresql.hba,
       adopt: cluster.adopt,
       firstContent: () => readBootstrapContent(postgresql),
-      ...postgresql.tune && {
-        async tune(): Promise<Pick<ConfigVersion, "parameters" | "comment">> {
-          const machine = await measureMachine(node.config, local.binaries);
-          const tuned = tuneAround(machine, postgresql.parameters);
-          LOG.info(`PostgreSQL is sized to ${describeMachine(machine)}`);
-          for (const one of tuned) LOG.info(formatTuned(one));
-          return {
-            parameters: Object.fromEntries(tuned.map(({ name, value }) => [name, value])),
-            comment: tuningComment(tuned),
-          };
-        },
-      },
+      ...tuning,
       directory: join(dataDir, "ha"),
       get electionTimeoutMs(): number {
         return node.electionTimeoutMs;
@@ -148,21 +145,9 @@ export class LocalAgent {
         onChange: (listener) => onClusterChange(node, listener),
         confirm: () => raft.read(() => {}, { timeoutMs: CONFIRM_TIMEOUT_MS }),
         propose: (command) => node.internal.propose(CLUSTER, command),
-        broadcast(seen): void {
-          hook.observe(seen);
-          const [roleChange, router] = [hook.last, routerReport()];
-          const others = node.otherMembers();
-          const unreachedNodes = others.filter((one) => !node.isReachable(one)).map(({ id }) => id);
-          const report = {
-            ...seen,
-            ...roleChange && { roleChange },
-            ...router && { router },
-            ...unreachedNodes.length > 0 && { unreachedNodes },
-            ...databases.failures.length > 0 && { hasFailedDatabase: true },
-          };
-          if (!reports.record(report) && clock.nowMs() - sentAtMs < REPEAT_REPORT_MS) return;
-          sentAtMs = clock.nowMs();
-          sendReport(others, report);
+        broadcast: (report) => {
+          hook.observe(report);
+          this.#broadcast(this.#completeReport(report, hook.last, routerReport()));
         },
         hasLeader: () => raft.leadership().leaderId !== 0,
         isRemoved: () => node.stage === "removed",
@@ -199,12 +184,49 @@ export class LocalAgent {
     await this.#running?.agent.stop(onStop);
     if (onStop === "stop") await hook?.serverStopped();
   }
+
+  /** Adds what the node knows and the agent does not. A field is absent while there is nothing to report. */
+  #completeReport(agentReport: AgentReport, roleChange: RoleChange | null, router: RouterReport | null): AgentReport {
+    const { node } = this;
+    const unreachedNodes = node.otherMembers().filter((peer) => !node.isReachable(peer)).map(({ id }) => id);
+
+    const report = { ...agentReport };
+    if (roleChange) report.roleChange = roleChange;
+    if (router) report.router = router;
+    if (unreachedNodes.length > 0) report.unreachedNodes = unreachedNodes;
+    if (this.databases.failures.length > 0) report.hasFailedDatabase = true;
+    return report;
+  }
+
+  /** Records a report locally, and sends it to all other nodes, since any of them may become the leader. */
+  #broadcast(report: AgentReport): void {
+    const hasChanged = this.reports.record(report);
+    const nowMs = this.node.clock.nowMs();
+    if (!hasChanged && nowMs - this.#reportSentAtMs < REPEAT_REPORT_MS) return;
+    this.#reportSentAtMs = nowMs;
+    this.#sendReport(this.node.otherMembers(), report);
+  }
 }
 
-/** Any member may become this node's upstream, so its address must be known before DNS fails. */
+/** Keeps the DNS cache filled. Any node may become the upstream, so its address must be known before DNS fails. */
 async function keepMembersResolved(node: LocalNode): Promise<void> {
   while (!node.signal.aborted) {
     for (const { host } of node.state(CLUSTER).members.values()) PEER_ADDRESSES.lastKnown(host);
     await pause(node.clock, RESOLVE_INTERVAL_MS, node.signal);
   }
+}
+
+/** Chooses the initial parameters for this machine, and logs them. */
+async function tuneNewCluster(
+  config: NodeConfig,
+  binaries: Binaries,
+): Promise<Pick<ConfigVersion, "parameters" | "comment">> {
+  const machine = await measureMachine(config, binaries);
+  const tuned = tuneAround(machine, config.postgresql.parameters);
+  LOG.info(`PostgreSQL is sized to ${describeMachine(machine)}`);
+  for (const parameter of tuned) LOG.info(formatTuned(parameter));
+  return {
+    parameters: Object.fromEntries(tuned.map(({ name, value }) => [name, value])),
+    comment: tuningComment(tuned),
+  };
 }

@@ -1,3 +1,10 @@
+/**
+ * The part of a configuration change that runs on every database node: validation by that node's PostgreSQL before the
+ * commit, and the wait until it is applied afterwards. Nodes may differ in libraries, locales and memory, so one node
+ * cannot validate for the others.
+ *
+ * @module
+ */
 import {
   didYouMean,
   findNearestWord,
@@ -14,29 +21,31 @@ import { type Instance, InstanceError, librariesOf, OWNED_NAMES } from "../../pg
 import type { AgentReport } from "../../pg/policy/mod.ts";
 import { findNearestSetting } from "../platform/config/shared_settings.ts";
 import type { LocalNode } from "../platform/local_node.ts";
+import { logAtDebug } from "../platform/observe/logger.ts";
 import { type GatheredAnswers, Question } from "../platform/question.ts";
-import type { HbaSurroundings } from "./postgres/unsafe_hba.ts";
 import type { LocalAgent } from "./local_agent.ts";
 import type { LocalPostgres } from "./postgres/local_postgres.ts";
 import { measureMachine } from "./postgres/resources.ts";
+import { findMisfit } from "./postgres/tuning.ts";
+import type { HbaSurroundings } from "./postgres/unsafe_hba.ts";
 import type { MemberConfigJson } from "./schemas.ts";
 import { CLUSTER } from "./state.ts";
-import { findMisfit } from "./postgres/tuning.ts";
 
 const CHECK_TIMEOUT_MS = 30_000;
-const IN_FORCE_WAIT_MS = 20_000;
+const APPLY_TIMEOUT_MS = 20_000;
 const POLL_MS = 20;
 const QUERY = { timeoutMs: 5000, connection: "waits" } as const;
 
 const MANAGED_NAMES = [...OWNED_NAMES, "sync_replication_slots", "synchronized_standby_slots"];
 
-/** What `ALTER SYSTEM` has set. pgraft's own lines are in that file too. */
+/** Selects what `ALTER SYSTEM` has set, without the lines that pgraft itself writes to postgresql.auto.conf. */
 export const ALTERED_SETTINGS = `
 select distinct on (1) pg_catalog.lower(name) as name, setting from pg_catalog.pg_file_settings
 where sourcefile like '%/postgresql.auto.conf' and name not ilike 'pgraft.%'
   and pg_catalog.lower(name) not in (${MANAGED_NAMES.map(quoteLiteral).join()})
 order by 1, seqno desc`;
 
+/** Sets a string parameter for one transaction, which makes PostgreSQL validate it against the catalog. */
 const TRY_VALUE = `
 select pg_catalog.set_config(name, $2, true) from pg_catalog.pg_settings
 where pg_catalog.lower(name) = $1 and vartype = 'string' and context in ('user', 'superuser')
@@ -51,9 +60,9 @@ interface CheckedRules extends Pick<HbaSurroundings, "catalog"> {
   readonly fault: string | null;
 }
 
-type Parameters = Readonly<Record<string, string>>;
+type ParameterValues = Readonly<Record<string, string>>;
 
-/** What the cluster's configuration asks of each data member. */
+/** Both ends of the remote calls. The public methods call the nodes, and the private ones run on each node. */
 export class MemberSettings {
   readonly #questions;
 
@@ -65,7 +74,12 @@ export class MemberSettings {
   ) {
     const longTimeout = { timeoutMs: CHECK_TIMEOUT_MS };
     this.#questions = {
-      check: new Question(node, "check_parameters", (next: Parameters) => this.#check(next), longTimeout),
+      check: new Question(
+        node,
+        "check_parameters",
+        (next: ParameterValues) => this.#checkParameters(next),
+        longTimeout,
+      ),
       rules: new Question(
         node,
         "check_rules",
@@ -76,30 +90,32 @@ export class MemberSettings {
       apply: new Question(
         node,
         "await_config",
-        (input: [number, string[]]) => this.#awaitVersion(...input),
+        (input: [version: number, names: string[]]) => this.#awaitVersion(...input),
         longTimeout,
       ),
     };
   }
 
   /** Each member's reason to refuse the parameters, or null. */
-  checkParameters(next: Parameters): Promise<GatheredAnswers<string | null>> {
+  checkParameters(next: ParameterValues): Promise<GatheredAnswers<string | null>> {
     return this.#askAll(this.#questions.check, next);
   }
 
-  /** A witness asks a member that has PostgreSQL. */
+  /** Validates pg_hba rules on one node: this one or, on a witness, a reachable database node. */
   checkRules(rules: readonly NamedHbaRule[]): Promise<CheckedRules> {
     const { id } = this.node;
-    const other = this.#members().find((one) => !this.reports.isLost(one.id));
+    const other = this.#members().find((member) => !this.reports.isLost(member.id));
     return this.#questions.rules.ask(this.local ? id : other?.id ?? id, [...rules]);
   }
 
   /** What `ALTER SYSTEM` has set on each member. */
-  altered(): Promise<GatheredAnswers<Parameters>> {
+  altered(): Promise<GatheredAnswers<ParameterValues>> {
     return this.#askAll(this.#questions.altered, null);
   }
 
-  /** Waits until a version is in force. `ALTER SYSTEM` would hide it, so that is undone for the named parameters. */
+  /**
+   * Waits until all nodes have applied a version. Resets any `ALTER SYSTEM` value that would override one of `names`.
+   */
   awaitVersion(version: number, names: readonly string[]): Promise<GatheredAnswers<MemberConfigJson>> {
     return this.#askAll(this.#questions.apply, [version, [...names]]);
   }
@@ -119,31 +135,39 @@ export class MemberSettings {
   async #checkRules(rules: readonly NamedHbaRule[]): Promise<CheckedRules> {
     const instance = this.#instance();
     const sql = `select pg_catalog.to_json(one)::pg_catalog.text as json from (${CATALOG}) as one`;
-    const [row] = await instance.query<{ json: string }>(sql, [], QUERY).catch(() => []);
-    return { fault: await instance.files.checkRules(rules), catalog: JSON.parse(row?.json ?? "null") };
+    // The catalog only serves to find typos, and rules must be changeable while PostgreSQL is down.
+    const rows = await instance.query<{ json: string }>(sql, [], QUERY).catch(logAtDebug("The catalog was not read"));
+    return { fault: await instance.files.checkRules(rules), catalog: JSON.parse(rows?.[0]?.json ?? "null") };
   }
 
-  async #check(next: Parameters): Promise<string | null> {
+  async #checkParameters(next: ParameterValues): Promise<string | null> {
     const { files } = this.#instance();
     const current = newestConfig(this.node.state(CLUSTER))?.parameters ?? {};
     const why = await files.checkParameters(new Map(Object.entries(next)));
     // What is wrong already must not block every other change.
     if (why !== null && why !== await files.checkParameters(new Map(Object.entries(current)))) {
-      return why + didYouMean(await this.#findMeant(why).catch(() => null));
+      // A failure to find a suggestion must not replace the actual error.
+      const suggestion = await this.#suggestName(why).catch(logAtDebug("No name could be suggested"));
+      return why + didYouMean(suggestion ?? null);
     }
+
     const changed = Object.entries(next).filter(([name, value]) => value !== current[name]);
     if (changed.some(([name]) => name === "shared_buffers")) {
       // The node's share of the machine is advice. The whole machine is a limit.
       const { config } = this.node;
-      const whole = { ...config, postgresql: { ...config.postgresql, memory: null, nodesPerMachine: 1 } };
-      const misfit = findMisfit({ ...await measureMachine(whole), hasStatements: null }, next);
+      const wholeMachine = { ...config, postgresql: { ...config.postgresql, memory: null, nodesPerMachine: 1 } };
+      const misfit = findMisfit({ ...await measureMachine(wholeMachine), hasStatements: null }, next);
       if (misfit?.isFatal) return `${misfit.text}; ${misfit.setting} would fit`;
     }
     const known = librariesOf(current).session;
-    return await this.#tryInSession(changed, librariesOf(next).session.filter((one) => !known.includes(one)));
+    const newLibraries = librariesOf(next).session.filter((library) => !known.includes(library));
+    return await this.#tryInSession(changed, newLibraries);
   }
 
-  /** Only a session looks into the catalog, as for a tablespace or an encoding. A library may refuse to load there. */
+  /**
+   * Tries values and libraries in a throwaway session, and returns the first error. The offline check cannot see the
+   * catalog, which a tablespace or an encoding needs, and does not load session libraries.
+   */
   async #tryInSession(values: readonly [string, string][], libraries: readonly string[]): Promise<string | null> {
     if (this.reports.report(this.node.id)?.role === "none") return null;
     const session = await this.#instance().open(QUERY);
@@ -158,8 +182,8 @@ export class MemberSettings {
     }
   }
 
-  /** The nearest right name for the parameter or library in one of PostgreSQL's errors. */
-  async #findMeant(why: string): Promise<string | null> {
+  /** Suggests a correction for a misspelled parameter or library. PostgreSQL names it only in the text of its error. */
+  async #suggestName(why: string): Promise<string | null> {
     const names = async (sql: string): Promise<string[]> =>
       (await this.#instance().query<{ name: string }>(sql, [], QUERY)).map(({ name }) => name);
     const [, parameter] = /configuration parameter (?:name )?"([^"]+)"/.exec(why) ?? [];
@@ -167,10 +191,11 @@ export class MemberSettings {
     const [, library] = /could not access file "([^"]+)"/.exec(why) ?? [];
     if (!library) return null;
     const [directory = ""] = await names("select setting as name from pg_catalog.pg_config where name = 'PKGLIBDIR'");
-    return findNearestWord(library, (await listNames(directory)).flatMap((one) => /^.*(?=\.so$)/.exec(one) ?? []));
+    const files = (await listNames(directory)).filter((file) => file.endsWith(".so"));
+    return findNearestWord(library, files.map((file) => file.slice(0, -".so".length)));
   }
 
-  async #altered(): Promise<Parameters> {
+  async #altered(): Promise<ParameterValues> {
     const rows = await this.#instance().query<{ name: string; setting: string }>(ALTERED_SETTINGS, [], QUERY);
     return Object.fromEntries(rows.map(({ name, setting }) => [name, setting]));
   }
@@ -178,19 +203,20 @@ export class MemberSettings {
   async #awaitVersion(version: number, names: readonly string[]): Promise<MemberConfigJson> {
     const { id, clock, signal } = this.node;
     const report = await pollUntil(() => {
-      const seen = this.reports.report(id);
-      if (!seen || seen.role === "none") throw new Error("PostgreSQL does not run there");
-      const hasRules = Math.max(seen.hbaVersion ?? 0, seen.hbaRefusedVersion ?? 0) >= version;
-      return seen.config.version >= version && !seen.config.isStale && hasRules ? seen : null;
-    }, { clock, signal, everyMs: POLL_MS, timeoutMs: IN_FORCE_WAIT_MS });
+      const latest = this.reports.report(id);
+      if (!latest || latest.role === "none") throw new Error("PostgreSQL does not run there");
+      const hasRules = Math.max(latest.hbaVersion ?? 0, latest.hbaRefusedVersion ?? 0) >= version;
+      return latest.config.version >= version && !latest.config.isStale && hasRules ? latest : null;
+    }, { clock, signal, everyMs: POLL_MS, timeoutMs: APPLY_TIMEOUT_MS });
     if (report === null) {
-      throw new Error(`It has not applied it in ${IN_FORCE_WAIT_MS / 1000} s; see pgraft ctl status`);
+      throw new Error(`It has not applied it in ${APPLY_TIMEOUT_MS / 1000} s; see pgraft ctl status`);
     }
+
     const altered = names.length === 0 ? {} : await this.#altered();
-    const hiding = names.filter((name) => Object.hasOwn(altered, name));
-    if (hiding.length === 0) return memberConfigToJson(report.config);
+    const overridden = names.filter((name) => Object.hasOwn(altered, name));
+    if (overridden.length === 0) return memberConfigToJson(report.config);
     const instance = this.#instance();
-    for (const name of hiding) await instance.query(`alter system reset ${quoteIdentifier(name)}`, [], QUERY);
+    for (const name of overridden) await instance.query(`alter system reset ${quoteIdentifier(name)}`, [], QUERY);
     await instance.reload({ of: "settings" });
     this.agent.settingsChanged();
     return memberConfigToJson({ version, ...await instance.status.viewConfiguration(QUERY) });

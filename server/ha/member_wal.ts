@@ -1,4 +1,9 @@
-/** The two ends of a catch-up: one agent gives another the files in its `pg_wal` (R16). */
+/**
+ * Transfers WAL files between nodes for a catch-up (R16): the node that is to be promoted fetches the WAL that it lacks
+ * from the `pg_wal` of a node that has more. `serveWalFile` is the sending end, and `readMemberWal` the receiving end.
+ *
+ * @module
+ */
 import { Buffer } from "node:buffer";
 import { type Lsn, nullIfMissing, present } from "../../base/mod.ts";
 import type { CatchUpWal } from "../../pg/agent/mod.ts";
@@ -7,6 +12,7 @@ import { historyFileName, type Instance, segmentOf, type WalFile, walSegmentName
 import type { LocalNode } from "../platform/local_node.ts";
 import { CLUSTER } from "./state.ts";
 
+/** Matches only segments and timeline history files, so that a peer cannot request any other path. */
 const DOWNLOAD = /^wal-([0-9A-F]{8}(?:[0-9A-F]{16}|\.history))$/;
 
 /** Opens a segment or a history file for a member. Returns null for another download, or a file that is not there. */
@@ -15,7 +21,9 @@ export async function serveWalFile(
   download: string,
 ): Promise<ReadableStream<Uint8Array<ArrayBuffer>> | null> {
   const [, name] = DOWNLOAD.exec(download) ?? [];
-  return name ? (await nullIfMissing(Deno.open(data.file(`pg_wal/${name}`))))?.readable ?? null : null;
+  if (!name) return null;
+  const file = await nullIfMissing(Deno.open(data.file(`pg_wal/${name}`)));
+  return file?.readable ?? null;
 }
 
 /** Reads the segment that has an LSN, on the newest timeline that the source's history has within that segment. */
@@ -30,6 +38,7 @@ export async function readMemberWal(
   const segment = segmentOf(fromLsn, segmentBytes);
   const endLsn = Math.min(lsn, (segment + 1) * segmentBytes);
   const { timeline } = present(grantOf(state, positionOf(state, epoch, endLsn).epoch), "the grant of an epoch");
+
   const read = async (name: string): Promise<WalFile> => ({
     name,
     bytes: Buffer.concat(await Array.fromAsync(node.download(source.id, `wal-${name}`, node.signal))),

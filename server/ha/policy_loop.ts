@@ -1,14 +1,29 @@
+/**
+ * Drives the failover policy. On the Raft leader, the loop passes the replicated state and the agents' reports to the
+ * pure function `decide`, and commits the command that it returns. Reports and state changes wake the loop; a timer
+ * covers the case that reports stop arriving.
+ *
+ * @module
+ */
 import { messageOf, type NameOf, Waker } from "../../base/mod.ts";
 import type { AgentReports } from "../../pg/agent/mod.ts";
 import {
   type ClusterCommand,
   type ClusterPhase,
+  type ClusterState,
   type DataMember,
   failoverDeadlines,
   failoverTimeoutMs,
   type MemberId,
 } from "../../pg/cluster/mod.ts";
-import { decide, type Decision, isStopPrepared, type Observation, type PolicyInput } from "../../pg/policy/mod.ts";
+import {
+  decide,
+  type Decision,
+  isStopPrepared,
+  type Observation,
+  type Observations,
+  type PolicyInput,
+} from "../../pg/policy/mod.ts";
 import type { Term } from "../../raft/mod.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
@@ -27,19 +42,21 @@ const LOG = logger("ha");
 export const POLICY_IDLE_POLL_MS = 500;
 /** The poll interval while an epoch starts or a report is overdue. */
 export const POLICY_FAST_POLL_MS = 25;
-/** The poll interval once that condition has lasted for {@linkcode ALERT_MS}. */
+/** The poll interval once that condition has lasted for {@linkcode FAST_POLL_DURATION_MS}. */
 export const POLICY_SLOW_POLL_MS = 100;
 /** Agents report more often than this. */
 const REPORT_OVERDUE_MS = 600;
 /** How long the fastest polling lasts. */
-const ALERT_MS = 3000;
+const FAST_POLL_DURATION_MS = 3000;
 
 /** Runs the failover policy while this node is the Raft leader. */
 export class PolicyLoop {
   readonly #waker: Waker;
   /** The last term in which this leader applied an entry of that term (R10). */
   #confirmedTerm: Term = 0;
+  /** Identifies the current phase, and when this node first saw it. The policy's timeouts count from then. */
   #phase = { name: "", sinceMs: 0 };
+  /** The last decision logged, so that one which is retried is logged once. */
   #lastLogged = "";
 
   constructor(private readonly node: LocalNode, private readonly reports: AgentReports) {
@@ -57,6 +74,7 @@ export class PolicyLoop {
       try {
         if (await this.#mayDecide()) await this.#decide();
       } catch (error) {
+        // Failover must outlive any error, such as a lost leadership. The next round decides afresh.
         LOG.info("A decision was not committed", { reason: messageOf(error) });
       }
       if (!signal.aborted) await this.#waker.sleep(this.#sleepMs());
@@ -68,15 +86,13 @@ export class PolicyLoop {
   evaluate(): { readonly input: PolicyInput; readonly decision: Decision } {
     const { raft, clock, config: { cluster }, electionTimeoutMs } = this.node;
     const state = this.node.state(CLUSTER);
-    const { phase } = state;
-    // A pending switchover has its own deadline, so it counts as a separate phase here.
-    const switchover = phase.kind === "open" ? phase.switchover?.number ?? 0 : 0;
-    const epoch = "epoch" in phase ? phase.epoch : 0;
     const observations = this.reports.observations();
-    const name = `${phase.kind} ${epoch} ${switchover} ${isStopPrepared(state, observations)}`;
+    const name = phaseKey(state, observations);
     const nowMs = clock.nowMs();
     if (name !== this.#phase.name) this.#phase = { name, sinceMs: nowMs };
-    // A replacement leaves Raft for a moment. Forgetting the member then would lower k until its clone is done (R6).
+
+    // A node that is being replaced leaves Raft for a moment. Forgetting it then would lower the number of required
+    // standbys until its clone is done (R6).
     const replaced = [...state.members.values()].filter(({ id, leaving }) =>
       !leaving && this.node.state(MEMBER_TABLE).get(id)?.isReplaced
     );
@@ -111,8 +127,9 @@ export class PolicyLoop {
     if (role !== "leader") return false;
     if (this.#confirmedTerm === term) return true;
     await raft.read(() => {}, { timeoutMs: CONFIRM_TIMEOUT_MS });
-    const now = raft.leadership();
-    if (now.role !== "leader" || now.term !== term) return false;
+    // The leadership may have changed during the read.
+    const current = raft.leadership();
+    if (current.role !== "leader" || current.term !== term) return false;
     this.#confirmedTerm = term;
     return true;
   }
@@ -121,10 +138,12 @@ export class PolicyLoop {
     const { decision: { command, findings } } = this.evaluate();
     if (!command) return;
     const state = this.node.state(CLUSTER);
-    const why = findings.map((one) => explainFinding(state, one).text).join("; ");
+    const why = findings.map((finding) => explainFinding(state, finding).text).join("; ");
     const key = `${command.type} ${"epoch" in command ? command.epoch : ""} ${why}`;
     if (key !== this.#lastLogged) logDecision(command, why, this.node.nameOf);
     this.#lastLogged = key;
+
+    // Never forward: the decision rests on this leader's observations.
     const result = await this.node.internal.propose(CLUSTER, command, {
       timeoutMs: PROPOSE_TIMEOUT_MS,
       forward: false,
@@ -132,6 +151,15 @@ export class PolicyLoop {
     if (result.kind === "refused") LOG.info(`The state machine refused a policy decision: ${result.why}`);
     this.#waker.wake();
   }
+}
+
+/** Returns a key that changes whenever the policy's phase timer must restart. */
+function phaseKey(state: ClusterState, observations: Observations): string {
+  const { phase } = state;
+  const epoch = "epoch" in phase ? phase.epoch : 0;
+  // A pending switchover has its own deadline, so it counts as a separate phase.
+  const switchover = phase.kind === "open" ? phase.switchover?.number ?? 0 : 0;
+  return `${phase.kind} ${epoch} ${switchover} ${isStopPrepared(state, observations)}`;
 }
 
 /** Only a change of primary that nobody has asked for is a warning. */
@@ -164,10 +192,13 @@ export function policyPollIntervalMs(
   observations: ReadonlyMap<MemberId, Pick<Observation, "silentMs">>,
   phaseMs: number,
 ): number {
-  if (phase.kind !== "open" || phase.switchover) return phaseMs < ALERT_MS ? POLICY_FAST_POLL_MS : POLICY_SLOW_POLL_MS;
-  const unheardMs = [...members].filter(([, { away }]) => !away).map(([id]) =>
-    observations.get(id)?.silentMs ?? Infinity
-  ).filter((silentMs) => silentMs >= REPORT_OVERDUE_MS);
-  if (unheardMs.length === 0) return POLICY_IDLE_POLL_MS;
-  return Math.min(...unheardMs) < ALERT_MS ? POLICY_FAST_POLL_MS : POLICY_SLOW_POLL_MS;
+  if (phase.kind !== "open" || phase.switchover) {
+    return phaseMs < FAST_POLL_DURATION_MS ? POLICY_FAST_POLL_MS : POLICY_SLOW_POLL_MS;
+  }
+  const overdueMs = [...members]
+    .filter(([, { away }]) => !away)
+    .map(([id]) => observations.get(id)?.silentMs ?? Infinity)
+    .filter((silentMs) => silentMs >= REPORT_OVERDUE_MS);
+  if (overdueMs.length === 0) return POLICY_IDLE_POLL_MS;
+  return Math.min(...overdueMs) < FAST_POLL_DURATION_MS ? POLICY_FAST_POLL_MS : POLICY_SLOW_POLL_MS;
 }

@@ -1,3 +1,8 @@
+/**
+ * Registers the PostgreSQL cluster's state (pg/cluster) as a part of the node's replicated state machine.
+ *
+ * @module
+ */
 import { encodeJson } from "../../base/mod.ts";
 import {
   applyCommand,
@@ -31,13 +36,16 @@ export function openEpochOf(machine: NodeMachine): number {
  */
 export function onClusterChange(node: LocalNode, listener: () => void): () => void {
   const { raft } = node;
-  let seen = node.state(CLUSTER);
+  let lastState = node.state(CLUSTER);
   let { term, leaderId } = raft.leadership();
   return raft.onChange(() => {
-    const now = raft.leadership();
-    if (node.state(CLUSTER) === seen && now.term === term && now.leaderId === leaderId) return;
-    seen = node.state(CLUSTER);
-    ({ term, leaderId } = now);
+    const state = node.state(CLUSTER);
+    const leadership = raft.leadership();
+    // The state is immutable, so comparing identities is enough.
+    if (state === lastState && leadership.term === term && leadership.leaderId === leaderId) return;
+    lastState = state;
+    term = leadership.term;
+    leaderId = leadership.leaderId;
     listener();
   });
 }

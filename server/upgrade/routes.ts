@@ -1,4 +1,10 @@
-import type { Lsn } from "../../base/mod.ts";
+/**
+ * The routes that start, cancel, finish and roll back a major upgrade (R44). Each checks its preconditions and commits
+ * one command. The leader and the agents do the work, so an upgrade continues if the caller disconnects.
+ *
+ * @module
+ */
+import { type Lsn, nullIf } from "../../base/mod.ts";
 import {
   activeUpgrade,
   awaitsAnalysis,
@@ -8,28 +14,30 @@ import {
   type UpgradeFailure,
   type UpgradeStage,
 } from "../../pg/cluster/mod.ts";
-import { Problem } from "../platform/http/problem.ts";
-import { bindRoutes, type Route, type RouteCall } from "../platform/http/route.ts";
-import { Question } from "../platform/question.ts";
 import { formatConfigAuthor } from "../ha/api/config_routes.ts";
+import { whyNotSettled } from "../ha/checks/settled.ts";
 import type { RaiseLevel } from "../ha/feature_level.ts";
 import type { Ha } from "../ha/ha.ts";
 import { describeUpgradeEvent, upgradeNotes } from "../ha/messages/upgrade.ts";
 import { proposeRequest } from "../ha/requests/propose.ts";
-import { whyNotSettled } from "../ha/checks/settled.ts";
 import { CLUSTER } from "../ha/state.ts";
+import { Problem } from "../platform/http/problem.ts";
+import { bindRoutes, type Route, type RouteCall } from "../platform/http/route.ts";
+import { Question } from "../platform/question.ts";
 import { UPGRADE_API, type UpgradeJson } from "./schemas.ts";
 
 /** Counting more WAL than this would keep the operator waiting. */
 const MAX_COUNTED_BYTES = 256 << 20;
 const COUNT_TIMEOUT_MS = 8000;
 
+/** Returns the latest upgrade or rehearsal; null if there has been none. */
 export function upgradeToJson({ node }: Ha): UpgradeJson | null {
   const { upgrade } = node.state(CLUSTER);
   if (!upgrade) return null;
   const { number, stage, formerMajor, to, isDryRun, author, rehearsalMs, kept, isAnalyzed, steps } = upgrade;
   const { nameOf } = node;
-  const [pausedAtMs, openAtMs] = [beganAtMs(upgrade, "paused"), beganAtMs(upgrade, "open")];
+  const pausedAtMs = beganAtMs(upgrade, "paused");
+  const openAtMs = beganAtMs(upgrade, "open");
   return {
     number,
     stage,
@@ -53,7 +61,7 @@ export function upgradeToJson({ node }: Ha): UpgradeJson | null {
 }
 
 function beganAtMs({ steps }: Upgrade, stage: UpgradeStage): number | null {
-  return steps.find((one) => one.stage === stage)?.atMs ?? null;
+  return steps.find((step) => step.stage === stage)?.atMs ?? null;
 }
 
 function requireUpgrade(ha: Ha): Upgrade {
@@ -62,30 +70,32 @@ function requireUpgrade(ha: Ha): Upgrade {
   throw new Problem("conflict", "No upgrade is under way: pgraft ctl upgrade status shows the last one");
 }
 
-/** The routes of a major upgrade (R44). They only propose: the leader and the agents do the rest. */
+/** Binds the routes. `whyWalWaits` returns why WAL is not archived yet, or null. */
 export function upgradeRoutes(shared: Ha, raiseLevel: RaiseLevel, whyWalWaits: () => string | null): Route[] {
   const { node } = shared;
-  const count = new Question(node, "count_commits", async (fromLsn: Lsn) => {
+  const countCommits = new Question(node, "count_commits", async (fromLsn: Lsn) => {
     const counted = await shared.requireInstance().wal.countDiscardedWal(fromLsn);
     return counted?.commits ?? null;
   }, { timeoutMs: COUNT_TIMEOUT_MS });
 
-  const wayBack = new Question(
+  const checkRollback = new Question(
     node,
     "way_back",
     (systemId: string | null) => shared.requireLocal().upgrade.whyNoWayBack(systemId),
     { timeoutMs: COUNT_TIMEOUT_MS },
   );
 
+  /** Counts the commits that a rollback would discard; null if that is unknown or too expensive. */
   async function countNewCommits(ha: Ha): Promise<number | null> {
     const state = ha.state();
-    const [id, fromLsn] = [currentPrimary(state)?.id, state.grants[1]?.startLsn];
+    const id = currentPrimary(state)?.id;
+    const fromLsn = state.grants[1]?.startLsn;
     if (id === undefined || fromLsn === undefined) return null;
     const bytes = (ha.reports.report(id)?.primary?.flushLsn ?? Infinity) - fromLsn;
-    return bytes > MAX_COUNTED_BYTES ? null : await count.ask(id, fromLsn).catch(() => null);
+    return bytes > MAX_COUNTED_BYTES ? null : await countCommits.ask(id, fromLsn).catch(nullIf(Problem));
   }
 
-  async function take(
+  async function endUpgrade(
     call: RouteCall,
     outcome: { step: "finish" } | { step: "fail"; why: UpgradeFailure },
   ): Promise<{ upgrade: UpgradeJson | null }> {
@@ -99,15 +109,16 @@ export function upgradeRoutes(shared: Ha, raiseLevel: RaiseLevel, whyWalWaits: (
     "POST /v1/upgrade": async ({ body }, call) => {
       const ha = await shared.confirmedFor(call);
       const state = ha.state();
+      // If an upgrade is active already, the reducer refuses the command with a more precise reason.
       const why = activeUpgrade(state) ? null : whyNotSettled(state, ha.reports.observations(), null);
       if (why !== null) {
         throw new Problem("conflict", `${why}. An upgrade needs every member: try again when all is well`);
       }
-      const waiting = whyWalWaits();
-      if (waiting !== null) {
+      const archiveBacklog = whyWalWaits();
+      if (archiveBacklog !== null) {
         throw new Problem(
           "conflict",
-          `${waiting}. An upgrade would give up the WAL that waits: mend that first, or run pgraft ctl backup off`,
+          `${archiveBacklog}. An upgrade would give up the WAL that waits: mend that first, or run pgraft ctl backup off`,
         );
       }
       const request = {
@@ -127,9 +138,9 @@ export function upgradeRoutes(shared: Ha, raiseLevel: RaiseLevel, whyWalWaits: (
       });
       return { upgrade: upgradeToJson(ha) };
     },
-    "POST /v1/upgrade/level": ({ body }, { deadline }) => raiseLevel(deadline, body.dry_run),
-    "POST /v1/upgrade/cancel": (_input, call) => take(call, { step: "fail", why: { kind: "cancelled" } }),
-    "POST /v1/upgrade/finish": (_input, call) => take(call, { step: "finish" }),
+    "POST /v1/upgrade/level": ({ body }, { deadline }) => raiseLevel(deadline, { isDryRun: body.dry_run }),
+    "POST /v1/upgrade/cancel": (_input, call) => endUpgrade(call, { step: "fail", why: { kind: "cancelled" } }),
+    "POST /v1/upgrade/finish": (_input, call) => endUpgrade(call, { step: "finish" }),
     "POST /v1/upgrade/rollback": async ({ body }, call) => {
       const ha = await shared.confirmedFor(call);
       const upgrade = requireUpgrade(ha);
@@ -137,7 +148,10 @@ export function upgradeRoutes(shared: Ha, raiseLevel: RaiseLevel, whyWalWaits: (
       if (!kept) {
         throw new Problem("conflict", "No member keeps the old version: restore a backup from before the upgrade");
       }
-      const why = await wayBack.ask(kept.id, upgrade.former?.systemId ?? null).catch(() => "it does not answer");
+      const why = await checkRollback.ask(kept.id, upgrade.former?.systemId ?? null).catch((error) => {
+        if (error instanceof Problem) return "it does not answer";
+        throw error;
+      });
       if (why !== null) {
         throw new Problem(
           "conflict",

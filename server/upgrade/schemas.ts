@@ -1,10 +1,18 @@
+/**
+ * The API contract for major upgrades of PostgreSQL, and for raising pgraft's feature level.
+ *
+ * @module
+ */
 import * as v from "valibot";
 import { type Contracts, EMPTY_BODY, type JsonOf } from "../platform/http/contract.ts";
 import { described, responseSchema, UINT } from "../platform/http/schemas.ts";
 
+/** The bounds and the default of the downtime after which an upgrade is aborted. */
+const MIN_PAUSE_MS = 1000;
 const MAX_PAUSE_MS = 86_400_000;
 const DEFAULT_PAUSE_MS = 300_000;
 const MAX_SETTINGS = 20;
+const MAX_AUTHOR_CHARS = 100;
 
 const STAGE = v.picklist([
   "preparing",
@@ -37,6 +45,13 @@ export type UpgradeJson = JsonOf<typeof UPGRADE>;
 
 const RESPONSE = responseSchema("The latest major upgrade or rehearsal", { upgrade: v.nullable(UPGRADE) });
 
+/** Settings are written to a configuration file, so they must not be `include` directives or span lines. */
+const SETTING_NAME = v.pipe(
+  v.string(),
+  v.regex(/^(?!include)[a-z_]{1,63}$/, "it must be a parameter's name in lower case"),
+);
+const SETTING_VALUE = v.pipe(v.string(), v.regex(/^[ -~]{0,1000}$/, "it must be a short line of ASCII"));
+
 export const UPGRADE_API = {
   "GET /v1/upgrade": {
     access: "read",
@@ -57,23 +72,14 @@ export const UPGRADE_API = {
         "Keep a standby on the old version until the upgrade is finished",
       ),
       max_pause_ms: described(
-        v.optional(v.pipe(UINT, v.minValue(1000), v.maxValue(MAX_PAUSE_MS)), DEFAULT_PAUSE_MS),
+        v.optional(v.pipe(UINT, v.minValue(MIN_PAUSE_MS), v.maxValue(MAX_PAUSE_MS)), DEFAULT_PAUSE_MS),
         "A longer pause brings the old version back",
       ),
       settings: described(
-        v.optional(
-          v.pipe(
-            v.record(
-              v.pipe(v.string(), v.regex(/^(?!include)[a-z_]{1,63}$/, "it must be a parameter's name in lower case")),
-              v.pipe(v.string(), v.regex(/^[ -~]{0,1000}$/, "it must be a short line of ASCII")),
-            ),
-            v.maxEntries(MAX_SETTINGS),
-          ),
-          {},
-        ),
+        v.optional(v.pipe(v.record(SETTING_NAME, SETTING_VALUE), v.maxEntries(MAX_SETTINGS)), {}),
         "Parameters that only the new version knows, which each member sets as with ALTER SYSTEM",
       ),
-      author: v.optional(v.pipe(v.string(), v.maxLength(100)), ""),
+      author: v.optional(v.pipe(v.string(), v.maxLength(MAX_AUTHOR_CHARS)), ""),
     }),
     response: RESPONSE,
   },

@@ -1,29 +1,36 @@
+/**
+ * The routes that show and change the cluster configuration. An edit, a rollback and the adoption of `ALTER SYSTEM`
+ * values all become a `ConfigChange`, and go through `applyChange`.
+ *
+ * @module
+ */
 import type * as v from "valibot";
 import { type ConfigVersion, currentPrimary } from "../../../pg/cluster/mod.ts";
 import { ownedReason } from "../../../pg/instance/mod.ts";
 import { protectsBackups, SHARED_SETTINGS } from "../../platform/config/shared_settings.ts";
 import type { JsonOf } from "../../platform/http/contract.ts";
-import { Problem } from "../../platform/http/problem.ts";
 import { type CallerIdentity, hasRight } from "../../platform/http/permissions.ts";
+import { Problem } from "../../platform/http/problem.ts";
 import { bindRoutes, type Route, type RouteCall } from "../../platform/http/route.ts";
+import { logAtDebug } from "../../platform/observe/logger.ts";
 import { checkConfigChange, type CheckedConfigChange, type ConfigChange, NO_CHANGE } from "../config/cluster_config.ts";
 import type { HbaChange } from "../config/hba_changes.ts";
 import type { ParameterChanges } from "../config/parameter_changes.ts";
 import { currentClusterConfig, formatClusterSettings, getConfigVersion } from "../config/versions.ts";
 import type { Ha } from "../ha.ts";
-import { configToJson, configVersionsToJson } from "../status/config.ts";
 import { type CONFIG_CHANGED_RESPONSE, HA_API, type PARAMETER_VALUES, type ROLLBACK_BODY } from "../schemas.ts";
+import { configToJson, configVersionsToJson } from "../status/config.ts";
 
 const NEEDS_RESTART = `
 select name from pg_catalog.pg_settings
 where context = 'postmaster' and pg_catalog.lower(name) = any (pg_catalog.string_to_array($1, ' '))`;
 
 /** The author for the history. The claimed name is unverified, so the authenticated caller is always included. */
-export function formatConfigAuthor({ caller }: CallerIdentity, said: string): string {
-  return said === "" ? caller : `${said} (${caller})`;
+export function formatConfigAuthor({ caller }: CallerIdentity, claimedName: string): string {
+  return claimedName === "" ? caller : `${claimedName} (${caller})`;
 }
 
-/** Writes the values of a body as PostgreSQL reads them. */
+/** Converts JSON values to PostgreSQL's syntax. */
 function parameterChangesOf(values: v.InferOutput<typeof PARAMETER_VALUES>): ParameterChanges {
   return Object.fromEntries(
     Object.entries(values).map(([name, value]) => {
@@ -33,7 +40,10 @@ function parameterChangesOf(values: v.InferOutput<typeof PARAMETER_VALUES>): Par
   );
 }
 
-/** Commits a checked change after the checks of the features above this one. A dry run returns the version in force. */
+/**
+ * Commits a checked change, after further checks by other features such as backups. A dry run returns the current
+ * version.
+ */
 type CommitConfig = (call: RouteCall, change: CheckedConfigChange, isDryRun: boolean) => Promise<ConfigVersion>;
 
 /** The routes of the configuration, which is the same for all members. */
@@ -65,35 +75,45 @@ export function configRoutes(ha: Ha, commit: CommitConfig): Route[] {
       const hba: HbaChange | null = body.hba || body.hba_order
         ? { kind: "edit", rules: body.hba ?? {}, order: body.hba_order ?? [] }
         : null;
-      return put(ha.forCall(call), commit, call, { parameters, replaces: false, cluster, hba }, body);
+      return applyChange(ha.forCall(call), commit, call, { parameters, replaces: false, cluster, hba }, body);
     },
     "POST /v1/config/rollback": async ({ body }, call) => {
       const confirmed = await ha.confirmedFor(call);
       const { parameters, cluster: former, hba: rules } = getConfigVersion(confirmed.state(), body.version);
+      // Unset the settings that were added since. Those that protect the backups are never rolled back.
       const unset = Object.fromEntries([...SHARED_SETTINGS.keys()].map((name) => [name, null]));
       const settings = Object.entries({ ...unset, preferred_zone: null, ...formatClusterSettings(former) });
       const cluster = Object.fromEntries(settings.filter(([name]) => !protectsBackups(name)));
       const hba: HbaChange = { kind: "replace", rules };
       const comment = body.comment || `Back to version ${body.version}`;
-      return await put(confirmed, commit, call, { parameters, replaces: true, cluster, hba }, { ...body, comment });
+      return await applyChange(confirmed, commit, call, { parameters, replaces: true, cluster, hba }, {
+        ...body,
+        comment,
+      });
     },
     "POST /v1/config/adopt": async ({ body }, call) => {
       const confirmed = await ha.confirmedFor(call);
       const primary = currentPrimary(confirmed.state())?.id;
       const { answers } = await ha.settings.altered();
       // Where members differ, the primary's value is the one that clients have had.
-      const altered = Object.fromEntries(
-        answers.toSorted((a, b) => +(a.member_id === primary) - +(b.member_id === primary)).flatMap(({ answer }) =>
-          Object.entries(answer)
-        ),
-      );
-      const taken = Object.entries(altered).filter(([name]) => !body.discard && ownedReason(name) === null);
-      const request = { ...NO_CHANGE, parameters: Object.fromEntries(taken) };
+      const primaryLast = answers.toSorted((a, b) => Number(a.member_id === primary) - Number(b.member_id === primary));
+      const altered = Object.fromEntries(primaryLast.flatMap(({ answer }) => Object.entries(answer)));
+      const adopted = Object.entries(altered).filter(([name]) => !body.discard && ownedReason(name) === null);
+      const request = { ...NO_CHANGE, parameters: Object.fromEntries(adopted) };
       const comment = body.comment || "Taken over from ALTER SYSTEM";
       try {
-        return { ...await put(confirmed, commit, call, request, { ...body, comment }, Object.keys(altered)), altered };
+        const response = await applyChange(
+          confirmed,
+          commit,
+          call,
+          request,
+          { ...body, comment },
+          Object.keys(altered),
+        );
+        return { ...response, altered };
       } catch (error) {
-        if (!(error instanceof Problem) || error.code !== "bad_request" || taken.length === 0) throw error;
+        if (!(error instanceof Problem) || error.code !== "bad_request" || adopted.length === 0) throw error;
+        // The operator did not type the invalid value in this request, so say where it comes from.
         const origins = answers.flatMap(({ member_id: id, answer }) =>
           Object.keys(answer).length > 0 ? `${Object.keys(answer).join(", ")} on ${ha.node.nameOf(id)}` : []
         );
@@ -107,13 +127,17 @@ export function configRoutes(ha: Ha, commit: CommitConfig): Route[] {
   });
 }
 
-async function put(
+/**
+ * Checks and commits a change, and waits until the nodes have applied it. For `resetNames`, the nodes also remove any
+ * value from `ALTER SYSTEM`.
+ */
+async function applyChange(
   ha: Ha,
   commit: CommitConfig,
   call: RouteCall,
   request: Pick<ConfigChange, "parameters" | "replaces" | "cluster" | "hba">,
   body: Omit<v.InferOutput<typeof ROLLBACK_BODY>, "version">,
-  names = Object.keys(request.parameters).map((name) => name.toLowerCase()),
+  resetNames = Object.keys(request.parameters).map((name) => name.toLowerCase()),
 ): Promise<JsonOf<typeof CONFIG_CHANGED_RESPONSE>> {
   const change = await checkConfigChange(ha, {
     ...request,
@@ -123,26 +147,27 @@ async function put(
   });
   const after = await commit(call, change, body.dry_run);
   if (body.dry_run) return await preview(ha, change);
-  const { answers, missing } = await ha.settings.awaitVersion(after.version, names);
+  const { answers, missing } = await ha.settings.awaitVersion(after.version, resetNames);
+  // The nodes' responses are more recent than their last reports.
+  const applied = new Map(answers.map(({ member_id, answer }) => [member_id, answer]));
   const json = configToJson(ha, after);
   return {
     ...json,
-    members: json.members.map((one) => ({ ...one, ...answers.find(({ member_id }) => member_id === one.id)?.answer })),
+    members: json.members.map((member) => ({ ...member, ...applied.get(member.id) })),
     missing,
     changes: [...change.changes],
   };
 }
 
-/** Answers with the version in force, and with what would change. */
+/** The response to a dry run: the current version, and what would change. */
 async function preview(
   ha: Ha,
   { current, changes }: CheckedConfigChange,
 ): Promise<JsonOf<typeof CONFIG_CHANGED_RESPONSE>> {
-  const rows = await ha.local?.instance.query<{ name: string }>(NEEDS_RESTART, [
-    changes.map(({ name }) => name).join(" "),
-  ], {
-    connection: "waits",
-  }).catch(() => null);
+  const names = changes.map(({ name }) => name).join(" ");
+  // A preview is useful without this list, so any failure only makes it unknown.
+  const rows = await ha.local?.instance.query<{ name: string }>(NEEDS_RESTART, [names], { connection: "waits" })
+    .catch(logAtDebug("Could not check which parameters need a restart"));
   return {
     ...configToJson(ha, current),
     changes: [...changes],

@@ -7,11 +7,11 @@
 import type * as v from "valibot";
 import { currentPrimary } from "../../../pg/cluster/mod.ts";
 import { Problem, refuseIf } from "../../platform/http/problem.ts";
-import type { RouteCall } from "../../platform/http/route.ts";
+import { bindRoutes, type Route, type RouteCall } from "../../platform/http/route.ts";
 import type { LocalNode } from "../../platform/local_node.ts";
+import { whyNotSettled } from "../checks/settled.ts";
 import { chooseSiteTarget } from "../checks/topology.ts";
 import type { Ha } from "../ha.ts";
-import { whyNotSettled } from "../checks/settled.ts";
 import { membersToRestart } from "../requests/job_steps.ts";
 import { jobViewOf } from "../requests/jobs.ts";
 import { checkSwitchover } from "../requests/operator_requests.ts";
@@ -22,9 +22,32 @@ import {
   type ScheduledJob,
   whyNoNewJob,
 } from "../requests/schedule.ts";
-import type { JOB_BODY, JobJson } from "../schemas.ts";
+import { HA_API, type JOB_BODY, type JobJson } from "../schemas.ts";
+import { formatConfigAuthor } from "./config_routes.ts";
 
+/** How far ahead a job may be scheduled. */
 const MAX_AHEAD_MS = 366 * 86_400_000;
+
+export function jobRoutes(ha: Ha): Route[] {
+  const { node } = ha;
+  return bindRoutes(HA_API, {
+    "GET /v1/schedule": async () => {
+      const jobs = await node.read(() => node.state(SCHEDULE));
+      return { jobs: jobs.map(jobToJson).sort((a, b) => a.id - b.id) };
+    },
+    "POST /v1/schedule": async ({ body }, call) => {
+      const action = actionOf(body);
+      checkJob(await ha.confirmedFor(call), action, body.at_ms);
+      const author = formatConfigAuthor(call.identity, body.author);
+      const request = { action, atMs: body.at_ms, createdAtMs: Date.now(), author };
+      return await changeSchedule(node, call, { type: "add", request });
+    },
+    "DELETE /v1/schedule/:id": async ({ id }, call) => {
+      await ha.confirmedFor(call);
+      return await changeSchedule(node, call, { type: "cancel", id, atMs: Date.now() });
+    },
+  });
+}
 
 export function actionOf(body: v.InferOutput<typeof JOB_BODY>): JobAction {
   if (body.kind === "site") return { kind: body.kind, site: body.site };
@@ -39,12 +62,13 @@ export async function changeSchedule(node: LocalNode, call: RouteCall, command: 
   throw new Problem(result.kind, result.why);
 }
 
+/** The primary's ID as a list, which is empty if there is no primary. */
 export function primaryIds(ha: Ha): number[] {
   const primary = currentPrimary(ha.state());
   return primary ? [primary.id] : [];
 }
 
-/** Throws what is wrong with a job today. Returns the members whose sessions it would end. */
+/** Throws if a job could not run in the current state. Returns the nodes whose sessions it would terminate. */
 export function checkJob(ha: Ha, action: JobAction, atMs: number | null): number[] {
   const view = jobViewOf(ha);
   const { state, observations, nowMs } = view;
@@ -74,10 +98,18 @@ export function checkJob(ha: Ha, action: JobAction, atMs: number | null): number
 
 function describeAction(action: JobAction): string {
   if (action.kind === "site") return `switch to site ${action.site}`;
-  const words = action.kind === "switchover"
-    ? [action.from && `from ${action.from}`, action.target && `to ${action.target}`]
-    : [action.nodes?.join(","), action.role, action.pending && "if pending", action.inPlace && "in place"];
-  return [action.kind, ...words].filter(Boolean).join(" ");
+
+  const parts: string[] = [action.kind];
+  if (action.kind === "switchover") {
+    if (action.from) parts.push(`from ${action.from}`);
+    if (action.target) parts.push(`to ${action.target}`);
+  } else {
+    if (action.nodes?.length) parts.push(action.nodes.join(","));
+    if (action.role) parts.push(action.role);
+    if (action.pending) parts.push("if pending");
+    if (action.inPlace) parts.push("in place");
+  }
+  return parts.join(" ");
 }
 
 /** A job, for the API. */

@@ -1,3 +1,9 @@
+/**
+ * The routes for switchover, failover and operations on a single node. A handler converts the request, checks any
+ * permission that depends on its content, and calls a function in requests/.
+ *
+ * @module
+ */
 import type * as v from "valibot";
 import { countsForQuorum, type TaskKind } from "../../../pg/cluster/mod.ts";
 import type { ResponseOf } from "../../platform/http/contract.ts";
@@ -26,13 +32,12 @@ import {
   switchOver,
 } from "../requests/operator_requests.ts";
 import { checkRemoval } from "../requests/removal.ts";
-import { SCHEDULE } from "../requests/schedule.ts";
 import { type DRY_RUN_BODY, HA_API, type NewPrimaryJson, type ServiceJson } from "../schemas.ts";
 import { historyRecordToJson, historyToJson } from "../status/history.ts";
 import { explainToJson, tagsToJson } from "../status/responses.ts";
 import { serviceStatusOf } from "../status/status.ts";
 import { formatConfigAuthor } from "./config_routes.ts";
-import { actionOf, changeSchedule, checkJob, jobToJson, primaryIds } from "./job_routes.ts";
+import { actionOf, checkJob, jobRoutes, primaryIds } from "./job_routes.ts";
 
 /** The routes of PostgreSQL's high availability. */
 export function haRoutes(shared: Ha, askReach: AskArchiveReach, service: () => ServiceJson | null): Route[] {
@@ -42,14 +47,14 @@ export function haRoutes(shared: Ha, askReach: AskArchiveReach, service: () => S
     return { paused };
   }
 
-  async function assign(
+  async function assignTask(
     call: RouteCall,
     request: MemberTaskRequest,
   ): Promise<ResponseOf<typeof HA_API["POST /v1/nodes/:id/reload"]>> {
     return { id: request.id, kind: request.kind, order: await requestMemberTask(shared.forCall(call), request) };
   }
 
-  return bindRoutes(HA_API, {
+  const routes = bindRoutes(HA_API, {
     "GET /v1/explain": () => {
       node.requireJoined();
       return { service: service(), ...explainToJson(shared) };
@@ -59,10 +64,8 @@ export function haRoutes(shared: Ha, askReach: AskArchiveReach, service: () => S
       const ha = shared.forCall(call);
       return newPrimaryToJson(ha, await switchOver(ha, target, from));
     },
-    "POST /v1/failover": async (
-      { body: { target = null, allow_data_loss: allowDataLoss, ignore_lag: ignoreLag, skip_archive: skipArchive } },
-      call,
-    ) => {
+    "POST /v1/failover": async ({ body }, call) => {
+      const { target = null, allow_data_loss: allowDataLoss, ignore_lag: ignoreLag, skip_archive: skipArchive } = body;
       const ha = shared.forCall(call);
       requireMajority(ha);
       const archive = allowDataLoss ? await surveyArchive(ha, askReach, { target, skipArchive }) : undefined;
@@ -87,41 +90,26 @@ export function haRoutes(shared: Ha, askReach: AskArchiveReach, service: () => S
         allow_downtime: allowDowntime,
         ...flags
       } = body;
-      const given = Object.entries({ ...flags, failoverPriority, cascadeFrom }).filter(([, value]) =>
+      const changes = Object.entries({ ...flags, failoverPriority, cascadeFrom }).filter(([, value]) =>
         value !== undefined
       );
-      const tags = await setTags(shared.forCall(call), id, Object.fromEntries(given), allowDowntime);
+      const tags = await setTags(shared.forCall(call), id, Object.fromEntries(changes), { allowDowntime });
       return { id, tags: tagsToJson(tags) };
     },
     "PUT /v1/nodes/:id/maintenance": async ({ id, body: { maintenance } }, call) => {
       await setMaintenance(shared.forCall(call), id, maintenance);
       return { id, maintenance };
     },
-    "POST /v1/nodes/:id/restart": ({ id, body }, call) => assign(call, taskOf(id, "restart", body)),
-    "POST /v1/nodes/:id/reload": ({ id }, call) => assign(call, { id, kind: "reload" }),
-    "POST /v1/nodes/:id/reinit": ({ id, body }, call) => assign(call, taskOf(id, "reinit", body)),
-    "POST /v1/nodes/:id/password": ({ id }, call) => assign(call, { id, kind: "password" }),
-    "GET /v1/schedule": async () => {
-      const jobs = await node.read(() => node.state(SCHEDULE));
-      return { jobs: jobs.map(jobToJson).sort((a, b) => a.id - b.id) };
-    },
-    "POST /v1/schedule": async ({ body }, call) => {
-      const action = actionOf(body);
-      checkJob(await shared.confirmedFor(call), action, body.at_ms);
-      const author = formatConfigAuthor(call.identity, body.author);
-      const request = { action, atMs: body.at_ms, createdAtMs: Date.now(), author };
-      return await changeSchedule(node, call, { type: "add", request });
-    },
-    "DELETE /v1/schedule/:id": async ({ id }, call) => {
-      await shared.confirmedFor(call);
-      return await changeSchedule(node, call, { type: "cancel", id, atMs: Date.now() });
-    },
+    "POST /v1/nodes/:id/restart": ({ id, body }, call) => assignTask(call, taskOf(id, "restart", body)),
+    "POST /v1/nodes/:id/reload": ({ id }, call) => assignTask(call, { id, kind: "reload" }),
+    "POST /v1/nodes/:id/reinit": ({ id, body }, call) => assignTask(call, taskOf(id, "reinit", body)),
+    "POST /v1/nodes/:id/password": ({ id }, call) => assignTask(call, { id, kind: "password" }),
     "POST /v1/dry-run": async ({ body }, call) => {
       const ha = await shared.confirmedFor(call);
       const nodes = dryRun(ha, body);
       if (body.kind !== "failover" || !body.allow_data_loss) return { nodes };
       const archive = await surveyArchive(ha, askReach, { target: body.target, skipArchive: body.skip_archive });
-      return { nodes, ...archive && { archive: describeArchive(archive, node.nameOf) } };
+      return archive ? { nodes, archive: describeArchive(archive, node.nameOf) } : { nodes };
     },
     "POST /v1/nodes/:id/stop": async ({ id }, call) => {
       const ha = await shared.confirmedFor(call);
@@ -136,6 +124,7 @@ export function haRoutes(shared: Ha, askReach: AskArchiveReach, service: () => S
       return { id, maintenance: true };
     },
   });
+  return [...routes, ...jobRoutes(shared)];
 }
 
 function newPrimaryToJson(ha: Ha, { primary, epoch, record }: PrimaryChangeResult): NewPrimaryJson {
@@ -152,6 +141,7 @@ export function requireMajority(ha: Ha): void {
   );
 }
 
+/** Runs the checks of a request. Returns the nodes whose sessions it would terminate. */
 function dryRun(ha: Ha, body: v.InferOutput<typeof DRY_RUN_BODY>): number[] {
   switch (body.kind) {
     case "stop":

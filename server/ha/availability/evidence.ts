@@ -1,10 +1,17 @@
-import { type MemberId, type Place, siteOf } from "../../../pg/cluster/mod.ts";
-import type { Voter } from "../../../pg/policy/mod.ts";
+/**
+ * Collects what this node knows about the cluster's availability, from Raft, the replicated state and the agents'
+ * reports. The functions that evaluate it are pure.
+ *
+ * @module
+ */
+import type { NameOf } from "../../../base/mod.ts";
+import { type ClusterState, type MemberId, type Place, siteOf } from "../../../pg/cluster/mod.ts";
+import type { GroupView, Observations, Voter } from "../../../pg/policy/mod.ts";
 import type { MemberStatus, RaftStatus } from "../../../raft/mod.ts";
 import { MEMBER_TABLE } from "../../platform/state/parts.ts";
 import type { Ha } from "../ha.ts";
-import type { Evidence } from "./service.ts";
 
+/** Takes a snapshot. A caller that has read Raft's status passes it, so that both describe the same moment. */
 export function evidenceOf(ha: Ha, { leaderId, members }: RaftStatus = ha.node.status()): Evidence {
   const { node } = ha;
   const voters = members.filter(({ role }) => role !== "learner").map((member) => voterOf(ha, member));
@@ -25,15 +32,21 @@ export function voterOf({ node, reports }: Ha, member: MemberStatus): Voter {
   return { id: member.id, isReached: node.isReachable(member), isDiskFull: reports.fullRaftDisks.includes(member.id) };
 }
 
-/** Undefined until the member has registered. */
+/** Returns a node's zone and site; undefined until the node has registered. */
 export function placeOf(ha: Ha, id: MemberId): Place | undefined {
-  const known = ha.state().members.get(id) ?? ha.node.state(MEMBER_TABLE).get(id);
-  return known && { ...known.zone && { zone: known.zone }, ...known.site && { site: known.site } };
+  const member = ha.state().members.get(id) ?? ha.node.state(MEMBER_TABLE).get(id);
+  if (!member) return undefined;
+
+  // Callers merge the result with other objects, so an unset key must be absent.
+  const place: { zone?: string; site?: string } = {};
+  if (member.zone) place.zone = member.zone;
+  if (member.site) place.site = member.site;
+  return place;
 }
 
 /**
- * This node's site, if another one has votes. A node that has started without a majority may not know the members'
- * places, but it knows whether it votes itself.
+ * Returns this node's site if another site has voters. A node that has started without a quorum may not know the other
+ * nodes' sites, but it knows whether it is a voter itself.
  */
 export function secondSiteOf(ha: Ha, members: readonly MemberStatus[]): string | undefined {
   const site = siteOf(placeOf(ha, ha.node.id) ?? ha.node.place);
@@ -44,4 +57,15 @@ export function secondSiteOf(ha: Ha, members: readonly MemberStatus[]): string |
     return place ? siteOf(place) !== site : isLearner;
   };
   return voters.some(isElsewhere) ? site : undefined;
+}
+/** What a node knows of its cluster. */
+export interface Evidence {
+  readonly state: ClusterState;
+  readonly observations: Observations;
+  readonly group: GroupView;
+  readonly nameOf: NameOf;
+  /** A voter whose certificate for peers or for PostgreSQL has expired. */
+  readonly expiredMember?: MemberId | undefined;
+  /** This node's site, if another one has votes. */
+  readonly secondSite?: string | undefined;
 }

@@ -1,3 +1,10 @@
+/**
+ * The nodes' failure domains. Zones divide a site, and with `survive=zone` the cluster must tolerate the loss of any
+ * one. Only nodes in the primary's site vote; those in other sites are Raft learners. This file refuses changes and
+ * joins that would break these rules, and describes the layout for the API.
+ *
+ * @module
+ */
 import {
   activeSite,
   type ClusterState,
@@ -18,11 +25,15 @@ import type { LayoutJson, ServiceJson } from "../schemas.ts";
 import { evidenceOf, placeOf, voterOf } from "./evidence.ts";
 import { describeZones } from "./service.ts";
 
-/** The Raft group. A voter that has not registered yet counts for the primary's site, and such a learner for none. */
+/**
+ * Lists the Raft members with their failure domains. A voter that has not registered yet counts for the primary's site,
+ * and such a learner is left out.
+ */
 export function placedNodes(ha: Ha): PlacedNode[] {
   return ha.node.status().members.flatMap((member) => {
     const isVoter = member.role !== "learner";
-    const place = placeOf(ha, member.id) ?? (isVoter && { site: activeSite(ha.state()) ?? undefined });
+    let place = placeOf(ha, member.id);
+    if (!place && isVoter) place = { site: activeSite(ha.state()) ?? undefined };
     return place ? [{ ...place, ...voterOf(ha, member), name: ha.node.nameOf(member.id), isVoter }] : [];
   });
 }
@@ -36,7 +47,7 @@ function whyUnfit(ha: Ha, state: ClusterState, leaving?: MemberId): string | nul
   return whyUnfitForZones(state, votersOf(ha).filter(({ id }) => id !== leaving));
 }
 
-/** Refuses a change after which the layout can't keep what `survive` asks. One that is unfit already may be repaired. */
+/** Refuses a change that would violate `survive=zone`. If it is violated already, any change is allowed, for repair. */
 export function refuseUnfitLayout(ha: Ha, next: ClusterState, leaving?: MemberId): void {
   const why = whyUnfit(ha, next, leaving);
   if (why === null || whyUnfit(ha, ha.state()) !== null) return;
@@ -44,15 +55,18 @@ export function refuseUnfitLayout(ha: Ha, next: ClusterState, leaving?: MemberId
 }
 
 export function refuseUnfitRemoval(ha: Ha, id: MemberId): void {
-  const members = new Map([...ha.state().members].filter(([one]) => one !== id));
+  const members = new Map(ha.state().members);
+  members.delete(id);
   refuseUnfitLayout(ha, { ...ha.state(), members }, id);
 }
 
+/** Returns the Raft role of a new node: it votes only in the primary's site. */
 export function joiningRole(ha: Ha, place: Place = {}): "voter" | "learner" {
-  return [null, siteOf(place)].includes(activeSite(ha.state())) ? "voter" : "learner";
+  const primarySite = activeSite(ha.state());
+  return primarySite === null || primarySite === siteOf(place) ? "voter" : "learner";
 }
 
-/** Why a node may not join with the place that it names; null if it may. `id` is that of a node that it may replace. */
+/** Returns why a node may not join with its zone and site; null if it may. `id` is the node that it may replace. */
 export function whyMisplaced(ha: Ha, id: MemberId, place: Place = {}): string | null {
   const member = ha.state().members.get(id);
   if (member && siteOf(member) !== siteOf(place)) {
@@ -60,7 +74,8 @@ export function whyMisplaced(ha: Ha, id: MemberId, place: Place = {}): string | 
   }
   const former = placeOf(ha, id);
   const nodes = placedNodes(ha);
-  if (!place.site && (former ? [former] : nodes).some((one) => siteOf(one) !== DEFAULT_SITE)) {
+  const needsSite = former ? siteOf(former) !== DEFAULT_SITE : nodes.some((node) => siteOf(node) !== DEFAULT_SITE);
+  if (needsSite && !place.site) {
     return `The cluster names its sites (${sitesOf(nodes).join(", ")}), so this node needs one: ${howToSet("site")}`;
   }
   const needsZone = mustSurviveZone(ha.state()) && joiningRole(ha, place) === "voter" && !place.zone;
@@ -72,18 +87,18 @@ function howToSet(key: keyof Place): string {
 }
 
 /**
- * Returns the place of a node that redeems a join token. What it does not name comes from the node that it replaces.
+ * Returns the zone and site of a node that redeems a join token. The defaults are those of the node that it replaces.
  *
  * @throws {Problem} If the node would be refused when it starts, or lacks a zone in a site that has zones.
  */
-export function placeNewcomer(ha: Ha, replacedId = 0, named: Place = {}): Place {
+export function placeNewcomer(ha: Ha, replacedId = 0, requested: Place = {}): Place {
   const former = placeOf(ha, replacedId);
   // Each site has zones of its own.
-  const inherits = former !== undefined && (named.site ?? siteOf(former)) === siteOf(former);
-  const place = { ...inherits && former, ...named };
-  const objection = whyMisplaced(ha, replacedId, place);
-  if (objection !== null) throw new Problem("conflict", `${objection}. The token stays valid`);
-  const zones = zonesOf(placedNodes(ha).filter((one) => siteOf(one) === siteOf(place)));
+  const inherits = former !== undefined && (requested.site ?? siteOf(former)) === siteOf(former);
+  const place = inherits ? { ...former, ...requested } : requested;
+  const blocker = whyMisplaced(ha, replacedId, place);
+  if (blocker !== null) throw new Problem("conflict", `${blocker}. The token stays valid`);
+  const zones = zonesOf(placedNodes(ha).filter((node) => siteOf(node) === siteOf(place)));
   if (place.zone || inherits || zones.length === 0) return place;
   const why = `The cluster names its zones (${zones.join(", ")}), so this node needs one`;
   throw new Problem("conflict", `${why}: give --node-zone NAME. The token stays valid`);
@@ -101,7 +116,7 @@ export function layoutToJson(ha: Ha, service: ServiceJson | null): LayoutJson | 
   const names = sitesOf(nodes);
   const { survive = "node" } = newestConfig(state)?.cluster ?? {};
   const hasZones = survive === "zone" || zonesOf(voters).length > 0;
-  if (activeSite(state) === null || !hasZones && names.length < 2) return;
+  if (activeSite(state) === null || (!hasZones && names.length < 2)) return undefined;
   const zones = service?.writable
     ? describeZones(evidenceOf(ha), voters)
     : { survives: false, text: "Does not survive the loss of every zone: it is not writable now" };
@@ -109,13 +124,14 @@ export function layoutToJson(ha: Ha, service: ServiceJson | null): LayoutJson | 
     survive,
     zones: hasZones ? { ...zones, degraded: isInOneZone(state) } : null,
     sites: names.map((name) => {
-      const own = nodes.filter((one) => siteOf(one) === name);
+      const siteNodes = nodes.filter((node) => siteOf(node) === name);
       const active = name === activeSite(state);
-      const lags = active ? [0] : own.flatMap(({ id }) => ha.reports.behindMs(id) ?? []);
+      // A site is as current as its most advanced standby.
+      const lags = active ? [0] : siteNodes.flatMap(({ id }) => ha.reports.behindMs(id) ?? []);
       return {
         name,
         active,
-        members: own.map(({ id }) => id),
+        members: siteNodes.map(({ id }) => id),
         behind_seconds: lags.length === 0 ? null : Math.ceil(Math.min(...lags) / 1000),
       };
     }),

@@ -1,9 +1,9 @@
 /**
- * The claims "writable" and "survives" in words.
+ * Turns the policy's claims about availability (`claimWritable` and `claimSurvival`) into the service status that the
+ * API shows: a code, a sentence, and the number of nodes that may still fail.
  *
  * @module
  */
-import type { NameOf } from "../../../base/mod.ts";
 import { type ClusterState, type MemberId, mustSurviveZone } from "../../../pg/cluster/mod.ts";
 import {
   claimSurvival,
@@ -20,11 +20,12 @@ import {
   whyZoneLossStops,
   type Writability,
 } from "../../../pg/policy/mod.ts";
+import { whyNotSettled } from "../checks/settled.ts";
+import { whyUnfitForZones } from "../checks/topology.ts";
 import { ASYNCHRONOUS_SUMMARY } from "../messages/asynchronous_mode.ts";
 import { describeEpochEnd } from "../messages/history.ts";
-import { whyUnfitForZones } from "../checks/topology.ts";
-import { whyNotSettled } from "../checks/settled.ts";
 import type { ServiceJson } from "../schemas.ts";
+import type { Evidence } from "./evidence.ts";
 
 /** Why a primary gets no confirmations from a standby. A standby catches up after every start. */
 export const UNCONFIRMED_TEXTS = {
@@ -52,19 +53,9 @@ export const SERVICE_CODES = [
   "no_majority",
 ] as const;
 
-/** What a node knows of its cluster. */
-export interface Evidence {
-  readonly state: ClusterState;
-  readonly observations: Observations;
-  readonly group: GroupView;
-  readonly nameOf: NameOf;
-  /** A voter whose certificate for peers or for PostgreSQL has expired. */
-  readonly expiredMember?: MemberId | undefined;
-  /** This node's site, if another one has votes. */
-  readonly secondSite?: string | undefined;
-}
+type ServiceCode = typeof SERVICE_CODES[number];
 
-/** The command that goes on without a lost majority. In a second site it keeps all members of that site. */
+/** The command that recovers from a permanent loss of the quorum. In a second site, it keeps all nodes of that site. */
 export function recoveryCommand({ secondSite }: Pick<Evidence, "secondSite">): string {
   return secondSite ? `pgraft recover --site ${secondSite}` : "pgraft recover";
 }
@@ -74,7 +65,7 @@ export function describeService(evidence: Evidence): ServiceJson {
   const { state, observations, group, nameOf } = evidence;
   const claim = claimWritable(state, observations, group);
   if (claim.kind !== "writable") {
-    const [code, text] = describeOutage(claim, evidence);
+    const { code, text } = describeOutage(claim, evidence);
     return { code, writable: false, spare_nodes: 0, text };
   }
   const risk = describeFailoverRisk(evidence);
@@ -83,15 +74,17 @@ export function describeService(evidence: Evidence): ServiceJson {
     return { code: "unprotected", writable: true, spare_nodes: 0, text };
   }
   const { spareNodes, obstacle } = claimSurvival(state, observations, group.voters);
-  const isExpected = countLocalMembers(state) > 1 && state.mode !== "off" && !state.paused;
-  const lack = isExpected && spareNodes === 0 ? obstacle : null;
-  const code = !lack ? "writable" : lack.kind === "unknown" ? "protection_unknown" : "unprotected";
-  const rest = state.paused
-    ? "Failover is paused"
-    : state.mode === "off" && state.members.size > 1
-    ? ASYNCHRONOUS_SUMMARY
-    : describeSpare(code, spareNodes);
-  return { code, writable: true, spare_nodes: spareNodes, text: `Writable on ${nameOf(claim.primary)}. ${rest}` };
+  // A cluster that is not set up for automatic failover is not expected to tolerate a failure.
+  const expectsFailover = countLocalMembers(state) > 1 && state.mode !== "off" && !state.paused;
+  let code: ServiceCode = "writable";
+  if (expectsFailover && spareNodes === 0 && obstacle) {
+    code = obstacle.kind === "unknown" ? "protection_unknown" : "unprotected";
+  }
+
+  let tolerance = describeSpare(code, spareNodes);
+  if (state.paused) tolerance = "Failover is paused";
+  else if (state.mode === "off" && state.members.size > 1) tolerance = ASYNCHRONOUS_SUMMARY;
+  return { code, writable: true, spare_nodes: spareNodes, text: `Writable on ${nameOf(claim.primary)}. ${tolerance}` };
 }
 
 /**
@@ -114,118 +107,95 @@ export function describeSpare(code: string, spareNodes: number): string {
 }
 
 /**
- * Puts the claim of {@linkcode claimWritable} into words, and decides nothing itself. Several kinds of claim share one
- * code of the API. The text says no more than is known: "Not writable" needs evidence that no primary is open, a
- * primary that is silent is "unreachable", and "Reads work" means that only writes are affected.
+ * Formats a claim of `claimWritable`. Several kinds of claim share one API code. The text says no more than is known:
+ * "Not writable" needs evidence that no primary is open, a primary that does not respond is "unreachable", and "Reads
+ * work" means that only writes are affected.
  */
 function describeOutage(
   claim: Writability,
   evidence: Evidence,
-): [code: typeof SERVICE_CODES[number], text: string] {
+): { code: ServiceCode; text: string } {
   const { group: { voters }, nameOf } = evidence;
   const name = "primary" in claim ? nameOf(claim.primary) : "";
   switch (claim.kind) {
     case "writable":
-      return ["writable", `Writable on ${name}`];
+      return { code: "writable", text: `Writable on ${name}` };
     case "electing":
-      return ["no_leader", "Not writable: the nodes elect a leader"];
+      return { code: "no_leader", text: "Not writable: the nodes elect a leader" };
     case "no_majority": {
       const missing = voters.filter(({ isReached }) => !isReached).map(({ id }) => nameOf(id));
       const names = missing.join(", ");
-      return [
-        "no_majority",
-        `Not writable: ${voters.length - missing.length} of ${voters.length} nodes are reached and ` +
-        `${majorityOf(voters)} are needed; ${names} ${missing.length === 1 ? "is" : "are"} missing`,
-      ];
+      return {
+        code: "no_majority",
+        text: `Not writable: ${voters.length - missing.length} of ${voters.length} nodes are reached and ` +
+          `${quorumSize(voters)} are needed; ${names} ${missing.length === 1 ? "is" : "are"} missing`,
+      };
     }
     case "no_database":
-      return [
-        "no_database",
-        `There is no database yet${claim.bootstrapNode ? `: ${nameOf(claim.bootstrapNode)} makes it` : ""}`,
-      ];
+      return {
+        code: "no_database",
+        text: `There is no database yet${claim.bootstrapNode ? `: ${nameOf(claim.bootstrapNode)} makes it` : ""}`,
+      };
     case "upgrading":
-      return [
-        "no_primary",
-        "Not writable: clients wait for a major upgrade",
-      ];
+      return { code: "no_primary", text: "Not writable: clients wait for a major upgrade" };
     case "no_usable_data":
-      return [
-        "no_primary",
-        "Not writable: no member has usable data",
-      ];
+      return { code: "no_primary", text: "Not writable: no member has usable data" };
     case "choosing":
-      return [
-        "no_primary",
-        "Not writable: the next primary is being chosen",
-      ];
+      return { code: "no_primary", text: "Not writable: the next primary is being chosen" };
     case "open_failed":
-      return [
-        "no_primary",
-        `Not writable. ${describeEpochEnd(claim.detail, nameOf)}`,
-      ];
+      return { code: "no_primary", text: `Not writable. ${describeEpochEnd(claim.detail, nameOf)}` };
     case "promoting":
-      return ["no_primary", `Not writable: ${name} becomes the primary`];
+      return { code: "no_primary", text: `Not writable: ${name} becomes the primary` };
     case "awaits_standby":
-      return [
-        "no_primary",
-        `Not writable: ${name} becomes the primary, and waits for a standby`,
-      ];
+      return { code: "no_primary", text: `Not writable: ${name} becomes the primary, and waits for a standby` };
     case "unheard":
-      return [
-        "primary_silent",
-        `The primary ${name} is unreachable: its agent does not answer`,
-      ];
+      return { code: "primary_silent", text: `The primary ${name} is unreachable: its agent does not answer` };
     case "no_commits":
-      return [
-        "primary_silent",
-        `The primary ${name} is unreachable for writes: no recent test commit has succeeded`,
-      ];
+      return {
+        code: "primary_silent",
+        text: `The primary ${name} is unreachable for writes: no recent test commit has succeeded`,
+      };
     case "not_serving":
-      return [
-        "primary_silent",
-        `Not known to be writable: ${name} is the primary, and its PostgreSQL does not serve as one`,
-      ];
+      return {
+        code: "primary_silent",
+        text: `Not known to be writable: ${name} is the primary, and its PostgreSQL does not serve as one`,
+      };
     case "stalled":
-      return [
-        "primary_silent",
-        `Not known to be writable: ${name} is the primary. ${describeEpochEnd(claim.detail, nameOf)}`,
-      ];
+      return {
+        code: "primary_silent",
+        text: `Not known to be writable: ${name} is the primary. ${describeEpochEnd(claim.detail, nameOf)}`,
+      };
     case "logins_unknown":
-      return [
-        "primary_silent",
-        `Not known to be writable: ${name} is the primary, and keeps the check that clients can log in waiting`,
-      ];
+      return {
+        code: "primary_silent",
+        text: `Not known to be writable: ${name} is the primary, and keeps the check that clients can log in waiting`,
+      };
     case "closed":
-      return [
-        "no_primary",
-        `Not writable: ${name} is the primary and is closed to clients`,
-      ];
+      return { code: "no_primary", text: `Not writable: ${name} is the primary and is closed to clients` };
     case "logins_refused":
-      return [
-        "logins_refused",
-        `${name} is the primary, and no client can log in: ${claim.detail}`,
-      ];
+      return { code: "logins_refused", text: `${name} is the primary, and no client can log in: ${claim.detail}` };
     case "system_error":
-      return ["logins_refused", `Not writable: the primary ${name} has a system error. ${claim.detail}`];
+      return { code: "logins_refused", text: `Not writable: the primary ${name} has a system error. ${claim.detail}` };
     case "full":
-      return [
-        "logins_refused",
-        `${name} is the primary, and no further client can log in: all connection slots are taken`,
-      ];
+      return {
+        code: "logins_refused",
+        text: `${name} is the primary, and no further client can log in: all connection slots are taken`,
+      };
     case "wraparound":
-      return [
-        "wraparound",
-        `Reads work on ${name}, writes fail: PostgreSQL has run out of transaction IDs`,
-      ];
+      return {
+        code: "wraparound",
+        text: `Reads work on ${name}, writes fail: PostgreSQL has run out of transaction IDs`,
+      };
     case "commits_wait":
-      return [
-        "commits_wait",
-        `Reads work on ${name}, commits wait: ${claim.required} standbys must confirm them and ${claim.streaming} stream`,
-      ];
+      return {
+        code: "commits_wait",
+        text:
+          `Reads work on ${name}, commits wait: ${claim.required} standbys must confirm them and ${claim.streaming} stream`,
+      };
   }
 }
 
-function majorityOf(voters: GroupView["voters"]): number {
+function quorumSize(voters: GroupView["voters"]): number {
   return Math.floor(voters.length / 2) + 1;
 }
 
@@ -292,17 +262,18 @@ export function describeZones(
  */
 export function whyNotRestart(evidence: Evidence, node: MemberId | null): string | null {
   const { state, observations, group: { hasLeader, voters }, nameOf } = evidence;
-  if (!hasLeader || state.members.size > 0 && state.phase.kind !== "open") return describeService(evidence).text;
-  // Only established connections outlive a certificate.
+  const lacksPrimary = state.members.size > 0 && state.phase.kind !== "open";
+  if (!hasLeader || lacksPrimary) return describeService(evidence).text;
+  // After a restart, the node could not reconnect.
   if (evidence.expiredMember !== undefined) {
     return `Renew the expired certificate of ${nameOf(evidence.expiredMember)} first`;
   }
   const reached = voters.filter(({ isReached, isDiskFull }) => isReached && !isDiskFull);
-  const left = node === null ? reached.length - 1 : reached.filter(({ id }) => id !== node).length;
-  if (left >= majorityOf(voters)) return whyNotSettled(state, observations, node);
+  const remaining = node === null ? reached.length - 1 : reached.filter(({ id }) => id !== node).length;
+  if (remaining >= quorumSize(voters)) return whyNotSettled(state, observations, node);
   const without = node === null ? "one more node" : nameOf(node);
-  return `Without ${without} there would be ${left} of ${voters.length} voting nodes, ` +
-    `and ${majorityOf(voters)} are needed`;
+  return `Without ${without} there would be ${remaining} of ${voters.length} voting nodes, ` +
+    `and ${quorumSize(voters)} are needed`;
 }
 
 /** Counts the streaming standbys that may become primary; null with fewer than two data members. */

@@ -23,43 +23,44 @@ import { type AgentReport, isOpenPrimary, isStreaming, type Observations } from 
 export function whyNotSettled(state: ClusterState, observations: Observations, node: MemberId | null): string | null {
   const members = [...state.members.values()];
   return [
-    whyUnderWay(state),
-    ...members.map((one) => whyBusy(state, one)),
-    ...members.filter(({ id }) => id !== node).map((one) => whyNotServing(state, one, observations)),
+    whyClusterBusy(state),
+    ...members.map((member) => whyNodeBusy(state, member)),
+    ...members.filter(({ id }) => id !== node).map((member) => whyNotServing(state, member, observations)),
   ].find((why) => why !== null) ?? null;
 }
 
-function whyUnderWay({ phase, members, upgrade }: ClusterState): string | null {
+function whyClusterBusy({ phase, members, upgrade }: ClusterState): string | null {
   if (upgrade && isUncommitted(upgrade)) return "A major upgrade is under way";
   if (phase.kind !== "open" && members.size > 0) return "No primary is open";
   return phase.kind === "open" && phase.switchover !== null ? "A switchover is under way" : null;
 }
 
-function whyBusy(state: ClusterState, { id, task, leaving }: DataMember): string | null {
+function whyNodeBusy(state: ClusterState, { id, task, leaving }: DataMember): string | null {
   if (leaving) return `${nameOf(state, id)} is being removed`;
   return task !== null && task.outcome === null ? `${nameOf(state, id)} has not finished its ${task.kind}` : null;
 }
 
 function whyNotServing(state: ClusterState, { id, away }: DataMember, observations: Observations): string | null {
-  const seen = observations.get(id);
+  const observation = observations.get(id);
   if (away) return `pgraft is stopped on ${nameOf(state, id)}`;
-  if (seen?.agent !== "alive") return `pgraft on ${nameOf(state, id)} does not answer`;
-  const { report } = seen;
+  if (observation?.agent !== "alive") return `pgraft on ${nameOf(state, id)} does not answer`;
+  const { report } = observation;
   if (report === null) return `${nameOf(state, id)} has not reported yet`;
   const { primary, state: server } = report;
   if (primary !== null) return primary.open ? report.agentRefused ?? null : `${nameOf(state, id)} is closed to clients`;
   if (isStreaming(observations, id)) return null;
   if (server === "streaming") return `PostgreSQL on ${nameOf(state, id)} does not keep up with the primary`;
-  const condition = server === "running" ? "does not stream yet" : `${server === "failed" ? "has" : "is"} ${server}`;
+  if (server === "running") return `PostgreSQL on ${nameOf(state, id)} does not stream yet`;
+  const condition = server === "failed" ? "has failed" : `is ${server}`;
   return `PostgreSQL on ${nameOf(state, id)} ${condition}`;
 }
 
 /**
- * Says why a new node may not take a member's place; null if it may. The member's disk may only be unmounted, and have
+ * Returns why a new node may not replace a member; null if it may. The member's disk may only be unmounted, and have
  * the only copy of some commits (R34).
  *
  * @param report What the primary's agent has sent since the node asked; null for nothing. The phase alone proves
- * nothing: it stays open for a while after the primary's death, and for good if no standby can take over.
+ * nothing: it stays open for a while after the primary's death, and indefinitely if no standby can take over.
  */
 export function whyIrreplaceable(state: ClusterState, id: MemberId, report: AgentReport | null): string | null {
   if (state.members.get(id)?.leaving) {

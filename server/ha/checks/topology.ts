@@ -17,16 +17,10 @@ import {
   withActiveSite,
   zonesOf,
 } from "../../../pg/cluster/mod.ts";
-import {
-  type AgentReport,
-  isEligible,
-  MAX_SITE_LAG_BYTES,
-  type Observations,
-  type PlacedNode,
-} from "../../../pg/policy/mod.ts";
+import { isEligible, MAX_SITE_LAG_BYTES, type Observations, type PlacedNode } from "../../../pg/policy/mod.ts";
 import { whyNotSettled } from "./settled.ts";
 
-/** The member that becomes the primary in a switch of site, or why none may begin. */
+/** Chooses the node that becomes the primary in a site switch, or returns why the switch cannot start. */
 export function chooseSiteTarget(
   state: ClusterState,
   observations: Observations,
@@ -35,10 +29,10 @@ export function chooseSiteTarget(
 ): Result<MemberId> {
   const reason = whyNoSiteSwitch(state, observations, nodes, site);
   if (reason !== null) return { ok: false, reason };
-  const able = countedMembers(withActiveSite(state, site)).filter(isEligible).map(({ id }) => id);
+  const eligible = countedMembers(withActiveSite(state, site)).filter(isEligible).map(({ id }) => id);
   const primary = primaryId(state);
   // A clean shutdown sends its last WAL only to the standbys that stream from it (T25).
-  const value = able.find((id) => observations.get(id)?.report?.following?.upstream === primary) ?? able[0];
+  const value = eligible.find((id) => observations.get(id)?.report?.following?.upstream === primary) ?? eligible[0];
   return value === undefined
     ? { ok: false, reason: `No member of site ${site} may become the primary; see their tags` }
     : { ok: true, value };
@@ -50,34 +44,36 @@ function whyNoSiteSwitch(
   nodes: readonly PlacedNode[],
   site: string,
 ): string | null {
-  const there = nodes.filter((one) => siteOf(one) === site);
-  if (there.length === 0) return `There is no site ${site}, only ${[...new Set(nodes.map(siteOf))].join(" and ")}`;
+  const siteNodes = nodes.filter((node) => siteOf(node) === site);
+  if (siteNodes.length === 0) return `There is no site ${site}, only ${[...new Set(nodes.map(siteOf))].join(" and ")}`;
   if (site === activeSite(state)) return `The primary is in site ${site} already`;
   if (state.paused) return "Failover is paused; run pgraft ctl resume first";
-  const missing = there.find(({ isReached }) => !isReached);
+  const missing = siteNodes.find(({ isReached }) => !isReached);
   if (missing) return `${nameOf(state, missing.id)} of site ${site} does not answer; start it, or remove it`;
   const primary = primaryId(state);
   // The loss of a node in the present site may be the very reason to leave it.
-  const members = new Map([...state.members].filter(([id, one]) => id === primary || siteOf(one) === site));
+  const members = new Map([...state.members].filter(([id, node]) => id === primary || siteOf(node) === site));
   const unsettled = whyNotSettled({ ...state, members }, observations, null);
   if (unsettled !== null) return unsettled;
+
   const after = withActiveSite(state, site);
   const counted = countedMembers(after);
   if (counted.length < Math.min(2, countedMembers(state).length)) {
     return `In site ${site}, commits would wait for no standby; add a data member there first`;
   }
-  const unfit = mustSurviveZone(state) ? whyUnfitForZones(after, there) : null;
+  const unfit = mustSurviveZone(state) ? whyUnfitForZones(after, siteNodes) : null;
   if (unfit !== null) return `Site ${site} would not survive a zone: ${unfit}, or set survive=node`;
-  const reportOf = (id: MemberId): AgentReport | null => observations.get(id)?.report ?? null;
-  const behind = counted.find(({ id }) =>
-    (reportOf(primary)?.replayLsn ?? 0) - (reportOf(id)?.replayLsn ?? 0) > MAX_SITE_LAG_BYTES
-  );
+
+  const replayLsnOf = (id: MemberId): number => observations.get(id)?.report?.replayLsn ?? 0;
+  const behind = counted.find(({ id }) => replayLsnOf(primary) - replayLsnOf(id) > MAX_SITE_LAG_BYTES);
   return behind
     ? `${nameOf(state, behind.id)} of site ${site} is more than 16 MB behind; wait until it has caught up`
     : null;
 }
 
-/** Why a layout can't survive the loss of each zone even when all is up, with the smallest change; null if it can. */
+/**
+ * Returns why the layout could not survive the loss of some zone even with all nodes up, and the fix; null if it can.
+ */
 export function whyUnfitForZones(state: ClusterState, voters: readonly PlacedNode[]): string | null {
   if (state.mode === "off") return "synchronous_mode is off. Set it to quorum or strict";
   const counted = countedMembers(state);
@@ -87,11 +83,14 @@ export function whyUnfitForZones(state: ClusterState, voters: readonly PlacedNod
   if (unplaced.length > 0) {
     return `the zone of ${unplaced.join(", ")} is not known. Set zone in [node] there, and restart pgraft`;
   }
-  const able = zonesOf(counted.filter(({ tags }) => !tags.nofailover));
-  if (able.length < 2) {
+
+  const eligibleZones = zonesOf(counted.filter(({ tags }) => !tags.nofailover));
+  if (eligibleZones.length < 2) {
     return "fewer than two zones have a member that confirms commits and may become the primary. Add a data member in another zone";
   }
-  const sizes = zonesOf(voters).map((zone) => ({ zone, size: voters.filter((one) => one.zone === zone).length }));
+
+  // The voters outside the largest zone must form a quorum.
+  const sizes = zonesOf(voters).map((zone) => ({ zone, size: voters.filter((node) => node.zone === zone).length }));
   const [largest] = sizes.sort((a, b) => b.size - a.size);
   const missing = 2 * (largest?.size ?? 0) + 1 - voters.length;
   if (!largest || missing <= 0) return null;

@@ -18,7 +18,7 @@ import {
 import { isStreaming, type Observations } from "../../../pg/policy/mod.ts";
 
 /**
- * Whether commits go on now, and would wait after a change to a member. `stopped` stands for any stop of its
+ * Whether commits succeed now, and would block after a change to a member. `stopped` stands for any stop of its
  * PostgreSQL, before which a primary switches over. A standby that confirms nothing anyway can always be stopped.
  */
 export function wouldStopWrites(
@@ -32,12 +32,12 @@ export function wouldStopWrites(
   return !canCommit(patchMember(state, id, { ...member, ...change }), observations);
 }
 
-/** Whether commits go on now, and would wait in another mode. */
+/** Whether commits succeed now, and would block in another mode. */
 export function wouldModeStopWrites(state: ClusterState, observations: Observations, mode: SyncMode): boolean {
   return canCommit(state, observations) && !canCommit({ ...state, mode }, observations);
 }
 
-/** Whether the members that serve can meet the sync rule that the leader would choose for them (R6, R45). */
+/** Whether the running nodes can satisfy the sync rule that the leader would choose for them (R6, R45). */
 function canCommit(state: ClusterState, observations: Observations): boolean {
   const primary = state.members.get(primaryId(state));
   if (!primary) return false;
@@ -45,19 +45,29 @@ function canCommit(state: ClusterState, observations: Observations): boolean {
   if (required === 0) return true;
   const serves = (member: DataMember): boolean =>
     !isGoingDown(member) && (member === primary || isStreaming(observations, member.id));
+  // In mode quorum, the leader may relax the rule instead of letting commits block. A pause prevents that.
   const mayDegrade = state.mode === "quorum" && !state.paused;
   const counted = countedMembers(state);
-  return (primary.stopped ? counted.filter(serves) : [primary]).some(({ id }) => {
+
+  const canCommitOn = ({ id }: DataMember): boolean => {
     const sides = zoneSidesOf(state, id);
     if (sides) {
-      return sides.outside.some(serves) || mayDegrade && (sides.inside.length === 0 || sides.inside.some(serves));
+      // With survive=zone, a standby in another zone must confirm. The fallback is the primary's own zone.
+      if (sides.outside.some(serves)) return true;
+      return mayDegrade && (sides.inside.length === 0 || sides.inside.some(serves));
     }
-    const others = counted.filter((one) => one.id !== id);
-    return others.filter(serves).length >= required || mayDegrade && others.length === 1;
-  });
+    const standbys = counted.filter((member) => member.id !== id);
+    if (standbys.filter(serves).length >= required) return true;
+    // Only the primary of a two-node cluster may continue alone.
+    return mayDegrade && standbys.length === 1;
+  };
+
+  // A primary that is to be stopped switches over first, to any running node.
+  return primary.stopped ? counted.filter(serves).some(canCommitOn) : canCommitOn(primary);
 }
 
-/** A standby still streams for a moment after it was told to stop, restart or clone. */
+/** Whether a node is about to stop, restart or be cloned. It still streams for a moment, and must not be counted. */
 function isGoingDown({ stopped, task }: DataMember): boolean {
-  return stopped === true || task?.outcome === null && (task.kind === "restart" || task.kind === "reinit");
+  if (stopped) return true;
+  return task?.outcome === null && (task.kind === "restart" || task.kind === "reinit");
 }

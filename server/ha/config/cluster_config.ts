@@ -1,3 +1,11 @@
+/**
+ * Validates and commits a change of the cluster configuration.
+ *
+ * A bad value would reach every node at once, so a change is checked first, by pgraft and then by PostgreSQL on each
+ * node. The commit names the version on which the checks were based, and fails if another change came first.
+ *
+ * @module
+ */
 import { didYouMean, findNearestWord } from "../../../base/mod.ts";
 import { addConfig, type ConfigVersion, newestConfig, type SyncMode, zonesOf } from "../../../pg/cluster/mod.ts";
 import { librariesOf } from "../../../pg/instance/mod.ts";
@@ -12,8 +20,8 @@ import { findRulesTrap, withNearestMethod } from "../postgres/unsafe_hba.ts";
 import { findValueTrap } from "../postgres/unsafe_parameters.ts";
 import { proposeRequest } from "../requests/propose.ts";
 import { changeHbaRules, type HbaChange } from "./hba_changes.ts";
-import { faultOf, MAX_PARAMETERS, type ParameterChanges } from "./parameter_changes.ts";
-import { clusterSettingsOf } from "./setting_changes.ts";
+import { changeParameters, type ParameterChanges } from "./parameter_changes.ts";
+import { changeClusterSettings } from "./setting_changes.ts";
 import {
   type ConfigValues,
   currentClusterConfig,
@@ -73,15 +81,15 @@ export async function checkConfigChange(ha: Ha, request: ConfigChange): Promise<
       { extra: { version: current.version } },
     );
   }
-  const cluster = clusterSettingsOf(ha.node, current.cluster, request.cluster);
+  const cluster = changeClusterSettings(ha.node, current.cluster, request.cluster);
   const next = {
-    parameters: parametersOf(request, current),
+    parameters: changeParameters(current.parameters, request),
     cluster,
     hba: request.hba ? changeHbaRules(current.hba, request.hba) : current.hba,
   };
   const changes = diffParameters(flattenConfigVersion(current), flattenConfigVersion(next));
   if (changes.length > 0) {
-    refuseTraps(changes);
+    refuseUnsafeValues(changes);
     refuseZoneSettings(ha, current, next);
     if (wouldModeStopWrites(state, ha.reports.observations(), cluster.synchronousMode)) {
       throw new Problem(
@@ -89,14 +97,14 @@ export async function checkConfigChange(ha: Ha, request: ConfigChange): Promise<
         `Writes would stop: too few standbys stream for mode ${cluster.synchronousMode}. Bring one back first, or remove it`,
       );
     }
-    await askPostgres(ha, current, next);
+    await validateOnNodes(ha, current, next);
     if (cluster.synchronousMode !== "off") refuseSyncRaces(state);
   }
   return { request, current, next, changes };
 }
 
 /**
- * Changes the cluster settings and the PostgreSQL parameters of all members. Returns the version in force afterwards,
+ * Changes the cluster settings and the PostgreSQL parameters of all members. Returns the resulting version,
  * which is the old one if nothing differs.
  *
  * @throws {Problem} As {@linkcode checkConfigChange} does.
@@ -132,43 +140,26 @@ export async function setSynchronousMode(
   await proposeRequest(ha, { type: "mode", mode });
 }
 
-function parametersOf({ parameters: changes, replaces }: ConfigChange, current: ConfigVersion): Record<string, string> {
-  const parameters = new Map(replaces ? [] : Object.entries(current.parameters));
-  const faults: string[] = [];
-  for (const [given, value] of Object.entries(changes)) {
-    const name = given.toLowerCase();
-    const isAsBefore = Object.hasOwn(current.parameters, name) &&
-      (value === null || value === current.parameters[name]);
-    const meant = value === null && !isAsBefore ? findNearestWord(name, Object.keys(current.parameters)) : null;
-    const fault = isAsBefore ? null : faultOf(name, value) ?? (meant && `${name} is not set${didYouMean(meant)}`);
-    if (fault !== null) faults.push(fault);
-    else if (value === null) parameters.delete(name);
-    else parameters.set(name, value);
-  }
-  if (parameters.size > MAX_PARAMETERS) faults.push(`more than ${MAX_PARAMETERS} parameters`);
-  if (faults.length > 0) throw new Problem("bad_request", faults.join("; "));
-  return Object.fromEntries([...parameters].toSorted(([a], [b]) => a < b ? -1 : 1));
-}
-
-/** A witness does not know whether PostgreSQL has certificates, but has its own if the others have. */
+/** Whether PostgreSQL uses TLS. A witness has no PostgreSQL, and infers it from its own Raft certificate. */
 function hasCertificates({ kind, config }: LocalNode): boolean {
   return (kind === "data" ? config.postgresql : config.raft).tlsCert !== null;
 }
 
+/** Returns PostgreSQL's error for changed pg_hba rules, or null. Throws for rules that are valid but unsafe. */
 async function checkRules({ node, settings }: Ha, current: ConfigValues, next: ConfigValues): Promise<string | null> {
   if (next.hba === current.hba) return null;
   const { fault, catalog } = await settings.checkRules(next.hba);
   if (fault !== null) return withNearestMethod(fault);
-  const trap = findRulesTrap(current.hba, next.hba, {
+  const mistake = findRulesTrap(current.hba, next.hba, {
     catalog,
     hasTls: hasCertificates(node),
     routers: node.members().flatMap(({ id }) => node.state(MEMBER_TABLE).get(id)?.router?.host ?? []),
   });
-  if (trap !== null) throw new Problem("bad_request", trap);
+  if (mistake !== null) throw new Problem("bad_request", mistake);
   return null;
 }
 
-function refuseTraps(changes: readonly ParameterDifference[]): void {
+function refuseUnsafeValues(changes: readonly ParameterDifference[]): void {
   const faults = changes.flatMap(({ name, to }) => (to === null ? null : findValueTrap(name, to)) ?? []);
   if (faults.length > 0) throw new Problem("bad_request", faults.join("; "));
 }
@@ -181,28 +172,36 @@ function refuseZoneSettings(ha: Ha, current: ConfigVersion, { cluster }: ConfigV
   throw new Problem("bad_request", `No data member is in zone ${zone}${didYouMean(findNearestWord(zone, zones))}`);
 }
 
-/** Every member that is up tries the parameters. A new library needs all of them, since one that lacks it would fail. */
-async function askPostgres(ha: Ha, current: ConfigVersion, next: ConfigValues): Promise<void> {
-  const { parameters } = next;
-  const [{ answers = [], missing = [] } = {}, rulesFault] = await Promise.all([
-    diffParameters(current.parameters, parameters).length > 0 ? ha.settings.checkParameters(parameters) : undefined,
+/** Has every reachable database node validate the change with its PostgreSQL. */
+async function validateOnNodes(ha: Ha, current: ConfigVersion, next: ConfigValues): Promise<void> {
+  const hasNewParameters = diffParameters(current.parameters, next.parameters).length > 0;
+  const [{ answers, missing }, rulesError] = await Promise.all([
+    hasNewParameters ? ha.settings.checkParameters(next.parameters) : { answers: [], missing: [] },
     checkRules(ha, current, next),
   ]);
-  const refusals = [...Map.groupBy(answers.filter(({ answer }) => answer !== null), ({ answer }) => answer)];
-  const faults = [
-    ...refusals.map(([why, some]) =>
-      some.length === answers.length ? why : `on ${some.map(({ member }) => member).join(" and ")}, ${why}`
-    ),
-    ...rulesFault === null ? [] : [rulesFault],
-  ];
-  if (faults.length > 0) throw new Problem("bad_request", `PostgreSQL refuses this: ${faults.join("; ")}`);
-  const namesIn = (some: ConfigValues["parameters"]): Set<string> => new Set(Object.values(librariesOf(some)).flat());
-  const [library] = namesIn(parameters).difference(namesIn(current.parameters));
-  const [absent] = missing;
-  if (!absent || library === undefined && answers.length > 0) return;
-  const subject = library ?? "The change";
+
+  const errors: string[] = [];
+  for (const [error, nodes] of Map.groupBy(answers, ({ answer }) => answer)) {
+    if (error === null) continue;
+    const names = nodes.map(({ member }) => member).join(" and ");
+    errors.push(nodes.length === answers.length ? error : `on ${names}, ${error}`);
+  }
+  if (rulesError !== null) errors.push(rulesError);
+  if (errors.length > 0) throw new Problem("bad_request", `PostgreSQL refuses this: ${errors.join("; ")}`);
+
+  // One node's approval is enough, except for a new library: a node that lacks it would fail.
+  const [unreachable] = missing;
+  if (!unreachable) return;
+  const [newLibrary] = libraryNames(next).difference(libraryNames(current));
+  if (newLibrary === undefined && answers.length > 0) return;
+
+  const subject = newLibrary ?? "The change";
   throw new Problem(
     "conflict",
-    `${subject} can't be checked on ${absent.member}. ${absent.why}. Start it, or remove it from the cluster`,
+    `${subject} can't be checked on ${unreachable.member}. ${unreachable.why}. Start it, or remove it from the cluster`,
   );
+}
+
+function libraryNames({ parameters }: ConfigValues): Set<string> {
+  return new Set(Object.values(librariesOf(parameters)).flat());
 }

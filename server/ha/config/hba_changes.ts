@@ -32,7 +32,7 @@ export type HbaChange =
 export function changeHbaRules(current: readonly NamedHbaRule[], change: HbaChange): readonly NamedHbaRule[] {
   if (change.kind === "replace") return change.rules;
   const rules = new Map(current.map(({ name, rule }) => [name, rule]));
-  const existing = (name: string): NamedHbaRule => {
+  const requireRule = (name: string): NamedHbaRule => {
     const rule = rules.get(name);
     if (rule !== undefined) return { name, rule };
     throw refusal(
@@ -40,9 +40,10 @@ export function changeHbaRules(current: readonly NamedHbaRule[], change: HbaChan
       `does not exist${didYouMean(findNearestWord(name, rules.keys()))}: pgraft ctl config show lists the rules`,
     );
   };
+
   for (const [name, rule] of Object.entries(change.rules)) {
     if (rule === null) {
-      rules.delete(existing(name).name);
+      rules.delete(requireRule(name).name);
       continue;
     }
     const why = rules.has(name) || RULE_NAME.test(name)
@@ -52,7 +53,9 @@ export function changeHbaRules(current: readonly NamedHbaRule[], change: HbaChan
     rules.set(name, rule);
   }
   if (rules.size > MAX_RULES) throw new Problem("bad_request", `There may be at most ${MAX_RULES} pg_hba rules`);
-  return [...new Set([...change.order, ...rules.keys()])].map(existing);
+
+  // A set keeps the first occurrence of each name, which moves the names in `order` to the top.
+  return [...new Set([...change.order, ...rules.keys()])].map(requireRule);
 }
 
 function whyMalformed(rule: string): string | null {

@@ -4,21 +4,62 @@
  *
  * @module
  */
+import { didYouMean, findNearestWord } from "../../../base/mod.ts";
+import type { ConfigVersion } from "../../../pg/cluster/mod.ts";
 import { ownedReason } from "../../../pg/instance/mod.ts";
 import { HBA_PREFIX, whyRemoved } from "../../platform/config/setting_names.ts";
 import { isClusterSetting, whyNoParameter } from "../../platform/config/shared_settings.ts";
+import { Problem } from "../../platform/http/problem.ts";
 
 /** How many parameters may be set. */
 export const MAX_PARAMETERS = 500;
 /** The maximum length of a value, which must fit on one line of the configuration file. */
 const MAX_VALUE_CHARS = 4000;
-const NAME = /^[a-z_][\w$]*(\.[a-z_][\w$]*)*$/;
+const PARAMETER_NAME = /^[a-z_][\w$]*(\.[a-z_][\w$]*)*$/;
 
 /** New parameter values. Null resets a parameter to PostgreSQL's default. */
 export type ParameterChanges = Readonly<Record<string, string | null>>;
 
-export function faultOf(name: string, value: string | null): string | null {
-  if (!NAME.test(name)) return `${JSON.stringify(name)} is no parameter's name`;
+type ParameterValues = ConfigVersion["parameters"];
+
+/**
+ * Returns the parameters after a change, sorted by name. With `replaces`, those that it does not name are dropped.
+ *
+ * @throws {Problem} With all invalid entries.
+ */
+export function changeParameters(
+  current: ParameterValues,
+  change: { readonly parameters: ParameterChanges; readonly replaces: boolean },
+): ParameterValues {
+  const parameters = new Map(change.replaces ? [] : Object.entries(current));
+  const errors: string[] = [];
+  for (const [spelling, value] of Object.entries(change.parameters)) {
+    const name = spelling.toLowerCase();
+    const error = whyRejected(current, name, value);
+    if (error !== null) errors.push(error);
+    else if (value === null) parameters.delete(name);
+    else parameters.set(name, value);
+  }
+
+  if (parameters.size > MAX_PARAMETERS) errors.push(`more than ${MAX_PARAMETERS} parameters`);
+  if (errors.length > 0) throw new Problem("bad_request", errors.join("; "));
+  return Object.fromEntries([...parameters].toSorted(([a], [b]) => a < b ? -1 : 1));
+}
+
+function whyRejected(current: ParameterValues, name: string, value: string | null): string | null {
+  // An existing parameter can always be kept or reset, even if it would no longer be accepted.
+  if (Object.hasOwn(current, name) && (value === null || value === current[name])) return null;
+
+  const error = whyInvalid(name, value);
+  if (error !== null || value !== null) return error;
+
+  // Resetting a parameter that is not set does nothing. If a similar one is set, it is probably a typo.
+  const suggestion = findNearestWord(name, Object.keys(current));
+  return suggestion ? `${name} is not set${didYouMean(suggestion)}` : null;
+}
+
+export function whyInvalid(name: string, value: string | null): string | null {
+  if (!PARAMETER_NAME.test(name)) return `${JSON.stringify(name)} is no parameter's name`;
   const reason = ownedReason(name);
   if (reason !== null) return `${name} is pgraft's own: ${reason}`;
   if (isClusterSetting(name)) return `${name} is a setting of pgraft: send it in "cluster", not in "parameters"`;

@@ -17,7 +17,7 @@ import {
 } from "../../../pg/protocol/mod.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 
-/** Only rules for all addresses match it. */
+/** A placeholder address that matches only rules for all addresses. */
 const ANY_ADDRESS = new Uint8Array();
 
 export interface UnroutableRule {
@@ -35,7 +35,9 @@ function rejectionsOf(rule: ParsedHbaRule, rules: readonly ParsedHbaRule[], seen
     isSameNet: address.kind === "samenet" ? "yes" : "no",
   };
   // There may be hundreds of rules, most of them for other addresses.
-  const relevant = rules.filter((one) => [client, seen].some((from) => matchHbaAddress(one.address, from) !== "no"));
+  const relevant = rules.filter((other) =>
+    [client, seen].some((from) => matchHbaAddress(other.address, from) !== "no")
+  );
   const encryption = type === "hostnossl" ? "none" : "tls";
   return databases.flatMap((database) =>
     users.flatMap((user) => {
@@ -48,15 +50,19 @@ function rejectionsOf(rule: ParsedHbaRule, rules: readonly ParsedHbaRule[], seen
   );
 }
 
-/** The options of a rule may contain a password, so the operator fills them in. */
+/** Builds the command that copies a rule for a router's address. Options may contain a password, and are left out. */
 function commandFor(
   { name, type, databases, users, method, options }: ParsedHbaRule & { name: string },
   router: string,
 ): string {
-  const names = [databases, users].map((list) => list.map(({ text, isQuoted }) => isQuoted ? `"${text}"` : text));
-  const rule = [type, ...names, `${router}/${router.includes(":") ? 128 : 32}`, method, options && "OPTIONS"];
+  const formatNames = (names: ParsedHbaRule["users"]): string =>
+    names.map(({ text, isQuoted }) => isQuoted ? `"${text}"` : text).join(",");
+  const prefixLength = router.includes(":") ? 128 : 32;
+  const rule = [type, formatNames(databases), formatNames(users), `${router}/${prefixLength}`, method];
+  if (options) rule.push("OPTIONS");
+
   const newName = `${name}_${router.replaceAll(":", ".")}`;
-  return `pgraft ctl hba add ${newName} ${commandWord(rule.join(" ").trim())} --before ${name}`;
+  return `pgraft ctl hba add ${newName} ${commandWord(rule.join(" "))} --before ${name}`;
 }
 
 /** Lists the rules whose clients are rejected by a router at one of these IP addresses. */
@@ -66,28 +72,31 @@ export function findUnroutableRules(
   { tls, passthroughName }: Pick<NodeConfig["router"], "tls" | "passthroughName">,
 ): UnroutableRule[] {
   // Linux connects to every loopback address from 127.0.0.1.
-  const routers = [...new Set(addresses.map((one) => one.startsWith("127.") ? "127.0.0.1" : one))];
+  const routers = [...new Set(addresses.map((address) => address.startsWith("127.") ? "127.0.0.1" : address))];
   if (routers.length === 0) return [];
   const isSameHost = routers.length === 1 ? "yes" : "no";
   const rules = parseNamedHba(hba);
-  const admitting = rules.filter((one) =>
-    one.method !== "reject" && one.databases.some(({ text }) => text !== "replication")
+  const admitting = rules.filter(({ method, databases }) =>
+    method !== "reject" && databases.some(({ text }) => text !== "replication")
   );
   // Every installation has rules for localhost. They are the application's only if there are no others.
   const remote = admitting.filter(({ address }) => !isLocalhost(address));
-  return (remote.length > 0 ? remote : admitting).flatMap((rule) => {
+  const applicationRules = remote.length > 0 ? remote : admitting;
+
+  return applicationRules.flatMap((rule) => {
     const { name, type, method, options } = rule;
     const needsPassthrough = type === "hostgssenc" || method === "cert" || options.includes("clientcert");
-    if (method === "ident" || needsPassthrough && tls === "terminate" && !passthroughName) {
+    const lacksPassthrough = tls === "terminate" && !passthroughName;
+    if (method === "ident" || (needsPassthrough && lacksPassthrough)) {
       return { name, commands: [] };
     }
-    const rejections = routers.map((one) =>
-      rejectionsOf(rule, rules, { address: ipBytes(one) ?? ANY_ADDRESS, isSameHost, isSameNet: "yes" })
+    const rejections = routers.map((router) =>
+      rejectionsOf(rule, rules, { address: ipBytes(router) ?? ANY_ADDRESS, isSameHost, isSameNet: "yes" })
     );
     if (rejections.flat().length === 0) return [];
     // A trust rule for a router would admit every OS user of its machine.
     if (method === "trust") return { name, commands: [] };
-    const missing = routers.filter((_, at) => rejections[at]?.includes("no_proxy_entry"));
+    const missing = routers.filter((_, index) => rejections[index]?.includes("no_proxy_entry"));
     return { name, commands: missing.map((router) => commandFor(rule, router)) };
   });
 }

@@ -21,7 +21,7 @@ import type { LocalNode } from "../../platform/local_node.ts";
 import { requireLevel } from "../../platform/state/propose.ts";
 import type { ParameterChanges } from "./parameter_changes.ts";
 
-/** They are checked against each other. */
+/** Raft's timing settings, which are valid only in relation to each other. */
 export const TIMING_SETTINGS = ["raft.heartbeat_interval", "raft.election_timeout"];
 
 function parseSetting(name: string, type: SettingType<unknown>, text: string | null): unknown {
@@ -33,7 +33,12 @@ function parseSetting(name: string, type: SettingType<unknown>, text: string | n
   throw new Problem("bad_request", `${name} is ${shown}; allowed: ${type.allowed}`);
 }
 
-export function clusterSettingsOf(
+/**
+ * Returns the settings after a change. Null unsets a shared setting, so that each node's own value applies again.
+ *
+ * @throws {Problem} If a name or a value is invalid, or needs a higher feature level.
+ */
+export function changeClusterSettings(
   node: LocalNode,
   current: ClusterSettings,
   changes: ParameterChanges,
@@ -41,35 +46,47 @@ export function clusterSettingsOf(
   const next = { ...current };
   const shared = new Map(Object.entries(current.shared ?? {}));
   for (const [name, text] of Object.entries(changes)) {
-    const property = CLUSTER_PROPERTIES.find((one) => CLUSTER_SETTINGS[one].key === name);
-    const { type, level } = SHARED_SETTINGS.get(name)?.row ?? {};
-    if (text !== null) requireLevel(node, name, property ? CLUSTER_SETTINGS[property].level : level);
-    if (property === "preferredZone" && text === null) next.preferredZone = null;
-    else if (property) Reflect.set(next, property, parseSetting(name, CLUSTER_SETTINGS[property].type, text));
-    else if (!type) {
-      throw new Problem(
-        "bad_request",
-        whyRemoved(name) ??
-          `${JSON.stringify(name)} is no setting of the cluster${didYouMean(findNearestSetting(name))}`,
-      );
-    } else if (text === null && !alwaysHasValue(name)) shared.delete(name);
-    else shared.set(name, type.format(parseSetting(name, type, text)));
-  }
-  if (TIMING_SETTINGS.some((name) => shared.has(name))) {
-    // The two must fit on every node, so the cluster has both or neither.
-    const { heartbeatIntervalMs, electionTimeoutMs } =
-      withSharedSettings(node.settings.own, Object.fromEntries(shared)).raft;
-    if (heartbeatIntervalMs * MIN_HEARTBEATS > electionTimeoutMs) {
-      throw new Problem(
-        "bad_request",
-        `election_timeout (${electionTimeoutMs} ms) must be at least ${MIN_HEARTBEATS} times heartbeat_interval (${heartbeatIntervalMs} ms)`,
-      );
+    const property = CLUSTER_PROPERTIES.find((candidate) => CLUSTER_SETTINGS[candidate].key === name);
+    if (property) {
+      const { type, level } = CLUSTER_SETTINGS[property];
+      if (text !== null) requireLevel(node, name, level);
+      // Of these properties, only the preferred zone can be unset.
+      const isUnset = property === "preferredZone" && text === null;
+      Reflect.set(next, property, isUnset ? null : parseSetting(name, type, text));
+    } else {
+      changeSharedSetting(node, shared, name, text);
     }
-    const { format } = RAFT_SETTINGS.electionTimeoutMs.type;
-    shared.set("raft.heartbeat_interval", format(heartbeatIntervalMs)).set(
-      "raft.election_timeout",
-      format(electionTimeoutMs),
+  }
+
+  if (TIMING_SETTINGS.some((name) => shared.has(name))) completeTimingSettings(node, shared);
+  return { ...next, shared: Object.fromEntries([...shared].toSorted(([a], [b]) => a < b ? -1 : 1)) };
+}
+
+function changeSharedSetting(node: LocalNode, shared: Map<string, string>, name: string, text: string | null): void {
+  const setting = SHARED_SETTINGS.get(name);
+  if (!setting) {
+    const unknown = `${JSON.stringify(name)} is no setting of the cluster${didYouMean(findNearestSetting(name))}`;
+    throw new Problem("bad_request", whyRemoved(name) ?? unknown);
+  }
+
+  const { type, level } = setting.row;
+  if (text !== null) requireLevel(node, name, level);
+  if (text === null && !alwaysHasValue(name)) shared.delete(name);
+  else shared.set(name, type.format(parseSetting(name, type, text)));
+}
+
+/** Validates the timing settings, and shares both. With only one shared, the pair could be invalid on another node. */
+function completeTimingSettings(node: LocalNode, shared: Map<string, string>): void {
+  const { raft } = withSharedSettings(node.settings.own, Object.fromEntries(shared));
+  const { heartbeatIntervalMs, electionTimeoutMs } = raft;
+  if (heartbeatIntervalMs * MIN_HEARTBEATS > electionTimeoutMs) {
+    throw new Problem(
+      "bad_request",
+      `election_timeout (${electionTimeoutMs} ms) must be at least ${MIN_HEARTBEATS} times heartbeat_interval (${heartbeatIntervalMs} ms)`,
     );
   }
-  return { ...next, shared: Object.fromEntries([...shared].toSorted(([a], [b]) => a < b ? -1 : 1)) };
+
+  const { format } = RAFT_SETTINGS.electionTimeoutMs.type;
+  shared.set("raft.heartbeat_interval", format(heartbeatIntervalMs));
+  shared.set("raft.election_timeout", format(electionTimeoutMs));
 }

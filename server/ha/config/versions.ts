@@ -10,6 +10,7 @@ import { hbaAsSettings } from "../../platform/config/setting_names.ts";
 import { CLUSTER_PROPERTIES, CLUSTER_SETTINGS } from "../../platform/config/settings.ts";
 import { Problem } from "../../platform/http/problem.ts";
 
+/** The content of a version, without its number, author and time. */
 export type ConfigValues = Pick<ConfigVersion, "parameters" | "cluster" | "hba">;
 
 /** One parameter or setting that differs between two versions. */
@@ -19,6 +20,7 @@ export interface ParameterDifference {
   readonly to: string | null;
 }
 
+/** Returns the newest version. Throws before the bootstrap. */
 export function currentClusterConfig(state: ClusterState): ConfigVersion {
   const newest = newestConfig(state);
   if (!newest) throw new Problem("conflict", "There is no database yet");
@@ -29,8 +31,8 @@ export function currentClusterConfig(state: ClusterState): ConfigVersion {
 
 /** Returns a version from the configuration history. */
 export function getConfigVersion(state: ClusterState, version: number): ConfigVersion {
-  const found = state.configs.find((one) => one.version === version);
-  if (found) return found;
+  const config = state.configs.find((candidate) => candidate.version === version);
+  if (config) return config;
   const oldest = state.configs[0]?.version ?? 0;
   throw new Problem(
     "not_found",
@@ -45,7 +47,8 @@ export function diffParameters(
 ): ParameterDifference[] {
   const names = new Set([...Object.keys(from), ...Object.keys(to)]);
   return [...names].toSorted().flatMap((name) => {
-    const [before = null, after = null] = [from[name], to[name]];
+    const before = from[name] ?? null;
+    const after = to[name] ?? null;
     return before === after ? [] : [{ name, from: before, to: after }];
   });
 }

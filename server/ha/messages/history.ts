@@ -1,5 +1,6 @@
 /**
- * The reasons of the history and of a major upgrade in words.
+ * Formats the records of the failover history: why an epoch ended, why a node was chosen as primary, and what may have
+ * been lost. The replicated state stores only codes and values, so the wording can change between versions.
  *
  * @module
  */
@@ -17,6 +18,7 @@ import type {
 } from "../../../pg/cluster/mod.ts";
 import { describeRollback, describeUpgradeFailure } from "./upgrade.ts";
 
+/** Why a node was not chosen. Each phrase follows the node's name. */
 const SHORTCOMINGS: Readonly<Record<Shortcoming, string>> = {
   not_target: "was not the one asked for",
   just_failed: "has just failed",
@@ -48,14 +50,15 @@ export function formatPosition({ epoch, lsn }: Position): string {
 /** Formats a sync rule: `db1 needs 1 of db2, db3`. */
 export function describeRule({ primary, standbys, required, epoch }: SyncRule, nameOf: NameOf): string {
   const names = standbys.map(({ id }) => id).toSorted((a, b) => a - b).map(nameOf).join(", ");
-  const of = required === 0 ? "nobody" : `${required} of ${names || "nobody yet"}`;
-  return `${nameOf(primary.id)} needs ${of} (epoch ${epoch})`;
+  const quorum = required === 0 ? "nobody" : `${required} of ${names || "nobody yet"}`;
+  return `${nameOf(primary.id)} needs ${quorum} (epoch ${epoch})`;
 }
 
 export function describeUnheard(name: string, isGone: boolean): string {
   return `The agent of ${name} is ${isGone ? "gone" : "silent"}`;
 }
 
+/** Says why the primary of an epoch was replaced or restarted. */
 export function describeEpochEnd(detail: EpochEndDetail, nameOf: NameOf): string {
   const name = "member" in detail ? nameOf(detail.member) : "";
   const time = "ms" in detail ? `${Math.round(detail.ms)} ms` : "";
@@ -109,7 +112,7 @@ export function describeEpochEnd(detail: EpochEndDetail, nameOf: NameOf): string
   }
 }
 
-/** Empty until there is a winner. */
+/** Says why a node was chosen as primary, and the others were not. Empty until one is chosen. */
 export function describeWinner(why: WinnerReason | null | undefined, nameOf: NameOf): string {
   switch (why?.kind) {
     case undefined:
@@ -121,12 +124,13 @@ export function describeWinner(why: WinnerReason | null | undefined, nameOf: Nam
     case "highest":
     case "named": {
       const { kind, winner, others, archive } = why;
-      const what = kind === "highest" ? "has the highest position" : "was named by an operator";
-      const rest =
-        others.map(({ id, position, lacks }) => `${nameOf(id)}, at ${formatPosition(position)}, ${SHORTCOMINGS[lacks]}`)
-          .join("; ") || "nobody else is sealed";
+      const reason = kind === "highest" ? "has the highest position" : "was named by an operator";
+      const losers = others.map(({ id, position, lacks }) =>
+        `${nameOf(id)}, at ${formatPosition(position)}, ${SHORTCOMINGS[lacks]}`
+      );
+      const rest = losers.join("; ") || "nobody else is sealed";
       const comparison = archive ? `. ${describeArchive(archive, nameOf)}` : "";
-      return `${nameOf(winner.id)} ${what}, ${formatPosition(winner.position)}; ${rest}${comparison}`;
+      return `${nameOf(winner.id)} ${reason}, ${formatPosition(winner.position)}; ${rest}${comparison}`;
     }
   }
 }
@@ -153,37 +157,38 @@ export function describeDamage(damage: readonly Damage[], nameOf: NameOf): strin
   ).join(". ");
 }
 
+/** Says how the WAL archive compares with the surviving nodes in a forced failover, and what the operator can do. */
 export function describeArchive({ comparison, successor, outcome }: ArchiveFinding, nameOf: NameOf): string {
-  const way = comparison.kind === "unreadable"
+  const remedy = comparison.kind === "unreadable"
     ? "Make the target reachable and try again"
     : "To keep those commits, create a new cluster from the archive with pgraft restore. Check first with its --dry-run that a backup reaches them";
   const consequence = {
     passed: "",
     skipped: "With --skip-archive, the cluster continues without those commits",
-    refused: `${way}. To continue without them, add --skip-archive`,
+    refused: `${remedy}. To continue without them, add --skip-archive`,
   }[outcome];
   const later = successor &&
     `The cluster, or a copy of it, has continued in archive ${successor}, whose commits are missing here`;
   return [describeComparison(comparison, nameOf), later, consequence].filter(Boolean).join(". ");
 }
 
-function describeComparison(found: ArchiveComparison, nameOf: NameOf): string {
-  const reach = "endLsn" in found
-    ? `The archive has the commits up to ${new Date(found.atMs).toISOString()} (${formatLsn(found.endLsn)})`
+function describeComparison(comparison: ArchiveComparison, nameOf: NameOf): string {
+  const reach = "endLsn" in comparison
+    ? `The archive has the commits up to ${new Date(comparison.atMs).toISOString()} (${formatLsn(comparison.endLsn)})`
     : "";
-  switch (found.kind) {
+  switch (comparison.kind) {
     case "empty":
       return "The archive has no WAL";
     case "unreadable":
-      return `The archive may have commits that are missing here, but it can't be read (${found.text})`;
+      return `The archive may have commits that are missing here, but it can't be read (${comparison.text})`;
     case "history_lost":
-      return `The archive has WAL of timeline ${found.timeline}, but has lost that timeline's history`;
+      return `The archive has WAL of timeline ${comparison.timeline}, but has lost that timeline's history`;
     case "unknown_timeline":
       return `${reach}, on a timeline that the surviving nodes do not know`;
     case "held":
-      return `${reach}, and nothing that ${nameOf(found.survivor.id)} lacks`;
+      return `${reach}, and nothing that ${nameOf(comparison.survivor.id)} lacks`;
     case "ahead": {
-      const { id, position } = found.survivor;
+      const { id, position } = comparison.survivor;
       return `${reach}, and is ahead of ${nameOf(id)}, which ends at ${formatPosition(position)}`;
     }
     case "no_survivor":

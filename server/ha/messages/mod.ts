@@ -1,5 +1,6 @@
 /**
- * Formats the policy's reasons as text.
+ * The user-visible text for the codes and values that the policy, the agents and the history produce. Start with
+ * history.ts, on which policy.ts and trouble.ts build.
  *
  * May import: base, pg.
  *

@@ -1,5 +1,6 @@
 /**
- * The policy's findings in words.
+ * Formats the reasons that the failover policy returns with each decision, for `pgraft ctl explain` and the log. They
+ * say what the leader is waiting for, and are unrelated to health findings.
  *
  * @module
  */
@@ -27,95 +28,100 @@ export interface Explanation {
 /** Explains a finding with the state that the policy was given. */
 export function explainFinding(state: ClusterState, finding: PolicyFinding): Explanation {
   const { phase, flushed } = state;
-  const named = (id: MemberId): string => nameOf(state, id);
-  const list = (ids: readonly MemberId[]): string => ids.map(named).join(", ");
-  const name = named("member" in finding ? finding.member : primaryId(state));
-  const target = named(phase.kind === "sealing" ? targetOf(phase) ?? 0 : 0);
-  const say = (text: string, code: string = finding.kind): Explanation => ({ member: null, code, text });
-  const sayOf = (member: MemberId, text: string): Explanation => ({ member, code: finding.kind, text });
+  const nodeName = (id: MemberId): string => nameOf(state, id);
+  const list = (ids: readonly MemberId[]): string => ids.map(nodeName).join(", ");
+  const name = nodeName("member" in finding ? finding.member : primaryId(state));
+  const target = nodeName(phase.kind === "sealing" ? targetOf(phase) ?? 0 : 0);
+  const aboutCluster = (text: string, code: string = finding.kind): Explanation => ({ member: null, code, text });
+  const aboutNode = (member: MemberId, text: string): Explanation => ({ member, code: finding.kind, text });
   switch (finding.kind) {
     case "fine":
-      return say(`${name} says that it serves`);
+      return aboutCluster(`${name} says that it serves`);
     case "watch":
-      return say(describeWatch(finding, name, named));
+      return aboutCluster(describeWatch(finding, name, nodeName));
     case "lost":
-      return say(describeEpochEnd(finding.detail, named), finding.reason);
+      return aboutCluster(describeEpochEnd(finding.detail, nodeName), finding.reason);
     case "paused":
-      return say("Failover is paused; pgraft ctl resume lets it go on");
+      return aboutCluster("Failover is paused; pgraft ctl resume lets it go on");
     case "crash_loop":
-      return say("The primary was lost again and again; the next attempt waits");
+      return aboutCluster("The primary was lost again and again; the next attempt waits");
     case "upgrade":
-      return say(
-        finding.failure ? describeUpgradeFailure(finding.failure, named) : describeLastEvent(state.upgrade, named),
+      return aboutCluster(
+        finding.failure
+          ? describeUpgradeFailure(finding.failure, nodeName)
+          : describeLastEvent(state.upgrade, nodeName),
       );
     case "no_bootstrap_node":
-      return say("No data member with an empty directory has registered yet", "bootstrap");
+      return aboutCluster("No data member with an empty directory has registered yet", "bootstrap");
     case "gathering":
-      return say("Waiting for the members to report", "bootstrap");
+      return aboutCluster("Waiting for the members to report", "bootstrap");
     case "awaits_adoption":
-      return say("Waiting for the member whose database is adopted", "bootstrap");
+      return aboutCluster("Waiting for the member whose database is adopted", "bootstrap");
     case "initializing":
-      return say(`${name} makes the database`, "bootstrap");
+      return aboutCluster(`${name} makes the database`, "bootstrap");
     case "adopting":
-      return say(`${name} has its database adopted`, "bootstrap");
+      return aboutCluster(`${name} has its database adopted`, "bootstrap");
     case "awaits_bootstrap_node":
-      return say(`Waiting for ${name}`, "bootstrap");
+      return aboutCluster(`Waiting for ${name}`, "bootstrap");
     case "bootstrap_node_lost":
-      return say(`${name} is lost before it made the database`, "bootstrap");
+      return aboutCluster(`${name} is lost before it made the database`, "bootstrap");
     case "several_databases":
-      return say(
+      return aboutCluster(
         `${list(finding.members)} have a database each, and one can be adopted: move the others away`,
         "bootstrap",
       );
     case "degraded":
-      return sayOf(finding.member, `${name} is lost; the primary goes on alone`);
+      return aboutNode(finding.member, `${name} is lost; the primary goes on alone`);
     case "lacks_slots":
-      return sayOf(
+      return aboutNode(
         finding.member,
         `If ${name} took over now, these logical slots would be lost: ${finding.slots.join(", ")}`,
       );
     case "no_data":
-      return say("No sealed member has valid data");
+      return aboutCluster("No sealed member has valid data");
     case "awaits_seals":
-      return say(
+      return aboutCluster(
         "Waiting for the reachable members to seal",
         phase.kind === "sealing" ? phase.attempt.kind : finding.kind,
       );
     case "awaits_target":
-      return say("Waiting for the standby that should take over to seal", "planned");
+      return aboutCluster("Waiting for the standby that should take over to seal", "planned");
     case "best_copy":
-      return say(
+      return aboutCluster(
         `Waiting for ${target}, which has the best copy. To go on without it: pgraft ctl failover NODE --allow-data-loss`,
       );
     case "restart": {
-      const way = state.paused ? "; after pgraft ctl resume, another node may take over" : "";
-      return say(`Waiting for ${target} to start again with all of its WAL${way}`);
+      const hint = state.paused ? "; after pgraft ctl resume, another node may take over" : "";
+      return aboutCluster(`Waiting for ${target} to start again with all of its WAL${hint}`);
     }
     case "recovery":
-      return say(`${name} has WAL that no running member has, and is still in recovery`);
+      return aboutCluster(`${name} has WAL that no running member has, and is still in recovery`);
     case "highest_unreachable":
-      return say(`${name} has the highest position, and nobody who may win can get it from there`);
+      return aboutCluster(`${name} has the highest position, and nobody who may win can get it from there`);
     case "evidence":
-      return say(
+      return aboutCluster(
         `Waiting for the end of WAL on ${list(finding.members)}, which shows whether the old primary has lost any`,
       );
     case "catching_up":
-      return sayOf(finding.member, `${name} takes from ${named(finding.source)} what it lacks before it can win`);
+      return aboutNode(
+        finding.member,
+        `${name} takes from ${nodeName(finding.source)} what it lacks before it can win`,
+      );
     case "catch_up_lost":
-      return sayOf(finding.member, `${name} did not get what it lacks from ${named(finding.source)}`);
+      return aboutNode(finding.member, `${name} did not get what it lacks from ${nodeName(finding.source)}`);
     case "uncovered": {
-      const rules = finding.rules.map((rule) => describeRule(rule, named)).join("; ");
+      const rules = finding.rules.map((rule) => describeRule(rule, nodeName)).join("; ");
       const missing = finding.missing.length > 0 ? `not sealed yet: ${list(finding.missing)}; and ` : "";
-      return say(
+      return aboutCluster(
         `Epoch ${"epoch" in phase ? phase.epoch : 0} waits until no acknowledged commit can be missing: ` +
           `${missing}what is sealed does not cover ${rules}`,
       );
     }
     case "wal_lost": {
       const holdings = finding.sealed.map(({ id, position }) =>
-        `${named(id)} has WAL up to ${formatPosition(position)}`
+        `${nodeName(id)} has WAL up to ${formatPosition(position)}`
       );
-      return say(sentences(
+      return aboutCluster(sentences(
         "No copy that is here is known to have every acknowledged commit, so all are kept as they are",
         flushed && `Standbys had flushed WAL up to ${formatPosition(flushed)}`,
         `Now ${holdings.join("; ") || "no node has valid data"}`,
@@ -124,38 +130,40 @@ export function explainFinding(state: ClusterState, finding: PolicyFinding): Exp
       ));
     }
     case "chosen":
-      return sayOf(finding.member, describeWinner(finding.why, named));
+      return aboutNode(finding.member, describeWinner(finding.why, nodeName));
     case "damaged":
-      return sayOf(finding.damage.id, describeDamage([finding.damage], named));
+      return aboutNode(finding.damage.id, describeDamage([finding.damage], nodeName));
   }
 }
 
+/** Joins the parts that are present. */
 function sentences(...parts: readonly (string | false | null | undefined)[]): string {
   return parts.filter(Boolean).join(". ");
 }
 
-function describeWatch(watch: Extract<PolicyFinding, { kind: "watch" }>, primary: string, named: NameOf): string {
-  const what = "failure" in watch
-    ? describeEpochEnd(watch.failure.detail, named)
+/** Says why a primary that appears to have failed is not replaced yet. */
+function describeWatch(watch: Extract<PolicyFinding, { kind: "watch" }>, primary: string, nodeName: NameOf): string {
+  const symptom = "failure" in watch
+    ? describeEpochEnd(watch.failure.detail, nodeName)
     : describeUnheard(primary, "isGone" in watch && watch.isGone);
   switch (watch.why) {
     case "unreported":
       return `${primary} has not reported yet`;
     case "others_failed":
-      return `${what}. Another primary has not helped, so this one stays`;
+      return `${symptom}. Another primary has not helped, so this one stays`;
     case "no_successor":
-      return watch.failure.reason === "open_failed" ? what : `${what}, and nobody could take over`;
+      return watch.failure.reason === "open_failed" ? symptom : `${symptom}, and nobody could take over`;
     case "too_early":
-      return `${what} for ${Math.round(watch.silentMs)} ms`;
+      return `${symptom} for ${Math.round(watch.silentMs)} ms`;
     case "uncovered":
-      return `${what}, and nobody could take over without losing commits`;
+      return `${symptom}, and nobody could take over without losing commits`;
     case "no_standby":
-      return `${what}, and no standby can be promoted`;
+      return `${symptom}, and no standby can be promoted`;
     case "away":
-      return `${what}, on purpose`;
+      return `${symptom}, on purpose`;
     case "flows":
-      return `${what}; its write-ahead log flows`;
+      return `${symptom}; its write-ahead log flows`;
     case "unseen":
-      return `${what}; its write-ahead log is seen by nobody`;
+      return `${symptom}; its write-ahead log is seen by nobody`;
   }
 }

@@ -1,5 +1,6 @@
 /**
- * A member's trouble in words.
+ * Formats and classifies the `trouble` of an agent's report: the reason why its PostgreSQL is not in service, which may
+ * be an error, a wait or normal progress.
  *
  * @module
  */
@@ -8,10 +9,17 @@ import { argumentFor, type ClusterState, grantOf, type MemberId, nameOf } from "
 import type { AgentReport, Trouble } from "../../../pg/policy/mod.ts";
 import { formatPosition } from "./history.ts";
 
-/** Work that is no fault, a server that an operator keeps stopped, one that runs and does not answer, or another fault. */
-export type TroubleCode = "work" | "kept_stopped" | "unanswered" | "fault";
+/** The classes of reason that the API and the health rules distinguish. */
+export type TroubleCode =
+  /** Normal progress, such as a start or a clone. */
+  | "work"
+  /** An operator has stopped PostgreSQL. */
+  | "kept_stopped"
+  /** PostgreSQL is running, but does not respond. */
+  | "unanswered"
+  | "fault";
 
-const WORK: readonly Trouble["kind"][] = [
+const PROGRESS_KINDS: readonly Trouble["kind"][] = [
   "job",
   "starting",
   "replaying",
@@ -23,11 +31,11 @@ const WORK: readonly Trouble["kind"][] = [
 
 export function troubleCodeOf({ trouble, isUnanswered }: AgentReport): TroubleCode {
   if (trouble?.kind === "kept_stopped") return "kept_stopped";
-  if (trouble && WORK.includes(trouble.kind)) return "work";
+  if (trouble && PROGRESS_KINDS.includes(trouble.kind)) return "work";
   return isUnanswered ? "unanswered" : "fault";
 }
 
-/** Null if the member reports none. */
+/** Formats the reason in a report; null if it has none. */
 export function troubleTextOf(state: ClusterState, { id, trouble }: AgentReport): string | null {
   return trouble && describeTrouble(state, id, trouble);
 }
@@ -120,12 +128,12 @@ export function describeTrouble(state: ClusterState, id: MemberId, trouble: Trou
         `Fix the cause, or replace its data with pgraft ctl nodes reinit ${argumentFor(state, id)}`;
     case "holds_lost_wal": {
       const writer = nameOf(state, grantOf(state, trouble.position.epoch)?.winner.id ?? 0);
-      const own = argumentFor(state, id);
+      const argument = argumentFor(state, id);
       return `Its WAL reaches ${formatPosition(trouble.position)}, ` +
         `beyond what ${writer} had left of the WAL that it wrote. ` +
         "That node's disk has lost writes, and acknowledged commits may exist only here, so this copy is kept as it is. " +
-        `Save what you need over its local socket, then run pgraft ctl nodes reinit ${own}. ` +
-        `Or make it the primary, and give up all commits since the failover: pgraft ctl failover ${own} --allow-data-loss`;
+        `Save what you need over its local socket, then run pgraft ctl nodes reinit ${argument}. ` +
+        `Or make it the primary, and give up all commits since the failover: pgraft ctl failover ${argument} --allow-data-loss`;
     }
   }
 }

@@ -51,7 +51,7 @@ export function describeUpgradeEvent(event: UpgradeEvent, upgrade: UpgradeFacts,
   }
 }
 
-/** Where an upgrade stands. */
+/** Describes the latest step of an upgrade; empty if there is none. */
 export function describeLastEvent(upgrade: UpgradeFacts | undefined, nameOf: NameOf): string {
   const last = upgrade?.steps.at(-1);
   return upgrade && last ? describeUpgradeEvent(last.event, upgrade, nameOf) : "";
@@ -92,13 +92,13 @@ export function describeUpgradeFailure(why: UpgradeFailure, nameOf: NameOf): str
   }
 }
 
-/** What the operator should know or do. */
+/** Lists what the operator should know or do after an upgrade. */
 export function upgradeNotes({ notes, failedAnalyses, failedRemovals = {} }: Upgrade, nameOf: NameOf): string[] {
-  return [
-    ...notes,
-    ...failedAnalyses >= MAX_ANALYSES ? [ANALYSIS_ADVICE] : [],
-    ...Object.entries(failedRemovals).map(([id, why]) =>
-      `${nameOf(Number(id))} can't remove what the upgrade has left: ${why}. Mend that, and restart pgraft there`
-    ),
-  ];
+  const lines = [...notes];
+  if (failedAnalyses >= MAX_ANALYSES) lines.push(ANALYSIS_ADVICE);
+  for (const [id, why] of Object.entries(failedRemovals)) {
+    const name = nameOf(Number(id));
+    lines.push(`${name} can't remove what the upgrade has left: ${why}. Mend that, and restart pgraft there`);
+  }
+  return lines;
 }

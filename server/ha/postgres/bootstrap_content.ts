@@ -22,10 +22,10 @@ export async function readBootstrapContent(postgresql: NodeConfig["postgresql"])
   return {
     locale: postgresql.initdbLocale,
     initdbOptions: postgresql.initdbOptions,
-    superuserPassword: await passwordOf("superuser_password_file", postgresql.superuserPasswordFile),
+    superuserPassword: await readPassword("superuser_password_file", postgresql.superuserPasswordFile),
     user: firstUser === null ? null : {
       name: firstUser,
-      password: await passwordOf("first_user_password_file", postgresql.firstUserPasswordFile),
+      password: await readPassword("first_user_password_file", postgresql.firstUserPasswordFile),
     },
     database: postgresql.firstDatabase,
     sql: firstSqlFile === null ? null : { path: firstSqlFile, text: await readSql(firstSqlFile) },
@@ -33,7 +33,8 @@ export async function readBootstrapContent(postgresql: NodeConfig["postgresql"])
   };
 }
 
-async function passwordOf(key: string, path: string | null): Promise<string | null> {
+/** Reads an optional password file. An error names the setting `key`. */
+async function readPassword(key: string, path: string | null): Promise<string | null> {
   if (path === null) return null;
   try {
     return await readPasswordFile(path);
@@ -43,12 +44,12 @@ async function passwordOf(key: string, path: string | null): Promise<string | nu
 }
 
 async function readSql(path: string): Promise<string> {
-  const wayOut = "mend it, or take first_sql_file out of [postgresql]; no database is made until then";
+  const hint = "mend it, or take first_sql_file out of [postgresql]; no database is made until then";
   try {
     const { size } = await Deno.stat(path);
     if (size > MAX_SQL_BYTES) throw new Error(`it is larger than ${MAX_SQL_BYTES / 1024 / 1024} MB`);
     return await Deno.readTextFile(path);
   } catch (error) {
-    throw new Error(`${path} cannot be read: ${messageOf(error)}; ${wayOut}`, { cause: error });
+    throw new Error(`${path} cannot be read: ${messageOf(error)}; ${hint}`, { cause: error });
   }
 }

@@ -1,3 +1,9 @@
+/**
+ * A background check that every database can be opened on this node. Its result goes into the agent's report and the
+ * health findings.
+ *
+ * @module
+ */
 import { type Clock, messageOf, pause } from "../../../base/mod.ts";
 import { type Instance, InstanceError } from "../../../pg/instance/mod.ts";
 import { logger } from "../../platform/observe/logger.ts";
@@ -16,7 +22,7 @@ const DATABASES = `
 select oid::bigint, datname as name from pg_catalog.pg_database
 where datallowconn and not datistemplate and datconnlimit <> -2`;
 
-/** Its real OID is unknown while the list cannot be read. */
+/** The `postgres` database with a placeholder OID, for when the list of databases cannot be read. */
 const POSTGRES: Database = { oid: 0, name: "postgres" };
 
 const LOG = logger("postgresql");
@@ -44,6 +50,7 @@ export class DatabaseCheck {
   /** `serving` returns null while PostgreSQL must not be disturbed. */
   constructor(private readonly serving: () => Pick<Instance, "open"> | null) {}
 
+  /** Checks periodically, until the signal aborts. */
   async run(clock: Clock, signal: AbortSignal): Promise<void> {
     while (!signal.aborted) {
       // A server that does not answer at all has its own finding.
@@ -60,10 +67,7 @@ export class DatabaseCheck {
       throw error;
     });
     if (databases === null) return;
-    const tried = new Set(this.#tried.filter((oid) => databases.has(oid)));
-    const untried = databases.keys().filter((oid) => !tried.has(oid)).take(MAX_NEW_PER_ROUND);
-    const due = new Set([...this.failures.map(({ oid }) => oid), ...untried, ...tried.values().take(1)]);
-    this.#tried = [...tried.difference(due), ...due];
+    const due = this.#takeDue(databases);
 
     const failures: DatabaseFailure[] = [];
     for (const database of databases.values().filter(({ oid }) => due.has(oid))) {
@@ -76,6 +80,19 @@ export class DatabaseCheck {
     this.failures = failures.filter(({ oid, name }) => current.get(oid)?.name === name).slice(0, MAX_FAILURES);
   }
 
+  /** Returns the OIDs to try in this round, and moves them to the end of the rotation. */
+  #takeDue(databases: ReadonlyMap<number, Database>): Set<number> {
+    const tried = new Set(this.#tried.filter((oid) => databases.has(oid)));
+    const failed = this.failures.map(({ oid }) => oid);
+    const untried = databases.keys().filter((oid) => !tried.has(oid)).take(MAX_NEW_PER_ROUND);
+    const leastRecent = tried.values().take(1);
+
+    const due = new Set([...failed, ...untried, ...leastRecent]);
+    this.#tried = [...tried.difference(due), ...due];
+    return due;
+  }
+
+  /** Lists the databases by OID; null while PostgreSQL must not be disturbed. */
   async #list(): Promise<Map<number, Database> | null> {
     const instance = this.serving();
     if (instance === null) return null;
@@ -87,7 +104,7 @@ export class DatabaseCheck {
     return new Map(rows.map((row) => [row.oid, row]));
   }
 
-  /** An inconclusive attempt keeps the previous result. */
+  /** Connects to a database, and returns the failure, if any. An inconclusive attempt keeps the previous result. */
   async #tryLogin(database: Database): Promise<DatabaseFailure | null> {
     const previous = this.failures.find(({ oid }) => oid === database.oid) ?? null;
     const instance = this.serving();

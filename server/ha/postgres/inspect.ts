@@ -1,11 +1,17 @@
+/**
+ * Short-lived connections to the local PostgreSQL, for diagnostic queries. PostgreSQL converts each row to JSON, so
+ * results can be sent to other nodes as they are.
+ *
+ * @module
+ */
 import { type Clock, Mutex } from "../../../base/mod.ts";
 import type { Instance } from "../../../pg/instance/mod.ts";
 import { Problem } from "../../platform/http/problem.ts";
 
 const QUERY_TIMEOUT_MS = 3000;
 const MAX_WAITING = 16;
-/** A caller that waits longer gives up: its client may have gone, and a signal must not be sent long after that. */
-const MAX_TURN_WAIT_MS = 3000;
+/** A caller that has waited longer is rejected. Its client may have given up, and a cancel must not arrive late. */
+const MAX_QUEUE_WAIT_MS = 3000;
 
 /** Runs one query, once, and returns its rows as JSON values. */
 export type InspectQuery = <T>(text: string, params?: readonly unknown[]) => Promise<T[]>;
@@ -18,15 +24,15 @@ export function createInspectConnection(
   instance: () => Pick<Instance, "open">,
   clock: Clock,
 ): <T>(use: (query: InspectQuery) => Promise<T>) => Promise<T> {
-  const turns = new Mutex();
+  const mutex = new Mutex();
   let waiting = 0;
   return async (use) => {
     if (waiting >= MAX_WAITING) throw busy();
     waiting += 1;
-    const askedMs = clock.nowMs();
-    return await turns.run(() => {
+    const queuedAtMs = clock.nowMs();
+    return await mutex.run(() => {
       waiting -= 1;
-      if (clock.nowMs() - askedMs > MAX_TURN_WAIT_MS) throw busy();
+      if (clock.nowMs() - queuedAtMs > MAX_QUEUE_WAIT_MS) throw busy();
       return withInspectQuery(instance(), { timeoutMs: QUERY_TIMEOUT_MS }, use);
     });
   };
@@ -36,7 +42,7 @@ function busy(): Problem {
   return new Problem("busy", "PostgreSQL is still answering earlier requests");
 }
 
-/** Lends a new connection, and ends it afterwards. The timeout applies to the login and to each query. */
+/** Runs `use` on a new connection, and closes it afterwards. The timeout applies to the login and to each query. */
 export async function withInspectQuery<T>(
   instance: Pick<Instance, "open">,
   options: { readonly timeoutMs: number; readonly database?: string },
@@ -50,7 +56,7 @@ export async function withInspectQuery<T>(
   }
 }
 
-/** Makes an {@linkcode InspectQuery} of a function that runs a statement. */
+/** Wraps a function that runs a statement as an {@linkcode InspectQuery}. */
 export function jsonQueryOf(
   run: (text: string, params: readonly unknown[]) => Promise<{ readonly json: string }[]>,
 ): InspectQuery {

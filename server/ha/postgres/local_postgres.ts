@@ -1,5 +1,11 @@
+/**
+ * Opens this node's PostgreSQL instance at startup, without starting the server. The checks here make a wrong setting,
+ * an unsafe version or a foreign data directory fail at once, with advice, and before any data is touched.
+ *
+ * @module
+ */
 import { join } from "node:path";
-import { formatHostPort, type HostPort, isLoopback } from "../../../base/mod.ts";
+import { formatHostPort, type HostPort, isLoopback, nullIfSystemError } from "../../../base/mod.ts";
 import { isManaged } from "../../../pg/agent/mod.ts";
 import { type ClusterState, nameOf } from "../../../pg/cluster/mod.ts";
 import {
@@ -22,6 +28,7 @@ import { logger } from "../../platform/observe/logger.ts";
 import { findDataBinaries } from "./binaries.ts";
 import { instanceOptions } from "./options.ts";
 
+const EXECUTE_BITS = 0o111;
 const LOG = logger("postgresql");
 /** The minimum free space for a new data directory. */
 const MIN_FREE_BYTES = 200 * 1024 * 1024;
@@ -74,15 +81,9 @@ export async function findPostgres(
     await makeDirectory();
     return null;
   }
-  for (const name of postgresql.parameters.keys()) {
-    const reason = ownedReason(name);
-    if (reason === null) continue;
-    throw new InstanceError(
-      "bad_setting",
-      `[postgresql.parameters] sets ${name}, which pgraft owns: ${reason}; remove it`,
-    );
-  }
-  await refuseBadCommand(postgresql.onRoleChange);
+
+  refuseOwnedParameters(postgresql.parameters.keys());
+  await requireExecutableHook(postgresql.onRoleChange);
   const binaries = await findDataBinaries(config, makeDirectory);
   refuseSyncRace(binaries.version, cluster.synchronousMode);
   const endOfLife = endOfLifeWarning(binaries.major);
@@ -93,33 +94,47 @@ export async function findPostgres(
   if (!options.tls && !isLoopback(postgresql.advertise.host)) {
     LOG.warning("Replication leaves this machine without TLS: set tls_cert, tls_key and tls_ca in [postgresql]");
   }
+
   const isNew = !await isManaged(join(node.dataDir, "ha"));
   if (isNew && cluster.adopt) await checkAdoptable(options);
   const instance = await createInstance(options);
-  if (isNew && !cluster.adopt) await refuseForeign(instance, postgresql.dataDir);
+  if (isNew && !cluster.adopt) await refuseForeignData(instance, postgresql.dataDir);
   if (isNew) await instance.data.walDisk.requireUsable();
-  if (
-    postgresql.walDir === null && await instance.data.walDisk.isPlaced() &&
-    await linkTarget(instance.data.file("pg_wal"))
-  ) {
-    LOG.warning("pg_wal is a link, but a clone would put the WAL on the data's disk: set wal_dir in [postgresql]");
-  }
+  if (postgresql.walDir === null) await warnOfLinkedWal(instance);
   await refuseTakenPort(instance, postgresql.listen);
-  // A member must start on a full disk: the cluster needs its vote, and it may have a discarded copy to delete (R4).
-  if (isNew) await refuseBadDirectory(instance, postgresql.dataDir);
+  // A member must start on a full disk: the cluster needs its vote, and it may have discarded data to delete (R4).
+  if (isNew) await requireDiskSpace(instance, postgresql.dataDir);
   return {
     instance,
     upgrade: new MajorUpgrade(instance.data, instance.connections, instance.bootstrap, instance.wal),
+    // A major upgrade replaces the binaries while the node runs.
     get binaries(): Binaries {
       return options.binaries;
     },
   };
 }
 
-async function refuseBadCommand(path: string | null): Promise<void> {
+function refuseOwnedParameters(names: Iterable<string>): void {
+  for (const name of names) {
+    const reason = ownedReason(name);
+    if (reason === null) continue;
+    throw new InstanceError(
+      "bad_setting",
+      `[postgresql.parameters] sets ${name}, which pgraft owns: ${reason}; remove it`,
+    );
+  }
+}
+
+async function warnOfLinkedWal({ data }: Instance): Promise<void> {
+  if (await data.walDisk.isPlaced() && await linkTarget(data.file("pg_wal"))) {
+    LOG.warning("pg_wal is a link, but a clone would put the WAL on the data's disk: set wal_dir in [postgresql]");
+  }
+}
+
+async function requireExecutableHook(path: string | null): Promise<void> {
   if (path === null) return;
-  const info = await Deno.stat(path).catch(() => null);
-  if (info?.isFile && ((info.mode ?? 0) & 0o111) !== 0) return;
+  const info = await Deno.stat(path).catch(nullIfSystemError);
+  if (info?.isFile && ((info.mode ?? 0) & EXECUTE_BITS) !== 0) return;
   throw new InstanceError(
     "bad_setting",
     `on_role_change in [postgresql] is ${path}, which is not an executable file: chmod +x it, or correct the path`,
@@ -137,8 +152,8 @@ export function refuseSyncRace(version: string, mode: string): void {
   );
 }
 
-/** A database that pgraft did not make is never touched. */
-async function refuseForeign(instance: Instance, dataDir: string): Promise<void> {
+/** Throws unless the data directory is empty. A database that pgraft did not create is never touched. */
+async function refuseForeignData(instance: Instance, dataDir: string): Promise<void> {
   const data = await instance.data.inspect();
   if (data.kind === "empty") return;
   if (data.kind === "unusable") throw new InstanceError("unreadable_data", data.reason);
@@ -164,7 +179,7 @@ async function refuseTakenPort(instance: Instance, { host, port }: HostPort): Pr
   }
 }
 
-async function refuseBadDirectory(instance: Instance, dataDir: string): Promise<void> {
+async function requireDiskSpace(instance: Instance, dataDir: string): Promise<void> {
   const data = await instance.data.inspect();
   if (data.kind !== "empty") return;
   const freeBytes = await instance.data.diskFreeBytes();

@@ -4,7 +4,7 @@
  * @module
  */
 import { join } from "node:path";
-import { messageOf } from "../../../base/mod.ts";
+import { messageOf, nullIfSystemError } from "../../../base/mod.ts";
 import {
   checkPostgresConfig,
   dataMajor,
@@ -16,10 +16,13 @@ import {
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 
 /** Builds the options of a node's PostgreSQL instance. */
-export function instanceOptions(config: NodeConfig, found: Pick<InstanceOptions, "binaries" | "log">): InstanceOptions {
+export function instanceOptions(
+  config: NodeConfig,
+  runtime: Pick<InstanceOptions, "binaries" | "log">,
+): InstanceOptions {
   const { postgresql, cluster, node } = config;
   return {
-    ...found,
+    ...runtime,
     ...hbaOptions(config),
     dataDir: postgresql.dataDir,
     walDir: postgresql.walDir,
@@ -80,7 +83,8 @@ export async function validatePostgresSettings(config: NodeConfig): Promise<Sett
   const { managed, binDir, version, dataDir, parameters } = postgresql;
   if (!managed) return [];
   try {
-    const major = version ?? (binDir === null ? await dataMajor(dataDir).catch(() => null) : null);
+    let major = version;
+    if (major === null && binDir === null) major = await dataMajor(dataDir).catch(nullIfSystemError);
     const faults = await checkPostgresConfig(await findBinaries(binDir, major), {
       ...hbaOptions(config),
       parameters,

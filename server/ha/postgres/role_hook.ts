@@ -1,3 +1,9 @@
+/**
+ * The `on_role_change` hook: an operator's program that is run when this node's role changes, for example to update
+ * DNS. Its result is reported, but never affects a failover.
+ *
+ * @module
+ */
 import { followText, inOwnSession, killGroup, messageOf, Scope, withTimeout } from "../../../base/mod.ts";
 import type { InstanceLog } from "../../../pg/instance/mod.ts";
 import type { AgentReport, ClientVisibleRole, RoleChange } from "../../../pg/policy/mod.ts";
@@ -24,8 +30,11 @@ export class RoleHook implements AsyncDisposable {
   /** The state of the latest run; null before the first. */
   last: RoleChange | null = null;
   readonly #scope = new Scope();
+  /** The role that was last requested. */
   #role: ClientVisibleRole | null = null;
+  /** The transition that waits for the running command. A later one replaces it. */
   #next: RoleTransition | null = null;
+  /** Settles when no transition is left; null while idle. */
   #running: Promise<void> | null = null;
 
   constructor(private readonly node: LocalNode, private readonly log: InstanceLog) {}
@@ -54,27 +63,42 @@ export class RoleHook implements AsyncDisposable {
     this.#role = transition.role;
     this.#next = transition;
     if (this.#running) return;
-    this.#scope.spawn(() => this.#running = this.#work(command).finally(() => this.#running = null));
+    this.#scope.spawn(() => {
+      this.#running = this.#drain(command).finally(() => {
+        this.#running = null;
+      });
+      return this.#running;
+    });
   }
 
-  async #work(command: string): Promise<void> {
+  /** Runs the command until no transition is waiting. */
+  async #drain(command: string): Promise<void> {
     const { clock } = this.node;
-    for (let next = this.#next; next !== null; next = this.#next) {
+    while (this.#next !== null) {
+      const transition = this.#next;
       this.#next = null;
-      const { role } = next;
+      const { role } = transition;
       const former = this.last?.role ?? "";
+      // The role may have changed and changed back during the previous run.
       if (this.#scope.signal.aborted || role === former) continue;
-      const begunMs = clock.nowMs();
-      const begun = this.last = { role, atMs: Date.now(), state: "running", exitCode: null, tookMs: 0, said: "" };
-      const end = await this.#spawn(command, next, former);
-      const tookMs = Math.round(clock.nowMs() - begunMs);
-      const change = this.last = { ...begun, ...end, tookMs };
-      const fields = { tookMs, ...end.said !== "" && { said: end.said } };
-      if (end.state === "done" && end.exitCode === 0) this.log("info", `on_role_change for ${role} is done`, fields);
-      else this.log("warning", `on_role_change (${command}) for ${role} ${describeHookFailure(change)}`, fields);
+
+      const startedAtMs = clock.nowMs();
+      const started: RoleChange = { role, atMs: Date.now(), state: "running", exitCode: null, tookMs: 0, said: "" };
+      this.last = started;
+      const outcome = await this.#spawn(command, transition, former);
+      this.last = { ...started, ...outcome, tookMs: Math.round(clock.nowMs() - startedAtMs) };
+      this.#logResult(command, this.last);
     }
   }
 
+  #logResult(command: string, change: RoleChange): void {
+    const { role, state, exitCode, tookMs, said } = change;
+    const fields = said === "" ? { tookMs } : { tookMs, said };
+    if (state === "done" && exitCode === 0) this.log("info", `on_role_change for ${role} is done`, fields);
+    else this.log("warning", `on_role_change (${command}) for ${role} ${describeHookFailure(change)}`, fields);
+  }
+
+  /** Runs the command once, in its own process group, so that a timeout also kills its children. */
   async #spawn(
     command: string,
     { role, epoch, timeline }: RoleTransition,

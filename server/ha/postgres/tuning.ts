@@ -1,19 +1,31 @@
+/**
+ * Derives PostgreSQL parameters from a machine's resources, and detects parameters that a machine cannot support. The
+ * functions are pure; resources.ts takes the measurements.
+ *
+ * @module
+ */
 import * as v from "valibot";
 import { formatByteSize, formatRoundedBytes, parseByteSize, splitLibraries } from "../../../base/mod.ts";
 import type { ConfigVersion } from "../../../pg/cluster/mod.ts";
 
 const MB = 1024 ** 2;
 const GB = 1024 ** 3;
-const STOCK_BUFFERS_BYTES = 128 * MB;
+const DEFAULT_BUFFERS_BYTES = 128 * MB;
 /** What pgraft and a few sessions need beside PostgreSQL's buffers. */
 const RESERVE_BYTES = 160 * MB;
 /** Tuning gives the buffers a quarter. The margin is for machines that are nearly equal. */
 const MAX_BUFFERS_SHARE = 0.3;
+/** Shared memory relative to `shared_buffers`. The buffer descriptors and other tables take a few percent more. */
+const SHARED_MEMORY_FACTOR = 1.05;
+const DEFAULT_MAX_CONNECTIONS = 100;
 const BLOCK_BYTES = 8192;
 export const PRELOAD = "shared_preload_libraries";
 const STATEMENTS = "pg_stat_statements";
-/** Begins the comment of a version whose values nobody chose by hand. Their names follow. */
-const TUNED = "Sized to the machine: ";
+/**
+ * Starts the comment of a configuration version that tuning wrote; the parameters' names follow. The comment is the
+ * only record of that, so this is a persisted format and must not be reworded.
+ */
+const TUNED_COMMENT_PREFIX = "Sized to the machine: ";
 
 /** One node's share of its machine. */
 export const MACHINE = v.object({
@@ -41,38 +53,37 @@ function clamp(value: number, min: number, max: number): number {
   return Math.max(min, Math.min(max, Math.floor(value)));
 }
 
-/** Rounds down by at most a sixteenth, so that nearly equal machines get equal values. */
-function size(bytes: number, min: number, max = Infinity): string {
+/** Formats a size within bounds. It rounds down by up to a sixteenth, so that similar machines get equal values. */
+function roundedSize(bytes: number, min: number, max = Infinity): string {
   const step = Math.max(MB, 2 ** Math.floor(Math.log2(bytes) - 4));
   return formatByteSize(clamp(bytes - bytes % step, min, max));
 }
 
 function loadsStatements(parameters: Parameters): boolean {
-  return splitLibraries(parameters[PRELOAD]).some((one) => one.includes(STATEMENTS));
+  return splitLibraries(parameters[PRELOAD]).some((library) => library.includes(STATEMENTS));
 }
 
-/** The parameters that suit a machine. Of the `given` ones it reads `max_connections` and the preloaded libraries. */
-export function tuneFor(machine: Machine, given: Parameters): TunedParameter[] {
+/** Proposes parameters for a machine. Of the current ones, it reads `max_connections` and the preloaded libraries. */
+export function tuneFor(machine: Machine, current: Parameters): TunedParameter[] {
   const { memoryBytes: memory, cores, diskBytes, shmBytes, isRotating, hasStatements } = machine;
-  const connections = Number(given["max_connections"]) || 100;
-  const libraries = [...splitLibraries(given[PRELOAD]), ...loadsStatements(given) ? [] : [STATEMENTS]];
+  const connections = Number(current["max_connections"]) || DEFAULT_MAX_CONNECTIONS;
   const disk = isRotating ? "the disk rotates" : "the disk does not rotate";
-  const rows: (readonly [string, string | number, string])[] = [
-    ["shared_buffers", size(memory / 4, 16 * MB), "a quarter of the memory"],
-    ["effective_cache_size", size(0.75 * memory, MB), "three quarters, with the system's cache"],
+  const rows: (readonly [name: string, value: string | number, reason: string])[] = [
+    ["shared_buffers", roundedSize(memory / 4, 16 * MB), "a quarter of the memory"],
+    ["effective_cache_size", roundedSize(0.75 * memory, MB), "three quarters, with the system's cache"],
     [
       "work_mem",
-      size(Math.min(memory / 8 / connections, shmBytes / 16), 4 * MB, 64 * MB),
+      roundedSize(Math.min(memory / 8 / connections, shmBytes / 16), 4 * MB, 64 * MB),
       `an eighth for ${connections} sessions, within /dev/shm`,
     ],
     [
       "maintenance_work_mem",
-      size(Math.min(memory / 16, shmBytes / 2), 16 * MB, GB),
+      roundedSize(Math.min(memory / 16, shmBytes / 2), 16 * MB, GB),
       "a sixteenth, within /dev/shm and 1 GB",
     ],
     [
       "max_wal_size",
-      size(Math.min(diskBytes / 10, 2 * memory), 256 * MB, 8 * GB),
+      roundedSize(Math.min(diskBytes / 10, 2 * memory), 256 * MB, 8 * GB),
       "a tenth of the disk, within twice the memory and 8 GB",
     ],
     ["random_page_cost", isRotating ? 4 : 1.1, disk],
@@ -90,22 +101,27 @@ export function tuneFor(machine: Machine, given: Parameters): TunedParameter[] {
     ["log_parameter_max_length", 0, "but not the values of their parameters"],
   ];
   if (hasStatements) {
+    const preloaded = current[PRELOAD] ?? "";
+    const libraries = loadsStatements(current)
+      ? preloaded
+      : [...splitLibraries(current[PRELOAD]), STATEMENTS].join(",");
     rows.push(
-      [PRELOAD, loadsStatements(given) ? given[PRELOAD] ?? "" : libraries.join(","), "finds the slowest statements"],
+      [PRELOAD, libraries, "finds the slowest statements"],
       [`${STATEMENTS}.track_utility`, "off", "ALTER ROLE may hold a password"],
     );
   }
   return rows.map(([name, value, reason]) => ({ name, value: String(value), reason }));
 }
 
-/** What a new cluster gets beside the operator's own parameters. */
-export function tuneAround(machine: Machine, own: ReadonlyMap<string, string>): TunedParameter[] {
-  const given = Object.fromEntries([...own].map(([name, value]) => [name.toLowerCase(), value]));
-  return tuneFor(machine, given).filter(({ name }) => !(name in given));
+/** Returns the proposals for a new cluster, except for parameters that the operator has configured. */
+export function tuneAround(machine: Machine, configured: ReadonlyMap<string, string>): TunedParameter[] {
+  const current = Object.fromEntries([...configured].map(([name, value]) => [name.toLowerCase(), value]));
+  return tuneFor(machine, current).filter(({ name }) => !(name in current));
 }
 
 export function describeMachine({ memoryBytes, cores, diskBytes }: Machine): string {
-  const [memory, disk] = [memoryBytes, diskBytes].map(formatRoundedBytes);
+  const memory = formatRoundedBytes(memoryBytes);
+  const disk = formatRoundedBytes(diskBytes);
   return `${memory} of memory, ${cores} ${cores === 1 ? "core" : "cores"} and ${disk} of disk`;
 }
 
@@ -113,7 +129,7 @@ export function formatTuned({ name, value, reason }: TunedParameter): string {
   return `${`${name} = ${value}`.padEnd(46)} ${reason}`;
 }
 
-/** Any member may become the primary, so the parameters must suit the least of each. */
+/** Returns the minimum of each resource. All nodes share the parameters, and any may become the primary. */
 export function smallestOf(machines: readonly Machine[]): Machine {
   return machines.reduce((a, b) => ({
     memoryBytes: Math.min(a.memoryBytes, b.memoryBytes),
@@ -126,14 +142,16 @@ export function smallestOf(machines: readonly Machine[]): Machine {
 }
 
 export function tuningComment(tuned: readonly { readonly name: string }[]): string {
-  return TUNED + tuned.map(({ name }) => name).join(" ");
+  return TUNED_COMMENT_PREFIX + tuned.map(({ name }) => name).join(" ");
 }
 
 /** Whether tuning wrote a parameter's current value. In doubt, as after a restore, it is an operator's. */
 export function wasTuned(name: string, versions: readonly Pick<ConfigVersion, "parameters" | "comment">[]): boolean {
-  const { comment = "" } =
-    versions.findLast(({ parameters }, at) => parameters[name] !== versions[at - 1]?.parameters[name]) ?? {};
-  return comment.startsWith(TUNED) && comment.split(" ").includes(name);
+  const lastChange = versions.findLast(({ parameters }, index) =>
+    parameters[name] !== versions[index - 1]?.parameters[name]
+  );
+  const comment = lastChange?.comment ?? "";
+  return comment.startsWith(TUNED_COMMENT_PREFIX) && comment.split(" ").includes(name);
 }
 
 /** Why a cluster's parameters do not suit a machine. */
@@ -141,27 +159,29 @@ export interface Misfit {
   /** Whether PostgreSQL would not start there, or be killed. */
   readonly isFatal: boolean;
   readonly text: string;
-  /** `NAME=VALUE` that mends it. */
+  /** `NAME=VALUE` that fixes it. */
   readonly setting: string;
 }
 
+/** Returns why PostgreSQL would fail or run short of memory on a machine; null if the parameters fit. */
 export function findMisfit({ memoryBytes, hasStatements }: Machine, parameters: Parameters): Misfit | null {
   if (hasStatements === false && loadsStatements(parameters)) {
+    const otherLibraries = splitLibraries(parameters[PRELOAD]).filter((library) => !library.includes(STATEMENTS));
     return {
       isFatal: true,
       text: `PostgreSQL can't start without ${STATEMENTS}, which is in its contrib package and not installed`,
-      setting: `${PRELOAD}=${splitLibraries(parameters[PRELOAD]).filter((one) => !one.includes(STATEMENTS)).join(",")}`,
+      setting: `${PRELOAD}=${otherLibraries.join(",")}`,
     };
   }
   const text = parameters["shared_buffers"] ?? "";
-  const buffers = Number(text) * BLOCK_BYTES || (parseByteSize(text) ?? STOCK_BUFFERS_BYTES);
-  // The tables that describe the buffers take a few percent more.
-  const isFatal = buffers > memoryBytes / 4 && 1.05 * buffers + RESERVE_BYTES > memoryBytes;
-  if (!isFatal && buffers <= Math.max(STOCK_BUFFERS_BYTES, MAX_BUFFERS_SHARE * memoryBytes)) return null;
+  // A value without a unit counts blocks.
+  const buffers = Number(text) * BLOCK_BYTES || (parseByteSize(text) ?? DEFAULT_BUFFERS_BYTES);
+  const isFatal = buffers > memoryBytes / 4 && SHARED_MEMORY_FACTOR * buffers + RESERVE_BYTES > memoryBytes;
+  if (!isFatal && buffers <= Math.max(DEFAULT_BUFFERS_BYTES, MAX_BUFFERS_SHARE * memoryBytes)) return null;
   return {
     isFatal,
     text: `shared_buffers takes ${formatRoundedBytes(buffers)} of the ${formatRoundedBytes(memoryBytes)} of memory, ` +
       `so PostgreSQL ${isFatal ? "would not start, or be killed" : "may run short under load"}`,
-    setting: `shared_buffers=${size(memoryBytes / 4, 16 * MB)}`,
+    setting: `shared_buffers=${roundedSize(memoryBytes / 4, 16 * MB)}`,
   };
 }

@@ -9,6 +9,7 @@ import type { NamedHbaRule } from "../../../pg/cluster/mod.ts";
 import { isInNetwork, type ParsedHbaRule, parseNamedHba } from "../../../pg/protocol/mod.ts";
 
 const HBA_KEYWORDS = ["all", "replication", "sameuser", "samerole", "samegroup"];
+const NAME_FIELDS = ["databases", "users"] as const;
 const HBA_METHODS = "trust reject scram-sha-256 md5 password gss ident peer ldap radius cert pam oauth".split(" ");
 
 /** What the pg_hba rules are compared with. */
@@ -32,48 +33,72 @@ function unknownNames(
 }
 
 /** Whether the rules let any client in over TCP, and through a router if there is one. */
-export function admitsSomebody(rules: readonly NamedHbaRule[], around: HbaSurroundings): boolean {
-  const isAll = (names: ParsedHbaRule["users"]): boolean =>
-    names.some(({ text, isQuoted }) => text === "all" && !isQuoted);
-  const origins = around.routers.flatMap((host) => host.startsWith("127.") ? [host, "127.0.0.1"] : host).map(ipBytes);
-  const parsed = parseNamedHba(rules).filter((rule) =>
-    (["databases", "users"] as const).every((field) => unknownNames(rule, field, around).length < rule[field].length)
+export function admitsSomebody(rules: readonly NamedHbaRule[], context: HbaSurroundings): boolean {
+  // A rule that names only unknown databases, or only unknown users, matches nobody.
+  const effective = parseNamedHba(rules).filter((rule) =>
+    NAME_FIELDS.every((field) => unknownNames(rule, field, context).length < rule[field].length)
   );
-  return [...around.hasTls ? ["hostnossl"] : [], "hostssl"].some((unfit) =>
-    (origins.length > 0 ? origins : [null]).some((origin) => {
-      for (const { type, databases, users, address, method } of parsed) {
-        const isNetwork = address.kind === "network";
-        if (type === unfit || isNetwork && origin && !isInNetwork(origin, address.address, address.mask)) continue;
-        if (method !== "reject" && databases.some(({ text }) => text !== "replication")) return true;
-        const isCertain = address.kind === "all" || isNetwork && origin !== null;
-        if (method === "reject" && isCertain && isAll(databases) && isAll(users)) return false;
-      }
-      return false;
-    })
-  );
+  const plainRules = effective.filter(({ type }) => type !== "hostssl");
+  const tlsRules = context.hasTls ? effective.filter(({ type }) => type !== "hostnossl") : [];
+
+  // Linux connects to every loopback address from 127.0.0.1.
+  const hosts = context.routers.flatMap((host) => host.startsWith("127.") ? [host, "127.0.0.1"] : host);
+  const origins = hosts.length > 0 ? hosts.map(ipBytes) : [null];
+  return origins.some((origin) => admitsFrom(tlsRules, origin) || admitsFrom(plainRules, origin));
+}
+
+/** Whether a rule admits some client from an address, before another rejects them all. Null is an unknown address. */
+function admitsFrom(rules: readonly ParsedHbaRule[], origin: Uint8Array | null): boolean {
+  for (const { databases, users, address, method } of rules) {
+    const isComparable = address.kind === "network" && origin !== null;
+    if (isComparable && !isInNetwork(origin, address.address, address.mask)) continue;
+
+    if (method === "reject") {
+      const surelyMatches = isComparable || address.kind === "all";
+      if (surelyMatches && includesAll(databases) && includesAll(users)) return false;
+    } else if (databases.some(({ text }) => text !== "replication")) {
+      return true;
+    }
+  }
+  return false;
+}
+
+function includesAll(names: ParsedHbaRule["users"]): boolean {
+  return names.some(({ text, isQuoted }) => text === "all" && !isQuoted);
+}
+
+/** Reports an unknown name that is one edit away from a known one. Quoting a name skips the check. */
+function findTypo(rule: ParsedHbaRule, context: HbaSurroundings): string | null {
+  for (const field of NAME_FIELDS) {
+    const existing = context.catalog?.[field] ?? [];
+    for (const { text, isQuoted } of unknownNames(rule, field, context)) {
+      const similar = ["all", ...existing].find((name) => editDistance(name, text) === 1);
+      if (!similar || isQuoted) continue;
+      return `${text} is none of the ${field}${didYouMean(similar)}? If it is yet to be made, put it in double quotes`;
+    }
+  }
+  return null;
 }
 
 /** Says why a change of the rules is refused; null if it is not. */
 export function findRulesTrap(
   current: readonly NamedHbaRule[],
   next: readonly NamedHbaRule[],
-  around: HbaSurroundings,
+  context: HbaSurroundings,
 ): string | null {
-  for (const rule of parseNamedHba(next.filter((one) => !current.some(({ rule }) => rule === one.rule)))) {
-    for (const field of ["databases", "users"] as const) {
-      for (const { text, isQuoted } of unknownNames(rule, field, around)) {
-        const meant = ["all", ...around.catalog?.[field] ?? []].find((one) => editDistance(one, text) === 1);
-        if (!meant || isQuoted) continue;
-        return `${text} is none of the ${field}${didYouMean(meant)}? If it is yet to be made, put it in double quotes`;
-      }
-    }
+  const added = next.filter(({ rule }) => !current.some((old) => old.rule === rule));
+  for (const rule of parseNamedHba(added)) {
+    const typo = findTypo(rule, context);
+    if (typo !== null) return typo;
   }
-  if (admitsSomebody(next, around) || !admitsSomebody(current, around)) return null;
-  const routers = around.routers.length === 0 ? "" : `, also from the routers at ${around.routers.join(", ")}`;
+
+  // If the current rules admit nobody either, the change makes nothing worse.
+  if (admitsSomebody(next, context) || !admitsSomebody(current, context)) return null;
+  const routers = context.routers.length === 0 ? "" : `, also from the routers at ${context.routers.join(", ")}`;
   return `No client could log in by these pg_hba rules: keep one that admits an existing user${routers}`;
 }
 
-/** Adds the nearest method to PostgreSQL's refusal of a rule. */
+/** Appends a suggestion to PostgreSQL's error for a misspelled method, which it names only in the text. */
 export function withNearestMethod(why: string): string {
   const [, method] = /invalid authentication method "([^"]+)"/.exec(why) ?? [];
   return why + didYouMean(method ? findNearestWord(method, HBA_METHODS) : null);

@@ -1,22 +1,22 @@
 /**
- * Values that PostgreSQL or pgraft would accept, although they lock every client out or do nothing.
+ * Detects values that PostgreSQL or pgraft would accept, although they lock out every client or have no effect.
  *
  * @module
  */
 import { didYouMean } from "../../../base/mod.ts";
 import { fixedSettings } from "../../../pg/instance/mod.ts";
 
-/** A shorter limit is nearly always a number of seconds without its unit, and ends what a driver sends first. */
+/** A shorter timeout is almost always meant as seconds, and would abort a driver's first statements. */
 const MIN_TIMEOUT_MS = 100;
 const TIMEOUT = /^(?:(?:statement|transaction|idle_session|idle_in_transaction_session)_|router\.idle_)timeout$/;
-/** A list must have one of these, or libpq, the standbys and most drivers can't agree with the server. */
+/** For each TLS parameter, what its value must include so that libpq, the standbys and most drivers can connect. */
 const USUAL_TLS: Readonly<Record<string, RegExp>> = {
   ssl_tls13_ciphers: /^$|_GCM_|CHACHA20/i,
   ssl_groups: /X25519(?!\w)|prime256v1|secp(?:256|384|521)r1|P-(?:256|384|521)/i,
   ssl_ecdh_curve: /X25519|prime256v1|secp(?:256|384|521)r1/i,
   ssl_max_protocol_version: /^$|1\.[23]/,
 };
-/** A router's new sessions wait for a moment also while all is well. */
+/** The minimum length of a router's queue. New sessions wait there briefly even in a healthy cluster. */
 const MIN_WAITING = 10;
 
 /** Says why a new value of a parameter or setting is refused; null if it is not. */
@@ -29,10 +29,10 @@ export function findValueTrap(name: string, value: string): string | null {
   if (/^(?:pre|post)_auth_delay$/.test(name) && value !== "0") {
     return `${name} is for debuggers, and holds up every login`;
   }
-  if (
-    name === "router.max_waiting" && Number(value) < MIN_WAITING ||
-    name === "router.wait_timeout" && /^\d\d?ms$/.test(value)
-  ) {
+
+  const isQueueTooShort = name === "router.max_waiting" && Number(value) < MIN_WAITING;
+  const isWaitTooShort = name === "router.wait_timeout" && /^\d\d?ms$/.test(value);
+  if (isQueueTooShort || isWaitTooShort) {
     return `${name} = ${value} would turn clients away while all is well: allow ${MIN_WAITING} sessions and ${MIN_TIMEOUT_MS} ms at least`;
   }
   if (USUAL_TLS[name]?.test(value) === false) {
@@ -44,6 +44,8 @@ export function findValueTrap(name: string, value: string): string | null {
   if (/^transaction_(?:read_only|isolation|deferrable)$/.test(name)) {
     return `${name} would do nothing${didYouMean(`default_${name}`)}`;
   }
+
+  // pgraft raises some parameters to the minimum that replication needs, so a lower value would be ignored.
   const fixed = fixedSettings({ parameters: new Map([[name, value]]), least: new Map(), major: 0 }).get(name) ?? value;
   return fixed === value ? null : `${name} would stay ${fixed}, which pgraft needs at least`;
 }

@@ -6,8 +6,8 @@
  */
 import { activeSite, type ClusterState, nameOf, newestEpoch, primaryId } from "../../../pg/cluster/mod.ts";
 import { nextVoteChange, type Observations, type PlacedNode } from "../../../pg/policy/mod.ts";
-import { chooseSiteTarget } from "../checks/topology.ts";
 import { whyNotSettled } from "../checks/settled.ts";
+import { chooseSiteTarget } from "../checks/topology.ts";
 import type { JobAction, JobProgress, RestartAction, ScheduledJob } from "./schedule.ts";
 
 /**
@@ -24,41 +24,49 @@ export interface JobView {
 }
 
 /** What the leader does next for a job. */
-type JobStep =
+export type JobStep =
   | { readonly kind: "wait"; readonly why: string }
   | { readonly kind: "update"; readonly progress: Partial<JobProgress> }
   | Extract<JobAction, { kind: "switchover" }>
   | { readonly kind: "switch_site"; readonly target: number }
   | { readonly kind: "restart"; readonly id: number; readonly inPlace: boolean };
 
-/** Finds the next step of a job that is due. It uses no leader-local state, so any leader can resume the job. */
+/** Returns the next step of a job that is due. A job that is overdue fails, unless this step ends it anyway. */
 export function nextJobStep(job: ScheduledJob, view: JobView): JobStep {
+  const step = job.state === "waiting" ? startJob(job, view) : continueJob(job, view);
+  const isFinal = step.kind === "update" && step.progress.state !== "running";
+  if (isFinal || view.nowMs - job.sinceMs <= MAX_JOB_DELAY_MS) return step;
+
+  const reason = step.kind === "wait" ? step.why : "the cluster was down or busy";
+  return finish("failed", `Given up after a delay of 10 minutes: ${reason}`);
+}
+
+function continueJob(job: ScheduledJob, view: JobView): JobStep {
   const { action } = job;
-  const step = job.state === "waiting"
-    ? startJob(job, view)
-    : action.kind === "restart"
-    ? continueRestart(job, action, view)
-    : action.kind === "site"
-    ? continueSiteSwitch(job, action.site, view)
-    : continueSwitchover(job, action, view);
-  const isEnd = step.kind === "update" && step.progress.state !== "running";
-  if (isEnd || view.nowMs - job.sinceMs <= MAX_JOB_DELAY_MS) return step;
-  return end(
-    "failed",
-    `Given up after a delay of 10 minutes: ${step.kind === "wait" ? step.why : "the cluster was down or busy"}`,
-  );
+  switch (action.kind) {
+    case "restart":
+      return continueRestart(job, action, view);
+    case "site":
+      return continueSiteSwitch(job, action.site, view);
+    case "switchover":
+      return continueSwitchover(job, action, view);
+  }
 }
 
 /** Lists the members to restart. The primary is last, so that it switches over to a standby that was restarted. */
 export function membersToRestart({ nodes, role, pending }: RestartAction, { state, observations }: JobView): number[] {
   const isPrimary = (id: number): boolean => primaryId(state) === id;
-  return [...state.members.keys()].filter((id) =>
-    (nodes?.includes(id) ?? true) && (role === null || isPrimary(id) === (role === "primary")) &&
-    (!pending || Boolean(observations.get(id)?.report?.config.pendingRestart.length))
-  ).sort((a, b) => Number(isPrimary(a)) - Number(isPrimary(b)) || a - b);
+  const isSelected = (id: number): boolean => {
+    if (nodes && !nodes.includes(id)) return false;
+    if (role !== null && isPrimary(id) !== (role === "primary")) return false;
+    return !pending || Boolean(observations.get(id)?.report?.config.pendingRestart.length);
+  };
+  return [...state.members.keys()].filter(isSelected).sort((a, b) =>
+    Number(isPrimary(a)) - Number(isPrimary(b)) || a - b
+  );
 }
 
-function end(state: "done" | "failed", text: string): JobStep {
+function finish(state: "done" | "failed", text: string): JobStep {
   return { kind: "update", progress: { state, text } };
 }
 
@@ -68,20 +76,23 @@ function advance(progress: Partial<JobProgress>, { state }: JobView): JobStep {
 
 function startJob({ action, atMs }: ScheduledJob, view: JobView): JobStep {
   const { state, observations } = view;
-  if (state.paused && atMs !== null) return end("failed", "The cluster was paused at the scheduled time");
+  if (state.paused && atMs !== null) return finish("failed", "The cluster was paused at the scheduled time");
   if (state.phase.kind !== "open") return { kind: "wait", why: "No primary is open" };
   if (action.kind !== "restart") return advance({ epoch: newestEpoch(state) }, view);
+
+  // Which nodes need a restart is known only once all have applied, or rejected, the newest configuration.
   const version = state.configs.at(-1)?.version ?? 0;
   const behind = [...state.members.keys()].find((id) => {
     const config = observations.get(id)?.report?.config;
-    return !config || action.pending && config.isStale || config.version < version && config.fault === null;
+    if (!config || (action.pending && config.isStale)) return true;
+    return config.version < version && config.fault === null;
   });
   if (behind !== undefined) return { kind: "wait", why: `${nameOf(state, behind)} has not applied the configuration` };
   const hasSecondPass = action.pending && action.nodes === null && action.role === null;
   return advance({ queue: membersToRestart(action, view), hasSecondPass }, view);
 }
 
-/** A standby can lower a limit such as max_connections only after the primary has. */
+/** Whether a standby waits for the primary to lower a limit such as `max_connections`, which it must do first. */
 function awaitsLowerLimits({ state, observations }: JobView): boolean {
   return [...state.members.keys()].some((id) => observations.get(id)?.report?.config.pendingPrimary?.length);
 }
@@ -94,21 +105,26 @@ function continueSwitchover(
   const { phase, history } = state;
   if (phase.kind !== "open" || phase.switchover) return { kind: "wait", why: "The primary is changing" };
   if (phase.epoch === job.epoch) return action;
+
+  // A new epoch has opened, through this job or otherwise. Judge by the result, and do not switch again.
   const primary = primaryId(state);
   const former = history.find(({ epoch }) => epoch === job.epoch)?.to;
   return primary !== former && primary === (action.target ?? primary)
-    ? end("done", `${nameOf(state, primary)} is the primary in epoch ${phase.epoch}`)
-    : end("failed", `The target did not take over; ${nameOf(state, primary)} is the primary`);
+    ? finish("done", `${nameOf(state, primary)} is the primary in epoch ${phase.epoch}`)
+    : finish("failed", `The target did not take over; ${nameOf(state, primary)} is the primary`);
 }
 
-/** The grant moves the sync rule, and the votes follow by themselves. So there is no step to undo (R47). */
+/**
+ * Switches over to another site, and waits until placement.ts has moved the Raft votes there. The grant moves the sync
+ * rule too, so a failure leaves nothing to undo (R47).
+ */
 function continueSiteSwitch(job: ScheduledJob, site: string, { state, observations, nodes }: JobView): JobStep {
   const { phase } = state;
   if (phase.kind !== "open" || phase.switchover) return { kind: "wait", why: "The primary is changing" };
   const primary = primaryId(state);
   if (activeSite(state) === site) {
     const change = nextVoteChange(state, nodes, primary);
-    if (!change) return end("done", `Site ${site} has the votes, and ${nameOf(state, primary)} is the primary`);
+    if (!change) return finish("done", `Site ${site} has the votes, and ${nameOf(state, primary)} is the primary`);
     const verb = change.kind === "promote" ? "get" : "give up";
     return {
       kind: "wait",
@@ -116,31 +132,35 @@ function continueSiteSwitch(job: ScheduledJob, site: string, { state, observatio
     };
   }
   if (phase.epoch !== job.epoch) {
-    return end("failed", `Site ${site} did not take over; ${nameOf(state, primary)} is the primary`);
+    return finish("failed", `Site ${site} did not take over; ${nameOf(state, primary)} is the primary`);
   }
   const target = chooseSiteTarget(state, observations, nodes, site);
-  return target.ok ? { kind: "switch_site", target: target.value } : end("failed", target.reason);
+  return target.ok ? { kind: "switch_site", target: target.value } : finish("failed", target.reason);
 }
 
+/** Restarts the first node in the queue. */
 function continueRestart(job: ScheduledJob, action: RestartAction, view: JobView): JobStep {
   const { state, observations } = view;
   const [id, ...queue] = job.queue;
   if (id === undefined) return endPass(job, action, view);
   const task = state.members.get(id)?.task;
   if (!task || task.number <= job.afterTask) {
-    if (state.paused && job.atMs !== null) return end("failed", "The cluster was paused meanwhile");
+    // This job has not assigned the restart yet.
+    if (state.paused && job.atMs !== null) return finish("failed", "The cluster was paused meanwhile");
     if (action.role === "standby" && primaryId(state) === id) return advance({ queue }, view);
     const why = whyNotSettled(state, observations, id);
     return why === null ? { kind: "restart", id, inPlace: action.inPlace } : { kind: "wait", why };
   }
-  if (task.kind !== "restart") return end("failed", `${nameOf(state, id)} was asked for a ${task.kind} meanwhile`);
+
+  // It is assigned. Move on only when it is done, and all nodes are back in service.
+  if (task.kind !== "restart") return finish("failed", `${nameOf(state, id)} was asked for a ${task.kind} meanwhile`);
   if (task.outcome === null) return { kind: "wait", why: `${nameOf(state, id)} restarts` };
-  if (!task.outcome.done) return end("failed", `${nameOf(state, id)} refuses: ${task.outcome.why}`);
+  if (!task.outcome.done) return finish("failed", `${nameOf(state, id)} refuses: ${task.outcome.why}`);
   const why = whyNotSettled(state, observations, null);
   if (why !== null) return { kind: "wait", why };
   const fault = observations.get(id)?.report?.config.fault;
   // The other members would fail too.
-  if (fault) return end("failed", `${nameOf(state, id)} runs with its former settings: ${fault}`);
+  if (fault) return finish("failed", `${nameOf(state, id)} runs with its former settings: ${fault}`);
   const restarted = [...job.restarted, id];
   return advance({
     queue,
@@ -149,10 +169,11 @@ function continueRestart(job: ScheduledJob, action: RestartAction, view: JobView
   }, view);
 }
 
+/** Ends a rolling restart whose queue is empty, or starts its second pass. */
 function endPass(job: ScheduledJob, action: RestartAction, view: JobView): JobStep {
   if (!job.hasSecondPass) {
     const nodes = [...new Set(job.restarted)];
-    return end(
+    return finish(
       "done",
       nodes.length === 0
         ? "No node needed a restart"

@@ -9,7 +9,7 @@ import type { LocalNode } from "../../platform/local_node.ts";
 import { logger } from "../../platform/observe/logger.ts";
 import { placedNodes } from "../availability/layout.ts";
 import type { Ha } from "../ha.ts";
-import { type JobView, MAX_JOB_DELAY_MS, nextJobStep } from "./job_steps.ts";
+import { type JobStep, type JobView, MAX_JOB_DELAY_MS, nextJobStep } from "./job_steps.ts";
 import { requestMemberTask } from "./member_requests.ts";
 import { switchOver, waitForNewPrimary } from "./operator_requests.ts";
 import { proposeRequest } from "./propose.ts";
@@ -40,32 +40,56 @@ export async function runScheduledJobs(ha: Ha): Promise<void> {
   }
 }
 
+/** Executes one step of the job that is due. If it throws, the loop derives the step afresh and tries again. */
 async function takeStep(ha: Ha): Promise<void> {
   const { node } = ha;
+  // Fix the term before reading, so that a step is never proposed in a later term than it was derived in.
   const asLeader = ha.asLeaderOf(node.raft.leadership().term);
   await ha.confirm();
   const job = dueJob(node.state(SCHEDULE), Date.now());
   if (job === null) return;
+
   const step = nextJobStep(job, jobViewOf(ha));
-  if (step.kind === "update") return await save(node, job, { ...step.progress, sinceMs: Date.now() });
+  if (step.kind === "update") return await saveProgress(node, job, { ...step.progress, sinceMs: Date.now() });
   if (step.kind === "wait") {
-    if (step.why !== job.text) await save(node, job, { text: step.why });
+    if (step.why !== job.text) await saveProgress(node, job, { text: step.why });
     return;
   }
+
   try {
-    // All other members serve. If commits need every one of them, no later time would be better.
-    if (step.kind === "restart") await requestMemberTask(asLeader, { ...step, allowDowntime: true });
-    else if (step.kind === "switch_site") {
-      await proposeRequest(asLeader, { type: "switchover", epoch: job.epoch, target: step.target });
-      await waitForNewPrimary(asLeader, job.epoch, null);
-    } else await switchOver(asLeader, step.target, step.from ?? undefined);
+    await changeCluster(asLeader, job, step);
   } catch (error) {
+    // Only a definite refusal fails the job. After an unknown outcome, the next step sees what has happened.
     if (!(error instanceof Problem) || error.code === "outcome_unknown") throw error;
-    await save(node, job, { state: "failed", text: error.message, sinceMs: Date.now() });
+    await saveProgress(node, job, { state: "failed", text: error.message, sinceMs: Date.now() });
   }
 }
 
-async function save(node: LocalNode, { id, revision }: ScheduledJob, progress: Partial<JobProgress>): Promise<void> {
+async function changeCluster(
+  ha: Ha,
+  job: ScheduledJob,
+  step: Exclude<JobStep, { kind: "update" | "wait" }>,
+): Promise<void> {
+  switch (step.kind) {
+    case "restart":
+      // All other nodes are up. If commits need every one of them, no later time would be better.
+      await requestMemberTask(ha, { ...step, allowDowntime: true });
+      return;
+    case "switch_site":
+      await proposeRequest(ha, { type: "switchover", epoch: job.epoch, target: step.target });
+      await waitForNewPrimary(ha, job.epoch, null);
+      return;
+    case "switchover":
+      await switchOver(ha, step.target, step.from ?? undefined);
+      return;
+  }
+}
+
+async function saveProgress(
+  node: LocalNode,
+  { id, revision }: ScheduledJob,
+  progress: Partial<JobProgress>,
+): Promise<void> {
   await node.internal.propose(SCHEDULE, { type: "update", id, revision, progress }, { forward: false });
   if (progress.state === "failed") LOG.warning("A job has failed", { job: id, why: progress.text });
 }

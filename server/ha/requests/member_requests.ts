@@ -23,15 +23,15 @@ import {
 import { isOpenPrimary, MAY_HAVE_OWN_WAL } from "../../../pg/policy/mod.ts";
 import { Problem } from "../../platform/http/problem.ts";
 import { refuseUnfitLayout } from "../availability/layout.ts";
+import { whyNotSettled } from "../checks/settled.ts";
 import { wouldStopWrites } from "../checks/write_availability.ts";
 import type { Ha } from "../ha.ts";
-import { whyNotSettled } from "../checks/settled.ts";
 import { checkSwitchover, switchOver } from "./operator_requests.ts";
 import { memberOf, proposeRequest } from "./propose.ts";
 
 const ALLOW_DOWNTIME = "allow it with allow_downtime (ctl: --allow-downtime)";
 
-/** Refuses a change to a member after which commits would wait. `override` says how to make it all the same. */
+/** Refuses a change to a node after which commits would block. `override` tells the operator how to force it. */
 export function refuseWriteStop(
   ha: Ha,
   id: MemberId,
@@ -39,7 +39,7 @@ export function refuseWriteStop(
   override: string,
 ): void {
   if (!wouldStopWrites(ha.state(), ha.reports.observations(), id, change)) return;
-  const stopped = ha.state().members.values().find((one) => one.stopped && one.id !== id);
+  const stopped = ha.state().members.values().find((other) => other.stopped && other.id !== id);
   const remedy = stopped
     ? `Run pgraft ctl nodes start ${argumentFor(ha.state(), stopped.id)} first`
     : "Wait until another streams";
@@ -49,7 +49,13 @@ export function refuseWriteStop(
   );
 }
 
-export async function setTags(ha: Ha, id: MemberId, change: Partial<Tags>, allowDowntime = false): Promise<Tags> {
+/** Changes some tags of a node, and returns all of them. */
+export async function setTags(
+  ha: Ha,
+  id: MemberId,
+  change: Partial<Tags>,
+  { allowDowntime = false }: { readonly allowDowntime?: boolean | undefined } = {},
+): Promise<Tags> {
   await ha.confirm();
   const member = memberOf(ha, id);
   const tags = { ...NO_TAGS, ...member.tags, ...change };
@@ -67,7 +73,7 @@ export interface MemberTaskRequest {
   readonly inPlace?: boolean;
   /** Whether commits may have to wait until the task is done. */
   readonly allowDowntime?: boolean;
-  /** Whether a `reinit` deletes the old copy first (R4). */
+  /** Whether a `reinit` deletes the old data directory first (R4). */
   readonly discards?: boolean;
 }
 
@@ -82,8 +88,13 @@ export async function requestMemberTask(ha: Ha, request: MemberTaskRequest): Pro
   await ha.confirm();
   checkMemberTask(ha, request);
   if (kind === "restart" && !inPlace && primaryId(ha.state()) === id) await switchOver(ha, null);
-  const isChecked = (kind === "restart" || kind === "reinit") && !request.allowDowntime;
-  const options = { ...discards && { discards }, ...isChecked && { checkedAfter: ha.state().lastTask } };
+
+  const options: { discards?: true; checkedAfter?: number } = {};
+  if (discards) options.discards = true;
+  // Two concurrent requests could each pass the check, and together stop writes. This lets the reducer refuse one.
+  const stopsServer = kind === "restart" || kind === "reinit";
+  if (stopsServer && !request.allowDowntime) options.checkedAfter = ha.state().lastTask;
+
   await proposeRequest(ha, { type: "task", id, kind, inPlace, ...options, atMs: Date.now() });
   return memberOf(ha, id).task?.number ?? 0;
 }
@@ -99,8 +110,11 @@ export function checkMemberTask(ha: Ha, request: MemberTaskRequest): void {
     );
   }
   requireLiveAgent(ha, id);
-  const next = applyCommand(state, { type: "task", id, kind, inPlace, atMs: Date.now() }).result;
-  if (next.kind === "refused") throw new Problem("conflict", next.why);
+  // Run the reducer locally, so that a dry run reports its refusals too.
+  const trial = applyCommand(state, { type: "task", id, kind, inPlace, atMs: Date.now() }).result;
+  if (trial.kind === "refused") throw new Problem("conflict", trial.why);
+
+  // The remaining checks are for tasks that stop PostgreSQL.
   if (kind !== "restart" && kind !== "reinit") return;
   if (primaryId(state) === id) {
     if (kind === "reinit") {
@@ -120,7 +134,7 @@ export function checkMemberTask(ha: Ha, request: MemberTaskRequest): void {
   if (discards) checkDiscard(ha, id);
 }
 
-/** Refuses what the reports show already. The member's agent has the last word (R4). */
+/** Refuses to delete a data directory that may have WAL which the primary lacks. The agent checks again (R4). */
 function checkDiscard(ha: Ha, id: MemberId): void {
   const state = ha.state();
   const primary = primaryId(state);
@@ -163,7 +177,7 @@ export async function stopMember(ha: Ha, id: MemberId): Promise<void> {
   await proposeRequest(ha, { type: "maintenance", id, maintenance: true, stopped: true });
 }
 
-/** An agent that is down would run the task at some unexpected later time. */
+/** Throws if a node's agent is unreachable. It would run the task at some unexpected later time. */
 function requireLiveAgent(ha: Ha, id: MemberId): void {
   if (!ha.reports.isLost(id)) return;
   throw new Problem("conflict", `The agent of ${ha.node.nameOf(id)} does not answer; start it first`);

@@ -1,7 +1,8 @@
 /**
- * Operators' requests and jobs.
+ * Carries out operator requests and scheduled jobs. Start with operator_requests.ts for switchover and failover, and
+ * schedule.ts for jobs.
  *
- * May import: base, pg, server/ha, server/ha/availability, server/ha/messages, server/platform.
+ * May import: base, pg, server/ha, server/ha/availability, server/ha/checks, server/ha/messages, server/platform.
  *
  * @module
  */

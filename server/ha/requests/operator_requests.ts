@@ -59,7 +59,7 @@ export async function switchOver(ha: Ha, target: MemberId | null, from?: MemberI
   return result;
 }
 
-/** A switchover has failed if the old primary has won again. Its caller may be about to stop that node. */
+/** Throws if the old primary has won again. The caller may be about to stop that node, and must not see a success. */
 export function refuseSamePrimary(
   state: ClusterState,
   since: Epoch,
@@ -67,9 +67,10 @@ export function refuseSamePrimary(
 ): void {
   const [first, ...later] = state.history.filter(({ epoch }) => epoch > since);
   if (first?.from !== primary) return;
-  const named = (id: MemberId): string => nameOf(state, id);
-  const why = later.map(({ detail }) => describeEpochEnd(detail, named)).join(". ") || describeWinner(first.why, named);
-  throw new Problem("conflict", `No standby took over, and ${named(primary)} is the primary again: ${why}`);
+  const nodeName = (id: MemberId): string => nameOf(state, id);
+  const why = later.map(({ detail }) => describeEpochEnd(detail, nodeName)).join(". ") ||
+    describeWinner(first.why, nodeName);
+  throw new Problem("conflict", `No standby took over, and ${nodeName(primary)} is the primary again: ${why}`);
 }
 
 /** Throws what {@linkcode switchOver} would refuse now. Returns the epoch that it would end. */
@@ -88,8 +89,8 @@ export function checkSwitchover(ha: Ha, target: MemberId | null, from?: MemberId
       `${ha.node.nameOf(primary)} is the primary, not ${ha.node.nameOf(from)}; nothing was changed`,
     );
   }
-  const asked = target === null ? [...state.members.keys()] : [target];
-  const reasons = asked.map((id) => whyNoSwitchover(ha, id));
+  const candidates = target === null ? [...state.members.keys()] : [target];
+  const reasons = candidates.map((id) => whyNoSwitchover(ha, id));
   if (reasons.includes(null)) return phase.epoch;
   const why = reasons.join("; ");
   throw new Problem("conflict", target === null ? `No standby can take over without loss: ${why}` : why);
@@ -109,11 +110,11 @@ function whyNoSwitchover(ha: Ha, id: MemberId): string | null {
     return `${name} does not stream`;
   }
   const primary = currentPrimary(state);
-  const { primary: sent, agentRefused } = ha.reports.report(primary?.id ?? 0) ?? {};
+  const { primary: primaryStatus, agentRefused } = ha.reports.report(primary?.id ?? 0) ?? {};
   if (agentRefused) return agentRefused;
   // The two reports are from different moments, which under load looks like lag.
-  const confirmed = sent?.standbys.find(({ copy }) => copy.id === id);
-  const lagBytes = (sent?.flushLsn ?? 0) - Math.max(confirmed?.flushLsn ?? 0, report.position?.lsn ?? 0);
+  const confirmed = primaryStatus?.standbys.find(({ copy }) => copy.id === id);
+  const lagBytes = (primaryStatus?.flushLsn ?? 0) - Math.max(confirmed?.flushLsn ?? 0, report.position?.lsn ?? 0);
   return lagBytes > MAX_TARGET_LAG_BYTES
     ? `${name} is ${lagBytes} bytes behind`
     : whyUnreachable({ observations: ha.reports.observations(), nameOf: ha.node.nameOf }, id);
@@ -130,9 +131,9 @@ function whyIneligible(ha: Ha, id: MemberId): string | null {
   }
   const barred = whyBarred(state, id);
   if (barred !== null) return barred;
-  const seen = ha.reports.observations().get(id);
-  if (seen?.agent !== "alive") return `the agent of ${name} does not answer`;
-  return seen.report === null || !copyOf(state, id) ? `${name} has no data yet` : null;
+  const observation = ha.reports.observations().get(id);
+  if (observation?.agent !== "alive") return `the agent of ${name} does not answer`;
+  return observation.report === null || !copyOf(state, id) ? `${name} has no data yet` : null;
 }
 
 /** An operator's request for a failover. */
@@ -146,7 +147,7 @@ interface FailoverRequest {
   readonly archive?: ArchiveFinding | undefined;
 }
 
-/** Has a member read how far the archive reaches. Returns why it can't, or null without an archive. */
+/** Has a node read where the archived WAL ends. Resolves with null if the cluster has no archive. */
 export type AskArchiveReach = (id: MemberId) => Promise<Result<ArchiveReach> | null>;
 
 /**
@@ -169,9 +170,9 @@ export async function surveyArchive(
   if (reach === null) return;
   // While the primary still archives, reports from before that read would be behind the archive.
   await pause(ha.node.clock, ha.node.config.raft.electionTimeoutMs, ha.node.signal);
-  const found = findInArchive(ha.state(), reach, survivors(), request.skipArchive);
-  if (found.outcome === "refused") throw new Problem("conflict", describeArchive(found, ha.node.nameOf));
-  return found;
+  const comparison = findInArchive(ha.state(), reach, survivors(), request.skipArchive);
+  if (comparison.outcome === "refused") throw new Problem("conflict", describeArchive(comparison, ha.node.nameOf));
+  return comparison;
 }
 
 /**
@@ -189,17 +190,23 @@ export async function failOver(
   checkFailover(ha, { target, allowDataLoss, ignoreLag });
   invariant("epoch" in phase, "there is a database");
   const kind = allowDataLoss ? "forced" : "planned";
+  const choice = archive ? { target, archive } : { target };
+
   if (phase.kind === "sealing") {
+    // An attempt is waiting already, for nodes that may have more WAL. Let it proceed without them (R31).
+    invariant(allowDataLoss, "only a forced failover may override a running attempt");
     const { epoch } = phase;
-    await proposeRequest(ha, { type: "force", epoch, target, ...archive && { archive }, atMs: Date.now() });
+    await proposeRequest(ha, { type: "force", epoch, ...choice, atMs: Date.now() });
     return await waitForNewPrimary(ha, epoch - 1, target);
   }
+
+  // Start a new epoch. `expected` makes the reducer refuse if the phase has changed since the checks.
   const epoch = newestEpoch(state);
   await proposeRequest(ha, {
     type: "attempt",
     epoch: epoch + 1,
     expected: { kind: phase.kind, epoch: phase.epoch },
-    attempt: { kind, target, ...archive && { archive } },
+    attempt: { kind, ...choice },
     // The history says "forced" only where commits may be lost.
     reason: allowDataLoss ? "forced" : "requested",
     detail: { kind: "failover_requested" },
@@ -218,28 +225,33 @@ export function checkFailover(ha: Ha, { target, allowDataLoss, ignoreLag }: Fail
   if (phase.kind === "unformed" || phase.kind === "bootstrapping") {
     throw new Problem("conflict", "There is no database yet");
   }
-  if (target !== null) memberOf(ha, target);
-  // A target that can't win is refused before anything stops (R32).
-  const why = target === null ? null : whyCannotWin(ha, target, allowDataLoss);
-  if (why !== null) throw new Problem("conflict", `${ha.node.nameOf(target ?? 0)} can't take over: ${why}`);
+
+  // A target that cannot win is refused before anything stops (R32).
+  if (target !== null) {
+    memberOf(ha, target);
+    const why = whyCannotWin(ha, target, { allowDataLoss });
+    if (why !== null) throw new Problem("conflict", `${ha.node.nameOf(target)} can't take over: ${why}`);
+  }
+
   if (allowDataLoss) {
     if (!ignoreLag) refuseIf(whyLagIsTooHigh(state, ha.reports.observations()));
     return;
   }
   refuseLoss(ha, state);
   // The primary must not stop while no other member can take over.
-  const asked = target === null ? [...state.members.keys()] : [target];
-  const reasons = asked.map((id) => whyIneligible(ha, id));
+  const candidates = target === null ? [...state.members.keys()] : [target];
+  const reasons = candidates.map((id) => whyIneligible(ha, id));
   if (!reasons.includes(null)) throw new Problem("conflict", `Nobody can take over: ${reasons.join("; ")}`);
   if (phase.kind !== "sealing") return;
   const advice = state.paused ? "after pgraft ctl resume, any node may win it" : "see /v1/explain";
   throw new Problem("conflict", `An attempt is under way; ${advice}`);
 }
 
-function whyCannotWin(ha: Ha, id: MemberId, allowDataLoss: boolean): string | null {
+/** Returns why a failover could not promote the node that the operator has named; null if it could. */
+function whyCannotWin(ha: Ha, id: MemberId, { allowDataLoss }: Pick<FailoverRequest, "allowDataLoss">): string | null {
   const state = ha.state();
-  const seen = ha.reports.observations().get(id);
-  const report = seen?.agent === "alive" ? seen.report : null;
+  const observation = ha.reports.observations().get(id);
+  const report = observation?.agent === "alive" ? observation.report : null;
   if (!report?.position) return "its agent does not answer, or it has no valid data";
   const barred = whyBarred(state, id);
   if (barred !== null) return barred;
@@ -248,7 +260,7 @@ function whyCannotWin(ha: Ha, id: MemberId, allowDataLoss: boolean): string | nu
       ? null
       : "that would give up all commits since its WAL ends. Allow it with allow_data_loss (ctl: --allow-data-loss)";
   }
-  // Before an epoch opens, nothing in it was acknowledged, so a copy that has left its history may still be the best.
+  // Before an epoch opens, nothing in it was acknowledged, so a node whose WAL has diverged may still be the best.
   const { phase } = state;
   return phase.kind === "open" && relationTo(state, report.position, phase.epoch).kind !== "prefix"
     ? "its WAL has diverged from the primary's; wait until it streams"
@@ -267,28 +279,31 @@ function whyBarred(state: ClusterState, id: MemberId): string | null {
 
 /** Refuses a failover that could lose commits. Names the missing members and the uncovered sync rules (R31). */
 function refuseLoss(ha: Ha, state: ClusterState): void {
-  const seen = ha.reports.observations();
-  const there = [...state.members.keys()].filter((id) =>
-    seen.get(id)?.agent === "alive" && (seen.get(id)?.report?.position ?? null) !== null
-  );
-  const copies = there.flatMap((id) => {
+  const observations = ha.reports.observations();
+  // Only a reachable node with valid data can be sealed.
+  const sealable = [];
+  const missing: MemberId[] = [];
+  for (const id of state.members.keys()) {
+    const observation = observations.get(id);
+    const position = observation?.agent === "alive" ? observation.report?.position : null;
     const copy = copyOf(state, id);
-    const position = seen.get(id)?.report?.position ?? null;
-    return copy ? [{ ...copy, position }] : [];
-  });
-  const rules = uncoveredRules(state, copies);
+    if (!position) missing.push(id);
+    else if (copy) sealable.push({ ...copy, position });
+  }
+
+  // A rule is uncovered if a commit could have been acknowledged without reaching any of those nodes.
+  const rules = uncoveredRules(state, sealable).map((rule) => describeRule(rule, (id) => nameOf(state, id)));
   if (rules.length === 0) return;
-  const missing = [...state.members.keys()].filter((id) => !there.includes(id));
-  const uncovered = rules.map((rule) => describeRule(rule, (id) => nameOf(state, id))).join("; ");
+
+  const hints = missing.filter((id) => state.members.get(id)?.stopped).map((id) =>
+    `An operator has stopped ${ha.node.nameOf(id)}: try pgraft ctl nodes start ${argumentFor(state, id)} first. `
+  );
   throw new Problem(
     "conflict",
     `Acknowledged commits could be lost: ${missing.map(ha.node.nameOf).join(", ")} can't be sealed, ` +
-      `and what is left does not cover: ${uncovered}. ` +
-      missing.filter((id) => state.members.get(id)?.stopped).map((id) =>
-        `An operator has stopped ${ha.node.nameOf(id)}: try pgraft ctl nodes start ${argumentFor(state, id)} first. `
-      ).join("") +
+      `and what is left does not cover: ${rules.join("; ")}. ${hints.join("")}` +
       "Allow it with allow_data_loss (ctl: --allow-data-loss)",
-    { extra: { missing, rules: rules.map((rule) => describeRule(rule, (id) => nameOf(state, id))) } },
+    { extra: { missing, rules } },
   );
 }
 
@@ -297,7 +312,7 @@ export async function waitForNewPrimary(ha: Ha, since: Epoch, target: MemberId |
   const isOver = ({ phase }: ClusterState): boolean =>
     phase.kind === "open" && (phase.epoch > since || phase.switchover === null);
   await waitForClusterState(ha, CHANGE_TIMEOUT_MS, isOver);
-  // Thousands of idle sessions take longer to inspect.
+  // Extend the wait by the time that the routers may need to move their sessions, which grows with their number.
   const state = await waitForClusterState(ha, routerPatienceMs(ha.reports.observations()), isOver);
   const { phase } = state;
   const primary = primaryId(state);

@@ -1,3 +1,9 @@
+/**
+ * The leader's background loop for failure domains. It moves the Raft votes to the primary's site after a site switch
+ * (R47), and switches back to the preferred zone once a standby there has been healthy for a while.
+ *
+ * @module
+ */
 import { messageOf, pause } from "../../../base/mod.ts";
 import {
   type ClusterState,
@@ -11,22 +17,23 @@ import {
 import { cutOffFrom, isEligible, isStreaming, nextVoteChange, type Observations } from "../../../pg/policy/mod.ts";
 import { logger } from "../../platform/observe/logger.ts";
 import { MEMBER_TABLE } from "../../platform/state/parts.ts";
-import type { Ha } from "../ha.ts";
-import { dueJob, SCHEDULE } from "./schedule.ts";
 import { placedNodes } from "../availability/layout.ts";
-import { checkSwitchover, switchOver } from "./operator_requests.ts";
 import { whyNotSettled } from "../checks/settled.ts";
+import type { Ha } from "../ha.ts";
+import { checkSwitchover, switchOver } from "./operator_requests.ts";
+import { dueJob, SCHEDULE } from "./schedule.ts";
 
 const POLL_MS = 500;
 const IDLE_MS = 600_000;
-const CHANGE = { timeoutMs: 5000 };
-/** How long the preferred zone must have been sound before it gets the primary. It doubles with each failed return. */
+const MEMBERSHIP_CHANGE = { timeoutMs: 5000 };
+/** How long the preferred zone must be ready before it gets the primary. The delay doubles after each failure. */
 const RETURN_DELAY = { firstMs: 30_000, maxMs: 3_600_000 };
 const LOG = logger("ha");
 
 /** While this node leads, it keeps the votes in the primary's site, and the primary in the preferred zone. */
 export class Placement {
-  #soundSinceMs: number | null = null;
+  /** Since when a switchover to the preferred zone has been possible; null while it is not. */
+  #readySinceMs: number | null = null;
   #delayMs = RETURN_DELAY.firstMs;
 
   constructor(private readonly ha: Ha) {}
@@ -34,23 +41,27 @@ export class Placement {
   /** Runs until the node stops. Without sites and without a preferred zone it does not poll. */
   async run(): Promise<void> {
     const { node } = this.ha;
-    const hasWork = (): boolean =>
-      node.raft.leadership().role === "leader" &&
-      (Boolean(newestConfig(this.ha.state())?.cluster.preferredZone) ||
-        node.state(MEMBER_TABLE).values().some(({ site }) => site));
+    const hasWork = (): boolean => {
+      if (node.raft.leadership().role !== "leader") return false;
+      if (newestConfig(this.ha.state())?.cluster.preferredZone) return true;
+      return node.state(MEMBER_TABLE).values().some(({ site }) => site);
+    };
+
     while (!node.signal.aborted) {
-      if (!hasWork()) this.#soundSinceMs = null;
+      if (!hasWork()) this.#readySinceMs = null;
       if (!await node.waitFor(hasWork, IDLE_MS)) continue;
       try {
         if (await this.#moveVote()) continue;
         await this.#returnPrimary();
       } catch (error) {
+        // Each round starts from the current state, so any error is safe to retry.
         LOG.debug("A move of the votes or of the primary is tried again", { error: messageOf(error) });
       }
       await pause(node.clock, POLL_MS, node.signal);
     }
   }
 
+  /** Makes one change to the Raft group. Returns false if none is needed. */
   async #moveVote(): Promise<boolean> {
     const { raft, id: leader } = this.ha.node;
     // A new leader may not have applied the last switch of site yet (R10).
@@ -58,30 +69,39 @@ export class Placement {
     const change = nextVoteChange(this.ha.state(), placedNodes(this.ha), leader);
     if (!change) return false;
     const { kind, id } = change;
-    if (kind === "promote") await raft.promoteMember(id, "voter", CHANGE);
-    else if (kind === "demote") await raft.demoteMember(id, CHANGE);
-    else await raft.transferLeadership(id, CHANGE);
+    if (kind === "promote") await raft.promoteMember(id, "voter", MEMBERSHIP_CHANGE);
+    else if (kind === "demote") await raft.demoteMember(id, MEMBERSHIP_CHANGE);
+    else await raft.transferLeadership(id, MEMBERSHIP_CHANGE);
     LOG.info("The votes follow the primary's site", { step: kind, peer: id });
     return true;
   }
 
+  /** Switches over to the preferred zone, if it has been ready for long enough. */
   async #returnPrimary(): Promise<void> {
     const ha = this.ha;
     const target = this.#returnTarget();
+    if (target === null) {
+      this.#readySinceMs = null;
+      return;
+    }
     const nowMs = ha.node.clock.nowMs();
-    this.#soundSinceMs = target === null ? null : this.#soundSinceMs ?? nowMs;
-    if (target === null || nowMs - (this.#soundSinceMs ?? nowMs) < this.#delayMs) return;
+    this.#readySinceMs ??= nowMs;
+    if (nowMs - this.#readySinceMs < this.#delayMs) return;
+
+    // A refusal disturbs no client, so it does not count as a failure. After it, back off in advance.
     checkSwitchover(ha, target);
-    this.#soundSinceMs = null;
+    this.#readySinceMs = null;
     this.#delayMs = Math.min(2 * this.#delayMs, RETURN_DELAY.maxMs);
     LOG.info(`Switching over to ${ha.node.nameOf(target)}, which is in the preferred zone`);
     await switchOver(ha.asLeaderOf(ha.node.raft.leadership().term), target, currentPrimary(ha.state())?.id);
     this.#delayMs = RETURN_DELAY.firstMs;
   }
 
+  /** Returns the standby to switch over to; null if there is none, or the primary's site is not settled. */
   #returnTarget(): MemberId | null {
     const ha = this.ha;
-    const [state, observations] = [ha.state(), ha.reports.observations()];
+    const state = ha.state();
+    const observations = ha.reports.observations();
     const members = new Map([...state.members].filter(([, { isRemote }]) => !isRemote));
     const isBusy = dueJob(ha.node.state(SCHEDULE), Date.now()) ||
       whyNotSettled({ ...state, members }, observations, null);
@@ -92,12 +112,12 @@ export class Placement {
 /** The standbys of the preferred zone that could get the primary back; none if it is there, or must stay. */
 function preferredSuccessors(state: ClusterState, observations: Observations): MemberId[] {
   const zone = newestConfig(state)?.cluster.preferredZone;
-  if (
-    !zone || state.paused || isRuleChanging(state) || state.members.get(primaryId(state))?.zone === zone
-  ) return [];
-  return countedMembers(state).filter((one) =>
-    one.zone === zone && isEligible(one) && isStreaming(observations, one.id) &&
-    cutOffFrom(observations, one.id).length === 0
-  )
-    .sort((a, b) => b.tags.failoverPriority - a.tags.failoverPriority).map(({ id }) => id);
+  if (!zone || state.paused || isRuleChanging(state)) return [];
+  if (state.members.get(primaryId(state))?.zone === zone) return [];
+
+  return countedMembers(state)
+    .filter((member) => member.zone === zone && isEligible(member))
+    .filter(({ id }) => isStreaming(observations, id) && cutOffFrom(observations, id).length === 0)
+    .sort((a, b) => b.tags.failoverPriority - a.tags.failoverPriority)
+    .map(({ id }) => id);
 }

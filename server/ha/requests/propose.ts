@@ -9,9 +9,10 @@ import { Problem } from "../../platform/http/problem.ts";
 import type { Ha } from "../ha.ts";
 import { onClusterChange } from "../state.ts";
 
-/** How long to wait for the new primary to open. */
+/** How long a request waits for its effect, such as a new primary that accepts connections. */
 export const CHANGE_TIMEOUT_MS = 60_000;
 
+/** Returns a database node. Throws `not_found` for a witness or an unknown ID. */
 export function memberOf(ha: Ha, id: MemberId): DataMember {
   const member = ha.state().members.get(id);
   if (member) return member;
@@ -29,9 +30,9 @@ export async function proposeRequest(ha: Ha, command: ClusterCommand): Promise<v
 export async function waitForClusterState(
   ha: Ha,
   timeoutMs: number,
-  holds: (state: ClusterState) => boolean,
+  condition: (state: ClusterState) => boolean,
 ): Promise<ClusterState> {
   const limits = { clock: ha.node.clock, timeoutMs };
-  await waitForChange((listener) => onClusterChange(ha.node, listener), () => holds(ha.state()), limits);
+  await waitForChange((listener) => onClusterChange(ha.node, listener), () => condition(ha.state()), limits);
   return ha.state();
 }

@@ -11,27 +11,32 @@ import type { Ha } from "../ha.ts";
 import { refuseWriteStop } from "./member_requests.ts";
 import { CHANGE_TIMEOUT_MS, proposeRequest, waitForClusterState } from "./propose.ts";
 
-/** Throws what the removal of a member would refuse now. */
+/** Throws if a node cannot be removed now. With `force`, it only has to exist, and another voter has to remain. */
 export function checkRemoval(ha: Ha, id: MemberId, force: boolean): void {
   const { node } = ha;
   const state = ha.state();
   const { members } = node.status();
-  if (!state.members.has(id) && !members.some((one) => one.id === id)) {
+  if (!state.members.has(id) && !members.some((member) => member.id === id)) {
     throw new Problem("not_found", `Node ${id} is no member of the cluster`);
   }
-  const voters = members.filter((one) => one.id !== id && one.role !== "learner");
+  const voters = members.filter((member) => member.id !== id && member.role !== "learner");
   if (voters.length === 0) {
-    throw new Problem("conflict", `${ha.node.nameOf(id)} is the only voter; add another one first`);
+    throw new Problem("conflict", `${node.nameOf(id)} is the only voter; add another one first`);
   }
   if (force) return;
+
   refuseUnfitRemoval(ha, id);
-  if (primaryId(state) === id) throw new Problem("conflict", `${ha.node.nameOf(id)} is the primary; switch over first`);
-  if (2 * voters.filter((one) => node.isReachable(one)).length <= voters.length) {
+  if (primaryId(state) === id) throw new Problem("conflict", `${node.nameOf(id)} is the primary; switch over first`);
+  const reachable = voters.filter((voter) => node.isReachable(voter));
+  const keepsQuorum = reachable.length > voters.length / 2;
+  if (!keepsQuorum) {
     throw new Problem(
       "conflict",
-      `Without ${ha.node.nameOf(id)}, too few of the voters would be alive; bring one back first`,
+      `Without ${node.nameOf(id)}, too few of the voters would be alive; bring one back first`,
     );
   }
+
+  // The remaining checks concern data, which a witness does not have.
   if (!state.members.has(id)) return;
   if (state.paused) {
     throw new Problem("conflict", "During a pause, no member can leave the sync rule; run pgraft ctl resume first");
@@ -39,7 +44,7 @@ export function checkRemoval(ha: Ha, id: MemberId, force: boolean): void {
   if (state.phase.kind === "sealing") {
     throw new Problem(
       "conflict",
-      `There is no primary, and the cluster may need the data of ${ha.node.nameOf(id)}; see /v1/explain`,
+      `There is no primary, and the cluster may need the data of ${node.nameOf(id)}; see /v1/explain`,
     );
   }
   refuseWriteStop(ha, id, { leaving: true }, "remove it with force");
@@ -47,13 +52,13 @@ export function checkRemoval(ha: Ha, id: MemberId, force: boolean): void {
 
 /**
  * Removes a leaving member from all sync rules and waits until the primary has cut off its replication (R18). After
- * that no commit depends on its copy, and it receives no more WAL.
+ * that no commit depends on its data, and it receives no more WAL.
  */
 export async function removeFromSyncRules(ha: Ha, id: MemberId): Promise<void> {
   if (!ha.state().members.has(id)) return;
   await proposeRequest(ha, { type: "leave", id });
-  const isOut = (now: ClusterState): boolean => whyNotRemovable(now, id) === null;
-  const state = await waitForClusterState(ha, CHANGE_TIMEOUT_MS, isOut);
+  const isRemovable = (current: ClusterState): boolean => whyNotRemovable(current, id) === null;
+  const state = await waitForClusterState(ha, CHANGE_TIMEOUT_MS, isRemovable);
   refuseIf(whyNotRemovable(state, id));
 }
 

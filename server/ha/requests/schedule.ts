@@ -81,7 +81,7 @@ export function isActiveJob({ state }: Pick<JobProgress, "state">): boolean {
   return state === "waiting" || state === "running";
 }
 
-/** Applies a command. The jobs are ordered by their last change. */
+/** Applies a command. A new job's ID is its Raft log `index`. The jobs are ordered by their last change. */
 export function applySchedule(
   jobs: readonly ScheduledJob[],
   command: ScheduleCommand,
@@ -98,7 +98,7 @@ export function applySchedule(
 export function whyNoNewJob(jobs: readonly ScheduledJob[], atMs: number | null): string | null {
   const active = jobs.filter(isActiveJob);
   if (active.length >= MAX_ACTIVE_JOBS) return `${MAX_ACTIVE_JOBS} jobs are scheduled already; cancel one first`;
-  const other = active.find((job) => job.atMs === atMs || atMs === null && job.state === "running");
+  const other = active.find((job) => job.atMs === atMs || (atMs === null && job.state === "running"));
   if (!other) return null;
   const kind = other.action.kind === "site" ? "switch of site" : other.action.kind;
   const when = atMs === null ? "is under way" : "starts at that time";
@@ -127,7 +127,7 @@ function addJob(jobs: readonly ScheduledJob[], request: JobRequest, id: number):
 
 function changeJob(jobs: readonly ScheduledJob[], command: Exclude<ScheduleCommand, { type: "add" }>): ScheduleResult {
   const { id } = command;
-  const job = jobs.find((one) => one.id === id);
+  const job = jobs.find((candidate) => candidate.id === id);
   if (!job) return { kind: "not_found", why: `There is no job ${id}` };
   if (!isActiveJob(job)) return { kind: "conflict", why: `Job ${id} has ended: ${job.text}` };
   const next = { ...job, revision: job.revision + 1 };
@@ -136,6 +136,8 @@ function changeJob(jobs: readonly ScheduledJob[], command: Exclude<ScheduleComma
       ? { kind: "done", job: { ...next, ...command.progress } }
       : { kind: "conflict", why: `Job ${id} has changed meanwhile` };
   }
+
+  // A rolling restart can be cancelled between two nodes, but a switchover cannot be interrupted.
   if (job.state === "running" && job.action.kind !== "restart") {
     return { kind: "conflict", why: `The switchover of job ${id} has begun; wait for its end` };
   }

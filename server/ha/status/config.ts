@@ -31,10 +31,12 @@ function configHeadToJson({ version, author, comment, atMs }: ConfigVersion): Co
 export function configVersionsToJson(ha: Ha): JsonOf<typeof CONFIG_VERSIONS_RESPONSE> {
   const { configs } = ha.state();
   const values = configs.map(flattenConfigVersion);
-  const versions = configs.map((config, at) => ({
+  const versions = configs.map((config, index) => ({
     ...configHeadToJson(config),
     // The changes of the oldest version are unknown once its predecessor is dropped.
-    changes: at === 0 && config.version > 1 ? null : diffParameters(values[at - 1] ?? {}, flattenConfigVersion(config)),
+    changes: index === 0 && config.version > 1
+      ? null
+      : diffParameters(values[index - 1] ?? {}, flattenConfigVersion(config)),
   }));
   return { versions: versions.toReversed() };
 }

@@ -17,22 +17,21 @@ export function historyToJson(ha: Ha): JsonOf<typeof HISTORY_RESPONSE> {
 
 /** One history record. Times are Unix milliseconds; phases are durations in milliseconds. */
 export function historyRecordToJson(ha: Ha, record: HistoryRecord): HistoryRecordJson {
-  const named = ha.node.nameOf;
-  const { lostAtMs, detectedAtMs, grantedAtMs, promotedAtMs } = record;
-  const { barrierAtMs, openedAtMs } = record;
+  const nodeName = ha.node.nameOf;
+  const { lostAtMs, detectedAtMs, grantedAtMs, promotedAtMs, barrierAtMs, openedAtMs } = record;
   return {
     epoch: record.epoch,
     kind: record.kind,
     reason: record.reason,
-    detail: describeEpochEnd(record.detail, named),
+    detail: describeEpochEnd(record.detail, nodeName),
     from: record.from,
     to: record.to,
     timeline: record.timeline,
     start_lsn: formatLsn(record.startLsn),
-    why: describeWinner(record.why, named),
-    gave_up: record.gaveUp.map((rule) => describeRule(rule, named)),
+    why: describeWinner(record.why, nodeName),
+    gave_up: record.gaveUp.map((rule) => describeRule(rule, nodeName)),
     possible_loss: record.possibleLoss && describeLoss(record.possibleLoss),
-    damage: describeDamage(record.damage, named) || null,
+    damage: describeDamage(record.damage, nodeName) || null,
     sealed: record.sealed.map(({ id, position }) => ({
       id,
       epoch: position?.epoch ?? 0,
@@ -46,10 +45,10 @@ export function historyRecordToJson(ha: Ha, record: HistoryRecord): HistoryRecor
     opened_at_ms: openedAtMs,
     phases_ms: {
       detect: detectedAtMs - lostAtMs,
-      seal: between(detectedAtMs, grantedAtMs),
-      promote: between(grantedAtMs, promotedAtMs),
-      barrier: between(promotedAtMs, barrierAtMs),
-      open: between(barrierAtMs, openedAtMs),
+      seal: durationMs(detectedAtMs, grantedAtMs),
+      promote: durationMs(grantedAtMs, promotedAtMs),
+      barrier: durationMs(promotedAtMs, barrierAtMs),
+      open: durationMs(barrierAtMs, openedAtMs),
     },
     gap_ms: record.gapMs,
     given_up: record.givenUp.map(({ mayBeAcknowledged, ...wal }) => ({
@@ -59,6 +58,6 @@ export function historyRecordToJson(ha: Ha, record: HistoryRecord): HistoryRecor
   };
 }
 
-function between(from: number | null, to: number | null): number | null {
+function durationMs(from: number | null, to: number | null): number | null {
   return from === null || to === null ? null : to - from;
 }

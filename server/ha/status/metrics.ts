@@ -1,10 +1,16 @@
+/**
+ * The Prometheus gauges for the local PostgreSQL and for the cluster's availability. They are computed at each scrape
+ * from state in memory. A gauge that returns null or an empty list has no sample.
+ *
+ * @module
+ */
 import { type ClusterState, newestGrant, primaryId } from "../../../pg/cluster/mod.ts";
 import { type AgentReport, currentReport } from "../../../pg/policy/mod.ts";
 import { type CollectedMetric, gaugeOf } from "../../platform/observe/metrics.ts";
-import type { Ha } from "../ha.ts";
-import { acceptsClients, lagOf, replayLagOf, roleChangeToJson, syncToJson } from "./responses.ts";
-import type { LayoutJson, ServiceJson } from "../schemas.ts";
 import { SERVICE_CODES } from "../availability/service.ts";
+import type { Ha } from "../ha.ts";
+import type { LayoutJson, ServiceJson } from "../schemas.ts";
+import { acceptsClients, lagOf, replayLagOf, roleChangeToJson, syncToJson } from "./responses.ts";
 
 const ROLES = ["primary", "standby", "none"] as const;
 
@@ -25,12 +31,12 @@ export const POSTGRES_METRICS: readonly CollectedMetric<PostgresSource>[] = [
   gaugeOf(
     "pgraft_postgresql_role",
     "1 for the role of this node's PostgreSQL",
-    ({ report }) => ROLES.map((one) => ({ labels: { role: one }, value: +(one === report?.role) })),
+    ({ report }) => ROLES.map((role) => ({ labels: { role }, value: Number(role === report?.role) })),
   ),
   gaugeOf(
     "pgraft_postgresql_open",
     "Whether this node's PostgreSQL is the primary and lets clients in",
-    ({ report }) => +acceptsClients(report),
+    ({ report }) => Number(acceptsClients(report)),
   ),
   gaugeOf(
     "pgraft_postgresql_lag_bytes",
@@ -45,7 +51,7 @@ export const POSTGRES_METRICS: readonly CollectedMetric<PostgresSource>[] = [
   gaugeOf(
     "pgraft_postgresql_streaming",
     "Whether this node's PostgreSQL is a standby that streams",
-    ({ report }) => +(report?.state === "streaming"),
+    ({ report }) => Number(report?.state === "streaming"),
   ),
   gaugeOf(
     "pgraft_postgresql_pending_restart",
@@ -77,7 +83,7 @@ export const POSTGRES_METRICS: readonly CollectedMetric<PostgresSource>[] = [
     "Whether the primary acknowledges commits that no standby holds",
     ({ ha }) => syncToJson(ha)?.degraded ? 1 : 0,
   ),
-  gaugeOf("pgraft_postgresql_paused", "Whether failover is paused", ({ state }) => +state.paused),
+  gaugeOf("pgraft_postgresql_paused", "Whether failover is paused", ({ state }) => Number(state.paused)),
   gaugeOf(
     "pgraft_postgresql_last_gap_seconds",
     "Write downtime of the last change of primary",
@@ -96,19 +102,22 @@ export const CLUSTER_METRICS: readonly CollectedMetric<ClusterAvailability>[] = 
   gaugeOf(
     "pgraft_cluster_writable",
     "Whether clients can log in and commit, as far as this node knows",
-    ({ writable }) => +writable,
+    ({ writable }) => Number(writable),
   ),
   gaugeOf(
     "pgraft_cluster_service",
     "1 for the code that says whether clients can write, or why not",
     // Every code has a series, so that a graph has no gaps.
-    (now) =>
-      [...new Set([...SERVICE_CODES, now.code])].map((code) => ({ labels: { code }, value: +(code === now.code) })),
+    (service) =>
+      [...new Set([...SERVICE_CODES, service.code])].map((code) => ({
+        labels: { code },
+        value: Number(code === service.code),
+      })),
   ),
   gaugeOf(
     "pgraft_cluster_spare_nodes",
     "How many more nodes may fail; always 0 in mode off",
-    (now) => now.spare_nodes,
+    (service) => service.spare_nodes,
   ),
   gaugeOf(
     "pgraft_cluster_failover_candidates",
@@ -118,12 +127,12 @@ export const CLUSTER_METRICS: readonly CollectedMetric<ClusterAvailability>[] = 
   gaugeOf(
     "pgraft_cluster_survives_zone",
     "Whether writes are known to go on, with every commit, if any one zone is lost; absent without zones",
-    ({ layout }) => layout?.zones ? +layout.zones.survives : null,
+    ({ layout }) => layout?.zones ? Number(layout.zones.survives) : null,
   ),
   gaugeOf(
     "pgraft_cluster_commits_in_one_zone",
     "Whether commits may be in one zone only, although survive asks for two; absent without zones",
-    ({ layout }) => layout?.zones ? +layout.zones.degraded : null,
+    ({ layout }) => layout?.zones ? Number(layout.zones.degraded) : null,
   ),
   gaugeOf(
     "pgraft_cluster_site_lag_seconds",

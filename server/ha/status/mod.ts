@@ -1,5 +1,6 @@
 /**
- * Status responses and metrics.
+ * Read-only views of high availability: API responses (start with responses.ts), metrics, and the health checks for
+ * load balancers.
  *
  * May import: base, pg, raft, server/ha, server/ha/availability, server/ha/config, server/ha/messages,
  * server/ha/postgres, server/platform.

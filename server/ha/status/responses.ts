@@ -1,3 +1,9 @@
+/**
+ * Builds the PostgreSQL parts of `/v1/cluster` and `/v1/explain`. The replicated state says what each node should be,
+ * and its agent's last report says what it is. The role and state in the report of an unreachable agent are ignored.
+ *
+ * @module
+ */
 import { commandWord, formatLsn, quoteIdentifier } from "../../../base/mod.ts";
 import {
   type ClusterState,
@@ -71,18 +77,14 @@ export function memberPostgresToJson(
   const state = ha.state();
   const member = state.members.get(id);
   if (!member) return null;
-  const seen = ha.reports.observations().get(id);
-  const report = seen?.report ?? null;
-  const isHeard = seen?.agent === "alive";
+  const observation = ha.reports.observations().get(id);
+  const report = observation?.report ?? null;
+  const isAlive = observation?.agent === "alive";
   const unconfirmed = whyUnconfirmed(ha.reports.observations(), id);
   const { trouble, code } = troubleOf(ha, id);
   return {
-    role: isHeard ? roleOf(state, member, report) : "none",
-    state: !isHeard
-      ? id === ha.node.id && ha.node.stage !== "removed" ? "starting" : "stopped"
-      : unconfirmed
-      ? "running"
-      : report?.state ?? "starting",
+    role: isAlive ? roleOf(state, member, report) : "none",
+    state: serverStateOf(ha, id),
     host: member.host,
     port: member.port,
     postgresql_version: report?.version ?? member.version,
@@ -90,12 +92,12 @@ export function memberPostgresToJson(
     lsn: report?.position ? formatLsn(report.position.lsn) : null,
     lag_bytes: lagOf(ha, report),
     replay_lag_bytes: replayLagOf(report),
-    upstream_id: isHeard && !unconfirmed && report?.following?.streaming ? report.following.upstream : null,
+    upstream_id: isAlive && !unconfirmed && report?.following?.streaming ? report.following.upstream : null,
     open: acceptsClients(report),
     sync_waiters: report?.primary?.syncWaiters ?? 0,
     trouble,
     trouble_code: trouble === null ? null : code,
-    copy: copyToJson(ha, report?.copy),
+    copy: cloneProgressToJson(ha, report?.copy),
     maintenance: member.maintenance,
     leaving: member.leaving,
     order: member.task ? taskToJson(member.task) : null,
@@ -105,15 +107,28 @@ export function memberPostgresToJson(
   };
 }
 
+function serverStateOf({ node, reports }: Ha, id: number): MemberJson["state"] {
+  const observations = reports.observations();
+  const observation = observations.get(id);
+  if (observation?.agent !== "alive") {
+    // This node is evidently up, so its agent has just not reported yet.
+    return id === node.id && node.stage !== "removed" ? "starting" : "stopped";
+  }
+  // A standby counts as streaming only while the primary receives its confirmations.
+  if (whyUnconfirmed(observations, id)) return "running";
+  return observation.report?.state ?? "starting";
+}
+
+/** Returns the most important thing that is wrong with a node. `code` is meaningful only with a text. */
 function troubleOf(ha: Ha, id: number): { trouble: string | null; code: MemberPostgresJson["trouble_code"] } {
   const observations = ha.reports.observations();
-  const seen = observations.get(id);
-  if (seen?.agent !== "alive") {
+  const observation = observations.get(id);
+  if (observation?.agent !== "alive") {
     return id === ha.node.id
       ? { trouble: "It has just started, and waits for a majority", code: "fault" }
       : { trouble: AGENT_IS_SILENT, code: "silent" };
   }
-  const { report } = seen;
+  const { report } = observation;
   if (report?.trouble) return { trouble: describeTrouble(ha.state(), id, report.trouble), code: troubleCodeOf(report) };
   if (whyUnconfirmed(observations, id) === "stalled") return { trouble: UNCONFIRMED_TEXTS.stalled, code: "fault" };
   return {
@@ -127,10 +142,12 @@ function troubleOf(ha: Ha, id: number): { trouble: string | null; code: MemberPo
  * Names the subscriptions of one database that could lose rows in a failover, and the command that fixes them (T40).
  */
 function subscriptionTrouble({ members }: ClusterState, report: AgentReport | null): string | null {
-  const all = report?.unsafeSubscriptions ?? [];
-  const database = all[0]?.database;
+  const unsafe = report?.unsafeSubscriptions ?? [];
+  const database = unsafe[0]?.database;
   if (database === undefined || members.size < 2) return null;
-  const names = all.filter((one) => one.database === database).map(({ name }) => quoteIdentifier(name));
+  const names = unsafe.filter((subscription) => subscription.database === database).map(({ name }) =>
+    quoteIdentifier(name)
+  );
   const sql = names.map((name) => `alter subscription ${name} set (synchronous_commit = on)`).join("; ");
   return `The subscription ${names.join(", ")} confirms rows to its publisher before a standby has them, ` +
     "so a failover would lose rows without an error. " +
@@ -149,7 +166,7 @@ export function acceptsClients(report: AgentReport | null): boolean {
 }
 
 /** The progress of a member's clone; null if none is running. */
-function copyToJson({ node }: Ha, copy: CopyProgress | undefined): MemberPostgresJson["copy"] {
+function cloneProgressToJson({ node }: Ha, copy: CopyProgress | undefined): MemberPostgresJson["copy"] {
   if (!copy) return null;
   const { source, doneBytes, totalBytes, leftMs } = copy;
   return {
@@ -161,13 +178,9 @@ function copyToJson({ node }: Ha, copy: CopyProgress | undefined): MemberPostgre
 }
 
 export function taskToJson({ number, kind, atMs, outcome }: MemberTask): NonNullable<MemberPostgresJson["order"]> {
-  return {
-    number,
-    kind,
-    at_ms: atMs,
-    state: outcome === null ? "under way" : outcome.done ? "done" : "refused",
-    why: outcome?.why ?? "",
-  };
+  const task = { number, kind, at_ms: atMs };
+  if (outcome === null) return { ...task, state: "under way", why: "" };
+  return { ...task, state: outcome.done ? "done" : "refused", why: outcome.why ?? "" };
 }
 
 export function roleChangeToJson(change: RoleChange | undefined): MemberPostgresJson["role_change"] {
@@ -205,10 +218,12 @@ export function lagOf(ha: Ha, report: AgentReport | null): number | null {
   return Math.max(0, flushLsn - report.position.lsn);
 }
 
+/** How much WAL a standby has received but not replayed, in bytes; null for other nodes. */
 export function replayLagOf(report: AgentReport | null): number | null {
   return report?.role === "standby" && report.position ? Math.max(0, report.position.lsn - report.replayLsn) : null;
 }
 
+/** The service status that a removed node reports. */
 export const REMOVED_SERVICE = {
   code: "no_majority",
   writable: false,
@@ -228,12 +243,12 @@ export function explainToJson(ha: Ha): Omit<ExplainJson, "service"> {
     rules: state.rules.map((rule) => describeRule(rule, ha.node.nameOf)),
     flushed: state.flushed && { epoch: state.flushed.epoch, lsn: formatLsn(state.flushed.lsn) },
     next: decision.command?.type ?? null,
-    findings: decision.findings.map((one) => explainFinding(state, one)),
+    findings: decision.findings.map((finding) => explainFinding(state, finding)),
     members: explainMembers(state, input),
   };
 }
 
-/** @throws {Problem} Unless a majority confirms that a primary is open. */
+/** Returns the open primary, after a linearizable read. Throws if there is none. */
 export async function requirePrimaryId(ha: Ha, call: Pick<RouteCall, "deadline">): Promise<number> {
   const primary = primaryToJson(await ha.confirmedFor(call));
   if (primary) return primary.id;

@@ -20,21 +20,33 @@ const STANDBYS = ["sync", "quorum", "async"] as const;
 /** Every commit waits for a `sync` standby. A `quorum` standby is one of those that may confirm it. */
 type ServedRole = "primary" | "sync" | "quorum" | "async";
 
-/** Patroni's paths, what each asks for, and the roles that pass. */
-const CHECKS: readonly (readonly [readonly `/${string}`[], string, readonly ServedRole[]])[] = [
-  [["/", "/primary", "/master", "/leader", "/read-write"], "the primary", ["primary"]],
-  [["/replica"], "a readable standby", STANDBYS],
-  [["/read-only"], "the primary or a readable standby", ["primary", ...STANDBYS]],
-  [["/sync", "/synchronous"], "a standby that every commit waits for", ["sync"]],
-  [
-    ["/read-only-sync", "/read-only-synchronous"],
-    "the primary or a standby that every commit waits for",
-    ["primary", "sync"],
-  ],
-  [["/quorum"], "a standby that may confirm commits", ["sync", "quorum"]],
-  [["/read-only-quorum"], "the primary or a standby that may confirm commits", ["primary", "sync", "quorum"]],
-  [["/async", "/asynchronous"], "a standby that no commit waits for", ["async"]],
-  [["/standby-leader"], "the leader of a standby cluster, which pgraft does not have", []],
+interface RoleCheck {
+  readonly paths: readonly `/${string}`[];
+  /** Completes "Whether this node is" in the API reference. */
+  readonly description: string;
+  /** The roles for which the check succeeds. */
+  readonly roles: readonly ServedRole[];
+}
+
+/** The paths are Patroni's. */
+const CHECKS: readonly RoleCheck[] = [
+  { paths: ["/", "/primary", "/master", "/leader", "/read-write"], description: "the primary", roles: ["primary"] },
+  { paths: ["/replica"], description: "a readable standby", roles: STANDBYS },
+  { paths: ["/read-only"], description: "the primary or a readable standby", roles: ["primary", ...STANDBYS] },
+  { paths: ["/sync", "/synchronous"], description: "a standby that every commit waits for", roles: ["sync"] },
+  {
+    paths: ["/read-only-sync", "/read-only-synchronous"],
+    description: "the primary or a standby that every commit waits for",
+    roles: ["primary", "sync"],
+  },
+  { paths: ["/quorum"], description: "a standby that may confirm commits", roles: ["sync", "quorum"] },
+  {
+    paths: ["/read-only-quorum"],
+    description: "the primary or a standby that may confirm commits",
+    roles: ["primary", "sync", "quorum"],
+  },
+  { paths: ["/async", "/asynchronous"], description: "a standby that no commit waits for", roles: ["async"] },
+  { paths: ["/standby-leader"], description: "the leader of a standby cluster, which pgraft does not have", roles: [] },
 ];
 
 const LAG_PARAMETER: Parameter<number> = {
@@ -44,17 +56,19 @@ const LAG_PARAMETER: Parameter<number> = {
 
 /** The unauthenticated role checks for load balancers. The HTTP status is the result. */
 export function roleRoutes(ha: Ha): Route[] {
-  const checks = CHECKS.flatMap(([paths, words, roles]) =>
+  const checks = CHECKS.flatMap(({ paths, description, roles }) =>
     paths.map((path) =>
       defineRoute(`GET ${path}`, {
         access: "open",
-        summary: `Whether this node is ${words}`,
+        summary: `Whether this node is ${description}`,
         params: { lag: LAG_PARAMETER },
         response: ROLE_RESPONSE,
       }, ({ lag }, { query }) => {
         const role = isPrimary(ha) ? "primary" : standbyRole(ha, lag);
-        const isOnlyForPrimary = roles.every((one) => one === "primary");
-        return { ok: role !== null && roles.includes(role) && (isOnlyForPrimary || fitsQuery(ha.node, role, query)) };
+        if (role === null || !roles.includes(role)) return { ok: false };
+        // A check for the primary alone ignores the query's filters.
+        const isOnlyForPrimary = roles.every((accepted) => accepted === "primary");
+        return { ok: isOnlyForPrimary || fitsQuery(ha.node, role, query) };
       }, ({ ok }) => ok)
     )
   );
@@ -70,6 +84,9 @@ export function roleRoutes(ha: Ha): Route[] {
   return [...checks, readiness];
 }
 
+/**
+ * Whether this node is a standby that accepts clients and lags by at most `maxLagBytes`. An unknown lag is infinite.
+ */
 function streamsWithin(ha: Ha, maxLagBytes: number, mode: "write" | "apply"): boolean {
   const report = liveReportOf(ha, ha.node.id);
   if (report?.state !== "streaming" || report.isClosed || report.loginsRefused !== undefined) return false;
@@ -79,7 +96,7 @@ function streamsWithin(ha: Ha, maxLagBytes: number, mode: "write" | "apply"): bo
   return (lagBytes ?? Infinity) + unapplied <= maxLagBytes;
 }
 
-/** A node without a Raft leader may have lost the majority, and another node may become the primary. */
+/** Whether this node is the open primary. Without a Raft leader it may have been replaced, so the result is false. */
 function isPrimary(ha: Ha): boolean {
   const { id, raft } = ha.node;
   if (!ha.reports.isStarted || raft.leadership().leaderId === 0) return false;
@@ -87,7 +104,7 @@ function isPrimary(ha: Ha): boolean {
   return phase.kind === "open" && primaryId(ha.state()) === id && acceptsClients(ha.reports.report(id));
 }
 
-/** Null if this node is no standby that clients should read from. */
+/** Returns this node's role as a standby; null if clients should not read from it. */
 function standbyRole(ha: Ha, maxLagBytes: number): ServedRole | null {
   const { id } = ha.node;
   const member = ha.state().members.get(id);

@@ -1,3 +1,9 @@
+/**
+ * This node's view of the cluster's service: whether it accepts writes, and on which node. The API, the compatibility
+ * routes and the metrics share it, so that they agree.
+ *
+ * @module
+ */
 import { currentPrimary } from "../../../pg/cluster/mod.ts";
 import { type AgentReport, MIN_STALLED_MS, whyUnconfirmed } from "../../../pg/policy/mod.ts";
 import type { RaftStatus } from "../../../raft/mod.ts";
@@ -14,7 +20,7 @@ import { REMOVED_SERVICE } from "./responses.ts";
  * cluster without PostgreSQL while there is a leader.
  */
 export function serviceStatusOf(ha: Ha, raft: RaftStatus): ServiceJson | null {
-  // What it still knows of the others would look like a lost majority, and lead to a second cluster.
+  // A removed node's stale view looks like a lost quorum. An operator who recovered from it would split the cluster.
   if (ha.node.stage === "removed") {
     const { leftBehind } = ha.node;
     return leftBehind ? { ...REMOVED_SERVICE, text: `${REMOVED_SERVICE.text}. ${leftBehind}` } : REMOVED_SERVICE;
@@ -33,11 +39,12 @@ function availabilityOf(ha: Ha, service: ServiceJson | null): ClusterAvailabilit
   };
 }
 
-/** A member's last report; null if its agent does not answer. A standby whose stream stands still only runs. */
+/** Returns a node's last report; null if its agent is unreachable. A stalled standby is not shown as streaming. */
 export function liveReportOf(ha: Ha, id: number): AgentReport | null {
   const observations = ha.reports.observations();
   const { agent, report } = observations.get(id) ?? {};
-  if (!report || agent !== "alive" && id !== ha.node.id) return null;
+  const isReachable = agent === "alive" || id === ha.node.id;
+  if (!report || !isReachable) return null;
   const isStalled = (report.following?.silentMs ?? 0) >= MIN_STALLED_MS && whyUnconfirmed(observations, id);
   return isStalled ? { ...report, state: "running" } : report;
 }
@@ -58,6 +65,7 @@ export function unixSeconds(atMs: number = Date.now()): number {
   return Math.floor(atMs / 1000);
 }
 
+/** Registers the gauges of metrics.ts with the node. */
 export function defineHaMetrics(ha: Ha, service: () => ServiceJson | null): void {
   const { metrics: { collectors }, id } = ha.node;
   collectors.read(
