@@ -19,6 +19,7 @@ export function createBackupSource(instance: Instance | null): () => BackupStrea
   let running = 0;
   return () => {
     if (instance === null || running >= MAX_BACKUPS) return null;
+
     const backup = withEndCallback(instance.backup(), () => {
       running -= 1;
     });

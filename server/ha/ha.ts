@@ -27,7 +27,7 @@ import { CLUSTER } from "./state.ts";
 /** Restricts when a view may propose commands. */
 type Limit =
   | { readonly kind: "none" }
-  /** No change starts after a call's deadline. The steps after a committed command still run, so none is left half done. */
+  /** No change starts after a call's deadline. One that has committed its first command may finish. */
   | { readonly kind: "deadline"; readonly deadline: CallDeadline }
   /** Only the leader of this term may propose. A former leader must not repeat a step that its successor has taken. */
   | { readonly kind: "term"; readonly term: Term };

@@ -96,6 +96,7 @@ export class LocalAgent {
   async start({ routerReport, ...services }: AgentServices): Promise<void> {
     const { node, local, reports, databases } = this;
     if (!local) return;
+
     // This node may lead before its own agent has reported, and must wait for that report as for any other (R38).
     reports.presence(node.id, true);
     const { id, raft, clock, config: { cluster, postgresql, node: { dataDir } } } = node;

@@ -159,6 +159,7 @@ export class MemberSettings {
       const misfit = findMisfit({ ...await measureMachine(wholeMachine), hasStatements: null }, next);
       if (misfit?.isFatal) return `${misfit.text}; ${misfit.setting} would fit`;
     }
+
     const known = librariesOf(current).session;
     const newLibraries = librariesOf(next).session.filter((library) => !known.includes(library));
     return await this.#tryInSession(changed, newLibraries);
@@ -170,6 +171,7 @@ export class MemberSettings {
    */
   async #tryInSession(values: readonly [string, string][], libraries: readonly string[]): Promise<string | null> {
     if (this.reports.report(this.node.id)?.role === "none") return null;
+
     const session = await this.#instance().open(QUERY);
     try {
       for (const [name, value] of values) await session.run(TRY_VALUE, [name, value], QUERY.timeoutMs);
@@ -188,8 +190,10 @@ export class MemberSettings {
       (await this.#instance().query<{ name: string }>(sql, [], QUERY)).map(({ name }) => name);
     const [, parameter] = /configuration parameter (?:name )?"([^"]+)"/.exec(why) ?? [];
     if (parameter) return findNearestSetting(parameter, await names("select name from pg_catalog.pg_settings"));
+
     const [, library] = /could not access file "([^"]+)"/.exec(why) ?? [];
     if (!library) return null;
+
     const [directory = ""] = await names("select setting as name from pg_catalog.pg_config where name = 'PKGLIBDIR'");
     const files = (await listNames(directory)).filter((file) => file.endsWith(".so"));
     return findNearestWord(library, files.map((file) => file.slice(0, -".so".length)));
@@ -215,6 +219,7 @@ export class MemberSettings {
     const altered = names.length === 0 ? {} : await this.#altered();
     const overridden = names.filter((name) => Object.hasOwn(altered, name));
     if (overridden.length === 0) return memberConfigToJson(report.config);
+
     const instance = this.#instance();
     for (const name of overridden) await instance.query(`alter system reset ${quoteIdentifier(name)}`, [], QUERY);
     await instance.reload({ of: "settings" });

@@ -22,6 +22,7 @@ export async function serveWalFile(
 ): Promise<ReadableStream<Uint8Array<ArrayBuffer>> | null> {
   const [, name] = DOWNLOAD.exec(download) ?? [];
   if (!name) return null;
+
   const file = await nullIfMissing(Deno.open(data.file(`pg_wal/${name}`)));
   return file?.readable ?? null;
 }

@@ -137,6 +137,7 @@ export class PolicyLoop {
   async #decide(): Promise<void> {
     const { decision: { command, findings } } = this.evaluate();
     if (!command) return;
+
     const state = this.node.state(CLUSTER);
     const why = findings.map((finding) => explainFinding(state, finding).text).join("; ");
     const key = `${command.type} ${"epoch" in command ? command.epoch : ""} ${why}`;
@@ -195,6 +196,7 @@ export function policyPollIntervalMs(
   if (phase.kind !== "open" || phase.switchover) {
     return phaseMs < FAST_POLL_DURATION_MS ? POLICY_FAST_POLL_MS : POLICY_SLOW_POLL_MS;
   }
+
   const overdueMs = [...members]
     .filter(([, { away }]) => !away)
     .map(([id]) => observations.get(id)?.silentMs ?? Infinity)

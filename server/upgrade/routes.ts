@@ -34,6 +34,7 @@ const COUNT_TIMEOUT_MS = 8000;
 export function upgradeToJson({ node }: Ha): UpgradeJson | null {
   const { upgrade } = node.state(CLUSTER);
   if (!upgrade) return null;
+
   const { number, stage, formerMajor, to, isDryRun, author, rehearsalMs, kept, isAnalyzed, steps } = upgrade;
   const { nameOf } = node;
   const pausedAtMs = beganAtMs(upgrade, "paused");
@@ -91,6 +92,7 @@ export function upgradeRoutes(shared: Ha, raiseLevel: RaiseLevel, whyWalWaits: (
     const id = currentPrimary(state)?.id;
     const fromLsn = state.grants[1]?.startLsn;
     if (id === undefined || fromLsn === undefined) return null;
+
     const bytes = (ha.reports.report(id)?.primary?.flushLsn ?? Infinity) - fromLsn;
     return bytes > MAX_COUNTED_BYTES ? null : await countCommits.ask(id, fromLsn).catch(nullIf(Problem));
   }

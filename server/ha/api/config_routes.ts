@@ -147,6 +147,7 @@ async function applyChange(
   });
   const after = await commit(call, change, body.dry_run);
   if (body.dry_run) return await preview(ha, change);
+
   const { answers, missing } = await ha.settings.awaitVersion(after.version, resetNames);
   // The nodes' responses are more recent than their last reports.
   const applied = new Map(answers.map(({ member_id, answer }) => [member_id, answer]));

@@ -52,11 +52,12 @@ export function jobRoutes(ha: Ha): Route[] {
 export function actionOf(body: v.InferOutput<typeof JOB_BODY>): JobAction {
   if (body.kind === "site") return { kind: body.kind, site: body.site };
   if (body.kind === "switchover") return { kind: body.kind, target: body.target, from: body.from };
+
   const { kind, nodes, role, pending, in_place: inPlace } = body;
   return { kind, nodes: nodes && [...new Set(nodes)], role, pending, inPlace };
 }
 
-export async function changeSchedule(node: LocalNode, call: RouteCall, command: ScheduleCommand): Promise<JobJson> {
+async function changeSchedule(node: LocalNode, call: RouteCall, command: ScheduleCommand): Promise<JobJson> {
   const result = await node.proposer.proposeOnce(SCHEDULE, command, call);
   if (result.kind === "done") return jobToJson(result.job);
   throw new Problem(result.kind, result.why);
@@ -88,8 +89,10 @@ export function checkJob(ha: Ha, action: JobAction, atMs: number | null): number
     if (!target.ok) refuseIf(target.reason);
     return primaryIds(ha);
   }
+
   const unknown = action.nodes?.find((id) => !state.members.has(id));
   if (unknown !== undefined) throw new Problem("not_found", `Node ${unknown} is no data member`);
+
   const nodes = membersToRestart(action, view);
   if (atMs === null) refuseIf(whyNotSettled(state, observations, nodes[0] ?? null));
   if (!action.inPlace && primaryIds(ha).some((id) => nodes.includes(id))) checkSwitchover(ha, null);

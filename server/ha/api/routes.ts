@@ -131,7 +131,7 @@ function newPrimaryToJson(ha: Ha, { primary, epoch, record }: PrimaryChangeResul
   return { primary, epoch, record: record ? historyRecordToJson(ha, record) : null };
 }
 
-/** Fails at once without a Raft majority. A failover cannot help then, even if it allows data loss. */
+/** Fails at once without a Raft quorum. A failover cannot help then, even if it allows data loss. */
 export function requireMajority(ha: Ha): void {
   const service = serviceStatusOf(ha, ha.node.status());
   if (service?.code !== "no_majority") return;

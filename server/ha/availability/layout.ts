@@ -72,12 +72,14 @@ export function whyMisplaced(ha: Ha, id: MemberId, place: Place = {}): string | 
   if (member && siteOf(member) !== siteOf(place)) {
     return `${ha.node.nameOf(id)} is in site ${siteOf(member)}: ${howToSet("site")}, or remove the member first`;
   }
+
   const former = placeOf(ha, id);
   const nodes = placedNodes(ha);
   const needsSite = former ? siteOf(former) !== DEFAULT_SITE : nodes.some((node) => siteOf(node) !== DEFAULT_SITE);
   if (needsSite && !place.site) {
     return `The cluster names its sites (${sitesOf(nodes).join(", ")}), so this node needs one: ${howToSet("site")}`;
   }
+
   const needsZone = mustSurviveZone(ha.state()) && joiningRole(ha, place) === "voter" && !place.zone;
   return needsZone ? `The cluster has survive=zone, so this node needs a zone: ${howToSet("zone")}` : null;
 }
@@ -98,8 +100,10 @@ export function placeNewcomer(ha: Ha, replacedId = 0, requested: Place = {}): Pl
   const place = inherits ? { ...former, ...requested } : requested;
   const blocker = whyMisplaced(ha, replacedId, place);
   if (blocker !== null) throw new Problem("conflict", `${blocker}. The token stays valid`);
+
   const zones = zonesOf(placedNodes(ha).filter((node) => siteOf(node) === siteOf(place)));
   if (place.zone || inherits || zones.length === 0) return place;
+
   const why = `The cluster names its zones (${zones.join(", ")}), so this node needs one`;
   throw new Problem("conflict", `${why}: give --node-zone NAME. The token stays valid`);
 }
@@ -117,6 +121,7 @@ export function layoutToJson(ha: Ha, service: ServiceJson | null): LayoutJson | 
   const { survive = "node" } = newestConfig(state)?.cluster ?? {};
   const hasZones = survive === "zone" || zonesOf(voters).length > 0;
   if (activeSite(state) === null || (!hasZones && names.length < 2)) return undefined;
+
   const zones = service?.writable
     ? describeZones(evidenceOf(ha), voters)
     : { survives: false, text: "Does not survive the loss of every zone: it is not writable now" };

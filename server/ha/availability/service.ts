@@ -68,11 +68,13 @@ export function describeService(evidence: Evidence): ServiceJson {
     const { code, text } = describeOutage(claim, evidence);
     return { code, writable: false, spare_nodes: 0, text };
   }
+
   const risk = describeFailoverRisk(evidence);
   if (risk) {
     const text = `Writable on ${nameOf(claim.primary)}, but ${risk}`;
     return { code: "unprotected", writable: true, spare_nodes: 0, text };
   }
+
   const { spareNodes, obstacle } = claimSurvival(state, observations, group.voters);
   // A cluster that is not set up for automatic failover is not expected to tolerate a failure.
   const expectsFailover = countLocalMembers(state) > 1 && state.mode !== "off" && !state.paused;
@@ -88,11 +90,12 @@ export function describeService(evidence: Evidence): ServiceJson {
 }
 
 /**
- * Describes a fault that the agents' probes miss, and with which no fault tolerance is claimed. A failover needs new TLS
- * connections, and may promote a node that cannot open a database.
+ * Describes a fault that the agents' probes miss, but that rules out a claim of fault tolerance. A failover needs new
+ * TLS connections, and may promote a node that cannot open a database.
  */
 function describeFailoverRisk({ state, observations, nameOf, expiredMember }: Evidence): string | null {
   if (expiredMember !== undefined) return `a certificate of ${nameOf(expiredMember)} has expired`;
+
   const member = state.members.values().find(({ id, isRemote }) =>
     !isRemote && currentReport(observations, id)?.hasFailedDatabase
   );
@@ -248,8 +251,10 @@ export function describeZones(
   const { state, observations } = evidence;
   const unfit = whyUnfitForZones(state, voters) ?? describeFailoverRisk(evidence);
   if (unfit) return { survives: false, text: `Does not survive the loss of every zone: ${unfit}` };
+
   const stop = whyZoneLossStops(state, observations, voters);
   if (!stop) return { survives: true, text: "Survives the loss of any one zone" };
+
   const setting = mustSurviveZone(state) ? "" : " (survive=zone is not set)";
   const why = `without zone ${stop.zone}, ${describeObstacle(stop.obstacle, evidence)}${setting}`;
   const verdict = stop.obstacle.kind === "unknown" ? "Not known to survive" : "Does not survive";
@@ -264,19 +269,22 @@ export function whyNotRestart(evidence: Evidence, node: MemberId | null): string
   const { state, observations, group: { hasLeader, voters }, nameOf } = evidence;
   const lacksPrimary = state.members.size > 0 && state.phase.kind !== "open";
   if (!hasLeader || lacksPrimary) return describeService(evidence).text;
+
   // After a restart, the node could not reconnect.
   if (evidence.expiredMember !== undefined) {
     return `Renew the expired certificate of ${nameOf(evidence.expiredMember)} first`;
   }
+
   const reached = voters.filter(({ isReached, isDiskFull }) => isReached && !isDiskFull);
   const remaining = node === null ? reached.length - 1 : reached.filter(({ id }) => id !== node).length;
   if (remaining >= quorumSize(voters)) return whyNotSettled(state, observations, node);
+
   const without = node === null ? "one more node" : nameOf(node);
   return `Without ${without} there would be ${remaining} of ${voters.length} voting nodes, ` +
     `and ${quorumSize(voters)} are needed`;
 }
 
-/** Counts the streaming standbys that may become primary; null with fewer than two data members. */
+/** Counts the streaming standbys that may become primary; null with fewer than two database nodes. */
 export function countFailoverCandidates({ members }: ClusterState, observations: Observations): number | null {
   if (countLocalMembers({ members }) < 2) return null;
   return [...members.values()].filter((member) => isEligible(member) && isStreaming(observations, member.id)).length;

@@ -44,13 +44,16 @@ function whyNotServing(state: ClusterState, { id, away }: DataMember, observatio
   const observation = observations.get(id);
   if (away) return `pgraft is stopped on ${nameOf(state, id)}`;
   if (observation?.agent !== "alive") return `pgraft on ${nameOf(state, id)} does not answer`;
+
   const { report } = observation;
   if (report === null) return `${nameOf(state, id)} has not reported yet`;
+
   const { primary, state: server } = report;
   if (primary !== null) return primary.open ? report.agentRefused ?? null : `${nameOf(state, id)} is closed to clients`;
   if (isStreaming(observations, id)) return null;
   if (server === "streaming") return `PostgreSQL on ${nameOf(state, id)} does not keep up with the primary`;
   if (server === "running") return `PostgreSQL on ${nameOf(state, id)} does not stream yet`;
+
   const condition = server === "failed" ? "has failed" : `is ${server}`;
   return `PostgreSQL on ${nameOf(state, id)} ${condition}`;
 }

@@ -29,6 +29,7 @@ export function chooseSiteTarget(
 ): Result<MemberId> {
   const reason = whyNoSiteSwitch(state, observations, nodes, site);
   if (reason !== null) return { ok: false, reason };
+
   const eligible = countedMembers(withActiveSite(state, site)).filter(isEligible).map(({ id }) => id);
   const primary = primaryId(state);
   // A clean shutdown sends its last WAL only to the standbys that stream from it (T25).
@@ -48,8 +49,10 @@ function whyNoSiteSwitch(
   if (siteNodes.length === 0) return `There is no site ${site}, only ${[...new Set(nodes.map(siteOf))].join(" and ")}`;
   if (site === activeSite(state)) return `The primary is in site ${site} already`;
   if (state.paused) return "Failover is paused; run pgraft ctl resume first";
+
   const missing = siteNodes.find(({ isReached }) => !isReached);
   if (missing) return `${nameOf(state, missing.id)} of site ${site} does not answer; start it, or remove it`;
+
   const primary = primaryId(state);
   // The loss of a node in the present site may be the very reason to leave it.
   const members = new Map([...state.members].filter(([id, node]) => id === primary || siteOf(node) === site));
@@ -76,6 +79,7 @@ function whyNoSiteSwitch(
  */
 export function whyUnfitForZones(state: ClusterState, voters: readonly PlacedNode[]): string | null {
   if (state.mode === "off") return "synchronous_mode is off. Set it to quorum or strict";
+
   const counted = countedMembers(state);
   const unplaced = [
     ...new Set([...voters, ...counted].filter(({ zone }) => !zone).map(({ id, name }) => name ?? `node ${id}`)),
@@ -94,6 +98,7 @@ export function whyUnfitForZones(state: ClusterState, voters: readonly PlacedNod
   const [largest] = sizes.sort((a, b) => b.size - a.size);
   const missing = 2 * (largest?.size ?? 0) + 1 - voters.length;
   if (!largest || missing <= 0) return null;
+
   const witnesses = missing === 1 ? "a witness" : `${missing} witnesses`;
   return `zone ${largest.zone} has ${largest.size} of the ${voters.length} votes. Add ${witnesses} in a further zone`;
 }

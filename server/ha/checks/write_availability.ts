@@ -41,8 +41,10 @@ export function wouldModeStopWrites(state: ClusterState, observations: Observati
 function canCommit(state: ClusterState, observations: Observations): boolean {
   const primary = state.members.get(primaryId(state));
   if (!primary) return false;
+
   const required = requiredStandbyCount(state);
   if (required === 0) return true;
+
   const serves = (member: DataMember): boolean =>
     !isGoingDown(member) && (member === primary || isStreaming(observations, member.id));
   // In mode quorum, the leader may relax the rule instead of letting commits block. A pause prevents that.
@@ -56,8 +58,10 @@ function canCommit(state: ClusterState, observations: Observations): boolean {
       if (sides.outside.some(serves)) return true;
       return mayDegrade && (sides.inside.length === 0 || sides.inside.some(serves));
     }
+
     const standbys = counted.filter((member) => member.id !== id);
     if (standbys.filter(serves).length >= required) return true;
+
     // Only the primary of a two-node cluster may continue alone.
     return mayDegrade && standbys.length === 1;
   };

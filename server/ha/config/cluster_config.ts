@@ -81,6 +81,7 @@ export async function checkConfigChange(ha: Ha, request: ConfigChange): Promise<
       { extra: { version: current.version } },
     );
   }
+
   const cluster = changeClusterSettings(ha.node, current.cluster, request.cluster);
   const next = {
     parameters: changeParameters(current.parameters, request),
@@ -119,6 +120,7 @@ export async function commitConfigChange(
   { request, current, next, changes }: CheckedConfigChange,
 ): Promise<ConfigVersion> {
   if (changes.length === 0) return current;
+
   const { author, comment } = request;
   await proposeRequest(ha, { type: "configure", after: current.version, ...next, author, comment, atMs: Date.now() });
   return getConfigVersion(ha.state(), current.version + 1);
@@ -135,6 +137,7 @@ export async function setSynchronousMode(
     await changeConfig(ha, { ...NO_CHANGE, cluster: { synchronous_mode: mode }, ...by });
     return;
   }
+
   // The first configuration version will record the mode.
   if (mode !== "off") refuseSyncRaces(ha.state());
   await proposeRequest(ha, { type: "mode", mode });
@@ -148,8 +151,10 @@ function hasCertificates({ kind, config }: LocalNode): boolean {
 /** Returns PostgreSQL's error for changed pg_hba rules, or null. Throws for rules that are valid but unsafe. */
 async function checkRules({ node, settings }: Ha, current: ConfigValues, next: ConfigValues): Promise<string | null> {
   if (next.hba === current.hba) return null;
+
   const { fault, catalog } = await settings.checkRules(next.hba);
   if (fault !== null) return withNearestMethod(fault);
+
   const mistake = findRulesTrap(current.hba, next.hba, {
     catalog,
     hasTls: hasCertificates(node),
@@ -183,6 +188,7 @@ async function validateOnNodes(ha: Ha, current: ConfigVersion, next: ConfigValue
   const errors: string[] = [];
   for (const [error, nodes] of Map.groupBy(answers, ({ answer }) => answer)) {
     if (error === null) continue;
+
     const names = nodes.map(({ member }) => member).join(" and ");
     errors.push(nodes.length === answers.length ? error : `on ${names}, ${error}`);
   }

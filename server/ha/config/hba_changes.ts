@@ -31,6 +31,7 @@ export type HbaChange =
  */
 export function changeHbaRules(current: readonly NamedHbaRule[], change: HbaChange): readonly NamedHbaRule[] {
   if (change.kind === "replace") return change.rules;
+
   const rules = new Map(current.map(({ name, rule }) => [name, rule]));
   const requireRule = (name: string): NamedHbaRule => {
     const rule = rules.get(name);
@@ -46,6 +47,7 @@ export function changeHbaRules(current: readonly NamedHbaRule[], change: HbaChan
       rules.delete(requireRule(name).name);
       continue;
     }
+
     const why = rules.has(name) || RULE_NAME.test(name)
       ? whyMalformed(rule)
       : "needs another name: a letter, then letters, digits, _, . and -";

@@ -63,11 +63,13 @@ export function whyInvalid(name: string, value: string | null): string | null {
   const reason = ownedReason(name);
   if (reason !== null) return `${name} is pgraft's own: ${reason}`;
   if (isClusterSetting(name)) return `${name} is a setting of pgraft: send it in "cluster", not in "parameters"`;
+
   const why = whyRemoved(name) ?? whyNoParameter(name);
   if (why !== null) return why;
   if (value === null) return null;
   if (name.startsWith(HBA_PREFIX)) return `${name} is a pg_hba rule: send it in "hba", not in "parameters"`;
   if (value.length > MAX_VALUE_CHARS) return `${name}: a value has at most ${MAX_VALUE_CHARS} characters`;
+
   // deno-lint-ignore no-control-regex
   return /[\x00-\x1f]/.test(value) ? `${name}: a value has no line breaks or control characters` : null;
 }

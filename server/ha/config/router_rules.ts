@@ -74,6 +74,7 @@ export function findUnroutableRules(
   // Linux connects to every loopback address from 127.0.0.1.
   const routers = [...new Set(addresses.map((address) => address.startsWith("127.") ? "127.0.0.1" : address))];
   if (routers.length === 0) return [];
+
   const isSameHost = routers.length === 1 ? "yes" : "no";
   const rules = parseNamedHba(hba);
   const admitting = rules.filter(({ method, databases }) =>
@@ -90,12 +91,15 @@ export function findUnroutableRules(
     if (method === "ident" || (needsPassthrough && lacksPassthrough)) {
       return { name, commands: [] };
     }
+
     const rejections = routers.map((router) =>
       rejectionsOf(rule, rules, { address: ipBytes(router) ?? ANY_ADDRESS, isSameHost, isSameNet: "yes" })
     );
     if (rejections.flat().length === 0) return [];
+
     // A trust rule for a router would admit every OS user of its machine.
     if (method === "trust") return { name, commands: [] };
+
     const missing = routers.filter((_, index) => rejections[index]?.includes("no_proxy_entry"));
     return { name, commands: missing.map((router) => commandFor(rule, router)) };
   });

@@ -28,6 +28,7 @@ function parseSetting(name: string, type: SettingType<unknown>, text: string | n
   if (text === null) throw new Problem("bad_request", `${name} always has a value: give it another one`);
   const parsed = type.parse(text);
   if (parsed.ok) return parsed.value;
+
   // A URL may hold a password.
   const shown = leadsToArchive(name) ? "wrong" : JSON.stringify(text);
   throw new Problem("bad_request", `${name} is ${shown}; allowed: ${type.allowed}`);

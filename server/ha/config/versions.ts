@@ -24,6 +24,7 @@ export interface ParameterDifference {
 export function currentClusterConfig(state: ClusterState): ConfigVersion {
   const newest = newestConfig(state);
   if (!newest) throw new Problem("conflict", "There is no database yet");
+
   // A change of mode that races with the bootstrap creates no version.
   const cluster = { ...newest.cluster, synchronousMode: state.mode };
   return { ...newest, cluster };
@@ -33,6 +34,7 @@ export function currentClusterConfig(state: ClusterState): ConfigVersion {
 export function getConfigVersion(state: ClusterState, version: number): ConfigVersion {
   const config = state.configs.find((candidate) => candidate.version === version);
   if (config) return config;
+
   const oldest = state.configs[0]?.version ?? 0;
   throw new Problem(
     "not_found",

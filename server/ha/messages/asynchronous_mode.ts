@@ -41,6 +41,7 @@ export function whyLagIsTooHigh(state: ClusterState, observations: Observations)
   if (lastReport?.epoch !== rule.epoch || lastReport.flushLsn === 0 || comparable.length === 0) {
     return `The replication lag is unknown, so maximum_lag_on_failover cannot be checked. ${OVERRIDE}`;
   }
+
   const lagBytes = lastReport.flushLsn - Math.max(...comparable.map(({ lsn }) => lsn));
   if (lagBytes <= maximumLagBytes) return null;
   return `The most advanced standby is ${formatRoundedBytes(lagBytes)} behind the primary's last reported position, ` +

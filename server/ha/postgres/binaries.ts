@@ -69,6 +69,7 @@ export async function findSharedPostgres(request: EmbeddedRequest): Promise<Shar
   if (!isMissing && syncRaceFixedIn(installed.version) === null) {
     return { binDir: installed.dir, version: installed.version, isFromNpm: false };
   }
+
   const why = isMissing
     ? installed.message
     : `PostgreSQL ${installed.version} can lose acknowledged commits at its start`;
@@ -89,6 +90,7 @@ export async function resolveNodeBinaries(
 ): Promise<Binaries> {
   const { binDir, version, dataDir, fromNpm } = postgresql;
   if (binDir !== null && version === null) return await findBinaries(binDir);
+
   const dataVersion = version === null ? await dataMajor(dataDir) : null;
   const installed = await findInstalled(binDir, version ?? dataVersion);
   if (!(installed instanceof InstanceError)) return installed;

@@ -14,7 +14,10 @@ const LOGIN_TIMEOUT_MS = 2000;
 /** The limits keep a round cheap however many databases there are. */
 const MAX_NEW_PER_ROUND = 20;
 const MAX_FAILURES = 10;
-/** SQLSTATEs that say nothing about the database: a lost connection, a recovery conflict, overload, a lock, a shutdown. */
+/**
+ * SQLSTATEs that say nothing about the database: a lost connection, a recovery conflict, overload, a lock or a
+ * shutdown.
+ */
 const INCONCLUSIVE = /^(08|40|53|55P03|57)/;
 
 /** A connection limit of -2 marks an interrupted DROP DATABASE. */
@@ -74,6 +77,7 @@ export class DatabaseCheck {
       const failure = await this.#tryLogin(database);
       if (failure) failures.push(failure);
     }
+
     // A login also fails if the database has just been dropped, renamed or closed.
     const current = failures.length > 0 ? await this.#list() : databases;
     if (current === null) return;
@@ -96,6 +100,7 @@ export class DatabaseCheck {
   async #list(): Promise<Map<number, Database> | null> {
     const instance = this.serving();
     if (instance === null) return null;
+
     const rows = await withInspectQuery(
       instance,
       { timeoutMs: LOGIN_TIMEOUT_MS },

@@ -182,8 +182,10 @@ async function refuseTakenPort(instance: Instance, { host, port }: HostPort): Pr
 async function requireDiskSpace(instance: Instance, dataDir: string): Promise<void> {
   const data = await instance.data.inspect();
   if (data.kind !== "empty") return;
+
   const freeBytes = await instance.data.diskFreeBytes();
   if (freeBytes === null || freeBytes >= MIN_FREE_BYTES) return;
+
   const mebibytes = Math.round(freeBytes / 1024 / 1024);
   const neededMebibytes = MIN_FREE_BYTES / 1024 / 1024;
   throw new InstanceError(

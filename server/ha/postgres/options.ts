@@ -96,6 +96,7 @@ export async function validatePostgresSettings(config: NodeConfig): Promise<Sett
     });
   } catch (error) {
     if (!(error instanceof InstanceError)) throw error;
+
     // PostgreSQL may be installed later, or come from npm.
     if (error.code === "no_binaries" && binDir === null) return [];
     return [{ setting: "postgresql.bin_dir", message: messageOf(error) }];

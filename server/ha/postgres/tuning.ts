@@ -173,6 +173,7 @@ export function findMisfit({ memoryBytes, hasStatements }: Machine, parameters: 
       setting: `${PRELOAD}=${otherLibraries.join(",")}`,
     };
   }
+
   const text = parameters["shared_buffers"] ?? "";
   // A value without a unit counts blocks.
   const buffers = Number(text) * BLOCK_BYTES || (parseByteSize(text) ?? DEFAULT_BUFFERS_BYTES);

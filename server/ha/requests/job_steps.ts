@@ -88,6 +88,7 @@ function startJob({ action, atMs }: ScheduledJob, view: JobView): JobStep {
     return config.version < version && config.fault === null;
   });
   if (behind !== undefined) return { kind: "wait", why: `${nameOf(state, behind)} has not applied the configuration` };
+
   const hasSecondPass = action.pending && action.nodes === null && action.role === null;
   return advance({ queue: membersToRestart(action, view), hasSecondPass }, view);
 }
@@ -121,10 +122,12 @@ function continueSwitchover(
 function continueSiteSwitch(job: ScheduledJob, site: string, { state, observations, nodes }: JobView): JobStep {
   const { phase } = state;
   if (phase.kind !== "open" || phase.switchover) return { kind: "wait", why: "The primary is changing" };
+
   const primary = primaryId(state);
   if (activeSite(state) === site) {
     const change = nextVoteChange(state, nodes, primary);
     if (!change) return finish("done", `Site ${site} has the votes, and ${nameOf(state, primary)} is the primary`);
+
     const verb = change.kind === "promote" ? "get" : "give up";
     return {
       kind: "wait",
@@ -134,6 +137,7 @@ function continueSiteSwitch(job: ScheduledJob, site: string, { state, observatio
   if (phase.epoch !== job.epoch) {
     return finish("failed", `Site ${site} did not take over; ${nameOf(state, primary)} is the primary`);
   }
+
   const target = chooseSiteTarget(state, observations, nodes, site);
   return target.ok ? { kind: "switch_site", target: target.value } : finish("failed", target.reason);
 }
@@ -143,11 +147,13 @@ function continueRestart(job: ScheduledJob, action: RestartAction, view: JobView
   const { state, observations } = view;
   const [id, ...queue] = job.queue;
   if (id === undefined) return endPass(job, action, view);
+
   const task = state.members.get(id)?.task;
   if (!task || task.number <= job.afterTask) {
     // This job has not assigned the restart yet.
     if (state.paused && job.atMs !== null) return finish("failed", "The cluster was paused meanwhile");
     if (action.role === "standby" && primaryId(state) === id) return advance({ queue }, view);
+
     const why = whyNotSettled(state, observations, id);
     return why === null ? { kind: "restart", id, inPlace: action.inPlace } : { kind: "wait", why };
   }
@@ -156,11 +162,14 @@ function continueRestart(job: ScheduledJob, action: RestartAction, view: JobView
   if (task.kind !== "restart") return finish("failed", `${nameOf(state, id)} was asked for a ${task.kind} meanwhile`);
   if (task.outcome === null) return { kind: "wait", why: `${nameOf(state, id)} restarts` };
   if (!task.outcome.done) return finish("failed", `${nameOf(state, id)} refuses: ${task.outcome.why}`);
+
   const why = whyNotSettled(state, observations, null);
   if (why !== null) return { kind: "wait", why };
+
   const fault = observations.get(id)?.report?.config.fault;
   // The other members would fail too.
   if (fault) return finish("failed", `${nameOf(state, id)} runs with its former settings: ${fault}`);
+
   const restarted = [...job.restarted, id];
   return advance({
     queue,
@@ -180,6 +189,7 @@ function endPass(job: ScheduledJob, action: RestartAction, view: JobView): JobSt
         : `Restarted ${nodes.map((id) => nameOf(view.state, id)).join(", ")}`,
     );
   }
+
   const isStale = [...view.state.members.keys()].some((id) => view.observations.get(id)?.report?.config.isStale);
   return isStale || awaitsLowerLimits(view)
     ? { kind: "wait", why: "The primary has not lowered its limits yet" }

@@ -32,6 +32,7 @@ export async function runScheduledJobs(ha: Ha): Promise<void> {
   const hasWork = (): boolean => raft.leadership().role === "leader" && node.state(SCHEDULE).some(isActiveJob);
   while (!signal.aborted) {
     if (!await node.waitFor(hasWork, MAX_JOB_DELAY_MS)) continue;
+
     const isBusy = dueJob(node.state(SCHEDULE), Date.now()) !== null;
     if (isBusy) {
       await takeStep(ha).catch((error) => LOG.debug("A job's step is tried again", { error: messageOf(error) }));

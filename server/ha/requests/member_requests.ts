@@ -39,6 +39,7 @@ export function refuseWriteStop(
   override: string,
 ): void {
   if (!wouldStopWrites(ha.state(), ha.reports.observations(), id, change)) return;
+
   const stopped = ha.state().members.values().find((other) => other.stopped && other.id !== id);
   const remedy = stopped
     ? `Run pgraft ctl nodes start ${argumentFor(ha.state(), stopped.id)} first`
@@ -126,6 +127,7 @@ export function checkMemberTask(ha: Ha, request: MemberTaskRequest): void {
     if (inPlace) return;
     checkSwitchover(ha, null);
   }
+
   const copy = copyOf(state, id);
   if (kind === "reinit" && state.paused && copy && isNamedInRules(state, copy)) {
     throw new Problem("conflict", "During a pause, no member can leave the sync rule; run pgraft ctl resume first");
@@ -144,6 +146,7 @@ function checkDiscard(ha: Ha, id: MemberId): void {
       `No primary is open, and the cluster may need the data of ${ha.node.nameOf(id)}; see /v1/explain`,
     );
   }
+
   const position = ha.reports.report(id)?.position;
   if (position && relationTo(state, position, newestEpoch(state)).kind !== "prefix") {
     throw new Problem("conflict", `${ha.node.nameOf(id)} is left as it is. ${MAY_HAVE_OWN_WAL}`);

@@ -67,6 +67,7 @@ export function refuseSamePrimary(
 ): void {
   const [first, ...later] = state.history.filter(({ epoch }) => epoch > since);
   if (first?.from !== primary) return;
+
   const nodeName = (id: MemberId): string => nameOf(state, id);
   const why = later.map(({ detail }) => describeEpochEnd(detail, nodeName)).join(". ") ||
     describeWinner(first.why, nodeName);
@@ -81,6 +82,7 @@ export function checkSwitchover(ha: Ha, target: MemberId | null, from?: MemberId
     throw new Problem("conflict", "There is no open primary to switch over from; see /v1/explain");
   }
   if (phase.switchover) throw new Problem("conflict", "A switchover is under way already");
+
   // The command names the epoch, so this also holds when it is applied.
   const primary = primaryId(state);
   if (from !== undefined && from !== primary) {
@@ -89,9 +91,11 @@ export function checkSwitchover(ha: Ha, target: MemberId | null, from?: MemberId
       `${ha.node.nameOf(primary)} is the primary, not ${ha.node.nameOf(from)}; nothing was changed`,
     );
   }
+
   const candidates = target === null ? [...state.members.keys()] : [target];
   const reasons = candidates.map((id) => whyNoSwitchover(ha, id));
   if (reasons.includes(null)) return phase.epoch;
+
   const why = reasons.join("; ");
   throw new Problem("conflict", target === null ? `No standby can take over without loss: ${why}` : why);
 }
@@ -101,17 +105,21 @@ function whyNoSwitchover(ha: Ha, id: MemberId): string | null {
   const state = ha.state();
   const why = whyIneligible(ha, id);
   if (why !== null) return why;
+
   const name = ha.node.nameOf(id);
   // It streams until its clone begins, and would then miss the last WAL.
   const task = state.members.get(id)?.task;
   if (task?.kind === "reinit" && task.outcome === null) return `${name} is being reinitialized`;
+
   const report = ha.reports.report(id);
   if (!report?.following?.streaming || whyUnconfirmed(ha.reports.observations(), id) === "stalled") {
     return `${name} does not stream`;
   }
+
   const primary = currentPrimary(state);
   const { primary: primaryStatus, agentRefused } = ha.reports.report(primary?.id ?? 0) ?? {};
   if (agentRefused) return agentRefused;
+
   // The two reports are from different moments, which under load looks like lag.
   const confirmed = primaryStatus?.standbys.find(({ copy }) => copy.id === id);
   const lagBytes = (primaryStatus?.flushLsn ?? 0) - Math.max(confirmed?.flushLsn ?? 0, report.position?.lsn ?? 0);
@@ -125,12 +133,15 @@ function whyIneligible(ha: Ha, id: MemberId): string | null {
   const state = ha.state();
   const name = ha.node.nameOf(id);
   if (primaryId(state) === id) return `${name} is the primary`;
+
   const member = state.members.get(id);
   if (member?.isRemote) {
     return `${name} is in another site: pgraft ctl site switch ${siteOf(member)} moves the primary there`;
   }
+
   const barred = whyBarred(state, id);
   if (barred !== null) return barred;
+
   const observation = ha.reports.observations().get(id);
   if (observation?.agent !== "alive") return `the agent of ${name} does not answer`;
   return observation.report === null || !copyOf(state, id) ? `${name} has no data yet` : null;
@@ -168,6 +179,7 @@ export async function surveyArchive(
     );
   const reach = await askReach(request.target ?? survivors()[0]?.id ?? ha.node.id);
   if (reach === null) return;
+
   // While the primary still archives, reports from before that read would be behind the archive.
   await pause(ha.node.clock, ha.node.config.raft.electionTimeoutMs, ha.node.signal);
   const comparison = findInArchive(ha.state(), reach, survivors(), request.skipArchive);
@@ -243,6 +255,7 @@ export function checkFailover(ha: Ha, { target, allowDataLoss, ignoreLag }: Fail
   const reasons = candidates.map((id) => whyIneligible(ha, id));
   if (!reasons.includes(null)) throw new Problem("conflict", `Nobody can take over: ${reasons.join("; ")}`);
   if (phase.kind !== "sealing") return;
+
   const advice = state.paused ? "after pgraft ctl resume, any node may win it" : "see /v1/explain";
   throw new Problem("conflict", `An attempt is under way; ${advice}`);
 }
@@ -253,6 +266,7 @@ function whyCannotWin(ha: Ha, id: MemberId, { allowDataLoss }: Pick<FailoverRequ
   const observation = ha.reports.observations().get(id);
   const report = observation?.agent === "alive" ? observation.report : null;
   if (!report?.position) return "its agent does not answer, or it has no valid data";
+
   const barred = whyBarred(state, id);
   if (barred !== null) return barred;
   if (report.isKept) {
@@ -260,6 +274,7 @@ function whyCannotWin(ha: Ha, id: MemberId, { allowDataLoss }: Pick<FailoverRequ
       ? null
       : "that would give up all commits since its WAL ends. Allow it with allow_data_loss (ctl: --allow-data-loss)";
   }
+
   // Before an epoch opens, nothing in it was acknowledged, so a node whose WAL has diverged may still be the best.
   const { phase } = state;
   return phase.kind === "open" && relationTo(state, report.position, phase.epoch).kind !== "prefix"
@@ -322,6 +337,7 @@ export async function waitForNewPrimary(ha: Ha, since: Epoch, target: MemberId |
   if (phase.epoch === since) {
     throw new Problem("conflict", "The switchover was cancelled before the primary stopped; see /v1/explain");
   }
+
   const record = state.history.find(({ epoch }) => epoch === phase.epoch) ?? null;
   if (target !== null && primary !== target) {
     const why = describeWinner(record?.why, ha.node.nameOf);

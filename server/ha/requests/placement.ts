@@ -68,6 +68,7 @@ export class Placement {
     await this.ha.confirm();
     const change = nextVoteChange(this.ha.state(), placedNodes(this.ha), leader);
     if (!change) return false;
+
     const { kind, id } = change;
     if (kind === "promote") await raft.promoteMember(id, "voter", MEMBERSHIP_CHANGE);
     else if (kind === "demote") await raft.demoteMember(id, MEMBERSHIP_CHANGE);
@@ -84,6 +85,7 @@ export class Placement {
       this.#readySinceMs = null;
       return;
     }
+
     const nowMs = ha.node.clock.nowMs();
     this.#readySinceMs ??= nowMs;
     if (nowMs - this.#readySinceMs < this.#delayMs) return;

@@ -19,6 +19,7 @@ export function checkRemoval(ha: Ha, id: MemberId, force: boolean): void {
   if (!state.members.has(id) && !members.some((member) => member.id === id)) {
     throw new Problem("not_found", `Node ${id} is no member of the cluster`);
   }
+
   const voters = members.filter((member) => member.id !== id && member.role !== "learner");
   if (voters.length === 0) {
     throw new Problem("conflict", `${node.nameOf(id)} is the only voter; add another one first`);

@@ -89,6 +89,7 @@ export function applySchedule(
 ): { readonly state: readonly ScheduledJob[]; readonly result: ScheduleResult } {
   const result = command.type === "add" ? addJob(jobs, command.request, index) : changeJob(jobs, command);
   if (result.kind !== "done") return { state: jobs, result };
+
   const all = [...jobs.filter(({ id }) => id !== result.job.id), result.job];
   const dropped = all.filter((job) => !isActiveJob(job)).slice(0, -MAX_ENDED_JOBS);
   return { state: all.filter((job) => !dropped.includes(job)), result };
@@ -98,8 +99,10 @@ export function applySchedule(
 export function whyNoNewJob(jobs: readonly ScheduledJob[], atMs: number | null): string | null {
   const active = jobs.filter(isActiveJob);
   if (active.length >= MAX_ACTIVE_JOBS) return `${MAX_ACTIVE_JOBS} jobs are scheduled already; cancel one first`;
+
   const other = active.find((job) => job.atMs === atMs || (atMs === null && job.state === "running"));
   if (!other) return null;
+
   const kind = other.action.kind === "site" ? "switch of site" : other.action.kind;
   const when = atMs === null ? "is under way" : "starts at that time";
   return `Job ${other.id}, a ${kind} by ${other.author}, ${when}; ` +
@@ -109,6 +112,7 @@ export function whyNoNewJob(jobs: readonly ScheduledJob[], atMs: number | null):
 function addJob(jobs: readonly ScheduledJob[], request: JobRequest, id: number): ScheduleResult {
   const why = whyNoNewJob(jobs, request.atMs);
   if (why !== null) return { kind: "conflict", why };
+
   const job: ScheduledJob = {
     ...request,
     id,
@@ -130,6 +134,7 @@ function changeJob(jobs: readonly ScheduledJob[], command: Exclude<ScheduleComma
   const job = jobs.find((candidate) => candidate.id === id);
   if (!job) return { kind: "not_found", why: `There is no job ${id}` };
   if (!isActiveJob(job)) return { kind: "conflict", why: `Job ${id} has ended: ${job.text}` };
+
   const next = { ...job, revision: job.revision + 1 };
   if (command.type === "update") {
     return command.revision === job.revision
@@ -141,6 +146,7 @@ function changeJob(jobs: readonly ScheduledJob[], command: Exclude<ScheduleComma
   if (job.state === "running" && job.action.kind !== "restart") {
     return { kind: "conflict", why: `The switchover of job ${id} has begun; wait for its end` };
   }
+
   const text = job.state === "running" ? "Cancelled; a restart that has begun goes on" : "Cancelled before its start";
   return { kind: "done", job: { ...next, state: "cancelled", text, sinceMs: command.atMs } };
 }

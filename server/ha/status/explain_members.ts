@@ -65,6 +65,7 @@ function explainIneligible(
   if (maintenance) return explanation(id, "maintenance", `${name} must not: it is in maintenance`);
   if (isRemote) return explanation(id, "remote", `${name} must not: it is in another site than the primary`);
   if (tags.nofailover) return explanation(id, "nofailover", `${name} must not: it has the tag nofailover`);
+
   const { report } = observation;
   if (!report) return explanation(id, "no_report", `${name} has not reported yet`);
   if (report.incarnation === null || report.position === null) {
@@ -88,6 +89,7 @@ function explainStandby(
 ): Explanation {
   const position = observation?.report?.position;
   if (!position) return explanation(id, "no_data", `${nameOf(state, id)} has no valid data`);
+
   const where = formatPosition(position);
   const primary = currentPrimary(state);
   const syncStatus = newestRule(state)?.standbys.some((copy) => copy.id === id)

@@ -93,7 +93,7 @@ export const POSTGRES_METRICS: readonly CollectedMetric<PostgresSource>[] = [
 
 /** The cluster's availability, as one node sees it. */
 export interface ClusterAvailability extends ServiceJson {
-  /** The streaming standbys that may become primary; null with fewer than two data members. */
+  /** The streaming standbys that may become primary; null with fewer than two database nodes. */
   readonly failoverCandidates: number | null;
   readonly layout: LayoutJson | undefined;
 }

@@ -47,6 +47,7 @@ export function primaryToJson(ha: Ha): ClusterJson["primary"] {
   const grant = newestGrant(state);
   const primary = currentPrimary(state);
   if (state.phase.kind !== "open" || !grant || !primary) return null;
+
   const report = ha.reports.report(primary.id);
   return {
     id: primary.id,
@@ -77,6 +78,7 @@ export function memberPostgresToJson(
   const state = ha.state();
   const member = state.members.get(id);
   if (!member) return null;
+
   const observation = ha.reports.observations().get(id);
   const report = observation?.report ?? null;
   const isAlive = observation?.agent === "alive";
@@ -114,6 +116,7 @@ function serverStateOf({ node, reports }: Ha, id: number): MemberJson["state"] {
     // This node is evidently up, so its agent has just not reported yet.
     return id === node.id && node.stage !== "removed" ? "starting" : "stopped";
   }
+
   // A standby counts as streaming only while the primary receives its confirmations.
   if (whyUnconfirmed(observations, id)) return "running";
   return observation.report?.state ?? "starting";
@@ -128,6 +131,7 @@ function troubleOf(ha: Ha, id: number): { trouble: string | null; code: MemberPo
       ? { trouble: "It has just started, and waits for a majority", code: "fault" }
       : { trouble: AGENT_IS_SILENT, code: "silent" };
   }
+
   const { report } = observation;
   if (report?.trouble) return { trouble: describeTrouble(ha.state(), id, report.trouble), code: troubleCodeOf(report) };
   if (whyUnconfirmed(observations, id) === "stalled") return { trouble: UNCONFIRMED_TEXTS.stalled, code: "fault" };
@@ -145,6 +149,7 @@ function subscriptionTrouble({ members }: ClusterState, report: AgentReport | nu
   const unsafe = report?.unsafeSubscriptions ?? [];
   const database = unsafe[0]?.database;
   if (database === undefined || members.size < 2) return null;
+
   const names = unsafe.filter((subscription) => subscription.database === database).map(({ name }) =>
     quoteIdentifier(name)
   );
@@ -168,6 +173,7 @@ export function acceptsClients(report: AgentReport | null): boolean {
 /** The progress of a member's clone; null if none is running. */
 function cloneProgressToJson({ node }: Ha, copy: CopyProgress | undefined): MemberPostgresJson["copy"] {
   if (!copy) return null;
+
   const { source, doneBytes, totalBytes, leftMs } = copy;
   return {
     source: source.kind === "archive" ? "the archive" : node.nameOf(source.id),
@@ -205,6 +211,7 @@ export function tagsToJson({ failoverPriority, cascadeFrom, ...flags }: Tags): T
 /** A server counts as primary only if it runs as one and the replicated state names it. */
 function roleOf(state: ClusterState, { id }: DataMember, report: AgentReport | null): MemberJson["role"] {
   if (!report) return "none";
+
   const isGranted = primaryId(state) === id;
   if (report.role === "primary") return isGranted ? "primary" : "none";
   return report.role;

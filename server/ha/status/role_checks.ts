@@ -90,6 +90,7 @@ export function roleRoutes(ha: Ha): Route[] {
 function streamsWithin(ha: Ha, maxLagBytes: number, mode: "write" | "apply"): boolean {
   const report = liveReportOf(ha, ha.node.id);
   if (report?.state !== "streaming" || report.isClosed || report.loginsRefused !== undefined) return false;
+
   const lagBytes = lagOf(ha, report);
   const replayLagBytes = replayLagOf(report);
   const unapplied = mode === "write" ? 0 : replayLagBytes ?? Infinity;
@@ -100,6 +101,7 @@ function streamsWithin(ha: Ha, maxLagBytes: number, mode: "write" | "apply"): bo
 function isPrimary(ha: Ha): boolean {
   const { id, raft } = ha.node;
   if (!ha.reports.isStarted || raft.leadership().leaderId === 0) return false;
+
   const { phase } = ha.state();
   return phase.kind === "open" && primaryId(ha.state()) === id && acceptsClients(ha.reports.report(id));
 }

@@ -45,6 +45,7 @@ export function liveReportOf(ha: Ha, id: number): AgentReport | null {
   const { agent, report } = observations.get(id) ?? {};
   const isReachable = agent === "alive" || id === ha.node.id;
   if (!report || !isReachable) return null;
+
   const isStalled = (report.following?.silentMs ?? 0) >= MIN_STALLED_MS && whyUnconfirmed(observations, id);
   return isStalled ? { ...report, state: "running" } : report;
 }
@@ -56,6 +57,7 @@ export function openPrimaryOf(ha: Ha): number | null {
   const state = ha.state();
   const id = currentPrimary(state)?.id;
   if (id === undefined || state.phase.kind !== "open") return null;
+
   const isOpen = liveReportOf(ha, id)?.primary?.open;
   return isOpen && ha.node.raft.leadership().leaderId !== 0 ? id : null;
 }

@@ -145,6 +145,7 @@ function* membershipEvents(
 function* postgresEvents(nameOf: NameOf, before: ObservedState, { postgres }: ObservedState): Generator<EventDraft> {
   for (const [id, current] of postgres) {
     if (isSamePostgres(before.postgres.get(id), current)) continue;
+
     const { role, state, trouble } = current;
     const asRole = role === "none" ? "" : ` as ${role}`;
     const why = trouble === null ? "" : `: ${trouble}`;
@@ -171,6 +172,7 @@ function* clusterEvents(nameOf: NameOf, before: ClusterState, after: ClusterStat
   for (const { epoch, kind, reason, detail, from, to, lostAtMs, openedAtMs } of after.history) {
     const wasOpen = before.history.some((record) => record.epoch === epoch && record.openedAtMs !== null);
     if (openedAtMs === null || wasOpen) continue;
+
     const succession = from === 0 ? nameOf(to) : `${nameOf(to)} after ${nameOf(from)}`;
     yield event("failover", `The ${kind} to epoch ${epoch} is complete: ${succession}`, {
       epoch,
@@ -254,6 +256,7 @@ function* databaseNodeEvents(
   after?: DataMember,
 ): Generator<EventDraft> {
   if (before === after) return;
+
   const memberEvent = (change: string, text: string): EventDraft =>
     event("data_member", `${nameOf(id)} ${text}`, { id, change });
   if (!after) {
@@ -276,6 +279,7 @@ function* databaseNodeEvents(
     yield event("maintenance", `${nameOf(id)} is ${maintenance ? "under" : "out of"} maintenance`, { id, maintenance });
   }
   if (!task || before?.task === task) return;
+
   const { number, kind, state, why } = taskToJson(task);
   yield event("task", `The ${kind} of ${nameOf(id)} is ${state}${why && `: ${why}`}`, {
     id,

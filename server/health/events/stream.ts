@@ -67,6 +67,7 @@ export class EventStreams {
     if (this.#count >= MAX_EVENT_SUBSCRIBERS) {
       throw busyProblem(`${MAX_EVENT_SUBSCRIBERS} clients follow this node's events; end some, or ask another node`);
     }
+
     // The client's ID is from another journal if there is no position. It then gets all retained events.
     let isForeign = position === null;
     let cursor = position ?? journal.oldest() - 1;
@@ -136,6 +137,7 @@ function positionOf(journal: EventJournal, id: string): number | null {
   if (boot === undefined) {
     throw new Problem("bad_request", `Last-Event-ID "${id}" is not an event ID; leave it out to start over`);
   }
+
   const after = Number(number);
   return boot === journal.boot && after <= journal.last() ? after : null;
 }

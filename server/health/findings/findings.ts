@@ -101,6 +101,7 @@ export function stopsWrites(findings: readonly FindingJson[]): boolean {
 export function withFindings(view: ClusterView, findings: FindingJson[]): ClusterJson {
   const readOnly = symptomsOf(findings).find(({ code }) => code === "read_only");
   if (!readOnly || !view.service?.writable) return { ...view, findings };
+
   const text = `Reads work on ${readOnly.member}, but writes are refused`;
   return { ...view, service: { code: "read_only", writable: false, spare_nodes: 0, text }, findings };
 }

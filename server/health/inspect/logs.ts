@@ -62,6 +62,7 @@ async function readRange(path: string, from: number, length: number): Promise<Ui
   using file = await nullIfMissing(Deno.open(path));
   const left = file === null ? 0 : (await file.stat()).size - from;
   if (file === null || left <= 0) return new Uint8Array();
+
   const bytes = new Uint8Array(Math.min(length, left));
   await file.seek(from, Deno.SeekMode.Start);
   return bytes.subarray(0, await readFully(file, bytes));
@@ -98,6 +99,7 @@ async function readAfter(path: string, { lines, after }: LogPageRequest): Promis
   const bytes = await readRange(path, from, MAX_PAGE_BYTES);
   const start = position - from;
   if (cursorAfter(from, bytes.subarray(0, start)) !== after) return null;
+
   let end = start;
   for (let count = 0; count < lines; count++) {
     const next = bytes.indexOf(LINE_FEED, end) + 1;
@@ -116,6 +118,7 @@ export async function readServerLogPage(path: string, request: LogPageRequest): 
     const { page, size } = await readTail(path, request.lines, MAX_PAGE_BYTES);
     const missingLines = request.lines - page.lines.length;
     if (missingLines === 0 || page.gap) return page;
+
     const older = (await readTail(rotated, missingLines, MAX_PAGE_BYTES - size)).page;
     return { ...page, lines: [...older.lines, ...page.lines], gap: older.gap };
   }
@@ -126,6 +129,7 @@ export async function readServerLogPage(path: string, request: LogPageRequest): 
   // The log has been rotated. Finish the rotated file, and then continue at the start of the new one.
   const rest = await readAfter(rotated, request);
   if (rest !== null && rest.lines.length > 0) return rest;
+
   const after = cursorAfter(0, new Uint8Array());
   const first = await readServerLogPage(path, { ...request, after });
   return { ...first, gap: rest === null };

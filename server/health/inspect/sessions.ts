@@ -29,7 +29,7 @@ const END_WAIT = { timeoutMs: 2000, everyMs: 20 };
 type LocalSession = Omit<SessionJson, "member" | "member_id" | "router"> & { readonly client_port: number | null };
 
 /** The sessions of this node's PostgreSQL. */
-interface LocalSessions {
+export interface LocalSessions {
   readonly sessions: readonly LocalSession[];
   /** Includes those beyond the limit of the list. */
   readonly total: number;

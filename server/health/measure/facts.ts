@@ -26,14 +26,14 @@ export interface Measured {
   /** The CPU quota in cores, if the node has just used it up. */
   readonly throttledAtCores?: number | undefined;
   readonly certificates: readonly CertificateFacts[];
-  /** Null unless PostgreSQL serves and answers in time. */
+  /** Null unless PostgreSQL is running and responds in time. */
   readonly server: ServerFacts | null;
   readonly lackingExtensions?: readonly LackingExtension[];
   readonly failedDatabases?: readonly DatabaseFailure[];
   readonly failingSubscriptions?: readonly SubscriptionFacts[];
   /** Null unless a wait is long. */
   readonly locks: LockWaits | null;
-  /** Why the member or its PostgreSQL could not be asked. */
+  /** Why the member or its PostgreSQL could not be queried. */
   readonly failure: string | null;
 }
 
@@ -112,6 +112,7 @@ export interface CommitCounters {
 export function commitRateBetween(before: CommitCounters, after: CommitCounters): CommitRate | null {
   const probes = after.probe.commits - before.probe.commits;
   if (probes <= 0) return null;
+
   // Each transaction that writes consumes a transaction ID.
   const writes = Math.max(0, after.nextXid - before.nextXid - probes);
   return {

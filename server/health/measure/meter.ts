@@ -37,7 +37,7 @@ import { CHART_INTERVAL_MS } from "./monitor.ts";
 import { queryLocks, queryServer, queryWeakCommits, type ServerFacts } from "./server_facts.ts";
 import { SubscriptionWatch } from "./subscriptions.ts";
 
-/** Every member asks once for each sample. They share a measurement, and the next sample gets a new one. */
+/** How long vitals are reused: long enough for all polls of one sample, but not for the next sample. */
 const SHARED_MS = 0.8 * CHART_INTERVAL_MS;
 /** How long the doctor waits for the scan of extensions. After that it shows the previous scan's result. */
 const EXTENSIONS_TIMEOUT_MS = 2000;
@@ -88,7 +88,7 @@ export class Meter {
     await Promise.all([this.#refreshFiles(), this.#server.refresh()]);
   }
 
-  /** Null unless PostgreSQL serves and answers in time. */
+  /** Null unless PostgreSQL is running and responds in time. */
   async serverFacts(): Promise<ServerFacts | null> {
     await this.#server.refresh();
     return this.#server.value;
@@ -179,6 +179,7 @@ export class Meter {
     const ha = this.#ha;
     const instance = ha.servingInstance();
     if (instance === null || ha.local === null) return null;
+
     const server = await queryServer(
       jsonQueryOf((text, params) =>
         instance.query(text, params, { timeoutMs: MEASURE_TIMEOUT_MS, connection: "waits" })
@@ -256,6 +257,7 @@ export class Meter {
   async #readServerExpiry(): Promise<CertificateExpiry | null> {
     const { node, postgresql } = this.#ha.node.config;
     if (!postgresql.managed || postgresql.tlsCert === null) return null;
+
     const { cert, ca } = tlsPaths({ runDir: join(node.dataDir, "run") });
     return firstExpiry({ cert: await Deno.readTextFile(cert), ca: await Deno.readTextFile(ca) });
   }

@@ -19,7 +19,7 @@ export const CHART_INTERVAL_MS = 5000;
 const RETENTION_MS = 3_600_000;
 const MAX_SAMPLES = RETENTION_MS / CHART_INTERVAL_MS;
 
-/** By member ID. Of a member that did not answer, only `failure` is known. */
+/** Vitals by node ID. A node that did not respond has only `failure`. */
 type VitalsByMember = ReadonlyMap<number, Partial<Vitals>>;
 
 /** The remote calls with which a monitor polls a node. */
@@ -97,6 +97,7 @@ export class Monitor {
 /** Estimates the commit latency: the primary's own flush, plus the wait for the fastest synchronous standbys. */
 function commitMsOf({ sync }: ClusterView, { commits, server }: Partial<Vitals>): number | null {
   if (!commits) return null;
+
   const { required = 0, standbys = [] } = sync ?? {};
   const waitsMs = standbys.flatMap((id) => senderTo(id, server)?.flushLagMs ?? []).sort((a, b) => a - b);
   const waitMs = required === 0 ? 0 : waitsMs[required - 1];

@@ -168,41 +168,36 @@ function rowsSince15(major: number, query: string): string {
   return major < 15 ? "'[]'::pg_catalog.json" : `array(select pg_catalog.to_json(one) from (${query}) as one)`;
 }
 
-/**
- * Builds the one query that returns all `ServerFacts`. Columns that only some versions have are read through JSON. The
- * read-only default is read from the files, because pgraft's own sessions override it.
- */
-const serverQuery = (major: number, failed: readonly DatabaseFailure[]): string => `
-select extract(epoch from pg_catalog.pg_postmaster_start_time()) * 1000 as "startedAtMs",
-  pg_catalog.current_setting('server_version_num')::int as version,
+/** The progress of replay, and the standbys that stream from this server. */
+const REPLICATION_COLUMNS = `
   extract(epoch from pg_catalog.pg_last_xact_replay_timestamp()) * 1000 as "replayedAtMs",
   case when pg_catalog.pg_is_in_recovery() then pg_catalog.pg_is_wal_replay_paused() else false end as "isReplayPaused",
   array(select pg_catalog.to_json(sender) from (
     select usename, application_name, client_addr, state, sync_state, sync_priority,
       coalesce(extract(epoch from replay_lag) * 1000, case when replay_lsn >= sent_lsn then 0 end) as "replayLagMs",
       extract(epoch from flush_lag) * 1000 as "flushLagMs"
-    from pg_catalog.pg_stat_replication order by application_name) as sender) as senders,
+    from pg_catalog.pg_stat_replication order by application_name) as sender) as senders`;
+
+/** Connection counts and limits. The aggregates run over `CLIENT_ACTIVITY`. */
+const CONNECTION_COLUMNS = `
   pg_catalog.count(*) filter (where backend_type = 'client backend') as sessions,
   (select pg_catalog.count(*) from pg_catalog.pg_stat_get_activity(null) where backend_type = 'client backend') as connections,
   pg_catalog.current_setting('max_connections')::int - pg_catalog.current_setting('superuser_reserved_connections')::int
     - coalesce(pg_catalog.current_setting('reserved_connections', true)::int, 0) as "connectionLimit",
   pg_catalog.current_setting('max_connections')::int as "maxConnections",
-  pg_catalog.count(*) filter (where wait_event_type = 'Lock' and pg_catalog.now() - state_change > '${LONG_LOCK_WAIT_MS} ms') > 0 as "mayWaitForLock",
+  pg_catalog.count(*) filter (where wait_event_type = 'Lock' and pg_catalog.now() - state_change > '${LONG_LOCK_WAIT_MS} ms') > 0 as "mayWaitForLock"`;
+
+/** An array of `SlotFacts`. Columns that only some versions have are read through JSON. */
+const SLOTS_COLUMN = `
   array(select pg_catalog.to_json(slot) from (
     select ${SLOT_COLUMNS}, temporary as "isTemporary",
       case when slot_type = 'logical' then j -> 'failover' end as "isFailover",
       j ->> 'synced' is not distinct from 'true' and pg_catalog.pg_is_in_recovery() as "isCopy",
       not temporary and j ->> 'invalidation_reason' is null as "isUsable"
-    from pg_catalog.pg_replication_slots as s, pg_catalog.to_jsonb(s) as j order by slot_name) as slot) as slots,
-  ${rowsSince15(major, SUBSCRIPTIONS)} as subscriptions,
-  ${rowsSince15(major, otherCollations(failed))} as "otherCollations",
-  pg_catalog.current_setting('max_replication_slots')::int as "maxSlots",
-  pg_catalog.current_setting('max_slot_wal_keep_size') = '-1' as "isSlotWalUnlimited",
-  pg_catalog.pg_size_bytes(pg_catalog.current_setting('max_wal_size')) as "maxWalBytes",
-  pg_catalog.current_setting('shared_buffers') as "sharedBuffers",
-  pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot())::pg_catalog.text::bigint as "nextXid",
-  (select pg_catalog.max(pg_catalog.age(datfrozenxid)) from pg_catalog.pg_database) as "oldestXidAge",
-  (${IS_ARCHIVE_FAILING}) as "isArchiveFailing",
+    from pg_catalog.pg_replication_slots as s, pg_catalog.to_jsonb(s) as j order by slot_name) as slot) as slots`;
+
+/** Settings that affect clients. They are read from the files where pgraft's own sessions override them. */
+const SETTING_COLUMNS = `
   case when not pg_catalog.pg_is_in_recovery() then (
     select case when setting::boolean then sourcefile end from pg_catalog.pg_file_settings
     where applied and pg_catalog.lower(name) = 'default_transaction_read_only' order by seqno desc limit 1) end as "readOnlyFile",
@@ -214,7 +209,25 @@ select extract(epoch from pg_catalog.pg_postmaster_start_time()) * 1000 as "star
   array(select name from (${ALTERED_SETTINGS}) as altered) as altered,
   array(select (pg_catalog.regexp_matches(
     pg_catalog.encode(pg_catalog.pg_read_binary_file('postgresql.auto.conf', 0, 65536, true), 'escape'),
-    '^# pgraft: ([A-Za-z0-9_.]+) *=', 'gn'))[1]) as disabled
+    '^# pgraft: ([A-Za-z0-9_.]+) *=', 'gn'))[1]) as disabled`;
+
+/** Builds the query that returns all `ServerFacts` in one row. */
+const serverQuery = (major: number, failed: readonly DatabaseFailure[]): string => `
+select extract(epoch from pg_catalog.pg_postmaster_start_time()) * 1000 as "startedAtMs",
+  pg_catalog.current_setting('server_version_num')::int as version,
+  ${REPLICATION_COLUMNS},
+  ${CONNECTION_COLUMNS},
+  ${SLOTS_COLUMN},
+  ${rowsSince15(major, SUBSCRIPTIONS)} as subscriptions,
+  ${rowsSince15(major, otherCollations(failed))} as "otherCollations",
+  pg_catalog.current_setting('max_replication_slots')::int as "maxSlots",
+  pg_catalog.current_setting('max_slot_wal_keep_size') = '-1' as "isSlotWalUnlimited",
+  pg_catalog.pg_size_bytes(pg_catalog.current_setting('max_wal_size')) as "maxWalBytes",
+  pg_catalog.current_setting('shared_buffers') as "sharedBuffers",
+  pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot())::pg_catalog.text::bigint as "nextXid",
+  (select pg_catalog.max(pg_catalog.age(datfrozenxid)) from pg_catalog.pg_database) as "oldestXidAge",
+  (${IS_ARCHIVE_FAILING}) as "isArchiveFailing",
+  ${SETTING_COLUMNS}
 from ${CLIENT_ACTIVITY}`;
 
 const LOCK_WAITS = `

@@ -1,5 +1,6 @@
 /**
- * The hints of the findings that writes have stopped, or would stop if a node were lost.
+ * The advice in the findings `not_writable` and `unprotected`. It depends on the policy's precise claim, of which the
+ * service status has only a coarse code.
  *
  * @module
  */
@@ -9,7 +10,7 @@ import { describeObstacle } from "../../ha/availability/service.ts";
 
 const RESTORE_A_STANDBY = "Bring a standby back, or see synchronous_mode in docs/guides/failover.md";
 
-/** Only outages with a known remedy have a hint. For the others, `pgraft ctl explain` shows what the cluster waits for. */
+/** Only outages with a known remedy have a hint. For the others, `pgraft ctl explain` shows the cause. */
 const OUTAGE_HINTS: Partial<Record<Writability["kind"], string>> = {
   no_usable_data: "Check each node's error. Restore a backup only if the data is lost (docs/disasters/restore.md)",
   open_failed:
@@ -23,7 +24,7 @@ const OUTAGE_HINTS: Partial<Record<Writability["kind"], string>> = {
   wraparound: "Remove old prepared transactions, sessions and replication slots, then run VACUUM in every database",
 };
 
-/** Returns what to do about an outage, or why a writable cluster is not fault tolerant; null if there is nothing to add. */
+/** Returns what to do about an outage, or why a writable cluster is not fault tolerant; otherwise null. */
 export function availabilityHint(evidence: Evidence): string | null {
   const { state, observations, group } = evidence;
   const claim = claimWritable(state, observations, group);

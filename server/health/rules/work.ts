@@ -65,8 +65,10 @@ export function isCausedByWork(
 ): boolean {
   const isJoiningNormally = (member: MemberJson): boolean => joining.includes(member.id) && isComingUp(member);
   if (code === "server" && subject && isJoiningNormally(subject)) return true;
+
   const standbys = members.filter(({ kind, role }) => kind === "data" && role !== "primary");
   if (code === "degraded" && standbys.length > 0 && standbys.every(isJoiningNormally)) return true;
+
   const areAllAlive = members.every(({ state, trouble_code }) => state !== "failed" && trouble_code !== "silent");
   return isForAll && areAllAlive && EXPECTED_CODES.includes(code);
 }

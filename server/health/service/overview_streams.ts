@@ -35,6 +35,7 @@ export class OverviewStreams {
     if (listeners.size >= MAX_OVERVIEW_STREAMS) {
       throw busyProblem(`${MAX_OVERVIEW_STREAMS} pages follow this node; ask another node`);
     }
+
     // Nothing invalidates the cache while there is no listener.
     if (listeners.size === 0) this.#lines.clear();
     const endMs = performance.now() + STREAM_LIFE_MS;
@@ -83,7 +84,7 @@ export class OverviewStreams {
     return line;
   }
 
-  /** Tells all streams when the overview may have changed. There are timers only while somebody listens. */
+  /** Notifies all streams whenever the overview may have changed, until the last one closes. */
   #watch(): void {
     const { journal, signal } = this.node;
     const notify = (): void => {

@@ -30,11 +30,14 @@ export function readiness({ node, ha, routing }: Health): JsonOf<typeof READY_RE
 /** Returns why the node cannot serve requests; null if it can. */
 export function notReadyReason(node: LocalNode): string | null {
   if (node.signal.aborted) return "The node is stopping";
+
   const stage = node.stage;
   if (stage === "removed") return "The node was removed from the cluster";
   if (stage !== "running") return node.waitingFor ?? `The node is ${stage}`;
+
   const { leaderId, commitIndex, appliedIndex } = node.raft.status();
   if (leaderId === 0) return "No leader is known";
+
   const lag = commitIndex - appliedIndex;
   return lag <= READY_LAG_ENTRIES ? null : `${lag} committed entries are not applied yet`;
 }
@@ -51,6 +54,7 @@ export function postgresNotReadyReason(
 ): string | null {
   if (report === null) return null;
   if (report === "not started") return "PostgreSQL has not started yet";
+
   const { state, primary, loginsRefused, isClosed } = report;
   if (primary !== null && !primary.open) return "PostgreSQL is the primary and closed to clients";
   if (loginsRefused !== undefined) return NO_LOGINS;
@@ -59,7 +63,7 @@ export function postgresNotReadyReason(
   return `PostgreSQL is ${state}; pgraft ctl status says more`;
 }
 
-/** Why etcd's or Patroni's health check would fail, in words; null if both pass. */
+/** Returns why the etcd- and Patroni-compatible `/health` fails; null if it passes. */
 export function unhealthyReason(ha: Ha, exclude = ""): string | null {
   const reason = notReadyReason(ha.node);
   if (reason !== null) return reason;

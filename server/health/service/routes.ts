@@ -10,6 +10,7 @@ import { doctorRoutes } from "./doctor_routes.ts";
 import type { Health } from "./health.ts";
 import { inspectRoutes } from "./inspect_routes.ts";
 import { readiness, unhealthyReason } from "./probes.ts";
+import { sessionRoutes } from "./session_routes.ts";
 import { tuningRoutes } from "./tuning_routes.ts";
 
 /** Returns the routes. The last argument of a probe says whether its HTTP status is a success. */
@@ -40,5 +41,6 @@ export function healthRoutes(health: Health): Route[] {
     ...doctorRoutes(health),
     ...tuningRoutes(health.ha),
     ...inspectRoutes(health),
+    ...sessionRoutes(health),
   ];
 }

@@ -84,6 +84,7 @@ async function measureForTuning(ha: Ha): Promise<TuningInput> {
 function requireComplete({ answers, missing }: GatheredAnswers<TuningInput>): TuningInput[] {
   const inputs = answers.map(({ answer }) => answer);
   if (missing.length === 0 && inputs.some(({ rows }) => rows)) return inputs;
+
   const reason = missing[0]?.why ?? "No PostgreSQL answers";
   throw new Problem("conflict", `Every data member must be measured for this. ${reason}`);
 }

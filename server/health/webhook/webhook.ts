@@ -86,12 +86,10 @@ export class Webhook {
 
   /** Copies the target to the local state, where it is available after a restart without a quorum. */
   async #syncTarget(): Promise<void> {
-    const node = this.node;
-    if (
-      node.raft.leadership().leaderId === 0 || isDeepStrictEqual(node.state(WEBHOOK).target, this.#localState.target)
-    ) {
-      return;
-    }
+    const { node } = this;
+    if (node.raft.leadership().leaderId === 0) return;
+    if (isDeepStrictEqual(node.state(WEBHOOK).target, this.#localState.target)) return;
+
     // Use a linearizable read: while the log is replayed, the state passes through former targets.
     const target = await node.read(() => node.state(WEBHOOK).target);
     await this.#changeLocalState({ type: "set", target, epoch: 0 });
@@ -116,6 +114,7 @@ export class Webhook {
     const { node } = this;
     const outbox = this.#clusterOutbox;
     if (node.raft.leadership().role !== "leader" || node.state(WEBHOOK).target === null) return outbox.forget();
+
     // A new leader may not have applied what the former one has delivered.
     const { epoch, count } = await node.read(() => node.state(WEBHOOK));
     const changes = primaryChangeNotifications(
@@ -126,6 +125,7 @@ export class Webhook {
     for (const [index, { notification, atMs }] of changes.entries()) {
       await outbox.add(notification, count + index, atMs);
     }
+
     const { findings } = this.cluster();
     await outbox.compare(findingsToAnnounce(findings), symptomsOf(findings));
     await outbox.send();

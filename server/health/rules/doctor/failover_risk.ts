@@ -19,9 +19,11 @@ export const FAILOVER_RISK_RULES: readonly Rule[] = [
 function* checkLogicalSlots(member: MemberFacts, facts: Facts): Drafts {
   const { name, server } = member;
   if (!server) return;
+
   const primary = memberOf(facts, facts.primary?.id);
   for (const slot of primary?.server?.slots ?? []) {
     if (!slot.isUsable || slot.type !== "logical") continue;
+
     const title = `the logical slot ${slot.name} is at risk on ${name}`;
     if (slot.isFailover) {
       if (server.slots.some((local) => local.name === slot.name && local.isUsable && local.isFailover)) continue;
@@ -84,6 +86,7 @@ function* checkSynchronousCommit(member: MemberFacts, { primary }: Facts): Draft
 /** Reports what keeps the routers from moving sessions to the new primary in a switchover. */
 function* checkSessionMoves({ risks }: Facts): Drafts {
   if (!risks) return;
+
   for (const { database, reason, text } of risks.obstacles) {
     yield {
       severity: "warning",
@@ -95,8 +98,10 @@ function* checkSessionMoves({ risks }: Facts): Drafts {
         : "pgraft ctl config set pgraft.stateless=NAMES",
     };
   }
+
   for (const { database, relation, bytes, cache } of risks.unlogged) {
     if (cache) continue;
+
     yield {
       severity: "warning",
       code: "unlogged",
@@ -106,9 +111,11 @@ function* checkSessionMoves({ risks }: Facts): Drafts {
       command: "pgraft ctl config set pgraft.unlogged_caches=NAMES",
     };
   }
+
   const skipped = risks.unexamined.map(({ database }) => database);
   if (risks.next) skipped.push(`those from ${risks.next} on`);
   if (skipped.length === 0) return;
+
   yield {
     severity: "warning",
     code: "unexamined",

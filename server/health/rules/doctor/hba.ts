@@ -27,6 +27,7 @@ function* checkHbaRules({ hba }: Facts): Drafts {
       command: `pgraft ctl hba remove ${commandWord(name)}`,
     };
   }
+
   const rules = parseNamedHba(hba);
   if (rules.every(({ method }) => method === "reject")) {
     yield {
@@ -37,6 +38,7 @@ function* checkHbaRules({ hba }: Facts): Drafts {
       command: `pgraft ctl hba add NAME ${RULE_TEMPLATE}`,
     };
   }
+
   for (const [index, rule] of rules.entries()) {
     const { name, type, address, method } = rule;
     const earlier = rules.slice(0, index).find((other) => hidesRule(other, rule));

@@ -81,6 +81,7 @@ function* checkVersions({ id, name, runs, version, postgresql_version: server }:
     };
   }
   if (!server || isUpgradePause(facts) || id === facts.upgrade?.kept?.id) return;
+
   const newest = newestOf(facts, "postgresql_version");
   const fixedIn = syncRaceFixedIn(server);
   if (fixedIn !== null) {
@@ -121,6 +122,7 @@ function* checkDisksMeasured({ name, state, disks = [] }: MemberFacts): Drafts {
     // The data directory is missing until a clone has created it.
     const mayBeMissing = directory !== "node" && (state === "cloning" || state === "starting");
     if (usage || mayBeMissing) continue;
+
     yield {
       severity: "warning",
       code: "disk_unknown",
@@ -137,6 +139,7 @@ function* checkClocks({ id, name, links = [] }: MemberFacts, facts: Facts): Draf
     // If both nodes see the offset, only the one with the lower ID reports it.
     const isDuplicate = to < id && memberOf(facts, to)?.links?.some((back) => back.to === id && isClockOff(back));
     if (!clock || !isClockOff(link) || isDuplicate) continue;
+
     const offset = `${(Math.abs(clock.aheadMs) / 1000).toFixed(1)} s ${clock.aheadMs > 0 ? "behind" : "ahead of"}`;
     yield {
       severity: "warning",
@@ -161,6 +164,7 @@ function* checkLimits({ name, runs, maxOpenFiles, server }: MemberFacts): Drafts
     };
   }
   if (!server || server.slots.length < BUSY_SHARE * server.maxSlots) return;
+
   yield {
     severity: "warning",
     code: "slot_count",

@@ -36,6 +36,7 @@ function* checkTuning({ members }: Facts): Drafts {
   const minMemoryBytes = Math.min(...databaseNodes.map(({ machine }) => machine?.memoryBytes ?? 0));
   const hasDefaultBuffers = members.some(({ server }) => server?.sharedBuffers === "128MB");
   if (minMemoryBytes < MIN_TUNED_BYTES || !hasDefaultBuffers) return;
+
   const memory = formatRoundedBytes(minMemoryBytes);
   yield {
     severity: "warning",

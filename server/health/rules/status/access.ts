@@ -20,6 +20,7 @@ function* checkRouterAccess({ unroutable = [] }: Facts): Drafts {
   // Report one rule at a time, preferably one that a command can fix.
   const rule = unroutable.find(({ commands }) => commands.length > 0) ?? unroutable[0];
   if (!rule) return;
+
   yield {
     severity: "warning",
     code: "hba_routers",
@@ -48,6 +49,7 @@ function* checkTokens({ nowMs, expiringTokens = [] }: Facts): Drafts {
     return days > EXPIRY_WARNING_DAYS ? [] : `${name} ${describeExpiry(days)}`;
   });
   if (due.length === 0) return;
+
   yield {
     severity: "warning",
     code: "token_expiry",
@@ -67,6 +69,7 @@ function* checkCertificates({ name, nowMs = 0, certificates = [] }: MemberFacts)
     const owner = server === "router" ? "a standalone router" : name;
     const days = (expiresAtMs - nowMs) / DAY_MS;
     if (days > EXPIRY_WARNING_DAYS) continue;
+
     const expires = days > 0 ? "expires" : "expired";
     yield {
       severity: days > 0 ? "warning" : "problem",

@@ -127,6 +127,7 @@ function* checkFailureDomains({ layout, service, members }: Facts): Drafts {
       command: EXPLAIN,
     };
   }
+
   for (const { name, behind_seconds: seconds, members: ids } of sites.filter(({ active }) => !active)) {
     const siteMembers = members.filter(({ id }) => ids.includes(id));
     if (siteMembers.some(({ raft }) => raft !== "learner")) {
@@ -139,6 +140,7 @@ function* checkFailureDomains({ layout, service, members }: Facts): Drafts {
       };
     }
     if (seconds !== null && seconds <= MAX_SITE_LAG_SECONDS) continue;
+
     yield {
       severity: "warning",
       code: "site_behind",
@@ -150,7 +152,10 @@ function* checkFailureDomains({ layout, service, members }: Facts): Drafts {
   }
 }
 
-/** A member whose tags should be cleared, if they leave fewer than two members in the primary's site that count (R6). */
+/**
+ * Returns a node whose tags should be cleared, if tags leave fewer than two nodes in the primary's site that can
+ * confirm commits (R6).
+ */
 function memberToUntag(facts: Facts): MemberFacts | undefined {
   const site = memberOf(facts, facts.primary?.id)?.site;
   const local = facts.members.filter((member) => member.kind === "data" && member.site === site);

@@ -24,6 +24,7 @@ export function fullDiskOf(member: MemberFacts): Cause[] {
 /** The findings that say that a node's PostgreSQL is out of service. */
 export function outageOf(member: MemberFacts | undefined): Cause[] {
   if (!member) return [];
+
   const memberId = member.id;
   return [
     { code: "silent", memberId },

@@ -33,6 +33,7 @@ function* checkRouter(member: MemberFacts): Drafts {
     };
   }
   if (!member.isRouterHung) return;
+
   yield {
     severity: "problem",
     code: "router_hung",

@@ -50,6 +50,7 @@ function* checkPrimaryDatabase(member: MemberFacts, { primary }: Facts): Drafts 
       command: serverLog(member),
     };
   }
+
   for (const { name, database } of member.failingSubscriptions ?? []) {
     yield {
       severity: "problem",
@@ -65,6 +66,7 @@ function* checkPrimaryDatabase(member: MemberFacts, { primary }: Facts): Drafts 
 function* checkHiddenWarnings(member: MemberFacts, { primary }: Facts): Drafts {
   const { id, server } = member;
   if (!server || id !== primary?.id) return;
+
   const draftFor = (scope: string, advice: string, command: string): Draft => ({
     severity: "warning",
     code: "hidden_warnings",
@@ -76,6 +78,7 @@ function* checkHiddenWarnings(member: MemberFacts, { primary }: Facts): Drafts {
   if (server.hidesWarnings) {
     yield draftFor("all sessions", "Lower it", "pgraft ctl config set client_min_messages=warning");
   }
+
   for (const scope of server.hiddenWarnings.map(quoteRoleDefault)) {
     const reset = commandWord(`alter role ${scope} reset client_min_messages`);
     yield draftFor(scope, `Run this ${asSuperuser(member)}`, `${queryOn(member)} ${reset}`);

@@ -27,9 +27,11 @@ function* checkDiskSpace(member: MemberFacts, { primary }: Facts): Drafts {
   for (const disk of disks) {
     const { path, usage } = disk;
     if (usage === null) continue;
+
     const { freeBytes, sizeBytes } = usage;
     const free = `${megabytes(freeBytes)} of ${megabytes(sizeBytes)} free`;
     if (reported.has(free)) continue;
+
     const isFull = isDiskFull(member, disk);
     const title = `a disk of ${name} ${isFull ? "is full" : "runs out of space"}`;
     const text = `A full disk stops the node. Never delete files in pg_wal. ${path} has ${free}`;

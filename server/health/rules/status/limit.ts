@@ -21,6 +21,7 @@ function* checkConnections({ name, server }: MemberFacts): Drafts {
   if (!server) return;
   const { connections, connectionLimit, maxConnections } = server;
   if (connections < BUSY_SHARE * connectionLimit) return;
+
   yield {
     severity: connections >= connectionLimit ? "problem" : "warning",
     code: "connections",

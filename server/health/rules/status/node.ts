@@ -34,6 +34,7 @@ function* checkNodeState(member: MemberFacts, facts: Facts): Drafts {
   if (isMemberSilent(member)) {
     // Without a quorum, one finding names all missing nodes.
     if (lacksQuorum(facts)) return;
+
     yield {
       severity: "problem",
       code: "silent",
@@ -143,6 +144,7 @@ function* checkInstallation(member: MemberFacts): Drafts {
       command: `pgraft ctl extension list --database ${commandWord(database)}`,
     };
   }
+
   for (const { name: database, error } of member.failedDatabases ?? []) {
     yield {
       severity: "problem",
@@ -152,6 +154,7 @@ function* checkInstallation(member: MemberFacts): Drafts {
       command: serverLog(member),
     };
   }
+
   const mismatches = member.server?.otherCollations ?? [];
   const [first] = mismatches;
   if (first) {

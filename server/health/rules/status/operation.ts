@@ -36,6 +36,7 @@ function* checkBackups(facts: Facts): Drafts {
     yield { severity, code, title, text: text + meanwhile, command, causes };
   }
   if (backupJob === null) return;
+
   yield {
     severity: "notice",
     code: "backup_job",
@@ -114,6 +115,7 @@ function* checkDamage({ history, nowMs, nameOf }: Facts): Drafts {
 function* checkJobs({ jobs }: Facts): Drafts {
   for (const { kind, state, at_ms: atMs, what, text, author } of jobs) {
     if (state !== "running" && state !== "waiting") continue;
+
     const isLater = state === "waiting" && atMs !== null;
     yield {
       severity: "notice",

@@ -81,6 +81,7 @@ function describeAltered(parameters: ReadonlySet<string>): string {
 function* checkPendingRestart({ members }: Facts): Drafts {
   const pending = new Set(members.flatMap(({ config }) => config?.pending_restart ?? []));
   if (pending.size === 0) return;
+
   yield {
     severity: "notice",
     code: "restart",

@@ -21,8 +21,10 @@ function* checkSlots(member: MemberFacts, { primary, members }: Facts): Drafts {
     const { name, managed, active } = slot;
     // A slot that is synchronized from the primary has no reader, and only PostgreSQL can drop it.
     if (slot.isCopy) continue;
+
     // Only on the primary does a member need its slot while it is not connected.
     if (managed && !active && member.id !== primary?.id) continue;
+
     const readers = members.filter(({ id }) => slotName(id) === name);
     const keeps = `keeps ${megabytes(slot.retained_bytes)} of WAL`;
     // PostgreSQL allows only letters, digits and underscores in the name.

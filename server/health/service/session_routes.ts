@@ -1,0 +1,98 @@
+/**
+ * The routes that list the sessions of all nodes, and that cancel a statement or terminate a session. Each is a remote
+ * call to the node concerned, which runs a function of inspect/sessions.ts.
+ *
+ * @module
+ */
+import { shareResult } from "../../../base/mod.ts";
+import { type Ha, serverLogOf } from "../../ha/ha.ts";
+import { requireTimeLeft } from "../../platform/http/call_deadline.ts";
+import type { JsonOf } from "../../platform/http/contract.ts";
+import { hasRight } from "../../platform/http/permissions.ts";
+import { bindRoutes, type Route, type RouteCall } from "../../platform/http/route.ts";
+import { type GatheredAnswers, Question } from "../../platform/question.ts";
+import { backendKeysOf } from "../../router/data_path/loop/messages.ts";
+import type { Routing } from "../../router/service.ts";
+import {
+  type LocalSessions,
+  querySessions,
+  signalSession,
+  type SignalTarget,
+  watchForCancelledWait,
+} from "../inspect/sessions.ts";
+import { HEALTH_API, type SESSIONS_RESPONSE, type SignalJson } from "../schemas.ts";
+import type { Health } from "./health.ts";
+import { chosenMembers } from "./inspect_routes.ts";
+
+/** The options of the remote call that sends a signal. Its timeout is shorter than the default of `ctl`. */
+const SIGNAL = { timeoutMs: 9000, isChange: true };
+
+/** How long a list of sessions is reused. Each listing opens a connection on every node, and many browsers may poll. */
+const SHARED_SESSIONS_MS = 1500;
+
+type SessionsJson = JsonOf<typeof SESSIONS_RESPONSE>;
+
+type SignalHandler = (input: { id: number; body: SignalTarget }, call: RouteCall) => Promise<SignalJson>;
+
+export function sessionRoutes({ node, ha, routing }: Health): Route[] {
+  const queryLocal = (pid: number | null): Promise<LocalSessions> => ha.inspect((query) => querySessions(query, pid));
+  const sessionsCall = new Question(node, "sessions", queryLocal);
+
+  async function list(nodeId: number | null, pid: number | null): Promise<SessionsJson> {
+    return await mergeSessions(routing, await sessionsCall.askEach(chosenMembers(node, nodeId), pid));
+  }
+
+  const listAllCached = shareResult(() => list(null, null), {
+    nowMs: () => node.clock.nowMs(),
+    forMs: SHARED_SESSIONS_MS,
+  });
+
+  return bindRoutes(HEALTH_API, {
+    "GET /v1/sessions": async ({ node: nodeId, pid, shared }, { identity }) => {
+      const mayUseCache = shared && nodeId === null && pid === null;
+      const response = mayUseCache ? await listAllCached() : await list(nodeId, pid);
+      if (hasRight(identity, "administer")) return response;
+
+      // A statement may contain user data.
+      return { ...response, sessions: response.sessions.map((session) => ({ ...session, statement: null })) };
+    },
+    "POST /v1/nodes/:id/cancel": defineSignal(ha, "cancel"),
+    "POST /v1/nodes/:id/terminate": defineSignal(ha, "terminate"),
+  });
+}
+
+/** Merges the nodes' lists. For a routed session PostgreSQL sees the router's address, so the routers add the client. */
+async function mergeSessions(
+  routing: Routing,
+  { answers, missing }: GatheredAnswers<LocalSessions>,
+): Promise<SessionsJson> {
+  const listed = answers.flatMap(({ answer, ...member }) =>
+    answer.sessions.map(({ client_port: port, ...row }) => ({
+      session: { ...member, ...row },
+      keys: backendKeysOf(member.member_id, row.pid, { host: row.client ?? "", port: port ?? 0 }),
+    }))
+  );
+  const { clients } = await routing.askRouters({ kind: "clients", backends: listed.flatMap(({ keys }) => keys) });
+
+  const sessions = listed.map(({ session, keys: [byPid, byPort] }) => {
+    const client = clients[byPid] ?? clients[byPort];
+    return client ? { ...session, client, router: session.client } : { ...session, router: null };
+  });
+  const totals = answers.map(({ answer, ...member }) => ({ ...member, sessions: answer.total }));
+  return { sessions, totals, missing };
+}
+
+/** Registers the remote call for a signal, and returns the route handler that calls it. */
+function defineSignal({ node, inspect }: Ha, kind: "cancel" | "terminate"): SignalHandler {
+  const signalLocal = (target: SignalTarget): Promise<SignalJson> =>
+    inspect((query) => {
+      const send = (): Promise<SignalJson> => signalSession(query, node.clock, kind, target);
+      return kind === "cancel" ? watchForCancelledWait(serverLogOf(node.config), send) : send();
+    });
+  const signalCall = new Question(node, kind, signalLocal, SIGNAL);
+
+  return ({ id, body }, { deadline }) => {
+    requireTimeLeft(deadline);
+    return signalCall.ask(id, body);
+  };
+}
