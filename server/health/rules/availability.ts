@@ -5,7 +5,7 @@
  * @module
  */
 import { claimSurvival, claimWritable, type Writability } from "../../../pg/policy/mod.ts";
-import type { Evidence } from "../../ha/availability/service.ts";
+import type { Evidence } from "../../ha/availability/evidence.ts";
 import { describeObstacle } from "../../ha/availability/service.ts";
 
 const RESTORE_A_STANDBY = "Bring a standby back, or see synchronous_mode in docs/guides/failover.md";

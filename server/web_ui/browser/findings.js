@@ -44,12 +44,16 @@ function helpFor(overview, { code, check, member_id: id, since_ms: sinceMs }) {
   /** @type {(href: string, text: string) => Markup} */
   const link = (href, text) => h("a.button", { href }, text);
   if (check === "backups") return link("#/backups", "Show the backups");
-  if (code.startsWith("upgrade")) return link("#/upgrade", "Show the upgrade");
   switch (code) {
     case "silent":
       return member
         ? [actionButton(`Replace ${member.name}…`, replaceAction(member)), link(`#/node/${id}`, `Show ${member.name}`)]
         : null;
+    case "upgrade":
+    case "upgrade_kept":
+    case "upgrade_statistics":
+    case "upgrade_files":
+      return link("#/upgrade", "Show the upgrade");
     case "paused":
       return actionButton("Resume…", pauseAction("resume"));
     case "restart":
