@@ -129,7 +129,7 @@ export class Health {
 
   /** Polls the cluster until the node stops. The charts and the findings' start times need continuous data. */
   async run(): Promise<void> {
-    const { node, ha } = this;
+    const { node } = this;
     const { clock, signal } = node;
     while (!signal.aborted) {
       // Raft's changes and the agents' reports announce most events. This finds the rest.
