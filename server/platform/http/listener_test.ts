@@ -1,6 +1,7 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { systemClock, writeAll } from "../../../base/mod.ts";
 import { waitFor } from "../../../tests/kits/base/wait.ts";
+import { manualClock } from "../../../tests/kits/raft/http/clock_kit.ts";
 import { connect, HOST, readAll, withHttpListener } from "../../../tests/kits/server/http/listener_kit.ts";
 import { HTTP_LISTENER_LIMITS } from "./connection_table.ts";
 import { listenHttp1 } from "./http1.ts";
@@ -86,22 +87,25 @@ Deno.test("a client that pipelines without reading is disconnected", () =>
     assertEquals(await readAll(conn), "");
   }));
 
-Deno.test("a header that comes byte by byte is cut, and meanwhile others are served", () =>
-  withHttpListener({ firstRequestMs: 150 }, hello, async (httpListener, url, client) => {
+Deno.test("a header that comes byte by byte is cut, and meanwhile others are served", () => {
+  const clock = manualClock();
+  return withHttpListener({ firstRequestMs: 150 }, hello, async (httpListener) => {
     using conn = await connect(httpListener);
-    let isOver = false;
-    const dripping = (async () => {
-      await writeAll(conn, "GET / HTTP/1.1\r\nx-drip: ");
-      while (!isOver) {
-        await writeAll(conn, "a").catch(() => {});
-        assertEquals(await receivedText(url, client), "hello");
-      }
-    })();
+    await waitFor("the connection is accepted", () => httpListener.stats().connections === 1);
+    await writeAll(conn, "GET / HTTP/1.1\r\nx-drip: ");
+    for (let step = 0; step < 4; step++) {
+      assertEquals(httpListener.stats().cuts.no_request, 0);
+      await writeAll(conn, "a");
+      // Not fetch(): its pool may open a spare connection, which would be cut too.
+      using other = await connect(httpListener);
+      await writeAll(other, "GET / HTTP/1.0\r\n\r\n");
+      assertMatch(await readAll(other), /hello/);
+      clock.pass(50);
+    }
     assertEquals(await readAll(conn), "");
-    isOver = true;
-    await dripping;
     assertEquals(httpListener.stats().cuts.no_request, 1);
-  }));
+  }, clock);
+});
 
 Deno.test("an idle connection is closed, and one with a response in progress is not", () => {
   const held = Promise.withResolvers<Response>();

@@ -11,12 +11,13 @@ export async function withHttpListener(
   limits: Partial<HttpListenerLimits>,
   handler: Http1Options["handler"],
   run: (httpListener: HttpListener, url: string, client: Deno.HttpClient) => Promise<void>,
+  clock = systemClock(),
 ): Promise<void> {
   const httpListener = await listenHttp1({
     where: { host: HOST, port: 0 },
     handler,
     limits: { ...HTTP_LISTENER_LIMITS, ...QUICK, ...limits },
-    clock: systemClock(),
+    clock,
   });
   using client = Deno.createHttpClient({});
   try {
