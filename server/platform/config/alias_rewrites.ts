@@ -1,3 +1,9 @@
+/**
+ * Converts values that were written for ramd or the pgraft extension to the format of the setting that replaces them. A
+ * value that cannot be converted is returned unchanged, so that the setting's own parser reports it.
+ *
+ * @module
+ */
 import { splitCommaList } from "../../../base/mod.ts";
 import { BOOLEAN_TYPE } from "./sections/value_types.ts";
 
@@ -19,9 +25,9 @@ export function addressFromUrl(text: string): string {
  */
 export function membersFromPeers(text: string): string {
   const items = splitCommaList(text);
-  const withId = items.filter((item) => /^\d+[@:]/.test(item)).length;
+  const countWithId = items.filter((item) => /^\d+[@:]/.test(item)).length;
   // Positions cannot serve as ids if some items have explicit ones.
-  if (withId > 0 && withId < items.length) return text;
+  if (countWithId > 0 && countWithId < items.length) return text;
   return items.map((item, index) => memberFromPeer(item, index + 1)).join(", ");
 }
 

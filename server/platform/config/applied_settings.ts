@@ -1,3 +1,8 @@
+/**
+ * Combines a running node's local settings with those of the replicated cluster configuration, which take precedence.
+ *
+ * @module
+ */
 import { isDeepStrictEqual } from "node:util";
 import type { RaftServer, RaftTuning } from "../../../raft/mod.ts";
 import type { LogLevelControl } from "../observe/logger.ts";
@@ -6,7 +11,7 @@ import type { SettingTexts } from "./report.ts";
 import { RAFT_SETTINGS } from "./settings.ts";
 import { withSharedSettings } from "./shared_settings.ts";
 
-const NONE: SettingTexts = {};
+const NO_SHARED_SETTINGS: SettingTexts = {};
 
 /** The parts of a node that keep a copy of a setting. */
 interface Consumers {
@@ -22,47 +27,47 @@ function tuningOf(
 }
 
 /**
- * A node's settings: those of its file, and over them those of the cluster's configuration. Nothing else changes a
- * setting. Most are read from `config` at each use, and `apply()` passes on the rest.
+ * The effective settings of a node. Most code reads `config` at each use, and so sees changes at once. The logger and
+ * Raft cache their settings, and `apply()` updates them.
  */
 export class SettingsInForce {
-  /** Reads the cluster's settings. Their part of the replicated state is above this one, so the wiring sets it. */
-  readShared: () => SettingTexts | undefined = () => NONE;
-  #own: NodeConfig;
+  /** Reads the shared settings. They belong to a feature that this layer may not import, so `Node` assigns this. */
+  readShared: () => SettingTexts | undefined = () => NO_SHARED_SETTINGS;
+  #local: NodeConfig;
   #cached: { readonly shared: SettingTexts; readonly config: NodeConfig } | null = null;
   #tuning: RaftTuning;
 
-  constructor(own: NodeConfig, private readonly consumers: Consumers) {
-    this.#own = own;
-    // Raft is created with these. Tuning it needlessly would put off its first election.
-    this.#tuning = { ...tuningOf(own), maxAppendEntries: Number(RAFT_SETTINGS.batchSize.default) };
+  constructor(local: NodeConfig, private readonly consumers: Consumers) {
+    this.#local = local;
+    // Raft is created with these. Tuning it needlessly would delay its first election.
+    this.#tuning = { ...tuningOf(local), maxAppendEntries: Number(RAFT_SETTINGS.batchSize.default) };
   }
 
-  /** The node's file, with its environment and flags. */
+  /** The local settings: the node's file, environment and flags. */
   get own(): NodeConfig {
-    return this.#own;
+    return this.#local;
   }
 
-  /** What the cluster's configuration sets for all nodes. */
+  /** The settings that the cluster configuration sets for all nodes. */
   get shared(): SettingTexts {
-    return this.readShared() ?? NONE;
+    return this.readShared() ?? NO_SHARED_SETTINGS;
   }
 
-  /** It stays the same object until a setting changes. */
+  /** The effective configuration. The same object is returned until a setting changes. */
   get config(): NodeConfig {
     const { shared } = this;
-    if (this.#cached?.shared !== shared) this.#cached = { shared, config: withSharedSettings(this.#own, shared) };
+    if (this.#cached?.shared !== shared) this.#cached = { shared, config: withSharedSettings(this.#local, shared) };
     return this.#cached.config;
   }
 
-  /** Takes from a file that was read again what needs no restart, which is the log level. */
+  /** Adopts the log level of a reloaded file. All other local settings need a restart. */
   reload({ log: { level } }: NodeConfig): void {
-    this.#own = { ...this.#own, log: { ...this.#own.log, level } };
+    this.#local = { ...this.#local, log: { ...this.#local.log, level } };
     this.#cached = null;
     this.apply();
   }
 
-  /** Call it when Raft has started, and when the cluster's configuration may have changed. */
+  /** Updates the logger and Raft. Call it once Raft has started, and whenever the shared settings may have changed. */
   apply(): void {
     const { logLevel, raft, raftRuns } = this.consumers;
     logLevel.configure(this.config.log.level);

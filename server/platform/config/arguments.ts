@@ -1,3 +1,9 @@
+/**
+ * Splits a command line into flags and positional words, in their order and without interpreting them. The
+ * configuration loader and the CLI share it.
+ *
+ * @module
+ */
 import { parseArgs } from "@std/cli/parse-args";
 
 /** A flag such as `--name` or `-n` with its value, or a word that belongs to no flag. */
@@ -5,49 +11,61 @@ type Argument =
   | { readonly flag: string; readonly value: string | null }
   | { readonly flag: null; readonly word: string; readonly rest: readonly string[] };
 
-/** Whether a flag takes the word after it as its value. Without `next`: whether a letter takes the rest of its word. */
+/** Decides whether a flag consumes `next` as its value. `next` is absent for an attached value, as in `-t5`. */
 type TakesValue = (flag: string, next?: string) => boolean;
 
-/** As in getopt, `-qt5` is `-q -t=5`. A second `=` marks the value, so that it may be empty. */
-function spellFlags(text: string, takes: TakesValue): string[] {
-  const [, flag, rest] = /^(-[^-])(.+)$/s.exec(text) ?? [];
-  if (!flag || !rest || rest.startsWith("=")) return [text.replace("=", "==")];
-  // A hyphen is no letter: as `--`, it would end the flags.
-  return takes(flag) || rest.startsWith("-") ? [`${flag}==${rest}`] : [flag, ...spellFlags(`-${rest}`, takes)];
+function isFlag(text: string): boolean {
+  return text.startsWith("-") && text !== "-" && text !== "--";
 }
 
 /**
- * Splits a command line, in its order. `parseArgs` would convert or drop the words `true`, `007`, `-` and the empty
- * one, so it sees only their positions. `--` is a word, and never a value.
+ * Expands grouped short flags as getopt does: `-qt5` becomes `-q` and `-t==5`. The doubled `=` lets an inline value be
+ * empty, and distinguishes it from the index of a following word.
  */
-export function splitArguments(args: readonly string[], takes: TakesValue): Argument[] {
-  const found: Argument[] = [];
-  const wordAt = (at: unknown): string => args[Number(at)] ?? "";
-  const addWord = (at: unknown): number =>
-    found.push({ flag: null, word: wordAt(at), rest: args.slice(Number(at) + 1) });
-  const spelled = args.flatMap((text, at) => /^-(?!-?$)/.test(text) ? spellFlags(text, takes) : String(at));
-  parseArgs(spelled, {
+function expandFlags(text: string, takesValue: TakesValue): string[] {
+  const [, flag, rest] = /^(-[^-])(.+)$/s.exec(text) ?? [];
+  if (!flag || !rest || rest.startsWith("=")) return [text.replace("=", "==")];
+  // A hyphen must not be expanded like a letter: `--` would end the flags.
+  if (takesValue(flag) || rest.startsWith("-")) return [`${flag}==${rest}`];
+  return [flag, ...expandFlags(`-${rest}`, takesValue)];
+}
+
+/**
+ * Splits a command line. `parseArgs` would convert or drop words such as `true`, `007`, `-` and the empty string, so
+ * each word is replaced by its index before parsing. `--` is always a word, never a value.
+ */
+export function splitArguments(args: readonly string[], takesValue: TakesValue): Argument[] {
+  const parsed: Argument[] = [];
+  const wordAt = (index: unknown): string => args[Number(index)] ?? "";
+  const addWord = (index: unknown): void => {
+    parsed.push({ flag: null, word: wordAt(index), rest: args.slice(Number(index) + 1) });
+  };
+
+  const tokens = args.flatMap((text, index) => isFlag(text) ? expandFlags(text, takesValue) : String(index));
+  parseArgs(tokens, {
     // No flag is declared, because the names of settings are open-ended and only this callback keeps the order.
     unknown: (text, key, value) => {
       const flag = text.replace(/=.*/s, "");
-      if (key === undefined) addWord(text);
-      else if (typeof value !== "string") found.push({ flag, value: null });
-      else if (value.startsWith("=")) {
-        found.push({ flag, value: value.slice(1) });
-      } else if (wordAt(value) !== "--" && takes(flag, wordAt(value))) {
-        found.push({ flag, value: wordAt(value) });
+      if (key === undefined) {
+        addWord(text);
+      } else if (typeof value !== "string") {
+        parsed.push({ flag, value: null });
+      } else if (value.startsWith("=")) {
+        parsed.push({ flag, value: value.slice(1) });
+      } else if (wordAt(value) !== "--" && takesValue(flag, wordAt(value))) {
+        parsed.push({ flag, value: wordAt(value) });
       } else {
-        found.push({ flag, value: null });
+        parsed.push({ flag, value: null });
         addWord(value);
       }
       return false;
     },
   });
-  return found;
+  return parsed;
 }
 
 /** Formats an argument, so that a second parser can read it. */
-export function formatArgument(one: Argument): string {
-  if (one.flag === null) return one.word;
-  return one.value === null ? one.flag : `${one.flag}=${one.value}`;
+export function formatArgument(argument: Argument): string {
+  if (argument.flag === null) return argument.word;
+  return argument.value === null ? argument.flag : `${argument.flag}=${argument.value}`;
 }

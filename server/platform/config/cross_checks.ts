@@ -1,3 +1,11 @@
+/**
+ * Validates the constraints that involve more than one setting.
+ *
+ * `values.get()` returns undefined for a setting that failed to parse, and null for one that is empty. The checks skip
+ * the former, so that one mistake produces one error.
+ *
+ * @module
+ */
 import {
   formatDuration,
   formatHostPort,
@@ -8,9 +16,9 @@ import {
 } from "../../../base/mod.ts";
 import { POSTGRESQL_SETTINGS } from "./sections/postgresql.ts";
 import { ROUTER_SETTINGS } from "./sections/router.ts";
+import type { SettingDefinition } from "./sections/value_types.ts";
 import { settingName } from "./setting_names.ts";
 import { API_SETTINGS, CLUSTER_SETTINGS, NODE_SETTINGS, RAFT_SETTINGS } from "./settings.ts";
-import type { SettingDefinition } from "./sections/value_types.ts";
 import type { SettingValues } from "./values.ts";
 
 /** How to create a valid secret. */
@@ -18,32 +26,48 @@ const SECRET_HINT = "openssl rand -hex 32, in a file of mode 600 that belongs to
 
 type Row = SettingDefinition<unknown>;
 
+/** Records an error in `values` for each violated constraint. */
+export function crossCheckSettings(values: SettingValues): void {
+  const checks = [
+    checkElectionTimeout,
+    checkBootstrapOrJoin,
+    checkOwnMember,
+    checkAdvertised,
+    checkSecret,
+    checkPorts,
+    checkApi,
+    checkTls,
+    checkPostgres,
+  ];
+  for (const check of checks) check(values);
+}
+
 /** Refuses two settings that contradict each other. The error points to where `culprit` was set. */
 function refusePair(values: SettingValues, first: Row, second: Row, allowed: string, culprit = first): void {
   values.refuse(culprit, `${values.describe(first)} and ${values.describe(second)}${allowed}`);
 }
 
 /** Refuses `row` if it is set and `needed` is not. Returns whether it did. */
-function refuseAlone(values: SettingValues, row: Row, needed: Row, advice: string): boolean {
-  const isAlone = Boolean(values.get(row)) && values.get(needed) === null;
-  if (isAlone) values.refuseValue(row, `, but ${settingName(needed)} is not set${advice}`);
-  return isAlone;
+function refuseWithout(values: SettingValues, row: Row, needed: Row, advice: string): boolean {
+  const isUnmet = Boolean(values.get(row)) && values.get(needed) === null;
+  if (isUnmet) values.refuseValue(row, `, but ${settingName(needed)} is not set${advice}`);
+  return isUnmet;
 }
 
-function checkTimes(values: SettingValues): void {
+function checkElectionTimeout(values: SettingValues): void {
   const { heartbeatIntervalMs: heartbeat, electionTimeoutMs: timeout } = RAFT_SETTINGS;
-  const leastMs = (values.get(heartbeat) ?? 0) * MIN_HEARTBEATS;
-  if ((values.get(timeout) ?? leastMs) >= leastMs) return;
+  const minimumMs = (values.get(heartbeat) ?? 0) * MIN_HEARTBEATS;
+  if ((values.get(timeout) ?? minimumMs) >= minimumMs) return;
   refusePair(
     values,
     timeout,
     heartbeat,
-    `; allowed: an election timeout of at least ${MIN_HEARTBEATS} heartbeats, ${formatDuration(leastMs)}`,
+    `; allowed: an election timeout of at least ${MIN_HEARTBEATS} heartbeats, ${formatDuration(minimumMs)}`,
     values.isDefault(timeout) ? heartbeat : timeout,
   );
 }
 
-function checkFormation(values: SettingValues): void {
+function checkBootstrapOrJoin(values: SettingValues): void {
   const { members, join } = CLUSTER_SETTINGS;
   const initialMembers = values.get(members)?.length;
   const peers = values.get(join)?.length;
@@ -63,47 +87,55 @@ function checkFormation(values: SettingValues): void {
   }
 }
 
+/** An initial member must list itself, at the address that it advertises. */
 function checkOwnMember(values: SettingValues): void {
   const id = values.get(NODE_SETTINGS.id);
   const members = values.get(CLUSTER_SETTINGS.members);
   if (!id || !members?.length) return;
-  const own = members.find((member) => member.id === id);
+  const self = members.find((member) => member.id === id);
   const advertised = values.get(RAFT_SETTINGS.advertise);
-  if (!own) {
+  if (!self) {
     values.refuseValue(
       CLUSTER_SETTINGS.members,
       ` without this node, ${values.describe(NODE_SETTINGS.id)}; add it, or set cluster.join instead`,
     );
-  } else if (advertised && formatHostPort(advertised) !== formatHostPort(own.address)) {
+  } else if (advertised && formatHostPort(advertised) !== formatHostPort(self.address)) {
     values.refuseValue(
       RAFT_SETTINGS.advertise,
-      `, but cluster.members has ${id}@${formatHostPort(own.address)}; allowed: the same address in both`,
+      `, but cluster.members has ${id}@${formatHostPort(self.address)}; allowed: the same address in both`,
     );
   }
 }
 
 /** Why an address cannot be connected to, or null. HTTP addresses are used with `fetch`, which blocks some ports. */
-function whyUnreachable({ host, port }: HostPort, isHttp = true): string | null {
+function whyUnreachable({ host, port }: HostPort, protocol: "http" | "postgres" = "http"): string | null {
   if (isUnspecified(host)) return "which is a wildcard address";
-  return isHttp && isBlockedPort(port) ? "whose port HTTP clients block" : null;
+  return protocol === "http" && isBlockedPort(port) ? "whose port HTTP clients block" : null;
 }
 
+/** Other nodes must be able to connect to every advertised address. */
 function checkAdvertised(values: SettingValues): void {
   const members = values.get(CLUSTER_SETTINGS.members) ?? [];
-  const wrong = members.find(({ address }) => whyUnreachable(address));
-  if (wrong) {
+  const unreachable = members.find(({ address }) => whyUnreachable(address));
+  if (unreachable) {
     values.refuse(
       CLUSTER_SETTINGS.members,
-      `cluster.members has ${wrong.id}@${formatHostPort(wrong.address)}, ${whyUnreachable(wrong.address)}; ` +
+      `cluster.members has ${unreachable.id}@${formatHostPort(unreachable.address)}, ${
+        whyUnreachable(unreachable.address)
+      }; ` +
         "allowed: the address at which the peers reach the member",
     );
   }
   for (const { advertise: row } of [RAFT_SETTINGS, API_SETTINGS, POSTGRESQL_SETTINGS]) {
     const address = values.get(row);
-    const why = address && whyUnreachable(address, row !== POSTGRESQL_SETTINGS.advertise);
+    if (!address) continue;
+    const why = whyUnreachable(address, row === POSTGRESQL_SETTINGS.advertise ? "postgres" : "http");
     if (!why) continue;
-    const isFollowUp = isUnspecified(address.host) && row !== RAFT_SETTINGS.advertise && values.isDefault(row);
-    if (isFollowUp || members.some((member) => formatHostPort(member.address) === formatHostPort(address))) continue;
+
+    // Skip an address that was derived from one which is already reported.
+    const inheritsWildcard = isUnspecified(address.host) && row !== RAFT_SETTINGS.advertise && values.isDefault(row);
+    const isMemberAddress = members.some((member) => formatHostPort(member.address) === formatHostPort(address));
+    if (inheritsWildcard || isMemberAddress) continue;
     values.refuseValue(row, `, ${why}; set ${settingName(row)} to the address at which others reach this node`);
   }
 }
@@ -113,15 +145,21 @@ function checkSecret(values: SettingValues): void {
   const { secretFile, members, join } = CLUSTER_SETTINGS;
   const joins = Boolean(values.get(join)?.length);
   const initialMembers = values.get(members)?.length ?? 0;
-  // `checkFormation` reports when both or neither of members and join are set.
-  if (values.get(secretFile) !== null || joins === initialMembers > 0 || initialMembers === 1) return;
-  const [culprit, missing] = values.isDefault(secretFile)
-    ? [joins ? join : members, `cluster.secret_file is not set, nor is there ${secretFile.default}`]
-    : [secretFile, values.describe(secretFile)];
-  const mend = joins
+  // `checkBootstrapOrJoin` reports when both or neither of members and join are set.
+  const bootstraps = initialMembers > 0;
+  if (joins === bootstraps) return;
+  if (values.get(secretFile) !== null || initialMembers === 1) return;
+
+  let culprit: Row = secretFile;
+  let missing = values.describe(secretFile);
+  if (values.isDefault(secretFile)) {
+    culprit = joins ? join : members;
+    missing = `cluster.secret_file is not set, nor is there ${secretFile.default}`;
+  }
+  const hint = joins
     ? "copy the secret of a member: its cluster.secret_file, or the file secret in its node.data_dir"
     : `make one for all of them: ${SECRET_HINT}`;
-  values.refuse(culprit, `Nodes authenticate with a shared secret, and ${missing}; ${mend}`);
+  values.refuse(culprit, `Nodes authenticate with a shared secret, and ${missing}; ${hint}`);
 }
 
 function collide(a?: HostPort | null, b?: HostPort | null): boolean {
@@ -129,6 +167,7 @@ function collide(a?: HostPort | null, b?: HostPort | null): boolean {
   return a.port === b.port && (a.host === b.host || isUnspecified(a.host) || isUnspecified(b.host));
 }
 
+/** No two listeners may share a port. */
 function checkPorts(values: SettingValues): void {
   const rows: SettingDefinition<HostPort | null>[] = [
     RAFT_SETTINGS.listen,
@@ -137,8 +176,8 @@ function checkPorts(values: SettingValues): void {
     ROUTER_SETTINGS.readWrite,
     ROUTER_SETTINGS.readOnly,
   ];
-  for (const [at, later] of rows.entries()) {
-    const earlier = rows.slice(0, at).find((row) => collide(values.get(row), values.get(later)));
+  for (const [index, later] of rows.entries()) {
+    const earlier = rows.slice(0, index).find((row) => collide(values.get(row), values.get(later)));
     if (!earlier) continue;
     refusePair(
       values,
@@ -152,9 +191,13 @@ function checkPorts(values: SettingValues): void {
 
 function checkApi(values: SettingValues): void {
   const { tlsCert, tlsKey, tlsCa, tlsVerifyClients, tokenFile, routeTokenFile } = API_SETTINGS;
-  const isHalf = refuseAlone(values, tlsCert, tlsKey, "; set both or none") ||
-    refuseAlone(values, tlsKey, tlsCert, "; set both or none");
-  if (!isHalf) [tlsCert, tlsCa].some((needed) => refuseAlone(values, tlsVerifyClients, needed, "; set it too"));
+  const isIncomplete = refuseWithout(values, tlsCert, tlsKey, "; set both or none") ||
+    refuseWithout(values, tlsKey, tlsCert, "; set both or none");
+  if (!isIncomplete) {
+    for (const needed of [tlsCert, tlsCa]) {
+      if (refuseWithout(values, tlsVerifyClients, needed, "; set it too")) break;
+    }
+  }
   if (values.get(tokenFile) && values.get(tokenFile) === values.get(routeTokenFile)) {
     values.refuseValue(
       routeTokenFile,
@@ -168,15 +211,15 @@ function checkTlsFiles(
   { tlsCert, tlsKey, tlsCa }: typeof RAFT_SETTINGS | typeof POSTGRESQL_SETTINGS,
 ): void {
   const rows = [tlsCert, tlsKey, tlsCa];
-  const given = rows.find((row) => values.get(row));
+  const configured = rows.find((row) => values.get(row));
   const missing = rows.filter((row) => values.get(row) === null).map(settingName).join(" and ");
-  if (given && missing) values.refuseValue(given, `, but ${missing} is not set; set all three or none`);
+  if (configured && missing) values.refuseValue(configured, `, but ${missing} is not set; set all three or none`);
 }
 
 function checkTls(values: SettingValues): void {
   const raft = RAFT_SETTINGS;
   checkTlsFiles(values, raft);
-  refuseAlone(values, raft.tlsCaKey, raft.tlsCa, "; set both or none");
+  refuseWithout(values, raft.tlsCaKey, raft.tlsCa, "; set both or none");
   checkTlsFiles(values, POSTGRESQL_SETTINGS);
   // Without this, a port that should have TLS would silently have none.
   for (const { autoTls, tlsCert } of [API_SETTINGS, POSTGRESQL_SETTINGS]) {
@@ -188,7 +231,7 @@ function checkTls(values: SettingValues): void {
 
 function checkPostgres(values: SettingValues): void {
   const { dataDir, firstUser, firstUserPasswordFile } = POSTGRESQL_SETTINGS;
-  refuseAlone(values, firstUserPasswordFile, firstUser, "; set it too, or neither");
+  refuseWithout(values, firstUserPasswordFile, firstUser, "; set it too, or neither");
   const node = values.get(NODE_SETTINGS.dataDir);
   const postgres = values.get(dataDir)?.replace(/\/?$/, "/");
   if (node && postgres && `${node}/`.startsWith(postgres)) {
@@ -199,20 +242,4 @@ function checkPostgres(values: SettingValues): void {
       "; allowed: a directory of PostgreSQL's own that does not hold node.data_dir",
     );
   }
-}
-
-/** Checks the constraints between settings. A setting that is wrong by itself is skipped. */
-export function crossCheckSettings(values: SettingValues): void {
-  const checks = [
-    checkTimes,
-    checkFormation,
-    checkOwnMember,
-    checkAdvertised,
-    checkSecret,
-    checkPorts,
-    checkApi,
-    checkTls,
-    checkPostgres,
-  ];
-  for (const check of checks) check(values);
 }

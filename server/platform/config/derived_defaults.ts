@@ -1,3 +1,9 @@
+/**
+ * Computes the defaults that depend on other settings: paths in the data directory, advertised addresses, and the files
+ * of automatic TLS. The order matters, because later steps read what earlier ones resolved.
+ *
+ * @module
+ */
 import { formatHostPort, type HostPort, isLoopback, isUnspecified } from "../../../base/mod.ts";
 import { POSTGRESQL_SETTINGS } from "./sections/postgresql.ts";
 import { ROUTER_SETTINGS } from "./sections/router.ts";
@@ -13,31 +19,43 @@ const READ_ONLY_PORT = 7433;
 export const AUTO_TLS_DIRECTORY = "tls";
 /** The files in it, by their settings. */
 export const AUTO_TLS_FILES = { tlsCert: "node.crt", tlsKey: "node.key", tlsCa: "ca.crt", tlsCaKey: "ca.key" } as const;
+/** The TLS settings that the API and PostgreSQL can inherit from `[raft]`. */
 const SHARED_TLS = ["tlsCert", "tlsKey", "tlsCa"] as const;
 
+/** Resolves a setting whose default is a path inside the node's data directory. */
 export function deriveInDataDir(values: SettingValues, row: SettingDefinition<unknown>, name: string): void {
-  values.resolve(row, values.get(NODE_SETTINGS.dataDir)?.replace(/\/?$/, `/${name}`), "node.data_dir");
+  const path = values.get(NODE_SETTINGS.dataDir)?.replace(/\/?$/, `/${name}`);
+  values.resolve(row, path, "node.data_dir");
 }
 
 /** Resolves the settings whose defaults depend on other settings. */
 export function deriveDefaults(values: SettingValues): void {
-  const deriveAddress = (row: SettingDefinition<unknown>, address: HostPort | undefined, from: string): boolean =>
-    values.resolve(row, address && formatHostPort(address), from);
   const id = values.get(NODE_SETTINGS.id);
-  values.resolve(NODE_SETTINGS.name, id === undefined ? id : `node${id}`, "node.id");
+  values.resolve(NODE_SETTINGS.name, id === undefined ? undefined : `node${id}`, "node.id");
   deriveInDataDir(values, POSTGRESQL_SETTINGS.dataDir, "pg");
   deriveInDataDir(values, API_SETTINGS.socket, "api.sock");
+  deriveAddresses(values);
+  deriveTls(values);
+}
 
-  const own = values.get(CLUSTER_SETTINGS.members)?.find((member) => member.id === id);
-  if (own) deriveAddress(RAFT_SETTINGS.advertise, own.address, "cluster.members");
+function deriveAddresses(values: SettingValues): void {
+  const deriveAddress = (row: SettingDefinition<unknown>, address: HostPort | undefined, from: string): boolean =>
+    values.resolve(row, address && formatHostPort(address), from);
+
+  const id = values.get(NODE_SETTINGS.id);
+  const self = values.get(CLUSTER_SETTINGS.members)?.find((member) => member.id === id);
+  if (self) deriveAddress(RAFT_SETTINGS.advertise, self.address, "cluster.members");
   else deriveAddress(RAFT_SETTINGS.advertise, values.get(RAFT_SETTINGS.listen), "raft.listen");
+
   const raft = values.get(RAFT_SETTINGS.advertise);
   for (const { listen, advertise } of [API_SETTINGS, POSTGRESQL_SETTINGS]) {
     const address = values.get(listen);
     // Peers cannot connect to a wildcard address, so the node's Raft host replaces it.
     if (address && raft && isUnspecified(address.host)) {
       deriveAddress(advertise, { ...address, host: raft.host }, `raft.advertise and ${settingName(listen)}`);
-    } else deriveAddress(advertise, address, settingName(listen));
+    } else {
+      deriveAddress(advertise, address, settingName(listen));
+    }
   }
 
   // The router uses PostgreSQL's listen host, so restricting PostgreSQL restricts the router too.
@@ -46,10 +64,12 @@ export function deriveDefaults(values: SettingValues): void {
   deriveAddress(ROUTER_SETTINGS.readOnly, postgres && { ...postgres, port: READ_ONLY_PORT }, "postgresql.listen");
 }
 
-export function deriveTls(values: SettingValues): void {
+function deriveTls(values: SettingValues): void {
   const raft = RAFT_SETTINGS;
   const isAutomatic = ({ autoTls, tlsCert }: Pick<typeof raft, "autoTls" | "tlsCert">): boolean =>
     values.get(autoTls) === true && values.isDefault(tlsCert);
+
+  // TLS between peers is on by default, unless they only talk over loopback.
   const host = values.get(raft.advertise)?.host;
   values.resolve(raft.autoTls, String(host !== undefined && !isLoopback(host)), "raft.advertise");
   if (isAutomatic(raft)) {
@@ -59,9 +79,11 @@ export function deriveTls(values: SettingValues): void {
       }
     }
   }
-  const isOn = values.get(raft.autoTls) === true &&
+
+  // PostgreSQL follows the peers by default, whereas the API must opt in. Both reuse the peer certificate.
+  const hasPeerAutoTls = values.get(raft.autoTls) === true &&
     values.get(raft.tlsCert) !== null;
-  values.resolve(POSTGRESQL_SETTINGS.autoTls, String(isOn), "raft.auto_tls");
+  values.resolve(POSTGRESQL_SETTINGS.autoTls, String(hasPeerAutoTls), "raft.auto_tls");
   for (const section of [API_SETTINGS, POSTGRESQL_SETTINGS].filter(isAutomatic)) {
     for (const name of SHARED_TLS) {
       if (values.isDefault(section[name])) {

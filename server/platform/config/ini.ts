@@ -1,4 +1,9 @@
-import { messageOf } from "../../../base/mod.ts";
+/**
+ * The INI syntax of configuration files. The parser keeps line numbers and continues after an error, so that all
+ * mistakes are reported at once.
+ *
+ * @module
+ */
 
 /** One `key = value` line. */
 export interface IniEntry {
@@ -20,23 +25,25 @@ interface IniError {
 }
 
 /** A quote inside a word (`it's`) is an ordinary character. */
-function opensQuote(text: string, at: number): boolean {
-  const character = text[at];
+function opensQuote(text: string, position: number): boolean {
+  const character = text[position];
   if (character !== '"' && character !== "'") return false;
-  return at === 0 || !/[\p{L}\p{N}_]/u.test(text[at - 1] ?? "");
+  return position === 0 || !/[\p{L}\p{N}_]/u.test(text[position - 1] ?? "");
 }
 
 /** Returns where the quote that opens at `start` closes, or -1. */
 function closingQuote(text: string, start: number): number {
   const quote = text[start];
-  for (let at = start + 1; at < text.length; at++) {
-    if (quote === '"' && text[at] === "\\") at++;
-    else if (text[at] === quote && quote === "'" && text[at + 1] === quote) at++;
-    else if (text[at] === quote) return at;
+  for (let position = start + 1; position < text.length; position++) {
+    const isBackslashEscape = quote === '"' && text[position] === "\\";
+    const isDoubledQuote = quote === "'" && text.startsWith("''", position);
+    if (isBackslashEscape || isDoubledQuote) position++;
+    else if (text[position] === quote) return position;
   }
   return -1;
 }
 
+/** Removes the quotes around a whole value, and resolves its escapes. Returns any other value unchanged. */
 function unquote(text: string): string {
   if (!opensQuote(text, 0) || closingQuote(text, 0) !== text.length - 1) return text;
   const inner = text.slice(1, -1);
@@ -52,14 +59,16 @@ function unquote(text: string): string {
 /** Reads what follows the `=`, without its comment. Throws if the quotes are wrong. */
 function readValue(written: string): string {
   const text = written.trimStart();
-  let at = 0;
-  for (; at < text.length; at++) {
-    const character = text.charAt(at);
-    if (opensQuote(text, at)) at = closingQuote(text, at);
-    else if (";#".includes(character) && " \t".includes(text.charAt(at - 1))) break;
-    if (at < 0) throw new SyntaxError(`The quote ${character} is never closed`);
+  let position = 0;
+  for (; position < text.length; position++) {
+    const character = text.charAt(position);
+    const startsComment = ";#".includes(character) && (position === 0 || " \t".includes(text.charAt(position - 1)));
+    if (startsComment) break;
+    if (!opensQuote(text, position)) continue;
+    position = closingQuote(text, position);
+    if (position < 0) throw new SyntaxError(`The quote ${character} is never closed`);
   }
-  return unquote(text.slice(0, at).trim());
+  return unquote(text.slice(0, position).trim());
 }
 
 function readSection(line: string): string {
@@ -96,8 +105,11 @@ export function parseIni(
   for (const [index, trimmed] of text.split("\n").map((line) => line.trim()).entries()) {
     const line = index + 1;
     try {
-      if (trimmed.startsWith("[")) section = readSection(trimmed);
-      if (/^(?:$|[;#[])/.test(trimmed)) continue;
+      if (trimmed === "" || /^[;#]/.test(trimmed)) continue;
+      if (trimmed.startsWith("[")) {
+        section = readSection(trimmed);
+        continue;
+      }
       const { key, value } = readPair(trimmed);
       const earlier = entries.get(`${section} ${key}`);
       if (earlier) {
@@ -107,7 +119,8 @@ export function parseIni(
       }
       entries.set(`${section} ${key}`, { section, key, value, line });
     } catch (error) {
-      errors.push({ line, message: messageOf(error) });
+      if (!(error instanceof SyntaxError)) throw error;
+      errors.push({ line, message: error.message });
     }
   }
   return { entries: [...entries.values()], errors };
@@ -117,8 +130,9 @@ export function parseIni(
 export function quoteIniValue(value: string): string {
   try {
     if (readValue(value) === value) return value;
-  } catch {
-    // The value has an unbalanced quote.
+  } catch (error) {
+    // A value with an unbalanced quote must be quoted too.
+    if (!(error instanceof SyntaxError)) throw error;
   }
   return `"${value.replaceAll(/[\\"]/g, "\\$&")}"`;
 }

@@ -1,9 +1,16 @@
+/**
+ * Loads and validates a node's configuration. Flags override the environment, which overrides the file, which overrides
+ * the defaults. All errors are collected, so that the operator can fix them in one pass.
+ *
+ * @module
+ */
 import { invariant, present } from "../../../base/mod.ts";
 import { withBackupSetup } from "./backup_setup.ts";
 import { crossCheckSettings } from "./cross_checks.ts";
-import { deriveDefaults, deriveInDataDir, deriveTls } from "./derived_defaults.ts";
+import { deriveDefaults, deriveInDataDir } from "./derived_defaults.ts";
 import { buildConfig, type NodeConfig } from "./node_config.ts";
 import { POSTGRESQL_SETTINGS } from "./sections/postgresql.ts";
+import type { SettingDefinition } from "./sections/value_types.ts";
 import { KNOWN_SETTINGS } from "./setting_names.ts";
 import { API_SETTINGS, NODE_SETTINGS } from "./settings.ts";
 import {
@@ -27,6 +34,7 @@ const WITNESS_SETTINGS = ["postgresql.managed", "postgresql.os_user"];
 /** Problems are listed by origin, and those of the file by line. */
 const ORIGIN_ORDER = ["file", "environment", "flag", "default"];
 
+/** A valid configuration, or the errors that prevent one. Both may come with warnings. */
 export type LoadConfigResult =
   | {
     readonly ok: true;
@@ -37,49 +45,74 @@ export type LoadConfigResult =
   }
   | { readonly ok: false; readonly errors: readonly ConfigProblem[]; readonly warnings: readonly ConfigProblem[] };
 
+/** A configuration without errors. */
+export type ValidConfig = Extract<LoadConfigResult, { readonly ok: true }>;
+
+interface LoadOptions {
+  /** The arguments after the command, without flags of the command itself. */
+  readonly args: readonly string[];
+  readonly env: Environment;
+  readonly readFile: ConfigFileReader;
+  /** The file to read, if it exists, when neither a flag nor a variable names one. */
+  readonly defaultFile?: string;
+  /** Whether `readFile` translates another program's file. Errors then omit line numbers, which would not match. */
+  readonly isTranslated?: boolean;
+  /** Whether `args` were generated rather than typed. Errors then do not name the flags. */
+  readonly hidesFlags?: boolean;
+}
+
 function compareProblems({ origin: a }: ConfigProblem, { origin: b }: ConfigProblem): number {
   if (a?.kind === "file" && b?.kind === "file") return a.line - b.line;
   return ORIGIN_ORDER.indexOf(a?.kind ?? "default") - ORIGIN_ORDER.indexOf(b?.kind ?? "default");
 }
 
-/** Reads the configuration of a node: flags over environment over file over defaults. */
-export async function loadConfiguration({ args, env, readFile, defaultFile, isTranslated, hidesFlags }: {
-  /** The arguments after the command, without flags of the command itself. */
-  readonly args: readonly string[];
-  readonly env: Environment;
-  readonly readFile: ConfigFileReader;
-  readonly defaultFile?: string;
-  /** Whether `readFile` translates another program's file, whose lines are not those of the result. */
-  readonly isTranslated?: boolean;
-  /** Whether nobody has typed `args`, so that no message names them. */
-  readonly hidesFlags?: boolean;
-}): Promise<LoadConfigResult> {
+/** Reads the complete configuration of a node. */
+export async function loadConfiguration(options: LoadOptions): Promise<LoadConfigResult> {
+  const { args, env, readFile, defaultFile, isTranslated, hidesFlags } = options;
   const flags = readFlagLayer(args);
-  const named = flags.configFile ?? (env[CONFIG_FILE_VARIABLE] || null);
-  const file = await readFileLayer(named, readFile, defaultFile, isTranslated);
+  const explicitFile = flags.configFile ?? (env[CONFIG_FILE_VARIABLE] || null);
+  const file = await readFileLayer(explicitFile, readFile, defaultFile, isTranslated);
   const values = new SettingValues([file, readEnvironmentLayer(env), flags], hidesFlags);
+
+  await resolveIndependentSettings(values, readFile);
+  deriveDefaults(values);
+
+  // Build these first: `ignorePostgres()` removes values, to exempt them from the cross-checks.
+  const config = buildConfig(values);
+  const sources = sourcesOf(values);
+  if (config.postgresql.managed === false) ignorePostgres(values, sources);
+  crossCheckSettings(values);
+
+  const warnings = values.warnings.sort(compareProblems);
+  if (values.errors.length > 0) return { ok: false, errors: values.errors.sort(compareProblems), warnings };
+
+  for (const { name } of KNOWN_SETTINGS) invariant(sources.has(name), `${name} has a value`);
+  return { ok: true, config, sources, warnings };
+}
+
+/** Resolves the settings whose defaults do not depend on other settings, and reports missing required ones. */
+async function resolveIndependentSettings(values: SettingValues, readFile: ConfigFileReader): Promise<void> {
   for (const { name, section, row, flag, variable } of KNOWN_SETTINGS) {
     if (row.derived !== undefined) continue;
-    // An unreadable file counts as present. The code that needs it gives a better error.
-    const isAbsent = row.defaultIfThere && row.default && await readFile(row.default).catch(() => "") === null;
-    if (values.resolve(row, isAbsent ? "" : row.default)) continue;
+    const isSet = values.resolve(row, await defaultOf(row, readFile));
+    if (isSet) continue;
     values.refuse(
       null,
       `${name} is not set and has no default; set ${row.key} in [${section}], ${flag} or ${variable}; allowed: ${row.type.allowed}`,
     );
   }
-  deriveDefaults(values);
-  deriveTls(values);
-  const config = buildConfig(values);
-  const sources = sourcesOf(values);
-  if (config.postgresql.managed === false) ignorePostgres(values, sources);
-  crossCheckSettings(values);
-  const warnings = values.warnings.sort(compareProblems);
-  if (values.errors.length > 0) return { ok: false, errors: values.errors.sort(compareProblems), warnings };
-  for (const { name } of KNOWN_SETTINGS) invariant(sources.has(name), `${name} has a value`);
-  return { ok: true, config, sources, warnings };
 }
 
+/** Returns a setting's default. A default that names an optional file is empty if that file does not exist. */
+async function defaultOf(row: SettingDefinition<unknown>, readFile: ConfigFileReader): Promise<string | undefined> {
+  if (!row.defaultIfThere || !row.default) return row.default;
+  // A file that fails to read, for any reason, still exists. The code that needs it reports the failure.
+  const [read] = await Promise.allSettled([readFile(row.default)]);
+  const isMissing = read.status === "fulfilled" && read.value === null;
+  return isMissing ? "" : row.default;
+}
+
+/** Maps each `section.key` to the origin of its value. */
 function sourcesOf(values: SettingValues): Map<string, SettingOrigin> {
   const sources = new Map<string, SettingOrigin>();
   for (const { name, row } of KNOWN_SETTINGS) {
@@ -92,15 +125,18 @@ function sourcesOf(values: SettingValues): Map<string, SettingOrigin> {
   return sources;
 }
 
-/** Without PostgreSQL, its settings and those of router and bridge get one warning, and are not cross-checked. */
+/** On a witness, warns about settings that need PostgreSQL, and exempts them from the cross-checks. */
 function ignorePostgres(values: SettingValues, sources: ReadonlyMap<string, SettingOrigin>): void {
-  const ignored = [...sources].filter(([name, { kind }]) =>
-    /^(postgresql|router)\./.test(name) && !WITNESS_SETTINGS.includes(name) && kind !== "default"
-  ).map(([name, origin]) => `${name} (${formatOrigin(origin)})`).join(", ");
-  if (ignored) {
+  const ignored: string[] = [];
+  for (const [name, origin] of sources) {
+    const needsPostgres = /^(postgresql|router)\./.test(name) && !WITNESS_SETTINGS.includes(name);
+    if (needsPostgres && origin.kind !== "default") ignored.push(`${name} (${formatOrigin(origin)})`);
+  }
+  if (ignored.length > 0) {
+    const list = ignored.join(", ");
     values.warnings.push({
       origin: values.origin(POSTGRESQL_SETTINGS.managed),
-      message: `postgresql.managed is false, so PostgreSQL, router and SQL bridge are off; ignored: ${ignored}`,
+      message: `postgresql.managed is false, so PostgreSQL, router and SQL bridge are off; ignored: ${list}`,
     });
   }
   for (const { section, row } of KNOWN_SETTINGS) {
@@ -109,8 +145,9 @@ function ignorePostgres(values: SettingValues, sources: ReadonlyMap<string, Sett
 }
 
 /**
- * Finds the API's Unix socket in a node's file; null for the default file. Other settings are not validated, because
- * the node may get them from flags.
+ * Finds the path of a node's API socket. Other settings are not validated, because the node may get them from flags.
+ *
+ * @param file The node's configuration file; null for the default one.
  */
 export async function findApiSocket(
   file: string | null,
@@ -119,11 +156,11 @@ export async function findApiSocket(
 ): Promise<string> {
   const layer = await readFileLayer(file, readFile);
   const values = new SettingValues([layer, readEnvironmentLayer(env)]);
-  const others = values.errors.length;
+  const unrelatedErrorCount = values.errors.length;
   values.resolve(NODE_SETTINGS.dataDir, NODE_SETTINGS.dataDir.default);
   deriveInDataDir(values, API_SETTINGS.socket, "api.sock");
-  const wrong = layer.errors?.[0] ?? values.errors[others];
-  if (wrong) throw new Error(formatConfigProblem(wrong));
+  const problem = layer.errors?.[0] ?? values.errors[unrelatedErrorCount];
+  if (problem) throw new Error(formatConfigProblem(problem));
   return present(values.get(API_SETTINGS.socket), "api.socket");
 }
 
@@ -140,15 +177,12 @@ export async function loadBackupSettings(
   for (const { section, row } of KNOWN_SETTINGS) {
     if (section === "backup" || row === NODE_SETTINGS.dataDir) values.resolve(row, row.default);
   }
-  const [wrong] = values.errors;
-  if (wrong) throw new Error(formatConfigProblem(wrong));
+  const [problem] = values.errors;
+  if (problem) throw new Error(formatConfigProblem(problem));
+
   const config = buildConfig(values);
-  // Any user may read an archive with a key of their own, also beside a node whose directory is closed to them.
-  const { backup, node } = await withBackupSetup(config, sourcesOf(values)).catch((error) =>
-    error instanceof Deno.errors.PermissionDenied ? config : Promise.reject(error)
-  );
+  // A user with their own key may read an archive, even without access to the local node's directory.
+  const merged = await withBackupSetup(config, sourcesOf(values)).catch(nullIf(Deno.errors.PermissionDenied));
+  const { backup, node } = merged ?? config;
   return { backup, dataDir: node.dataDir };
 }
-
-/** A configuration without errors. */
-export type ValidConfig = Extract<LoadConfigResult, { readonly ok: true }>;

@@ -1,7 +1,13 @@
+/**
+ * The typed configuration that the rest of the server reads. Its shape is inferred from the table of settings, so a new
+ * setting needs no change here.
+ *
+ * @module
+ */
 import type { ClusterSettings, NamedHbaRule } from "../../../pg/cluster/mod.ts";
+import type { SettingDefinition } from "./sections/value_types.ts";
 import type { SectionName } from "./setting_names.ts";
 import { CONFIG_SECTIONS } from "./settings.ts";
-import type { SettingDefinition } from "./sections/value_types.ts";
 import type { SettingValues } from "./values.ts";
 
 type Sections = typeof CONFIG_SECTIONS;
@@ -30,13 +36,13 @@ export interface NodeConfig extends TableValues {
 
 /** Builds the configuration from resolved values. */
 export function buildConfig(values: SettingValues): NodeConfig {
-  // `fromEntries` loses the types.
-  const sections: object = Object.fromEntries(
-    Object.entries(CONFIG_SECTIONS).map(([section, rows]) => [
-      section,
-      Object.fromEntries(Object.entries(rows).map(([property, row]) => [property, values.get(row)])),
-    ]),
-  );
+  const sections: Record<string, unknown> = {};
+  for (const [section, rows] of Object.entries(CONFIG_SECTIONS)) {
+    const entries = Object.entries(rows).map(([property, row]) => [property, values.get(row)]);
+    sections[section] = Object.fromEntries(entries);
+  }
+
+  // The loop builds the shape that `TableValues` describes, which the compiler cannot verify.
   const config = sections as TableValues;
   const { postgresql, router } = config;
   return {
@@ -46,8 +52,7 @@ export function buildConfig(values: SettingValues): NodeConfig {
       parameters: new Map([...values.free["postgresql.parameters"]].map(([key, { text }]) => [key, text])),
       hba: [...values.free["postgresql.hba"]].map(([name, { text }]) => ({ name, rule: text })),
     },
-    ...!postgresql.managed &&
-      { router: { ...router, readWrite: null, readOnly: null } },
+    router: postgresql.managed ? router : { ...router, readWrite: null, readOnly: null },
   };
 }
 

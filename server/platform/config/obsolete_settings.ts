@@ -1,3 +1,10 @@
+/**
+ * Names that the loader recognizes although they set nothing, so that it can explain why. An ignored key causes a
+ * warning, which keeps the files of ramd and the pgraft extension usable. A removed setting is an error.
+ *
+ * @module
+ */
+
 /** Keys of the programs that pgraft replaces, by the reason why each "has no meaning here". */
 export const IGNORED_KEYS: Readonly<Record<string, readonly string[]>> = {
   "pgraft uses no shared memory of PostgreSQL": ["postgresql_shmem_key", "postgresql_shmem_size"],

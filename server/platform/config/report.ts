@@ -1,3 +1,8 @@
+/**
+ * Settings as text: the report of `pgraft serve --check`, the help, and the files that `pgraft init` generates.
+ *
+ * @module
+ */
 import { quoteIniValue } from "./ini.ts";
 import { type LoadConfigResult, loadConfiguration } from "./load.ts";
 import { configValue, type NodeConfig } from "./node_config.ts";
@@ -17,6 +22,24 @@ const SECTIONS = Map.groupBy(KNOWN_SETTINGS, ({ section }) => section);
 const SECRET_NAME = /passphrase|secret|token|(^|[_.])password$/i;
 const SECRET_VALUE = /passw(or)?d\s*=/i;
 
+/** The texts of settings, by `section.key`. */
+export type SettingTexts = Readonly<Record<string, string>>;
+
+/** One setting of a configuration, formatted as it would be written in a file. */
+interface SettingText {
+  readonly section: string;
+  readonly key: string;
+  readonly text: string;
+  /** Whether its section has arbitrary keys. */
+  readonly isFree: boolean;
+}
+
+/** Output that belongs below a section's header. */
+interface SectionLine {
+  readonly section: string;
+  readonly line: string;
+}
+
 /** The entries of a section with arbitrary keys, verbatim. */
 function freeEntries({ postgresql }: NodeConfig, section: FreeSection["name"]): ReadonlyMap<string, string> {
   return section === "postgresql.parameters"
@@ -25,22 +48,22 @@ function freeEntries({ postgresql }: NodeConfig, section: FreeSection["name"]): 
 }
 
 /** The texts of a configuration by section and key, in the order of the file. */
-function* textsOf(config: NodeConfig): Generator<{ section: string; key: string; text: string; isFree?: true }> {
+function* textsOf(config: NodeConfig): Generator<SettingText> {
   for (const [section, settings] of SECTIONS) {
     for (const { property, row } of settings) {
-      yield { section, key: row.key, text: row.type.format(configValue(config, section, property)) };
+      yield { section, key: row.key, text: row.type.format(configValue(config, section, property)), isFree: false };
     }
-    for (const { name } of section === "postgresql" ? FREE_SECTIONS : []) {
+    if (section !== "postgresql") continue;
+    for (const { name } of FREE_SECTIONS) {
       for (const [key, text] of freeEntries(config, name)) yield { section: name, key, text, isFree: true };
     }
   }
 }
 
-/** Puts the title of each section above its lines. */
-function underTitles(rows: readonly { readonly section: string; readonly line: string }[]): string[] {
-  return [...Map.groupBy(rows, ({ section }) => section)].map(([section, own]) =>
-    `[${section}]\n${own.map(({ line }) => line).join("")}`
-  );
+/** Groups lines by section. Returns one block of text for each, with its `[header]`. */
+function formatSections(rows: readonly SectionLine[]): string[] {
+  const sections = Map.groupBy(rows, ({ section }) => section);
+  return [...sections].map(([section, lines]) => `[${section}]\n${lines.map(({ line }) => line).join("")}`);
 }
 
 /**
@@ -61,7 +84,7 @@ export function formatCheckReport(result: LoadConfigResult): string {
     const origin = result.sources.get(`${section}.${key}`);
     return { section, line: `${shown.padEnd(ASSIGNMENT_WIDTH)} ; ${origin ? formatOrigin(origin) : "default"}\n` };
   });
-  return underTitles(rows).join("") + warnings;
+  return formatSections(rows).join("") + warnings;
 }
 
 /** Says what a setting's default is, or that it is required. */
@@ -74,11 +97,11 @@ export function describeDefault({ row }: KnownSetting): string {
 
 /** Writes the settings for the help of `pgraft serve`. */
 export function settingsHelp(): string {
-  const entry = (section: string, ...lines: string[]): { section: string; line: string } => ({
+  const entry = (section: string, ...lines: string[]): SectionLine => ({
     section,
     line: `  ${lines.join(`\n${HELP_INDENT}`)}\n`,
   });
-  return underTitles([
+  return formatSections([
     ...KNOWN_SETTINGS.map((setting) => {
       const { section, row, flag, variable } = setting;
       return entry(
@@ -97,12 +120,11 @@ export function settingsHelp(): string {
 export function changedSettings(before: NodeConfig, after: NodeConfig): string[] {
   const byName = (config: NodeConfig): Map<string, string> =>
     new Map(textsOf(config).map(({ section, key, text }) => [`${section}.${key}`, text]));
-  const [old, now] = [byName(before), byName(after)];
-  return [...new Set([...old.keys(), ...now.keys()])].filter((name) => old.get(name) !== now.get(name));
+  const oldTexts = byName(before);
+  const newTexts = byName(after);
+  const names = new Set([...oldTexts.keys(), ...newTexts.keys()]);
+  return [...names].filter((name) => oldTexts.get(name) !== newTexts.get(name));
 }
-
-/** The texts of settings, by `section.key`. */
-export type SettingTexts = Readonly<Record<string, string>>;
 
 /**
  * Reads settings from flags, to write them into a file.
@@ -134,10 +156,10 @@ export function formatConfigFile(settings: SettingTexts): string {
     if (target?.kind !== "free") return [];
     return { section: target.section.name, line: `${target.key} = ${quoteIniValue(text)}\n` };
   });
-  return underTitles([...known, ...free]).join("\n");
+  return formatSections([...known, ...free]).join("\n");
 }
 
-/** Checks settings that are in no file yet. Opens no file. */
+/** Validates settings before they are written to a file. It reads no file. */
 export function loadSettingTexts(settings: SettingTexts): Promise<LoadConfigResult> {
   return loadConfiguration({
     args: Object.entries(settings).map(([name, text]) => `--set=${name}=${text}`),

@@ -1,3 +1,9 @@
+/**
+ * Reads files that hold a secret, a token or a password. Like PostgreSQL with its key file, it refuses a file that
+ * other users could read or replace.
+ *
+ * @module
+ */
 import { explainReadPermission, nullIfMissing, readFully, whyUnreadable } from "../../../base/mod.ts";
 import { readTextAsRoot } from "../os/root_files.ts";
 
@@ -7,33 +13,29 @@ const MIN_SECRET_LENGTH = 16;
 /** A secret is one line. A larger file was named by mistake. */
 const MAX_SECRET_BYTES = 4096;
 
-const OTHERS_MODE = 0o077;
+const FORBIDDEN_MODE_BITS = 0o077;
 /** A secret owned by root may be readable by the service's group. */
-const ROOTS_OTHERS_MODE = 0o037;
+const FORBIDDEN_MODE_BITS_IF_ROOT_OWNED = 0o037;
 
-/**
- * Reads a text file.
- *
- * @throws {Error} When it cannot be read.
- */
+/** Reads a configuration file; null if it does not exist. As root, it follows no untrusted symlink. */
 export async function readFileIfThere(path: string): Promise<string | null> {
   return await nullIfMissing(Deno.uid() === 0 ? readTextAsRoot(path) : Deno.readTextFile(path));
 }
 
-function checkFile(path: string, info: Deno.FileInfo): void {
+function checkOwnerAndMode(path: string, info: Deno.FileInfo): void {
   if (!info.isFile) throw new Error(`The secret ${path} is no regular file`);
   const ownUid = Deno.uid();
-  const isRoots = info.uid === 0 && ownUid !== 0;
-  if (info.uid !== ownUid && !isRoots) {
+  const isRootOwned = info.uid === 0 && ownUid !== 0;
+  if (info.uid !== ownUid && !isRootOwned) {
     const advice = ownUid === 0
       ? `run chown root ${path} && chmod 600 ${path}, or run this as that user`
       : explainReadPermission(path);
     throw new Error(`The secret ${path} belongs to user ${info.uid}, who can change it; ${advice}`);
   }
-  const forbidden = isRoots ? ROOTS_OTHERS_MODE : OTHERS_MODE;
+  const forbidden = isRootOwned ? FORBIDDEN_MODE_BITS_IF_ROOT_OWNED : FORBIDDEN_MODE_BITS;
   if (info.mode !== null && (info.mode & forbidden) !== 0) {
     const mode = (info.mode & 0o777).toString(8).padStart(3, "0");
-    const safeMode = isRoots ? 640 : 600;
+    const safeMode = isRootOwned ? 640 : 600;
     throw new Error(
       `The secret ${path} has mode ${mode}, so others than its owner can use it; run chmod ${safeMode} ${path}`,
     );
@@ -49,12 +51,13 @@ async function openSecret(path: string): Promise<Deno.FsFile> {
 /** Checks that a secret file is readable and has a safe owner and mode. The error gives the remedy. */
 export async function checkSecretAccess(path: string): Promise<void> {
   using file = await openSecret(path);
-  checkFile(path, await file.stat());
+  checkOwnerAndMode(path, await file.stat());
 }
 
-async function readPrivate(path: string): Promise<string> {
+/** Reads a small file. The checks use the open file, so that it cannot be swapped in between. */
+async function readPrivateText(path: string): Promise<string> {
   using file = await openSecret(path);
-  checkFile(path, await file.stat());
+  checkOwnerAndMode(path, await file.stat());
   const buffer = new Uint8Array(MAX_SECRET_BYTES + 1);
   const size = await readFully(file, buffer);
   if (size > MAX_SECRET_BYTES) throw new Error(`The secret ${path} is larger than ${MAX_SECRET_BYTES} bytes`);
@@ -70,7 +73,7 @@ async function readPrivate(path: string): Promise<string> {
  * path and the remedy, never the secret.
  */
 export async function readSecretFile(path: string): Promise<string> {
-  const secret = (await readPrivate(path)).trim();
+  const secret = (await readPrivateText(path)).trim();
   if (secret.length >= MIN_SECRET_LENGTH) return secret;
   throw new Error(
     `The secret ${path} is shorter than ${MIN_SECRET_LENGTH} characters; make one with openssl rand -hex 32`,
@@ -79,7 +82,7 @@ export async function readSecretFile(path: string): Promise<string> {
 
 /** Reads a role's password. It may be short, and keeps outer white space, as with PostgreSQL's own tools. */
 export async function readPasswordFile(path: string): Promise<string> {
-  const password = (await readPrivate(path)).replace(/\r?\n$/, "");
+  const password = (await readPrivateText(path)).replace(/\r?\n$/, "");
   if (/[\r\n\0]/.test(password)) throw new Error(`The secret ${path} has more than one line`);
   return password;
 }

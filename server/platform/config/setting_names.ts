@@ -1,3 +1,9 @@
+/**
+ * Resolves the names that users write (keys, flags, environment variables and legacy aliases) to rows of the table of
+ * settings, and suggests corrections for unknown ones.
+ *
+ * @module
+ */
 import { editDistance, maxSuggestionDistance, present } from "../../../base/mod.ts";
 import { IGNORED_KEYS, REMOVED_SETTINGS } from "./obsolete_settings.ts";
 import type { SettingDefinition } from "./sections/value_types.ts";
@@ -7,42 +13,8 @@ import { CONFIG_SECTIONS } from "./settings.ts";
 export const VARIABLE_PREFIX = "PGRAFT_";
 /** An alias is suggested only if no canonical name is equally close. */
 const ALIAS_PENALTY = 0.5;
-
-/** Every setting, in the order of the file. */
-export const KNOWN_SETTINGS: readonly KnownSetting[] = listSettings();
-
-/** The sections with arbitrary keys. */
-export const FREE_SECTIONS: readonly FreeSection[] = [
-  {
-    name: "postgresql.parameters",
-    help: "PostgreSQL's own parameters; used at bootstrap only, after which the replicated values apply",
-    validate: (key) =>
-      /^[A-Za-z_][A-Za-z0-9_$]*(\.[A-Za-z_][A-Za-z0-9_$]*)*$/.test(key)
-        ? null
-        : "is no parameter's name; allowed: letters, digits, _ and $, with dots between parts",
-    aliases: ["replication.wal_level", "replication.max_wal_senders", "replication.max_replication_slots"],
-  },
-  {
-    name: "postgresql.hba",
-    help:
-      "Rules of pg_hba.conf, in this order, after pgraft's own; the key names are free; they seed the first formation",
-    validate: (_key, rule) => whyNoHbaRule(rule),
-    aliases: [],
-  },
-];
-
-/** Every name with its target, settings first. `*` in a name is a wildcard. */
-export const ALL_SETTING_NAMES: readonly (readonly [string, NameTarget])[] = [...listTargets()];
-
-const TARGETS: ReadonlyMap<string, NameTarget> = new Map(ALL_SETTING_NAMES);
-
-const HBA_KINDS = ["local", "host", "hostssl", "hostnossl", "hostgssenc", "hostnogssenc", "map"];
-
-/** The prefix of a pg_hba rule's name among the settings of the cluster's configuration. */
-export const HBA_PREFIX = "hba.";
-
-/** The name under which the order of the pg_hba rules is shown and set. */
-export const HBA_ORDER = "hba_order";
+/** Small enough that the distance between full names only breaks ties between equally close keys. */
+const TIE_BREAK_DIVISOR = 1000;
 
 /** The name of a section with fixed keys. */
 export type SectionName = keyof typeof CONFIG_SECTIONS;
@@ -76,6 +48,62 @@ export type NameTarget =
   | { readonly kind: "removed"; readonly message: string }
   | { readonly kind: "inert"; readonly reason: string };
 
+/** A section with arbitrary keys, and the aliases that map into it. */
+export interface FreeSection {
+  readonly name: "postgresql.parameters" | "postgresql.hba";
+  readonly help: string;
+  /** Returns the error for an invalid entry, or null. The text follows the entry's name. */
+  readonly validate: (key: string, value: string) => string | null;
+  readonly aliases: readonly string[];
+}
+
+/** Every setting, in the order of the file. */
+export const KNOWN_SETTINGS: readonly KnownSetting[] = listSettings();
+
+/** The sections with arbitrary keys. */
+export const FREE_SECTIONS: readonly FreeSection[] = [
+  {
+    name: "postgresql.parameters",
+    help: "PostgreSQL's own parameters; used at bootstrap only, after which the replicated values apply",
+    validate: (key) =>
+      /^[A-Za-z_][A-Za-z0-9_$]*(\.[A-Za-z_][A-Za-z0-9_$]*)*$/.test(key)
+        ? null
+        : "is no parameter's name; allowed: letters, digits, _ and $, with dots between parts",
+    aliases: ["replication.wal_level", "replication.max_wal_senders", "replication.max_replication_slots"],
+  },
+  {
+    name: "postgresql.hba",
+    help:
+      "Rules of pg_hba.conf, in this order, after pgraft's own; the key names are free; they seed the first formation",
+    validate: (_key, rule) => whyNoHbaRule(rule),
+    aliases: [],
+  },
+];
+
+/** Every name with its target, settings first. `*` in a name is a wildcard. */
+export const ALL_SETTING_NAMES: readonly (readonly [string, NameTarget])[] = [...listTargets()];
+
+const TARGETS: ReadonlyMap<string, NameTarget> = new Map(ALL_SETTING_NAMES);
+
+/** The names with a wildcard, as regular expressions. */
+const PATTERNS = ALL_SETTING_NAMES.filter(([name]) => name.includes("*")).map(([name, target]) => ({
+  pattern: new RegExp(`^${name.replace("*", "[a-z0-9_]+")}$`),
+  target,
+}));
+
+/** The first name in the list wins, so a setting's name takes precedence over a later alias. */
+const VARIABLES: ReadonlyMap<string, string> = new Map(
+  [...ALL_SETTING_NAMES].reverse().map(([name]) => [variableOf(name), name]),
+);
+
+const HBA_KINDS = ["local", "host", "hostssl", "hostnossl", "hostgssenc", "hostnogssenc", "map"];
+
+/** The prefix of a pg_hba rule's name among the settings of the cluster's configuration. */
+export const HBA_PREFIX = "hba.";
+
+/** The name under which the order of the pg_hba rules is shown and set. */
+export const HBA_ORDER = "hba_order";
+
 function listSettings(): KnownSetting[] {
   return (Object.keys(CONFIG_SECTIONS) as SectionName[]).flatMap((section) =>
     Object.entries<SettingDefinition<unknown>>(CONFIG_SECTIONS[section]).map(([property, row]) => {
@@ -96,12 +124,12 @@ function variableOf(name: string): string {
 function* listTargets(): Generator<[string, NameTarget]> {
   for (const setting of KNOWN_SETTINGS) {
     const { aliases = [], parts } = setting.row;
-    const whole: NameTarget = { kind: "setting", setting, part: "whole", rewrite: (text) => text };
+    const wholeValue: NameTarget = { kind: "setting", setting, part: "whole", rewrite: (text) => text };
     for (const alias of [setting.name, ...aliases]) {
-      yield typeof alias === "string" ? [alias, whole] : [alias.name, { ...whole, rewrite: alias.rewrite }];
+      yield typeof alias === "string" ? [alias, wholeValue] : [alias.name, { ...wholeValue, rewrite: alias.rewrite }];
     }
     for (const part of ["host", "port"] as const) {
-      for (const name of parts?.[part] ?? []) yield [name, { ...whole, part }];
+      for (const name of parts?.[part] ?? []) yield [name, { ...wholeValue, part }];
     }
   }
   for (const section of FREE_SECTIONS) {
@@ -115,28 +143,23 @@ function* listTargets(): Generator<[string, NameTarget]> {
   }
 }
 
-const PATTERNS = ALL_SETTING_NAMES.filter(([name]) => name.includes("*")).map(([name, target]) => ({
-  pattern: new RegExp(`^${name.replace("*", "[a-z0-9_]+")}$`),
-  target,
-}));
-
-/** The first name in the list wins, so a setting's name takes precedence over a later alias. */
-const VARIABLES: ReadonlyMap<string, string> = new Map(
-  [...ALL_SETTING_NAMES].reverse().map(([name]) => [variableOf(name), name]),
-);
-
 function lookUpFree(name: string): NameTarget | null {
   for (const section of FREE_SECTIONS) {
     if (!name.startsWith(`${section.name}.`)) continue;
     const key = name.slice(section.name.length + 1);
     // The legacy extension took its settings from postgresql.conf.
-    const own = key.startsWith("pgraft.") ? TARGETS.get(key) : undefined;
-    return own ?? { kind: "free", section, key };
+    const legacySetting = key.startsWith("pgraft.") ? TARGETS.get(key) : undefined;
+    return legacySetting ?? { kind: "free", section, key };
   }
   return null;
 }
 
-/** Resolves a name or alias. */
+/**
+ * Resolves a name or alias; null if it is unknown.
+ *
+ * @param name The full name, `section.key`.
+ * @param key The key alone, which matches the aliases that are valid in any section.
+ */
 export function lookUpSettingName(name: string, key: string): NameTarget | null {
   return TARGETS.get(name) ?? lookUpFree(name) ?? TARGETS.get(key) ??
     PATTERNS.find(({ pattern }) => pattern.test(key))?.target ?? null;
@@ -171,19 +194,19 @@ export function nameOfVariable(variable: string): string | null {
  * Suggests a known name for a mistyped one. The right key in the wrong section matches; the most similar section wins.
  */
 export function suggestSettingName(name: string): string | null {
-  let best: { words: string; score: number } | null = null;
+  let best: { suggestion: string; score: number } | null = null;
   const key = keyOfSetting(name);
   for (const [known, target] of ALL_SETTING_NAMES) {
     if (target.kind !== "setting") continue;
-    const whole = editDistance(name, known);
-    const distance = Math.min(whole, editDistance(key, keyOfSetting(known)));
+    const nameDistance = editDistance(name, known);
+    const distance = Math.min(nameDistance, editDistance(key, keyOfSetting(known)));
     if (distance > maxSuggestionDistance(key)) continue;
-    const own = target.setting.name;
-    const score = distance + whole / 1000 + (known === own ? 0 : ALIAS_PENALTY);
+    const canonical = target.setting.name;
+    const score = distance + nameDistance / TIE_BREAK_DIVISOR + (known === canonical ? 0 : ALIAS_PENALTY);
     if (best !== null && best.score <= score) continue;
-    best = { words: known === own ? own : `${known} (${own})`, score };
+    best = { suggestion: known === canonical ? canonical : `${known} (${canonical})`, score };
   }
-  return best?.words ?? null;
+  return best?.suggestion ?? null;
 }
 
 /** The part of a name after its section. */
@@ -196,30 +219,21 @@ export function settingName(row: SettingDefinition<unknown>): string {
   return present(KNOWN_SETTINGS.find((setting) => setting.row === row), `setting ${row.key}`).name;
 }
 
-/** A section with arbitrary keys, and the aliases that map into it. */
-export interface FreeSection {
-  readonly name: "postgresql.parameters" | "postgresql.hba";
-  readonly help: string;
-  /** Returns the error for an invalid entry, or null. The text follows the entry's name. */
-  readonly validate: (key: string, value: string) => string | null;
-  readonly aliases: readonly string[];
-}
-
 /** Lists pg_hba rules as settings: each rule, then their order, because the first match decides. */
 export function hbaAsSettings<T>(
   rules: readonly { readonly name: string; readonly rule: T }[],
 ): Record<string, T | string> {
-  return {
-    ...Object.fromEntries(rules.map(({ name, rule }) => [HBA_PREFIX + name, rule])),
-    ...rules.length > 1 && { [HBA_ORDER]: rules.map(({ name }) => name).join(",") },
-  };
+  const settings: Record<string, T | string> = {};
+  for (const { name, rule } of rules) settings[HBA_PREFIX + name] = rule;
+  if (rules.length > 1) settings[HBA_ORDER] = rules.map(({ name }) => name).join(",");
+  return settings;
 }
 
 /** Returns why a text is not exactly one pg_hba rule, or null. PostgreSQL checks the rest. */
 export function whyNoHbaRule(rule: string): string | null {
   if (/[\0\r\n]|\\$/.test(rule)) return "must be one line, without a backslash at its end";
   // No more than the first word is shown: a rule may hold a password further on.
-  const first = rule.split(/\s+/, 1)[0] ?? "";
-  if (HBA_KINDS.includes(first)) return null;
-  return `begins with ${JSON.stringify(first)}; allowed: ${HBA_KINDS.join(", ")}`;
+  const firstWord = rule.split(/\s+/, 1)[0] ?? "";
+  if (HBA_KINDS.includes(firstWord)) return null;
+  return `begins with ${JSON.stringify(firstWord)}; allowed: ${HBA_KINDS.join(", ")}`;
 }

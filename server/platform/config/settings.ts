@@ -1,3 +1,10 @@
+/**
+ * The table of settings, {@linkcode CONFIG_SECTIONS}. It is the only list of them: the type `NodeConfig`, the flags,
+ * the environment variables, the help and the reference are all derived from it. The three largest sections are in
+ * `sections/`.
+ *
+ * @module
+ */
 import { addressFromUrl, membersFromPeers, modeFromBoolean } from "./alias_rewrites.ts";
 import { BACKUP_SETTINGS } from "./sections/backup.ts";
 import { POSTGRESQL_SETTINGS } from "./sections/postgresql.ts";
@@ -169,7 +176,7 @@ export const CLUSTER_SETTINGS = {
   }),
 };
 
-/** The settings of `[cluster]` whose home is the cluster's configuration. The file only gives their first values. */
+/** The `[cluster]` settings that live in the replicated configuration. The file only sets their initial values. */
 export const CLUSTER_PROPERTIES = [
   "synchronousMode",
   "maximumLagBytes",
@@ -179,7 +186,10 @@ export const CLUSTER_PROPERTIES = [
   "preferredZone",
 ] as const;
 
-export const CLUSTER_SETTING_NAMES: readonly string[] = CLUSTER_PROPERTIES.map((one) => CLUSTER_SETTINGS[one].key);
+/** Their keys, as `ctl config set` accepts them. */
+export const CLUSTER_SETTING_NAMES: readonly string[] = CLUSTER_PROPERTIES.map((property) =>
+  CLUSTER_SETTINGS[property].key
+);
 
 /** `[raft]`: consensus between the nodes. */
 export const RAFT_SETTINGS = {
@@ -352,7 +362,7 @@ export const API_SETTINGS = {
     default: "false",
     help: "Whether /metrics is for callers with a token only",
   }),
-  // These two are for tools that were made for Patroni or ramd.
+  // These two are for tools that were written for Patroni or ramd.
   metricsAliases: defineSetting({
     key: "metrics_aliases",
     isShared: true,

@@ -1,5 +1,6 @@
 /**
- * The settings of pgraft that the cluster's configuration can set for all nodes. There they win over the nodes' files.
+ * Shared settings: those that `ctl config set` stores in the replicated configuration for all nodes. They override the
+ * nodes' files.
  *
  * @module
  */
@@ -8,18 +9,19 @@ import { configValue, type NodeConfig } from "./node_config.ts";
 import { KNOWN_SETTINGS, type KnownSetting, lookUpSettingName } from "./setting_names.ts";
 import { CLUSTER_SETTING_NAMES, CONFIG_SECTIONS } from "./settings.ts";
 
+/** The shared settings, by `section.key`. */
 export const SHARED_SETTINGS: ReadonlyMap<string, KnownSetting> = new Map(
-  KNOWN_SETTINGS.filter(({ row }) => row.isShared).map((one) => [one.name, one]),
+  KNOWN_SETTINGS.filter(({ row }) => row.isShared).map((setting) => [setting.name, setting]),
 );
 
 export const SHARED_BACKUP_SETTINGS: readonly KnownSetting[] = [...SHARED_SETTINGS.values()].filter(({ section }) =>
   section === "backup"
 );
 
-/** An empty one turns backups off. */
+/** The setting for the backup repository. An empty value disables backups. */
 export const BACKUP_TARGET = "backup.target";
 
-/** What the routers read from PostgreSQL's parameters. */
+/** The custom PostgreSQL parameters that the routers read. */
 const ROUTER_PARAMETERS = [
   "move_sessions",
   "session_settings",
@@ -42,7 +44,8 @@ export function isClusterSetting(name: string): boolean {
 
 /** Whether a setting of the cluster can only be changed, and not be unset. */
 export function alwaysHasValue(name: string): boolean {
-  return CLUSTER_SETTING_NAMES.includes(name) && name !== "preferred_zone" || name === BACKUP_TARGET;
+  if (name === BACKUP_TARGET) return true;
+  return CLUSTER_SETTING_NAMES.includes(name) && name !== "preferred_zone";
 }
 
 /** Whether a setting says where the archive is, or how it is reached. */
@@ -51,8 +54,8 @@ export function leadsToArchive(name: string): boolean {
 }
 
 /**
- * Whether a setting changes only when it is named. An earlier version or file as a whole must not move the archive, end
- * its encryption, or let backups expire.
+ * Whether a setting must be changed explicitly. Rolling back to an earlier version, or applying a whole file, must not
+ * move the archive, disable its encryption or expire backups as a side effect.
  */
 export function protectsBackups(name: string): boolean {
   return leadsToArchive(name) || name === "backup.encrypt" || name.startsWith("backup.keep_");
@@ -60,24 +63,27 @@ export function protectsBackups(name: string): boolean {
 
 /** The shared backup settings that differ from their defaults. */
 export function changedBackupTexts(config: NodeConfig): Record<string, string> {
-  return Object.fromEntries(SHARED_BACKUP_SETTINGS.flatMap(({ name, property, row }) => {
+  const texts: Record<string, string> = {};
+  for (const { name, property, row } of SHARED_BACKUP_SETTINGS) {
     const value = configValue(config, "backup", property);
-    const usual = row.type.parse(row.default ?? "");
-    return usual.ok && usual.value === value ? [] : [[name, row.type.format(value)]];
-  }));
+    const parsedDefault = row.type.parse(row.default ?? "");
+    const isDefault = parsedDefault.ok && parsedDefault.value === value;
+    if (!isDefault) texts[name] = row.type.format(value);
+  }
+  return texts;
 }
 
 /** The settings that a node shares when it bootstraps a cluster. Its own repository replaces that of a restore. */
-export function initialSharedSettings(own: NodeConfig): Record<string, string> {
-  const { shared = {} } = own.cluster;
-  if (own.backup.target === null) return shared;
+export function initialSharedSettings(local: NodeConfig): Record<string, string> {
+  const { shared = {} } = local.cluster;
+  if (local.backup.target === null) return shared;
   const restored = Object.entries(shared).filter(([name]) => !leadsToArchive(name));
-  return { ...changedBackupTexts(own), ...Object.fromEntries(restored) };
+  return { ...changedBackupTexts(local), ...Object.fromEntries(restored) };
 }
 
-/** A node's configuration with the cluster's settings, which are texts by name. */
-export function withSharedSettings(own: NodeConfig, texts: Readonly<Record<string, string>>): NodeConfig {
-  let config = own;
+/** Overlays a node's local configuration with shared settings. Values that do not parse are skipped. */
+export function withSharedSettings(local: NodeConfig, texts: Readonly<Record<string, string>>): NodeConfig {
+  let config = local;
   for (const { name, section, property, row } of SHARED_SETTINGS.values()) {
     const text = texts[name];
     const parsed = text === undefined ? null : row.type.parse(text);
@@ -87,15 +93,17 @@ export function withSharedSettings(own: NodeConfig, texts: Readonly<Record<strin
 }
 
 /**
- * Says why a name with a dot is not for PostgreSQL, which would take any and do nothing with it. Null for a custom
- * setting such as `app.tenant`.
+ * Explains why a dotted name must not be set as a PostgreSQL parameter; null for a custom one such as `app.tenant`.
+ * PostgreSQL accepts any dotted name, so a mistyped pgraft setting would silently have no effect.
  */
 export function whyNoParameter(name: string): string | null {
   const [, section = "", key = ""] = /^([^.]+)\.(.+)$/.exec(name) ?? [];
   if (section === "" || ROUTER_PARAMETERS.includes(name)) return null;
   if (section !== "pgraft" && !Object.hasOwn(CONFIG_SECTIONS, section)) {
-    const meant = SETTABLE_NAMES.find((one) => one.endsWith(`.${key}`) && editDistance(one, name) <= 1);
-    return meant ? `${name} would do nothing${didYouMean(meant)}` : null;
+    const suggestion = SETTABLE_NAMES.find((candidate) =>
+      candidate.endsWith(`.${key}`) && editDistance(candidate, name) <= 1
+    );
+    return suggestion ? `${name} would do nothing${didYouMean(suggestion)}` : null;
   }
   const target = lookUpSettingName(name, name);
   if (target?.kind === "removed") return target.message;
@@ -105,17 +113,17 @@ export function whyNoParameter(name: string): string | null {
   }
   if (!target) return `${name} is no setting of pgraft${didYouMean(findNearestSetting(name))}`;
   const { setting } = target;
-  const meant = SETTABLE_NAMES.find((one) => [one, `cluster.${one}`].includes(setting.name));
-  return meant
-    ? `Write ${meant} instead of ${name}`
+  const suggestion = SETTABLE_NAMES.find((candidate) => [candidate, `cluster.${candidate}`].includes(setting.name));
+  return suggestion
+    ? `Write ${suggestion} instead of ${name}`
     : `${name} is each node's own: set ${setting.row.key} in [${setting.section}] of its file, and restart pgraft there`;
 }
 
 /** The nearest of the settable names and of `others`. A name's section may be missing or wrong. */
 export function findNearestSetting(name: string, others: readonly string[] = []): string | null {
-  const keyOf = (one: string): string => one.slice(one.indexOf(".") + 1);
-  const all = [...others, ...SETTABLE_NAMES];
-  const key = findNearestWord(keyOf(name), all.map(keyOf));
-  const fitting = all.filter((one) => keyOf(one) === key);
-  return findNearestWord(name, fitting) ?? fitting[0] ?? null;
+  const keyOf = (candidate: string): string => candidate.slice(candidate.indexOf(".") + 1);
+  const candidates = [...others, ...SETTABLE_NAMES];
+  const key = findNearestWord(keyOf(name), candidates.map(keyOf));
+  const matches = candidates.filter((candidate) => keyOf(candidate) === key);
+  return findNearestWord(name, matches) ?? matches[0] ?? null;
 }

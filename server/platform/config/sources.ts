@@ -1,6 +1,13 @@
+/**
+ * Reads the three sources of a configuration: the file, the environment and the flags. Each becomes a {@linkcode
+ * ConfigLayer} of unparsed assignments that remember their origin. values.ts merges and parses them.
+ *
+ * @module
+ */
 import { didYouMean, findNearestWord, whyUnreadable } from "../../../base/mod.ts";
 import { splitArguments } from "./arguments.ts";
 import { parseIni } from "./ini.ts";
+import { BOOLEAN_TYPE } from "./sections/value_types.ts";
 import {
   keyOfSetting,
   KNOWN_SETTINGS,
@@ -10,7 +17,6 @@ import {
   type NameTarget,
   VARIABLE_PREFIX,
 } from "./setting_names.ts";
-import { BOOLEAN_TYPE } from "./sections/value_types.ts";
 
 /** Names the configuration file, as the flag `--config` does. */
 export const CONFIG_FILE_VARIABLE = "PGRAFT_CONFIG";
@@ -18,6 +24,7 @@ export const CONFIG_FILE_VARIABLE = "PGRAFT_CONFIG";
 export const DEFAULT_CONFIG_FILE = "/etc/pgraft/pgraft.conf";
 /** A configuration is about a page long. A larger file was named by mistake. */
 const MAX_FILE_LENGTH = 1024 * 1024;
+const UNEXPECTED_ARGUMENT = "No such argument is expected here";
 
 /** Every flag of the configuration, by its own name. */
 export const SETTING_FLAG_NAMES: readonly string[] = ["--config", "--set", ...KNOWN_SETTINGS.map(({ flag }) => flag)];
@@ -98,25 +105,32 @@ export interface ConfigLayer {
   readonly warnings?: readonly ConfigProblem[];
 }
 
+interface FlagLayer extends ConfigLayer {
+  readonly errors: readonly ConfigProblem[];
+  /** The value of `--config`; null without that flag. */
+  readonly configFile: string | null;
+}
+
 /** Reads the file that the user named, or else the default file if it exists. A translated one has no line numbers. */
 export async function readFileLayer(
-  named: string | null,
+  explicitPath: string | null,
   readFile: ConfigFileReader,
   defaultFile = DEFAULT_CONFIG_FILE,
   isTranslated = false,
 ): Promise<ConfigLayer> {
-  const path = named ?? defaultFile;
-  const at = (line: number): SettingOrigin => ({ kind: "file", path, line: isTranslated ? 0 : line });
-  const failed = (message: string): ConfigLayer => ({ assignments: [], errors: [{ origin: at(0), message }] });
+  const path = explicitPath ?? defaultFile;
+  const originAt = (line: number): SettingOrigin => ({ kind: "file", path, line: isTranslated ? 0 : line });
+  const failed = (message: string): ConfigLayer => ({ assignments: [], errors: [{ origin: originAt(0), message }] });
   let text: string | null;
   try {
     text = await readFile(path);
   } catch (error) {
     const message = `The configuration cannot be read: ${whyUnreadable(path, error)}`;
     const isDenied = error instanceof Deno.errors.PermissionDenied;
-    return { assignments: [], errors: [{ origin: at(0), message, ...isDenied && { isDenied } }] };
+    if (!isDenied) return failed(message);
+    return { assignments: [], errors: [{ origin: originAt(0), message, isDenied }] };
   }
-  if (text === null) return named === null ? { assignments: [] } : failed("There is no such file");
+  if (text === null) return explicitPath === null ? { assignments: [] } : failed("There is no such file");
   if (text.length > MAX_FILE_LENGTH) return failed("The file is over 1 MB, too large for a configuration");
   const { entries, errors } = parseIni(text);
   return {
@@ -124,15 +138,15 @@ export async function readFileLayer(
       name: section === "" ? key : `${section}.${key}`,
       key,
       text: value,
-      origin: at(line),
+      origin: originAt(line),
     })),
-    errors: errors.map(({ line, message }) => ({ origin: at(line), message })),
+    errors: errors.map(({ line, message }) => ({ origin: originAt(line), message })),
   };
 }
 
 /**
- * An empty variable counts as unset, because compose files pass missing variables on as empty. An unknown one is only a
- * warning, because other programs may use the prefix.
+ * Reads the `PGRAFT_*` variables. An empty one counts as unset, because compose files pass missing variables on as
+ * empty. An unknown one is only a warning, because other programs may use the prefix.
  */
 export function readEnvironmentLayer(env: Environment): ConfigLayer {
   const assignments: Assignment[] = [];
@@ -146,8 +160,11 @@ export function readEnvironmentLayer(env: Environment): ConfigLayer {
       assignments.push({ name, key: name, text: text.trim(), origin });
       continue;
     }
-    const meant = findNearestWord(variable, [CONFIG_FILE_VARIABLE, ...KNOWN_SETTINGS.map((one) => one.variable)]);
-    warnings.push({ origin, message: `Nothing reads this environment variable${didYouMean(meant)}` });
+    const suggestion = findNearestWord(variable, [
+      CONFIG_FILE_VARIABLE,
+      ...KNOWN_SETTINGS.map((setting) => setting.variable),
+    ]);
+    warnings.push({ origin, message: `Nothing reads this environment variable${didYouMean(suggestion)}` });
   }
   return { assignments, warnings };
 }
@@ -169,33 +186,51 @@ function takesValue(flag: string, next?: string): boolean {
 }
 
 /** Reads `--section-key VALUE`, `--set section.key=value` and `--config FILE`. A setting's aliases are flags too. */
-export function readFlagLayer(
-  args: readonly string[],
-): ConfigLayer & { readonly errors: readonly ConfigProblem[]; readonly configFile: string | null } {
+export function readFlagLayer(args: readonly string[]): FlagLayer {
   const assignments: Assignment[] = [];
   const errors: ConfigProblem[] = [];
   let configFile: string | null = null;
-  const refuse = (flag: string, message: string): number => errors.push({ origin: { kind: "flag", flag }, message });
-  const assign = (flag: string, name: string, text: string, key = name): number =>
+
+  function refuse(flag: string, message: string): void {
+    errors.push({ origin: { kind: "flag", flag }, message });
+  }
+
+  function assign(flag: string, name: string, text: string, key = name): void {
     assignments.push({ name, key, text: text.trim(), origin: { kind: "flag", flag } });
-  for (const one of splitArguments(args, takesValue)) {
-    const { flag, name, target } = lookUpFlag(one.flag ?? "");
-    if (one.flag === null || !flag.startsWith("--")) {
-      refuse(one.flag === null ? one.word : flag + (one.value ?? ""), "No such argument is expected here");
-    } else if (flag === "--config") {
-      if (!one.value) refuse(flag, "A file is missing after it");
-      else if ((configFile ??= one.value) !== one.value) refuse(flag, `Both ${configFile} and ${one.value} are given`);
-    } else if (flag === "--set") {
-      const [, name, text = ""] = /^([^=]+)=(.*)$/s.exec(one.value ?? "")?.map((part) => part.trim()) ?? [];
-      if (name === undefined) refuse(flag, "The flag needs section.key=value");
-      else assign(`${flag} ${name}`, name, text, keyOfSetting(name));
-    } else if (target === null || target.kind === "free") {
-      refuse(flag, `There is no such flag${didYouMean(findNearestWord(flag, SETTING_FLAG_NAMES))}`);
-    } else if (one.value !== null || target.kind !== "setting") {
-      assign(flag, name, one.value ?? "");
-    } else if (target.setting.row.type === BOOLEAN_TYPE) {
-      assign(flag, name, "true");
-    } else refuse(flag, `A value is missing after it; allowed: ${target.setting.row.type.allowed}`);
+  }
+
+  function readConfigFlag(path: string | null): void {
+    if (!path) return refuse("--config", "A file is missing after it");
+    configFile ??= path;
+    if (configFile !== path) refuse("--config", `Both ${configFile} and ${path} are given`);
+  }
+
+  function readSetFlag(value: string): void {
+    const equals = value.indexOf("=");
+    if (equals < 1) return refuse("--set", "The flag needs section.key=value");
+    const name = value.slice(0, equals).trim();
+    assign(`--set ${name}`, name, value.slice(equals + 1), keyOfSetting(name));
+  }
+
+  function readFlag(written: string, value: string | null): void {
+    const { flag, name, target } = lookUpFlag(written);
+    if (!flag.startsWith("--")) return refuse(flag + (value ?? ""), UNEXPECTED_ARGUMENT);
+    if (flag === "--config") return readConfigFlag(value);
+    if (flag === "--set") return readSetFlag(value ?? "");
+    if (target === null || target.kind === "free") {
+      return refuse(flag, `There is no such flag${didYouMean(findNearestWord(flag, SETTING_FLAG_NAMES))}`);
+    }
+
+    // An obsolete name needs no value. It is reported when the layers are merged.
+    if (value !== null || target.kind !== "setting") return assign(flag, name, value ?? "");
+    const { type } = target.setting.row;
+    if (type === BOOLEAN_TYPE) return assign(flag, name, "true");
+    refuse(flag, `A value is missing after it; allowed: ${type.allowed}`);
+  }
+
+  for (const argument of splitArguments(args, takesValue)) {
+    if (argument.flag === null) refuse(argument.word, UNEXPECTED_ARGUMENT);
+    else readFlag(argument.flag, argument.value);
   }
   return { assignments, errors, configFile };
 }

@@ -1,4 +1,11 @@
+/**
+ * The working state of the configuration loader. {@linkcode SettingValues} first merges the layers into one raw text
+ * for each setting. The loader then parses them one by one, because some defaults depend on other settings.
+ *
+ * @module
+ */
 import { didYouMean, parseHostPort } from "../../../base/mod.ts";
+import { hasControlCharacter, type SettingDefinition } from "./sections/value_types.ts";
 import {
   type FreeSection,
   type KnownSetting,
@@ -8,9 +15,8 @@ import {
   type ValuePart,
 } from "./setting_names.ts";
 import { type Assignment, type ConfigLayer, type ConfigProblem, formatOrigin, type SettingOrigin } from "./sources.ts";
-import { hasControlCharacter, type SettingDefinition } from "./sections/value_types.ts";
 
-const MAX_SHOWN = 80;
+const MAX_QUOTED_CHARS = 80;
 
 type Row = SettingDefinition<unknown>;
 
@@ -25,8 +31,10 @@ type RawParts = Partial<Record<ValuePart, RawValue>>;
 
 /** Overrides the host and port of an address with those that were set separately. */
 function withParts(whole: string | undefined, parts: RawParts): string | undefined {
+  if (!parts.host && !parts.port) return whole;
   const base = parseHostPort(whole ?? "");
-  if (!parts.host && !parts.port || whole !== undefined && base === null) return whole;
+  // Keep an invalid address, so that the error quotes it.
+  if (whole !== undefined && base === null) return whole;
   const host = (parts.host?.text ?? base?.host)?.replace(/^\[(.*)\]$/, "$1");
   const port = parts.port?.text ?? base?.port;
   if (host === undefined || port === undefined) return undefined;
@@ -42,7 +50,7 @@ export class SettingValues {
     "postgresql.parameters": new Map(),
     "postgresql.hba": new Map(),
   };
-  readonly #given = new Map<Row, RawParts>();
+  readonly #raw = new Map<Row, RawParts>();
   readonly #values = new Map<Row, { readonly value: unknown; readonly origin: SettingOrigin }>();
 
   /** @param layers The sources, the weakest first. */
@@ -52,53 +60,59 @@ export class SettingValues {
       this.warnings.push(...warnings);
     }
     for (const [rank, { assignments }] of layers.entries()) {
-      for (const one of assignments) this.#add({ ...one, rank });
+      for (const assignment of assignments) this.#add({ ...assignment, rank });
     }
   }
 
-  #add(given: RawValue): void {
-    const { name, key, text, origin } = given;
+  #add(raw: RawValue): void {
+    const { name, key, text, origin } = raw;
     const target = lookUpSettingName(name, key);
     if (target === null) {
       const hint = didYouMean(suggestSettingName(name)) || "; pgraft serve --help lists all settings";
       this.errors.push({ origin, message: `${name} is no setting${hint}` });
     } else if (target.kind === "setting") {
-      this.#addSetting(target.setting, target.part, { ...given, text: target.rewrite(text) });
+      this.#addSetting(target.setting, target.part, { ...raw, text: target.rewrite(text) });
     } else if (target.kind === "free") {
-      this.#addFree(target.section, target.key, given);
+      this.#addFree(target.section, target.key, raw);
     } else if (target.kind === "removed") {
       this.errors.push({ origin, message: target.message });
     } else {
       const message = `${name} has no meaning here: ${target.reason}`;
-      if (!this.warnings.some((one) => one.message === message)) this.warnings.push({ origin, message });
+      if (!this.warnings.some((warning) => warning.message === message)) this.warnings.push({ origin, message });
     }
   }
 
   /** Within one source, a whole value conflicts with its parts. */
-  #addSetting({ row, name }: KnownSetting, part: ValuePart, given: RawValue): void {
-    const parts = this.#given.get(row) ?? {};
-    const rivals = part === "whole" ? [parts.whole, parts.host, parts.port] : [parts[part], parts.whole];
-    const other = rivals.find((one) => one?.rank === given.rank && (one !== parts[part] || one.text !== given.text));
-    if (other) this.#conflict(given, other, name);
-    else this.#given.set(row, { ...part !== "whole" && parts, [part]: given });
+  #addSetting({ row, name }: KnownSetting, part: ValuePart, raw: RawValue): void {
+    const parts = this.#raw.get(row) ?? {};
+    const overlapping = part === "whole" ? [parts.whole, parts.host, parts.port] : [parts[part], parts.whole];
+    for (const other of overlapping) {
+      if (other?.rank !== raw.rank) continue;
+      const isRepetition = other === parts[part] && other.text === raw.text;
+      if (!isRepetition) return this.#reportConflict(raw, other, name);
+    }
+
+    // A whole value also overrides the host and port of weaker sources.
+    if (part === "whole") this.#raw.set(row, { whole: raw });
+    else this.#raw.set(row, { ...parts, [part]: raw });
   }
 
-  #addFree(section: FreeSection, key: string, given: RawValue): void {
+  #addFree(section: FreeSection, key: string, raw: RawValue): void {
     const name = `${section.name}.${key}`;
-    const refused = hasControlCharacter(given.text)
+    const violation = hasControlCharacter(raw.text)
       ? "has a control character; allowed: text of one line"
-      : section.validate(key, given.text);
+      : section.validate(key, raw.text);
     const other = this.free[section.name].get(key);
-    if (refused !== null) this.errors.push({ origin: given.origin, message: `${name} ${refused}` });
-    else if (other?.rank === given.rank && other.text !== given.text) this.#conflict(given, other, name);
-    else this.free[section.name].set(key, given);
+    if (violation !== null) this.errors.push({ origin: raw.origin, message: `${name} ${violation}` });
+    else if (other?.rank === raw.rank && other.text !== raw.text) this.#reportConflict(raw, other, name);
+    else this.free[section.name].set(key, raw);
   }
 
-  #conflict(given: RawValue, other: RawValue, name: string): void {
+  #reportConflict(raw: RawValue, other: RawValue, name: string): void {
     const alias = other.name === name ? "" : ` as ${other.name}`;
     this.errors.push({
-      origin: given.origin,
-      message: `${labelOf(given, name)} is already set${alias} at ${formatOrigin(other.origin)}; keep one of them`,
+      origin: raw.origin,
+      message: `${labelOf(raw, name)} is already set${alias} at ${formatOrigin(other.origin)}; keep one of them`,
     });
   }
 
@@ -109,22 +123,22 @@ export class SettingValues {
    * @param from The settings that the default was derived from.
    */
   resolve(row: Row, fallback: string | undefined, from: string | null = null): boolean {
-    const parts = this.#given.get(row) ?? {};
+    const parts = this.#raw.get(row) ?? {};
     // An empty derived setting counts as unset, unless empty means "off".
     const isBlank = parts.whole?.text === "" && row.derived !== undefined && !row.type.parse("").ok;
     const written = isBlank ? undefined : parts.whole;
     const text = withParts(written?.text ?? fallback, parts);
     if (text === undefined) return false;
-    const [source] = [written, parts.host, parts.port].filter((one) => one !== undefined).sort((a, b) =>
-      b.rank - a.rank
-    );
+
+    // A value that is assembled from parts is attributed to the strongest source.
+    const contributors = [written, parts.host, parts.port].filter((part) => part !== undefined);
+    const [source] = contributors.sort((a, b) => b.rank - a.rank);
     const origin = source?.origin ?? { kind: "default", from };
     const parsed = row.type.parse(text);
-    if (parsed.ok) this.#values.set(row, { value: parsed.value, origin });
-    else {
-      const shown = row.leadsToSecret
-        ? "a text that is not shown"
-        : JSON.stringify(text.length > MAX_SHOWN ? `${text.slice(0, MAX_SHOWN)}…` : text);
+    if (parsed.ok) {
+      this.#values.set(row, { value: parsed.value, origin });
+    } else {
+      const shown = quoteInvalidText(row, text);
       const reason = parsed.reason ? `: ${parsed.reason}` : "";
       const message = `${labelOf(source, settingName(row))} is ${shown}${reason}; allowed: ${row.type.allowed}`;
       this.errors.push({ origin, message });
@@ -132,7 +146,7 @@ export class SettingValues {
     return true;
   }
 
-  /** Undefined if the setting is wrong, not resolved yet, or forgotten. */
+  /** Returns a parsed value; undefined if the setting is invalid, not resolved yet, or forgotten. */
   get<T>(row: SettingDefinition<T>): T | undefined {
     // A row only stores values that its own type has parsed.
     return this.#values.get(row)?.value as T | undefined;
@@ -146,16 +160,17 @@ export class SettingValues {
     return this.origin(row)?.kind === "default";
   }
 
+  /** Drops a parsed value, so that later checks skip the setting. */
   forget(row: Row): void {
     this.#values.delete(row);
   }
 
   /** Formats `section.key is value (origin)`. */
   describe(row: Row): string {
-    const known = this.#values.get(row);
-    if (!known) return settingName(row);
-    const origin = this.hidesFlags && known.origin.kind === "flag" ? "" : ` (${formatOrigin(known.origin)})`;
-    return `${settingName(row)} is ${row.type.format(known.value) || "empty"}${origin}`;
+    const resolved = this.#values.get(row);
+    if (!resolved) return settingName(row);
+    const origin = this.hidesFlags && resolved.origin.kind === "flag" ? "" : ` (${formatOrigin(resolved.origin)})`;
+    return `${settingName(row)} is ${row.type.format(resolved.value) || "empty"}${origin}`;
   }
 
   /** Records an error at the place where `row` was set. */
@@ -170,6 +185,12 @@ export class SettingValues {
 }
 
 /** A setting's name, after the alias that the user wrote. */
-function labelOf(given: RawValue | undefined, name: string): string {
-  return !given || given.name === name ? name : `${given.name} (${name})`;
+function labelOf(raw: RawValue | undefined, name: string): string {
+  return !raw || raw.name === name ? name : `${raw.name} (${name})`;
+}
+
+/** Quotes a value for an error message, unless it may be a secret that was given in place of its path. */
+function quoteInvalidText(row: Row, text: string): string {
+  if (row.leadsToSecret) return "a text that is not shown";
+  return JSON.stringify(text.length > MAX_QUOTED_CHARS ? `${text.slice(0, MAX_QUOTED_CHARS)}…` : text);
 }

@@ -1,3 +1,9 @@
+/**
+ * The settings of `[backup]`: the repository, the schedule, retention and S3 access. Most are shared, so that whichever
+ * node is the primary writes to the same archive.
+ *
+ * @module
+ */
 import { parsedValue } from "../../../../base/mod.ts";
 import {
   BOOLEAN_TYPE,
@@ -14,18 +20,20 @@ import {
 
 const MB = 1024 ** 2;
 const TB = 1024 ** 4;
-const PERIOD_TYPE = durationType({ min: 0, max: 3650 * 86_400_000 }, "d");
+const DAY_MS = 86_400_000;
+const PERIOD_TYPE = durationType({ min: 0, max: 3650 * DAY_MS }, "d");
 
 /** Only a remote's name: rclone's other forms carry options, which may be secrets or programs to run. */
 const RCLONE_TARGET = /^rclone:\w[\w.-]*:\/?\w[\w.-]*(?:\/\w[\w.-]*)*$/;
+const S3_TARGET = /^s3:\/\/\w[\w.-]*(?:\/\w[\w.-]*)*$/;
 
-/** The location of a backup repository. */
+/** The location of a backup repository, normalized to have no trailing slash. */
 export const REPOSITORY_TYPE: SettingType<string> = {
   placeholder: "TARGET",
   allowed: "an absolute path, s3://BUCKET/PREFIX or rclone:REMOTE:PATH",
-  parse: (given) => {
-    const text = given.replace(/(?<=.)\/+$/, "");
-    const isValid = /^s3:\/\/\w[\w.-]*(?:\/\w[\w.-]*)*$/.test(text) || RCLONE_TARGET.test(text) ||
+  parse: (input) => {
+    const text = input.replace(/(?<=.)\/+$/, "");
+    const isValid = S3_TARGET.test(text) || RCLONE_TARGET.test(text) ||
       PATH_TYPE.parse(text).ok;
     return parsedValue(isValid ? text : null);
   },
@@ -55,6 +63,7 @@ const KMS_KEY_TYPE: SettingType<string> = {
   format: String,
 };
 
+/** A time of day in UTC, as milliseconds since midnight. */
 const TIME_OF_DAY_TYPE: SettingType<number> = {
   placeholder: "HH:MM",
   allowed: "a time of day such as 02:00",
@@ -62,7 +71,7 @@ const TIME_OF_DAY_TYPE: SettingType<number> = {
   format: (ms) => new Date(ms).toISOString().slice(11, 16),
 };
 
-/** When backups are made, and how long they stay. Each member reports these to the cluster. */
+/** The backup schedule and the retention policy. Each node reports these to the cluster. */
 export const POLICY_SETTINGS = {
   uploadIntervalMs: defineSetting({
     key: "upload_interval",

@@ -1,3 +1,9 @@
+/**
+ * The settings of `[postgresql]`: how this node finds, initializes and runs its PostgreSQL server. PostgreSQL's own
+ * parameters and pg_hba rules have free-form sections instead; see `FREE_SECTIONS`.
+ *
+ * @module
+ */
 import {
   ADDRESS_TYPE,
   BOOLEAN_TYPE,
@@ -18,7 +24,7 @@ const MB = 1024 * KB;
 const MINUTE_MS = 60_000;
 
 /** The allowed initdb options: those that pgraft does not set itself and that stay inside the data directory. */
-const ALLOWED: readonly string[] = [
+const ALLOWED_INITDB_OPTIONS: readonly string[] = [
   "--wal-segsize",
   "--lc-collate",
   "--lc-ctype",
@@ -32,16 +38,22 @@ const ALLOWED: readonly string[] = [
   "--text-search-config",
 ];
 
+function isAllowedInitdbOption(word: string): boolean {
+  const equalsIndex = word.indexOf("=");
+  return equalsIndex > 0 && equalsIndex < word.length - 1 &&
+    ALLOWED_INITDB_OPTIONS.includes(word.slice(0, equalsIndex));
+}
+
 /** Space-separated initdb options, each as `--name=value`. */
 export const INITDB_OPTIONS_TYPE: SettingType<readonly string[]> = {
   placeholder: "OPTIONS",
-  allowed: `any of ${ALLOWED.join(", ")}, each as --name=value, between spaces; or empty for none`,
+  allowed: `any of ${ALLOWED_INITDB_OPTIONS.join(", ")}, each as --name=value, between spaces; or empty for none`,
   parse: (text) => {
     const options = text.split(/\s+/).filter((word) => word !== "");
-    const wrong = options.find((word) => !isAllowed(word));
-    return wrong === undefined
+    const invalid = options.find((word) => !isAllowedInitdbOption(word));
+    return invalid === undefined
       ? { ok: true, value: options }
-      : { ok: false, reason: `${JSON.stringify(wrong)} is none of them` };
+      : { ok: false, reason: `${JSON.stringify(invalid)} is none of them` };
   },
   format: (options) => options.join(" "),
 };
@@ -250,8 +262,3 @@ export const POSTGRESQL_SETTINGS = {
     help: "A program that is run once at bootstrap, after that SQL; if it fails, no database is made",
   }),
 };
-
-function isAllowed(word: string): boolean {
-  const at = word.indexOf("=");
-  return at > 0 && at < word.length - 1 && ALLOWED.includes(word.slice(0, at));
-}

@@ -1,3 +1,8 @@
+/**
+ * The settings of `[router]`: the client ports, their limits and timeouts, and how sessions move during a switchover.
+ *
+ * @module
+ */
 import {
   ADDRESS_TYPE,
   BOOLEAN_TYPE,

@@ -1,3 +1,9 @@
+/**
+ * The building blocks of the table of settings: {@linkcode SettingDefinition}, and the value types that parse, format
+ * and describe a setting's text.
+ *
+ * @module
+ */
 import {
   type DurationUnit,
   formatByteSize,
@@ -15,7 +21,7 @@ import {
   type ValueType,
 } from "../../../../base/mod.ts";
 
-/** The least and the greatest id of a member. */
+/** The valid member IDs. */
 export const MEMBER_ID_RANGE: ValueRange = { min: 1, max: 1000 };
 
 /** The allowed nice values. */
@@ -25,6 +31,48 @@ export const NICE_RANGE: ValueRange = { min: -20, max: 0 };
 export interface SettingType<T> extends ValueType<T> {
   /** Writes a value so that `parse` reads it back. */
   format(value: T): string;
+}
+
+/** An alias whose values need conversion to the setting's format. */
+interface RewrittenAlias {
+  readonly name: string;
+  /** Converts the text, or returns it unchanged if that is not possible. */
+  readonly rewrite: (text: string) => string;
+}
+
+/**
+ * Another name for a setting. `key` matches in any section or none, `section.key` only in that section. Files of the
+ * programs that pgraft replaces mostly have no sections.
+ */
+type SettingAlias = string | RewrittenAlias;
+
+/** One row of the table of settings. The flag, the variable and the help are generated from it. */
+export interface SettingDefinition<T> {
+  /** The key within its section of the file. */
+  readonly key: string;
+  readonly type: SettingType<T>;
+  /** The default as it would be written; without one the setting is required or derived. */
+  readonly default?: string;
+  /** The default applies only if that file exists; otherwise the value is empty. */
+  readonly defaultIfThere?: boolean;
+  /** The value is the path of a secret. An invalid value may be the secret itself, so errors do not show it. */
+  readonly leadsToSecret?: boolean;
+  /** Describes how `derived_defaults.ts` computes the default from other settings. */
+  readonly derived?: string;
+  /** Whether `ctl config set` can set it for all nodes. Read it from `node.config` at each use. */
+  readonly isShared?: boolean;
+  /** The feature level that introduced this shared setting. Defaults to 1. */
+  readonly level?: number;
+  /** One line for the help, without a period. */
+  readonly help: string;
+  readonly aliases?: readonly SettingAlias[];
+  /** Names that set only the host or only the port of an address. */
+  readonly parts?: { readonly host?: readonly string[]; readonly port?: readonly string[] };
+}
+
+/** Defines a setting, and infers its value type from `type`. */
+export function defineSetting<T>(row: SettingDefinition<T>): SettingDefinition<T> {
+  return row;
 }
 
 /** A member of the initial cluster. */
@@ -44,6 +92,7 @@ export function integerType(range: ValueRange): SettingType<number> {
   };
 }
 
+/** A size such as `16MB`, parsed to bytes. */
 export function byteSizeType(range: ValueRange): SettingType<number> {
   const [min, max] = [range.min, range.max].map(formatByteSize);
   return {
@@ -54,6 +103,7 @@ export function byteSizeType(range: ValueRange): SettingType<number> {
   };
 }
 
+/** A duration such as `10s`, parsed to milliseconds. `unit` applies to a number without one. */
 export function durationType(range: ValueRange, unit: DurationUnit): SettingType<number> {
   const [min, max] = [range.min, range.max].map(formatDuration);
   return {
@@ -68,62 +118,70 @@ export function durationType(range: ValueRange, unit: DurationUnit): SettingType
 export const BOOLEAN_TYPE: SettingType<boolean> = {
   placeholder: "BOOLEAN",
   allowed: "true or false (also on, off, yes, no, 1, 0)",
-  parse: (text) =>
-    parsedValue(/^(?:true|on|yes|1)$/i.test(text) || (/^(?:false|off|no|0)$/i.test(text) ? false : null)),
+  parse: (text) => {
+    if (/^(?:true|on|yes|1)$/i.test(text)) return parsedValue(true);
+    if (/^(?:false|off|no|0)$/i.test(text)) return parsedValue(false);
+    return parsedValue<boolean>(null);
+  },
   format: String,
 };
 
+/** One of a fixed list of words, in any case. `synonyms` are accepted too, but not advertised. */
 export function enumSettingType<const W extends string>(
   words: readonly W[],
   synonyms: Readonly<Record<string, W>> = {},
 ): SettingType<W> {
-  const others = new Map<string, W>(Object.entries(synonyms));
+  const wordBySynonym = new Map<string, W>(Object.entries(synonyms));
   return {
     placeholder: words.join("|"),
     allowed: words.join(", "),
     parse: (text) => {
-      const wanted = text.toLowerCase();
-      const word = words.find((known) => known.toLowerCase() === wanted) ?? others.get(wanted);
+      const lowerCase = text.toLowerCase();
+      const word = words.find((known) => known.toLowerCase() === lowerCase) ?? wordBySynonym.get(lowerCase);
       return parsedValue(word);
     },
     format: (word) => word,
   };
 }
 
-/** A text that `check` accepts, possibly in a normal form. */
+/** A non-empty string. `normalize` returns its canonical form, or null if it is invalid. */
 function textSettingType(
   placeholder: string,
   allowed: string,
-  check: (text: string) => string | false,
+  normalize: (text: string) => string | null,
 ): SettingType<string> {
-  return { placeholder, allowed, parse: (text) => parsedValue(check(text) || null), format: String };
+  return { placeholder, allowed, parse: (text) => parsedValue(normalize(text) || null), format: String };
 }
 
 /** A name that fits into file names, slot names and log lines. */
 export const NAME_TYPE: SettingType<string> = textSettingType(
   "NAME",
   "1 to 63 letters, digits, _ . - of ASCII, the first a letter or digit",
-  (text) => /^[A-Za-z0-9][A-Za-z0-9_.-]{0,62}$/.test(text) && text,
+  (text) => /^[A-Za-z0-9][A-Za-z0-9_.-]{0,62}$/.test(text) ? text : null,
 );
 
 /** The name of a role or user of another program, which may hold any printable character. */
 export const USER_TYPE: SettingType<string> = textSettingType(
   "USER",
   "1 to 63 bytes without control characters",
-  (text) => new TextEncoder().encode(text).length <= 63 && !hasControlCharacter(text) && text,
+  (text) => new TextEncoder().encode(text).length <= 63 && !hasControlCharacter(text) ? text : null,
 );
 
+/** The public URL of the web UI, without credentials, query or fragment. */
 export const PAGE_URL_TYPE: SettingType<string> = textSettingType(
   "URL",
   "an address such as https://db.example.com/pgraft/",
-  (text) => /^https?:\/\/[^\s#?@]+$/.test(text) && URL.parse(text)?.href || false,
+  (text) => /^https?:\/\/[^\s#?@]+$/.test(text) ? URL.parse(text)?.href ?? null : null,
 );
 
 /** An absolute path. A service has no meaningful working directory for relative ones. */
 export const PATH_TYPE: SettingType<string> = textSettingType(
   "PATH",
   "an absolute path",
-  (text) => text.startsWith("/") && !hasControlCharacter(text) && (text.replace(/\/+$/, "") || "/"),
+  (text) => {
+    if (!text.startsWith("/") || hasControlCharacter(text)) return null;
+    return text.replace(/\/+$/, "") || "/";
+  },
 );
 
 export const ADDRESS_TYPE: SettingType<HostPort> = {
@@ -133,7 +191,7 @@ export const ADDRESS_TYPE: SettingType<HostPort> = {
   format: formatHostPort,
 };
 
-/** A list with commas, which may be empty. With a `noun`, the error names the wrong item. */
+/** A comma-separated list, which may be empty. With a `noun`, the error names the invalid item. */
 function listType<T>(
   placeholder: string,
   example: string,
@@ -146,9 +204,11 @@ function listType<T>(
     allowed: `a list like ${example}`,
     parse: (text) => {
       const items: T[] = [];
-      for (const written of text.trim() === "" ? [] : splitCommaList(text)) {
+      if (text.trim() === "") return parsedValue(items);
+
+      for (const written of splitCommaList(text)) {
         const item = parseItem(written);
-        if (!item) return { ok: false, ...noun && { reason: `${JSON.stringify(written)} is no ${noun}` } };
+        if (!item) return noun ? { ok: false, reason: `${JSON.stringify(written)} is no ${noun}` } : { ok: false };
         items.push(item);
       }
       return parsedValue(items);
@@ -171,9 +231,10 @@ export const MEMBERS_TYPE: SettingType<readonly InitialMember[]> = {
   parse: (text) => {
     const parsed = MEMBER_LIST.parse(text);
     if (!parsed.ok) return parsed;
-    const twice = parsed.value.flatMap(({ id, address }) => [`id ${id}`, formatHostPort(address)])
-      .find((name, at, names) => names.indexOf(name) < at);
-    if (twice) return { ok: false, reason: `${twice} is listed twice` };
+
+    const identifiers = parsed.value.flatMap(({ id, address }) => [`id ${id}`, formatHostPort(address)]);
+    const duplicate = identifiers.find((identifier, index) => identifiers.indexOf(identifier) < index);
+    if (duplicate) return { ok: false, reason: `${duplicate} is listed twice` };
     return parsedValue(parsed.value.toSorted((a, b) => a.id - b.id));
   },
 };
@@ -233,50 +294,8 @@ export function hasControlCharacter(text: string): boolean {
 }
 
 function parseMember(item: string): InitialMember | null {
-  const [, digits, place = ""] = /^(\d{1,4})@(.*)$/.exec(item) ?? [];
+  const [, digits, hostPort = ""] = /^(\d{1,4})@(.*)$/.exec(item) ?? [];
   const id = parsedInRange(Number(digits), MEMBER_ID_RANGE);
-  const address = parseHostPort(place);
+  const address = parseHostPort(hostPort);
   return id.ok && address ? { id: id.value, address } : null;
-}
-
-/** An alias whose values need conversion to the setting's format. */
-interface RewrittenAlias {
-  readonly name: string;
-  /** Converts the text, or returns it unchanged if that is not possible. */
-  readonly rewrite: (text: string) => string;
-}
-
-/**
- * Another name for a setting. `key` matches in any section or none, `section.key` only in that section. Files of the
- * programs that pgraft replaces mostly have no sections.
- */
-type SettingAlias = string | RewrittenAlias;
-
-/** One row of the table of settings. */
-export interface SettingDefinition<T> {
-  /** The key within its section of the file. */
-  readonly key: string;
-  readonly type: SettingType<T>;
-  /** The default as it would be written; without one the setting is required or derived. */
-  readonly default?: string;
-  /** The default applies only if that file exists; otherwise the value is empty. */
-  readonly defaultIfThere?: boolean;
-  /** The value is the path of a secret. An invalid value may be the secret itself, so errors do not show it. */
-  readonly leadsToSecret?: boolean;
-  /** Describes how `load.ts` computes the value if it is unset, or empty although the type has no empty value. */
-  readonly derived?: string;
-  /** Whether `ctl config set` can set it for all nodes. Read it from `node.config` at each use. */
-  readonly isShared?: boolean;
-  /** The feature level that has added a setting of the cluster; 1 without one. */
-  readonly level?: number;
-  /** One line for the help, without a period. */
-  readonly help: string;
-  readonly aliases?: readonly SettingAlias[];
-  /** Names that set only the host or only the port of an address. */
-  readonly parts?: { readonly host?: readonly string[]; readonly port?: readonly string[] };
-}
-
-/** Defines a setting, and infers its value type from `type`. */
-export function defineSetting<T>(row: SettingDefinition<T>): SettingDefinition<T> {
-  return row;
 }
