@@ -1,12 +1,18 @@
-import { Problem } from "./problem.ts";
+/**
+ * Authenticates and authorizes API requests. A client of the Unix socket has every permission. A client over TCP needs
+ * a token, unless the route is public (`access: "open"`).
+ *
+ * @module
+ */
 import { type CallerIdentity, requireRight } from "./permissions.ts";
+import { Problem } from "./problem.ts";
 import type { Route, RouteRequest } from "./route.ts";
 
 /** The identity of a client on the Unix socket. */
 export const LOCAL_OPERATOR: CallerIdentity = { caller: "local operator", right: "administer" };
 const ANONYMOUS: CallerIdentity = { caller: "nobody", right: null };
 /** What a content security policy can name. It has no syntax for IPv6 addresses, or for other characters in names. */
-const NAMEABLE_ADDRESS = /^[a-z0-9-]+(\.[a-z0-9-]+)*:\d{1,5}$/i;
+const CSP_ADDRESS = /^[a-z0-9-]+(\.[a-z0-9-]+)*:\d{1,5}$/i;
 
 /** How a request arrived. File permissions protect the Unix socket; anybody can connect over TCP. */
 export type RequestSource =
@@ -44,25 +50,35 @@ export function authenticate(
   from: RequestSource,
 ): CallerIdentity {
   if (from.kind === "socket") return LOCAL_OPERATOR;
-  const [, bearer] = /^Bearer (\S+)$/.exec(request.headers.get("authorization") ?? "") ?? [];
-  const identity = route.access === "open" ? bearer && rules.identify(bearer) : identityOf(rules, request);
+
+  const identity = route.access === "open" ? optionalIdentityOf(rules, request) : requireIdentity(rules, request);
   if (!identity) return ANONYMOUS;
   from.trust?.(identity.caller);
-  // Nothing checks a named token on an open route, so it gives no right there.
-  return route.access === "open" && identity.named ? { caller: identity.caller, right: null } : identity;
+
+  // A public route does not check a named token for revocation, so the token grants no permission there.
+  if (route.access === "open" && identity.named) return { caller: identity.caller, right: null };
+  return identity;
 }
 
 /** @throws {Problem} If a caller may not use a route. */
 export function authorize(identity: CallerIdentity, { access, isForKeys }: Pick<Route, "access" | "isForKeys">): void {
-  if (access !== "open" && !(isForKeys && identity.right === "keys")) requireRight(identity, access);
+  if (access === "open") return;
+  if (isForKeys && identity.right === "keys") return;
+  requireRight(identity, access);
 }
 
-/** Whether a route only routes or reads the status. Keys and entries are no status. */
+/** Whether a route only serves routing or status information, as opposed to keys or log entries. */
 export function isStatusRoute({ method, access, isForKeys, isData }: Route): boolean {
-  return access === "route" || access === "read" && method !== "DELETE" && !isForKeys && !isData;
+  if (access === "route") return true;
+  return access === "read" && method !== "DELETE" && !isForKeys && !isData;
 }
 
-function identityOf(rules: AccessRules, { headers }: RouteRequest): CallerIdentity {
+function optionalIdentityOf(rules: AccessRules, { headers }: RouteRequest): CallerIdentity | null {
+  const [, token] = /^Bearer (\S+)$/.exec(headers.get("authorization") ?? "") ?? [];
+  return token ? rules.identify(token) : null;
+}
+
+function requireIdentity(rules: AccessRules, { headers }: RouteRequest): CallerIdentity {
   const authorization = headers.get("authorization");
   const token = tokenOf(authorization ?? "", headers);
   const identity = rules.identify(token);
@@ -73,10 +89,10 @@ function identityOf(rules: AccessRules, { headers }: RouteRequest): CallerIdenti
       "This node has not caught up with its cluster, so it can't check a token; try again",
     );
   }
-  const what = authorization === null
+  const reason = authorization === null
     ? "A call over TCP needs a token, also from this machine"
     : "The token is not valid on this node";
-  throw new Problem("unauthorized", `${what}; ${rules.wayIn}`, {
+  throw new Problem("unauthorized", `${reason}; ${rules.wayIn}`, {
     headers: { "www-authenticate": authorization === null ? "Bearer" : 'Bearer error="invalid_token"' },
   });
 }
@@ -93,14 +109,16 @@ function tokenOf(authorization: string, headers: Headers): string {
   }
   try {
     return /^[^:]*:(.*)$/.exec(atob(value))?.[1] ?? "";
-  } catch {
-    return "";
+  } catch (error) {
+    // Invalid base64 is treated like any other invalid token.
+    if (error instanceof DOMException) return "";
+    throw error;
   }
 }
 
 /** Converts the members' API addresses (`host:port`) to origins, as a browser writes them. */
 export function browserOrigins(scheme: "http" | "https", addresses: readonly string[]): string[] {
-  return addresses.filter((address) => NAMEABLE_ADDRESS.test(address)).flatMap((address) =>
+  return addresses.filter((address) => CSP_ADDRESS.test(address)).flatMap((address) =>
     URL.parse(`${scheme}://${address}`)?.origin ?? []
   );
 }

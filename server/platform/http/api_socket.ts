@@ -1,3 +1,9 @@
+/**
+ * Serves the API on the node's Unix socket. Its clients need no token, so the socket's owner, group and mode are the
+ * only access control.
+ *
+ * @module
+ */
 import { dirname } from "node:path";
 import { findGroup, messageOf, nullIfMissing, openSocketPath, pause, systemClock } from "../../../base/mod.ts";
 import type { NodeConfig } from "../config/node_config.ts";
@@ -8,14 +14,17 @@ const IDENTIFY_TIMEOUT_MS = 1000;
 /** Only the owner may connect until the socket gets its final mode. */
 const OWNER_ONLY_MASK = 0o177;
 
-const RELISTEN_MS = 200;
+/** The delay before a failed server is restarted. */
+const RESTART_DELAY_MS = 200;
+const GROUP_EXECUTE = 0o010;
+const OTHERS_EXECUTE = 0o001;
 const LOG = logger("api");
 
 /** An HTTP server on a Unix socket. */
 interface SocketServer {
   /** Stops accepting requests and waits for those in flight. */
   shutdown(): Promise<void>;
-  /** Ends everything now, and removes the socket. */
+  /** Aborts all requests, and removes the socket. */
   close(): Promise<void>;
 }
 
@@ -42,24 +51,37 @@ export async function serveSocket(
   const remove = (): Promise<void> => Deno.remove(path).catch(logAtDebug("The API's socket was not removed"));
   let server = await open();
   LOG.info("Serving the API to local operators", { socket: path });
-  let isShut = false;
-  // Deno's server ends when an accept fails, as with EMFILE. Unlike that of node:net, its socket is not inherited by
-  // children.
-  const serving = (async () => {
-    while (await server.finished.then(() => false, () => !isShut && !abort.signal.aborted)) {
-      await pause(systemClock(), RELISTEN_MS, abort.signal);
+  let isShutDown = false;
+  const isStopping = (): boolean => isShutDown || abort.signal.aborted;
+
+  // `Deno.serve` fails when an accept does, as with EMFILE, so it is restarted. `node:net` is no alternative, because
+  // child processes would inherit its socket.
+  async function restartAfterFailures(): Promise<void> {
+    while (true) {
+      const [outcome] = await Promise.allSettled([server.finished]);
+      if (outcome.status === "fulfilled" || isStopping()) return;
+
+      await pause(systemClock(), RESTART_DELAY_MS, abort.signal);
       await remove();
-      if (!isShut && !abort.signal.aborted) server = await open().catch(() => server);
+      if (isStopping()) return;
+      try {
+        server = await open();
+      } catch (error) {
+        // `server` is still the failed one, so the loop tries again.
+        LOG.debug("Could not reopen the API's socket", { reason: messageOf(error) });
+      }
     }
-  })();
+  }
+
+  const serving = restartAfterFailures();
   return {
     async shutdown(): Promise<void> {
-      isShut = true;
+      isShutDown = true;
       await server.shutdown().catch(logAtDebug("The API's socket had already failed"));
     },
     async close(): Promise<void> {
       // Deno throws if a server is aborted after shutdown().
-      if (!isShut) {
+      if (!isShutDown) {
         abort.abort();
         await serving;
       }
@@ -75,8 +97,8 @@ function listen(
 ): Deno.HttpServer<Deno.UnixAddr> {
   const mask = Deno.umask(OWNER_ONLY_MASK);
   try {
-    using short = openSocketPath(path);
-    return Deno.serve({ path: short.path, signal, onListen: () => {} }, (request) => handler(request));
+    using socketPath = openSocketPath(path);
+    return Deno.serve({ path: socketPath.path, signal, onListen: () => {} }, (request) => handler(request));
   } catch (error) {
     throw new Error(`Can't listen at the socket ${path}: ${messageOf(error)}`, { cause: error });
   } finally {
@@ -86,9 +108,9 @@ function listen(
 
 /** Removes a stale socket left by a previous agent. */
 async function removeStaleSocket(path: string): Promise<void> {
-  const found = await nullIfMissing(Deno.lstat(path));
-  if (found === null) return;
-  if (!found.isSocket) {
+  const info = await nullIfMissing(Deno.lstat(path));
+  if (info === null) return;
+  if (!info.isSocket) {
     throw new Error(`api.socket is ${path}, which exists and is not a socket: move it away, or choose another path`);
   }
   const owner = await identifyListener(path);
@@ -100,15 +122,15 @@ async function removeStaleSocket(path: string): Promise<void> {
 
 /** Names the process that listens on a socket; null if there is none. */
 async function identifyListener(path: string): Promise<string | null> {
-  using short = openSocketPath(path);
+  using socketPath = openSocketPath(path);
   try {
-    const conn = await Deno.connect({ transport: "unix", path: short.path });
+    const conn = await Deno.connect({ transport: "unix", path: socketPath.path });
     conn.close();
   } catch (error) {
     if (error instanceof Deno.errors.ConnectionRefused) return null;
     throw error;
   }
-  using client = Deno.createHttpClient({ proxy: { transport: "unix", path: short.path } });
+  using client = Deno.createHttpClient({ proxy: { transport: "unix", path: socketPath.path } });
   try {
     const response = await fetch("http://localhost/v1/status", {
       client,
@@ -116,7 +138,9 @@ async function identifyListener(path: string): Promise<string | null> {
     });
     const { id, name } = await response.json();
     return `The agent of node ${id} (${name})`;
-  } catch {
+  } catch (error) {
+    // An unknown program may respond with anything, or not at all.
+    LOG.debug("The socket's listener did not identify itself", { reason: messageOf(error) });
     return "Another program";
   }
 }
@@ -127,8 +151,8 @@ async function requireGroup(group: string, directory: string): Promise<number> {
   if (gid === null) {
     throw new Error(`api.socket_group is ${group}, and there is no such group: make it, or name another`);
   }
-  const { mode, gid: own } = await Deno.stat(directory);
-  const needed = own === gid ? 0o010 : 0o001;
+  const { mode, gid: directoryGid } = await Deno.stat(directory);
+  const needed = directoryGid === gid ? GROUP_EXECUTE : OTHERS_EXECUTE;
   if (((mode ?? 0) & needed) !== 0) return gid;
   throw new Error(
     `api.socket_group is ${group}, which may not enter ${directory}: set api.socket to a path in a directory that it may enter, such as /run/pgraft/api.sock`,

@@ -1,17 +1,25 @@
+/**
+ * The audit trail: who changed what, who read something secret, and who was denied.
+ *
+ * The node's log is the complete record. Recent calls are also kept in memory for the API, and recent changes in a
+ * file, so that they survive a restart.
+ *
+ * @module
+ */
 import { messageOf, writePrivateFile } from "../../../base/mod.ts";
 import { logger } from "../observe/logger.ts";
 import { summarizeRequest } from "./audit_summary.ts";
 import type { AuditCaller } from "./permissions.ts";
 import { MAX_AUDIT_ENTRIES } from "./schemas.ts";
 
-/** How much of a call's path and summary it remembers. */
+/** The length to which a retained call's path and summary are truncated. */
 const MAX_ENTRY_CHARS = 500;
 /** How many calls without a valid token are logged in a second: anybody can make them. */
 const MAX_ANONYMOUS_PER_S = 10;
 /** How much of such a call's method and path is logged. */
 const MAX_ANONYMOUS_CHARS = 200;
 
-/** A read that is repeated, as when the page follows a log, is logged once in this time. */
+/** A read that is repeated, as when the web UI follows a log, is logged once in this time. */
 const REPEATED_READ_MS = 60_000;
 
 /** The recent changes, in the node's directory. */
@@ -28,7 +36,7 @@ export type AuditMode = "off" | "control" | "all";
 /** Whether a call changes the cluster, changes its data, or reads what may be secret. */
 type AuditKind = "control" | "data" | "read";
 
-/** A completed mutating call. */
+/** A completed call, over HTTP or SQL. */
 export interface AuditedCall {
   readonly kind: AuditKind;
   readonly caller: AuditCaller;
@@ -65,7 +73,7 @@ export interface AuditEntry extends Pick<AuditedCall, "caller" | "from" | "call"
   readonly summary: string;
 }
 
-/** The outcomes that mean access was denied. */
+/** The outcomes that mean access was denied. 42501 is PostgreSQL's `insufficient_privilege`. */
 const DENIED_OUTCOMES: ReadonlySet<string> = new Set(["unauthorized", "forbidden", "42501"]);
 
 /**
@@ -73,17 +81,21 @@ const DENIED_OUTCOMES: ReadonlySet<string> = new Set(["unauthorized", "forbidden
  */
 class RecentCalls {
   readonly entries: AuditEntry[] = [];
-  readonly #kinds = new Map<string, AuditEntry[]>();
+  readonly #groups = new Map<string, AuditEntry[]>();
 
-  add(kind: string, entry: AuditEntry): void {
+  add(group: string, entry: AuditEntry): void {
     this.entries.push(entry);
-    const same = this.#kinds.get(kind) ?? [];
-    same.push(entry);
-    this.#kinds.set(kind, same);
+    const similar = this.#groups.get(group) ?? [];
+    similar.push(entry);
+    this.#groups.set(group, similar);
     if (this.entries.length <= MAX_AUDIT_ENTRIES) return;
-    const [most, calls] = [...this.#kinds].reduce((one, other) => other[1].length > one[1].length ? other : one);
-    this.entries.splice(this.entries.indexOf(calls.shift() ?? entry), 1);
-    if (calls.length === 0) this.#kinds.delete(most);
+
+    const largest = this.#groups.entries()
+      .map(([key, calls]) => ({ key, calls }))
+      .reduce((a, b) => b.calls.length > a.calls.length ? b : a);
+    const oldest = largest.calls.shift() ?? entry;
+    this.entries.splice(this.entries.indexOf(oldest), 1);
+    if (largest.calls.length === 0) this.#groups.delete(largest.key);
   }
 }
 
@@ -138,6 +150,7 @@ export class AuditTrail {
     return this.#saving;
   }
 
+  /** Schedules a write of the file. Changes that arrive before it starts share that write. */
   #save(): void {
     const file = this.#file;
     if (file === null || this.#isSaveDue) return;
@@ -148,33 +161,22 @@ export class AuditTrail {
     }).catch((error) => LOG.debug("The changes were not saved", { reason: messageOf(error) }));
   }
 
+  /** Logs a call, unless the audit mode, deduplication or the rate limit excludes it. */
   record(entry: AuditedCall): void {
     const { kind, caller, from, call, route, outcome, isDryRun } = entry;
-    const isRefused = DENIED_OUTCOMES.has(outcome);
-    if (this.mode === "off" || !(this.isEnabled(kind) || isRefused)) return;
-    if (kind === "read" && !isRefused && this.#isRepeated(`${caller} ${from} ${route}`)) return;
+    const isDenied = DENIED_OUTCOMES.has(outcome);
+    if (this.mode === "off" || !(this.isEnabled(kind) || isDenied)) return;
+    if (kind === "read" && !isDenied && this.#isRepeated(`${caller} ${from} ${route}`)) return;
+
     const isAnonymous = caller === "nobody";
     const notLogged = isAnonymous ? this.#admitAnonymous() : 0;
     if (notLogged === null) return;
+
     const request = summarizeRequest(entry.request);
-    if (kind !== "data") {
-      const kept = {
-        atMs: Date.now(),
-        caller,
-        from,
-        call: call.slice(0, MAX_ENTRY_CHARS),
-        outcome,
-        summary: request?.slice(0, MAX_ENTRY_CHARS) ?? "",
-      };
-      const group = [caller, call.split(" ")[0], route, outcome, isDryRun].join(" ");
-      this.#recent.add(group, kept);
-      if (!isAnonymous && !isDryRun && (kind === "control" || isRefused)) {
-        this.#changes.add(group, kept);
-        this.#save();
-      }
-    }
+    if (kind !== "data") this.#retain(entry, request ?? "");
+
     // The log omits fields that are undefined.
-    LOG[isRefused ? "warning" : "info"](
+    LOG[isDenied ? "warning" : "info"](
       kind === "read" ? "A reading call was answered" : "A changing call was answered",
       {
         caller,
@@ -190,6 +192,26 @@ export class AuditTrail {
     );
   }
 
+  #retain({ kind, caller, from, call, route, outcome, isDryRun }: AuditedCall, summary: string): void {
+    const entry = {
+      atMs: Date.now(),
+      caller,
+      from,
+      call: call.slice(0, MAX_ENTRY_CHARS),
+      outcome,
+      summary: summary.slice(0, MAX_ENTRY_CHARS),
+    };
+    const [method] = call.split(" ");
+    const group = [caller, method, route, outcome, isDryRun].join(" ");
+    this.#recent.add(group, entry);
+
+    if (caller === "nobody" || isDryRun) return;
+    if (kind === "control" || DENIED_OUTCOMES.has(outcome)) {
+      this.#changes.add(group, entry);
+      this.#save();
+    }
+  }
+
   #isRepeated(read: string): boolean {
     const nowMs = this.nowMs();
     if (nowMs >= this.#reads.untilMs) this.#reads = { seen: new Set(), untilMs: nowMs + REPEATED_READ_MS };
@@ -202,9 +224,14 @@ export class AuditTrail {
   #admitAnonymous(): number | null {
     const nowMs = this.nowMs();
     if (nowMs >= this.#anonymous.untilMs) this.#anonymous = { logged: 0, untilMs: nowMs + 1000 };
-    const isAdmitted = this.#anonymous.logged++ < MAX_ANONYMOUS_PER_S;
+    if (this.#anonymous.logged >= MAX_ANONYMOUS_PER_S) {
+      this.#skipped += 1;
+      return null;
+    }
+
+    this.#anonymous.logged += 1;
     const skipped = this.#skipped;
-    this.#skipped = isAdmitted ? 0 : skipped + 1;
-    return isAdmitted ? skipped : null;
+    this.#skipped = 0;
+    return skipped;
   }
 }

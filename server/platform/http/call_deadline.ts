@@ -1,3 +1,11 @@
+/**
+ * Deadlines for API calls that change the cluster.
+ *
+ * A change must not start after its client has given up, because the operator may have acted on the timeout. But once
+ * its first step is committed, it must not stop halfway, so the deadline no longer applies.
+ *
+ * @module
+ */
 import type { ProposeOptions } from "../../../raft/mod.ts";
 import { shortDigestOf } from "./digest.ts";
 import { Problem, type ProblemCode } from "./problem.ts";
@@ -13,7 +21,7 @@ const NOTHING_HAPPENED: ReadonlySet<ProblemCode> = new Set(["not_leader", "no_qu
 export interface CallDeadline {
   /** The remaining time: 0 after the deadline, Infinity if there is none. */
   remainingMs(): number;
-  /** Records that an irreversible step was committed. The remaining steps run even if the client has gone. */
+  /** Records that an irreversible step was committed. The remaining steps run even if the client has disconnected. */
   markCommitted(): void;
   /** Whether an irreversible step was committed. */
   hasCommitted(): boolean;
@@ -39,7 +47,7 @@ interface CallDeadlineOptions {
   readonly signal: AbortSignal | null;
   /** The client's idempotency key; null if it sent none. */
   readonly id: string | null;
-  /** A call whose token is revoked before it has committed a step has no time left. */
+  /** The caller's named token. Revoking it before the first commit expires the deadline. */
   readonly named?: { isValid(): boolean } | undefined;
 }
 
@@ -49,7 +57,8 @@ export function createCallDeadline({ nowMs, endMs, signal, id, named }: CallDead
   return {
     remainingMs(): number {
       if (hasCommitted) return Infinity;
-      return signal?.aborted || named?.isValid() === false ? 0 : Math.max(endMs - nowMs(), 0);
+      if (signal?.aborted || named?.isValid() === false) return 0;
+      return Math.max(endMs - nowMs(), 0);
     },
     markCommitted(): void {
       hasCommitted = true;

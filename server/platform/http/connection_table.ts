@@ -1,3 +1,10 @@
+/**
+ * Decides which connections an HTTP listener keeps under load or attack. It does no I/O: the listener reports what each
+ * connection does, and the table calls `close` on those that exceed a limit.
+ *
+ * @module
+ */
+
 /** The limits of an HTTP listener. A connection is unauthenticated until it has shown a valid credential. */
 export interface HttpListenerLimits {
   /** Connections of all kinds. */
@@ -32,12 +39,15 @@ export const CONNECTION_BYTES = 80 << 10;
 const MAX_CALLER_CONNECTIONS = 280;
 /** One address may have this share of the memory for unauthenticated connections. */
 const ADDRESS_SHARE = 0.75;
+/** Below this share of that memory, an address that also has trusted connections is evicted last. */
+const PROTECTED_SHARE = 0.25;
 
 /**
  * The memory of a closed TLS connection or inner server returns only with a full garbage collection. So there is a rate
  * limit on those that never show a credential: a burst and a rate for one address, and for all.
  */
 const UNAUTHENTICATED_TLS_RATE = { burst: 200, perSecond: 40, allFactor: 2 };
+/** The key of the leaky bucket that all addresses share. */
 const ALL_HOSTS = "";
 
 /** Why the server closed a connection. */
@@ -63,7 +73,7 @@ export interface HttpListenerStats {
 export interface HttpConnection {
   /** The caller's address. */
   readonly host: string;
-  /** Who has shown the first credential on it; its address where callers have no names. */
+  /** The caller that first authenticated on it; the address until then, and on the peer port. */
   caller: string;
   readonly sinceMs: number;
   readonly close: () => void;
@@ -77,32 +87,32 @@ export interface HttpConnection {
   stalledSinceMs: number | null;
 }
 
-/** Connections with a weight each, by address or by caller. */
+/** A set of weighted connections, grouped by a key: the address, or the caller. */
 class Pool {
-  readonly #hosts = new Map<string, { weight: number; readonly members: Set<HttpConnection> }>();
+  readonly #groups = new Map<string, { weight: number; readonly members: Set<HttpConnection> }>();
   readonly weights = new Map<HttpConnection, number>();
   total = 0;
 
   constructor(private readonly keyOf = ({ host }: HttpConnection): string => host) {}
 
-  weightOf(host: string): number {
-    return this.#hosts.get(host)?.weight ?? 0;
+  weightOf(key: string): number {
+    return this.#groups.get(key)?.weight ?? 0;
   }
 
-  /** Adds a connection, or changes its weight by this much. One without weight leaves. */
-  add(connection: HttpConnection, weight: number): void {
+  /** Adds a connection, or changes its weight. It is removed when its weight reaches zero. */
+  add(connection: HttpConnection, delta: number): void {
     const key = this.keyOf(connection);
-    const host = this.#hosts.get(key) ?? { weight: 0, members: new Set() };
-    const own = (this.weights.get(connection) ?? 0) + weight;
-    this.total += weight;
-    host.weight += weight;
-    this.weights.set(connection, own);
-    this.#hosts.set(key, host);
-    host.members.add(connection);
-    if (own > 0) return;
+    const group = this.#groups.get(key) ?? { weight: 0, members: new Set() };
+    const newWeight = (this.weights.get(connection) ?? 0) + delta;
+    this.total += delta;
+    group.weight += delta;
+    this.weights.set(connection, newWeight);
+    this.#groups.set(key, group);
+    group.members.add(connection);
+    if (newWeight > 0) return;
     this.weights.delete(connection);
-    host.members.delete(connection);
-    if (host.members.size === 0) this.#hosts.delete(key);
+    group.members.delete(connection);
+    if (group.members.size === 0) this.#groups.delete(key);
   }
 
   delete(connection: HttpConnection): boolean {
@@ -111,15 +121,19 @@ class Pool {
     return weight !== undefined;
   }
 
-  /** The oldest connection of the address with the highest rank, if possible one without an active request. */
-  victim(rank: (host: string, weight: number) => number): HttpConnection | undefined {
-    let [highest, members] = [-Infinity, new Set<HttpConnection>()];
-    for (const [host, one] of this.#hosts) {
-      const own = rank(host, one.weight);
-      if (own > highest) [highest, members] = [own, one.members];
+  /** Picks the oldest connection of the group with the highest rank, preferring an idle or stalled one. */
+  victim(rank: (key: string, weight: number) => number): HttpConnection | undefined {
+    let highestRank = -Infinity;
+    let members = new Set<HttpConnection>();
+    for (const [key, group] of this.#groups) {
+      const groupRank = rank(key, group.weight);
+      if (groupRank <= highestRank) continue;
+      highestRank = groupRank;
+      members = group.members;
     }
-    const isWaiting = ({ active, stalledSinceMs }: HttpConnection): boolean => active === 0 || stalledSinceMs !== null;
-    return members.values().find(isWaiting) ?? members.values().next().value;
+
+    const idle = members.values().find(({ active, stalledSinceMs }) => active === 0 || stalledSinceMs !== null);
+    return idle ?? members.values().next().value;
   }
 }
 
@@ -139,19 +153,21 @@ class Pool {
 export class ConnectionTable {
   readonly #unauthenticated = new Pool();
   readonly #trusted = new Pool();
-  /** The trusted connections again. */
+  /** The trusted connections, grouped by caller instead of by address. */
   readonly #callers = new Pool(({ caller }) => caller);
   readonly #cuts = { no_request: 0, idle: 0, stalled: 0, displaced: 0, too_often: 0 };
   /** A leaky bucket for each address, which counts the costly connections that have ended unauthenticated. */
-  readonly #departed = new Map<string, number>();
+  readonly #buckets = new Map<string, number>();
   #sweptAtMs = 0;
   readonly #maxUnauthenticatedBytes: number;
   readonly #maxTrusted: number;
 
   constructor(private readonly limits: HttpListenerLimits) {
-    const places = Math.floor(Math.min(limits.maxConnections / 2, limits.unauthenticatedBytes / CONNECTION_BYTES));
-    this.#maxUnauthenticatedBytes = places * CONNECTION_BYTES;
-    this.#maxTrusted = limits.maxConnections - places;
+    const unauthenticatedSlots = Math.floor(
+      Math.min(limits.maxConnections / 2, limits.unauthenticatedBytes / CONNECTION_BYTES),
+    );
+    this.#maxUnauthenticatedBytes = unauthenticatedSlots * CONNECTION_BYTES;
+    this.#maxTrusted = limits.maxConnections - unauthenticatedSlots;
   }
 
   all(): HttpConnection[] {
@@ -162,7 +178,7 @@ export class ConnectionTable {
     return { connections: this.#unauthenticated.weights.size + this.#trusted.total, cuts: this.#cuts };
   }
 
-  /** Adds an unauthenticated connection, and makes room for it. */
+  /** Adds an unauthenticated connection, and evicts others if the pool overflows. */
   add(host: string, nowMs: number, close: () => void): HttpConnection {
     const connection = {
       host,
@@ -186,27 +202,27 @@ export class ConnectionTable {
     this.#evictUnauthenticated(connection.host);
   }
 
-  /** Records that a connection has shown a valid credential. Without room, the caller with the most loses one. */
+  /** Records that a connection has shown a valid credential. Over a limit, the caller with the most loses one. */
   trust(connection: HttpConnection, caller = connection.host): void {
     if (!this.#unauthenticated.delete(connection)) return;
     connection.caller = caller;
     this.#trusted.add(connection, 1);
     this.#callers.add(connection, 1);
     if (this.#trusted.total <= this.#maxTrusted && this.#callers.weightOf(caller) <= MAX_CALLER_CONNECTIONS) return;
-    this.#cut(this.#callers.victim((_, weight) => weight), "displaced");
+    this.#disconnect(this.#callers.victim((_, weight) => weight), "displaced");
   }
 
+  /** Forgets a closed connection. One that was costly and never authenticated counts against its address. */
   delete(connection: HttpConnection): void {
     const heldBytes = this.#unauthenticated.weights.get(connection) ?? 0;
+    const wasUnauthenticated = this.#unauthenticated.delete(connection);
+    this.#trusted.delete(connection);
     this.#callers.delete(connection);
-    if (!this.#unauthenticated.delete(connection)) this.#trusted.delete(connection);
-    else if (connection.isCostly) {
-      // A connection with unread responses leaves more garbage, and counts as several.
-      const count = heldBytes / CONNECTION_BYTES;
-      for (const host of [connection.host, ALL_HOSTS]) {
-        this.#departed.set(host, (this.#departed.get(host) ?? 0) + count);
-      }
-    }
+    if (!wasUnauthenticated || !connection.isCostly) return;
+
+    // A connection with unread responses leaves more garbage, and counts as several.
+    const count = heldBytes / CONNECTION_BYTES;
+    for (const host of [connection.host, ALL_HOSTS]) this.#buckets.set(host, (this.#buckets.get(host) ?? 0) + count);
   }
 
   /**
@@ -216,52 +232,65 @@ export class ConnectionTable {
   admitCostly(connection: HttpConnection): boolean {
     if (connection.isCostly) return true;
     const { burst, allFactor } = UNAUTHENTICATED_TLS_RATE;
-    const [own = 0, all = 0] = [connection.host, ALL_HOSTS].map((host) => this.#departed.get(host));
-    const isAdmitted = own === 0 || own < burst && all < allFactor * burst;
-    if (!isAdmitted) this.#cut(connection, "too_often");
-    return connection.isCostly = isAdmitted;
+    const hostLevel = this.#buckets.get(connection.host) ?? 0;
+    const totalLevel = this.#buckets.get(ALL_HOSTS) ?? 0;
+    const isAdmitted = hostLevel === 0 || (hostLevel < burst && totalLevel < allFactor * burst);
+    if (!isAdmitted) this.#disconnect(connection, "too_often");
+    connection.isCostly = isAdmitted;
+    return isAdmitted;
   }
 
   /** Closes the connections that have exceeded a time limit. */
   closeExpired(nowMs: number): void {
-    const { firstRequestMs, idleMs, stallMs, unauthenticatedMs } = this.limits;
+    this.#drainBuckets(nowMs);
+    for (const connection of this.all()) {
+      const reason = this.#expiryReason(connection, nowMs);
+      if (reason !== null) this.#disconnect(connection, reason);
+    }
+  }
+
+  #drainBuckets(nowMs: number): void {
     const { perSecond, allFactor } = UNAUTHENTICATED_TLS_RATE;
-    for (const [host, count] of this.#departed) {
-      const left = count - (host === ALL_HOSTS ? allFactor : 1) * perSecond * (nowMs - this.#sweptAtMs) / 1000;
-      if (left > 0) this.#departed.set(host, left);
-      else this.#departed.delete(host);
+    const drained = perSecond * (nowMs - this.#sweptAtMs) / 1000;
+    for (const [host, level] of this.#buckets) {
+      const remaining = level - (host === ALL_HOSTS ? allFactor * drained : drained);
+      if (remaining > 0) this.#buckets.set(host, remaining);
+      else this.#buckets.delete(host);
     }
     this.#sweptAtMs = nowMs;
-    for (const connection of this.all()) {
-      const { sinceMs, active, idleSinceMs, stalledSinceMs } = connection;
-      const isNew = active === 0 && idleSinceMs === null;
-      const limitMs = Math.min(
-        isNew ? firstRequestMs : Infinity,
-        this.#unauthenticated.weights.has(connection) ? unauthenticatedMs : Infinity,
-      );
-      if (nowMs - (stalledSinceMs ?? nowMs) > stallMs) this.#cut(connection, "stalled");
-      else if (nowMs - sinceMs > limitMs) this.#cut(connection, "no_request");
-      else if (active === 0 && nowMs - (idleSinceMs ?? nowMs) > idleMs) this.#cut(connection, "idle");
+  }
+
+  #expiryReason(connection: HttpConnection, nowMs: number): DisconnectReason | null {
+    const { firstRequestMs, idleMs, stallMs, unauthenticatedMs } = this.limits;
+    const { sinceMs, active, idleSinceMs, stalledSinceMs } = connection;
+    const ageMs = nowMs - sinceMs;
+
+    if (stalledSinceMs !== null && nowMs - stalledSinceMs > stallMs) return "stalled";
+    if (this.#unauthenticated.weights.has(connection) && ageMs > unauthenticatedMs) return "no_request";
+    if (active > 0) return null;
+    if (idleSinceMs === null) return ageMs > firstRequestMs ? "no_request" : null;
+    return nowMs - idleSinceMs > idleMs ? "idle" : null;
+  }
+
+  /** Restores the limits of the unauthenticated pool, after `grownHost` has added to it. */
+  #evictUnauthenticated(grownHost: string): void {
+    const pool = this.#unauthenticated;
+    const maxBytes = this.#maxUnauthenticatedBytes;
+    while (pool.weightOf(grownHost) > ADDRESS_SHARE * maxBytes) {
+      this.#disconnect(pool.victim((host) => host === grownHost ? 1 : 0), "displaced");
+    }
+
+    while (pool.total > maxBytes) {
+      const victim = pool.victim((host, bytes) => {
+        // Rank known addresses below all others, so that a flood from many addresses cannot keep a member out.
+        const isProtected = this.#trusted.weightOf(host) > 0 && bytes < PROTECTED_SHARE * maxBytes;
+        return isProtected ? bytes - maxBytes : bytes;
+      });
+      this.#disconnect(victim, "displaced");
     }
   }
 
-  /**
-   * An address that also has trusted connections is evicted last, so that a flood from many addresses can't keep a
-   * member out.
-   */
-  #evictUnauthenticated(grown: string): void {
-    const [pool, max] = [this.#unauthenticated, this.#maxUnauthenticatedBytes];
-    while (pool.weightOf(grown) > ADDRESS_SHARE * max) {
-      this.#cut(pool.victim((host) => +(host === grown)), "displaced");
-    }
-    while (pool.total > max) {
-      const rank = (host: string, bytes: number): number =>
-        this.#trusted.weightOf(host) > 0 && bytes < max / 4 ? bytes - max : bytes;
-      this.#cut(pool.victim(rank), "displaced");
-    }
-  }
-
-  #cut(connection: HttpConnection | undefined, reason: DisconnectReason): void {
+  #disconnect(connection: HttpConnection | undefined, reason: DisconnectReason): void {
     if (!connection) return;
     this.#cuts[reason] += 1;
     this.delete(connection);

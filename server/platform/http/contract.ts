@@ -1,21 +1,24 @@
 /**
- * How a route is described, once, for the server, `ctl` and the page. `ctl` loads the descriptions at its start, and
- * the page's scripts are checked against them without Deno's types. So they import nothing of the server's code.
+ * A contract describes one route: its permission, parameters, body and response. The server, `ctl`, the web UI and the
+ * OpenAPI document are all derived from it.
+ *
+ * Contracts must not import server code: `ctl` loads them at startup, and the web UI is type-checked against them
+ * without Deno's types.
  *
  * @module
  */
 import * as v from "valibot";
 
 /**
- * The access rights. The first three each include those before: read state; run routine operations and write keys and
+ * The permissions. The first three each include those before: read state; run routine operations and write keys and
  * entries; do and see everything. The others stand alone: use keys, and be a standalone router.
  */
 export const RIGHTS = ["read", "operate", "administer", "keys", "route"] as const;
 export type Right = typeof RIGHTS[number];
-/** The right that a route requires; "open" needs no authentication. */
+/** The permission that a route requires; "open" needs no authentication. */
 export type RouteAccess = "open" | Right;
 
-/** A request with this header gets the members' names in it, so that `ctl` needs no call to use them in sentences. */
+/** If a request has this header, the response has the members' names in it. That saves `ctl` a second call. */
 export const NAMES_HEADER = "x-pgraft-names";
 
 /** A JSON Schema, of the dialect that OpenAPI 3.1 takes. */
@@ -52,7 +55,7 @@ export interface Contract {
   readonly access: RouteAccess;
   /** A one-line description. */
   readonly summary: string;
-  /** Those that the path does not name belong to the query. */
+  /** The parameters. Those that do not appear in the path are query parameters. */
   readonly params?: Readonly<Record<string, Parameter>>;
   /** @default {the body is ignored} */
   readonly body?: v.GenericSchema;
@@ -66,7 +69,7 @@ export interface Contract {
   readonly isData?: boolean;
   /** Whether a read returns a secret. The audit log records it like a change. */
   readonly isSecret?: boolean;
-  /** Whether the right `keys` is enough. The handler must then check the keys against the caller's prefix. */
+  /** Whether the permission `keys` is enough. The handler must then check the keys against the caller's prefix. */
   readonly isForKeys?: boolean;
   /** Whether a call only checks a change. The audit log says so, and `ctl` may repeat it. */
   readonly isDryRun?: (body: string, query: URLSearchParams) => boolean;
@@ -90,6 +93,7 @@ export type Method = "GET" | "POST" | "PUT" | "PATCH" | "DELETE";
 /** Contracts by method and path. A last segment `:name*` matches the rest of the path, including slashes. */
 export type Contracts = Readonly<Record<`${Method} /${string}`, Contract>>;
 
+/** Splits a name such as `GET /v1/nodes/:id`. `pathKeys` lists the path parameters. */
 export function parseRouteName(name: keyof Contracts): { method: Method; path: string; pathKeys: string[] } {
   const [method, path = ""] = name.split(" ");
   return { method: method as Method, path, pathKeys: path.match(/(?<=:)\w+/g) ?? [] };
@@ -111,6 +115,7 @@ type SentBody<B> = B extends v.GenericSchema<infer T, unknown>
 /** What a caller sends. A parameter that is null or false is left out. */
 export type RequestOf<C> = C extends Contract ? SentParams<C["params"]> & SentBody<C["body"]> : never;
 
+/** The JSON that a caller receives. */
 export type ResponseOf<C> = C extends { response: infer S extends v.GenericSchema } ? JsonOf<S> : never;
 
 interface Bounds {
@@ -120,19 +125,22 @@ interface Bounds {
   readonly max?: number;
 }
 
+/** A required integer parameter. */
 export function integerParameter(summary: string, bounds: Bounds = {}): Parameter<number, true> {
   const { min = 0, max = Number.MAX_SAFE_INTEGER } = bounds;
   return {
     schema: { type: "integer", minimum: min, maximum: bounds.max },
     summary,
     required: true,
-    read: (text, refuse) => {
-      const value = /^\d{1,16}$/.test(text ??= "") ? Number(text) : NaN;
+    read: (input, refuse) => {
+      const text = input ?? "";
+      const value = /^\d{1,16}$/.test(text) ? Number(text) : NaN;
       return value >= min && value <= max ? value : refuse(`"${text}" is no whole number from ${min} to ${max}`);
     },
   };
 }
 
+/** An integer parameter that defaults to `fallback`. */
 export function optionalIntegerParameter<T extends number | null>(
   fallback: T,
   summary: string,
@@ -155,7 +163,8 @@ export function booleanParameter(summary: string): Parameter<boolean> {
     required: false,
     read: (text, refuse) => {
       if (text === null || text === "false") return false;
-      return text === "true" || text === "" || refuse(`"${text}" is not true or false`);
+      if (text === "true" || text === "") return true;
+      return refuse(`"${text}" is not true or false`);
     },
   };
 }
@@ -185,6 +194,7 @@ export function jsonAnswers(
   return Object.fromEntries(statuses.map((status) => [status, { summary: schema.description, schema }]));
 }
 
+/** Describes a response of server-sent events. */
 export function eventStreamAnswers(events: readonly string[]): ResponseSpecs {
   return { 200: { summary: `Events: ${events.join(", ")}`, contentType: "text/event-stream", schema: null } };
 }

@@ -1,3 +1,8 @@
+/**
+ * The fixed-size hash of idempotency keys and requests. It is stored in the Raft log, so it must not change.
+ *
+ * @module
+ */
 import { createHash } from "node:crypto";
 
 /** The size of a short digest. It is part of the format of log entries. */

@@ -1,18 +1,29 @@
+/**
+ * Serves HTTP/1.1 on an {@linkcode HttpListener}. It adapts `node:http` to handlers that return a `Response`, and
+ * bounds the memory that a slow or hostile client can occupy.
+ *
+ * @module
+ */
 import { Buffer } from "node:buffer";
 import { once } from "node:events";
 import http from "node:http";
 import type { IncomingMessage } from "node:http";
 import type net from "node:net";
-import { chunksOf } from "../../../base/mod.ts";
+import { chunksOf, type Clock } from "../../../base/mod.ts";
 import { noteLargeMessage } from "../os/garbage_collection.ts";
 import { limitSocketBuffers } from "../os/socket_buffers.ts";
+import { COPIES } from "./caller_load.ts";
 import type { HttpConnection } from "./connection_table.ts";
 import { HttpListener, type HttpListenerOptions, MAX_HEADER_BYTES, MAX_PIPELINED } from "./listener.ts";
 import type { RouteRequest } from "./route.ts";
 
 /** A connection keeps buffers as large as its largest write, so more is written in pieces. */
 const PIECE_BYTES = 16 << 10;
+/** How many large unread bodies are drained at once. */
 const MAX_DISCARDING = 4;
+/** The most that one body counts towards a garbage collection. Its length is only the client's claim. */
+const MAX_COUNTED_BODY_BYTES = 1 << 20;
+const METHODS_WITH_BODY = ["POST", "PUT", "PATCH"];
 
 /** What a handler knows of its connection. */
 export interface HttpClient {
@@ -39,7 +50,11 @@ export async function listenHttp1(options: Http1Options): Promise<HttpListener> 
     (message, out) => {
       const { socket } = message;
       const connection = connections.get(socket);
-      if (!connection || socket.destroyed || connection.active >= MAX_PIPELINED) return void socket.destroy();
+      if (!connection || socket.destroyed || connection.active >= MAX_PIPELINED) {
+        socket.destroy();
+        return;
+      }
+      // After any failure, such as a malformed request or a disconnect, the connection cannot be reused.
       // deno-lint-ignore house/owned-work -- A request ends with its connection, which the listener owns.
       respond(options, listener, connection, message, out).catch(() => socket.destroy());
     },
@@ -54,15 +69,7 @@ export async function listenHttp1(options: Http1Options): Promise<HttpListener> 
   return listener;
 }
 
-/**
- * Passes one HTTP/1 request to the handler, and writes its response. Throughout, it tells the connection table what the
- * connection costs: that a request is active, how many bytes are unsent, and since when the client has not read. The
- * table cuts connections by those facts, and a closed socket aborts the request.
- *
- * A body that the handler does not take is discarded: at once if the method has none, else after the handler. The
- * response is written in one of three ways. A short text goes out in one call. A long text goes out in pieces, each
- * after the socket has drained, and its last byte is kept for `end()`. A stream goes out in pieces too.
- */
+/** Passes one request to the handler, and writes its response. */
 async function respond(
   { handler, clock }: Http1Options,
   listener: HttpListener,
@@ -70,102 +77,166 @@ async function respond(
   message: IncomingMessage,
   out: http.ServerResponse,
 ): Promise<void> {
-  const { table } = listener;
-  const { socket } = message;
-  const request = new IncomingRequest(message);
-  let heldBytes = 0;
-  let isSent = false;
-  let onSent = (): void => {};
-  const sent = (): void => {
-    isSent = true;
-    onSent();
-  };
-  const abort = (): void => {
-    request.abort();
-    sent();
-  };
-  connection.active += 1;
-  // The platform reads a body into memory whether or not anybody takes it, and faster than it can be dropped. A few
-  // are read to their end, so that their clients get the response. Other connections are closed.
-  const discardBody = (): void => {
-    const isLarge = request.headers.has("transfer-encoding") ||
-      Number(request.headers.get("content-length")) > PIECE_BYTES;
-    if (message.readableFlowing || message.resume().complete || !isLarge) return;
-    if (listener.discarding.size >= MAX_DISCARDING) return void socket.destroy();
-    listener.discarding.add(connection);
-    message.once("end", () => listener.discarding.delete(connection));
-  };
-  if (!["POST", "PUT", "PATCH"].includes(request.method)) discardBody();
-  // Deno's parser keeps the last bytes that it was given, which can be a whole body, while the connection is open.
-  message.once("end", () => Reflect.set(Reflect.get(socket, "parser") ?? {}, "_lastRawPacket", undefined));
-  socket.once("close", abort);
-  out.once("finish", () => {
-    socket.off("close", abort);
-    sent();
+  const exchange = new Exchange(clock, listener, connection, message, out);
+  const { request } = exchange;
+  if (!METHODS_WITH_BODY.includes(request.method)) exchange.discardBody();
 
-    connection.active -= 1;
-    connection.idleSinceMs = clock.nowMs();
-    connection.stalledSinceMs = null;
-    table.hold(connection, -heldBytes);
-    if (listener.isShuttingDown) socket.destroySoon();
-  });
   const response = await handler(request, {
     host: connection.host,
-    trust: (caller) => table.trust(connection, caller),
+    trust: (caller) => listener.table.trust(connection, caller),
     trusted: () => connection.caller === connection.host ? null : connection.caller,
-    onSent: (run) => isSent ? run() : onSent = run,
+    onSent: (run) => exchange.onSent(run),
   });
-  discardBody();
+
+  exchange.discardBody();
   const bodyBytes = Number(request.headers.get("content-length"));
-  if (bodyBytes > PIECE_BYTES) noteLargeMessage(Math.min(bodyBytes, 1 << 20));
+  if (bodyBytes > PIECE_BYTES) noteLargeMessage(Math.min(bodyBytes, MAX_COUNTED_BODY_BYTES));
+
   const { status, headers, body } = response;
   out.writeHead(status, [...headers].flat());
-  const hold = (bytes: number): void => {
-    // Unsent output is held three times: as text, as bytes, and encrypted.
-    heldBytes = 3 * bytes;
-    if (heldBytes === 0) return;
-    connection.stalledSinceMs ??= clock.nowMs();
-    table.hold(connection, heldBytes);
-  };
-  const write = async (bytes: Uint8Array): Promise<void> => {
-    if (bytes.length > PIECE_BYTES) noteLargeMessage(bytes.length);
-    for (let at = 0; at < bytes.length; at += PIECE_BYTES) {
-      if (out.write(bytes.subarray(at, at + PIECE_BYTES))) continue;
-      connection.stalledSinceMs ??= clock.nowMs();
-      await once(out, "drain", { signal: request.signal });
-      connection.stalledSinceMs = null;
-    }
-  };
-  if (headers.has("content-length") || !body) {
-    const text = await response.text();
-    if (text.length < PIECE_BYTES) return hold(out.end(text).writableLength);
-    const bytes = Buffer.from(text);
-    hold(bytes.length);
-    await write(bytes.subarray(0, -1));
-    connection.stalledSinceMs ??= clock.nowMs();
-    return void out.end(bytes.subarray(-1));
-  }
-  out.flushHeaders();
-  // At most one chunk is buffered.
-  for await (const chunk of chunksOf(response, request.signal)) await write(chunk);
-  // Over TLS, Deno never finishes a response if `end()` writes no bytes.
-  if (out.chunkedEncoding) out.end();
-  else socket.destroySoon();
+  if (headers.has("content-length") || !body) await exchange.sendText(await response.text());
+  else await exchange.sendStream(response);
 }
 
-/** A request. Its signal and its stream are created lazily, because they cost more than a whole put. */
+/**
+ * One request and its response. It keeps the connection table informed: that a request is active, how many bytes are
+ * unsent, and since when the client has not read. If the table closes the connection, the request is aborted.
+ */
+class Exchange {
+  readonly request: IncomingRequest;
+  readonly #socket: net.Socket;
+  /** The memory of unsent output, as charged to the connection. */
+  #heldBytes = 0;
+  #isOver = false;
+  #onSent: (() => void) | null = null;
+
+  constructor(
+    private readonly clock: Clock,
+    private readonly listener: HttpListener,
+    private readonly connection: HttpConnection,
+    private readonly message: IncomingMessage,
+    private readonly out: http.ServerResponse,
+  ) {
+    const { socket } = message;
+    this.#socket = socket;
+    this.request = new IncomingRequest(message);
+    connection.active += 1;
+
+    // Deno's parser keeps the last bytes that it was given, which can be a whole body, while the connection is open.
+    message.once("end", () => Reflect.set(Reflect.get(socket, "parser") ?? {}, "_lastRawPacket", undefined));
+    socket.once("close", this.#abort);
+    out.once("finish", () => this.#finish());
+  }
+
+  /** Calls `run` once the response is sent, or the connection is lost. */
+  onSent(run: () => void): void {
+    if (this.#isOver) run();
+    else this.#onSent = run;
+  }
+
+  /**
+   * Drops the unread part of the request's body. Deno buffers a body whether or not it is consumed, and faster than it
+   * can be dropped. So only a few large ones are drained, for their clients to get a response; others are disconnected.
+   */
+  discardBody(): void {
+    const { message, connection, listener: { discarding }, request: { headers } } = this;
+    if (message.readableFlowing) return;
+    message.resume();
+
+    const isLarge = headers.has("transfer-encoding") || Number(headers.get("content-length")) > PIECE_BYTES;
+    if (message.complete || !isLarge) return;
+    if (discarding.size >= MAX_DISCARDING) {
+      this.#socket.destroy();
+      return;
+    }
+    discarding.add(connection);
+    message.once("end", () => discarding.delete(connection));
+  }
+
+  async sendText(text: string): Promise<void> {
+    const { out } = this;
+    if (text.length < PIECE_BYTES) {
+      out.end(text);
+      this.#holdUnsent(out.writableLength);
+      return;
+    }
+
+    const bytes = Buffer.from(text);
+    this.#holdUnsent(bytes.length);
+    // Keep the last byte back: over TLS, Deno never finishes a response if `end()` writes no bytes.
+    await this.#writeInPieces(bytes.subarray(0, -1));
+    this.#markStalled();
+    out.end(bytes.subarray(-1));
+  }
+
+  /** Sends a body of unknown length, buffering at most one chunk. */
+  async sendStream(response: Response): Promise<void> {
+    const { out } = this;
+    out.flushHeaders();
+    for await (const chunk of chunksOf(response, this.request.signal)) await this.#writeInPieces(chunk);
+    // Without chunked encoding, `end()` would write no bytes; see `sendText()`.
+    if (out.chunkedEncoding) out.end();
+    else this.#socket.destroySoon();
+  }
+
+  async #writeInPieces(bytes: Uint8Array): Promise<void> {
+    if (bytes.length > PIECE_BYTES) noteLargeMessage(bytes.length);
+    for (let offset = 0; offset < bytes.length; offset += PIECE_BYTES) {
+      const acceptsMore = this.out.write(bytes.subarray(offset, offset + PIECE_BYTES));
+      if (acceptsMore) continue;
+      this.#markStalled();
+      await once(this.out, "drain", { signal: this.request.signal });
+      this.connection.stalledSinceMs = null;
+    }
+  }
+
+  #holdUnsent(bytes: number): void {
+    if (bytes === 0) return;
+    this.#heldBytes = COPIES * bytes;
+    this.#markStalled();
+    this.listener.table.hold(this.connection, this.#heldBytes);
+  }
+
+  #markStalled(): void {
+    this.connection.stalledSinceMs ??= this.clock.nowMs();
+  }
+
+  #finish(): void {
+    const { connection, listener } = this;
+    this.#socket.off("close", this.#abort);
+    this.#markOver();
+
+    connection.active -= 1;
+    connection.idleSinceMs = this.clock.nowMs();
+    connection.stalledSinceMs = null;
+    listener.table.hold(connection, -this.#heldBytes);
+    if (listener.isShuttingDown) this.#socket.destroySoon();
+  }
+
+  readonly #abort = (): void => {
+    this.request.abort();
+    this.#markOver();
+  };
+
+  #markOver(): void {
+    this.#isOver = true;
+    this.#onSent?.();
+  }
+}
+
+/** A request. Its signal and its stream are created lazily, because they cost more than a key-value write. */
 class IncomingRequest implements RouteRequest {
   readonly method: string;
   readonly url: string;
   readonly headers: Headers = new Headers();
-  #aborting: AbortController | null = null;
+  #controller: AbortController | null = null;
   #body: ReadableStream<Uint8Array<ArrayBuffer>> | null = null;
 
   /** @throws {TypeError} If the host or the target is malformed. */
   constructor(private readonly message: IncomingMessage) {
     const { method = "", url = "", rawHeaders } = message;
-    for (let at = 0; at < rawHeaders.length; at += 2) {
-      this.headers.append(rawHeaders[at] ?? "", rawHeaders[at + 1] ?? "");
+    for (let index = 0; index < rawHeaders.length; index += 2) {
+      this.headers.append(rawHeaders[index] ?? "", rawHeaders[index + 1] ?? "");
     }
     const host = this.headers.get("host") || "localhost";
     if (!/^[\w.:[\]-]+$/.test(host)) throw new TypeError("The host is malformed");
@@ -174,27 +245,29 @@ class IncomingRequest implements RouteRequest {
   }
 
   get signal(): AbortSignal {
-    return (this.#aborting ??= new AbortController()).signal;
+    this.#controller ??= new AbortController();
+    return this.#controller.signal;
   }
 
   get body(): ReadableStream<Uint8Array<ArrayBuffer>> | null {
     if (!this.headers.has("content-length") && !this.headers.has("transfer-encoding")) return null;
     // A reader that stops early must leave the socket open for the response.
-    return this.#body ??= ReadableStream.from(this.message.iterator({ destroyOnReturn: false }));
+    this.#body ??= ReadableStream.from(this.message.iterator({ destroyOnReturn: false }));
+    return this.#body;
   }
 
   text(): Promise<string> {
     return new Promise((resolve, reject) => {
       const chunks: Buffer[] = [];
-      this.message.on("data", (chunk) => chunks.push(chunk)).on("error", reject).on(
-        "end",
-        () => resolve(Buffer.concat(chunks).toString()),
-      );
+      this.message.on("data", (chunk) => chunks.push(chunk));
+      this.message.on("error", reject);
+      this.message.on("end", () => resolve(Buffer.concat(chunks).toString()));
     });
   }
 
-  /** Tells the handler that the client has gone. */
+  /** Tells the handler that the client has disconnected. */
   abort(): void {
-    (this.#aborting ??= new AbortController()).abort();
+    this.#controller ??= new AbortController();
+    this.#controller.abort();
   }
 }

@@ -1,3 +1,9 @@
+/**
+ * Accepts TCP connections, terminates TLS and enforces connection limits. It parses no HTTP itself: http1.ts does that
+ * for the API, and peers/dialer.ts for the peer port.
+ *
+ * @module
+ */
 import net from "node:net";
 import tls from "node:tls";
 import { type Clock, every, formatHostPort, type HostPort, messageOf, type Timer } from "../../../base/mod.ts";
@@ -46,11 +52,11 @@ export class HttpListener {
   readonly #server = net.createServer({ noDelay: true }, (raw) => this.#accept(raw));
   /** The continuation of each handshake in progress. */
   readonly #handshakes = new Map<string, (socket: net.Socket) => void>();
-  #secure: tls.Server | null = null;
+  #tlsServer: tls.Server | null = null;
   #unwatch = (): void => {};
   #timer: Timer | null = null;
-  /** Null until a shutdown. */
-  #emptied: PromiseWithResolvers<void> | null = null;
+  /** Null until a shutdown begins. Resolves when the last connection has closed. */
+  #drained: PromiseWithResolvers<void> | null = null;
   #port = 0;
 
   private constructor(options: HttpListenerOptions, private readonly serve: ServeSocket) {
@@ -71,7 +77,7 @@ export class HttpListener {
   }
 
   get isShuttingDown(): boolean {
-    return this.#emptied !== null;
+    return this.#drained !== null;
   }
 
   get address(): HostPort {
@@ -84,12 +90,12 @@ export class HttpListener {
 
   /** Stops accepting connections and requests, and waits until the active requests are answered. */
   async shutdown(): Promise<void> {
-    this.#emptied ??= Promise.withResolvers();
+    this.#drained ??= Promise.withResolvers();
     this.#server.close();
     for (const connection of this.table.all()) {
       if (connection.active === 0) connection.close();
     }
-    if (this.stats().connections > 0) await this.#emptied.promise;
+    if (this.stats().connections > 0) await this.#drained.promise;
     this.close();
   }
 
@@ -132,21 +138,34 @@ export class HttpListener {
       close();
       this.table.delete(connection);
       this.discarding.delete(connection);
-      if (this.stats().connections === 0) this.#emptied?.resolve();
+      if (this.stats().connections === 0) this.#drained?.resolve();
     });
     const connection = this.table.add(raw.remoteAddress ?? "", clock.nowMs(), close);
-    const serve = (opened: net.Socket): void => this.serve(socket = opened, connection, this);
-    if (!tls) return serve(raw);
-    const ends = addressPairOf(raw);
-    raw.once("close", () => this.#handshakes.delete(ends));
-    // Wait for the first bytes, so that a silent connection gets no TLS state.
+    const serve = (opened: net.Socket): void => {
+      socket = opened;
+      this.serve(opened, connection, this);
+    };
+    if (tls) this.#acceptTls(raw, connection, serve);
+    else serve(raw);
+  }
+
+  /** Starts the handshake when the client speaks. `serve` receives the decrypted socket. */
+  #acceptTls(raw: net.Socket, connection: HttpConnection, serve: (socket: net.Socket) => void): void {
+    const addressPair = addressPairOf(raw);
+    raw.once("close", () => this.#handshakes.delete(addressPair));
+    // Wait for the first bytes, so that an idle connection gets no TLS state.
     raw.once("data", (first: Uint8Array) => {
-      const redirect = tls.redirects && first[0] !== TLS_HANDSHAKE && redirectToHttps(first);
-      if (redirect) return void raw.end(redirect);
+      const mayRedirect = this.#options.tls?.redirects && first[0] !== TLS_HANDSHAKE;
+      const redirect = mayRedirect ? redirectToHttps(first) : null;
+      if (redirect !== null) {
+        raw.end(redirect);
+        return;
+      }
+
       raw.pause().unshift(first);
       if (!this.table.admitCostly(connection)) return;
-      this.#handshakes.set(ends, serve);
-      this.#secure?.emit("connection", raw);
+      this.#handshakes.set(addressPair, serve);
+      this.#tlsServer?.emit("connection", raw);
     });
   }
 
@@ -154,9 +173,11 @@ export class HttpListener {
   #serveTls({ source, onFailure }: NonNullable<HttpListenerOptions["tls"]>, protocols: string[]): void {
     const context = (): tls.SecureContextOptions => {
       const { cert, key, ca } = source.current();
-      return { cert, key, minVersion: "TLSv1.2", ...ca === null ? {} : { ca } };
+      const options: tls.SecureContextOptions = { cert, key, minVersion: "TLSv1.2" };
+      if (ca !== null) options.ca = ca;
+      return options;
     };
-    const server = this.#secure = tls.createServer({
+    const server = tls.createServer({
       ...context(),
       requestCert: source.asksCallers,
       rejectUnauthorized: source.asksCallers,
@@ -172,16 +193,21 @@ export class HttpListener {
       socket.destroy();
       onFailure(messageOf(error));
     });
+    this.#tlsServer = server;
     this.#unwatch = source.onChange(() => server.setSecureContext(context()));
   }
 }
 
-/** Only for a browser: load balancers count a redirect as a passed check, and would take a standby for the primary. */
+/**
+ * Builds the redirect for a browser's plaintext request; null for any other client. Load balancers count a redirect as
+ * a passed health check, and would take a standby for the primary.
+ */
 export function redirectToHttps(request: Uint8Array): string | null {
   const text = new TextDecoder().decode(request.subarray(0, MAX_HEADER_BYTES));
   const path = /^GET (\/[!-~]*) HTTP/.exec(text)?.[1];
   const host = /^host: *([\w.:[\]-]+)\r/im.exec(text)?.[1];
-  if (!path || !host || !/^(upgrade-insecure-requests|sec-fetch-dest):/im.test(text)) return null;
+  const isBrowser = /^(upgrade-insecure-requests|sec-fetch-dest):/im.test(text);
+  if (!path || !host || !isBrowser) return null;
   return `HTTP/1.1 307 Temporary Redirect\r\nlocation: https://${host}${path}\r\ncontent-length: 0\r\nconnection: close\r\n\r\n`;
 }
 

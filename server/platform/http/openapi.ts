@@ -1,6 +1,8 @@
 /**
- * Describes the routes in OpenAPI 3.1. A lazy import would fail: after the node has dropped root, it may not be able to
- * read the npm package.
+ * Generates the OpenAPI 3.1 document from the routes that the node serves.
+ *
+ * The schema converter is imported eagerly: after dropping root privileges, the node may be unable to read the npm
+ * package.
  *
  * @module
  */
@@ -33,13 +35,14 @@ export function jsonSchemaOf(schema: BodySchema): JsonSchema {
   return { ...converted };
 }
 
-/** `routes` is the table that also routes and validates. */
+/** Builds the OpenAPI document for a list of routes. */
 export function openapiOf(version: string, routes: readonly Route[]): JsonSchema {
   const paths: Record<string, Record<string, JsonSchema>> = {};
   for (const route of routes) {
     // OpenAPI path parameters cannot contain slashes, so `:key*` becomes a parameter with escaped slashes.
-    const operations = paths[route.path.replaceAll(/:(\w+)\*?/g, "{$1}")] ??= {};
-    operations[route.method.toLowerCase()] = operationOf(route);
+    const path = route.path.replaceAll(/:(\w+)\*?/g, "{$1}");
+    paths[path] ??= {};
+    paths[path][route.method.toLowerCase()] = operationOf(route);
   }
   const { entries } = PROBLEM_RESPONSE;
   const code = v.union([v.picklist(Object.keys(PROBLEM_STATUS)), entries.status]);
@@ -68,10 +71,8 @@ function contentOf(schema: BodySchema | null, type = "application/json"): JsonSc
   return { [type]: { schema: jsonSchemaOf(schema ?? { type: "string" }) } };
 }
 
-function operationOf(
-  { method, path, summary, access, params, query = {}, body, answers = ANY_JSON }: Route,
-): JsonSchema {
-  const parameters = [
+function parametersOf({ path, params, query = {} }: Route): JsonSchema[] {
+  return [
     ...path.matchAll(/:(\w+)/g).map(([, name = ""]) => ({
       name,
       in: "path",
@@ -87,18 +88,32 @@ function operationOf(
       schema,
     })),
   ];
-  const responses = Object.entries(answers)
-    .map((
-      [status, { summary, schema, contentType }],
-    ) => [status, { description: summary, content: contentOf(schema, contentType) }]);
-  return {
-    operationId: [method.toLowerCase(), ...path.match(/\w+/g) ?? []].join("_"),
+}
+
+function operationOf(route: Route): JsonSchema {
+  const { method, path, summary, access, body, answers = ANY_JSON } = route;
+  const pathWords = path.match(/\w+/g) ?? [];
+  const operation: Record<string, unknown> = {
+    operationId: [method.toLowerCase(), ...pathWords].join("_"),
     summary,
     security: access === "open" ? [] : [{ token: [] }],
-    ...parameters.length > 0 && { parameters },
-    requestBody: body && { required: !v.is(body, {}), content: contentOf(body) },
-    responses: { ...Object.fromEntries(responses), default: { $ref: "#/components/responses/problem" } },
   };
+
+  const parameters = parametersOf(route);
+  if (parameters.length > 0) operation.parameters = parameters;
+  // An empty body is parsed as `{}`, so a body is required only if that would be invalid.
+  if (body) operation.requestBody = { required: !v.is(body, {}), content: contentOf(body) };
+  operation.responses = responsesOf(answers);
+  return operation;
+}
+
+function responsesOf(specs: ResponseSpecs): JsonSchema {
+  const responses: Record<string, JsonSchema> = {};
+  for (const [status, { summary, schema, contentType }] of Object.entries(specs)) {
+    responses[status] = { description: summary, content: contentOf(schema, contentType) };
+  }
+  responses.default = { $ref: "#/components/responses/problem" };
+  return responses;
 }
 
 /** The route that describes all others, and itself. */
@@ -111,7 +126,8 @@ export function openapiRoute(version: string, others: readonly Route[]): Route {
     summary: "All routes in OpenAPI 3.1",
     answers: { 200: { summary: "The description", schema: { type: "object" } } },
     handle: () => {
-      return response ??= jsonResponse(openapiOf(version, [...others, route]));
+      response ??= jsonResponse(openapiOf(version, [...others, route]));
+      return response;
     },
   };
   return route;

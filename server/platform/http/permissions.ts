@@ -1,3 +1,8 @@
+/**
+ * The identity of an authenticated caller, and the checks of its permission. The API calls a permission a `right`.
+ *
+ * @module
+ */
 import type { CallDeadline } from "./call_deadline.ts";
 import type { Right } from "./contract.ts";
 import { Problem } from "./problem.ts";
@@ -8,32 +13,32 @@ export type AuditCaller =
   | `token ${string}`
   /** A client of the node's Unix socket. */
   | "local operator"
-  /** A function of the extension, which has checked its caller's rights in PostgreSQL. */
+  /** A function of the extension, which has checked its caller's privileges in PostgreSQL. */
   | "sql function"
   /** Access was denied. */
   | "nobody";
 
-/** A caller and its right. */
+/** A caller and its permission. */
 export interface CallerIdentity {
   readonly caller: AuditCaller;
   /** Null if the caller may use only unauthenticated routes. */
   readonly right: Right | null;
-  /** With the right `keys`, what every key must begin with. */
+  /** With the permission `keys`, what every key must begin with. */
   readonly prefix?: string;
-  /** For a token of the replicated state, which may have been revoked. */
+  /** Present for a named token, which can be revoked during the call. */
   readonly named?: NamedCredential;
-  /** For a token of a file: whether the file has another one by now. */
+  /** Present for a token from a file. Returns whether the file now holds a different token. */
   readonly isReplaced?: () => boolean;
 }
 
-/** How a named token is checked again while its call goes on. */
+/** Revalidates a named token while its call is in progress. */
 export interface NamedCredential {
-  /** Whether it is valid by the state as it is applied here now. */
+  /** Whether the token is valid according to the locally applied state, which may be stale. */
   isValid(): boolean;
   /**
-   * Checks it before a call takes effect, and returns the right that it has for that call.
+   * Confirms the token before a call takes effect, and returns its permission for that call.
    *
-   * @param isStatus Whether the call only routes or reads the status, which goes on without a majority.
+   * @param isStatus Whether the call only reads routes or status, which is allowed without a quorum.
    */
   check(isStatus: boolean, deadline: CallDeadline): Promise<Right>;
 }
@@ -45,12 +50,13 @@ export function revokedProblem(): Problem {
   });
 }
 
-/** Whether a caller has a right, or one that includes it. */
-export function hasRight({ right: own }: CallerIdentity, right: Right): boolean {
-  return own === right || own === "administer" || own === "operate" && right === "read";
+/** Whether a caller has a permission, or one that includes it. */
+export function hasRight({ right: granted }: CallerIdentity, right: Right): boolean {
+  if (granted === right || granted === "administer") return true;
+  return granted === "operate" && right === "read";
 }
 
-/** Throws a problem if the caller lacks a right that `what` needs. */
+/** Throws a problem if the caller lacks a permission that `what` needs. */
 export function requireRight(identity: CallerIdentity, right: Right, what = "This"): void {
   if (hasRight(identity, right)) return;
   throw new Problem(

@@ -1,3 +1,10 @@
+/**
+ * The errors that the API reports to clients. A handler throws a {@linkcode Problem}, and the request handler turns it
+ * into an RFC 9457 response. Clients branch on its code: after `outcome_unknown`, a change may or may not have
+ * happened.
+ *
+ * @module
+ */
 import type { LeaderHint } from "../../../raft/mod.ts";
 
 /** The status and title of every problem. */
@@ -19,7 +26,7 @@ export const PROBLEM_STATUS = {
   no_quorum: [503, "Service Unavailable"],
   stopping: [503, "Service Unavailable"],
   outcome_unknown: [504, "Gateway Timeout"],
-} as const;
+} as const satisfies Record<string, readonly [status: number, title: string]>;
 
 /** The machine-readable error code of a failed request. */
 export type ProblemCode = keyof typeof PROBLEM_STATUS;
@@ -38,13 +45,13 @@ interface ProblemOptions extends ErrorOptions {
 export class Problem extends Error {
   override readonly name = "Problem";
 
-  /** Makes a problem. */
   constructor(readonly code: ProblemCode, detail: string, readonly options: ProblemOptions = {}) {
     super(detail, options);
   }
 
   get status(): number {
-    return PROBLEM_STATUS[this.code][0];
+    const [status] = PROBLEM_STATUS[this.code];
+    return status;
   }
 }
 
@@ -53,7 +60,7 @@ export function busyProblem(detail: string): Problem {
   return new Problem("busy", detail, { headers: { "retry-after": "1" } });
 }
 
-/** Throws a conflict if a check has found an objection. */
+/** Throws a conflict if a check has returned a reason to refuse. */
 export function refuseIf(why: string | null): void {
   if (why !== null) throw new Problem("conflict", why);
 }

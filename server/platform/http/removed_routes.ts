@@ -1,3 +1,9 @@
+/**
+ * Tells the client of a removed route what to use instead, where a plain 404 would suggest a typo.
+ *
+ * @module
+ */
+
 /** Routes that no longer exist, with their replacements. */
 const REMOVED_ROUTES: ReadonlyMap<string, string> = new Map([
   ["POST /v1/sql", "plain SQL on the primary"],

@@ -1,16 +1,25 @@
+/**
+ * Reads a request's body within limits of size and time, so that a client cannot occupy memory indefinitely.
+ *
+ * @module
+ */
 import type { Deadlines } from "../../../base/mod.ts";
 import { Problem } from "./problem.ts";
 import type { RouteRequest } from "./route.ts";
 
-/** @throws {Problem} If the body exceeds the limit of size or of time. */
+/**
+ * Reads a body as UTF-8.
+ *
+ * @throws {Problem} If it is too large, or does not arrive in time.
+ */
 export function readBodyText(request: RouteRequest, maxBytes: number, deadlines: Deadlines): Promise<string> {
-  const late = Promise.withResolvers<never>();
-  const { met } = deadlines.begin(() =>
-    late.reject(
+  const timeout = Promise.withResolvers<never>();
+  const { met: cancelTimeout } = deadlines.begin(() =>
+    timeout.reject(
       new Problem("request_timeout", `The body did not come within ${deadlines.timeoutMs} ms; send it without pauses`),
     )
   );
-  return Promise.race([readUpTo(request, maxBytes).finally(met), late.promise]);
+  return Promise.race([readUpTo(request, maxBytes).finally(cancelTimeout), timeout.promise]);
 }
 
 async function readUpTo(request: RouteRequest, maxBytes: number): Promise<string> {
@@ -19,11 +28,14 @@ async function readUpTo(request: RouteRequest, maxBytes: number): Promise<string
     requireSize(Number(length), maxBytes);
     return await request.text();
   }
+
+  // The size of a chunked body is known only as it arrives.
   const decoder = new TextDecoder();
   let text = "";
   let size = 0;
   for await (const chunk of request.body ?? []) {
-    requireSize(size += chunk.length, maxBytes);
+    size += chunk.length;
+    requireSize(size, maxBytes);
     text += decoder.decode(chunk, { stream: true });
   }
   return text + decoder.decode();

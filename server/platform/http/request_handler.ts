@@ -1,8 +1,15 @@
+/**
+ * The pipeline that every API request passes through, over TCP or the Unix socket: routing, authentication, quotas, the
+ * route's handler, error responses, metrics and the audit trail.
+ *
+ * @module
+ */
 import { Deadlines, messageOf, randomId, systemClock } from "../../../base/mod.ts";
 import { RaftError, type RaftErrorCode } from "../../../raft/mod.ts";
 import { type AccessRules, authenticate, authorize, isStatusRoute, type RequestSource } from "./access.ts";
-import type { AuditLog } from "./audit.ts";
+import type { AuditedCall, AuditLog } from "./audit.ts";
 import {
+  type CallDeadline,
   clientTimeoutOf,
   createCallDeadline,
   NO_CALL_DEADLINE,
@@ -15,12 +22,19 @@ import { type CallerIdentity, hasRight, revokedProblem } from "./permissions.ts"
 import { Problem, PROBLEM_STATUS, type ProblemCode } from "./problem.ts";
 import { whyRouteRemoved } from "./removed_routes.ts";
 import { readBodyText } from "./request_body.ts";
-import { isMutatingRoute, jsonResponse, type Route, type RouteRequest, toHttpResponse } from "./route.ts";
+import {
+  isMutatingRoute,
+  jsonResponse,
+  type Route,
+  type RouteCall,
+  type RouteRequest,
+  toHttpResponse,
+} from "./route.ts";
 import { type RouteMatch, RouteTable } from "./route_table.ts";
 
 /** The shared empty query. It must not be modified. */
 const NO_QUERY = new URLSearchParams();
-/** On a connection that has shown a token, a longer response of an open route counts as its caller's. */
+/** On an authenticated connection, a larger response of a public route counts against the caller's quota. */
 const SMALL_RESPONSE_CHARS = 4096;
 /** The time limit for receiving a whole body. */
 const BODY_TIMEOUT_MS = 30_000;
@@ -51,18 +65,41 @@ export interface RequestHandlerOptions {
   readonly begin: () => void;
   /** Called when a request has been answered. */
   readonly observe: (route: Route | null, request: RouteRequest, status: number, tookMs: number) => void;
-  /** Records changes, refusals, and reads that need the right to administer. */
+  /** Records changes, refusals, and reads that need the permission `administer`. */
   readonly audit: AuditLog;
   /** Called for unexpected errors. */
   readonly onError: (error: unknown, requestId: string) => void;
   readonly nowMs: () => number;
 }
 
+/**
+ * A request in the pipeline. The mutable fields are set as it advances, so that they are known after a failure too.
+ */
+interface RequestContext {
+  readonly request: RouteRequest;
+  readonly source: RequestSource;
+  readonly requestId: string;
+  readonly startedAtMs: number;
+  readonly path: string;
+  readonly query: URLSearchParams;
+  /** The client's address. */
+  readonly from: string;
+  readonly isChange: boolean;
+  /** Null until the caller is authenticated. */
+  identity: CallerIdentity | null;
+  deadline: CallDeadline;
+  body: string;
+  /** The request's share of its caller's quota; null if it has none. */
+  open: OpenRequest | null;
+}
+
+type Outcome = "done" | ProblemCode;
+
 /** Authenticates, routes and audits the requests of all ports and sockets of a node's API. */
 export class RequestHandler {
   readonly #options: RequestHandlerOptions;
   readonly #table: RouteTable;
-  readonly #bodies = new Deadlines(systemClock(), BODY_TIMEOUT_MS);
+  readonly #bodyDeadlines = new Deadlines(systemClock(), BODY_TIMEOUT_MS);
   readonly #idPrefix = randomId();
   /** The callers that have open requests. The routes that need no token are bounded by the listener. */
   readonly #loads = new Map<string, CallerLoad>();
@@ -76,120 +113,54 @@ export class RequestHandler {
     this.#table = new RouteTable(options.routes);
   }
 
-  /**
-   * Answers one request. An error in the first four steps becomes a problem response.
-   *
-   * 1. Find the route, and check the caller's credential and right. The body is not read before that.
-   * 2. Give a change its deadline. Unless the route is open to all, reserve memory in the caller's share, which may
-   *    wait, and read the body.
-   * 3. Check a named token again, because it may have been revoked meanwhile, and run the route.
-   * 4. Withhold the answer of a read if its token was revoked while it ran. A stream is checked as it goes.
-   * 5. Count the response against the caller's share until it is sent, so that a caller who does not read delays only
-   *    its own requests.
-   * 6. Record the metrics. Audit changes, denials, and the routes that need the right to administer.
-   */
+  /** Responds to one request. An error of a check or a handler becomes a problem response. */
   async handle(request: RouteRequest, source: RequestSource): Promise<Response> {
-    const { nowMs, rules, maxBodyBytes, audit, begin, observe } = this.#options;
+    const { nowMs, begin, observe } = this.#options;
     const startedAtMs = nowMs();
     const { method } = request;
     const { path, search } = splitUrl(request.url);
     const match = this.#table.find(method, path);
     const route = match.kind === "route" ? match.route : null;
-    const isChange = route !== null && isMutatingRoute(route);
-    const requestId = this.#idOf(request);
-    const from = source.kind === "tcp" ? source.host : "unix socket";
-    const query = search === "" ? NO_QUERY : new URLSearchParams(search);
-    let identity: CallerIdentity | null = null;
-    let deadline = NO_CALL_DEADLINE;
-    let body = "";
-    let outcome = "done";
+    const context: RequestContext = {
+      request,
+      source,
+      requestId: this.#idOf(request),
+      startedAtMs,
+      path,
+      query: search === "" ? NO_QUERY : new URLSearchParams(search),
+      from: source.kind === "tcp" ? source.host : "unix socket",
+      isChange: route !== null && isMutatingRoute(route),
+      identity: null,
+      deadline: NO_CALL_DEADLINE,
+      body: "",
+      open: null,
+    };
+
+    let outcome: Outcome = "done";
     let response: Response;
-    let open: OpenRequest | null = null;
     this.#active += 1;
     begin();
     try {
-      if (match.kind !== "route") throw problemOfMiss(match, method, path);
-      const { route, params } = match;
-      if (route.access !== "open" && this.#drained) {
-        throw new Problem("stopping", "The node is stopping; ask another one");
-      }
-      identity = authenticate(rules, route, request, source);
-      authorize(identity, route);
-      if (isChange) {
-        deadline = createCallDeadline({
-          nowMs,
-          endMs: startedAtMs + clientTimeoutOf(request),
-          // Data writes arrive by the thousand per second and start at once, so skip the cost of the signal.
-          signal: route.isData ? null : request.signal,
-          id: idempotencyKeyOf(request, identity),
-          named: identity.named,
-        });
-      }
-      // An unauthenticated client must not hold memory or a slot with a slow body.
-      if (route.access !== "open") {
-        const hasBody = route.method !== "GET" && route.method !== "DELETE";
-        const bodyBytes = hasBody
-          ? Math.min(maxBodyBytes, Number(request.headers.get("content-length") ?? Infinity))
-          : 0;
-        const assumedBytes = route.responseBytes === undefined
-          ? ASSUMED_BYTES[isChange ? "change" : "read"]
-          : COPIES * route.responseBytes;
-        open = this.#loadOf(identity.caller).open(route);
-        await open.reserve(assumedBytes, bodyBytes || 0);
-        if (hasBody) body = await readBodyText(request, maxBodyBytes, this.#bodies);
-      }
-      const { named, isReplaced } = identity;
-      const isValid = (): boolean => named?.isValid() ?? !isReplaced?.();
-      if (named) identity = { ...identity, right: await named.check(isStatusRoute(route), deadline) };
-      requireTimeLeft(deadline);
-      const answer = await route.handle({ request, params, query, body, requestId, identity, from, deadline, open });
-      // A read may have waited. A change may have revoked its own token.
-      if (!isChange && !answer.stream && method !== "DELETE" && !isValid()) throw revokedProblem();
-      const trusted = !open && answer.text.length > SMALL_RESPONSE_CHARS && source.kind === "tcp" && source.trusted?.();
-      if (trusted) await (open = this.#loadOf(trusted).open(route)).reserve(0, answer.text.length);
-      const stream = answer.stream && open?.follow(answer.stream, isValid);
-      response = toHttpResponse(stream ? { ...answer, stream } : answer, requestId);
+      if (match.kind !== "route") throw noRouteProblem(match, method, path);
+      response = await this.#run(context, match.route, match.params);
     } catch (error) {
-      const problem = problemOfCall(problemOf(error, isChange), deadline);
+      const problem = problemOfCall(problemOf(error, context.isChange), context.deadline);
       outcome = problem.code;
-      if (outcome === "internal") this.#options.onError(error, requestId);
-      response = this.#problemResponse(problem, path, requestId);
+      if (outcome === "internal") this.#options.onError(error, context.requestId);
+      response = this.#problemResponse(problem, path, context.requestId);
     } finally {
-      if (--this.#active === 0) this.#drained?.resolve();
+      this.#active -= 1;
+      if (this.#active === 0) this.#drained?.resolve();
     }
-    const length = response.headers.get("content-length");
-    open?.respond(COPIES * Number(length));
-    if (open && source.kind === "tcp" && source.onSent) source.onSent(open.close);
-    else if (length !== null) open?.close();
-    if (!route?.isForKeys && identity && hasRight(identity, "read") && request.headers.has(NAMES_HEADER)) {
-      response.headers.set(NAMES_HEADER, JSON.stringify([...this.#options.names?.() ?? []]));
-    }
+
+    holdUntilSent(context, response);
+    if (!route?.isForKeys) this.#addMemberNames(context, response);
     const tookMs = nowMs() - startedAtMs;
     observe(route, request, response.status, tookMs);
-    const isDenied = outcome === "unauthorized" || outcome === "forbidden";
-    if (route && (isChange || isDenied || route.access === "administer")) {
-      const kind = !isChange && !route.isSecret ? "read" : route.isData ? "data" : "control";
-      // Data writes are frequent, so build the audit record only if it will be logged.
-      if (outcome !== "done" || audit.isEnabled(kind)) {
-        audit.record({
-          kind,
-          caller: identity?.caller ?? "nobody",
-          from,
-          route: route.path,
-          call: `${method} ${path}`,
-          request: body,
-          isDryRun: route.isDryRun?.(body, query) ?? false,
-          outcome,
-          tookMs,
-          requestId,
-        });
-      }
-    }
-    if (method !== "HEAD" && method !== "OPTIONS") return response;
-    await response.body?.cancel();
-    // Only the answer to HEAD may announce a body that it does not send.
-    if (method === "OPTIONS") response.headers.set("content-length", "0");
-    return new Response(null, { status: response.status, headers: response.headers });
+    if (route) this.#audit(context, route, outcome, tookMs);
+
+    if (method === "HEAD" || method === "OPTIONS") return await withoutBody(response, method);
+    return response;
   }
 
   /** Serves only unauthenticated routes from now on. Resolves when no request is in flight. */
@@ -201,7 +172,96 @@ export class RequestHandler {
 
   /** Cancels the timer of the bodies' deadlines. */
   close(): void {
-    this.#bodies.stop();
+    this.#bodyDeadlines.stop();
+  }
+
+  /** Admits a request, and runs its route. */
+  async #run(context: RequestContext, route: Route, params: RouteCall["params"]): Promise<Response> {
+    const { request, source, requestId, query, from, isChange } = context;
+    const { rules, maxBodyBytes } = this.#options;
+    const isPublic = route.access === "open";
+    if (!isPublic && this.#drained) throw new Problem("stopping", "The node is stopping; ask another one");
+
+    context.identity = authenticate(rules, route, request, source);
+    authorize(context.identity, route);
+    const { caller, named, isReplaced } = context.identity;
+    if (isChange) context.deadline = this.#deadlineOf(context, route, context.identity);
+
+    // A public route gets no body: an unauthenticated client must not hold memory by sending one slowly.
+    if (!isPublic) {
+      const hasBody = route.method !== "GET" && route.method !== "DELETE";
+      const bodyBytes = hasBody ? expectedBodyBytes(request, maxBodyBytes) : 0;
+      context.open = this.#loadOf(caller).open(route);
+      await context.open.reserve(expectedResponseBytes(route), bodyBytes);
+      if (hasBody) context.body = await readBodyText(request, maxBodyBytes, this.#bodyDeadlines);
+    }
+
+    // A named token may have been revoked meanwhile, or by an entry that this node has not applied yet.
+    if (named) {
+      const right = await named.check(isStatusRoute(route), context.deadline);
+      context.identity = { ...context.identity, right };
+    }
+    const { identity, deadline, body, open } = context;
+    requireTimeLeft(deadline);
+    const result = await route.handle({ request, params, query, body, requestId, identity, from, deadline, open });
+
+    // Withhold what a read found if its token was revoked while it waited. A change is exempt, because it may have
+    // revoked its own token. A stream is checked before each chunk.
+    const isValid = (): boolean => named?.isValid() ?? !isReplaced?.();
+    const isPlainRead = !isChange && !result.stream && request.method !== "DELETE";
+    if (isPlainRead && !isValid()) throw revokedProblem();
+
+    // The listener limits the memory of unauthenticated connections only, so on others the caller's quota must.
+    const isLargePublic = isPublic && result.text.length > SMALL_RESPONSE_CHARS;
+    const connectionOwner = isLargePublic && source.kind === "tcp" ? source.trusted?.() : null;
+    if (connectionOwner) {
+      context.open = this.#loadOf(connectionOwner).open(route);
+      await context.open.reserve(0, result.text.length);
+    }
+
+    if (!result.stream || !context.open) return toHttpResponse(result, requestId);
+    return toHttpResponse({ ...result, stream: context.open.follow(result.stream, isValid) }, requestId);
+  }
+
+  #deadlineOf({ request, startedAtMs }: RequestContext, route: Route, identity: CallerIdentity): CallDeadline {
+    return createCallDeadline({
+      nowMs: this.#options.nowMs,
+      endMs: startedAtMs + clientTimeoutOf(request),
+      // Data writes arrive by the thousand per second and start at once, so skip the cost of the signal.
+      signal: route.isData ? null : request.signal,
+      id: idempotencyKeyOf(request, identity),
+      named: identity.named,
+    });
+  }
+
+  #addMemberNames({ request, identity }: RequestContext, response: Response): void {
+    if (!identity || !hasRight(identity, "read") || !request.headers.has(NAMES_HEADER)) return;
+    const names = this.#options.names?.() ?? [];
+    response.headers.set(NAMES_HEADER, JSON.stringify([...names]));
+  }
+
+  /** Records changes, denials, and the reads that need the permission `administer`. */
+  #audit(context: RequestContext, route: Route, outcome: Outcome, tookMs: number): void {
+    const { audit } = this.#options;
+    const { request, requestId, identity, from, path, query, body, isChange } = context;
+    const isDenied = outcome === "unauthorized" || outcome === "forbidden";
+    if (!isChange && !isDenied && route.access !== "administer") return;
+
+    // Data writes are frequent, so build the record only if it may be logged.
+    const kind = auditKindOf(route);
+    if (outcome === "done" && !audit.isEnabled(kind)) return;
+    audit.record({
+      kind,
+      caller: identity?.caller ?? "nobody",
+      from,
+      route: route.path,
+      call: `${request.method} ${path}`,
+      request: body,
+      isDryRun: route.isDryRun?.(body, query) ?? false,
+      outcome,
+      tookMs,
+      requestId,
+    });
   }
 
   #loadOf(caller: string): CallerLoad {
@@ -211,46 +271,80 @@ export class RequestHandler {
   }
 
   #idOf({ headers }: RouteRequest): string {
-    const given = headers.get("x-request-id");
-    if (given !== null && /^[\w.-]{1,64}$/.test(given)) return given;
-    return `${this.#idPrefix}-${(++this.#lastId).toString(36)}`;
+    const clientId = headers.get("x-request-id");
+    if (clientId !== null && /^[\w.-]{1,64}$/.test(clientId)) return clientId;
+    this.#lastId += 1;
+    return `${this.#idPrefix}-${this.#lastId.toString(36)}`;
   }
 
-  /** Follows RFC 9457. */
+  /** Formats a problem as RFC 9457 specifies. */
   #problemResponse(
     { code, message, options: { leader, extra, headers } }: Pick<Problem, "code" | "message" | "options">,
     path: string,
     requestId: string,
   ): Response {
     const [status, title] = PROBLEM_STATUS[code];
-    const body = {
+    const body: Record<string, unknown> = {
       type: "about:blank",
       title,
       status,
       code,
       detail: message,
       request_id: requestId,
-      ...leader && { leader: { id: leader.id, api: this.#options.apiOf(leader.id) } },
-      ...extra,
-      // ramd's clients read the text of an error from this field.
-      ...path.startsWith("/api/v1/") && { error: message },
     };
-    const answer = { ...jsonResponse(body, status), contentType: "application/problem+json" };
-    return toHttpResponse(headers ? { ...answer, headers } : answer, requestId);
+    if (leader) body.leader = { id: leader.id, api: this.#options.apiOf(leader.id) };
+    Object.assign(body, extra);
+    // ramd's clients read the text of an error from this field.
+    if (path.startsWith("/api/v1/")) body.error = message;
+    const response = { ...jsonResponse(body, status), contentType: "application/problem+json" };
+    return toHttpResponse(headers ? { ...response, headers } : response, requestId);
   }
+}
+
+function auditKindOf(route: Route): AuditedCall["kind"] {
+  if (!isMutatingRoute(route) && !route.isSecret) return "read";
+  return route.isData ? "data" : "control";
+}
+
+/** A body without a declared length is assumed to have the maximum. */
+function expectedBodyBytes({ headers }: RouteRequest, maxBytes: number): number {
+  const declared = Number(headers.get("content-length") ?? maxBytes);
+  return Number.isNaN(declared) ? 0 : Math.min(declared, maxBytes);
+}
+
+function expectedResponseBytes(route: Route): number {
+  if (route.responseBytes !== undefined) return COPIES * route.responseBytes;
+  return isMutatingRoute(route) ? ASSUMED_BYTES.change : ASSUMED_BYTES.read;
+}
+
+/** Counts a response against its caller's quota until it is sent, so that a slow reader delays only itself. */
+function holdUntilSent({ open, source }: RequestContext, response: Response): void {
+  if (open === null) return;
+  const length = response.headers.get("content-length");
+  open.respond(COPIES * Number(length));
+  if (source.kind === "tcp" && source.onSent) return source.onSent(open.close);
+  // The Unix socket does not report when a response is sent. A stream closes its request when it ends.
+  if (length !== null) open.close();
+}
+
+async function withoutBody(response: Response, method: "HEAD" | "OPTIONS"): Promise<Response> {
+  await response.body?.cancel();
+  // Only the response to HEAD may announce a body that it does not send.
+  if (method === "OPTIONS") response.headers.set("content-length", "0");
+  return new Response(null, { status: response.status, headers: response.headers });
 }
 
 /** An absolute URL's path and query, without the cost of parsing all of it. */
 function splitUrl(url: string): { path: string; search: string } {
   const start = url.indexOf("/", url.indexOf("//") + 2);
   if (start < 0) return { path: "/", search: "" };
-  const mark = url.indexOf("?", start);
-  return mark < 0
+  const queryStart = url.indexOf("?", start);
+  return queryStart < 0
     ? { path: url.slice(start), search: "" }
-    : { path: url.slice(start, mark), search: url.slice(mark + 1) };
+    : { path: url.slice(start, queryStart), search: url.slice(queryStart + 1) };
 }
 
-function problemOfMiss(match: RouteMatch, method: string, path: string): Problem {
+function noRouteProblem(match: RouteMatch, method: string, path: string): Problem {
   const removed = whyRouteRemoved(method, path);
   if (removed) return new Problem("not_found", removed);
   if (match.kind !== "other_methods") return new Problem("not_found", "Endpoint not found; see docs/reference/api.md");
@@ -276,8 +370,8 @@ export function problemOf(error: unknown, isChange: boolean): Problem {
   if (!(error instanceof RaftError)) {
     return new Problem("internal", `The node failed on this request: ${messageOf(error)}`, { cause: error });
   }
-  const known = RAFT_PROBLEMS[error.code];
+  const mapped = RAFT_PROBLEMS[error.code];
   // A change that was in progress when the node ended may have been committed.
-  const code = known === "stopping" && isChange ? "outcome_unknown" : known;
+  const code = mapped === "stopping" && isChange ? "outcome_unknown" : mapped;
   return new Problem(code, error.message, { leader: error.leader, cause: error });
 }

@@ -1,3 +1,9 @@
+/**
+ * Binds handlers to contracts. A feature calls {@linkcode bindRoutes} with its table of contracts; each handler then
+ * receives validated, typed input, and returns the JSON that its contract promises.
+ *
+ * @module
+ */
 import { Buffer } from "node:buffer";
 import * as v from "valibot";
 import { isObject, present } from "../../../base/mod.ts";
@@ -16,7 +22,9 @@ import {
 import type { CallerIdentity } from "./permissions.ts";
 import { Problem } from "./problem.ts";
 
-/** What routes use of a request. Making a whole `Request` takes longer than parsing a put. */
+const UNHEALTHY_STATUS = 503;
+
+/** The part of `Request` that routes use. Constructing a real one costs more than parsing a key-value write. */
 export type RouteRequest = Pick<Request, "method" | "url" | "headers" | "signal" | "body" | "text">;
 
 /** The request, as a route handler receives it. */
@@ -33,7 +41,7 @@ export interface RouteCall {
   readonly from: string;
   /** The deadline for starting a change. */
   readonly deadline: CallDeadline;
-  /** Its part of what the caller makes this node hold; null on an open route. */
+  /** The request's share of its caller's quota; null on a public route. */
   readonly open?: OpenRequest | null;
 }
 
@@ -41,7 +49,7 @@ export interface RouteCall {
 export interface Route extends Contract {
   readonly method: Method;
   readonly path: string;
-  /** Only those of the path. */
+  /** The path parameters. */
   readonly params?: Readonly<Record<string, Parameter>>;
   readonly query?: Readonly<Record<string, Parameter>>;
   readonly body?: v.GenericSchema;
@@ -63,7 +71,9 @@ export function defineRoute<C extends Contract>(
   passes?: NoInfer<(response: ResultOf<C>) => boolean>,
 ): Route {
   const { method, path, pathKeys } = parseRouteName(name);
-  const { params = {}, body, response, status = 200, answers, ...traits }: Contract = contract;
+  const { params = {}, response, status = 200, answers, ...traits }: Contract = contract;
+  const { body } = traits;
+  const statuses = passes ? [status, UNHEALTHY_STATUS] : [status];
   const { inPath = [], inQuery = [] } = Object.groupBy(
     Object.entries(params),
     ([key]) => pathKeys.includes(key) ? "inPath" : "inQuery",
@@ -74,15 +84,17 @@ export function defineRoute<C extends Contract>(
     path,
     params: Object.fromEntries(inPath),
     query: Object.fromEntries(inQuery),
-    ...body && { body },
-    answers: answers ?? jsonAnswers(present(response, `the response of ${name}`), passes ? [status, 503] : [status]),
+    answers: answers ?? jsonAnswers(present(response, `the response of ${name}`), statuses),
     handle: async (call) => {
       const input: Record<string, unknown> = {};
       for (const [key, parameter] of inPath) input[key] = readParameter(key, parameter, call.params[key] ?? null);
       for (const [key, parameter] of inQuery) input[key] = readParameter(key, parameter, call.query.get(key));
       input["body"] = body && parseBody(body, call.body);
+
       const result = await handler(input as InputOf<C>, call);
-      return answers ? result as RouteResponse : jsonResponse(result, passes?.(result) === false ? 503 : status);
+      // A contract with `answers` has a handler that builds the response itself.
+      if (answers) return result as RouteResponse;
+      return jsonResponse(result, passes?.(result) === false ? UNHEALTHY_STATUS : status);
     },
   };
 }
@@ -121,14 +133,14 @@ export function parseJsonObject(text: string): Record<string, unknown> {
   let value: unknown;
   try {
     value = JSON.parse(text);
-  } catch {
-    throw new Problem("bad_request", "The body is not JSON");
+  } catch (cause) {
+    throw new Problem("bad_request", "The body is not JSON", { cause });
   }
   if (!isObject(value)) throw new Problem("bad_request", "The body is not a JSON object");
   return value;
 }
 
-/** Whether a route changes state. The right alone does not decide: some reads need more than the read right. */
+/** Whether a route changes state. The permission alone does not decide, because some reads need more than `read`. */
 export function isMutatingRoute({ method, access }: Pick<Route, "method" | "access">): boolean {
   return method !== "GET" && (access === "operate" || access === "administer");
 }
@@ -157,15 +169,14 @@ export function toHttpResponse(
   { status, contentType, text, headers, stream }: RouteResponse,
   requestId: string,
 ): Response {
-  return new Response(stream ?? text, {
-    status,
-    headers: {
-      "content-type": contentType,
-      "x-request-id": requestId,
-      // Proxies must neither cache nor buffer a stream.
-      ...stream
-        ? { "cache-control": "no-store", "x-accel-buffering": "no" }
-        : { "content-length": String(Buffer.byteLength(text)), ...headers },
-    },
-  });
+  const allHeaders: Record<string, string> = { "content-type": contentType, "x-request-id": requestId };
+  if (stream) {
+    // Proxies must neither cache nor buffer a stream.
+    allHeaders["cache-control"] = "no-store";
+    allHeaders["x-accel-buffering"] = "no";
+  } else {
+    allHeaders["content-length"] = String(Buffer.byteLength(text));
+    Object.assign(allHeaders, headers);
+  }
+  return new Response(stream ?? text, { status, headers: allHeaders });
 }

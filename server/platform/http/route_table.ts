@@ -1,3 +1,9 @@
+/**
+ * Matches a request's method and path to a route. Static paths take one map lookup; paths with parameters are compared
+ * segment by segment.
+ *
+ * @module
+ */
 import type { Route } from "./route.ts";
 
 const NO_PARAMS: Readonly<Record<string, string>> = {};
@@ -22,20 +28,23 @@ export class RouteTable {
   }
 
   find(method: string, path: string): RouteMatch {
-    const wanted = method === "HEAD" ? "GET" : method;
+    const routeMethod = method === "HEAD" ? "GET" : method;
     // Load balancers use OPTIONS for health checks by default.
-    const exact = this.#exact.get(`${method === "OPTIONS" ? "GET" : wanted} ${path}`);
+    const exact = this.#exact.get(`${method === "OPTIONS" ? "GET" : routeMethod} ${path}`);
     if (exact && (method !== "OPTIONS" || exact.access === "open")) {
       return { kind: "route", route: exact, params: NO_PARAMS };
     }
-    const actual = path.split("/");
+
+    const segments = path.split("/");
     const allow = new Set<string>();
     for (const { route, parts } of this.#patterns) {
-      const params = paramsOf(parts, actual);
+      const params = matchPattern(parts, segments);
       if (!params) continue;
-      if (route.method === wanted) return { kind: "route", route, params };
+      if (route.method === routeMethod) return { kind: "route", route, params };
       allow.add(route.method);
     }
+
+    // No route matches. Collect the path's other methods, to tell a 405 from a 404.
     for (const route of this.#exact.values()) {
       if (route.path === path) allow.add(route.method);
     }
@@ -45,7 +54,8 @@ export class RouteTable {
   }
 }
 
-function paramsOf(pattern: readonly string[], parts: readonly string[]): Record<string, string> | null {
+/** Returns the decoded parameters if a path matches, else null. `:name*` matches all remaining segments. */
+function matchPattern(pattern: readonly string[], parts: readonly string[]): Record<string, string> | null {
   const params: Record<string, string> = {};
   for (const [i, part] of pattern.entries()) {
     if (!part.startsWith(":")) {
@@ -55,10 +65,12 @@ function paramsOf(pattern: readonly string[], parts: readonly string[]): Record<
     const isRest = part.endsWith("*");
     const encoded = isRest ? parts.slice(i).join("/") : parts[i];
     if (!encoded) return null;
+    const name = isRest ? part.slice(1, -1) : part.slice(1);
     try {
-      params[part.slice(1, isRest ? -1 : undefined)] = decodeURIComponent(encoded);
-    } catch {
-      return null;
+      params[name] = decodeURIComponent(encoded);
+    } catch (error) {
+      if (error instanceof URIError) return null;
+      throw error;
     }
     if (isRest) return params;
   }

@@ -1,18 +1,10 @@
+/**
+ * The JSON schemas that several features share, and the contracts of the platform's own routes.
+ *
+ * @module
+ */
 import * as v from "valibot";
 import { type Contracts, EMPTY_BODY, type JsonOf, requiredStringParameter, RIGHTS } from "./contract.ts";
-
-/** An ID, an index or a count. */
-export const UINT = v.pipe(v.number(), v.integer(), v.minValue(0));
-export const RUNS_AS = v.picklist(["systemd", "container", "kubernetes", "hand"]);
-/** What starts a node. Advice must fit it. */
-export type RunsAs = JsonOf<typeof RUNS_AS>;
-const STAGE = v.picklist(["bootstrapping", "joining", "starting", "running", "removed"]);
-/** The fields that all kinds of events in a node's journal have. */
-export const JOURNAL_EVENT = v.object({ node: UINT, at_ms: v.number(), text: v.string() });
-
-/** The field that the events `lost`, `compacted` and `end` have in common. */
-export const NOTICE_EVENT = v.object({ detail: v.string() });
-export const OF_MEMBER = { member_id: UINT, member: v.string() };
 
 type Described<S extends v.GenericSchema> =
   & v.SchemaWithPipe<readonly [S, v.DescriptionAction<v.InferOutput<S>, string>]>
@@ -30,6 +22,20 @@ export function responseSchema<E extends v.ObjectEntries>(
 ): Described<v.ObjectSchema<E, undefined>> {
   return described(v.object(entries), description);
 }
+
+/** An ID, an index or a count. */
+export const UINT = v.pipe(v.number(), v.integer(), v.minValue(0));
+export const RUNS_AS = v.picklist(["systemd", "container", "kubernetes", "hand"]);
+/** How a node is deployed. Hints use it to suggest the right command. */
+export type RunsAs = JsonOf<typeof RUNS_AS>;
+const STAGE = v.picklist(["bootstrapping", "joining", "starting", "running", "removed"]);
+/** The fields that all kinds of events in a node's journal have. */
+export const JOURNAL_EVENT = v.object({ node: UINT, at_ms: v.number(), text: v.string() });
+
+/** The field that the events `lost`, `compacted` and `end` have in common. */
+export const NOTICE_EVENT = v.object({ detail: v.string() });
+/** The fields that name the member which a record is about. */
+export const OF_MEMBER = { member_id: UINT, member: v.string() };
 
 /** A problem (RFC 9457). */
 export const PROBLEM_RESPONSE = v.object({
@@ -133,7 +139,7 @@ export const MISSING = described(
   v.array(v.object({ ...OF_MEMBER, why: v.string() })),
   "The members that could not be asked",
 );
-/** The members that could not be asked. */
+/** The members that did not respond to a cluster-wide query. */
 export type MissingMembersJson = JsonOf<typeof MISSING>;
 
 /** How many calls an audit trail remembers. */
@@ -143,6 +149,7 @@ const MAX_PREFIX_CHARS = 500;
 const MAX_LIFETIME_MS = 36_500 * 86_400_000;
 const CHANGE_ID = { id: requiredStringParameter("The Idempotency-Key of the change") };
 
+/** The routes for the log level, metrics, the outcome of changes, and API tokens. */
 export const PLATFORM_API = {
   "GET /v1/log-level": { access: "read", summary: "This node's log level", response: LOG_LEVEL_RESPONSE },
   "PUT /v1/log-level": {

@@ -1,3 +1,9 @@
+/**
+ * Streams a growing source, such as the event journal or the key history, to one client. The source is read only when
+ * the client is ready, so a slow client needs no queue.
+ *
+ * @module
+ */
 import { systemClock, Waker } from "../../../base/mod.ts";
 import { type CallerLoad, COPIES, type Release } from "./caller_load.ts";
 
@@ -22,77 +28,103 @@ interface StreamSource<T> {
   subscribe(listener: StreamListener): () => void;
   /** Aborted when the client disconnects. */
   readonly signal: AbortSignal;
-  /** Messages that may be large are made only while this caller has room for them. */
+  /** The caller's quota, for sources with large messages. They are read only while the caller is below it. */
   readonly load?: CallerLoad | undefined;
 }
 
-/** Creates a pull stream. It reads the source only when the client reads, so a slow client needs no queue. */
+/** Creates a stream that follows a source until the client disconnects, or the source ends it. */
 export function followStream<T>(source: StreamSource<T>): ReadableStream<T> {
-  const { signal, load } = source;
-  const waker = new Waker(systemClock());
-  let out: ReadableStreamDefaultController<T>;
-  let unsubscribe: () => void;
-  let isEnded = false;
-  let isDue = false;
-  /** Held from the making of messages until they are taken. */
-  let giveBack: Release | undefined;
-
-  const release = (): void => {
-    if (isEnded) return;
-    isEnded = true;
-    unsubscribe();
-    giveBack?.();
-    signal.removeEventListener("abort", changed);
-    waker.wake();
-  };
-  const end = (last?: T): void => {
-    if (isEnded) return;
-    if (last !== undefined) out.enqueue(last);
-    out.close();
-    release();
-  };
-  const changed = (): void => {
-    if (signal.aborted) return end();
-    const last = source.mustEnd?.() ?? null;
-    if (last !== null) end(last);
-    waker.wake();
-  };
-  const tick = (): void => {
-    isDue = true;
-    changed();
-  };
-
+  let follower: Follower<T>;
   return new ReadableStream<T>({
     start(controller): void {
-      out = controller;
-      unsubscribe = source.subscribe({ changed, tick });
-      signal.addEventListener("abort", changed);
-      out.enqueue(source.first);
-      changed();
+      follower = new Follower(source, controller);
     },
-    async pull(): Promise<void> {
-      giveBack?.();
-      while (!isEnded) {
-        // The size is known only afterwards, so each stream looks for itself whether there is room.
-        if (load?.isFull) {
-          do (await load.take(0))(); while (load.isOverBound && !isEnded);
-        }
-        if (isEnded) return;
-        const messages = source.next(end);
-        if (!isEnded) giveBack = load?.hold(COPIES * messages.reduce((sum, one) => sum + sizeOf(one), 0));
-        for (const message of messages) out.enqueue(message);
-        if (isEnded || messages.length > 0) return;
-        const keepAlive = isDue ? source.keepAlive() : null;
-        isDue = false;
-        if (keepAlive !== null) return out.enqueue(keepAlive);
-        await waker.sleep();
-      }
-    },
-    cancel: release,
+    pull: () => follower.pull(),
+    cancel: () => follower.release(),
   }, { highWaterMark: 0 });
 }
 
-/** A message is a text, bytes, or a server-sent event. */
+class Follower<T> {
+  readonly #waker = new Waker(systemClock());
+  readonly #unsubscribe: () => void;
+  #isEnded = false;
+  #isKeepAliveDue = false;
+  /** Releases the quota of the last batch, which counts until the client has read it. */
+  #releaseBatch: Release | undefined;
+
+  constructor(
+    private readonly source: StreamSource<T>,
+    private readonly controller: ReadableStreamDefaultController<T>,
+  ) {
+    this.#unsubscribe = source.subscribe({ changed: this.#onChange, tick: this.#onTick });
+    source.signal.addEventListener("abort", this.#onChange);
+    controller.enqueue(source.first);
+    this.#onChange();
+  }
+
+  /** Waits for the next batch or keep-alive message, and enqueues it. */
+  async pull(): Promise<void> {
+    const { source, controller } = this;
+    const { load } = source;
+    this.#releaseBatch?.();
+
+    while (!this.#isEnded) {
+      // A batch's size is unknown until it is read, so nothing can be reserved. Queue up, and check again after waking,
+      // because another stream may have been first. No await may come between that check and the read.
+      let mustWait = load?.isFull;
+      while (load && mustWait) {
+        const release = await load.take(0);
+        release();
+        if (this.#isEnded) return;
+        mustWait = load.isOverBound;
+      }
+
+      const messages = source.next(this.#end);
+      if (load && !this.#isEnded) {
+        const bytes = messages.reduce((sum, message) => sum + sizeOf(message), 0);
+        this.#releaseBatch = load.hold(COPIES * bytes);
+      }
+      for (const message of messages) controller.enqueue(message);
+      if (this.#isEnded || messages.length > 0) return;
+
+      const keepAlive = this.#isKeepAliveDue ? source.keepAlive() : null;
+      this.#isKeepAliveDue = false;
+      if (keepAlive !== null) return controller.enqueue(keepAlive);
+      await this.#waker.sleep();
+    }
+  }
+
+  /** Detaches from the source, and lets a pending `pull()` return. */
+  release(): void {
+    if (this.#isEnded) return;
+    this.#isEnded = true;
+    this.#unsubscribe();
+    this.#releaseBatch?.();
+    this.source.signal.removeEventListener("abort", this.#onChange);
+    this.#waker.wake();
+  }
+
+  readonly #end = (last?: T): void => {
+    if (this.#isEnded) return;
+    if (last !== undefined) this.controller.enqueue(last);
+    this.controller.close();
+    this.release();
+  };
+
+  readonly #onChange = (): void => {
+    if (this.source.signal.aborted) return this.#end();
+    const last = this.source.mustEnd?.() ?? null;
+    if (last !== null) this.#end(last);
+    this.#waker.wake();
+  };
+
+  readonly #onTick = (): void => {
+    this.#isKeepAliveDue = true;
+    this.#onChange();
+  };
+}
+
+/** Estimates the size of a string, a byte array or a server-sent event. */
 function sizeOf(message: unknown): number {
   const { length = 0, data = "" } = Object(message);
   return length + data.length;

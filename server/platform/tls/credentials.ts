@@ -1,20 +1,28 @@
+/**
+ * Loads the credentials that a node's configuration names: the certificates of its ports, and the API's token files.
+ *
+ * @module
+ */
 import { X509Certificate } from "node:crypto";
-import type { Clock } from "../../../base/mod.ts";
+import { type Clock, messageOf } from "../../../base/mod.ts";
 import type { NodeConfig } from "../config/node_config.ts";
 import { readSecretFile } from "../config/secret_file.ts";
 import { logger } from "../observe/logger.ts";
-import { checkCertificateName, verifyTls } from "./verify.ts";
 import { FileWatcher } from "./file_watcher.ts";
-import { openTlsStore, type TlsRequirement, type TlsStore } from "./store.ts";
 import { readTlsFiles, TlsError } from "./files.ts";
+import { openTlsStore, type TlsRequirement, type TlsStore } from "./store.ts";
+import { checkCertificateName, verifyTls } from "./verify.ts";
 
 const TLS_LOG = logger("tls");
 /** The identifiers of Ed25519 and Ed448 where a signature begins. Such signatures have no hash. */
 const EDDSA_SIGNATURE = /06032b65(?:700341|710373)00/;
+/** The end of a certificate that holds such an identifier, even before the longer signature of Ed448. */
+const SIGNATURE_TAIL_BYTES = 125;
 /** The minimum interval between two log lines about failed handshakes. */
 const LOG_INTERVAL_MS = 60_000;
 const LOG = logger("api");
 
+/** Describes the certificate that a port needs; null if the port has no TLS. Peers always use mutual TLS. */
 function tlsRequirement(config: NodeConfig, section: "raft" | "api"): TlsRequirement | null {
   const { tlsCert: cert, tlsKey: key, tlsCa: ca, advertise: { host } } = config[section];
   const isPeers = section === "raft";
@@ -29,16 +37,32 @@ function tlsRequirement(config: NodeConfig, section: "raft" | "api"): TlsRequire
 /** Standbys and routers check the name of PostgreSQL's certificate, and bind SCRAM to its hash. */
 async function checkPostgresCertificate({ postgresql }: NodeConfig): Promise<void> {
   const { tlsCert: cert, advertise, managed } = postgresql;
-  // An unreadable file is reported by the agent.
-  const own = cert && managed &&
-    await Deno.readTextFile(cert).then((pem) => new X509Certificate(pem)).catch(() => null);
-  if (!own) return;
-  checkCertificateName({ section: "postgresql", cert }, own, { host: advertise.host, setting: "postgresql.advertise" });
-  if (!EDDSA_SIGNATURE.test(own.raw.subarray(-125).toString("hex"))) return;
+  if (!cert || !managed) return;
+
+  let certificate: X509Certificate;
+  try {
+    certificate = new X509Certificate(await Deno.readTextFile(cert));
+  } catch (error) {
+    // The agent reports a file that is unreadable or malformed.
+    TLS_LOG.debug("Could not check PostgreSQL's certificate", { reason: messageOf(error) });
+    return;
+  }
+  checkCertificateName({ section: "postgresql", cert }, certificate, {
+    host: advertise.host,
+    setting: "postgresql.advertise",
+  });
+  if (!EDDSA_SIGNATURE.test(certificate.raw.subarray(-SIGNATURE_TAIL_BYTES).toString("hex"))) return;
   throw new TlsError(
     "postgresql.tls_cert",
     `the certificate in ${cert} is signed with EdDSA, which allows no channel binding; use an authority with an ECDSA or RSA key`,
   );
+}
+
+async function checkListenerCertificate(config: NodeConfig, section: "raft" | "api"): Promise<void> {
+  const requirement = tlsRequirement(config, section);
+  if (requirement === null) return;
+  const { files, use } = requirement;
+  await verifyTls(files, await readTlsFiles(files), use);
 }
 
 /** Checks the certificates that a configuration names. Returns the problems, each with its setting. */
@@ -47,8 +71,7 @@ export async function certificateProblems(config: NodeConfig): Promise<{ setting
   for (const section of ["raft", "api", "postgresql"] as const) {
     try {
       if (section === "postgresql") await checkPostgresCertificate(config);
-      const wanted = section !== "postgresql" && tlsRequirement(config, section);
-      if (wanted) await verifyTls(wanted.files, await readTlsFiles(wanted.files), wanted.use);
+      else await checkListenerCertificate(config, section);
     } catch (error) {
       if (!(error instanceof TlsError)) throw error;
       problems.push({ setting: error.setting, message: error.message });
@@ -60,20 +83,20 @@ export async function certificateProblems(config: NodeConfig): Promise<{ setting
 /**
  * Returns a function that logs failed TLS handshakes, rate-limited against floods.
  *
- * @param whose The name of the listener in log lines.
+ * @param listenerName The name of the listener in log lines.
  */
-export function logTlsFailures(whose: string, clock: Clock): (why: string) => void {
+export function logTlsFailures(listenerName: string, clock: Clock): (reason: string) => void {
   let loggedAtMs = -Infinity;
   let suppressed = 0;
-  return (why) => {
-    // Peers probe a port by connecting and disconnecting.
-    if (/hang up|ECONNRESET/.test(why)) return;
+  return (reason) => {
+    // Peers probe a port by connecting and disconnecting. The text is that of `node:tls`.
+    if (/hang up|ECONNRESET/.test(reason)) return;
     const nowMs = clock.nowMs();
     if (nowMs - loggedAtMs < LOG_INTERVAL_MS) {
       suppressed += 1;
       return;
     }
-    TLS_LOG.info(`An incoming TLS handshake for ${whose} failed`, { reason: why, more: suppressed || undefined });
+    TLS_LOG.info(`An incoming TLS handshake for ${listenerName} failed`, { reason, more: suppressed || undefined });
     loggedAtMs = nowMs;
     suppressed = 0;
   };
@@ -108,18 +131,19 @@ export async function openCredentials(config: NodeConfig): Promise<Credentials> 
   await checkPostgresCertificate(config);
   await using opened = new AsyncDisposableStack();
   const open = async (section: "raft" | "api"): Promise<TlsStore | null> => {
-    const wanted = tlsRequirement(config, section);
-    return wanted && opened.adopt(await openTlsStore(wanted), (store) => store.stop());
+    const requirement = tlsRequirement(config, section);
+    if (requirement === null) return null;
+    return opened.adopt(await openTlsStore(requirement), (store) => store.stop());
   };
   const certificates = { peers: await open("raft"), api: await open("api") };
   const tokens = new FileWatcher(
     await readTokens(config.api),
     () => readTokens(config.api),
-    (why) => LOG.error(`${why}; the tokens read before stay in use`),
+    (reason) => LOG.error(`${reason}; the tokens read before stay in use`),
   );
   tokens.onChange(() => LOG.info("New tokens are in use; the old ones are no longer accepted"));
   if (config.api.tokenFile ?? config.api.routeTokenFile) tokens.start();
   opened.defer(() => tokens.stop());
-  const held = opened.move();
-  return { certificates, tokens, [Symbol.asyncDispose]: () => held.disposeAsync() };
+  const resources = opened.move();
+  return { certificates, tokens, [Symbol.asyncDispose]: () => resources.disposeAsync() };
 }

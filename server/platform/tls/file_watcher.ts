@@ -1,8 +1,15 @@
+/**
+ * Keeps a value that is read from files up to date, so that certificates and tokens can be replaced without a restart.
+ *
+ * @module
+ */
 import { isDeepStrictEqual } from "node:util";
-import { delayToNextTick, messageOf, systemClock, type Timer } from "../../../base/mod.ts";
+import { delayToNextTick, messageOf, type Result, systemClock, type Timer } from "../../../base/mod.ts";
 
 /** The interval between two polls of the files. */
 const FILE_POLL_INTERVAL_MS = 5000;
+/** How many consecutive polls must agree before their result counts. */
+const STABLE_POLLS = 2;
 
 /**
  * Polls files every few seconds and applies changes. Files are not replaced atomically, so a new value or a failure
@@ -11,9 +18,9 @@ const FILE_POLL_INTERVAL_MS = 5000;
 export class FileWatcher<T> {
   #current: T;
   readonly #listeners = new Set<() => void>();
-  /** What the last poll saw, and how many polls in a row saw it. */
-  #seen: { value: T } | { why: string } | null = null;
-  #times = 0;
+  #lastResult: Result<T> | null = null;
+  /** How many consecutive polls have had that result. */
+  #repeatCount = 0;
   #polling = Promise.resolve();
   #timer: Timer | null = null;
   #isStopped = false;
@@ -44,22 +51,35 @@ export class FileWatcher<T> {
     return () => this.#listeners.delete(listener);
   }
 
+  /** Reads the files once, after any poll that is in progress. */
   poll(): Promise<void> {
-    return this.#polling = this.#polling.then(async () => {
-      const seen = await this.read().then((value) => ({ value }), (error) => ({ why: messageOf(error) }));
-      this.#times = isDeepStrictEqual(seen, this.#seen) ? this.#times + 1 : 1;
-      this.#seen = seen;
-      if (this.#times !== 2 || this.#isStopped) return;
-      if ("why" in seen) return this.onFailure(seen.why);
-      if (isDeepStrictEqual(seen.value, this.#current)) return;
-      this.#current = seen.value;
-      for (const listener of this.#listeners) listener();
-    });
+    this.#polling = this.#polling.then(async () => this.#observe(await this.#tryRead()));
+    return this.#polling;
   }
 
   stop(): Promise<void> {
     this.#isStopped = true;
     this.#timer?.cancel();
     return this.#polling;
+  }
+
+  async #tryRead(): Promise<Result<T>> {
+    try {
+      return { ok: true, value: await this.read() };
+    } catch (error) {
+      return { ok: false, reason: messageOf(error) };
+    }
+  }
+
+  #observe(result: Result<T>): void {
+    this.#repeatCount = isDeepStrictEqual(result, this.#lastResult) ? this.#repeatCount + 1 : 1;
+    this.#lastResult = result;
+    // Act only once, at the poll that makes the result stable.
+    if (this.#repeatCount !== STABLE_POLLS || this.#isStopped) return;
+
+    if (!result.ok) return this.onFailure(result.reason);
+    if (isDeepStrictEqual(result.value, this.#current)) return;
+    this.#current = result.value;
+    for (const listener of this.#listeners) listener();
   }
 }

@@ -1,3 +1,9 @@
+/**
+ * Reads certificates and keys from PEM files, and checks each file in isolation. Every error names the setting and the
+ * remedy. verify.ts checks that the files fit together.
+ *
+ * @module
+ */
 import { createPrivateKey, X509Certificate } from "node:crypto";
 import { explainReadPermission, messageOf, present } from "../../../base/mod.ts";
 
@@ -53,51 +59,51 @@ export function parseCertificates(text: string): X509Certificate[] {
   return (text.match(CERTIFICATE) ?? []).map((pem) => new X509Certificate(pem));
 }
 
-async function readCertificates(name: string, path: string): Promise<string> {
-  const text = await readText(name, path);
+async function readCertificates(setting: string, path: string): Promise<string> {
+  const text = await readText(setting, path);
   try {
     if (parseCertificates(text).length > 0) return text;
   } catch (error) {
     throw new TlsError(
-      name,
+      setting,
       `the certificate in ${path} can't be read (${messageOf(error)}); put a whole PEM certificate there`,
       { cause: error },
     );
   }
   throw new TlsError(
-    name,
+    setting,
     `the file ${path} holds no PEM certificate; name one that begins with -----BEGIN CERTIFICATE-----`,
   );
 }
 
-async function readKey(name: string, path: string): Promise<string> {
-  const text = await readText(name, path);
+async function readKey(setting: string, path: string): Promise<string> {
+  const text = await readText(setting, path);
   const mode = (await Deno.stat(path)).mode ?? 0;
   if ((mode & WORLD_MODE) !== 0) {
-    const shown = (mode & 0o777).toString(8).padStart(3, "0");
+    const octal = (mode & 0o777).toString(8).padStart(3, "0");
     throw new TlsError(
-      name,
-      `the key ${path} has mode ${shown}, so everybody on this machine can use it; run chmod 640 ${path}`,
+      setting,
+      `the key ${path} has mode ${octal}, so everybody on this machine can use it; run chmod 640 ${path}`,
     );
   }
   if (ENCRYPTED_KEY.test(text)) {
     throw new TlsError(
-      name,
+      setting,
       `the key in ${path} is under a passphrase, which nobody can type when the node starts; write it without one: openssl pkey -in ${path} -out NEW`,
     );
   }
   if (!PRIVATE_KEY.test(text)) {
-    throw new TlsError(name, `the file ${path} holds no PEM private key; name the one that belongs to tls_cert`);
+    throw new TlsError(setting, `the file ${path} holds no PEM private key; name the one that belongs to tls_cert`);
   }
   try {
     createPrivateKey(text);
     return text;
   } catch (error) {
-    throw new TlsError(name, `the key in ${path} can't be read; put a whole PEM key there`, { cause: error });
+    throw new TlsError(setting, `the key in ${path} can't be read; put a whole PEM key there`, { cause: error });
   }
 }
 
-async function readText(name: string, path: string): Promise<string> {
+async function readText(setting: string, path: string): Promise<string> {
   try {
     const { size } = await Deno.stat(path);
     if (size <= MAX_FILE_BYTES) return await Deno.readTextFile(path);
@@ -105,12 +111,12 @@ async function readText(name: string, path: string): Promise<string> {
     const why = error instanceof Deno.errors.PermissionDenied
       ? `can't be read; ${explainReadPermission(path)}`
       : `can't be read (${messageOf(error)}); correct the path`;
-    throw new TlsError(name, `the file ${path} ${why}`, { cause: error });
+    throw new TlsError(setting, `the file ${path} ${why}`, { cause: error });
   }
-  throw new TlsError(name, `the file ${path} is larger than ${MAX_FILE_BYTES} bytes; name a PEM file`);
+  throw new TlsError(setting, `the file ${path} is larger than ${MAX_FILE_BYTES} bytes; name a PEM file`);
 }
 
-/** {@linkcode readTlsFiles} has checked that there is one. */
+/** Returns the leaf of a chain. {@linkcode readTlsFiles} has checked that there is one. */
 export function ownCertificate(chain: string): X509Certificate {
   return present(parseCertificates(chain)[0], "the first certificate");
 }

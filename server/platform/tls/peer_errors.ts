@@ -1,3 +1,8 @@
+/**
+ * Translates a failed TLS connection to a peer into advice for the operator. In the texts, "it" is the peer.
+ *
+ * @module
+ */
 import { type TlsErrorCode, tlsErrorCodeOf } from "../../../base/mod.ts";
 
 const UNTRUSTED =
@@ -23,5 +28,5 @@ const EXPLANATIONS: Readonly<Record<TlsErrorCode, string>> = {
 /** Explains a TLS error of `fetch` or a connection; null for any other error. */
 export function describeTlsError(error: unknown): string | null {
   const code = tlsErrorCodeOf(error);
-  return code && EXPLANATIONS[code];
+  return code === null ? null : EXPLANATIONS[code];
 }

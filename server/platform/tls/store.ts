@@ -1,3 +1,9 @@
+/**
+ * Holds a port's certificate, and reloads it when its files change. A replacement is used only after it has been
+ * verified, so a bad renewal does not take the port down.
+ *
+ * @module
+ */
 import { isDeepStrictEqual } from "node:util";
 import { logger } from "../observe/logger.ts";
 import { FileWatcher } from "./file_watcher.ts";
@@ -35,25 +41,31 @@ export type TlsStore = FileWatcher<TlsMaterial> & { readonly asksCallers: boolea
 export async function openTlsStore(
   { files, use, asksCallers }: TlsRequirement,
 ): Promise<TlsStore> {
-  const whose = files.section === "api" ? "the API" : "peers";
+  const listenerName = files.section === "api" ? "the API" : "peers";
   const initial = await readTlsFiles(files);
   await verifyTls(files, initial, use).catch((error) => {
     // Peers and clients reject the certificate, but the node must serve what it can, and load the renewal.
     if (!(error instanceof ValidityError)) throw error;
     LOG.error("Starting with a certificate that others will reject", { reason: error.message });
   });
+
   let expiry = firstExpiry(initial);
-  const watcher: FileWatcher<TlsMaterial> = new FileWatcher(initial, async () => {
-    const found = await readTlsFiles(files);
-    if (!isDeepStrictEqual(found, watcher.current())) await verifyTls(files, found, use);
-    return found;
-  }, (why) => LOG.error(`${why}; until then the certificates read before stay in use`));
+  const reload = async (): Promise<TlsMaterial> => {
+    const material = await readTlsFiles(files);
+    if (!isDeepStrictEqual(material, watcher.current())) await verifyTls(files, material, use);
+    return material;
+  };
+  const watcher: FileWatcher<TlsMaterial> = new FileWatcher(
+    initial,
+    reload,
+    (reason) => LOG.error(`${reason}; until then the certificates read before stay in use`),
+  );
   watcher.onChange(() => {
-    const own = ownCertificate(watcher.current().cert);
+    const leaf = ownCertificate(watcher.current().cert);
     expiry = firstExpiry(watcher.current());
-    LOG.info(`New certificates for ${whose} are in use`, {
-      subject: subjectOf(own),
-      until: new Date(own.validTo).toISOString(),
+    LOG.info(`New certificates for ${listenerName} are in use`, {
+      subject: subjectOf(leaf),
+      until: new Date(leaf.validTo).toISOString(),
     });
   });
   watcher.start();

@@ -1,3 +1,9 @@
+/**
+ * Verifies a node's own certificate as its peers and clients will: key, chain, name, purpose and dates. A failed
+ * handshake says little about its cause, so the node reports these problems itself, with their remedies.
+ *
+ * @module
+ */
 import { createPrivateKey, type X509Certificate } from "node:crypto";
 import { once } from "node:events";
 import { type AddressInfo, isIP } from "node:net";
@@ -10,7 +16,7 @@ const PURPOSES_EXTENSION = "0603551d25";
 const SERVER_PURPOSE = "06082b06010505070301";
 const CLIENT_PURPOSE = "06082b06010505070302";
 /** Real chains have two or three certificates. */
-const MAX_CHAIN = 10;
+const MAX_CHAIN_LENGTH = 10;
 /** The time limit for the test handshake. A busy machine must not keep a node from starting. */
 const HANDSHAKE_TIMEOUT_MS = 60_000;
 
@@ -35,8 +41,8 @@ export async function verifyTls(
   material: TlsMaterial,
   { name, isCaller }: CertificateUsage,
 ): Promise<void> {
-  const own = ownCertificate(material.cert);
-  if (!own.checkPrivateKey(createPrivateKey(material.key))) {
+  const leaf = ownCertificate(material.cert);
+  if (!leaf.checkPrivateKey(createPrivateKey(material.key))) {
     const { section, cert, key } = files;
     throw new TlsError(
       `${section}.tls_key`,
@@ -45,10 +51,10 @@ export async function verifyTls(
   }
   const path = certificationPath(material);
   if (material.ca !== null) checkChain(files, path, parseCertificates(material.ca));
-  checkCertificateName(files, own, name);
-  checkPurpose(files, own, isCaller);
+  checkCertificateName(files, leaf, name);
+  checkPurpose(files, leaf, isCaller);
   // After the other static checks, because a start tolerates only this failure.
-  for (const one of path) checkDates(files, one);
+  for (const entry of path) checkDates(files, entry);
   // PostgreSQL's clients use OpenSSL, which unlike Deno accepts a self-signed certificate as its own CA.
   if (material.ca !== null && files.section !== "postgresql") {
     await testHandshake(files, material, material.ca, isCaller);
@@ -64,26 +70,30 @@ function formatUtc(date: Date): string {
   return `${date.toISOString().slice(0, 16).replace("T", " ")} UTC`;
 }
 
-function checkDates(files: TlsFiles, { file, certificate: own }: PathEntry): void {
+function checkDates(files: TlsFiles, { file, certificate }: PathEntry): void {
   const now = new Date();
   const setting = `${files.section}.tls_${file}`;
-  const what = `the certificate of ${subjectOf(own)} in ${files[file]}`;
-  const ends = new Date(own.validTo);
-  if (ends <= now) {
-    throw new ValidityError(setting, `${what} expired on ${formatUtc(ends)}; put a renewed one in its place`);
+  const description = `the certificate of ${subjectOf(certificate)} in ${files[file]}`;
+  const notAfter = new Date(certificate.validTo);
+  if (notAfter <= now) {
+    throw new ValidityError(
+      setting,
+      `${description} expired on ${formatUtc(notAfter)}; put a renewed one in its place`,
+    );
   }
-  const begins = new Date(own.validFrom);
-  if (begins <= now) return;
+  const notBefore = new Date(certificate.validFrom);
+  if (notBefore <= now) return;
   throw new ValidityError(
     setting,
-    `${what} is not valid before ${formatUtc(begins)}; correct the clock of this machine, or issue one anew`,
+    `${description} is not valid before ${formatUtc(notBefore)}; correct the clock of this machine, or issue one anew`,
   );
 }
 
-function isIssuedBy(one: X509Certificate, issuer: X509Certificate): boolean {
-  return one.checkIssued(issuer) && one.verify(issuer.publicKey);
+function isIssuedBy(certificate: X509Certificate, issuer: X509Certificate): boolean {
+  return certificate.checkIssued(issuer) && certificate.verify(issuer.publicKey);
 }
 
+/** A certificate of a chain, and the file that it came from. */
 interface PathEntry {
   readonly file: "cert" | "ca";
   readonly certificate: X509Certificate;
@@ -95,16 +105,18 @@ type Certificates = Pick<TlsMaterial, "cert" | "ca">;
 function certificationPath(material: Certificates): PathEntry[] {
   const entriesOf = (file: PathEntry["file"]): PathEntry[] =>
     parseCertificates(material[file] ?? "").map((certificate) => ({ file, certificate }));
-  const [own, ...intermediates] = entriesOf("cert");
+  const [leaf, ...intermediates] = entriesOf("cert");
   // While a CA is renewed with the same key, the file has both certificates. The later one counts.
   const authorities = entriesOf("ca").sort((a, b) => expiryOf(b) - expiryOf(a));
   const path: PathEntry[] = [];
-  for (let last = own; last && path.length < MAX_CHAIN;) {
-    path.push(last);
-    const { certificate, file } = last;
+  let next = leaf;
+  while (next && path.length < MAX_CHAIN_LENGTH) {
+    path.push(next);
+    const { certificate, file } = next;
     const issuers = file === "ca" ? authorities : [...authorities, ...intermediates];
-    last = issuers.find((one) => isIssuedBy(certificate, one.certificate));
-    if (last && path.includes(last)) break;
+    next = issuers.find((entry) => isIssuedBy(certificate, entry.certificate));
+    // A root is its own issuer.
+    if (next && path.includes(next)) break;
   }
   return path;
 }
@@ -125,6 +137,7 @@ export function firstExpiry(material: Certificates): CertificateExpiry | null {
   return first ? { file: first.file, expiresAtMs: expiryOf(first) } : null;
 }
 
+/** Checks that the certification path ends at a trusted CA. */
 function checkChain(
   { section, cert, ca }: TlsFiles,
   path: readonly PathEntry[],
@@ -146,32 +159,35 @@ function checkChain(
 /** Throws a {@linkcode TlsError} unless a certificate names the host by which others reach this node. */
 export function checkCertificateName(
   { section, cert }: Pick<TlsFiles, "section" | "cert">,
-  own: X509Certificate,
+  leaf: X509Certificate,
   { host, setting }: CertificateUsage["name"],
 ): void {
   const isIp = isIP(host) !== 0;
   const isNamed = isIp
-    ? own.checkIP(host) !== undefined
+    ? leaf.checkIP(host) !== undefined
     // Clients check only the subject alternative names.
-    : own.checkHost(host, { subject: "never" }) !== undefined;
+    : leaf.checkHost(host, { subject: "never" }) !== undefined;
   if (isNamed) return;
-  const names = own.subjectAltName ?? "";
-  const whom = names === "" ? "has no subject alternative names" : `is for ${names.replaceAll("IP Address:", "IP:")}`;
+  const names = leaf.subjectAltName ?? "";
+  const description = names === ""
+    ? "has no subject alternative names"
+    : `is for ${names.replaceAll("IP Address:", "IP:")}`;
   const kind = isIp ? "IP" : "DNS";
   throw new TlsError(
     `${section}.tls_cert`,
-    `the certificate in ${cert} ${whom}, and others reach this node as ${host} (${setting}); ` +
+    `the certificate in ${cert} ${description}, and others reach this node as ${host} (${setting}); ` +
       `issue one for ${kind}:${host}, or correct ${setting}`,
   );
 }
 
-function checkPurpose({ section, cert }: TlsFiles, own: X509Certificate, isCaller: boolean): void {
-  const bytes = own.raw.toString("hex");
+/** Checks the extended key usage. A certificate without that extension is valid for all purposes. */
+function checkPurpose({ section, cert }: TlsFiles, leaf: X509Certificate, isCaller: boolean): void {
+  const bytes = leaf.raw.toString("hex");
   if (!bytes.includes(PURPOSES_EXTENSION)) return;
-  const missing = [
-    ...bytes.includes(SERVER_PURPOSE) ? [] : ["serverAuth"],
-    ...isCaller && !bytes.includes(CLIENT_PURPOSE) ? ["clientAuth"] : [],
-  ];
+
+  const missing: string[] = [];
+  if (!bytes.includes(SERVER_PURPOSE)) missing.push("serverAuth");
+  if (isCaller && !bytes.includes(CLIENT_PURPOSE)) missing.push("clientAuth");
   if (missing.length === 0) return;
   throw new TlsError(
     `${section}.tls_cert`,
@@ -194,30 +210,31 @@ async function testHandshake(
     requestCert: isCaller,
     rejectUnauthorized: isCaller,
   });
-  const greeted = Promise.withResolvers<void>();
+  const accepted = Promise.withResolvers<void>();
   server.on("secureConnection", (socket) => {
     socket.on("error", () => {});
     socket.end();
-    greeted.resolve();
+    accepted.resolve();
   });
-  server.on("tlsClientError", greeted.reject);
-  const timer = setTimeout(() => greeted.reject(new Error("the handshake timed out")), HANDSHAKE_TIMEOUT_MS);
+  server.on("tlsClientError", accepted.reject);
+  const timer = setTimeout(() => accepted.reject(new Error("the handshake timed out")), HANDSHAKE_TIMEOUT_MS);
   using cleanup = new DisposableStack();
   const connect = async (): Promise<void> => {
     await once(server.listen(0, "127.0.0.1"), "listening");
+    const clientCertificate = isCaller ? { cert: chain, key } : {};
     const conn = await Deno.connectTls({
       hostname: "127.0.0.1",
       port: (server.address() as AddressInfo).port,
       caCerts: [authorities],
       // The name was checked already, and the test can only connect to loopback.
       unsafelyDisableHostnameVerification: true,
-      ...isCaller && { cert: chain, key },
+      ...clientCertificate,
     });
     cleanup.defer(() => conn.close());
     await conn.handshake();
   };
   try {
-    await Promise.all([connect(), greeted.promise]);
+    await Promise.all([connect(), accepted.promise]);
   } catch (error) {
     throw new TlsError(
       `${section}.tls_cert`,
