@@ -1,7 +1,13 @@
+/**
+ * Starts the services that need cluster membership: status reports, the failover policy, scheduled jobs, backups and
+ * the PostgreSQL agent. The API and the router start earlier, in node.ts.
+ *
+ * @module
+ */
 import { endOf, Scope } from "../base/mod.ts";
 import type { OnStop } from "../pg/agent/mod.ts";
-import { ARCHIVE } from "./backup/member.ts";
 import { BackupService } from "./backup/archiver/service.ts";
+import { ARCHIVE } from "./backup/member.ts";
 import type { Ha } from "./ha/ha.ts";
 import { runScheduledJobs } from "./ha/requests/jobs.ts";
 import { Placement } from "./ha/requests/placement.ts";
@@ -15,7 +21,7 @@ interface Features {
   readonly ha: Ha;
   readonly routing: Routing;
   readonly sql: SqlServices;
-  /** What becomes of PostgreSQL. Only the stop knows. */
+  /** Returns what happens to PostgreSQL when the node stops. That is decided only at the stop. */
   onStop(): OnStop;
 }
 
@@ -31,11 +37,15 @@ export async function startMember({ ha, routing, sql, onStop }: Features, scope:
   sql.groupChanged();
   await sql.settings.prepare();
   if (node.signal.aborted) return;
+
+  // The scope stops these in reverse order: the agent first, while the policy and the backups still run.
   ha.reports.start();
   const backups = scope.use(local && new BackupService(ha, local, () => exportKeys(node.state(KV))));
   scope.use(new Scope()).spawn((signal) => ha.policy.run(signal));
   node.background.spawn(() => runScheduledJobs(ha));
   node.background.spawn(() => new Placement(ha).run());
+
+  // A witness has no PostgreSQL, and so neither backups nor an agent.
   if (backups === null) return;
   scope.defer(() => ha.agent.stop(onStop()));
   const started = ha.agent.start({
@@ -46,6 +56,7 @@ export async function startMember({ ha, routing, sql, onStop }: Features, scope:
     takeReloadRequest: () => sql.settings.takeReloadRequest(),
     routerReport: () => routing.report(),
   });
+  // A stop must wait for the agent's start to finish.
   scope.spawn(() => endOf(started));
   await started;
 }

@@ -1,11 +1,16 @@
 /**
- * What the commands on a node's machine need. They load it on demand, so that `pgraft ctl` starts fast.
+ * A pgraft node: the features, and the platform that they share. Start with run.ts, the process, and node.ts, which
+ * wires the features together.
+ *
+ * The exports are for the commands that run on a node's machine. They load this module on demand, so that `pgraft ctl`
+ * starts fast.
  *
  * May import: base, pg, raft, server/backup, server/catalog, server/compat, server/ha, server/health, server/kv,
  * server/members, server/platform, server/router, server/sql, server/upgrade, server/web_ui.
  *
  * @module
  */
+
 export { setUpForRestore } from "./backup/restore/empty_host.ts";
 export { exportFromTarget, listTarget, readWalFile } from "./backup/restore/open_archive.ts";
 export { previewRestore } from "./backup/restore/preview.ts";

@@ -1,31 +1,36 @@
+/**
+ * The composition root of a node: creates all features, collects their routes and replicated state, and starts and
+ * stops them in order. A new feature is added here.
+ *
+ * @module
+ */
 import { join } from "node:path";
 import { endOf, messageOf, pause, Scope, withTimeout } from "../base/mod.ts";
 import type { OnStop } from "../pg/agent/mod.ts";
 import { type ClusterState, newestConfig } from "../pg/cluster/mod.ts";
 import { createFileLogStore, refuseForeignStore } from "../raft/log/mod.ts";
 import type { Leadership } from "../raft/mod.ts";
-import { ARCHIVE } from "./backup/member.ts";
 import { backupRoutes, defineReachQuestion } from "./backup/api/routes.ts";
-import { BACKUP_METRICS, backupsToJson, whyWalWaits } from "./backup/api/status.ts";
 import { BackupSettings } from "./backup/api/setup.ts";
+import { BACKUP_METRICS, backupsToJson, whyWalWaits } from "./backup/api/status.ts";
+import { ARCHIVE } from "./backup/member.ts";
 import { BACKUP_SETUP } from "./backup/setup_state.ts";
 import { catalogRoutes } from "./catalog/routes.ts";
+import { createMetricAliases } from "./compat/metric_aliases.ts";
 import { patroniConfigRoute } from "./compat/patroni_config.ts";
 import { patroniStatusRoutes } from "./compat/patroni_status.ts";
 import { ramdChangeRoutes } from "./compat/ramd_changes.ts";
-import { createMetricAliases } from "./compat/metric_aliases.ts";
 import { ramdStatusRoutes } from "./compat/ramd_status.ts";
 import { configRoutes } from "./ha/api/config_routes.ts";
+import { haRoutes } from "./ha/api/routes.ts";
 import { defineLevelRaise } from "./ha/feature_level.ts";
 import { Ha } from "./ha/ha.ts";
-import { SCHEDULE } from "./ha/requests/schedule.ts";
 import { findPostgres, type LocalPostgres } from "./ha/postgres/local_postgres.ts";
-import { haRoutes } from "./ha/api/routes.ts";
+import { SCHEDULE } from "./ha/requests/schedule.ts";
 import type { ServiceJson } from "./ha/schemas.ts";
 import { CLUSTER } from "./ha/state.ts";
 import { roleRoutes } from "./ha/status/role_checks.ts";
 import { defineHaMetrics } from "./ha/status/status.ts";
-import { upgradeRoutes } from "./upgrade/routes.ts";
 import { RAFT_ROLE_WORDS } from "./health/events/diff.ts";
 import { eventRoutes } from "./health/events/stream.ts";
 import { Health } from "./health/service/health.ts";
@@ -42,36 +47,38 @@ import { defineKvMetrics, keyUsageOf, KV, REPLICATED_LOG } from "./kv/state.ts";
 import { WatchHub, watchRoutes } from "./kv/watch.ts";
 import { startMember } from "./member.ts";
 import { refuseSecondBootstrap } from "./members/bootstrap.ts";
-import { checkPortsAvailable } from "./members/local/ports.ts";
 import { USED_JOIN_TOKENS } from "./members/credentials/join_token_state.ts";
+import { tryToRenewCertificate } from "./members/credentials/node_certificate.ts";
+import { checkPortsAvailable } from "./members/local/ports.ts";
 import { ForkNotice, LOST_SITE } from "./members/lost_site.ts";
 import { Members } from "./members/members.ts";
 import { OwnMembership } from "./members/membership.ts";
-import { tryToRenewCertificate } from "./members/credentials/node_certificate.ts";
 import { commitRestored, configAfterRestore, forgetRestoreOnceBootstrapped } from "./members/restored.ts";
 import { membershipRoutes } from "./members/routes.ts";
 import { CLUSTER_SECRET } from "./members/secret_state.ts";
-import { pageRoutes } from "./web_ui/routes.ts";
-import type { NodeConfig } from "./platform/config/node_config.ts";
-import { openapiRoute } from "./platform/http/openapi.ts";
 import { serveApi, withClusterCheck } from "./platform/api_server.ts";
-import { openCredentials } from "./platform/tls/credentials.ts";
+import { changeRoutes } from "./platform/change_routes.ts";
+import type { NodeConfig } from "./platform/config/node_config.ts";
+import { AUDIT_FILE } from "./platform/http/audit.ts";
+import { openapiRoute } from "./platform/http/openapi.ts";
 import { Problem } from "./platform/http/problem.ts";
 import type { Route } from "./platform/http/route.ts";
-import { tokenRoutes } from "./platform/token_routes.ts";
-import { TOKENS } from "./platform/tokens.ts";
 import { LocalNode, type LocalNodeOptions, NO_HOST } from "./platform/local_node.ts";
-import { AUDIT_FILE } from "./platform/http/audit.ts";
 import { logAtDebug, logger } from "./platform/observe/logger.ts";
 import { processRoutes } from "./platform/observe_routes.ts";
 import { createConfiguredDirectory, markDirectory, refuseOtherFormat } from "./platform/state/data_directory.ts";
 import { NO_LEVEL } from "./platform/state/level.ts";
 import { LEVEL, type StatePart } from "./platform/state/machine.ts";
 import { MEMBER_TABLE } from "./platform/state/parts.ts";
+import { openCredentials } from "./platform/tls/credentials.ts";
+import { tokenRoutes } from "./platform/token_routes.ts";
+import { TOKENS } from "./platform/tokens.ts";
 import { routerRoutes } from "./router/routes.ts";
 import { Routing } from "./router/service.ts";
 import { sqlRoutes } from "./sql/routes.ts";
 import { SqlServices } from "./sql/services.ts";
+import { upgradeRoutes } from "./upgrade/routes.ts";
+import { pageRoutes } from "./web_ui/routes.ts";
 
 /** How long a stop waits for the leadership transfer. */
 const HAND_OVER_TIMEOUT_MS = 1000;
@@ -99,10 +106,7 @@ export const STATE_PARTS: readonly StatePart[] = [
   REPLICATED_LOG,
 ];
 
-/**
- * A node with all its features wired together. It serves from its start, and runs a {@linkcode Member} once it has
- * joined.
- */
+/** A node with all its features. It serves the API from its start, and calls `startMember()` once it has joined. */
 export class Node {
   readonly local: LocalNode;
   readonly routes: readonly Route[];
@@ -113,31 +117,31 @@ export class Node {
   readonly #health: Health;
   readonly #forkNotice: ForkNotice;
   /** The first reason to end: an error, or null for a stop. */
-  readonly #reason = Promise.withResolvers<Error | null>();
+  readonly #endReason = Promise.withResolvers<Error | null>();
   /** Resolves with that reason when the node has ended. Rejects if the stop fails or hangs: the process must exit. */
-  readonly ended = this.#reason.promise.then(async (error) => {
-    const { scope, clock } = this.local;
-    if (error && this.#onStop === "keep") this.#onStop = "leave_to_guard";
-    const timeoutMs = STOP_TIMEOUTS_MS[this.#onStop];
-    if (await withTimeout(scope.close(), { clock, timeoutMs })) return error;
-    const cause = error ? `. It began with: ${messageOf(error)}` : "";
-    throw new Error(`The stop did not end within ${timeoutMs / 1000} s: check whether a disk hangs${cause}`);
-  });
+  readonly ended = this.#endReason.promise.then((error) => this.#shutDown(error));
+  /** What happens to PostgreSQL when the node stops. */
   #onStop: OnStop;
 
   /** Wires the features together. Nothing is read or opened yet. */
   constructor(options: LocalNodeOptions, postgres: LocalPostgres | null) {
-    const node = this.local = new LocalNode(options, STATE_PARTS);
-    const ha = this.#ha = Ha.create(node, postgres);
+    const node = new LocalNode(options, STATE_PARTS);
+    const ha = Ha.create(node, postgres);
     node.settings.readShared = () => newestConfig(ha.state())?.cluster.shared;
     const members = new Members(ha);
-    const routing = this.#routing = new Routing(ha);
-    const health = this.#health = new Health(members, routing, () => keyUsageOf(node));
+    const routing = new Routing(ha);
+    const health = new Health(members, routing, () => keyUsageOf(node));
     const hub = new WatchHub(node);
+
+    this.local = node;
+    this.#ha = ha;
+    this.#routing = routing;
+    this.#health = health;
     this.sql = new SqlServices(health, hub, () => node.background.spawn(() => this.#drainAndEnd()));
     this.membership = new OwnMembership(members);
     this.#forkNotice = new ForkNotice(ha);
     this.#onStop = node.config.postgresql.onStop;
+
     const service = (): ServiceJson | null => health.cluster().service;
     defineHaMetrics(ha, service);
     node.metrics.collectors.read(() => backupsToJson(node), BACKUP_METRICS);
@@ -150,6 +154,7 @@ export class Node {
         const [collectors, render] = await Promise.all([health.measure(), aliases()]);
         return collectors.render() + render(collectors);
       }),
+      ...changeRoutes(node),
       ...tokenRoutes(node),
       ...pageRoutes(members, roleRoutes(ha)),
       ...haRoutes(ha, defineReachQuestion(node), service),
@@ -179,19 +184,19 @@ export class Node {
   }
 
   /** Opens the node's directory and serves its API. It then bootstraps or joins the cluster, and runs as a member. */
-  static async start(given: NodeConfig, version: string, host = NO_HOST): Promise<Node> {
-    const { dataDir } = given.node;
+  static async start(loaded: NodeConfig, version: string, host = NO_HOST): Promise<Node> {
+    const { dataDir } = loaded.node;
     await refuseOtherFormat(dataDir);
-    checkPortsAvailable(given);
-    const restored = await configAfterRestore(given);
-    if (restored === null) await refuseSecondBootstrap(given);
-    const config = restored ?? given;
+    checkPortsAvailable(loaded);
+    const restored = await configAfterRestore(loaded);
+    if (restored === null) await refuseSecondBootstrap(loaded);
+    const config = restored ?? loaded;
     await refuseForeignStore(join(dataDir, "raft"), { clusterId: config.cluster.name, nodeId: config.node.id });
-    const unrenewed = await tryToRenewCertificate(config);
-    if (unrenewed !== null) LOG.warning(unrenewed);
+    const renewalFailure = await tryToRenewCertificate(config);
+    if (renewalFailure !== null) LOG.warning(renewalFailure);
     await using opened = new AsyncDisposableStack();
     const credentials = opened.use(await openCredentials(config));
-    const postgres = await findPostgres(config, () => makeDirectory(dataDir));
+    const postgres = await findPostgres(config, () => createDataDirectory(dataDir));
     const store = createFileLogStore(join(dataDir, "raft"), { warn: (message) => LOG.warning(message) });
     const node = new Node({ config, version, credentials, host, store }, postgres);
     node.local.scope.use(opened.move());
@@ -222,11 +227,12 @@ export class Node {
   }
 
   /**
-   * Starts each part on those that it needs, so the scope stops them in the reverse order: first the API and the SQL
-   * services, then the router, the member, Raft, and last the tasks that were waiting for Raft.
+   * Starts the components in dependency order. The scope stops them in reverse: first the API and the SQL services,
+   * then the router, the member's services, Raft, and last the tasks that were waiting for Raft.
    */
   async #serve(): Promise<void> {
-    const [node, health] = [this.local, this.#health];
+    const node = this.local;
+    const health = this.#health;
     const { scope, background } = node;
     node.metrics.start();
     scope.defer(() => node.metrics.stop());
@@ -246,20 +252,20 @@ export class Node {
     background.spawn(() => health.run());
     background.spawn(() => health.webhook.run());
     background.spawn(() => this.#forkNotice.run());
-    background.spawn(() => markLevels(node));
+    background.spawn(() => persistFeatureLevel(node));
     const started = this.sql.listen().then(() => this.membership.startRaft()).then(() => this.#watchRaft());
     // A stop must not interrupt a bootstrap halfway.
     scope.spawn(() => endOf(started));
     background.spawn(() => started.then(() => this.#join(member)).catch((error) => this.#end(error)));
     node.raft.stopped.then((error) => {
-      node.raftRuns = false;
+      this.membership.markRaftStopped();
       this.#end(error);
     });
   }
 
   async #join(member: Scope): Promise<void> {
     const node = this.local;
-    await commitRestored(node, KV);
+    await commitRestored(node, KV, (reason) => this.membership.setWaitingFor(reason));
     if (!await this.membership.join()) return;
     node.background.spawn(() => node.confirmOnce());
     await startMember({ ha: this.#ha, routing: this.#routing, sql: this.sql, onStop: () => this.#onStop }, member);
@@ -267,33 +273,33 @@ export class Node {
     await forgetRestoreOnceBootstrapped(node);
   }
 
-  /** Logs and counts what changes in the group, and passes it on. */
+  /** Subscribes to Raft's changes: logs new leaders, and notifies the features that depend on the state. */
   #watchRaft(): void {
     const { raft, metrics, settings, signal } = this.local;
     if (!signal.aborted) settings.apply();
     let last: Pick<Leadership, "leaderId" | "role"> = { leaderId: 0, role: "follower" };
-    let routed: ClusterState | null = null;
+    let lastState: ClusterState | null = null;
     raft.onChange(() => {
       if (signal.aborted) return;
       // This runs for every batch of puts, and a full status() would cost as much as a put.
-      const now = raft.leadership();
-      const { term, leaderId, role } = now;
-      metrics.sawLeader(now);
+      const leadership = raft.leadership();
+      const { term, leaderId, role } = leadership;
+      metrics.sawLeader(leadership);
       if (leaderId !== last.leaderId || role !== last.role) {
         const leader = leaderId === 0 ? "no leader" : `leader ${this.local.nameOf(leaderId)}`;
         LOG.info(
           `This node is ${RAFT_ROLE_WORDS[role]}, ${leader}`,
-          {
-            term,
-          },
+          { term },
         );
       }
       last = { leaderId, role };
-      if (now.removedAt !== 0) this.membership.markRemoved();
+      if (leadership.removedAt !== 0) this.membership.markRemoved();
       this.#health.recorder.observe();
       this.#health.webhook.observe();
-      if (this.#ha.state() === routed) return;
-      routed = this.#ha.state();
+
+      // Settings and routes depend only on the cluster state, which is a new object after each change.
+      if (this.#ha.state() === lastState) return;
+      lastState = this.#ha.state();
       settings.apply();
       this.#routing.refresh();
     });
@@ -301,13 +307,24 @@ export class Node {
 
   #end(reason: Error | null): void {
     this.local.scope.abort();
-    this.#reason.resolve(reason);
+    this.#endReason.resolve(reason);
+  }
+
+  /** Closes everything that the node runs, within a time limit. Returns the error that ended the node, if any. */
+  async #shutDown(error: Error | null): Promise<Error | null> {
+    const { scope, clock } = this.local;
+    if (error && this.#onStop === "keep") this.#onStop = "leave_to_guard";
+    const timeoutMs = STOP_TIMEOUTS_MS[this.#onStop];
+    if (await withTimeout(scope.close(), { clock, timeoutMs })) return error;
+    const cause = error ? `. It began with: ${messageOf(error)}` : "";
+    throw new Error(`The stop did not end within ${timeoutMs / 1000} s: check whether a disk hangs${cause}`);
   }
 }
 
 /** Keeps the directory's level at the state's, so that an older build refuses it before it takes part in anything. */
-async function markLevels(node: LocalNode): Promise<void> {
-  for (let marked = NO_LEVEL; !node.signal.aborted;) {
+async function persistFeatureLevel(node: LocalNode): Promise<void> {
+  let marked = NO_LEVEL;
+  while (!node.signal.aborted) {
     if (!await node.waitFor(() => node.state(LEVEL) !== marked, LEVEL_WAIT_MS)) continue;
     const level = node.state(LEVEL);
     try {
@@ -320,7 +337,7 @@ async function markLevels(node: LocalNode): Promise<void> {
   }
 }
 
-async function makeDirectory(path: string): Promise<void> {
+async function createDataDirectory(path: string): Promise<void> {
   await createConfiguredDirectory("data_dir in [node]", path, async () => {
     await markDirectory(path);
     await Deno.mkdir(join(path, "raft"), { recursive: true, mode: 0o700 });

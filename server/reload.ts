@@ -1,3 +1,9 @@
+/**
+ * Reloads a running node's configuration file. Only the log level takes effect at once. For every other change, the log
+ * says whether it needs a restart or `ctl config set`.
+ *
+ * @module
+ */
 import { messageOf } from "../base/mod.ts";
 import type { SettingsInForce } from "./platform/config/applied_settings.ts";
 import type { LoadConfigResult } from "./platform/config/load.ts";
@@ -10,7 +16,7 @@ import { logger } from "./platform/observe/logger.ts";
 
 const LOG = logger("node");
 
-/** After the bootstrap, not even a restart applies such a setting of the file. */
+/** Whether the file's value is used only to bootstrap the cluster, so that not even a restart applies it. */
 function isBootstrapOnly(name: string): boolean {
   return /^postgresql\.(?:hba|parameters)\./.test(name) ||
     CLUSTER_SETTING_NAMES.some((key) => name === `cluster.${key}`);
@@ -29,44 +35,50 @@ interface ReloadOptions {
  * during a reload cause one more reload.
  */
 export function createReloadHandler({ config, load, settings }: ReloadOptions): () => Promise<ReloadOutcome> {
-  let inForce = config;
-  let last: Promise<unknown> = Promise.resolve();
-  let next: Promise<ReloadOutcome> | null = null;
+  let effective = config;
+  let latest: Promise<unknown> = Promise.resolve();
+  // The reload that has not begun to read yet. Further calls can share it.
+  let queued: Promise<ReloadOutcome> | null = null;
 
   async function reload(): Promise<ReloadOutcome> {
-    next = null;
+    queued = null;
     const loaded = await load();
     if (!loaded.ok) {
       const why = loaded.errors.map(formatConfigProblem).join("; ");
       LOG.error(`The configuration was read again and is wrong, so nothing changes: ${why}`);
       return { kind: "failed" };
     }
-    const changed = changedSettings(inForce, loaded.config);
+    const changed = changedSettings(effective, loaded.config);
     const ignored = changed.filter((name) => isBootstrapOnly(name) || name in settings.shared);
-    const taken = changed.filter((name) => name === "log.level" && !ignored.includes(name));
-    const waiting = changed.filter((name) => !ignored.includes(name) && !taken.includes(name));
+    const applied = changed.filter((name) => name === "log.level" && !ignored.includes(name));
+    const needsRestart = changed.filter((name) => !ignored.includes(name) && !applied.includes(name));
     const { level } = loaded.config.log;
-    inForce = { ...inForce, log: { ...inForce.log, level } };
+    effective = { ...effective, log: { ...effective.log, level } };
     settings.reload(loaded.config);
     LOG.info(
       changed.length === 0
         ? "The configuration was read again: nothing has changed"
         : "The configuration was read again",
       {
-        ...taken.length === 0 ? {} : { in_force: taken.join(", ") },
-        ...waiting.length === 0 ? {} : { needs_restart: waiting.join(", ") },
-        ...ignored.length === 0 ? {} : { needs_ctl_config_set: ignored.join(", ") },
+        in_force: listField(applied),
+        needs_restart: listField(needsRestart),
+        needs_ctl_config_set: listField(ignored),
       },
     );
-    return { kind: "read", changed, applied: taken };
+    return { kind: "read", changed, applied };
   }
 
   return () => {
-    next ??= last.then(reload).catch((error): ReloadOutcome => {
+    queued ??= latest.then(reload).catch((error): ReloadOutcome => {
       LOG.error(`The configuration can't be read again: ${messageOf(error)}`);
       return { kind: "failed" };
     });
-    last = next;
-    return next;
+    latest = queued;
+    return queued;
   };
+}
+
+/** Formats names as a log field. The log omits a field that is undefined. */
+function listField(names: readonly string[]): string | undefined {
+  return names.length === 0 ? undefined : names.join(", ");
 }

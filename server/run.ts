@@ -1,3 +1,10 @@
+/**
+ * The process of `pgraft serve`: logging, signals, the PID file and systemd's notifications around a {@linkcode Node}.
+ * A local command such as `pgraft recover` can suspend the node; the process then stays alive, and starts it again
+ * afterwards.
+ *
+ * @module
+ */
 import { messageOf, releaseFreedMemory, systemClock } from "../base/mod.ts";
 import { refuseEjectedNode } from "./members/ejected.ts";
 import { refuseWipedNode } from "./members/local_commands.ts";
@@ -15,6 +22,8 @@ import { openNotifySocket, type ServiceNotifier, startServiceNotifier } from "./
 import { createReloadHandler } from "./reload.ts";
 
 const LOG = logger("node");
+/** The exit code after a second stop signal: 128 + SIGINT, as shells report it. */
+const EXIT_INTERRUPTED = 130;
 
 /** A configuration without errors. */
 type ConfigWithWarnings = Pick<Extract<LoadConfigResult, { readonly ok: true }>, "config" | "warnings">;
@@ -40,15 +49,15 @@ interface SignalState {
 /** Runs a node until a signal stops it: gracefully on the first signal, immediately on the second. */
 export async function runNode({ config, warnings }: ConfigWithWarnings, options: RunNodeOptions): Promise<number> {
   const { level, format, file: path } = config.log;
-  await using held = new AsyncDisposableStack();
-  const file = held.use(path === null ? null : await openLogFile(path));
-  const logging = await configureLogging({
+  await using resources = new AsyncDisposableStack();
+  const file = resources.use(path === null ? null : await openLogFile(path));
+  const logging = configureLogging({
     level,
     format,
     node: { id: config.node.id, name: config.node.name },
-    ...file && { output: file },
+    output: file ?? Deno.stderr,
   });
-  held.defer(() => logging.dispose());
+  resources.defer(() => logging.dispose());
   for (const warning of warnings) LOG.warning(formatConfigProblem(warning));
   raisePriority(config.node.nice);
   const signals: SignalState = {
@@ -72,7 +81,8 @@ export async function runNode({ config, warnings }: ConfigWithWarnings, options:
     open: openNotifySocket,
   });
   try {
-    for (let current = config;;) {
+    let current = config;
+    while (true) {
       const code = await runOnce(current, options, signals, host, service);
       if (code !== "suspended") return code;
       // The command that suspended the node has checked the file as it is now.
@@ -83,6 +93,7 @@ export async function runNode({ config, warnings }: ConfigWithWarnings, options:
       signals.request = Promise.withResolvers();
     }
   } catch (error) {
+    // The process was told to exit while it waited for the directory's lock.
     if (error instanceof Deno.errors.Busy && signals.exit.signal.aborted) return 0;
     LOG.fatal(`The node can't run: ${messageOf(error)}`);
     return 1;
@@ -96,7 +107,7 @@ function listenForSignals(state: SignalState, onHangUp: () => void): Disposable 
     listeners.defer(() => Deno.removeSignalListener(signal, listener));
   };
   const exit = (request: StopRequest): void => {
-    if (state.exit.signal.aborted) Deno.exit(130);
+    if (state.exit.signal.aborted) Deno.exit(EXIT_INTERRUPTED);
     state.exit.abort();
     state.request.resolve(request);
   };
@@ -118,30 +129,36 @@ async function runOnce(
   service: ServiceNotifier | null,
 ): Promise<number | "suspended"> {
   const { dataDir } = config.node;
-  using held = new DisposableStack();
+  using resources = new DisposableStack();
   let node: Node;
+  // The directory is locked only during the start. Afterwards, commands find the node by its PID file.
   {
     using _lock = await lockDataDirectory(dataDir, signals.exit.signal);
     if (signals.exit.signal.aborted) return 0;
     await refuseEjectedNode(config);
     await refuseWipedNode(dataDir);
     node = await Node.start(config, version, host);
-    held.use(await holdPidFile(dataDir));
+    resources.use(await holdPidFile(dataDir));
   }
   signals.reload = createReloadHandler({ config, load, settings: node.local.settings });
-  held.defer(() => signals.reload = NO_HOST.reloadConfig);
+  resources.defer(() => {
+    signals.reload = NO_HOST.reloadConfig;
+  });
   releaseFreedMemory();
   service?.ready(() => node.describe());
-  const end = await Promise.race([signals.request.promise, node.ended]);
-  if (end === null) return 0;
-  if (typeof end !== "string") {
-    LOG.fatal(`The node has ended: ${messageOf(end)}`);
+
+  // Either a signal requests a stop, or the node ends first, with an error or without.
+  const outcome = await Promise.race([signals.request.promise, node.ended]);
+  if (outcome === null) return 0;
+  if (typeof outcome !== "string") {
+    LOG.fatal(`The node has ended: ${messageOf(outcome)}`);
     return 1;
   }
-  const status = end === "suspend" ? "Stopping until a local command has finished" : "Stopping";
+  const status = outcome === "suspend" ? "Stopping until a local command has finished" : "Stopping";
   LOG.info(status);
   service?.show(status);
   // A local command stops PostgreSQL itself if it needs to, and must not cause a switchover.
-  await node.stop(({ suspend: "keep", stop_postgres: "stop", stop: config.postgresql.onStop } as const)[end]);
-  return end === "suspend" ? "suspended" : 0;
+  const onStop = { suspend: "keep", stop_postgres: "stop", stop: config.postgresql.onStop } as const;
+  await node.stop(onStop[outcome]);
+  return outcome === "suspend" ? "suspended" : 0;
 }

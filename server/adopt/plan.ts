@@ -166,7 +166,7 @@ export async function draftAdoption(runStep: RunMemberStep, request: AdoptionReq
     given,
     accepted,
   };
-  const ports = listenersOf(config).map(([section, key, address]) => `${formatHostPort(address)} (${section}.${key})`);
+  const ports = listenersOf(config).map(({ section, key, address }) => `${formatHostPort(address)} (${section}.${key})`);
   const unroutable = findUnroutableRules(
     config.postgresql.hba,
     machines.map(({ routerAddress }) => routerAddress),

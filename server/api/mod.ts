@@ -1,5 +1,5 @@
 /**
- * The contracts of all features, by which `ctl` and the page call routes. It loads none of the handlers.
+ * The contracts of all features in one table, from which `ctl` and the web UI get typed calls. It loads no handlers.
  *
  * May import: server/backup, server/catalog, server/ha, server/health, server/kv, server/members, server/platform,
  * server/router, server/sql, server/upgrade.
@@ -36,8 +36,10 @@ export const API = {
 
 /** A method and a path, such as `GET /v1/nodes/:id`. */
 export type RouteName = keyof typeof API;
+/** The parameters and the body that a route accepts. */
 export type RequestTo<N extends RouteName> = RequestOf<typeof API[N]>;
 export type BodyFor<N extends RouteName> = NonNullable<RequestTo<N>["body"]>;
+/** The JSON that a route returns. */
 export type ResponseFrom<N extends RouteName> = ResponseOf<typeof API[N]>;
 
 /** The arguments after a route's name. The request may be left out if nothing in it is required. */

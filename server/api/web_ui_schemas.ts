@@ -1,10 +1,17 @@
+/**
+ * The contracts for signing in to the web UI. An administrator creates a single-use link, and the browser exchanges the
+ * link's secret for a session token.
+ *
+ * @module
+ */
 import * as v from "valibot";
 import type { Contracts } from "../platform/http/contract.ts";
 import { described, responseSchema } from "../platform/http/schemas.ts";
 
-/** A token's name has room for that and a random suffix. */
+/** The longest name of a link. With a random suffix, it must still be a valid token name. */
 const MAX_NAME_CHARS = 40;
 
+/** The permissions that a web UI session can have. */
 export const PAGE_RIGHTS = ["read", "operate", "administer"] as const;
 
 export const PAGE_API = {

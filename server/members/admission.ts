@@ -1,3 +1,9 @@
+/**
+ * Redeems a join token: checks the new node, reserves its ID, and returns the secrets that it needs. This does not
+ * change the membership. The node requests that itself when it starts, and authenticates with the cluster secret.
+ *
+ * @module
+ */
 import * as v from "valibot";
 import { didYouMean, findNearestWord, parseHostPort } from "../../base/mod.ts";
 import { newestConfig } from "../../pg/cluster/mod.ts";
@@ -6,7 +12,7 @@ import { postgresCertificatesOf } from "../ha/postgres/options.ts";
 import { findMisfit } from "../ha/postgres/tuning.ts";
 import { CLUSTER } from "../ha/state.ts";
 import { type CallDeadline, proposeLimitsFor } from "../platform/http/call_deadline.ts";
-import { Problem } from "../platform/http/problem.ts";
+import { Problem, refuseIf } from "../platform/http/problem.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { MEMBER_TABLE, namesIn } from "../platform/state/parts.ts";
@@ -18,9 +24,10 @@ import { type LocalAuthority, readAuthority } from "./credentials/node_certifica
 import { decryptJoinMessage, encryptJoinMessage, joinTokenExpiryMs, joinTokenKey } from "./join_token.ts";
 import type { Members } from "./members.ts";
 
-const NEW_TOKEN = "run pgraft ctl join-token on a member";
+const NEW_TOKEN_HINT = "run pgraft ctl join-token on a member";
 const LOG = logger("audit");
 
+/** Returns the CA that new nodes receive. Throws unless this node can issue and redeem join tokens. */
 export async function requireAuthority(node: LocalNode): Promise<LocalAuthority> {
   const authority = await readAuthority(node.config);
   if (authority && node.schemes.api === "https") return authority;
@@ -31,10 +38,10 @@ export async function requireAuthority(node: LocalNode): Promise<LocalAuthority>
 }
 
 function invalidToken(): Problem {
-  return new Problem("forbidden", `The join token is wrong, or a new cluster secret has revoked it: ${NEW_TOKEN}`);
+  return new Problem("forbidden", `The join token is wrong, or a new cluster secret has revoked it: ${NEW_TOKEN_HINT}`);
 }
 
-/** Returns the new node's ID and secrets, encrypted with the token. */
+/** Admits a node. Returns its {@linkcode Admission}, encrypted with the token. */
 export async function admit(
   members: Members,
   tokenId: string,
@@ -42,26 +49,32 @@ export async function admit(
   deadline: CallDeadline,
 ): Promise<string> {
   const { node } = members;
+
+  // The route is public. A request that decrypts proves that its sender has the token.
   const secret = members.secret();
   const key = joinTokenKey(secret, tokenId);
   const request = decryptJoinMessage(key, message);
   if (!v.is(ADMISSION_REQUEST, request)) throw invalidToken();
   if (joinTokenExpiryMs(tokenId) <= Date.now()) {
-    throw new Problem("forbidden", `The join token has expired: ${NEW_TOKEN}`);
+    throw new Problem("forbidden", `The join token has expired: ${NEW_TOKEN_HINT}`);
   }
   node.requireMember();
   const authority = await requireAuthority(node);
   // This node may have been behind a change of the secret, and a revoked token must not use up an ID.
   if (await node.vouch(() => members.secret()) !== secret) throw invalidToken();
+
+  // Run all checks before the token is used, so that the operator can fix a mistake and try again.
   const replaces = await findReplaced(members, request);
-  refuseNewcomer(node, request, authority, replaces?.id);
+  checkNewNode(node, request, authority, replaces?.id);
   requireReadyCluster(node);
   const place = placeNewcomer(members.ha, replaces?.id, request.place);
   const warning = checkMachine(node, request);
   const { attempt, raftAddress } = request;
   const nodeId = await useToken(node, { tokenId, attempt, replaces }, deadline);
+  // The secret may have been rotated during that commit.
   if (members.secret() !== secret) throw invalidToken();
   LOG.info("A join token was used", { newNode: nodeId, address: raftAddress });
+
   const { postgresql, raft } = node.config;
   // A witness has the paths that it was given when it joined.
   const knowsPostgresTls = postgresql.managed || postgresql.tlsCert !== null;
@@ -83,65 +96,74 @@ export async function admit(
   return encryptJoinMessage(key, admission);
 }
 
-/** Finds the present or former member that a new node asks to replace. It keeps its place until that node starts. */
+/** Finds the current or former member that a new node is to replace. It stays a member until that node starts. */
 async function findReplaced(
   members: Members,
   { name = "", replacesAs }: AdmissionRequest,
 ): Promise<UseJoinToken["replaces"]> {
   if (replacesAs === undefined) return null;
   const { node } = members;
-  // Several removed members may have had the name, each with a place of its own. The newest is meant.
-  const known = [...node.members(), ...[...node.state(MEMBER_TABLE).values()].reverse()];
-  const found = known.find((one) => one.name === name);
-  if (!found) {
-    const names = node.members().map((one) => one.name);
-    const meant = didYouMean(findNearestWord(name, known.map((one) => one.name)));
-    throw new Problem("not_found", `There is no ${name} to replace among ${names.join(", ")}${meant}`);
+  // Several removed members may have had the name, in different failure domains. Prefer the newest.
+  const newestFirst = [...node.state(MEMBER_TABLE).values()].reverse();
+  const known = [...node.members(), ...newestFirst];
+  const replaced = known.find((candidate) => candidate.name === name);
+  if (!replaced) {
+    const names = node.members().map((candidate) => candidate.name);
+    const suggestion = didYouMean(findNearestWord(name, known.map((candidate) => candidate.name)));
+    throw new Problem("not_found", `There is no ${name} to replace among ${names.join(", ")}${suggestion}`);
   }
-  const { id, kind } = found;
-  const member = node.status().members.find((one) => one.id === id);
-  const refuse = (why: string): never => {
-    throw new Problem("conflict", why);
-  };
-  const objection = await members.replacementObjection(id);
-  if (objection !== null) refuse(objection);
+  const { id, kind } = replaced;
+  const member = node.status().members.find((candidate) => candidate.id === id);
+  refuseIf(await members.replacementObjection(id));
   if (!member) return { id, incarnation: null };
   if (node.isReachable(member)) {
-    refuse(`${node.nameOf(id)} is running at ${member.address}: stop it first, or leave --replace out`);
+    throw new Problem(
+      "conflict",
+      `${node.nameOf(id)} is running at ${member.address}: stop it first, or leave --replace out`,
+    );
   }
   // A member that has never registered has no known kind.
   if (kind !== replacesAs && node.state(MEMBER_TABLE).has(id)) {
-    refuse(`${node.nameOf(id)} is a ${kind} node, so its replacement needs --postgresql-managed ${kind === "data"}`);
+    throw new Problem(
+      "conflict",
+      `${node.nameOf(id)} is a ${kind} node, so its replacement needs --postgresql-managed ${kind === "data"}`,
+    );
   }
   return { id, incarnation: member.incarnation };
 }
 
-function refuseNewcomer(
+/** Throws if the new node conflicts with a member, or could not get a certificate for its names. */
+function checkNewNode(
   { id, raft, machine }: LocalNode,
   request: AdmissionRequest,
   authority: LocalAuthority,
   replacedId?: number,
 ): void {
   const address = parseHostPort(request.raftAddress);
-  const others = raft.status().members.filter((one) => one.id !== replacedId);
-  const twin = others.find((one) => one.address === request.raftAddress);
-  const objection = twin
-    ? `${namesIn(machine)(twin.id)} has the address ${twin.address} already: ` +
-      "give another --address, or --replace with its name"
-    : newcomerObjection(request, { id, machine, others }) ??
-      limitObjection(authority, [...address ? [address.host] : [], ...request.tlsNames ?? []]);
-  if (objection !== null) throw new Problem("conflict", objection);
+  const others = raft.status().members.filter((member) => member.id !== replacedId);
+  const addressOwner = others.find((member) => member.address === request.raftAddress);
+  if (addressOwner) {
+    throw new Problem(
+      "conflict",
+      `${namesIn(machine)(addressOwner.id)} has the address ${addressOwner.address} already: ` +
+        "give another --address, or --replace with its name",
+    );
+  }
+  refuseIf(newcomerObjection(request, { id, machine, others }));
+
+  const { tlsNames = [] } = request;
+  refuseIf(limitObjection(authority, address ? [address.host, ...tlsNames] : tlsNames));
 }
 
 /** Refuses a machine on which PostgreSQL can't run, and returns a warning for one that is merely small. */
 function checkMachine(node: LocalNode, { machine }: AdmissionRequest): string | undefined {
-  const misfit = machine && findMisfit(machine, newestConfig(node.state(CLUSTER))?.parameters ?? {});
-  if (!misfit) return undefined;
-  const text = `This machine has less than the cluster is set up for: ${misfit.text}`;
-  if (!misfit.isFatal) return `${text}. Once the node runs, pgraft ctl tune sizes the cluster to it`;
+  const shortfall = machine && findMisfit(machine, newestConfig(node.state(CLUSTER))?.parameters ?? {});
+  if (!shortfall) return undefined;
+  const text = `This machine has less than the cluster is set up for: ${shortfall.text}`;
+  if (!shortfall.isFatal) return `${text}. Once the node runs, pgraft ctl tune sizes the cluster to it`;
   throw new Problem(
     "conflict",
-    `${text}. Mend that, or first run on a member: pgraft ctl config set ${misfit.setting}. The token stays valid`,
+    `${text}. Mend that, or first run on a member: pgraft ctl config set ${shortfall.setting}. The token stays valid`,
   );
 }
 
@@ -152,6 +174,7 @@ function requireReadyCluster({ kind, machine }: LocalNode): void {
   }
 }
 
+/** Marks the token as used, and returns the ID that is reserved for the node. */
 async function useToken(
   node: LocalNode,
   use: Omit<UseJoinToken, "takenIds">,
@@ -170,7 +193,7 @@ async function useToken(
     case "used":
       throw new Problem(
         "forbidden",
-        `The join token was already used, for ${node.nameOf(result.nodeId)}: ${NEW_TOKEN}`,
+        `The join token was already used, for ${node.nameOf(result.nodeId)}: ${NEW_TOKEN_HINT}`,
       );
     case "full":
       throw new Problem(

@@ -1,9 +1,15 @@
+/**
+ * The checks that a node must pass to become a member, whether it bootstraps, joins with the secret or redeems a token.
+ * Each returns a message for the operator, or null if the node passes.
+ *
+ * @module
+ */
 import { formatDuration, isBlockedPort, parseHostPort } from "../../base/mod.ts";
 import type { Place } from "../../pg/cluster/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { type LevelRange, LEVELS, whyUnfit } from "../platform/state/level.ts";
 import { LEVEL, type NodeMachine } from "../platform/state/machine.ts";
-import { MEMBER_TABLE } from "../platform/state/parts.ts";
+import { MEMBER_TABLE, toPlace } from "../platform/state/parts.ts";
 
 /** Failover needs no time of day, but the expiry of tokens and `now()` after a failover do. */
 const MAX_CLOCK_OFFSET_MS = 300_000;
@@ -17,19 +23,24 @@ export interface NodeIntroduction {
   readonly levels?: LevelRange | undefined;
 }
 
+/** Builds this node's introduction. */
 export function introduce(name: string | undefined): NodeIntroduction & { readonly nowMs: number } {
   return { name, nowMs: Date.now(), levels: LEVELS };
 }
 
 /** Describes a new node whose version can't run at the cluster's feature level; null if it can. */
 export function levelObjection(levels: LevelRange | undefined, machine: NodeMachine): string | null {
-  const why = levels && whyUnfit(levels, machine.get(LEVEL));
+  if (!levels) return null;
+  const why = whyUnfit(levels, machine.get(LEVEL));
   return why ? `The cluster ${why}` : null;
 }
 
-/** The place that a node's settings name. It has the default site only if the operator has written that. */
-export function namedPlace({ node: { zone, site } }: NodeConfig): Place {
-  return { ...zone && { zone }, ...site && { site } };
+/**
+ * The failure domains in a node's settings. Unlike `LocalNode.place`, it keeps a default site that was set
+ * explicitly.
+ */
+export function namedPlace({ node }: NodeConfig): Place {
+  return toPlace(node);
 }
 
 /**
@@ -43,8 +54,8 @@ export function clockObjection(offsetMs: number, peer: number): string | null {
   const distanceMs = Math.abs(offsetMs);
   if (distanceMs <= MAX_CLOCK_OFFSET_MS) return null;
   const distance = formatDuration(Math.round(distanceMs / MINUTE_MS) * MINUTE_MS);
-  const side = offsetMs > 0 ? "ahead of" : "behind";
-  return `This machine's clock is ${distance} ${side} that of node ${peer}: run "timedatectl set-ntp true" where it is wrong`;
+  const direction = offsetMs > 0 ? "ahead of" : "behind";
+  return `This machine's clock is ${distance} ${direction} that of node ${peer}: run "timedatectl set-ntp true" where it is wrong`;
 }
 
 /** Describes a name that one of the other nodes has; null if it is free. */
@@ -65,14 +76,14 @@ export function addressObjection(address: string): string | null {
   return `raft_address: "${address}" ${why}`;
 }
 
-/** Returns why a member turns a new node away; null if it does not. */
+/** Checks a new node's version, name and clock against the cluster, as seen by `member`. */
 export function newcomerObjection({ name, nowMs, levels }: NodeIntroduction, member: {
   readonly id: number;
   readonly machine: NodeMachine;
   /** The members, without one that the new node replaces. */
   readonly others: readonly { readonly id: number }[];
 }): string | null {
-  const named = member.others.flatMap(({ id }) => member.machine.get(MEMBER_TABLE).get(id) ?? []);
-  return levelObjection(levels, member.machine) ?? nameObjection(name, named) ??
-    (nowMs === undefined ? null : clockObjection(nowMs - Date.now(), member.id));
+  const registered = member.others.flatMap(({ id }) => member.machine.get(MEMBER_TABLE).get(id) ?? []);
+  const clockSkew = nowMs === undefined ? null : clockObjection(nowMs - Date.now(), member.id);
+  return levelObjection(levels, member.machine) ?? nameObjection(name, registered) ?? clockSkew;
 }

@@ -1,10 +1,16 @@
+/**
+ * The two messages with which `pgraft init --join` redeems a join token. Both are encrypted with the token's key, and
+ * validated by their receiver. admission.ts is the server, and local/join_client.ts the client.
+ *
+ * @module
+ */
 import * as v from "valibot";
 import { MACHINE } from "../ha/postgres/tuning.ts";
 import { NAME_TYPE } from "../platform/config/sections/value_types.ts";
 import type { JsonOf } from "../platform/http/contract.ts";
 
 /** Root writes these into a configuration, where a line break would add a setting. */
-const LINE = v.pipe(v.string(), v.regex(/^.+$/));
+const SINGLE_LINE = v.pipe(v.string(), v.regex(/^.+$/));
 const PLACE_NAME = v.optional(v.pipe(v.string(), v.check((text) => NAME_TYPE.parse(text).ok)));
 const PLACE = v.object({ zone: PLACE_NAME, site: PLACE_NAME });
 /** What a new node sends, encrypted with its token. */
@@ -17,7 +23,7 @@ export const ADMISSION_REQUEST = v.object({
   place: v.optional(PLACE),
   /** The further names that its certificate must have. */
   tlsNames: v.optional(v.array(v.string())),
-  /** Set if it takes the place of the node that has its name. */
+  /** The kind of the new node, if it replaces the member of the same name. */
   replacesAs: v.optional(v.picklist(["data", "witness"])),
   nowMs: v.number(),
   levels: v.optional(v.object({ min: v.number(), max: v.number() })),
@@ -27,17 +33,17 @@ export const ADMISSION_REQUEST = v.object({
 export const ADMISSION = v.object({
   attempt: v.string(),
   nodeId: v.number(),
-  clusterName: LINE,
-  peers: v.array(LINE),
-  superuser: LINE,
-  /** With what it inherits from the node that it replaces. */
+  clusterName: SINGLE_LINE,
+  peers: v.array(SINGLE_LINE),
+  superuser: SINGLE_LINE,
+  /** The node's failure domains, including those that it inherits from the node that it replaces. */
   place: PLACE,
   secret: v.string(),
   caCertificates: v.string(),
   caKey: v.string(),
-  tlsNames: v.array(LINE),
+  tlsNames: v.array(SINGLE_LINE),
   /** The paths of the operator's certificate for PostgreSQL. Null without TLS, and absent with pgraft's certificate. */
-  postgresTls: v.nullish(v.object({ cert: LINE, key: LINE, ca: LINE })),
+  postgresTls: v.nullish(v.object({ cert: SINGLE_LINE, key: SINGLE_LINE, ca: SINGLE_LINE })),
   warning: v.optional(v.string()),
 });
 

@@ -1,3 +1,12 @@
+/**
+ * How empty nodes agree to bootstrap a cluster exactly once (R34 in docs/internals/rules.md).
+ *
+ * Each empty node polls the other initial members. Once it knows all their incarnations, it publishes a hash of them,
+ * the bootstrap ID, and it bootstraps when all report the same one. A quorum would not be enough: nodes that have lost
+ * their disks could then form a second, empty cluster. bootstrapper.ts does the polling.
+ *
+ * @module
+ */
 import { createHash } from "node:crypto";
 import { dirname, join } from "node:path";
 import { listNames, pathExists, readTextFileIfExists, syncPath, writePrivateFile } from "../../base/mod.ts";
@@ -7,7 +16,7 @@ import type { NodeConfig } from "../platform/config/node_config.ts";
 import type { NodeIntroduction } from "./admission_checks.ts";
 
 /** Lists the initial members. It is kept beside the log for initial members that ask later. */
-const FILE = "bootstrap.json";
+const INITIAL_MEMBERS_FILE = "bootstrap.json";
 
 /** An initial member with the identity of its data directory. */
 export interface InitialMember {
@@ -44,7 +53,7 @@ export type BootstrapDecision =
   /** The cluster exists and does not know this directory: the member's disk was wiped. */
   | { readonly kind: "wiped" }
   /** Some members have not responded, or report another bootstrap id. */
-  | { readonly kind: "wait"; readonly silent: readonly NodeId[]; readonly disagreeing: readonly NodeId[] };
+  | { readonly kind: "wait"; readonly unreachable: readonly NodeId[]; readonly disagreeing: readonly NodeId[] };
 
 /**
  * Computes the bootstrap id, which is equal on nodes that know the same incarnations at the same addresses. Each
@@ -59,30 +68,37 @@ export function bootstrapIdOf(clusterId: string, initialMembers: readonly Initia
 
 /**
  * Decides whether an empty node may bootstrap the cluster (R34 in docs/internals/rules.md). Every initial member must
- * have answered "empty" with the same bootstrap id, or one that had all those answers must have bootstrapped already.
+ * have answered "empty" with the same bootstrap id, or one that had all those responses must have bootstrapped already.
  *
  * @param members All initial members, as this node's configuration has them.
- * @param answers The other members' responses; null for no response.
+ * @param responses The other members' responses; null for no response.
  */
 export function decideRaftBootstrap(
   clusterId: string,
-  own: InitialMember,
+  self: InitialMember,
   members: readonly BootstrapPeer[],
-  answers: ReadonlyMap<NodeId, BootstrapResponse | null>,
+  responses: ReadonlyMap<NodeId, BootstrapResponse | null>,
 ): BootstrapDecision {
-  for (const answer of answers.values()) {
-    const initialMembers = answer?.bootstrapped;
+  // If the cluster exists, this node is either a late initial member, or has a new directory and must join.
+  for (const response of responses.values()) {
+    const initialMembers = response?.bootstrapped;
     if (!initialMembers) continue;
-    const knowsMe = initialMembers.some(({ id, incarnation }) => id === own.id && incarnation === own.incarnation);
-    return knowsMe ? { kind: "bootstrap", initialMembers } : { kind: "wiped" };
+    const includesSelf = initialMembers.some(({ id, incarnation }) =>
+      id === self.id && incarnation === self.incarnation
+    );
+    return includesSelf ? { kind: "bootstrap", initialMembers } : { kind: "wiped" };
   }
-  const others = members.filter(({ id }) => id !== own.id);
-  const silent = idsOf(others.filter(({ id }) => !answers.get(id)));
-  if (silent.length > 0) return { kind: "wait", silent, disagreeing: [] };
-  const initialMembers = initialMembersOf(own, others, answers);
+
+  // An unreachable member may hold an existing cluster, so all must respond.
+  const others = members.filter(({ id }) => id !== self.id);
+  const unreachable = idsOf(others.filter(({ id }) => !responses.get(id)));
+  if (unreachable.length > 0) return { kind: "wait", unreachable, disagreeing: [] };
+
+  // All must have seen the same members, or their first log entries would differ.
+  const initialMembers = initialMembersOf(self, others, responses);
   const bootstrapId = bootstrapIdOf(clusterId, initialMembers);
-  const disagreeing = idsOf(others.filter(({ id }) => answers.get(id)?.bootstrapId !== bootstrapId));
-  if (disagreeing.length > 0) return { kind: "wait", silent, disagreeing };
+  const disagreeing = idsOf(others.filter(({ id }) => responses.get(id)?.bootstrapId !== bootstrapId));
+  if (disagreeing.length > 0) return { kind: "wait", unreachable, disagreeing };
   return { kind: "bootstrap", initialMembers };
 }
 
@@ -92,21 +108,24 @@ function idsOf(members: readonly BootstrapPeer[]): NodeId[] {
 
 /** Lists the initial members that have responded. */
 export function initialMembersOf(
-  own: InitialMember,
+  self: InitialMember,
   others: readonly BootstrapPeer[],
-  answers: ReadonlyMap<NodeId, BootstrapResponse | null>,
+  responses: ReadonlyMap<NodeId, BootstrapResponse | null>,
 ): InitialMember[] {
-  const initialMembers = [own];
+  const initialMembers = [self];
   for (const { id, address } of others) {
-    const answer = answers.get(id);
-    if (!answer) continue;
-    const { incarnation, key } = answer;
+    const response = responses.get(id);
+    if (!response) continue;
+    const { incarnation, key } = response;
     initialMembers.push({ id, address, incarnation, key });
   }
   return initialMembers.sort((a, b) => a.id - b.id);
 }
 
-/** A node that bootstrapped alone and lost its disk would serve an empty database beside the real one. */
+/**
+ * Refuses to bootstrap alone without `bootstrap_file`. A first node that has lost its disk has no initial member to
+ * ask, and would serve an empty database beside the real one.
+ */
 export async function refuseSecondBootstrap({ cluster, node }: NodeConfig): Promise<void> {
   const { bootstrapFile, members } = cluster;
   if (bootstrapFile === null || members.length !== 1) return;
@@ -129,11 +148,11 @@ export async function removeBootstrapFile({ cluster: { bootstrapFile } }: NodeCo
 
 /** Reads the initial members; null if this directory took no part in the bootstrap. */
 export async function loadInitialMembers(directory: string): Promise<readonly InitialMember[] | null> {
-  const text = await readTextFileIfExists(join(directory, FILE));
+  const text = await readTextFileIfExists(join(directory, INITIAL_MEMBERS_FILE));
   return text === null ? null : JSON.parse(text);
 }
 
 /** Writes the initial members durably. Call it before the first log entry is written. */
 export async function saveInitialMembers(directory: string, initialMembers: readonly InitialMember[]): Promise<void> {
-  await writePrivateFile(join(directory, FILE), JSON.stringify(initialMembers));
+  await writePrivateFile(join(directory, INITIAL_MEMBERS_FILE), JSON.stringify(initialMembers));
 }

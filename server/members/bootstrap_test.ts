@@ -28,7 +28,11 @@ function bootstrapped(of: InitialMember, initialMembers: readonly InitialMember[
   return { incarnation: of.incarnation, key: of.key, bootstrapId, bootstrapped: initialMembers };
 }
 
-const waitFor = (silent: number[], disagreeing: number[] = []): unknown => ({ kind: "wait", silent, disagreeing });
+const waitFor = (unreachable: number[], disagreeing: number[] = []): unknown => ({
+  kind: "wait",
+  unreachable,
+  disagreeing,
+});
 const BOOTSTRAP: BootstrapDecision = { kind: "bootstrap", initialMembers: ALL };
 const WIPED = { kind: "wiped" };
 

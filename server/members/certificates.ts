@@ -1,3 +1,11 @@
+/**
+ * Creates the cluster's certificate authority (CA) and the nodes' X.509 certificates (RFC 5280). It does no I/O.
+ *
+ * The CA's key is derived from the cluster secret, so every node that knows the secret can issue its own certificate,
+ * and the nodes trust each other without exchanging files.
+ *
+ * @module
+ */
 import { Buffer } from "node:buffer";
 import {
   createECDH,
@@ -19,6 +27,7 @@ export const KEY_CURVE = "prime256v1";
 const POINT_BYTES = 65;
 const SCALAR_BYTES = 32;
 const SERIAL_BYTES = 16;
+/** The index of `subject` among the fields of a `TBSCertificate`. */
 const SUBJECT_POSITION = 5;
 const LIFETIME_MS = 3650 * 86_400_000;
 /** Backdated, so that a clock that is behind does not cut a member off. */
@@ -26,7 +35,7 @@ const VALID_FROM = new Date(0);
 /** RFC 5280's date for "does not expire". */
 const NO_EXPIRY = new Date("9999-12-31T23:59:59Z");
 /** The suffix of a rotated secret, which carries the CA's private key. */
-const CARRIED_KEY = /\.ca\.([0-9a-f]{64})$/;
+const EMBEDDED_CA_KEY = /\.ca\.([0-9a-f]{64})$/;
 
 /** The cluster's certificate authority. */
 export interface ClusterAuthority {
@@ -60,9 +69,12 @@ const OID = {
 } as const;
 
 const TRUE = der(DER_TAG.boolean, Uint8Array.of(0xff));
+/** The key usages keyCertSign and cRLSign. The first byte of a bit string counts its unused bits. */
 const SIGNS_CERTIFICATES = der(DER_TAG.bits, Uint8Array.of(1, 0x06));
+/** The key usage digitalSignature. */
 const SIGNS_DATA = der(DER_TAG.bits, Uint8Array.of(7, 0x80));
-const NO_FURTHER_AUTHORITY = der(DER_TAG.integer, Uint8Array.of(0));
+/** Forbids intermediate CAs. */
+const PATH_LENGTH_ZERO = der(DER_TAG.integer, Uint8Array.of(0));
 const VERSION_3 = der(DER_TAG.version, der(DER_TAG.integer, Uint8Array.of(2)));
 
 function oid(name: keyof typeof OID): Buffer {
@@ -71,7 +83,8 @@ function oid(name: keyof typeof OID): Buffer {
 
 function extension(name: keyof typeof OID, value: Buffer): Buffer {
   const isCritical = name.endsWith("Constraints") || name === "keyUsage";
-  return sequence(oid(name), ...isCritical ? [TRUE] : [], der(DER_TAG.octets, value));
+  const content = der(DER_TAG.octets, value);
+  return isCritical ? sequence(oid(name), TRUE, content) : sequence(oid(name), content);
 }
 
 function commonName(name: string): Buffer {
@@ -90,12 +103,14 @@ function keyIdOf(key: string): Buffer {
   return createHash("sha1").update(pointOf(key)).digest();
 }
 
+/** The issuer or subject of a certificate: its encoded name and its private key. */
 interface Party {
   readonly name: Buffer;
   readonly key: string;
 }
 
-function certify(issuer: Party, subject: Party, until: Date, extensions: Buffer[]): X509Certificate {
+/** Builds a certificate, and signs it with the issuer's key. */
+function signCertificate(issuer: Party, subject: Party, notAfter: Date, extensions: Buffer[]): X509Certificate {
   const algorithm = sequence(oid("ecdsaWithSha256"));
   const content = sequence(
     VERSION_3,
@@ -103,7 +118,7 @@ function certify(issuer: Party, subject: Party, until: Date, extensions: Buffer[
     der(DER_TAG.integer, Uint8Array.of(1), randomBytes(SERIAL_BYTES)),
     algorithm,
     issuer.name,
-    sequence(derTime(VALID_FROM), derTime(until)),
+    sequence(derTime(VALID_FROM), derTime(notAfter)),
     subject.name,
     publicKeyOf(subject.key),
     der(DER_TAG.extensions, sequence(...extensions)),
@@ -118,17 +133,17 @@ export function generateTlsKey(): string {
   return privateKey.export({ type: "pkcs8", format: "pem" }).toString();
 }
 
-function nameOfAuthority(key: string): string {
+function caNameOf(key: string): string {
   return `pgraft CA ${keyIdOf(key).toString("hex")}`;
 }
 
 /** Encodes a domain, an IP address, or a network such as `10.0.0.0/24`. */
-function subtree(limit: string): Buffer {
-  const [host = "", length] = limit.split("/");
+function subtree(constraint: string): Buffer {
+  const [host = "", length] = constraint.split("/");
   const ip = ipBytes(host);
   if (!ip) return sequence(der(DER_TAG.dnsName, Buffer.from(host)));
   const mask = netmaskOf(ip.length, Number(length ?? 8 * ip.length));
-  const network = ip.map((byte, at) => byte & (mask[at] ?? 0));
+  const network = ip.map((byte, index) => byte & (mask[index] ?? 0));
   return sequence(der(DER_TAG.ipAddress, network, mask));
 }
 
@@ -136,38 +151,43 @@ function subtree(limit: string): Buffer {
  * Creates a CA. All CAs with the same key accept each other's certificates.
  *
  * @param key Its private key, PEM.
- * @param limits The domains and networks that it may sign for. Without a domain it may sign for any name, and without
+ * @param constraints The domains and networks that it may sign for. Without a domain it may sign for any name, and without
  * a network for any address.
  */
-export function generateAuthority(key: string = generateTlsKey(), limits: readonly string[] = []): ClusterAuthority {
-  const self = { name: commonName(nameOfAuthority(key)), key };
-  const permitted = sequence(der(DER_TAG.permitted, ...limits.map(subtree)));
-  const certificate = certify(self, self, NO_EXPIRY, [
-    extension("basicConstraints", sequence(TRUE, NO_FURTHER_AUTHORITY)),
+export function generateAuthority(
+  key: string = generateTlsKey(),
+  constraints: readonly string[] = [],
+): ClusterAuthority {
+  const self = { name: commonName(caNameOf(key)), key };
+  const extensions = [
+    extension("basicConstraints", sequence(TRUE, PATH_LENGTH_ZERO)),
     extension("keyUsage", SIGNS_CERTIFICATES),
     extension("subjectKeyId", der(DER_TAG.octets, keyIdOf(key))),
-    ...limits.length === 0 ? [] : [extension("nameConstraints", permitted)],
-  ]);
-  return { certificate, key };
+  ];
+  if (constraints.length > 0) {
+    const permitted = der(DER_TAG.permitted, ...constraints.map(subtree));
+    extensions.push(extension("nameConstraints", sequence(permitted)));
+  }
+  return { certificate: signCertificate(self, self, NO_EXPIRY, extensions), key };
 }
 
 /** Derives the CA's private key from the cluster's secret, as PEM. */
 export function authorityKeyOf(secret: string): string {
-  const carried = CARRIED_KEY.exec(secret)?.[1];
+  const embedded = EMBEDDED_CA_KEY.exec(secret)?.[1];
   // Anybody who sees a certificate can test guesses of the secret, so each guess must be slow.
-  const scalar = carried === undefined
+  const scalar = embedded === undefined
     ? scryptSync(secret, "pgraft authority", SCALAR_BYTES)
-    : Buffer.from(carried, "hex");
+    : Buffer.from(embedded, "hex");
+
+  // A private key can be imported only with its public point, which is a format byte followed by x and y.
   const curve = createECDH(KEY_CURVE);
   curve.setPrivateKey(scalar);
   const point = curve.getPublicKey();
   const x = point.toString("base64url", 1, 1 + SCALAR_BYTES);
   const y = point.toString("base64url", 1 + SCALAR_BYTES);
   const d = scalar.toString("base64url");
-  return createPrivateKey({ format: "jwk", key: { kty: "EC", crv: "P-256", x, y, d } }).export({
-    type: "pkcs8",
-    format: "pem",
-  }).toString();
+  const key = createPrivateKey({ format: "jwk", key: { kty: "EC", crv: "P-256", x, y, d } });
+  return key.export({ type: "pkcs8", format: "pem" }).toString();
 }
 
 /**
@@ -175,11 +195,12 @@ export function authorityKeyOf(secret: string): string {
  * derived, so the secret is then returned unchanged.
  */
 export function secretWithAuthority(secret: string, { certificate, key }: ClusterAuthority): string {
-  if (certificate.subject !== `CN=${nameOfAuthority(key)}`) return secret;
+  if (certificate.subject !== `CN=${caNameOf(key)}`) return secret;
   const { d = "" } = createPrivateKey(key).export({ format: "jwk" });
   return `${secret}.ca.${Buffer.from(d, "base64url").toString("hex")}`;
 }
 
+/** Returns the encoded fields of a certificate's `TBSCertificate`. */
 function fieldsOf({ raw }: X509Certificate): Buffer[] {
   return derElements(derElements(raw)[0]);
 }
@@ -187,51 +208,52 @@ function fieldsOf({ raw }: X509Certificate): Buffer[] {
 /** The encoded value of a certificate's extension, if it has that. */
 function extensionOf(certificate: X509Certificate, name: Parameters<typeof oid>[0]): Buffer | undefined {
   const [extensions] = derElements(fieldsOf(certificate).find(([tag]) => tag === DER_TAG.extensions));
-  const found = derElements(extensions).map(derElements).find(([id]) => id?.equals(oid(name)));
-  return derElements(found?.at(-1))[0];
+  const match = derElements(extensions).map(derElements).find(([id]) => id?.equals(oid(name)));
+  return derElements(match?.at(-1))[0];
 }
 
 /** Returns a CA's encoded name constraints: the domains and networks that it may sign for. */
-function limitsOf(certificate: X509Certificate): Buffer[] {
+function nameConstraintsOf(certificate: X509Certificate): Buffer[] {
   const permitted = derElements(extensionOf(certificate, "nameConstraints")).find(([tag]) => tag === DER_TAG.permitted);
-  return derElements(permitted).flatMap((one) => derElements(one).slice(0, 1));
+  return derElements(permitted).flatMap((entry) => derElements(entry).slice(0, 1));
 }
 
-function isWithin(host: string, limit: Buffer): boolean {
+/** Whether a host satisfies a name constraint: a domain, or an address followed by its netmask. */
+function isWithin(host: string, constraint: Buffer): boolean {
   const ip = ipBytes(host);
-  if (!ip) return `.${host}`.endsWith(`.${limit.toString().replace(/^\./, "")}`);
-  const half = limit.length / 2;
-  return isInNetwork(ip, limit.subarray(0, half), limit.subarray(half));
+  if (!ip) return `.${host}`.endsWith(`.${constraint.toString().replace(/^\./, "")}`);
+  const half = constraint.length / 2;
+  return isInNetwork(ip, constraint.subarray(0, half), constraint.subarray(half));
 }
 
 /** Describes a host that the CA's name constraints exclude; null if there is none. */
 export function limitObjection({ certificate }: ClusterAuthority, hosts: readonly string[]): string | null {
-  const all = limitsOf(certificate);
-  const outside = hosts.find((host) => {
+  const allConstraints = nameConstraintsOf(certificate);
+  const excluded = hosts.find((host) => {
     const kind = ipBytes(host) ? DER_TAG.ipAddress : DER_TAG.dnsName;
-    const limits = all.filter(([tag]) => tag === kind).map(derContent);
-    return limits.length > 0 && !limits.some((one) => isWithin(host, one));
+    const constraints = allConstraints.filter(([tag]) => tag === kind).map(derContent);
+    return constraints.length > 0 && !constraints.some((constraint) => isWithin(host, constraint));
   });
-  if (outside === undefined) return null;
-  return `The cluster's certificate authority may not sign for ${outside}: ` +
+  if (excluded === undefined) return null;
+  return `The cluster's certificate authority may not sign for ${excluded}: ` +
     'stay within the networks and domains that its first node was given, or see "Certificates" in docs/start/init.md';
 }
 
 /** Issues a certificate that is valid for both server and client authentication. */
 export function issueNodeCertificate(
-  authority: ClusterAuthority,
+  ca: ClusterAuthority,
   { name, hosts, key }: CertifiedNode,
   nowMs: number,
 ): X509Certificate {
-  const issuer = { name: present(fieldsOf(authority.certificate)[SUBJECT_POSITION], "a subject"), key: authority.key };
+  const issuer = { name: present(fieldsOf(ca.certificate)[SUBJECT_POSITION], "a subject"), key: ca.key };
   const names = hosts.map((host) => {
     const ip = ipBytes(host);
     return ip ? der(DER_TAG.ipAddress, ip) : der(DER_TAG.dnsName, Buffer.from(host));
   });
   // Tools derive this in different ways, and a verifier compares it with the CA's own.
-  const keyId = extensionOf(authority.certificate, "subjectKeyId");
-  const until = new Date(nowMs + LIFETIME_MS);
-  return certify(issuer, { name: commonName(name), key }, until, [
+  const keyId = extensionOf(ca.certificate, "subjectKeyId");
+  const notAfter = new Date(nowMs + LIFETIME_MS);
+  return signCertificate(issuer, { name: commonName(name), key }, notAfter, [
     extension("basicConstraints", sequence()),
     extension("keyUsage", SIGNS_DATA),
     extension("extendedKeyUsage", sequence(oid("serverAuth"), oid("clientAuth"))),
@@ -240,16 +262,18 @@ export function issueNodeCertificate(
   ]);
 }
 
-/** Whether a certificate fits the authority and the node, and has half of its lifetime left. */
+/** Whether a certificate matches the CA and the node, and has half of its lifetime left. */
 export function isCertificateCurrent(
   certificate: X509Certificate,
-  authority: ClusterAuthority,
+  ca: ClusterAuthority,
   { hosts, key }: CertifiedNode,
   nowMs: number,
 ): boolean {
-  return Date.parse(certificate.validTo) - nowMs > LIFETIME_MS / 2 &&
-    certificate.verify(authority.certificate.publicKey) && certificate.checkPrivateKey(createPrivateKey(key)) &&
-    hosts.every((host) =>
-      ipBytes(host) ? certificate.checkIP(host) : certificate.checkHost(host, { subject: "never" })
-    );
+  const remainingMs = Date.parse(certificate.validTo) - nowMs;
+  const isFresh = remainingMs > LIFETIME_MS / 2;
+  if (!isFresh || !certificate.verify(ca.certificate.publicKey)) return false;
+  if (!certificate.checkPrivateKey(createPrivateKey(key))) return false;
+  return hosts.every((host) =>
+    ipBytes(host) ? certificate.checkIP(host) : certificate.checkHost(host, { subject: "never" })
+  );
 }

@@ -1,4 +1,9 @@
-/** The mark that keeps a node, and the commands on its machine, away from a database that was ejected. */
+/**
+ * The marker file of `pgraft eject`. An ejected database belongs to the operator and may be in use, so neither the node
+ * nor a local command may touch it.
+ *
+ * @module
+ */
 import { join } from "node:path";
 import { pathExists, readTextFileIfExists, writePrivateFile } from "../../base/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
@@ -8,6 +13,7 @@ export const EJECTED_FILE = "ejected";
 /** How far `pgraft eject` has come. Once it is done, the database is the operator's. */
 export type EjectionStage = "begun" | "done";
 
+/** Returns null if the node was not ejected. */
 export async function readEjectionStage({ node }: NodeConfig): Promise<EjectionStage | null> {
   const text = await readTextFileIfExists(join(node.dataDir, EJECTED_FILE));
   if (text === null) return null;
@@ -18,7 +24,7 @@ export async function writeEjectionStage({ node }: NodeConfig, stage: EjectionSt
   await writePrivateFile(join(node.dataDir, EJECTED_FILE), `${stage}\n`);
 }
 
-function describeWayBack({ postgresql }: NodeConfig): string {
+function rejoinHint({ postgresql }: NodeConfig): string {
   return `To use this machine as a new member, stop that PostgreSQL, move ${postgresql.dataDir} away, ` +
     "and run pgraft init --replace or pgraft rejoin";
 }
@@ -31,13 +37,13 @@ export async function refuseEjectedNode(config: NodeConfig): Promise<void> {
   if (stage === "begun") throw new Error(`The ejection of ${name} did not finish: run pgraft eject again`);
   throw new Error(
     `${name} was ejected, and pgraft leaves the database in ${dataDir} alone: disable the node's service. ` +
-      describeWayBack(config),
+      rejoinHint(config),
   );
 }
 
-/** Refuses to make a new member where an ejected database is. It opens no file, so root may call it. */
+/** Refuses to create a new member where an ejected database is. It opens no file, so root may call it. */
 export async function refuseEjectedDatabase(config: NodeConfig): Promise<void> {
   const { node, postgresql: { dataDir } } = config;
   if (!await pathExists(join(node.dataDir, EJECTED_FILE)) || !await pathExists(join(dataDir, "PG_VERSION"))) return;
-  throw new Error(`The database in ${dataDir} was ejected, and may be in use. ${describeWayBack(config)}`);
+  throw new Error(`The database in ${dataDir} was ejected, and may be in use. ${rejoinHint(config)}`);
 }

@@ -1,3 +1,9 @@
+/**
+ * Checks a valid configuration against the machine: the user, its permissions, libraries, secrets and certificates.
+ * Problems are reported like configuration errors, at the setting that causes them.
+ *
+ * @module
+ */
 import { currentUserAndGroup, findAccount, messageOf } from "../../base/mod.ts";
 import { type SettingFault, validatePostgresSettings } from "../ha/postgres/options.ts";
 import type { LoadConfigResult, ValidConfig } from "../platform/config/load.ts";
@@ -26,10 +32,11 @@ export async function checkHost(
   if (withSecrets) {
     const config = await withoutUnmadeTls(loaded.config);
     errors.push(...await secretProblems({ ...loaded, config }));
-    for (const one of await contentProblems(config)) errors.push(problemOf(loaded, one.setting, one.message));
+    for (const { setting, message } of await contentProblems(config)) errors.push(problemOf(loaded, setting, message));
   }
-  const open = await findUntrustedFile(loaded, { uids: [0, Deno.uid() ?? 0], gids: [Deno.gid() ?? 0] });
-  const warnings = [...loaded.warnings, ...open === null ? [] : [{ origin: null, message: open }]];
+  const untrusted = await findUntrustedFile(loaded, { uids: [0, Deno.uid() ?? 0], gids: [Deno.gid() ?? 0] });
+  const warnings = [...loaded.warnings];
+  if (untrusted !== null) warnings.push({ origin: null, message: untrusted });
   return errors.length === 0 ? { ...loaded, warnings } : { ok: false, errors, warnings };
 }
 
@@ -46,14 +53,15 @@ function opensslProblems(loaded: ValidConfig): ConfigProblem[] {
   }
 }
 
+/** Validates the certificates and PostgreSQL's settings. */
 async function contentProblems(config: NodeConfig): Promise<SettingFault[]> {
   const problems = [...await certificateProblems(config), ...await validatePostgresSettings(config)];
   try {
     if (await dueCertificate(config) === null) return problems;
-    // The start replaces the certificate.
-    const replaced = (["raft", "api", "postgresql"] as const).filter((section) =>
-      config[section].tlsCert === config.raft.tlsCert
-    ).map((section) => `${section}.tls_cert`);
+    // The next start renews the certificate, so the problems of the current one do not matter.
+    const replaced = (["raft", "api", "postgresql"] as const)
+      .filter((section) => config[section].tlsCert === config.raft.tlsCert)
+      .map((section) => `${section}.tls_cert`);
     return problems.filter(({ setting }) => !replaced.includes(setting));
   } catch (error) {
     return [...problems, { setting: "raft.tls_ca_key", message: messageOf(error) }];
@@ -64,10 +72,11 @@ function problemOf({ sources }: ValidConfig, name: string, message: string): Con
   return { origin: sources.get(name) ?? null, message };
 }
 
+/** Reports the privileged ports that this process may not bind. */
 function portProblems(loaded: ValidConfig): ConfigProblem[] {
   const status = Deno.readTextFileSync("/proc/thread-self/status");
-  const rights = BigInt(`0x${/^CapEff:\s*(\w+)/m.exec(status)?.[1] ?? 0}`);
-  if ((rights & CAP_NET_BIND_SERVICE) !== 0n) return [];
+  const capabilities = BigInt(`0x${/^CapEff:\s*(\w+)/m.exec(status)?.[1] ?? 0}`);
+  if ((capabilities & CAP_NET_BIND_SERVICE) !== 0n) return [];
   return privilegedPortSettings(loaded.config).map((name) =>
     problemOf(
       loaded,
@@ -81,8 +90,8 @@ function portProblems(loaded: ValidConfig): ConfigProblem[] {
 function userProblems(loaded: ValidConfig): ConfigProblem[] {
   const name = "postgresql.os_user";
   const { osUser } = loaded.config.postgresql;
-  const isAsked = loaded.sources.get(name)?.kind !== "default";
-  if (!isAsked || findAccount(osUser)?.uid === Deno.uid()) return [];
+  const isExplicit = loaded.sources.get(name)?.kind !== "default";
+  if (!isExplicit || findAccount(osUser)?.uid === Deno.uid()) return [];
   const { user } = currentUserAndGroup();
   return [
     problemOf(
@@ -93,6 +102,7 @@ function userProblems(loaded: ValidConfig): ConfigProblem[] {
   ];
 }
 
+/** Reports the secret files that are unreadable, or accessible to other users. */
 async function secretProblems(loaded: ValidConfig): Promise<ConfigProblem[]> {
   const problems: ConfigProblem[] = [];
   for (const { name, section, property, row } of KNOWN_SETTINGS) {
@@ -104,8 +114,8 @@ async function secretProblems(loaded: ValidConfig): Promise<ConfigProblem[]> {
       await checkSecretAccess(path);
     } catch (error) {
       // Password files may be deleted once the database exists.
-      const isGone = error instanceof Error && error.cause instanceof Deno.errors.NotFound;
-      if (isGone && row.key.endsWith("password_file")) continue;
+      const isMissing = error instanceof Error && error.cause instanceof Deno.errors.NotFound;
+      if (isMissing && row.key.endsWith("password_file")) continue;
       problems.push(problemOf(loaded, name, messageOf(error)));
     }
   }

@@ -1,3 +1,10 @@
+/**
+ * `pgraft init`: writes the configuration, secrets and certificate of a new node. The first node generates the
+ * cluster's secrets, and a joining node gets them for a join token. Checks come first, so that a mistake leaves no
+ * files behind and does not use up the token.
+ *
+ * @module
+ */
 import { dirname, join } from "node:path";
 import {
   canChange,
@@ -5,6 +12,7 @@ import {
   ipBytes,
   isListening,
   messageOf,
+  nullIfSystemError,
   pathExists,
   writePrivateFile,
 } from "../../base/mod.ts";
@@ -21,11 +29,12 @@ import {
   type NewConfigFile,
 } from "../platform/os/root_files.ts";
 import { namedPlace } from "./admission_checks.ts";
+import type { Admission } from "./admission_messages.ts";
 import { authorityKeyOf, generateAuthority, generateTlsKey } from "./certificates.ts";
 import { makeOwnCertificate, readApiPin } from "./credentials/node_certificate.ts";
 import { refuseEjectedDatabase } from "./ejected.ts";
 import { checkHost } from "./host_checks.ts";
-import { createJoinToken, parseJoinToken } from "./join_token.ts";
+import { createJoinToken, type JoinToken, parseJoinToken } from "./join_token.ts";
 import {
   type ClusterSecrets,
   FIRST_TOKENS,
@@ -52,18 +61,18 @@ export interface InitializedNode {
 }
 
 /** Returns a configuration, or throws its errors. Without `withOrigins` they do not say where each setting is from. */
-export function requireValidConfig(loaded: LoadConfigResult, withOrigins = false): ValidConfig {
+export function requireValidConfig(loaded: LoadConfigResult, { withOrigins = false } = {}): ValidConfig {
   if (loaded.ok) return loaded;
-  throw new Error(loaded.errors.map((one) => withOrigins ? formatConfigProblem(one) : one.message).join("; "));
+  throw new Error(loaded.errors.map((error) => withOrigins ? formatConfigProblem(error) : error.message).join("; "));
 }
 
-/** Reads a node's file, and nothing else. */
+/** Loads a node's file, ignoring the environment. */
 export async function loadConfigFile(configFile: string): Promise<ValidConfig> {
   const loaded = await loadConfiguration({ args: ["--config", configFile], env: {}, readFile: readFileIfThere });
-  return requireValidConfig(loaded, true);
+  return requireValidConfig(loaded, { withOrigins: true });
 }
 
-/** The configuration that settings give. Throws their errors. */
+/** Builds a configuration from setting texts. Throws if they are invalid. */
 export async function configOfSettings(settings: SettingTexts): Promise<NodeConfig> {
   return requireValidConfig(await loadSettingTexts(settings)).config;
 }
@@ -84,9 +93,10 @@ export async function prepareDataDirectory(configFile: string): Promise<NodeConf
   const { bootstrapFile } = config.cluster;
   if (bootstrapFile !== null) await writePrivateFile(bootstrapFile, "");
   await makeOwnCertificate(config);
-  return requireValidConfig(await checkHost(loaded, { withSecrets: false }), true).config;
+  return requireValidConfig(await checkHost(loaded, { withSecrets: false }), { withOrigins: true }).config;
 }
 
+/** Writes a node's configuration directory, and prepares its data directory. */
 async function writeNode(
   directory: string,
   { postgresql }: NodeConfig,
@@ -98,11 +108,13 @@ async function writeNode(
     secretFile(INIT_FILES.secret, secrets.secret),
     secretFile(INIT_FILES.caKey, secrets.caKey),
     secretFile(INIT_FILES.nodeKey, generateTlsKey()),
-    ...needsPassword ? [secretFile(INIT_FILES.password, generatePassword())] : [],
+  ];
+  if (needsPassword) files.push(secretFile(INIT_FILES.password, generatePassword()));
+  files.push(
     { name: INIT_FILES.caCertificates, text: secrets.caCertificates, readers: "everybody" },
     // Last, because a service may start once it exists. Its pg_hba rules and parameters may hold passwords.
     { name: INIT_FILES.config, text: formatConfigFile(settings), readers: "node" },
-  ];
+  );
   const account = Deno.uid() === 0 ? nodeAccount(postgresql.osUser) : null;
   await createConfigFiles(directory, files, account);
   const configFile = join(directory, INIT_FILES.config);
@@ -113,28 +125,28 @@ async function writeNode(
   }
 }
 
-/** The networks and domains that the authority may sign for: those that the operator names, and this node's own. */
-function authorityLimits(
+/**
+ * The name constraints of a new CA: the networks and domains that the operator has listed, and this node's own hosts.
+ */
+function caNameConstraints(
   { raft, api, postgresql }: NodeConfig,
   networks: readonly string[],
   domains: readonly string[],
 ): string[] {
   const advertised = [raft, postgresql, api].map(({ advertise }) => advertise.host);
-  const own = [...advertised, ...raft.tlsNames, "localhost"];
+  const ownHosts = [...advertised, ...raft.tlsNames, "localhost"];
   const hasNetworks = !networks.includes("all");
   // If nodes are addressed by host name, the names of later nodes can't be allowed without a domain.
   const hasDomains = domains.length > 0 || (hasNetworks && ipBytes(raft.advertise.host) !== null);
-  return [
-    ...new Set([
-      ...hasNetworks ? [...networks, "127.0.0.0/8"] : [],
-      ...domains,
-      ...own.filter((host) => ipBytes(host) ? hasNetworks : hasDomains),
-    ]),
-  ];
+
+  const allowedNetworks = hasNetworks ? [...networks, "127.0.0.0/8"] : [];
+  // A constraint of one kind excludes all other names of that kind, so add a host only if its kind is constrained anyway.
+  const allowedHosts = ownHosts.filter((host) => ipBytes(host) ? hasNetworks : hasDomains);
+  return [...new Set([...allowedNetworks, ...domains, ...allowedHosts])];
 }
 
 /**
- * Writes the files of a new cluster's first node. Root is the node's user afterwards.
+ * Writes the files of a new cluster's first node. It drops root privileges.
  *
  * @param networks The addresses that may log in, as pg_hba.conf writes them.
  * @param domains The domains of the names in certificates.
@@ -148,16 +160,16 @@ export async function initFirstNode(
   const config = await checkNewNode(settings);
   await makeConfigDirectory(choices.directory);
   const secret = generateClusterSecret();
-  const authority = generateAuthority(authorityKeyOf(secret), authorityLimits(config, networks, domains));
+  const ca = generateAuthority(authorityKeyOf(secret), caNameConstraints(config, networks, domains));
   const node = await writeNode(choices.directory, config, settings, {
     secret,
-    caCertificates: authority.certificate.toString(),
-    caKey: authority.key,
+    caCertificates: ca.certificate.toString(),
+    caKey: ca.key,
   });
   return { ...node, tokens: await firstJoinTokens(config) };
 }
 
-/** Makes the join tokens of a node that is yet to found its cluster; none if it can't give certificates to others. */
+/** Creates join tokens for a node that has yet to bootstrap its cluster; none if it has no CA key to pass on. */
 export async function firstJoinTokens(config: NodeConfig): Promise<string[]> {
   const pin = await readApiPin(config);
   if (pin === null || config.raft.tlsCaKey === null) return [];
@@ -168,22 +180,22 @@ export async function firstJoinTokens(config: NodeConfig): Promise<string[]> {
 }
 
 /**
- * Redeems a join token, and writes the files of the new node. Root is the node's user afterwards.
+ * Redeems a join token, and writes the files of the new node. It drops root privileges.
  *
  * @param onNote Called with each new reason to wait, and with what was moved aside.
  */
 export async function initJoiningNode(
-  given: NodeChoices,
+  requested: NodeChoices,
   tokenText: string,
   onNote: (text: string) => Promise<void>,
 ): Promise<InitializedNode> {
-  const { directory, replaces, rewind = false } = given;
+  const { directory, replaces, rewind = false } = requested;
   const token = parseJoinToken(tokenText);
-  const former = await findReplacedNode(given);
-  const isAgain = former !== null;
-  // The machine has not moved.
+  const former = await findReplacedNode(requested);
+  const isInPlace = former !== null;
+  // A node that is replaced on the same machine keeps its failure domains.
   const place = former && placeSettings(namedPlace(former));
-  const choices: NodeChoices = { ...given, settings: { ...place, ...given.settings } };
+  const choices: NodeChoices = { ...requested, settings: { ...place, ...requested.settings } };
   // A mistake must not consume the token, so the check runs before the cluster's values are known.
   const config = await checkNewNode(
     joiningNodeSettings(choices, {
@@ -194,28 +206,21 @@ export async function initJoiningNode(
       tlsNames: [],
       peers: [formatHostPort(token.address)],
     }),
-    isAgain,
+    { mayHaveData: isInPlace },
   );
-  if (rewind && !isAgain) {
+  if (rewind && !isInPlace) {
     throw new Error(`--rewind needs the former files of ${replaces}, which are not in ${directory}`);
   }
-  if (rewind) await (await import("./lost_site.ts")).requireFork(config);
-  await makeConfigDirectory(directory);
-  // The node's user may be unable to load a module.
-  const { resetLocalNode } = isAgain ? await import("./local/rejoin.ts") : {};
-  const admission = await redeemJoinToken(token, {
-    name: replaces ?? choices.settings["node.name"],
-    raftAddress: formatHostPort(config.raft.advertise),
-    machine: config.postgresql.managed ? await measureMachine(config) : undefined,
-    place: namedPlace(config),
-    tlsNames: [...config.raft.tlsNames],
-    ...replaces !== undefined && { replacesAs: config.postgresql.managed ? "data" : "witness" },
-  }, onNote);
-  if (admission.warning) await onNote(`Warning: ${admission.warning}`);
-  for (const path of config.postgresql.managed ? Object.values(admission.postgresTls ?? {}) : []) {
-    if (await pathExists(path).catch(() => true)) continue;
-    await onNote(`Warning: PostgreSQL needs ${path}, as on the other nodes: install it before you start this node`);
+  if (rewind) {
+    const { requireFork } = await import("./lost_site.ts");
+    await requireFork(config);
   }
+  await makeConfigDirectory(directory);
+  // Import this before root privileges are dropped: the node's user may be unable to read the module.
+  const rejoin = isInPlace ? await import("./local/rejoin.ts") : null;
+
+  const admission = await requestAdmission(token, choices, config, onNote);
+
   // The first user's password stays: this may be its only copy.
   const aside = await moveConfigFilesAside(
     directory,
@@ -223,12 +228,48 @@ export async function initJoiningNode(
   );
   if (aside) await onNote(`The former configuration is kept in ${aside}: copy settings of your own from there`);
   const node = await writeNode(directory, config, joiningNodeSettings(choices, admission), admission);
-  const reset = await resetLocalNode?.(node.config, { secret: null, force: true, rewind });
-  for (const line of reset?.lines ?? []) await onNote(line);
+  if (rejoin !== null) {
+    const { lines } = await rejoin.resetLocalNode(node.config, { secret: null, force: true, rewind });
+    for (const line of lines) await onNote(line);
+  }
   return node;
 }
 
-/** The node to be replaced, if it ran in this very directory. Throws if it still runs, or another one is there. */
+/** Redeems the token, and warns about anything that the operator must do before starting the node. */
+async function requestAdmission(
+  token: JoinToken,
+  { replaces, settings }: NodeChoices,
+  config: NodeConfig,
+  onNote: (text: string) => Promise<void>,
+): Promise<Admission> {
+  const { managed } = config.postgresql;
+  const kind = managed ? "data" : "witness";
+  const admission = await redeemJoinToken(token, {
+    name: replaces ?? settings["node.name"],
+    raftAddress: formatHostPort(config.raft.advertise),
+    machine: managed ? await measureMachine(config) : undefined,
+    place: namedPlace(config),
+    tlsNames: [...config.raft.tlsNames],
+    replacesAs: replaces === undefined ? undefined : kind,
+  }, onNote);
+
+  if (admission.warning) await onNote(`Warning: ${admission.warning}`);
+  if (!managed) return admission;
+  for (const path of Object.values(admission.postgresTls ?? {})) {
+    if (await mayExist(path)) continue;
+    await onNote(`Warning: PostgreSQL needs ${path}, as on the other nodes: install it before you start this node`);
+  }
+  return admission;
+}
+
+/** Whether a path exists, or cannot be examined by this user. */
+async function mayExist(path: string): Promise<boolean> {
+  return await pathExists(path).catch(nullIfSystemError) ?? true;
+}
+
+/**
+ * Loads the node to be replaced, if it ran in this directory. Throws if it is still running, or is a different node.
+ */
 async function findReplacedNode({ directory, replaces }: NodeChoices): Promise<NodeConfig | null> {
   const file = join(directory, INIT_FILES.config);
   if (replaces === undefined || !await pathExists(file)) return null;
@@ -238,7 +279,10 @@ async function findReplacedNode({ directory, replaces }: NodeChoices): Promise<N
     throw new Error(`${file} belongs to ${name}, not to ${replaces}: check the name and the machine`);
   }
   await refuseEjectedDatabase(config);
-  for (const address of [config.raft.listen, ...config.postgresql.managed ? [config.postgresql.listen] : []]) {
+
+  const addresses = [config.raft.listen];
+  if (config.postgresql.managed) addresses.push(config.postgresql.listen);
+  for (const address of addresses) {
     if (!await isListening(address, PROBE_TIMEOUT_MS)) continue;
     throw new Error(
       `${name} still listens at ${formatHostPort(address)}: stop its service, or run pgraft stop --postgres`,
@@ -249,7 +293,7 @@ async function findReplacedNode({ directory, replaces }: NodeChoices): Promise<N
 
 async function refuseUnwritable(directory: string): Promise<void> {
   let nearest = directory;
-  while (!await pathExists(nearest).catch(() => true)) nearest = dirname(nearest);
+  while (!await mayExist(nearest)) nearest = dirname(nearest);
   if (canChange(nearest)) return;
   throw new Error(`This user may not write to ${directory}: run sudo pgraft init, or give --dir DIRECTORY`);
 }
@@ -268,15 +312,16 @@ export async function checkInitDirectory(directory: string, isReplacement = fals
 }
 
 /** Checks the settings of a new node, and this machine against them. Changes nothing, and opens no file. */
-export async function checkNewNode(settings: SettingTexts, mayHaveData = false): Promise<NodeConfig> {
+export async function checkNewNode(settings: SettingTexts, { mayHaveData = false } = {}): Promise<NodeConfig> {
   const config = await configOfSettings(settings);
   const { node, postgresql, cluster } = config;
   if (Deno.uid() === 0) nodeAccount(postgresql.osUser);
   await refuseUnwritable(node.dataDir);
-  const traces = [join(node.dataDir, "raft"), ...cluster.adopt ? [] : [join(postgresql.dataDir, "PG_VERSION")]];
-  for (const trace of traces) {
-    if (mayHaveData || !await pathExists(trace)) continue;
-    throw new Error(`${dirname(trace)} holds the data of another node: move it away, or give another --node-data-dir`);
+  const dataMarkers = [join(node.dataDir, "raft")];
+  if (!cluster.adopt) dataMarkers.push(join(postgresql.dataDir, "PG_VERSION"));
+  for (const marker of dataMarkers) {
+    if (mayHaveData || !await pathExists(marker)) continue;
+    throw new Error(`${dirname(marker)} holds the data of another node: move it away, or give another --node-data-dir`);
   }
   checkPortsAvailable(config, "init");
   return config;

@@ -1,3 +1,11 @@
+/**
+ * Join tokens, which admit one node each without revealing the cluster secret in advance.
+ *
+ * The text is `pgraft_join_BYTES@HOST:PORT`, where the bytes are the ID, the key and the pin in base64url. The key is
+ * derived from the cluster secret, so rotating that revokes all tokens.
+ *
+ * @module
+ */
 import { Buffer } from "node:buffer";
 import { createCipheriv, createDecipheriv, createHash, createHmac, randomBytes, X509Certificate } from "node:crypto";
 import { formatHostPort, type HostPort, parseHostPort } from "../../base/mod.ts";
@@ -90,6 +98,7 @@ export function decryptJoinMessage(key: Uint8Array, text: string): unknown {
     const data = cipher.update(bytes.subarray(NONCE_BYTES, -TAG_BYTES));
     return JSON.parse(Buffer.concat([data, cipher.final()]).toString());
   } catch {
+    // The input is untrusted, and `node:crypto` reports a wrong tag as a plain `Error`. All failures mean the same.
     return null;
   }
 }

@@ -1,11 +1,17 @@
+/**
+ * Validates and executes membership requests on the Raft leader. Any node accepts such a request, and members.ts
+ * forwards it here.
+ *
+ * @module
+ */
 import { destroy, type Expendable } from "../../base/mod.ts";
 import type { Place } from "../../pg/cluster/mod.ts";
 import type { RaftServer } from "../../raft/mod.ts";
 import { type CallingNode, isPublicKey } from "../../raft/transport/mod.ts";
 import { type CallDeadline, requireTimeLeft } from "../platform/http/call_deadline.ts";
 import { Problem } from "../platform/http/problem.ts";
-import type { InitialMember } from "./bootstrap.ts";
 import { addressObjection } from "./admission_checks.ts";
+import type { InitialMember } from "./bootstrap.ts";
 
 /** A change of members or leadership that an operator asks for. */
 export type LeaderOperation =
@@ -65,7 +71,8 @@ export async function executeMembershipRequest(
       return await raft.promoteMember(request.id, "voter", { timeoutMs });
     case "add": {
       const { kind: _, expectedIndex, ...member } = request;
-      return await raft.addMember(member, { timeoutMs, ...(expectedIndex === null ? {} : { expectedIndex }) });
+      const options = expectedIndex === null ? { timeoutMs } : { timeoutMs, expectedIndex };
+      return await raft.addMember(member, options);
     }
     case "join":
       return await addJoiningNode(raft, request);
@@ -78,8 +85,8 @@ function validateRequest(raft: RaftServer, request: MembershipRequest): void {
   switch (request.kind) {
     case "add":
     case "join": {
-      const objection = addressObjection(request.address);
-      if (objection !== null) throw new Problem("bad_request", objection);
+      const invalidAddress = addressObjection(request.address);
+      if (invalidAddress !== null) throw new Problem("bad_request", invalidAddress);
       // A member without a key would count for the quorum, and could never authenticate.
       if (isPublicKey(request.key)) return;
       throw new Problem("bad_request", `Node ${request.id} gave no valid public key: check its member_keys.json`);
@@ -98,24 +105,26 @@ function validateRequest(raft: RaftServer, request: MembershipRequest): void {
 async function addJoiningNode(raft: RaftServer, request: JoinRequest): Promise<void> {
   const timeoutMs = MEMBERSHIP_TIMEOUT_MS;
   const status = raft.status();
-  const former = status.members.find(({ id }) => id === request.id);
-  if (former?.incarnation === request.incarnation) {
-    if (former.address === request.address) return;
+  const existing = status.members.find(({ id }) => id === request.id);
+
+  // The same incarnation is repeating its request, or reporting a new address.
+  if (existing?.incarnation === request.incarnation) {
+    if (existing.address === request.address) return;
     return await raft.moveMember(request.id, request.address, { timeoutMs });
   }
   const { kind: _, place: _place, ...member } = request;
-  if (former) {
-    if (status.role === "leader" && former.active === true) {
+  if (existing) {
+    if (status.role === "leader" && existing.active === true) {
       throw new Problem(
         "conflict",
-        `Node ${request.id} at ${former.address} is alive with another data directory; ` +
+        `Node ${request.id} at ${existing.address} is alive with another data directory; ` +
           `stop it, or give the node at ${request.address} another id`,
       );
     }
     await destroy(
-      `Removing the former node ${former.id}`,
+      `Removing the former node ${existing.id}`,
       { kind: "replaced" },
-      () => raft.removeMember(former.id, { timeoutMs }),
+      () => raft.removeMember(existing.id, { timeoutMs }),
     );
   }
   await raft.addMember(member, { timeoutMs });

@@ -1,6 +1,19 @@
+/**
+ * `pgraft stop` and `pgraft wipe`, and what all local commands share: locking the node's directory, and querying the
+ * node over its socket. These commands work whether or not the node is running.
+ *
+ * @module
+ */
 import { join } from "node:path";
 import * as v from "valibot";
-import { destroyPath, logDestructionTo, messageOf, openSocketPath, writePrivateFile } from "../../base/mod.ts";
+import {
+  destroyPath,
+  logDestructionTo,
+  messageOf,
+  nullIfSystemError,
+  openSocketPath,
+  writePrivateFile,
+} from "../../base/mod.ts";
 import { BACKUP_KEYS_FILE } from "../../pg/backup/archive/mod.ts";
 import { createInstance, type Instance } from "../../pg/instance/mod.ts";
 import { findDataBinaries } from "../ha/postgres/binaries.ts";
@@ -41,6 +54,7 @@ export async function queryLocalNode<S extends v.GenericSchema>(
   using client = Deno.createHttpClient({ proxy: { transport: "unix", path: socket.path } });
   const signal = AbortSignal.timeout(STATUS_TIMEOUT_MS);
   const response = await fetch(`http://localhost${path}`, { client, signal }).catch((error) => {
+    // `fetch` does not say why a connection failed. Only a timeout shows that a node is there.
     if (!signal.aborted) return null;
     throw new Error(`The node does not answer at ${api.socket}: ${messageOf(error)}`);
   });
@@ -117,7 +131,7 @@ export async function refuseWipedNode(directory: string): Promise<void> {
 }
 
 export async function hasFile(directory: string, name: string): Promise<boolean> {
-  return await Deno.lstat(join(directory, name)).then(() => true, () => false);
+  return await Deno.lstat(join(directory, name)).catch(nullIfSystemError) !== null;
 }
 
 export async function wasRemoved(directory: string): Promise<boolean> {
@@ -140,10 +154,13 @@ export async function wipeLocalNode(config: NodeConfig): Promise<string[]> {
     );
   }
   await signalNode(dataDir, "stop");
+  // Write the marker first, so that a partly deleted node cannot start.
   await writePrivateFile(join(dataDir, WIPED_FILE), "");
   const lines: string[] = [];
   const instance = await stopLocalPostgres(config, lines);
-  logDestructionTo((level, message) => level === "info" && lines.push(message));
+  logDestructionTo((level, message) => {
+    if (level === "info") lines.push(message);
+  });
   const reason = { kind: "operator", command: "pgraft wipe on a removed node" } as const;
   await instance?.data.removeData(reason);
   for (const file of MEMBER_FILES) await destroyPath(join(dataDir, file), reason);

@@ -1,3 +1,10 @@
+/**
+ * What happens to the members of a lost site after another site was recovered without them (R48). When they come back,
+ * they are told where the two WAL histories fork. They can then report how many commits only they have, and be rewound
+ * instead of cloned.
+ *
+ * @module
+ */
 import { join } from "node:path";
 import {
   formatLsn,
@@ -28,6 +35,7 @@ import type { RemoteCall } from "../platform/peers/peers.ts";
 import { valuePart } from "../platform/state/machine.ts";
 import { REACH_TIMEOUT_MS, readWalEnd } from "./site_recovery.ts";
 
+/** How often, and for how long after the recovery, the lost members are notified. */
 const NOTICE = { everyMs: 5000, forMs: 30 * 86_400_000 };
 const IDLE_MS = 600_000;
 
@@ -45,12 +53,12 @@ export const LOST_SITE = valuePart<LostSite | null, LostSite, { readonly kind: "
   apply: (_former, state) => ({ state, result: { kind: "done" } }),
 });
 
-/** Where the cluster has left the lost site's history. */
+/** The point at which the cluster's WAL diverges from the lost site's. */
 interface Fork {
   readonly epoch: Epoch;
   readonly timeline: Timeline;
   readonly lsn: Lsn;
-  /** The copy that was that epoch's primary. */
+  /** The data directory that was the primary in that epoch. */
   readonly writer: CopyIncarnation;
 }
 
@@ -61,7 +69,7 @@ async function readFork({ node }: NodeConfig): Promise<Fork | null> {
   return JSON.parse(await readTextFileIfExists(join(node.dataDir, FORK_FILE)) ?? "null");
 }
 
-/** Root calls this too, so it opens no file of the node's user. */
+/** Throws unless the node has been told of the fork. Root calls this too, so it opens no file. */
 export async function requireFork({ node }: NodeConfig): Promise<void> {
   if (await pathExists(join(node.dataDir, FORK_FILE))) return;
   throw new Error(
@@ -70,9 +78,8 @@ export async function requireFork({ node }: NodeConfig): Promise<void> {
 }
 
 /**
- * Copies the WAL of a stopped copy to `aside`, and returns the state with which its next agent rewinds it (R48). The
- * epochs and timelines that the lost site began by itself mean nothing to the cluster, so a copy with one has no position.
- * Returns a reason if the copy must be kept whole.
+ * Copies the WAL of a stopped server to `aside`, and returns the state with which its next agent rewinds it (R48).
+ * Returns a reason instead if the data directory cannot be rewound, and must be preserved.
  */
 export async function prepareRewind(
   config: NodeConfig,
@@ -81,90 +88,107 @@ export async function prepareRewind(
 ): Promise<Result<Partial<DurableState>>> {
   const fork = present(await readFork(config), "the fork");
   const { incarnation, epoch, rewound } = await loadDurableState(join(config.node.dataDir, "ha"));
-  if (await countBeyond(config, wal, fork) === null) {
+  if (await countCommitsAfterFork(config, wal, fork) === null) {
     return { ok: false, reason: "its WAL does not reach back to the fork" };
   }
-  const isShort = ((await readWalEnd(config))?.lsn ?? 0) < fork.lsn;
+  const end = await readWalEnd(config);
+  const endsBeforeFork = (end?.lsn ?? 0) < fork.lsn;
   // Its tables may have changes that its WAL no longer describes (R38).
-  if (isShort && fork.writer === incarnation) return { ok: false, reason: "its disk may have lost WAL" };
+  if (endsBeforeFork && fork.writer === incarnation) return { ok: false, reason: "its disk may have lost WAL" };
   await wal.copyTo(aside);
-  const isKnown = epoch >= fork.epoch && rewound === 0 && await wal.newestTimeline() === fork.timeline;
-  const position = isKnown ? { epoch: fork.epoch } : { epoch: UNGRANTED, forkLsn: fork.lsn };
+
+  // Epochs and timelines that the lost site began on its own mean nothing to the cluster, so they give no position.
+  const isOnForkTimeline = epoch >= fork.epoch && rewound === 0 && await wal.newestTimeline() === fork.timeline;
+  const position = isOnForkTimeline ? { epoch: fork.epoch } : { epoch: UNGRANTED, forkLsn: fork.lsn };
   return { ok: true, value: { incarnation, ...position } };
 }
 
+/** Finds where the current history leaves the last epoch before the recovery; null while there is no open primary. */
 function forkBefore(state: ClusterState, epoch: Epoch): Fork | null {
   if (state.phase.kind !== "open") return null;
-  const [parent = 0, lsn = 0] = [...branchesOf(state, state.phase.epoch)].find(([one]) => one < epoch) ?? [];
+  const [parent = 0, lsn = 0] = [...branchesOf(state, state.phase.epoch)].find(([ancestor]) => ancestor < epoch) ?? [];
   const grant = grantOf(state, parent);
   return grant ? { epoch: parent, timeline: grant.timeline, lsn, writer: grant.winner.incarnation } : null;
 }
 
 /**
- * Tells the members of a lost site where the histories fork, so that each can count the commits beyond (R48). They
- * can't ask, because they are no members any more. But they still know the keys of those that went on.
+ * Sends the fork to the members of a lost site, and receives it on them. They cannot request it, because they are no
+ * longer members. But they still know the survivors' keys, and so accept their calls.
  */
 export class ForkNotice {
   readonly #ha: Ha;
-  readonly #tell: RemoteCall<Fork, void>;
-  #counting: Promise<void> | null = null;
+  readonly #sendNotice: RemoteCall<Fork, void>;
+  /** The processing of the first notice. Repeated notices share it. */
+  #received: Promise<void> | null = null;
 
   constructor(ha: Ha) {
     this.#ha = ha;
-    this.#tell = ha.node.peers.define("fork", (fork: Fork) => {
+    this.#sendNotice = ha.node.peers.define("fork", (fork: Fork) => {
       // A server that still runs could add commits.
       if (ha.node.stage !== "removed" || !ha.local || ha.local.instance.processes.isOccupied()) return;
-      return this.#counting ??= writePrivateFile(join(ha.node.config.node.dataDir, FORK_FILE), JSON.stringify(fork))
-        .finally(() => this.#describe(fork));
+      const path = join(ha.node.config.node.dataDir, FORK_FILE);
+      this.#received ??= writePrivateFile(path, JSON.stringify(fork)).finally(() => this.#reportDivergence(fork));
+      return this.#received;
     });
   }
 
-  /** Runs until the node stops. It does not poll unless a lost member is still away. */
+  /** Runs until the node stops. It does not poll unless a lost member has yet to rejoin. */
   async run(): Promise<void> {
     const { node } = this.#ha;
     const { signal } = node;
-    const told = node.stage === "removed" && await readFork(node.config).catch(() => null);
-    if (told) await this.#describe(told);
+    if (node.stage === "removed") {
+      // The fork only adds to the status, so no failure to read it may stop the node.
+      const saved = await readFork(node.config).catch(logAtDebug("Could not read the saved fork"));
+      if (saved) await this.#reportDivergence(saved);
+    }
     while (!signal.aborted) {
-      if (!await node.waitFor(() => this.#away().length > 0, IDLE_MS)) continue;
+      if (!await node.waitFor(() => this.#lostMembers().length > 0, IDLE_MS)) continue;
       const fork = forkBefore(this.#ha.state(), node.state(LOST_SITE)?.epoch ?? 0);
-      const limits = { timeoutMs: REACH_TIMEOUT_MS, signal };
-      // Every call fails, because the answer of a former member proves nothing.
-      if (fork) {
-        await Promise.all(
-          this.#away().map((one) =>
-            this.#tell(one, fork, limits).catch(logAtDebug("A former member was told of the fork"))
-          ),
-        );
-      }
+      if (fork) await this.#notifyLostMembers(fork);
       await pause(node.clock, NOTICE.everyMs, signal);
     }
   }
 
-  #away(): LostSite["members"] {
+  async #notifyLostMembers(fork: Fork): Promise<void> {
+    const limits = { timeoutMs: REACH_TIMEOUT_MS, signal: this.#ha.node.signal };
+    // Even a delivered call fails, because the response of a former member cannot be authenticated.
+    const ignoreFailure = logAtDebug("A former member was told of the fork");
+    await Promise.all(this.#lostMembers().map((member) => this.#sendNotice(member, fork, limits).catch(ignoreFailure)));
+  }
+
+  #lostMembers(): LostSite["members"] {
     const { node } = this.#ha;
     const lost = node.state(LOST_SITE);
     if (!lost || node.stage !== "running" || Date.now() - lost.atMs > NOTICE.forMs) return [];
     return lost.members.filter(({ id }) => !node.peers.membership.memberOf(id));
   }
 
-  async #describe(fork: Fork): Promise<void> {
+  /** Adds the number of commits that only this node has to its status. After any failure, the number is unknown. */
+  async #reportDivergence(fork: Fork): Promise<void> {
     const { node, local } = this.#ha;
-    const commits = local && await countBeyond(node.config, local.instance.wal, fork).catch(() => null);
+    const commits = local &&
+      await countCommitsAfterFork(node.config, local.instance.wal, fork).catch(
+        logAtDebug("Could not count the commits after the fork"),
+      );
     node.leftBehind = `Another site went on from ${formatLsn(fork.lsn)} of timeline ${fork.timeline}. ` +
       `This node holds ${commits ?? "an unknown number of"} commit${commits === 1 ? "" : "s"} that the cluster lacks`;
   }
 }
 
-/** Null if the copy's WAL does not lead through the fork's timeline, or is gone. */
-async function countBeyond(config: NodeConfig, wal: Instance["wal"], fork: Fork): Promise<number | null> {
+/** Counts the local commits after the fork; null if the local WAL does not descend from it, or has been removed. */
+async function countCommitsAfterFork(config: NodeConfig, wal: Instance["wal"], fork: Fork): Promise<number | null> {
   const end = await readWalEnd(config);
   if (!end) return null;
+
+  // Walk back through the timelines that the lost site began after the fork.
   let timeline = await wal.timelineAt(end.lsn) ?? 0;
   while (timeline !== fork.timeline) {
     const start = await wal.history(timeline);
     if (!start || start.switchLsn < fork.lsn || start.parent >= timeline) return null;
     timeline = start.parent;
   }
-  return end.lsn <= fork.lsn ? 0 : (await wal.countDiscardedWal(fork.lsn))?.commits ?? null;
+
+  if (end.lsn <= fork.lsn) return 0;
+  const discarded = await wal.countDiscardedWal(fork.lsn);
+  return discarded?.commits ?? null;
 }

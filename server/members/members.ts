@@ -1,11 +1,19 @@
+/**
+ * Adds, removes and replaces members.
+ *
+ * Raft only changes its configuration. This module does what must surround that: it checks new nodes, takes a leaving
+ * node out of the sync rule first, invalidates the secret that it knows, and forwards requests to the leader.
+ *
+ * @module
+ */
 import { messageOf, pollUntil, present } from "../../base/mod.ts";
 import { currentPrimary } from "../../pg/cluster/mod.ts";
 import { type MemberStatus, type NodeId, RaftError, type RaftErrorCode } from "../../raft/mod.ts";
 import type { CallingNode } from "../../raft/transport/mod.ts";
-import type { Ha } from "../ha/ha.ts";
 import { joiningRole, whyMisplaced } from "../ha/availability/layout.ts";
-import { checkRemoval, removeFromSyncRules } from "../ha/requests/removal.ts";
 import { whyIrreplaceable } from "../ha/checks/settled.ts";
+import type { Ha } from "../ha/ha.ts";
+import { checkRemoval, removeFromSyncRules } from "../ha/requests/removal.ts";
 import {
   type CallDeadline,
   createCallDeadline,
@@ -13,13 +21,12 @@ import {
   proposeLimitsFor,
   requireTimeLeft,
 } from "../platform/http/call_deadline.ts";
-import { Problem, type ProblemCode } from "../platform/http/problem.ts";
+import { Problem, type ProblemCode, refuseIf } from "../platform/http/problem.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
 import type { MemberList } from "../platform/peers/known_members.ts";
 import type { RemoteCall } from "../platform/peers/peers.ts";
 import { MEMBER_TABLE } from "../platform/state/parts.ts";
-import type { BootstrapPeer, BootstrapResponse } from "./bootstrap.ts";
 import {
   addressObjection,
   introduce,
@@ -28,7 +35,9 @@ import {
   newcomerObjection,
   type NodeIntroduction,
 } from "./admission_checks.ts";
+import type { BootstrapPeer, BootstrapResponse } from "./bootstrap.ts";
 import { USED_JOIN_TOKENS } from "./credentials/join_token_state.ts";
+import { generateNextSecret } from "./credentials/secret_rotation.ts";
 import {
   authorizeRequest,
   executeMembershipRequest,
@@ -37,7 +46,6 @@ import {
   type MembershipRequest,
 } from "./leader_requests.ts";
 import { generateClusterSecret, isOperatorSupplied, readOwnSecret } from "./secret.ts";
-import { generateNextSecret } from "./credentials/secret_rotation.ts";
 import {
   CLUSTER_SECRET,
   formerHolders,
@@ -70,25 +78,34 @@ const REFUSALS: ReadonlySet<ProblemCode | RaftErrorCode> = new Set([
 ]);
 const LOG = logger("node");
 
+/** A call that may carry the client's deadline. */
+interface WithDeadline {
+  /** The time left to start the change. Clocks differ between nodes, so this is a duration. */
+  readonly leftMs?: number;
+}
+
 /** A request for the leader on the wire. It is forwarded at most once. */
 interface MembershipCall extends WithDeadline, NodeIntroduction {
   readonly request: MembershipRequest;
   readonly mayForward: boolean;
 }
 
+type NewMember = BootstrapPeer & Partial<Extract<LeaderOperation, { kind: "add" }>>;
+
 /** Changes the membership, and the secret with which new nodes authenticate. */
 export class Members {
   readonly node: LocalNode;
-  /** This node's answer to bootstrap queries. */
+  /** This node's response to bootstrap queries. Only `Bootstrapper` writes it. */
   bootstrapState: BootstrapResponse = { incarnation: 0, key: "", bootstrapId: "", bootstrapped: null };
   readonly #queryBootstrap: RemoteCall<null, BootstrapResponse>;
   readonly #request: RemoteCall<MembershipCall, MemberList | null>;
   /** No node knows this secret, so no node can join with it. */
-  readonly #noSecret = generateClusterSecret();
-  #ownSecret = "";
+  readonly #unmatchableSecret = generateClusterSecret();
+  #fileSecret = "";
 
   constructor(readonly ha: Ha) {
-    const node = this.node = ha.node;
+    const { node } = ha;
+    this.node = node;
     const { peers } = node;
     this.#queryBootstrap = peers.define("bootstrap", (_input: null) => ({
       ...this.bootstrapState,
@@ -106,18 +123,18 @@ export class Members {
   /** Reads the node's secret, and opens the peer port. */
   async listen(): Promise<void> {
     const { config, peers, incarnation, credentials } = this.node;
-    this.#ownSecret = await readOwnSecret(config);
+    this.#fileSecret = await readOwnSecret(config);
     await peers.listen(incarnation, () => new TextEncoder().encode(this.secret()), credentials.certificates.peers);
   }
 
   /** The secret against which credentials are verified. Nothing matches it while the stored one is invalid. */
   secret(): string {
-    return this.#isSecretInvalid() ? this.#noSecret : this.storedSecret();
+    return this.#isSecretInvalid() ? this.#unmatchableSecret : this.storedSecret();
   }
 
   /** The last secret, valid or not. */
   storedSecret(): string {
-    return (this.node.state(CLUSTER_SECRET).secret ?? this.#ownSecret) || this.#noSecret;
+    return (this.node.state(CLUSTER_SECRET).secret ?? this.#fileSecret) || this.#unmatchableSecret;
   }
 
   /** The secret to show or to sign with. An invalid one is rotated first. */
@@ -161,29 +178,26 @@ export class Members {
     return { kind: "join", id, incarnation, address, key: peers.publicKey, place };
   }
 
-  /** Makes a change that an operator asks for. */
+  /** Executes an operator's request, unless its client has cancelled it. */
   async change(request: LeaderOperation, deadline: CallDeadline): Promise<void> {
     this.node.requireMember();
     await this.node.internal.beginCall(deadline);
     await this.onLeader(request, deadline);
   }
 
-  /** Adds a node that runs and waits to be added. `refusal` makes the error for one that can't be reached. */
+  /** Adds a running node. `refusal` builds the error for one that cannot be reached. */
   async add(
-    { id, address, role = "voter", expectedIndex = null }:
-      & BootstrapPeer
-      & Partial<Extract<LeaderOperation, { kind: "add" }>>,
+    { id, address, role = "voter", expectedIndex = null }: NewMember,
     deadline: CallDeadline,
     refusal?: (why: string) => Error,
   ): Promise<void> {
-    const objection = addressObjection(address);
-    if (objection !== null) throw refusal?.(objection) ?? new Problem("bad_request", objection);
+    const blocker = addressObjection(address);
+    if (blocker !== null) throw refusal?.(blocker) ?? new Problem("bad_request", blocker);
     const { incarnation, key, place, levels } = await this.queryBootstrap({ id, address }).catch((error) => {
       const why = `No node ${id} answers at ${address}: ${messageOf(error)}`;
       throw refusal?.(why) ?? new Problem("conflict", `${why}; start pgraft serve there first`);
     });
-    const unfit = levelObjection(levels, this.node.machine) ?? whyMisplaced(this.ha, id, place);
-    if (unfit !== null) throw new Problem("conflict", unfit);
+    refuseIf(levelObjection(levels, this.node.machine) ?? whyMisplaced(this.ha, id, place));
     if (role === "voter") role = joiningRole(this.ha, place);
     await this.change({ kind: "add", id, incarnation, key, address, role, expectedIndex }, deadline);
   }
@@ -199,17 +213,18 @@ export class Members {
       // Remove the member from the sync rule and drop its walsender and slot before it leaves Raft (R18).
       if (!force) await removeFromSyncRules(ha, id);
       // An interrupted replacement has already removed the member from Raft.
-      const member = this.node.status().members.find((one) => one.id === id);
+      const member = this.node.status().members.find((candidate) => candidate.id === id);
       await recordDeparture(this.node.internal, member ?? UNLISTED_MEMBER, "removal", deadline);
       if (member) await this.change({ kind: "remove", id, force }, deadline);
     } catch (error) {
+      // Undo the first step only if the member is certain to be still there.
       if (isRefusal(error) && ha.state().members.get(id)?.leaving) await this.ha.propose({ type: "stay", id });
       throw error;
     }
-    await this.#markReplaced(id, false);
+    await this.#markReplaced(id, { isReplaced: false });
   }
 
-  /** Says why no new node may take a member's place now; null if one may. */
+  /** Returns why a member cannot be replaced now, or null. It may hold the only copy of the latest commits (R34). */
   async replacementObjection(id: number): Promise<string | null> {
     const { ha, node: { clock } } = this;
     await ha.confirm();
@@ -223,7 +238,9 @@ export class Members {
     return whyIrreplaceable(ha.state(), id, next);
   }
 
-  /** Afterwards no node can join with the old secret. Members do not need it. */
+  /**
+   * Replaces the secret, so that no node can join with the old one. Members authenticate by key, and are unaffected.
+   */
   async rotateSecret(deadline: CallDeadline): Promise<void> {
     await this.node.raft.read(() => {}, proposeLimitsFor(deadline));
     await this.#commitNextSecret(deadline);
@@ -231,7 +248,9 @@ export class Members {
 
   async #commitNextSecret(deadline: CallDeadline): Promise<void> {
     const { machine, peers, config, internal } = this.node;
-    const unknownTo = formerHolders(machine, peers.membership.roster().members).map((one) => one.incarnation);
+    const unknownTo = formerHolders(machine, peers.membership.roster().members).map((departure) =>
+      departure.incarnation
+    );
     const secret = await generateNextSecret(config, this.storedSecret());
     await internal.proposeStep(CLUSTER_SECRET, { type: "rotate", secret, unknownTo }, deadline);
     LOG.info("The cluster has a new secret: pgraft ctl secret show prints it");
@@ -253,7 +272,7 @@ export class Members {
     if (leaderId === ownId) return await executeMembershipRequest(raft, request, deadline);
     const leader = raft.status().members.find(({ id }) => id === leaderId);
     if (!leader) throw new Problem("no_quorum", "The leader is no member yet");
-    const call = { request, mayForward: false, ...limitOf(deadline) };
+    const call = { request, mayForward: false, ...encodeDeadline(deadline) };
     // The client must learn by its deadline that the outcome is unknown.
     const timeoutMs = Math.min(CALL_TIMEOUT_MS, deadline.remainingMs());
     await this.#request(leader, call, { timeoutMs }).catch((error) => {
@@ -267,6 +286,7 @@ export class Members {
     });
   }
 
+  /** Serves a peer's request: executes it on the leader, or forwards it there. A joining node gets the member list. */
   async #serveRequest(call: MembershipCall, caller: CallingNode): Promise<MemberList | null> {
     const { node } = this;
     const { mayForward } = call;
@@ -275,25 +295,39 @@ export class Members {
       : call.request;
     authorizeRequest(request, caller);
     if (!node.hasJoined) throw new Problem("no_quorum", "The node has not joined yet");
-    const proven = this.secret();
-    if (!caller.isMember && await node.vouch(() => this.secret()) !== proven) {
+
+    // A non-member has authenticated with the secret that this node knew, which may have been rotated since.
+    const acceptedSecret = this.secret();
+    if (!caller.isMember && await node.vouch(() => this.secret()) !== acceptedSecret) {
       throw new Problem("no_quorum", "The cluster's secret has changed; try again");
     }
     const { members, leaderId } = node.raft.status();
-    const former = request.kind === "join" ? members.find(({ id }) => id === request.id) : undefined;
-    if (request.kind === "join" && former?.incarnation !== request.incarnation) {
-      const others = members.filter((member) => member !== former);
-      const objection = newcomerObjection(call, { id: node.id, machine: node.machine, others }) ??
-        whyMisplaced(this.ha, request.id, request.place);
-      if (objection !== null) throw new Problem("conflict", objection);
-      if (former) await this.#beginReplacement(former, request.address);
-    }
-    if (leaderId === node.id || !mayForward) await executeMembershipRequest(node.raft, request, endOf(call));
-    else await this.onLeader(request, endOf(call));
+    if (request.kind === "join") await this.#prepareJoin(request, call, members);
+    if (leaderId === node.id || !mayForward) await executeMembershipRequest(node.raft, request, decodeDeadline(call));
+    else await this.onLeader(request, decodeDeadline(call));
     return request.kind === "join" ? node.peers.committedMembers() : null;
   }
 
-  /** Every node with a member's ID and another directory comes by here, with a token or without (R34). */
+  /** Checks a node that is not a member yet. If it has a member's ID, prepares to replace that member. */
+  async #prepareJoin(
+    request: JoinRequest,
+    introduction: NodeIntroduction,
+    members: readonly MemberStatus[],
+  ): Promise<void> {
+    const { id, machine } = this.node;
+    const former = members.find((member) => member.id === request.id);
+    if (former?.incarnation === request.incarnation) return;
+
+    const others = members.filter((member) => member !== former);
+    refuseIf(newcomerObjection(introduction, { id, machine, others }));
+    refuseIf(whyMisplaced(this.ha, request.id, request.place));
+    if (former) await this.#beginReplacement(former, request.address);
+  }
+
+  /**
+   * Checks and records the replacement of a member. Every node with a member's ID and a new directory passes here
+   * (R34).
+   */
   async #beginReplacement({ id, incarnation, address }: MemberStatus, newAddress: string): Promise<void> {
     const used = await this.node.read(() => this.node.state(USED_JOIN_TOKENS));
     const claim = used.findLast(({ replaces }) => replaces?.id === id)?.replaces;
@@ -305,23 +339,25 @@ export class Members {
           "stop this one, or run pgraft init --replace with a new token",
       );
     }
-    const objection = await this.replacementObjection(id);
-    if (objection !== null) {
+    const blocker = await this.replacementObjection(id);
+    if (blocker !== null) {
       throw new Problem(
         "conflict",
         "This node has an empty directory. " +
-          `If the disk of ${this.node.nameOf(id)} still exists, mount it and restart pgraft. ${objection}`,
+          `If the disk of ${this.node.nameOf(id)} still exists, mount it and restart pgraft. ${blocker}`,
       );
     }
     // A rejected node repeats its request indefinitely, which must not fill the log.
-    const recorded = this.node.state(CLUSTER_SECRET).departures.find((one) => one.incarnation === incarnation);
+    const recorded = this.node.state(CLUSTER_SECRET).departures.find((departure) =>
+      departure.incarnation === incarnation
+    );
     if (recorded?.cause !== "replacement") {
       await recordDeparture(this.node.internal, { id, incarnation }, "replacement");
     }
-    await this.#markReplaced(id, true);
+    await this.#markReplaced(id, { isReplaced: true });
   }
 
-  async #markReplaced(id: number, isReplaced: boolean): Promise<void> {
+  async #markReplaced(id: number, { isReplaced }: { readonly isReplaced: boolean }): Promise<void> {
     const info = this.node.state(MEMBER_TABLE).get(id);
     if (!info || (info.isReplaced ?? false) === isReplaced) return;
     await this.node.internal.propose(MEMBER_TABLE, { ...info, isReplaced });
@@ -343,18 +379,12 @@ function isRefusal(error: unknown): boolean {
   return (error instanceof Problem || error instanceof RaftError) && REFUSALS.has(error.code);
 }
 
-/** A call that may carry the client's deadline. */
-interface WithDeadline {
-  /** The time left to start the change. Clocks differ between nodes, so this is a duration. */
-  readonly leftMs?: number;
-}
-
-function limitOf(deadline: CallDeadline): WithDeadline {
+function encodeDeadline(deadline: CallDeadline): WithDeadline {
   const leftMs = deadline.remainingMs();
   return leftMs === Infinity ? {} : { leftMs };
 }
 
-function endOf({ leftMs }: WithDeadline): CallDeadline {
+function decodeDeadline({ leftMs }: WithDeadline): CallDeadline {
   if (leftMs === undefined) return NO_CALL_DEADLINE;
   const nowMs = (): number => performance.now();
   return createCallDeadline({ nowMs, endMs: nowMs() + leftMs, signal: null, id: null });

@@ -1,3 +1,12 @@
+/**
+ * `pgraft recover`: lets one surviving node, or one site, continue after the quorum is permanently lost.
+ *
+ * This can lose acknowledged commits, and would create a second primary if the other nodes were only cut off. So it
+ * refuses at any sign of life from them, and changes nothing until the operator confirms. This module gathers the facts
+ * and commits; recovery_plan.ts decides.
+ *
+ * @module
+ */
 import { join } from "node:path";
 import {
   destroy,
@@ -54,6 +63,11 @@ const WATCHED_INTERVALS = 3;
 /** A failover in the other site interrupts its uploads. */
 const MIN_SITE_WATCH_MS = 15_000;
 
+const NEW_ARCHIVE_NOTICE =
+  "The cluster will start a new archive with a full backup. The old archive stays until you delete it";
+const STILL_ARCHIVING = "The archive grows, so a primary is still running. Restore the connection to it, and nothing " +
+  "is lost. Otherwise power it off, and try again. For a rehearsal, see docs/guides/backup.md";
+
 /** The recovery of a surviving node after quorum loss. Nothing changes before {@linkcode QuorumRecovery.commit}. */
 interface QuorumRecovery extends AsyncDisposable {
   /** Describes the survivor's data and the possible loss, one sentence per line. */
@@ -68,7 +82,7 @@ interface QuorumRecovery extends AsyncDisposable {
    * @throws {Error} When a member has come back meanwhile.
    */
   commit(): Promise<void>;
-  /** Whether the node was running. It then starts again by itself when this object is disposed of. */
+  /** Whether the node was running. It then starts again automatically when this object is disposed of. */
   readonly wasRunning: boolean;
 }
 
@@ -86,20 +100,20 @@ interface ArchiveUse extends RecoveryArchive {
   readonly onProgress: (line: string) => Promise<void>;
 }
 
-/** The site that the operator wants to go on, and the names or IDs of the nodes that are given as lost so far. */
+/** The site that the operator wants to recover, and the names or IDs of the nodes declared lost so far. */
 interface SiteRequest {
   readonly name: string;
   readonly lost: readonly string[];
 }
 
 /**
- * Examines a survivor. A running one is suspended until the result is disposed of.
+ * Prepares the recovery of a survivor. A running node is suspended until the result is disposed of.
  *
- * 1. Open its Raft log as the only voter, without keeping that, and apply all entries.
- * 2. Survey its copy, its site and the archive. Survey again after a wait: an archive that grows shows that a primary is
- *    still running.
- * 3. The operator reads the result. `commit` then surveys once more.
- * 4. It closes the archive, and proposes the forced failover. Only then is the new membership kept.
+ * 1. Open its Raft log as the only voter, without persisting that, and apply all entries.
+ * 2. Check its data directory, its site and the archive. Check again after a wait: a growing archive means that a
+ *    primary is still running.
+ * 3. The operator reads the result. `commit` then checks once more.
+ * 4. It closes the archive, and proposes the forced failover. Only then is the new membership persisted.
  *
  * @throws {Error} When the node must not continue without the others.
  */
@@ -109,76 +123,72 @@ export async function openQuorumRecovery(
   archiveUse: ArchiveUse,
   site: SiteRequest | null = null,
 ): Promise<QuorumRecovery> {
-  await using held = new AsyncDisposableStack();
-  held.use(await lockLocalNode(config));
+  await using resources = new AsyncDisposableStack();
+  resources.use(await lockLocalNode(config));
   await refuseEjectedNode(config);
-  await refuseBeforeSuspending(config, site !== null);
+  await refuseBeforeSuspending(config, site);
   const wasRunning = await signalNode(config.node.dataDir, "suspend");
+
   const machine = new NodeMachine(parts);
   const group = await openGroup(config, machine);
-  held.defer(() => group.close());
+  resources.defer(() => group.close());
   // The state is complete once the node has applied the first entry of its own term.
   await group.raft.read(() => {}, { timeoutMs: APPLY_TIMEOUT_MS });
   const idsOf = (named: readonly string[]): NodeId[] => findMemberIds(named, group.former.members, namesIn(machine));
-  const surveySite = site && await openSiteSurvey(config, group, machine, site.name, idsOf(site.lost), held);
+  const inspectSite = site && await openSiteSurvey(config, group, machine, site.name, idsOf(site.lost), resources);
   await refuseRemoved(config);
   // A site's recovery usually needs --skip-archive, and a cut link looks just like a lost site (R48).
   const hasSites = machine.get(CLUSTER).members.values().some(({ isRemote }) => isRemote);
   const isWatched = hasSites || !archiveUse.skipArchive;
   const check = async (before?: Recoverable): Promise<Recoverable> => {
-    const found = await checkRecoverable(config, group, machine, archiveUse, await surveySite?.());
-    const hasGrown = before?.archivedLsn && found.archivedLsn && before.archivedLsn !== found.archivedLsn;
+    const current = await checkRecoverable(config, group, machine, archiveUse, await inspectSite?.());
+    const hasGrown = before?.archivedLsn && current.archivedLsn && before.archivedLsn !== current.archivedLsn;
     if (hasGrown && isWatched) throw new Error(STILL_ARCHIVING);
-    return found;
+    return current;
   };
-  let surveyed = await check();
-  if (surveyed.archivedLsn !== null && isWatched) {
+  let checked = await check();
+  if (checked.archivedLsn !== null && isWatched) {
     const waitMs = Math.max(WATCHED_INTERVALS * config.backup.uploadIntervalMs, hasSites ? MIN_SITE_WATCH_MS : 0);
     await archiveUse.onProgress(`Watching the archive for ${waitMs / 1000} s, in case a primary is still running`);
     await pause(systemClock(), waitMs);
-    surveyed = await check(surveyed);
+    checked = await check(checked);
   }
-  const { survey } = surveyed;
+  const { facts } = checked;
   // Only after the whole wait: a growing archive is also ahead, but neither remedy for that would be safe.
-  refuseArchivedLoss(survey);
-  const members = group.former.members.filter(({ id }) => lostMemberIds(survey).includes(id));
-  const kept = held.move();
+  refuseArchivedLoss(facts);
+  const lostMembers = group.former.members.filter(({ id }) => lostMemberIds(facts).includes(id));
+  const lines = describeRecovery(facts);
+  if (facts.archive) lines.push(NEW_ARCHIVE_NOTICE);
+
+  const acquired = resources.move();
   return {
     wasRunning,
-    lines: [
-      ...describeRecovery(survey),
-      ...survey.archive ? [NEW_ARCHIVE] : [],
-    ],
-    lost: lostMemberIds(survey).map((id) => nodeArgument(id, survey.nameOf(id))),
-    isLost: (named) => namesAllLostMembers(survey, idsOf(named)),
+    lines,
+    lost: lostMemberIds(facts).map((id) => nodeArgument(id, facts.nameOf(id))),
+    isLost: (named) => namesAllLostMembers(facts, idsOf(named)),
     commit: async () => {
       // A member may have come back while the operator was answering, or have archived more.
-      const latest = await check(surveyed);
-      refuseArchivedLoss(latest.survey);
+      const latest = await check(checked);
+      refuseArchivedLoss(latest.facts);
       const proposer = proposerOf(group.raft, machine);
       await archiveUse.close(proposer);
-      await proposeRecovery(config, group, proposer, latest.survey);
+      await proposeRecovery(config, group, proposer, latest.facts);
       if (site) {
         await proposer.propose(LOST_SITE, {
           epoch: newestEpoch(machine.get(CLUSTER)),
           atMs: Date.now(),
-          members,
+          members: lostMembers,
         });
       }
       const reason = { kind: "operator", command: "pgraft recover" } as const;
-      await destroy("Removing the lost nodes from the cluster", reason, () => group.keep(latest.survey.site?.kept));
+      await destroy("Removing the lost nodes from the cluster", reason, () => group.keep(latest.facts.site?.kept));
     },
-    [Symbol.asyncDispose]: () => kept.disposeAsync(),
+    [Symbol.asyncDispose]: () => acquired.disposeAsync(),
   };
 }
 
-const NEW_ARCHIVE =
-  "The cluster will start a new archive with a full backup. The old archive stays until you delete it";
-const STILL_ARCHIVING = "The archive grows, so a primary is still running. Restore the connection to it, and nothing " +
-  "is lost. Otherwise power it off, and try again. For a rehearsal, see docs/guides/backup.md";
-
 interface Recoverable {
-  readonly survey: RecoverySurvey;
+  readonly facts: RecoverySurvey;
   /** The end of the archive; null if it is absent, empty or unreadable. */
   readonly archivedLsn: Lsn | null;
 }
@@ -195,26 +205,31 @@ async function refuseRemoved({ node }: NodeConfig): Promise<void> {
   );
 }
 
-/** Suspending a node could take the majority away, so a running node is first asked whether others are left. */
-async function refuseBeforeSuspending(config: NodeConfig, isForSite: boolean): Promise<void> {
+/** Suspending a node could break the quorum, so a running node is first asked whether others are left. */
+async function refuseBeforeSuspending(config: NodeConfig, site: SiteRequest | null): Promise<void> {
   const cluster = await queryLocalCluster(config);
   if (cluster === null) return;
-  const nameOf: NameOf = (id) => cluster.members.find((one) => one.id === id)?.name ?? `node ${id}`;
+  const nameOf: NameOf = (id) => cluster.members.find((member) => member.id === id)?.name ?? `node ${id}`;
   if (cluster.leader_id !== 0) {
     const leader = nameOf(cluster.leader_id);
     throw new Error(
       `The cluster has a majority: ${leader} is its leader. If that was lost only seconds ago, try again`,
     );
   }
-  if (isForSite) return;
-  const others = cluster.members.filter(({ id }) => id !== config.node.id).map(({ id, raft_address: address }) => ({
-    id,
-    address,
-  }));
+
+  // The other members of a recovered site are expected to be running.
+  if (site !== null) return;
+  const others = cluster.members
+    .filter(({ id }) => id !== config.node.id)
+    .map(({ id, raft_address: address }) => ({ id, address }));
   const answering = await answeringOf(others, raftAddressOf);
   if (answering.length > 0) throw new Error(describeAnsweringMembers(nameOf, answering));
 }
 
+/**
+ * Opens a stopped node's Raft log as a cluster of one. Its membership stays unchanged on disk unless `keep()` is
+ * called.
+ */
 export async function openGroup(
   { cluster, node, raft }: NodeConfig,
   stateMachine: NodeMachine,
@@ -238,6 +253,7 @@ export async function openGroup(
   }
 }
 
+/** Gathers the current facts, and throws if they forbid a recovery. */
 async function checkRecoverable(
   config: NodeConfig,
   { former: { members } }: SingleMemberCluster,
@@ -247,32 +263,33 @@ async function checkRecoverable(
 ): Promise<Recoverable> {
   const { id } = config.node;
   const others = members.filter((member) => member.id !== id);
-  const survey = {
+  const answering = await answeringOf(others, raftAddressOf);
+  const facts = {
     id,
     members,
-    answering: (await answeringOf(others, raftAddressOf)).map((member) => member.id),
+    answering: answering.map((member) => member.id),
     state: machine.get(CLUSTER),
     nameOf: namesIn(machine),
-    ...site && { site },
+    site,
   };
-  const why = whyNotRecover(survey);
+  const why = whyNotRecover(facts);
   if (why !== null) throw new Error(why);
-  const survivors = site ? survivorsOf(survey.state, site) : await readLocalCopy(config, survey.state);
-  // The state still names a copy whose files are gone or half rewound.
-  if (survivors.length === 0 && survey.state.members.size > 0) {
+  const survivors = site ? survivorsOf(facts.state, site) : await readLocalPosition(config, facts.state);
+  // The state still names a data directory that is missing or half rewound.
+  if (survivors.length === 0 && facts.state.members.size > 0) {
     throw new Error(
-      `${survey.nameOf(id)} has no copy of the database in ${config.postgresql.dataDir} that it could go on with: ` +
+      `${facts.nameOf(id)} has no copy of the database in ${config.postgresql.dataDir} that it could go on with: ` +
         "mount its disk, or recover another node",
     );
   }
   const reach = await readReach(config, machine);
-  if (reach === null) return { survey, archivedLsn: null };
-  const archive = findInArchive(survey.state, reach, survivors, skipArchive);
+  if (reach === null) return { facts, archivedLsn: null };
+  const archive = findInArchive(facts.state, reach, survivors, skipArchive);
   const end = reach.ok ? reach.value.stretches.at(-1) : null;
-  return { survey: { ...survey, archive }, archivedLsn: end?.endLsn ?? null };
+  return { facts: { ...facts, archive }, archivedLsn: end?.endLsn ?? null };
 }
 
-async function readLocalCopy(config: NodeConfig, state: ClusterState): Promise<MemberPosition[]> {
+async function readLocalPosition(config: NodeConfig, state: ClusterState): Promise<MemberPosition[]> {
   const end = await nullIfMissing(readWalEnd(config));
   return end ? [{ id: config.node.id, position: positionOf(state, end.epoch, end.lsn) }] : [];
 }
@@ -281,19 +298,20 @@ function raftAddressOf({ address }: Pick<Member, "address">): HostPort | null {
   return parseHostPort(address);
 }
 
+/** Commits the survivor's new key, the departure of the lost members, and the forced failover. */
 async function proposeRecovery(
   { node: { id, dataDir } }: NodeConfig,
   { raft, former }: SingleMemberCluster,
   proposer: Proposer,
-  survey: RecoverySurvey,
+  facts: RecoverySurvey,
 ): Promise<void> {
   // The old key is kept: former members need it to verify the notice of their removal.
   const keys = await openKeyRing(dataDir);
-  const listed = former.members.find((member) => member.id === id)?.key;
-  await raft.rekeyMember(id, await keys.next(listed));
-  const lost = former.members.filter((member) => lostMemberIds(survey).includes(member.id));
+  const registeredKey = former.members.find((member) => member.id === id)?.key;
+  await raft.rekeyMember(id, await keys.next(registeredKey));
+  const lost = former.members.filter((member) => lostMemberIds(facts).includes(member.id));
   for (const member of lost) await recordDeparture(proposer, member, "removal");
-  for (const command of recoveryCommands(survey, Date.now())) {
+  for (const command of recoveryCommands(facts, Date.now())) {
     const result = await proposer.propose(CLUSTER, command);
     if (result.kind === "refused") throw new Error(result.why);
   }

@@ -5,15 +5,22 @@
  */
 import { Buffer } from "node:buffer";
 import { join } from "node:path";
-import { dataViewOf, pathExists, readTextFileIfExists, syncPath, writePrivateFile } from "../../base/mod.ts";
+import {
+  dataViewOf,
+  nullIfSystemError,
+  pathExists,
+  readTextFileIfExists,
+  syncPath,
+  writePrivateFile,
+} from "../../base/mod.ts";
 import type { ConfigVersion } from "../../pg/cluster/mod.ts";
 import { openEpochOf } from "../ha/state.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
-import { type NamedToken, TOKENS } from "../platform/tokens.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import type { StatePart } from "../platform/state/machine.ts";
-import { isOperatorSupplied, readOwnSecret } from "./secret.ts";
+import { type NamedToken, TOKENS } from "../platform/tokens.ts";
 import { rotateOwnSecret } from "./credentials/secret_rotation.ts";
+import { isOperatorSupplied, readOwnSecret } from "./secret.ts";
 import { recordDeparture, UNLISTED_MEMBER } from "./secret_state.ts";
 
 /** Marks a node whose database was restored, until it has bootstrapped its cluster. */
@@ -28,7 +35,7 @@ export interface RestoredCluster extends Pick<ConfigVersion, "parameters" | "hba
   readonly tokens: readonly NamedToken[];
 }
 
-/** Puts its length before each command. */
+/** Concatenates commands, each with a length prefix. */
 export function joinCommands(commands: Iterable<Uint8Array>): Uint8Array<ArrayBuffer> {
   return Buffer.concat([...commands].flatMap((command) => {
     const length = Buffer.alloc(LENGTH_BYTES);
@@ -37,9 +44,15 @@ export function joinCommands(commands: Iterable<Uint8Array>): Uint8Array<ArrayBu
   }));
 }
 
+/** The inverse of {@linkcode joinCommands}. */
 export function* splitCommands(bytes: Uint8Array): Generator<Uint8Array> {
   const view = dataViewOf(bytes);
-  for (let at = 0; at < bytes.length;) yield bytes.subarray(at + LENGTH_BYTES, at += LENGTH_BYTES + view.getUint32(at));
+  let offset = 0;
+  while (offset < bytes.length) {
+    const start = offset + LENGTH_BYTES;
+    offset = start + view.getUint32(offset);
+    yield bytes.subarray(start, offset);
+  }
 }
 
 /** Makes a node bootstrap a cluster alone at its next start. */
@@ -58,7 +71,8 @@ export async function markRestored(
 
 async function readRestored({ node }: NodeConfig): Promise<RestoredCluster | null> {
   // A directory that can't be read is reported later, with its remedy.
-  return JSON.parse(await readTextFileIfExists(join(node.dataDir, RESTORED_FILE)).catch(() => null) ?? "null");
+  const text = await readTextFileIfExists(join(node.dataDir, RESTORED_FILE)).catch(nullIfSystemError);
+  return text === null ? null : JSON.parse(text);
 }
 
 /**
@@ -83,14 +97,20 @@ export async function configAfterRestore(config: NodeConfig): Promise<NodeConfig
 }
 
 /** Commits the restored tokens and keys. Call it before the node serves clients: after a crash it begins again. */
-export async function commitRestored(node: LocalNode, kv: StatePart<unknown, Uint8Array>): Promise<void> {
+export async function commitRestored(
+  node: LocalNode,
+  kv: StatePart<unknown, Uint8Array>,
+  onWait: (reason: string) => void,
+): Promise<void> {
   const { dataDir } = node.config.node;
   const path = join(dataDir, RESTORED_KEYS_FILE);
   const restored = await readRestored(node.config);
   if (restored === null || !node.raftRuns || !await pathExists(path)) return;
-  node.waitingFor = "The node is loading the restored tokens and keys";
+
+  onWait("The node is loading the restored tokens and keys");
   await node.waitFor(() => node.raft.leadership().leaderId !== 0, BOOTSTRAP_WAIT_MS);
   const options = { timeoutMs: BOOTSTRAP_WAIT_MS };
+  // An operator's secret was not rotated by the restore, so the former cluster's machines still know it.
   const keptSecret = isOperatorSupplied(await readOwnSecret(node.config));
   if (keptSecret) await recordDeparture(node.internal, UNLISTED_MEMBER, "removal");
   for (const token of restored.tokens) await node.internal.propose(TOKENS, { type: "create", token }, options);
@@ -104,7 +124,9 @@ export async function forgetRestoreOnceBootstrapped(node: LocalNode): Promise<vo
   const { dataDir } = node.config.node;
   const path = join(dataDir, RESTORED_FILE);
   if (!await pathExists(path)) return;
-  while (!await node.waitFor(() => openEpochOf(node.machine) !== 0, BOOTSTRAP_WAIT_MS)) if (node.signal.aborted) return;
+  while (!await node.waitFor(() => openEpochOf(node.machine) !== 0, BOOTSTRAP_WAIT_MS)) {
+    if (node.signal.aborted) return;
+  }
   await Deno.remove(path);
   await syncPath(dataDir);
 }

@@ -1,3 +1,9 @@
+/**
+ * The API handlers for membership, Raft leadership, the cluster secret and join tokens. Their contracts are in
+ * schemas.ts.
+ *
+ * @module
+ */
 import { parseHostPort, present } from "../../base/mod.ts";
 import type { JsonOf } from "../platform/http/contract.ts";
 import { Problem } from "../platform/http/problem.ts";
@@ -66,6 +72,7 @@ export function membershipRoutes(members: Members): Route[] {
     "POST /v1/join-tokens": async ({ body: { expires_in_ms: lifetimeMs } }) => {
       await requireAuthority(node);
       const pin = present(await readApiPin(node.config), "the API's certificate");
+      // Catch up first, so that the token is not derived from a secret that has been rotated.
       await node.read(() => {});
       const secret = await members.issueSecret();
       const address = present(parseHostPort(node.apiAddress), "the API's address");
@@ -89,12 +96,12 @@ export async function waitForNewLeader(
   isExpected: (leader: { id: number; term: number }) => boolean,
 ): Promise<JsonOf<typeof NEW_LEADER_RESPONSE>> {
   const { raft } = node;
-  const holds = (): boolean => {
+  const hasExpectedLeader = (): boolean => {
     const { leaderId: id, term } = raft.leadership();
     return id !== 0 && isExpected({ id, term });
   };
-  await node.waitFor(holds, ELECTION_WAIT_MS);
+  await node.waitFor(hasExpectedLeader, ELECTION_WAIT_MS);
   const { leaderId, term } = raft.leadership();
-  if (holds()) return { leader_id: leaderId, term };
+  if (hasExpectedLeader()) return { leader_id: leaderId, term };
   throw new Problem("outcome_unknown", "The requested leader was not seen in time; check /v1/cluster");
 }

@@ -1,3 +1,8 @@
+/**
+ * The API contracts for membership, Raft leadership, the cluster secret and join tokens. routes.ts has their handlers.
+ *
+ * @module
+ */
 import * as v from "valibot";
 import {
   booleanParameter,

@@ -1,3 +1,9 @@
+/**
+ * The cluster secret, with which a node authenticates until it is a member. This module generates secrets, and reads
+ * the one on a node's disk. After a rotation, the valid one is in the replicated state; see secret_state.ts.
+ *
+ * @module
+ */
 import { join } from "node:path";
 import { randomHex, readTextFileIfExists, writePrivateFile } from "../../base/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
@@ -5,7 +11,7 @@ import { readSecretFile } from "../platform/config/secret_file.ts";
 import { logger } from "../platform/observe/logger.ts";
 
 /** The file for the generated secret of a cluster that a single node bootstrapped. */
-export const FILE = "secret";
+export const GENERATED_SECRET_FILE = "secret";
 /** The secret from `pgraft rejoin` or `pgraft restore`. It overrides `secret_file`, which the node may not write. */
 export const JOIN_SECRET_FILE = "join_secret";
 const SECRET_BYTES = 32;
@@ -22,7 +28,10 @@ export function generateClusterSecret(): string {
   return MANAGED_PREFIX + generatePassword();
 }
 
-/** Such a secret stays valid until it is rotated, because the operator's deployment gives it to every new node. */
+/**
+ * Whether a secret comes from the operator. pgraft never invalidates such a secret automatically, because the
+ * operator's deployment gives it to every new node.
+ */
 export function isOperatorSupplied(secret: string): boolean {
   return !secret.startsWith(MANAGED_PREFIX);
 }
@@ -35,10 +44,10 @@ export function isOperatorSupplied(secret: string): boolean {
  * @throws {Error} If the secret is unusable.
  */
 export async function readOwnSecret({ cluster, node }: NodeConfig): Promise<string> {
-  const given = await readTextFileIfExists(join(node.dataDir, JOIN_SECRET_FILE));
-  if (given !== null) return given.trim();
+  const override = await readTextFileIfExists(join(node.dataDir, JOIN_SECRET_FILE));
+  if (override !== null) return override.trim();
   if (cluster.secretFile !== null) return await readSecretFile(cluster.secretFile);
-  const path = join(node.dataDir, FILE);
+  const path = join(node.dataDir, GENERATED_SECRET_FILE);
   if (await readTextFileIfExists(path) === null) {
     await writePrivateFile(path, `${generateClusterSecret()}\n`);
     LOG.info("Made the cluster's secret; nodes that join need a copy of it", { path });

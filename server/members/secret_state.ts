@@ -1,5 +1,5 @@
 /**
- * When the cluster secret is valid.
+ * Tracks the cluster secret in the replicated state, and invalidates it when a member that knows it leaves.
  *
  * A new secret cannot be committed before a member leaves, because that member would replicate it. A second commit
  * afterwards could be interrupted. So the departure is recorded first, which has no effect yet, and validity is derived
@@ -55,7 +55,7 @@ export const CLUSTER_SECRET = valuePart<SecretState, SecretCommand, typeof DONE>
   apply: (state, command) => ({ state: applySecretCommand(state, command), result: DONE }),
 });
 
-/** Call this before a member leaves. If it then stays, nothing needs to be undone. */
+/** Records that a member is about to leave. If it stays after all, nothing needs to be undone. */
 export async function recordDeparture(
   proposer: Proposer,
   { id, incarnation }: MemberIdentity,
@@ -68,15 +68,18 @@ export async function recordDeparture(
 /** Lists the former members that know the current secret. */
 export function formerHolders(machine: NodeMachine, members: readonly MemberIdentity[]): Departure[] {
   const { departures } = machine.get(CLUSTER_SECRET);
-  return departures.filter(({ incarnation }) => !members.some((one) => one.incarnation === incarnation));
+  return departures.filter(({ incarnation }) => !members.some((member) => member.incarnation === incarnation));
 }
 
-/** A replacement authenticates the members with the secret while it joins, so it counts once it has registered. */
+/**
+ * Whether a member that knows the secret has left. A replaced one counts only once its successor has registered,
+ * because the successor needs the secret while it joins.
+ */
 export function hasCompletedDeparture(machine: NodeMachine, members: readonly MemberIdentity[]): boolean {
   const registered = members.filter(({ id, incarnation }) =>
     machine.get(MEMBER_TABLE).get(id)?.incarnation === incarnation
   );
   return formerHolders(machine, members).some(({ id, cause }) =>
-    cause !== "replacement" || registered.some((one) => one.id === id)
+    cause !== "replacement" || registered.some((member) => member.id === id)
   );
 }

@@ -1,5 +1,22 @@
+/**
+ * The preflight checks of `pgraft recover --site` (R48 in docs/internals/rules.md).
+ *
+ * Without a quorum, the survivors cannot agree through Raft. So the command queries every member directly, and proceeds
+ * only on the one with the site's newest Raft log, and only if no other part of the cluster can still act.
+ *
+ * @module
+ */
 import { join } from "node:path";
-import { type HostPort, isListening, type NameOf, pathExists, pollUntil, Scope, systemClock } from "../../base/mod.ts";
+import {
+  type HostPort,
+  isListening,
+  messageOf,
+  type NameOf,
+  pathExists,
+  pollUntil,
+  Scope,
+  systemClock,
+} from "../../base/mod.ts";
 import { loadDurableState } from "../../pg/agent/mod.ts";
 import {
   type ClusterState,
@@ -14,10 +31,11 @@ import type { Index, Member, NodeId, SingleMemberCluster, Term } from "../../raf
 import type { Ha } from "../ha/ha.ts";
 import { CLUSTER } from "../ha/state.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
-import { openCredentials } from "../platform/tls/credentials.ts";
+import { logger } from "../platform/observe/logger.ts";
 import { Peers, type RemoteCall } from "../platform/peers/peers.ts";
 import type { NodeMachine } from "../platform/state/machine.ts";
 import { MEMBER_TABLE } from "../platform/state/parts.ts";
+import { openCredentials } from "../platform/tls/credentials.ts";
 
 /** How long another member has to answer. */
 export const REACH_TIMEOUT_MS = 3000;
@@ -25,15 +43,16 @@ export const REACH_TIMEOUT_MS = 3000;
 const WAL_TIMEOUT_MS = 60_000;
 /** A member that has just run the command itself needs a moment to start again. */
 const RETRY = { timeoutMs: 5000, everyMs: 250 };
+const LOG = logger("node");
 
-/** What a member tells one that is about to recover a site. */
+/** A member's state, as it reports it to a node that is about to recover a site. */
 export interface Standing {
   readonly lastTerm: Term;
   readonly lastIndex: Index;
   readonly isLeader: boolean;
   /** A member that was fenced no longer votes. */
   readonly isRemoved?: boolean;
-  /** True in doubt. */
+  /** Whether it may be accepting writes. True if that is unknown. */
   readonly isOpenPrimary: boolean;
   /** See {@linkcode readWalEnd}. Null too if it was not asked for. */
   readonly walEnd: Position | null;
@@ -46,13 +65,13 @@ export interface SiteSurvey {
   readonly inside: readonly NodeId[];
   /** Those that the operator has not named as lost. */
   readonly kept: readonly NodeId[];
-  /** Of all members that have answered, this one too. */
+  /** The state of each member that responded, including this one. */
   readonly standings: ReadonlyMap<NodeId, Standing>;
   /** The members at whose PostgreSQL address something listens. */
   readonly serving: readonly NodeId[];
 }
 
-/** Reads the epoch that the copy followed last, and the end of its WAL, from the files (R13). */
+/** Reads the epoch that the data directory followed last, and the end of its WAL, from the files (R13). */
 export async function readWalEnd({ node, postgresql }: NodeConfig): Promise<Position | null> {
   if (!postgresql.managed || await pathExists(rewindMarker(postgresql.dataDir))) return null;
   const { epoch } = await loadDurableState(join(node.dataDir, "ha"));
@@ -63,32 +82,34 @@ export async function readWalEnd({ node, postgresql }: NodeConfig): Promise<Posi
   return { epoch, lsn: reader.endLsn };
 }
 
-/** Makes a running node answer the members that recover a site. */
+/** Registers the call by which a recovering node queries this one. */
 export function serveStanding({ node, local, reports }: Ha): void {
   node.peers.define("standing", async (withWal: boolean): Promise<Standing> => {
     const walEnd = withWal ? await readWalEnd(node.config) : null;
     const { lastTerm, lastIndex, role } = node.raft.status();
     const isRemoved = node.stage === "removed";
-    const own = isRemoved ? null : reports.report(node.id);
-    // An agent that has started without a majority does not report, and may have found its primary running.
-    const isOpenPrimary = own?.primary?.open ??
-      (own?.role !== "standby" && local?.instance.processes.isOccupied() === true);
+    const report = isRemoved ? null : reports.report(node.id);
+    // An agent that has started without a quorum does not report, and may have found its primary running.
+    const isOpenPrimary = report?.primary?.open ??
+      (report?.role !== "standby" && local?.instance.processes.isOccupied() === true);
     return { lastTerm, lastIndex, isLeader: role === "leader" && !isRemoved, isRemoved, isOpenPrimary, walEnd };
   });
 }
 
-/** Returns those at whose address any process listens, even a frozen one. */
+/** Returns the items at whose address any process is listening, even a frozen one. */
 export async function answeringOf<T>(
-  all: readonly T[],
-  addressOf: (one: T) => HostPort | null | undefined,
+  items: readonly T[],
+  addressOf: (item: T) => HostPort | null | undefined,
 ): Promise<T[]> {
-  const answers = await Promise.all(all.map(addressOf).map((one) => one && isListening(one, REACH_TIMEOUT_MS)));
-  return all.filter((_, at) => answers[at]);
+  const listening = await Promise.all(
+    items.map(addressOf).map((address) => address && isListening(address, REACH_TIMEOUT_MS)),
+  );
+  return items.filter((_, index) => listening[index]);
 }
 
 /**
- * Opens the peer port in place of the suspended node, until `held` is disposed of, and returns what surveys the site.
- * It answers too, so that two commands at once agree on which of them goes on.
+ * Opens the peer port in place of the suspended node, until `resources` is disposed of. Returns a function that queries
+ * all members. The port serves the same query, so that two concurrent commands agree on which one proceeds.
  */
 export async function openSiteSurvey(
   config: NodeConfig,
@@ -96,45 +117,59 @@ export async function openSiteSurvey(
   machine: NodeMachine,
   name: string,
   lost: readonly NodeId[],
-  held: AsyncDisposableStack,
+  resources: AsyncDisposableStack,
 ): Promise<() => Promise<SiteSurvey>> {
-  const credentials = held.use(await openCredentials(config));
+  const credentials = resources.use(await openCredentials(config));
   // With nothing committed, it tells nobody that they were removed.
   const peers = new Peers(config, new Scope(AbortSignal.abort()), () => 0);
-  const own = async (): Promise<Standing> => ({
+  const localStanding = async (): Promise<Standing> => ({
     ...formerEnd,
     isLeader: false,
     isOpenPrimary: false,
     walEnd: await readWalEnd(config),
   });
-  const call: RemoteCall<boolean, Standing> = peers.define("standing", own);
+  const call: RemoteCall<boolean, Standing> = peers.define("standing", localStanding);
   await peers.loadKeys();
   peers.membership.follow({ index: 1, configuration: former });
   const noSecret = new TextEncoder().encode(crypto.randomUUID());
   await peers.listen(raft.status().incarnation, () => noSecret, credentials.certificates.peers);
-  held.defer(() => peers.transport.stop());
+  resources.defer(() => peers.transport.stop());
 
   const state = machine.get(CLUSTER);
   const ids = former.members.map(({ id }) => id);
   const inside = ids.filter((id) => siteOf(state.members.get(id) ?? machine.get(MEMBER_TABLE).get(id)) === name);
   const kept = inside.filter((id) => !lost.includes(id));
-  const ask = (member: Member): Promise<Standing | null> => {
-    if (member.id === config.node.id) return own();
-    if (!kept.includes(member.id)) return call(member, false, { timeoutMs: REACH_TIMEOUT_MS }).catch(() => null);
-    const once = (): Promise<Standing | null> => call(member, true, { timeoutMs: WAL_TIMEOUT_MS }).catch(() => null);
-    return pollUntil(once, { clock: systemClock(), ...RETRY });
+
+  const tryQuery = async (member: Member, { withWal }: { readonly withWal: boolean }): Promise<Standing | null> => {
+    try {
+      return await call(member, withWal, { timeoutMs: withWal ? WAL_TIMEOUT_MS : REACH_TIMEOUT_MS });
+    } catch (error) {
+      // Any failure leaves the member's state unknown. `whyNotRecoverSite()` refuses if it may still be running.
+      LOG.debug("A member did not report its state", { peer: member.id, reason: messageOf(error) });
+      return null;
+    }
   };
+  const query = (member: Member): Promise<Standing | null> => {
+    if (member.id === config.node.id) return localStanding();
+    if (!kept.includes(member.id)) return tryQuery(member, { withWal: false });
+    return pollUntil(() => tryQuery(member, { withWal: true }), { clock: systemClock(), ...RETRY });
+  };
+
   return async () => {
-    const [serving, answers] = await Promise.all([
+    const [serving, responses] = await Promise.all([
       answeringOf(ids, (id) => state.members.get(id)),
-      Promise.all(former.members.map(ask)),
+      Promise.all(former.members.map(query)),
     ]);
-    const standings = new Map(ids.flatMap((id, at) => answers[at] ? [[id, answers[at]] as const] : []));
+    const standings = new Map<NodeId, Standing>();
+    for (const [index, id] of ids.entries()) {
+      const standing = responses[index];
+      if (standing) standings.set(id, standing);
+    }
     return { name, inside, kept, standings, serving };
   };
 }
 
-/** The copies of the members that are kept. */
+/** Returns the WAL positions of the kept members that have a usable data directory. */
 export function survivorsOf(state: ClusterState, { kept, standings }: SiteSurvey): MemberPosition[] {
   return kept.flatMap((id) => {
     const end = standings.get(id)?.walEnd;
@@ -164,23 +199,36 @@ export function whyNotRecoverSite(view: SurvivorView, site: SiteSurvey): string 
   if (inside.length === members.length) {
     return `All members are in site ${name} already: start them, or leave --site out`;
   }
-  const alive = whyNotLost(view, site);
-  if (alive !== null) return alive;
-  const silent = kept.filter((one) => !standings.has(one));
-  if (silent.length > 0) {
-    return `No answer from ${silent.map(nameOf).join(", ")} of site ${name}, which may have the best copy. ` +
+  const signOfLife = whyNotLost(view, site);
+  if (signOfLife !== null) return signOfLife;
+  const unreachable = kept.filter((memberId) => !standings.has(memberId));
+  if (unreachable.length > 0) {
+    return `No answer from ${unreachable.map(nameOf).join(", ")} of site ${name}, which may have the best copy. ` +
       "Start pgraft there. If a node is off for good, add it to --lost";
   }
   if (kept.length <= inside.length / 2) {
     return `No majority of site ${name} is left: recover one node, with pgraft recover and without --site`;
   }
-  const [first] = [...standings].filter(([one]) => kept.includes(one)).sort(([aId, a], [bId, b]) =>
-    b.lastTerm - a.lastTerm || b.lastIndex - a.lastIndex || Number(!a.walEnd) - Number(!b.walEnd) || aId - bId
-  ).map(([one]) => one);
-  if (first !== id) return `Run the command on ${nameOf(first ?? 0)}: no member of site ${name} has a newer Raft log`;
+  const chosen = recoveringMemberOf(site);
+  if (chosen !== id) return `Run the command on ${nameOf(chosen ?? 0)}: no member of site ${name} has a newer Raft log`;
   return survivorsOf(state, site).length === 0 ? `No member of site ${name} has a copy of the database` : null;
 }
 
+/**
+ * Chooses the member that must run the command: the one with the newest Raft log, which knows every epoch that any
+ * survivor has pledged (R15). All members rank alike, so only one of two concurrent commands proceeds.
+ */
+function recoveringMemberOf({ standings, kept }: SiteSurvey): NodeId | undefined {
+  const candidates = [...standings]
+    .filter(([id]) => kept.includes(id))
+    .map(([id, { lastTerm, lastIndex, walEnd }]) => ({ id, lastTerm, lastIndex, hasData: walEnd ? 1 : 0 }));
+  candidates.sort((a, b) =>
+    b.lastTerm - a.lastTerm || b.lastIndex - a.lastIndex || b.hasData - a.hasData || a.id - b.id
+  );
+  return candidates[0]?.id;
+}
+
+/** Returns evidence that the rest of the cluster may still be running, or null if there is none. */
 function whyNotLost(
   { members, answering, nameOf }: SurvivorView,
   { inside, kept, standings, serving }: SiteSurvey,
@@ -190,16 +238,22 @@ function whyNotLost(
     if (kept.includes(id)) continue;
     if (isOpenPrimary) return `${nameOf(id)} may be an open primary: run pgraft stop --postgres there first`;
     if (inside.includes(id)) return `${nameOf(id)} answers, so it is not lost: take it out of --lost`;
-    if (members.some((one) => one.id === id && one.role === "learner")) {
+    if (members.some((member) => member.id === id && member.role === "learner")) {
       return `${nameOf(id)} could recover its own site at the same time: stop it first`;
     }
   }
+
+  // Refuse if most voters are reachable, either of all or of those outside of this site.
   const voters = members.filter(({ role }) => role !== "learner").map(({ id }) => id);
-  for (const some of [voters, voters.filter((id) => !inside.includes(id))]) {
-    const reached = some.filter((id) => (answering.includes(id) || standings.has(id)) && !standings.get(id)?.isRemoved);
-    if (reached.length <= some.length / 2) continue;
+  for (const group of [voters, voters.filter((id) => !inside.includes(id))]) {
+    const reached = group.filter((id) =>
+      (answering.includes(id) || standings.has(id)) && !standings.get(id)?.isRemoved
+    );
+    if (reached.length <= group.length / 2) continue;
     return `A majority of the voters answers (${reached.map(nameOf).join(", ")}): let them go on, and nothing is lost`;
   }
+
+  // A member that accepts connections but does not report its state cannot be ruled out as a primary.
   const unclear = [...new Set([...answering, ...serving])].filter((id) => !kept.includes(id) && !standings.has(id));
   if (unclear.length === 0) return null;
   return `Something listens for ${unclear.map(nameOf).join(", ")}, and may be an open primary: ` +

@@ -1,3 +1,9 @@
+/**
+ * Serves a node's API: connects the HTTP framework to the node's tokens, metrics and audit trail, and opens the TCP
+ * port and the Unix socket.
+ *
+ * @module
+ */
 import { timingSafeEqual } from "node:crypto";
 import { type HostPort, messageOf, openFileLimit, shareFiles, withTimeout } from "../../base/mod.ts";
 import { type AccessRules, isMemberOrigin, type RequestSource } from "./http/access.ts";
@@ -32,29 +38,40 @@ const PREFLIGHT_HEADERS = {
   "access-control-max-age": String(PREFLIGHT_SECONDS),
 };
 
-function hashFileTokens(tokens: FileWatcher<FileTokens>): [hash: Uint8Array, CallerIdentity][] {
-  const rows = [
-    ["token_file", "admin", "administer"],
-    ["route_token_file", "route", "route"],
-  ] as const;
-  return rows.flatMap(([name, field, right]) => {
+const TOKEN_FILES = [
+  { setting: "token_file", field: "admin", right: "administer" },
+  { setting: "route_token_file", field: "route", right: "route" },
+] as const;
+
+/** A token from one of the node's token files. */
+interface FileToken {
+  readonly hash: Uint8Array;
+  readonly identity: CallerIdentity;
+}
+
+function hashFileTokens(tokens: FileWatcher<FileTokens>): FileToken[] {
+  return TOKEN_FILES.flatMap(({ setting, field, right }) => {
     const token = tokens.current()[field];
+    if (token === null) return [];
     const isReplaced = (): boolean => tokens.current()[field] !== token;
-    return token === null ? [] : [[hashToken(token), { caller: `token ${name}`, right, isReplaced }]];
+    return { hash: hashToken(token), identity: { caller: `token ${setting}`, right, isReplaced } };
   });
 }
 
 function accessRules(node: LocalNode): AccessRules {
   const { socket } = node.config.api;
   const { tokens } = node.credentials;
-  let known = hashFileTokens(tokens);
-  tokens.onChange(() => known = hashFileTokens(tokens));
+  let fileTokens = hashFileTokens(tokens);
+  tokens.onChange(() => {
+    fileTokens = hashFileTokens(tokens);
+  });
   return {
     identify: (token) => {
-      const asked = hashToken(token);
+      const presented = hashToken(token);
       // Compare the hashes of all file tokens, so that timing reveals nothing about them.
-      return known.filter(([hash]) => timingSafeEqual(asked, hash))[0]?.[1] ??
-        identifyNamedToken(node, asked.toString("hex"));
+      const [match] = fileTokens.filter(({ hash }) => timingSafeEqual(presented, hash));
+      return match?.identity ??
+        identifyNamedToken(node, presented.toString("hex"));
     },
     mayBeUnapplied: (token) => mayBeUnappliedToken(node, token),
     wayIn:
@@ -85,28 +102,36 @@ function createHandler(node: LocalNode, routes: readonly Route[]): RequestHandle
   });
 }
 
+/**
+ * Allows cross-origin requests from the web UI of other members, so that it keeps working when its own node is down.
+ */
+async function handleWithCors(
+  node: LocalNode,
+  handler: RequestHandler,
+  request: RouteRequest,
+  from: RequestSource,
+): Promise<Response> {
+  const origin = request.headers.get("origin");
+  if (origin === null || !isMemberOrigin(origin, node.memberOrigins())) return await handler.handle(request, from);
+
+  const isPreflight = request.method === "OPTIONS" && request.headers.has("access-control-request-method");
+  const response = isPreflight
+    ? new Response(null, { status: 204, headers: PREFLIGHT_HEADERS })
+    : await handler.handle(request, from);
+  response.headers.set("access-control-allow-origin", origin);
+  response.headers.append("vary", "origin");
+  return response;
+}
+
 /** Serves a node's API on its TCP port and its Unix socket. A stop gives the requests in flight a short wait. */
 export async function serveApi(node: LocalNode, routes: readonly Route[]): Promise<HostPort> {
   const { config, credentials, clock } = node;
   const { host, port } = config.api.listen;
   const handler = createHandler(node, routes);
-  // CORS: the page of another member may call this node with a token, so that it keeps working when its own node is
-  // gone.
-  const forBrowsers = async (request: RouteRequest, from: RequestSource): Promise<Response> => {
-    const origin = request.headers.get("origin");
-    if (origin === null || !isMemberOrigin(origin, node.memberOrigins())) return await handler.handle(request, from);
-    const isPreflight = request.method === "OPTIONS" && request.headers.has("access-control-request-method");
-    const response = isPreflight
-      ? new Response(null, { status: 204, headers: PREFLIGHT_HEADERS })
-      : await handler.handle(request, from);
-    response.headers.set("access-control-allow-origin", origin);
-    response.headers.append("vary", "origin");
-    return response;
-  };
   const source = credentials.certificates.api;
   const server = await listenHttp1({
     where: { host, port },
-    handler: (request, client) => forBrowsers(request, { kind: "tcp", ...client }),
+    handler: (request, client) => handleWithCors(node, handler, request, { kind: "tcp", ...client }),
     limits: { ...HTTP_LISTENER_LIMITS, maxConnections: shareFiles(openFileLimit()).api },
     clock,
     tls: source && { source, redirects: true, onFailure: logTlsFailures("the API", clock) },
@@ -117,12 +142,13 @@ export async function serveApi(node: LocalNode, routes: readonly Route[]): Promi
     throw error;
   });
   node.scope.onAbort(async () => {
-    const [both, limits] = [[server, socket], { clock, timeoutMs: DRAIN_TIMEOUT_MS }];
+    const limits = { clock, timeoutMs: DRAIN_TIMEOUT_MS };
     // shutdown() waits until every response is sent, but also for requests that never complete.
     if (await withTimeout(handler.drain(), limits)) {
-      await withTimeout(Promise.all(both.map((one) => one.shutdown())), limits);
+      await withTimeout(Promise.all([server.shutdown(), socket.shutdown()]), limits);
     }
-    await Promise.all(both.map((one) => one.close()));
+    server.close();
+    await socket.close();
     handler.close();
   });
   return server.address;
@@ -134,8 +160,10 @@ export function withClusterCheck(node: LocalNode, route: Route): Route {
   return {
     ...route,
     handle: (call) => {
-      const meant = call.request.headers.get("x-pgraft-cluster");
-      if (meant === null || meant === encodeURIComponent(node.clusterName)) return route.handle(call);
+      const requestedCluster = call.request.headers.get("x-pgraft-cluster");
+      if (requestedCluster === null || requestedCluster === encodeURIComponent(node.clusterName)) {
+        return route.handle(call);
+      }
       throw new Problem(
         "conflict",
         "This node belongs to another cluster than the one that was named; nothing was done. Check the address",

@@ -1,3 +1,9 @@
+/**
+ * {@linkcode LocalNode} is what every feature is given: this node's identity and settings, its Raft server and
+ * replicated state, its connections to peers, and its metrics. It knows no feature; server/node.ts wires those to it.
+ *
+ * @module
+ */
 import { createHash } from "node:crypto";
 import { formatHostPort, messageOf, pause, Scope, systemClock, waitForChange } from "../../base/mod.ts";
 import { DEFAULT_SITE, type Place } from "../../pg/cluster/mod.ts";
@@ -12,31 +18,43 @@ import {
   type RaftServer,
   type RaftStatus,
 } from "../../raft/mod.ts";
-import type { NodeConfig } from "./config/node_config.ts";
 import { SettingsInForce } from "./config/applied_settings.ts";
+import type { NodeConfig } from "./config/node_config.ts";
 import { browserOrigins } from "./http/access.ts";
-import type { HttpListenerStats } from "./http/connection_table.ts";
-import type { Credentials } from "./tls/credentials.ts";
-import { Problem } from "./http/problem.ts";
 import { AuditTrail } from "./http/audit.ts";
+import type { HttpListenerStats } from "./http/connection_table.ts";
+import { Problem } from "./http/problem.ts";
+import { NodeMetrics, PROPOSAL_OUTCOMES } from "./node_metrics.ts";
 import { ActivityRecorder } from "./observe/activity.ts";
 import { EventJournal } from "./observe/event_journal.ts";
 import { logger, type LogLevel, LogLevelControl } from "./observe/logger.ts";
 import type { RecentLogEvent } from "./observe/logging.ts";
-import { NodeMetrics, PROPOSAL_OUTCOMES } from "./node_metrics.ts";
 import { Peers } from "./peers/peers.ts";
 import { NodeMachine, type StatePart } from "./state/machine.ts";
-import { MEMBER_TABLE, type MemberInfo, namesIn } from "./state/parts.ts";
+import { MEMBER_TABLE, type MemberInfo, namesIn, toPlace } from "./state/parts.ts";
 import { type Proposal, Proposer, proposerOf } from "./state/propose.ts";
+import type { Credentials } from "./tls/credentials.ts";
 
-/** An idle peer pings four times in this time. */
-const PEER_SILENCE_MS = 1000;
+/** A peer is unreachable after this long without data. An idle peer pings four times in this period. */
+const PEER_TIMEOUT_MS = 1000;
 const CONFIRM_RETRY_MS = 100;
 const NOT_JOINED = "The node has not joined the cluster yet";
 const LOG = logger("node");
 
-/** The stage of a node's life cycle. */
-export type NodeStage = "bootstrapping" | "joining" | "starting" | "running" | "removed";
+/** The stage of a node's life cycle. A node begins in one of the first two, and only moves down this list. */
+export type NodeStage =
+  /**
+   * The Raft log is empty. The node agrees on a new cluster with the other initial members, or finds an existing one.
+   */
+  | "bootstrapping"
+  /** The node is loading an existing Raft log. */
+  | "starting"
+  /** The node is asking an existing cluster to add it. */
+  | "joining"
+  /** The node is a member. */
+  | "running"
+  /** The cluster has removed the node. It still reports its status, but takes no part in Raft. */
+  | "removed";
 
 /** The result of reading the configuration file again. The node's log says why it failed. */
 export type ReloadOutcome =
@@ -68,7 +86,7 @@ export interface LocalNodeOptions {
   readonly store: RaftLogStore;
 }
 
-/** What every feature builds on: this node's identity, its Raft server, and its metrics and logs. */
+/** The shared services of one node. It is created before anything is opened, and lives until the node stops. */
 export class LocalNode {
   readonly version: string;
   readonly credentials: Credentials;
@@ -96,7 +114,7 @@ export class LocalNode {
   readonly raft: RaftServer;
   /** Proposes on behalf of clients. It is counted, and refuses unless the node is a member. */
   readonly proposer = new Proposer((operation, options) => this.#commit(operation, options));
-  /** For pgraft's own commands. */
+  /** Proposes pgraft's own commands, also before the node is running. They are not counted. */
   readonly internal: Proposer;
   readonly journal = new EventJournal();
   readonly activity = new ActivityRecorder(() => this.peers.traffic);
@@ -104,20 +122,30 @@ export class LocalNode {
   readonly logLevel: LogLevelControl;
   readonly metrics: NodeMetrics;
   readonly settings: SettingsInForce;
-  /** Identifies the data directory. */
+
+  // The life cycle. Only `OwnMembership` writes these four fields.
+
+  /** Identifies the data directory; 0 until the Raft log is open. */
   incarnation = 0;
   stage: NodeStage = "starting";
-  /** Why the node is not running yet. */
+  /** Why the node is not running; null while it is. */
   waitingFor: string | null = null;
-  /** What only this node holds, after another site has gone on without it (R48). */
-  leftBehind: string | null = null;
+  /** Whether the Raft server has started, and not stopped. */
   raftRuns = false;
-  /** Whether a majority has confirmed the applied state at any time since this process started. */
-  #hasConfirmed = false;
-  isDiskFull = false;
-  /** Whether a member was last measured with an expired certificate that a failover needs. */
+
+  // What higher layers contribute. Each field has one writer.
+
+  /** Describes the commits that only this node has, after another site was recovered (R48). Set by `ForkNotice`. */
+  leftBehind: string | null = null;
+  /** Whether a member has an expired certificate that a failover needs. Set by the health feature. */
   hasExpiredCertificate: (id: NodeId) => boolean = () => false;
+  /** The connection statistics of the API's port. Set by `serveApi()`. */
   apiStats: () => HttpListenerStats | null = () => null;
+
+  /** Whether Raft's writes are waiting for disk space. */
+  isDiskFull = false;
+  /** Whether a quorum has confirmed the applied state at any time since this process started. */
+  #hasConfirmed = false;
 
   constructor({ config, version, credentials, host, store }: LocalNodeOptions, parts: readonly StatePart[]) {
     const { node: { id, name }, cluster, raft, api, log } = config;
@@ -164,7 +192,7 @@ export class LocalNode {
     this.internal = proposerOf(this.raft, this.machine);
   }
 
-  /** The settings in force. Read a shared one at each use. */
+  /** The effective settings. Do not cache a shared one, because it can change at any time. */
   get config(): NodeConfig {
     return this.settings.config;
   }
@@ -198,17 +226,17 @@ export class LocalNode {
     return this.raft.status();
   }
 
-  /** A part of the replicated state, as far as it is applied here. */
+  /** Returns a part of the replicated state as applied on this node, which may be stale. See `read()`. */
   state<S, C, R>(part: StatePart<S, C, R>): S {
     return this.machine.get(part);
   }
 
-  /** Runs a query once all earlier commits are applied here. */
+  /** Runs a linearizable query: it sees every entry that was committed before the call. */
   read<T>(query: () => T): Promise<T> {
     return this.readAt(false, query);
   }
 
-  /** Like `read`, but a stale read does not wait, and works without a majority. */
+  /** Like `read`, but a stale read does not wait, and works without a quorum. */
   async readAt<T>(isStale: boolean, query: () => T): Promise<T> {
     if (isStale) this.requireJoined();
     else this.requireMember();
@@ -221,12 +249,13 @@ export class LocalNode {
   }
 
   /**
-   * Judges a credential that the replicated state vouches for: a token, a link, a join token, or a proof of the
-   * cluster's secret. It is the only way to do so. `judge` runs once a majority has confirmed the state.
+   * Validates a credential against up-to-date replicated state: a token, a link, a join token, or knowledge of the
+   * cluster secret. This is the only way to do so, because the local state may lack a revocation.
    *
-   * @throws {Problem} Without a majority.
+   * @param validate Runs once a quorum has confirmed the state.
+   * @throws {Problem} Without a quorum.
    */
-  async vouch<T>(judge: () => T, timeoutMs?: number): Promise<T> {
+  async vouch<T>(validate: () => T, timeoutMs?: number): Promise<T> {
     this.requireMember();
     await this.raft.read(() => {}, timeoutMs === undefined ? {} : { timeoutMs }).catch((cause) => {
       throw new Problem(
@@ -236,48 +265,54 @@ export class LocalNode {
       );
     });
     this.#hasConfirmed = true;
-    return judge();
+    return validate();
   }
 
-  /** Confirms the state for the first time, so that tokens can read the status if the majority is lost later. */
+  /** Confirms the state for the first time, so that tokens can read the status if the quorum is lost later. */
   async confirmOnce(): Promise<void> {
     while (!this.#hasConfirmed && this.stage === "running" && !this.signal.aborted) {
-      await this.vouch(() => {}).catch(() => pause(this.clock, CONFIRM_RETRY_MS, this.signal));
+      await this.vouch(() => {}).catch(nullIf(Problem));
+      if (!this.#hasConfirmed) await pause(this.clock, CONFIRM_RETRY_MS, this.signal);
     }
   }
 
   /** Waits for a condition that changes only with Raft's state. Returns whether it holds. */
-  async waitFor(holds: () => boolean, timeoutMs: number, signal = this.signal): Promise<boolean> {
-    if (!holds()) {
-      await waitForChange((listener) => this.raft.onChange(listener), holds, { clock: this.clock, timeoutMs, signal });
+  async waitFor(condition: () => boolean, timeoutMs: number, signal = this.signal): Promise<boolean> {
+    if (!condition()) {
+      await waitForChange((listener) => this.raft.onChange(listener), condition, {
+        clock: this.clock,
+        timeoutMs,
+        signal,
+      });
     }
-    return holds();
+    return condition();
   }
 
   /** What a member has registered, or a fallback until it has. */
   describe({ id, role }: Pick<MemberStatus, "id" | "role">): Pick<MemberInfo, "id" | "name" | "kind" | "api"> {
-    const { kind = role === "witness" ? "witness" : "data", api = "" } = this.state(MEMBER_TABLE).get(id) ?? {};
+    const defaultKind = role === "witness" ? "witness" : "data";
+    const { kind = defaultKind, api = "" } = this.state(MEMBER_TABLE).get(id) ?? {};
     return { id, name: this.nameOf(id), kind, api };
   }
 
+  /** This node's failure domains. The default site is left out. */
   get place(): Place {
     const { zone, site } = this.config.node;
-    return { ...zone && { zone }, ...site && site !== DEFAULT_SITE && { site } };
+    return toPlace({ zone, site: site === DEFAULT_SITE ? null : site });
   }
 
   readonly nameOf = (id: NodeId): string => namesIn(this.machine)(id);
 
-  /** A removed member keeps its name, with a mark if its replacement has the same. */
+  /** Returns the name of a current or former member. A former one is marked if another node has taken its name. */
   knownName(id: NodeId): string | undefined {
     const table = this.state(MEMBER_TABLE);
     const name = table.get(id)?.name;
-    // A member that has not registered yet is called as in the tables.
-    if (name === undefined) {
-      return this.hasJoined && this.members().some((one) => one.id === id) ? this.nameOf(id) : name;
-    }
-    const isReplaced = this.raftRuns && table.values().some((one) => one.id !== id && one.name === name) &&
-      !this.raft.status().members.some((one) => one.id === id);
-    return isReplaced ? `${name} (former)` : name;
+    const isMember = (): boolean => this.raft.status().members.some((member) => member.id === id);
+    // A member that has not registered yet has a default name.
+    if (name === undefined) return this.hasJoined && isMember() ? this.nameOf(id) : undefined;
+
+    const isNameReused = table.values().some((other) => other.id !== id && other.name === name);
+    return this.raftRuns && isNameReused && !isMember() ? `${name} (former)` : name;
   }
 
   /** @throws {Problem} Until the node has joined. */
@@ -285,35 +320,41 @@ export class LocalNode {
     return this.status().members.map((member) => this.describe(member));
   }
 
-  /** None until the node has joined. */
+  /** The members other than this node; empty until it has joined. */
   otherMembers(): MemberStatus[] {
     return this.hasJoined ? this.raft.status().members.filter(({ id }) => id !== this.id) : [];
   }
 
-  /** Whether data has come from a member lately. A silent member is as missing as one that refuses connections. */
+  /** Whether this node has heard from a member recently. */
   isReachable(member: MemberStatus): boolean {
-    return member.id === this.id ||
-      (member.active ?? (!member.gone && (this.#silentMs(member) ?? Infinity) <= PEER_SILENCE_MS));
+    if (member.id === this.id) return true;
+    // Only the leader tracks `active`. Other nodes go by the member's stream.
+    if (member.active !== null) return member.active;
+    if (member.gone) return false;
+    return (this.#msSinceLastData(member) ?? Infinity) <= PEER_TIMEOUT_MS;
   }
 
   /** The leader uses a member's last response. Other nodes use the last data received from it. */
   lastContactMs(member: MemberStatus): number | null {
-    const ms = member.id === this.id ? 0 : member.lastContactMs ?? this.#silentMs(member);
+    const ms = member.id === this.id ? 0 : member.lastContactMs ?? this.#msSinceLastData(member);
     return ms === null ? null : Math.round(ms);
   }
 
-  /** The origins of the committed members' APIs. The page calls no others, and no other page may call this node. */
+  /**
+   * The origins of the members' APIs. The web UI calls only these, and only these may call this node from a browser.
+   */
   memberOrigins(): string[] {
     return browserOrigins(this.schemes.api, this.stage === "running" ? this.members().map(({ api }) => api) : []);
   }
 
+  /** Streams a file that another member serves. */
   download(from: NodeId, name: string, signal?: AbortSignal): AsyncIterable<Uint8Array> {
     const member = this.raft.status().members.find(({ id }) => id === from);
     if (member) return this.peers.download(member, name, signal);
     throw new Error(`Node ${from} is no member`);
   }
 
-  #silentMs({ id }: MemberStatus): number | null {
+  #msSinceLastData({ id }: MemberStatus): number | null {
     return this.peers.http.stats().get(id)?.silentMs ?? null;
   }
 
@@ -332,7 +373,7 @@ export class LocalNode {
 
 /** Feeds the Raft driver's events to metrics, and records snapshots in the journal. */
 function observerOf({ observer }: NodeMetrics, journal: EventJournal): DriverObserver {
-  const tell = (what: "taken" | "installed", sizeBytes: number): void =>
+  const recordSnapshot = (what: "taken" | "installed", sizeBytes: number): void =>
     journal.record({
       kind: "snapshot",
       text: what === "taken"
@@ -344,7 +385,7 @@ function observerOf({ observer }: NodeMetrics, journal: EventJournal): DriverObs
     ...observer,
     snapshotTaken: (sizeBytes, tookMs) => {
       observer.snapshotTaken?.(sizeBytes, tookMs);
-      tell("taken", sizeBytes);
+      recordSnapshot("taken", sizeBytes);
     },
     snapshotUnreadable: (index, error) => {
       const text = `The snapshot at entry ${index} can't be read for a member that needs it: ` +
@@ -354,7 +395,7 @@ function observerOf({ observer }: NodeMetrics, journal: EventJournal): DriverObs
     },
     snapshotInstalled: (sizeBytes) => {
       observer.snapshotInstalled?.(sizeBytes);
-      tell("installed", sizeBytes);
+      recordSnapshot("installed", sizeBytes);
     },
   };
 }

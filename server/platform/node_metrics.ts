@@ -1,3 +1,8 @@
+/**
+ * The metrics that every node has: those of its process, its API and Raft. Features add theirs to the same registry.
+ *
+ * @module
+ */
 import process from "node:process";
 import { delayToNextTick, systemClock, type Timer } from "../../base/mod.ts";
 import type { DriverObserver, RaftErrorCode, RaftStatus } from "../../raft/mod.ts";
@@ -25,7 +30,7 @@ const METHODS = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"];
 /** The outcome of a proposal: applied, refused without effect, or unknown. */
 type ProposalOutcome = "applied" | "refused" | "unknown";
 
-/** `refused` if nothing happened. */
+/** Classifies Raft's errors. A `refused` proposal is certain to have had no effect. */
 export const PROPOSAL_OUTCOMES: Readonly<Record<RaftErrorCode, ProposalOutcome>> = {
   not_leader: "refused",
   no_quorum: "refused",
@@ -78,18 +83,19 @@ interface HttpListenerStatus {
   readonly stats: HttpListenerStats | null;
 }
 
+/** Registers the connection metrics of HTTP listeners. */
 export function defineListenerMetrics(collectors: MetricRegistry, servers: () => readonly HttpListenerStatus[]): void {
   collectors.read(servers, [
     gaugeOf(
       "pgraft_server_connections",
       "Open connections of listeners with limits: those that other machines can reach, or that use TLS",
-      (all) => all.flatMap(({ name, stats }) => sample("server", name, stats && stats.connections)),
+      (listeners) => listeners.flatMap(({ name, stats }) => sample("server", name, stats && stats.connections)),
     ),
     counterOf(
       "pgraft_server_connections_cut_total",
       "Connections that were closed for exceeding a limit",
-      (all) =>
-        all.flatMap(({ name, stats }) =>
+      (listeners) =>
+        listeners.flatMap(({ name, stats }) =>
           Object.entries(stats?.cuts ?? {}).map(([reason, value]) => ({ labels: { server: name, reason }, value }))
         ),
     ),
@@ -118,7 +124,8 @@ export class NodeMetrics {
   #sampler: Timer | null = null;
 
   constructor({ node, status, peers }: NodeMetricsOptions) {
-    const collectors = this.collectors = new MetricRegistry();
+    const collectors = new MetricRegistry();
+    this.collectors = collectors;
     collectors.gauges({
       name: "pgraft_node_info",
       help: "Always 1; the labels say which node this is",
@@ -175,15 +182,17 @@ export class NodeMetrics {
     // Cached by method and status class, so that a lookup allocates nothing.
     const counters: Counter[][] = [];
     return (method, status, tookMs) => {
-      const known = METHODS.indexOf(method);
-      const hundreds = Math.min(Math.max(Math.trunc(status / 100), 1), 5);
-      const ofMethod = counters[known + 1] ??= [];
-      const responses = ofMethod[hundreds] ??= this.#requests.with({
+      const methodIndex = METHODS.indexOf(method);
+      const statusClass = Math.min(Math.max(Math.trunc(status / 100), 1), 5);
+      // An unknown method has the index -1, and so takes slot 0.
+      const byStatus = counters[methodIndex + 1] ?? [];
+      counters[methodIndex + 1] = byStatus;
+      byStatus[statusClass] ??= this.#requests.with({
         route,
-        method: METHODS[known] ?? OTHER_LABEL,
-        status: `${hundreds}xx`,
+        method: METHODS[methodIndex] ?? OTHER_LABEL,
+        status: `${statusClass}xx`,
       });
-      responses.add();
+      byStatus[statusClass].add();
       duration.observe(tookMs / 1000);
     };
   }

@@ -1,3 +1,9 @@
+/**
+ * Remote procedure calls that a route handler makes to any member, including this node. They add what an API client
+ * needs to `Peers.define()`: a timeout, and errors that name the member.
+ *
+ * @module
+ */
 import { messageOf, withTimeout } from "../../base/mod.ts";
 import { Problem, type ProblemCode } from "./http/problem.ts";
 import type { MissingMembersJson } from "./http/schemas.ts";
@@ -7,91 +13,94 @@ import type { RemoteCall, SendNote } from "./peers/peers.ts";
 /** Longer than a member's own query timeout, so that the member can still report that its PostgreSQL hangs. */
 const READ_TIMEOUT_MS = 4000;
 
-/** The answers of those members that gave one. */
+/** The responses of the members that could be reached, and the reason for each one that could not. */
 export interface GatheredAnswers<T> {
   readonly answers: readonly { member_id: number; member: string; answer: T }[];
   readonly missing: MissingMembersJson;
 }
 
-/**
- * A remote procedure that an operator calls on a member, which may be this node. The calling node has checked the
- * right.
- */
+/** A procedure that every member serves. The calling node must have checked the client's permission. */
 export class Question<I, O> {
   readonly #call: RemoteCall<I, O>;
   readonly #timeoutMs: number;
-  /** Without an answer, the outcome of a change is unknown. */
-  readonly #silenceCode: ProblemCode;
+  /** The error code when there is no response. For a change, the outcome is then unknown. */
+  readonly #noResponseCode: ProblemCode;
 
   constructor(
     private readonly node: LocalNode,
     name: string,
-    private readonly answer: (input: I) => O | Promise<O>,
+    private readonly serve: (input: I) => O | Promise<O>,
     { timeoutMs = READ_TIMEOUT_MS, isChange = false } = {},
   ) {
-    this.#call = node.peers.define(name, answer);
+    this.#call = node.peers.define(name, serve);
     this.#timeoutMs = timeoutMs;
-    this.#silenceCode = isChange ? "outcome_unknown" : "conflict";
+    this.#noResponseCode = isChange ? "outcome_unknown" : "conflict";
   }
 
-  /** @throws {Problem} One that names the member. */
+  /**
+   * Calls the procedure on one member.
+   *
+   * @throws {Problem} If the call fails there, or there is no response.
+   */
   async ask(id: number, input: I): Promise<O> {
     const node = this.node;
     const timeoutMs = this.#timeoutMs;
-    const peer = node.otherMembers().find((one) => one.id === id);
+    const peer = node.otherMembers().find((member) => member.id === id);
     if (!peer && id !== node.id) throw new Problem("not_found", `Node ${id} is not a member`);
     try {
       if (peer) return await this.#call(peer, input, { timeoutMs });
-      const answer = await withTimeout(Promise.resolve(this.answer(input)), { clock: node.clock, timeoutMs });
-      if (answer !== null) return answer.value;
-      throw new Problem(this.#silenceCode, "It took too long; its disk may be stuck");
+      const response = await withTimeout(Promise.resolve(this.serve(input)), { clock: node.clock, timeoutMs });
+      if (response !== null) return response.value;
+      throw new Problem(this.#noResponseCode, "It took too long; its disk may be stuck");
     } catch (error) {
-      if (error instanceof Problem || !peer) throw refusalOf(node.nameOf(id), error);
+      if (error instanceof Problem || !peer) throw memberProblem(node.nameOf(id), error);
       throw new Problem(
-        this.#silenceCode,
+        this.#noResponseCode,
         `${node.nameOf(id)} does not answer at ${peer.address}: ` +
           `start pgraft there, or check the network (${messageOf(error)})`,
       );
     }
   }
 
-  /** Asks members at the same time. One that fails, or is known to be lost, does not hide the others. */
+  /** Calls members concurrently, and reports failures per member. Those for which `isDown` is true are not called. */
   async askEach(
     members: readonly { readonly id: number; readonly name: string }[],
     input: I,
-    isLost = (_id: number) => false,
+    isDown = (_id: number) => false,
   ): Promise<GatheredAnswers<O>> {
     const results = await Promise.all(members.map(async ({ id, name }) => {
       const member = { member_id: id, member: name };
-      if (isLost(id)) return { ...member, why: `${this.node.nameOf(id)} does not answer` };
-      return await this.ask(id, input).then(
-        (answer) => ({ ...member, answer }),
-        (error) => ({ ...member, why: messageOf(error) }),
-      );
+      if (isDown(id)) return { ...member, why: `${this.node.nameOf(id)} does not answer` };
+      try {
+        return { ...member, answer: await this.ask(id, input) };
+      } catch (error) {
+        return { ...member, why: messageOf(error) };
+      }
     }));
     return {
-      answers: results.filter((one) => "answer" in one),
-      missing: results.filter((one) => "why" in one),
+      answers: results.filter((result) => "answer" in result),
+      missing: results.filter((result) => "why" in result),
     };
   }
 }
 
 /**
- * A question that all members ask each other periodically. Each would need a new TLS connection to every other, so a
- * member that asks itself sends the answer to all. Only a member that has sent nothing new is called.
+ * A procedure that all members call on each other periodically. That would need a TLS connection for each pair, so a
+ * member broadcasts its own result over Raft's streams. Only a member that has sent nothing recently is called.
  */
 export class PeriodicQuestion<O> {
   readonly #question: Question<null, O>;
   readonly #send: SendNote<O>;
   readonly #received = new Map<number, { readonly answer: O; readonly untilMs: number }>();
 
-  constructor(private readonly node: LocalNode, name: string, answer: () => Promise<O>, periodMs: number) {
+  constructor(private readonly node: LocalNode, name: string, answer: () => Promise<O>, maxAgeMs: number) {
     this.#question = new Question(node, name, answer);
     this.#send = node.peers.defineNote(name, (answer, from) => {
-      this.#received.set(from, { answer, untilMs: node.clock.nowMs() + periodMs });
+      this.#received.set(from, { answer, untilMs: node.clock.nowMs() + maxAgeMs });
     });
   }
 
+  /** Returns a member's broadcast result, at most once, or else calls the member. */
   async ask(id: number): Promise<O> {
     const received = this.#received.get(id);
     this.#received.delete(id);
@@ -102,9 +111,10 @@ export class PeriodicQuestion<O> {
   }
 }
 
-function refusalOf(name: string, error: unknown): Problem {
+/** Converts an error that the procedure threw on a member to the problem that the client receives. */
+function memberProblem(name: string, error: unknown): Problem {
   const code = error instanceof Problem ? error.code : "internal";
-  // This refusal is between the two nodes, and says nothing about the operator's rights.
+  // This refusal is between the two nodes, and says nothing about the client's permission.
   if (code === "forbidden") {
     return new Problem(
       "conflict",

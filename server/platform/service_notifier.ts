@@ -1,3 +1,9 @@
+/**
+ * Implements sd_notify(3), by which a node tells systemd that it is ready, what it is doing, and that it is still
+ * responsive.
+ *
+ * @module
+ */
 import { type Clock, every } from "../../base/mod.ts";
 import type { Environment } from "./config/sources.ts";
 
@@ -27,6 +33,7 @@ interface ServiceNotifierOptions {
   readonly open: (name: string) => NotifySocket;
 }
 
+/** Returns Infinity if the watchdog is off, or is meant for another process. */
 function watchdogTimeoutMs({ env, pid }: ServiceNotifierOptions): number {
   const isOurs = Number(env.WATCHDOG_PID ?? pid) === pid;
   const timeoutMs = Number(env.WATCHDOG_USEC) / 1000;
@@ -35,7 +42,7 @@ function watchdogTimeoutMs({ env, pid }: ServiceNotifierOptions): number {
 
 /**
  * Starts the notifications of a `Type=notify` service; null if no service manager listens. The watchdog does not depend
- * on the cluster's health, because a restart does not restore a lost majority.
+ * on the cluster's health, because a restart does not restore a lost quorum.
  */
 export function startServiceNotifier(options: ServiceNotifierOptions): ServiceNotifier | null {
   const { env, clock, open } = options;
@@ -43,14 +50,15 @@ export function startServiceNotifier(options: ServiceNotifierOptions): ServiceNo
   const socket = open(env.NOTIFY_SOCKET);
   const pingMs = watchdogTimeoutMs(options) / PINGS_PER_TIMEOUT;
   let describe = (): string => "Starting";
-  let owesReady = false;
-  let shown = "";
+  let isReadyPending = false;
+  let sentStatus = "";
 
   function report(): void {
     // A line feed would start another assignment.
     const status = describe().replace(/\p{Cc}+/gu, " ").slice(0, MAX_STATUS_LENGTH);
-    if (status !== shown && socket.send(`STATUS=${status}`)) shown = status;
-    if (owesReady && socket.send("READY=1")) owesReady = false;
+    // A message that is not delivered is sent again at the next interval.
+    if (status !== sentStatus && socket.send(`STATUS=${status}`)) sentStatus = status;
+    if (isReadyPending && socket.send("READY=1")) isReadyPending = false;
   }
 
   const timers = [every(clock, STATUS_INTERVAL_MS, report)];
@@ -58,7 +66,7 @@ export function startServiceNotifier(options: ServiceNotifierOptions): ServiceNo
   return {
     ready(describeNode): void {
       describe = describeNode;
-      owesReady = true;
+      isReadyPending = true;
       report();
     },
     show(status): void {
@@ -93,6 +101,7 @@ interface NotifySocket extends Disposable {
 export function openNotifySocket(name: string): NotifySocket {
   const encoder = new TextEncoder();
   const path = encoder.encode(name.replace(/^@/, "\0"));
+  // A `sockaddr_un`: the address family as 16 bits in little-endian order, then the path.
   const address = new Uint8Array([AF_UNIX, 0, ...path]);
   const library = Deno.dlopen("libc.so.6", SYMBOLS);
   const { socket, sendto, close } = library.symbols;

@@ -1,12 +1,17 @@
+/**
+ * Named API tokens. They are part of the replicated state, so one token works on every node, and only their hashes are
+ * stored. token_routes.ts creates and revokes them.
+ *
+ * @module
+ */
 import type { Buffer } from "node:buffer";
 import { createHash, randomBytes } from "node:crypto";
 import { type CallDeadline, proposeLimitsFor } from "./http/call_deadline.ts";
 import type { Right } from "./http/contract.ts";
 import { type CallerIdentity, revokedProblem } from "./http/permissions.ts";
+import { Problem } from "./http/problem.ts";
 import type { LocalNode } from "./local_node.ts";
 import { MAP_CODEC, valuePart } from "./state/machine.ts";
-
-type Applied = { readonly state: TokenTable; readonly result: TokenResult };
 
 export const NO_TOKENS: TokenTable = new Map();
 
@@ -23,18 +28,21 @@ export interface NamedToken {
   /** Identifies the bearer in the audit log and the configuration history. */
   readonly name: string;
   readonly right: Right;
-  /** With the right `keys`, what every key must begin with; else empty. */
+  /** With the permission `keys`, what every key must begin with; else empty. */
   readonly prefix: string;
   /** The token's SHA-256 in hex. The token itself is not stored. */
   readonly hash: string;
   readonly createdAtMs: number;
   /** Null if the token never expires. */
   readonly expiresAtMs: number | null;
-  /** Whether a browser got it for a link. Its name marks that link as used, so a revocation only makes it expire. */
+  /**
+   * Set for a web UI session. Its name marks the sign-in link as used, so revoking it expires it instead of deleting
+   * it.
+   */
   readonly isSession?: true;
 }
 
-/** The tokens by their hashes, in the order in which they were made. Part of the replicated state. */
+/** The tokens by their hashes, in the order in which they were created. Part of the replicated state. */
 export type TokenTable = ReadonlyMap<string, NamedToken>;
 
 /** A command that changes the table. */
@@ -48,6 +56,8 @@ export type TokenResult = { readonly kind: "done" } | { readonly kind: "unknown"
   readonly kind: "refused";
   readonly why: string;
 };
+
+type Applied = { readonly state: TokenTable; readonly result: TokenResult };
 
 /**
  * Whether a text is a valid token name. Underscores are excluded, so no name collides with that of a file token
@@ -64,26 +74,72 @@ export function findToken(table: TokenTable, hash: string, nowMs: number): Named
   return token && !hasExpired(token, Math.max(nowMs, token.createdAtMs)) ? token : null;
 }
 
+/** The token table as a part of the replicated state. */
+export const TOKENS = valuePart<TokenTable, TokenCommand, TokenResult>({
+  id: 7,
+  name: "tokens",
+  empty: NO_TOKENS,
+  codec: MAP_CODEC,
+  apply: (table, command) => command.type === "create" ? create(table, command.token) : revoke(table, command.name),
+});
+
+/** Adds a token. The token's creation time serves as the clock, so that all nodes evict the same entries. */
+function create(table: TokenTable, token: NamedToken): Applied {
+  const { name, hash, createdAtMs } = token;
+  const tokens = [...table.values()];
+  if (tokens.some((existing) => existing.name === name)) {
+    const why = `There is a token "${name}" already; revoke it first`;
+    return { state: table, result: { kind: "refused", why } };
+  }
+
+  const next = new Map(table);
+  for (const existing of tokens) {
+    if (existing.isSession && hasExpired(existing, createdAtMs - SESSION_KEPT_MS)) next.delete(existing.hash);
+  }
+  if (next.size >= MAX_TOKENS) {
+    const expired = tokens.find((existing) => hasExpired(existing, createdAtMs));
+    if (!expired) {
+      const why = `There are ${MAX_TOKENS} tokens, the most there may be; revoke one first`;
+      return { state: table, result: { kind: "refused", why } };
+    }
+    next.delete(expired.hash);
+  }
+  next.set(hash, token);
+  return { state: next, result: { kind: "done" } };
+}
+
+function revoke(table: TokenTable, name: string): Applied {
+  const token = table.values().find((existing) => existing.name === name);
+  if (!token) return { state: table, result: { kind: "unknown" } };
+  const next = new Map(table);
+  if (token.isSession) next.set(token.hash, { ...token, expiresAtMs: token.createdAtMs });
+  else next.delete(token.hash);
+  return { state: next, result: { kind: "done" } };
+}
+
 /**
- * The caller that has a named token; null if the state, as it is applied here, has no such token. That is not yet a
- * permission: `named.check()` decides.
+ * Looks up the bearer of a token in the locally applied state; null if the token is unknown. The state may be stale, so
+ * the identity grants nothing until `named.check()` has confirmed it.
  */
 export function identifyNamedToken(node: LocalNode, hash: string): CallerIdentity | null {
   const find = (): NamedToken | null => findToken(node.state(TOKENS), hash, Date.now());
   const token = find();
   if (!token) return null;
+
   const isValid = (): boolean => find() !== null;
-  const judge = (right = token.right): Right => {
+  const requireValid = (right = token.right): Right => {
     if (isValid()) return right;
     throw revokedProblem();
   };
   const check = async (isStatus: boolean, deadline: CallDeadline): Promise<Right> => {
-    if (!isStatus || !node.hasConfirmed) return await node.vouch(judge, proposeLimitsFor(deadline).timeoutMs);
-    if (token.right !== "administer") return judge();
+    if (!isStatus || !node.hasConfirmed) return await node.vouch(requireValid, proposeLimitsFor(deadline).timeoutMs);
+
+    // The status must stay readable during an outage, so it needs no quorum once the state has been confirmed.
+    if (token.right !== "administer") return requireValid();
     // An administrator's status has statements and the values of parameters, which may be secrets.
-    const hasMajority = node.raft.leadership().leaderId !== 0 &&
-      await node.vouch(() => true, node.electionTimeoutMs).catch(() => false);
-    return judge(hasMajority ? token.right : "read");
+    const hasQuorum = node.raft.leadership().leaderId !== 0 &&
+      await node.vouch(() => true, node.electionTimeoutMs).catch(nullIf(Problem));
+    return requireValid(hasQuorum ? token.right : "read");
   };
   return { caller: `token ${token.name}`, right: token.right, prefix: token.prefix, named: { isValid, check } };
 }
@@ -106,7 +162,9 @@ export interface ExpiringToken {
   readonly expiresAtMs: number;
 }
 
-/** Lists the tokens that will expire, the earliest first. A router's stays listed afterwards, because that is an outage. */
+/**
+ * Lists the tokens that will expire, earliest first. An expired router token stays listed, because it means an outage.
+ */
 export function listExpiringTokens(table: TokenTable, nowMs: number): ExpiringToken[] {
   return [...table.values()]
     .filter((token) => !token.isSession && (token.right === "route" || !hasExpired(token, nowMs)))
@@ -114,51 +172,13 @@ export function listExpiringTokens(table: TokenTable, nowMs: number): ExpiringTo
     .sort((a, b) => a.expiresAtMs - b.expiresAtMs);
 }
 
-export const TOKENS = valuePart<TokenTable, TokenCommand, TokenResult>({
-  id: 7,
-  name: "tokens",
-  empty: NO_TOKENS,
-  codec: MAP_CODEC,
-  apply: (table, command) => command.type === "create" ? create(table, command.token) : revoke(table, command.name),
-});
-
-function create(table: TokenTable, token: NamedToken): Applied {
-  const { name, hash, createdAtMs } = token;
-  const tokens = [...table.values()];
-  if (tokens.some((one) => one.name === name)) {
-    const why = `There is a token "${name}" already; revoke it first`;
-    return { state: table, result: { kind: "refused", why } };
-  }
-  const after = new Map(
-    [...table].filter(([, one]) => !one.isSession || !hasExpired(one, createdAtMs - SESSION_KEPT_MS)),
-  );
-  if (after.size >= MAX_TOKENS) {
-    const expired = tokens.find((one) => hasExpired(one, createdAtMs));
-    if (!expired) {
-      const why = `There are ${MAX_TOKENS} tokens, the most there may be; revoke one first`;
-      return { state: table, result: { kind: "refused", why } };
-    }
-    after.delete(expired.hash);
-  }
-  after.set(hash, token);
-  return { state: after, result: { kind: "done" } };
-}
-
-function revoke(table: TokenTable, name: string): Applied {
-  const token = table.values().find((one) => one.name === name);
-  if (!token) return { state: table, result: { kind: "unknown" } };
-  const after = new Map(table);
-  if (token.isSession) after.set(token.hash, { ...token, expiresAtMs: token.createdAtMs });
-  else after.delete(token.hash);
-  return { state: after, result: { kind: "done" } };
-}
-
+/** Generates a token. `secret` goes to the client, and `token` into the replicated state. */
 export function makeToken(
   fields: Pick<NamedToken, "name" | "right" | "prefix" | "isSession">,
-  lifeMs?: number,
+  lifetimeMs?: number,
 ): { secret: string; token: NamedToken } {
   const secret = TOKEN_PREFIX + randomBytes(TOKEN_BYTES).toString("base64url");
   const createdAtMs = Date.now();
-  const expiresAtMs = lifeMs === undefined ? null : createdAtMs + lifeMs;
+  const expiresAtMs = lifetimeMs === undefined ? null : createdAtMs + lifetimeMs;
   return { secret, token: { ...fields, hash: hashToken(secret).toString("hex"), createdAtMs, expiresAtMs } };
 }

@@ -1,3 +1,12 @@
+/**
+ * The small subset of ASN.1 DER (X.690) that certificates need. Each value is a tag, a length and the content. The
+ * decoder does not validate, so pass it only certificates that have been parsed already.
+ *
+ * @module
+ */
+import { Buffer } from "node:buffer";
+
+/** A length below this takes one byte. Otherwise the first byte has this bit set, and counts the length's bytes. */
 const LONG_LENGTH = 0x80;
 /** RFC 5280 writes earlier years with two digits. */
 const FIRST_LONG_YEAR = 2050;
@@ -24,10 +33,13 @@ export const DER_TAG = {
 /** Encodes one value of less than 64 kB. */
 export function der(tag: number, ...parts: Uint8Array[]): Buffer {
   const content = Buffer.concat(parts);
-  const { length } = content;
-  const digits = length > 0xff ? [length >> 8, length & 0xff] : [length];
-  const count = length < LONG_LENGTH ? [] : [LONG_LENGTH | digits.length];
-  return Buffer.concat([Uint8Array.of(tag, ...count, ...digits), content]);
+  return Buffer.concat([Uint8Array.of(tag, ...encodeLength(content.length)), content]);
+}
+
+function encodeLength(length: number): number[] {
+  if (length < LONG_LENGTH) return [length];
+  if (length <= 0xff) return [LONG_LENGTH | 1, length];
+  return [LONG_LENGTH | 2, length >> 8, length & 0xff];
 }
 
 export function sequence(...parts: Uint8Array[]): Buffer {
@@ -42,11 +54,12 @@ export function derTime(date: Date): Buffer {
     : der(DER_TAG.generalizedTime, Buffer.from(text));
 }
 
+/** Locates the content of the first value in a buffer. */
 function boundsOf(value: Buffer): { start: number; end: number } {
   const first = value.readUInt8(1);
   if (first < LONG_LENGTH) return { start: 2, end: 2 + first };
-  const digits = first - LONG_LENGTH;
-  return { start: 2 + digits, end: 2 + digits + value.readUIntBE(2, digits) };
+  const lengthBytes = first - LONG_LENGTH;
+  return { start: 2 + lengthBytes, end: 2 + lengthBytes + value.readUIntBE(2, lengthBytes) };
 }
 
 /** Returns the content of a valid DER value, without its tag and length. */
@@ -58,7 +71,9 @@ export function derContent(value: Buffer): Buffer {
 /** Returns the encoded elements of a valid sequence; none if it is absent. */
 export function derElements(sequence: Buffer | undefined): Buffer[] {
   const elements: Buffer[] = [];
-  for (let rest = sequence && derContent(sequence); rest?.length;) {
+  if (sequence === undefined) return elements;
+  let rest = derContent(sequence);
+  while (rest.length > 0) {
     const { end } = boundsOf(rest);
     elements.push(rest.subarray(0, end));
     rest = rest.subarray(end);

@@ -1,3 +1,9 @@
+/**
+ * Records used join tokens in the replicated state. Redeeming a token and assigning the node's ID are one command, so
+ * that concurrent joins can share neither a token nor an ID.
+ *
+ * @module
+ */
 import { valuePart } from "../../platform/state/machine.ts";
 
 const MAX_NODE_ID = 1000;
@@ -8,7 +14,7 @@ interface UsedJoinToken {
   /** The run of `pgraft init` that used it. Its retries get the same result. */
   readonly attempt: string;
   readonly nodeId: number;
-  /** The node whose ID the new one takes. Its incarnation is null if it is no member any more. */
+  /** The node whose ID the new one takes. Its incarnation is null if it is no longer a member. */
   readonly replaces: { readonly id: number; readonly incarnation: number | null } | null;
 }
 
@@ -18,7 +24,12 @@ export interface UseJoinToken extends Omit<UsedJoinToken, "nodeId"> {
   readonly takenIds: readonly number[];
 }
 
-type JoinTokenResult = { readonly kind: "admitted" | "used"; readonly nodeId: number } | { readonly kind: "full" };
+type JoinTokenResult =
+  | { readonly kind: "admitted"; readonly nodeId: number }
+  /** Another attempt has redeemed the token, for that node. */
+  | { readonly kind: "used"; readonly nodeId: number }
+  /** No node ID is left. */
+  | { readonly kind: "full" };
 
 export const USED_JOIN_TOKENS = valuePart<readonly UsedJoinToken[], UseJoinToken, JoinTokenResult>({
   id: 8,
@@ -26,15 +37,20 @@ export const USED_JOIN_TOKENS = valuePart<readonly UsedJoinToken[], UseJoinToken
   empty: [],
   // Gives the node the ID of the one that it replaces, or the lowest that no node has had.
   apply: (state, { tokenId, attempt, replaces, takenIds }) => {
-    const earlier = state.find((one) => one.tokenId === tokenId);
+    const earlier = state.find((used) => used.tokenId === tokenId);
     if (earlier) {
       const kind = earlier.attempt === attempt ? "admitted" : "used";
       return { state, result: { kind, nodeId: earlier.nodeId } };
     }
     const taken = new Set([...takenIds, ...state.map(({ nodeId }) => nodeId)]);
-    let nodeId = replaces?.id ?? 1;
-    while (!replaces && taken.has(nodeId)) nodeId += 1;
+    const nodeId = replaces ? replaces.id : lowestFreeId(taken);
     if (nodeId > MAX_NODE_ID) return { state, result: { kind: "full" } };
     return { state: [...state, { tokenId, attempt, nodeId, replaces }], result: { kind: "admitted", nodeId } };
   },
 });
+
+function lowestFreeId(taken: ReadonlySet<number>): number {
+  let id = 1;
+  while (taken.has(id)) id += 1;
+  return id;
+}

@@ -1,6 +1,19 @@
+/**
+ * Maintains a node's own certificate on disk. A node that has the CA's key issues and renews the certificate itself.
+ * With `auto_tls`, it also creates its private key, and derives the CA from the cluster secret.
+ *
+ * @module
+ */
 import { createPrivateKey } from "node:crypto";
 import { join } from "node:path";
-import { messageOf, pathExists, present, readTextFileIfExists, writePrivateFile } from "../../../base/mod.ts";
+import {
+  messageOf,
+  nullIfSystemError,
+  pathExists,
+  present,
+  readTextFileIfExists,
+  writePrivateFile,
+} from "../../../base/mod.ts";
 import { AUTO_TLS_DIRECTORY, AUTO_TLS_FILES } from "../../platform/config/derived_defaults.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { readSecretFile } from "../../platform/config/secret_file.ts";
@@ -20,23 +33,24 @@ import { readOwnSecret } from "../secret.ts";
 
 const DNS_NAME = /^[a-z][a-z\d]*([.-][a-z\d]+)*$/;
 /**
- * While this file exists, the CA is derived from the node's secret, which may be a wrong one that is corrected later.
+ * Marks the CA as provisional. Until the node is a member, its secret may be wrong, and a corrected one yields another
+ * CA.
  */
-const UNPROVEN_FILE = "unproven";
+const PROVISIONAL_FILE = "unproven";
 
 /** The CA with which a node issues certificates. */
 export interface LocalAuthority extends ClusterAuthority {
-  /** All of `tls_ca`: it holds two authorities while one replaces the other. */
+  /** All of `tls_ca`: it holds two CAs while one replaces the other. */
   readonly trusted: string;
 }
 
-/** Reads the authority of `tls_ca_key`; null if that is not set. */
+/** Reads the CA of `tls_ca_key`; null if that is not set. */
 export async function readAuthority({ raft: { tlsCa, tlsCaKey } }: NodeConfig): Promise<LocalAuthority | null> {
   if (tlsCaKey === null || tlsCa === null) return null;
   const key = await readSecretFile(tlsCaKey);
   const trusted = await Deno.readTextFile(tlsCa);
   const parsed = createPrivateKey(key);
-  const certificate = parseCertificates(trusted).find((one) => one.ca && one.checkPrivateKey(parsed));
+  const certificate = parseCertificates(trusted).find((candidate) => candidate.ca && candidate.checkPrivateKey(parsed));
   if (certificate && parsed.asymmetricKeyDetails?.namedCurve === KEY_CURVE) return { certificate, key, trusted };
   throw new Error(
     `${tlsCaKey} is not the P-256 key of an authority in ${tlsCa}: correct tls_ca_key in [raft], or add its certificate`,
@@ -45,26 +59,33 @@ export async function readAuthority({ raft: { tlsCa, tlsCaKey } }: NodeConfig): 
 
 /** Returns the certificate that should replace the node's; null if none is due. Writes nothing. */
 export async function dueCertificate(config: NodeConfig): Promise<string | null> {
-  const { raft, api, postgresql } = config;
-  const authority = await readAuthority(config);
-  if (!authority || raft.tlsCert === null || raft.tlsKey === null) return null;
-  // The API may have the operator's certificate, for a name that the authority may not sign for.
-  const isApiApart = api.tlsCert !== null && api.tlsCert !== raft.tlsCert;
-  const advertised = [raft, postgresql, ...isApiApart ? [] : [api]].map(({ advertise }) => advertise.host);
-  // Clients may use the machine's own name, but a name that the authority may not sign for must not stop the node.
-  const machine = [Deno.hostname().toLowerCase()].filter((name) =>
-    DNS_NAME.test(name) && limitObjection(authority, [name]) === null
-  );
+  const { raft } = config;
+  const ca = await readAuthority(config);
+  if (!ca || raft.tlsCert === null || raft.tlsKey === null) return null;
+
   const node = {
     name: config.node.name,
-    hosts: [...new Set([...advertised, ...raft.tlsNames, ...machine, "localhost", "127.0.0.1"])],
+    hosts: certificateHosts(config, ca),
     key: await readSecretFile(raft.tlsKey),
   };
-  const [own] = parseCertificates(await readTextFileIfExists(raft.tlsCert) ?? "");
-  if (own && isCertificateCurrent(own, authority, node, Date.now())) return null;
-  const objection = limitObjection(authority, node.hosts);
-  if (objection !== null) throw new Error(objection);
-  return issueNodeCertificate(authority, node, Date.now()).toString();
+  const [current] = parseCertificates(await readTextFileIfExists(raft.tlsCert) ?? "");
+  if (current && isCertificateCurrent(current, ca, node, Date.now())) return null;
+  const violation = limitObjection(ca, node.hosts);
+  if (violation !== null) throw new Error(violation);
+  return issueNodeCertificate(ca, node, Date.now()).toString();
+}
+
+/** Lists the host names and addresses that the node's certificate must cover. */
+function certificateHosts({ raft, api, postgresql }: NodeConfig, ca: LocalAuthority): string[] {
+  const hosts = [raft.advertise.host, postgresql.advertise.host];
+  // The API may have the operator's certificate, for a name that the CA may not sign for.
+  if (api.tlsCert === null || api.tlsCert === raft.tlsCert) hosts.push(api.advertise.host);
+  hosts.push(...raft.tlsNames);
+
+  // Clients may use the machine's own name, but a name that the CA may not sign for must not stop the node.
+  const hostname = Deno.hostname().toLowerCase();
+  if (DNS_NAME.test(hostname) && limitObjection(ca, [hostname]) === null) hosts.push(hostname);
+  return [...new Set([...hosts, "localhost", "127.0.0.1"])];
 }
 
 /** Issues the node's certificate if one is due. */
@@ -77,62 +98,66 @@ async function renewOwnCertificate(config: NodeConfig): Promise<void> {
 /** Reads the key pin by which a new node verifies this node's API; null if the API has no certificate. */
 export async function readApiPin({ api }: NodeConfig): Promise<Uint8Array | null> {
   if (api.tlsCert === null) return null;
-  const [own] = parseCertificates(await Deno.readTextFile(api.tlsCert));
-  return own ? pinOf(own.raw) : null;
+  const [current] = parseCertificates(await Deno.readTextFile(api.tlsCert));
+  return current ? pinOf(current.raw) : null;
 }
 
-function pathOf({ node }: NodeConfig, name: string): string {
+function autoTlsPath({ node }: NodeConfig, name: string): string {
   return join(node.dataDir, AUTO_TLS_DIRECTORY, name);
 }
 
 function isAutomatic(config: NodeConfig, setting: keyof typeof AUTO_TLS_FILES): boolean {
-  return config.raft[setting] === pathOf(config, AUTO_TLS_FILES[setting]);
+  return config.raft[setting] === autoTlsPath(config, AUTO_TLS_FILES[setting]);
 }
 
-async function deriveAuthority(config: NodeConfig): Promise<void> {
-  const keyFile = pathOf(config, AUTO_TLS_FILES.tlsCaKey);
-  const unproven = pathOf(config, UNPROVEN_FILE);
-  const former = await readTextFileIfExists(keyFile);
-  if (former !== null && !await pathExists(unproven)) return;
+/** Writes the CA that the node's secret yields, unless the node has a confirmed one. */
+async function deriveCa(config: NodeConfig): Promise<void> {
+  const keyFile = autoTlsPath(config, AUTO_TLS_FILES.tlsCaKey);
+  const provisionalMarker = autoTlsPath(config, PROVISIONAL_FILE);
+  const existingKey = await readTextFileIfExists(keyFile);
+  if (existingKey !== null && !await pathExists(provisionalMarker)) return;
   const key = authorityKeyOf(await readOwnSecret(config));
-  if (key === former) return;
-  await writePrivateFile(unproven, "");
+  if (key === existingKey) return;
+  await writePrivateFile(provisionalMarker, "");
   const { certificate } = generateAuthority(key);
-  await writePrivateFile(pathOf(config, AUTO_TLS_FILES.tlsCa), certificate.toString());
+  await writePrivateFile(autoTlsPath(config, AUTO_TLS_FILES.tlsCa), certificate.toString());
   await writePrivateFile(keyFile, key);
 }
 
-/** Makes the files of `auto_tls` that are missing, and issues the node's certificate if one is due. */
+/** Creates the files of `auto_tls` that are missing, and issues the node's certificate if one is due. */
 export async function makeOwnCertificate(config: NodeConfig): Promise<void> {
   if (isAutomatic(config, "tlsCert")) {
-    await Deno.mkdir(pathOf(config, ""), { recursive: true, mode: 0o700 });
-    const keyFile = pathOf(config, AUTO_TLS_FILES.tlsKey);
+    await Deno.mkdir(autoTlsPath(config, ""), { recursive: true, mode: 0o700 });
+    const keyFile = autoTlsPath(config, AUTO_TLS_FILES.tlsKey);
     if (isAutomatic(config, "tlsKey") && !await pathExists(keyFile)) await writePrivateFile(keyFile, generateTlsKey());
-    if (isAutomatic(config, "tlsCaKey")) await deriveAuthority(config);
+    if (isAutomatic(config, "tlsCaKey")) await deriveCa(config);
   }
   await renewOwnCertificate(config);
 }
 
-/** A member keeps its CA, whatever its `secret_file` holds later. */
+/** Confirms the CA once the node is a member, so that later changes of `secret_file` do not replace it. */
 export async function keepAuthority(config: NodeConfig): Promise<void> {
   // A node that generated its own secret may be given another when the cluster grows, and the new nodes derive the CA
   // from that.
   if (config.cluster.secretFile === null) return;
-  const path = pathOf(config, UNPROVEN_FILE);
+  const path = autoTlsPath(config, PROVISIONAL_FILE);
   if (await pathExists(path)) await Deno.remove(path);
 }
 
-/** Leaves out the files of `auto_tls` if the first start has yet to make them, so that the rest can be checked. */
+/** Leaves out the files of `auto_tls` if the first start has yet to create them, so that the rest can be checked. */
 export async function withoutUnmadeTls(config: NodeConfig): Promise<NodeConfig> {
   const { raft, api, postgresql } = config;
-  const own = pathOf(config, AUTO_TLS_FILES.tlsCert);
-  if (raft.tlsCert !== own || await pathExists(own).catch(() => true)) return config;
+  const autoCertificate = autoTlsPath(config, AUTO_TLS_FILES.tlsCert);
+  if (raft.tlsCert !== autoCertificate) return config;
+  // An inaccessible file stays in the configuration, so that the check reports it.
+  const mayExist = await pathExists(autoCertificate).catch(nullIfSystemError) ?? true;
+  if (mayExist) return config;
   const none = { tlsCert: null, tlsKey: null, tlsCa: null };
   return {
     ...config,
     raft: { ...raft, ...none, tlsCaKey: null },
-    api: { ...api, ...api.tlsCert === own && none },
-    postgresql: { ...postgresql, ...postgresql.tlsCert === own && none },
+    api: api.tlsCert === autoCertificate ? { ...api, ...none } : api,
+    postgresql: postgresql.tlsCert === autoCertificate ? { ...postgresql, ...none } : postgresql,
   };
 }
 

@@ -1,10 +1,17 @@
+/**
+ * Generates the next cluster secret. The CA is derived from the first secret and must outlive it, so each later secret
+ * embeds the CA's key.
+ *
+ * @module
+ */
 import { join } from "node:path";
 import { pathExists, writePrivateFile } from "../../../base/mod.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
+import { logAtDebug } from "../../platform/observe/logger.ts";
 import { secretWithAuthority } from "../certificates.ts";
 import {
-  FILE,
   generateClusterSecret,
+  GENERATED_SECRET_FILE,
   generatePassword,
   isOperatorSupplied,
   JOIN_SECRET_FILE,
@@ -15,9 +22,9 @@ import { makeOwnCertificate, readAuthority } from "./node_certificate.ts";
 /** Generates the successor of a secret, of the same kind. A node that joins with it derives the members' CA. */
 export async function generateNextSecret(config: NodeConfig, current: string): Promise<string> {
   const secret = isOperatorSupplied(current) ? generatePassword() : generateClusterSecret();
-  // A file that cannot be read must not keep the old secret valid. The node's upkeep reports it.
-  const authority = await readAuthority(config).catch(() => null);
-  return authority ? secretWithAuthority(secret, authority) : secret;
+  // No failure to read the CA may keep the old secret valid. The periodic certificate renewal reports it.
+  const ca = await readAuthority(config).catch(logAtDebug("The new secret does not embed the CA's key"));
+  return ca ? secretWithAuthority(secret, ca) : secret;
 }
 
 /** Rotates the secret of a node that has no Raft log yet, unless the operator supplies it. */
@@ -28,6 +35,6 @@ export async function rotateOwnSecret(config: NodeConfig): Promise<void> {
   await makeOwnCertificate(config);
   const joinFile = join(config.node.dataDir, JOIN_SECRET_FILE);
   const usesOwnFile = config.cluster.secretFile === null && !await pathExists(joinFile);
-  const path = usesOwnFile ? join(config.node.dataDir, FILE) : joinFile;
+  const path = usesOwnFile ? join(config.node.dataDir, GENERATED_SECRET_FILE) : joinFile;
   await writePrivateFile(path, `${await generateNextSecret(config, current)}\n`);
 }

@@ -1,3 +1,9 @@
+/**
+ * Computes the settings that `pgraft init` writes into a new node's file, from the operator's choices and production
+ * defaults. It does no I/O.
+ *
+ * @module
+ */
 import { join } from "node:path";
 import { formatHostPort, isLoopback, parseHostPort } from "../../../base/mod.ts";
 import type { Place } from "../../../pg/cluster/mod.ts";
@@ -8,6 +14,7 @@ import type { Admission } from "../admission_messages.ts";
 
 /** Together with the first node, these tokens make a cluster of three. */
 export const FIRST_TOKENS = 2;
+/** The default port of each section that has a listener. */
 export const PORTS = { raft: 7400, api: 8008, postgresql: 5432 } as const;
 
 export type ClusterSecrets = Pick<Admission, "secret" | "caCertificates" | "caKey">;
@@ -22,7 +29,7 @@ export interface NodeChoices {
   readonly settings: SettingTexts;
   /** Whether the users, databases and pg_hba rules come from a backup. */
   readonly isRestored?: boolean;
-  /** The name of the node whose place it takes. */
+  /** The name of the node that it replaces. */
   readonly replaces?: string;
   /** Whether that node's data is rewound, and not moved aside. */
   readonly rewind?: boolean;
@@ -63,38 +70,56 @@ export function listenHostFor(host: string): string {
   return host.includes(":") ? "::" : "0.0.0.0";
 }
 
-/** Merges the defaults, the operator's settings, and those that the operator may not change. */
-function merge(choices: NodeChoices, defaults: SettingTexts, own: SettingTexts): SettingTexts {
-  const { directory, host, settings } = choices;
+/** The settings that point to the secrets and certificates which `pgraft init` creates. */
+function credentialSettings(choices: NodeChoices): SettingTexts {
+  const { directory, settings } = choices;
+  // The operator may bring certificates for the API and PostgreSQL, but not for the peer port.
+  const sections = ["raft"];
+  if (!("api.tls_cert" in settings)) sections.push("api");
+  const overridesPostgresTls = "postgresql.tls_cert" in settings || settings["postgresql.auto_tls"] === "false";
+  if (hasPostgres(choices) && !overridesPostgresTls) sections.push("postgresql");
 
-  const listeners: Record<string, string> = {};
-  const fixed: Record<string, string> = {
-    ...own,
+  const credentials: Record<string, string> = {
     "cluster.secret_file": join(directory, INIT_FILES.secret),
     "raft.tls_ca_key": join(directory, INIT_FILES.caKey),
   };
-  for (const [section, port] of Object.entries(PORTS)) {
-    if (section === "postgresql" && !hasPostgres(choices)) continue;
-    listeners[`${section}.listen`] = formatHostPort({ host: listenHostFor(host), port });
-    if (section !== "raft" && `${section}.tls_cert` in settings) continue;
-    if (section === "postgresql" && settings["postgresql.auto_tls"] === "false") continue;
-    fixed[`${section}.tls_cert`] = join(dataDirOf(choices), "node.crt");
-    fixed[`${section}.tls_key`] = join(directory, INIT_FILES.nodeKey);
-    fixed[`${section}.tls_ca`] = join(directory, INIT_FILES.caCertificates);
+  for (const section of sections) {
+    credentials[`${section}.tls_cert`] = join(dataDirOf(choices), "node.crt");
+    credentials[`${section}.tls_key`] = join(directory, INIT_FILES.nodeKey);
+    credentials[`${section}.tls_ca`] = join(directory, INIT_FILES.caCertificates);
   }
-  const clash = Object.keys(fixed).find((name) => name in settings);
-  if (clash) throw new Error(`pgraft init sets ${clash} itself: leave that flag out`);
-  return {
+  return credentials;
+}
+
+/** The defaults that follow from the machine and its address. */
+function hostSettings(choices: NodeChoices): SettingTexts {
+  const { host } = choices;
+  const listenAt = (port: number): string => formatHostPort({ host: listenHostFor(host), port });
+  const settings: Record<string, string> = {
     "node.data_dir": dataDirOf(choices),
     "raft.advertise": raftAddressOf(choices),
-    ...listeners,
-    ...hasPostgres(choices) && isLoopback(host) && { "postgresql.nodes_per_machine": String(FIRST_TOKENS + 1) },
-    ...hasPostgres(choices) && sharesMachine(host) && { "postgresql.public_socket": "false" },
-    // The operator's pg_hba rules come first, because the first match counts.
-    ...settings,
-    ...Object.fromEntries(Object.entries(defaults).filter(([name]) => !(name in settings))),
-    ...fixed,
+    "raft.listen": listenAt(PORTS.raft),
+    "api.listen": listenAt(PORTS.api),
   };
+  if (!hasPostgres(choices)) return settings;
+
+  settings["postgresql.listen"] = listenAt(PORTS.postgresql);
+  // A cluster on loopback has all its nodes on this machine.
+  if (isLoopback(host)) settings["postgresql.nodes_per_machine"] = String(FIRST_TOKENS + 1);
+  if (sharesMachine(host)) settings["postgresql.public_socket"] = "false";
+  return settings;
+}
+
+/** Combines the operator's settings with `defaults`, which they override, and `identity`, which they may not. */
+function merge(choices: NodeChoices, defaults: SettingTexts, identity: SettingTexts): SettingTexts {
+  const { settings } = choices;
+  const fixed = { ...identity, ...credentialSettings(choices) };
+  const clash = Object.keys(fixed).find((name) => name in settings);
+  if (clash) throw new Error(`pgraft init sets ${clash} itself: leave that flag out`);
+
+  // The order of keys matters: the operator's pg_hba rules come before the default ones, because the first match wins.
+  const remainingDefaults = Object.entries(defaults).filter(([name]) => !(name in settings));
+  return { ...hostSettings(choices), ...settings, ...Object.fromEntries(remainingDefaults), ...fixed };
 }
 
 /** The settings of the node that bootstraps a cluster, which clients of `networks` may log in to. */
@@ -106,10 +131,14 @@ export function firstNodeSettings(choices: NodeChoices, networks: readonly strin
     "postgresql.first_database": user,
     "postgresql.first_user_password_file": join(choices.directory, INIT_FILES.password),
     ...Object.fromEntries(
-      networks.map((network, at) => [`postgresql.hba.clients${at + 1}`, `hostssl all all ${network} scram-sha-256`]),
+      networks.map((
+        network,
+        index,
+      ) => [`postgresql.hba.clients${index + 1}`, `hostssl all all ${network} scram-sha-256`]),
     ),
   };
-  return merge(choices, hasPostgres(choices) && !choices.isRestored ? database : {}, {
+  const createsDatabase = hasPostgres(choices) && !choices.isRestored;
+  return merge(choices, createsDatabase ? database : {}, {
     "node.id": "1",
     "cluster.members": `1@${raftAddressOf(choices)}`,
     "cluster.bootstrap_file": join(dataDirOf(choices), "may_bootstrap"),
@@ -117,9 +146,13 @@ export function firstNodeSettings(choices: NodeChoices, networks: readonly strin
 }
 
 export function placeSettings({ zone, site }: Place): SettingTexts {
-  return { ...zone && { "node.zone": zone }, ...site && { "node.site": site } };
+  const settings: Record<string, string> = {};
+  if (zone) settings["node.zone"] = zone;
+  if (site) settings["node.site"] = site;
+  return settings;
 }
 
+/** The settings of a node that a cluster has admitted. PostgreSQL gets the same TLS setup as on the members. */
 export function joiningNodeSettings(
   choices: NodeChoices,
   cluster: Omit<Admission, keyof ClusterSecrets | "attempt">,
@@ -127,13 +160,15 @@ export function joiningNodeSettings(
   const { superuser, place, tlsNames, postgresTls } = cluster;
   const tls: Record<string, string> = postgresTls === null ? { "postgresql.auto_tls": "false" } : {};
   for (const [kind, path] of Object.entries(postgresTls ?? {})) tls[`postgresql.tls_${kind}`] = path;
-  return merge({ ...choices, settings: { ...tls, ...choices.settings, ...placeSettings(place) } }, {
-    ...hasPostgres(choices) && { "postgresql.superuser": superuser },
-    ...tlsNames.length > 0 && { "raft.tls_names": tlsNames.join(", ") },
-  }, {
-    "node.id": String(cluster.nodeId),
-    ...choices.replaces !== undefined && { "node.name": choices.replaces },
-    "cluster.name": cluster.clusterName,
-    "cluster.join": cluster.peers.join(", "),
-  });
+  const settings = { ...tls, ...choices.settings, ...placeSettings(place) };
+
+  const defaults: Record<string, string> = {};
+  if (hasPostgres(choices)) defaults["postgresql.superuser"] = superuser;
+  if (tlsNames.length > 0) defaults["raft.tls_names"] = tlsNames.join(", ");
+
+  const identity: Record<string, string> = { "node.id": String(cluster.nodeId) };
+  if (choices.replaces !== undefined) identity["node.name"] = choices.replaces;
+  identity["cluster.name"] = cluster.clusterName;
+  identity["cluster.join"] = cluster.peers.join(", ");
+  return merge({ ...choices, settings }, defaults, identity);
 }

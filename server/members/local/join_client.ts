@@ -1,3 +1,9 @@
+/**
+ * Redeems a join token at a member's API. The new node does not have the cluster's CA yet, so it authenticates the
+ * member by the key pin in the token, before it sends anything.
+ *
+ * @module
+ */
 import { Buffer } from "node:buffer";
 import http from "node:http";
 import tls from "node:tls";
@@ -27,19 +33,30 @@ function outcomeOf(status: number, bytes: Uint8Array): CallOutcome {
     const kind = RETRIED_STATUSES.includes(status) ? "retry" : "refused";
     return { kind, why: v.parse(PROBLEM, body).detail };
   } catch {
+    // The block only decodes, so any error means a truncated or foreign body.
     return { kind: "retry", why: "The response is incomplete" };
   }
+}
+
+function readResponse(response: http.IncomingMessage, resolve: (outcome: CallOutcome) => void): void {
+  let received = Buffer.alloc(0);
+  response.on("data", (chunk: Buffer) => {
+    received = Buffer.concat([received, chunk]);
+    if (received.length > MAX_RESPONSE_BYTES) resolve({ kind: "retry", why: "The response is too large" });
+  });
+  response.on("close", () => resolve(outcomeOf(response.statusCode ?? 0, received)));
 }
 
 function hasPin(certificate: Uint8Array, pin: Uint8Array): boolean {
   try {
     return pinOf(certificate).equals(pin);
   } catch {
+    // The certificate is untrusted input. If it cannot be parsed for any reason, it does not match.
     return false;
   }
 }
 
-/** `fetch` cannot do this: it hides the certificate, and trusts the system's authorities too. */
+/** Sends one request, if the server has the pinned key. `fetch` cannot do this, because it hides the certificate. */
 async function callPinned({ id, address, pin }: JoinToken, message: string): Promise<CallOutcome> {
   const where = formatHostPort(address);
   const { promise, resolve } = Promise.withResolvers<CallOutcome>();
@@ -53,14 +70,10 @@ async function callPinned({ id, address, pin }: JoinToken, message: string): Pro
       });
     }
     const path = `/v1/join?token_id=${id}&message=${message}`;
-    http.request({ createConnection: () => socket, method: "POST", path, headers: { host: where } }, (response) => {
-      let received = Buffer.alloc(0);
-      response.on("data", (chunk: Buffer) => {
-        received = Buffer.concat([received, chunk]);
-        if (received.length > MAX_RESPONSE_BYTES) retry("The response is too large");
-      });
-      response.on("close", () => resolve(outcomeOf(response.statusCode ?? 0, received)));
-    }).on("error", (error) => retry(messageOf(error))).end();
+    const request = http.request({ createConnection: () => socket, method: "POST", path, headers: { host: where } });
+    request.on("response", (response) => readResponse(response, resolve));
+    request.on("error", (error) => retry(messageOf(error)));
+    request.end();
   });
   socket.on("error", (error) => retry(messageOf(error)));
   const timer = setTimeout(() => retry("There is no response"), CALL_TIMEOUT_MS);
@@ -84,6 +97,7 @@ export async function redeemJoinToken(
   onWait: (text: string) => Promise<void>,
 ): Promise<Admission> {
   const where = formatHostPort(token.address);
+  // All retries have the same ID, so that a lost response does not use up the token.
   const attempt = crypto.randomUUID();
   const clock = systemClock();
   const deadlineMs = clock.nowMs() + JOIN_TIMEOUT_MS;

@@ -1,18 +1,32 @@
+/**
+ * Checks the ports that a node is configured to listen on, before it starts.
+ *
+ * @module
+ */
 import { formatHostPort, type HostPort, messageOf } from "../../../base/mod.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 
-const FIRST_FREE_PORT = "/proc/sys/net/ipv4/ip_unprivileged_port_start";
+const UNPRIVILEGED_PORT_START_FILE = "/proc/sys/net/ipv4/ip_unprivileged_port_start";
+
+/** A listen address, and the setting that configures it. */
+interface Listener {
+  readonly section: string;
+  readonly key: string;
+  readonly address: HostPort;
+}
 
 /** Returns the names of the settings that use a privileged port. */
 export function privilegedPortSettings({ raft, api, router }: NodeConfig): string[] {
-  const first = Number(Deno.readTextFileSync(FIRST_FREE_PORT));
+  const firstUnprivileged = Number(Deno.readTextFileSync(UNPRIVILEGED_PORT_START_FILE));
   const ports = {
     "raft.listen": raft.listen,
     "api.listen": api.listen,
     "router.read_write": router.readWrite,
     "router.read_only": router.readOnly,
   };
-  return Object.entries(ports).flatMap(([name, address]) => address !== null && address.port < first ? [name] : []);
+  return Object.entries(ports)
+    .filter(([, address]) => address !== null && address.port < firstUnprivileged)
+    .map(([name]) => name);
 }
 
 /**
@@ -27,25 +41,25 @@ export function checkPortsAvailable(
   command: "serve" | "init" = "serve",
 ): void {
   const isInit = command === "init";
-  for (const [section, key, address] of listenersOf(config)) {
+  for (const { section, key, address } of listenersOf(config)) {
     const setting = isInit ? `--${section}-${key.replace("_", "-")}` : `${key} in [${section}]`;
-    tryToListen(setting, address, !isInit && section === "postgresql");
+    tryToListen(setting, address, { mayBeTaken: !isInit && section === "postgresql" });
   }
 }
 
 /** The addresses that a node listens on, with their settings. */
-export function listenersOf({ raft, api, router, postgresql }: NodeConfig): [section: string, key: string, HostPort][] {
-  const addresses = [
-    ["raft", "listen", raft.listen],
-    ["api", "listen", api.listen],
-    ["router", "read_write", router.readWrite],
-    ["router", "read_only", router.readOnly],
-    ["postgresql", "listen", postgresql.managed ? postgresql.listen : null],
-  ] as const;
-  return addresses.flatMap(([section, key, address]) => address ? [[section, key, address]] : []);
+export function listenersOf({ raft, api, router, postgresql }: NodeConfig): Listener[] {
+  const candidates = [
+    { section: "raft", key: "listen", address: raft.listen },
+    { section: "api", key: "listen", address: api.listen },
+    { section: "router", key: "read_write", address: router.readWrite },
+    { section: "router", key: "read_only", address: router.readOnly },
+    { section: "postgresql", key: "listen", address: postgresql.managed ? postgresql.listen : null },
+  ];
+  return candidates.filter((candidate): candidate is Listener => candidate.address !== null);
 }
 
-function tryToListen(setting: string, address: HostPort, mayBeTaken: boolean): void {
+function tryToListen(setting: string, address: HostPort, { mayBeTaken }: { readonly mayBeTaken: boolean }): void {
   try {
     Deno.listen({ hostname: address.host, port: address.port }).close();
   } catch (error) {

@@ -1,7 +1,14 @@
+/**
+ * What happens when root starts pgraft: it raises limits and creates the node's directories, and then becomes `os_user`
+ * for the rest of the process.
+ *
+ * @module
+ */
 import { dirname } from "node:path";
-import { findAccount, keepProgramReadable, type OsAccount } from "../../../base/mod.ts";
+import { findAccount, keepProgramReadable, nullIfSystemError, type OsAccount } from "../../../base/mod.ts";
 import type { ValidConfig } from "../../platform/config/load.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
+import { logAtDebug } from "../../platform/observe/logger.ts";
 import { keepAwsModuleLoadable } from "../../platform/os/aws_module.ts";
 import { raisePriority } from "../../platform/os/priority.ts";
 import {
@@ -32,14 +39,16 @@ export async function dropRootPrivileges(loaded: ValidConfig, { runs }: {
   const account = nodeAccount(config.postgresql.osUser);
   const { name, uid, gid, home } = account;
   // A user who can write the configuration could choose the account that pgraft runs as.
-  const open = await findUntrustedFile(loaded, { uids: [0, uid], gids: [gid] });
-  if (open !== null) throw new Error(open);
+  const untrusted = await findUntrustedFile(loaded, { uids: [0, uid], gids: [gid] });
+  if (untrusted !== null) throw new Error(untrusted);
   if (runs) {
     raiseHardFileLimit(2 * config.router.maxConnections + OTHER_FILES);
     raisePriority(config.node.nice);
     // If os_user can edit the paths, root must not give that user ownership of them.
-    if (await isConfigRootOnly(loaded)) await makeDirectories(config, account);
+    if (await isConfigRootOnly(loaded)) await createDirectories(config, account);
   }
+
+  // The next user may be unable to read the program's own files.
   await keepAwsModuleLoadable();
   const findProgram = keepProgramReadable();
   becomeUser(account, { lowPorts: privilegedPortSettings(config).length > 0 });
@@ -65,7 +74,7 @@ export function nodeAccount(name: string): OsAccount {
   );
 }
 
-async function makeDirectories({ node, postgresql }: NodeConfig, account: OsAccount): Promise<void> {
+async function createDirectories({ node, postgresql }: NodeConfig, account: OsAccount): Promise<void> {
   await createConfiguredDirectory("data_dir in [node]", node.dataDir, async () => {
     if (await makeDirectoryFor(node.dataDir, account)) return;
     await chownEmptyDirectory(node.dataDir, account);
@@ -83,8 +92,8 @@ async function makeDirectories({ node, postgresql }: NodeConfig, account: OsAcco
 function isDirectory(path: string): boolean {
   try {
     return Deno.statSync(path).isDirectory;
-  } catch {
-    return false;
+  } catch (error) {
+    return nullIfSystemError(error) ?? false;
   }
 }
 
@@ -99,14 +108,14 @@ export async function findUntrustedFile(
   { config, sources }: ValidConfig,
   trusted: TrustedOwners,
 ): Promise<string | null> {
-  const files = filesOf(sources);
+  const files = configFilesOf(sources);
   const { onRoleChange, firstProgram } = config.postgresql;
   if (onRoleChange !== null) files.push(onRoleChange);
   if (firstProgram !== null) files.push(firstProgram);
   for (const path of files) {
-    const resolved = await resolveTrustedPath(path, trusted).catch(() => null);
-    // An inaccessible file is reported later, when reading it fails.
-    if (resolved?.kind !== "others") continue;
+    const resolved = await resolveTrustedPath(path, trusted).catch(logAtDebug("Could not resolve a configured path"));
+    // A path that cannot be resolved cannot be opened either, and is reported then.
+    if (!resolved || resolved.kind !== "others") continue;
     return `${path} says what pgraft runs, and others can change ${resolved.path}: chown root ${resolved.path} && chmod go-w ${resolved.path}`;
   }
   return null;
@@ -114,11 +123,11 @@ export async function findUntrustedFile(
 
 /** Returns whether only root can change the configuration files. */
 async function isConfigRootOnly({ sources }: ValidConfig): Promise<boolean> {
-  const ways = filesOf(sources).map((path) => resolveTrustedPath(path, ROOT_ONLY));
-  return (await Promise.all(ways)).every(({ kind }) => kind === "there");
+  const resolutions = configFilesOf(sources).map((path) => resolveTrustedPath(path, ROOT_ONLY));
+  return (await Promise.all(resolutions)).every(({ kind }) => kind === "there");
 }
 
-function filesOf(sources: ValidConfig["sources"]): string[] {
+function configFilesOf(sources: ValidConfig["sources"]): string[] {
   const files = [...sources.values()].flatMap((origin) => origin.kind === "file" ? [origin.path] : []);
   return [...new Set(files)];
 }

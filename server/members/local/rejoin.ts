@@ -1,8 +1,14 @@
+/**
+ * `pgraft rejoin`: turns a removed node into a new, empty one that joins its cluster again. Nothing is deleted. Its
+ * files are moved aside, because they may hold commits that the cluster lacks.
+ *
+ * @module
+ */
 import { join } from "node:path";
 import { pollUntil, systemClock, writePrivateFile } from "../../../base/mod.ts";
 import { createDurableState } from "../../../pg/agent/mod.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
-import { STATUS_RESPONSE } from "../../platform/http/schemas.ts";
+import { STATUS_RESPONSE, type StatusJson } from "../../platform/http/schemas.ts";
 import { signalNode } from "../../platform/os/node_lock.ts";
 import { EJECTED_FILE, refuseEjectedDatabase } from "../ejected.ts";
 import {
@@ -19,6 +25,15 @@ import { JOIN_SECRET_FILE } from "../secret.ts";
 
 const JOIN_TIMEOUT_MS = 30_000;
 const JOIN_POLL_MS = 100;
+
+interface RejoinOptions {
+  /** The cluster's current secret; null for the one in `secret_file`. */
+  readonly secret: string | null;
+  /** Accept a node that has not heard of its removal. */
+  readonly force: boolean;
+  /** Keep the database in its place, for a rewind. */
+  readonly rewind: boolean;
+}
 
 /**
  * Moves a former member's data aside, and makes the node join as a new member. Returns what was done, one sentence per
@@ -39,15 +54,6 @@ export async function rejoinLocalNode(config: NodeConfig, options: RejoinOptions
   ].join(". "));
 }
 
-interface RejoinOptions {
-  /** The cluster's current secret; null for the one in `secret_file`. */
-  readonly secret: string | null;
-  /** Accept a node that has not heard of its removal. */
-  readonly force: boolean;
-  /** Keep the database in its place, for a rewind. */
-  readonly rewind: boolean;
-}
-
 /** Moves a former member's data aside. The lines say where to. */
 export async function resetLocalNode(
   config: NodeConfig,
@@ -56,12 +62,16 @@ export async function resetLocalNode(
   const { dataDir } = config.node;
   using _lock = await lockLocalNode(config);
   await refuseEjectedDatabase(config);
-  // After a wrong secret, the copy waits for its rewind already.
-  const isRetry = rewind &&
-    ["bootstrapping", "joining"].includes((await queryLocalNode(config, STATUS_RESPONSE, "/v1/status"))?.state ?? "");
-  if (!isRetry) await refuseRejoin(config, force);
-  if (!isRetry && rewind) await requireFork(config);
+
+  // If an earlier attempt had a wrong secret, the data directory is already prepared for its rewind.
+  const isRetry = rewind && isAwaitingMembership(await queryStatus(config));
+  if (!isRetry) {
+    await refuseRejoin(config, { force });
+    if (rewind) await requireFork(config);
+  }
+
   const wasRunning = await signalNode(dataDir, "suspend");
+  // The marker keeps the node from starting if this command is interrupted.
   await writePrivateFile(join(dataDir, WIPED_FILE), "");
   const lines = isRetry ? [] : await moveMemberAside(config, rewind);
   if (secret !== null) await writePrivateFile(join(dataDir, JOIN_SECRET_FILE), `${secret}\n`);
@@ -69,7 +79,8 @@ export async function resetLocalNode(
   return { lines, wasRunning };
 }
 
-async function refuseRejoin(config: NodeConfig, force: boolean): Promise<void> {
+/** Throws if the node has no cluster to join, or if the cluster may still need its data. */
+async function refuseRejoin(config: NodeConfig, { force }: Pick<RejoinOptions, "force">): Promise<void> {
   const { node: { id, name, dataDir }, cluster } = config;
   if (cluster.join.length === 0 && cluster.members.every((member) => member.id === id)) {
     throw new Error(
@@ -77,10 +88,8 @@ async function refuseRejoin(config: NodeConfig, force: boolean): Promise<void> {
     );
   }
   if (await wasRemoved(dataDir) || await hasFile(dataDir, EJECTED_FILE)) return;
-  const status = await queryLocalNode(config, STATUS_RESPONSE, "/v1/status");
-  const isNew = status === null
-    ? !await hasFile(dataDir, "raft")
-    : status.state === "bootstrapping" || status.state === "joining";
+  const status = await queryStatus(config);
+  const isNew = status === null ? !await hasFile(dataDir, "raft") : isAwaitingMembership(status);
   // A new node may hold a database that waits to be adopted.
   if (isNew && !await hasFile(config.postgresql.dataDir, "PG_VERSION")) return;
   if (status?.raft?.leader_id) {
@@ -92,6 +101,7 @@ async function refuseRejoin(config: NodeConfig, force: boolean): Promise<void> {
   throw new Error(`${name} knows of no removal, and the cluster may need its data: if it was removed, add --force`);
 }
 
+/** Moves the node's files to a new subdirectory. A database that can be rewound stays in place. */
 async function moveMemberAside(config: NodeConfig, rewind: boolean): Promise<string[]> {
   const { dataDir } = config.node;
   const suffix = `aside-${Date.now()}`;
@@ -101,15 +111,15 @@ async function moveMemberAside(config: NodeConfig, rewind: boolean): Promise<str
   await Deno.mkdir(aside, { mode: 0o700 });
   const prepared = rewind && instance ? await prepareRewind(config, instance, join(aside, "pg_wal")) : null;
   if (prepared?.ok === false) lines.push(`The database is cloned and not rewound, because ${prepared.reason}`);
-  const kept = prepared?.ok ? prepared.value : null;
-  if (kept) lines.push(`The database will be rewound. Its WAL is kept in ${join(aside, "pg_wal")}`);
+  const rewindState = prepared?.ok ? prepared.value : null;
+  if (rewindState) lines.push(`The database will be rewound. Its WAL is kept in ${join(aside, "pg_wal")}`);
   else if (instance !== null && (await instance.data.inspect()).kind !== "empty") {
     lines.push(`The former database is kept in ${await instance.data.moveAside(suffix)}`);
   }
   for (const name of MEMBER_FILES) {
     if (await hasFile(dataDir, name)) await Deno.rename(join(dataDir, name), join(aside, name));
   }
-  if (kept) await createDurableState(join(dataDir, "ha"), kept);
+  if (rewindState) await createDurableState(join(dataDir, "ha"), rewindState);
   return [...lines, `The node's former files are kept in ${aside}`];
 }
 
@@ -117,9 +127,17 @@ async function moveMemberAside(config: NodeConfig, rewind: boolean): Promise<str
 async function waitForMembership(config: NodeConfig): Promise<string | null> {
   let waitingFor: string | null = null;
   const isRunning = await pollUntil(async () => {
-    const status = await queryLocalNode(config, STATUS_RESPONSE, "/v1/status");
+    const status = await queryStatus(config);
     waitingFor = status?.waiting_for ?? null;
     return status?.state === "running" || null;
   }, { clock: systemClock(), timeoutMs: JOIN_TIMEOUT_MS, everyMs: JOIN_POLL_MS });
   return isRunning ? null : waitingFor ?? "see its log";
+}
+
+function queryStatus(config: NodeConfig): Promise<StatusJson | null> {
+  return queryLocalNode(config, STATUS_RESPONSE, "/v1/status");
+}
+
+function isAwaitingMembership(status: StatusJson | null): boolean {
+  return status?.state === "bootstrapping" || status?.state === "joining";
 }

@@ -1,11 +1,19 @@
-const NO_ACTIVITY = {
-  requests: 0,
-  failed: 0,
-  appended: 0,
-  committed: 0,
+/**
+ * The resettable activity counters that the compatibility interfaces report. Prometheus has its own, in metrics.ts.
+ *
+ * @module
+ */
+
+interface ActivityCounts {
+  requests: number;
+  failed: number;
+  appended: number;
+  committed: number;
   /** Unix milliseconds of the last request. */
-  lastAtMs: null as number | null,
-};
+  lastAtMs: number | null;
+}
+
+const NO_ACTIVITY: Readonly<ActivityCounts> = { requests: 0, failed: 0, appended: 0, committed: 0, lastAtMs: null };
 
 /** Cumulative counts of a node's Raft traffic. */
 interface RaftTraffic {
@@ -16,37 +24,39 @@ interface RaftTraffic {
 /** Counts client requests over HTTP and SQL, since the node's start or the last reset. */
 export class ActivityRecorder {
   #counts = { ...NO_ACTIVITY };
-  #atReset: RaftTraffic = { heartbeatsSent: 0, electionsStarted: 0 };
+  /** Raft's counters only grow, so a reset records their values as a baseline. */
+  #baseline: RaftTraffic = { heartbeatsSent: 0, electionsStarted: 0 };
 
   constructor(private readonly traffic: () => RaftTraffic) {}
 
-  /** A request has ended. */
-  ended(isGood: boolean): void {
+  /** Counts a completed request. */
+  ended(succeeded: boolean): void {
     this.#counts.requests += 1;
-    if (!isGood) this.#counts.failed += 1;
+    if (!succeeded) this.#counts.failed += 1;
     this.#counts.lastAtMs = Date.now();
   }
 
-  /** An entry of the log is proposed. */
+  /** Counts an entry that was proposed to the replicated log. */
   appending(): void {
     this.#counts.appended += 1;
   }
 
+  /** Counts a proposed entry that was committed. */
   committed(): void {
     this.#counts.committed += 1;
   }
 
-  counts(): typeof NO_ACTIVITY & { heartbeats: number; elections: number } {
+  counts(): ActivityCounts & { heartbeats: number; elections: number } {
     const { heartbeatsSent, electionsStarted } = this.traffic();
     return {
       ...this.#counts,
-      heartbeats: heartbeatsSent - this.#atReset.heartbeatsSent,
-      elections: electionsStarted - this.#atReset.electionsStarted,
+      heartbeats: heartbeatsSent - this.#baseline.heartbeatsSent,
+      elections: electionsStarted - this.#baseline.electionsStarted,
     };
   }
 
   reset(): void {
     this.#counts = { ...NO_ACTIVITY };
-    this.#atReset = { ...this.traffic() };
+    this.#baseline = { ...this.traffic() };
   }
 }

@@ -1,3 +1,10 @@
+/**
+ * A bounded, in-memory journal of what a node has observed, such as elections and failovers. `/v1/events` streams it,
+ * and a client resumes by sequence number.
+ *
+ * @module
+ */
+
 /** How many events a node remembers. */
 export const MAX_EVENTS = 1024;
 
@@ -47,24 +54,27 @@ export class EventJournal {
   readonly boot = crypto.getRandomValues(new Uint8Array(4)).toHex();
   readonly #events: NodeEvent[] = [];
   readonly #listeners = new Set<() => void>();
-  #last = 0;
+  #lastSequence = 0;
 
+  /** Appends an event, evicts the oldest if the journal is full, and notifies the listeners. */
   record(event: EventDraft): void {
-    this.#events.push({ ...event, sequence: ++this.#last, atMs: Date.now() });
+    this.#lastSequence += 1;
+    this.#events.push({ ...event, sequence: this.#lastSequence, atMs: Date.now() });
     if (this.#events.length > MAX_EVENTS) this.#events.shift();
     for (const listener of [...this.#listeners]) listener();
   }
 
   /** The newest sequence number; 0 before the first event. */
   last(): number {
-    return this.#last;
+    return this.#lastSequence;
   }
 
   /** The oldest retained sequence number; `last() + 1` if the journal is empty. */
   oldest(): number {
-    return this.#last - this.#events.length + 1;
+    return this.#lastSequence - this.#events.length + 1;
   }
 
+  /** Returns an event; null if it was evicted or has not happened yet. */
   at(sequence: number): NodeEvent | null {
     return this.#events[sequence - this.oldest()] ?? null;
   }

@@ -1,3 +1,9 @@
+/**
+ * Writes log lines asynchronously through a bounded queue. A stalled disk or log reader must not block the event loop,
+ * which also runs Raft. So lines are dropped when the queue is full, and the loss is reported later.
+ *
+ * @module
+ */
 import { type Clock, withTimeout } from "../../../base/mod.ts";
 
 /** The queue limit for a slow reader. Further lines are dropped, and the loss is logged. */
@@ -18,11 +24,14 @@ function requireProgress(count: number): number {
 
 /** Writes lines in order, without blocking the caller. */
 export class LineWriter {
-  #lines: string[] = [];
-  #chars = 0;
-  #lost = 0;
+  #queue: string[] = [];
+  #queuedChars = 0;
+  #droppedCount = 0;
+  /** The task that drains the queue; null while it is idle. */
   #pumping: Promise<void> | null = null;
-  /** A timer sets it. The time alone would not tell a reader that has stalled from a process that was busy. */
+  /**
+   * Whether a write is overdue. A timer sets it, because elapsed time alone could also mean that this process was busy.
+   */
   #isStalled = false;
   #isClosed = false;
 
@@ -36,12 +45,12 @@ export class LineWriter {
   /** Queues a line, given without its newline. */
   write(line: string): void {
     if (this.#isClosed) return;
-    if (this.#chars + line.length >= MAX_QUEUED_CHARS) {
-      this.#lost += 1;
+    if (this.#queuedChars + line.length >= MAX_QUEUED_CHARS) {
+      this.#droppedCount += 1;
       return;
     }
-    this.#lines.push(line);
-    this.#chars += line.length + 1;
+    this.#queue.push(line);
+    this.#queuedChars += line.length + 1;
     this.#pumping ??= this.#pump();
   }
 
@@ -49,12 +58,13 @@ export class LineWriter {
   flushSync(): void {
     if (this.#isStalled) return;
     try {
-      while (this.#lines.length + this.#lost > 0) {
+      while (this.#hasOutput()) {
         const { bytes } = this.#takeBatch();
-        for (let at = 0; at < bytes.length;) at += requireProgress(this.output.writeSync(bytes.subarray(at)));
+        let written = 0;
+        while (written < bytes.length) written += requireProgress(this.output.writeSync(bytes.subarray(written)));
       }
     } catch {
-      // The process is exiting and its output is already closed.
+      // The process is exiting and its log has failed, so there is nowhere to report any error.
     }
   }
 
@@ -63,20 +73,27 @@ export class LineWriter {
     this.#isClosed = true;
     if (this.#pumping) await withTimeout(this.#pumping, { clock: this.clock, timeoutMs: FLUSH_TIMEOUT_MS });
     // Discard the lines that a stalled reader has not taken, so that the exit does not retry them.
-    this.#lines = [];
-    this.#lost = 0;
+    this.#queue = [];
+    this.#droppedCount = 0;
+  }
+
+  #hasOutput(): boolean {
+    return this.#queue.length > 0 || this.#droppedCount > 0;
   }
 
   async #pump(): Promise<void> {
-    while (this.#lines.length + this.#lost > 0) {
+    while (this.#hasOutput()) {
       const { bytes, count } = this.#takeBatch();
-      const timer = this.clock.after(FLUSH_TIMEOUT_MS, () => this.#isStalled = true);
+      const timer = this.clock.after(FLUSH_TIMEOUT_MS, () => {
+        this.#isStalled = true;
+      });
       try {
-        for (let at = 0; at < bytes.length;) at += requireProgress(await this.output.write(bytes.subarray(at)));
+        let written = 0;
+        while (written < bytes.length) written += requireProgress(await this.output.write(bytes.subarray(written)));
       } catch {
         // The error cannot be logged now. The next successful write reports the loss.
-        this.#lost += count;
-        if (this.#lines.length === 0) break;
+        this.#droppedCount += count;
+        if (this.#queue.length === 0) break;
       } finally {
         timer.cancel();
         this.#isStalled = false;
@@ -89,18 +106,18 @@ export class LineWriter {
   #takeBatch(): { bytes: Uint8Array; count: number } {
     let text = "";
     let count = 0;
-    for (const line of this.#lines) {
+    for (const line of this.#queue) {
       if (count > 0 && text.length + line.length > MAX_BATCH_CHARS) break;
       text += `${line}\n`;
       count += 1;
     }
-    this.#chars -= text.length;
-    this.#lines = this.#lines.slice(count);
+    this.#queuedChars -= text.length;
+    this.#queue = this.#queue.slice(count);
     // Lines are dropped when the queue is full, so the notice belongs after the queued lines.
-    if (this.#lines.length === 0 && this.#lost > 0) {
-      text += `${this.lostLine(this.#lost)}\n`;
-      count += this.#lost;
-      this.#lost = 0;
+    if (this.#queue.length === 0 && this.#droppedCount > 0) {
+      text += `${this.lostLine(this.#droppedCount)}\n`;
+      count += this.#droppedCount;
+      this.#droppedCount = 0;
     }
     return { bytes: new TextEncoder().encode(text), count };
   }

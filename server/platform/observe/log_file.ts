@@ -1,3 +1,8 @@
+/**
+ * The log destination for `log.file`, which SIGHUP reopens after a rotation.
+ *
+ * @module
+ */
 import { endOf, messageOf } from "../../../base/mod.ts";
 import type { LogDestination } from "./line_writer.ts";
 
@@ -7,15 +12,19 @@ import type { LogDestination } from "./line_writer.ts";
  */
 export async function openLogFile(path: string): Promise<LogDestination & Disposable & { reopen(): Promise<void> }> {
   let file = await openToAppend(path);
-  let writing: Promise<number> | null = null;
+  let lastWrite: Promise<number> | null = null;
   return {
-    write: (bytes) => writing = file.write(bytes),
+    write: (bytes) => {
+      lastWrite = file.write(bytes);
+      return lastWrite;
+    },
     writeSync: (bytes) => file.writeSync(bytes),
     async reopen(): Promise<void> {
       const next = await openToAppend(path);
+      // Switch at once, but close the previous file only after its last write.
       using _previous = file;
       file = next;
-      await endOf(writing);
+      await endOf(lastWrite);
     },
     [Symbol.dispose]: () => file.close(),
   };

@@ -1,3 +1,8 @@
+/**
+ * The logging interface for all server code. Where the lines go is configured once per process, by logging.ts.
+ *
+ * @module
+ */
 import { getLogger, type Logger } from "@logtape/logtape";
 import { messageOf } from "../../../base/mod.ts";
 
@@ -17,7 +22,7 @@ export function logger(category: string | readonly string[]): Logger {
   return getLogger([ROOT_CATEGORY, category].flat());
 }
 
-/** Returns a rejection handler for a failure that needs no operator: it is repeated, or costs nothing. */
+/** Returns a rejection handler for a failure that needs no attention, because the work is retried or optional. */
 export function logAtDebug(message: string): (error: unknown) => void {
   return (error) => logger("node").debug(message, { reason: messageOf(error) });
 }
@@ -27,7 +32,7 @@ export class LogLevelControl {
   #configured: LogLevel;
   #override: LogLevel | null = null;
 
-  /** `configured` is in force already. */
+  /** `configured` is assumed to be applied already. */
   constructor(configured: LogLevel, private readonly apply: (level: LogLevel) => void) {
     this.#configured = configured;
   }

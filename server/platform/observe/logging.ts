@@ -1,3 +1,9 @@
+/**
+ * Configures LogTape for a node's process, and formats each event as one line of text or JSON. Secrets are redacted and
+ * control characters escaped, because events may quote untrusted input.
+ *
+ * @module
+ */
 import { configureSync, getConfig, type LogRecord, resetSync } from "@logtape/logtape";
 import { escapeCodeUnit, logDestructionTo, systemClock } from "../../../base/mod.ts";
 import { LineWriter, type LogDestination } from "./line_writer.ts";
@@ -5,11 +11,11 @@ import { logger, type LogLevel, ROOT_CATEGORY } from "./logger.ts";
 import { type LogValue, sanitizeLogFields, sanitizeLogText } from "./redact.ts";
 
 /** How many events are remembered. */
-const MAX_RECENT = 1000;
+const MAX_RECENT_EVENTS = 1000;
 /** Control, invisible and bidirectional characters, line and paragraph separators, and lone surrogates. */
 const UNPRINTABLE = /[\p{Cc}\p{Cf}\p{Zl}\p{Zp}\p{Cs}]/gu;
 /** A text value that needs no quotes. */
-const BARE = /^[^\s"'=\\{}[\],]+$/;
+const UNQUOTED_VALUE = /^[^\s"'=\\{}[\],]+$/;
 
 const SHORT_ESCAPES: ReadonlyMap<string, string> = new Map([["\n", "\\n"], ["\r", "\\r"], ["\t", "\\t"]]);
 
@@ -50,37 +56,40 @@ export interface Logging {
  */
 export function configureLogging({ level, format, node, output = Deno.stderr }: LoggingOptions): Logging {
   if (getConfig() !== null) throw new Error("Logging is configured already: dispose of it first");
-  const lineOf = format === "json" ? jsonLine : textLine;
-  const writer = new LineWriter(output, systemClock(), (count) =>
-    lineOf(node, {
+  const formatLine = format === "json" ? jsonLine : textLine;
+  const lostLine = (count: number): string =>
+    formatLine(node, {
       category: [ROOT_CATEGORY, "logging"],
       level: "warning",
       message: [],
       rawMessage: "Lines of the log were lost: it was not read in time",
       timestamp: Date.now(),
       properties: { count },
-    }));
+    });
+  const writer = new LineWriter(output, systemClock(), lostLine);
   logDestructionTo((level, message) => logger("data")[level](message));
+
   const recent: RecentLogEvent[] = [];
   let sequence = 0;
-  const lines = (record: LogRecord): void => {
-    writer.write(lineOf(node, record));
+  const sink = (record: LogRecord): void => {
+    writer.write(formatLine(node, record));
+    sequence += 1;
     recent.push({
-      sequence: ++sequence,
+      sequence,
       atMs: record.timestamp,
       level: record.level,
       source: categoryOf(record),
       message: bodyOf(record),
     });
-    if (recent.length > MAX_RECENT) recent.shift();
+    if (recent.length > MAX_RECENT_EVENTS) recent.shift();
   };
   const setLevel = (lowestLevel: LogLevel): void =>
     configureSync({
       reset: true,
-      sinks: { lines },
+      sinks: { lines: sink },
       loggers: [
         { category: ROOT_CATEGORY, sinks: ["lines"], lowestLevel },
-        // Only `[log] audit` controls audit lines. The log level must not, because a caller with the right to operate
+        // Only `[log] audit` controls audit lines. The log level must not, because a caller with the permission `operate`
         // can change it.
         { category: [ROOT_CATEGORY, "audit"], sinks: ["lines"], parentSinks: "override", lowestLevel: "info" },
         // LogTape's own messages, for example about a sink that threw.
@@ -103,7 +112,7 @@ export function configureLogging({ level, format, node, output = Deno.stderr }: 
 
 /** Keeps an event on one line, and neutralizes terminal escape sequences. */
 function escapeUnprintable(text: string): string {
-  return text.replace(UNPRINTABLE, (one) => SHORT_ESCAPES.get(one) ?? one.split("").map(escapeCodeUnit).join(""));
+  return text.replace(UNPRINTABLE, (char) => SHORT_ESCAPES.get(char) ?? char.split("").map(escapeCodeUnit).join(""));
 }
 
 function messageText({ rawMessage, message }: LogRecord): string {
@@ -120,7 +129,7 @@ function fieldsOf({ level, properties }: LogRecord, errors: "text" | "object"): 
 }
 
 function textValue(value: LogValue): string {
-  const isBare = typeof value === "string" && BARE.test(value) && escapeUnprintable(value) === value;
+  const isBare = typeof value === "string" && UNQUOTED_VALUE.test(value) && escapeUnprintable(value) === value;
   return isBare ? value : JSON.stringify(value);
 }
 

@@ -1,3 +1,10 @@
+/**
+ * A small Prometheus client. Code either updates a counter, gauge or histogram as things happen, or registers a
+ * {@linkcode CollectedMetric} that is read at scrape time. The registry enforces the naming conventions, and bounds the
+ * number of series.
+ *
+ * @module
+ */
 import { invariant } from "../../../base/mod.ts";
 import type { Read } from "./raft_metrics.ts";
 
@@ -142,17 +149,17 @@ export class Histogram {
     this.#sum = 0;
   }
 
+  /** Returns the cumulative buckets, the sum and the count, as the text format requires. */
   samples(name: string, pairs: LabelPairs): SeriesSample[] {
-    let seen = 0;
-    return [
-      ...Array.from(this.#counts, (count, i): SeriesSample => ({
-        name: `${name}_bucket`,
-        pairs: [...pairs, ["le", formatValue(this.bounds[i] ?? Infinity)]],
-        value: seen += count,
-      })),
-      { name: `${name}_sum`, pairs, value: this.#sum },
-      { name: `${name}_count`, pairs, value: seen },
-    ];
+    const samples: SeriesSample[] = [];
+    let total = 0;
+    for (const [bucket, count] of this.#counts.entries()) {
+      total += count;
+      const upperBound = formatValue(this.bounds[bucket] ?? Infinity);
+      samples.push({ name: `${name}_bucket`, pairs: [...pairs, ["le", upperBound]], value: total });
+    }
+    samples.push({ name: `${name}_sum`, pairs, value: this.#sum }, { name: `${name}_count`, pairs, value: total });
+    return samples;
   }
 }
 
@@ -223,8 +230,8 @@ export class MetricRegistry {
   }
 
   #register(type: MetricType, { name, help }: Definition): void {
-    const fault = validateMetricName(type, name);
-    invariant(fault === null, fault ?? name);
+    const violation = validateMetricName(type, name);
+    invariant(violation === null, violation ?? name);
     invariant(!this.#names.has(name), `${name} is defined twice`);
     invariant(help !== "", `${name} says what it is`);
     this.#names.add(name);
@@ -236,14 +243,14 @@ export class MetricRegistry {
     create: () => T,
   ): MetricFamily<L, T> {
     this.#register(type, { name, help });
-    for (const fault of labels.map(validateLabelName)) invariant(fault === null, `${name}: ${fault}`);
+    for (const violation of labels.map(validateLabelName)) invariant(violation === null, `${name}: ${violation}`);
     const family = new Map<string, { pairs: LabelPairs; series: T }>();
-    const find = (pairs: LabelPairs): T => {
+    const findOrCreate = (pairs: LabelPairs): T => {
       const key = JSON.stringify(pairs);
-      const found = family.get(key);
-      if (found) return found.series;
+      const existing = family.get(key);
+      if (existing) return existing.series;
       if (family.size >= MAX_SERIES && pairs.some(([, value]) => value !== OTHER_LABEL)) {
-        return find(labels.map((label) => [label, OTHER_LABEL]));
+        return findOrCreate(labels.map((label) => [label, OTHER_LABEL]));
       }
       const series = create();
       family.set(key, { pairs, series });
@@ -256,7 +263,7 @@ export class MetricRegistry {
       );
       return [{ name, help, type, samples }];
     });
-    return { with: (values) => find(labels.map((label) => [label, values[label]])) };
+    return { with: (values) => findOrCreate(labels.map((label) => [label, values[label]])) };
   }
 }
 
@@ -266,8 +273,8 @@ function collect<S>(
   shared: LabelPairs = [],
 ): ScrapedMetric[] {
   return metrics.map(({ name, help, type, read }) => {
-    const found = source === null ? null : read(source);
-    const values: readonly MetricSample[] = typeof found === "number" ? [{ value: found }] : found ?? [];
+    const reading = source === null ? null : read(source);
+    const values: readonly MetricSample[] = typeof reading === "number" ? [{ value: reading }] : reading ?? [];
     const samples = values.map(({ labels = {}, value }) => ({
       name,
       pairs: [...shared, ...Object.entries(labels)],
@@ -292,9 +299,13 @@ function renderMetric({ name, type, help, samples }: ScrapedMetric): string {
 }
 
 function renderSample({ name, pairs, value }: SeriesSample): string {
-  const labels = pairs.map(([label, text]) => `${label}="${escapeText(text.toWellFormed()).replaceAll('"', '\\"')}"`)
-    .join();
-  return `${name}${labels && `{${labels}}`} ${formatValue(value)}\n`;
+  if (pairs.length === 0) return `${name} ${formatValue(value)}\n`;
+  const labels = pairs.map(([label, text]) => `${label}="${escapeLabelValue(text)}"`);
+  return `${name}{${labels.join(",")}} ${formatValue(value)}\n`;
+}
+
+function escapeLabelValue(text: string): string {
+  return escapeText(text.toWellFormed()).replaceAll('"', '\\"');
 }
 
 function formatValue(value: number): string {
@@ -311,14 +322,11 @@ export function validateMetricName(type: MetricType, name: string): string | nul
   if (!METRIC_NAME.test(name)) return `${name} is not in lower case after pgraft_ or process_`;
   if (NOT_A_BASE_UNIT.test(name)) return `${name} is not in base units (seconds, bytes, ratio)`;
   if (RESERVED_SUFFIX.test(name)) return `${name} ends like a part of a histogram`;
-  if ((type === "counter") !== name.endsWith("_total")) {
-    return type === "counter"
-      ? `The counter ${name} does not end in _total`
-      : `${name} ends in _total and is no counter`;
-  }
-  return type === "histogram" && !/_(seconds|bytes)$/.test(name)
-    ? `The histogram ${name} does not end in its unit`
-    : null;
+  const endsInTotal = name.endsWith("_total");
+  if (type === "counter" && !endsInTotal) return `The counter ${name} does not end in _total`;
+  if (type !== "counter" && endsInTotal) return `${name} ends in _total and is no counter`;
+  if (type === "histogram" && !/_(seconds|bytes)$/.test(name)) return `The histogram ${name} does not end in its unit`;
+  return null;
 }
 
 /** Returns the violation of the naming conventions, or null. */
@@ -332,6 +340,7 @@ export function gaugeOf<S>(name: string, help: string, read: CollectedMetric<S>[
   return { type: "gauge", name, help, read };
 }
 
+/** Describes a counter that is read from a source. */
 export function counterOf<S>(name: string, help: string, read: Read<S>): CollectedMetric<S> {
   return { type: "counter", name, help, read };
 }

@@ -1,5 +1,5 @@
 /**
- * Logs, metrics, events and the audit trail.
+ * Logging, metrics and the event journal. Start with logger.ts to write to the log, and metrics.ts to define a metric.
  *
  * May import: base, raft.
  *

@@ -1,3 +1,9 @@
+/**
+ * The metrics of Raft and its transport. Most are read from their status at scrape time. Durations are recorded as they
+ * occur, by an observer of the Raft driver.
+ *
+ * @module
+ */
 import type { DriverObserver, MemberStatus, RaftStatus } from "../../../raft/mod.ts";
 import type { PeerStats } from "../../../raft/transport/mod.ts";
 import {
@@ -43,11 +49,11 @@ export const RAFT_METRICS: readonly CollectedMetric<RaftStatus>[] = [
   gaugeOf(
     "pgraft_role",
     "1 for the role in the Raft group",
-    ({ role }) => ROLES.map((one) => ({ labels: { role: one }, value: +(one === role) })),
+    ({ role }) => ROLES.map((candidate) => ({ labels: { role: candidate }, value: Number(candidate === role) })),
   ),
-  gaugeOf("pgraft_is_leader", "Whether this node is the Raft leader", ({ role }) => +(role === "leader")),
+  gaugeOf("pgraft_is_leader", "Whether this node is the Raft leader", ({ role }) => Number(role === "leader")),
   statusField("pgraft_leader_id", "The Raft leader that this node knows, 0 for none", "leaderId"),
-  gaugeOf("pgraft_has_leader", "Whether this node knows a Raft leader", ({ leaderId }) => +(leaderId !== 0)),
+  gaugeOf("pgraft_has_leader", "Whether this node knows a Raft leader", ({ leaderId }) => Number(leaderId !== 0)),
   statusField("pgraft_commit_index", "The last entry that this node knows to be committed", "commitIndex"),
   statusField("pgraft_applied_index", "The last entry that this node has applied", "appliedIndex"),
   statusField("pgraft_last_index", "The last entry of the log", "lastIndex"),
@@ -81,12 +87,12 @@ export const RAFT_METRICS: readonly CollectedMetric<RaftStatus>[] = [
   gaugeOf(
     "pgraft_member_active",
     "On the leader: whether the member answered lately",
-    perMember(({ active }) => active === null ? null : +active),
+    perMember(({ active }) => active === null ? null : Number(active)),
   ),
   gaugeOf(
     "pgraft_member_gone",
     "Whether the member's process is gone, as this node's streams show",
-    perMember(({ gone }) => +gone),
+    perMember(({ gone }) => Number(gone)),
   ),
 ];
 
@@ -97,8 +103,8 @@ export const PEER_METRICS: readonly CollectedMetric<PeersStats>[] = [
     "Whether the stream from the peer (in) or to it (out) is established",
     (peers) =>
       [...peers].flatMap(([id, { receivingSinceMs, sending }]) => [
-        { labels: { peer: `${id}`, direction: "in" }, value: +(receivingSinceMs !== null) },
-        { labels: { peer: `${id}`, direction: "out" }, value: +sending },
+        { labels: { peer: `${id}`, direction: "in" }, value: Number(receivingSinceMs !== null) },
+        { labels: { peer: `${id}`, direction: "out" }, value: Number(sending) },
       ]),
   ),
   gaugeOf(
@@ -109,27 +115,28 @@ export const PEER_METRICS: readonly CollectedMetric<PeersStats>[] = [
   gaugeOf(
     "pgraft_peer_queue_bytes",
     "Size of the messages that wait to be sent to the peer",
-    perPeer((one) => one.queuedBytes),
+    perPeer((stats) => stats.queuedBytes),
   ),
   gaugeOf(
     "pgraft_peer_queue_messages",
     "Messages that wait to be sent to the peer",
-    perPeer((one) => one.queuedMessages),
+    perPeer((stats) => stats.queuedMessages),
   ),
   counterOf(
     "pgraft_peer_dropped_messages_total",
     "Messages to the peer that were dropped",
-    perPeer((one) => one.droppedMessages),
+    perPeer((stats) => stats.droppedMessages),
   ),
   counterOf(
     "pgraft_peer_received_messages_total",
     "Messages that came from the peer",
-    perPeer((one) => one.receivedMessages),
+    perPeer((stats) => stats.receivedMessages),
   ),
 ];
 
+/** Registers the driver's metrics, and returns the observer that updates them. */
 export function defineDriverMetrics(collectors: MetricRegistry): DriverObserver {
-  const persist = collectors.histogram({
+  const persistDuration = collectors.histogram({
     name: "pgraft_persist_duration_seconds",
     help: "Time to write a batch to disk",
     bounds: DISK_BUCKETS_SECONDS,
@@ -139,8 +146,11 @@ export function defineDriverMetrics(collectors: MetricRegistry): DriverObserver 
     help: "Entries that were written to disk",
   });
   const applied = collectors.counter({ name: "pgraft_applied_entries_total", help: "Entries that were applied" });
-  const applying = collectors.counter({ name: "pgraft_apply_seconds_total", help: "Time spent in the state machine" });
-  const commit = collectors.histogram({
+  const applySeconds = collectors.counter({
+    name: "pgraft_apply_seconds_total",
+    help: "Time spent in the state machine",
+  });
+  const commitDuration = collectors.histogram({
     name: "pgraft_commit_duration_seconds",
     help: "Time from a proposal of this node until it was applied here",
     bounds: LATENCY_BUCKETS_SECONDS,
@@ -149,7 +159,7 @@ export function defineDriverMetrics(collectors: MetricRegistry): DriverObserver 
     name: "pgraft_snapshots_taken_total",
     help: "Snapshots of this node's state that became durable",
   });
-  const taking = collectors.counter({
+  const snapshotSeconds = collectors.counter({
     name: "pgraft_snapshots_taken_seconds_total",
     help: "Time from the beginning of snapshots until they were durable",
   });
@@ -157,28 +167,28 @@ export function defineDriverMetrics(collectors: MetricRegistry): DriverObserver 
     name: "pgraft_snapshots_installed_total",
     help: "Snapshots of a leader that this node has installed",
   });
-  const size = collectors.gauge({
+  const snapshotSize = collectors.gauge({
     name: "pgraft_snapshot_size_bytes",
     help: "Size of the last snapshot that was taken or installed, 0 before",
   });
   return {
     persisted: (entries, tookMs) => {
       persisted.add(entries);
-      persist.observe(tookMs / 1000);
+      persistDuration.observe(tookMs / 1000);
     },
     applied: (entries, tookMs) => {
       applied.add(entries);
-      applying.add(tookMs / 1000);
+      applySeconds.add(tookMs / 1000);
     },
-    committed: (tookMs) => commit.observe(tookMs / 1000),
+    committed: (tookMs) => commitDuration.observe(tookMs / 1000),
     snapshotTaken: (sizeBytes, tookMs) => {
       taken.add();
-      taking.add(tookMs / 1000);
-      size.set(sizeBytes);
+      snapshotSeconds.add(tookMs / 1000);
+      snapshotSize.set(sizeBytes);
     },
     snapshotInstalled: (sizeBytes) => {
       installed.add();
-      size.set(sizeBytes);
+      snapshotSize.set(sizeBytes);
     },
   };
 }

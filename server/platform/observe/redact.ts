@@ -1,11 +1,22 @@
+/**
+ * Makes arbitrary values safe to log: it redacts what looks like a secret, by field name and by pattern, and bounds
+ * size and depth.
+ *
+ * @module
+ */
 import { messageOf } from "../../../base/mod.ts";
 
 /** The replacement for a secret. */
 export const REDACTED = "[redacted]";
 /** `postgres://user:SECRET@host`. */
-const IN_ADDRESS = /([a-z][a-z0-9+.-]{0,30}:\/\/[^\s:/@]{0,200}:)[^\s@/]+@/gi;
+const SECRET_IN_URL = /([a-z][a-z0-9+.-]{0,30}:\/\/[^\s:/@]{0,200}:)[^\s@/]+@/gi;
 /** `Bearer SECRET`, `Basic SECRET`. A word under 16 characters is taken for prose. */
-const IN_HEADER = /\b(Bearer|Basic)\s+[A-Za-z0-9._~+/=-]{16,}/gi;
+const SECRET_IN_HEADER = /\b(Bearer|Basic)\s+[A-Za-z0-9._~+/=-]{16,}/gi;
+
+/** `password=SECRET`, `"token":"SECRET"`, as in connection strings and bodies. */
+const SECRET_IN_ASSIGNMENT =
+  /((?:secret|token|password|passwd|passphrase|apikey)(?:\s*=\s*|\\*["']\s*:\s*\\*))('(?:[^'\\]|\\.)*'?|"(?:[^"\\]|\\.)*"?|[^\s,;&"'}]+)/gi;
+
 /** The maximum nesting depth that is logged. */
 const MAX_LOG_DEPTH = 5;
 /** How many values one event shows, over all depths. */
@@ -30,10 +41,6 @@ const SECRET_NAMES: readonly string[] = [
   "verifier",
 ];
 
-/** `password=SECRET`, `"token":"SECRET"`, as in connection strings and bodies. */
-const IN_PAIR =
-  /((?:secret|token|password|passwd|passphrase|apikey)(?:\s*=\s*|\\*["']\s*:\s*\\*))('(?:[^'\\]|\\.)*'?|"(?:[^"\\]|\\.)*"?|[^\s,;&"'}]+)/gi;
-
 /** Whether a field name, such as `api_token` or `userPassword`, suggests a secret. */
 export function isSecretName(name: string): boolean {
   const letters = name.toLowerCase().replace(/[^a-z0-9]/g, "");
@@ -42,10 +49,10 @@ export function isSecretName(name: string): boolean {
 
 /** Redacts secrets in well-known patterns. This is a last defense: callers must still not log secrets. */
 export function redactText(text: string): string {
-  return text.replace(IN_ADDRESS, `$1${REDACTED}@`).replace(IN_PAIR, `$1${REDACTED}`).replace(
-    IN_HEADER,
-    `$1 ${REDACTED}`,
-  );
+  return text
+    .replace(SECRET_IN_URL, `$1${REDACTED}@`)
+    .replace(SECRET_IN_ASSIGNMENT, `$1${REDACTED}`)
+    .replace(SECRET_IN_HEADER, `$1 ${REDACTED}`);
 }
 
 /** A value that can be written as JSON, without secrets. */
@@ -53,10 +60,10 @@ export type LogValue = null | boolean | number | string | readonly LogValue[] | 
 
 /** Makes a text safe to log: truncates it and redacts its secrets. */
 export function sanitizeLogText(text: string): string {
-  const more = text.length - MAX_LOG_TEXT_CHARS;
+  const excess = text.length - MAX_LOG_TEXT_CHARS;
   // Cut first: the search for secrets must not take long for a long text.
-  const shown = redactText(more > 0 ? text.slice(0, MAX_LOG_TEXT_CHARS) : text);
-  return more > 0 ? `${shown} (${more} more)` : shown;
+  const sanitized = redactText(excess > 0 ? text.slice(0, MAX_LOG_TEXT_CHARS) : text);
+  return excess > 0 ? `${sanitized} (${excess} more)` : sanitized;
 }
 
 function errorHead(error: Error, stacks: boolean): string {
@@ -64,6 +71,7 @@ function errorHead(error: Error, stacks: boolean): string {
   return stacks ? error.stack ?? head : head;
 }
 
+/** Formats an error and its chain of causes on one line. */
 function errorText(error: Error, stacks: boolean): string {
   let text = errorHead(error, stacks);
   let cause = error.cause;
@@ -86,21 +94,21 @@ export function sanitizeLogFields(
   const ancestors: object[] = [];
   let valuesLeft = MAX_LOG_VALUES;
 
-  function ofEntries(entries: Iterable<readonly [unknown, unknown]>): Record<string, LogValue> {
-    const shown: [string, LogValue][] = [];
+  function sanitizeEntries(entries: Iterable<readonly [unknown, unknown]>): Record<string, LogValue> {
+    const sanitized: [string, LogValue][] = [];
     for (const [key, value] of entries) {
       if (value === undefined) continue;
       if (valuesLeft <= 0) {
-        shown.push(["more", "[cut]"]);
+        sanitized.push(["more", "[cut]"]);
         break;
       }
       const name = String(key);
-      shown.push([sanitizeLogText(name), ofValue(isSecretName(name) ? REDACTED : value)]);
+      sanitized.push([sanitizeLogText(name), sanitizeValue(isSecretName(name) ? REDACTED : value)]);
     }
-    return Object.fromEntries(shown);
+    return Object.fromEntries(sanitized);
   }
 
-  function ofObject(value: object): LogValue {
+  function sanitizeObject(value: object): LogValue {
     if (ArrayBuffer.isView(value) || value instanceof ArrayBuffer) return `[${value.byteLength} bytes]`;
     if (value instanceof Date) return String(value.toJSON());
     if (value instanceof URL) return sanitizeLogText(value.href);
@@ -108,20 +116,20 @@ export function sanitizeLogFields(
       if (errors === "text") return sanitizeLogText(errorText(value, stacks));
       const { name, message, stack, cause } = value;
       const code = "code" in value ? value.code : undefined;
-      return ofEntries(Object.entries({ name, message, code, cause, stack: stacks ? stack : undefined }));
+      return sanitizeEntries(Object.entries({ name, message, code, cause, stack: stacks ? stack : undefined }));
     }
     if (!Array.isArray(value) && !(value instanceof Set)) {
-      return ofEntries(value instanceof Map ? value : Object.entries(value));
+      return sanitizeEntries(value instanceof Map ? value : Object.entries(value));
     }
-    const shown: LogValue[] = [];
+    const sanitized: LogValue[] = [];
     for (const item of value) {
-      if (valuesLeft <= 0) return [...shown, "[cut]"];
-      shown.push(ofValue(item));
+      if (valuesLeft <= 0) return [...sanitized, "[cut]"];
+      sanitized.push(sanitizeValue(item));
     }
-    return shown;
+    return sanitized;
   }
 
-  function ofValue(value: unknown): LogValue {
+  function sanitizeValue(value: unknown): LogValue {
     valuesLeft -= 1;
     if (typeof value === "number" && Number.isFinite(value)) return value;
     if (typeof value === "boolean" || value === null) return value;
@@ -131,14 +139,14 @@ export function sanitizeLogFields(
     if (ancestors.length >= MAX_LOG_DEPTH) return "[deep]";
     ancestors.push(value);
     try {
-      return ofObject(value);
+      return sanitizeObject(value);
     } catch {
-      // A getter threw; the event matters more than this value.
+      // A getter or a proxy can throw anything. The event matters more than this value.
       return "[unreadable]";
     } finally {
       ancestors.pop();
     }
   }
 
-  return Object.entries(ofEntries(Object.entries(fields)));
+  return Object.entries(sanitizeEntries(Object.entries(fields)));
 }

@@ -1,12 +1,18 @@
+/**
+ * Loads AWS's credential library on demand. It is large, and needed only to get S3 credentials from an IAM role.
+ *
+ * @module
+ */
 import { IS_SOURCE, messageOf, readTextFileIfExists, sideModuleUrl } from "../../../base/mod.ts";
 import { logAtDebug } from "../observe/logger.ts";
 
 let loaded: unknown = null;
 
-/** Loads AWS's credential library. Its address is computed, so that the bundler leaves it out of the program. */
+/** Loads AWS's credential library. Its URL is computed, so that the bundler leaves it out of the program. */
 export async function importAwsModule<Exports>(): Promise<Exports> {
   try {
-    return (loaded ??= await import(sideModuleUrl("aws.js"))) as Exports;
+    loaded ??= await import(sideModuleUrl("aws.js"));
+    return loaded as Exports;
   } catch (error) {
     throw new Error(
       `AWS's credential library can't be loaded (${messageOf(error)}): ` +
@@ -16,18 +22,25 @@ export async function importAwsModule<Exports>(): Promise<Exports> {
 }
 
 /**
- * Run from source, the library is in root's cache, which the next user can't read. So where AWS may give a role, it is
- * loaded before root is dropped. A failure is reported when the library is needed.
+ * Preloads the AWS modules before root privileges are dropped. When pgraft runs from source they are in root's cache,
+ * which the next user cannot read. A failure is reported when the library is needed.
  */
 export async function keepAwsModuleLoadable(): Promise<void> {
   if (!IS_SOURCE) return;
   // The request signer is in that cache too, and an S3 repository can be set up at any time.
   await import("aws4fetch");
-  const hasVariable = Object.keys(Deno.env.toObject()).some((name) =>
-    /^AWS_(WEB|CONTAINER|EC2_METADATA_SERVICE)_/.test(name)
-  );
-  const hardware = await readTextFileIfExists("/sys/class/dmi/id/modalias").catch(() => null);
-  if (hasVariable || /amazon/i.test(hardware ?? "")) {
+  if (await mayHaveIamRole()) {
     await importAwsModule().catch(logAtDebug("The module for AWS's roles was not loaded ahead"));
   }
+}
+
+/** Whether the environment or the hardware suggests that this process runs on AWS. */
+async function mayHaveIamRole(): Promise<boolean> {
+  const variables = Object.keys(Deno.env.toObject());
+  if (variables.some((name) => /^AWS_(WEB|CONTAINER|EC2_METADATA_SERVICE)_/.test(name))) return true;
+  // This is only a hint, so no failure to read it may stop the node.
+  const hardware = await readTextFileIfExists("/sys/class/dmi/id/modalias").catch(
+    logAtDebug("Could not identify the hardware"),
+  );
+  return /amazon/i.test(hardware ?? "");
 }

@@ -1,26 +1,38 @@
+/**
+ * Forces a garbage collection after large HTTP messages. Each leaves several copies outside V8's heap, which V8 would
+ * otherwise let grow to hundreds of megabytes.
+ *
+ * @module
+ */
 import { setFlagsFromString } from "node:v8";
 import { runInNewContext } from "node:vm";
 import { releaseFreedMemory } from "../../../base/mod.ts";
 
 /** After so many bytes of large messages, their garbage is collected. */
 const COLLECT_BYTES = 8 << 20;
-/** Raft runs on the same thread. */
+/** The largest share of time that is spent collecting, because Raft runs on the same thread. */
 const MAX_TIME_SHARE = 0.2;
 
 let uncollectedBytes = 0;
-let nextMs = 0;
+let notBeforeMs = 0;
 let collect: (() => void) | null = null;
 
-/**
- * Notes a large body or response. Each leaves several copies outside V8's heap, which V8 would let grow to hundreds of
- * megabytes.
- */
+/** Counts a large request or response body, and collects garbage if enough has accumulated. */
 export function noteLargeMessage(bytes: number): void {
-  if ((uncollectedBytes += bytes) < COLLECT_BYTES || performance.now() < nextMs) return;
-  const beganMs = performance.now();
+  uncollectedBytes += bytes;
+  if (uncollectedBytes < COLLECT_BYTES || performance.now() < notBeforeMs) return;
+
+  const startedAtMs = performance.now();
   uncollectedBytes = 0;
-  if (collect === null) setFlagsFromString("--expose-gc");
-  (collect ??= runInNewContext("gc") as () => void)();
+  collect ??= exposeCollector();
+  collect();
   releaseFreedMemory();
-  nextMs = beganMs + (performance.now() - beganMs) / MAX_TIME_SHARE;
+  const tookMs = performance.now() - startedAtMs;
+  notBeforeMs = startedAtMs + tookMs / MAX_TIME_SHARE;
+}
+
+/** Returns V8's `gc()`, which exists only in contexts that are created after the flag is set. */
+function exposeCollector(): () => void {
+  setFlagsFromString("--expose-gc");
+  return runInNewContext("gc");
 }

@@ -1,5 +1,21 @@
+/**
+ * Coordinates a node's process with the commands that run on its machine.
+ *
+ * A command locks the data directory for as long as it works. A node needs the same lock to start, so a service manager
+ * cannot start the node in between. A running node holds a second lock, on its PID file. The kernel releases both locks
+ * when their holder dies.
+ *
+ * @module
+ */
 import { join } from "node:path";
-import { nullIfMissing, pollUntil, readProcessStat, systemClock, writeAll } from "../../../base/mod.ts";
+import {
+  nullIfMissing,
+  nullIfSystemError,
+  pollUntil,
+  readProcessStat,
+  systemClock,
+  writeAll,
+} from "../../../base/mod.ts";
 
 const PID_FILE = "pgraft.pid";
 const LOCK_POLL_MS = 20;
@@ -19,9 +35,9 @@ export const STOP_SIGNALS = {
 export type StopRequest = keyof typeof STOP_SIGNALS;
 
 async function waitForLock(file: Deno.FsFile, signal: AbortSignal): Promise<boolean> {
-  const isLocked = async (): Promise<true | null> => await file.tryLock(true) || null;
+  const tryLock = async (): Promise<true | null> => await file.tryLock(true) || null;
   const limits = { clock: systemClock(), timeoutMs: Infinity, signal };
-  return await pollUntil(isLocked, { ...limits, everyMs: LOCK_POLL_MS }) ?? false;
+  return await pollUntil(tryLock, { ...limits, everyMs: LOCK_POLL_MS }) ?? false;
 }
 
 /**
@@ -31,7 +47,7 @@ async function waitForLock(file: Deno.FsFile, signal: AbortSignal): Promise<bool
  * @returns The lock; null if the directory cannot be opened, as before a node's first start.
  */
 export async function lockDataDirectory(directory: string, signal: AbortSignal): Promise<Disposable | null> {
-  const file = await Deno.open(directory).catch(() => null);
+  const file = await Deno.open(directory).catch(nullIfSystemError);
   if (file === null || await waitForLock(file, signal)) return file;
   file.close();
   throw new Deno.errors.Busy(`Another pgraft command is working in ${directory}: let it finish first`);
@@ -68,9 +84,12 @@ export async function signalNode(directory: string, request: StopRequest): Promi
   using file = await nullIfMissing(Deno.open(path));
   if (file === null) return false;
   const isUnlocked = await file.tryLock(true);
+
+  // The start time tells the node from an unrelated process that has reused its PID.
   const [pid, startTime] = (await Deno.readTextFile(path)).split("\n");
-  const process = readProcessStat(Number(pid));
-  if (!process || process.state === "Z" || process.startTime !== startTime) {
+  const stat = readProcessStat(Number(pid));
+  const isAlive = stat !== null && stat.state !== "Z" && stat.startTime === startTime;
+  if (!isAlive) {
     if (isUnlocked) return false;
     throw new Error(`The node in ${directory} runs in another container or on another machine: run this command there`);
   }

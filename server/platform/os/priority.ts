@@ -1,4 +1,9 @@
-import { normalNice, readProcessStat, setNice } from "../../../base/mod.ts";
+/**
+ * Raises the node's scheduling priority, so that a busy PostgreSQL cannot delay heartbeats or a failover.
+ *
+ * @module
+ */
+import { messageOf, normalNice, readProcessStat, setNice } from "../../../base/mod.ts";
 import { logger } from "../observe/logger.ts";
 
 const LOG = logger("node");
@@ -11,28 +16,31 @@ const LOG = logger("node");
  */
 export function raisePriority(nice: number): void {
   if (nice === 0) return;
-  const refused = setNice(nice);
-  if (refused !== null) {
+  const failure = setNice(nice);
+  if (failure !== null) {
     if (normalNice() > 0) return LOG.info("This node may not raise its scheduling priority, so it lowers PostgreSQL's");
     return LOG.info(
       "This node may not raise its scheduling priority, so PostgreSQL's sessions can delay it: " +
         "grant it CAP_SYS_NICE, or set nice = 0 in [node]",
-      { why: refused },
+      { why: failure },
     );
   }
+
+  // On Linux, each thread has its own nice value.
   for (const { name } of Deno.readDirSync("/proc/self/task")) setNice(nice, Number(name));
-  raiseSession(nice);
+  raiseAutogroup(nice);
 }
 
 /**
  * With autogroup scheduling the kernel shares CPU between sessions, and each PostgreSQL backend is its own session.
  * Raise ours only if this process leads it, as a service does: a terminal's session has other processes.
  */
-function raiseSession(nice: number): void {
+function raiseAutogroup(nice: number): void {
   if (readProcessStat(Deno.pid)?.session !== Deno.pid) return;
   try {
     Deno.writeTextFileSync("/proc/self/autogroup", String(nice));
-  } catch {
-    // The kernel has no autogroup scheduling.
+  } catch (error) {
+    // Best effort: the kernel may lack autogroup scheduling, or refuse the change.
+    LOG.debug("Could not raise the priority of the autogroup", { reason: messageOf(error) });
   }
 }

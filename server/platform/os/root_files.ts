@@ -1,5 +1,14 @@
-import { constants, open } from "node:fs/promises";
+/**
+ * The file operations that pgraft performs as root.
+ *
+ * The database user could replace any path component that it can write with a symlink, and so make root read, write or
+ * give away another file. Root therefore acts only on paths that {@linkcode resolveTrustedPath} has found to be out of
+ * other users' reach.
+ *
+ * @module
+ */
 import { lchownSync } from "node:fs";
+import { constants, open } from "node:fs/promises";
 import { isAbsolute, join, resolve } from "node:path";
 import { listNames, nullIfMissing, type OsAccount, syncPath, writeAll } from "../../../base/mod.ts";
 
@@ -10,22 +19,85 @@ const OTHERS_WRITE = 0o002;
 const STICKY = 0o1000;
 export const ROOT_ONLY: TrustedOwners = { uids: [0], gids: [] };
 
+/** The result of resolving a path through components that only trusted users can change. */
+type PathResolution =
+  /** The path exists. */
+  | { readonly kind: "there"; readonly path: string; readonly info: Deno.FileInfo }
+  | {
+    readonly kind: "missing";
+    readonly path: string;
+    /** The remaining components below the missing one. */
+    readonly remaining: readonly string[];
+  }
+  /** An untrusted user can change this component. */
+  | { readonly kind: "others"; readonly path: string };
+
+/** The users and groups that may change a path. */
+export interface TrustedOwners {
+  readonly uids: readonly number[];
+  readonly gids: readonly number[];
+}
+
+/** Whether an untrusted user can change a file's content or a directory's entries. */
+function isWritableByUntrusted({ uid, gid, mode, isDirectory }: Deno.FileInfo, { uids, gids }: TrustedOwners): boolean {
+  if (!uids.includes(uid ?? -1)) return true;
+  const bits = mode ?? 0;
+  // In a sticky directory, other users cannot rename or remove an entry that they do not own.
+  if (isDirectory && (bits & STICKY) !== 0) return false;
+  return (bits & OTHERS_WRITE) !== 0 || ((bits & GROUP_WRITES) !== 0 && !gids.includes(gid ?? -1));
+}
+
+/**
+ * Resolves a path, including symlinks. Stops at the first component that an untrusted user can change, and returns
+ * that.
+ */
+export async function resolveTrustedPath(path: string, trusted: TrustedOwners): Promise<PathResolution> {
+  let current = "/";
+  let remaining = componentsOf(path);
+  let links = 0;
+  while (links <= MAX_LINKS) {
+    const info = await Deno.lstat(current);
+    if (isWritableByUntrusted(info, trusted)) return { kind: "others", path: current };
+    const [name, ...rest] = remaining;
+    if (name === undefined) return { kind: "there", path: current, info };
+    const next = join(current, name);
+    const entry = await nullIfMissing(Deno.lstat(next));
+    if (entry === null) return { kind: "missing", path: next, remaining: rest };
+    // The owner of an entry can replace it, even in a sticky directory.
+    if (!trusted.uids.includes(entry.uid ?? -1)) return { kind: "others", path: next };
+    if (entry.isSymlink) {
+      links += 1;
+      const target = await Deno.readLink(next);
+      if (isAbsolute(target)) current = "/";
+      remaining = [...componentsOf(target), ...rest];
+      continue;
+    }
+    current = next;
+    remaining = rest;
+  }
+  throw new Error(`"${path}" contains a loop of symbolic links: correct them`);
+}
+
+function componentsOf(path: string): string[] {
+  return path.split("/").filter((part) => part !== "" && part !== ".");
+}
+
 /**
  * As root, creates a directory and makes a user its owner. Does nothing if any user but root can change a part of the
  * path: the user must then create it without root's help.
  *
- * @returns Whether it was made.
+ * @returns Whether it was created.
  */
 export async function makeDirectoryFor(path: string, account: OsAccount): Promise<boolean> {
   const resolved = await resolveTrustedPath(path, ROOT_ONLY);
   if (resolved.kind !== "missing") return false;
-  let at = resolved.path;
-  for (const name of resolved.left) {
-    await Deno.mkdir(at, { mode: 0o755 });
-    at = join(at, name);
+  let current = resolved.path;
+  for (const name of resolved.remaining) {
+    await Deno.mkdir(current, { mode: 0o755 });
+    current = join(current, name);
   }
-  await Deno.mkdir(at, { mode: 0o700 });
-  chownToAccount(at, account);
+  await Deno.mkdir(current, { mode: 0o700 });
+  chownToAccount(current, account);
   return true;
 }
 
@@ -72,12 +144,12 @@ export async function makeConfigDirectory(path: string): Promise<void> {
       `Others can change ${resolved.path}, so root writes no secrets below it: choose another --dir, or run pgraft init without root`,
     );
   }
-  let at = resolved.path;
-  for (const name of ["", ...resolved.left]) {
-    at = join(at, name);
-    await Deno.mkdir(at, { mode: 0o755 });
+  let current = resolved.path;
+  for (const name of ["", ...resolved.remaining]) {
+    current = join(current, name);
+    await Deno.mkdir(current, { mode: 0o755 });
     // The node's user must be able to enter it, whatever root's umask is.
-    await Deno.chmod(at, 0o755);
+    await Deno.chmod(current, 0o755);
   }
 }
 
@@ -130,73 +202,13 @@ export async function readTextAsRoot(path: string): Promise<string> {
   );
 }
 
-/** The result of resolving a path through components that only trusted users can change. */
-type PathResolution =
-  | { readonly kind: "there"; readonly path: string; readonly info: Deno.FileInfo }
-  | {
-    readonly kind: "missing";
-    readonly path: string;
-    /** The remaining components below the missing one. */
-    readonly left: readonly string[];
-  }
-  /** An untrusted user can change this component. */
-  | { readonly kind: "others"; readonly path: string };
-
-/** The users and groups that may change a path. */
-export interface TrustedOwners {
-  readonly uids: readonly number[];
-  readonly gids: readonly number[];
-}
-
-/** Whether an untrusted user can change a file's content or a directory's entries. */
-function isWritableByUntrusted({ uid, gid, mode, isDirectory }: Deno.FileInfo, { uids, gids }: TrustedOwners): boolean {
-  if (!uids.includes(uid ?? -1)) return true;
-  const bits = mode ?? 0;
-  // In a sticky directory, other users cannot rename or remove an entry that they do not own.
-  if (isDirectory && (bits & STICKY) !== 0) return false;
-  return (bits & OTHERS_WRITE) !== 0 || ((bits & GROUP_WRITES) !== 0 && !gids.includes(gid ?? -1));
-}
-
-/**
- * Resolves a path, including symlinks. Stops at the first component that an untrusted user can change, and returns
- * that.
- */
-export async function resolveTrustedPath(path: string, trusted: TrustedOwners): Promise<PathResolution> {
-  let at = "/";
-  let left = partsOf(path);
-  for (let links = 0; links <= MAX_LINKS;) {
-    const info = await Deno.lstat(at);
-    if (isWritableByUntrusted(info, trusted)) return { kind: "others", path: at };
-    const [name, ...rest] = left;
-    if (name === undefined) return { kind: "there", path: at, info };
-    const next = join(at, name);
-    const found = await nullIfMissing(Deno.lstat(next));
-    if (found === null) return { kind: "missing", path: next, left: rest };
-    if (!trusted.uids.includes(found.uid ?? -1)) return { kind: "others", path: next };
-    if (found.isSymlink) {
-      links += 1;
-      const target = await Deno.readLink(next);
-      if (isAbsolute(target)) at = "/";
-      left = [...partsOf(target), ...rest];
-      continue;
-    }
-    at = next;
-    left = rest;
-  }
-  throw new Error(`"${path}" contains a loop of symbolic links: correct them`);
-}
-
-function partsOf(path: string): string[] {
-  return path.split("/").filter((part) => part !== "" && part !== ".");
-}
-
 /** Moves those of the files that exist into a new folder of their directory, and returns that folder. */
 export async function moveConfigFilesAside(directory: string, names: readonly string[]): Promise<string | null> {
-  const present = await listNames(directory);
-  const found = names.filter((name) => present.includes(name));
-  if (found.length === 0) return null;
+  const entries = await listNames(directory);
+  const existing = names.filter((name) => entries.includes(name));
+  if (existing.length === 0) return null;
   const aside = join(directory, `aside-${Date.now()}`);
   await Deno.mkdir(aside, { mode: 0o700 });
-  for (const name of found) await Deno.rename(join(directory, name), join(aside, name));
+  for (const name of existing) await Deno.rename(join(directory, name), join(aside, name));
   return aside;
 }

@@ -1,8 +1,15 @@
+/**
+ * Limits the kernel's buffers for the API's connections, through libc. They would grow to megabytes each, which defeats
+ * the memory limits: Deno reads all pending input at once, and a response that fits into the buffer looks delivered.
+ *
+ * @module
+ */
 import { withLibc } from "../../../base/mod.ts";
 
-/** Linux doubles it. */
+/** The requested size of each buffer. Linux doubles it. */
 const BUFFER_BYTES = 32 << 10;
 const SOL_SOCKET = 1;
+/** SO_SNDBUF, SO_RCVBUF and SO_ACCEPTCONN. */
 const OPTION = { sendBuffer: 7, receiveBuffer: 8, isListening: 30 };
 /** AF_INET and AF_INET6. */
 const IP_FAMILIES = [2, 10];
@@ -12,23 +19,30 @@ const SYMBOLS = {
   setsockopt: { parameters: ["i32", "i32", "i32", "buffer", "u32"], result: "i32" },
 } as const;
 
-/**
- * Makes the kernel's buffers small for the connections that a port of this process accepts from now on. They would grow
- * to megabytes each. Deno reads all that waits in them at once, and a response that fits into one counts as read.
- */
+/** Sets the buffer sizes of this process's listening socket. The connections that it accepts inherit them. */
 export function limitSocketBuffers(port: number): void {
   if (Deno.build.os !== "linux") return;
-  withLibc(SYMBOLS, (call) => {
-    // Deno does not tell a listener's file descriptor.
+  withLibc(SYMBOLS, (libc) => {
+    // Deno does not expose a listener's file descriptor, so search for it.
     for (const { name } of Deno.readDirSync("/proc/self/fd")) {
-      const [fd, address, isListening] = [Number(name), new Uint16Array(2), new Int32Array(1)];
-      call.getsockopt(fd, SOL_SOCKET, OPTION.isListening, isListening, Uint32Array.of(isListening.byteLength));
-      call.getsockname(fd, address, Uint32Array.of(address.byteLength));
-      const isIp = IP_FAMILIES.includes(address[0] ?? 0);
-      if (!isListening[0] || !isIp || new DataView(address.buffer).getUint16(2) !== port) continue;
+      const fd = Number(name);
+      if (listeningPortOf(libc, fd) !== port) continue;
       for (const option of [OPTION.sendBuffer, OPTION.receiveBuffer]) {
-        call.setsockopt(fd, SOL_SOCKET, option, Int32Array.of(BUFFER_BYTES), Int32Array.BYTES_PER_ELEMENT);
+        libc.setsockopt(fd, SOL_SOCKET, option, Int32Array.of(BUFFER_BYTES), Int32Array.BYTES_PER_ELEMENT);
       }
     }
   });
+}
+
+/** Returns the port on which a file descriptor listens; null if it is not a listening IP socket. */
+function listeningPortOf(libc: Deno.DynamicLibrary<typeof SYMBOLS>["symbols"], fd: number): number | null {
+  const isListening = new Int32Array(1);
+  libc.getsockopt(fd, SOL_SOCKET, OPTION.isListening, isListening, Uint32Array.of(isListening.byteLength));
+  if (!isListening[0]) return null;
+
+  // Both `sockaddr_in` and `sockaddr_in6` begin with the family in host byte order, and the port in network order.
+  const address = new Uint16Array(2);
+  libc.getsockname(fd, address, Uint32Array.of(address.byteLength));
+  const [family = 0] = address;
+  return IP_FAMILIES.includes(family) ? new DataView(address.buffer).getUint16(address.BYTES_PER_ELEMENT) : null;
 }

@@ -1,3 +1,12 @@
+/**
+ * The network layer below Raft's HTTP transport.
+ *
+ * Peers speak HTTP/2, which `Deno.serve` provides, but without connection limits or client certificates. So an
+ * {@linkcode HttpListener} accepts each connection and terminates TLS, and then pipes the plaintext to an inner
+ * `Deno.serve` on a Unix socket.
+ *
+ * @module
+ */
 import { once } from "node:events";
 import net from "node:net";
 import { dirname, join } from "node:path";
@@ -11,7 +20,12 @@ import {
   withTimeout,
 } from "../../../base/mod.ts";
 import type { PeerDialer, PeerListener, ServePeer } from "../../../raft/transport/mod.ts";
-import { HTTP_LISTENER_LIMITS, type HttpListenerStats } from "../http/connection_table.ts";
+import {
+  type ConnectionTable,
+  HTTP_LISTENER_LIMITS,
+  type HttpConnection,
+  type HttpListenerStats,
+} from "../http/connection_table.ts";
 import { HttpListener, MAX_PIPELINED } from "../http/listener.ts";
 import { describeTlsError } from "../tls/peer_errors.ts";
 import type { TlsStore } from "../tls/store.ts";
@@ -55,81 +69,108 @@ export function createPeerDialer(options: PeerDialerOptions): PeerDialer {
   };
 }
 
-/** Opens the peer port: a front with TLS, `TCP_NODELAY` and the limits, which pipes each connection to `Deno.serve`. */
+/** Opens the peer port. */
 async function listen(
   { clock, tls, onTlsFailure, onListening }: PeerDialerOptions,
   where: HostPort,
   serve: ServePeer,
 ): Promise<PeerListener> {
-  const trial = await Deno.makeTempDir({ dir: SOCKET_PARENT }).catch(() => Deno.makeTempDir());
-  await Deno.remove(trial);
+  const socketParent = await findSocketParent();
   const servers = new Scope();
   const files = shareFiles(openFileLimit()).peers;
-  const front = await HttpListener.open(
-    {
-      where,
-      clock,
-      tls: tls && { source: tls, onFailure: onTlsFailure },
-      limits: {
-        ...HTTP_LISTENER_LIMITS,
-        ...UNAUTHENTICATED_LIMITS,
-        maxConnections: Math.max(MIN_CONNECTIONS, files / FILES_PER_CONNECTION),
-      },
-    },
-    ["h2", "http/1.1"],
-    (socket, connection, { table }) => {
-      const handler: Deno.ServeHandler = (request, { completed }) => {
-        const finish = (): void => {
-          connection.active -= 1;
-          connection.idleSinceMs = clock.nowMs();
-        };
-        connection.active += 1;
-        completed.then(finish, finish);
-        table.hold(connection, REQUEST_BYTES);
-        if (connection.active > MAX_PIPELINED) connection.close();
-        // The server still hands over the requests that it has parsed.
-        if (socket.destroyed) return new Response(null, { status: 503 });
-        const trust = (): void => table.trust(connection);
-        return serve(request, { host: connection.host, trust });
+  const limits = {
+    ...HTTP_LISTENER_LIMITS,
+    ...UNAUTHENTICATED_LIMITS,
+    maxConnections: Math.max(MIN_CONNECTIONS, files / FILES_PER_CONNECTION),
+  };
+  const options = { where, clock, limits, tls: tls && { source: tls, onFailure: onTlsFailure } };
+
+  const listener = await HttpListener.open(options, ["h2", "http/1.1"], (socket, connection, { table }) => {
+    const handler = meteredHandler({ socket, connection, table, clock }, serve);
+    socket.on("data", ({ length }) => table.hold(connection, length));
+
+    // Wait for the first bytes, so that an idle connection gets no server.
+    socket.once("data", (firstBytes) => {
+      if (socket.destroyed || !table.admitCostly(connection)) return;
+      const inner = createInnerSocket(connection, clock);
+      socket.once("close", () => inner.destroy());
+      const startPiping = (): void => {
+        inner.write(firstBytes);
+        socket.pipe(inner).pipe(socket);
       };
-      socket.on("data", ({ length }) => table.hold(connection, length));
-      // Wait for the first bytes, so that a silent connection gets no server.
-      socket.once("data", (first) => {
-        if (socket.destroyed || !table.admitCostly(connection)) return;
-        const inner = new net.Socket().on("pause", () => connection.stalledSinceMs ??= clock.nowMs()).on(
-          "resume",
-          () => connection.stalledSinceMs = null,
-        ).on("error", connection.close);
-        socket.once("close", () => inner.destroy());
-        servers.spawn(() =>
-          serveOne(inner, dirname(trial), handler, () => {
-            inner.write(first);
-            socket.pipe(inner).pipe(socket);
-          }).catch(connection.close)
-        );
-        socket.pause();
-      });
-    },
-  );
-  onListening(() => front.stats());
+      // Any failure costs only this connection, and the peer reconnects.
+      servers.spawn(() => runInnerServer(inner, socketParent, handler, startPiping).catch(connection.close));
+      socket.pause();
+    });
+  });
+
+  onListening(() => listener.stats());
   return {
-    address: front.address,
+    address: listener.address,
     async close(): Promise<void> {
-      await withTimeout(front.shutdown(), { clock, timeoutMs: DRAIN_TIMEOUT_MS });
-      front.close();
+      await withTimeout(listener.shutdown(), { clock, timeoutMs: DRAIN_TIMEOUT_MS });
+      listener.close();
       await servers.close();
     },
   };
 }
 
 /**
- * Connects `client` to a `Deno.serve` of its own, and runs that until the client closes.
- *
- * A request on a Unix socket does not tell which connection it came on, but the limits must know which one has proven a
- * member. And a server that runs out of files ends, which here costs only its own connection. The socket is in a
- * private directory and is removed once it is connected, so nobody can get around the front.
+ * Chooses the directory for the inner sockets: {@linkcode SOCKET_PARENT}, or the temporary one if that fails at all.
  */
-async function serveOne(
+async function findSocketParent(): Promise<string> {
+  const trial = await Deno.makeTempDir({ dir: SOCKET_PARENT }).catch(() => Deno.makeTempDir());
+  await Deno.remove(trial);
+  return dirname(trial);
+}
+
+interface AcceptedConnection {
+  readonly socket: net.Socket;
+  readonly connection: HttpConnection;
+  readonly table: ConnectionTable;
+  readonly clock: Clock;
+}
+
+/** Wraps the transport's handler, to report the requests of one connection to the connection table. */
+function meteredHandler({ socket, connection, table, clock }: AcceptedConnection, serve: ServePeer): Deno.ServeHandler {
+  const finish = (): void => {
+    connection.active -= 1;
+    connection.idleSinceMs = clock.nowMs();
+  };
+  return (request, { completed }) => {
+    connection.active += 1;
+    completed.then(finish, finish);
+    table.hold(connection, REQUEST_BYTES);
+    if (connection.active > MAX_PIPELINED) connection.close();
+    // After a close, the server still delivers the requests that it has parsed.
+    if (socket.destroyed) return new Response(null, { status: 503 });
+    return serve(request, { host: connection.host, trust: () => table.trust(connection) });
+  };
+}
+
+/**
+ * Creates the socket to the inner server. The pipe pauses it while the peer is not reading, which reveals a stall.
+ */
+function createInnerSocket(connection: HttpConnection, clock: Clock): net.Socket {
+  const inner = new net.Socket();
+  inner.on("pause", () => {
+    connection.stalledSinceMs ??= clock.nowMs();
+  });
+  inner.on("resume", () => {
+    connection.stalledSinceMs = null;
+  });
+  inner.on("error", connection.close);
+  return inner;
+}
+
+/**
+ * Connects `client` to a dedicated `Deno.serve`, and runs that until the client closes.
+ *
+ * A shared server would not do: a request on a Unix socket does not reveal its connection, but the limits must know
+ * which one has authenticated. Also, a server stops when it runs out of file descriptors. The socket is in a private
+ * directory and is removed once it is connected, so nobody can bypass the listener.
+ */
+async function runInnerServer(
   client: net.Socket,
   parent: string,
   handler: Deno.ServeHandler,
@@ -144,9 +185,10 @@ async function serveOne(
   try {
     signal.throwIfAborted();
     const onError = (): Response => new Response(null, { status: 500 });
-    finished = Deno.serve({ path, signal, onError, onListen: () => {} }, handler).finished.catch((error) =>
-      void client.destroy(error)
-    );
+    const server = Deno.serve({ path, signal, onError, onListen: () => {} }, handler);
+    finished = server.finished.catch((error) => {
+      client.destroy(error);
+    });
     await once(client.connect(path), "connect", { signal });
     onConnected();
   } finally {

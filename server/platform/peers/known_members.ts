@@ -1,3 +1,9 @@
+/**
+ * The member list against which the transport authenticates peers. A node must authenticate the leader before it can
+ * receive the log entries that name that leader, so it also accepts a newer list from a peer.
+ *
+ * @module
+ */
 import type { ConfigurationAt, Index, NodeId } from "../../../raft/mod.ts";
 import { type KeyPair, type ListedMember, type MemberKeys, signWith } from "../../../raft/transport/mod.ts";
 
@@ -29,8 +35,8 @@ interface KnownMembersOptions {
 /** The cluster's members as this node knows them: from its own log, or from a peer whose list is newer. */
 export class KnownMembers implements MemberKeys {
   readonly #options: KnownMembersOptions;
-  #own = NO_MEMBERS;
-  #heard = NO_MEMBERS;
+  #fromLog = NO_MEMBERS;
+  #fromPeer = NO_MEMBERS;
 
   constructor(options: KnownMembersOptions) {
     this.#options = options;
@@ -40,7 +46,7 @@ export class KnownMembers implements MemberKeys {
   follow({ index, configuration: { members } }: ConfigurationAt): void {
     // Raft does not require keys. An empty key matches no signature.
     const known = members.map(({ id, incarnation, address, key = "" }) => ({ id, incarnation, address, key }));
-    this.#own = { index, members: known };
+    this.#fromLog = { index, members: known };
   }
 
   /**
@@ -48,11 +54,12 @@ export class KnownMembers implements MemberKeys {
    * and a node that was down may not know the current leader.
    */
   learn(list: MemberList): void {
-    if (list.index >= this.#heard.index) this.#heard = list;
+    if (list.index >= this.#fromPeer.index) this.#fromPeer = list;
   }
 
+  /** The newer of the two lists. */
   roster(): MemberList {
-    return this.#isOwn() ? this.#own : this.#heard;
+    return this.#isLogCurrent() ? this.#fromLog : this.#fromPeer;
   }
 
   memberOf(id: NodeId): KnownMember | null {
@@ -63,13 +70,14 @@ export class KnownMembers implements MemberKeys {
     return this.roster().index;
   }
 
+  /** The index of the list if it includes this node, else 0. */
   ownIndex(): Index {
     return this.memberOf(this.#options.id) === null ? 0 : this.index();
   }
 
-  /** Peers send only committed configurations. */
+  /** Whether the list is committed. One from a peer always is, because peers send no others. */
   isCommitted(): boolean {
-    return !this.#isOwn() || this.#own.index <= this.#options.commitIndex();
+    return !this.#isLogCurrent() || this.#fromLog.index <= this.#options.commitIndex();
   }
 
   sign(data: Uint8Array): string {
@@ -80,7 +88,7 @@ export class KnownMembers implements MemberKeys {
     this.#options.onUnknownPeer();
   }
 
-  #isOwn(): boolean {
-    return this.#own.members.length > 0 && this.#own.index >= this.#heard.index;
+  #isLogCurrent(): boolean {
+    return this.#fromLog.members.length > 0 && this.#fromLog.index >= this.#fromPeer.index;
   }
 }

@@ -1,3 +1,12 @@
+/**
+ * Shares the peer port between Raft and the features. Besides Raft's messages, it carries:
+ *
+ * - calls: a request with a response (`define`);
+ * - notes: one-way messages that may be lost (`defineNote`);
+ * - downloads: streams of bytes (`downloads` and `download`).
+ *
+ * @module
+ */
 import { decodeJson, encodeJson, messageOf, pause, present, type Scope, systemClock } from "../../../base/mod.ts";
 import {
   type Index,
@@ -15,18 +24,18 @@ import {
 } from "../../../raft/transport/mod.ts";
 import type { NodeConfig } from "../config/node_config.ts";
 import type { HttpListenerStats } from "../http/connection_table.ts";
-import { logTlsFailures } from "../tls/credentials.ts";
 import { Problem, PROBLEM_STATUS, type ProblemCode } from "../http/problem.ts";
-import type { TlsStore } from "../tls/store.ts";
 import { logger } from "../observe/logger.ts";
 import { LEVELS } from "../state/level.ts";
+import { logTlsFailures } from "../tls/credentials.ts";
+import type { TlsStore } from "../tls/store.ts";
 import { createPeerDialer } from "./dialer.ts";
 import { type KeyRing, openKeyRing } from "./key_ring.ts";
 import { type KnownMember, KnownMembers, type MemberList } from "./known_members.ts";
 
 /** The minimum interval between two searches for a newer member list, and the timeout of one query. */
 const SEARCH_INTERVAL_MS = 1000;
-/** A download that is silent for this long counts as frozen or dead. */
+/** A download that receives nothing for this long counts as frozen or dead. */
 const DOWNLOAD_IDLE_TIMEOUT_MS = 30_000;
 const MAX_NOTE_BYTES = 64 * 1024;
 const LOG = logger("node");
@@ -71,24 +80,25 @@ export class Peers {
   };
   /** Event handlers. Each has one owner, which assigns it. */
   readonly on = {
-    /** A peer's process was found up or gone. */
+    /** A peer's process was found to be up or down. */
     presence: (_peer: NodeId, _isPresent: boolean): void => {},
     /** A peer says that this node was removed. */
     removed: (): void => {},
   };
+  /** The providers of downloads, which features add. The first that knows a name serves it. */
   readonly downloads: Download[] = [];
   listenerStats: () => HttpListenerStats | null = () => null;
   readonly #config: NodeConfig;
   readonly #calls = new Map<string, (body: Uint8Array, caller: CallingNode) => unknown>();
   readonly #notes = new Map<string, (value: never, from: NodeId) => void>();
   /** The members that were found at another address than the member list has. */
-  readonly #moves = new Map<NodeId, { readonly from: KnownMember; readonly to: string }>();
+  readonly #addressOverrides = new Map<NodeId, { readonly from: KnownMember; readonly to: string }>();
   readonly #queryMembers = this.define("members", (_input: null) => this.committedMembers());
   #keys: KeyRing | null = null;
   #http: HttpTransport | null = null;
-  /** Null while Raft does not run. Calls are answered all the same. */
+  /** Null while Raft is not running. Calls are served regardless. */
   #events: TransportEvents | null = null;
-  #isSilent = false;
+  #isIsolated = false;
   #isSearching = false;
 
   constructor(config: NodeConfig, private readonly scope: Scope, commitIndex: () => Index) {
@@ -103,11 +113,14 @@ export class Peers {
 
   /** Raft's transport. It exists before the port is open, because opening needs the identity from Raft's log. */
   readonly transport: RaftTransport = {
-    start: (events) => Promise.resolve(void (this.#events = events)),
+    start: (events) => {
+      this.#events = events;
+      return Promise.resolve();
+    },
     send: (message) => this.#send(message),
-    setPeers: (_peers, at) => {
-      if (at !== undefined) this.membership.follow(at);
-      this.#connect();
+    setPeers: (_peers, configuration) => {
+      if (configuration !== undefined) this.membership.follow(configuration);
+      this.#updatePeers();
     },
     probe: (peer) => this.http.probe(peer),
     stop: async () => {
@@ -130,7 +143,7 @@ export class Peers {
     this.#keys = await openKeyRing(this.#config.node.dataDir);
   }
 
-  /** Opens the peer port. `secret` authenticates the nodes that are no members yet. */
+  /** Opens the peer port. `secret` authenticates the nodes that are not members yet. */
   async listen(incarnation: number, secret: () => Uint8Array, tls: TlsStore | null): Promise<void> {
     const { node, cluster, raft } = this.#config;
     const { host, port } = raft.listen;
@@ -149,14 +162,16 @@ export class Peers {
         clock,
         tls,
         onTlsFailure: logTlsFailures("peers", clock),
-        onListening: (stats) => this.listenerStats = stats,
+        onListening: (stats) => {
+          this.listenerStats = stats;
+        },
       }),
       onRefused: (peer, reason) => {
         if (reason === "removed") return this.on.removed();
         // Temporary: the peer is still bootstrapping, or its membership is slightly behind.
         if (reason !== "unknown_member") LOG.warning("A peer refused this node's connection", { peer, reason });
       },
-      onProblem: (peer, what) => LOG.info(what, { peer }),
+      onProblem: (peer, message) => LOG.info(message, { peer }),
       onNote: (peer, data) => {
         const [name, value] = decodeJson<[string, never]>(data);
         this.#notes.get(name)?.(value, peer);
@@ -167,7 +182,7 @@ export class Peers {
     await this.#http.start({
       message: (message) => {
         this.traffic.messagesReceived += 1;
-        if (!this.#isSilent) this.#events?.message(message);
+        if (!this.#isIsolated) this.#events?.message(message);
       },
       gone: (peer) => {
         this.#events?.gone(peer);
@@ -194,21 +209,18 @@ export class Peers {
       throw new Problem("forbidden", `Node ${caller.id} is not a member: it may only ask to join`);
     });
     return async ({ id, address }, input, options) => {
-      const response = decodeJson<CallResponse>(
-        await this.http.call({ id, address }, name, encodeJson(input), options),
-      );
+      const bytes = await this.http.call({ id, address }, name, encodeJson(input), options);
+      const response = decodeJson<CallResponse>(bytes);
       if (response.ok) return response.value as O;
       // A newer version may have more codes.
-      throw new Problem(
-        Object.hasOwn(PROBLEM_STATUS, response.code) ? response.code : "outcome_unknown",
-        response.detail,
-      );
+      const code = Object.hasOwn(PROBLEM_STATUS, response.code) ? response.code : "outcome_unknown";
+      throw new Problem(code, response.detail);
     };
   }
 
   /**
-   * Receives a kind of note, and returns what sends one to members. A note rides on Raft's streams, so it costs far
-   * less than a call. It is lost if there is no stream, or if it is too large.
+   * Registers the receiver of a kind of note, and returns the function that sends one. A note uses Raft's open streams,
+   * so it costs far less than a call. It is dropped if there is no stream, or if it is too large.
    */
   defineNote<T>(name: string, receive: (value: T, from: NodeId) => void): SendNote<T> {
     this.#notes.set(name, receive);
@@ -224,10 +236,8 @@ export class Peers {
     name: string,
     signal?: AbortSignal,
   ): AsyncIterable<Uint8Array> {
-    return this.http.download({ id, address }, name, {
-      idleTimeoutMs: DOWNLOAD_IDLE_TIMEOUT_MS,
-      ...signal && { signal },
-    });
+    const limits = { idleTimeoutMs: DOWNLOAD_IDLE_TIMEOUT_MS };
+    return this.http.download({ id, address }, name, signal ? { ...limits, signal } : limits);
   }
 
   /** Returns only a committed member list: a returning member must not rely on one that may be rolled back. */
@@ -242,18 +252,18 @@ export class Peers {
    */
   learnMembers(list: MemberList): void {
     this.membership.learn(list);
-    this.#connect();
+    this.#updatePeers();
   }
 
   /** Calls a member at another address, until its address in the member list changes. */
   learnMove(from: KnownMember, to: string): void {
-    this.#moves.set(from.id, { from, to });
-    this.#connect();
+    this.#addressOverrides.set(from.id, { from, to });
+    this.#updatePeers();
   }
 
   /** A member's new address while the member list still has the old one; else null. */
   movedTo(id: NodeId): string | null {
-    return this.#moves.get(id)?.to ?? null;
+    return this.#addressOverrides.get(id)?.to ?? null;
   }
 
   /**
@@ -261,12 +271,23 @@ export class Peers {
    * removal.
    */
   silence(): void {
-    this.#isSilent = true;
+    this.#isIsolated = true;
     this.#http?.setPeers(new Map());
   }
 
+  /** Runs a peer's call. Any error is returned to the peer, with a code. */
+  async serveCall(name: string, body: Uint8Array, caller: CallingNode): Promise<CallResponse> {
+    try {
+      const serve = this.#calls.get(name);
+      if (serve) return { ok: true, value: await serve(body, caller) };
+      return { ok: false, code: "not_found", detail: `There is no call "${name}"` };
+    } catch (error) {
+      return { ok: false, code: codeOf(error), detail: messageOf(error) };
+    }
+  }
+
   #send(message: Message): void {
-    if (this.#isSilent) return;
+    if (this.#isIsolated) return;
     const { kind, term } = message;
     const { traffic } = this;
     if (kind === "heartbeat") traffic.heartbeatsSent += 1;
@@ -281,24 +302,16 @@ export class Peers {
     return this.membership.roster().members.filter(({ id }) => id !== this.#config.node.id);
   }
 
-  #connect(): void {
-    for (const [id, { from }] of this.#moves) {
-      const now = this.membership.memberOf(id);
-      if (now?.address !== from.address || now.incarnation !== from.incarnation) this.#moves.delete(id);
+  /** Gives the transport the current peer addresses, after dropping overrides that the member list has superseded. */
+  #updatePeers(): void {
+    for (const [id, { from }] of this.#addressOverrides) {
+      const current = this.membership.memberOf(id);
+      if (current?.address !== from.address || current.incarnation !== from.incarnation) {
+        this.#addressOverrides.delete(id);
+      }
     }
-    if (this.#isSilent) return;
+    if (this.#isIsolated) return;
     this.http.setPeers(new Map(this.#others().map(({ id, address }) => [id, this.movedTo(id) ?? address])));
-  }
-
-  /** Answers a peer's call. */
-  async serveCall(name: string, body: Uint8Array, caller: CallingNode): Promise<CallResponse> {
-    try {
-      const serve = this.#calls.get(name);
-      if (serve) return { ok: true, value: await serve(body, caller) };
-      return { ok: false, code: "not_found", detail: `There is no call "${name}"` };
-    } catch (error) {
-      return { ok: false, code: codeOf(error), detail: messageOf(error) };
-    }
   }
 
   async #serveDownload(name: string): ReturnType<Download> {
@@ -309,7 +322,7 @@ export class Peers {
     return null;
   }
 
-  /** An unknown node has connected, so this one may have missed a change of the members, and not know the leader. */
+  /** Queries the peers for a newer member list. An unknown node has connected, so this one may have missed a change. */
   async #searchMembers(signal: AbortSignal): Promise<void> {
     if (this.#isSearching) return;
     this.#isSearching = true;

@@ -1,42 +1,50 @@
 /**
- * A node's data directory. Its file `format` has the feature level, which covers every file in there.
+ * Versions a node's data directory, as `PG_VERSION` does for PostgreSQL. The file `format` holds the feature level of
+ * all files in it, so that an older build refuses the directory instead of misreading it.
  *
  * @module
  */
 import { join } from "node:path";
-import { listNames, messageOf, writePrivateFile } from "../../../base/mod.ts";
+import { listNames, messageOf, nullIfSystemError, writePrivateFile } from "../../../base/mod.ts";
 import { type Level, LEVELS, NO_LEVEL, whyUnfit } from "./level.ts";
 
-const FILE = "format";
+const FORMAT_FILE = "format";
 /** The folders that hold a node's state. Either may be a disk of its own. */
 const STATE_FOLDERS = ["raft", "ha"];
-/** The directory of the backlog, in the node's own. */
+/** The subdirectory for WAL that is waiting to be archived. */
 export const BACKLOG_DIRECTORY = "wal_backlog";
 
-function isMarked(directory: string): Promise<boolean> {
-  return Deno.lstat(join(directory, FILE)).then(() => true, () => false);
+/**
+ * An inaccessible directory counts as unmarked. It is reported, with its remedy, when the node creates or uses it.
+ */
+async function isMarked(directory: string): Promise<boolean> {
+  return await Deno.lstat(join(directory, FORMAT_FILE)).catch(nullIfSystemError) !== null;
 }
 
 /** Refuses a directory with state and without a format. It opens no file, so root may call it. */
 export async function refuseUnmarkedDirectory(directory: string): Promise<void> {
   for (const folder of STATE_FOLDERS) {
     // If the folder is unreadable, that is reported when the node uses it.
-    const names = await listNames(join(directory, folder)).catch(() => []);
+    const names = await listNames(join(directory, folder)).catch(nullIfSystemError) ?? [];
     const hasState = names.some((name) => name !== "lost+found");
     if (hasState && !await isMarked(directory)) throw unknownFormat(directory);
   }
 }
 
 function unknownFormat(directory: string): Error {
-  const path = join(directory, FILE);
+  const path = join(directory, FORMAT_FILE);
   return new Error(`${path} is missing or damaged: copy it from another member, or choose an empty data_dir in [node]`);
 }
 
 /** Refuses a directory that this build can't use, and changes nothing. Returns its level; null if it is new. */
 export async function refuseOtherFormat(directory: string): Promise<number | null> {
-  if (!await isMarked(directory)) return await refuseUnmarkedDirectory(directory).then(() => null);
-  const [, level, since = ""] =
-    /^level (\d{1,9}) since (\S*)\n$/.exec(await Deno.readTextFile(join(directory, FILE))) ?? [];
+  if (!await isMarked(directory)) {
+    await refuseUnmarkedDirectory(directory);
+    return null;
+  }
+
+  const text = await Deno.readTextFile(join(directory, FORMAT_FILE));
+  const [, level, since = ""] = /^level (\d{1,9}) since (\S*)\n$/.exec(text) ?? [];
   if (level === undefined) throw unknownFormat(directory);
   const why = whyUnfit(LEVELS, { level: Number(level), since });
   if (why !== null) throw new Error(`${directory} ${why}`);
@@ -45,9 +53,10 @@ export async function refuseOtherFormat(directory: string): Promise<number | nul
 
 /** Creates a node's directory, or raises its level. Call it before any state is written. */
 export async function markDirectory(directory: string, { level, since }: Level = NO_LEVEL): Promise<void> {
-  if ((await refuseOtherFormat(directory) ?? -1) >= level) return;
+  const currentLevel = await refuseOtherFormat(directory);
+  if (currentLevel !== null && currentLevel >= level) return;
   await Deno.mkdir(directory, { recursive: true, mode: 0o700 });
-  await writePrivateFile(join(directory, FILE), `level ${level} since ${since}\n`);
+  await writePrivateFile(join(directory, FORMAT_FILE), `level ${level} since ${since}\n`);
 }
 
 /**
@@ -60,10 +69,10 @@ export async function markDirectory(directory: string, { level, since }: Level =
 export async function createConfiguredDirectory(
   setting: string,
   path: string,
-  make: () => Promise<unknown>,
+  create: () => Promise<unknown>,
 ): Promise<void> {
   try {
-    await make();
+    await create();
   } catch (error) {
     throw new Error(
       `"${path}" can't be this node's directory (${messageOf(error)}): ` +

@@ -1,11 +1,19 @@
+/**
+ * Deduplicates retried requests. The first log entry with a given idempotency key is applied, and its result stored; a
+ * later one gets that result instead. The table is replicated, so a retry may go to any node. Eviction depends only on
+ * log order, so all nodes evict alike.
+ *
+ * @module
+ */
 import { BYTES, decodeJson, recordOf } from "../../../base/mod.ts";
 import type { SnapshotRestore } from "../../../raft/mod.ts";
 import { BYTE_STRING, bytesToByteString, decodeMachineRefusal } from "../../../raft/node/mod.ts";
+import { DIGEST_BYTES } from "../http/digest.ts";
 import { ListSnapshot } from "./list_snapshot.ts";
 
 /** The number of idempotency keys retained. The oldest by log position is evicted first. */
 export const MAX_IDEMPOTENCY_KEYS = 100_000;
-/** Results with earlier values are large. Beyond this total the oldest are dropped, and their retries are refused. */
+/** The total size of large results, such as a key's previous value. A retry whose result was dropped is refused. */
 const MAX_LARGE_BYTES = 16 << 20;
 const LARGE_RESULT_BYTES = 256;
 /** The first byte of the result of an operation with an idempotency key. */
@@ -14,12 +22,12 @@ export const IDEMPOTENCY_OK = 0;
 export const IDEMPOTENCY_KEY_REUSED = 1;
 
 /** The fingerprint of a cancellation, which takes a request's key to block it. No real request has this fingerprint. */
-export const CANCELLED_FINGERPRINT: Uint8Array = new Uint8Array(16);
+export const CANCELLED_FINGERPRINT: Uint8Array = new Uint8Array(DIGEST_BYTES);
 
 /** The fingerprint of the marker before a membership or leadership change, which bypasses the state machine. */
-export const BEGUN_FINGERPRINT: Uint8Array = new Uint8Array(16).fill(1);
+export const BEGUN_FINGERPRINT: Uint8Array = new Uint8Array(DIGEST_BYTES).fill(1);
 const OPENING_BRACE = 0x7b;
-/** What a key and a fingerprint take, and more for the time to encode them. */
+/** The weight of an entry in a snapshot besides its result: key, fingerprint, and an allowance for encoding time. */
 const RESULT_OVERHEAD_BYTES = 128;
 const SNAPSHOT = new ListSnapshot<object, StoredResult>(
   recordOf({}),
@@ -63,47 +71,48 @@ export interface IdempotencyKey {
 /** The results of requests with an idempotency key. Part of the replicated state. */
 export class IdempotencyTable {
   /** In the order in which the requests were first applied. */
-  readonly #answers = new Map<string, StoredResult>();
+  readonly #results = new Map<string, StoredResult>();
   /** The keys with large results, in the same order. */
-  readonly #large = new Set<string>();
+  readonly #largeKeys = new Set<string>();
   #largeBytes = 0;
 
   lookUp({ key, fingerprint }: IdempotencyKey): IdempotencyLookup {
-    const answer = this.#answers.get(bytesToByteString(key));
-    if (!answer) return { kind: "new" };
-    return answer.fingerprint === bytesToByteString(fingerprint)
-      ? { kind: "repeated", result: answer.result }
+    const stored = this.#results.get(bytesToByteString(key));
+    if (!stored) return { kind: "new" };
+    return stored.fingerprint === bytesToByteString(fingerprint)
+      ? { kind: "repeated", result: stored.result }
       : { kind: "reused" };
   }
 
   /** The outcome of a request, by its key alone. */
   stateOf(key: Uint8Array): ChangeState {
-    const answer = this.#answers.get(bytesToByteString(key));
-    if (!answer) return { kind: "unknown" };
-    if (answer.fingerprint === bytesToByteString(BEGUN_FINGERPRINT)) return { kind: "begun" };
-    if (answer.fingerprint === bytesToByteString(CANCELLED_FINGERPRINT)) {
-      const mayHaveEvicted = this.#answers.size >= MAX_IDEMPOTENCY_KEYS;
+    const stored = this.#results.get(bytesToByteString(key));
+    if (!stored) return { kind: "unknown" };
+    if (stored.fingerprint === bytesToByteString(BEGUN_FINGERPRINT)) return { kind: "begun" };
+    if (stored.fingerprint === bytesToByteString(CANCELLED_FINGERPRINT)) {
+      const mayHaveEvicted = this.#results.size >= MAX_IDEMPOTENCY_KEYS;
       return { kind: mayHaveEvicted ? "over" : "cancelled" };
     }
-    const why = refusalIn(answer.result.subarray(1));
+    const why = refusalIn(stored.result.subarray(1));
     return why === null ? { kind: "committed" } : { kind: "refused", why };
   }
 
+  /** Records the result of a new request, and evicts the oldest entries that exceed a limit. */
   store({ key, fingerprint }: IdempotencyKey, result: Uint8Array): void {
     this.#add({ key: bytesToByteString(key), fingerprint: bytesToByteString(fingerprint), result });
-    for (const oldest of this.#large) {
+    for (const oldest of this.#largeKeys) {
       if (this.#largeBytes <= MAX_LARGE_BYTES) break;
       this.#dropLargeResult(oldest);
     }
-    if (this.#answers.size <= MAX_IDEMPOTENCY_KEYS) return;
-    const [oldest = ""] = this.#answers.keys();
+    if (this.#results.size <= MAX_IDEMPOTENCY_KEYS) return;
+    const [oldest = ""] = this.#results.keys();
     this.#dropLargeResult(oldest);
-    this.#answers.delete(oldest);
+    this.#results.delete(oldest);
   }
 
   /** Captures the table now. The pieces are encoded when they are read. */
   snapshot(): Iterable<Uint8Array> {
-    return SNAPSHOT.pieces({}, this.#answers.size, [...this.#answers.values()]);
+    return SNAPSHOT.pieces({}, this.#results.size, [...this.#results.values()]);
   }
 
   /** Fills a table that is empty. */
@@ -114,23 +123,24 @@ export class IdempotencyTable {
 
   #add(stored: StoredResult): void {
     const { key, result } = stored;
-    this.#answers.set(key, stored);
+    this.#results.set(key, stored);
     if (result.length <= LARGE_RESULT_BYTES) return;
-    this.#large.add(key);
+    this.#largeKeys.add(key);
     this.#largeBytes += result.length;
   }
 
+  /** Frees a large result but keeps its key, so that a retry is refused instead of being applied again. */
   #dropLargeResult(key: string): void {
-    const stored = this.#answers.get(key);
-    if (!stored || !this.#large.delete(key)) return;
+    const stored = this.#results.get(key);
+    if (!stored || !this.#largeKeys.delete(key)) return;
     this.#largeBytes -= stored.result.length;
-    this.#answers.set(key, { ...stored, result: Uint8Array.of(IDEMPOTENCY_KEY_REUSED) });
+    this.#results.set(key, { ...stored, result: Uint8Array.of(IDEMPOTENCY_KEY_REUSED) });
   }
 }
 
-/** The key-value store returns binary results; all other parts return JSON. */
+/** Returns the reason if a result is a refusal. The key-value store's results are binary, and all others JSON. */
 function refusalIn(result: Uint8Array): string | null {
   if (result[0] !== OPENING_BRACE) return decodeMachineRefusal(result)?.message ?? null;
-  const said = decodeJson<{ kind: string; why: string }>(result);
-  return said.kind === "refused" ? said.why : null;
+  const decoded = decodeJson<{ kind: string; why: string }>(result);
+  return decoded.kind === "refused" ? decoded.why : null;
 }

@@ -20,12 +20,15 @@ export interface Level {
 }
 
 export const NEWEST_LEVEL: Level = { level: 1, since: "0.1.0" };
+/** The range of this build. */
 export const LEVELS: LevelRange = { min: 1, max: NEWEST_LEVEL.level };
 
-/** That of a cluster before its first command, and of a node that has not applied that. */
+/** The level of a cluster before its first command, and of a node that has not applied that command. */
 export const NO_LEVEL: Level = { level: 0, since: "" };
 
-/** Says why a build can't run at a level, as the end of a sentence about what has that level; null if it can. */
+/**
+ * Explains why a build cannot run at a level; null if it can. The caller prepends the subject, such as "The cluster".
+ */
 export function whyUnfit({ min, max }: LevelRange, { level, since }: Level): string | null {
   if (level > max) return `is at feature level ${level}, which needs pgraft ${since} or later: install that`;
   if (level >= min || level === NO_LEVEL.level) return null;
@@ -33,7 +36,7 @@ export function whyUnfit({ min, max }: LevelRange, { level, since }: Level): str
     "put the previous version back, and run pgraft ctl upgrade level first";
 }
 
-/** Stops a node that would compute another state than the others. */
+/** Throws for a level that is too new. The node must stop, or its state would diverge from the other nodes'. */
 export function requireKnownLevel(level: Level): Level {
   if (level.level > LEVELS.max) throw new RangeError(`The cluster ${whyUnfit(LEVELS, level)}`);
   return level;

@@ -1,3 +1,9 @@
+/**
+ * Snapshots of large collections. They are encoded piece by piece as Raft reads them, so that no single step blocks the
+ * event loop for long.
+ *
+ * @module
+ */
 import { decodeIfValid, encodeAs, type Format, listOf, recordOf, VARINT } from "../../../base/mod.ts";
 import type { SnapshotRestore } from "../../../raft/mod.ts";
 import { badSnapshotError, PIECE_BYTES } from "../../../raft/node/mod.ts";
@@ -11,7 +17,8 @@ export function* batchesOf<T>(items: Iterable<T>, sizeOf: (item: T) => number, m
   for (const item of items) {
     if (batch.length > 0 && bytes + sizeOf(item) > maxBytes) {
       yield batch;
-      [batch, bytes] = [[], 0];
+      batch = [];
+      bytes = 0;
     }
     batch.push(item);
     bytes += sizeOf(item);
@@ -24,29 +31,29 @@ export function* batchesOf<T>(items: Iterable<T>, sizeOf: (item: T) => number, m
  * piece has the header, and says where in the list it belongs.
  */
 export class ListSnapshot<Header, Item> {
-  readonly #piece;
+  readonly #pieceFormat;
 
   /** `sizeOf` is above 0 for an empty item too, which bounds the time to encode a piece. */
   constructor(header: Format<Header>, item: Format<Item>, private readonly sizeOf: (item: Item) => number) {
-    this.#piece = recordOf({ version: VARINT, header, count: VARINT, first: VARINT, items: listOf(item) });
+    this.#pieceFormat = recordOf({ version: VARINT, header, count: VARINT, first: VARINT, items: listOf(item) });
   }
 
-  /** Encodes each piece when it is read, so `all` must be a copy that no later operation changes. */
-  *pieces(header: Header, count: number, all: Iterable<Item>): Generator<Uint8Array> {
+  /** Encodes each piece when it is read, so `allItems` must be a copy that no later operation changes. */
+  *pieces(header: Header, count: number, allItems: Iterable<Item>): Generator<Uint8Array> {
     let first = 0;
-    for (const items of batchesOf(all, this.sizeOf, PIECE_BYTES)) {
-      yield encodeAs(this.#piece, { version: SNAPSHOT_VERSION, header, count, first, items });
+    for (const items of batchesOf(allItems, this.sizeOf, PIECE_BYTES)) {
+      yield encodeAs(this.#pieceFormat, { version: SNAPSHOT_VERSION, header, count, first, items });
       first += items.length;
     }
   }
 
-  /** Passes on the items in their order, and at the end the header, unless a piece is damaged or missing. */
+  /** Calls `add` for each item in order, and `done` with the header. Throws if a piece is damaged or missing. */
   restore(add: (item: Item) => void, done: (header: Header) => void): SnapshotRestore {
     let added = 0;
     let last: { readonly header: Header; readonly count: number } | null = null;
     return {
       piece: (data) => {
-        const piece = decodeIfValid(this.#piece, data);
+        const piece = decodeIfValid(this.#pieceFormat, data);
         if (piece?.version !== SNAPSHOT_VERSION) throw badSnapshotError("a piece is damaged, or of another version");
         if (piece.first !== added) throw badSnapshotError("a piece is out of order");
         for (const item of piece.items) add(item);

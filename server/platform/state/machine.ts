@@ -1,8 +1,15 @@
+/**
+ * The state machine that Raft drives. It dispatches each committed entry to the {@linkcode StatePart} that it names,
+ * deduplicates retries, and combines the snapshots of all parts. To add replicated state, define a {@linkcode
+ * valuePart} and list it in `STATE_PARTS`.
+ *
+ * @module
+ */
 import { Buffer } from "node:buffer";
 import { decodeJson, encodeJson, invariant } from "../../../base/mod.ts";
 import type { Index, RaftOperation, RaftStateMachine, SnapshotRestore, Term } from "../../../raft/mod.ts";
 import { PIECE_BYTES } from "../../../raft/node/mod.ts";
-import { decodePartOperation, type PartOperation } from "./envelope.ts";
+import { decodePartOperation, NO_PART, type PartOperation } from "./envelope.ts";
 import { type ChangeState, IDEMPOTENCY_KEY_REUSED, IDEMPOTENCY_OK, IdempotencyTable } from "./idempotency.ts";
 import { type Level, NO_LEVEL, requireKnownLevel } from "./level.ts";
 
@@ -44,7 +51,7 @@ export interface StatePart<S = unknown, C = unknown, R = unknown> {
   readonly commands: Codec<C>;
   readonly results: Codec<R>;
   create(machine: NodeMachine): S;
-  /** Must be deterministic. What it does at a released feature level never changes, not even to mend a defect. */
+  /** Must be deterministic. What it does at a released feature level never changes, not even to fix a bug. */
   apply(state: S, command: C, entry: AppliedEntry): { readonly state: S; readonly result: R };
   /** Captures the state now. The pieces are read later. */
   snapshot(state: S, index: Index): Iterable<Uint8Array>;
@@ -65,7 +72,9 @@ export function valuePart<S, C, R>(
     create: () => empty,
     *snapshot(state): Generator<Uint8Array> {
       const bytes = codec.encode(state);
-      for (let at = 0; at < bytes.length; at += PIECE_BYTES) yield bytes.subarray(at, at + PIECE_BYTES);
+      for (let offset = 0; offset < bytes.length; offset += PIECE_BYTES) {
+        yield bytes.subarray(offset, offset + PIECE_BYTES);
+      }
     },
     restore: () => {
       const pieces: Uint8Array[] = [];
@@ -86,7 +95,12 @@ export const LEVEL: StatePart<Level, Level & { readonly isFirst?: true }, typeof
     return { state: rises ? requireKnownLevel({ level, since }) : state, result: DONE };
   },
   snapshot: (state) => [encodeJson(state)],
-  restore: (state) => ({ piece: (bytes) => state = requireKnownLevel(decodeJson(bytes)), done: () => state }),
+  restore: (state) => ({
+    piece: (bytes) => {
+      state = requireKnownLevel(decodeJson(bytes));
+    },
+    done: () => state,
+  }),
 };
 
 /** A node's replicated state: the parts of all features, and the results of calls with an idempotency key. */
@@ -104,12 +118,12 @@ export class NodeMachine implements RaftStateMachine {
     for (const part of parts) this.#states[part.id] = part.create(this);
   }
 
-  /** The feature level, as far as it is applied here. */
+  /** The feature level, as applied on this node. */
   get level(): number {
     return this.get(LEVEL).level;
   }
 
-  /** A part's state, as far as it is applied here. */
+  /** A part's state, as applied on this node. */
   get<S, C, R>(part: StatePart<S, C, R>): S {
     return this.#states[part.id] as S;
   }
@@ -128,19 +142,24 @@ export class NodeMachine implements RaftStateMachine {
     const { idempotencyKey } = operation;
     this.#applied = index;
     if (!idempotencyKey) return this.#apply(operation, index, term);
-    const verdict = this.#idempotency.lookUp(idempotencyKey);
-    if (verdict.kind === "reused") return Uint8Array.of(IDEMPOTENCY_KEY_REUSED);
-    if (verdict.kind === "repeated") return verdict.result;
-    const result = prefixSection(IDEMPOTENCY_OK, this.#apply(operation, index, term));
+
+    // With a key, the result begins with a status byte.
+    const lookup = this.#idempotency.lookUp(idempotencyKey);
+    if (lookup.kind === "reused") return Uint8Array.of(IDEMPOTENCY_KEY_REUSED);
+    if (lookup.kind === "repeated") return lookup.result;
+    const result = prependByte(IDEMPOTENCY_OK, this.#apply(operation, index, term));
     this.#idempotency.store(idempotencyKey, result);
     return result;
   }
 
   createSnapshot(index: Index): Iterable<Uint8Array> {
-    return joinSections([
-      ...this.#partsAtLevel().map((part) => [part.id, part.snapshot(this.get(part), index)] as const),
-      [IDEMPOTENCY_SECTION, this.#idempotency.snapshot()],
-    ]);
+    // Capture all parts now, before another entry is applied. Only their encoding is lazy.
+    const sections = [...this.#partsAtLevel()].map((part) => ({
+      id: part.id,
+      pieces: part.snapshot(this.get(part), index),
+    }));
+    sections.push({ id: IDEMPOTENCY_SECTION, pieces: this.#idempotency.snapshot() });
+    return joinSections(sections);
   }
 
   restoreFromSnapshot(index: Index): SnapshotRestore {
@@ -149,9 +168,10 @@ export class NodeMachine implements RaftStateMachine {
     const restores = new Map(this.#parts.values().map((part) => [part.id, part.restore(this.get(part), index)]));
     return {
       piece: (data) => {
-        const [section = 0, piece] = [data[0], data.subarray(1)];
-        if (section === IDEMPOTENCY_SECTION) results.piece(piece);
-        else (restores.get(section) ?? unknownPart(section)).piece(piece);
+        const section = data[0] ?? IDEMPOTENCY_SECTION;
+        const restore = section === IDEMPOTENCY_SECTION ? results : restores.get(section);
+        if (!restore) unknownPart(section);
+        restore.piece(data.subarray(1));
       },
       done: () => {
         results.done();
@@ -162,13 +182,16 @@ export class NodeMachine implements RaftStateMachine {
     };
   }
 
-  /** The parts that exist at the state's level. It is lazy, so a restore has set the level before the others are judged. */
+  /**
+   * The parts that exist at the current level. The iterator is lazy, so a restore sets the level before the rest is
+   * filtered.
+   */
   #partsAtLevel(): IteratorObject<StatePart> {
     return this.#parts.values().filter(({ level = 0 }) => level <= this.level);
   }
 
   #apply({ part: id, data }: PartOperation, index: Index, term: Term): Uint8Array {
-    if (id === 0) return encodeJson(DONE);
+    if (id === NO_PART) return encodeJson(DONE);
     const part = this.#parts.get(id) ?? unknownPart(id);
     const { state, result } = part.apply(this.get(part), part.commands.decode(data), { index, term, machine: this });
     this.#states[id] = state;
@@ -181,15 +204,15 @@ function unknownPart(id: number): never {
 }
 
 /** Chains the pieces of several snapshots, and starts each piece with the number of its section. */
-function* joinSections(sections: readonly (readonly [number, Iterable<Uint8Array>])[]): Generator<Uint8Array> {
-  for (const [section, pieces] of sections) {
-    for (const piece of pieces) yield prefixSection(section, piece);
+function* joinSections(sections: readonly { id: number; pieces: Iterable<Uint8Array> }[]): Generator<Uint8Array> {
+  for (const { id, pieces } of sections) {
+    for (const piece of pieces) yield prependByte(id, piece);
   }
 }
 
-function prefixSection(section: number, piece: Uint8Array): Uint8Array {
-  const bytes = new Uint8Array(1 + piece.length);
-  bytes[0] = section;
-  bytes.set(piece, 1);
+function prependByte(byte: number, data: Uint8Array): Uint8Array {
+  const bytes = new Uint8Array(1 + data.length);
+  bytes[0] = byte;
+  bytes.set(data, 1);
   return bytes;
 }

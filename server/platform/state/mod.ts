@@ -1,5 +1,6 @@
 /**
- * The replicated state machine.
+ * The replicated state machine. Each feature contributes a `StatePart`: a state, and a reducer for its commands. Start
+ * with machine.ts, which applies commands, and propose.ts, which commits them.
  *
  * May import: base, pg, raft, server/platform/http.
  *

@@ -1,3 +1,9 @@
+/**
+ * The member table: what each node has published about itself, beyond the ID and address in the Raft configuration.
+ * Entries are never deleted, so that former members can still be named.
+ *
+ * @module
+ */
 import type { NameOf } from "../../../base/mod.ts";
 import type { Place } from "../../../pg/cluster/mod.ts";
 import type { NodeId } from "../../../raft/mod.ts";
@@ -16,7 +22,9 @@ export interface MemberInfo extends Place {
   readonly version: string;
   /** The highest feature level of that version. */
   readonly maxLevel: number;
-  /** A new node is taking its ID. Its place in the sync rule's count is kept until that node registers. */
+  /**
+   * Set while a new node is taking over this ID. The member still counts for the sync rule until that node registers.
+   */
   readonly isReplaced?: boolean;
   /** Where clients reach its router. A port that is off is null. */
   readonly router?: { readonly host: string; readonly read_write: number | null; readonly read_only: number | null };
@@ -34,7 +42,15 @@ export const MEMBER_TABLE = valuePart<MemberTable, MemberInfo, typeof DONE>({
   apply: (table, info) => ({ state: new Map([...table, [info.id, info]]), result: DONE }),
 });
 
-/** A member that has not registered yet has the default name. A removed one keeps its name. */
+/** Returns a function that names members. One that has not registered yet gets the default name. */
 export function namesIn(machine: NodeMachine): NameOf {
   return (id) => machine.get(MEMBER_TABLE).get(id)?.name ?? `node${id}`;
+}
+
+/** Builds a `Place` without keys for the failure domains that are not set. */
+export function toPlace({ zone, site }: Record<keyof Place, string | null | undefined>): Place {
+  const place: { zone?: string; site?: string } = {};
+  if (zone) place.zone = zone;
+  if (site) place.site = site;
+  return place;
 }

@@ -1,10 +1,19 @@
+/**
+ * Commits commands to the replicated state. Which method of {@linkcode Proposer} to use depends on the caller:
+ *
+ * - `propose`: background work, without a client.
+ * - `proposeOnce`: an API call that consists of one command, and must not be applied twice.
+ * - `proposeStep`: an API call of several steps, which can be cancelled until the first is committed.
+ *
+ * @module
+ */
 import { present } from "../../../base/mod.ts";
 import type { ProposeOptions, RaftServer } from "../../../raft/mod.ts";
 import { type CallDeadline, proposeLimitsFor } from "../http/call_deadline.ts";
 import { shortDigestOf } from "../http/digest.ts";
 import { Problem } from "../http/problem.ts";
 import type { RouteCall } from "../http/route.ts";
-import { encodePartOperation, type PartOperation } from "./envelope.ts";
+import { encodePartOperation, NO_PART, type PartOperation } from "./envelope.ts";
 import { BEGUN_FINGERPRINT, CANCELLED_FINGERPRINT, IDEMPOTENCY_OK, type IdempotencyKey } from "./idempotency.ts";
 import { NEWEST_LEVEL, NO_LEVEL } from "./level.ts";
 import { LEVEL, type NodeMachine, type StatePart } from "./machine.ts";
@@ -49,9 +58,14 @@ export class Proposer {
    */
   async proposeStep<S, C, R>(part: StatePart<S, C, R>, command: NoInfer<C>, deadline: CallDeadline): Promise<R> {
     const key = deadline.key();
-    // With a random fingerprint, an attempt never gets the stored result of another, which may have covered less.
-    const idempotencyKey = key && { key, fingerprint: crypto.getRandomValues(new Uint8Array(key.length)) };
-    const claimed = idempotencyKey && await this.#claim(operationOf(part, command, idempotencyKey), deadline);
+    let claimed: Uint8Array | null = null;
+    if (key !== null) {
+      // With a random fingerprint, an attempt never gets the stored result of another, which may have covered less.
+      const fingerprint = crypto.getRandomValues(new Uint8Array(key.length));
+      claimed = await this.#claim(operationOf(part, command, { key, fingerprint }), deadline);
+    }
+
+    // If an earlier attempt holds the key, the step is repeated without it.
     const result = claimed
       ? part.results.decode(claimed)
       : await this.propose(part, command, proposeLimitsFor(deadline));
@@ -60,19 +74,19 @@ export class Proposer {
   }
 
   /**
-   * Marks the start of a change that is no command itself, such as one of the membership. The call can be cancelled
+   * Marks the start of a change that is not a command, such as one of the membership. The call can be cancelled
    * until the mark is committed.
    *
    * @throws {Problem} When the call was cancelled.
    */
   async beginCall(deadline: CallDeadline): Promise<void> {
     const key = deadline.key();
-    if (key !== null) await this.#claim(markOf(key, BEGUN_FINGERPRINT), deadline);
+    if (key !== null) await this.#claim(markerOperation(key, BEGUN_FINGERPRINT), deadline);
   }
 
   /** Cancels a change unless its first step is committed. Returns whether it is cancelled. */
   async cancel(key: Uint8Array, deadline: CallDeadline): Promise<boolean> {
-    const [status] = await this.commit(markOf(key, CANCELLED_FINGERPRINT), proposeLimitsFor(deadline));
+    const [status] = await this.commit(markerOperation(key, CANCELLED_FINGERPRINT), proposeLimitsFor(deadline));
     return status === IDEMPOTENCY_OK;
   }
 
@@ -80,7 +94,11 @@ export class Proposer {
   async #claim(operation: Proposal, deadline: CallDeadline): Promise<Uint8Array | null> {
     const result = await this.commit(operation, proposeLimitsFor(deadline));
     if (result[0] === IDEMPOTENCY_OK) return result.subarray(1);
-    if (!await this.cancel(present(operation.idempotencyKey, "a key").key, deadline)) return null;
+
+    // The key is taken. Cancelling it now has no effect, but succeeds exactly if a cancellation is what took it.
+    const { key } = present(operation.idempotencyKey, "a key");
+    const wasCancelled = await this.cancel(key, deadline);
+    if (!wasCancelled) return null;
     throw new Problem("conflict", "The change was cancelled; nothing happened");
   }
 }
@@ -125,10 +143,12 @@ function operationOf<S, C, R>(
   return { part: part.id, level, idempotencyKey, data: part.commands.encode(command) };
 }
 
-function markOf(key: Uint8Array, fingerprint: Uint8Array): Proposal {
-  return { part: 0, level: 0, idempotencyKey: { key, fingerprint }, data: new Uint8Array() };
+/** Builds an operation that only claims an idempotency key. */
+function markerOperation(key: Uint8Array, fingerprint: Uint8Array): Proposal {
+  return { part: NO_PART, level: 0, idempotencyKey: { key, fingerprint }, data: new Uint8Array() };
 }
 
+/** Hashes a request without its host, so that a retry on another node matches. */
 function fingerprintOf({ request, body }: RouteCall): Uint8Array {
   const { method, url } = request;
   const path = url.slice(url.indexOf("/", url.indexOf("//") + 2));
