@@ -56,6 +56,7 @@ export async function startMember({ ha, routing, sql, onStop }: Features, scope:
     takeReloadRequest: () => sql.settings.takeReloadRequest(),
     routerReport: () => routing.report(),
   });
+
   // A stop must wait for the agent's start to finish.
   scope.spawn(() => endOf(started));
   await started;

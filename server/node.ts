@@ -238,12 +238,14 @@ export class Node {
     scope.defer(() => node.metrics.stop());
     scope.defer(() => node.audit.saved());
     scope.use(background);
+
     // If Raft never starts, it does not stop the transport. Stopping it also aborts calls to a frozen member.
     scope.defer(() => node.peers.transport.stop());
     scope.defer(() => node.raft.stop({ timeoutMs: HAND_OVER_TIMEOUT_MS }));
     await this.membership.open();
     await node.audit.keepChangesIn(join(node.config.node.dataDir, AUDIT_FILE));
     const member = scope.use(new Scope());
+
     // Report a port conflict before other members rely on this node.
     await this.#routing.start();
     const { host, port } = await serveApi(node, this.routes);
@@ -254,6 +256,7 @@ export class Node {
     background.spawn(() => this.#forkNotice.run());
     background.spawn(() => persistFeatureLevel(node));
     const started = this.sql.listen().then(() => this.membership.startRaft()).then(() => this.#watchRaft());
+
     // A stop must not interrupt a bootstrap halfway.
     scope.spawn(() => endOf(started));
     background.spawn(() => started.then(() => this.#join(member)).catch((error) => this.#end(error)));
@@ -292,6 +295,7 @@ export class Node {
           { term },
         );
       }
+
       last = { leaderId, role };
       if (leadership.removedAt !== 0) this.membership.markRemoved();
       this.#health.recorder.observe();

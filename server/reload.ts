@@ -48,6 +48,7 @@ export function createReloadHandler({ config, load, settings }: ReloadOptions): 
       LOG.error(`The configuration was read again and is wrong, so nothing changes: ${why}`);
       return { kind: "failed" };
     }
+
     const changed = changedSettings(effective, loaded.config);
     const ignored = changed.filter((name) => isBootstrapOnly(name) || name in settings.shared);
     const applied = changed.filter((name) => name === "log.level" && !ignored.includes(name));

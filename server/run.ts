@@ -65,6 +65,7 @@ export async function runNode({ config, warnings }: ConfigWithWarnings, options:
     request: Promise.withResolvers(),
     reload: NO_HOST.reloadConfig,
   };
+
   using _listeners = listenForSignals(signals, async () => {
     await file?.reopen().catch((error) => LOG.error(`The log file cannot be opened again: ${messageOf(error)}`));
     await signals.reload();
@@ -74,6 +75,7 @@ export async function runNode({ config, warnings }: ConfigWithWarnings, options:
     setLevel: (level) => logging.setLevel(level),
     reloadConfig: () => signals.reload(),
   };
+
   using service = startServiceNotifier({
     env: Deno.env.toObject(),
     pid: Deno.pid,
@@ -106,15 +108,18 @@ function listenForSignals(state: SignalState, onHangUp: () => void): Disposable 
     Deno.addSignalListener(signal, listener);
     listeners.defer(() => Deno.removeSignalListener(signal, listener));
   };
+
   const exit = (request: StopRequest): void => {
     if (state.exit.signal.aborted) Deno.exit(EXIT_INTERRUPTED);
     state.exit.abort();
     state.request.resolve(request);
   };
+
   listen("SIGINT", () => exit("stop"));
   listen(STOP_SIGNALS.stop, () => exit("stop"));
   listen(STOP_SIGNALS.stop_postgres, () => exit("stop_postgres"));
   listen(STOP_SIGNALS.suspend, () => state.request.resolve("suspend"));
+
   // A closed terminal also sends SIGHUP.
   listen("SIGHUP", onHangUp);
   return listeners;
@@ -131,6 +136,7 @@ async function runOnce(
   const { dataDir } = config.node;
   using resources = new DisposableStack();
   let node: Node;
+
   // The directory is locked only during the start. Afterwards, commands find the node by its PID file.
   {
     using _lock = await lockDataDirectory(dataDir, signals.exit.signal);
@@ -140,6 +146,7 @@ async function runOnce(
     node = await Node.start(config, version, host);
     resources.use(await holdPidFile(dataDir));
   }
+
   signals.reload = createReloadHandler({ config, load, settings: node.local.settings });
   resources.defer(() => {
     signals.reload = NO_HOST.reloadConfig;
@@ -154,9 +161,11 @@ async function runOnce(
     LOG.fatal(`The node has ended: ${messageOf(outcome)}`);
     return 1;
   }
+
   const status = outcome === "suspend" ? "Stopping until a local command has finished" : "Stopping";
   LOG.info(status);
   service?.show(status);
+
   // A local command stops PostgreSQL itself if it needs to, and must not cause a switchover.
   const onStop = { suspend: "keep", stop_postgres: "stop", stop: config.postgresql.onStop } as const;
   await node.stop(onStop[outcome]);

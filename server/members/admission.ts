@@ -58,6 +58,7 @@ export async function admit(
   if (joinTokenExpiryMs(tokenId) <= Date.now()) {
     throw new Problem("forbidden", `The join token has expired: ${NEW_TOKEN_HINT}`);
   }
+
   node.requireMember();
   const authority = await requireAuthority(node);
   // This node may have been behind a change of the secret, and a revoked token must not use up an ID.
@@ -73,6 +74,7 @@ export async function admit(
   const nodeId = await useToken(node, { tokenId, attempt, replaces }, deadline);
   // The secret may have been rotated during that commit.
   if (members.secret() !== secret) throw invalidToken();
+
   LOG.info("A join token was used", { newNode: nodeId, address: raftAddress });
 
   const { postgresql, raft } = node.config;
@@ -112,6 +114,7 @@ async function findReplaced(
     const suggestion = didYouMean(findNearestWord(name, known.map((candidate) => candidate.name)));
     throw new Problem("not_found", `There is no ${name} to replace among ${names.join(", ")}${suggestion}`);
   }
+
   const { id, kind } = replaced;
   const member = node.status().members.find((candidate) => candidate.id === id);
   refuseIf(await members.replacementObjection(id));
@@ -149,6 +152,7 @@ function checkNewNode(
         "give another --address, or --replace with its name",
     );
   }
+
   refuseIf(newcomerObjection(request, { id, machine, others }));
 
   const { tlsNames = [] } = request;

@@ -130,6 +130,7 @@ export async function refuseSecondBootstrap({ cluster, node }: NodeConfig): Prom
   const { bootstrapFile, members } = cluster;
   if (bootstrapFile === null || members.length !== 1) return;
   if (await pathExists(bootstrapFile)) return;
+
   const hasBootstrapped = await loadInitialMembers(node.dataDir) !== null &&
     (await listNames(join(node.dataDir, "raft"))).length > 0;
   if (hasBootstrapped) return;

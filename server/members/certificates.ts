@@ -151,8 +151,8 @@ function subtree(constraint: string): Buffer {
  * Creates a CA. All CAs with the same key accept each other's certificates.
  *
  * @param key Its private key, PEM.
- * @param constraints The domains and networks that it may sign for. Without a domain it may sign for any name, and without
- * a network for any address.
+ * @param constraints The domains and networks that it may sign for. Without a domain it may sign for any name, and
+ * without a network for any address.
  */
 export function generateAuthority(
   key: string = generateTlsKey(),
@@ -250,6 +250,7 @@ export function issueNodeCertificate(
     const ip = ipBytes(host);
     return ip ? der(DER_TAG.ipAddress, ip) : der(DER_TAG.dnsName, Buffer.from(host));
   });
+
   // Tools derive this in different ways, and a verifier compares it with the CA's own.
   const keyId = extensionOf(ca.certificate, "subjectKeyId");
   const notAfter = new Date(nowMs + LIFETIME_MS);

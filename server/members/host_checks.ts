@@ -34,6 +34,7 @@ export async function checkHost(
     errors.push(...await secretProblems({ ...loaded, config }));
     for (const { setting, message } of await contentProblems(config)) errors.push(problemOf(loaded, setting, message));
   }
+
   const untrusted = await findUntrustedFile(loaded, { uids: [0, Deno.uid() ?? 0], gids: [Deno.gid() ?? 0] });
   const warnings = [...loaded.warnings];
   if (untrusted !== null) warnings.push({ origin: null, message: untrusted });

@@ -51,6 +51,8 @@ import { JOIN_TOKEN_LIFETIME_MS } from "./schemas.ts";
 import { generateClusterSecret, generatePassword, readOwnSecret } from "./secret.ts";
 
 const PROBE_TIMEOUT_MS = 1000;
+/** Stands in for the values that a joining node learns only when it is admitted. */
+const UNKNOWN_CLUSTER = { nodeId: 1, clusterName: "unknown", superuser: "unknown", place: {}, tlsNames: [] };
 
 /** A node that is ready to start. */
 export interface InitializedNode {
@@ -136,11 +138,12 @@ function caNameConstraints(
   const advertised = [raft, postgresql, api].map(({ advertise }) => advertise.host);
   const ownHosts = [...advertised, ...raft.tlsNames, "localhost"];
   const hasNetworks = !networks.includes("all");
+
   // If nodes are addressed by host name, the names of later nodes can't be allowed without a domain.
   const hasDomains = domains.length > 0 || (hasNetworks && ipBytes(raft.advertise.host) !== null);
 
   const allowedNetworks = hasNetworks ? [...networks, "127.0.0.0/8"] : [];
-  // A constraint of one kind excludes all other names of that kind, so add a host only if its kind is constrained anyway.
+  // One constraint excludes all other names of its kind, so add a host only if its kind is constrained anyway.
   const allowedHosts = ownHosts.filter((host) => ipBytes(host) ? hasNetworks : hasDomains);
   return [...new Set([...allowedNetworks, ...domains, ...allowedHosts])];
 }
@@ -193,28 +196,22 @@ export async function initJoiningNode(
   const token = parseJoinToken(tokenText);
   const former = await findReplacedNode(requested);
   const isInPlace = former !== null;
+
   // A node that is replaced on the same machine keeps its failure domains.
   const place = former && placeSettings(namedPlace(former));
   const choices: NodeChoices = { ...requested, settings: { ...place, ...requested.settings } };
-  // A mistake must not consume the token, so the check runs before the cluster's values are known.
-  const config = await checkNewNode(
-    joiningNodeSettings(choices, {
-      nodeId: 1,
-      clusterName: "unknown",
-      superuser: "unknown",
-      place: {},
-      tlsNames: [],
-      peers: [formatHostPort(token.address)],
-    }),
-    { mayHaveData: isInPlace },
-  );
+  // A mistake must not use up the token, so check the settings with placeholders for the cluster's values.
+  const placeholders = { ...UNKNOWN_CLUSTER, peers: [formatHostPort(token.address)] };
+  const config = await checkNewNode(joiningNodeSettings(choices, placeholders), { mayHaveData: isInPlace });
   if (rewind && !isInPlace) {
     throw new Error(`--rewind needs the former files of ${replaces}, which are not in ${directory}`);
   }
+
   if (rewind) {
     const { requireFork } = await import("./lost_site.ts");
     await requireFork(config);
   }
+
   await makeConfigDirectory(directory);
   // Import this before root privileges are dropped: the node's user may be unable to read the module.
   const rejoin = isInPlace ? await import("./local/rejoin.ts") : null;
@@ -278,6 +275,7 @@ async function findReplacedNode({ directory, replaces }: NodeChoices): Promise<N
   if (name !== replaces) {
     throw new Error(`${file} belongs to ${name}, not to ${replaces}: check the name and the machine`);
   }
+
   await refuseEjectedDatabase(config);
 
   const addresses = [config.raft.listen];
@@ -323,6 +321,7 @@ export async function checkNewNode(settings: SettingTexts, { mayHaveData = false
     if (mayHaveData || !await pathExists(marker)) continue;
     throw new Error(`${dirname(marker)} holds the data of another node: move it away, or give another --node-data-dir`);
   }
+
   checkPortsAvailable(config, "init");
   return config;
 }

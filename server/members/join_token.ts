@@ -71,6 +71,7 @@ export function parseJoinToken(text: string): JoinToken {
       "That is no join token: copy all of pgraft_join_…@HOST:PORT, which pgraft ctl join-token prints on a member",
     );
   }
+
   const bytes = Buffer.from(encoded, "base64url");
   return {
     id: bytes.toString("hex", 0, ID_BYTES),

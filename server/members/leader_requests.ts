@@ -112,6 +112,7 @@ async function addJoiningNode(raft: RaftServer, request: JoinRequest): Promise<v
     if (existing.address === request.address) return;
     return await raft.moveMember(request.id, request.address, { timeoutMs });
   }
+
   const { kind: _, place: _place, ...member } = request;
   if (existing) {
     if (status.role === "leader" && existing.active === true) {

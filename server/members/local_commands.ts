@@ -59,6 +59,7 @@ export async function queryLocalNode<S extends v.GenericSchema>(
     throw new Error(`The node does not answer at ${api.socket}: ${messageOf(error)}`);
   });
   if (response === null) return null;
+
   const body = await response.json();
   if (response.ok) return v.parse(schema, body);
   throw new Error(`The node answers ${path} with status ${response.status}: try again`);
@@ -95,6 +96,7 @@ export async function stopLocalNode(
   if (!managed) return lines;
   if (await readEjectionStage(config) === "done") return [...lines, "PostgreSQL was ejected: stop it with pg_ctl"];
   if (!postgres && onStop === "keep") return [...lines, "PostgreSQL is left as it is: pgraft stop --postgres stops it"];
+
   await stopLocalPostgres(config, lines);
   if (!wasRunning && config.backup.target !== null) {
     lines.push("If a primary was still running here, its last WAL is archived at the next start");
@@ -153,6 +155,7 @@ export async function wipeLocalNode(config: NodeConfig): Promise<string[]> {
       `${name} knows of no removal, so nothing was deleted: run pgraft ctl nodes remove ${id}, and let the node hear of it`,
     );
   }
+
   await signalNode(dataDir, "stop");
   // Write the marker first, so that a partly deleted node cannot start.
   await writePrivateFile(join(dataDir, WIPED_FILE), "");

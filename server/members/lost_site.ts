@@ -91,10 +91,12 @@ export async function prepareRewind(
   if (await countCommitsAfterFork(config, wal, fork) === null) {
     return { ok: false, reason: "its WAL does not reach back to the fork" };
   }
+
   const end = await readWalEnd(config);
   const endsBeforeFork = (end?.lsn ?? 0) < fork.lsn;
   // Its tables may have changes that its WAL no longer describes (R38).
   if (endsBeforeFork && fork.writer === incarnation) return { ok: false, reason: "its disk may have lost WAL" };
+
   await wal.copyTo(aside);
 
   // Epochs and timelines that the lost site began on its own mean nothing to the cluster, so they give no position.
@@ -106,7 +108,8 @@ export async function prepareRewind(
 /** Finds where the current history leaves the last epoch before the recovery; null while there is no open primary. */
 function forkBefore(state: ClusterState, epoch: Epoch): Fork | null {
   if (state.phase.kind !== "open") return null;
-  const [parent = 0, lsn = 0] = [...branchesOf(state, state.phase.epoch)].find(([ancestor]) => ancestor < epoch) ?? [];
+  const branchPoints = [...branchesOf(state, state.phase.epoch)];
+  const [parent = 0, lsn = 0] = branchPoints.find(([ancestor]) => ancestor < epoch) ?? [];
   const grant = grantOf(state, parent);
   return grant ? { epoch: parent, timeline: grant.timeline, lsn, writer: grant.winner.incarnation } : null;
 }

@@ -157,7 +157,7 @@ export class Members {
       hasCompletedDeparture(machine, peers.membership.roster().members);
   }
 
-  /** @throws {HandshakeRefusedError} If the peer refuses this node. Any other error means that there was no answer. */
+  /** @throws {HandshakeRefusedError} If the peer refuses this node. Any other error means that there was no response. */
   queryBootstrap(peer: BootstrapPeer): Promise<BootstrapResponse> {
     return this.#queryBootstrap(peer, null, { timeoutMs: QUERY_TIMEOUT_MS, signal: this.node.signal });
   }
@@ -229,12 +229,15 @@ export class Members {
     const { ha, node: { clock } } = this;
     await ha.confirm();
     const primaryId = currentPrimary(ha.state())?.id ?? id;
+
     // The primary may have lost power together with that member, and its last report would still look recent.
     const last = ha.reports.report(primaryId);
-    const next = primaryId === id ? null : await pollUntil(() => {
+    const newerReport = (): typeof last => {
       const report = ha.reports.report(primaryId);
       return report === last ? null : report;
-    }, { clock, ...NEXT_REPORT });
+    };
+
+    const next = primaryId === id ? null : await pollUntil(newerReport, { clock, ...NEXT_REPORT });
     return whyIrreplaceable(ha.state(), id, next);
   }
 
@@ -270,9 +273,11 @@ export class Members {
       leaderId = await this.#awaitLeader(deadline, leaderId);
     }
     if (leaderId === ownId) return await executeMembershipRequest(raft, request, deadline);
+
     const leader = raft.status().members.find(({ id }) => id === leaderId);
     if (!leader) throw new Problem("no_quorum", "The leader is no member yet");
     const call = { request, mayForward: false, ...encodeDeadline(deadline) };
+
     // The client must learn by its deadline that the outcome is unknown.
     const timeoutMs = Math.min(CALL_TIMEOUT_MS, deadline.remainingMs());
     await this.#request(leader, call, { timeoutMs }).catch((error) => {
@@ -301,6 +306,7 @@ export class Members {
     if (!caller.isMember && await node.vouch(() => this.secret()) !== acceptedSecret) {
       throw new Problem("no_quorum", "The cluster's secret has changed; try again");
     }
+
     const { members, leaderId } = node.raft.status();
     if (request.kind === "join") await this.#prepareJoin(request, call, members);
     if (leaderId === node.id || !mayForward) await executeMembershipRequest(node.raft, request, decodeDeadline(call));
@@ -339,6 +345,7 @@ export class Members {
           "stop this one, or run pgraft init --replace with a new token",
       );
     }
+
     const blocker = await this.replacementObjection(id);
     if (blocker !== null) {
       throw new Problem(
@@ -347,6 +354,7 @@ export class Members {
           `If the disk of ${this.node.nameOf(id)} still exists, mount it and restart pgraft. ${blocker}`,
       );
     }
+
     // A rejected node repeats its request indefinitely, which must not fill the log.
     const recorded = this.node.state(CLUSTER_SECRET).departures.find((departure) =>
       departure.incarnation === incarnation

@@ -132,12 +132,14 @@ export class OwnMembership {
     const node = this.#node;
     const { config, raft, signal } = node;
     if (!node.raftRuns) return false;
+
     // The list is also empty on a node that stopped after it was added, but before it received the membership.
     if (raft.status().members.length === 0) await this.#requestJoinUntilListed();
     if (this.#isListed()) await keepAuthority(config);
     if (signal.aborted) return false;
     // The node may already know that it was removed.
     if (node.stage === "removed") return true;
+
     node.stage = "running";
     node.waitingFor = null;
     return true;

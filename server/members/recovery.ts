@@ -58,9 +58,9 @@ import { answeringOf, openSiteSurvey, readWalEnd, type SiteSurvey, survivorsOf }
 
 /** How long reading the whole state may take. */
 export const APPLY_TIMEOUT_MS = 60_000;
-/** For how many upload intervals the archive is watched. A primary that is cut off from a site uploads in each (R48). */
+/** How many upload intervals the archive is watched for. A primary that is only cut off uploads in each (R48). */
 const WATCHED_INTERVALS = 3;
-/** A failover in the other site interrupts its uploads. */
+/** The minimum watch in a cluster with sites, because a failover in the other site interrupts its uploads. */
 const MIN_SITE_WATCH_MS = 15_000;
 
 const NEW_ARCHIVE_NOTICE =
@@ -74,7 +74,7 @@ interface QuorumRecovery extends AsyncDisposable {
   readonly lines: readonly string[];
   /** The names of the nodes that must stay off permanently. */
   readonly lost: readonly string[];
-  /** Whether `named` lists exactly the lost nodes, by name or ID. Throws for one that is no member. */
+  /** Whether `named` lists exactly the lost nodes, by name or ID. Throws for one that is not a member. */
   isLost(named: readonly string[]): boolean;
   /**
    * Makes the survivor the only voter, with a new key. It takes over at its next start.
@@ -88,7 +88,7 @@ interface QuorumRecovery extends AsyncDisposable {
 
 /** What a recovery needs from the backup feature, which is above this one. */
 export interface RecoveryArchive {
-  /** Returns why the archive can't be read, or null if there is none. */
+  /** Reads how far the archived WAL extends, or why that is unknown. Null if the cluster has no archive. */
   readReach(config: NodeConfig, machine: NodeMachine): Promise<Result<ArchiveReach> | null>;
   /** Makes the next primary start a new archive (R50). */
   close(proposer: Proposer): Promise<unknown>;
@@ -104,6 +104,13 @@ interface ArchiveUse extends RecoveryArchive {
 interface SiteRequest {
   readonly name: string;
   readonly lost: readonly string[];
+}
+
+/** The result of a check that found nothing to forbid the recovery. */
+interface Recoverable {
+  readonly facts: RecoverySurvey;
+  /** The end of the archive; null if it is absent, empty or unreadable. */
+  readonly archivedLsn: Lsn | null;
 }
 
 /**
@@ -130,22 +137,29 @@ export async function openQuorumRecovery(
   const wasRunning = await signalNode(config.node.dataDir, "suspend");
 
   const machine = new NodeMachine(parts);
-  const group = await openGroup(config, machine);
-  resources.defer(() => group.close());
+  const singleNode = await openGroup(config, machine);
+  resources.defer(() => singleNode.close());
+
   // The state is complete once the node has applied the first entry of its own term.
-  await group.raft.read(() => {}, { timeoutMs: APPLY_TIMEOUT_MS });
-  const idsOf = (named: readonly string[]): NodeId[] => findMemberIds(named, group.former.members, namesIn(machine));
-  const inspectSite = site && await openSiteSurvey(config, group, machine, site.name, idsOf(site.lost), resources);
+  await singleNode.raft.read(() => {}, { timeoutMs: APPLY_TIMEOUT_MS });
+
+  const idsOf = (named: readonly string[]): NodeId[] =>
+    findMemberIds(named, singleNode.former.members, namesIn(machine));
+  const inspectSite = site && await openSiteSurvey(config, singleNode, machine, site.name, idsOf(site.lost), resources);
   await refuseRemoved(config);
+
   // A site's recovery usually needs --skip-archive, and a cut link looks just like a lost site (R48).
   const hasSites = machine.get(CLUSTER).members.values().some(({ isRemote }) => isRemote);
   const isWatched = hasSites || !archiveUse.skipArchive;
+
+  // Gathers the facts, and throws if they forbid the recovery or the archive has grown since `before`.
   const check = async (before?: Recoverable): Promise<Recoverable> => {
-    const current = await checkRecoverable(config, group, machine, archiveUse, await inspectSite?.());
+    const current = await checkRecoverable(config, singleNode, machine, archiveUse, await inspectSite?.());
     const hasGrown = before?.archivedLsn && current.archivedLsn && before.archivedLsn !== current.archivedLsn;
     if (hasGrown && isWatched) throw new Error(STILL_ARCHIVING);
     return current;
   };
+
   let checked = await check();
   if (checked.archivedLsn !== null && isWatched) {
     const waitMs = Math.max(WATCHED_INTERVALS * config.backup.uploadIntervalMs, hasSites ? MIN_SITE_WATCH_MS : 0);
@@ -153,12 +167,30 @@ export async function openQuorumRecovery(
     await pause(systemClock(), waitMs);
     checked = await check(checked);
   }
+
   const { facts } = checked;
   // Only after the whole wait: a growing archive is also ahead, but neither remedy for that would be safe.
   refuseArchivedLoss(facts);
-  const lostMembers = group.former.members.filter(({ id }) => lostMemberIds(facts).includes(id));
+  const lostMembers = singleNode.former.members.filter(({ id }) => lostMemberIds(facts).includes(id));
   const lines = describeRecovery(facts);
   if (facts.archive) lines.push(NEW_ARCHIVE_NOTICE);
+
+  async function commit(): Promise<void> {
+    // A member may have come back while the operator was deciding, or have archived more.
+    const { facts: latest } = await check(checked);
+    refuseArchivedLoss(latest);
+
+    const proposer = proposerOf(singleNode.raft, machine);
+    await archiveUse.close(proposer);
+    await proposeRecovery(config, singleNode, proposer, latest);
+    if (site) {
+      const epoch = newestEpoch(machine.get(CLUSTER));
+      await proposer.propose(LOST_SITE, { epoch, atMs: Date.now(), members: lostMembers });
+    }
+
+    const reason = { kind: "operator", command: "pgraft recover" } as const;
+    await destroy("Removing the lost nodes from the cluster", reason, () => singleNode.keep(latest.site?.kept));
+  }
 
   const acquired = resources.move();
   return {
@@ -166,37 +198,17 @@ export async function openQuorumRecovery(
     lines,
     lost: lostMemberIds(facts).map((id) => nodeArgument(id, facts.nameOf(id))),
     isLost: (named) => namesAllLostMembers(facts, idsOf(named)),
-    commit: async () => {
-      // A member may have come back while the operator was answering, or have archived more.
-      const latest = await check(checked);
-      refuseArchivedLoss(latest.facts);
-      const proposer = proposerOf(group.raft, machine);
-      await archiveUse.close(proposer);
-      await proposeRecovery(config, group, proposer, latest.facts);
-      if (site) {
-        await proposer.propose(LOST_SITE, {
-          epoch: newestEpoch(machine.get(CLUSTER)),
-          atMs: Date.now(),
-          members: lostMembers,
-        });
-      }
-      const reason = { kind: "operator", command: "pgraft recover" } as const;
-      await destroy("Removing the lost nodes from the cluster", reason, () => group.keep(latest.facts.site?.kept));
-    },
+    commit,
     [Symbol.asyncDispose]: () => acquired.disposeAsync(),
   };
 }
 
-interface Recoverable {
-  readonly facts: RecoverySurvey;
-  /** The end of the archive; null if it is absent, empty or unreadable. */
-  readonly archivedLsn: Lsn | null;
-}
-
+/** Throws if the archive rules out continuing from the survivor's data (R43). */
 function refuseArchivedLoss({ archive, nameOf }: RecoverySurvey): void {
   if (archive?.outcome === "refused") throw new Error(describeArchive(archive, nameOf));
 }
 
+/** Throws if the cluster has removed this node, which shows that it continued without it. */
 async function refuseRemoved({ node }: NodeConfig): Promise<void> {
   const file = join(node.dataDir, REMOVAL_FILE);
   if (!await pathExists(file)) return;
@@ -272,6 +284,7 @@ async function checkRecoverable(
     nameOf: namesIn(machine),
     site,
   };
+
   const why = whyNotRecover(facts);
   if (why !== null) throw new Error(why);
   const survivors = site ? survivorsOf(facts.state, site) : await readLocalPosition(config, facts.state);
@@ -282,6 +295,7 @@ async function checkRecoverable(
         "mount its disk, or recover another node",
     );
   }
+
   const reach = await readReach(config, machine);
   if (reach === null) return { facts, archivedLsn: null };
   const archive = findInArchive(facts.state, reach, survivors, skipArchive);

@@ -88,6 +88,7 @@ export async function configAfterRestore(config: NodeConfig): Promise<NodeConfig
         `run pgraft restore again, or delete ${join(node.dataDir, RESTORED_FILE)} to begin with an empty database`,
     );
   }
+
   const members = [{ id: node.id, address: raft.advertise }];
   return {
     ...config,
@@ -110,6 +111,7 @@ export async function commitRestored(
   onWait("The node is loading the restored tokens and keys");
   await node.waitFor(() => node.raft.leadership().leaderId !== 0, BOOTSTRAP_WAIT_MS);
   const options = { timeoutMs: BOOTSTRAP_WAIT_MS };
+
   // An operator's secret was not rotated by the restore, so the former cluster's machines still know it.
   const keptSecret = isOperatorSupplied(await readOwnSecret(node.config));
   if (keptSecret) await recordDeparture(node.internal, UNLISTED_MEMBER, "removal");

@@ -37,9 +37,9 @@ import type { NodeMachine } from "../platform/state/machine.ts";
 import { MEMBER_TABLE } from "../platform/state/parts.ts";
 import { openCredentials } from "../platform/tls/credentials.ts";
 
-/** How long another member has to answer. */
+/** How long another member has to respond. */
 export const REACH_TIMEOUT_MS = 3000;
-/** A member that is kept reads its WAL from the last checkpoint on before it answers. */
+/** The timeout for a survivor, which scans its WAL from the last checkpoint before it responds. */
 const WAL_TIMEOUT_MS = 60_000;
 /** A member that has just run the command itself needs a moment to start again. */
 const RETRY = { timeoutMs: 5000, everyMs: 250 };
@@ -54,7 +54,7 @@ export interface Standing {
   readonly isRemoved?: boolean;
   /** Whether it may be accepting writes. True if that is unknown. */
   readonly isOpenPrimary: boolean;
-  /** See {@linkcode readWalEnd}. Null too if it was not asked for. */
+  /** See {@linkcode readWalEnd}. Null too if it was not requested. */
   readonly walEnd: Position | null;
 }
 
@@ -62,7 +62,7 @@ export interface Standing {
 export interface SiteSurvey {
   readonly name: string;
   /** All members of the site. */
-  readonly inside: readonly NodeId[];
+  readonly siteMembers: readonly NodeId[];
   /** Those that the operator has not named as lost. */
   readonly kept: readonly NodeId[];
   /** The state of each member that responded, including this one. */
@@ -137,8 +137,8 @@ export async function openSiteSurvey(
 
   const state = machine.get(CLUSTER);
   const ids = former.members.map(({ id }) => id);
-  const inside = ids.filter((id) => siteOf(state.members.get(id) ?? machine.get(MEMBER_TABLE).get(id)) === name);
-  const kept = inside.filter((id) => !lost.includes(id));
+  const siteMembers = ids.filter((id) => siteOf(state.members.get(id) ?? machine.get(MEMBER_TABLE).get(id)) === name);
+  const kept = siteMembers.filter((id) => !lost.includes(id));
 
   const tryQuery = async (member: Member, { withWal }: { readonly withWal: boolean }): Promise<Standing | null> => {
     try {
@@ -149,6 +149,7 @@ export async function openSiteSurvey(
       return null;
     }
   };
+
   const query = (member: Member): Promise<Standing | null> => {
     if (member.id === config.node.id) return localStanding();
     if (!kept.includes(member.id)) return tryQuery(member, { withWal: false });
@@ -165,7 +166,7 @@ export async function openSiteSurvey(
       const standing = responses[index];
       if (standing) standings.set(id, standing);
     }
-    return { name, inside, kept, standings, serving };
+    return { name, siteMembers, kept, standings, serving };
   };
 }
 
@@ -194,11 +195,12 @@ export interface SurvivorView {
 /** Returns why this member may not recover the site, with advice; null if it may. */
 export function whyNotRecoverSite(view: SurvivorView, site: SiteSurvey): string | null {
   const { id, members, state, nameOf } = view;
-  const { name, inside, kept, standings } = site;
+  const { name, siteMembers, kept, standings } = site;
   if (!kept.includes(id)) return `${nameOf(id)} is no survivor in site ${name}: run the command on one that is`;
-  if (inside.length === members.length) {
+  if (siteMembers.length === members.length) {
     return `All members are in site ${name} already: start them, or leave --site out`;
   }
+
   const signOfLife = whyNotLost(view, site);
   if (signOfLife !== null) return signOfLife;
   const unreachable = kept.filter((memberId) => !standings.has(memberId));
@@ -206,9 +208,10 @@ export function whyNotRecoverSite(view: SurvivorView, site: SiteSurvey): string 
     return `No answer from ${unreachable.map(nameOf).join(", ")} of site ${name}, which may have the best copy. ` +
       "Start pgraft there. If a node is off for good, add it to --lost";
   }
-  if (kept.length <= inside.length / 2) {
+  if (kept.length <= siteMembers.length / 2) {
     return `No majority of site ${name} is left: recover one node, with pgraft recover and without --site`;
   }
+
   const chosen = recoveringMemberOf(site);
   if (chosen !== id) return `Run the command on ${nameOf(chosen ?? 0)}: no member of site ${name} has a newer Raft log`;
   return survivorsOf(state, site).length === 0 ? `No member of site ${name} has a copy of the database` : null;
@@ -231,13 +234,13 @@ function recoveringMemberOf({ standings, kept }: SiteSurvey): NodeId | undefined
 /** Returns evidence that the rest of the cluster may still be running, or null if there is none. */
 function whyNotLost(
   { members, answering, nameOf }: SurvivorView,
-  { inside, kept, standings, serving }: SiteSurvey,
+  { siteMembers, kept, standings, serving }: SiteSurvey,
 ): string | null {
   for (const [id, { isLeader, isOpenPrimary }] of standings) {
     if (isLeader) return `The cluster has a majority: ${nameOf(id)} is its leader`;
     if (kept.includes(id)) continue;
     if (isOpenPrimary) return `${nameOf(id)} may be an open primary: run pgraft stop --postgres there first`;
-    if (inside.includes(id)) return `${nameOf(id)} answers, so it is not lost: take it out of --lost`;
+    if (siteMembers.includes(id)) return `${nameOf(id)} answers, so it is not lost: take it out of --lost`;
     if (members.some((member) => member.id === id && member.role === "learner")) {
       return `${nameOf(id)} could recover its own site at the same time: stop it first`;
     }
@@ -245,7 +248,7 @@ function whyNotLost(
 
   // Refuse if most voters are reachable, either of all or of those outside of this site.
   const voters = members.filter(({ role }) => role !== "learner").map(({ id }) => id);
-  for (const group of [voters, voters.filter((id) => !inside.includes(id))]) {
+  for (const group of [voters, voters.filter((id) => !siteMembers.includes(id))]) {
     const reached = group.filter((id) =>
       (answering.includes(id) || standings.has(id)) && !standings.get(id)?.isRemoved
     );

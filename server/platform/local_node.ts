@@ -5,7 +5,7 @@
  * @module
  */
 import { createHash } from "node:crypto";
-import { formatHostPort, messageOf, pause, Scope, systemClock, waitForChange } from "../../base/mod.ts";
+import { formatHostPort, messageOf, nullIf, pause, Scope, systemClock, waitForChange } from "../../base/mod.ts";
 import { DEFAULT_SITE, type Place } from "../../pg/cluster/mod.ts";
 import {
   createRaftServer,

@@ -155,12 +155,14 @@ export class NodeMetrics {
       help: "Proposals of this node by outcome",
       labels: ["outcome"],
     });
+
     // Create all series at 0, so that a rate includes the first refusal.
     this.proposals = {
       applied: proposals.with({ outcome: "applied" }),
       refused: proposals.with({ outcome: "refused" }),
       unknown: proposals.with({ outcome: "unknown" }),
     };
+
     this.#elections = collectors.counter({
       name: "pgraft_leader_changes_total",
       help: "Elected leaders that this node has seen",

@@ -91,11 +91,13 @@ export class MetricsPage {
       this.#total = 0;
     }
     if (identity.caller !== "nobody") return this.#text;
+
     const count = this.#countByAddress.get(from) ?? 0;
     const limit = this.#total < BUSY_RESPONSES ? MAX_RESPONSES : 1;
     if (count >= limit) {
       throw busyProblem("Too many requests for /metrics came from this address within a second; send a token");
     }
+
     this.#countByAddress.set(from, count + 1);
     this.#total += 1;
     return this.#text;

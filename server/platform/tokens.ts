@@ -6,6 +6,7 @@
  */
 import type { Buffer } from "node:buffer";
 import { createHash, randomBytes } from "node:crypto";
+import { nullIf } from "../../base/mod.ts";
 import { type CallDeadline, proposeLimitsFor } from "./http/call_deadline.ts";
 import type { Right } from "./http/contract.ts";
 import { type CallerIdentity, revokedProblem } from "./http/permissions.ts";
@@ -104,6 +105,7 @@ function create(table: TokenTable, token: NamedToken): Applied {
     }
     next.delete(expired.hash);
   }
+
   next.set(hash, token);
   return { state: next, result: { kind: "done" } };
 }
@@ -131,6 +133,7 @@ export function identifyNamedToken(node: LocalNode, hash: string): CallerIdentit
     if (isValid()) return right;
     throw revokedProblem();
   };
+
   const check = async (isStatus: boolean, deadline: CallDeadline): Promise<Right> => {
     if (!isStatus || !node.hasConfirmed) return await node.vouch(requireValid, proposeLimitsFor(deadline).timeoutMs);
 

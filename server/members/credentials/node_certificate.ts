@@ -68,6 +68,7 @@ export async function dueCertificate(config: NodeConfig): Promise<string | null>
     hosts: certificateHosts(config, ca),
     key: await readSecretFile(raft.tlsKey),
   };
+
   const [current] = parseCertificates(await readTextFileIfExists(raft.tlsCert) ?? "");
   if (current && isCertificateCurrent(current, ca, node, Date.now())) return null;
   const violation = limitObjection(ca, node.hosts);
@@ -116,6 +117,7 @@ async function deriveCa(config: NodeConfig): Promise<void> {
   const provisionalMarker = autoTlsPath(config, PROVISIONAL_FILE);
   const existingKey = await readTextFileIfExists(keyFile);
   if (existingKey !== null && !await pathExists(provisionalMarker)) return;
+
   const key = authorityKeyOf(await readOwnSecret(config));
   if (key === existingKey) return;
   await writePrivateFile(provisionalMarker, "");
@@ -149,6 +151,7 @@ export async function withoutUnmadeTls(config: NodeConfig): Promise<NodeConfig> 
   const { raft, api, postgresql } = config;
   const autoCertificate = autoTlsPath(config, AUTO_TLS_FILES.tlsCert);
   if (raft.tlsCert !== autoCertificate) return config;
+
   // An inaccessible file stays in the configuration, so that the check reports it.
   const mayExist = await pathExists(autoCertificate).catch(nullIfSystemError) ?? true;
   if (mayExist) return config;

@@ -83,6 +83,7 @@ function credentialSettings(choices: NodeChoices): SettingTexts {
     "cluster.secret_file": join(directory, INIT_FILES.secret),
     "raft.tls_ca_key": join(directory, INIT_FILES.caKey),
   };
+
   for (const section of sections) {
     credentials[`${section}.tls_cert`] = join(dataDirOf(choices), "node.crt");
     credentials[`${section}.tls_key`] = join(directory, INIT_FILES.nodeKey);
@@ -137,6 +138,7 @@ export function firstNodeSettings(choices: NodeChoices, networks: readonly strin
       ) => [`postgresql.hba.clients${index + 1}`, `hostssl all all ${network} scram-sha-256`]),
     ),
   };
+
   const createsDatabase = hasPostgres(choices) && !choices.isRestored;
   return merge(choices, createsDatabase ? database : {}, {
     "node.id": "1",

@@ -69,6 +69,7 @@ async function callPinned({ id, address, pin }: JoinToken, message: string): Pro
           `${where} does not have the key that the token names, so nothing was sent: check the address, and who is in between`,
       });
     }
+
     const path = `/v1/join?token_id=${id}&message=${message}`;
     const request = http.request({ createConnection: () => socket, method: "POST", path, headers: { host: where } });
     request.on("response", (response) => readResponse(response, resolve));

@@ -38,6 +38,7 @@ export async function dropRootPrivileges(loaded: ValidConfig, { runs }: {
   const { config } = loaded;
   const account = nodeAccount(config.postgresql.osUser);
   const { name, uid, gid, home } = account;
+
   // A user who can write the configuration could choose the account that pgraft runs as.
   const untrusted = await findUntrustedFile(loaded, { uids: [0, uid], gids: [gid] });
   if (untrusted !== null) throw new Error(untrusted);
@@ -53,6 +54,7 @@ export async function dropRootPrivileges(loaded: ValidConfig, { runs }: {
   const findProgram = keepProgramReadable();
   becomeUser(account, { lowPorts: privilegedPortSettings(config).length > 0 });
   findProgram();
+
   // Set the environment as a login does, so that programs use this user's home directory.
   Deno.env.set("HOME", isDirectory(home) ? home : config.node.dataDir);
   Deno.env.set("USER", name);
@@ -80,6 +82,7 @@ async function createDirectories({ node, postgresql }: NodeConfig, account: OsAc
     await chownEmptyDirectory(node.dataDir, account);
   });
   if (!postgresql.managed) return;
+
   // The data directory is created under a temporary name in its parent, then renamed.
   const { dataDir } = postgresql;
   await createConfiguredDirectory(

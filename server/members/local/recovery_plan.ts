@@ -60,6 +60,7 @@ export function whyNotRecover(facts: RecoverySurvey): string | null {
   }
   // A cluster without PostgreSQL has only its key-value store and its log.
   if (state.members.size === 0) return null;
+
   const { phase } = state;
   if (phase.kind === "unformed" || phase.kind === "bootstrapping") {
     return "The cluster has no database yet: found it anew, with empty directories";
@@ -108,6 +109,7 @@ export function describeRecovery(facts: RecoverySurvey): string[] {
     if (missing.length > 0) lines.push(`Commits that were acknowledged may be missing here: ${missing.join("; ")}`);
     else if (!archive?.isAhead) lines.push("As far as it knows, it has every commit that was acknowledged");
   }
+
   if (archive) lines.push(describeArchive(archive, nameOf));
   // The lost voters were a quorum, so they may have continued without the survivor.
   if (lostVoters > voters.length / 2) {
@@ -166,9 +168,11 @@ export function recoveryCommands(facts: RecoverySurvey, atMs: number): ClusterCo
       atMs,
     });
   }
+
   for (const other of members.keys()) {
     if (!keptMemberIds(facts).includes(other)) commands.push({ type: "leave", id: other });
   }
+
   // The successor may be the only candidate, so it must be eligible.
   const { tags, maintenance } = successor;
   if (tags.nofailover) commands.push({ type: "tags", id, tags: { ...tags, nofailover: false } });

@@ -45,6 +45,7 @@ export async function rejoinLocalNode(config: NodeConfig, options: RejoinOptions
   const { name } = config.node;
   const { lines, wasRunning } = await resetLocalNode(config, options);
   if (!wasRunning) return [...lines, `Start ${name}, and it joins the cluster`];
+
   const why = await waitForMembership(config);
   if (why === null) return [...lines, `${name} has joined: pgraft ctl status shows how far its copy is`];
   throw new Error([
@@ -88,6 +89,7 @@ async function refuseRejoin(config: NodeConfig, { force }: Pick<RejoinOptions, "
     );
   }
   if (await wasRemoved(dataDir) || await hasFile(dataDir, EJECTED_FILE)) return;
+
   const status = await queryStatus(config);
   const isNew = status === null ? !await hasFile(dataDir, "raft") : isAwaitingMembership(status);
   // A new node may hold a database that waits to be adopted.
@@ -116,6 +118,7 @@ async function moveMemberAside(config: NodeConfig, rewind: boolean): Promise<str
   else if (instance !== null && (await instance.data.inspect()).kind !== "empty") {
     lines.push(`The former database is kept in ${await instance.data.moveAside(suffix)}`);
   }
+
   for (const name of MEMBER_FILES) {
     if (await hasFile(dataDir, name)) await Deno.rename(join(dataDir, name), join(aside, name));
   }

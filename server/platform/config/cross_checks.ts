@@ -92,6 +92,7 @@ function checkOwnMember(values: SettingValues): void {
   const id = values.get(NODE_SETTINGS.id);
   const members = values.get(CLUSTER_SETTINGS.members);
   if (!id || !members?.length) return;
+
   const self = members.find((member) => member.id === id);
   const advertised = values.get(RAFT_SETTINGS.advertise);
   if (!self) {
@@ -118,11 +119,10 @@ function checkAdvertised(values: SettingValues): void {
   const members = values.get(CLUSTER_SETTINGS.members) ?? [];
   const unreachable = members.find(({ address }) => whyUnreachable(address));
   if (unreachable) {
+    const { id, address } = unreachable;
     values.refuse(
       CLUSTER_SETTINGS.members,
-      `cluster.members has ${unreachable.id}@${formatHostPort(unreachable.address)}, ${
-        whyUnreachable(unreachable.address)
-      }; ` +
+      `cluster.members has ${id}@${formatHostPort(address)}, ${whyUnreachable(address)}; ` +
         "allowed: the address at which the peers reach the member",
     );
   }
@@ -145,6 +145,7 @@ function checkSecret(values: SettingValues): void {
   const { secretFile, members, join } = CLUSTER_SETTINGS;
   const joins = Boolean(values.get(join)?.length);
   const initialMembers = values.get(members)?.length ?? 0;
+
   // `checkBootstrapOrJoin` reports when both or neither of members and join are set.
   const bootstraps = initialMembers > 0;
   if (joins === bootstraps) return;
@@ -156,6 +157,7 @@ function checkSecret(values: SettingValues): void {
     culprit = joins ? join : members;
     missing = `cluster.secret_file is not set, nor is there ${secretFile.default}`;
   }
+
   const hint = joins
     ? "copy the secret of a member: its cluster.secret_file, or the file secret in its node.data_dir"
     : `make one for all of them: ${SECRET_HINT}`;

@@ -101,6 +101,7 @@ export function parseIni(
   const entries = new Map<string, IniEntry>();
   const errors: IniError[] = [];
   let section = "";
+
   // Trimming also removes a byte order mark and carriage returns.
   for (const [index, trimmed] of text.split("\n").map((line) => line.trim()).entries()) {
     const line = index + 1;

@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { invariant, present } from "../../../base/mod.ts";
+import { invariant, nullIf, present } from "../../../base/mod.ts";
 import { withBackupSetup } from "./backup_setup.ts";
 import { crossCheckSettings } from "./cross_checks.ts";
 import { deriveDefaults, deriveInDataDir } from "./derived_defaults.ts";
@@ -132,6 +132,7 @@ function ignorePostgres(values: SettingValues, sources: ReadonlyMap<string, Sett
     const needsPostgres = /^(postgresql|router)\./.test(name) && !WITNESS_SETTINGS.includes(name);
     if (needsPostgres && origin.kind !== "default") ignored.push(`${name} (${formatOrigin(origin)})`);
   }
+
   if (ignored.length > 0) {
     const list = ignored.join(", ");
     values.warnings.push({
@@ -177,6 +178,7 @@ export async function loadBackupSettings(
   for (const { section, row } of KNOWN_SETTINGS) {
     if (section === "backup" || row === NODE_SETTINGS.dataDir) values.resolve(row, row.default);
   }
+
   const [problem] = values.errors;
   if (problem) throw new Error(formatConfigProblem(problem));
 

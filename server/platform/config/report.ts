@@ -77,6 +77,7 @@ export function formatCheckReport(result: LoadConfigResult): string {
     const count = errors.length === 1 ? "1 error" : `${errors.length} errors`;
     return `${errors.join("")}${warnings}; ${count} in the configuration\n`;
   }
+
   const rows = [...textsOf(result.config)].map(({ section, key, text, isFree }) => {
     // A parameter (`primary_conninfo`) or a pg_hba line (`ldapbindpasswd`) may contain a password.
     const isSecret = isFree && (SECRET_NAME.test(key) || SECRET_VALUE.test(text));

@@ -32,6 +32,7 @@ function checkOwnerAndMode(path: string, info: Deno.FileInfo): void {
       : explainReadPermission(path);
     throw new Error(`The secret ${path} belongs to user ${info.uid}, who can change it; ${advice}`);
   }
+
   const forbidden = isRootOwned ? FORBIDDEN_MODE_BITS_IF_ROOT_OWNED : FORBIDDEN_MODE_BITS;
   if (info.mode !== null && (info.mode & forbidden) !== 0) {
     const mode = (info.mode & 0o777).toString(8).padStart(3, "0");

@@ -132,6 +132,7 @@ function* listTargets(): Generator<[string, NameTarget]> {
       for (const name of parts?.[part] ?? []) yield [name, { ...wholeValue, part }];
     }
   }
+
   for (const section of FREE_SECTIONS) {
     for (const alias of section.aliases) yield [alias, { kind: "free", section, key: keyOfSetting(alias) }];
   }

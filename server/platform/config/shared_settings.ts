@@ -105,6 +105,7 @@ export function whyNoParameter(name: string): string | null {
     );
     return suggestion ? `${name} would do nothing${didYouMean(suggestion)}` : null;
   }
+
   const target = lookUpSettingName(name, name);
   if (target?.kind === "removed") return target.message;
   if (target?.kind === "inert") return `${name} has no meaning here: ${target.reason}`;
@@ -112,6 +113,7 @@ export function whyNoParameter(name: string): string | null {
     return `Write ${target.section.name.endsWith("hba") ? "hba." : ""}${target.key} instead of ${name}`;
   }
   if (!target) return `${name} is no setting of pgraft${didYouMean(findNearestSetting(name))}`;
+
   const { setting } = target;
   const suggestion = SETTABLE_NAMES.find((candidate) => [candidate, `cluster.${candidate}`].includes(setting.name));
   return suggestion

@@ -89,6 +89,7 @@ function requireIdentity(rules: AccessRules, { headers }: RouteRequest): CallerI
       "This node has not caught up with its cluster, so it can't check a token; try again",
     );
   }
+
   const reason = authorization === null
     ? "A call over TCP needs a token, also from this machine"
     : "The token is not valid on this node";

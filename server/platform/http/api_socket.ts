@@ -48,6 +48,7 @@ export async function serveSocket(
     }
     return opened;
   };
+
   const remove = (): Promise<void> => Deno.remove(path).catch(logAtDebug("The API's socket was not removed"));
   let server = await open();
   LOG.info("Serving the API to local operators", { socket: path });
@@ -113,6 +114,7 @@ async function removeStaleSocket(path: string): Promise<void> {
   if (!info.isSocket) {
     throw new Error(`api.socket is ${path}, which exists and is not a socket: move it away, or choose another path`);
   }
+
   const owner = await identifyListener(path);
   if (owner !== null) {
     throw new Error(`${owner} listens at the socket ${path} already: stop it, or set api.socket to another path`);
@@ -130,6 +132,7 @@ async function identifyListener(path: string): Promise<string | null> {
     if (error instanceof Deno.errors.ConnectionRefused) return null;
     throw error;
   }
+
   using client = Deno.createHttpClient({ proxy: { transport: "unix", path: socketPath.path } });
   try {
     const response = await fetch("http://localhost/v1/status", {
@@ -151,6 +154,7 @@ async function requireGroup(group: string, directory: string): Promise<number> {
   if (gid === null) {
     throw new Error(`api.socket_group is ${group}, and there is no such group: make it, or name another`);
   }
+
   const { mode, gid: directoryGid } = await Deno.stat(directory);
   const needed = directoryGid === gid ? GROUP_EXECUTE : OTHERS_EXECUTE;
   if (((mode ?? 0) & needed) !== 0) return gid;

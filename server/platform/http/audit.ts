@@ -201,6 +201,7 @@ export class AuditTrail {
       outcome,
       summary: summary.slice(0, MAX_ENTRY_CHARS),
     };
+
     const [method] = call.split(" ");
     const group = [caller, method, route, outcome, isDryRun].join(" ");
     this.#recent.add(group, entry);

@@ -53,11 +53,13 @@ export class CallerLoad {
       this.#requests += change;
       if (this.#requests === 0) this.onIdle();
     };
+
     const isFull = this.#requests >= MAX_CALLER_REQUESTS;
     if (isFull || (this.#open.get(route) ?? 0) >= maxOpen) {
       const what = isFull ? `${MAX_CALLER_REQUESTS} requests` : `${maxOpen} requests for ${path}`;
       throw busyProblem(`${what} of ${this.caller} are open on this node; end some, or use another token`);
     }
+
     adjustCount(1);
     return new OpenRequest(this, () => adjustCount(-1));
   }
@@ -158,6 +160,7 @@ export class OpenRequest {
           controller.close();
           return;
         }
+
         this.respond(COPIES * value.length);
         controller.enqueue(value);
       },

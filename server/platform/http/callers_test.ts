@@ -10,8 +10,8 @@ async function askBare(
   const [method = "", path = ""] = line.split(" ");
   const response = await fetch(`http://${api}${path}`, {
     method,
-    headers: { ...(method === "GET" ? {} : { "content-type": "application/json" }), ...headers },
-    ...(method === "GET" ? {} : { body: "{}" }),
+    headers: method === "GET" ? headers : { "content-type": "application/json", ...headers },
+    body: method === "GET" ? null : "{}",
   });
   return [response.status, await response.text()];
 }

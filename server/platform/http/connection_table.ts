@@ -9,7 +9,10 @@
 export interface HttpListenerLimits {
   /** Connections of all kinds. */
   readonly maxConnections: number;
-  /** The memory of all unauthenticated connections, with their unread responses. They get at most half of the connections. */
+  /**
+   * The memory of all unauthenticated connections, with their unread responses. They get at most half of the
+   * connections.
+   */
   readonly unauthenticatedBytes: number;
   /** How long a connection may stay unauthenticated. */
   readonly unauthenticatedMs: number;
@@ -110,6 +113,7 @@ class Pool {
     this.#groups.set(key, group);
     group.members.add(connection);
     if (newWeight > 0) return;
+
     this.weights.delete(connection);
     group.members.delete(connection);
     if (group.members.size === 0) this.#groups.delete(key);
@@ -138,8 +142,8 @@ class Pool {
 }
 
 /**
- * The connections of an HTTP listener, in two pools with a limit each. A pool evicts only its own connections, so a flood
- * never disconnects an authenticated client.
+ * The connections of an HTTP listener, in two pools with a limit each. A pool evicts only its own connections, so a
+ * flood never disconnects an authenticated client.
  *
  * 1. A new connection is unauthenticated, and weighs its memory: a fixed amount plus its buffered bytes.
  * 2. While its address or that pool is over its limit, the heaviest address loses its oldest connection, if possible
@@ -190,6 +194,7 @@ export class ConnectionTable {
       idleSinceMs: null,
       stalledSinceMs: null,
     };
+
     this.#unauthenticated.add(connection, CONNECTION_BYTES);
     this.#evictUnauthenticated(host);
     return connection;

@@ -59,6 +59,7 @@ export async function listenHttp1(options: Http1Options): Promise<HttpListener> 
       respond(options, listener, connection, message, out).catch(() => socket.destroy());
     },
   );
+
   // Deno keeps a connection alive only if its server listens.
   Object.defineProperty(parser, "listening", { value: true });
   const listener = await HttpListener.open(options, ["http/1.1"], (socket, connection) => {
@@ -149,6 +150,7 @@ class Exchange {
       this.#socket.destroy();
       return;
     }
+
     discarding.add(connection);
     message.once("end", () => discarding.delete(connection));
   }

@@ -134,6 +134,7 @@ export class HttpListener {
       socket.destroy();
       raw.destroy();
     };
+
     raw.on("error", close).once("close", () => {
       close();
       this.table.delete(connection);
@@ -177,6 +178,7 @@ export class HttpListener {
       if (ca !== null) options.ca = ca;
       return options;
     };
+
     const server = tls.createServer({
       ...context(),
       requestCert: source.asksCallers,

@@ -44,6 +44,7 @@ export function openapiOf(version: string, routes: readonly Route[]): JsonSchema
     paths[path] ??= {};
     paths[path][route.method.toLowerCase()] = operationOf(route);
   }
+
   const { entries } = PROBLEM_RESPONSE;
   const code = v.union([v.picklist(Object.keys(PROBLEM_STATUS)), entries.status]);
   return {

@@ -260,7 +260,8 @@ async function askSample(
   if (!endless) return await node.ask(method, path ?? own, body, more);
   const response = await node.fetch(path ?? own, {
     method,
-    ...(body === undefined ? {} : { headers: { "content-type": "application/json" }, body: JSON.stringify(body) }),
+    headers: body === undefined ? {} : { "content-type": "application/json" },
+    body: body === undefined ? null : JSON.stringify(body),
   });
   const reader = response.body?.getReader();
   const { value } = await reader?.read() ?? {};

@@ -201,6 +201,7 @@ export class RequestHandler {
       const right = await named.check(isStatusRoute(route), context.deadline);
       context.identity = { ...context.identity, right };
     }
+
     const { identity, deadline, body, open } = context;
     requireTimeLeft(deadline);
     const result = await route.handle({ request, params, query, body, requestId, identity, from, deadline, open });
@@ -292,6 +293,7 @@ export class RequestHandler {
       detail: message,
       request_id: requestId,
     };
+
     if (leader) body.leader = { id: leader.id, api: this.#options.apiOf(leader.id) };
     Object.assign(body, extra);
     // ramd's clients read the text of an error from this field.

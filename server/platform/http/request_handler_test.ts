@@ -13,12 +13,10 @@ type Handler = (request: Request) => Promise<Response>;
 const ADMIN = "t".repeat(20);
 const READER = "r".repeat(20);
 const RULES: AccessRules = {
-  identify: (token) =>
-    token === ADMIN
-      ? { caller: "token admin", right: "administer" }
-      : token === READER
-      ? { caller: "token reader", right: "read" }
-      : null,
+  identify: (token) => {
+    if (token === ADMIN) return { caller: "token admin", right: "administer" };
+    return token === READER ? { caller: "token reader", right: "read" } : null;
+  },
   wayIn: "",
 };
 

@@ -44,11 +44,9 @@ const CASES: [method: string, path: string, want: unknown][] = [
 for (const [method, path, want] of CASES) {
   Deno.test(`${method} "${path}" finds ${JSON.stringify(want)}`, () => {
     const match = TABLE.find(method, path);
-    const found = match.kind === "route"
-      ? [match.route.path, { ...match.params }]
-      : match.kind === "other_methods"
-      ? match.allow
-      : null;
+    let found: unknown = null;
+    if (match.kind === "route") found = [match.route.path, { ...match.params }];
+    if (match.kind === "other_methods") found = match.allow;
     assertEquals(found, want);
   });
 }

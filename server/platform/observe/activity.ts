@@ -1,5 +1,5 @@
 /**
- * The resettable activity counters that the compatibility interfaces report. Prometheus has its own, in metrics.ts.
+ * The resettable activity counters that the SQL monitoring functions report. Prometheus has its own, in metrics.ts.
  *
  * @module
  */

@@ -111,6 +111,7 @@ export class LineWriter {
       text += `${line}\n`;
       count += 1;
     }
+
     this.#queuedChars -= text.length;
     this.#queue = this.#queue.slice(count);
     // Lines are dropped when the queue is full, so the notice belongs after the queued lines.

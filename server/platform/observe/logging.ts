@@ -83,14 +83,15 @@ export function configureLogging({ level, format, node, output = Deno.stderr }: 
     });
     if (recent.length > MAX_RECENT_EVENTS) recent.shift();
   };
+
   const setLevel = (lowestLevel: LogLevel): void =>
     configureSync({
       reset: true,
       sinks: { lines: sink },
       loggers: [
         { category: ROOT_CATEGORY, sinks: ["lines"], lowestLevel },
-        // Only `[log] audit` controls audit lines. The log level must not, because a caller with the permission `operate`
-        // can change it.
+        // Only `[log] audit` controls audit lines. The log level must not, because a caller with the permission
+        // `operate` can change it.
         { category: [ROOT_CATEGORY, "audit"], sinks: ["lines"], parentSinks: "override", lowestLevel: "info" },
         // LogTape's own messages, for example about a sink that threw.
         { category: ["logtape", "meta"], sinks: ["lines"], lowestLevel: "warning" },
@@ -154,6 +155,7 @@ function jsonLine({ id, name }: LoggingOptions["node"], record: LogRecord): stri
     category: categoryOf(record),
     message: messageText(record),
   };
+
   // A field must not hide one of the fixed keys.
   const fields = fieldsOf(record, "object").map(([key, value]) => [Object.hasOwn(line, key) ? `${key}_` : key, value]);
   return escapeUnprintable(JSON.stringify({ ...line, ...Object.fromEntries(fields) }));

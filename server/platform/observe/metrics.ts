@@ -252,11 +252,13 @@ export class MetricRegistry {
       if (family.size >= MAX_SERIES && pairs.some(([, value]) => value !== OTHER_LABEL)) {
         return findOrCreate(labels.map((label) => [label, OTHER_LABEL]));
       }
+
       const series = create();
       family.set(key, { pairs, series });
       this.#series.push(series);
       return series;
     };
+
     this.#readers.push(() => {
       const samples = [...family.values()].flatMap(({ pairs, series }) =>
         series instanceof Histogram ? series.samples(name, pairs) : { name, pairs, value: series.value }

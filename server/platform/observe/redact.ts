@@ -121,6 +121,7 @@ export function sanitizeLogFields(
     if (!Array.isArray(value) && !(value instanceof Set)) {
       return sanitizeEntries(value instanceof Map ? value : Object.entries(value));
     }
+
     const sanitized: LogValue[] = [];
     for (const item of value) {
       if (valuesLeft <= 0) return [...sanitized, "[cut]"];

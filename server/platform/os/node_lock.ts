@@ -83,6 +83,7 @@ export async function signalNode(directory: string, request: StopRequest): Promi
   const path = join(directory, PID_FILE);
   using file = await nullIfMissing(Deno.open(path));
   if (file === null) return false;
+
   const isUnlocked = await file.tryLock(true);
 
   // The start time tells the node from an unrelated process that has reused its PID.
@@ -95,6 +96,7 @@ export async function signalNode(directory: string, request: StopRequest): Promi
   }
   // A live process without the lock is still suspended by an earlier command.
   if (isUnlocked && request === "suspend") return true;
+
   Deno.kill(Number(pid), STOP_SIGNALS[request]);
   if (await waitForLock(file, AbortSignal.timeout(STOP_TIMEOUT_MS))) return true;
   throw new Error(`The node (process ${pid}) did not stop within ${STOP_TIMEOUT_MS / 1000} s: see its log`);

@@ -96,6 +96,7 @@ export async function makeDirectoryFor(path: string, account: OsAccount): Promis
     await Deno.mkdir(current, { mode: 0o755 });
     current = join(current, name);
   }
+
   await Deno.mkdir(current, { mode: 0o700 });
   chownToAccount(current, account);
   return true;
@@ -144,6 +145,7 @@ export async function makeConfigDirectory(path: string): Promise<void> {
       `Others can change ${resolved.path}, so root writes no secrets below it: choose another --dir, or run pgraft init without root`,
     );
   }
+
   let current = resolved.path;
   for (const name of ["", ...resolved.remaining]) {
     current = join(current, name);
@@ -174,6 +176,7 @@ export async function createConfigFiles(
     await writeAll(file, text);
     await file.sync();
   }
+
   await syncPath(directory);
   undo.move();
 }
@@ -186,6 +189,7 @@ export async function readTextAsRoot(path: string): Promise<string> {
   const absolute = resolve(path);
   const resolved = await resolveTrustedPath(absolute, ROOT_ONLY);
   if (resolved.kind !== "others") return await Deno.readTextFile(absolute);
+
   // Throws NotFound for a missing file, as the plain read does.
   await Deno.lstat(absolute);
   const file = await open(absolute, constants.O_RDONLY | constants.O_NONBLOCK);

@@ -45,6 +45,7 @@ export function becomeUser(account: OsAccount, kept: { readonly lowPorts: boolea
         `pgraft runs as root and may not become ${name}: start it as ${name}, or allow it CAP_SETUID and CAP_SETGID`,
       );
     }
+
     // A container may lack the capability. The port check reports that later.
     const keepsCapability = kept.lowPorts && setCapabilities(libc, CAP_NET_BIND_SERVICE);
     if (!keepsCapability) setCapabilities(libc, 0);

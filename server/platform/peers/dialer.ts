@@ -83,6 +83,7 @@ async function listen(
     ...UNAUTHENTICATED_LIMITS,
     maxConnections: Math.max(MIN_CONNECTIONS, files / FILES_PER_CONNECTION),
   };
+
   const options = { where, clock, limits, tls: tls && { source: tls, onFailure: onTlsFailure } };
 
   const listener = await HttpListener.open(options, ["h2", "http/1.1"], (socket, connection, { table }) => {
@@ -98,6 +99,7 @@ async function listen(
         inner.write(firstBytes);
         socket.pipe(inner).pipe(socket);
       };
+
       // Any failure costs only this connection, and the peer reconnects.
       servers.spawn(() => runInnerServer(inner, socketParent, handler, startPiping).catch(connection.close));
       socket.pause();

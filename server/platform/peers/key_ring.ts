@@ -35,6 +35,7 @@ export async function openKeyRing(directory: string): Promise<KeyRing> {
     pairs = file.pairs;
     return pair.publicKey;
   };
+
   if (pairs.length === 0) await generatePair();
   return {
     pairs: () => pairs,

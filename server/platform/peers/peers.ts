@@ -43,7 +43,7 @@ const LOG = logger("node");
 /**
  * Calls a function on another node.
  *
- * @throws {Problem} What the function threw there. Any other error means that there was no answer.
+ * @throws {Problem} What the function threw there. Any other error means that there was no response.
  */
 export type RemoteCall<I, O> = (
   peer: CalledPeer,
@@ -342,6 +342,7 @@ export class Peers {
         LOG.debug("Could not fetch the member list from a peer", { peer: member.id, reason: messageOf(error) });
       }
     }
+
     await pause(systemClock(), SEARCH_INTERVAL_MS, signal);
     this.#isSearching = false;
   }

@@ -46,6 +46,7 @@ export async function refuseOtherFormat(directory: string): Promise<number | nul
   const text = await Deno.readTextFile(join(directory, FORMAT_FILE));
   const [, level, since = ""] = /^level (\d{1,9}) since (\S*)\n$/.exec(text) ?? [];
   if (level === undefined) throw unknownFormat(directory);
+
   const why = whyUnfit(LEVELS, { level: Number(level), since });
   if (why !== null) throw new Error(`${directory} ${why}`);
   return Number(level);

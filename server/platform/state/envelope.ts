@@ -42,6 +42,7 @@ export function encodePartOperation(operation: PartOperation): Uint8Array {
     bytes.set(idempotencyKey.key, KEY_OFFSET);
     bytes.set(idempotencyKey.fingerprint, FINGERPRINT_OFFSET);
   }
+
   bytes.set(data, headerBytes);
   return bytes;
 }

@@ -147,6 +147,7 @@ export class NodeMachine implements RaftStateMachine {
     const lookup = this.#idempotency.lookUp(idempotencyKey);
     if (lookup.kind === "reused") return Uint8Array.of(IDEMPOTENCY_KEY_REUSED);
     if (lookup.kind === "repeated") return lookup.result;
+
     const result = prependByte(IDEMPOTENCY_OK, this.#apply(operation, index, term));
     this.#idempotency.store(idempotencyKey, result);
     return result;

@@ -47,6 +47,7 @@ async function checkPostgresCertificate({ postgresql }: NodeConfig): Promise<voi
     TLS_LOG.debug("Could not check PostgreSQL's certificate", { reason: messageOf(error) });
     return;
   }
+
   checkCertificateName({ section: "postgresql", cert }, certificate, {
     host: advertise.host,
     setting: "postgresql.advertise",
@@ -96,6 +97,7 @@ export function logTlsFailures(listenerName: string, clock: Clock): (reason: str
       suppressed += 1;
       return;
     }
+
     TLS_LOG.info(`An incoming TLS handshake for ${listenerName} failed`, { reason, more: suppressed || undefined });
     loggedAtMs = nowMs;
     suppressed = 0;
@@ -135,6 +137,7 @@ export async function openCredentials(config: NodeConfig): Promise<Credentials> 
     if (requirement === null) return null;
     return opened.adopt(await openTlsStore(requirement), (store) => store.stop());
   };
+
   const certificates = { peers: await open("raft"), api: await open("api") };
   const tokens = new FileWatcher(
     await readTokens(config.api),

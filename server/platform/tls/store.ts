@@ -55,6 +55,7 @@ export async function openTlsStore(
     if (!isDeepStrictEqual(material, watcher.current())) await verifyTls(files, material, use);
     return material;
   };
+
   const watcher: FileWatcher<TlsMaterial> = new FileWatcher(
     initial,
     reload,

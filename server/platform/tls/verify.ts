@@ -49,10 +49,12 @@ export async function verifyTls(
       `the key in ${key} is not that of the first certificate in ${cert}; name the two that were made together`,
     );
   }
+
   const path = certificationPath(material);
   if (material.ca !== null) checkChain(files, path, parseCertificates(material.ca));
   checkCertificateName(files, leaf, name);
   checkPurpose(files, leaf, isCaller);
+
   // After the other static checks, because a start tolerates only this failure.
   for (const entry of path) checkDates(files, entry);
   // PostgreSQL's clients use OpenSSL, which unlike Deno accepts a self-signed certificate as its own CA.
@@ -81,6 +83,7 @@ function checkDates(files: TlsFiles, { file, certificate }: PathEntry): void {
       `${description} expired on ${formatUtc(notAfter)}; put a renewed one in its place`,
     );
   }
+
   const notBefore = new Date(certificate.validFrom);
   if (notBefore <= now) return;
   throw new ValidityError(
@@ -106,6 +109,7 @@ function certificationPath(material: Certificates): PathEntry[] {
   const entriesOf = (file: PathEntry["file"]): PathEntry[] =>
     parseCertificates(material[file] ?? "").map((certificate) => ({ file, certificate }));
   const [leaf, ...intermediates] = entriesOf("cert");
+
   // While a CA is renewed with the same key, the file has both certificates. The later one counts.
   const authorities = entriesOf("ca").sort((a, b) => expiryOf(b) - expiryOf(a));
   const path: PathEntry[] = [];
@@ -147,6 +151,7 @@ function checkChain(
   // PostgreSQL and the router use OpenSSL, which trusts an intermediate CA only through its root.
   const lacksRoot = section === "postgresql" && last.issuer !== last.subject;
   if (file === "ca" && !lacksRoot) return;
+
   const issuer = last.issuer.replaceAll("\n", ", ");
   const trusted = authorities.map(subjectOf).join(" and ");
   throw new TlsError(
@@ -168,6 +173,7 @@ export function checkCertificateName(
     // Clients check only the subject alternative names.
     : leaf.checkHost(host, { subject: "never" }) !== undefined;
   if (isNamed) return;
+
   const names = leaf.subjectAltName ?? "";
   const description = names === ""
     ? "has no subject alternative names"
