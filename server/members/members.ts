@@ -53,7 +53,7 @@ import {
   recordDeparture,
   UNLISTED_MEMBER,
 } from "./secret_state.ts";
-import { serveStanding } from "./site_recovery.ts";
+import { serveRecoveryReport } from "./site_recovery.ts";
 
 /** How long one call to a peer may take. */
 const CALL_TIMEOUT_MS = 12_000;
@@ -117,7 +117,7 @@ export class Members {
     this.#request = peers.define("membership", (call: MembershipCall, caller) => this.#serveRequest(call, caller), {
       isForNewcomers: true,
     });
-    serveStanding(ha);
+    serveRecoveryReport(ha);
   }
 
   /** Reads the node's secret, and opens the peer port. */

@@ -46,7 +46,7 @@ const RETRY = { timeoutMs: 5000, everyMs: 250 };
 const LOG = logger("node");
 
 /** A member's state, as it reports it to a node that is about to recover a site. */
-export interface Standing {
+export interface RecoveryReport {
   readonly lastTerm: Term;
   readonly lastIndex: Index;
   readonly isLeader: boolean;
@@ -66,7 +66,7 @@ export interface SiteSurvey {
   /** Those that the operator has not named as lost. */
   readonly kept: readonly NodeId[];
   /** The state of each member that responded, including this one. */
-  readonly standings: ReadonlyMap<NodeId, Standing>;
+  readonly reports: ReadonlyMap<NodeId, RecoveryReport>;
   /** The members at whose PostgreSQL address something listens. */
   readonly serving: readonly NodeId[];
 }
@@ -83,8 +83,8 @@ export async function readWalEnd({ node, postgresql }: NodeConfig): Promise<Posi
 }
 
 /** Registers the call by which a recovering node queries this one. */
-export function serveStanding({ node, local, reports }: Ha): void {
-  node.peers.define("standing", async (withWal: boolean): Promise<Standing> => {
+export function serveRecoveryReport({ node, local, reports }: Ha): void {
+  node.peers.define("standing", async (withWal: boolean): Promise<RecoveryReport> => {
     const walEnd = withWal ? await readWalEnd(node.config) : null;
     const { lastTerm, lastIndex, role } = node.raft.status();
     const isRemoved = node.stage === "removed";
@@ -122,13 +122,13 @@ export async function openSiteSurvey(
   const credentials = resources.use(await openCredentials(config));
   // With nothing committed, it tells nobody that they were removed.
   const peers = new Peers(config, new Scope(AbortSignal.abort()), () => 0);
-  const localStanding = async (): Promise<Standing> => ({
+  const localReport = async (): Promise<RecoveryReport> => ({
     ...formerEnd,
     isLeader: false,
     isOpenPrimary: false,
     walEnd: await readWalEnd(config),
   });
-  const call: RemoteCall<boolean, Standing> = peers.define("standing", localStanding);
+  const call: RemoteCall<boolean, RecoveryReport> = peers.define("standing", localReport);
   await peers.loadKeys();
   peers.membership.follow({ index: 1, configuration: former });
   const noSecret = new TextEncoder().encode(crypto.randomUUID());
@@ -140,7 +140,10 @@ export async function openSiteSurvey(
   const siteMembers = ids.filter((id) => siteOf(state.members.get(id) ?? machine.get(MEMBER_TABLE).get(id)) === name);
   const kept = siteMembers.filter((id) => !lost.includes(id));
 
-  const tryQuery = async (member: Member, { withWal }: { readonly withWal: boolean }): Promise<Standing | null> => {
+  const tryQuery = async (
+    member: Member,
+    { withWal }: { readonly withWal: boolean },
+  ): Promise<RecoveryReport | null> => {
     try {
       return await call(member, withWal, { timeoutMs: withWal ? WAL_TIMEOUT_MS : REACH_TIMEOUT_MS });
     } catch (error) {
@@ -150,8 +153,8 @@ export async function openSiteSurvey(
     }
   };
 
-  const query = (member: Member): Promise<Standing | null> => {
-    if (member.id === config.node.id) return localStanding();
+  const query = (member: Member): Promise<RecoveryReport | null> => {
+    if (member.id === config.node.id) return localReport();
     if (!kept.includes(member.id)) return tryQuery(member, { withWal: false });
     return pollUntil(() => tryQuery(member, { withWal: true }), { clock: systemClock(), ...RETRY });
   };
@@ -161,19 +164,19 @@ export async function openSiteSurvey(
       answeringOf(ids, (id) => state.members.get(id)),
       Promise.all(former.members.map(query)),
     ]);
-    const standings = new Map<NodeId, Standing>();
+    const reports = new Map<NodeId, RecoveryReport>();
     for (const [index, id] of ids.entries()) {
-      const standing = responses[index];
-      if (standing) standings.set(id, standing);
+      const report = responses[index];
+      if (report) reports.set(id, report);
     }
-    return { name, siteMembers, kept, standings, serving };
+    return { name, siteMembers, kept, reports, serving };
   };
 }
 
 /** Returns the WAL positions of the kept members that have a usable data directory. */
-export function survivorsOf(state: ClusterState, { kept, standings }: SiteSurvey): MemberPosition[] {
+export function survivorsOf(state: ClusterState, { kept, reports }: SiteSurvey): MemberPosition[] {
   return kept.flatMap((id) => {
-    const end = standings.get(id)?.walEnd;
+    const end = reports.get(id)?.walEnd;
     const hasCopy = end && copyOf(state, id) !== null && !state.members.get(id)?.leaving;
     return hasCopy ? [{ id, position: positionOf(state, end.epoch, end.lsn) }] : [];
   });
@@ -195,7 +198,7 @@ export interface SurvivorView {
 /** Returns why this member may not recover the site, with advice; null if it may. */
 export function whyNotRecoverSite(view: SurvivorView, site: SiteSurvey): string | null {
   const { id, members, state, nameOf } = view;
-  const { name, siteMembers, kept, standings } = site;
+  const { name, siteMembers, kept, reports } = site;
   if (!kept.includes(id)) return `${nameOf(id)} is no survivor in site ${name}: run the command on one that is`;
   if (siteMembers.length === members.length) {
     return `All members are in site ${name} already: start them, or leave --site out`;
@@ -203,7 +206,7 @@ export function whyNotRecoverSite(view: SurvivorView, site: SiteSurvey): string 
 
   const signOfLife = whyNotLost(view, site);
   if (signOfLife !== null) return signOfLife;
-  const unreachable = kept.filter((memberId) => !standings.has(memberId));
+  const unreachable = kept.filter((memberId) => !reports.has(memberId));
   if (unreachable.length > 0) {
     return `No answer from ${unreachable.map(nameOf).join(", ")} of site ${name}, which may have the best copy. ` +
       "Start pgraft there. If a node is off for good, add it to --lost";
@@ -221,8 +224,8 @@ export function whyNotRecoverSite(view: SurvivorView, site: SiteSurvey): string 
  * Chooses the member that must run the command: the one with the newest Raft log, which knows every epoch that any
  * survivor has pledged (R15). All members rank alike, so only one of two concurrent commands proceeds.
  */
-function recoveringMemberOf({ standings, kept }: SiteSurvey): NodeId | undefined {
-  const candidates = [...standings]
+function recoveringMemberOf({ reports, kept }: SiteSurvey): NodeId | undefined {
+  const candidates = [...reports]
     .filter(([id]) => kept.includes(id))
     .map(([id, { lastTerm, lastIndex, walEnd }]) => ({ id, lastTerm, lastIndex, hasData: walEnd ? 1 : 0 }));
   candidates.sort((a, b) =>
@@ -234,9 +237,9 @@ function recoveringMemberOf({ standings, kept }: SiteSurvey): NodeId | undefined
 /** Returns evidence that the rest of the cluster may still be running, or null if there is none. */
 function whyNotLost(
   { members, answering, nameOf }: SurvivorView,
-  { siteMembers, kept, standings, serving }: SiteSurvey,
+  { siteMembers, kept, reports, serving }: SiteSurvey,
 ): string | null {
-  for (const [id, { isLeader, isOpenPrimary }] of standings) {
+  for (const [id, { isLeader, isOpenPrimary }] of reports) {
     if (isLeader) return `The cluster has a majority: ${nameOf(id)} is its leader`;
     if (kept.includes(id)) continue;
     if (isOpenPrimary) return `${nameOf(id)} may be an open primary: run pgraft stop --postgres there first`;
@@ -249,15 +252,13 @@ function whyNotLost(
   // Refuse if most voters are reachable, either of all or of those outside of this site.
   const voters = members.filter(({ role }) => role !== "learner").map(({ id }) => id);
   for (const group of [voters, voters.filter((id) => !siteMembers.includes(id))]) {
-    const reached = group.filter((id) =>
-      (answering.includes(id) || standings.has(id)) && !standings.get(id)?.isRemoved
-    );
+    const reached = group.filter((id) => (answering.includes(id) || reports.has(id)) && !reports.get(id)?.isRemoved);
     if (reached.length <= group.length / 2) continue;
     return `A majority of the voters answers (${reached.map(nameOf).join(", ")}): let them go on, and nothing is lost`;
   }
 
   // A member that accepts connections but does not report its state cannot be ruled out as a primary.
-  const unclear = [...new Set([...answering, ...serving])].filter((id) => !kept.includes(id) && !standings.has(id));
+  const unclear = [...new Set([...answering, ...serving])].filter((id) => !kept.includes(id) && !reports.has(id));
   if (unclear.length === 0) return null;
   return `Something listens for ${unclear.map(nameOf).join(", ")}, and may be an open primary: ` +
     "run pgraft stop --postgres there first";

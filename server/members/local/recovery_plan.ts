@@ -121,7 +121,7 @@ export function describeRecovery(facts: RecoverySurvey): string[] {
 function describeSiteRecovery(facts: RecoverySurvey, site: SiteSurvey): string[] {
   const { state, archive, nameOf } = facts;
   const lost = lostMemberIds(facts);
-  const running = lost.filter((id) => site.standings.get(id) && copyOf(state, id));
+  const running = lost.filter((id) => site.reports.get(id) && copyOf(state, id));
   const lines = [
     `Site ${site.name} would go on with ${site.kept.map(nameOf).join(", ")}, ` +
     `and without ${lost.map(nameOf).join(", ")}`,

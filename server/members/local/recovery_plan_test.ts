@@ -15,7 +15,7 @@ import {
   type RecoverySurvey,
   whyNotRecover,
 } from "./recovery_plan.ts";
-import type { SiteSurvey, Standing } from "../site_recovery.ts";
+import type { RecoveryReport, SiteSurvey } from "../site_recovery.ts";
 
 /** Three data members; node 1 is the primary in epoch 1, and needs one of the others. */
 function stateIn(phase: ClusterPhase): ClusterState {
@@ -132,17 +132,20 @@ for (const [what, state] of STATES) {
 }
 
 /** Nodes 2 and 3 are site b, and the voters 1, 4 and 5 are elsewhere. Null makes a member silent. */
-function siteSurvey(answers: Record<number, Partial<Standing> | null>, site: Partial<SiteSurvey> = {}): RecoverySurvey {
+function siteSurvey(
+  answers: Record<number, Partial<RecoveryReport> | null>,
+  site: Partial<SiteSurvey> = {},
+): RecoverySurvey {
   const usual = { lastTerm: 2, lastIndex: 50, isLeader: false, isOpenPrimary: false, walEnd: { epoch: 1, lsn: 100 } };
-  const inside = [2, 3];
-  const standings = new Map(
+  const siteMembers = [2, 3];
+  const reports = new Map(
     Object.entries({ 2: {}, 3: {}, ...answers }).flatMap(([id, one]) =>
       one ? [[Number(id), { ...usual, ...one }]] : []
     ),
   );
   return survey({
-    members: [1, 2, 3, 4, 5].map((id) => ({ id, address: "", role: inside.includes(id) ? "learner" : "voter" })),
-    site: { name: "b", inside, kept: inside, standings, serving: inside, ...site },
+    members: [1, 2, 3, 4, 5].map((id) => ({ id, address: "", role: siteMembers.includes(id) ? "learner" : "voter" })),
+    site: { name: "b", siteMembers, kept: siteMembers, reports, serving: siteMembers, ...site },
   });
 }
 
@@ -159,13 +162,13 @@ Deno.test("a site is recovered only by one member, and only if the other site ca
     [siteSurvey({ 4: {}, 5: {} }), /majority of the voters/],
     [siteSurvey({}, { serving: [1] }), /listens for node 1/],
     [{ ...siteSurvey({}), answering: [4] }, /listens for node 4/],
-    [siteSurvey({}, { inside: [2], kept: [2] }), /its own site/],
+    [siteSurvey({}, { siteMembers: [2], kept: [2] }), /its own site/],
     [siteSurvey({ 3: null }), /No answer from node 3/],
     [siteSurvey({}, { kept: [2] }), /not lost/],
     [siteSurvey({ 3: null }, { kept: [2], serving: [] }), /No majority of site b/],
-    [siteSurvey({}, { inside: [2, 3, 4] }), /^allowed/],
-    [siteSurvey({}, { inside: [], kept: [] }), /no survivor in site b/],
-    [siteSurvey({}, { inside: [1, 2, 3, 4, 5] }), /in site b already/],
+    [siteSurvey({}, { siteMembers: [2, 3, 4] }), /^allowed/],
+    [siteSurvey({}, { siteMembers: [], kept: [] }), /no survivor in site b/],
+    [siteSurvey({}, { siteMembers: [1, 2, 3, 4, 5] }), /in site b already/],
     [siteSurvey({ 2: { walEnd: null }, 3: { walEnd: null } }), /has a copy/],
   ];
   for (const [given, expected] of cases) assertMatch(whyNotRecover(given) ?? "allowed", expected);
