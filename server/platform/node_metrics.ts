@@ -15,12 +15,13 @@ import {
   type Gauge,
   gaugeOf,
   type Histogram,
+  labelledSample,
   LATENCY_BUCKETS_SECONDS,
   type MetricFamily,
   MetricRegistry,
   OTHER_LABEL,
 } from "./observe/metrics.ts";
-import { defineDriverMetrics, PEER_METRICS, type PeersStats, RAFT_METRICS, sample } from "./observe/raft_metrics.ts";
+import { defineDriverMetrics, PEER_METRICS, type PeersStats, RAFT_METRICS } from "./observe/raft_metrics.ts";
 
 /** The interval between samples of the event loop delay. It is a multiple of the other timers' periods. */
 export const SAMPLE_INTERVAL_MS = 2000;
@@ -89,7 +90,7 @@ export function defineListenerMetrics(collectors: MetricRegistry, servers: () =>
     gaugeOf(
       "pgraft_server_connections",
       "Open connections of listeners with limits: those that other machines can reach, or that use TLS",
-      (listeners) => listeners.flatMap(({ name, stats }) => sample("server", name, stats && stats.connections)),
+      (listeners) => listeners.flatMap(({ name, stats }) => labelledSample("server", name, stats && stats.connections)),
     ),
     counterOf(
       "pgraft_server_connections_cut_total",

@@ -6,7 +6,6 @@
  * @module
  */
 import { invariant } from "../../../base/mod.ts";
-import type { Read } from "./raft_metrics.ts";
 
 /** The maximum number of series per metric. Further ones are merged into a series whose labels are all `other`. */
 export const MAX_SERIES = 1000;
@@ -343,6 +342,11 @@ export function gaugeOf<S>(name: string, help: string, read: CollectedMetric<S>[
 }
 
 /** Describes a counter that is read from a source. */
-export function counterOf<S>(name: string, help: string, read: Read<S>): CollectedMetric<S> {
+export function counterOf<S>(name: string, help: string, read: CollectedMetric<S>["read"]): CollectedMetric<S> {
   return { type: "counter", name, help, read };
+}
+
+/** A series with one label, or none if the value is unknown. */
+export function labelledSample(label: string, text: string | number, value: number | null): MetricSample[] {
+  return value === null ? [] : [{ labels: { [label]: `${text}` }, value }];
 }

@@ -11,9 +11,9 @@ import {
   counterOf,
   DISK_BUCKETS_SECONDS,
   gaugeOf,
+  labelledSample,
   LATENCY_BUCKETS_SECONDS,
   type MetricRegistry,
-  type MetricSample,
 } from "./metrics.ts";
 
 const ROLES: readonly RaftStatus["role"][] = ["follower", "pre_candidate", "candidate", "leader"];
@@ -21,7 +21,7 @@ const ROLES: readonly RaftStatus["role"][] = ["follower", "pre_candidate", "cand
 /** The traffic statistics, by peer ID. */
 export type PeersStats = ReadonlyMap<number, PeerStats>;
 
-export type Read<S> = CollectedMetric<S>["read"];
+type Read<S> = CollectedMetric<S>["read"];
 
 function statusField<K extends string>(
   name: string,
@@ -31,17 +31,12 @@ function statusField<K extends string>(
   return gaugeOf(name, help, (status) => status[key]);
 }
 
-/** A series with one label, or none if the value is unknown. */
-export function sample(label: string, text: string | number, value: number | null): MetricSample[] {
-  return value === null ? [] : [{ labels: { [label]: `${text}` }, value }];
-}
-
 function perMember(read: (member: MemberStatus) => number | null): Read<RaftStatus> {
-  return ({ members }) => members.flatMap((member) => sample("peer", member.id, read(member)));
+  return ({ members }) => members.flatMap((member) => labelledSample("peer", member.id, read(member)));
 }
 
 function perPeer(read: (stats: PeerStats) => number | null): Read<PeersStats> {
-  return (peers) => [...peers].flatMap(([id, stats]) => sample("peer", id, read(stats)));
+  return (peers) => [...peers].flatMap(([id, stats]) => labelledSample("peer", id, read(stats)));
 }
 
 export const RAFT_METRICS: readonly CollectedMetric<RaftStatus>[] = [
