@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { present, systemClock, withTimeout, writeAll } from "../../../../base/mod.ts";
+import { pause, present, systemClock, withTimeout, writeAll } from "../../../../base/mod.ts";
 import type { ClusterPhase, ClusterState } from "../../../../pg/cluster/mod.ts";
 import type { Observations } from "../../../../pg/policy/mod.ts";
 import {
@@ -138,8 +138,8 @@ export const HEALTHY_CLUSTER: FakeClusterView = {
   waits: false,
 };
 
-/** More process IDs than a test has sessions. */
-const ALL_BACKENDS = [...Array(10_000).keys()];
+/** More process IDs than a test of cancel requests has sessions. */
+const ALL_BACKENDS = [...Array(100).keys()];
 
 /** The settings of a router that runs without a node. */
 export const TEST_ROUTER_SETTINGS: NodeConfig["router"] = {
@@ -232,9 +232,11 @@ export async function openRouterFixture(
       now.confirms += 1;
       return now.known.hasContact ? Promise.resolve() : Promise.reject(new Error());
     },
-    syncWaiters: () => {
+    syncWaiters: async () => {
       now.questions += 1;
-      return Promise.resolve(now.known.waits ? ALL_BACKENDS : []);
+      // Like a real query, yield to the event loop. Otherwise a slow machine polls without ever receiving a message.
+      await pause(systemClock(), 1);
+      return now.known.waits ? ALL_BACKENDS : [];
     },
   });
   const wires: TestConnection[] = [];
