@@ -38,12 +38,26 @@ export class Applier {
   /** The size of the entries that were applied since a snapshot was begun or restored. */
   appliedBytes = 0;
   sessions = new Sessions();
-  /** Whether a snapshot is being restored. No entry is applied meanwhile. */
-  restoring = false;
+  #restoring = false;
   /** Counts restores, so that a superseded restore can stop without effect. */
   #restores = 0;
 
   constructor(private readonly ports: DriverPorts, private readonly proposals: Proposals) {}
+
+  /** Whether a snapshot is being installed or restored. No entry is applied meanwhile. */
+  get restoring(): boolean {
+    return this.#restoring;
+  }
+
+  /** Stops applying entries, because a snapshot is about to replace the state. */
+  suspend(): void {
+    this.#restoring = true;
+  }
+
+  /** Continues after a restore. Call it only once the core's log continues from the snapshot. */
+  resume(): void {
+    this.#restoring = false;
+  }
 
   /** Applies a bounded number of committed entries, and returns whether more remain. */
   applyCommitted({ log, commit }: Core): boolean {
@@ -88,6 +102,7 @@ export class Applier {
 
   /** The frames of a snapshot. The first `next()` captures the state; entries may be applied before the second. */
   *frames(): Generator<Uint8Array, void> {
+    this.appliedBytes = 0;
     const what = `in its snapshot at ${this.applied}`;
     const sessions = this.sessions.snapshot();
     const pieces = callStateMachine(what, () => this.ports.machine.createSnapshot(this.applied)[Symbol.iterator]());
@@ -102,13 +117,10 @@ export class Applier {
     }
   }
 
-  /**
-   * Restores the state machine and the sessions from a durable snapshot. No entry is applied until the caller clears
-   * `restoring`, which it does once the core knows of the snapshot.
-   */
+  /** Restores the state machine and the sessions from a durable snapshot. The caller must then {@linkcode resume}. */
   restore({ index, sizeBytes }: SnapshotMeta, readBytes: number, onRestored: () => void): void {
     const { machine, disk, fail } = this.ports;
-    this.restoring = true;
+    this.suspend();
     this.#restores += 1;
     const generation = this.#restores;
     const sessions = new Sessions();

@@ -85,7 +85,7 @@ export class Driver {
 
     if (!stored.snapshot) return;
     this.applier.restore(stored.snapshot, policy.readBytes, () => {
-      this.applier.restoring = false;
+      this.applier.resume();
       ports.wake();
     });
   }
@@ -152,7 +152,7 @@ export class Driver {
     step(core, nowMs, { kind: "tick" });
     for (const input of this.inputs.splice(0)) {
       step(core, nowMs, input);
-      if (input.kind === "installed") applier.restoring = false;
+      if (input.kind === "installed") applier.resume();
     }
     proposals.sweep(nowMs, core.options.electionTimeoutMs);
     reads.sweep(nowMs, core.options.electionTimeoutMs);

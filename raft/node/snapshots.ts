@@ -98,7 +98,6 @@ export class Snapshots {
     const startedAtMs = nowMs();
 
     this.#isTaking = true;
-    this.applier.appliedBytes = 0;
     const frames = this.applier.frames();
     // Capture the state now, before another entry is applied.
     const first = frames.next();
@@ -178,7 +177,7 @@ export class Snapshots {
   install(onInstalled: (snapshot: SnapshotMeta) => void): void {
     const writer = present(this.#incoming?.writer, "a received snapshot to install");
     this.#incoming = null;
-    this.applier.restoring = true;
+    this.applier.suspend();
     writer.commit((snapshot) => {
       if (snapshot instanceof Error) return this.ports.fail(snapshot);
       this.applier.restore(snapshot, this.policy.readBytes, () => {
