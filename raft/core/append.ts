@@ -1,6 +1,6 @@
 /**
- * The follower's side of log replication: it accepts the leader's entries and commit index (paper
- * 5.3). The leader's side is in `replication.ts`.
+ * The follower's side of log replication: it accepts the leader's entries and commit index (paper §5.3). The leader's
+ * side is in `replication.ts`.
  *
  * @module
  */

@@ -1,6 +1,5 @@
 /**
- * The commit rule: when a leader may consider an entry committed (paper
- * 5.4.2).
+ * The commit rule: when a leader may consider an entry committed (paper §5.4.2).
  *
  * @module
  */
@@ -32,8 +31,7 @@ export function maybeCommit(core: Core): void {
 
 /**
  * Returns each voter's last durable index. The leader writes in parallel with its followers, so it too counts only for
- * what it has synced (dissertation
- * 10.2.1). A leader that is removing itself is not listed, and does not count.
+ * what it has synced (dissertation §10.2.1). A leader that is removing itself is not listed, and does not count.
  */
 function matchesOfVoters(core: Core, leader: LeaderState): number[] {
   const matches: number[] = [];
@@ -51,8 +49,7 @@ export function isConfigurationCommitted(core: Core): boolean {
 
 /**
  * Steps down if the configuration that was just committed removes this leader. It had to lead until now in order to
- * replicate that entry (paper
- * 6). The transfer spares the others an election timeout.
+ * replicate that entry (paper §6). The transfer spares the others an election timeout.
  */
 function stepDownIfRemoved(core: Core, leader: LeaderState): void {
   if (core.removedAt === 0) return;

@@ -1,12 +1,9 @@
 /**
- * Leader election (paper
- * 5.2), with three additions:
+ * Leader election (paper §5.2), with three additions:
  *
  * - Pre-vote. A node increments its term only after a quorum has said that it would vote for it. So a partitioned node
- * cannot depose the leader when it returns (dissertation
- * 9.6).
- * - Leader stickiness. A node that has recently heard from its leader rejects candidates (dissertation
- * 4.2.3).
+ *   cannot depose the leader when it returns (dissertation §9.6).
+ * - Leader stickiness. A node that has recently heard from its leader rejects candidates (dissertation §4.2.3).
  * - Fast elections. If the leader's process is known to be down, the survivors do not wait for the election timeout.
  *
  * They affect only when an election happens. Safety rests on {@linkcode decideVote}: one durable vote per term, and

@@ -140,8 +140,8 @@ export function clearLog(log: Log, index: Index, term: Term): void {
 }
 
 /**
- * Whether a log that ends at (`index`, `term`) is at least as up to date as this one (paper
- * 5.4.1). The term comes first, because a deposed leader may have a long tail of uncommitted entries.
+ * Whether a log that ends at (`index`, `term`) is at least as up to date as this one (paper §5.4.1). The term comes
+ * first, because a deposed leader may have a long tail of uncommitted entries.
  */
 export function isUpToDate(log: Log, index: Index, term: Term): boolean {
   const ownTerm = lastTerm(log);

@@ -1,6 +1,5 @@
 /**
- * Membership changes on the leader (dissertation
- * 4.1).
+ * Membership changes on the leader (dissertation §4.1).
  *
  * A change adds or removes at most one voter. Any quorum of the old configuration then overlaps any quorum of the new
  * one, so the two cannot decide independently, and joint consensus is not needed.

@@ -1,6 +1,5 @@
 /**
- * Linearizable reads without a log entry (ReadIndex, dissertation
- * 6.4).
+ * Linearizable reads without a log entry (ReadIndex, dissertation §6.4).
  *
  * A leader may have been deposed without knowing it. So it notes its commit index, and sends a round of heartbeats. If
  * a quorum responds, no newer leader had been elected when the read began, and the read may run once that index is

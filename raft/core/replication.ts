@@ -1,7 +1,6 @@
 /**
- * The leader's side of log replication (paper
- * 5.3): sending entries and the commit index, and handling the responses. `progress.ts` describes the state kept for
- * each follower, and `append.ts` is the follower's side.
+ * The leader's side of log replication (paper §5.3): sending entries and the commit index, and handling the responses.
+ * `progress.ts` describes the state kept for each follower, and `append.ts` is the follower's side.
  *
  * @module
  */

@@ -13,8 +13,8 @@ import { configurationOf, type Core, endFastElections, resetElectionDeadline } f
 import type { NodeId, Term } from "./types.ts";
 
 /**
- * Becomes a follower of `leaderId` (0 if unknown) in `term` (paper
- * 5.1). Only a new term clears the vote; otherwise a node that steps down could vote twice in one term.
+ * Becomes a follower of `leaderId` (0 if unknown) in `term` (paper §5.1). Only a new term clears the vote; otherwise a
+ * node that steps down could vote twice in one term.
  */
 export function becomeFollower(core: Core, term: Term, leaderId: NodeId): void {
   invariant(term >= core.term, `term ${term} goes back from ${core.term}`);

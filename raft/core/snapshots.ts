@@ -1,6 +1,5 @@
 /**
- * Snapshot transfer and log compaction (paper
- * 7): first the sender, then the receiver, then compaction.
+ * Snapshot transfer and log compaction (paper §7): first the sender, then the receiver, then compaction.
  *
  * A snapshot travels one chunk at a time. Each response names the offset that the receiver wants next, so lost and
  * duplicated chunks need no special handling. The driver does the I/O, and the core may have moved on by the time it

@@ -1,7 +1,6 @@
 /**
- * Leadership transfer (dissertation
- * 3.10). The leader brings the target up to date, and tells it to start an election at once. The target still has to
- * win that election, so a failed transfer is safe.
+ * Leadership transfer (dissertation §3.10). The leader brings the target up to date, and tells it to start an election
+ * at once. The target still has to win that election, so a failed transfer is safe.
  *
  * @module
  */

@@ -1,6 +1,6 @@
 /**
- * Client sessions, which make a proposal safe to resend (dissertation
- * 6.3), and their encoding in entries and snapshots.
+ * Client sessions, which make a proposal safe to resend (dissertation §6.3), and their encoding in entries and
+ * snapshots.
  *
  * A resent command may be committed twice. So each carries its session and a sequence number, and every member caches
  * the result until the proposer acknowledges it. A duplicate gets the cached result, and is not applied.

@@ -2,7 +2,7 @@
  * The connection to one peer, and its failure detector. It distinguishes three kinds of failure:
  *
  * - Down: the stream broke and the port refuses connections, or a new process responds. Only this emits `gone`, which
- * lets Raft elect a leader without waiting for the timeout.
+ *   lets Raft elect a leader without waiting for the timeout.
  * - Slow: the port accepts connections, but the process does not respond in time. Its timeouts are extended.
  * - Unreachable: nothing responds. The stream is reopened with backoff.
  *

@@ -11,7 +11,9 @@ import { Problem } from "../platform/http/problem.ts";
 import type { CATALOG_API, DatabasesJson, UsersJson } from "./schemas.ts";
 
 const MAX_ROWS = 5000;
+/** The timeout of a query, of a wait for a lock, and of the wait for the standbys. */
 export const WAIT_TIMEOUT_MS = 20_000;
+
 /** A request to drop a user, a database or an extension. */
 export type Drop = InputOf<typeof CATALOG_API["POST /v1/drop"]>["body"];
 
