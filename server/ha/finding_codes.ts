@@ -4,10 +4,9 @@
  *
  * @module
  */
-import type { BackupProblem } from "../../pg/backup/archive/mod.ts";
 
 /** Identifies a kind of health finding. */
-export type FindingCode = StatusCode | DoctorCode | IsolatedNodeCode | BackupProblem["code"];
+export type FindingCode = StatusCode | DoctorCode | IsolatedNodeCode | BackupCode;
 
 /** Findings that every node evaluates continuously. They determine whether the cluster is healthy. */
 type StatusCode =
@@ -111,3 +110,23 @@ type DoctorCode =
 
 /** What a node sends to the webhook directly, because it cannot write to the Raft log. */
 type IsolatedNodeCode = "no_leader" | "raft_disk";
+
+/** Findings about backups. Not imported from `pg/backup`: the browser's type check reads this file, and has no `Deno`. */
+type BackupCode =
+  | "backup_claim_lost"
+  | "backup_upload"
+  | "backup_behind"
+  | "backup_unaudited"
+  | "backup_past_damaged"
+  | "backup_damaged"
+  | "backup_copy_damaged"
+  | "backup_gap"
+  | "backup_missing"
+  | "backup_overdue"
+  | "backup_failed"
+  | "backup_test_failed"
+  | "backup_test_overdue"
+  | "backup_untested"
+  | "backup_bad_page"
+  | "backup_target"
+  | "backup_key";
