@@ -20,9 +20,17 @@ export function nullIfClosed(error: unknown): null {
   return nullIf(BadResource, BrokenPipe, ConnectionReset, Interrupted, NotConnected, TypeError)(error);
 }
 
-/** Handles a system call that has failed, with a code such as `EACCES` or `EIO`. */
+/**
+ * Whether an error comes from a failed system call. Deno sets `code` only for common errors such as `EACCES` and `EIO`.
+ * For others, such as `ESRCH`, only its message shows the errno.
+ */
+export function isOsError(error: unknown): boolean {
+  return error instanceof Error && ("code" in error || /\(os error \d+\)/.test(error.message));
+}
+
+/** A rejection handler that turns a failed system call into null, and rethrows any other error. */
 export function nullIfSystemError(error: unknown): null {
-  if (error instanceof Error && "code" in error) return null;
+  if (isOsError(error)) return null;
   throw error;
 }
 
