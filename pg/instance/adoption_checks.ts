@@ -1,22 +1,33 @@
-/** The last check before pgraft takes a stopped database over. */
+/**
+ * The preflight checks before pgraft adopts an existing data directory. It must belong to this OS user, come from a
+ * primary that was shut down cleanly, and have no setting that would redirect or cut short a later recovery.
+ *
+ * @module
+ */
 import { join } from "node:path";
 import { currentUserAndGroup, pathExists, readTextFileIfExists } from "../../base/mod.ts";
 import { showSetting } from "./config/checks.ts";
-import { dataDirParentProblem, inspectDataDir, type InstanceOptions, type PresentData } from "./host/data_dir.ts";
 import { OWNED_FILE_MARK } from "./config/hba.ts";
-import { lastLines, postgresPidsIn } from "./host/processes.ts";
+import { lastLines } from "./host/commands.ts";
+import { dataDirParentProblem, RECOVERY_TARGET_SETTINGS } from "./host/data_dir.ts";
+import { inspectDataDir, type PresentData } from "./host/data_state.ts";
+import type { InstanceOptions } from "./host/options.ts";
+import { postgresPidsIn } from "./host/processes.ts";
 
-/** Settings that stop recovery before the end of WAL. */
-const TARGETS = ["", "_lsn", "_name", "_time", "_xid"].map((kind) => `recovery_target${kind}`);
+/** The permissions that PostgreSQL forbids on a data directory: write for the group, and any for others. */
+const FORBIDDEN_MODE_BITS = 0o027;
 
-/**
- * Says why a data directory can't be adopted, one sentence each; null if it is empty. Changes and starts nothing.
- *
- * @param how `keepsSettings` is false if the caller is about to replace the directory's configuration files.
- */
+interface AdoptionOptions {
+  /** Whether this resumes an interrupted adoption, which may have left the database without a clean shutdown. */
+  readonly resumes?: boolean;
+  /** False if the caller is about to replace the directory's configuration files. */
+  readonly keepsSettings?: boolean;
+}
+
+/** Lists what blocks the adoption, one sentence each; null if the directory is empty. It modifies nothing. */
 export async function listAdoptionProblems(
   options: InstanceOptions,
-  { resumes = false, keepsSettings = true }: { readonly resumes?: boolean; readonly keepsSettings?: boolean } = {},
+  { resumes = false, keepsSettings = true }: AdoptionOptions = {},
 ): Promise<string[] | null> {
   const dataDir = await pathExists(options.dataDir) ? await Deno.realPath(options.dataDir) : options.dataDir;
   const data = await inspectDataDir(dataDir, options.binaries);
@@ -27,9 +38,10 @@ export async function listAdoptionProblems(
     dataDirParentProblem(dataDir),
     runningProblem(dataDir),
     await stateProblem(dataDir, data, resumes),
-  ].filter((each) => each !== null);
-  // Another user's files cannot be read as PostgreSQL would.
-  return problems.length > 0 || !keepsSettings ? problems : await settingProblems(options, dataDir);
+  ].filter((problem) => problem !== null);
+  // Reading the settings requires the correct owner and permissions.
+  if (problems.length > 0 || !keepsSettings) return problems;
+  return await settingProblems(options, dataDir);
 }
 
 async function ownerProblem(dataDir: string): Promise<string | null> {
@@ -37,14 +49,14 @@ async function ownerProblem(dataDir: string): Promise<string | null> {
   if (uid !== Deno.uid()) {
     return `"${dataDir}" belongs to user ${uid}, and PostgreSQL would run as ${currentUserAndGroup().user}: set os_user in [postgresql], or chown -R the directory`;
   }
-  return (mode ?? 0) & 0o027 ? `"${dataDir}" can be entered by others: chmod 0700 it` : null;
+  const isExposed = ((mode ?? 0) & FORBIDDEN_MODE_BITS) !== 0;
+  return isExposed ? `"${dataDir}" can be entered by others: chmod 0700 it` : null;
 }
 
 function runningProblem(dataDir: string): string | null {
   const [pid] = postgresPidsIn(dataDir);
-  return pid
-    ? `PostgreSQL runs in "${dataDir}" (process ${pid}): stop it in order, with pg_ctl stop -m fast or its service, and see to it that nothing starts it again`
-    : null;
+  if (pid === undefined) return null;
+  return `PostgreSQL runs in "${dataDir}" (process ${pid}): stop it in order, with pg_ctl stop -m fast or its service, and see to it that nothing starts it again`;
 }
 
 /** Whether pgraft managed the directory before, in which case it wrote standby.signal. */
@@ -53,6 +65,7 @@ export async function wasManaged(dataDir: string): Promise<boolean> {
   return hba?.startsWith(OWNED_FILE_MARK) ?? false;
 }
 
+/** Checks that the directory is that of a cleanly stopped primary, and not a standby or an unrestored backup. */
 async function stateProblem(dataDir: string, { controlState }: PresentData, resumes: boolean): Promise<string | null> {
   const signals = ["backup_label", "recovery.signal"];
   if (!await wasManaged(dataDir)) signals.push("standby.signal");
@@ -68,7 +81,7 @@ async function stateProblem(dataDir: string, { controlState }: PresentData, resu
   return `PostgreSQL was not stopped in order in "${dataDir}" (it was left "${controlState}"): start it, and stop it with pg_ctl stop -m fast`;
 }
 
-/** Debian's clusters have no postgresql.conf in the data directory. */
+/** Checks the directory's postgresql.conf. Debian keeps that file elsewhere, so it may be missing. */
 async function settingProblems(options: InstanceOptions, dataDir: string): Promise<string[]> {
   if (!await pathExists(join(dataDir, "postgresql.conf"))) return [];
   const { code, stdout, stderr } = await showSetting(options.binaries, dataDir, "data_directory");
@@ -79,8 +92,11 @@ async function settingProblems(options: InstanceOptions, dataDir: string): Promi
       `"${dataDir}/postgresql.conf" leads to another data_directory, "${redirected}": take that line out, or adopt the other one`,
     ];
   }
-  const values = await Promise.all(TARGETS.map((name) => showSetting(options.binaries, dataDir, name)));
-  return TARGETS.filter((_, at) => values[at]?.stdout.trim()).map((name) =>
+  const values = await Promise.all(
+    RECOVERY_TARGET_SETTINGS.map((name) => showSetting(options.binaries, dataDir, name)),
+  );
+  const targets = RECOVERY_TARGET_SETTINGS.filter((_, index) => values[index]?.stdout.trim());
+  return targets.map((name) =>
     `${name} is set in its postgresql.conf, so that recovery would end before all of the log: take it out`
   );
 }

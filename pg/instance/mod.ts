@@ -1,6 +1,7 @@
 /**
- * One local PostgreSQL: its programs, directory, files, processes and connections. All code that touches a server is
- * here. Who is primary is decided elsewhere.
+ * One local PostgreSQL server: its binaries, data directory, configuration, processes and connections. This folder
+ * provides the mechanisms; pg/policy decides when to use them. Start with instance.ts, which ties the subfolders
+ * together. References such as R25 and T30 are to docs/internals.
  *
  * May import: base, pg/cluster, pg/instance/clone, pg/instance/config, pg/instance/host, pg/instance/server,
  * pg/instance/wal.
@@ -8,30 +9,59 @@
  * @module
  */
 export * from "./adoption_checks.ts";
-export * from "./host/binaries.ts";
-export * from "./config/checks.ts";
-export * from "./config/files.ts";
-export * from "./server/connection.ts";
-export * from "./host/session_settings.ts";
-export * from "./host/control_file.ts";
-export * from "./clone/copying.ts";
-export * from "./host/data_dir.ts";
-export * from "./wal/database_copies.ts";
-export * from "./host/disk.ts";
-export * from "./eject.ts";
-export * from "./host/errors.ts";
 export * from "./bootstrap.ts";
-export * from "./config/hba.ts";
-export * from "./instance.ts";
-export * from "./server/logins.ts";
-export { PARAMETERS_FILE, TLS_DIRECTORY } from "./config/ejected_files.ts";
-export * from "./server/postmaster.ts";
-export * from "./host/processes.ts";
-export * from "./clone/rejoin.ts";
-export * from "./server/sessions.ts";
-export * from "./config/settings.ts";
-export * from "./server/status.ts";
 export * from "./clone/backup_stream.ts";
-export * from "./wal/wal.ts";
+export * from "./clone/copying.ts";
+export type { CloneOptions } from "./clone/fetch_clone.ts";
+export * from "./clone/frames.ts";
+export * from "./clone/listing.ts";
+export type { RewindOptions } from "./clone/pg_rewind.ts";
+export * from "./clone/receive_backup.ts";
+export * from "./clone/rejoin.ts";
+export type { BadLine } from "./config/bad_lines.ts";
+export * from "./config/certificates.ts";
+export * from "./config/checks.ts";
+export { PARAMETERS_FILE, TLS_DIRECTORY } from "./config/ejected_files.ts";
+export * from "./config/files.ts";
+export * from "./config/hba.ts";
+export * from "./config/settings.ts";
+export * from "./config/syntax.ts";
+export * from "./config/user_rules.ts";
+export * from "./config/wal_retention.ts";
+export * from "./eject.ts";
+export * from "./eject_checks.ts";
+export * from "./host/binaries.ts";
+export * from "./host/commands.ts";
+export * from "./host/control_file.ts";
+export * from "./host/crc32c.ts";
+export * from "./host/data_dir.ts";
+export * from "./host/data_state.ts";
+export * from "./host/disk.ts";
+export * from "./host/disk_probe.ts";
+export * from "./host/errors.ts";
+export * from "./host/options.ts";
+export * from "./host/polling.ts";
+export * from "./host/processes.ts";
+export * from "./host/session_settings.ts";
+export * from "./host/sockets.ts";
+export * from "./host/tablespaces.ts";
+export * from "./host/unlogged.ts";
 export * from "./host/wal_disk.ts";
+export * from "./initial_content.ts";
+export * from "./instance.ts";
+export * from "./server/connection.ts";
+export * from "./server/guard.ts";
+export * from "./server/logins.ts";
+export * from "./server/member_roles.ts";
+export * from "./server/observation.ts";
+export * from "./server/postmaster.ts";
+export { requireLsn } from "./server/query_errors.ts";
+export * from "./server/server_log.ts";
+export * from "./server/sessions.ts";
+export * from "./server/status.ts";
+export * from "./single_user.ts";
+export * from "./wal/database_copies.ts";
+export * from "./wal/file_names.ts";
 export * from "./wal/reader.ts";
+export * from "./wal/record_layout.ts";
+export * from "./wal/wal.ts";

@@ -1,5 +1,6 @@
 /**
- * Runs `pg_upgrade` and transfers its result to the standbys.
+ * The local work of a major upgrade: preflight checks, a rehearsal, `pg_upgrade`, and the transfer of its result to the
+ * standbys. Start with upgrade.ts for the sequence of steps, and directories.ts for the on-disk state.
  *
  * May import: base, pg/cluster, pg/instance.
  *

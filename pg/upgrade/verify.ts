@@ -1,63 +1,86 @@
 /**
- * Checks what R44 assumes: that pg_upgrade changes no file which the standbys link from their own copies.
+ * Verifies an assumption of R44: that no relation which the standbys link from their own files changed during
+ * pg_upgrade. It reads the WAL that the old server wrote meanwhile. The record layout is in PostgreSQL's xlogrecord.h.
  *
  * @module
  */
 import { join } from "node:path";
 import { dataViewOf, formatLsn, type Lsn, pathExists } from "../../base/mod.ts";
-import { dataMajor, listBackup, readControl, WalReader, type WalRecord } from "../instance/mod.ts";
+import {
+  BLOCK_FLAGS,
+  BLOCK_HEADER,
+  BLOCK_NUMBER_BYTES,
+  dataMajor,
+  FILE_LOCATOR,
+  imageHeaderBytes,
+  listBackup,
+  readControl,
+  RECORD_HEADER_BYTES,
+  WalReader,
+  type WalRecord,
+} from "../instance/mod.ts";
 import { findLinked, relationOf } from "./stream.ts";
 
-const RECORD_HEADER_BYTES = 24;
-/** A record's header, and those of all its blocks, fit into this. */
+/** Enough of a record for its header and all of its block headers. */
 const HEAD_BYTES = 1024;
-const MAX_BLOCK_ID = 32;
-const BLOCK_FLAGS = { hasImage: 0x10, sameRelation: 0x80 };
-const IMAGE_HAS_HOLE = 0x01;
-/** The records with only an image for hint bits, and with a truncation, which names its file in its data. */
+/** XLOG_FPI_FOR_HINT: a page image for hint bits, which changes no row. */
 const HINT = { manager: 0, operation: 0xa0 };
+/** XLOG_SMGR_TRUNCATE, which names its relation in its main data instead of a block header. */
 const TRUNCATE = { manager: 2, operation: 0x20, bytesFromEnd: 16 };
 
-/** The relations that a record changes, each as the OID of its database, a slash and the number of its file. */
-function relationsOf({ head, manager, operation }: WalRecord, major: number): string[] {
+/** The relations that a record modifies, each as `DATABASE_OID/FILENODE`. */
+function relationsOf({ head, bytes, manager, operation }: WalRecord, major: number): string[] {
   const view = dataViewOf(head);
-  // After the OID of the tablespace.
-  const relationAt = (at: number): string => `${view.getUint32(at + 4, true)}/${view.getUint32(at + 8, true)}`;
   if (manager === HINT.manager && operation === HINT.operation) return [];
   if (manager === TRUNCATE.manager && operation === TRUNCATE.operation) {
-    return [relationAt(head.length - TRUNCATE.bytesFromEnd)];
+    return [relationKeyAt(view, head.length - TRUNCATE.bytesFromEnd)];
   }
-  const compressed = major < 15 ? 0x02 : 0x1c;
-  const found: string[] = [];
-  // The data of the blocks follows the last header, and could pass for another.
+
+  const relations: string[] = [];
+  let offset = RECORD_HEADER_BYTES;
+  // The blocks' data follows the last header. Its size is tracked so that it is not parsed as another header.
   let dataBytes = 0;
-  for (let at = RECORD_HEADER_BYTES; at + dataBytes < view.getUint32(0, true) && view.getUint8(at) <= MAX_BLOCK_ID;) {
-    const flags = view.getUint8(at + 1);
-    dataBytes += view.getUint16(at + 2, true);
-    at += 4;
+  while (offset + dataBytes < bytes && view.getUint8(offset) <= BLOCK_HEADER.maxId) {
+    const flags = view.getUint8(offset + BLOCK_HEADER.flagsAt);
+    dataBytes += view.getUint16(offset + BLOCK_HEADER.dataLengthAt, true);
+    offset += BLOCK_HEADER.bytes;
+
     if (flags & BLOCK_FLAGS.hasImage) {
-      const info = view.getUint8(at + 4);
-      dataBytes += view.getUint16(at, true);
-      at += info & IMAGE_HAS_HOLE && info & compressed ? 7 : 5;
+      dataBytes += view.getUint16(offset, true);
+      offset += imageHeaderBytes(head, offset, major);
     }
-    if (!(flags & BLOCK_FLAGS.sameRelation)) found.push(relationAt(at));
-    at += flags & BLOCK_FLAGS.sameRelation ? 4 : 16;
+    if (!(flags & BLOCK_FLAGS.sameRelation)) {
+      relations.push(relationKeyAt(view, offset));
+      offset += FILE_LOCATOR.bytes;
+    }
+    offset += BLOCK_NUMBER_BYTES;
   }
-  return found;
+  return relations;
 }
 
-/** The relations that the WAL of a stopped server changes from a checkpoint on, as {@linkcode relationsOf} names them. */
+function relationKeyAt(view: DataView, offset: number): string {
+  const database = view.getUint32(offset + FILE_LOCATOR.databaseAt, true);
+  const filenode = view.getUint32(offset + FILE_LOCATOR.filenodeAt, true);
+  return `${database}/${filenode}`;
+}
+
+function relationKeyOf(path: string): string {
+  return path.split("/").slice(-2).join("/");
+}
+
+/** The relations that a stopped server's WAL modifies after a checkpoint, each as `DATABASE_OID/FILENODE`. */
 export async function readChangedRelations(dataDir: string, fromLsn: Lsn): Promise<Set<string>> {
-  // pg_upgrade has renamed it.
+  // A successful pg_upgrade --link renames pg_control.
   const name = await pathExists(join(dataDir, "global/pg_control")) ? "pg_control" : "pg_control.old";
   const control = await readControl(dataDir, name);
   if (!control.ok) throw new Error(`The old pg_control cannot be used, ${control.reason}`);
   const major = await dataMajor(dataDir) ?? 0;
   const changed = new Set<string>();
   const reader = new WalReader(dataDir, control.value.segmentBytes, fromLsn, (record) => {
-    for (const one of relationsOf(record, major)) changed.add(one);
+    for (const relation of relationsOf(record, major)) changed.add(relation);
   }, HEAD_BYTES);
   await reader.read(Infinity);
+  // The result is complete only if the reader got past the shutdown checkpoint.
   if (reader.endLsn > control.value.checkpointLsn) return changed;
   throw new Error(`The old version's WAL can't be read after ${formatLsn(reader.endLsn)}: check the disk`);
 }
@@ -66,13 +89,16 @@ export async function readChangedRelations(dataDir: string, fromLsn: Lsn): Promi
 export async function findChangedRelation(oldDir: string, newDir: string, fromLsn: Lsn): Promise<string | null> {
   const changed = await readChangedRelations(oldDir, fromLsn);
   if (changed.size === 0) return null;
-  const keyOf = (path: string): string => path.split("/").slice(-2).join("/");
-  const changedIn = async (directory: string): Promise<string[]> =>
-    (await listBackup(directory)).files.map(({ path }) => path).filter((path) =>
-      relationOf(path) === path && changed.has(keyOf(path))
-    );
-  const [linked] = await findLinked(oldDir, newDir, await changedIn(newDir));
-  return linked === undefined
-    ? null
-    : (await changedIn(oldDir)).find((path) => keyOf(path) === keyOf(linked)) ?? linked;
+  // Changes to the old catalogs are harmless, because those files are not linked.
+  const [linked] = await findLinked(oldDir, newDir, await findRelationFiles(newDir, changed));
+  if (linked === undefined) return null;
+
+  const [oldPath] = await findRelationFiles(oldDir, new Set([relationKeyOf(linked)]));
+  return oldPath ?? linked;
+}
+
+/** The first file of each of these relations in a data directory. */
+async function findRelationFiles(dataDir: string, keys: ReadonlySet<string>): Promise<string[]> {
+  const { files } = await listBackup(dataDir);
+  return files.map(({ path }) => path).filter((path) => relationOf(path) === path && keys.has(relationKeyOf(path)));
 }

@@ -14,8 +14,8 @@ import {
 } from "../kits/pg/instance/instance_kit.ts";
 import { listAdoptionProblems } from "../../pg/instance/adoption_checks.ts";
 import { InstanceError } from "../../pg/instance/host/errors.ts";
-import { runSingle } from "../../pg/instance/bootstrap.ts";
-import { runCommand } from "../../pg/instance/host/processes.ts";
+import { runSingle } from "../../pg/instance/single_user.ts";
+import { runCommand } from "../../pg/instance/host/commands.ts";
 
 const OWN_HBA = "local all all trust\nhost all all 127.0.0.1/32 trust\n";
 

@@ -15,10 +15,11 @@ import {
   withKit,
   writeRow,
 } from "../kits/pg/instance/instance_kit.ts";
-import { decodeBackup, encodeBackup } from "../../pg/instance/clone/backup_stream.ts";
-import { BackupFormatError, namesToCopy, readPieces } from "../../pg/instance/clone/copying.ts";
-import type { CloneOptions } from "../../pg/instance/clone/rejoin.ts";
-import { walSegmentName } from "../../pg/instance/wal/reader.ts";
+import { decodeBackup, encodeBackup } from "../../pg/instance/clone/frames.ts";
+import { BackupFormatError, readPieces } from "../../pg/instance/clone/copying.ts";
+import { namesToCopy } from "../../pg/instance/clone/listing.ts";
+import type { CloneOptions } from "../../pg/instance/clone/fetch_clone.ts";
+import { walSegmentName } from "../../pg/instance/wal/file_names.ts";
 
 async function bare(kit: InstanceKit, name: string): Promise<TestInstance> {
   return await kit.make(name, { binaries: { ...PROGRAMS, hasBaseBackup: false } });

@@ -11,7 +11,7 @@ import {
   withKit,
 } from "../kits/pg/instance/instance_kit.ts";
 import { InstanceError } from "../../pg/instance/host/errors.ts";
-import { NO_CONTENT } from "../../pg/instance/bootstrap.ts";
+import { NO_CONTENT } from "../../pg/instance/initial_content.ts";
 import { titleOf } from "../../pg/instance/host/processes.ts";
 
 const USER_PASSWORD = "app's \\ et-9f3";

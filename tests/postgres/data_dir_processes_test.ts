@@ -1,6 +1,7 @@
 import { assertEquals } from "@std/assert";
 import { untilInstance } from "../kits/pg/instance/instance_kit.ts";
-import { holdsWithin, KILL_TIMEOUT_MS, Occupants } from "../../pg/instance/host/processes.ts";
+import { holdsWithin } from "../../pg/instance/host/polling.ts";
+import { KILL_TIMEOUT_MS, ProcessTracker } from "../../pg/instance/host/processes.ts";
 
 interface Sleeper extends AsyncDisposable {
   hasEnded(): boolean;
@@ -35,10 +36,10 @@ Deno.test("the data directory's processes are found and killed, and later ones t
   const root = await Deno.makeTempDir({ prefix: "pgraft-occupants-" });
   try {
     await Deno.symlink("/bin/sleep", `${root}/postgres`);
-    const occupants = new Occupants(root);
-    assertEquals(occupants.isAny(), false);
+    const occupants = new ProcessTracker(root);
+    assertEquals(occupants.isAnyRunning(), false);
     await using first = sleepIn(root);
-    assertEquals(occupants.isAny(), true);
+    assertEquals(occupants.isAnyRunning(), true);
     await using second = sleepIn(root);
     // The result is a race: the processes may be gone before they are counted.
     occupants.kill();
@@ -46,7 +47,7 @@ Deno.test("the data directory's processes are found and killed, and later ones t
     await using third = sleepIn(root);
     await untilInstance("nobody is left", () => !occupants.kill());
     await untilInstance("the third has gone", third.hasEnded);
-    assertEquals(occupants.isAny(), false);
+    assertEquals(occupants.isAnyRunning(), false);
   } finally {
     await Deno.remove(root, { recursive: true });
   }
@@ -68,7 +69,7 @@ Deno.test("no process that is killed sees another one die (T40)", async () => {
     started += lines.length;
     if (started === count) break;
   }
-  const occupants = new Occupants(root);
+  const occupants = new ProcessTracker(root);
   assertEquals(await holdsWithin(KILL_TIMEOUT_MS, () => !occupants.kill()), true);
   await parent.status;
   assertEquals((await Array.fromAsync(Deno.readDir(root))).map(({ name }) => name).sort(), ["pipe", "postgres"]);

@@ -8,7 +8,8 @@ import {
   untilInstance,
   withKit,
 } from "../kits/pg/instance/instance_kit.ts";
-import { GUARD_TAKEOVER_FILE, type Postmaster } from "../../pg/instance/server/postmaster.ts";
+import { GUARD_TAKEOVER_FILE } from "../../pg/instance/server/guard.ts";
+import type { Postmaster } from "../../pg/instance/server/postmaster.ts";
 import { helpersAmong, listTitles, titleOf } from "../../pg/instance/host/processes.ts";
 
 const GRACE_MS = 300;

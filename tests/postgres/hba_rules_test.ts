@@ -2,7 +2,8 @@ import { assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { type InstanceKit, PROGRAMS, STANDALONE, withKit } from "../kits/pg/instance/instance_kit.ts";
 import type { NamedHbaRule } from "../../pg/cluster/mod.ts";
 import { checkPostgresConfig } from "../../pg/instance/config/checks.ts";
-import { rulesToOpen, type UserRules, withoutPasswords } from "../../pg/instance/config/hba.ts";
+import { rulesToOpen, type UserRules } from "../../pg/instance/config/user_rules.ts";
+import { withoutPasswords } from "../../pg/instance/config/hba.ts";
 
 const GOOD: NamedHbaRule = { name: "all", rule: "host all all 127.0.0.1/32 trust" };
 const TLS: NamedHbaRule = { name: "tls", rule: "hostssl all all all reject" };

@@ -13,7 +13,7 @@ import {
   withKit,
 } from "../kits/pg/instance/instance_kit.ts";
 import { createScramVerifier } from "../../pg/protocol/mod.ts";
-import { NO_CONTENT } from "../../pg/instance/bootstrap.ts";
+import { NO_CONTENT } from "../../pg/instance/initial_content.ts";
 
 async function exists(path: string): Promise<boolean> {
   const names = await Array.fromAsync(Deno.readDir(dirname(path)));

@@ -9,7 +9,7 @@ import {
 } from "../kits/pg/instance/instance_kit.ts";
 import { connectPostgres } from "../kits/postgres/mod.ts";
 import { createScramVerifier } from "../../pg/protocol/mod.ts";
-import type { ReplicationRoles } from "../../pg/instance/server/logins.ts";
+import type { ReplicationRoles } from "../../pg/instance/server/member_roles.ts";
 
 const LIMIT = { timeoutMs: LIMIT_MS };
 const [ONE, TWO] = ["pgraft_replication_1", "pgraft_replication_2"] as const;

@@ -15,7 +15,7 @@ import {
   withKit,
   writeRow,
 } from "../kits/pg/instance/instance_kit.ts";
-import { segmentOf, segmentOfName } from "../../pg/instance/wal/reader.ts";
+import { segmentOf, segmentOfName } from "../../pg/instance/wal/file_names.ts";
 
 const LIMIT = { timeoutMs: LIMIT_MS };
 

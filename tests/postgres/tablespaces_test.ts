@@ -15,8 +15,8 @@ import {
   untilInstance,
   withKit,
 } from "../kits/pg/instance/instance_kit.ts";
-import { locationsOf } from "../../pg/instance/host/disk.ts";
-import type { CloneOptions } from "../../pg/instance/clone/rejoin.ts";
+import { locationsOf } from "../../pg/instance/host/tablespaces.ts";
+import type { CloneOptions } from "../../pg/instance/clone/fetch_clone.ts";
 
 /** A primary with a row in a tablespace, and where that is. */
 async function withSpace(kit: InstanceKit): Promise<{ source: TestInstance; location: string }> {

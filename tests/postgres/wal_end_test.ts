@@ -2,9 +2,9 @@ import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { present } from "../../base/mod.ts";
 import { LIMIT_MS, type TestInstance, withKit, writeRow } from "../kits/pg/instance/instance_kit.ts";
-import { retentionBytes } from "../../pg/instance/config/settings.ts";
+import { retentionBytes } from "../../pg/instance/config/wal_retention.ts";
 import type { FoundWalEnd } from "../../pg/instance/wal/wal.ts";
-import { segmentOf, walSegmentName } from "../../pg/instance/wal/reader.ts";
+import { segmentOf, walSegmentName } from "../../pg/instance/wal/file_names.ts";
 
 const LIMIT = { timeoutMs: LIMIT_MS };
 

@@ -1,6 +1,6 @@
 import { assertEquals } from "@std/assert";
 import { join } from "node:path";
-import { listBackup } from "./copying.ts";
+import { listBackup } from "./listing.ts";
 
 Deno.test("listBackup() leaves out what another major version has in a tablespace", async () => {
   await using stack = new AsyncDisposableStack();

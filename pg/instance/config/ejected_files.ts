@@ -1,33 +1,36 @@
-/** The configuration of an ejected data directory. It names no file of pgraft outside that directory. */
+/**
+ * Writes the configuration with which an ejected data directory runs as a standalone PostgreSQL. It must be
+ * self-contained, because pgraft's run directory may be deleted. Each function can be repeated after an interruption.
+ *
+ * @module
+ */
 import { currentUserAndGroup, pathExists, readTextFileIfExists } from "../../../base/mod.ts";
 import { type NamedHbaRule, SLOT_SYNC_MAJOR } from "../../cluster/mod.ts";
-import { showSetting } from "./checks.ts";
 import type { DataDir } from "../host/data_dir.ts";
 import { makePrivate, writeDurably } from "../host/disk.ts";
+import { tlsPaths } from "./certificates.ts";
+import { showSetting } from "./checks.ts";
 import { formatMaps, isMap, LOGIN_CHECK_ROLE, SUPERUSER_MAP } from "./hba.ts";
 import {
-  AUTO_CONF_MARK,
   DEFAULT_SETTINGS,
   fixedSettings,
-  formatSettings,
   isFixedAtStart,
   OWNED_NAMES,
   ownedReason,
-  parameterNameOf,
-  tlsPaths,
   type UserParameters,
   userSettings,
 } from "./settings.ts";
+import { AUTO_CONF_MARK, formatSettings, parameterNameOf, parseSettingLine } from "./syntax.ts";
 
 export const PARAMETERS_FILE = "pgraft_parameters.conf";
-/** Begins the end of postgresql.conf, which takes the place of that file. */
+/** Starts the block in postgresql.conf that replaces `PARAMETERS_FILE`. */
 const BLOCK_MARK = "# The settings that this server had in its cluster, written by pgraft eject:\n";
 const END_MARK = "# The end of what pgraft eject has written. Lines after it override those before.\n";
 export const TLS_DIRECTORY = "pgraft_tls";
 const EXTENSION_PREFIX = "pgraft.";
 
-/** They also override what an adopted postgresql.conf says about its former cluster. */
-const ALONE = {
+/** Turns replication off. These also override what an adopted postgresql.conf says about its former cluster. */
+const STANDALONE_SETTINGS = {
   primary_conninfo: "",
   primary_slot_name: "",
   restore_command: "",
@@ -36,20 +39,23 @@ const ALONE = {
   restart_after_crash: "on",
 };
 
-/** The text before the block, and if there is one, the block and the text after it. */
-async function readMainFile(data: DataDir): Promise<string[]> {
+/** Splits postgresql.conf around the block of an earlier ejection. Without such a block, all text is in `before`. */
+async function readMainFile(data: DataDir): Promise<{ before: string; block: string | null; after: string }> {
   const text = await readTextFileIfExists(data.file("postgresql.conf")) ?? "";
-  return text.split(BLOCK_MARK).flatMap((part) => part.split(END_MARK));
+  const [before = "", block = null, after = ""] = text.split(BLOCK_MARK).flatMap((part) => part.split(END_MARK));
+  return { before, block, after };
 }
 
 /** The parameters that were last written for the server, by the agent or by an interrupted ejection. */
 export async function readWrittenParameters(data: DataDir): Promise<Map<string, string>> {
-  const [, block] = await readMainFile(data);
+  const { block } = await readMainFile(data);
   const text = block ?? await readTextFileIfExists(data.file(PARAMETERS_FILE)) ?? "";
-  const settings = [...text.matchAll(/^([\w.]+) = '(.*)'$/gm)].map(([, name = "", quoted = ""]) =>
-    [name, quoted.replaceAll(/(['\\])\1/g, "$1")] as const
-  );
-  return new Map(settings.filter(([name]) => ownedReason(name) === null));
+  const parameters = new Map<string, string>();
+  for (const line of text.split(/[\r\n]/)) {
+    const setting = parseSettingLine(line);
+    if (setting !== null && ownedReason(setting.name) === null) parameters.set(setting.name, setting.value);
+  }
+  return parameters;
 }
 
 /** Copies the certificates into the data directory, and returns the settings that name them. */
@@ -71,7 +77,7 @@ async function copyCertificates(data: DataDir): Promise<Record<string, string>> 
   };
 }
 
-/** Where the socket is. Without the system's directory it stays as private as it was, in the data directory. */
+/** The socket directory: the system's if the server used it, and otherwise the data directory, which is private. */
 export function plainSocketDir({ socketDirs: [, publicDir] }: DataDir): string {
   return publicDir ?? ".";
 }
@@ -81,7 +87,9 @@ export async function readSetting({ options, path }: DataDir, name: string): Pro
   return (await showSetting(options.binaries, path, name)).stdout.trim();
 }
 
-/** An adopted postgresql.conf may name other files of rules, which pgraft's command line has overridden. */
+/**
+ * Resets `hba_file` and `ident_file` if an adopted postgresql.conf sets them. pgraft's command line hid that so far.
+ */
 async function overrideRuleFiles(data: DataDir): Promise<Record<string, string>> {
   const overrides: Record<string, string> = {};
   for (const [name, file] of Object.entries({ hba_file: "pg_hba.conf", ident_file: "pg_ident.conf" })) {
@@ -90,49 +98,62 @@ async function overrideRuleFiles(data: DataDir): Promise<Record<string, string>>
   return overrides;
 }
 
-/**
- * Writes all settings into postgresql.conf. Of postgresql.auto.conf there stays what ALTER SYSTEM had put in force:
- * a line that pgraft has overridden so far must not begin to count.
- */
-export async function writePlainSettings(data: DataDir, given: UserParameters, mayArchive: boolean): Promise<void> {
-  const { listen, clusterName } = data.options;
-  const forced = new Map([
-    ...fixedSettings(given),
-    ...Object.entries({
-      ...ALONE,
-      ...given.major >= SLOT_SYNC_MAJOR && { synchronized_standby_slots: "", sync_replication_slots: "off" },
-      ...!mayArchive && { archive_mode: "off", archive_command: "" },
-      listen_addresses: listen.host,
-      port: String(listen.port),
-      unix_socket_directories: plainSocketDir(data),
-      cluster_name: clusterName,
-    }),
-  ]);
-  const users = [...userSettings(given)].filter(([name]) => !name.startsWith(EXTENSION_PREFIX));
-  const settings = new Map([...DEFAULT_SETTINGS, ...users, ...forced, ...Object.entries(await copyCertificates(data))]);
-  const [own = "", , tail = ""] = await readMainFile(data);
-  const head = own.split("\n").filter((line) => !line.includes(`'${PARAMETERS_FILE}'`)).join("\n").trimEnd();
-  const text = `${head}\n\n${BLOCK_MARK}${formatSettings(settings)}`;
-  await writeDurably(data.file("postgresql.conf"), text + END_MARK + tail);
+/** Writes all settings into postgresql.conf, and removes pgraft's from postgresql.auto.conf. */
+export async function writePlainSettings(
+  data: DataDir,
+  user: UserParameters,
+  { mayArchive }: { readonly mayArchive: boolean },
+): Promise<void> {
+  const forced = new Map([...fixedSettings(user), ...Object.entries(STANDALONE_SETTINGS)]);
+  if (user.major >= SLOT_SYNC_MAJOR) {
+    forced.set("synchronized_standby_slots", "");
+    forced.set("sync_replication_slots", "off");
+  }
+  if (!mayArchive) {
+    forced.set("archive_mode", "off");
+    forced.set("archive_command", "");
+  }
 
-  const auto = data.file("postgresql.auto.conf");
-  const kept = (await readTextFileIfExists(auto) ?? "").split("\n").filter((line) => {
+  // These were on pgraft's command line.
+  const { listen, clusterName } = data.options;
+  forced.set("listen_addresses", listen.host);
+  forced.set("port", String(listen.port));
+  forced.set("unix_socket_directories", plainSocketDir(data));
+  forced.set("cluster_name", clusterName);
+
+  const parameters = [...userSettings(user)].filter(([name]) => !name.startsWith(EXTENSION_PREFIX));
+  const tls = Object.entries(await copyCertificates(data));
+  const block = formatSettings(new Map([...DEFAULT_SETTINGS, ...parameters, ...forced, ...tls]));
+
+  const { before, after } = await readMainFile(data);
+  const head = before.split("\n").filter((line) => !line.includes(`'${PARAMETERS_FILE}'`)).join("\n").trimEnd();
+  const writeBlock = (text: string): Promise<void> =>
+    writeDurably(data.file("postgresql.conf"), `${head}\n\n${BLOCK_MARK}${text}${END_MARK}${after}`);
+  await writeBlock(block);
+  await cleanAutoConf(data, forced);
+
+  // This comes last, because it has PostgreSQL read the files written above.
+  const overrides = new Map(Object.entries(await overrideRuleFiles(data)));
+  if (overrides.size > 0) await writeBlock(block + formatSettings(overrides));
+}
+
+/** Keeps only the ALTER SYSTEM settings that were applied. One that pgraft has overridden must not take effect now. */
+async function cleanAutoConf(data: DataDir, forced: ReadonlyMap<string, string>): Promise<void> {
+  const path = data.file("postgresql.auto.conf");
+  const lines = (await readTextFileIfExists(path) ?? "").split("\n");
+  const kept = lines.filter((line) => {
     const name = parameterNameOf(line);
     if (name === undefined) return line !== AUTO_CONF_MARK;
-    const isOwned = OWNED_NAMES.includes(name) || ownedReason(name) || name.startsWith(EXTENSION_PREFIX);
-    return !(isOwned || forced.has(name) || isFixedAtStart(name));
-  });
-  await writeDurably(auto, kept.join("\n"));
 
-  const overrides = new Map(Object.entries(await overrideRuleFiles(data)));
-  if (overrides.size > 0) {
-    await writeDurably(data.file("postgresql.conf"), text + formatSettings(overrides) + END_MARK + tail);
-  }
+    const isOwned = OWNED_NAMES.includes(name) || ownedReason(name) !== null || name.startsWith(EXTENSION_PREFIX);
+    return !isOwned && !forced.has(name) && !isFixedAtStart(name);
+  });
+  await writeDurably(path, kept.join("\n"));
 }
 
 /** Whether pgraft has written the directory's settings. */
 export async function hasWrittenParameters(data: DataDir): Promise<boolean> {
-  return await pathExists(data.file(PARAMETERS_FILE)) || (await readMainFile(data)).length > 1;
+  return await pathExists(data.file(PARAMETERS_FILE)) || (await readMainFile(data)).block !== null;
 }
 
 /** Writes pg_hba.conf and pg_ident.conf. The former members know their passwords, so their roles are rejected. */
@@ -146,7 +167,7 @@ export async function writePlainRules(data: DataDir, rules: readonly NamedHbaRul
     "# The roles that pgraft has left",
     `host all ${roles} all reject`,
     `host replication ${roles} all reject`,
-    ...rules.filter((one) => !isMap(one)).flatMap(({ name, rule }) => [`# ${name.replaceAll(/[\r\n]/g, " ")}`, rule]),
+    ...rules.filter((rule) => !isMap(rule)).flatMap(({ name, rule }) => [`# ${name.replaceAll(/[\r\n]/g, " ")}`, rule]),
   ];
   await writeDurably(data.file("pg_hba.conf"), `${lines.join("\n")}\n`);
 }

@@ -1,5 +1,6 @@
 /**
- * Writes and validates PostgreSQL's configuration files.
+ * Writes and validates PostgreSQL's configuration. Start with files.ts, which explains what goes into which file, and
+ * settings.ts, which lists the settings that pgraft controls.
  *
  * May import: base, pg/cluster, pg/instance/host, pg/instance/wal.
  *

@@ -1,15 +1,8 @@
 import { assertEquals } from "@std/assert";
 import { endOfLifeWarning, syncRaceFixedIn } from "../host/binaries.ts";
-import { crc32c } from "../host/control_file.ts";
-import {
-  configuredLimits,
-  conninfo,
-  fixedSettings,
-  mergeAutoConf,
-  ownedReason,
-  quoteSetting,
-  userSettings,
-} from "./settings.ts";
+import { crc32c } from "../host/crc32c.ts";
+import { configuredLimits, fixedSettings, ownedReason, userSettings } from "./settings.ts";
+import { conninfo, mergeAutoConf, quoteSetting } from "./syntax.ts";
 
 Deno.test("mergeAutoConf() keeps the lines of others and puts the owned last (R27)", () => {
   const former = [

@@ -1,7 +1,18 @@
+/**
+ * Locates an installation of PostgreSQL, and knows which versions pgraft supports.
+ *
+ * @module
+ */
 import { join } from "node:path";
-import { numbersBetween, readTextFileIfExists, writePrivateFile } from "../../../base/mod.ts";
+import {
+  nullIf,
+  nullIfSystemError,
+  numbersBetween,
+  readTextFileIfExists,
+  writePrivateFile,
+} from "../../../base/mod.ts";
+import { runCommand } from "./commands.ts";
 import { InstanceError } from "./errors.ts";
-import { runCommand } from "./processes.ts";
 
 /** PostgreSQL's binaries, verified to run. */
 export interface Binaries {
@@ -46,13 +57,12 @@ export function syncRaceFixedIn(version: string): string | null {
 
 /** Returns a warning if a major version is past its end of life; otherwise null. */
 export function endOfLifeWarning(major: number): string | null {
-  return major >= OLDEST_MAINTAINED_MAJOR
-    ? null
-    : `PostgreSQL ${major} gets no more security fixes: upgrade to ${OLDEST_MAINTAINED_MAJOR} or later, as docs/guides/upgrade.md describes`;
+  if (major >= OLDEST_MAINTAINED_MAJOR) return null;
+  return `PostgreSQL ${major} gets no more security fixes: upgrade to ${OLDEST_MAINTAINED_MAJOR} or later, as docs/guides/upgrade.md describes`;
 }
 
-/** Distributions have a directory for each major version. The newest comes first. */
-function usualPlaces(): string[] {
+/** The directories to search: those of Debian's and Red Hat's packages, newest version first, and then PATH. */
+function standardDirectories(): string[] {
   const versioned = [...numbersBetween(OLDEST_MAJOR, NEWEST_MAJOR + 1)]
     .reverse()
     .flatMap((major) => [`/usr/lib/postgresql/${major}/bin`, `/usr/pgsql-${major}/bin`]);
@@ -60,35 +70,41 @@ function usualPlaces(): string[] {
   return [...versioned, "/usr/local/pgsql/bin", "/usr/local/bin", ...path];
 }
 
-/** Follows links, so that a dangling one left by a removed package does not count. */
-function hasProgram(dir: string, name: string): Promise<boolean> {
-  return Deno.stat(join(dir, name)).then(({ isFile }) => isFile, () => false);
+/** Whether a program is accessible. A dangling symlink, as a removed package may leave, does not count. */
+async function hasProgram(dir: string, name: string): Promise<boolean> {
+  const stat = await Deno.stat(join(dir, name)).catch(nullIfSystemError);
+  return stat?.isFile ?? false;
 }
 
+/** Runs a program with `--version`. Returns "none" if it prints no version. */
+async function programVersion(dir: string, name: string): Promise<string> {
+  const { stdout } = await runCommand(join(dir, name), ["--version"], { timeoutMs: TRIAL_TIMEOUT_MS });
+  return /(\d+(?:\.\d+)?)(?:devel|beta\d+|rc\d+)?\b/.exec(stdout)?.[1] ?? "none";
+}
+
+/** The version of an installation. Throws if its programs disagree. */
 async function versionOf(dir: string): Promise<string> {
-  const [version = "none", other] = await Promise.all(["postgres", "initdb"].map(async (name) => {
-    const { stdout } = await runCommand(join(dir, name), ["--version"], { timeoutMs: TRIAL_TIMEOUT_MS });
-    return /(\d+(?:\.\d+)?)(?:devel|beta\d+|rc\d+)?\b/.exec(stdout)?.[1] ?? "none";
-  }));
-  if (version !== "none" && version === other) return version;
+  const [version, initdbVersion] = await Promise.all([programVersion(dir, "postgres"), programVersion(dir, "initdb")]);
+  if (version !== "none" && version === initdbVersion) return version;
   throw new InstanceError(
     "bad_version",
-    `The postgres in "${dir}" says version ${version} and the initdb beside it ${other}: install both from one package, or set bin_dir`,
+    `The postgres in "${dir}" says version ${version} and the initdb beside it ${initdbVersion}: install both from one package, or set bin_dir`,
   );
 }
 
 /**
- * Finds PostgreSQL's programs and checks that they run: in `binDir` or the usual places, of the `wanted` major version
- * or any.
+ * Finds PostgreSQL's programs and checks that they run. A null `binDir` searches the standard directories, and a null
+ * `wantedMajor` accepts any version.
  *
- * @throws {InstanceError} When there are none, they do not run, or their version is not supported.
+ * @throws {InstanceError} If there are none, they do not run, or their version is not supported.
  */
-export async function findBinaries(binDir: string | null, wanted: number | null = null): Promise<Binaries> {
-  for (const dir of binDir === null ? usualPlaces() : [binDir]) {
+export async function findBinaries(binDir: string | null, wantedMajor: number | null = null): Promise<Binaries> {
+  const candidates = binDir === null ? standardDirectories() : [binDir];
+  for (const dir of candidates) {
     if (!await hasProgram(dir, "postgres") || !await hasProgram(dir, "initdb")) continue;
     const version = await versionOf(dir);
     const major = parseInt(version, 10);
-    if (wanted !== null && major !== wanted) continue;
+    if (wantedMajor !== null && major !== wantedMajor) continue;
     if (major < OLDEST_MAJOR || major > NEWEST_MAJOR) {
       throw new InstanceError(
         "bad_version",
@@ -104,8 +120,8 @@ export async function findBinaries(binDir: string | null, wanted: number | null 
     };
   }
   const where = binDir === null ? "in the usual places or in PATH" : `in "${binDir}"`;
-  const what = wanted === null ? "" : ` of version ${wanted}`;
-  const which = wanted ?? `${OLDEST_MAJOR} to ${NEWEST_MAJOR}`;
+  const what = wantedMajor === null ? "" : ` of version ${wantedMajor}`;
+  const which = wantedMajor ?? `${OLDEST_MAJOR} to ${NEWEST_MAJOR}`;
   throw new InstanceError(
     "no_binaries",
     `No postgres${what} with an initdb beside it was found ${where}: install PostgreSQL ${which}, or set bin_dir`,
@@ -116,13 +132,13 @@ function rememberedFile(runDir: string, major: number | null): string {
   return join(runDir, `programs-${major}`);
 }
 
-/** Keeps where the programs of a major version are, because `bin_dir` names only one side of an upgrade. */
+/** Records the directory of a major version, because an upgrade needs two versions and `bin_dir` names only one. */
 export async function rememberBinaries(runDir: string, { dir, major }: Binaries): Promise<void> {
   await writePrivateFile(rememberedFile(runDir, major), dir);
 }
 
-/** The programs of that version that an upgrade has used; null if there were none, or they are gone. */
+/** Returns what {@linkcode rememberBinaries} recorded for a version; null if nothing, or if it no longer runs. */
 export async function findRememberedBinaries(runDir: string, major: number | null): Promise<Binaries | null> {
   const dir = await readTextFileIfExists(rememberedFile(runDir, major));
-  return dir === null ? null : await findBinaries(dir, major).catch(() => null);
+  return dir === null ? null : await findBinaries(dir, major).catch(nullIf(InstanceError));
 }

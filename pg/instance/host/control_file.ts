@@ -1,8 +1,29 @@
+/**
+ * Parses `global/pg_control`, which tells a data directory's state even when no server runs. The layout is
+ * ControlFileData in PostgreSQL's pg_control.h, on 64-bit little-endian platforms.
+ *
+ * @module
+ */
 import { join } from "node:path";
 import { dataViewOf, type Lsn, type Result } from "../../../base/mod.ts";
+import { crc32c } from "./crc32c.ts";
+
+/** The offsets of fields that are the same in all supported versions. */
+const OFFSETS = {
+  systemId: 0,
+  formatVersion: 8,
+  catalogVersion: 12,
+  state: 16,
+  checkpointLsn: 32,
+  redoLsn: 40,
+  timeline: 48,
+};
+
+/** The offsets in PostgreSQL 14 of fields that later versions move by {@linkcode Layout.shift}. */
+const SHIFTED_OFFSETS = { minRecoveryLsn: 136, minRecoveryTimeline: 144, backupStartLsn: 152, walLogHints: 176 };
 
 /** The limits that a standby must at least match, with their offsets in pg_control (T30). */
-const LEAST_SETTING_OFFSETS: readonly (readonly [string, number])[] = [
+const STANDBY_LIMIT_OFFSETS: readonly (readonly [string, number])[] = [
   ["max_connections", 180],
   ["max_worker_processes", 184],
   ["max_wal_senders", 188],
@@ -11,7 +32,7 @@ const LEAST_SETTING_OFFSETS: readonly (readonly [string, number])[] = [
 ];
 
 /** The names of the limits that a standby must at least match. */
-export const LEAST_SETTING_NAMES: readonly string[] = LEAST_SETTING_OFFSETS.map(([name]) => name);
+export const LEAST_SETTING_NAMES: readonly string[] = STANDBY_LIMIT_OFFSETS.map(([name]) => name);
 
 /** The end of the longest layout. PostgreSQL pads the file to 8 kB. */
 const MIN_BYTES = 312;
@@ -19,11 +40,7 @@ const MIN_BYTES = 312;
 /** A running server may write the file during a read, so reads are retried. */
 const MAX_READS = 5;
 
-const POLYNOMIAL = 0x82f63b78;
-
-/** Eight tables of 256 entries, so that eight bytes take one step ("slicing-by-8"). */
-const TABLES = new Int32Array(8 * 256);
-
+/** The fields of pg_control that pgraft uses. */
 export interface ControlData {
   /** Decimal, as PostgreSQL writes it. */
   readonly systemId: string;
@@ -74,6 +91,7 @@ interface Layout {
   readonly crcAt: number;
 }
 
+/** The layout of each PG_CONTROL_VERSION. PostgreSQL 14 to 16 share 1300. */
 const LAYOUTS: ReadonlyMap<number, Layout> = new Map([
   [1300, { shift: 0, segmentBytesAt: 228, checksumsAt: 252, crcAt: 288 }],
   [1700, { shift: 0, segmentBytesAt: 228, checksumsAt: 252, crcAt: 288 }],
@@ -85,37 +103,37 @@ const LAYOUTS: ReadonlyMap<number, Layout> = new Map([
 export function parseControl(bytes: Uint8Array): Result<ControlData> {
   if (bytes.length < MIN_BYTES) return { ok: false, reason: `it has ${bytes.length} bytes only` };
   const view = dataViewOf(bytes);
-  const version = view.getUint32(8, true);
+  const version = view.getUint32(OFFSETS.formatVersion, true);
   const layout = LAYOUTS.get(version);
   if (layout === undefined) return { ok: false, reason: `it has format ${version}, which is not known` };
   const { shift, segmentBytesAt, checksumsAt, crcAt } = layout;
   if (crc32c(bytes.subarray(0, crcAt)) !== view.getUint32(crcAt, true)) {
     return { ok: false, reason: "its checksum is wrong" };
   }
-  const controlState = STATES[view.getUint32(16, true)];
+  const controlState = STATES[view.getUint32(OFFSETS.state, true)];
   if (controlState === undefined) return { ok: false, reason: "its state is not known" };
-  const lsn = (at: number): Lsn => Number(view.getBigUint64(at, true));
+  const lsn = (offset: number): Lsn => Number(view.getBigUint64(offset, true));
   const value: ControlData = {
-    systemId: view.getBigUint64(0, true).toString(),
+    systemId: view.getBigUint64(OFFSETS.systemId, true).toString(),
     controlState,
-    timeline: view.getUint32(48, true),
-    checkpointLsn: lsn(32),
-    redoLsn: lsn(40),
-    minRecoveryLsn: lsn(136 + shift),
-    minRecoveryTimeline: view.getUint32(144 + shift, true),
-    backupStartLsn: lsn(152 + shift),
+    timeline: view.getUint32(OFFSETS.timeline, true),
+    checkpointLsn: lsn(OFFSETS.checkpointLsn),
+    redoLsn: lsn(OFFSETS.redoLsn),
+    minRecoveryLsn: lsn(SHIFTED_OFFSETS.minRecoveryLsn + shift),
+    minRecoveryTimeline: view.getUint32(SHIFTED_OFFSETS.minRecoveryTimeline + shift, true),
+    backupStartLsn: lsn(SHIFTED_OFFSETS.backupStartLsn + shift),
     segmentBytes: view.getUint32(segmentBytesAt, true),
-    walLogHints: view.getUint8(176 + shift) !== 0,
+    walLogHints: view.getUint8(SHIFTED_OFFSETS.walLogHints + shift) !== 0,
     hasChecksums: view.getUint32(checksumsAt, true) === 1,
-    leastSettings: new Map(LEAST_SETTING_OFFSETS.map(([name, at]) => [name, view.getInt32(at + shift, true)])),
+    leastSettings: new Map(STANDBY_LIMIT_OFFSETS.map(([name, offset]) => [name, view.getInt32(offset + shift, true)])),
   };
   return { ok: true, value };
 }
 
-/** The number in the name of a server's directory in each tablespace. */
+/** Reads the catalog version, which is part of the name of the server's directory in each tablespace. */
 export async function readCatalogVersion(dataDir: string): Promise<number> {
   const { buffer, byteOffset } = await Deno.readFile(join(dataDir, "global/pg_control"));
-  return new DataView(buffer, byteOffset).getUint32(12, true);
+  return new DataView(buffer, byteOffset).getUint32(OFFSETS.catalogVersion, true);
 }
 
 /** Reads a data directory's pg_control, even while the server runs, or returns why it is invalid. */
@@ -124,34 +142,4 @@ export async function readControl(dataDir: string, name = "pg_control"): Promise
     const control = parseControl(await Deno.readFile(join(dataDir, "global", name)));
     if (control.ok || reads >= MAX_READS) return control;
   }
-}
-
-for (let at = 0; at < TABLES.length; at++) {
-  let crc = at < 256 ? at : entry(at - 256);
-  for (let bit = 0; bit < 8; bit++) crc = (crc & 1) === 1 ? (crc >>> 1) ^ POLYNOMIAL : crc >>> 1;
-  TABLES[at] = crc;
-}
-
-function entry(at: number): number {
-  return TABLES[at] ?? 0;
-}
-
-/** Extends a CRC-32C over a range of bytes. The initial value is 0. */
-export function extendCrc32c(former: number, view: DataView, start: number, end: number): number {
-  let crc = ~former;
-  let at = start;
-  for (; at + 8 <= end; at += 8) {
-    const low = crc ^ view.getInt32(at, true);
-    const high = view.getInt32(at + 4, true);
-    crc = entry(0x700 + (low & 0xff)) ^ entry(0x600 + ((low >>> 8) & 0xff)) ^ entry(0x500 + ((low >>> 16) & 0xff)) ^
-      entry(0x400 + (low >>> 24)) ^ entry(0x300 + (high & 0xff)) ^ entry(0x200 + ((high >>> 8) & 0xff)) ^
-      entry(0x100 + ((high >>> 16) & 0xff)) ^ entry(high >>> 24);
-  }
-  for (; at < end; at++) crc = entry((crc ^ view.getUint8(at)) & 0xff) ^ (crc >>> 8);
-  return ~crc >>> 0;
-}
-
-/** CRC-32C, the checksum that PostgreSQL uses. */
-export function crc32c({ buffer, byteOffset, length }: Uint8Array): number {
-  return extendCrc32c(0, new DataView(buffer, byteOffset, length), 0, length);
 }

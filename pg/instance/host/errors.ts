@@ -1,5 +1,13 @@
+/**
+ * The error type of pg/instance, and predicates for it. Callers branch on `code` and `sqlState`, never on the message.
+ *
+ * @module
+ */
+
 /** SQLSTATE too_many_connections. */
 export const TOO_MANY_CONNECTIONS = "53300";
+/** SQLSTATE program_limit_exceeded. */
+const PROGRAM_LIMIT_EXCEEDED = "54000";
 
 /** The machine-readable kind of an error. */
 export type InstanceErrorCode =
@@ -33,7 +41,7 @@ export class InstanceError extends Error {
     message: string,
     /** The SQLSTATE, if PostgreSQL returned one. */
     readonly sqlState: string | null = null,
-    /** PostgreSQL's own words, or else the message. */
+    /** PostgreSQL's message without pgraft's context; `message` if there is none. */
     readonly serverMessage: string = message,
   ) {
     super(message);
@@ -50,9 +58,12 @@ export function sqlStateOf(error: unknown): string | null {
   return error instanceof InstanceError ? error.sqlState : null;
 }
 
-/** Whether PostgreSQL assigns no more transaction IDs, because of wraparound. Our statements meet no other limit. */
+/**
+ * Whether PostgreSQL refuses to assign transaction IDs, to prevent wraparound. The SQLSTATE is generic, but pgraft's
+ * statements cannot exceed any other limit.
+ */
 export function lacksTransactionIds(error: unknown): boolean {
-  return sqlStateOf(error) === "54000";
+  return sqlStateOf(error) === PROGRAM_LIMIT_EXCEEDED;
 }
 
 /** Whether PostgreSQL reported an error of its operating system: SQLSTATE class 58. */
@@ -60,7 +71,7 @@ export function isSystemError(error: unknown): boolean {
   return sqlStateOf(error)?.startsWith("58") ?? false;
 }
 
-/** Whether a running server could not be asked, because a catalog is locked or the login was refused (R37). */
+/** Whether a running server could not be queried, because a catalog is locked or the login was refused (R37). */
 export function admitsNoQuery(error: unknown): boolean {
   return hasCode(error, "locked") || hasCode(error, "query_failed") || hasCode(error, "no_connection");
 }

@@ -1,5 +1,6 @@
 /**
- * PostgreSQL's binaries, data directory and processes.
+ * What an instance has on its host: binaries, the data directory, disks and OS processes. Nothing here connects to a
+ * server. Start with data_dir.ts, and options.ts for an instance's settings.
  *
  * May import: base, pg/cluster.
  *

@@ -45,32 +45,31 @@ export const LOGIN_TRIGGER_MAJOR = 17;
 
 /** Those of the agent's settings that only a superuser may set. */
 function superuserSettings(major: number): Settings {
-  return {
-    session_preload_libraries: " ",
-    temp_file_limit: "-1",
-    ...major >= LOGIN_TRIGGER_MAJOR && { event_triggers: "off" },
-  };
+  const settings: Record<string, string> = { session_preload_libraries: " ", temp_file_limit: "-1" };
+  if (major >= LOGIN_TRIGGER_MAJOR) settings.event_triggers = "off";
+  return settings;
 }
 
 /** The role of a session: the superuser, or a member's role. */
-type SessionUse = "superuser" | "member";
+type SessionRole = "superuser" | "member";
 
-export function sessionSettings(major: number, use: SessionUse): Settings {
-  return {
-    ...START_SETTINGS,
-    ...major >= LOGIN_TRIGGER_MAJOR && { transaction_timeout: "0" },
-    ...use === "superuser" && superuserSettings(major),
-  };
+/** The settings for a session's startup packet. */
+export function sessionSettings(major: number, role: SessionRole): Settings {
+  const settings = { ...START_SETTINGS };
+  if (major >= LOGIN_TRIGGER_MAJOR) settings.transaction_timeout = "0";
+  if (role === "superuser") Object.assign(settings, superuserSettings(major));
+  return settings;
 }
 
-/** Gives them to a program that uses libpq. `major` is that of the oldest server that it logs in to. */
-export function clientEnvironment(major: number, use: SessionUse): Settings {
-  const flags = Object.entries(sessionSettings(major, use)).map(([name, value]) =>
+/** The session settings as PGOPTIONS, for a libpq program. `major` is that of the oldest server it connects to. */
+export function clientEnvironment(major: number, role: SessionRole): Settings {
+  const flags = Object.entries(sessionSettings(major, role)).map(([name, value]) =>
     `-c ${name}=${value.trim().replaceAll(" ", "\\ ")}`
   );
   return { PGOPTIONS: flags.join(" ") };
 }
 
+/** Removes the overrides of preload libraries, so that a session loads the same libraries as a client's. */
 export function withoutPreloadOverrides(settings: Settings): Settings {
   return Object.fromEntries(Object.entries(settings).filter(([name]) => !name.endsWith("_preload_libraries")));
 }

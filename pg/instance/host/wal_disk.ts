@@ -1,3 +1,12 @@
+/**
+ * Implements `wal_dir`, which keeps the WAL on a separate disk.
+ *
+ * The `pg_wal` of each data directory, including staged and replaced ones, is a symlink to its own subdirectory of
+ * `wal_dir`. So a renamed data directory keeps its WAL, and never picks up another's. A symlink is created before its
+ * target and removed after it, so that a crash leaves no orphaned directory.
+ *
+ * @module
+ */
 import { basename, dirname, join, resolve } from "node:path";
 import {
   canChange,
@@ -13,19 +22,15 @@ import {
 import { makePrivate, parseMountPoints, renameDurably } from "./disk.ts";
 import { InstanceError } from "./errors.ts";
 
-/** The directory that pgraft has made in `wal_dir` for one copy. No other is ever removed. */
-const OWN_NAME = /^pgraft-wal-[0-9a-f]{8}$/;
+/** The name of a directory that pgraft has created in `wal_dir`. No other is ever removed. */
+const MANAGED_NAME = /^pgraft-wal-[0-9a-f]{8}$/;
 const CURRENT = "pg_wal";
 const NEXT = "pg_wal.pgraft-new";
 const FORMER = "pg_wal.pgraft-old";
 
 type Log = (level: "info" | "warning", message: string) => void;
 
-/**
- * Keeps WAL in `wal_dir`. Each copy's `pg_wal` links to a directory of its own there, so a renamed copy keeps its WAL,
- * and another copy's is never taken for it. A link is made before its directory and removed after it, so that a crash
- * leaves no orphan.
- */
+/** Creates, moves and removes the WAL directories of one instance. */
 export class WalDisk {
   readonly #root: string | null;
 
@@ -33,7 +38,7 @@ export class WalDisk {
     this.#root = walDir;
   }
 
-  /** Why `wal_dir` can't take WAL; null if it can, or is not set. */
+  /** Returns why `wal_dir` is unusable; null if it is usable or not set. */
   async findFault(): Promise<string | null> {
     if (this.#root === null) return null;
     const root = await realPathOf(this.#root);
@@ -42,6 +47,7 @@ export class WalDisk {
     if (!isMounted || isWithin(root, this.dataDir)) {
       return `No disk of its own is mounted for wal_dir "${root}": mount it, or take wal_dir out of [postgresql]`;
     }
+    // If this fails, the check below reports it with a hint.
     await Deno.mkdir(root, { recursive: true }).catch(nullIfSystemError);
     const { user } = currentUserAndGroup();
     return canChange(root) ? null : `${user} can't write to wal_dir "${root}": make it, and chown ${user} it`;
@@ -52,83 +58,89 @@ export class WalDisk {
     if (fault !== null) throw new InstanceError("bad_directory", fault);
   }
 
-  /** Names a new directory for a copy's WAL; null without `wal_dir`. */
+  /** Returns an unused path in `wal_dir`, without creating it; null if `wal_dir` is not set. */
   async newDirectory(): Promise<string | null> {
     await this.requireUsable();
-    return this.#root && resolve(this.#root, `pgraft-wal-${randomId()}`);
+    return this.#root === null ? null : resolve(this.#root, `pgraft-wal-${randomId()}`);
   }
 
-  /** Whether a copy's WAL is where `wal_dir` says. Without the setting, the operator's own link counts too. */
-  async isPlaced(copy = this.dataDir): Promise<boolean> {
-    const target = await linkTarget(join(copy, CURRENT));
-    if (this.#root === null) return !OWN_NAME.test(basename(target ?? ""));
+  /**
+   * Whether a data directory's WAL is where `wal_dir` says. Without that setting, an operator's symlink is accepted.
+   */
+  async isPlaced(directory = this.dataDir): Promise<boolean> {
+    const target = await linkTarget(join(directory, CURRENT));
+    if (this.#root === null) return !MANAGED_NAME.test(basename(target ?? ""));
     return target !== null && isWithin(target, await realPathOf(this.#root));
   }
 
-  /** Gives a new or stopped copy its WAL directory, and moves the WAL that it has there. */
-  async place(copy = this.dataDir): Promise<void> {
-    await this.#endMove(copy);
-    if (await this.isPlaced(copy)) return;
-    const [current, next] = [join(copy, CURRENT), join(copy, NEXT)];
+  /** Creates or moves a data directory's `pg_wal` to match `wal_dir`. No server may run in it. */
+  async place(directory = this.dataDir): Promise<void> {
+    await this.#cleanUpMove(directory);
+    if (await this.isPlaced(directory)) return;
+    // Build the new pg_wal under a temporary name, and then exchange the two.
+    const current = join(directory, CURRENT);
+    const next = join(directory, NEXT);
     const target = await this.newDirectory();
     try {
       if (target !== null) await Deno.symlink(target, next);
-      await syncPath(copy);
+      await syncPath(directory);
       await makePrivate(target ?? next);
       await syncPath(dirname(target ?? next));
       if (await pathExists(current)) {
         this.log("info", `Moving the WAL to ${target ?? current}`);
         await copyDurably(current, next);
         // Synchronous, so that this process does nothing else while there is no pg_wal.
-        Deno.renameSync(current, join(copy, FORMER));
+        Deno.renameSync(current, join(directory, FORMER));
       }
       Deno.renameSync(next, current);
     } finally {
-      await this.#endMove(copy);
+      await this.#cleanUpMove(directory);
     }
   }
 
-  async #endMove(copy: string): Promise<void> {
-    await this.undoBrokenMove(copy);
-    if (await pathExists(join(copy, FORMER))) await syncPath(copy);
-    await this.#drop(copy, [NEXT, FORMER], { kind: "superseded" });
+  /** Removes the leftovers of a completed or interrupted move. The renames are synced before the old WAL is deleted. */
+  async #cleanUpMove(directory: string): Promise<void> {
+    await this.undoBrokenMove(directory);
+    if (await pathExists(join(directory, FORMER))) await syncPath(directory);
+    await this.#drop(directory, [NEXT, FORMER], { kind: "superseded" });
   }
 
-  /** A crash between the two renames of a move leaves no `pg_wal`. */
-  async undoBrokenMove(copy = this.dataDir): Promise<void> {
-    const names = await listNames(copy).catch((): string[] => []);
+  /** Restores `pg_wal` after a crash between the two renames of a move. */
+  async undoBrokenMove(directory = this.dataDir): Promise<void> {
+    // An unreadable data directory is reported when it is inspected.
+    const names = await listNames(directory).catch(nullIfSystemError) ?? [];
     if (names.includes(FORMER) && !names.includes(CURRENT)) {
-      await renameDurably(join(copy, FORMER), join(copy, CURRENT));
+      await renameDurably(join(directory, FORMER), join(directory, CURRENT));
     }
   }
 
-  /** Removes the WAL of a copy that is being removed. */
-  remove(copy: string, reason: Expendable): Promise<void> {
-    return this.#drop(copy, [NEXT, FORMER, CURRENT], reason);
+  /** Removes the WAL of a data directory that is being deleted. */
+  remove(directory: string, reason: Expendable): Promise<void> {
+    return this.#drop(directory, [NEXT, FORMER, CURRENT], reason);
   }
 
-  async #drop(copy: string, names: readonly string[], reason: Expendable): Promise<void> {
-    for (const path of names.map((name) => join(copy, name))) {
+  async #drop(directory: string, names: readonly string[], reason: Expendable): Promise<void> {
+    for (const path of names.map((name) => join(directory, name))) {
       const target = await linkTarget(path);
       const live = join(this.dataDir, CURRENT);
-      // A directory that was copied by hand shares its link with the original.
+      // A manual copy of the data directory points to the live WAL, which must survive that copy's removal.
       if (target !== null && (path === live || target !== await linkTarget(live))) {
-        if (OWN_NAME.test(basename(target))) await destroyPath(target, reason);
+        if (MANAGED_NAME.test(basename(target))) await destroyPath(target, reason);
         else this.log("warning", `The former WAL files stay in "${target}", as pgraft did not make that directory`);
       }
       await destroyPath(path, reason);
     }
   }
 
-  /** A lost data directory leaves its WAL behind. It stays, because it looks like that of another node. */
+  /** Warns of WAL directories that nothing here links to. They are not deleted, because they may be another node's. */
   async reportStrays(): Promise<void> {
     if (this.#root === null) return;
-    const strays = new Set((await listNames(this.#root)).filter((name) => OWN_NAME.test(name)));
+    const orphans = new Set((await listNames(this.#root)).filter((name) => MANAGED_NAME.test(name)));
     const parent = dirname(this.dataDir);
     for (const name of await listNames(parent)) {
-      strays.delete(basename(await linkTarget(join(parent, name, CURRENT)) ?? ""));
+      orphans.delete(basename(await linkTarget(join(parent, name, CURRENT)) ?? ""));
     }
-    for (const name of strays) {
+    for (const name of orphans) {
       this.log("warning", `No data directory of this node links to the WAL in "${join(this.#root, name)}"`);
     }
   }
@@ -138,25 +150,29 @@ function isWithin(path: string, directory: string): boolean {
   return `${path}/`.startsWith(join(directory, "/"));
 }
 
-function realPathOf(path: string): Promise<string> {
-  return Deno.realPath(path).catch(() => resolve(path));
+/** Resolves symlinks. A missing or inaccessible path is only made absolute. */
+async function realPathOf(path: string): Promise<string> {
+  return await Deno.realPath(path).catch(nullIfSystemError) ?? resolve(path);
 }
 
-/** Where a link leads, even if nothing is there; null if it is no link. */
-export function linkTarget(link: string): Promise<string | null> {
-  return Deno.readLink(link).then((target) => realPathOf(resolve(dirname(link), target)), () => null);
+/** The absolute target of a symlink, even a dangling one; null if the path is not a readable symlink. */
+export async function linkTarget(link: string): Promise<string | null> {
+  const target = await Deno.readLink(link).catch(nullIfSystemError);
+  return target === null ? null : await realPathOf(resolve(dirname(link), target));
 }
 
+/** Copies a WAL directory recursively, and syncs it. It may be the root of the WAL disk, with unrelated entries. */
 async function copyDurably(from: string, to: string): Promise<void> {
   for (const name of await listNames(from)) {
-    if (name === "lost+found" || OWN_NAME.test(name)) continue;
-    const [source, copy] = [join(from, name), join(to, name)];
+    if (name === "lost+found" || MANAGED_NAME.test(name)) continue;
+    const source = join(from, name);
+    const destination = join(to, name);
     if ((await Deno.stat(source)).isDirectory) {
-      await makePrivate(copy);
-      await copyDurably(source, copy);
+      await makePrivate(destination);
+      await copyDurably(source, destination);
     } else {
-      await Deno.copyFile(source, copy);
-      await syncPath(copy);
+      await Deno.copyFile(source, destination);
+      await syncPath(destination);
     }
   }
   await syncPath(to);

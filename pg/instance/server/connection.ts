@@ -1,37 +1,31 @@
+/**
+ * The agent's SQL connections to its local server: a few persistent ones, and dedicated ones on request.
+ *
+ * The agent must stay responsive when the server is not. So every statement has a deadline, waits for catalog locks are
+ * cut short (R37), and unauthenticated clients are evicted if they occupy all connection slots.
+ *
+ * @module
+ */
 import { createConnection } from "node:net";
 import postgres from "postgres";
-import {
-  endOf,
-  type HostPort,
-  messageOf,
-  nullIfClosed,
-  pause,
-  pidsIn,
-  quoteIdentifier,
-  sendSignal,
-} from "../../../base/mod.ts";
-import type { InstanceLog } from "../host/data_dir.ts";
+import { endOf, type HostPort, messageOf, nullIfClosed, pause, pidsIn, sendSignal } from "../../../base/mod.ts";
 import { InstanceError, nativeCodeOf, sqlStateOf, TOO_MANY_CONNECTIONS } from "../host/errors.ts";
-import { CLOCK, isLoginLocked, settleWithin, type Timeout, titleOf } from "../host/processes.ts";
+import type { InstanceLog } from "../host/options.ts";
+import { CLOCK, settleWithin, type Timeout } from "../host/polling.ts";
+import { isLoginLocked, titleOf } from "../host/processes.ts";
 import { sessionSettings, type Settings, withoutPreloadOverrides } from "../host/session_settings.ts";
+import {
+  leavesConnectionUsable,
+  LOCK_NOT_AVAILABLE,
+  lockedError,
+  loginRepairStatement,
+  statementError,
+  translateQueryError,
+  wasConnectionLost,
+} from "./query_errors.ts";
 
 /** The persistent connections, one per purpose, so that a slow one blocks no other. */
 export type ConnectionName = "control" | "probe" | "work" | "waits";
-
-/** The statement that lets the agent in again, by the SQLSTATE with which its login is refused. */
-function cureOfLogin(sqlState: string | null, superuser: string): string | null {
-  switch (sqlState) {
-    case "28000":
-    case "42501":
-      return `ALTER ROLE ${quoteIdentifier(superuser)} LOGIN SUPERUSER`;
-    case "3D000":
-      return "CREATE DATABASE postgres";
-    case "55000":
-      return "ALTER DATABASE postgres ALLOW_CONNECTIONS true";
-    default:
-      return null;
-  }
-}
 
 /**
  * How long the agent waits for a lock before it gives up on the query (R37). This also keeps its sessions out of the
@@ -39,11 +33,11 @@ function cureOfLogin(sqlState: string | null, superuser: string): string | null 
  */
 const LOCK_WAIT_MS = 100;
 
-/** The agent reports these errors itself. In the server's log they would repeat twice a second. */
+/** Lock timeouts are kept out of the server log, where they would repeat twice a second. The agent reports them. */
 const SHORT_LOCK_WAIT = { lock_timeout: String(LOCK_WAIT_MS), log_min_messages: "fatal" };
 
-/** The probe never waits for standbys (R9). */
-const KEPT_SETTINGS: Readonly<Record<ConnectionName, Settings>> = {
+/** The settings of each persistent connection. The probe never waits for standbys (R9). */
+const PERSISTENT_SETTINGS: Readonly<Record<ConnectionName, Settings>> = {
   control: SHORT_LOCK_WAIT,
   probe: { ...SHORT_LOCK_WAIT, synchronous_commit: "local" },
   work: SHORT_LOCK_WAIT,
@@ -57,26 +51,12 @@ export const DEFAULT_QUERY_TIMEOUT_MS = 5_000;
 /** A fixed reconnect delay: the library's own backoff grows to seconds. */
 const RECONNECT_PAUSE_S = 0.01;
 
-/** The error codes of a lost connection, from the client library and from PostgreSQL. */
-const LOST_CODES: readonly string[] = [
-  "CONNECTION_CLOSED",
-  "CONNECTION_ENDED",
-  "CONNECTION_DESTROYED",
-  "ECONNRESET",
-  "EPIPE",
-  "57P01",
-  "57P02",
-];
-
-/** SQLSTATE lock_not_available. */
-const LOCK_NOT_AVAILABLE = "55P03";
-
-/** Other clients may take a freed slot first. */
+/** How often to try when the server is full. Other clients may take a freed slot first. */
 const MAX_TRIES = 5;
 /** The process title of a backend that waits for a network client to authenticate. */
-const UNPROVEN = /\(\d+\) authentication$/;
+const AUTHENTICATING = /\(\d+\) authentication$/;
 /** How long a terminated backend needs to free its connection slot. */
-const LEAVE_MS = 20;
+const BACKEND_EXIT_MS = 20;
 
 /** A dedicated connection. The caller must close it. */
 export interface DedicatedConnection {
@@ -102,11 +82,16 @@ export interface ConnectionOptions extends Timeout {
 }
 
 /** A connection and its backend PID, which is 0 until the first response. */
-interface Link {
+interface Client {
   readonly sql: postgres.Sql;
   readonly user: string;
   readonly database: string;
   pid: number;
+}
+
+interface Statement extends Timeout {
+  readonly text: string;
+  readonly params: readonly unknown[];
 }
 
 /** The server that connections go to. */
@@ -129,17 +114,17 @@ interface Target {
 export class Connections {
   /** Called when a connection closes. */
   onLost: () => void = () => {};
-  /** Why the agent's own last login was refused, with the cure; null if it was not. */
+  /** Why the agent's last login was refused, and how to fix that; null if it succeeded. */
   loginRefusal: string | null = null;
   readonly #target: Target;
   /** The agent's open connections. */
-  readonly #links = new Set<Link>();
-  readonly #kept = new Map<ConnectionName, Link>();
+  readonly #clients = new Set<Client>();
+  readonly #persistent = new Map<ConnectionName, Client>();
   /**
    * For each database, the login that waits for a lock. Its backend does not notice a closed connection, so each new
    * try would take another connection slot. So no new login is tried until this one has ended.
    */
-  readonly #lockedLogins = new Map<string, { readonly link: Link; readonly ended: Promise<void> }>();
+  readonly #lockedLogins = new Map<string, { readonly client: Client; readonly ended: Promise<void> }>();
 
   constructor(target: Target) {
     this.#target = target;
@@ -150,32 +135,43 @@ export class Connections {
    * faked.
    */
   ownPids(): number[] {
-    return [...this.#links].map(({ pid }) => pid).filter((pid) => pid > 0);
+    return [...this.#clients].map(({ pid }) => pid).filter((pid) => pid > 0);
   }
 
   /** Runs one statement on a persistent connection. It must be idempotent: it is retried if the connection breaks. */
   run<T>(name: ConnectionName, text: string, params: readonly unknown[], timeoutMs: number): Promise<T[]> {
-    return this.#withRoom(async () => {
-      const deadlineMs = CLOCK.nowMs() + timeoutMs;
-      const wasKept = this.#kept.has(name);
-      return await this.#runKept<T>(name, text, params, timeoutMs).catch((error) => {
-        // Retry only on a reused connection, which may have been lost while idle.
-        if (!wasKept || !LOST_CODES.includes(nativeCodeOf(error))) throw error;
-        return this.#runKept<T>(name, text, params, Math.max(1, Math.ceil(deadlineMs - CLOCK.nowMs())));
-      }).catch((error) => Promise.reject(this.#translate(error)));
+    return this.#withFreeSlot(async () => {
+      try {
+        return await this.#runWithReconnect<T>(name, { text, params, timeoutMs });
+      } catch (error) {
+        throw translateQueryError(error, this.#target.socketPath);
+      }
     });
   }
 
-  async #runKept<T>(name: ConnectionName, text: string, params: readonly unknown[], timeoutMs: number): Promise<T[]> {
-    const link = this.#kept.get(name) ?? this.#connect({ settings: KEPT_SETTINGS[name] });
-    this.#kept.set(name, link);
+  /** Retries once if a reused connection turns out to have been lost while it was idle. */
+  async #runWithReconnect<T>(name: ConnectionName, statement: Statement): Promise<T[]> {
+    const deadlineMs = CLOCK.nowMs() + statement.timeoutMs;
+    const isReused = this.#persistent.has(name);
+    try {
+      return await this.#runPersistent<T>(name, statement);
+    } catch (error) {
+      if (!isReused || !wasConnectionLost(error)) throw error;
+      const timeoutMs = Math.max(1, Math.ceil(deadlineMs - CLOCK.nowMs()));
+      return await this.#runPersistent<T>(name, { ...statement, timeoutMs });
+    }
+  }
+
+  async #runPersistent<T>(name: ConnectionName, statement: Statement): Promise<T[]> {
+    const client = this.#persistent.get(name) ?? this.#connect({ settings: PERSISTENT_SETTINGS[name] });
+    this.#persistent.set(name, client);
     try {
       // Prepared, because planning the observation query takes ten times as long as running it.
-      return await this.#runOnce<T>(link, text, params, timeoutMs, true);
+      return await this.#runOnce<T>(client, statement, { prepare: true });
     } catch (error) {
-      if (link.pid === 0 || !isStillGood(this.#translate(error))) {
-        if (this.#kept.get(name) === link) this.#kept.delete(name);
-        await this.#end(link);
+      if (client.pid === 0 || !leavesConnectionUsable(translateQueryError(error, this.#target.socketPath))) {
+        if (this.#persistent.get(name) === client) this.#persistent.delete(name);
+        await this.#end(client);
       }
       throw error;
     }
@@ -183,26 +179,30 @@ export class Connections {
 
   /** Opens a dedicated connection. The caller must close it. */
   open(options: ConnectionOptions): Promise<DedicatedConnection> {
-    const open = async (): Promise<DedicatedConnection> => {
-      const link = this.#connect(options);
-      try {
-        await this.#logIn(link, options.timeoutMs);
-      } catch (error) {
-        await this.#end(link);
-        throw this.#translate(error);
-      }
-      return {
-        pid: link.pid,
-        run: <T>(text: string, params: readonly unknown[], timeoutMs: number) =>
-          this.#runOnce<T>(link, text, params, timeoutMs, false).catch((error) => {
-            // These are users' statements, whose lock timeouts say nothing about catalogs.
-            throw nativeCodeOf(error) === LOCK_NOT_AVAILABLE ? refusalOf(error) : this.#translate(error);
-          }),
-        end: () => this.#end(link),
-      };
-    };
     // A TCP login simulates a client, so it must not evict others from their slots.
-    return options.tcp ? open() : this.#withRoom(open);
+    if (options.tcp) return this.#openDedicated(options);
+    return this.#withFreeSlot(() => this.#openDedicated(options));
+  }
+
+  async #openDedicated(options: ConnectionOptions): Promise<DedicatedConnection> {
+    const client = this.#connect(options);
+    try {
+      await this.#logIn(client, options.timeoutMs);
+    } catch (error) {
+      await this.#end(client);
+      throw translateQueryError(error, this.#target.socketPath);
+    }
+
+    const run = async <T>(text: string, params: readonly unknown[], timeoutMs: number): Promise<T[]> => {
+      try {
+        return await this.#runOnce<T>(client, { text, params, timeoutMs }, { prepare: false });
+      } catch (error) {
+        // This may be a user's statement, whose lock timeout says nothing about the catalogs.
+        if (nativeCodeOf(error) === LOCK_NOT_AVAILABLE) throw statementError(error);
+        throw translateQueryError(error, this.#target.socketPath);
+      }
+    };
+    return { pid: client.pid, run, end: () => this.#end(client) };
   }
 
   /** Runs `use` on a dedicated connection. The timeout applies to each statement. */
@@ -217,29 +217,29 @@ export class Connections {
 
   /** Closes the persistent connections; the next statement reconnects. */
   async drop(): Promise<void> {
-    const all = [...this.#kept.values(), ...this.#lockedLogins.values().map(({ link }) => link)];
-    this.#kept.clear();
+    const all = [...this.#persistent.values(), ...this.#lockedLogins.values().map(({ client }) => client)];
+    this.#persistent.clear();
     this.#lockedLogins.clear();
-    await Promise.all(all.map((link) => this.#end(link)));
+    await Promise.all(all.map((client) => this.#end(client)));
   }
 
-  #connect(
-    { settings, database = "postgres", user = this.#target.superuser, tcp, loadsLibraries }: Omit<
-      ConnectionOptions,
-      "timeoutMs"
-    >,
-  ): Link {
-    // In a startup packet, it would end the name and begin a setting.
+  /** Creates a client. The library connects at its first statement. */
+  #connect(options: Omit<ConnectionOptions, "timeoutMs">): Client {
+    const { settings, database = "postgres", user = this.#target.superuser, tcp, loadsLibraries } = options;
+    // In a startup packet, a NUL would terminate the name and inject a setting.
     if (`${user}${database}`.includes("\0")) {
       throw new InstanceError("query_failed", "No name has a NUL character", "3D000");
     }
     const major = this.#target.major();
     const overrides = sessionSettings(major, user === this.#target.superuser ? "superuser" : "member");
+    const defaults = loadsLibraries ? withoutPreloadOverrides(overrides) : overrides;
+    // The library would split an IPv6 address in `host` at its colons, so it gets a socket.
+    const transport = tcp
+      ? { socket: () => createConnection({ host: tcp.host, port: tcp.port }) }
+      : { path: this.#target.socketPath };
+
     const sql = postgres({
-      // The library would split an IPv6 address in `host` at its colons, so it gets a socket.
-      ...tcp
-        ? { socket: () => createConnection({ host: tcp.host, port: tcp.port }) }
-        : { path: this.#target.socketPath },
+      ...transport,
       user,
       database,
       pass: tcp?.password ?? "",
@@ -253,80 +253,95 @@ export class Connections {
       backoff: () => RECONNECT_PAUSE_S,
       onnotice: () => {},
       onclose: () => {
-        link.pid = 0;
+        client.pid = 0;
         this.onLost();
       },
       connection: {
         application_name: "pgraft",
-        ...loadsLibraries ? withoutPreloadOverrides(overrides) : overrides,
+        ...defaults,
         ...settings,
       },
     });
-    const link: Link = { sql, user, database, pid: 0 };
-    this.#links.add(link);
-    return link;
+    const client: Client = { sql, user, database, pid: 0 };
+    this.#clients.add(client);
+    return client;
   }
 
-  async #end(link: Link): Promise<void> {
-    if (this.#lockedLogins.get(link.database)?.link === link) return;
-    this.#links.delete(link);
+  /** Closes a client, unless its login is blocked. `#trackLockedLogin()` closes that one later. */
+  async #end(client: Client): Promise<void> {
+    if (this.#lockedLogins.get(client.database)?.client === client) return;
+    this.#clients.delete(client);
     // Without a timeout it may never resolve. It fails only if the connection is already closed.
-    await link.sql.end({ timeout: 0 }).catch(nullIfClosed);
+    await client.sql.end({ timeout: 0 }).catch(nullIfClosed);
   }
 
   /**
    * Logs in and reads the backend's PID. `lock_timeout` does not apply yet, so a lock wait is detected by process
    * title.
    */
-  async #logIn(link: Link, timeoutMs: number): Promise<void> {
-    const { user, database } = link;
-    const locked = this.#lockedLogins;
+  async #logIn(client: Client, timeoutMs: number): Promise<void> {
+    const { user, database } = client;
     const deadlineMs = CLOCK.nowMs() + timeoutMs;
-    const former = locked.get(database)?.ended;
-    if (former && !await settleWithin(LOCK_WAIT_MS, former)) throw lockedError(null);
-    // This statement does nothing in a new session, and needs no catalog.
-    const isAgents = user === this.#target.superuser && database === "postgres";
-    const login = link.sql.unsafe("discard plans").then((rows) => {
-      link.pid = rows.state.pid;
-      if (isAgents) this.loginRefusal = null;
-    }, (error) => Promise.reject(isAgents ? this.#withCure(error) : error));
+    const blocked = this.#lockedLogins.get(database);
+    if (blocked && !await settleWithin(LOCK_WAIT_MS, blocked.ended)) throw lockedError(null);
+
+    const login = this.#sendFirstStatement(client);
     while (!await settleWithin(Math.min(LOCK_WAIT_MS, deadlineMs - CLOCK.nowMs()), login)) {
       if (isLoginLocked(this.#target.dataDir, user, database)) {
-        if (locked.has(database)) throw lockedError(null);
-        const ended = endOf(login).then(async () => {
-          if (locked.get(database)?.link !== link) return;
-          locked.delete(database);
-          await this.#end(link);
-        });
-        locked.set(database, { link, ended });
+        this.#trackLockedLogin(client, login);
         throw lockedError(null);
       }
       if (CLOCK.nowMs() >= deadlineMs) throw this.#timedOut(timeoutMs);
     }
   }
 
-  #withCure(error: unknown): unknown {
+  /** Triggers the login, with a statement that does nothing in a new session and reads no catalog. */
+  async #sendFirstStatement(client: Client): Promise<void> {
+    const isAgentLogin = client.user === this.#target.superuser && client.database === "postgres";
+    try {
+      const { state } = await client.sql.unsafe("discard plans");
+      client.pid = state.pid;
+      if (isAgentLogin) this.loginRefusal = null;
+    } catch (error) {
+      throw isAgentLogin ? this.#recordLoginRefusal(error) : error;
+    }
+  }
+
+  /** Keeps a database's first blocked login open until it finishes, and then closes it. */
+  #trackLockedLogin(client: Client, login: Promise<void>): void {
+    const { database } = client;
+    if (this.#lockedLogins.has(database)) return;
+
+    const ended = endOf(login).then(async () => {
+      // `drop()` may have closed it already.
+      if (this.#lockedLogins.get(database)?.client !== client) return;
+      this.#lockedLogins.delete(database);
+      await this.#end(client);
+    });
+    this.#lockedLogins.set(database, { client, ended });
+  }
+
+  /** If a refused login has a known fix, records it in `loginRefusal`. Returns the error to throw. */
+  #recordLoginRefusal(error: unknown): unknown {
     const sqlState = nativeCodeOf(error);
-    const cure = cureOfLogin(sqlState, this.#target.superuser);
-    if (cure === null) return error;
+    const repair = loginRepairStatement(sqlState, this.#target.superuser);
+    if (repair === null) return error;
     this.loginRefusal = `The agent can't log in to PostgreSQL, so no new primary can open: ${messageOf(error)}. ` +
-      `Undo what has caused that, or run as a superuser: ${cure}`;
+      `Undo what has caused that, or run as a superuser: ${repair}`;
     return new InstanceError("query_failed", this.loginRefusal, sqlState);
   }
 
-  /** A result after the deadline is ignored. */
+  /** Logs in if necessary and runs a statement, both within one deadline. A late result is ignored. */
   async #runOnce<T>(
-    link: Link,
-    text: string,
-    params: readonly unknown[],
-    timeoutMs: number,
-    prepare: boolean,
+    client: Client,
+    { text, params, timeoutMs }: Statement,
+    { prepare }: { readonly prepare: boolean },
   ): Promise<T[]> {
     const deadlineMs = CLOCK.nowMs() + timeoutMs;
-    if (link.pid === 0) await this.#logIn(link, timeoutMs);
+    if (client.pid === 0) await this.#logIn(client, timeoutMs);
     const result = await settleWithin(
       deadlineMs - CLOCK.nowMs(),
-      link.sql.unsafe<T[]>(text, params.map(asParameter), { prepare }),
+      client.sql.unsafe<T[]>(text, params.map(asParameter), { prepare }),
     );
     if (result) return [...result.value] as T[];
     throw this.#timedOut(timeoutMs);
@@ -336,35 +351,22 @@ export class Connections {
    * Runs an operation; if the server is full, frees connection slots and retries. Any client holds a slot while it
    * authenticates, even one reserved for superusers. The affected clients must retry.
    */
-  async #withRoom<T>(run: () => Promise<T>): Promise<T> {
+  async #withFreeSlot<T>(run: () => Promise<T>): Promise<T> {
     const { dataDir, log } = this.#target;
     for (let tries = 1;; tries++) {
       try {
         return await run();
       } catch (error) {
         if (sqlStateOf(error) !== TOO_MANY_CONNECTIONS || tries === MAX_TRIES) throw error;
-        const pids = pidsIn(dataDir).filter((pid) => UNPROVEN.test(titleOf(pid)));
+        const pids = pidsIn(dataDir).filter((pid) => AUTHENTICATING.test(titleOf(pid)));
         if (pids.length === 0) throw error;
         for (const pid of pids) sendSignal(pid, "SIGTERM");
         log("warning", "PostgreSQL had no free connection slot: unauthenticated connections were terminated", {
           logins: pids.length,
         });
-        await pause(CLOCK, LEAVE_MS);
+        await pause(CLOCK, BACKEND_EXIT_MS);
       }
     }
-  }
-
-  /** Converts the client library's error. */
-  #translate(error: unknown): InstanceError {
-    if (error instanceof InstanceError) return error;
-    const code = nativeCodeOf(error);
-    if (code === LOCK_NOT_AVAILABLE) return lockedError(code);
-    if (/^[0-9A-Z]{5}$/.test(code) && !LOST_CODES.includes(code)) return refusalOf(error);
-    return new InstanceError(
-      "no_connection",
-      `PostgreSQL does not answer at "${this.#target.socketPath}": ${messageOf(error)} (${code}); see its log`,
-      /^57P0/.test(code) ? code : null,
-    );
   }
 
   #timedOut(timeoutMs: number): InstanceError {
@@ -378,25 +380,6 @@ export class Connections {
 
 /** Runs a statement in a session. */
 export type RunSql = <T>(text: string, ...params: string[]) => Promise<T[]>;
-
-function refusalOf(error: unknown): InstanceError {
-  const code = nativeCodeOf(error);
-  const words = messageOf(error);
-  return new InstanceError("query_failed", `PostgreSQL refused: ${words} (SQLSTATE ${code})`, code, words);
-}
-
-function lockedError(sqlState: string | null): InstanceError {
-  return new InstanceError(
-    "locked",
-    "A transaction holds a lock on a system catalog, so pgraft's queries wait: let it finish, or end it on the primary",
-    sqlState,
-  );
-}
-
-/** A SQL error leaves the connection usable. After any other error, reconnecting is safer. */
-function isStillGood(error: InstanceError): boolean {
-  return error.code === "locked" || error.code === "query_failed" && !/^(53|57P)/.test(error.sqlState ?? "");
-}
 
 function asParameter(value: unknown): string | number | boolean | null {
   if (value === null || value === undefined) return null;

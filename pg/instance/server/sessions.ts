@@ -1,20 +1,22 @@
-import { formatLsn, type Lsn, pidsIn, readProcessStat, sendSignal } from "../../../base/mod.ts";
-import type { Connections } from "./connection.ts";
+/**
+ * Controls who is attached to a running server: client sessions, WAL streams, and the streams' replication slots.
+ *
+ * Backends are always terminated with SIGTERM, never cancelled with SIGINT: a commit that is cancelled while it waits
+ * for standbys reports success (R26).
+ *
+ * @module
+ */
+import { formatLsn, type Lsn, nullIf, pidsIn, readProcessStat, sendSignal } from "../../../base/mod.ts";
 import type { DataDir } from "../host/data_dir.ts";
 import { InstanceError } from "../host/errors.ts";
-import { hasReacted, type Processes, type ServerLog } from "./postmaster.ts";
-import {
-  CLIENT_ADDRESS,
-  clientsOf,
-  helpersAmong,
-  holdsWithin,
-  listTitles,
-  type Timeout,
-  titleOf,
-} from "../host/processes.ts";
+import { holdsWithin, type Timeout } from "../host/polling.ts";
+import { CLIENT_ADDRESS, clientsOf, helpersAmong, listTitles, titleOf } from "../host/processes.ts";
+import type { Connections } from "./connection.ts";
+import { hasReacted, type Processes } from "./postmaster.ts";
+import type { ServerLog } from "./server_log.ts";
 
 const TIMEOUT_MS = 5_000;
-/** pgraft's slots; those of others are never dropped. */
+/** The prefix of pgraft's slots. Other slots are never dropped. */
 export const SLOT_PREFIX = "pgraft_";
 
 /** The slot that retains WAL until it is archived. The archiver manages it. */
@@ -22,6 +24,8 @@ export const ARCHIVE_SLOT = "pgraft_archive";
 
 /** Children of the postmaster that pg_stat_activity does not list. */
 const UNLISTED_HELPERS = /^postgres: (?:.*: )?(?:logger|stats collector|archiver.*)\s*$/;
+/** The title of a backend that is outside any transaction, or only streams WAL. */
+const INACTIVE_TITLE = / (?:idle|streaming \S+)$/;
 const POLL_MS = 2;
 
 /**
@@ -39,7 +43,7 @@ export const WAITS_FOR_SESSIONS =
  * The holders of the lock that replay waits for; `pg_blocking_pids()` does not know the startup process. For a snapshot
  * or a buffer, any session that has one may be the cause.
  */
-const BLOCKERS = `
+const REPLAY_BLOCKERS = `
 select pid from pg_catalog.pg_stat_activity,
   (select pid as startup, wait_event_type = 'Lock' as is_lock from pg_catalog.pg_stat_activity
     where backend_type = 'startup' and ${WAITS_FOR_SESSIONS}) as replay
@@ -53,10 +57,10 @@ interface Slot {
   /** Its walsender; null while nobody uses it. */
   readonly pid: number | null;
   /** Whether the slot keeps no WAL, or is temporary or logical. */
-  readonly isUseless: boolean;
+  readonly isUnusable: boolean;
 }
 
-/** Ends a running server's sessions and streams, and keeps its replication slots. */
+/** Terminates a running server's sessions and streams, and maintains its replication slots. */
 export class Sessions {
   readonly #dataDir: string;
   readonly #serverLog: string;
@@ -83,8 +87,8 @@ export class Sessions {
       [],
       timeoutMs,
     );
-    const own = this.connections.ownPids();
-    return new Map(rows.map(({ pid, isSession }) => [pid, isSession && !own.includes(pid)]));
+    const ownPids = this.connections.ownPids();
+    return new Map(rows.map(({ pid, isSession }) => [pid, isSession && !ownPids.includes(pid)]));
   }
 
   async #childrenAmong(pids: readonly number[]): Promise<number[]> {
@@ -93,25 +97,27 @@ export class Sessions {
   }
 
   /**
-   * Ends every session but ours and walsenders, by SIGTERM (R26), and returns how many are left (R22). Prepared
-   * transactions and background workers are no sessions.
+   * Terminates all client sessions, and returns how many remain at the timeout (R22). The agent's sessions, streaming
+   * walsenders, background workers and prepared transactions are not affected.
    */
   async endSessions({ timeoutMs }: Timeout): Promise<number> {
     // Backends that are still authenticating use the previous pg_hba rules, and are not yet in pg_stat_activity.
     const children = await this.#childrenAmong(pidsIn(this.#dataDir));
     const known = await this.#listActivity(timeoutMs);
-    const arrivals = children.filter((pid) => !known.has(pid) && !isUnlistedHelper(titleOf(pid)));
-    let left = 0;
+    const connecting = children.filter((pid) => !known.has(pid) && !isUnlistedHelper(titleOf(pid)));
+    let remaining = 0;
     await holdsWithin(timeoutMs, async () => {
       const listed = await this.#listActivity(timeoutMs);
-      const still = await this.#childrenAmong(arrivals);
+      const stillRunning = await this.#childrenAmong(connecting);
       // A new process that is listed by now may have turned out to be the agent's, a walsender or a worker.
-      const ending = [...listed.keys().filter((pid) => listed.get(pid)), ...still.filter((pid) => !listed.has(pid))];
-      for (const pid of ending) sendSignal(pid, "SIGTERM");
-      left = ending.length;
-      return left === 0;
+      const unlisted = stillRunning.filter((pid) => !listed.has(pid));
+      const sessions = listed.keys().filter((pid) => listed.get(pid));
+      const targets = [...sessions, ...unlisted];
+      for (const pid of targets) sendSignal(pid, "SIGTERM");
+      remaining = targets.length;
+      return remaining === 0;
     });
-    return left;
+    return remaining;
   }
 
   /** Reloads without a query. Resolves when the postmaster has read its files, whether they were valid or not (R37). */
@@ -125,28 +131,30 @@ export class Sessions {
   }
 
   /**
-   * R22 without a query (R37): reloads the closed pg_hba.conf, ends every client's process, and returns how many are
-   * left. That includes walsenders and the agent's own sessions, which reconnect.
+   * Shuts out clients when queries block (R22, R37): reloads the restrictive pg_hba.conf, terminates every backend, and
+   * returns how many remain. That includes walsenders and the agent's own sessions, which reconnect.
    */
   async closeBySignals({ timeoutMs }: Timeout): Promise<number> {
     await this.#signalReload(timeoutMs);
-    let left = clientsOf(this.#dataDir, await this.processes.requirePid());
-    for (const { pid } of left) sendSignal(pid, "SIGTERM");
+    let remaining = clientsOf(this.#dataDir, await this.processes.requirePid());
+    for (const { pid } of remaining) sendSignal(pid, "SIGTERM");
     await holdsWithin(timeoutMs, () => {
-      left = left.filter(({ pid }) => this.processes.has(pid));
-      return left.length === 0;
+      remaining = remaining.filter(({ pid }) => this.processes.has(pid));
+      return remaining.length === 0;
     });
-    return left.length;
+    return remaining.length;
   }
 
   /** Terminates the sessions that a standby's replay waits for (R40). Returns how many there were. */
   async endReplayBlockers({ timeoutMs }: Timeout): Promise<number> {
     const postmaster = await this.processes.requirePid();
-    const blockers = await this.connections.run<{ pid: number }>("work", BLOCKERS, [], timeoutMs).catch(() =>
-      clientsOf(this.#dataDir, postmaster).filter(({ title }) => !/ (?:idle|streaming \S+)$/.test(title))
+    const queried = await this.connections.run<{ pid: number }>("work", REPLAY_BLOCKERS, [], timeoutMs).catch(
+      nullIf(InstanceError),
     );
+    // If the server cannot be queried, treat every active backend as a blocker.
+    const blockers = queried ?? clientsOf(this.#dataDir, postmaster).filter(({ title }) => !INACTIVE_TITLE.test(title));
     for (const { pid } of blockers) this.processes.signal(pid, "SIGTERM");
-    // The startup process sleeps for up to a second between two checks of its blockers.
+    // Wake the startup process, which sleeps for up to a second between two checks of its blockers.
     for (const { pid } of helpersAmong(listTitles(this.#dataDir), "startup")) sendSignal(pid, "SIGHUP");
     return blockers.length;
   }
@@ -157,10 +165,10 @@ export class Sessions {
    */
   async endWalSenders(names: readonly string[]): Promise<void> {
     // Never put pg_terminate_backend() in a WHERE: the planner may evaluate it first, for every row.
-    const all = await this.#run<{ pid: number; name: string }>(
+    const rows = await this.#run<{ pid: number; name: string }>(
       "select pid, application_name as name from pg_catalog.pg_stat_replication",
     );
-    const senders = all.filter(({ name }) => names.includes(name));
+    const senders = rows.filter(({ name }) => names.includes(name));
     for (const { pid } of senders) sendSignal(pid, "SIGTERM");
     if (await holdsWithin(TIMEOUT_MS, () => !senders.some(({ pid }) => this.processes.has(pid)))) return;
     throw didNotEnd(`Walsenders of ${names.join(", ")}`, TIMEOUT_MS);
@@ -173,8 +181,8 @@ export class Sessions {
    */
   async stopReceiving({ timeoutMs }: Timeout): Promise<void> {
     await this.#signalReload(timeoutMs);
-    const isGone = await holdsWithin(timeoutMs, () => !this.terminateReceiver(), POLL_MS);
-    if (!isGone) throw didNotEnd("The walreceiver", timeoutMs);
+    const hasExited = await holdsWithin(timeoutMs, () => !this.terminateReceiver(), POLL_MS);
+    if (!hasExited) throw didNotEnd("The walreceiver", timeoutMs);
   }
 
   /** Sends SIGTERM to the walreceiver, and returns whether one was running. With an upstream, PostgreSQL starts another. */
@@ -190,20 +198,20 @@ export class Sessions {
    * walsenders.
    */
   async setSlots(wanted: readonly string[]): Promise<void> {
-    const good = new Set<string>();
-    for (const { name, isUseless } of await this.#listSlots(wanted)) {
+    const existing = new Set<string>();
+    for (const { name, isUnusable } of await this.#listSlots(wanted)) {
       const isOurs = name.startsWith(SLOT_PREFIX) && name !== ARCHIVE_SLOT;
-      if (isOurs && (isUseless || !wanted.includes(name))) await this.dropSlot(name);
-      else good.add(name);
+      if (isOurs && (isUnusable || !wanted.includes(name))) await this.dropSlot(name);
+      else existing.add(name);
     }
     for (const name of wanted) {
-      if (!good.has(name)) await this.#run("select pg_catalog.pg_create_physical_replication_slot($1, true)", name);
+      if (!existing.has(name)) await this.#run("select pg_catalog.pg_create_physical_replication_slot($1, true)", name);
     }
   }
 
   /**
-   * Lets slots that nobody streams from release the WAL that their members have. A member that must be rewound to this
-   * server later needs WAL from its last checkpoint, so that is kept too (R41).
+   * Advances inactive slots to their members' positions, which releases WAL. No slot moves past this server's last
+   * checkpoint, because a member that is later rewound to this server needs the WAL from there (R41).
    */
   async advanceSlots(positions: ReadonlyMap<string, Lsn>): Promise<void> {
     const lsns = [...positions].map(([name, lsn]) => [name, formatLsn(lsn)]);
@@ -221,7 +229,7 @@ export class Sessions {
   #listSlots(names: readonly string[]): Promise<Slot[]> {
     return this.#run(
       `select slot_name as name, active_pid as pid,
-         slot_type <> 'physical' or temporary or coalesce(wal_status, 'lost') = 'lost' as "isUseless"
+         slot_type <> 'physical' or temporary or coalesce(wal_status, 'lost') = 'lost' as "isUnusable"
        from pg_catalog.pg_replication_slots
       where (slot_type = 'physical' and not temporary) or slot_name = any (pg_catalog.string_to_array($1, ','))`,
       names.join(","),
@@ -231,13 +239,16 @@ export class Sessions {
   /** Drops a slot and terminates its reader. It retries, because a standby may reconnect before the slot is dropped. */
   async dropSlot(name: string): Promise<void> {
     const isDropped = await holdsWithin(TIMEOUT_MS, async () => {
-      const slot = (await this.#listSlots([name])).find((one) => one.name === name);
+      const slot = (await this.#listSlots([name])).find((candidate) => candidate.name === name);
       if (!slot) return true;
-      if (slot.pid !== null) sendSignal(slot.pid, "SIGTERM");
-      else {await this.#run(
-          "select pg_catalog.pg_drop_replication_slot(slot_name) from pg_catalog.pg_replication_slots where slot_name = $1 and not active",
-          name,
-        );}
+      if (slot.pid !== null) {
+        sendSignal(slot.pid, "SIGTERM");
+        return false;
+      }
+      await this.#run(
+        "select pg_catalog.pg_drop_replication_slot(slot_name) from pg_catalog.pg_replication_slots where slot_name = $1 and not active",
+        name,
+      );
       return false;
     });
     if (isDropped) return;

@@ -1,5 +1,6 @@
 /**
- * Reads and manages `pg_wal`.
+ * Reads and manages `pg_wal` without a running server. Start with wal.ts for timelines and the end of WAL, and
+ * reader.ts for the decoding of records.
  *
  * May import: base, pg/instance/host.
  *

@@ -1,19 +1,27 @@
 /**
  * Reads the records in `pg_wal` as PostgreSQL's recovery would, so that the end of WAL is known without a query (R37).
  *
+ * WAL has no end marker, and recycled segments contain old data. Valid WAL therefore ends at the first page with a
+ * wrong address, or the first record with a wrong checksum or a wrong link to its predecessor.
+ *
  * @module
  */
 import { join } from "node:path";
-import { dataViewOf, hex, type Lsn, readFully } from "../../../base/mod.ts";
-import { extendCrc32c } from "../host/control_file.ts";
+import { dataViewOf, type Lsn, readFully } from "../../../base/mod.ts";
+import { extendCrc32c } from "../host/crc32c.ts";
+import { listWalFiles, SEGMENT_FILE_NAME, segmentOf, walSegmentName } from "./file_names.ts";
+import { RECORD_HEADER_BYTES, RECORD_OFFSETS } from "./record_layout.ts";
 
 const PAGE_BYTES = 8192;
 const PAGE_HEADER_BYTES = { short: 24, long: 40 };
+/** Field offsets in XLogPageHeaderData. */
+const PAGE_OFFSETS = { flags: 2, address: 8, continuedBytes: 16 };
+/** XLP_FIRST_IS_CONTRECORD, XLP_LONG_HEADER and XLP_FIRST_IS_OVERWRITE_CONTRECORD. */
 const PAGE_FLAGS = { continues: 1, longHeader: 2, overwritesRecord: 8 };
-
-/** Where a record's header has its fields. The checksum is the last. */
-const RECORD = { xid: 4, previous: 8, info: 16, manager: 17, crc: 20 };
-const RECORD_HEADER_BYTES = 24;
+/** Records start at multiples of eight bytes. */
+const ALIGNMENT_MASK = 7;
+/** The bits of xl_info that belong to the resource manager. */
+const OPERATION_MASK = 0xf0;
 
 /** How much of a record's beginning a visitor sees, by default. */
 const HEAD_BYTES = 80;
@@ -24,13 +32,14 @@ const SWITCH = { manager: 0, operation: 0x40 };
 /** Most reads find the end within the first two pages, so the size of a read starts small and doubles. */
 const READ_BYTES = { first: 2 * PAGE_BYTES, max: 1 << 20 };
 
-/** A whole record with a valid checksum. */
+/** A complete record with a valid checksum. */
 export interface WalRecord {
   /** Where the record before it begins. */
   readonly previousLsn: Lsn;
   readonly endLsn: Lsn;
   readonly bytes: number;
   readonly xid: number;
+  /** The ID of the resource manager, which defines the meaning of `operation`. */
   readonly manager: number;
   readonly operation: number;
   /** Its first bytes; valid only during the visit. */
@@ -41,20 +50,23 @@ export interface WalRecord {
 export type WalSource = string | ((segment: number) => Promise<Uint8Array | null>);
 
 /**
- * Reads forward from a place where a record is known to begin. After the end, a later call continues with what has
- * arrived since.
+ * Reads forward from the start of a record. After reaching the end, a later `read()` continues with newly written WAL.
  */
 export class WalReader {
+  /** The end of the last valid record. */
+  #endLsn: Lsn;
+  /** The start of the last valid record; null before the first. */
+  #previousLsn: Lsn | null = null;
+  /** The read position. It may be inside a record that spans pages. */
+  #nextLsn: Lsn;
+
+  // The record being read. `#remainingBytes` is 0 between records.
+  #recordLsn: Lsn = 0;
+  #consumedBytes = 0;
+  #remainingBytes = 0;
+  #crc = 0;
   readonly #head: Uint8Array;
   readonly #headView: DataView;
-  #endLsn: Lsn;
-  #nextLsn: Lsn;
-  /** Where the last whole record and the current one begin. */
-  #previousLsn: Lsn | null = null;
-  #recordLsn: Lsn = 0;
-  #seenBytes = 0;
-  #leftBytes = 0;
-  #crc = 0;
 
   constructor(
     private readonly source: WalSource,
@@ -65,23 +77,25 @@ export class WalReader {
   ) {
     this.#head = new Uint8Array(visit ? headBytes : RECORD_HEADER_BYTES);
     this.#headView = new DataView(this.#head.buffer);
-    this.#endLsn = this.#nextLsn = startLsn;
+    this.#endLsn = startLsn;
+    this.#nextLsn = startLsn;
   }
 
-  /** The end of the last whole record so far. */
+  /** The end of the last valid record so far. */
   get endLsn(): Lsn {
     return this.#endLsn;
   }
 
   /** Reads up to roughly the given number of bytes. Returns whether it has reached the end of valid WAL. */
   async read(maxBytes: number): Promise<boolean> {
-    const names = typeof this.source === "string" ? await listWalFiles(this.source, /^[0-9A-F]{24}$/) : [];
+    const names = typeof this.source === "string" ? await listWalFiles(this.source, SEGMENT_FILE_NAME) : [];
     const limitLsn = this.#nextLsn + maxBytes;
     let size = READ_BYTES.first;
     while (this.#nextLsn < limitLsn) {
       if (!await this.#readPages(names, size)) {
+        // Drop any partial record, so that the next call reads it again from its start.
         this.#nextLsn = this.#endLsn;
-        this.#leftBytes = 0;
+        this.#remainingBytes = 0;
         return true;
       }
       size = Math.min(2 * size, READ_BYTES.max);
@@ -89,28 +103,30 @@ export class WalReader {
     return false;
   }
 
+  /** Reads from the segment that contains `startLsn`; null if there is no such segment. */
   async #readBytes(names: readonly string[], startLsn: Lsn, size: number): Promise<Uint8Array | null> {
     const segment = segmentOf(startLsn, this.segmentBytes);
     const offset = startLsn % this.segmentBytes;
     if (typeof this.source !== "string") return (await this.source(segment))?.subarray(offset) ?? null;
     const suffix = walSegmentName(0, segment, this.segmentBytes).slice(8);
     // A new timeline's first file begins with a copy of the old one's, so the newest has the current history (T46).
-    const name = names.findLast((one) => one.endsWith(suffix));
+    const name = names.findLast((candidate) => candidate.endsWith(suffix));
     if (name === undefined) return null;
-    // A file that has gone since it was listed, as with its disk, is an error and not the end of WAL.
+    // If a listed file has disappeared, for example with its disk, that is an error and not the end of WAL.
     using file = await Deno.open(join(this.source, "pg_wal", name));
     const bytes = new Uint8Array(size);
     await file.seek(offset, Deno.SeekMode.Start);
     return bytes.subarray(0, await readFully(file, bytes));
   }
 
+  /** Reads and scans the next pages. Returns false where valid WAL ends. */
   async #readPages(names: readonly string[], size: number): Promise<boolean> {
     const startLsn = this.#nextLsn - this.#nextLsn % PAGE_BYTES;
     const bytes = await this.#readBytes(names, startLsn, size);
     if (bytes === null) return false;
     const view = new DataView(bytes.buffer, bytes.byteOffset);
-    for (let at = 0; at + PAGE_BYTES <= bytes.length; at = this.#nextLsn - startLsn) {
-      if (!this.#scanPage(view, at, startLsn + at)) return false;
+    for (let offset = 0; offset + PAGE_BYTES <= bytes.length; offset = this.#nextLsn - startLsn) {
+      if (!this.#scanPage(view, offset, startLsn + offset)) return false;
     }
     return bytes.length >= PAGE_BYTES;
   }
@@ -118,29 +134,34 @@ export class WalReader {
   /** Consumes a page from `#nextLsn` on. Returns false where valid WAL ends. */
   #scanPage(view: DataView, page: number, pageLsn: Lsn): boolean {
     // A recycled file has the pages of an earlier position.
-    if (lsnAt(view, page + 8) !== pageLsn) return false;
-    let at = this.#nextLsn - pageLsn;
-    if (at === 0) {
-      const flags = view.getUint16(page + 2, true);
-      if (flags & PAGE_FLAGS.overwritesRecord) this.#leftBytes = 0;
-      const continuedBytes = flags & PAGE_FLAGS.continues ? view.getUint32(page + 16, true) : 0;
-      if (continuedBytes !== this.#leftBytes) return false;
-      at = flags & PAGE_FLAGS.longHeader ? PAGE_HEADER_BYTES.long : PAGE_HEADER_BYTES.short;
+    if (lsnAt(view, page + PAGE_OFFSETS.address) !== pageLsn) return false;
+    let offset = this.#nextLsn - pageLsn;
+    if (offset === 0) {
+      const flags = view.getUint16(page + PAGE_OFFSETS.flags, true);
+      // After a crash, PostgreSQL abandons a partly written record and continues on this page.
+      if (flags & PAGE_FLAGS.overwritesRecord) this.#remainingBytes = 0;
+      const continuedBytes = flags & PAGE_FLAGS.continues
+        ? view.getUint32(page + PAGE_OFFSETS.continuedBytes, true)
+        : 0;
+      if (continuedBytes !== this.#remainingBytes) return false;
+      offset = flags & PAGE_FLAGS.longHeader ? PAGE_HEADER_BYTES.long : PAGE_HEADER_BYTES.short;
     }
     this.#nextLsn = pageLsn + PAGE_BYTES;
-    while (at < PAGE_BYTES) {
-      if (this.#leftBytes === 0) {
-        this.#leftBytes = view.getUint32(page + at, true);
-        if (this.#leftBytes < RECORD_HEADER_BYTES) return false;
-        this.#recordLsn = pageLsn + at;
-        this.#seenBytes = this.#crc = 0;
+    while (offset < PAGE_BYTES) {
+      if (this.#remainingBytes === 0) {
+        this.#remainingBytes = view.getUint32(page + offset, true);
+        if (this.#remainingBytes < RECORD_HEADER_BYTES) return false;
+        this.#recordLsn = pageLsn + offset;
+        this.#consumedBytes = 0;
+        this.#crc = 0;
       }
-      const count = Math.min(this.#leftBytes, PAGE_BYTES - at);
-      this.#take(view, page + at, count);
-      if (this.#leftBytes > 0) return true;
-      at += (count + 7) & ~7;
-      if (!this.#finishRecord(pageLsn + at)) return false;
-      if (this.#endLsn > pageLsn + at) {
+      const count = Math.min(this.#remainingBytes, PAGE_BYTES - offset);
+      this.#consume(view, page + offset, count);
+      if (this.#remainingBytes > 0) return true;
+      offset += (count + ALIGNMENT_MASK) & ~ALIGNMENT_MASK;
+      if (!this.#finishRecord(pageLsn + offset)) return false;
+      if (this.#endLsn > pageLsn + offset) {
+        // A switch record skips the rest of its segment.
         this.#nextLsn = this.#endLsn;
         return true;
       }
@@ -148,24 +169,26 @@ export class WalReader {
     return true;
   }
 
-  #take(view: DataView, at: number, count: number): void {
-    const seenBytes = this.#seenBytes;
+  /** Adds bytes to the current record. The checksum covers the body first, so the header is skipped here. */
+  #consume(view: DataView, offset: number, count: number): void {
+    const seenBytes = this.#consumedBytes;
     const keptBytes = this.#head.length;
-    for (let i = 0; i < count && seenBytes + i < keptBytes; i++) this.#head[seenBytes + i] = view.getUint8(at + i);
+    for (let i = 0; i < count && seenBytes + i < keptBytes; i++) this.#head[seenBytes + i] = view.getUint8(offset + i);
     const headerBytes = Math.max(0, RECORD_HEADER_BYTES - seenBytes);
-    this.#crc = extendCrc32c(this.#crc, view, at + headerBytes, at + count);
-    this.#seenBytes += count;
-    this.#leftBytes -= count;
+    this.#crc = extendCrc32c(this.#crc, view, offset + headerBytes, offset + count);
+    this.#consumedBytes += count;
+    this.#remainingBytes -= count;
   }
 
+  /** Validates the current record, and passes it to the visitor. Returns false if it is invalid. */
   #finishRecord(endLsn: Lsn): boolean {
     const head = this.#headView;
-    const crc = extendCrc32c(this.#crc, head, 0, RECORD.crc);
-    const previousLsn = lsnAt(head, RECORD.previous);
+    const crc = extendCrc32c(this.#crc, head, 0, RECORD_OFFSETS.crc);
+    const previousLsn = lsnAt(head, RECORD_OFFSETS.previous);
     const isLinked = this.#previousLsn === null ? previousLsn < this.#recordLsn : previousLsn === this.#previousLsn;
-    if (crc !== head.getUint32(RECORD.crc, true) || !isLinked) return false;
-    const manager = head.getUint8(RECORD.manager);
-    const operation = head.getUint8(RECORD.info) & 0xf0;
+    if (crc !== head.getUint32(RECORD_OFFSETS.crc, true) || !isLinked) return false;
+    const manager = head.getUint8(RECORD_OFFSETS.manager);
+    const operation = head.getUint8(RECORD_OFFSETS.info) & OPERATION_MASK;
     this.#previousLsn = this.#recordLsn;
     this.#endLsn = manager === SWITCH.manager && operation === SWITCH.operation
       ? Math.ceil(endLsn / this.segmentBytes) * this.segmentBytes
@@ -173,24 +196,24 @@ export class WalReader {
     this.visit?.({
       previousLsn,
       endLsn: this.#endLsn,
-      bytes: this.#seenBytes,
-      xid: head.getUint32(RECORD.xid, true),
+      bytes: this.#consumedBytes,
+      xid: head.getUint32(RECORD_OFFSETS.xid, true),
       manager,
       operation,
-      head: this.#head.subarray(0, this.#seenBytes),
+      head: this.#head.subarray(0, this.#consumedBytes),
     });
     return true;
   }
 }
 
-/** The whole record that begins at an LSN; null if there is none. */
+/** The valid record that starts at an LSN; null if there is none. */
 export async function recordAt(dataDir: string, segmentBytes: number, lsn: Lsn): Promise<WalRecord | null> {
-  const found: WalRecord[] = [];
-  const reader = new WalReader(dataDir, segmentBytes, lsn, (one) => found.push(one));
-  for (let size = 1; found.length === 0; size *= 16) {
+  const records: WalRecord[] = [];
+  const reader = new WalReader(dataDir, segmentBytes, lsn, (record) => records.push(record));
+  for (let size = 1; records.length === 0; size *= 16) {
     if (await reader.read(size)) break;
   }
-  return found[0] ?? null;
+  return records[0] ?? null;
 }
 
 /**
@@ -200,7 +223,8 @@ export async function recordAt(dataDir: string, segmentBytes: number, lsn: Lsn):
  */
 export async function hasRecordAfter(dataDir: string, segmentBytes: number, endLsn: Lsn): Promise<boolean> {
   const next = await recordAt(dataDir, segmentBytes, endLsn);
-  const last = next && await recordAt(dataDir, segmentBytes, next.previousLsn);
+  if (next === null) return false;
+  const last = await recordAt(dataDir, segmentBytes, next.previousLsn);
   return last?.endLsn === endLsn;
 }
 
@@ -208,32 +232,9 @@ export async function hasRecordAfter(dataDir: string, segmentBytes: number, endL
 export function hasPageBefore(segment: Uint8Array, segmentBytes: number, lsn: Lsn): boolean {
   const pageLsn = lsn - 1 - (lsn - 1) % PAGE_BYTES;
   const view = dataViewOf(segment);
-  return segment.length === segmentBytes && lsnAt(view, pageLsn % segmentBytes + 8) === pageLsn;
+  return segment.length === segmentBytes && lsnAt(view, pageLsn % segmentBytes + PAGE_OFFSETS.address) === pageLsn;
 }
 
-function lsnAt(view: DataView, at: number): Lsn {
-  return view.getUint32(at + 4, true) * 2 ** 32 + view.getUint32(at, true);
-}
-
-/** The number of the WAL segment that holds an LSN. */
-export function segmentOf(lsn: Lsn, segmentBytes: number): number {
-  return Math.floor(lsn / segmentBytes);
-}
-
-/** Returns PostgreSQL's file name of a WAL segment. */
-export function walSegmentName(timeline: number, segment: number, segmentBytes: number): string {
-  const perHigh = 2 ** 32 / segmentBytes;
-  const high = Math.floor(segment / perHigh);
-  return `${hex(timeline, 8)}${hex(high, 8)}${hex(segment % perHigh, 8)}`;
-}
-
-/** The number of a WAL segment, from the name of its file. */
-export function segmentOfName(name: string, segmentBytes: number): number {
-  return parseInt(name.slice(8, 16), 16) * (2 ** 32 / segmentBytes) + parseInt(name.slice(16, 24), 16);
-}
-
-/** The names in pg_wal that match a pattern. */
-export async function listWalFiles(dataDir: string, pattern: RegExp): Promise<string[]> {
-  const entries = await Array.fromAsync(Deno.readDir(join(dataDir, "pg_wal")));
-  return entries.map(({ name }) => name).filter((name) => pattern.test(name)).sort();
+function lsnAt(view: DataView, offset: number): Lsn {
+  return view.getUint32(offset + 4, true) * 2 ** 32 + view.getUint32(offset, true);
 }

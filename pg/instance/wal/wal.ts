@@ -1,7 +1,14 @@
+/**
+ * Inspects and edits an instance's `pg_wal` without querying the server.
+ *
+ * The cluster assigns each promotion its timeline number, whereas PostgreSQL picks the first number without a history
+ * file. pgraft steers that choice with "fillers": placeholder history files for the numbers to skip (R17).
+ *
+ * @module
+ */
 import {
   destroy,
   destroyPath,
-  hex,
   type Lsn,
   nullIfMissing,
   numbersBetween,
@@ -10,20 +17,22 @@ import {
   removeIfThere,
   syncPath,
 } from "../../../base/mod.ts";
+import type { ControlData } from "../host/control_file.ts";
 import type { DataDir } from "../host/data_dir.ts";
 import { writeDurably } from "../host/disk.ts";
 import { InstanceError } from "../host/errors.ts";
 import {
-  hasPageBefore,
-  hasRecordAfter,
+  HISTORY_FILE_NAME,
+  historyFileName,
   listWalFiles,
-  recordAt,
+  SEGMENT_FILE_NAME,
   segmentOf,
   segmentOfName,
-  WalReader,
-} from "./reader.ts";
+  timelineOfName,
+} from "./file_names.ts";
+import { hasPageBefore, hasRecordAfter, recordAt, WalReader } from "./reader.ts";
 
-/** PostgreSQL skips comments in history files, so a filler is one that has nothing else. */
+/** The content of a filler: only a comment, which PostgreSQL skips. */
 export const FILLER_TEXT = "# Filler of pgraft: no server ever wrote this timeline.\n";
 
 /** How far a timeline may jump ahead. Each skipped number needs a filler file. */
@@ -33,27 +42,24 @@ const MAX_READ_BYTES = 8 << 20;
 /** A report must not hold up a rejoin, so more WAL than this is not counted. */
 const MAX_COUNTED_BYTES = 2 ** 34;
 
+/** RM_XACT_ID and XLOG_XACT_OPMASK. */
 const TRANSACTION = { manager: 1, operationMask: 0x70 };
 
 /** `COMMIT` and `COMMIT PREPARED`. */
 const COMMITS: readonly number[] = [0x00, 0x30];
 
+/** RM_LOGICALMSG_ID. */
 const LOGICAL_MESSAGE_MANAGER = 21;
-
-/** PostgreSQL's name of a timeline's history file. */
-export function historyFileName(timeline: number): string {
-  return `${hex(timeline, 8)}.history`;
-}
 
 /** The history files of a directory. */
 interface HistoryFiles {
   readonly timelines: ReadonlySet<number>;
   /** The newest timeline with a real history file; 0 for none. */
   readonly newestReal: number;
-  /** The fillers above it. */
-  readonly idle: readonly number[];
+  /** The fillers above `newestReal`, left by a promotion that has not happened. */
+  readonly unusedFillers: readonly number[];
 }
-/** Where the whole records in `pg_wal` end. */
+/** The end of the valid records in `pg_wal`. */
 export interface FoundWalEnd {
   readonly lsn: Lsn;
   readonly timeline: number;
@@ -62,7 +68,7 @@ export interface FoundWalEnd {
 }
 
 /** The inputs of the search for the end of WAL. */
-interface WalEndQuestion {
+interface WalEndSearch {
   /** Identifies the server's run and the directory's content. A search resumes only while this is unchanged. */
   readonly run: string;
   /** How far the running server has replayed; null if unknown. */
@@ -75,7 +81,7 @@ interface WalCount {
   bytes: number;
   commits: number;
 }
-/** A whole segment. */
+/** A complete segment. */
 export interface WalFile {
   readonly name: string;
   readonly bytes: Uint8Array;
@@ -95,18 +101,18 @@ export class Wal {
     return `${this.#directory}/${historyFileName(timeline)}`;
   }
 
-  /** Reads only the newest files: each change of primary leaves some more. */
+  /** Lists the history files. Only the newest ones are read, because every failover adds more. */
   async #listHistory(): Promise<HistoryFiles> {
-    const timelines = (await listWalFiles(this.data.path, /^[0-9A-F]{8}\.history$/))
-      .map((name) => parseInt(name, 16))
+    const timelines = (await listWalFiles(this.data.path, HISTORY_FILE_NAME))
+      .map(timelineOfName)
       .sort((a, b) => b - a);
-    const idle: number[] = [];
+    const unusedFillers: number[] = [];
     for (const timeline of timelines) {
       const text = await readTextFileIfExists(this.#historyPath(timeline));
       if (text === null || !FILLER_TEXT.startsWith(text)) break;
-      idle.push(timeline);
+      unusedFillers.push(timeline);
     }
-    return { timelines: new Set(timelines), newestReal: timelines[idle.length] ?? 0, idle };
+    return { timelines: new Set(timelines), newestReal: timelines[unusedFillers.length] ?? 0, unusedFillers };
   }
 
   /** The newest timeline in pg_control or in a real history file, whoever wrote it. */
@@ -116,7 +122,7 @@ export class Wal {
 
   async #newestOf({ newestReal }: HistoryFiles): Promise<number> {
     const control = await this.data.control();
-    return Math.max(1, newestReal, ...control ? [control.timeline, control.minRecoveryTimeline] : []);
+    return Math.max(1, newestReal, control ? reachedTimeline(control) : 0);
   }
 
   /**
@@ -132,12 +138,12 @@ export class Wal {
         `Timeline ${target} cannot be next in "${this.data.path}", which is on ${newest}: choose a higher one, by ${MAX_FILLERS} at most`,
       );
     }
-    for (const timeline of files.idle) {
+    for (const timeline of files.unusedFillers) {
       if (timeline >= target) await destroyPath(this.#historyPath(timeline), { kind: "no_records" });
     }
     const missing = [...numbersBetween(2, target)].filter((timeline) => !files.timelines.has(timeline));
-    // Concurrently, because writes are down. A filler truncated by a crash is still a comment.
-    await Promise.all(missing.map((timeline) => layFiller(this.#historyPath(timeline))));
+    // Write them concurrently, because this adds to the downtime. A filler truncated by a crash is still a comment.
+    await Promise.all(missing.map((timeline) => writeFiller(this.#historyPath(timeline))));
     if (missing.length > 0) await syncPath(this.#directory);
   }
 
@@ -148,18 +154,18 @@ export class Wal {
    * find the real one, and a member would come up on an older timeline than it had acknowledged commits on.
    */
   async removeFillerHistory(): Promise<void> {
-    const { idle } = await this.#listHistory();
-    for (const timeline of idle) await destroyPath(this.#historyPath(timeline), { kind: "no_records" });
-    if (idle.length > 0) await syncPath(this.#directory);
+    const { unusedFillers } = await this.#listHistory();
+    for (const timeline of unusedFillers) await destroyPath(this.#historyPath(timeline), { kind: "no_records" });
+    if (unusedFillers.length > 0) await syncPath(this.#directory);
   }
 
   /**
-   * Takes back a promotion of this stopped server that died before its first record, and returns whether there was one.
-   * Its history file and its first segment hold nothing new, but would pass for a timeline that was promoted by hand.
+   * Undoes a promotion of this stopped server that crashed before writing a record, and returns whether there was one.
+   * Its history file and first segment contain nothing new, but would be mistaken for a manual promotion.
    */
   async undoPromotion(timeline: number): Promise<boolean> {
     const control = await this.data.control();
-    if (!control || Math.max(control.timeline, control.minRecoveryTimeline) >= timeline) return false;
+    if (!control || reachedTimeline(control) >= timeline) return false;
     const { path } = this.data;
     const history = historyFileName(timeline);
     const names = await listWalFiles(path, new RegExp(`^${history.slice(0, 8)}(?:\\.history|[0-9A-F]{16})$`));
@@ -167,6 +173,7 @@ export class Wal {
     const fork = await this.history(timeline);
     // A filler says that another promotion has skipped this number.
     if (!fork && names.includes(history)) return false;
+    // A record after the fork means that the timeline has been used.
     if (fork && await recordAt(path, control.segmentBytes, fork.switchLsn)) return false;
     // The history file sorts first, so a crash in between leaves no timeline without its segment.
     for (const name of names) await destroyPath(`${this.#directory}/${name}`, { kind: "no_records" });
@@ -182,17 +189,20 @@ export class Wal {
   async removeUnfinishedFork(): Promise<void> {
     const { path } = this.data;
     const control = await this.data.control();
-    const names = await nullIfMissing(listWalFiles(path, /^[0-9A-F]{24}$/)) ?? [];
+    const names = await nullIfMissing(listWalFiles(path, SEGMENT_FILE_NAME)) ?? [];
     const name = names.pop();
     if (!control || !name) return;
-    const timeline = parseInt(name.slice(0, 8), 16);
-    if (Math.max(control.timeline, control.minRecoveryTimeline) >= timeline) return;
+    const timeline = timelineOfName(name);
+    if (reachedTimeline(control) >= timeline) return;
+    // The newest segment must be the one with the fork, and must also exist on an older timeline.
     const { segmentBytes } = control;
     const fork = await this.history(timeline);
-    const older = names.findLast((one) => one.endsWith(name.slice(8)));
+    const older = names.findLast((candidate) => candidate.endsWith(name.slice(8)));
     if (!fork || !older || segmentOfName(name, segmentBytes) !== segmentOf(fork.switchLsn, segmentBytes)) return;
+    // It is redundant only if it has no record after the fork, and the older file reaches the fork.
     if (await recordAt(path, segmentBytes, fork.switchLsn)) return;
-    if (!hasPageBefore(await Deno.readFile(`${this.#directory}/${older}`), segmentBytes, fork.switchLsn)) return;
+    const olderSegment = await Deno.readFile(`${this.#directory}/${older}`);
+    if (!hasPageBefore(olderSegment, segmentBytes, fork.switchLsn)) return;
     await destroyPath(`${this.#directory}/${name}`, { kind: "no_records" });
     await syncPath(this.#directory);
   }
@@ -200,7 +210,7 @@ export class Wal {
   /** Where a timeline branched off, from its history file's last line; null when this directory does not know. */
   async history(timeline: number): Promise<{ readonly parent: number; readonly switchLsn: Lsn } | null> {
     const text = await readTextFileIfExists(this.#historyPath(timeline)) ?? "";
-    const line = text.split("\n").findLast((each) => /^\s*\d/.test(each)) ?? "";
+    const line = text.split("\n").findLast((entry) => /^\s*\d/.test(entry)) ?? "";
     const [, parent, lsn = ""] = /^\s*(\d+)\s+([0-9A-Fa-f]+\/[0-9A-Fa-f]+)/.exec(line) ?? [];
     const switchLsn = parseLsn(lsn);
     return switchLsn === null ? null : { parent: Number(parent), switchLsn };
@@ -215,9 +225,8 @@ export class Wal {
     if (!control || lsn <= 0) return null;
     const { segmentBytes } = control;
     const wanted = segmentOf(lsn - 1, segmentBytes);
-    const timelines = (await listWalFiles(this.data.path, /^[0-9A-F]{24}(\.partial)?$/)).filter((name) =>
-      segmentOfName(name, segmentBytes) === wanted
-    ).map((name) => parseInt(name.slice(0, 8), 16));
+    const names = await listWalFiles(this.data.path, /^[0-9A-F]{24}(\.partial)?$/);
+    const timelines = names.filter((name) => segmentOfName(name, segmentBytes) === wanted).map(timelineOfName);
     return timelines.length === 0 ? null : Math.max(...timelines);
   }
 
@@ -228,12 +237,11 @@ export class Wal {
     const control = await this.data.control();
     if (!control || lsn <= 0) return null;
     const { segmentBytes } = control;
-    const there = new Set(
-      (await listWalFiles(this.data.path, /^[0-9A-F]{24}$/)).map((name) => segmentOfName(name, segmentBytes)),
-    );
+    const names = await listWalFiles(this.data.path, SEGMENT_FILE_NAME);
+    const segments = new Set(names.map((name) => segmentOfName(name, segmentBytes)));
     let oldest = segmentOf(lsn - 1, segmentBytes);
-    if (!there.has(oldest)) return null;
-    while (there.has(oldest - 1)) oldest -= 1;
+    if (!segments.has(oldest)) return null;
+    while (segments.has(oldest - 1)) oldest -= 1;
     return oldest * segmentBytes;
   }
 
@@ -241,23 +249,29 @@ export class Wal {
    * Finds the end of WAL in the files (R37). Returns "reading" if it must be called again to get there, and null if the
    * directory has no valid pg_control.
    */
-  async findWalEnd({ run, replayLsn }: WalEndQuestion): Promise<FoundWalEnd | "reading" | null> {
+  async findWalEnd({ run, replayLsn }: WalEndSearch): Promise<FoundWalEnd | "reading" | null> {
     const data = this.data;
     // PostgreSQL copies the label into pg_control before it renames it, so the label is read first.
     const label = replayLsn === null ? await readTextFileIfExists(data.file("backup_label")) : null;
     const control = await data.control();
     if (!control) return null;
     const { segmentBytes } = control;
-    // A standby that answers no query replays on. WAL before its last restartpoint may be gone, which is not its end.
-    const redoLsn = parseLsn(/^START WAL LOCATION: (\S+)/.exec(label ?? "")?.[1] ?? "") ?? control.redoLsn;
+    // Start no earlier than the last restartpoint. A standby that cannot be queried keeps replaying and recycles older
+    // WAL, whose absence would look like the end.
+    const redoLsn = backupLabelStartLsn(label) ?? control.redoLsn;
     const startLsn = Math.max(replayLsn ?? 0, redoLsn);
-    const last = this.#search;
-    let reader = last?.run === run && last.reader.endLsn >= startLsn ? last.reader : null;
-    if (!reader && (startLsn === redoLsn || await hasRecordAfter(data.path, segmentBytes, startLsn))) {
+
+    const previous = this.#search;
+    let reader: WalReader | null = null;
+    if (previous?.run === run && previous.reader.endLsn >= startLsn) {
+      reader = previous.reader;
+    } else if (startLsn === redoLsn || await hasRecordAfter(data.path, segmentBytes, startLsn)) {
       reader = new WalReader(data.path, segmentBytes, startLsn);
       this.#search = { run, reader };
     }
     if (reader && !await reader.read(MAX_READ_BYTES)) return "reading";
+
+    // A restartpoint during the read may have recycled the segments that were being read.
     if ((await data.control())?.redoLsn !== control.redoLsn) return "reading";
     const lsn = reader?.endLsn ?? startLsn;
     return {
@@ -267,7 +281,7 @@ export class Wal {
     };
   }
 
-  /** A server writes and recycles WAL, so what was read before it started is out of date. */
+  /** Discards the progress of `findWalEnd()`. Call it when a server has run, because that writes and recycles WAL. */
   forgetSearch(): void {
     this.#search = null;
   }
@@ -279,6 +293,7 @@ export class Wal {
     const control = await this.data.control();
     if (!control) return null;
     const count = { bytes: 0, commits: 0 };
+    // pgraft marks its own transactions with a logical message. They do not count as lost commits.
     const probes = new Set<number>();
     const reader = new WalReader(
       this.data.path,
@@ -292,7 +307,8 @@ export class Wal {
         if (isCommit && !probes.delete(xid)) count.commits++;
       },
     );
-    return await reader.read(MAX_COUNTED_BYTES) && count.bytes > 0 ? count : null;
+    const reachedEnd = await reader.read(MAX_COUNTED_BYTES);
+    return reachedEnd && count.bytes > 0 ? count : null;
   }
 
   /** Durably copies all segments and histories into a new directory. */
@@ -313,11 +329,22 @@ export class Wal {
   }
 }
 
+/** The start LSN in the text of a `backup_label`; null if there is no valid label. */
+export function backupLabelStartLsn(label: string | null): Lsn | null {
+  const [, lsn = ""] = /^START WAL LOCATION: (\S+)/.exec(label ?? "") ?? [];
+  return parseLsn(lsn);
+}
+
+/** The newest timeline that the data files have reached. */
+function reachedTimeline({ timeline, minRecoveryTimeline }: ControlData): number {
+  return Math.max(timeline, minRecoveryTimeline);
+}
+
 /**
  * Creates a filler atomically: a server in recovery keeps probing for newer timelines, and exits if it cannot open such
  * a file. Unlike a rename, a link never replaces an existing file.
  */
-async function layFiller(path: string): Promise<void> {
+async function writeFiller(path: string): Promise<void> {
   const draft = `${path}.pgraft-new`;
   await removeIfThere(draft);
   await Deno.writeTextFile(draft, FILLER_TEXT, { mode: 0o600, createNew: true });

@@ -1,5 +1,5 @@
 import { join } from "node:path";
-import { formatSettings } from "../../../pg/instance/config/settings.ts";
+import { formatSettings } from "../../../pg/instance/config/syntax.ts";
 import { parseLsn, present, removeIfThere, sendSignal } from "../../../base/mod.ts";
 import { allocatePorts } from "../../kits/base/ports.ts";
 import { giveToNodes, runAsNodeUser } from "../../kits/nodes/mod.ts";

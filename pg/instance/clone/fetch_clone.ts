@@ -1,0 +1,167 @@
+/**
+ * Fetches a base backup of another server into the staging directory, and verifies it. It prefers pg_basebackup, and
+ * falls back on a stream from the source's agent. The live data directory is not touched here.
+ *
+ * @module
+ */
+import { join } from "node:path";
+import { destroyPath, type HostPort, messageOf, readTextFileIfExists } from "../../../base/mod.ts";
+import type { ConfigFiles, ReplicationLogin } from "../config/files.ts";
+import { conninfo } from "../config/syntax.ts";
+import { commandFailed, type SubprocessResult } from "../host/commands.ts";
+import { readControl } from "../host/control_file.ts";
+import type { DataDir } from "../host/data_dir.ts";
+import { dataMajor } from "../host/data_state.ts";
+import { makePrivate } from "../host/disk.ts";
+import { InstanceError } from "../host/errors.ts";
+import { findDamagedDatabase } from "../wal/database_copies.ts";
+import { backupLabelStartLsn } from "../wal/wal.ts";
+import { noRoomForClone, writeBackup } from "./receive_backup.ts";
+
+/** A clone that runs for a week is considered stuck. */
+const CLONE_TIMEOUT_MS = 7 * 24 * 3_600_000;
+const KIB = 1024;
+
+// pg_basebackup has no machine-readable output.
+/** Captures the kilobytes copied, the total, and the number of tablespaces. */
+const PROGRESS = /(\d+)\/(\d+) kB \(.*?\), \d+\/(\d+) tablespace/g;
+const DIRECTORY_IN_USE = /directory ".*" exists but is not empty/;
+
+export interface CloneOptions extends ReplicationLogin {
+  /** Where to copy from. */
+  readonly source: HostPort;
+  /** The expected system identifier; null accepts any. */
+  readonly systemId: string | null;
+  /** This member's slot on the source, which then keeps the WAL until the copy streams (R41). */
+  readonly slotName?: string;
+  /** Awaited before the former data is set aside as `.pgraft-old`. */
+  readonly beforeReplacing?: () => Promise<void>;
+  /** Cancels the clone. */
+  readonly signal?: AbortSignal;
+  /** Called with the progress. */
+  readonly onProgress?: (doneBytes: number, totalBytes: number) => void;
+  /** Requests a backup stream from the source's agent, in place of pg_basebackup. */
+  readonly openBackup?: (signal: AbortSignal | undefined) => AsyncIterable<Uint8Array>;
+}
+
+/** Fills the staging directory with a verified backup. After a failure, the caller must remove that directory. */
+export async function fetchClone(data: DataDir, files: ConfigFiles, options: CloneOptions): Promise<void> {
+  await data.clearStaging();
+  await makePrivate(data.staging);
+  await files.writePassFile(options, options.source);
+
+  await copyFromSource(data, files, options);
+  await checkIdentity(data, options);
+  await refuseDamagedDatabase(data, options.signal);
+}
+
+async function copyFromSource(data: DataDir, files: ConfigFiles, options: CloneOptions): Promise<void> {
+  const { openBackup, source, systemId, signal, onProgress } = options;
+  const { staging, walDisk, options: { binaries } } = data;
+  const from = `${source.host}:${source.port}`;
+
+  if (binaries.hasBaseBackup) {
+    const result = await runBaseBackup(data, files, options);
+    if (result.code === 0) return;
+
+    // The old data may occupy a tablespace's directory. Only a backup from the agent can relocate it.
+    if (!openBackup || !DIRECTORY_IN_USE.test(result.stderr)) {
+      throw commandFailed(`Cloning from ${from}`, result, "Nothing was replaced");
+    }
+    await destroyPath(staging, { kind: "scratch" });
+    await makePrivate(staging);
+  }
+
+  if (!openBackup) {
+    throw new InstanceError(
+      "no_binaries",
+      `There is no pg_basebackup in "${binaries.dir}": install PostgreSQL's client package of version ${binaries.major}`,
+    );
+  }
+  await walDisk.place(staging);
+  try {
+    await writeBackup(data, staging, openBackup(signal), { systemId, from, onProgress });
+  } catch (error) {
+    if (signal?.aborted) throw new InstanceError("aborted", `Cloning from ${from} was aborted`);
+    if (error instanceof InstanceError && error.code !== "command_failed") throw error;
+    throw new InstanceError(
+      "command_failed",
+      `Cloning from the agent of ${from} failed: ${messageOf(error)}. Nothing was replaced`,
+    );
+  }
+}
+
+/** Runs pg_basebackup and reports its progress. It is stopped as soon as it announces more data than fits. */
+async function runBaseBackup(
+  data: DataDir,
+  files: ConfigFiles,
+  { source, slotName, signal, onProgress }: CloneOptions,
+): Promise<SubprocessResult> {
+  const freeBytes = await data.diskFreeBytes({ withWal: false });
+  const walDir = await data.walDisk.newDirectory();
+  // This application name is never a synchronous standby's, so the clone cannot confirm commits (T10).
+  const server = conninfo(files.conninfo(source, "pgraft_clone"));
+
+  const args = ["-D", data.staging, "-X", "stream", "--checkpoint=fast", "--no-password", "--progress", "-d", server];
+  if (walDir) args.push("--waldir", walDir);
+  if (slotName) args.push("--slot", slotName);
+
+  const diskTooSmall = new AbortController();
+  const readProgress = (text: string): void => {
+    const latest = [...text.matchAll(PROGRESS)].at(-1);
+    if (!latest) return;
+    const [, doneKib, totalKib, tablespaces] = latest;
+    const totalBytes = Number(totalKib) * KIB;
+    onProgress?.(Number(doneKib) * KIB, totalBytes);
+
+    // With several tablespaces, the total includes data for other disks.
+    if (tablespaces === "1" && freeBytes !== null && totalBytes > freeBytes) {
+      diskTooSmall.abort(noRoomForClone(data, totalBytes, freeBytes));
+    }
+  };
+
+  try {
+    return await data.run("pg_basebackup", args, {
+      // Its WAL streamer outlives a dead agent and holds the slot. The next clone finds it by this directory.
+      directory: data.staging,
+      timeoutMs: CLONE_TIMEOUT_MS,
+      signal: signal ? AbortSignal.any([diskTooSmall.signal, signal]) : diskTooSmall.signal,
+      onError: readProgress,
+    });
+  } catch (error) {
+    diskTooSmall.signal.throwIfAborted();
+    throw error;
+  }
+}
+
+/** Checks the backup's major version and system identifier. */
+async function checkIdentity({ staging, options: { binaries } }: DataDir, options: CloneOptions): Promise<void> {
+  // A newer pg_basebackup copies an older server without complaint.
+  const major = await dataMajor(staging);
+  if (major !== binaries.major) {
+    throw new InstanceError(
+      "bad_version",
+      `The copy is of PostgreSQL ${major}, and "${binaries.dir}" is ${binaries.version}: use one major version on all nodes`,
+    );
+  }
+  const control = await readControl(staging);
+  if (!control.ok) {
+    throw new InstanceError("unreadable_data", `The copied pg_control cannot be used, ${control.reason}: clone again`);
+  }
+  if (options.systemId === null || options.systemId === control.value.systemId) return;
+  throw new InstanceError(
+    "foreign_data",
+    `The server at ${options.source.host}:${options.source.port} holds cluster ${control.value.systemId}, expected ${options.systemId}: correct the address`,
+  );
+}
+
+/** Rejects a backup that a concurrent CREATE DATABASE or SET TABLESPACE has corrupted. */
+async function refuseDamagedDatabase({ staging, options }: DataDir, signal: AbortSignal | undefined): Promise<void> {
+  const label = await readTextFileIfExists(join(staging, "backup_label"));
+  const startLsn = backupLabelStartLsn(label);
+  const control = await readControl(staging);
+  if (startLsn === null || !control.ok) return;
+  const wal = { source: staging, segmentBytes: control.value.segmentBytes, startLsn, major: options.binaries.major };
+  const damage = await findDamagedDatabase(wal, signal);
+  if (damage !== null) throw new InstanceError("command_failed", `${damage}: clone again`);
+}

@@ -1,0 +1,189 @@
+/**
+ * Runs pg_rewind, and cleans up the WAL that it leaves behind. The program has a single exit code for all errors, so
+ * what happened has to be parsed from its output.
+ *
+ * @module
+ */
+import { join } from "node:path";
+import {
+  destroy,
+  destroyPath,
+  type Expendable,
+  type HostPort,
+  listNames,
+  type Lsn,
+  messageOf,
+  parseLsn,
+  syncPath,
+} from "../../../base/mod.ts";
+import type { ConfigFiles, ReplicationLogin } from "../config/files.ts";
+import { conninfo } from "../config/syntax.ts";
+import type { DataDir } from "../host/data_dir.ts";
+import { listWalFiles, segmentOf, segmentOfName, timelineOfName, walSegmentName } from "../wal/file_names.ts";
+
+/** The limit on retries of a dry run. Each one restores twice as many segments as the previous one. */
+const MAX_DRY_RUNS = 16;
+/** With --progress, pg_rewind prints this before it modifies any file. */
+const CONNECTED = /connected to server/;
+const CONNECTION_LOST = /FATAL: |server closed the connection|could not (receive|send) data|SSL (SYSCALL|connection)/;
+
+const PLAN_COMPLETE = /need to copy \d+ MB/;
+const NOT_NEEDED = /no rewind required/;
+const DIVERGED = /diverged at WAL location (\S+) on timeline (\d+)/;
+const MISSING_SEGMENT = /could not open file ".*pg_wal\/([0-9A-F]{24})"/;
+
+export interface RewindOptions extends ReplicationLogin {
+  /** The source server. It must have run a checkpoint since its promotion (T17). */
+  readonly source: HostPort;
+  /** Why the WAL after the fork may be discarded. */
+  readonly reason: Expendable;
+  /** An upper bound on the fork. A later one means that pg_rewind confused two timelines with one number (T27). */
+  readonly latestForkLsn?: Lsn | undefined;
+  /** The timeout of each run of pg_rewind. */
+  readonly timeoutMs: number;
+  /** Cancels the rewind. */
+  readonly signal?: AbortSignal;
+  /** Called whenever pg_rewind reports progress. */
+  readonly onProgress?: () => void;
+  /** Copies the archived segment that has an LSN into `pg_wal`. Returns false if there is none. */
+  readonly restoreWal?: (lsn: Lsn) => Promise<boolean>;
+}
+
+/** Where the local WAL diverges from the source's. */
+interface Fork {
+  readonly lsn: Lsn;
+  readonly timeline: number;
+}
+
+/** What one run of pg_rewind has reported. */
+export interface RewindRun {
+  /** The exit code; null if it was aborted, timed out or could not be started. */
+  readonly code: number | null;
+  /** Its standard error, or why there is no exit code. */
+  readonly output: string;
+  readonly hasConnected: boolean;
+  readonly hasLostConnection: boolean;
+  /** Whether it found nothing to rewind. */
+  readonly isNoOp: boolean;
+  readonly fork: Fork | null;
+}
+
+/** Runs pg_rewind once. A dry run would fetch all files only to discard them, so it is stopped once it has a plan. */
+export async function runPgRewind(
+  data: DataDir,
+  files: ConfigFiles,
+  { source, timeoutMs, signal, onProgress }: RewindOptions,
+  mode: "dry" | "real",
+): Promise<RewindRun> {
+  const server = conninfo({ ...files.conninfo(source, "pgraft_rewind"), dbname: "postgres" });
+  const args = ["-D", data.path, `--source-server=${server}`, "--progress"];
+  if (mode === "dry") args.push("--dry-run");
+
+  const planned = new AbortController();
+  let output = "";
+  try {
+    const { code } = await data.run("pg_rewind", args, {
+      // The working directory lets the next agent find and kill an orphaned pg_rewind (R23).
+      directory: data.path,
+      timeoutMs,
+      signal: signal ? AbortSignal.any([planned.signal, signal]) : planned.signal,
+      onError: (text) => {
+        output += text;
+        onProgress?.();
+        if (mode === "dry" && PLAN_COMPLETE.test(output)) planned.abort();
+      },
+    });
+    return parseRun(code, output);
+  } catch (error) {
+    if (planned.signal.aborted && !signal?.aborted) return parseRun(0, output);
+    // Any other failure is a result too: the caller must decide what it means for the data directory.
+    return parseRun(null, messageOf(error));
+  }
+}
+
+function parseRun(code: number | null, output: string): RewindRun {
+  const [, forkText = "", timeline] = DIVERGED.exec(output) ?? [];
+  const lsn = parseLsn(forkText);
+  return {
+    code,
+    output,
+    hasConnected: CONNECTED.test(output),
+    hasLostConnection: CONNECTION_LOST.test(output),
+    isNoOp: NOT_NEEDED.test(output),
+    fork: lsn === null ? null : { lsn, timeline: Number(timeline) },
+  };
+}
+
+/**
+ * Does a dry run. pg_rewind reads backwards to the last checkpoint before the fork. If a segment is missing, that one
+ * and some before it are restored from the archive, and the run is repeated (R41).
+ */
+export async function dryRunPgRewind(
+  data: DataDir,
+  files: ConfigFiles,
+  options: RewindOptions,
+  segmentBytes: number,
+): Promise<RewindRun> {
+  let previousName = "";
+  for (let retries = 0;; retries++) {
+    const run = await runPgRewind(data, files, options, "dry");
+    const [, name] = MISSING_SEGMENT.exec(run.output) ?? [];
+    // The same name twice means that the archive does not have the segment either.
+    if (!name || name === previousName || retries === MAX_DRY_RUNS) return run;
+    previousName = name;
+
+    const missing = segmentOfName(name, segmentBytes);
+    const oldest = Math.max(1, missing - 2 ** retries + 1);
+    for (let segment = missing; segment >= oldest; segment--) {
+      const isRestored = await options.restoreWal?.(segment * segmentBytes);
+      if (!isRestored) break;
+    }
+  }
+}
+
+/**
+ * Zeroes the old timeline's WAL after the fork. pg_rewind keeps it, with the records that it has just undone. If the
+ * source has removed the new timeline's file of that segment, recovery would fall back on the old one and replay them
+ * (T42).
+ */
+export async function eraseDivergedWal(
+  dataDir: string,
+  { lsn: forkLsn, timeline }: Fork,
+  segmentBytes: number,
+): Promise<void> {
+  const segment = segmentOf(forkLsn, segmentBytes);
+  const first = walSegmentName(timeline, segment, segmentBytes);
+  const ofTimeline = new RegExp(`^${first.slice(0, 8)}[0-9A-F]{16}$`);
+  for (const name of await listWalFiles(dataDir, ofTimeline)) {
+    if (name < first) continue;
+    const path = join(dataDir, "pg_wal", name);
+    await destroy(`Erasing the rewound records in "${path}"`, { kind: "given_up" }, async () => {
+      await Deno.truncate(path, name === first ? forkLsn % segmentBytes : 0);
+      await Deno.truncate(path, segmentBytes);
+    });
+    await syncPath(path);
+  }
+}
+
+/**
+ * Removes the segments of timelines above the source's. pg_rewind keeps those that it has read, and one from a lost
+ * site's timeline could be mistaken for the newest WAL (R48).
+ */
+export async function removeHigherTimelines(data: DataDir): Promise<void> {
+  const sourceTimeline = (await data.control())?.minRecoveryTimeline || Infinity;
+  for (const name of await listWalFiles(data.path, /^[0-9A-F]{24}/)) {
+    if (timelineOfName(name) > sourceTimeline) {
+      await destroyPath(data.file(`pg_wal/${name}`), { kind: "given_up" });
+    }
+  }
+  await syncPath(data.file("pg_wal"));
+}
+
+/** Finds a tablespace location with other content, such as another version's files, which pg_rewind would delete. */
+export async function findSharedTablespace(dataDir: string): Promise<string | null> {
+  for (const name of await listNames(join(dataDir, "pg_tblspc"))) {
+    const location = join(dataDir, "pg_tblspc", name);
+    if ((await listNames(location)).length > 1) return await Deno.realPath(location);
+  }
+  return null;
+}

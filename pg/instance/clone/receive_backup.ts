@@ -1,0 +1,133 @@
+/**
+ * The receiving side of a clone between agents. It writes the frames of backup_stream.ts into a staging directory.
+ *
+ * @module
+ */
+import { isAbsolute, join } from "node:path";
+import { destroyPath, forEachInParallel, removeIfThere, syncPath } from "../../../base/mod.ts";
+import type { DataDir } from "../host/data_dir.ts";
+import { asDiskFull, writeDurably } from "../host/disk.ts";
+import { InstanceError } from "../host/errors.ts";
+import { makeLocation, UNFINISHED } from "../host/tablespaces.ts";
+import { BackupFormatError, type FilePieces, makeDirectories, writePieces } from "./copying.ts";
+import { type BackupFrame, decodeBackup } from "./frames.ts";
+import type { Tablespace } from "./listing.ts";
+
+/** The limit on concurrent fsyncs. */
+const MAX_SYNCING = 16;
+
+/** The receiver's expectations of a backup. */
+interface BackupExpectations {
+  /** The expected system identifier; null accepts any. */
+  readonly systemId: string | null;
+  /** Where it comes from, for errors. */
+  readonly from: string;
+  /** Called with the progress. */
+  readonly onProgress?: ((doneBytes: number, totalBytes: number) => void) | undefined;
+}
+
+/**
+ * Writes a streamed backup into a staging directory. The label comes last, after all else is synced; without it the
+ * directory must not be started.
+ *
+ * @throws {InstanceError} If the cluster or version is wrong, or the disk is too small.
+ * @throws {BackupFormatError} If the stream is truncated.
+ */
+export async function writeBackup(
+  dataDir: DataDir,
+  staging: string,
+  bytes: AsyncIterable<Uint8Array>,
+  expected: BackupExpectations,
+): Promise<void> {
+  /** The copy's files and directories. */
+  const written = new Set<string>();
+  /** Tablespaces' directories, which are outside of the staging directory. */
+  const locations: string[] = [];
+  let label = "";
+
+  /** Uses the source's location if it is free. The marker lets a later clone remove it after a crash. */
+  async function createTablespace({ location }: Tablespace): Promise<string> {
+    if (!isAbsolute(location)) throw new BackupFormatError(`"${location}" is no tablespace's directory`);
+    const directory = await makeLocation(location, staging);
+    await writeDurably(join(directory, UNFINISHED), staging);
+    locations.push(directory);
+    return directory;
+  }
+
+  async function* receive(): AsyncGenerator<FilePieces> {
+    let totalBytes: number | null = null;
+    let doneBytes = 0;
+    let pieces = 0;
+    for await (const { frame, data } of decodeBackup(bytes)) {
+      if (frame.type === "wait" || frame.type === "links") continue;
+      if (frame.type === "failed") throw new InstanceError("command_failed", frame.why);
+      if (frame.type === "begin") {
+        await checkSource(dataDir, expected, frame);
+        await makeDirectories(staging, frame, createTablespace);
+        for (const path of frame.directories) written.add(path);
+        totalBytes = frame.totalBytes;
+        continue;
+      }
+      if (totalBytes === null) throw new BackupFormatError("The backup stream does not start with a begin frame");
+      if (frame.type === "end") {
+        if (frame.pieces !== pieces) throw new BackupFormatError(`${pieces} of ${frame.pieces} pieces have come`);
+        label = frame.label;
+        return;
+      }
+      yield [frame.path, [{ ...frame, data }]];
+      written.add(frame.path);
+      pieces += 1;
+      doneBytes += data.length;
+      expected.onProgress?.(doneBytes, Math.max(totalBytes, doneBytes));
+    }
+    throw new BackupFormatError("The backup stream ended before its last frame");
+  }
+
+  try {
+    await writePieces(staging, receive(), true);
+    // Make everything durable before the label declares the backup complete.
+    await forEachInParallel(written, MAX_SYNCING, (path) => syncPath(join(staging, path)));
+    for (const location of locations) {
+      await removeIfThere(join(location, UNFINISHED));
+      await syncPath(location);
+    }
+    await writeDurably(join(staging, "backup_label"), label);
+  } catch (error) {
+    // The caller removes the staging directory, but the tablespaces are outside it.
+    for (const location of locations) await destroyPath(location, { kind: "scratch" });
+    throw asDiskFull(error, staging);
+  }
+}
+
+/** Rejects a backup of another cluster or major version, or one that does not fit on the disk. */
+async function checkSource(
+  data: DataDir,
+  expected: BackupExpectations,
+  { systemId, major, totalBytes, tablespaces }: Extract<BackupFrame, { type: "begin" }>,
+): Promise<void> {
+  const { binaries } = data.options;
+  if (expected.systemId !== null && expected.systemId !== systemId) {
+    throw new InstanceError(
+      "foreign_data",
+      `The server at ${expected.from} holds cluster ${systemId}, expected ${expected.systemId}: correct the address`,
+    );
+  }
+  if (major !== binaries.major) {
+    throw new InstanceError(
+      "bad_version",
+      `The server at ${expected.from} is version ${major}, and "${binaries.dir}" is ${binaries.version}: use one major version on all nodes`,
+    );
+  }
+  // The total includes the tablespaces, which have disks of their own.
+  if (tablespaces.length > 0) return;
+  const freeBytes = await data.diskFreeBytes({ withWal: false });
+  if (freeBytes !== null && totalBytes > freeBytes) throw noRoomForClone(data, totalBytes, freeBytes);
+}
+
+/** The error for a clone that does not fit on the disk. */
+export function noRoomForClone({ path }: DataDir, needBytes: number, freeBytes: number): InstanceError {
+  return new InstanceError(
+    "disk_full",
+    `The clone needs ${needBytes} bytes beside "${path}" and ${freeBytes} are free: free some space, or delete the old copy first with pgraft ctl nodes reinit NODE --discard`,
+  );
+}

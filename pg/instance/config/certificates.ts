@@ -1,0 +1,82 @@
+/**
+ * The server's TLS files. PostgreSQL requires that its own user owns the private key, so the configured files are
+ * validated and then copied to the run directory.
+ *
+ * @module
+ */
+import { createPrivateKey, X509Certificate } from "node:crypto";
+import { dirname, join } from "node:path";
+import { whyUnreadable } from "../../../base/mod.ts";
+import { makePrivate, writeIfChanged } from "../host/disk.ts";
+import { InstanceError } from "../host/errors.ts";
+import type { InstanceOptions, TlsFiles } from "../host/options.ts";
+
+/** The paths of the copies. */
+export function tlsPaths({ runDir }: Pick<InstanceOptions, "runDir">): TlsFiles {
+  const directory = join(runDir, "tls");
+  return { cert: join(directory, "server.crt"), key: join(directory, "server.key"), ca: join(directory, "ca.crt") };
+}
+
+/** The parameters with which PostgreSQL uses those copies. */
+export function tlsSettings(options: Pick<InstanceOptions, "runDir">): Record<string, string> {
+  const { cert, key, ca } = tlsPaths(options);
+  return {
+    ssl: "on",
+    ssl_cert_file: cert,
+    ssl_key_file: key,
+    ssl_ca_file: ca,
+    ssl_passphrase_command: "",
+  };
+}
+
+/** Writes the copies, and returns whether any changed. */
+export async function writeTlsCopies(runDir: string, texts: TlsFiles): Promise<boolean> {
+  const paths = tlsPaths({ runDir });
+  await makePrivate(dirname(paths.key));
+  const wroteCert = await writeIfChanged(paths.cert, texts.cert);
+  const wroteKey = await writeIfChanged(paths.key, texts.key);
+  const wroteCa = await writeIfChanged(paths.ca, texts.ca);
+  return wroteCert || wroteKey || wroteCa;
+}
+
+/**
+ * Reads certificates, and checks that the key matches.
+ *
+ * @throws {InstanceError} When a file can't be used.
+ */
+export async function readTls(tls: TlsFiles): Promise<TlsFiles> {
+  const [cert, key, ca] = await Promise.all([
+    readPem("tls_cert", tls.cert),
+    readPem("tls_key", tls.key),
+    readPem("tls_ca", tls.ca),
+  ]);
+  if (mayBePair(cert, key)) return { cert, key, ca };
+  throw new InstanceError(
+    "bad_setting",
+    `tls_key in [postgresql] is ${tls.key}, which is not the key of the certificate in ${tls.cert}: name the two that were made together`,
+  );
+}
+
+/** Returns false only if the key certainly does not match the certificate. */
+function mayBePair(cert: string, key: string): boolean {
+  try {
+    return new X509Certificate(cert).checkPrivateKey(createPrivateKey(key));
+  } catch {
+    // node:crypto has no distinct error for a format that it lacks. PostgreSQL may support it, and checks it too.
+    return true;
+  }
+}
+
+async function readPem(setting: string, path: string): Promise<string> {
+  let why = "it is no PEM file";
+  try {
+    const text = await Deno.readTextFile(path);
+    if (/^-----BEGIN /m.test(text)) return text;
+  } catch (error) {
+    why = whyUnreadable(path, error);
+  }
+  throw new InstanceError(
+    "bad_setting",
+    `${setting} in [postgresql] is ${path}, which cannot be used: ${why}; correct the path or the file`,
+  );
+}

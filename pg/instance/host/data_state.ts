@@ -1,0 +1,108 @@
+/**
+ * Classifies a data directory as empty, usable or unusable, from its files alone.
+ *
+ * @module
+ */
+import { join } from "node:path";
+import { listNames, nullIfMissing, pathExists, readTextFileIfExists } from "../../../base/mod.ts";
+import type { Binaries } from "./binaries.ts";
+import { type ControlData, readControl } from "./control_file.ts";
+import { linkTarget } from "./wal_disk.ts";
+
+/** The state of a data directory, read without starting PostgreSQL. */
+export type DataState =
+  | { readonly kind: "empty" }
+  | PresentData
+  | {
+    readonly kind: "unusable";
+    /** Why, and what to do about it. */
+    readonly reason: string;
+    /** Set if the data is of another major version. */
+    readonly isOtherVersion?: true;
+    /** Set if a rewind was interrupted. */
+    readonly isHalfRewound?: true;
+    /** Set if it cannot be read, so that nothing is known about the data. */
+    readonly isUnreadable?: true;
+    /** Set if its WAL is missing. */
+    readonly lacksWal?: true;
+    /** Set if a clone must wait for the WAL disk. */
+    readonly awaitsDisk?: true;
+  };
+
+/** A data directory that PostgreSQL can start from. */
+export interface PresentData extends Omit<ControlData, "leastSettings" | "backupStartLsn"> {
+  readonly kind: "present";
+  /** The major version that wrote it. */
+  readonly major: number;
+}
+
+/** Returns the state of a data directory without starting PostgreSQL. */
+export async function inspectDataDir(dataDir: string, binaries: Binaries): Promise<DataState> {
+  try {
+    // A fresh file system has lost+found in its root.
+    if ((await listNames(dataDir)).every((name) => name === "lost+found")) return { kind: "empty" };
+    const version = (await readTextFileIfExists(join(dataDir, "PG_VERSION")))?.trim();
+    if (version === undefined) {
+      return unusable(`"${dataDir}" holds files but no PostgreSQL data: choose an empty directory, or move them away`);
+    }
+    if (await pathExists(rewindMarker(dataDir))) {
+      const reason = `A rewind of "${dataDir}" did not finish, so its data is part old, part new: clone it anew`;
+      return { kind: "unusable", isHalfRewound: true, reason };
+    }
+    const major = parseInt(version, 10);
+    if (major !== binaries.major) {
+      return {
+        kind: "unusable",
+        isOtherVersion: true,
+        reason:
+          `"${dataDir}" was written by PostgreSQL ${version}, and "${binaries.dir}" is version ${binaries.version}: install PostgreSQL ${version} and write "version = ${version}" in [postgresql], or upgrade the data with pg_upgrade`,
+      };
+    }
+    const control = await readControl(dataDir);
+    if (!control.ok) {
+      return unusable(
+        `The pg_control of "${dataDir}" cannot be used, ${control.reason}: clone the directory anew, or restore a backup`,
+      );
+    }
+    const wal = join(dataDir, "pg_wal");
+    // Check twice, because the first check may fall between the two renames with which `WalDisk` moves the WAL.
+    if (!await nullIfMissing(Deno.stat(wal)) && !await nullIfMissing(Deno.stat(wal))) {
+      const target = await linkTarget(wal) ?? wal;
+      const reason =
+        `The WAL of "${dataDir}" is missing from "${target}": mount the disk that has it. Otherwise this node is cloned once another is the primary`;
+      return { kind: "unusable", lacksWal: true, reason };
+    }
+
+    return { kind: "present", major, ...control.value };
+  } catch (error) {
+    if (error instanceof Deno.errors.NotFound) {
+      return unusable(
+        `"${dataDir}" lacks global/pg_control, so it is half a data directory: move it away, or clone it anew`,
+      );
+    }
+    if (!(error instanceof Deno.errors.PermissionDenied || error instanceof Deno.errors.NotADirectory)) throw error;
+    const reason = `"${dataDir}" cannot be read: it must be a directory that this user may enter`;
+    return { kind: "unusable", isUnreadable: true, reason };
+  }
+}
+
+function unusable(reason: string): DataState {
+  return { kind: "unusable", reason };
+}
+
+/** Returns the major version that wrote a data directory; null if PG_VERSION is missing or unreadable. */
+export async function dataMajor(dataDir: string): Promise<number | null> {
+  try {
+    const text = await readTextFileIfExists(join(dataDir, "PG_VERSION"));
+    const major = parseInt(text ?? "", 10);
+    return Number.isInteger(major) ? major : null;
+  } catch (error) {
+    if (error instanceof Deno.errors.PermissionDenied) return null;
+    throw error;
+  }
+}
+
+/** The marker file that exists next to the data directory during a rewind. It holds the former pg_control (R29). */
+export function rewindMarker(dataDir: string): string {
+  return `${dataDir}.rewinding`;
+}

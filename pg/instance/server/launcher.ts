@@ -1,0 +1,206 @@
+/**
+ * The steps that every kind of server start shares: check the data directory, launch the postmaster, and wait until it
+ * accepts connections. The caller chooses the settings and the signal files.
+ *
+ * @module
+ */
+import { basename, join } from "node:path";
+import { formatHostPort, messageOf, readProcessStat, readTextFileIfExists, removeIfThere } from "../../../base/mod.ts";
+import type { ConfigFiles } from "../config/files.ts";
+import { runCommand, settingFlags } from "../host/commands.ts";
+import type { DataDir } from "../host/data_dir.ts";
+import { InstanceError } from "../host/errors.ts";
+import { pollFor } from "../host/polling.ts";
+import { postgresPidsIn } from "../host/processes.ts";
+import { socketIn } from "../host/sockets.ts";
+import type { Wal } from "../wal/wal.ts";
+import type { Connections } from "./connection.ts";
+import type { Processes } from "./postmaster.ts";
+import type { ServerLog } from "./server_log.ts";
+
+/** Longer than the default interval, to leave the CPU to recovery. */
+const START_POLL_MS = 15;
+const LAUNCH_TIMEOUT_MS = 10_000;
+const READY_QUERY_TIMEOUT_MS = 2_000;
+/** PostgreSQL needs disk space for one WAL segment to start. */
+const MIN_FREE_BYTES = 16 * 1024 * 1024;
+/**
+ * Starts the server in its own session, with init as its parent, and prints its PID. The arguments need no shell
+ * quoting.
+ */
+const LAUNCH_SCRIPT = 'log=$1; shift; "$@" </dev/null >>"$log" 2>&1 & echo $!';
+
+/** Launches the postmaster of one data directory, and diagnoses failed starts. */
+export class Launcher {
+  constructor(
+    private readonly data: DataDir,
+    private readonly wal: Wal,
+    private readonly processes: Processes,
+    private readonly files: ConfigFiles,
+    private readonly connections: Connections,
+    private readonly serverLog: ServerLog,
+  ) {}
+
+  /** Checks that a start is safe, removes what the previous run has left, and writes the default configuration. */
+  async prepare(): Promise<void> {
+    const { data } = this;
+    await this.#requireStartable();
+    await this.processes.removeStaleFiles();
+
+    // A failed move leaves the WAL intact, and is no reason to keep the server down.
+    await data.walDisk.place().catch((error) =>
+      data.options.log("warning", `The WAL stays where it is until the next start: ${messageOf(error)}`)
+    );
+    await this.files.writeClosed();
+
+    // The files of an interrupted promotion must not affect this start.
+    await this.wal.removeFillerHistory();
+    for (const name of ["promote", "recovery.signal"]) await removeIfThere(data.file(name));
+
+    await this.connections.drop();
+    await this.serverLog.open();
+  }
+
+  async #requireStartable(): Promise<void> {
+    const { data, processes } = this;
+    const state = await data.inspect();
+    if (state.kind !== "present") {
+      throw new InstanceError(
+        "unreadable_data",
+        state.kind === "empty" ? `"${data.path}" is empty: initialize or clone it first` : state.reason,
+      );
+    }
+    const unmounted = await data.whyNotMounted();
+    if (unmounted !== null) throw new InstanceError("unreadable_data", unmounted);
+    const postmaster = await processes.postmaster();
+    if (postmaster) {
+      throw new InstanceError(
+        "already_running",
+        `PostgreSQL already runs in "${data.path}" as process ${postmaster.pid}: stop it first, or adopt it`,
+      );
+    }
+    const orphans = postgresPidsIn(data.path);
+    if (orphans.length > 0) {
+      throw new InstanceError(
+        "not_stopped",
+        `Processes ${orphans.join(", ")} of a former server are left in "${data.path}": stop the instance first`,
+      );
+    }
+  }
+
+  /** Starts the postmaster and returns its PID. Settings go on the command line, which overrides ALTER SYSTEM (R27). */
+  async launch(settings: ReadonlyMap<string, string | number>): Promise<number> {
+    const { path, socketDirs, options: { binaries, listen, clusterName } } = this.data;
+    // Every kind of start has the same limits, which `settings` may raise to those of the WAL (T30).
+    const withLimits = new Map([...this.files.limits, ...settings]);
+    const managed = {
+      ...await this.data.recoverySettings(),
+      hba_file: this.files.hbaFile,
+      ident_file: this.files.identFile,
+      listen_addresses: listen.host,
+      port: listen.port,
+      unix_socket_directories: socketDirs.map((dir) => `"${dir}"`).join(", "),
+      cluster_name: clusterName,
+      // The collector, which JSON and CSV need, appends to the same file, and leaves its rotation to the agent.
+      log_directory: this.data.runDir,
+      log_filename: basename(this.serverLog.path),
+      log_rotation_age: 0,
+      log_rotation_size: 0,
+    };
+    const { stdout } = await runCommand("/bin/sh", [
+      "-c",
+      LAUNCH_SCRIPT,
+      "sh",
+      this.serverLog.path,
+      join(binaries.dir, "postgres"),
+      "-D",
+      path,
+      ...settingFlags([...withLimits, ...Object.entries(managed)]),
+    ], { timeoutMs: LAUNCH_TIMEOUT_MS });
+    return parseInt(stdout, 10);
+  }
+
+  /**
+   * Waits until the server accepts connections, or until `isDone()`.
+   *
+   * @throws {InstanceError} If it exits, or at the timeout, which leaves it running.
+   */
+  async waitUntilReady(pid: number, timeoutMs: number, isDone?: () => boolean): Promise<void> {
+    const { data, serverLog } = this;
+    const outcome = await pollFor(timeoutMs, async () => {
+      const state = await this.#pollStartup(pid);
+      if (state === null && isDone?.()) return "ready";
+      return state;
+    }, START_POLL_MS);
+    if (outcome === "ready") return await this.forgetCommandLine();
+    const tail = await serverLog.tail();
+    if (outcome === null) {
+      throw new InstanceError(
+        "timeout",
+        `PostgreSQL in "${data.path}" runs but did not answer within ${timeoutMs} ms: wait, or stop it; its log ends with: ${tail}`,
+      );
+    }
+    // The error's code comes from the port and the disk. The log is only quoted, because clients can inject text into
+    // it.
+    const why = await whyCannotListen(data);
+    if (why !== null) throw new InstanceError("port_taken", `${why}, or let PostgreSQL listen elsewhere`);
+    if ((await data.diskFreeBytes() ?? Infinity) < MIN_FREE_BYTES) {
+      throw new InstanceError(
+        "disk_full",
+        `PostgreSQL did not start in "${data.path}", no space is left on the disk: free some`,
+      );
+    }
+    throw new InstanceError(
+      "start_failed",
+      `PostgreSQL did not start in "${data.path}"; its log "${serverLog.path}" ends with: ${tail}`,
+    );
+  }
+
+  /** Returns null while the server is still starting. */
+  async #pollStartup(pid: number): Promise<"ready" | "exited" | null> {
+    if (processHasExited(pid)) return "exited";
+    if (await this.processes.status(pid) !== "ready") return null;
+    try {
+      await this.connections.run("control", "select 1", [], READY_QUERY_TIMEOUT_MS);
+      return "ready";
+    } catch (error) {
+      if (!(error instanceof InstanceError)) throw error;
+      // A server that is locked or refuses the login has started. SQLSTATE 57P means that it is starting or stopping.
+      const isRefused = error.code === "query_failed" && !error.sqlState?.startsWith("57P");
+      return isRefused || error.code === "locked" ? "ready" : null;
+    }
+  }
+
+  /**
+   * Removes pgraft's options from postmaster.opts. `pg_ctl restart` would reuse them, including the pg_hba file that
+   * admits clients (R25).
+   */
+  async forgetCommandLine(): Promise<void> {
+    const { path, options } = this.data;
+    const file = this.data.file("postmaster.opts");
+    if (!(await readTextFileIfExists(file))?.includes("hba_file")) return;
+    // In place, because a full disk has no space for another file.
+    await Deno.writeTextFile(file, `${join(options.binaries.dir, "postgres")} "-D" "${path}"\n`);
+  }
+}
+
+/** Whether a process no longer exists, or is a zombie. */
+export function processHasExited(pid: number): boolean {
+  return (readProcessStat(pid)?.state ?? "Z") === "Z";
+}
+
+/** Returns why the server cannot bind its address or lock its socket; null if it can. */
+async function whyCannotListen({ options: { listen }, socketDirs }: DataDir): Promise<string | null> {
+  const takenHint = "is taken by another process: stop that one";
+  try {
+    Deno.listen({ hostname: listen.host, port: listen.port }).close();
+  } catch (error) {
+    if (error instanceof Deno.errors.AddrInUse) return `Port ${formatHostPort(listen)} ${takenHint}`;
+    return `Can't listen at ${formatHostPort(listen)} (${messageOf(error)}): give this machine that address`;
+  }
+  for (const socket of socketDirs.map((directory) => socketIn(directory, listen.port))) {
+    const lock = await readTextFileIfExists(`${socket}.lock`);
+    if (lock !== null && readProcessStat(parseInt(lock, 10)) !== null) return `The socket ${socket} ${takenHint}`;
+  }
+  return null;
+}

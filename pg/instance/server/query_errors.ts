@@ -1,0 +1,88 @@
+/**
+ * Converts the errors of postgres.js to {@linkcode InstanceError}s. The result matters for failover: an error response
+ * or a lock wait shows that the server is alive, whereas a lost connection or a timeout does not.
+ *
+ * @module
+ */
+import { type Lsn, messageOf, parseLsn, quoteIdentifier } from "../../../base/mod.ts";
+import { InstanceError, nativeCodeOf } from "../host/errors.ts";
+
+/** The error codes of a lost connection, from the client library and from PostgreSQL. */
+const LOST_CODES: readonly string[] = [
+  "CONNECTION_CLOSED",
+  "CONNECTION_ENDED",
+  "CONNECTION_DESTROYED",
+  "ECONNRESET",
+  "EPIPE",
+  "57P01", // admin_shutdown
+  "57P02", // crash_shutdown
+];
+
+/** SQLSTATE lock_not_available. */
+export const LOCK_NOT_AVAILABLE = "55P03";
+
+const SQLSTATE = /^[0-9A-Z]{5}$/;
+
+/** Whether an error of the client library means that an established connection was lost. */
+export function wasConnectionLost(error: unknown): boolean {
+  return LOST_CODES.includes(nativeCodeOf(error));
+}
+
+/** Classifies the failure of a login or of one of the agent's statements. */
+export function translateQueryError(error: unknown, socketPath: string): InstanceError {
+  if (error instanceof InstanceError) return error;
+
+  const code = nativeCodeOf(error);
+  if (code === LOCK_NOT_AVAILABLE) return lockedError(code);
+  if (SQLSTATE.test(code) && !wasConnectionLost(error)) return statementError(error);
+  return new InstanceError(
+    "no_connection",
+    `PostgreSQL does not answer at "${socketPath}": ${messageOf(error)} (${code}); see its log`,
+    code.startsWith("57P0") ? code : null,
+  );
+}
+
+/** Whether a connection can be reused after an error. In case of doubt, reconnecting is safer. */
+export function leavesConnectionUsable({ code, sqlState }: InstanceError): boolean {
+  if (code === "locked") return true;
+  // Class 53 is insufficient resources, and 57P is a shutdown.
+  return code === "query_failed" && !/^(53|57P)/.test(sqlState ?? "");
+}
+
+/** Wraps an error response of the server. */
+export function statementError(error: unknown): InstanceError {
+  const code = nativeCodeOf(error);
+  const message = messageOf(error);
+  return new InstanceError("query_failed", `PostgreSQL refused: ${message} (SQLSTATE ${code})`, code, message);
+}
+
+/** The error for a statement, or without a SQLSTATE a login, that waits for a catalog lock (R37). */
+export function lockedError(sqlState: string | null): InstanceError {
+  return new InstanceError(
+    "locked",
+    "A transaction holds a lock on a system catalog, so pgraft's queries wait: let it finish, or end it on the primary",
+    sqlState,
+  );
+}
+
+/** The statement that restores the agent's access after a login failed with this SQLSTATE; null if none is known. */
+export function loginRepairStatement(sqlState: string | null, superuser: string): string | null {
+  switch (sqlState) {
+    case "28000": // invalid_authorization_specification
+    case "42501": // insufficient_privilege
+      return `ALTER ROLE ${quoteIdentifier(superuser)} LOGIN SUPERUSER`;
+    case "3D000": // invalid_catalog_name
+      return "CREATE DATABASE postgres";
+    case "55000": // object_not_in_prerequisite_state
+      return "ALTER DATABASE postgres ALLOW_CONNECTIONS true";
+    default:
+      return null;
+  }
+}
+
+/** Parses an LSN in a query's result. An invalid one counts as a failed query. */
+export function requireLsn(text: string | undefined): Lsn {
+  const lsn = parseLsn(text ?? "");
+  if (lsn !== null) return lsn;
+  throw new InstanceError("query_failed", `PostgreSQL said "${text}" for a position of its log: see its log`);
+}

@@ -1,0 +1,44 @@
+/**
+ * The names of the files in `pg_wal`. A segment's name consists of three numbers of eight hexadecimal digits: the
+ * timeline, the upper 32 bits of its LSNs, and its index within that 4 GB range.
+ *
+ * @module
+ */
+import { join } from "node:path";
+import { hex, type Lsn } from "../../../base/mod.ts";
+
+export const SEGMENT_FILE_NAME = /^[0-9A-F]{24}$/;
+export const HISTORY_FILE_NAME = /^[0-9A-F]{8}\.history$/;
+
+/** The number of the WAL segment that holds an LSN. */
+export function segmentOf(lsn: Lsn, segmentBytes: number): number {
+  return Math.floor(lsn / segmentBytes);
+}
+
+/** Returns PostgreSQL's file name of a WAL segment. */
+export function walSegmentName(timeline: number, segment: number, segmentBytes: number): string {
+  const segmentsPerRange = 2 ** 32 / segmentBytes;
+  const range = Math.floor(segment / segmentsPerRange);
+  return `${hex(timeline, 8)}${hex(range, 8)}${hex(segment % segmentsPerRange, 8)}`;
+}
+
+/** The number of a WAL segment, from the name of its file. */
+export function segmentOfName(name: string, segmentBytes: number): number {
+  return parseInt(name.slice(8, 16), 16) * (2 ** 32 / segmentBytes) + parseInt(name.slice(16, 24), 16);
+}
+
+/** The timeline of a segment or history file, from its name. */
+export function timelineOfName(name: string): number {
+  return parseInt(name.slice(0, 8), 16);
+}
+
+/** PostgreSQL's name of a timeline's history file. */
+export function historyFileName(timeline: number): string {
+  return `${hex(timeline, 8)}.history`;
+}
+
+/** Lists the names in `pg_wal` that match a pattern, sorted by timeline and then by position. */
+export async function listWalFiles(dataDir: string, pattern: RegExp): Promise<string[]> {
+  const entries = await Array.fromAsync(Deno.readDir(join(dataDir, "pg_wal")));
+  return entries.map(({ name }) => name).filter((name) => pattern.test(name)).sort();
+}

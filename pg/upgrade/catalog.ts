@@ -1,0 +1,112 @@
+/**
+ * Queries the running server for what a major upgrade has to carry over.
+ *
+ * @module
+ */
+import { quoteIdentifier } from "../../base/mod.ts";
+import { SLOT_SYNC_MAJOR } from "../cluster/mod.ts";
+import { type Connections, sqlStateOf } from "../instance/mod.ts";
+import { relationOf } from "./stream.ts";
+
+export const CATALOG_TIMEOUT = { timeoutMs: 60_000 };
+/** The databases that accept connections. A connection limit of -2 marks an interrupted DROP DATABASE. */
+export const DATABASES = "select datname as name from pg_catalog.pg_database where datallowconn and datconnlimit <> -2";
+
+/**
+ * The libraries and extensions that a database needs, and its user relations as "PATH NAME".
+ *
+ * OIDs from 16384 are user objects; 2613 and 2683 are pg_largeobject and its index. A concurrently dropped relation has
+ * no path, and a SQL_ASCII name may not be valid UTF-8. Any role may set `local_preload_libraries`, so only names that
+ * PostgreSQL would actually load are included.
+ */
+const INVENTORY = `
+select distinct 'library' as kind, probin as name from pg_catalog.pg_proc where oid >= 16384 and probin <> ''
+union all select 'library', case when setting like 'local%' and name !~ '/' then '$libdir/plugins/' else '' end || name
+  from pg_catalog.pg_db_role_setting, pg_catalog.unnest(setconfig) setting,
+    pg_catalog.regexp_split_to_table(
+      pg_catalog.translate(pg_catalog.split_part(setting, '=', 2), '" ', ''), ',') name
+  where setting ~ '^session_preload_libraries=' and name <> ''
+    or setting ~ '^local_preload_libraries=' and name ~ '^([$]libdir/plugins/)?[^/]+$'
+union all select 'library', plugin from pg_catalog.pg_replication_slots
+  where plugin is not null and pg_catalog.current_setting('server_version_num')::int >= ${SLOT_SYNC_MAJOR * 10_000}
+union all select 'extension', extname from pg_catalog.pg_extension where extname <> 'pgraft'
+union all select 'relation', pg_catalog.concat(pg_catalog.pg_relation_filepath(oid), ' ', case
+    when pg_catalog.getdatabaseencoding() = 'SQL_ASCII' then 'OID ' || oid else oid::pg_catalog.regclass::pg_catalog.text end)
+  from pg_catalog.pg_class where relkind in ('r', 'm', 'i', 't') and (oid >= 16384 or oid in (2613, 2683))`;
+
+/** The SQLSTATEs of a login to a database whose name or encoding has no form in UTF-8. */
+const NOT_UTF8_STATES = ["3D000", "0A000"];
+
+export const LOGICAL_SLOTS =
+  "select slot_name as name, active, plugin from pg_catalog.pg_replication_slots where slot_type = 'logical' and not temporary";
+
+export const SETTING_NAMES = "select pg_catalog.lower(name) as name from pg_catalog.pg_settings";
+
+/** What all databases together contain and depend on. */
+export interface Inventory {
+  readonly libraries: ReadonlySet<string>;
+  readonly extensions: ReadonlySet<string>;
+  /** Maps the path of each user relation's first file to a description for messages. */
+  readonly relations: ReadonlyMap<string, string>;
+}
+
+interface InventoryRow {
+  readonly kind: "library" | "extension" | "relation";
+  readonly name: string;
+}
+
+/** Runs one query in a new session. */
+export function queryCatalog<T>(connections: Connections, query: string, database = "postgres"): Promise<T[]> {
+  return connections.session({ ...CATALOG_TIMEOUT, database }, (run) => run<T>(query));
+}
+
+/** Runs one query in a new session, and returns its `name` column. */
+export async function queryNames(connections: Connections, query: string, database?: string): Promise<string[]> {
+  const rows = await queryCatalog<{ name: string }>(connections, query, database);
+  return rows.map(({ name }) => name);
+}
+
+/** Connects to each database in turn, and merges their inventories. */
+export async function readInventory(connections: Connections): Promise<Inventory> {
+  const libraries = new Set<string>();
+  const extensions = new Set<string>();
+  const relations = new Map<string, string>();
+
+  for (const database of await queryNames(connections, DATABASES)) {
+    for (const { kind, name } of await readInventoryRows(connections, database)) {
+      switch (kind) {
+        case "library":
+          libraries.add(name);
+          break;
+        case "extension":
+          extensions.add(name);
+          break;
+        case "relation": {
+          const [path = ""] = name.split(" ", 1);
+          if (path !== "") relations.set(path, `${name.slice(path.length + 1)} in the database ${database}`);
+          break;
+        }
+      }
+    }
+  }
+  return { libraries, extensions, relations };
+}
+
+async function readInventoryRows(connections: Connections, database: string): Promise<InventoryRow[]> {
+  try {
+    return await queryCatalog<InventoryRow>(connections, INVENTORY, database);
+  } catch (cause) {
+    if (!NOT_UTF8_STATES.includes(sqlStateOf(cause) ?? "")) throw cause;
+    throw new Error(
+      `The database ${quoteIdentifier(database)} can't be entered with UTF-8, so it can't be checked: ` +
+        "give it a name in ASCII, or dump and drop it if its encoding is MULE_INTERNAL",
+      { cause },
+    );
+  }
+}
+
+/** Whether a file belongs to a user relation, which pg_upgrade links instead of recreating. */
+export function isUserRelationFile({ relations }: Inventory, path: string): boolean {
+  const relation = relationOf(path);
+  return relation !== null && relations.has(relation);
+}

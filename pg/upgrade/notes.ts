@@ -1,0 +1,119 @@
+/**
+ * Notes for the operator about what a major upgrade drops or changes. Unlike a failed preflight check, a note does not
+ * block the upgrade.
+ *
+ * @module
+ */
+import { join } from "node:path";
+import { commandWord, listNames, quoteIdentifier } from "../../base/mod.ts";
+import { SLOT_SYNC_MAJOR } from "../cluster/mod.ts";
+import { type Connections, SLOT_PREFIX } from "../instance/mod.ts";
+import { LOGICAL_SLOTS, queryCatalog, queryNames, SETTING_NAMES } from "./catalog.ts";
+import { CARRIED_OVER } from "./directories.ts";
+import type { UpgradeContext } from "./pg_upgrade.ts";
+import { MAX_SHOWN_LINES } from "./programs.ts";
+
+/** What PostgreSQL and pgraft keep in a data directory. */
+const STANDARD_FILES =
+  /^(pg_|pgraft_|pgsql_tmp|postmaster\.|backup_|tablespace_map|current_logfiles)|^(base|global|PG_VERSION|promote)$|\.(signal|tmp|before-pgraft)$/;
+
+/** The settings that are at their built-in default, and so would follow a new default. */
+const DEFAULTS = `
+select name, coalesce(boot_val, '') as value from pg_catalog.pg_settings
+where source = 'default' and context <> 'internal' and name !~ '[.]' and category <> 'Developer Options'`;
+
+/** Physical slots other than pgraft's own, which the agent recreates. */
+const PHYSICAL_SLOTS = `
+select slot_name as name from pg_catalog.pg_replication_slots
+where slot_type = 'physical' and not temporary and not pg_catalog.starts_with(slot_name, '${SLOT_PREFIX}')`;
+
+/** Logical slots that were not synchronized from the primary. `to_jsonb` tolerates versions without that column. */
+const STANDBY_SLOTS = `
+select slot_name as name from pg_catalog.pg_replication_slots slot
+where slot_type = 'logical' and not temporary and pg_catalog.to_jsonb(slot) ->> 'synced' is distinct from 'true'`;
+
+const ORIGINS = "select roname as name from pg_catalog.pg_replication_origin where roname !~ '^pg_'";
+
+const COMMIT_TIMESTAMPS = `${SETTING_NAMES} where name = 'track_commit_timestamp' and setting = 'on'`;
+
+/** Notes the user's files in the data directory that are not copied, and symlinks that become regular files. */
+export async function noteLostFiles({ data, directories }: UpgradeContext): Promise<string[]> {
+  const lost: string[] = [];
+  for await (const { name, isSymlink } of Deno.readDir(data.path)) {
+    const isLost = CARRIED_OVER.test(name) ? isSymlink : !STANDARD_FILES.test(name);
+    if (isLost) lost.push(name);
+  }
+  if (lost.length === 0) return [];
+
+  const names = lost.sort().slice(0, MAX_SHOWN_LINES).join(", ");
+  return [
+    `Of "${data.path}", these do not come along, or only as a copy in place of a link: ${names}. Take them from "${directories.formerDir}" before you finish the upgrade`,
+  ];
+}
+
+/** Notes the replication slots and origins that pg_upgrade does not migrate. */
+export async function noteLostReplication(
+  { data, connections }: UpgradeContext,
+  { isPrimary }: { readonly isPrimary: boolean },
+): Promise<string[]> {
+  const notes: string[] = [];
+  const noteIfAny = async (query: string, heading: string): Promise<void> => {
+    const names = await queryNames(connections, query);
+    if (names.length > 0) notes.push(`${heading}: ${names.join(", ")}`);
+  };
+
+  await noteIfAny(PHYSICAL_SLOTS, "These physical slots do not come along");
+  if (!isPrimary) {
+    await noteIfAny(STANDBY_SLOTS, "These logical slots of a standby do not come along");
+    return notes;
+  }
+
+  await noteIfAny(ORIGINS, "These replication origins do not come along");
+  if (data.options.binaries.major < SLOT_SYNC_MAJOR) {
+    await noteIfAny(LOGICAL_SLOTS, "These logical slots do not come along, and their consumers must begin anew");
+  }
+  return notes;
+}
+
+/** Notes lost commit timestamps, and the settings that the new version removes or gives another default. */
+export async function noteSettingChanges(
+  { connections }: UpgradeContext,
+  newDefaults: ReadonlyMap<string, string>,
+): Promise<string[]> {
+  const removed: string[] = [];
+  const changed: string[] = [];
+  for (const { name, value } of await queryCatalog<{ name: string; value: string }>(connections, DEFAULTS)) {
+    const newValue = newDefaults.get(name);
+    if (newValue === undefined) removed.push(name);
+    else if (newValue !== value) changed.push(`${name} (${value || "empty"} to ${newValue || "empty"})`);
+  }
+
+  const notes: string[] = [];
+  const tracksCommits = (await queryNames(connections, COMMIT_TIMESTAMPS)).length > 0;
+  if (tracksCommits) notes.push("The times of commits before the upgrade do not come along (track_commit_timestamp)");
+  if (removed.length > 0) notes.push(`These settings are gone, so no client may set them: ${removed.join(", ")}`);
+  if (changed.length > 0) notes.push(`These settings get another default: ${changed.join(", ")}`);
+  return notes;
+}
+
+/** After the upgrade, notes the old version's WAL files that `archive_command` has not archived. */
+export async function noteUnarchivedWal(formerDir: string): Promise<string[]> {
+  const statusFiles = await listNames(join(formerDir, "pg_wal/archive_status"));
+  const count = statusFiles.filter((name) => name.endsWith(".ready")).length;
+  if (count === 0) return [];
+  return [
+    `archive_command has not taken the last ${count} WAL files of the old version. If you need them, copy them from "${formerDir}/pg_wal" on the primary before you finish the upgrade`,
+  ];
+}
+
+const OUTDATED = `
+select name from pg_catalog.pg_available_extensions where installed_version <> default_version and name <> 'pgraft'`;
+
+/** After the upgrade, notes the command that updates each outdated extension of a database. */
+export async function noteOutdatedExtensions(connections: Connections, database: string): Promise<string[]> {
+  const names = await queryNames(connections, OUTDATED, database);
+  return names.map((name) => {
+    const update = commandWord(`alter extension ${quoteIdentifier(name)} update`);
+    return `An extension has a newer version: pgraft ctl query -d ${commandWord(database)} ${update}`;
+  });
+}

@@ -1,0 +1,148 @@
+/**
+ * Runs `pg_upgrade --link`, for the rehearsal or for the real upgrade. The program has no machine-readable output, so
+ * its warnings and the names of its report files are parsed from the text.
+ *
+ * @module
+ */
+import { commandWord, messageOf, present, readTextFileIfExists } from "../../base/mod.ts";
+import { type Binaries, type Connections, type DataDir, LOGIN_TRIGGER_MAJOR } from "../instance/mod.ts";
+import type { Inventory } from "./catalog.ts";
+import type { UpgradeDirectories } from "./directories.ts";
+import {
+  asFlags,
+  ISOLATED_SETTINGS,
+  MAX_SHOWN_LINES,
+  pathSettings,
+  runUpgradeProgram,
+  SCRATCH_SETTINGS,
+} from "./programs.ts";
+import { findChangedRelation } from "./verify.ts";
+
+const MAX_JOBS = 8;
+/** Captures the text after a check whose result is "warning". */
+const WARNING = / warning\n([^]*?)(?=^Checking|^Creating|^If pg_upgrade)/gm;
+/** The last sentence of a warning, if it points to a report file. */
+const FILE_REFERENCE = /\n[^\n]* file:\s+\S+$/;
+const REPORT_HEADING = "That file says:";
+
+/** Retains the WAL that the old server writes during pg_upgrade, because verify.ts reads it afterwards. */
+const KEEPS_WAL = "wal_keep_size=1TB";
+/** The first version that has `archive_library`. */
+const ARCHIVE_LIBRARY_MAJOR = 15;
+
+/** What each step of an upgrade works with. The old version's programs are `data.options.binaries`. */
+export interface UpgradeContext {
+  readonly data: DataDir;
+  readonly connections: Connections;
+  readonly directories: UpgradeDirectories;
+  readonly newBinaries: Binaries;
+  readonly signal: AbortSignal;
+}
+
+/**
+ * Upgrades the rehearsal's copy or the real data directory into the new directory, and returns pg_upgrade's output.
+ *
+ * @throws {Error} If pg_upgrade fails, or a linked relation was modified while it ran.
+ */
+export async function runPgUpgrade(
+  { data, directories, newBinaries, signal }: UpgradeContext,
+  mode: "rehearsal" | "real",
+  relationNames: Inventory["relations"],
+): Promise<string> {
+  const { binaries: oldBinaries, listen, superuser } = data.options;
+  const { newDir, staging } = directories;
+  const oldDir = mode === "rehearsal" ? directories.rehearsalDir : data.path;
+  const oldSettings = mode === "rehearsal" ? SCRATCH_SETTINGS : realServerSettings(oldBinaries);
+  // The port only names a Unix socket, which must differ from that of the node's own server.
+  const port = listen.port === 1 ? 2 : 1;
+
+  const args = ["--link"];
+  // Keep the report files that warnings refer to.
+  if (mode === "rehearsal") args.push("--retain");
+  args.push(
+    "--no-sync",
+    `--old-bindir=${oldBinaries.dir}`,
+    `--new-bindir=${newBinaries.dir}`,
+    `--old-datadir=${oldDir}`,
+    `--new-datadir=${newDir}`,
+    `--old-port=${port}`,
+    `--new-port=${port}`,
+    `--old-options=${serverOptions(oldBinaries, [...oldSettings, ...pathSettings(oldDir), KEEPS_WAL])}`,
+    `--new-options=${serverOptions(newBinaries, [...SCRATCH_SETTINGS, ...pathSettings(newDir)])}`,
+    `--socketdir=${data.socketDir}`,
+    `--username=${superuser}`,
+    `--jobs=${Math.min(navigator.hardwareConcurrency, MAX_JOBS)}`,
+  );
+
+  const { checkpointLsn } = present(await data.control(oldDir), "the old pg_control");
+  let output: string;
+  try {
+    output = await runUpgradeProgram(data, {
+      binaries: newBinaries,
+      name: "pg_upgrade",
+      args,
+      directory: staging,
+      signal,
+    });
+  } catch (cause) {
+    const message = messageOf(cause);
+    const report = await readReport(message, newBinaries);
+    throw new Error(report === null ? message : [message, REPORT_HEADING, ...report].join("\n"), { cause });
+  }
+
+  // Standbys link their own files as of that checkpoint, so they would miss any later change (R44).
+  const changedPath = await findChangedRelation(oldDir, newDir, checkpointLsn);
+  if (changedPath === null) return output;
+  const relation = relationNames.get(changedPath) ?? `The relation in ${changedPath}`;
+  throw new Error(
+    `${relation} was changed during pg_upgrade, so the standbys would differ from the primary. ` +
+      "Take the library that does so out of shared_preload_libraries for the upgrade",
+  );
+}
+
+/** The old server's settings in a real run. Without an archive command, it retains WAL and waits for no archiver. */
+function realServerSettings({ major }: Binaries): string[] {
+  const settings = [...ISOLATED_SETTINGS, "archive_command="];
+  if (major >= ARCHIVE_LIBRARY_MAJOR) settings.push("archive_library=");
+  return settings;
+}
+
+/** Formats `--old-options` or `--new-options`, which pg_upgrade passes through a shell. */
+function serverOptions({ major }: Binaries, settings: readonly string[]): string {
+  const flags = asFlags(settings);
+  if (major >= LOGIN_TRIGGER_MAJOR) flags.push("-c", "event_triggers=off");
+  return flags.map(commandWord).join(" ");
+}
+
+/** Returns each warning in pg_upgrade's output as one line, with the content of the report that it refers to. */
+export async function readUpgradeWarnings(output: string, newBinaries: Binaries): Promise<string[]> {
+  const warnings: string[] = [];
+  for (const [, text = ""] of output.matchAll(WARNING)) {
+    let warning = `pg_upgrade warns, so check or REINDEX these afterwards: ${text.trim()}`;
+    const report = await readReport(warning, newBinaries);
+    if (report !== null) {
+      const intro = FILE_REFERENCE.test(warning) ? warning.replace(FILE_REFERENCE, "") : `${warning} ${REPORT_HEADING}`;
+      warning = [intro, ...report].join(" ");
+    }
+    warnings.push(warning.replaceAll(/\s+/g, " "));
+  }
+  return warnings;
+}
+
+/**
+ * Returns the relevant lines of the file that pg_upgrade's output refers to; null if there is none. They must be quoted
+ * now, because the file is removed with the staging directory.
+ */
+async function readReport(output: string, { version, major }: Binaries): Promise<string[] | null> {
+  const [file, extension] = /\/\S+\.(txt|log)/.exec(output) ?? [];
+  const text = file ? await readTextFileIfExists(file) : null;
+  if (text === null) return null;
+
+  const lines = text.split("\n");
+  if (extension === "txt") return lines.filter((line) => line !== "").slice(0, MAX_SHOWN_LINES);
+  const errors = lines.filter((line) => /ERROR|FATAL|error:/.test(line));
+  return [
+    ...errors.slice(0, MAX_SHOWN_LINES),
+    `If ${version} is not the newest release of PostgreSQL ${major}, install that: an older one may not know what a newer old version has stored`,
+  ];
+}

@@ -1,0 +1,193 @@
+/**
+ * Preflight checks of a major upgrade. They run while the old server still serves clients, so a blocker causes no
+ * downtime. Each check throws an error that tells the operator what to change.
+ *
+ * @module
+ */
+import { join, resolve } from "node:path";
+import {
+  formatRoundedBytes,
+  listNames,
+  messageOf,
+  pathExists,
+  pollUntil,
+  readTextFileIfExists,
+} from "../../base/mod.ts";
+import { SLOT_SYNC_MAJOR, type UpgradeRequest } from "../cluster/mod.ts";
+import {
+  type Binaries,
+  CLOCK,
+  listBackup,
+  locationsOf,
+  parseMountPoints,
+  syncRaceFixedIn,
+  totalBytesOf,
+} from "../instance/mod.ts";
+import {
+  CATALOG_TIMEOUT,
+  type Inventory,
+  isUserRelationFile,
+  LOGICAL_SLOTS,
+  queryCatalog,
+  queryNames,
+  SETTING_NAMES,
+} from "./catalog.ts";
+import type { UpgradeContext } from "./pg_upgrade.ts";
+
+/** Disk space for WAL and for the empty new data directory. */
+const SPARE_BYTES = 256 * 1024 * 1024;
+
+/** The primary keeps a copy of the catalogs, and their upgraded form twice. */
+const CATALOG_COPIES = 3;
+/** Longer than the ten seconds that a consumer waits between status updates by default. */
+const CONFIRM_WAIT = { timeoutMs: 15_000, everyMs: 100 };
+const FLUSH_LSN = "select pg_catalog.pg_current_wal_flush_lsn()::pg_catalog.text as lsn";
+const LAGGING_SLOTS =
+  `${LOGICAL_SLOTS} and (confirmed_flush_lsn >= $1::pg_catalog.text::pg_catalog.pg_lsn) is not true`;
+const SUBSCRIPTIONS = "select subname as name from pg_catalog.pg_subscription";
+
+/** The remote end of logical replication cannot be rolled back, so these would skip rows after a rollback. */
+const ROLLBACK_BLOCKERS = `
+select 'the subscription ' || subname as name from pg_catalog.pg_subscription where subenabled
+union all select 'the failover slot ' || slot_name from pg_catalog.pg_replication_slots slot
+  where pg_catalog.to_jsonb(slot) ->> 'failover' = 'true'`;
+
+/** Checks that the new version is newer and safe for synchronous replication, and that no program is missing. */
+export async function checkPrograms(old: Binaries, { dir, version, major }: Binaries): Promise<void> {
+  if (major <= old.major) {
+    throw new Error(
+      `"${dir}" is PostgreSQL ${version}, and the cluster runs ${old.version}: name a newer major version`,
+    );
+  }
+  const fixed = syncRaceFixedIn(version);
+  if (fixed !== null) {
+    throw new Error(`PostgreSQL ${version} can lose acknowledged commits at its start: install ${fixed} or later`);
+  }
+  for (const path of [join(dir, "pg_upgrade"), join(dir, "vacuumdb"), join(old.dir, "pg_controldata")]) {
+    if (!await pathExists(path)) {
+      throw new Error(`There is no "${path}": install the full server and client packages of both versions`);
+    }
+  }
+}
+
+/** Checks that no tablespace already has a directory of the new version. */
+export async function checkTablespaces({ data, newBinaries }: UpgradeContext): Promise<void> {
+  for (const location of await locationsOf(data.path)) {
+    const taken = (await listNames(location)).find((name) => name.startsWith(`PG_${newBinaries.major}_`));
+    if (taken) throw new Error(`The new version needs the name "${join(location, taken)}": move that directory away`);
+  }
+}
+
+/** Checks that copies of the catalogs fit on the disk. User relations are linked, and need no space. */
+export async function checkDiskSpace({ data }: UpgradeContext, inventory: Inventory): Promise<void> {
+  const { files } = await listBackup(data.path);
+  const catalogs = files.filter(({ path }) => !isUserRelationFile(inventory, path));
+  const neededBytes = SPARE_BYTES + CATALOG_COPIES * totalBytesOf(catalogs);
+  const freeBytes = await data.diskFreeBytes() ?? 0;
+  if (freeBytes >= neededBytes) return;
+  throw new Error(
+    `The upgrade needs ${formatRoundedBytes(neededBytes)} beside "${data.path}", ` +
+      `and ${formatRoundedBytes(freeBytes)} are free: free some space`,
+  );
+}
+
+/**
+ * Rejects subscriptions before PostgreSQL 17. pg_upgrade would keep a subscription but not its list of tables, so it
+ * would confirm incoming rows and discard them.
+ */
+export async function checkSubscriptions({ data, connections }: UpgradeContext): Promise<void> {
+  if (data.options.binaries.major >= SLOT_SYNC_MAJOR) return;
+  const names = await queryNames(connections, SUBSCRIPTIONS);
+  if (names.length === 0) return;
+  throw new Error(
+    "Before PostgreSQL 17, pg_upgrade loses the tables and the position of a subscription: " +
+      `drop ${names.join(", ")}, and subscribe again afterwards`,
+  );
+}
+
+/** Checks that `--set` names only new parameters, and that `--keep-old` allows a safe rollback. */
+export async function checkUpgradeRequest(
+  { connections }: UpgradeContext,
+  { keepsOld, settings = {} }: UpgradeRequest,
+): Promise<void> {
+  const oldNames = await queryNames(connections, SETTING_NAMES);
+  const known = oldNames.find((name) => Object.hasOwn(settings, name));
+  if (known) {
+    throw new Error(`The old version knows ${known} too: leave it out of --set, and use pgraft ctl config set`);
+  }
+
+  if (!keepsOld) return;
+  const [blocker] = await queryNames(connections, ROLLBACK_BLOCKERS);
+  if (blocker === undefined) return;
+  throw new Error(
+    `After a rollback, ${blocker} would skip rows: leave --keep-old out, or disable subscriptions and drop such slots until you have finished the upgrade`,
+  );
+}
+
+/** Checks that data files can be hard-linked into the staging directory. The rehearsal links only within it. */
+export async function checkHardLinks({ data, directories }: UpgradeContext): Promise<void> {
+  const link = join(directories.staging, "link");
+  try {
+    await Deno.link(data.file("PG_VERSION"), link);
+  } catch (cause) {
+    const [osMessage] = messageOf(cause).split(" (os error");
+    throw new Error(
+      `The files in "${data.path}" can't be linked beside it (${osMessage}). ` +
+        "If it is a mount point, move the data into a directory below that, and set data_dir in [postgresql]",
+      { cause },
+    );
+  }
+  await Deno.remove(link);
+}
+
+/** Rejects mount points and link targets inside the data directory, because the swap would rename them with it. */
+export async function checkNestedStorage({ data }: UpgradeContext): Promise<void> {
+  const path = await Deno.realPath(data.path);
+  const links = await locationsOf(path);
+  const walPath = join(path, "pg_wal");
+  if ((await Deno.lstat(walPath)).isSymlink) links.push(walPath);
+
+  const mounts = parseMountPoints(await readTextFileIfExists("/proc/self/mountinfo") ?? "");
+  const targets = await Promise.all(links.map((link) => Deno.realPath(resolve(path, "pg_tblspc", link))));
+  const nested = [...mounts, ...targets].find((location) => location.startsWith(`${path}/`));
+  if (nested === undefined) return;
+  throw new Error(
+    `"${nested}" is a tablespace, a mount point or linked WAL within the data directory, which the upgrade replaces: move it out of there`,
+  );
+}
+
+/**
+ * Checks that each logical slot has a consumer. From PostgreSQL 17 on, pg_upgrade migrates logical slots, but only if
+ * their consumers have confirmed all WAL at the shutdown.
+ */
+export async function checkSlotsAreActive({ data, connections }: UpgradeContext): Promise<void> {
+  if (data.options.binaries.major < SLOT_SYNC_MAJOR) return;
+  const slots = await queryCatalog<{ name: string; active: boolean }>(connections, LOGICAL_SLOTS);
+  const idle = slots.find(({ active }) => !active);
+  if (!idle) return;
+  throw new Error(
+    `The slot ${idle.name} has no consumer, and pg_upgrade takes it only when all is consumed: start that, or drop the slot`,
+  );
+}
+
+/** Checks that the consumers of logical slots confirm the current WAL promptly, as they must at the shutdown. */
+export async function checkConsumersKeepUp({ data, connections, signal }: UpgradeContext): Promise<void> {
+  if (data.options.binaries.major < SLOT_SYNC_MAJOR) return;
+
+  let lagging: string[] = [];
+  await connections.session(CATALOG_TIMEOUT, async (run) => {
+    const [flushed] = await run<{ lsn: string }>(FLUSH_LSN);
+    await pollUntil(async () => {
+      const slots = await run<{ name: string }>(LAGGING_SLOTS, flushed?.lsn ?? "");
+      lagging = slots.map(({ name }) => name);
+      return lagging.length === 0 ? true : null;
+    }, { clock: CLOCK, signal, ...CONFIRM_WAIT });
+  });
+  if (lagging.length === 0) return;
+
+  const waitSeconds = CONFIRM_WAIT.timeoutMs / 1000;
+  throw new Error(
+    `The consumer of the slot ${lagging.join(", ")} has not confirmed the present within ${waitSeconds} s, ` +
+      "and the pause can't wait for it: let it catch up, or drop the slot",
+  );
+}
