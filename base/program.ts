@@ -7,7 +7,7 @@
  */
 import { closeSync, openSync } from "node:fs";
 import { fileURLToPath } from "node:url";
-import { BUNDLE_FLAGS, readCommandLine, V8_FLAGS } from "./processes.ts";
+import { BUNDLE_FLAGS, readCommandLine, V8_FLAGS } from "./os/processes.ts";
 
 const OWN_URL = import.meta.url;
 const IS_COMPILED = Deno.build.standalone;

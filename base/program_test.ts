@@ -1,7 +1,7 @@
 import { assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { imitateRuntime } from "../tests/kits/nodes/mod.ts";
-import { removeIfThere } from "./files.ts";
+import { removeIfThere } from "./os/files.ts";
 
 Deno.test("a binary starts itself, needs no file of its modules, and runs no script itself", async () => {
   const root = await Deno.makeTempDir();

@@ -25,9 +25,9 @@ export const PRIVILEGED_FILES = ["server/platform/os/user.ts", "server/platform/
  */
 export const MAY_USE_FILES = [
   // Libraries, and features that start only after the process has dropped root privileges.
-  "base/cgroup.ts",
-  "base/files.ts",
-  "base/processes.ts",
+  "base/os/cgroup.ts",
+  "base/os/files.ts",
+  "base/os/processes.ts",
   "base/program.ts",
   "pg/agent",
   "pg/backup/postgres",
@@ -139,7 +139,7 @@ export const HARMLESS_DELETIONS: Readonly<Record<string, readonly string[]>> = {
   "server/adopt/member/record.ts": ["this.path(NEXT_CONFIG)", "this.path(name)"],
   "server/adopt/member/takeover.ts": ["data.file(name)"],
   // The definition of removeIfThere(), Raft's own log segments, and the demo's temporary cluster.
-  "base/files.ts": ["path"],
+  "base/os/files.ts": ["path"],
   "raft/log/file_system.ts": ["pathOf(name)"],
   "cli/lab/directory.ts": ["root"],
 };

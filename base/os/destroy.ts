@@ -1,5 +1,5 @@
 import { removeIfThere } from "./files.ts";
-import { formatLsn, type Lsn } from "./lsn.ts";
+import { formatLsn, type Lsn } from "../lsn.ts";
 
 /** Why data, WAL or a member is not the only good copy. A new way to destroy one needs a case here. */
 export type Expendable =

@@ -1,8 +1,8 @@
 import { dirname } from "node:path";
 import { readKernelFile } from "./cgroup.ts";
-import { messageOf, nullIf } from "./errors.ts";
+import { messageOf, nullIf } from "../errors.ts";
 import { currentUserAndGroup } from "./processes.ts";
-import { endOf } from "./scope.ts";
+import { endOf } from "../scope.ts";
 
 /** File descriptors reserved for Raft's log, the agent, backups and outgoing connections. */
 const RESERVED_FILES = 512;

@@ -1,10 +1,10 @@
 import { Buffer } from "node:buffer";
 import { existsSync } from "node:fs";
 import { getPriority, setPriority } from "node:os";
-import { cancelReader } from "./bytes.ts";
+import { cancelReader } from "../bytes.ts";
 import { readCpuGroup, readKernelFile } from "./cgroup.ts";
-import { messageOf, nullIfClosed } from "./errors.ts";
-import { type WaitLimits, withTimeout } from "./wait.ts";
+import { messageOf, nullIfClosed } from "../errors.ts";
+import { type WaitLimits, withTimeout } from "../wait.ts";
 
 /** The default nice value. */
 const NORMAL_NICE = 0;
