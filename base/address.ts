@@ -1,6 +1,13 @@
+/**
+ * Parses and formats host names, IP addresses and `host:port` pairs. Parsing normalizes them, so that equal addresses
+ * compare equal as text.
+ *
+ * @module
+ */
 import { isIPv4, isIPv6 } from "node:net";
 
 const MAX_HOST_LENGTH = 253;
+const MAX_PORT = 65_535;
 const V6_HEX_DIGITS = 32;
 const V4_MAPPED_PREFIX = "00000000000000000000ffff";
 
@@ -12,6 +19,7 @@ export interface HostPort {
   readonly port: number;
 }
 
+/** Validates and shortens an IPv6 address, using the URL parser; null if it is invalid. */
 function parseIpv6(host: string): string | null {
   return URL.parse(`http://[${host}]/`)?.hostname.slice(1, -1) ?? null;
 }
@@ -30,26 +38,26 @@ export function parseHost(text: string): string | null {
  *
  * @example Usage
  * ```ts
- * import { formatHostPort, parseHostPort } from "./address.ts";
+ * import { assertEquals } from "@std/assert";
+ * import { parseHostPort } from "./address.ts";
  *
- * const address = parseHostPort("[0:0::1]:7400");
- * if (address === null) throw new Error("An address was written");
- * if (formatHostPort(address) !== "[::1]:7400") throw new Error("IPv6 is made short");
+ * assertEquals(parseHostPort("[0:0::1]:7400"), { host: "::1", port: 7400 });
  * ```
  */
 export function parseHostPort(text: string): HostPort | null {
-  const written = splitHostPort(text);
-  if (written === null) return null;
+  const parts = splitHostPort(text);
+  if (parts === null) return null;
   const host = parseHost(text.slice(0, text.lastIndexOf(":")));
-  return host === null ? null : { host, port: written.port };
+  return host === null ? null : { host, port: parts.port };
 }
 
 /** Splits `[fe80::1%2]:7400` without normalizing the host, so an IPv6 zone is kept. Returns null if it is invalid. */
 export function splitHostPort(text: string): HostPort | null {
   // Without brackets, the port cannot be distinguished from the last group of an IPv6 address.
   const [, ipv6, name, digits] = /^(?:\[([0-9a-f:.%]+)\]|([^\s:/[\]]+)):(\d{1,5})$/i.exec(text) ?? [];
-  const [host, port] = [ipv6 ?? name, Number(digits)];
-  return host !== undefined && port >= 1 && port <= 65535 ? { host, port } : null;
+  const host = ipv6 ?? name;
+  const port = Number(digits);
+  return host !== undefined && port >= 1 && port <= MAX_PORT ? { host, port } : null;
 }
 
 /** Formats `host:port`, with an IPv6 address in brackets. */
@@ -62,7 +70,7 @@ export function formatHostPort(address: HostPort): string {
 export function isLoopback(host: string): boolean {
   // Fast path for the most common case.
   if (host === "127.0.0.1") return true;
-  const plain = host.startsWith("::ffff:") ? host.slice(7) : host;
+  const plain = host.startsWith("::ffff:") ? host.slice("::ffff:".length) : host;
   return host === "localhost" || host === "::1" || (plain.startsWith("127.") && isIPv4(plain));
 }
 
@@ -76,20 +84,25 @@ export function isUnspecified(host: string): boolean {
  *
  * @example Usage
  * ```ts
+ * import { assertEquals } from "@std/assert";
  * import { ipBytes } from "./address.ts";
  *
- * if (ipBytes("10.0.0.1")?.join() !== "10,0,0,1") throw new Error("It has four");
- * if (ipBytes("::1")?.at(-1) !== 1) throw new Error("It has sixteen");
- * if (ipBytes("localhost") !== null) throw new Error("It is a name");
+ * assertEquals(ipBytes("10.0.0.1")?.join(), "10,0,0,1");
+ * assertEquals(ipBytes("::1")?.at(-1), 1);
+ * assertEquals(ipBytes("localhost"), null);
  * ```
  */
 export function ipBytes(host: string): Uint8Array | null {
   if (isIPv4(host)) return Uint8Array.from(host.split(".").map(Number));
-  // The short form has no dotted IPv4 tail.
-  const short = isIPv6(host) && parseIpv6(host.replace(/%.*$/, ""));
-  if (!short) return null;
+  if (!isIPv6(host)) return null;
+
+  // Normalize first, because the short form never ends in a dotted IPv4 address.
+  const short = parseIpv6(host.replace(/%.*$/, ""));
+  if (short === null) return null;
+
+  // Pad each group to four digits, and expand "::" to the missing zeros.
   const [head = "", tail = ""] = short.split("::").map((half) =>
-    half.replace(/(\w+):?/g, (_all, word) => word.padStart(4, "0"))
+    half.replace(/(\w+):?/g, (_all, group) => group.padStart(4, "0"))
   );
   return Uint8Array.fromHex(head.padEnd(V6_HEX_DIGITS - tail.length, "0") + tail);
 }
@@ -102,15 +115,16 @@ export function ipBytes(host: string): Uint8Array | null {
  *
  * @example Usage
  * ```ts
+ * import { assertEquals } from "@std/assert";
  * import { ipBytes, ipText } from "./address.ts";
  *
  * const text = ipText(ipBytes("::ffff:10.0.0.1") ?? new Uint8Array());
- * if (text !== "10.0.0.1") throw new Error(`It is ${text}`);
+ * assertEquals(text, "10.0.0.1");
  * ```
  */
 export function ipText(bytes: Uint8Array): string {
   if (bytes.length === 4) return bytes.join(".");
   const hex = bytes.toHex();
   if (hex.startsWith(V4_MAPPED_PREFIX)) return bytes.subarray(12).join(".");
-  return hex.replace(/.{4}/g, (word) => `:${parseInt(word, 16).toString(16)}`).slice(1);
+  return hex.replace(/.{4}/g, (group) => `:${parseInt(group, 16).toString(16)}`).slice(1);
 }

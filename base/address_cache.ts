@@ -1,3 +1,9 @@
+/**
+ * A DNS fallback for connections between nodes. The outage that causes a failover may take the name server down too, so
+ * nodes remember each other's last known addresses.
+ *
+ * @module
+ */
 import { lookup } from "node:dns/promises";
 import { isIP } from "node:net";
 import { type Clock, systemClock } from "./clock.ts";
@@ -12,15 +18,17 @@ const MAX_HOSTS = 1000;
 
 interface Entry {
   addresses: readonly string[];
-  /** The start and the state of the latest lookup. */
+  /** When the latest lookup started. */
   startedAtMs: number;
+  /** The lookup in flight, if any. */
   pending: Promise<void> | null;
+  /** Set when a lookup fails or times out, and cleared when one succeeds. */
   isFailing: boolean;
 }
 
 /**
- * Remembers the last addresses of host names, so that a failover does not depend on DNS. Any failed lookup keeps them,
- * including "no such name", and any answer replaces them. An IP address needs no lookup and has no entry.
+ * Caches the addresses of host names. A failed lookup keeps them, even "no such name", and a successful one replaces
+ * them. IP addresses are not cached.
  */
 export class AddressCache {
   readonly #entries = new Map<string, Entry>();
@@ -44,7 +52,7 @@ export class AddressCache {
     return entry.isFailing ? entry.addresses : [];
   }
 
-  /** A lookup holds a thread and cannot be aborted, so only one runs for each name. */
+  /** Starts a lookup if one is due. Only one runs per name, because it blocks a thread and cannot be aborted. */
   #refresh(host: string): Entry | null {
     // The host of a URL has an IPv6 address in brackets.
     if (isIP(host) !== 0 || host.startsWith("[")) return null;
@@ -52,9 +60,15 @@ export class AddressCache {
     const nowMs = this.clock.nowMs();
     if (entry.pending || nowMs - entry.startedAtMs < LOOKUP_INTERVAL_MS) return entry;
     entry.startedAtMs = nowMs;
-    entry.pending = this.resolve(host).then((addresses) => this.#record(entry, addresses), () => {
+    // Every resolver error means the same here. A caller without cached addresses sees it when it connects by name.
+    const onFailure = (): void => {
       entry.isFailing = true;
-    }).finally(() => entry.pending = null);
+    };
+    entry.pending = this.resolve(host)
+      .then((addresses) => this.#record(entry, addresses), onFailure)
+      .finally(() => {
+        entry.pending = null;
+      });
     return entry;
   }
 
@@ -67,7 +81,8 @@ export class AddressCache {
   }
 
   #record(entry: Entry, addresses: readonly string[]): void {
-    const [before, after] = [new Set(entry.addresses), new Set(addresses)];
+    const before = new Set(entry.addresses);
+    const after = new Set(addresses);
     entry.isFailing = false;
     // Name servers rotate their answers. That is no change, and must not restart a WAL stream.
     if (before.symmetricDifference(after).size === 0) return;

@@ -1,5 +1,10 @@
+/**
+ * Byte buffers: a growable writer, cheap allocation of small arrays, and JSON as bytes. Raft calls these for every
+ * message, so they avoid allocations and copies.
+ *
+ * @module
+ */
 import { Buffer } from "node:buffer";
-import { endOf } from "./scope.ts";
 
 /** The size of a slab's backing buffers. */
 const SLAB_BYTES = 16 * 1024;
@@ -9,6 +14,7 @@ const MAX_ALLOCATION_BYTES = SLAB_BYTES / 8;
 /** A write cursor in a growing buffer. */
 export interface ByteWriter {
   bytes: Uint8Array<ArrayBuffer>;
+  /** The offset of the next write. */
   at: number;
 }
 
@@ -18,36 +24,36 @@ export function createByteWriter(bytes: Uint8Array<ArrayBuffer>): ByteWriter {
 
 /** Advances past `sizeBytes` and returns their offset. It may replace `writer.bytes`, so read that afterwards. */
 export function reserveBytes(writer: ByteWriter, sizeBytes: number): number {
-  const at = writer.at;
-  const end = at + sizeBytes;
+  const offset = writer.at;
+  const end = offset + sizeBytes;
   if (end > writer.bytes.length) {
     const grown = new Uint8Array(Math.max(end, writer.bytes.length * 2));
-    grown.set(writer.bytes.subarray(0, at));
+    grown.set(writer.bytes.subarray(0, offset));
     writer.bytes = grown;
   }
   writer.at = end;
-  return at;
+  return offset;
 }
 
 export function writeByte(writer: ByteWriter, value: number): void {
-  const at = reserveBytes(writer, 1);
-  writer.bytes[at] = value;
+  const offset = reserveBytes(writer, 1);
+  writer.bytes[offset] = value;
 }
 
 /** Writes bytes as they are. */
 export function writeBytes(writer: ByteWriter, value: Uint8Array): void {
-  const at = reserveBytes(writer, value.length);
-  writer.bytes.set(value, at);
+  const offset = reserveBytes(writer, value.length);
+  writer.bytes.set(value, offset);
 }
 
 /** Writes a big-endian uint32. */
 export function writeU32(writer: ByteWriter, value: number): void {
-  const at = reserveBytes(writer, 4);
+  const offset = reserveBytes(writer, 4);
   const { bytes } = writer;
-  bytes[at] = value >>> 24;
-  bytes[at + 1] = value >>> 16;
-  bytes[at + 2] = value >>> 8;
-  bytes[at + 3] = value;
+  bytes[offset] = value >>> 24;
+  bytes[offset + 1] = value >>> 16;
+  bytes[offset + 2] = value >>> 8;
+  bytes[offset + 3] = value;
 }
 
 /**
@@ -93,59 +99,10 @@ export function decodeJson<T>(bytes: Uint8Array): T {
   return JSON.parse(new TextDecoder().decode(bytes));
 }
 
-/** Ends a stream that is no longer read. A pending `read()` finds its end. */
-export async function cancelReader(reader: ReadableStreamDefaultReader): Promise<void> {
-  // It only repeats the stream's error, which read() has thrown if it matters.
-  const cancelled = reader.cancel();
-  await endOf(cancelled);
-}
-
-/** Queues a chunk for a pipe, or with null its end, and does not wait. Any failure closes the pipe. */
-export function queueWrite(writer: WritableStreamDefaultWriter<Uint8Array>, chunk: Uint8Array | null): void {
-  // deno-lint-ignore house/owned-work -- The stream keeps the order and the error, and the other side finds its end.
-  (chunk ? writer.write(chunk) : writer.close()).catch(() => {});
-}
-
-/** Reads a body until its end or an abort. The body is cancelled when the consumer stops iterating. */
-export async function* chunksOf(
-  { body }: Pick<Body, "body">,
-  signal: AbortSignal,
-): AsyncGenerator<Uint8Array<ArrayBuffer>> {
-  if (body === null) return;
-  const reader = body.getReader();
-  const cancel = (): Promise<void> => cancelReader(reader);
-  // The signal of `fetch` is not enough: Deno forgets it once the response object is garbage-collected.
-  signal.addEventListener("abort", cancel);
-  try {
-    while (!signal.aborted) {
-      const { done, value } = await reader.read();
-      if (done || signal.aborted) break;
-      yield value;
-    }
-    signal.throwIfAborted();
-  } finally {
-    signal.removeEventListener("abort", cancel);
-    await cancel();
-  }
-}
-
-/** Reads a body to its end, or returns null if it is too long. Rejects when the signal aborts. */
-export async function readBounded(
-  body: Body["body"],
-  maxBytes: number,
-  signal = new AbortController().signal,
-  onProgress?: () => void,
-): Promise<Uint8Array<ArrayBuffer> | null> {
-  const writer = createByteWriter(new Uint8Array());
-  for await (const chunk of chunksOf({ body }, signal)) {
-    if (writer.at + chunk.length > maxBytes) return null;
-    writeBytes(writer, chunk);
-    onProgress?.();
-  }
-  return new Uint8Array(writer.bytes.buffer.transfer(writer.at));
-}
-
-/** Frees a large buffer that nobody else uses. Left to the garbage collector, each next one would cost page faults. */
+/**
+ * Detaches a large buffer that is no longer referenced, so that the next allocation reuses its memory without page
+ * faults.
+ */
 export function freeNow({ buffer }: Uint8Array<ArrayBuffer>): void {
   buffer.transfer(0);
 }

@@ -1,10 +1,17 @@
+/**
+ * The clock interface. Code that measures time or sets timers takes a {@linkcode Clock}, so that tests and the
+ * simulators can run it in virtual time.
+ *
+ * @module
+ */
+
 /** The handle of a running timer. */
 export interface Timer {
   /** Stops the timer; nothing happens when it has already run. */
   cancel(): void;
 }
 
-/** Monotonic time and timers. The clock is injected, so that a test can control time. */
+/** Monotonic time and timers. */
 export interface Clock {
   /** Returns milliseconds since some fixed moment; never goes back. */
   nowMs(): number;

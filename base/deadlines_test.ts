@@ -1,6 +1,6 @@
 import { assertEquals } from "@std/assert";
 import type { Clock } from "./clock.ts";
-import { Deadlines } from "./wait.ts";
+import { Deadlines } from "./timers.ts";
 
 const TIMEOUT_MS = 100;
 

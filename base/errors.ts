@@ -1,3 +1,10 @@
+/**
+ * Error handling and assertions. A handler names the errors that it expects and rethrows all others, as in
+ * `.catch(nullIf(Deno.errors.NotFound))`. A state that only a bug can cause is checked with {@linkcode invariant}.
+ *
+ * @module
+ */
+
 /** A value, or the reason why there is none. For a failure that the caller expects and handles. */
 export type Result<T> = { readonly ok: true; readonly value: T } | { readonly ok: false; readonly reason: string };
 
@@ -64,33 +71,4 @@ export function invariant(condition: boolean, message: string): asserts conditio
 export function present<T>(value: T | null | undefined, what: string): T {
   invariant(value !== null && value !== undefined, `${what} is absent`);
   return value;
-}
-
-/** Deno's TLS errors have a message but no code. The first pattern that matches counts. */
-const PATTERNS = [
-  ["unknown_issuer", /UnknownIssuer|BadSignature/],
-  ["ca_as_server", /CaUsedAsEndEntity/],
-  ["expired", /certificate expired|: Expired/],
-  ["not_yet_valid", /not valid yet|NotValidYet/],
-  ["wrong_name", /not valid for name|NotValidForName/],
-  ["wrong_purpose", /extended key usage|InvalidPurpose/],
-  ["invalid_certificate", /invalid peer certificate/],
-  ["client_certificate_required", /fatal alert: CertificateRequired/],
-  [
-    "client_certificate_refused",
-    /fatal alert: (UnknownCA|BadCertificate|CertificateExpired|CertificateUnknown|AccessDenied|DecryptError|UnsupportedCertificate|CertificateRevoked)/,
-  ],
-  ["closed", /close_notify|HandshakeFailure|ProtocolVersion/],
-  ["not_tls", /InvalidContentType|corrupt message|InvalidMessage/],
-  ["unexpected_tls", /invalid HTTP version parsed/],
-] as const;
-
-/** Why a client's TLS connection failed. */
-export type TlsErrorCode = typeof PATTERNS[number][0];
-
-/** Classifies a TLS error of `fetch` or a connection, including its causes; null for any other error. */
-export function tlsErrorCodeOf(error: unknown): TlsErrorCode | null {
-  let text = "";
-  for (let at = error; at instanceof Error; at = at.cause) text += ` ${at.message}`;
-  return PATTERNS.find(([, pattern]) => pattern.test(text))?.[0] ?? null;
 }

@@ -1,12 +1,12 @@
-import { chunksOf } from "./bytes.ts";
+/**
+ * A parser for server-sent events (`text/event-stream`), with which clients follow a node's event streams.
+ *
+ * @module
+ */
+import { chunksOf } from "./streams.ts";
 
 /** The maximum size of an event. */
 const MAX_EVENT_CHARACTERS = 64 * 1024 * 1024;
-/**
- * The minimum election timeout, in heartbeats. With less, one lost packet would cause an election. Nodes also check
- * replicated timing changes against it, so all versions must agree on it.
- */
-export const MIN_HEARTBEATS = 3;
 
 /** A server-sent event. */
 export interface StreamEvent {

@@ -1,5 +1,5 @@
 import { assert, assertEquals } from "@std/assert";
-import { delayToNextTick, every } from "./wait.ts";
+import { delayToNextTick, every } from "./timers.ts";
 
 /** A clock with one timer, which a test runs. */
 function createBench(startMs: number): {

@@ -1,5 +1,7 @@
 /**
- * Binary formats that are composed from a description of the data, which also gives its type.
+ * Combinators for compact binary formats. One description, such as `recordOf({ term: VARINT, data: BYTES })`, gives the
+ * encoder, the decoder and the TypeScript type. No names are stored, so the order of fields and variants is part of the
+ * format.
  *
  * @module
  */
@@ -8,6 +10,8 @@ import { InvariantError, present } from "./errors.ts";
 
 /** Enough for most values. A writer grows as needed. */
 const FIRST_BUFFER_BYTES = 256;
+/** The weight of a varint's eighth byte, the last that a safe integer needs. */
+const MAX_VARINT_SCALE = 2 ** 49;
 
 /** Thrown for bytes that do not have the expected format. */
 export class FormatError extends Error {
@@ -27,6 +31,7 @@ export interface Format<T> {
   read(reader: ByteReader): T;
 }
 
+/** The type of the values that a format encodes. */
 export type FormatValue<F> = F extends Format<infer T> ? T : never;
 
 /** A format for each field of an object. */
@@ -39,15 +44,22 @@ type ObjectOf<F> =
 
 type UnionOf<V> = { [K in keyof V]: { readonly type: K } & ObjectOf<V[K]> }[keyof V];
 
-/** A whole number from 0 to 2^53 - 1: seven bits per byte, the lowest first. */
+/**
+ * An integer from 0 to 2^53 - 1 in LEB128: seven bits per byte, lowest first, with the top bit set if more follow. It
+ * uses arithmetic because JavaScript's shifts truncate to 32 bits.
+ */
 export const VARINT: Format<number> = {
   write(writer, value): void {
     let rest = value;
-    for (; rest >= 0x80; rest = Math.floor(rest / 128)) writeByte(writer, (rest % 128) | 0x80);
+    while (rest >= 0x80) {
+      writeByte(writer, (rest % 128) | 0x80);
+      rest = Math.floor(rest / 128);
+    }
     writeByte(writer, rest);
   },
   read(reader): number {
-    for (let value = 0, scale = 1; scale <= 2 ** 49; scale *= 128) {
+    let value = 0;
+    for (let scale = 1; scale <= MAX_VARINT_SCALE; scale *= 128) {
       const byte = readByte(reader);
       value += (byte & 0x7f) * scale;
       if (byte < 0x80 && value <= Number.MAX_SAFE_INTEGER) return value;
@@ -56,9 +68,10 @@ export const VARINT: Format<number> = {
   },
 };
 
+/** A boolean, as one byte. */
 export const FLAG: Format<boolean> = oneOf([false, true]);
 
-/** Bytes after their length. */
+/** A length-prefixed byte array. */
 export const BYTES: Format<Uint8Array> = {
   write(writer, value): void {
     VARINT.write(writer, value.length);
@@ -66,17 +79,20 @@ export const BYTES: Format<Uint8Array> = {
   },
   read(reader): Uint8Array {
     const length = readCount(reader);
-    return reader.data.subarray(reader.at, reader.at += length);
+    const start = reader.at;
+    reader.at += length;
+    return reader.data.subarray(start, reader.at);
   },
 };
 
 function readByte(reader: ByteReader): number {
-  const byte = reader.data[reader.at++];
+  const byte = reader.data[reader.at];
+  reader.at += 1;
   if (byte !== undefined) return byte;
   throw new FormatError("The bytes end too early");
 }
 
-/** Reads how many parts follow, each of at least one byte. */
+/** Reads a length prefix. Each item takes at least one byte, so a count beyond the remaining input is rejected. */
 function readCount(reader: ByteReader): number {
   const count = VARINT.read(reader);
   if (count <= reader.data.length - reader.at) return count;
@@ -111,15 +127,16 @@ export function oneOf<const T>(values: readonly T[]): Format<T> {
   };
 }
 
+/** A count-prefixed list. */
 export function listOf<T>(item: Format<T>): Format<readonly T[]> {
   return {
     write(writer, items): void {
       VARINT.write(writer, items.length);
-      for (const one of items) item.write(writer, one);
+      for (const value of items) item.write(writer, value);
     },
     read(reader): T[] {
       const items: T[] = [];
-      for (let left = readCount(reader); left > 0; left--) items.push(item.read(reader));
+      for (let remaining = readCount(reader); remaining > 0; remaining--) items.push(item.read(reader));
       return items;
     },
   };
@@ -173,7 +190,7 @@ export function unionOf<V extends Record<string, Record<string, Format<unknown>>
   };
 }
 
-/** Returns a view of a short-lived buffer, which saves a copy. The caller fills the `headerBytes` at its start. */
+/** Encodes a value into a short-lived buffer, leaving `headerBytes` at its start for the caller to fill. */
 export function encodeAs<T>(format: Format<T>, value: NoInfer<T>, headerBytes = 0): Uint8Array<ArrayBuffer> {
   const writer = createByteWriter(shortLivedBytes(FIRST_BUFFER_BYTES));
   reserveBytes(writer, headerBytes);
@@ -181,7 +198,11 @@ export function encodeAs<T>(format: Format<T>, value: NoInfer<T>, headerBytes = 
   return writer.bytes.subarray(0, writer.at);
 }
 
-/** @throws {FormatError} If the bytes are not exactly one value. */
+/**
+ * Decodes a value.
+ *
+ * @throws {FormatError} If the bytes are not exactly one value.
+ */
 export function decodeAs<T>(format: Format<T>, data: Uint8Array): T {
   const reader = { data, at: 0 };
   const value = format.read(reader);

@@ -1,4 +1,10 @@
 /**
+ * Log sequence numbers (LSNs). PostgreSQL prints one as its upper and lower 32 bits in hexadecimal.
+ *
+ * @module
+ */
+
+/**
  * A position in PostgreSQL's write-ahead log, in bytes.
  *
  * A plain number is exact up to 8 PiB, which a cluster that writes 100 MB/s reaches after almost three years. Beyond
@@ -6,29 +12,30 @@
  */
 export type Lsn = number;
 
-const LOW = 2 ** 32;
+const UINT32_RANGE = 2 ** 32;
 
 /**
  * Parses an LSN such as `16/B374D848`; null if it is invalid or not a safe integer.
  *
  * @example Usage
  * ```ts
+ * import { assertEquals } from "@std/assert";
  * import { formatLsn, parseLsn } from "./lsn.ts";
  *
- * const lsn = parseLsn("16/B374D848");
- * if (lsn === null) throw new Error("A position was written");
- * if (formatLsn(lsn) !== "16/B374D848") throw new Error("The text comes back");
+ * assertEquals(parseLsn("16/B374D848"), 0x16_B374D848);
+ * assertEquals(formatLsn(0x16_B374D848), "16/B374D848");
  * ```
  */
 export function parseLsn(text: string): Lsn | null {
   const match = /^([0-9A-Fa-f]{1,8})\/([0-9A-Fa-f]{1,8})$/.exec(text);
   if (match === null) return null;
-  const lsn = parseInt(match[1] ?? "", 16) * LOW + parseInt(match[2] ?? "", 16);
+  const [, high = "", low = ""] = match;
+  const lsn = parseInt(high, 16) * UINT32_RANGE + parseInt(low, 16);
   return Number.isSafeInteger(lsn) ? lsn : null;
 }
 
 /** Formats an LSN as PostgreSQL does: `16/B374D848`. */
 export function formatLsn(lsn: Lsn): string {
-  const high = Math.floor(lsn / LOW).toString(16);
-  return `${high}/${(lsn % LOW).toString(16)}`.toUpperCase();
+  const high = Math.floor(lsn / UINT32_RANGE).toString(16);
+  return `${high}/${(lsn % UINT32_RANGE).toString(16)}`.toUpperCase();
 }

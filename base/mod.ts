@@ -1,7 +1,6 @@
 /**
- * Basic utilities: assertions, clocks, deadlines, waiting, scopes, random numbers, units, addresses, ports, LSNs, spelling
- * suggestions, small buffers, binary formats, files, server-sent events, OS users and permissions, thread priority and process
- * statistics. This module imports no other module of pgraft.
+ * Utilities that all of pgraft shares. Start with the three files that define its conventions: errors.ts for assertions
+ * and error handling, scope.ts for background work, and clock.ts for time. base/os wraps Linux.
  *
  * May import: no other folder.
  *
@@ -10,21 +9,31 @@
 export * from "./address.ts";
 export * from "./address_cache.ts";
 export * from "./bytes.ts";
-export * from "./os/cgroup.ts";
 export * from "./clock.ts";
-export * from "./os/destroy.ts";
+export * from "./concurrency.ts";
 export * from "./errors.ts";
 export * from "./event_stream.ts";
-export * from "./os/files.ts";
 export * from "./formats.ts";
 export * from "./lsn.ts";
-export * from "./ports.ts";
+export * from "./os/accounts.ts";
+export * from "./os/cgroup.ts";
+export * from "./os/destroy.ts";
+export * from "./os/file_limits.ts";
+export * from "./os/files.ts";
+export * from "./os/libc.ts";
+export * from "./os/priority.ts";
 export * from "./os/processes.ts";
-export * from "./program.ts";
+export * from "./os/program.ts";
+export * from "./os/subprocess.ts";
+export * from "./ports.ts";
 export * from "./random.ts";
 export * from "./scope.ts";
 export * from "./sequence_map.ts";
+export * from "./streams.ts";
+export * from "./suggestions.ts";
 export * from "./text.ts";
+export * from "./timers.ts";
+export * from "./tls_errors.ts";
 export * from "./units.ts";
 export * from "./value_types.ts";
 export * from "./wait.ts";

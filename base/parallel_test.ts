@@ -1,6 +1,6 @@
 import { assertEquals, assertRejects } from "@std/assert";
 import { setImmediate } from "node:timers/promises";
-import { forEachInParallel, numbersBetween } from "./wait.ts";
+import { forEachInParallel, numbersBetween } from "./concurrency.ts";
 
 Deno.test("forEachInParallel() runs all items, as many at a time as allowed", async () => {
   for (const [count, limit] of [[0, 2], [5, 1], [9, 3], [2, 8]] as const) {

@@ -1,3 +1,9 @@
+/**
+ * Socket helpers: find free TCP ports, connect with cancellation and a DNS fallback, probe whether a port is open, and
+ * work around the length limit of Unix socket paths.
+ *
+ * @module
+ */
 import { closeSync, openSync } from "node:fs";
 import { basename, dirname } from "node:path";
 import type { HostPort } from "./address.ts";
@@ -84,10 +90,11 @@ export type PortState =
 export async function connectTo(address: HostPort, signal: AbortSignal): Promise<Deno.TcpConn> {
   const hosts = await PEER_ADDRESSES.fallbackFor(address.host);
   if (hosts.length === 0) return await connectOnce(address, signal);
-  // The attempts run at once, because an unreachable address would use up the caller's deadline.
+  // The attempts run concurrently, because an unreachable address would use up the caller's deadline.
   const connected = new AbortController();
   const attempts = hosts.map(async (host) => {
     const connection = await connectOnce({ host, port: address.port }, AbortSignal.any([signal, connected.signal]));
+    // Only the first connection is used.
     if (connected.signal.aborted) connection.close();
     connected.abort();
     return connection;
@@ -99,17 +106,19 @@ export async function connectTo(address: HostPort, signal: AbortSignal): Promise
 }
 
 async function connectOnce(address: HostPort, signal: AbortSignal): Promise<Deno.TcpConn> {
-  const ending = new AbortController();
+  const delayed = new AbortController();
   // Deno leaks a connection that is established in the same event loop turn in which its signal is aborted. So abort
   // one turn later, when such a connection has been returned.
-  const end = (): void => void setImmediate(() => ending.abort(signal.reason));
+  const onAbort = (): void => {
+    setImmediate(() => delayed.abort(signal.reason));
+  };
   signal.throwIfAborted();
-  signal.addEventListener("abort", end, { once: true });
+  signal.addEventListener("abort", onAbort, { once: true });
   try {
     const { host: hostname, port } = address;
-    return await Deno.connect({ hostname, port, signal: ending.signal });
+    return await Deno.connect({ hostname, port, signal: delayed.signal });
   } finally {
-    signal.removeEventListener("abort", end);
+    signal.removeEventListener("abort", onAbort);
   }
 }
 
@@ -121,6 +130,7 @@ export async function probePort(address: HostPort, signal: AbortSignal): Promise
     return { kind: "listening" };
   } catch (error) {
     if (error instanceof Deno.errors.ConnectionRefused) return { kind: "refused" };
+    // No other failure says anything about the remote process.
     return { kind: "unknown", why: messageOf(error) };
   }
 }
@@ -144,10 +154,11 @@ export interface SocketPath extends Disposable {
  *
  * @example Usage
  * ```ts
+ * import { assertEquals } from "@std/assert";
  * import { openSocketPath } from "./ports.ts";
  *
  * using short = openSocketPath("/run/pgraft/api.sock");
- * if (short.path !== "/run/pgraft/api.sock") throw new Error("It is short enough as it is");
+ * assertEquals(short.path, "/run/pgraft/api.sock");
  * ```
  */
 export function openSocketPath(path: string): SocketPath {

@@ -1,4 +1,14 @@
-/** A source of random numbers. It is injected, so that a seed can replay a run. */
+/**
+ * Random numbers. Code that the simulators run takes a {@linkcode Random}, so that a seed reproduces a run. Secrets and
+ * unique names always come from the system's cryptographic generator.
+ *
+ * @module
+ */
+
+const UINT32_RANGE = 2 ** 32;
+const UINT24_RANGE = 2 ** 24;
+
+/** A source of random numbers. */
 export interface Random {
   /** Returns a number from 0 (inclusive) to 1 (exclusive). */
   next(): number;
@@ -15,7 +25,7 @@ export function nextRandom(random: RandomState): number {
   random.state = (random.state + 0x6d2b79f5) | 0;
   let t = Math.imul(random.state ^ (random.state >>> 15), 1 | random.state);
   t = (t + Math.imul(t ^ (t >>> 7), 61 | t)) ^ t;
-  return ((t ^ (t >>> 14)) >>> 0) / 4294967296;
+  return ((t ^ (t >>> 14)) >>> 0) / UINT32_RANGE;
 }
 
 /**
@@ -23,11 +33,12 @@ export function nextRandom(random: RandomState): number {
  *
  * @example Usage
  * ```ts
+ * import { assertEquals } from "@std/assert";
  * import { seededRandom } from "./random.ts";
  *
  * const first = seededRandom(7).next();
  * const again = seededRandom(7).next();
- * if (first !== again) throw new Error("A seed must replay");
+ * assertEquals(first, again);
  * ```
  */
 export function seededRandom(seed: number): Random {
@@ -36,7 +47,7 @@ export function seededRandom(seed: number): Random {
 }
 
 /**
- * Makes a source of unpredictable random numbers.
+ * Creates a source of unpredictable random numbers.
  *
  * @returns The source, backed by the platform's cryptographic generator.
  */
@@ -45,7 +56,7 @@ export function systemRandom(): Random {
   return {
     next: () => {
       crypto.getRandomValues(buffer);
-      return (buffer[0] ?? 0) / 4294967296;
+      return (buffer[0] ?? 0) / UINT32_RANGE;
     },
   };
 }
@@ -57,9 +68,9 @@ export function randomBelow(random: Random, below: number): number {
 
 /** Draws an identity of 48 random bits, never 0. */
 export function randomIdentity(random: Random): number {
-  const high = randomBelow(random, 0x1000000);
-  const low = randomBelow(random, 0x1000000);
-  return high * 0x1000000 + low || 1;
+  const high = randomBelow(random, UINT24_RANGE);
+  const low = randomBelow(random, UINT24_RANGE);
+  return Math.max(1, high * UINT24_RANGE + low);
 }
 
 /** Generates cryptographically secure random bytes, as hexadecimal digits. */

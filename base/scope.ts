@@ -1,8 +1,15 @@
-/** Made once, because an exception with its stack costs more than all the rest of a scope. */
+/**
+ * Structured concurrency. Every background task belongs to a {@linkcode Scope}, so that a shutdown can cancel it and
+ * wait for it, and so that its failure is never lost.
+ *
+ * @module
+ */
+
+/** The abort reason. It is shared, because capturing a stack trace costs more than the rest of a scope. */
 const CLOSED = new DOMException("The signal has been aborted", "AbortError");
 
 /**
- * The one owner of background work. `close()`, or the end of `await using`, takes three steps:
+ * Owns tasks and resources. `close()`, or the end of `await using`, takes three steps:
  *
  * 1. It aborts `signal`, which tells the tasks to end.
  * 2. It waits for every task, also for those that start meanwhile, and for the others if one fails.
@@ -29,23 +36,25 @@ export class Scope implements AsyncDisposable {
     return this.#tasks.size === 0;
   }
 
-  /** Starts a task. Its failure is a bug: it ends the process, or fails a `close()` that waits for it. */
+  /** Starts a task. A rejection is a bug: it crashes the process, or rejects a `close()` that is waiting for it. */
   spawn(run: (signal: AbortSignal) => Promise<unknown>): void {
     const task: Promise<unknown> = run(this.signal).finally(() => this.#tasks.delete(task));
     this.#tasks.add(task);
   }
 
-  /** Starts a task at the abort, or now if that is over. It is for ending work that takes no signal. */
+  /** Starts a task when the scope aborts, or now if it has. Use it to stop work that does not accept a signal. */
   onAbort(run: () => unknown): void {
     const start = (): void => this.spawn(async () => await run());
     if (this.signal.aborted) start();
     else this.signal.addEventListener("abort", start);
   }
 
+  /** Registers a resource, which is disposed of after all tasks have finished. */
   use<T extends AsyncDisposable | Disposable | null>(resource: T): T {
     return this.#resources.use(resource);
   }
 
+  /** Registers a function that runs after all tasks have finished. */
   defer(release: () => void | Promise<void>): void {
     this.#resources.defer(release);
   }
@@ -55,9 +64,10 @@ export class Scope implements AsyncDisposable {
     this.#controller.abort(CLOSED);
   }
 
-  /** All calls wait for the same closing, so a task of this scope must not await it. */
+  /** Closes the scope. It is idempotent. A task of this scope must not await it, because it would wait for itself. */
   close(): Promise<void> {
-    return this.#closing ??= this.#close();
+    this.#closing ??= this.#close();
+    return this.#closing;
   }
 
   [Symbol.asyncDispose](): Promise<void> {
@@ -70,13 +80,13 @@ export class Scope implements AsyncDisposable {
     let failure: PromiseRejectedResult | undefined;
     while (!this.isIdle) {
       const results = await Promise.allSettled(this.#tasks);
-      failure ??= results.find((one) => one.status === "rejected");
+      failure ??= results.find((result) => result.status === "rejected");
     }
     if (failure) throw failure.reason;
   }
 }
 
-/** Resolves when `work` has ended in either way. It is for work whose error another caller receives. */
+/** Resolves when `work` settles, and ignores its outcome. Use it only if another caller handles the error. */
 export function endOf(work: Promise<unknown> | null | undefined): Promise<void> {
   // deno-lint-ignore house/owned-work -- The rule lets only a promise with a name come here.
   return Promise.resolve(work).then(() => {}, () => {});

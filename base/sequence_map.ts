@@ -1,3 +1,9 @@
+/**
+ * A ring-buffer map for hot paths, which avoids the garbage collection cost of a `Map` with short-lived entries.
+ *
+ * @module
+ */
+
 const INITIAL_CAPACITY = 64;
 /** A larger capacity is released when the map becomes empty. */
 const MAX_IDLE_CAPACITY = 1024;
@@ -11,7 +17,7 @@ const MAX_IDLE_CAPACITY = 1024;
  */
 export class SequenceMap<T extends object> {
   /** The slot of a value is its key modulo the capacity. */
-  #slots = makeSlots<T>(INITIAL_CAPACITY);
+  #slots = createSlots<T>(INITIAL_CAPACITY);
   #size = 0;
   /** All keys are in the range [first, end). */
   #first = 0;
@@ -33,11 +39,7 @@ export class SequenceMap<T extends object> {
   set(key: number, value: T): void {
     const first = this.#size === 0 ? key : Math.min(this.#first, key);
     const end = this.#size === 0 ? key + 1 : Math.max(this.#end, key + 1);
-    if (end - first > this.#slots.length) {
-      const slots = makeSlots<T>(2 ** Math.ceil(Math.log2(end - first)));
-      for (let old = this.#first; old < this.#end; old++) slots[old % slots.length] = this.get(old);
-      this.#slots = slots;
-    }
+    if (end - first > this.#slots.length) this.#grow(end - first);
     this.#first = first;
     this.#end = end;
     if (this.get(key) === undefined) this.#size++;
@@ -65,6 +67,13 @@ export class SequenceMap<T extends object> {
     }
   }
 
+  /** Moves the entries to a buffer whose size is the next power of two. */
+  #grow(minCapacity: number): void {
+    const slots = createSlots<T>(2 ** Math.ceil(Math.log2(minCapacity)));
+    for (let key = this.#first; key < this.#end; key++) slots[key % slots.length] = this.get(key);
+    this.#slots = slots;
+  }
+
   #clear(key: number): void {
     if (this.get(key) === undefined) return;
     this.#slots[key % this.#slots.length] = undefined;
@@ -78,10 +87,10 @@ export class SequenceMap<T extends object> {
       return;
     }
     this.#first = this.#end;
-    if (this.#slots.length > MAX_IDLE_CAPACITY) this.#slots = makeSlots(INITIAL_CAPACITY);
+    if (this.#slots.length > MAX_IDLE_CAPACITY) this.#slots = createSlots(INITIAL_CAPACITY);
   }
 }
 
-function makeSlots<T>(capacity: number): (T | undefined)[] {
+function createSlots<T>(capacity: number): (T | undefined)[] {
   return new Array(capacity).fill(undefined);
 }

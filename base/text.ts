@@ -1,3 +1,9 @@
+/**
+ * Quotes, splits and formats text for SQL, PostgreSQL's settings and the commands that messages suggest.
+ *
+ * @module
+ */
+
 /** Quotes a name for SQL. */
 export function quoteIdentifier(name: string): string {
   return `"${name.replaceAll('"', '""')}"`;
@@ -6,80 +12,25 @@ export function quoteIdentifier(name: string): string {
 /** Quotes a text for SQL. The result is one line, and means the same with any `standard_conforming_strings`. */
 export function quoteLiteral(text: string): string {
   const escaped = text.replaceAll("\\", "\\\\").replaceAll("\n", "\\n").replaceAll("\r", "\\r");
-  return `${escaped === text ? "" : "E"}'${escaped.replaceAll("'", "''")}'`;
+  const prefix = escaped === text ? "" : "E";
+  return `${prefix}'${escaped.replaceAll("'", "''")}'`;
 }
 
-/** Quotes a word of a suggested command. Database users choose some of the names, and an operator pastes them. */
+/** Quotes a shell word if necessary. Operators paste suggested commands, which may contain names chosen by users. */
 export function commandWord(text: string): string {
   return /^[\w@./:=-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
-}
-
-/** Counts the insertions, deletions, replacements and swaps of neighbours between two words. */
-export function editDistance(a: string, b: string): number {
-  let beforeLast: number[] = [];
-  let last = Array.from({ length: b.length + 1 }, (_, column) => column);
-  for (let row = 1; row <= a.length; row++) {
-    const current = [row];
-    for (let column = 1; column <= b.length; column++) {
-      const same = a[row - 1] === b[column - 1];
-      let cost = Math.min(
-        (last[column] ?? 0) + 1,
-        (current[column - 1] ?? 0) + 1,
-        (last[column - 1] ?? 0) + (same ? 0 : 1),
-      );
-      const swapped = row > 1 && column > 1 && a[row - 1] === b[column - 2] && a[row - 2] === b[column - 1];
-      if (swapped) cost = Math.min(cost, (beforeLast[column - 2] ?? 0) + 1);
-      current.push(cost);
-    }
-    beforeLast = last;
-    last = current;
-  }
-  return last[b.length] ?? 0;
-}
-
-/** Returns how much a known word may differ from a mistyped word and still be suggested. */
-export function maxSuggestionDistance(word: string): number {
-  return Math.max(2, Math.floor(word.length / 3));
-}
-
-/**
- * Suggests a known word for a mistyped one; null if none is near enough. In a tie the first wins.
- *
- * @example Usage
- * ```ts
- * import { findNearestWord } from "./text.ts";
- *
- * const meant = findNearestWord("swithcover", ["failover", "switchover"]);
- * if (meant !== "switchover") throw new Error("Two swapped letters are one change");
- * ```
- */
-export function findNearestWord(word: string, known: Iterable<string>): string | null {
-  let best: string | null = null;
-  let bestDistance = maxSuggestionDistance(word) + 1;
-  for (const candidate of known) {
-    const distance = editDistance(word, candidate);
-    if (distance >= bestDistance) continue;
-    best = candidate;
-    bestDistance = distance;
-  }
-  return best;
-}
-
-/** Returns the "did you mean" suffix of a message; empty without a suggestion. */
-export function didYouMean(meant: string | null): string {
-  return meant === null ? "" : `; did you mean ${meant}`;
 }
 
 /** The longest name that PostgreSQL keeps. */
 const MAX_IDENTIFIER_BYTES = 63;
 
-/** Shortens a name at a character, as PostgreSQL does. */
+/** Truncates an identifier at a character boundary, as PostgreSQL does. */
 export function clipIdentifier(name: string): string {
   const { read } = new TextEncoder().encodeInto(name, new Uint8Array(MAX_IDENTIFIER_BYTES));
   return name.slice(0, read);
 }
 
-/** Says whom commits wait for, if `required` of the standbys must confirm them. */
+/** Describes which standbys must confirm a commit, such as `any 2 of a, b, c`. */
 export function describeQuorum(required: number, standbys: readonly string[]): string {
   if (required === 0) return "no standby";
   if (standbys.length === 0) return "the first standby";
@@ -89,19 +40,30 @@ export function describeQuorum(required: number, standbys: readonly string[]): s
 
 /** The names in a list such as `shared_preload_libraries`. As in PostgreSQL, a comma in quotes separates nothing. */
 export function splitLibraries(list = ""): string[] {
-  return [...list.matchAll(/\s*"([^"]*)"|[^,]+/g)].flatMap(([one, quoted]) => quoted ?? (one.trim() || []));
+  const names: string[] = [];
+  for (const [item, quoted] of list.matchAll(/\s*"([^"]*)"|[^,]+/g)) {
+    if (quoted !== undefined) names.push(quoted);
+    else if (item.trim() !== "") names.push(item.trim());
+  }
+  return names;
 }
 
-/** Adds to a value of `shared_preload_libraries` those that it lacks. Citus refuses to start unless it is the first. */
+/** Adds missing libraries to a value of `shared_preload_libraries`. Citus refuses to start unless it comes first. */
 export function withLibraries(value: string, wanted: readonly string[]): string {
-  const has = splitLibraries(value).map((one) => one.replaceAll(/^.*\/|\.so$/g, ""));
-  return wanted.filter((one) => !has.includes(one)).reduce(
-    (text, one) => text.trim() === "" ? one : one === "citus" ? `${one},${text}` : `${text},${one}`,
-    value,
-  );
+  // Compare names without their directory and extension.
+  const existing = splitLibraries(value).map((path) => path.replaceAll(/^.*\/|\.so$/g, ""));
+
+  let result = value;
+  for (const library of wanted) {
+    if (existing.includes(library)) continue;
+    if (result.trim() === "") result = library;
+    else if (library === "citus") result = `${library},${result}`;
+    else result = `${result},${library}`;
+  }
+  return result;
 }
 
-/** What a sentence calls the member with an ID. */
+/** Returns a member's display name. */
 export type NameOf = (id: number) => string;
 
 /** A member as the argument of a `ctl` command. A name of digits would be taken for another member's ID. */

@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { tlsErrorCodeOf } from "./errors.ts";
+import { tlsErrorCodeOf } from "./tls_errors.ts";
 
 Deno.test("tlsErrorCodeOf() finds the most specific code, also in a cause", () => {
   const table = [

@@ -1,28 +1,43 @@
+/**
+ * Parses and formats sizes, durations and timestamps. The units are those of postgresql.conf.
+ *
+ * @module
+ */
+
 /** In ascending order. */
-const BYTE_UNITS: ReadonlyMap<string, number> = new Map([["kB", 1024], ["MB", 1024 ** 2], ["GB", 1024 ** 3], [
-  "TB",
-  1024 ** 4,
-]]);
+const BYTE_UNITS: ReadonlyMap<string, number> = new Map([
+  ["kB", 1024],
+  ["MB", 1024 ** 2],
+  ["GB", 1024 ** 3],
+  ["TB", 1024 ** 4],
+]);
 
 /** A unit in which a duration may be written. */
 export type DurationUnit = "ms" | "s" | "min" | "h" | "d";
 
-const DURATION_UNITS_MS: ReadonlyMap<string, number> = new Map([["ms", 1], ["s", 1000], ["min", 60_000], [
-  "h",
-  3_600_000,
-], ["d", 86_400_000]]);
+const DURATION_UNITS_MS: ReadonlyMap<string, number> = new Map([
+  ["ms", 1],
+  ["s", 1000],
+  ["min", 60_000],
+  ["h", 3_600_000],
+  ["d", 86_400_000],
+]);
 
-/** A fraction is accepted only if the result is an integer (`1.5kB`). */
+/** Parses a number with an optional unit. A fraction is accepted only if the result is an integer (`1.5kB`). */
 function parseQuantity(text: string, factorOf: (unit: string) => number | undefined): number | null {
   const [, count, unit = ""] = /^(\d{1,15}(?:\.\d{1,6})?)\s*([A-Za-z]*)$/.exec(text.trim()) ?? [];
-  const value = Number(count) * (factorOf(unit) ?? NaN);
+  const factor = factorOf(unit);
+  if (count === undefined || factor === undefined) return null;
+  const value = Number(count) * factor;
   return Number.isSafeInteger(value) ? value : null;
 }
 
 /** Uses the largest unit that gives an integer; null if there is none. */
 function formatQuantity(value: number, units: ReadonlyMap<string, number>): string | null {
-  const found = [...units].findLast(([, factor]) => value >= factor && value % factor === 0);
-  return found ? `${value / found[1]}${found[0]}` : null;
+  for (const [unit, factor] of [...units].reverse()) {
+    if (value >= factor && value % factor === 0) return `${value / factor}${unit}`;
+  }
+  return null;
 }
 
 /**
@@ -31,16 +46,22 @@ function formatQuantity(value: number, units: ReadonlyMap<string, number>): stri
  *
  * @example Usage
  * ```ts
+ * import { assertEquals } from "@std/assert";
  * import { parseByteSize } from "./units.ts";
  *
- * if (parseByteSize("64kB") !== 65536) throw new Error("A kB is 1024 bytes");
+ * assertEquals(parseByteSize("64kB"), 65536);
  * ```
  */
 export function parseByteSize(text: string): number | null {
-  return parseQuantity(
-    text.toLowerCase(),
-    (unit) => unit === "" || unit === "b" ? 1 : [...BYTE_UNITS].find(([name]) => name.toLowerCase() === unit)?.[1],
-  );
+  return parseQuantity(text.toLowerCase(), bytesPerUnit);
+}
+
+function bytesPerUnit(lowercaseUnit: string): number | undefined {
+  if (lowercaseUnit === "" || lowercaseUnit === "b") return 1;
+  for (const [name, factor] of BYTE_UNITS) {
+    if (name.toLowerCase() === lowercaseUnit) return factor;
+  }
+  return undefined;
 }
 
 /** Formats a size in the largest unit that gives an integer, so that it parses back exactly. */
@@ -54,10 +75,11 @@ export function formatByteSize(bytes: number): string {
  *
  * @example Usage
  * ```ts
+ * import { assertEquals } from "@std/assert";
  * import { parseDurationMs } from "./units.ts";
  *
- * if (parseDurationMs("5s") !== 5000) throw new Error("A second has 1000 ms");
- * if (parseDurationMs("2", { unit: "min" }) !== 120_000) throw new Error("Minutes were meant");
+ * assertEquals(parseDurationMs("5s"), 5000);
+ * assertEquals(parseDurationMs("2", { unit: "min" }), 120_000);
  * ```
  */
 export function parseDurationMs(text: string, { unit = "ms" }: { readonly unit?: DurationUnit } = {}): number | null {
@@ -94,9 +116,16 @@ const TIMESTAMP = /^(\d{4}-\d\d-\d\d)[T ](\d\d:\d\d(?::\d\d(?:\.\d+)?)?) ?(Z|[+-
 /** Parses a date and time; null if it is invalid. The default zone is the local one. */
 export function parseTimestamp(text: string): number | null {
   const [, day, time, zone = ""] = TIMESTAMP.exec(text) ?? [];
-  const atMs = Date.parse(`${day}T${time}${zone.length === 3 ? `${zone}:00` : zone}`);
+  if (day === undefined) return null;
+
+  // PostgreSQL prints an offset as "+02", but Date.parse() needs the minutes.
+  const offset = zone.length === "+02".length ? `${zone}:00` : zone;
+  const atMs = Date.parse(`${day}T${time}${offset}`);
+  if (Number.isNaN(atMs)) return null;
+
   // Date.parse() rolls 30 February over into March.
-  return day && !Number.isNaN(atMs) && new Date(day).toISOString().startsWith(day) ? atMs : null;
+  const isRealDate = new Date(day).toISOString().startsWith(day);
+  return isRealDate ? atMs : null;
 }
 
 /** Formats a time in ISO 8601; null stays null. */

@@ -1,3 +1,10 @@
+/**
+ * The interface for parsing a value from text, which configuration settings and command-line options share, and the
+ * limits that more than one layer validates.
+ *
+ * @module
+ */
+
 /** The result of parsing a value. `reason` adds detail to the error. */
 type ParsedValue<T> = { readonly ok: true; readonly value: T } | { readonly ok: false; readonly reason?: string };
 
@@ -31,3 +38,9 @@ export function parsedValue<T>(value: T | null | undefined): ParsedValue<T> {
 export function parsedInRange(value: number | null, { min, max }: ValueRange): ParsedValue<number> {
   return parsedValue(value !== null && value >= min && value <= max ? value : null);
 }
+
+/**
+ * The minimum election timeout, in heartbeats. With less, one lost packet would cause an election. Nodes also check
+ * replicated timing changes against it, so all versions must agree on it.
+ */
+export const MIN_HEARTBEATS = 3;

@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { currentUserAndGroup, findAccount, findGroup } from "./processes.ts";
+import { currentUserAndGroup, findAccount, findGroup } from "./accounts.ts";
 
 Deno.test("findAccount() finds users by name and uid, and returns null for unknown ones", () => {
   const root = findAccount("root");

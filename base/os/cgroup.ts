@@ -1,30 +1,44 @@
+/**
+ * Reads the memory and CPU limits that a container or a systemd unit imposes on this process, from cgroup v1 or v2. The
+ * `root` parameters let tests supply their own /proc and /sys.
+ *
+ * @module
+ */
 import { join } from "node:path";
+import { nullIfInaccessible, readKernelFile } from "./processes.ts";
 
-/** Reads a file of /proc or /sys; null if it is gone or may not be read. */
-export function readKernelFile(path: string): string | null {
-  try {
-    return Deno.readTextFileSync(path);
-  } catch {
-    return null;
-  }
-}
+/** Where each cgroup version keeps a limit. */
+const MEMORY = {
+  v1: { mount: "sys/fs/cgroup/memory", file: "memory.limit_in_bytes" },
+  v2: { mount: "sys/fs/cgroup", file: "memory.max" },
+};
+const CPU = {
+  v1: { mount: "sys/fs/cgroup/cpu", file: "cpu.cfs_quota_us" },
+  v2: { mount: "sys/fs/cgroup", file: "cpu.max" },
+};
 
-/** The lowest memory limit of this process's cgroup and those above it, in either version; Infinity without one. */
+/** The lowest memory limit, in bytes, of this process's cgroup and its ancestors; Infinity if there is none. */
 export async function readMemoryLimit(root = "/"): Promise<number> {
-  const read = (...path: string[]): Promise<string> => Deno.readTextFile(join(root, ...path)).catch(() => "");
-  let least = Infinity;
-  for (const [, isOld, path = ""] of (await read("proc/self/cgroup")).matchAll(/^\d+:(memory)?:(.*)$/gm)) {
-    const names = path.split("/");
-    for (let depth = 1; depth <= names.length; depth++) {
-      const [top, file] = isOld ? ["memory", "memory.limit_in_bytes"] : ["", "memory.max"];
-      least = Math.min(least, Number(await read("sys/fs/cgroup", top, ...names.slice(0, depth), file)) || Infinity);
+  const read = async (...path: string[]): Promise<string> =>
+    await Deno.readTextFile(join(root, ...path)).catch(nullIfInaccessible) ?? "";
+
+  // Each line is "ID:CONTROLLERS:PATH". In v2 the list of controllers is empty.
+  const memberships = await read("proc/self/cgroup");
+  let lowest = Infinity;
+  for (const [, controller, path = ""] of memberships.matchAll(/^\d+:(memory)?:(.*)$/gm)) {
+    const { mount, file } = controller ? MEMORY.v1 : MEMORY.v2;
+    let directory = mount;
+    for (const name of path.split("/")) {
+      directory = join(directory, name);
+      const limit = Number(await read(directory, file));
+      if (limit > 0) lowest = Math.min(lowest, limit);
     }
   }
-  // Version 1 writes "no limit" as a huge number.
-  return least < Number.MAX_SAFE_INTEGER ? least : Infinity;
+  // v2 writes "no limit" as "max", and v1 as a huge number.
+  return lowest < Number.MAX_SAFE_INTEGER ? lowest : Infinity;
 }
 
-/** A cgroup among whose processes the kernel divides the processor time that the group gets. */
+/** A cgroup whose processes share its CPU time. */
 interface CpuGroup {
   /** The quota; Infinity for none. */
   readonly cores: number;
@@ -32,17 +46,25 @@ interface CpuGroup {
   readonly throttled: number;
 }
 
-/** This process's cgroup, in either version, if it is a container's or has a CPU quota. */
+/** This process's cgroup if it is a container's or has a CPU quota; otherwise null. */
 export function readCpuGroup(root = "/"): CpuGroup | null {
   const read = (...path: string[]): string | null => readKernelFile(join(root, ...path));
-  const own = read("proc/self/cgroup") ?? "";
-  const old = /^\d+:(?:\w+,)*cpu(?:,\w+)*:(.*)$/m.exec(own);
-  const [top, file] = old ? ["sys/fs/cgroup/cpu", "cpu.cfs_quota_us"] : ["sys/fs/cgroup", "cpu.max"];
-  // A container sees its own cgroup at the top. The machine's top has no cpu.max, and only it has a release_agent.
-  const isContainer = read(top, file) !== null && read(top, "release_agent") === null;
-  const path = isContainer ? top : join(top, (old ?? /^0::(.*)$/m.exec(own))?.[1] ?? "");
-  const [quota, period = read(path, "cpu.cfs_period_us")] = read(path, file)?.split(" ") ?? [];
+
+  const memberships = read("proc/self/cgroup") ?? "";
+  const v1Path = /^\d+:(?:\w+,)*cpu(?:,\w+)*:(.*)$/m.exec(memberships)?.[1];
+  const v2Path = /^0::(.*)$/m.exec(memberships)?.[1];
+  const { mount, file } = v1Path === undefined ? CPU.v2 : CPU.v1;
+
+  // A container sees its own cgroup as the root. The host's root has no cpu.max in v2, and a release_agent in v1.
+  const isContainer = read(mount, file) !== null && read(mount, "release_agent") === null;
+  const directory = isContainer ? mount : join(mount, v1Path ?? v2Path ?? "");
+
+  // v2 has "QUOTA PERIOD" in one file, and v1 a file for each. An unlimited quota is "max" or -1.
+  const [quota, v2Period] = read(directory, file)?.split(" ") ?? [];
+  const period = v2Period ?? read(directory, "cpu.cfs_period_us");
   const cores = Number(quota) > 0 ? Number(quota) / Number(period) : Infinity;
   if (!isContainer && cores === Infinity) return null;
-  return { cores, throttled: Number(/^nr_throttled (\d+)/m.exec(read(path, "cpu.stat") ?? "")?.[1] ?? 0) };
+
+  const [, throttled = "0"] = /^nr_throttled (\d+)/m.exec(read(directory, "cpu.stat") ?? "") ?? [];
+  return { cores, throttled: Number(throttled) };
 }

@@ -1,5 +1,13 @@
-import { removeIfThere } from "./files.ts";
+/**
+ * The single entry point for deleting, overwriting or rewinding data and WAL, and for expelling a member.
+ *
+ * pgraft must never destroy what may be the only good copy of a commit. So each caller has to state why that is not the
+ * case, and the reason is logged. The lint rule `destroy-gate` rejects destructive calls that bypass this module.
+ *
+ * @module
+ */
 import { formatLsn, type Lsn } from "../lsn.ts";
+import { removeIfThere } from "./files.ts";
 
 /** Why data, WAL or a member is not the only good copy. A new way to destroy one needs a case here. */
 export type Expendable =
@@ -9,14 +17,15 @@ export type Expendable =
   | { readonly kind: "no_records" }
   /** WAL whose records are, or are about to be, durable in another file. */
   | { readonly kind: "superseded" }
-  /** What is left of something that has passed the gate with another reason. */
+  /** The remains of something whose destruction was already justified by another reason. */
   | { readonly kind: "given_up" }
-  /** WAL or a backup that no retention policy and no archive asks for. */
+  /** WAL or a backup that no retention policy or archive needs. */
   | { readonly kind: "unwanted" }
-  /** A member's spare copy of WAL that is not archived yet, on a disk that PostgreSQL needs. */
+  /** A redundant copy of unarchived WAL, whose disk space PostgreSQL needs. */
   | { readonly kind: "no_room" }
-  /** A whole clone is ready to take its place, and the copy before it is still kept (R29). */
+  /** A complete clone is ready to replace it, and the data directory before it is still retained (R29). */
   | { readonly kind: "cloned"; readonly source: string }
+  /** The clone that replaced it is now streaming. */
   | { readonly kind: "clone_streams"; readonly upstream: number }
   /** The open primary's history holds all of its WAL (R4). */
   | { readonly kind: "held_by_primary"; readonly primary: number; readonly epoch: number }
@@ -26,16 +35,16 @@ export type Expendable =
   | { readonly kind: "half_rewound" }
   /** A major upgrade is committed, or over (R44). */
   | { readonly kind: "upgraded" }
-  /** No sync rule names the member any more (R18). */
+  /** The member is no longer a synchronous standby under any rule (R18). */
   | { readonly kind: "left_rules" }
   /** The member has come back without its disk, and the cluster does not need that disk's data (R34). */
   | { readonly kind: "replaced" }
-  /** Nothing proves it: an operator has taken the decision with this command. */
+  /** There is no proof, but an operator has requested it with this command. */
   | { readonly kind: "operator"; readonly command: string };
 
 type DestructionLog = (level: "debug" | "info", message: string) => void;
 
-/** The reasons that occur in the daily work of a healthy node. */
+/** Reasons that occur in normal operation, and are logged only at debug level. */
 const ROUTINE: readonly Expendable["kind"][] = ["scratch", "no_records", "superseded", "given_up", "unwanted"];
 
 let log: DestructionLog | null = null;
@@ -46,8 +55,7 @@ export function logDestructionTo(sink: DestructionLog | null): void {
 }
 
 /**
- * The one gate for whatever removes, overwrites or rewinds a data directory or WAL, or expels a member. The reason is
- * logged first, so that it is there after a crash. The lint rule `destroy-gate` refuses such calls anywhere but in `act`.
+ * Logs a destructive action with its reason, and then runs it. In that order, the entry survives a crash in between.
  *
  * @param what The action, as the start of a sentence: `Deleting "/data/pg.pgraft-old"`.
  */
@@ -56,10 +64,15 @@ export function destroy<T>(what: string, reason: Expendable, act: () => Promise<
   return act();
 }
 
-/** Deletes a file or a directory through the gate, if it is there. */
+/** Deletes a file or directory tree through {@linkcode destroy}. A missing path is neither logged nor an error. */
 export async function destroyPath(path: string, reason: Expendable): Promise<void> {
-  const isMissing = await Deno.lstat(path).then(() => false, (error) => error instanceof Deno.errors.NotFound);
-  if (!isMissing) await destroy(`Deleting "${path}"`, reason, () => removeIfThere(path));
+  try {
+    await Deno.lstat(path);
+  } catch (error) {
+    // After any other error the path may exist, so attempt the removal and let it report the failure.
+    if (error instanceof Deno.errors.NotFound) return;
+  }
+  await destroy(`Deleting "${path}"`, reason, () => removeIfThere(path));
 }
 
 function describe(reason: Expendable): string {

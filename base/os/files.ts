@@ -1,14 +1,12 @@
+/**
+ * File helpers: operations for which a missing path is not an error, complete reads and writes, and crash-safe
+ * replacement. To delete a database's data or WAL, use destroy.ts instead.
+ *
+ * @module
+ */
 import { dirname } from "node:path";
-import { readKernelFile } from "./cgroup.ts";
-import { messageOf, nullIf } from "../errors.ts";
-import { currentUserAndGroup } from "./processes.ts";
+import { nullIf } from "../errors.ts";
 import { endOf } from "../scope.ts";
-
-/** File descriptors reserved for Raft's log, the agent, backups and outgoing connections. */
-const RESERVED_FILES = 512;
-const MAX_API_FILES = 4096;
-const MAX_PEER_FILES = 2048;
-const MAX_BRIDGE_FILES = 512;
 
 /** Awaits a file operation. Returns null if its path does not exist. */
 export async function nullIfMissing<T>(operation: Promise<T>): Promise<T | null> {
@@ -40,7 +38,7 @@ export async function syncPath(path: string): Promise<void> {
   await file.sync();
 }
 
-/** Returns null if the file does not exist. */
+/** Reads a text file; null if it does not exist. */
 export async function readTextFileIfExists(path: string): Promise<string | null> {
   return await nullIfMissing(Deno.readTextFile(path)).catch(nullIfBelowFile);
 }
@@ -48,7 +46,8 @@ export async function readTextFileIfExists(path: string): Promise<string | null>
 /** Writes the whole buffer. On a nearly full disk, a single `write()` may write only a part. */
 export async function writeAll(file: Pick<Deno.FsFile, "write">, content: string | Uint8Array): Promise<void> {
   const data = typeof content === "string" ? new TextEncoder().encode(content) : content;
-  for (let at = 0; at < data.length;) at += await file.write(data.subarray(at));
+  let written = 0;
+  while (written < data.length) written += await file.write(data.subarray(written));
 }
 
 /** Reads until the buffer is full or the file ends. Returns the number of bytes. */
@@ -62,7 +61,7 @@ export async function readFully(file: Pick<Deno.FsFile, "read">, into: Uint8Arra
   return length;
 }
 
-/** The last write of each file that is being written. Overlapping ones would rename each other's temporary file. */
+/** The latest pending write of each file. Writes are chained, because they share one temporary file. */
 const LAST_WRITES = new Map<string, Promise<void>>();
 
 /**
@@ -97,54 +96,4 @@ async function replaceFile(path: string, content: string | Uint8Array, draft: st
   await writeNewFile(draft, content);
   await Deno.rename(draft, path);
   await syncPath(dirname(path));
-}
-
-/** Returns this process's limit of open files. Deno has raised it to the hard limit. */
-export function openFileLimit(): number {
-  return Number(/^Max open files +(\d+)/m.exec(readKernelFile("/proc/self/limits") ?? "")?.[1] ?? Infinity);
-}
-
-/** Divides the file descriptor limit, so that incoming connections can't starve the node itself. */
-export function shareFiles(limit: number): Readonly<Record<"api" | "peers" | "bridge" | "router", number>> {
-  const free = Math.max(limit - RESERVED_FILES, limit / 2);
-  const share = (part: number, max: number): number => Math.min(Math.floor(free * part), max);
-  const api = share(1 / 4, MAX_API_FILES);
-  const peers = share(1 / 8, MAX_PEER_FILES);
-  const bridge = share(1 / 8, MAX_BRIDGE_FILES);
-  return { api, peers, bridge, router: Math.floor(free) - api - peers - bridge };
-}
-
-function canEnter(directory: string): boolean {
-  try {
-    Deno.statSync(`${directory}/.`);
-    return true;
-  } catch (error) {
-    return !(error instanceof Deno.errors.PermissionDenied);
-  }
-}
-
-/**
- * Explains how to make a file readable for this process's user and root only.
- *
- * @example Usage
- * ```ts
- * import { explainReadPermission } from "./files.ts";
- *
- * const words = explainReadPermission("/etc/hostname");
- * if (!words.includes("chmod 640 /etc/hostname")) throw new Error(words);
- * ```
- */
-export function explainReadPermission(path: string): string {
-  const { user, group } = currentUserAndGroup();
-  const parents: string[] = [];
-  for (let at = dirname(path); at !== dirname(at); at = dirname(at)) parents.unshift(at);
-  const closed = parents.find((parent) => !canEnter(parent));
-  return closed === undefined
-    ? `${user} may not read it: chown root:${group} ${path} && chmod 640 ${path}`
-    : `${user} may not enter ${closed}: chown root:${group} ${closed} && chmod 750 ${closed}, or put the file elsewhere`;
-}
-
-/** Explains why a file could not be read. */
-export function whyUnreadable(path: string, error: unknown): string {
-  return error instanceof Deno.errors.PermissionDenied ? explainReadPermission(path) : messageOf(error);
 }

@@ -1,6 +1,7 @@
 import { assertEquals, assertMatch, assertThrows } from "@std/assert";
 import { getPriority } from "node:os";
-import { type CommandLine, inOwnSession, normalNice, resetPriority, setNice } from "./processes.ts";
+import { type CommandLine, inOwnSession } from "./subprocess.ts";
+import { normalNice, resetPriority, setNice } from "./priority.ts";
 
 /** How nice a process is that is started so. */
 function niceOf({ program, args }: CommandLine): number {

@@ -1,14 +1,8 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { imitateRuntime } from "../../tests/kits/nodes/mod.ts";
-import {
-  copyPackage,
-  EmbeddedError,
-  embeddedMajors,
-  listPinnedPackages,
-  npmPlatform,
-  provideEmbedded,
-} from "./provide.ts";
+import { copyPackage, provideEmbedded } from "./provide.ts";
+import { EmbeddedError, embeddedMajors, listPinnedPackages, npmPlatform } from "./packages.ts";
 
 const PLATFORMS = ["linux-x64", "linux-arm64"];
 const LINK = { source: "native/lib/libq.so.5", target: "native/lib/libq.so" };

@@ -1,3 +1,10 @@
+/**
+ * Encodes and splits the messages of PostgreSQL's frontend/backend protocol. A message is a type byte, a big-endian
+ * length that includes itself, and a body. Only a client's first message has no type. See "Message Formats" in
+ * PostgreSQL's manual.
+ *
+ * @module
+ */
 import { Buffer } from "node:buffer";
 
 /** Version 3.0 of PostgreSQL's protocol. */
@@ -12,14 +19,27 @@ export const CANCEL_REQUEST = 80_877_102;
 export const MAX_STARTUP_BYTES = 10_000;
 
 /** The codes of the server's authentication messages. */
-export const AUTHENTICATION_CODE = { ok: 0, password: 3, md5: 5, sasl: 10, saslContinue: 11, saslFinal: 12 } as const;
+export const AUTHENTICATION_CODE = {
+  ok: 0,
+  password: 3,
+  md5: 5,
+  gss: 7,
+  sasl: 10,
+  saslContinue: 11,
+  saslFinal: 12,
+} as const;
+
+/** The size of a message's length field. */
+const LENGTH_BYTES = 4;
+/** The length of a NULL value. */
+const NULL_LENGTH = -1;
 
 /** ReadyForQuery, outside a transaction. */
 export const READY_FOR_QUERY: RawText = encodeRawMessage("Z", "I");
 
 const TEXT_OID = 25;
 
-/** Bytes as a string with one character for each. A session's texts pass through unchanged, in any client encoding. */
+/** Bytes as a Latin-1 string, one character per byte. Text in any client encoding passes through it unchanged. */
 export type RawText = string;
 
 export interface RawMessage {
@@ -28,6 +48,7 @@ export interface RawMessage {
   readonly body: RawText;
 }
 
+/** The fields of an ErrorResponse. */
 export interface ErrorFields {
   /** `FATAL` ends the session. */
   readonly severity: "ERROR" | "FATAL";
@@ -61,21 +82,23 @@ export function rawInteger(value: number, size: 2 | 4 = 4): RawText {
 }
 
 /** Decodes a signed big-endian integer of four bytes. */
-export function rawIntegerAt(text: RawText, at = 0): number {
-  return text.charCodeAt(at) << 24 | text.charCodeAt(at + 1) << 16 | text.charCodeAt(at + 2) << 8 |
-    text.charCodeAt(at + 3);
+export function rawIntegerAt(text: RawText, offset = 0): number {
+  return text.charCodeAt(offset) << 24 | text.charCodeAt(offset + 1) << 16 | text.charCodeAt(offset + 2) << 8 |
+    text.charCodeAt(offset + 3);
 }
 
 /** Puts type and length before a body. */
 export function encodeRawMessage(type: string, body: RawText = ""): RawText {
-  return type + rawInteger(body.length + 4) + body;
+  return type + rawInteger(body.length + LENGTH_BYTES) + body;
 }
 
 /** Encodes the values of DataRow or Bind. */
 export function encodeValues(values: readonly (RawText | null)[]): RawText {
-  return rawInteger(values.length, 2) + values.map((one) => rawInteger(one?.length ?? -1) + (one ?? "")).join("");
+  const encoded = values.map((value) => value === null ? rawInteger(NULL_LENGTH) : rawInteger(value.length) + value);
+  return rawInteger(values.length, 2) + encoded.join("");
 }
 
+/** Encodes a NUL-terminated string. Embedded NULs are dropped, because they would start another field. */
 function cString(value: string): RawText {
   return `${encodeRawText(value.replaceAll("\0", ""))}\0`;
 }
@@ -93,7 +116,7 @@ export function parameterStatus(name: string, value: string): RawText {
   return encodeRawMessage("S", cString(name) + cString(value));
 }
 
-/** All columns have the type text. */
+/** Encodes RowDescription. All columns have the type text. */
 export function rowDescription(names: readonly string[]): RawText {
   // No table and column; the type, of variable size and without a modifier; the text format.
   const column = `\0\0\0\0\0\0${rawInteger(TEXT_OID)}${rawInteger(-1, 2)}${rawInteger(-1)}\0\0`;
@@ -101,7 +124,8 @@ export function rowDescription(names: readonly string[]): RawText {
 }
 
 export function dataRow(values: readonly (string | null)[]): RawText {
-  return encodeRawMessage("D", encodeValues(values.map((one) => one && encodeRawText(one))));
+  const encoded = values.map((value) => value === null ? null : encodeRawText(value));
+  return encodeRawMessage("D", encodeValues(encoded));
 }
 
 export function commandComplete(tag: string): RawText {
@@ -114,7 +138,7 @@ export function errorResponse({ severity, sqlState, message, detail, hint }: Err
   return encodeRawMessage("E", `${fields.join("")}\0`);
 }
 
-/** Every postmaster answers it with one byte, whatever state it is in. */
+/** Encodes SSLRequest, which a postmaster in any state answers with one byte. */
 export function encodeSslRequest(): Uint8Array {
   return bytesOfRawText(encodeRawMessage("", rawInteger(SSL_REQUEST)));
 }
@@ -130,7 +154,9 @@ export class MessageReader {
     return rawTextOf(this.#buffer, this.#start, this.#end);
   }
 
-  /** The buffer doubles, so that a message that arrives in many pieces is seldom copied. */
+  /**
+   * Appends received bytes. The buffer grows by doubling, so a message that arrives in many chunks is rarely copied.
+   */
   push(bytes: Uint8Array): void {
     if (this.#end + bytes.length > this.#buffer.length) {
       const unread = this.#buffer.subarray(this.#start, this.#end);
@@ -141,23 +167,30 @@ export class MessageReader {
     this.#end += bytes.length;
   }
 
-  /** Returns the next message; null until it is complete. `check` must throw for a length below 4. */
+  /**
+   * Removes and returns the next message; null until it is complete.
+   *
+   * @param check Validates the length as soon as it is known. It must throw for a length below 4.
+   *
+   * @param isFirst Whether to expect a client's first message, which has no type byte.
+   */
   take(check: (length: number) => void, isFirst = false): RawMessage | null {
     const unread = this.#buffer.subarray(this.#start, this.#end);
     const typeSize = isFirst ? 0 : 1;
-    if (unread.length < typeSize + 4) return null;
-    const length = rawIntegerAt(rawTextOf(unread, typeSize, typeSize + 4));
+    if (unread.length < typeSize + LENGTH_BYTES) return null;
+    const length = rawIntegerAt(rawTextOf(unread, typeSize, typeSize + LENGTH_BYTES));
     check(length);
     const size = typeSize + length;
     if (unread.length < size) return null;
     this.#start += size;
     // An idle connection keeps no buffer.
     if (unread.length === size) this.#reset(0);
-    return { type: rawTextOf(unread, 0, typeSize), body: rawTextOf(unread, typeSize + 4, size) };
+    return { type: rawTextOf(unread, 0, typeSize), body: rawTextOf(unread, typeSize + LENGTH_BYTES, size) };
   }
 
   #reset(size: number): void {
     this.#buffer = new Uint8Array(size);
-    this.#start = this.#end = 0;
+    this.#start = 0;
+    this.#end = 0;
   }
 }

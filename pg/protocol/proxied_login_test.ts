@@ -1,13 +1,8 @@
 import { assertEquals } from "@std/assert";
 import { ipBytes, present } from "../../base/mod.ts";
-import {
-  findEncryptedHbaBypass,
-  findHbaBypass,
-  fitsClientRule,
-  type HbaMatch,
-  type HbaOrigin,
-  parseHba,
-} from "./hba.ts";
+import { findEncryptedHbaBypass, findHbaBypass, fitsClientRule } from "./proxied_login.ts";
+import type { HbaMatch, HbaOrigin } from "./hba_match.ts";
+import { parseHba } from "./hba.ts";
 
 /** The router's node, as the server sees it. */
 const NODE = "10.0.0.2";

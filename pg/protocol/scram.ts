@@ -1,5 +1,9 @@
 /**
- * SCRAM-SHA-256 as PostgreSQL speaks it (RFC 5802, RFC 7677), without I/O.
+ * SCRAM-SHA-256 as PostgreSQL uses it (RFC 5802, RFC 7677), without I/O.
+ *
+ * An exchange has four messages: client-first, server-first (salt and nonce), client-final (proof) and server-final.
+ * The proof is ClientKey XOR HMAC(StoredKey, AuthMessage). So the router, which can read the stored key, recovers the
+ * ClientKey from a valid proof, and can log in for the client without knowing the password.
  *
  * @module
  */
@@ -15,7 +19,7 @@ const SALT_BYTES = 16;
 const KEY_BYTES = 32;
 const NONCE_BYTES = 18;
 
-/** What a server stores of a password (RFC 5802 §3). It can check a proof, but can't make one. */
+/** What a server stores of a password (RFC 5802 §3). It can check a proof, but cannot produce one. */
 export interface ScramKeys {
   /** In base64. */
   readonly salt: string;
@@ -41,12 +45,12 @@ function sha256(bytes: Uint8Array): Uint8Array {
 }
 
 /** XORs a client's key into its proof, or the proof back into the key. */
-function mask(bytes: Uint8Array, storedKey: Uint8Array, authMessage: RawText): Uint8Array {
+function xorSignature(bytes: Uint8Array, storedKey: Uint8Array, authMessage: RawText): Uint8Array {
   const signature = hmac(storedKey, authMessage);
-  return Uint8Array.from(bytes, (byte, at) => byte ^ (signature[at] ?? 0));
+  return Uint8Array.from(bytes, (byte, index) => byte ^ (signature[index] ?? 0));
 }
 
-/** An invalid key decodes to no bytes, and so matches nothing. */
+/** Decodes 32 bytes of base64. Invalid input yields no bytes, and so matches nothing. */
 function decodeKey(base64 = ""): Uint8Array {
   return bytesOfRawText(/^[A-Za-z0-9+/]{43}=$/.test(base64) ? atob(base64) : "");
 }
@@ -62,12 +66,12 @@ function scramKeys(password: string, salt: Uint8Array = randomBytes(SALT_BYTES),
 }
 
 /** Returns what PostgreSQL accepts and stores in place of a password: `SCRAM-SHA-256$4096:…$…:…`. */
-export function createScramVerifier(password: string, formerSalt?: Uint8Array, iterations = ITERATIONS): string {
-  const { salt, storedKey, serverKey } = scramKeys(password, formerSalt, iterations);
+export function createScramVerifier(password: string, existingSalt?: Uint8Array, iterations = ITERATIONS): string {
+  const { salt, storedKey, serverKey } = scramKeys(password, existingSalt, iterations);
   return `${SCRAM.plain}$${iterations}:${salt}$${storedKey.toBase64()}:${serverKey.toBase64()}`;
 }
 
-/** No proof matches the keys of a text that is not a SCRAM verifier. */
+/** Parses `pg_authid.rolpassword`. Anything but a SCRAM verifier yields keys that no proof matches. */
 export function parseScramVerifier(verifier: string | null): ScramKeys {
   const [, salt = "", stored, server] = /^SCRAM-SHA-256\$\d+:([^$]+)\$([^:]+):(.+)$/.exec(verifier ?? "") ?? [];
   return { salt, storedKey: decodeKey(stored), serverKey: decodeKey(server) };
@@ -75,7 +79,7 @@ export function parseScramVerifier(verifier: string | null): ScramKeys {
 
 /** Returns an attribute of a message, such as `s` for the salt; empty if it is missing. */
 export function scramAttribute(message: RawText, name: string): RawText {
-  return message.split(",").find((one) => one.startsWith(`${name}=`))?.slice(2) ?? "";
+  return message.split(",").find((attribute) => attribute.startsWith(`${name}=`))?.slice(2) ?? "";
 }
 
 export function createScramNonce(): string {
@@ -85,25 +89,29 @@ export function createScramNonce(): string {
 /** Splits the body of a SASLInitialResponse. The header and the bare message make the client-first-message. */
 export function parseClientFirst(body: RawText): { mechanism: string; header: RawText; bare: RawText } {
   const [mechanism = ""] = body.split("\0", 1);
-  const message = body.slice(mechanism.length + 5);
+  // Skip the mechanism's terminating NUL, and the four bytes of the message's length.
+  const message = body.slice(mechanism.length + 1 + 4);
   const [header = ""] = /^[^,]*,[^,]*,/.exec(message) ?? [];
   return { mechanism, header, bare: message.slice(header.length) };
 }
 
+/** Builds the server-first-message, which extends the nonce of the client-first-message-bare. */
 export function serverFirstOf(bare: RawText, salt: string, iterations = `${ITERATIONS}`): RawText {
   return `r=${scramAttribute(bare, "r")}${createScramNonce()},s=${salt},i=${iterations}`;
 }
 
-/** Without a key, the proof is deliberately wrong. */
+/** Builds the client-final-message. Without a key, its proof is deliberately wrong. */
 export function clientFinalOf(
   bare: RawText,
   serverFirst: RawText,
   binding: RawText,
   clientKey: Uint8Array | null,
 ): RawText {
-  const unsigned = `c=${btoa(binding)},r=${scramAttribute(serverFirst, "r")}`;
+  const withoutProof = `c=${btoa(binding)},r=${scramAttribute(serverFirst, "r")}`;
   const key = clientKey ?? randomBytes(KEY_BYTES);
-  return `${unsigned},p=${mask(key, sha256(key), `${bare},${serverFirst},${unsigned}`).toBase64()}`;
+  const authMessage = `${bare},${serverFirst},${withoutProof}`;
+  const proof = xorSignature(key, sha256(key), authMessage);
+  return `${withoutProof},p=${proof.toBase64()}`;
 }
 
 /** Why a client-final-message does not belong to this channel and exchange; null if it does. */
@@ -114,18 +122,19 @@ export function scramMismatch(serverFirst: RawText, clientFinal: RawText, bindin
     : "the client has changed the SCRAM nonce";
 }
 
+/** Extracts the proof from a client-final-message, with the AuthMessage that it signs. */
 export function scramProofOf(bare: RawText, serverFirst: RawText, clientFinal: RawText): ScramProof {
-  const [unsigned, proof = ""] = clientFinal.split(",p=");
-  return { kind: "scram", authMessage: `${bare},${serverFirst},${unsigned}`, proof };
+  const [withoutProof, proof = ""] = clientFinal.split(",p=");
+  return { kind: "scram", authMessage: `${bare},${serverFirst},${withoutProof}`, proof };
 }
 
 /** Recovers the ClientKey from a proof; null if the proof does not match these keys. */
 export function recoverClientKey({ authMessage, proof }: ScramProof, { storedKey }: ScramKeys): Uint8Array | null {
-  const key = mask(decodeKey(proof), storedKey, authMessage);
+  const key = xorSignature(decodeKey(proof), storedKey, authMessage);
   return storedKey.length === KEY_BYTES && timingSafeEqual(sha256(key), storedKey) ? key : null;
 }
 
-/** The message by which a server shows that it has the keys. */
+/** Builds the server-final-message, which proves that the server has the keys. */
 export function serverFinalOf({ authMessage }: ScramProof, { serverKey }: ScramKeys): RawText {
   return `v=${hmac(serverKey, authMessage).toBase64()}`;
 }

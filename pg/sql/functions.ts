@@ -1,12 +1,15 @@
+/**
+ * The table of the extension's SQL functions. Many names and result types are those of the original pgraft extension,
+ * and must stay compatible, which is why some are aliases. To add a function, add a row here and a handler for its
+ * operation in server/sql.
+ *
+ * @module
+ */
 import { declareSqlFunction, defineSqlFunctions, type SqlFunction } from "./rows.ts";
 
 /** The timeout of a membership change. */
 const MEMBERS_WAIT_MS = 75_000;
-/**
- * The bridge's socket is named after a port, like PostgreSQL's sockets. The second port is used if PostgreSQL listens
- * on the first.
- */
-export const BRIDGE_PORTS = [7434, 7435] as const;
+const SWITCHOVER_WAIT_MS = 75_000;
 
 const CLUSTER_STATUS = "node_id integer, current_term bigint, leader_id bigint, state text, num_nodes integer, " +
   "messages_processed bigint, heartbeats_sent bigint, elections_triggered bigint";
@@ -15,7 +18,7 @@ const LOG_STATS = "log_size bigint, last_index bigint, commit_index bigint, last
 
 /**
  * Every function of the extension: the script, the wrappers in `public`, the bridge's checks and the reference in
- * `docs/reference/sql.md` are made from these rows.
+ * `docs/reference/sql.md` are generated from these rows.
  */
 export const SQL_FUNCTIONS: readonly SqlFunction[] = [
   ...defineSqlFunctions("Node and members", [
@@ -371,7 +374,7 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
       takes: "target integer = NULL",
       returns: { rows: "primary_id integer, epoch bigint" },
       access: "admin",
-      waitMs: 75_000,
+      waitMs: SWITCHOVER_WAIT_MS,
       doc:
         "Changes the primary, to a node or to the best one; answers once it is open. The sessions of both end, the caller's too if it is on either.",
     },
@@ -394,6 +397,7 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
   removedFunction("pgraft_execute_result", "operation bigint"),
 ];
 
+/** A function that no longer exists, and raises an error that names the alternative. */
 function removedFunction(name: string, takes: string): SqlFunction {
   const instead = "Run the statements on the primary; PostgreSQL replicates them.";
   return {
@@ -402,6 +406,7 @@ function removedFunction(name: string, takes: string): SqlFunction {
   };
 }
 
+/** A function of the original extension that would bypass Raft. It raises an error that names the alternative. */
 function unsupportedFunction(
   name: string,
   takes: string,
@@ -417,20 +422,4 @@ function unsupportedFunction(
       instead: `Use ${instead}.`,
     },
   };
-}
-
-/**
- * Returns the port in the name of the bridge's socket, given PostgreSQL's port.
- *
- * @example Usage
- * ```ts
- * import { bridgePort } from "./functions.ts";
- *
- * if (bridgePort(5432) !== 7434) throw new Error("It is the first");
- * if (bridgePort(7434) !== 7435) throw new Error("It must not be PostgreSQL's own");
- * ```
- */
-export function bridgePort(port: number): number {
-  const [first, second] = BRIDGE_PORTS;
-  return port === first ? second : first;
 }

@@ -1,8 +1,14 @@
+/**
+ * The types that describe the extension's functions and views, and the expansion of the shorthand in which functions.ts
+ * and views.ts list them.
+ *
+ * @module
+ */
 import { splitCommaList } from "../../base/mod.ts";
 
 /** The default timeout of a call. It allows for a leader election. */
-const WAIT_MS = 10_000;
-/** The version that `CREATE EXTENSION pgraft` makes. */
+const DEFAULT_WAIT_MS = 10_000;
+/** The version that `CREATE EXTENSION pgraft` installs. */
 export const EXTENSION_VERSION = "2.0";
 
 /** The short definition of a SQL function. */
@@ -45,20 +51,21 @@ function isType(text: string): text is SqlType {
  *
  * @example Usage
  * ```ts
+ * import { assertEquals } from "@std/assert";
  * import { parseSqlFields } from "./rows.ts";
  *
  * const [id] = parseSqlFields("id integer");
- * if (id?.type !== "integer") throw new Error("It is a number");
+ * assertEquals(id?.type, "integer");
  * ```
  */
 export function parseSqlFields(text: string): SqlField[] {
   return splitCommaList(text).filter((part) => part !== "").map((part) => {
-    const [declared = "", fallback] = part.split("=").map((one) => one.trim());
-    const at = declared.indexOf(" ");
-    const name = declared.slice(0, at);
-    const type = declared.slice(at + 1).trim();
+    const [declared = "", defaultValue] = part.split("=").map((side) => side.trim());
+    const space = declared.indexOf(" ");
+    const name = declared.slice(0, space);
+    const type = declared.slice(space + 1).trim();
     if (!isType(type)) throw new TypeError(`"${part}" has no known type`);
-    return fallback === undefined ? { name, type } : { name, type, default: fallback };
+    return defaultValue === undefined ? { name, type } : { name, type, default: defaultValue };
   });
 }
 
@@ -76,7 +83,7 @@ export function defineSqlFunctions(topic: SqlTopic, rows: readonly FunctionRow[]
       implementation: {
         kind: "call",
         operation: row.operation ?? row.name,
-        waitMs: row.waitMs ?? WAIT_MS,
+        waitMs: row.waitMs ?? DEFAULT_WAIT_MS,
         changes: declared.audit !== "none",
       },
     };

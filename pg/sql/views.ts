@@ -1,11 +1,23 @@
+/**
+ * The table of the extension's views. Each gets its rows from one operation of the agent, which server/sql implements.
+ * The camel-case columns imitate the output of etcdctl.
+ *
+ * @module
+ */
 import { parseSqlFields, type SqlView } from "./rows.ts";
 
+/** The short definition of a view. */
 interface ViewRow {
+  /** `pgraft` by default. */
   readonly schema?: "public";
   readonly name: string;
+  /** `name type`, separated by commas. */
   readonly columns: string;
+  /** The agent's operation; by default the view's name. */
   readonly operation?: string;
+  /** `monitor` by default. */
   readonly access?: "admin";
+  /** The view's comment and its entry in the reference, as Markdown. */
   readonly doc: string;
 }
 

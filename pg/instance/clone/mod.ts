@@ -2,7 +2,7 @@
  * Rebuilds a standby's data directory from another server, by a clone or a rewind. Start with rejoin.ts. copying.ts
  * holds the file-level steps that clones share with backups and major upgrades.
  *
- * May import: base, pg/cluster, pg/instance/config, pg/instance/host, pg/instance/server, pg/instance/wal.
+ * May import: base, pg/instance/config, pg/instance/host, pg/instance/server, pg/instance/wal.
  *
  * @module
  */

@@ -42,10 +42,11 @@ const RACE_FIXED_IN: ReadonlyMap<number, number> = new Map([[14, 18], [15, 13], 
  *
  * @example Usage
  * ```ts
+ * import { assertEquals } from "@std/assert";
  * import { syncRaceFixedIn } from "./binaries.ts";
  *
- * if (syncRaceFixedIn("15.12") !== "15.13") throw new Error("15.12 has the race");
- * if (syncRaceFixedIn("15.18") !== null) throw new Error("15.18 does not");
+ * assertEquals(syncRaceFixedIn("15.12"), "15.13");
+ * assertEquals(syncRaceFixedIn("15.18"), null);
  * ```
  */
 export function syncRaceFixedIn(version: string): string | null {

@@ -25,10 +25,12 @@ export const PRIVILEGED_FILES = ["server/platform/os/user.ts", "server/platform/
  */
 export const MAY_USE_FILES = [
   // Libraries, and features that start only after the process has dropped root privileges.
+  "base/os/accounts.ts",
   "base/os/cgroup.ts",
   "base/os/files.ts",
   "base/os/processes.ts",
-  "base/program.ts",
+  "base/os/program.ts",
+  "base/os/subprocess.ts",
   "pg/agent",
   "pg/backup/postgres",
   "pg/embedded",
@@ -124,7 +126,8 @@ export const HARMLESS_DELETIONS: Readonly<Record<string, readonly string[]>> = {
   "server/members/credentials/node_certificate.ts": ["path"],
   "cli/ctl/config/edit.ts": ["path"],
   "cli/local/daemon.ts": ["path", ""],
-  "pg/embedded/provide.ts": ["path", "cwd"],
+  "pg/embedded/download.ts": ["cwd"],
+  "pg/embedded/provide.ts": ["path"],
   "server/platform/config/backup_setup.ts": ["path"],
   "server/platform/os/node_lock.ts": ["text.length"],
   "server/platform/os/root_files.ts": ["path"],

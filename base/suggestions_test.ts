@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { editDistance, findNearestWord } from "./text.ts";
+import { editDistance, findNearestWord } from "./suggestions.ts";
 
 Deno.test("editDistance() counts single changes, a swap of neighbours as one", () => {
   const table: readonly (readonly [string, string, number])[] = [

@@ -1,14 +1,15 @@
 import { assertEquals } from "@std/assert";
 import { join } from "node:path";
-import { imitateRuntime } from "../tests/kits/nodes/mod.ts";
-import { removeIfThere } from "./os/files.ts";
+import { imitateRuntime } from "../../tests/kits/nodes/mod.ts";
+import { REPOSITORY_ROOT } from "../../tests/kits/repository.ts";
+import { removeIfThere } from "./files.ts";
 
 Deno.test("a binary starts itself, needs no file of its modules, and runs no script itself", async () => {
   const root = await Deno.makeTempDir();
   try {
-    await new Deno.Command("cp", { args: ["-r", import.meta.dirname ?? ".", join(root, "base")] }).output();
+    await new Deno.Command("cp", { args: ["-r", join(REPOSITORY_ROOT, "base"), join(root, "base")] }).output();
     const script = `${imitateRuntime({ standalone: true }, "/opt/pgraft")}
-const program = await import("${root}/base/program.ts");
+const program = await import("${root}/base/os/program.ts");
 Deno.removeSync("${root}", { recursive: true });
 program.keepProgramReadable()();
 console.log(JSON.stringify([program.ownCommand(), program.backupWorkerCommand(), program.SCRIPT_RUNTIMES.map(([name]) => name)]));`;

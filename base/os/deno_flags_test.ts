@@ -1,6 +1,6 @@
 import { assertEquals } from "@std/assert";
-import config from "../deno.json" with { type: "json" };
-import { BUNDLE_FLAGS } from "./os/processes.ts";
+import config from "../../deno.json" with { type: "json" };
+import { BUNDLE_FLAGS } from "./program.ts";
 
 Deno.test("the bundle runs with the unstable features of deno.json", () => {
   assertEquals(

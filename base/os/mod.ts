@@ -1,0 +1,8 @@
+/**
+ * Access to Linux: files, processes, users, cgroups and the C library. base/mod.ts exports all of it. Start with
+ * files.ts, and with destroy.ts, which every deletion of data goes through.
+ *
+ * May import: base.
+ *
+ * @module
+ */

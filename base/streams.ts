@@ -1,0 +1,60 @@
+/**
+ * Helpers for web streams, such as HTTP bodies and pipes: reads that can be aborted and limited in size.
+ *
+ * @module
+ */
+import { createByteWriter, writeBytes } from "./bytes.ts";
+import { endOf } from "./scope.ts";
+
+/** Reads a body until its end or an abort. The body is cancelled when the consumer stops iterating. */
+export async function* chunksOf(
+  { body }: Pick<Body, "body">,
+  signal: AbortSignal,
+): AsyncGenerator<Uint8Array<ArrayBuffer>> {
+  if (body === null) return;
+  const reader = body.getReader();
+  const cancel = (): Promise<void> => cancelReader(reader);
+  // The signal of `fetch` is not enough: Deno forgets it once the response object is garbage-collected.
+  signal.addEventListener("abort", cancel);
+  try {
+    while (!signal.aborted) {
+      const { done, value } = await reader.read();
+      if (done || signal.aborted) break;
+      yield value;
+    }
+    signal.throwIfAborted();
+  } finally {
+    signal.removeEventListener("abort", cancel);
+    await cancel();
+  }
+}
+
+/** Reads a body to its end, or returns null if it is too long. Rejects when the signal aborts. */
+export async function readBounded(
+  body: Body["body"],
+  maxBytes: number,
+  signal = new AbortController().signal,
+  onProgress?: () => void,
+): Promise<Uint8Array<ArrayBuffer> | null> {
+  const writer = createByteWriter(new Uint8Array());
+  for await (const chunk of chunksOf({ body }, signal)) {
+    if (writer.at + chunk.length > maxBytes) return null;
+    writeBytes(writer, chunk);
+    onProgress?.();
+  }
+  return new Uint8Array(writer.bytes.buffer.transfer(writer.at));
+}
+
+/** Cancels a stream that is no longer needed. A pending `read()` resolves as done. It never rejects. */
+export async function cancelReader(reader: ReadableStreamDefaultReader): Promise<void> {
+  // cancel() rejects only with the stream's own error, which read() has already reported.
+  const cancelled = reader.cancel();
+  await endOf(cancelled);
+}
+
+/** Queues a chunk, or with null the end of the stream, without waiting. Any failure closes the stream. */
+export function queueWrite(writer: WritableStreamDefaultWriter<Uint8Array>, chunk: Uint8Array | null): void {
+  const queued = chunk ? writer.write(chunk) : writer.close();
+  // deno-lint-ignore house/owned-work -- The stream keeps the order and the error, and its reader sees it end.
+  queued.catch(() => {});
+}
