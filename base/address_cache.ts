@@ -60,6 +60,7 @@ export class AddressCache {
     const nowMs = this.clock.nowMs();
     if (entry.pending || nowMs - entry.startedAtMs < LOOKUP_INTERVAL_MS) return entry;
     entry.startedAtMs = nowMs;
+
     // Every resolver error means the same here. A caller without cached addresses sees it when it connects by name.
     const onFailure = (): void => {
       entry.isFailing = true;
@@ -84,6 +85,7 @@ export class AddressCache {
     const before = new Set(entry.addresses);
     const after = new Set(addresses);
     entry.isFailing = false;
+
     // Name servers rotate their answers. That is no change, and must not restart a WAL stream.
     if (before.symmetricDifference(after).size === 0) return;
     entry.addresses = [...after];

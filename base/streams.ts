@@ -14,6 +14,7 @@ export async function* chunksOf(
   if (body === null) return;
   const reader = body.getReader();
   const cancel = (): Promise<void> => cancelReader(reader);
+
   // The signal of `fetch` is not enough: Deno forgets it once the response object is garbage-collected.
   signal.addEventListener("abort", cancel);
   try {

@@ -38,6 +38,7 @@ export function findAccount(nameOrUid: string | number): OsAccount | null {
       ? libc.getpwnam(new TextEncoder().encode(`${nameOrUid}\0`))
       : libc.getpwuid(nameOrUid);
     if (entry === null) return null;
+
     const view = new Deno.UnsafePointerView(entry);
     return {
       name: cStringAt(view, FIELDS.name),
@@ -98,6 +99,7 @@ export function explainReadPermission(path: string): string {
   for (let directory = dirname(path); directory !== dirname(directory); directory = dirname(directory)) {
     parents.unshift(directory);
   }
+
   const blocked = parents.find((parent) => !canEnter(parent));
   return blocked === undefined
     ? `${user} may not read it: chown root:${group} ${path} && chmod 640 ${path}`

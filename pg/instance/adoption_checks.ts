@@ -33,12 +33,14 @@ export async function listAdoptionProblems(
   const data = await inspectDataDir(dataDir, options.binaries);
   if (data.kind === "empty") return null;
   if (data.kind === "unusable") return [data.reason];
+
   const problems = [
     await ownerProblem(dataDir),
     dataDirParentProblem(dataDir),
     runningProblem(dataDir),
     await stateProblem(dataDir, data, resumes),
   ].filter((problem) => problem !== null);
+
   // Reading the settings requires the correct owner and permissions.
   if (problems.length > 0 || !keepsSettings) return problems;
   return await settingProblems(options, dataDir);
@@ -86,12 +88,14 @@ async function settingProblems(options: InstanceOptions, dataDir: string): Promi
   if (!await pathExists(join(dataDir, "postgresql.conf"))) return [];
   const { code, stdout, stderr } = await showSetting(options.binaries, dataDir, "data_directory");
   if (code !== 0) return [`"${dataDir}/postgresql.conf" cannot be read: ${lastLines(stderr)}. Correct the file`];
+
   const redirected = stdout.trim();
   if (redirected !== dataDir && redirected !== options.dataDir) {
     return [
       `"${dataDir}/postgresql.conf" leads to another data_directory, "${redirected}": take that line out, or adopt the other one`,
     ];
   }
+
   const values = await Promise.all(
     RECOVERY_TARGET_SETTINGS.map((name) => showSetting(options.binaries, dataDir, name)),
   );

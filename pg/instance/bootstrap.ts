@@ -74,10 +74,12 @@ export class Bootstrap {
         `Creating the role "${replicationUser}"`,
         "Nothing was left behind; mend that and start again",
       );
+
       // Remove initdb's sample files, so that they are not backed up as the user's.
       await removeIfThere(join(staging, "pg_hba.conf"));
       await removeIfThere(join(staging, "pg_ident.conf"));
       await this.files.writeClosed(staging);
+
       // This must precede standby.signal. It is the only time that the server is writable without a grant.
       await createBootstrapContent(data, firstContent, signal);
       await writeStandbySignal(staging);
@@ -117,11 +119,13 @@ export class Bootstrap {
       );
     }
     if (problems.length > 0) throw new InstanceError("foreign_data", problems.join("; "));
+
     await this.#refuseBadRules(path);
     await this.processes.removeStaleFiles();
     // pgraft left this file in an interrupted adoption or a former cluster. Single-user mode refuses it.
     if (await wasManaged(path)) await removeIfThere(data.file("standby.signal"));
     for (const name of REPLACED_FILES) await keepOriginal(data.file(name));
+
     // Single-user mode needs the parameters. For example, without track_commit_timestamp it deletes the timestamps.
     await this.files.writeParameters();
     if (!await this.#hasRole(`rolname = ${quoteLiteral(superuser)} and rolsuper and rolcanlogin`)) {
@@ -130,6 +134,7 @@ export class Bootstrap {
         `The database in "${path}" has no superuser "${superuser}" that may log in: set superuser in [postgresql] to one that it has`,
       );
     }
+
     const hasGroup = await this.#hasRole(`rolname = ${quoteLiteral(replicationUser)}`);
     await this.#runSingleUser([...groupStatements(replicationUser, { exists: hasGroup }), "CHECKPOINT"]);
     await this.#warnOfWritablePublic();
@@ -205,6 +210,7 @@ export class Bootstrap {
     if (data.controlState !== "shut down in recovery" || !await pathExists(this.data.file("standby.signal"))) {
       return "it is not a standby that was shut down cleanly";
     }
+
     // The first primary takes the next number, so a stray history file could pass for its timeline (T27).
     const newest = await this.wal.newestTimeline();
     if (data.timeline !== end.timeline || newest !== end.timeline) {
@@ -251,6 +257,7 @@ async function initdb(
         signal,
       });
       if (result.code === 0) return;
+
       // initdb has no separate exit code for an unknown locale.
       const canTryNext = /invalid locale/.test(result.stderr) && locale !== locales.at(-1);
       if (!canTryNext) {

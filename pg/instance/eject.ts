@@ -62,6 +62,7 @@ export async function ejectCopy(instance: Instance, options: EjectionOptions): P
   const rules = await chooseRules(instance, options);
   await writePlainSettings(data, { ...await files.given(), parameters }, { mayArchive: true });
   if ((await data.control())?.controlState !== "shut down") await endRecovery(instance, options);
+
   // Write the settings again, because the replayed WAL may have raised the limits in pg_control (T30).
   const mayArchive = await mayKeepArchiving(data, options);
   await writePlainSettings(data, { ...await files.given(), parameters }, { mayArchive });

@@ -31,6 +31,7 @@ export async function whyUnfinished(path: string): Promise<string | null> {
   if (await pathExists(rewindMarker(path))) {
     return `A rewind of "${path}" did not finish, so its data is part old, part new: ${OTHER_NODE_HINT}`;
   }
+
   const hasControlFile = await pathExists(join(path, CONTROL_FILE));
   const isSetAside = !await pathExists(path) && await pathExists(`${path}.pgraft-old`);
   const rename = isSetAside ? ` and rename "${path}.pgraft-old" to "${path}"` : "";
@@ -40,6 +41,7 @@ export async function whyUnfinished(path: string): Promise<string | null> {
       : OTHER_NODE_HINT;
   const clone = `${path}.pgraft-new`;
   if (await pathExists(clone)) return `A clone into "${path}" did not finish: ${hint(clone)}`;
+
   // An upgrade's staging directory is harmless once the new data directory has been swapped in.
   const upgrade = `${path}.pgraft-upgrade`;
   if (!await pathExists(upgrade)) return null;
@@ -64,6 +66,7 @@ export async function surveyEjection(instance: Instance, isResuming: boolean): P
   if (!await hasWrittenParameters(data)) {
     throw refusal(`pgraft has never run the database in "${path}": start it as it is`);
   }
+
   const running = listTitles(path);
   if (running.length > 0 && !running.some(({ title }) => title.includes(RECOVERY_NAME))) {
     throw new InstanceError(
@@ -72,6 +75,7 @@ export async function surveyEjection(instance: Instance, isResuming: boolean): P
         "end it, or run pgraft stop --postgres",
     );
   }
+
   const unmounted = await data.whyNotMounted();
   if (unmounted !== null) throw refusal(unmounted);
   const end = await scanToWalEnd(instance);

@@ -75,6 +75,7 @@ export async function endRecovery(instance: Instance, { newestTimeline, note }: 
   } finally {
     await writeStandbySignal(data.path);
   }
+
   const fork = await wal.history(timeline);
   if (fork === null || (await data.control())?.controlState !== "shut down") {
     throw new InstanceError(

@@ -180,6 +180,7 @@ export class Instance {
         `PostgreSQL in "${data.path}" has not shut down cleanly, so it starts only as a standby`,
       );
     }
+
     await this.#launcher.prepare();
     try {
       await removeIfThere(data.file("standby.signal"));
@@ -224,6 +225,7 @@ export class Instance {
       );
     }
     if (status.fault === null) return null;
+
     const fault = "PostgreSQL keeps its former pg_hba rules, " +
       `since the new ones are wrong at ${withoutPasswords(status.fault)}: correct the rule`;
     if (of === "settings") return fault;

@@ -77,6 +77,7 @@ function parseAddress(
   if (!isQuoted && (text === "all" || text === "samehost" || text === "samenet")) {
     return { address: { kind: text }, fields: 1 };
   }
+
   const [host = "", bits] = text.split("/");
   const address = ipBytes(host);
   if (address === null) return { address: { kind: "unknown" }, fields: 1 };
@@ -84,6 +85,7 @@ function parseAddress(
     const netmask = netmaskOf(address.length, Number(bits));
     return { address: { kind: "network", address, mask: netmask }, fields: 1 };
   }
+
   const netmask = ipBytes(mask);
   if (netmask?.length !== address.length) return { address: { kind: "unknown" }, fields: 1 };
   return { address: { kind: "network", address, mask: netmask }, fields: 2 };

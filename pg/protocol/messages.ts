@@ -178,6 +178,7 @@ export class MessageReader {
     const unread = this.#buffer.subarray(this.#start, this.#end);
     const typeSize = isFirst ? 0 : 1;
     if (unread.length < typeSize + LENGTH_BYTES) return null;
+
     const length = rawIntegerAt(rawTextOf(unread, typeSize, typeSize + LENGTH_BYTES));
     check(length);
     const size = typeSize + length;

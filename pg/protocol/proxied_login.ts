@@ -83,6 +83,7 @@ function findRefusal(rules: readonly ParsedHbaRule[], proxied: ProxiedLogin): Hb
     const hasBroadRule = clientMatches.some((rule) => rule && admitsLogin(rule) && !namesRoleAndAddress(rule, login));
     if (hasBroadRule) return { kind: "guarded" };
   }
+
   const seen = possibleMatches(rules, proxied, proxied.seen);
   if (seen.some(isIdentRule)) return { kind: "ident" };
   return seen.some(admitsLogin) ? null : { kind: "no_proxy_entry" };

@@ -68,6 +68,7 @@ function bodyOf(definition: SqlFunction): string {
     return `RAISE EXCEPTION ${quoteLiteral(implementation.why)} USING ERRCODE = 'feature_not_supported', ` +
       `HINT = ${quoteLiteral(implementation.instead)};`;
   }
+
   const call = callOf(implementation.operation, definition.arguments, implementation);
   switch (returns.kind) {
     case "value":

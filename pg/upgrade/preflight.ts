@@ -59,10 +59,12 @@ export async function checkPrograms(old: Binaries, { dir, version, major }: Bina
       `"${dir}" is PostgreSQL ${version}, and the cluster runs ${old.version}: name a newer major version`,
     );
   }
+
   const fixed = syncRaceFixedIn(version);
   if (fixed !== null) {
     throw new Error(`PostgreSQL ${version} can lose acknowledged commits at its start: install ${fixed} or later`);
   }
+
   for (const path of [join(dir, "pg_upgrade"), join(dir, "vacuumdb"), join(old.dir, "pg_controldata")]) {
     if (!await pathExists(path)) {
       throw new Error(`There is no "${path}": install the full server and client packages of both versions`);

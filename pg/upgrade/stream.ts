@@ -99,6 +99,7 @@ export async function* upgradeFrames(oldDir: string, newDir: string): AsyncGener
     );
     yield new Uint8Array(Buffer.concat(await Promise.all(batch)));
   }
+
   // Large files and WAL are sent piece by piece.
   const buffer = new Uint8Array(MAX_PIECE_BYTES);
   for (const { path, bytes } of [...checkpointSegments(control.value), ...large]) {
@@ -109,6 +110,7 @@ export async function* upgradeFrames(oldDir: string, newDir: string): AsyncGener
     }
     if (pieces === before && !path.startsWith("pg_wal/")) throw new Error(`${path} is gone: the upgrade has gone on`);
   }
+
   // Check that the directory still exists. It is renamed before its server starts, so this proves that no file was
   // modified while it was read.
   await Deno.stat(newDir);
@@ -156,14 +158,17 @@ export async function receiveUpgrade(
     }
     throw new BackupFormatError("The primary's stream ended before its last frame");
   }
+
   await writePieces(newDir, receive(), false);
   const control = await readControl(newDir);
   if (!control.ok) throw new BackupFormatError(`The received pg_control cannot be used, ${control.reason}`);
+
   const oldControl = await readControl(oldDir);
   // The standby keeps its own pages, but the primary's pg_control now decides whether their checksums are verified.
   if (!oldControl.ok || oldControl.value.hasChecksums !== control.value.hasChecksums) {
     throw new Error("Its data checksums are not set as on the primary");
   }
+
   // Pad the segments, which were cut off after the checkpoint, to their full size.
   for (const name of await listWalFiles(newDir, SEGMENT_FILE_NAME)) {
     await Deno.truncate(join(newDir, "pg_wal", name), control.value.segmentBytes);

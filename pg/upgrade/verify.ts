@@ -74,12 +74,14 @@ export async function readChangedRelations(dataDir: string, fromLsn: Lsn): Promi
   const name = await pathExists(join(dataDir, "global/pg_control")) ? "pg_control" : "pg_control.old";
   const control = await readControl(dataDir, name);
   if (!control.ok) throw new Error(`The old pg_control cannot be used, ${control.reason}`);
+
   const major = await dataMajor(dataDir) ?? 0;
   const changed = new Set<string>();
   const reader = new WalReader(dataDir, control.value.segmentBytes, fromLsn, (record) => {
     for (const relation of relationsOf(record, major)) changed.add(relation);
   }, HEAD_BYTES);
   await reader.read(Infinity);
+
   // The result is complete only if the reader got past the shutdown checkpoint.
   if (reader.endLsn > control.value.checkpointLsn) return changed;
   throw new Error(`The old version's WAL can't be read after ${formatLsn(reader.endLsn)}: check the disk`);

@@ -123,6 +123,7 @@ async function beginBackup(
       "This node is no primary, and streams from none: clone from the one that is",
     );
   }
+
   await session.run(
     "select pg_catalog.pg_create_physical_replication_slot($1, true, true)",
     [slot],
@@ -173,6 +174,7 @@ async function* sendBackup(data: DataDir, session: DedicatedConnection, isSparse
         `The log's file ${name} in "${data.path}" is gone, since more log was written during the copy than max_slot_wal_keep_size allows: raise it, or install pg_basebackup`,
       );
     }
+
     await session.run("select pg_catalog.pg_replication_slot_advance($1, $2::pg_catalog.pg_lsn)", [
       slot,
       formatLsn(endSegment * segmentBytes),
@@ -194,6 +196,7 @@ async function* sendBackup(data: DataDir, session: DedicatedConnection, isSparse
       pieces += 1;
       continue;
     }
+
     for await (const piece of sendFile(path)) {
       yield piece;
       if (bytesSinceWal < WAL_INTERVAL_BYTES) continue;
@@ -201,10 +204,12 @@ async function* sendBackup(data: DataDir, session: DedicatedConnection, isSparse
       yield* sendWal(segmentOf(currentLsn, segmentBytes));
     }
   }
+
   const { lsn, label } = yield* keepAlive(stop());
   // A standby may have switched timelines meanwhile, in which case the backup would end on the new one.
   const endTimeline = (await data.control())?.minRecoveryTimeline;
   if (endTimeline && endTimeline !== timeline) throw timelineMismatch(data);
+
   // The remaining WAL that the copy needs to become consistent.
   yield* sendWal(segmentOf(lsn - 1, segmentBytes) + 1);
   // Send all history files, including fillers (R17), because recovery probes timeline numbers consecutively.

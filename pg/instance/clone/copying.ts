@@ -74,6 +74,7 @@ export async function* readPieces(
     yield { path, offset: 0, data: await readControlFile(join(dataDir, path)) };
     return;
   }
+
   using file = await nullIfMissing(Deno.open(join(dataDir, path)));
   if (!file) return;
   const size = Math.min((await file.stat()).size, maxBytes);

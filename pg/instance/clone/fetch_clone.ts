@@ -78,6 +78,7 @@ async function copyFromSource(data: DataDir, files: ConfigFiles, options: CloneO
       `There is no pg_basebackup in "${binaries.dir}": install PostgreSQL's client package of version ${binaries.major}`,
     );
   }
+
   await walDisk.place(staging);
   try {
     await writeBackup(data, staging, openBackup(signal), { systemId, from, onProgress });
@@ -144,6 +145,7 @@ async function checkIdentity({ staging, options: { binaries } }: DataDir, option
       `The copy is of PostgreSQL ${major}, and "${binaries.dir}" is ${binaries.version}: use one major version on all nodes`,
     );
   }
+
   const control = await readControl(staging);
   if (!control.ok) {
     throw new InstanceError("unreadable_data", `The copied pg_control cannot be used, ${control.reason}: clone again`);

@@ -80,6 +80,7 @@ export async function* decodeBackup(
     // Joining after every chunk would copy a large frame dozens of times.
     missingBytes -= chunk.length;
     if (missingBytes > 0) continue;
+
     const { buffer, byteOffset, length } = Buffer.concat(pending);
     const joined = new Uint8Array(buffer, byteOffset, length);
     let start = 0;

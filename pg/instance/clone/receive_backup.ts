@@ -118,6 +118,7 @@ async function checkSource(
       `The server at ${expected.from} is version ${major}, and "${binaries.dir}" is ${binaries.version}: use one major version on all nodes`,
     );
   }
+
   // The total includes the tablespaces, which have disks of their own.
   if (tablespaces.length > 0) return;
   const freeBytes = await data.diskFreeBytes({ withWal: false });

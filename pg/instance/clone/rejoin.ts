@@ -65,6 +65,7 @@ export class Rejoin {
       await writeDurably(autoConf, mergeAutoConf(await readTextFileIfExists(autoConf) ?? "", NOT_INHERITED));
       await this.files.writeClosedStandby(staging);
       await syncPath(staging);
+
       // The clone is complete and durable, so the old data may now make way for it.
       await options.beforeReplacing?.();
       await data.setAside({ kind: "cloned", source: `${options.source.host}:${options.source.port}` });

@@ -60,12 +60,14 @@ export async function checkPostgresConfig(
       const reason = ownedReason(name);
       if (reason) problems.push({ of: "parameters", name, why: `pgraft owns it: ${reason}; remove it` });
     }
+
     const why = names.length > 0 ? await findParameterFault(binaries, runDir, parameters) : null;
     if (why !== null) {
       // PostgreSQL's message quotes the name of the offending parameter.
       const name = names.find((candidate) => why.includes(`"${candidate}"`)) ?? null;
       problems.push({ of: "parameters", name, why });
     }
+
     for (const fault of ruleFaults) problems.push({ of: "hba", ...fault });
     // Any failure to read or try the certificates is reported as their problem.
     const tlsFault = tls ? await findTlsFault(setup, tls).catch(messageOf) : null;
@@ -187,10 +189,12 @@ export async function checkHbaRules(
   if (multiline.length > 0) {
     return multiline.map(({ name }) => ({ name, why: "it has more than one line; write one rule for each" }));
   }
+
   const malformed = rules.filter((entry) => isMap(entry) && !MAP_RULE.test(entry.rule));
   if (malformed.length > 0) {
     return malformed.map(({ name }) => ({ name, why: "write it as map NAME SYSTEM_USER ROLE" }));
   }
+
   // Rule n goes on line n of one file, and that line is blank in the other, so an error's line identifies the rule.
   // References such as `@file` are relative to the real data directory.
   const lines = rules.map((entry) =>
@@ -201,6 +205,7 @@ export async function checkHbaRules(
     "pg_ident.conf": rules.map((entry) => formatMaps([entry]) || "\n").join(""),
   });
   if (log === null) return [];
+
   const faults: RuleProblem[] = [];
   for (const [, why = "", line] of log.matchAll(RULE_ERROR)) {
     // A hostssl rule without TLS is harmless: it never matches.

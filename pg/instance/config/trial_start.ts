@@ -51,6 +51,7 @@ export function runTrial(
     for (const name of ["PG_VERSION", "global/pg_control"]) {
       await Deno.copyFile(join(template, name), join(directory, name));
     }
+
     for (const [name, text] of Object.entries({ "pg_ident.conf": "", "postgresql.conf": WAL_SIZES, ...files })) {
       await Deno.writeTextFile(join(directory, name), text, { mode: 0o600 });
     }

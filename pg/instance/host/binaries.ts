@@ -120,6 +120,7 @@ export async function findBinaries(binDir: string | null, wantedMajor: number | 
       hasBaseBackup: await hasProgram(dir, "pg_basebackup"),
     };
   }
+
   const where = binDir === null ? "in the usual places or in PATH" : `in "${binDir}"`;
   const what = wantedMajor === null ? "" : ` of version ${wantedMajor}`;
   const which = wantedMajor ?? `${OLDEST_MAJOR} to ${NEWEST_MAJOR}`;

@@ -106,10 +106,12 @@ export function parseControl(bytes: Uint8Array): Result<ControlData> {
   const version = view.getUint32(OFFSETS.formatVersion, true);
   const layout = LAYOUTS.get(version);
   if (layout === undefined) return { ok: false, reason: `it has format ${version}, which is not known` };
+
   const { shift, segmentBytesAt, checksumsAt, crcAt } = layout;
   if (crc32c(bytes.subarray(0, crcAt)) !== view.getUint32(crcAt, true)) {
     return { ok: false, reason: "its checksum is wrong" };
   }
+
   const controlState = STATES[view.getUint32(OFFSETS.state, true)];
   if (controlState === undefined) return { ok: false, reason: "its state is not known" };
   const lsn = (offset: number): Lsn => Number(view.getBigUint64(offset, true));

@@ -130,6 +130,7 @@ export class DataDir {
     const realPath = await Deno.realPath(path);
     // Processes are found by their working directory (R23).
     if (realPath !== path) return `"${path}" has moved to "${realPath}": restart pgraft`;
+
     for (const oid of await listNames(this.file("pg_tblspc"))) {
       const location = await linkTarget(this.file(`pg_tblspc/${oid}`));
       if (location === null) continue;
@@ -207,6 +208,7 @@ export class DataDir {
           : `"${this.path}" holds the data of cluster ${state.systemId}: adopt it, or choose an empty directory`,
       );
     }
+
     // The first start moves the WAL there.
     await this.walDisk.requireUsable();
     if (!await isResumable?.()) await this.clearStaging();
@@ -282,6 +284,7 @@ export class DataDir {
     if (!/^[\w.-]+$/.test(suffix) || await pathExists(target)) {
       throw new InstanceError("bad_directory", `"${target}" exists or is no name: choose another suffix`);
     }
+
     await renameDurably(this.path, target);
     const marker = rewindMarker(this.path);
     if (await pathExists(marker)) await renameDurably(marker, rewindMarker(target));
@@ -298,6 +301,7 @@ async function findDataDir(path: string): Promise<string> {
     // The check below reports missing permissions with a hint.
     if (!(error instanceof Deno.errors.PermissionDenied)) throw error;
   }
+
   const problem = dataDirParentProblem(path);
   if (problem !== null) throw new InstanceError("bad_directory", problem);
   return await pathExists(path) ? await Deno.realPath(path) : join(await Deno.realPath(parent), basename(path));

@@ -49,6 +49,7 @@ export async function inspectDataDir(dataDir: string, binaries: Binaries): Promi
       const reason = `A rewind of "${dataDir}" did not finish, so its data is part old, part new: clone it anew`;
       return { kind: "unusable", isHalfRewound: true, reason };
     }
+
     const major = parseInt(version, 10);
     if (major !== binaries.major) {
       return {
@@ -58,12 +59,14 @@ export async function inspectDataDir(dataDir: string, binaries: Binaries): Promi
           `"${dataDir}" was written by PostgreSQL ${version}, and "${binaries.dir}" is version ${binaries.version}: install PostgreSQL ${version} and write "version = ${version}" in [postgresql], or upgrade the data with pg_upgrade`,
       };
     }
+
     const control = await readControl(dataDir);
     if (!control.ok) {
       return unusable(
         `The pg_control of "${dataDir}" cannot be used, ${control.reason}: clone the directory anew, or restore a backup`,
       );
     }
+
     const wal = join(dataDir, "pg_wal");
     // Check twice, because the first check may fall between the two renames with which `WalDisk` moves the WAL.
     if (!await nullIfMissing(Deno.stat(wal)) && !await nullIfMissing(Deno.stat(wal))) {

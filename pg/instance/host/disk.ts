@@ -72,6 +72,7 @@ export function asDiskFull(error: unknown, path: string): unknown {
     `No space is left for "${path}": free some, or move the data directory to a larger disk`,
   );
 }
+
 /** The free bytes on the file system of a directory, whose parent must exist. */
 export async function freeBytesAt(dataDir: string): Promise<number> {
   const path = await pathExists(dataDir) ? dataDir : dirname(dataDir);

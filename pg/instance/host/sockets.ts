@@ -33,6 +33,7 @@ async function fallbackSocketDir(runDir: string): Promise<string> {
   } catch (error) {
     if (!(error instanceof Deno.errors.AlreadyExists)) throw error;
   }
+
   // Any user can create files and links in /tmp. Accept only a private directory of our own, which others cannot
   // replace.
   const { isDirectory, uid, mode } = await Deno.lstat(path);

@@ -55,6 +55,7 @@ export async function makeLocation(location: string, staging: string): Promise<s
     if (MANAGED_NAME.test(name)) await removeUnfinished(join(root, name), staging);
   }
   if ((await listNames(root)).length === 0) return root;
+
   const subdirectory = join(root, `pgraft-${randomId()}`);
   await makePrivate(subdirectory);
   return subdirectory;
@@ -67,6 +68,7 @@ async function claimDirectory(path: string): Promise<void> {
   } catch (error) {
     if (!(error instanceof Deno.errors.PermissionDenied)) throw error;
   }
+
   const { user } = currentUserAndGroup();
   throw new InstanceError(
     "bad_directory",

@@ -27,12 +27,14 @@ export async function listFilledUnlogged(dataDir: string, major: number): Promis
   const tablespaces = (await listNames(join(dataDir, "pg_tblspc"))).map((oid) =>
     join(dataDir, "pg_tblspc", oid, version)
   );
+
   // Use find(1): listing every relation file here would occupy Raft's thread during a downtime.
   const args = ["-L", join(dataDir, "base"), ...tablespaces, "-name", `*${INIT_FORK}`];
   const result = await runCommand("find", args, { timeoutMs: LIST_TIMEOUT_MS });
   if (result.code !== 0 || result.stdout.length >= MAX_OUTPUT_CHARS) {
     throw new Error("The unlogged files were not listed");
   }
+
   const filled: string[] = [];
   for (const file of result.stdout.split("\n").filter((line) => line !== "")) {
     const path = file.slice(0, -INIT_FORK.length);
@@ -47,6 +49,7 @@ async function hasData(path: string): Promise<boolean> {
   // A table's init fork is empty, and a sequence's is a single page.
   if (size === 0) return (await Deno.stat(path)).size > 0;
   if (size > MAX_PAGE_BYTES) return false;
+
   const initialPage = await Deno.readFile(path + INIT_FORK);
   const magic = new DataView(initialPage.buffer).getUint32(size - 8, true);
   if (magic !== SEQUENCE_MAGIC) return false;

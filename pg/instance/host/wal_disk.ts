@@ -47,6 +47,7 @@ export class WalDisk {
     if (!isMounted || isWithin(root, this.dataDir)) {
       return `No disk of its own is mounted for wal_dir "${root}": mount it, or take wal_dir out of [postgresql]`;
     }
+
     // If this fails, the check below reports it with a hint.
     await Deno.mkdir(root, { recursive: true }).catch(nullIfSystemError);
     const { user } = currentUserAndGroup();
@@ -140,6 +141,7 @@ export class WalDisk {
     for (const name of await listNames(parent)) {
       orphans.delete(basename(await linkTarget(join(parent, name, CURRENT)) ?? ""));
     }
+
     for (const name of orphans) {
       this.log("warning", `No data directory of this node links to the WAL in "${join(this.#root, name)}"`);
     }

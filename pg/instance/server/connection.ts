@@ -230,6 +230,7 @@ export class Connections {
     if (`${user}${database}`.includes("\0")) {
       throw new InstanceError("query_failed", "No name has a NUL character", "3D000");
     }
+
     const major = this.#target.major();
     const overrides = sessionSettings(major, user === this.#target.superuser ? "superuser" : "member");
     const defaults = loadsLibraries ? withoutPreloadOverrides(overrides) : overrides;

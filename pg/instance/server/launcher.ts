@@ -70,6 +70,7 @@ export class Launcher {
         state.kind === "empty" ? `"${data.path}" is empty: initialize or clone it first` : state.reason,
       );
     }
+
     const unmounted = await data.whyNotMounted();
     if (unmounted !== null) throw new InstanceError("unreadable_data", unmounted);
     const postmaster = await processes.postmaster();
@@ -79,6 +80,7 @@ export class Launcher {
         `PostgreSQL already runs in "${data.path}" as process ${postmaster.pid}: stop it first, or adopt it`,
       );
     }
+
     const orphans = postgresPidsIn(data.path);
     if (orphans.length > 0) {
       throw new InstanceError(
@@ -133,6 +135,7 @@ export class Launcher {
       return state;
     }, START_POLL_MS);
     if (outcome === "ready") return await this.forgetCommandLine();
+
     const tail = await serverLog.tail();
     if (outcome === null) {
       throw new InstanceError(
@@ -140,6 +143,7 @@ export class Launcher {
         `PostgreSQL in "${data.path}" runs but did not answer within ${timeoutMs} ms: wait, or stop it; its log ends with: ${tail}`,
       );
     }
+
     // The error's code comes from the port and the disk. The log is only quoted, because clients can inject text into
     // it.
     const why = await whyCannotListen(data);
@@ -198,6 +202,7 @@ async function whyCannotListen({ options: { listen }, socketDirs }: DataDir): Pr
     if (error instanceof Deno.errors.AddrInUse) return `Port ${formatHostPort(listen)} ${takenHint}`;
     return `Can't listen at ${formatHostPort(listen)} (${messageOf(error)}): give this machine that address`;
   }
+
   for (const socket of socketDirs.map((directory) => socketIn(directory, listen.port))) {
     const lock = await readTextFileIfExists(`${socket}.lock`);
     if (lock !== null && readProcessStat(parseInt(lock, 10)) !== null) return `The socket ${socket} ${takenHint}`;

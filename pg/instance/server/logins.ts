@@ -67,6 +67,7 @@ export class MemberLogins {
       const verb = existing.length === 0 ? "CREATE" : "ALTER";
       // A random password needs no stretching, which would hold this thread for 10 ms at each check.
       const verifier = quoteLiteral(createScramVerifier(password, undefined, 1));
+
       // The message marks the commit as pgraft's own, so that it is never counted as lost.
       await run(
         `${verb} ROLE ${LOGIN_CHECK_ROLE} WITH ${LOGIN_ENABLED} PASSWORD ${verifier};
@@ -155,6 +156,7 @@ export class MemberLogins {
         `select pid, name from pg_catalog.pg_stat_activity, ${memberRoleSql("$1")} as name where name is not null`,
         this.#options.replicationUser,
       );
+
       // A changed role's session that appears after the first round has used the new password, and is spared.
       const isFirstRound = signaled.size === 0;
       const stale = sessions.filter(({ pid, name }) =>

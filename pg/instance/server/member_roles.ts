@@ -66,6 +66,7 @@ export async function reconcileMemberRoles(
   if (!existing.has(group)) {
     for (const statement of groupStatements(group, { exists: false })) await run(statement);
   }
+
   // Disable the roles of former members.
   const changed: string[] = [];
   for (const { name, canLogin } of roles) {
@@ -73,11 +74,13 @@ export async function reconcileMemberRoles(
     await run(`ALTER ROLE ${quoteIdentifier(name)} WITH ${LOGIN_DISABLED}`);
     changed.push(name);
   }
+
   // Create or repair the roles of current members.
   for (const [name, verifier] of members) {
     const role = existing.get(name);
     if (role?.canLogin && role.usableVerifier === verifier) continue;
     const quoted = quoteIdentifier(name);
+
     // Anybody with CREATEROLE can take the name before the member joins, and would share the privileges of the role.
     const isForeign = role && !role.isInGroup && role.verifier !== verifier;
     if (isForeign) {

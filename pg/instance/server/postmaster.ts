@@ -76,12 +76,14 @@ export class Processes {
     if (cached && this.has(cached.pid) && readProcessStat(cached.pid)?.startTime === cached.startTime) return cached;
     this.#cached = null;
     const lines = await this.#readPidFile();
+
     // The PID of a server in single-user mode is negative.
     const pid = parseInt(lines[PID_FILE_LINES.pid] ?? "", 10);
     if (!(pid > 0) || !this.has(pid)) return null;
     this.wal.forgetSearch();
     const stat = readProcessStat(pid);
     if (stat === null) return null;
+
     // The port, the host and the first socket directory appear in the PID file once the server listens.
     const port = Number(lines[PID_FILE_LINES.port]);
     const host = lines[PID_FILE_LINES.host] ?? "";

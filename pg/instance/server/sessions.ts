@@ -151,6 +151,7 @@ export class Sessions {
     const queried = await this.connections.run<{ pid: number }>("work", REPLAY_BLOCKERS, [], timeoutMs).catch(
       nullIf(InstanceError),
     );
+
     // If the server cannot be queried, treat every active backend as a blocker.
     const blockers = queried ?? clientsOf(this.#dataDir, postmaster).filter(({ title }) => !INACTIVE_TITLE.test(title));
     for (const { pid } of blockers) this.processes.signal(pid, "SIGTERM");
@@ -204,6 +205,7 @@ export class Sessions {
       if (isOurs && (isUnusable || !wanted.includes(name))) await this.dropSlot(name);
       else existing.add(name);
     }
+
     for (const name of wanted) {
       if (!existing.has(name)) await this.#run("select pg_catalog.pg_create_physical_replication_slot($1, true)", name);
     }
@@ -245,6 +247,7 @@ export class Sessions {
         sendSignal(slot.pid, "SIGTERM");
         return false;
       }
+
       await this.#run(
         "select pg_catalog.pg_drop_replication_slot(slot_name) from pg_catalog.pg_replication_slots where slot_name = $1 and not active",
         name,

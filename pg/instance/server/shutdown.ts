@@ -120,6 +120,7 @@ async function terminateExternalSenders(data: DataDir): Promise<void> {
   for (const pid of list()) {
     data.options.log("warning", "The shutdown no longer waits for a replication client", { client: titleOf(pid) });
   }
+
   await holdsWithin(SENDER_END_MS, () => {
     const pids = list();
     for (const pid of pids) sendSignal(pid, "SIGTERM");

@@ -116,6 +116,7 @@ export class Status {
     const hasLabel = await pathExists(this.data.file("backup_label"));
     const control = await this.data.control();
     if (status === null || !control) return null;
+
     const { controlState, segmentBytes, timeline, backupStartLsn } = control;
     // A primary may have thousands of processes, and none of these.
     const processes = controlState === "in production" ? [] : listTitles(this.data.path);
@@ -155,6 +156,7 @@ export class Status {
         detail: "The postmaster could not fork a process: raise the process limit, or free memory",
       };
     }
+
     try {
       await this.connections.session(limit, () => Promise.resolve());
       return null;
@@ -175,10 +177,12 @@ export class Status {
       this.#syncDisks(timeoutMs),
     ]);
     const isRefused = first.kind === "refused" || ping === "refused";
+
     // After a disk has failed, the PID file can't be read. The agent's observation reports that error.
     if (isRefused && !await this.processes.postmaster().catch(nullIfSystemError)) {
       return { kind: "gone", why: `No postmaster runs in "${path}"` };
     }
+
     // Retry once: `endSessions` also terminates connections that are being opened.
     const committed = first.kind === "refused" ? await probeWrite(this.connections, timeoutMs) : first;
     const limit = `${Math.round(timeoutMs)} ms`;
@@ -218,6 +222,7 @@ export class Status {
     const needRestart = new Set(pending.map(({ name }) => name));
     if (!await this.data.walDisk.isPlaced()) needRestart.add("wal_dir");
     const needPrimary: string[] = [];
+
     // A primary lowers a limit at a restart, a standby only once its WAL allows it (T30).
     for (const { name, current, standby } of rows) {
       const isAboveConfigured = current > (limits.get(name) ?? current);

@@ -108,10 +108,12 @@ export class WalReader {
     const segment = segmentOf(startLsn, this.segmentBytes);
     const offset = startLsn % this.segmentBytes;
     if (typeof this.source !== "string") return (await this.source(segment))?.subarray(offset) ?? null;
+
     const suffix = walSegmentName(0, segment, this.segmentBytes).slice(8);
     // A new timeline's first file begins with a copy of the old one's, so the newest has the current history (T46).
     const name = names.findLast((candidate) => candidate.endsWith(suffix));
     if (name === undefined) return null;
+
     // If a listed file has disappeared, for example with its disk, that is an error and not the end of WAL.
     using file = await Deno.open(join(this.source, "pg_wal", name));
     const bytes = new Uint8Array(size);
@@ -155,6 +157,7 @@ export class WalReader {
         this.#consumedBytes = 0;
         this.#crc = 0;
       }
+
       const count = Math.min(this.#remainingBytes, PAGE_BYTES - offset);
       this.#consume(view, page + offset, count);
       if (this.#remainingBytes > 0) return true;
@@ -187,6 +190,7 @@ export class WalReader {
     const previousLsn = lsnAt(head, RECORD_OFFSETS.previous);
     const isLinked = this.#previousLsn === null ? previousLsn < this.#recordLsn : previousLsn === this.#previousLsn;
     if (crc !== head.getUint32(RECORD_OFFSETS.crc, true) || !isLinked) return false;
+
     const manager = head.getUint8(RECORD_OFFSETS.manager);
     const operation = head.getUint8(RECORD_OFFSETS.info) & OPERATION_MASK;
     this.#previousLsn = this.#recordLsn;

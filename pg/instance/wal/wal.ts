@@ -59,6 +59,7 @@ interface HistoryFiles {
   /** The fillers above `newestReal`, left by a promotion that has not happened. */
   readonly unusedFillers: readonly number[];
 }
+
 /** The end of the valid records in `pg_wal`. */
 export interface FoundWalEnd {
   readonly lsn: Lsn;
@@ -81,6 +82,7 @@ interface WalCount {
   bytes: number;
   commits: number;
 }
+
 /** A complete segment. */
 export interface WalFile {
   readonly name: string;
@@ -138,6 +140,7 @@ export class Wal {
         `Timeline ${target} cannot be next in "${this.data.path}", which is on ${newest}: choose a higher one, by ${MAX_FILLERS} at most`,
       );
     }
+
     for (const timeline of files.unusedFillers) {
       if (timeline >= target) await destroyPath(this.#historyPath(timeline), { kind: "no_records" });
     }
@@ -170,9 +173,11 @@ export class Wal {
     const history = historyFileName(timeline);
     const names = await listWalFiles(path, new RegExp(`^${history.slice(0, 8)}(?:\\.history|[0-9A-F]{16})$`));
     if (names.length === 0 || await this.newestTimeline() > timeline) return false;
+
     const fork = await this.history(timeline);
     // A filler says that another promotion has skipped this number.
     if (!fork && names.includes(history)) return false;
+
     // A record after the fork means that the timeline has been used.
     if (fork && await recordAt(path, control.segmentBytes, fork.switchLsn)) return false;
     // The history file sorts first, so a crash in between leaves no timeline without its segment.
@@ -192,6 +197,7 @@ export class Wal {
     const names = await nullIfMissing(listWalFiles(path, SEGMENT_FILE_NAME)) ?? [];
     const name = names.pop();
     if (!control || !name) return;
+
     const timeline = timelineOfName(name);
     if (reachedTimeline(control) >= timeline) return;
     // The newest segment must be the one with the fork, and must also exist on an older timeline.
@@ -199,6 +205,7 @@ export class Wal {
     const fork = await this.history(timeline);
     const older = names.findLast((candidate) => candidate.endsWith(name.slice(8)));
     if (!fork || !older || segmentOfName(name, segmentBytes) !== segmentOf(fork.switchLsn, segmentBytes)) return;
+
     // It is redundant only if it has no record after the fork, and the older file reaches the fork.
     if (await recordAt(path, segmentBytes, fork.switchLsn)) return;
     const olderSegment = await Deno.readFile(`${this.#directory}/${older}`);
@@ -255,6 +262,7 @@ export class Wal {
     const label = replayLsn === null ? await readTextFileIfExists(data.file("backup_label")) : null;
     const control = await data.control();
     if (!control) return null;
+
     const { segmentBytes } = control;
     // Start no earlier than the last restartpoint. A standby that cannot be queried keeps replaying and recycles older
     // WAL, whose absence would look like the end.
@@ -293,6 +301,7 @@ export class Wal {
     const control = await this.data.control();
     if (!control) return null;
     const count = { bytes: 0, commits: 0 };
+
     // pgraft marks its own transactions with a logical message. They do not count as lost commits.
     const probes = new Set<number>();
     const reader = new WalReader(
