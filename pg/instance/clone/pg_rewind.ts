@@ -19,7 +19,10 @@ import {
 import type { ConfigFiles, ReplicationLogin } from "../config/files.ts";
 import { conninfo } from "../config/syntax.ts";
 import type { DataDir } from "../host/data_dir.ts";
+import { rewindMarker } from "../host/data_state.ts";
+import { writeDurably } from "../host/disk.ts";
 import { listWalFiles, segmentOf, segmentOfName, timelineOfName, walSegmentName } from "../wal/file_names.ts";
+import { CONTROL_FILE } from "./listing.ts";
 
 /** The limit on retries of a dry run. Each one restores twice as many segments as the previous one. */
 const MAX_DRY_RUNS = 16;
@@ -68,8 +71,16 @@ export interface RewindRun {
   readonly fork: Fork | null;
 }
 
+/** Rewinds the data directory. It first writes the marker that declares it unusable, which the caller must remove. */
+export function markAndRewind(data: DataDir, files: ConfigFiles, options: RewindOptions): Promise<RewindRun> {
+  return destroy(`Rewinding "${data.path}"`, options.reason, async () => {
+    await writeDurably(rewindMarker(data.path), await Deno.readFile(data.file(CONTROL_FILE)));
+    return await runPgRewind(data, files, options, "real");
+  });
+}
+
 /** Runs pg_rewind once. A dry run would fetch all files only to discard them, so it is stopped once it has a plan. */
-export async function runPgRewind(
+async function runPgRewind(
   data: DataDir,
   files: ConfigFiles,
   { source, timeoutMs, signal, onProgress }: RewindOptions,

@@ -6,7 +6,7 @@
  * @module
  */
 import { join } from "node:path";
-import { destroy, invariant, readTextFileIfExists, removeIfThere, syncPath } from "../../../base/mod.ts";
+import { invariant, readTextFileIfExists, removeIfThere, syncPath } from "../../../base/mod.ts";
 import type { ConfigFiles } from "../config/files.ts";
 import { mergeAutoConf } from "../config/syntax.ts";
 import { faultLines } from "../host/commands.ts";
@@ -15,15 +15,14 @@ import { type PresentData, rewindMarker } from "../host/data_state.ts";
 import { renameDurably, writeDurably } from "../host/disk.ts";
 import type { Processes } from "../server/postmaster.ts";
 import { type CloneOptions, fetchClone } from "./fetch_clone.ts";
-import { CONTROL_FILE } from "./listing.ts";
 import {
   dryRunPgRewind,
   eraseDivergedWal,
   findSharedTablespace,
+  markAndRewind,
   removeHigherTimelines,
   type RewindOptions,
   type RewindRun,
-  runPgRewind,
 } from "./pg_rewind.ts";
 
 const CRASH_RECOVERY_TIMEOUT_MS = 3_600_000;
@@ -132,10 +131,7 @@ export class Rejoin {
   async #rewindInPlace(options: RewindOptions, dryRun: RewindRun, segmentBytes: number): Promise<RewindResult> {
     invariant(dryRun.code === 0, "a rewind follows a successful dry run");
     const { data, files } = this;
-    const run = await destroy(`Rewinding "${data.path}"`, options.reason, async () => {
-      await writeDurably(rewindMarker(data.path), await Deno.readFile(data.file(CONTROL_FILE)));
-      return await runPgRewind(data, files, options, "real");
-    });
+    const run = await markAndRewind(data, files, options);
 
     // The source may have run out of connections since the dry run. Nothing has been modified in that case.
     if (run.code === 1 && dryRun.hasConnected && !run.hasConnected) {

@@ -34,7 +34,7 @@ const ENTRY_POINTS: readonly (readonly [what: string, use: RegExp, files: readon
     ],
   ],
   ["pg_rewind runs only where destroy() is called for it", /\brun\("pg_(?:rewind|resetwal)"/, [
-    "pg/instance/clone/rejoin.ts",
+    "pg/instance/clone/pg_rewind.ts",
   ]],
   ["root becomes another user only for a node or an adoption", /\bbecomeUser\(/, [
     "server/adopt/member/machine.ts",
