@@ -33,7 +33,7 @@ export async function observeData(ctx: Context, server: ServerView): Promise<Dat
 async function inspectData(ctx: Context, server: ServerView): Promise<DataView> {
   const { saved, pg } = ctx;
   const content = await pg.data.inspect();
-  if (content.kind === "unusable" && content.isUnreadable) return inaccessibleData(ctx, content.reason);
+  if (content.kind === "unusable" && content.cause === "unreadable") return inaccessibleData(ctx, content.reason);
   if (content.kind === "present" && server.kind === "stopped") {
     // A clone into an empty mount point would be hidden by the older files when their disk is back.
     const why = await pg.data.whyNotMounted();
@@ -41,7 +41,7 @@ async function inspectData(ctx: Context, server: ServerView): Promise<DataView> 
   }
 
   const data = toDataView(content, server);
-  const isDatabase = content.kind === "present" || (content.kind === "unusable" && content.isOtherVersion);
+  const isDatabase = content.kind === "present" || (content.kind === "unusable" && content.cause === "other_version");
   if (!isDatabase) return data;
 
   if (saved.incarnation === null) {
@@ -71,8 +71,8 @@ function toDataView(content: DataState, server: ServerView): DataView {
       return { kind: "empty" };
     case "unusable": {
       const data: Draft<DataView> = { kind: "unusable", why: content.reason };
-      if (content.awaitsDisk) data.barsClone = true;
-      if (content.isHalfRewound) data.isHalfRewound = true;
+      if (content.cause === "wal_disk_missing") data.barsClone = true;
+      if (content.cause === "half_rewound") data.isHalfRewound = true;
       return data;
     }
     case "present": {

@@ -146,8 +146,10 @@ export class DataDir {
   /** Classifies the directory. If its WAL is missing because `wal_dir` is unusable, that is the reported reason. */
   async inspect(): Promise<DataState> {
     const state = await inspectDataDir(this.path, this.options.binaries);
-    const fault = state.kind === "unusable" && state.lacksWal ? await this.walDisk.findFault() : null;
-    return fault === null ? state : { kind: "unusable", reason: fault, awaitsDisk: true };
+    if (state.kind !== "unusable" || state.cause !== "wal_missing") return state;
+
+    const fault = await this.walDisk.findFault();
+    return fault === null ? state : { kind: "unusable", cause: "wal_disk_missing", reason: fault };
   }
 
   /** Durably records the data's identity (R3, R4). */

@@ -10,24 +10,29 @@ import { type ControlData, readControl } from "./control_file.ts";
 import { linkTarget } from "./wal_disk.ts";
 
 /** The state of a data directory, read without starting PostgreSQL. */
-export type DataState =
-  | { readonly kind: "empty" }
-  | PresentData
-  | {
-    readonly kind: "unusable";
-    /** Why, and what to do about it. */
-    readonly reason: string;
-    /** Set if the data is of another major version. */
-    readonly isOtherVersion?: true;
-    /** Set if a rewind was interrupted. */
-    readonly isHalfRewound?: true;
-    /** Set if it cannot be read, so that nothing is known about the data. */
-    readonly isUnreadable?: true;
-    /** Set if its WAL is missing. */
-    readonly lacksWal?: true;
-    /** Set if a clone must wait for the WAL disk. */
-    readonly awaitsDisk?: true;
-  };
+export type DataState = { readonly kind: "empty" } | PresentData | UnusableData;
+
+/** A directory that has content, but that PostgreSQL cannot start from. */
+interface UnusableData {
+  readonly kind: "unusable";
+  readonly cause: UnusableCause;
+  /** The message for the operator, with what to do. */
+  readonly reason: string;
+}
+
+type UnusableCause =
+  /** It has no PG_VERSION, or no valid pg_control. */
+  | "invalid"
+  /** It cannot be read, so nothing is known about the data. */
+  | "unreadable"
+  /** Another major version wrote it. */
+  | "other_version"
+  /** A rewind was interrupted. */
+  | "half_rewound"
+  /** `pg_wal` or its target does not exist. */
+  | "wal_missing"
+  /** The same, and `wal_dir` is unusable, so a clone would fail too. Only `DataDir.inspect()` reports this. */
+  | "wal_disk_missing";
 
 /** A data directory that PostgreSQL can start from. */
 export interface PresentData extends Omit<ControlData, "leastSettings" | "backupStartLsn"> {
@@ -43,26 +48,28 @@ export async function inspectDataDir(dataDir: string, binaries: Binaries): Promi
     if ((await listNames(dataDir)).every((name) => name === "lost+found")) return { kind: "empty" };
     const version = (await readTextFileIfExists(join(dataDir, "PG_VERSION")))?.trim();
     if (version === undefined) {
-      return unusable(`"${dataDir}" holds files but no PostgreSQL data: choose an empty directory, or move them away`);
+      return unusable(
+        "invalid",
+        `"${dataDir}" holds files but no PostgreSQL data: choose an empty directory, or move them away`,
+      );
     }
     if (await pathExists(rewindMarker(dataDir))) {
       const reason = `A rewind of "${dataDir}" did not finish, so its data is part old, part new: clone it anew`;
-      return { kind: "unusable", isHalfRewound: true, reason };
+      return unusable("half_rewound", reason);
     }
 
     const major = parseInt(version, 10);
     if (major !== binaries.major) {
-      return {
-        kind: "unusable",
-        isOtherVersion: true,
-        reason:
-          `"${dataDir}" was written by PostgreSQL ${version}, and "${binaries.dir}" is version ${binaries.version}: install PostgreSQL ${version} and write "version = ${version}" in [postgresql], or upgrade the data with pg_upgrade`,
-      };
+      return unusable(
+        "other_version",
+        `"${dataDir}" was written by PostgreSQL ${version}, and "${binaries.dir}" is version ${binaries.version}: install PostgreSQL ${version} and write "version = ${version}" in [postgresql], or upgrade the data with pg_upgrade`,
+      );
     }
 
     const control = await readControl(dataDir);
     if (!control.ok) {
       return unusable(
+        "invalid",
         `The pg_control of "${dataDir}" cannot be used, ${control.reason}: clone the directory anew, or restore a backup`,
       );
     }
@@ -73,24 +80,25 @@ export async function inspectDataDir(dataDir: string, binaries: Binaries): Promi
       const target = await linkTarget(wal) ?? wal;
       const reason =
         `The WAL of "${dataDir}" is missing from "${target}": mount the disk that has it. Otherwise this node is cloned once another is the primary`;
-      return { kind: "unusable", lacksWal: true, reason };
+      return unusable("wal_missing", reason);
     }
 
     return { kind: "present", major, ...control.value };
   } catch (error) {
     if (error instanceof Deno.errors.NotFound) {
       return unusable(
+        "invalid",
         `"${dataDir}" lacks global/pg_control, so it is half a data directory: move it away, or clone it anew`,
       );
     }
     if (!(error instanceof Deno.errors.PermissionDenied || error instanceof Deno.errors.NotADirectory)) throw error;
     const reason = `"${dataDir}" cannot be read: it must be a directory that this user may enter`;
-    return { kind: "unusable", isUnreadable: true, reason };
+    return unusable("unreadable", reason);
   }
 }
 
-function unusable(reason: string): DataState {
-  return { kind: "unusable", reason };
+function unusable(cause: UnusableCause, reason: string): UnusableData {
+  return { kind: "unusable", cause, reason };
 }
 
 /** Returns the major version that wrote a data directory; null if PG_VERSION is missing or unreadable. */

@@ -535,8 +535,8 @@ function endSenders(proc: PgProcess, matches: (stream: SimWalStream) => boolean)
 
 function inspect({ disk, programs }: SimPgNode): DataState {
   if (disk.kind === "empty") return { kind: "empty" };
-  if (disk.marker) return { kind: "unusable", isHalfRewound: true, reason: "A rewind did not finish" };
-  if (disk.major !== programs) return { kind: "unusable", isOtherVersion: true, reason: "It is of another version" };
+  if (disk.marker) return { kind: "unusable", cause: "half_rewound", reason: "A rewind did not finish" };
+  if (disk.major !== programs) return { kind: "unusable", cause: "other_version", reason: "It is of another version" };
   return {
     kind: "present",
     major: disk.major,
