@@ -174,7 +174,7 @@ export class Bootstrap {
   async #runSingleUser(statements: readonly string[], database?: string): Promise<string> {
     const { path, options } = this.data;
     // Use pgraft's wal_level: a standby cannot replay WAL written with "minimal".
-    const settings = fixedSettings(await this.files.given());
+    const settings = fixedSettings(await this.files.userParameters());
     return singleUserOutput(
       await runSingle(options.binaries, path, statements, settings, database),
       `Preparing the database in "${path}"`,

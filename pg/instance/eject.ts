@@ -60,12 +60,12 @@ export async function ejectCopy(instance: Instance, options: EjectionOptions): P
   await files.prepare();
   const parameters = await fitToSlots(data, await chooseParameters(instance, options));
   const rules = await chooseRules(instance, options);
-  await writePlainSettings(data, { ...await files.given(), parameters }, { mayArchive: true });
+  await writePlainSettings(data, { ...await files.userParameters(), parameters }, { mayArchive: true });
   if ((await data.control())?.controlState !== "shut down") await endRecovery(instance, options);
 
   // Write the settings again, because the replayed WAL may have raised the limits in pg_control (T30).
   const mayArchive = await mayKeepArchiving(data, options);
-  await writePlainSettings(data, { ...await files.given(), parameters }, { mayArchive });
+  await writePlainSettings(data, { ...await files.userParameters(), parameters }, { mayArchive });
   await instance.wal.removeFillerHistory();
   await dropOwnSlots(data);
   await writePlainRules(data, rules);

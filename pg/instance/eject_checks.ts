@@ -52,11 +52,14 @@ export async function whyUnfinished(path: string): Promise<string | null> {
 /**
  * Checks that the data directory can be ejected, and finds the end of its WAL.
  *
- * @param isResuming Whether an earlier attempt has passed these checks. Its server may still be modifying the files.
+ * With `isResuming`, an earlier attempt has passed these checks. Its server may still be modifying the files.
  *
  * @throws {InstanceError} If the directory is incomplete or in use.
  */
-export async function surveyEjection(instance: Instance, isResuming: boolean): Promise<EjectableCopy> {
+export async function surveyEjection(
+  instance: Instance,
+  { isResuming }: { readonly isResuming: boolean },
+): Promise<EjectableCopy> {
   const { data } = instance;
   const { path } = data;
   const refusal = (why: string): InstanceError => new InstanceError("unreadable_data", why);

@@ -154,7 +154,7 @@ export class Instance {
     for (let repairs = 0;; repairs++) {
       await this.#launcher.prepare();
       await writeStandbySignal(this.data.path);
-      const settings = fixedSettings(await this.files.given());
+      const settings = fixedSettings(await this.files.userParameters());
       if (isWarm) settings.set("hot_standby", "off");
       const pid = await this.#launcher.launch(settings);
       try {
@@ -303,7 +303,7 @@ export class Instance {
     const { data, files, wal, processes } = this;
     await this.stop("fast");
     await this.#launcher.prepare();
-    const baseSettings = lowers ? files.loweredSettings : fixedSettings(await files.given());
+    const baseSettings = lowers ? files.loweredSettings : fixedSettings(await files.userParameters());
     const settings = new Map<string, string | number>([
       ...baseSettings,
       ["hot_standby", "off"],

@@ -159,7 +159,8 @@ export async function receiveUpgrade(
     throw new BackupFormatError("The primary's stream ended before its last frame");
   }
 
-  await writePieces(newDir, receive(), false);
+  // The caller syncs the entire file system afterwards.
+  await writePieces(newDir, receive(), { isDurable: false });
   const control = await readControl(newDir);
   if (!control.ok) throw new BackupFormatError(`The received pg_control cannot be used, ${control.reason}`);
 

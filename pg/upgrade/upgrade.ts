@@ -88,7 +88,11 @@ export class MajorUpgrade {
    *
    * @throws {Error} With the first blocker.
    */
-  async prepare(request: UpgradeRequest, isPrimary: boolean, signal: AbortSignal): Promise<Preparation> {
+  async prepare(
+    request: UpgradeRequest,
+    { isPrimary }: { readonly isPrimary: boolean },
+    signal: AbortSignal,
+  ): Promise<Preparation> {
     const { data } = this;
     const oldBinaries = data.options.binaries;
     const newBinaries = await findBinaries(request.to.binDir, request.to.major);
@@ -196,7 +200,7 @@ export class MajorUpgrade {
   }
 
   /** Rebuilds the planner statistics, and returns notes on what remains for the operator to do. */
-  async analyze(isFirstTry: boolean, signal: AbortSignal): Promise<string[]> {
+  async analyze({ isFirstTry }: { readonly isFirstTry: boolean }, signal: AbortSignal): Promise<string[]> {
     const { data, connections } = this;
     await analyzeAllDatabases(data, { isFirstTry, signal });
 

@@ -117,7 +117,7 @@ export async function ejectLocalNode(
   if (stage === "done") return await describeResult(data, warnings);
 
   const instance = new Instance(data);
-  const database = await surveyEjection(instance, stage === "begun");
+  const database = await surveyEjection(instance, { isResuming: stage === "begun" });
   const cluster = await readCluster(config, parts);
   await requireOthersDown(config, cluster);
   if (!await confirm(await describeEjection(config, cluster, database))) return null;

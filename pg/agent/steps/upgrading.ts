@@ -94,7 +94,7 @@ export class Upgrading {
     const { to, primary, end, systemId } = upgrade;
     switch (work) {
       case "prepare": {
-        const preparation = await this.ctx.upgrade.prepare(upgrade, primary.id === id, signal);
+        const preparation = await this.ctx.upgrade.prepare(upgrade, { isPrimary: primary.id === id }, signal);
         return await this.#propose(upgrade, { step: "prepared", id, ...preparation });
       }
       case "upgrade": {
@@ -124,7 +124,7 @@ export class Upgrading {
       case "analyze":
         return await this.#propose(upgrade, {
           step: "analyzed",
-          notes: await this.ctx.upgrade.analyze(upgrade.failedAnalyses === 0, signal),
+          notes: await this.ctx.upgrade.analyze({ isFirstTry: upgrade.failedAnalyses === 0 }, signal),
         });
       case "discard":
         return await this.ctx.upgrade.discard();

@@ -214,7 +214,7 @@ async function unpackPart(store: ObjectStore, task: UnpackTask, signal: AbortSig
   const files = Map.groupBy(wanted, ({ path }) => path);
 
   signal.throwIfAborted();
-  await writePieces(task.dataDir, files, task.isDurable);
+  await writePieces(task.dataDir, files, { isDurable: task.isDurable });
   if (task.isDurable) {
     for (const piece of wanted) {
       if (piece.data.length >= READ_BYTES) uncache(task.dataDir, piece);

@@ -127,7 +127,7 @@ export async function unpackBackup(
 
   // Empty files appear in no part.
   const empty = manifest.files.filter(({ bytes }) => bytes === 0).map(({ path }) => path);
-  await writePieces(dataDir, empty.map((path) => [path, []]), isDurable);
+  await writePieces(dataDir, empty.map((path) => [path, []]), { isDurable });
   const changed = resumedParts > 0 ? await findChangedFile(dataDir, manifest) : null;
   if (changed !== null) {
     await journal?.remove();

@@ -124,18 +124,18 @@ export async function makeDirectories(
   for (const path of directories) await makePrivate(resolveWithin(destination, path));
 }
 
-/** Pieces of one file. Without any, the file is only created. */
+/** An entry of a map from paths to their pieces. Without any piece, the file is only created. */
 export type FilePieces = readonly [path: string, pieces: readonly Piece[]];
 
 /**
  * Writes pieces, several files at a time and in any order. Other bytes of an existing file are preserved.
  *
- * @param isDurable Whether to start flushing large files early. The caller must still sync every file.
+ * With `isDurable`, large files are flushed as they grow. The caller must still sync every file.
  */
 export function writePieces(
   destination: string,
   files: Iterable<FilePieces> | AsyncIterable<FilePieces>,
-  isDurable: boolean,
+  { isDurable }: { readonly isDurable: boolean },
 ): Promise<void> {
   return forEachInParallel(files, MAX_OPEN_FILES, async ([path, pieces]) => {
     using file = await Deno.open(resolveWithin(destination, path), { write: true, create: true, mode: 0o600 });

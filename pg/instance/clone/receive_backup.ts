@@ -84,7 +84,7 @@ export async function writeBackup(
   }
 
   try {
-    await writePieces(staging, receive(), true);
+    await writePieces(staging, receive(), { isDurable: true });
     // Make everything durable before the label declares the backup complete.
     await forEachInParallel(written, MAX_SYNCING, (path) => syncPath(join(staging, path)));
     for (const location of locations) {

@@ -271,7 +271,7 @@ export class ConfigFiles {
   }
 
   /** The user's current parameters, with the minimum limits from a directory's pg_control (T30). */
-  async given(directory = this.data.path): Promise<UserParameters> {
+  async userParameters(directory = this.data.path): Promise<UserParameters> {
     const control = await this.data.control(directory);
     return {
       parameters: this.#parameters,
@@ -293,14 +293,14 @@ export class ConfigFiles {
 
   /** The limits that are higher in pg_control than configured. Only a primary can lower them (T30). */
   async settingsToLower(): Promise<string[]> {
-    const { least } = await this.given();
+    const { least } = await this.userParameters();
     const { limits } = this;
     return [...least].filter(([name, value]) => (limits.get(name) ?? value) < value).map(([name]) => name);
   }
 
   /** Writes pgraft_parameters.conf, and includes it in postgresql.conf. Returns whether either changed. */
   async writeParameters(directory = this.data.path): Promise<boolean> {
-    const user = await this.given(directory);
+    const user = await this.userParameters(directory);
     const slotLimit = await this.#retention.setting();
     const tls = this.#options.tls ? tlsSettings(this.#options) : {};
     const settings = new Map([

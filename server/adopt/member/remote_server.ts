@@ -180,7 +180,7 @@ export class SourceReplica {
     const hbaFile = join(workDir, "pg_hba.conf");
     await writePrivateFile(hbaFile, "local all all trust\n");
     const hasData = await pathExists(data.file("PG_VERSION"));
-    const fixed = hasData ? fixedSettings(await files.given()) : [];
+    const fixed = hasData ? fixedSettings(await files.userParameters()) : [];
     const settings = new Map([
       ...userSettings({ parameters: data.options.parameters, least: new Map(), major: data.options.binaries.major }),
       ...files.loweredSettings,

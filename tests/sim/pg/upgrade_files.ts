@@ -24,7 +24,7 @@ export function modelUpgrade(scheduler: Scheduler): UpgradePort {
   return {
     view: () => ({ ...beside, linked: beside.linked?.systemId ?? null, major: node.programs }),
     recover: () => Promise.resolve(),
-    async prepare({ to }, isPrimary): ReturnType<UpgradePort["prepare"]> {
+    async prepare({ to }, { isPrimary }): ReturnType<UpgradePort["prepare"]> {
       await discard();
       await dropFormer();
       await scheduler.act([20, 300], () => {
