@@ -14,6 +14,7 @@ import { CHANGE_TIMEOUT_MS, LONG_TIMEOUT_FLAGS } from "../kits/postgres/scenario
 import { connectPostgres, trustAuthority } from "../kits/postgres/wire.ts";
 import { needing } from "../kits/programs.ts";
 import { serveDns } from "./cluster_dns.ts";
+import { AGENT } from "../wording/patterns/agent.ts";
 
 const NAME_SERVER = "127.59.53.1";
 const FIRST_ADDRESS = "127.0.0.1";
@@ -112,12 +113,12 @@ for (const [outage, startOutage] of Object.entries(OUTAGES)) {
       dns = await startOutage();
       await crashWithUnreplicatedWal(cluster);
       await cluster.opened(epoch, CHANGE_TIMEOUT_MS);
-      await untilLogged(primary, /Rewound to/);
+      await untilLogged(primary, AGENT.rewound);
       await cluster.settled();
       // A vote is a request on a new connection.
       await cluster.lead(cluster.node(2).agent);
       await runCtl(cluster, `nodes reinit ${primary.id} --yes`);
-      await untilLogged(primary, /Cloned from/);
+      await untilLogged(primary, AGENT.cloned);
       await writeThroughRouters(cluster, routerPort);
       assertEquals((await cluster.settled()).epoch, epoch + 1);
 

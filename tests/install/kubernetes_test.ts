@@ -3,6 +3,7 @@ import { buildTestImage, containerTest, TEST_IMAGE } from "../kits/containers/mo
 import { docBlock } from "../kits/docs/mod.ts";
 import { until } from "../kits/nodes/mod.ts";
 import { type Kubernetes, KUBERNETES_PROGRAMS, startKubernetes } from "./kubernetes.ts";
+import { SETTINGS } from "../wording/patterns/settings.ts";
 
 const STEP_TIMEOUT_MS = 180_000;
 const CANCELS = 12;
@@ -187,7 +188,7 @@ containerTest("the chart keeps an application writing through a cluster's life",
     }));
   await step("a wrong value fails the upgrade with a sentence, and one that is removed is reset", async () => {
     await assertRejects(() => release.upgrade("parameters: { work_men: 1MB }"));
-    assertMatch(await release.run("kubectl logs job/db-apply"), /did you mean work_mem/);
+    assertMatch(await release.run("kubectl logs job/db-apply"), SETTINGS.parameterSuggestion);
     await release.upgrade("parameters: { max_connections: 200 }\npgbouncer: { enabled: true, replicas: 1 }");
     assertNotEquals(await release.sql("show work_mem"), "16MB");
     const uri = await release.run("kubectl get secret db-app -o 'jsonpath={.data.pool-uri}' | base64 -d");

@@ -18,6 +18,7 @@ import {
   untilOnePrimary,
 } from "./patroni_machines.ts";
 import { bootThreeMachines, runOnMachine as sh } from "./systemd_machines.ts";
+import { ADOPT } from "../wording/patterns/adopt.ts";
 
 interface Site {
   readonly machines: readonly [TestContainer, TestContainer, TestContainer];
@@ -89,19 +90,19 @@ const DEBIAN_STEPS: Steps = {
   "a dry run shows the plan": async (site) => {
     assertMatch(
       await operate(site, docBlock("docs/start/from-patroni.md#check")),
-      /primary, keeps [^]*etcd3: [^]*can be adopted/,
+      ADOPT.patroniPlan,
     );
   },
   "a member that cannot be asked ends the attempt": async (site) => {
     await sh(site.machines[2], "systemctl stop ssh");
-    assertMatch(await operate(site, "pgraft adopt --yes", 1), /cannot be asked[^]*Nothing was changed/);
+    assertMatch(await operate(site, "pgraft adopt --yes", 1), ADOPT.patroniUnreachable);
     await sh(site.machines[2], "systemctl start ssh");
     await assertPatroniRuns(site);
   },
   "a member that is lost after the primary's shutdown leads back to Patroni": async (site) => {
     assertMatch(
       await adoptWithFault(site, "stopStandby", "exit 255", 1),
-      /cannot be asked[^]*Patroni runs the cluster as before/,
+      ADOPT.patroniUnreachableRolledBack,
     );
     await assertPatroniRuns(site);
   },
@@ -109,7 +110,7 @@ const DEBIAN_STEPS: Steps = {
     const since = site.ledger.rows().length;
     assertMatch(
       await operate(site, `${docBlock("docs/start/from-patroni.md#adopt").trim()} --yes`),
-      /begins at the first barrier/,
+      ADOPT.beginsAtBarrier,
     );
     await assertPgraftRuns(site);
     const times = site.ledger.rows().slice(since).filter(({ outcome }) => outcome === "acknowledged").map(({ endMs }) =>
@@ -146,7 +147,7 @@ const PLAIN_STEPS: Steps = {
     }, { what: "Patroni has forgotten the member", ...SETTLE_LIMITS });
     assertMatch(
       await sh(primary, "! sudo -iu admin pgraft adopt --yes 2>&1"),
-      /member that is down[^]*Nothing was changed/,
+      ADOPT.patroniMemberDown,
     );
     await sh(former, "systemctl start patroni");
     await assertPatroniRuns(site);
@@ -154,18 +155,18 @@ const PLAIN_STEPS: Steps = {
   "a Raft port that the others cannot reach is found before anything changes": async (site) => {
     assertMatch(
       await operate(site, "pgraft adopt --yes --raft-listen 127.0.0.1:7400", 1),
-      /open that port[^]*Nothing was changed/,
+      ADOPT.portBlocked,
     );
   },
   "--undo goes back after the command was killed": async (site) => {
     await adoptWithFault(site, "stopStandby", "kill -KILL $PPID; exit", KILLED);
-    assertMatch(await operate(site, "pgraft adopt --finish", 1), /not reached/);
+    assertMatch(await operate(site, "pgraft adopt --finish", 1), ADOPT.notReached);
     await operate(site, docBlock("docs/start/from-patroni.md#undo"));
     await assertPatroniRuns(site);
   },
   "--finish completes the last step, and --undo is refused": async (site) => {
     assertMatch(await adoptWithFault(site, "keepData", "exit 255", 1), /adopt --finish/);
-    assertMatch(await operate(site, "pgraft adopt --undo", 1), /no way back/);
+    assertMatch(await operate(site, "pgraft adopt --undo", 1), ADOPT.noRollback);
     await operate(site, docBlock("docs/start/from-patroni.md#finish"));
     await assertPgraftRuns(site);
   },

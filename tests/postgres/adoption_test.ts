@@ -16,6 +16,7 @@ import { listAdoptionProblems } from "../../pg/instance/adoption_checks.ts";
 import { InstanceError } from "../../pg/instance/host/errors.ts";
 import { runSingle } from "../../pg/instance/single_user.ts";
 import { runCommand } from "../../pg/instance/host/commands.ts";
+import { ADOPT } from "../wording/patterns/adopt.ts";
 
 const OWN_HBA = "local all all trust\nhost all all 127.0.0.1/32 trust\n";
 
@@ -79,8 +80,8 @@ Deno.test(
       assertEquals(await listAdoptionProblems(made.options), []);
       assertEquals(await contentsOf(dataDir), before);
       await instance.bootstrap.adopt({ resumes: false });
-      assertMatch(made.log.join("\n"), /Everybody may create in the schema public of the database "postgres"/);
-      assertMatch(made.log.join("\n"), /of the database "--work_mem=none"/);
+      assertMatch(made.log.join("\n"), ADOPT.publicSchemaWritable);
+      assertMatch(made.log.join("\n"), ADOPT.optionLikeDatabase);
       // As after a crash in the middle.
       await Deno.remove(join(dataDir, "standby.signal"));
       await startByHand(made);
@@ -107,10 +108,10 @@ Deno.test(
 
 Deno.test("a database that cannot be adopted is not touched, and the reason says what to do:", async (t) => {
   const cases: readonly (readonly [string, RegExp, (made: TestInstance) => Promise<unknown>])[] = [
-    ["a server that runs", /PostgreSQL runs in .* stop it in order/, startByHand],
+    ["a server that runs", ADOPT.stillRunning, startByHand],
     [
       "one that crashed",
-      /not stopped in order .*in production/,
+      ADOPT.uncleanShutdown,
       async (made) => {
         await startByHand(made);
         await made.instance.stop("immediate");
@@ -118,33 +119,33 @@ Deno.test("a database that cannot be adopted is not touched, and the reason says
     ],
     [
       "a standby",
-      /has a standby.signal.*promote it/,
+      ADOPT.hasStandbySignal,
       ({ dataDir }) => Deno.writeTextFile(join(dataDir, "standby.signal"), ""),
     ],
-    ["a backup", /has a backup_label/, ({ dataDir }) => Deno.writeTextFile(join(dataDir, "backup_label"), "")],
+    ["a backup", ADOPT.hasBackupLabel, ({ dataDir }) => Deno.writeTextFile(join(dataDir, "backup_label"), "")],
     [
       "a recovery target",
-      /recovery_target_name is set.*take it out/,
+      ADOPT.recoveryTargetSet,
       ({ dataDir }) => Deno.writeTextFile(join(dataDir, "postgresql.conf"), "recovery_target_name = 'x'\n"),
     ],
     [
       "a configuration that is wrong",
-      /postgresql.conf" cannot be read: .*nonsense.*Correct the file/,
+      ADOPT.configUnreadable,
       ({ dataDir }) => Deno.writeTextFile(join(dataDir, "postgresql.conf"), "port = 'nonsense'\n"),
     ],
     [
       "another data directory",
-      /leads to another data_directory/,
+      ADOPT.otherDataDirectory,
       ({ dataDir }) => Deno.writeTextFile(join(dataDir, "postgresql.conf"), "data_directory = '/nowhere'\n"),
     ],
     [
       "another version",
-      /was written by PostgreSQL 9\.6/,
+      ADOPT.versionTooOld,
       ({ dataDir }) => Deno.writeTextFile(join(dataDir, "PG_VERSION"), "9.6\n"),
     ],
     [
       "a directory that is open to others",
-      /entered by others: chmod 0700/,
+      ADOPT.permissionsTooOpen,
       ({ dataDir }) => chmod(dataDir, 0o755),
     ],
   ];
@@ -178,7 +179,7 @@ Deno.test("an adoption needs a superuser that may log in, and otherwise changes 
     const made = await foreign(kit, "a");
     const other = await kit.make("a", { superuser: "nobody_here" });
     const error = await assertRejects(() => other.instance.bootstrap.adopt({ resumes: false }), InstanceError);
-    assertMatch(error.message, /no superuser "nobody_here".*set superuser/);
+    assertMatch(error.message, ADOPT.superuserMissing);
     assertEquals(await Deno.readTextFile(join(made.dataDir, "pg_hba.conf")), OWN_HBA);
     await made.instance.bootstrap.adopt({ resumes: false });
     await untilInstance("it is ready", () => pathExists(join(made.dataDir, "standby.signal")));

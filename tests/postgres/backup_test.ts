@@ -20,6 +20,7 @@ import { BackupFormatError, readPieces } from "../../pg/instance/clone/copying.t
 import { namesToCopy } from "../../pg/instance/clone/listing.ts";
 import type { CloneOptions } from "../../pg/instance/clone/fetch_clone.ts";
 import { walSegmentName } from "../../pg/instance/wal/file_names.ts";
+import { INSTANCE } from "../wording/patterns/instance.ts";
 
 async function bare(kit: InstanceKit, name: string): Promise<TestInstance> {
   return await kit.make(name, { binaries: { ...PROGRAMS, hasBaseBackup: false } });
@@ -140,7 +141,7 @@ Deno.test("a standby that does not stream refuses to be a clone source", () =>
     await assertRejects(
       () => copy.instance.rejoin.clone(cloneFrom(source, () => backupSentBy(source))),
       Error,
-      "streams from none",
+      INSTANCE.sourceNotStreaming,
     );
   }));
 
@@ -165,7 +166,7 @@ Deno.test(
         await assertRejects(
           () => copy.instance.rejoin.clone(cloneFrom(source, () => cutAt(backupSentBy(source), cut))),
           Error,
-          "Cloning from the agent of",
+          INSTANCE.cloneFromAgentFailed,
           `cut at ${cut}`,
         );
         assertEquals(await copy.instance.data.inspect(), before);
@@ -260,7 +261,7 @@ Deno.test("decodeBackup() reads frames out of bytes in any pieces, and refuses t
   await assertRejects(
     () => Array.fromAsync(decodeBackup(inPieces(64, bytes.length))),
     BackupFormatError,
-    "none of a backup",
+    INSTANCE.notBackupStream,
   );
 });
 
@@ -282,14 +283,14 @@ Deno.test("clone() refuses paths that lead out of the data directory", () =>
         await assertRejects(
           () => copy.instance.rejoin.clone({ ...cloneFrom(copy, evil), systemId: "1" }),
           Error,
-          "is no path within",
+          INSTANCE.pathEscapes,
         );
       }
     }
     for (
       const [said, frame] of [
-        ["holds cluster 1, expected 2", { type: "begin", ...control, major }],
-        ["use one major version", { type: "begin", ...control, systemId: "2", major: major + 1 }],
+        [INSTANCE.sourceOfOtherCluster, { type: "begin", ...control, major }],
+        [INSTANCE.majorVersionDiffers, { type: "begin", ...control, systemId: "2", major: major + 1 }],
         ["why not", { type: "failed", why: "why not" }],
       ] as const
     ) {

@@ -12,6 +12,7 @@ import {
 } from "../kits/pg/instance/instance_kit.ts";
 import { findBinaries } from "../../pg/instance/host/binaries.ts";
 import { InstanceError, type InstanceErrorCode } from "../../pg/instance/host/errors.ts";
+import { INSTANCE } from "../wording/patterns/instance.ts";
 
 async function refuses(code: InstanceErrorCode, words: RegExp, run: () => Promise<unknown>): Promise<void> {
   const error = await assertRejects(run, InstanceError);
@@ -41,35 +42,35 @@ const says = (version: string): string => `echo "postgres (PostgreSQL) ${version
 Deno.test("findBinaries() refuses a version it does not know", () =>
   withKit(async (kit) => {
     const dir = await programs(kit, { postgres: says("13.9"), initdb: says("13.9") });
-    await refuses("bad_version", /13\.9.*14 to 19: install/, () => findBinaries(dir));
+    await refuses("bad_version", INSTANCE.unsupportedVersion, () => findBinaries(dir));
   }));
 
 Deno.test("findBinaries() refuses programs of two versions", () =>
   withKit(async (kit) => {
     const dir = await programs(kit, { postgres: says("16.9"), initdb: says("16.8") });
-    await refuses("bad_version", /16\.9.*16\.8: install both/, () => findBinaries(dir));
+    await refuses("bad_version", INSTANCE.mixedVersions, () => findBinaries(dir));
   }));
 
 Deno.test("findBinaries() ignores dangling links and other versions", () =>
   withKit(async (kit) => {
     const dir = await programs(kit, { postgres: says("16.9"), initdb: says("16.9") });
     assertEquals((await findBinaries(dir, 16)).version, "16.9");
-    await refuses("no_binaries", /No postgres of version 17 .*install PostgreSQL 17/, () => findBinaries(dir, 17));
+    await refuses("no_binaries", INSTANCE.versionNotInstalled, () => findBinaries(dir, 17));
     await Deno.remove(`${dir}/postgres`);
     await Deno.symlink("/nowhere/postgres", `${dir}/postgres`);
-    await refuses("no_binaries", /install PostgreSQL/, () => findBinaries(dir));
+    await refuses("no_binaries", INSTANCE.notInstalled, () => findBinaries(dir));
   }));
 
 Deno.test("findBinaries() refuses a directory without PostgreSQL", () =>
-  refuses("no_binaries", /"\/etc": install.*bin_dir/, () => findBinaries("/etc")));
+  refuses("no_binaries", INSTANCE.wrongBinDir, () => findBinaries("/etc")));
 
 Deno.test("initialize() and start() refuse a directory with something else in it", () =>
   withKit(async (kit) => {
     const { instance, dataDir } = await kit.make("a");
     await Deno.mkdir(dataDir);
-    await refuses("unreadable_data", /is empty: initialize or clone/, () => instance.start());
+    await refuses("unreadable_data", INSTANCE.emptyDataDirectory, () => instance.start());
     await Deno.writeTextFile(`${dataDir}/letter.txt`, "dear");
-    const words = /holds files but no PostgreSQL data: choose an empty/;
+    const words = INSTANCE.foreignFiles;
     await refuses("foreign_data", words, () => instance.bootstrap.initialize());
     await refuses("unreadable_data", words, () => instance.start());
     assertEquals(await Deno.readTextFile(`${dataDir}/letter.txt`), "dear");
@@ -82,19 +83,19 @@ Deno.test("inspect() says why data cannot be used", () =>
       const state = await instance.data.inspect();
       return state.kind === "unusable" ? state.reason : state.kind;
     };
-    await refuses("foreign_data", /holds the data of cluster \d+: adopt/, () => instance.bootstrap.initialize());
+    await refuses("foreign_data", INSTANCE.alreadyInitialized, () => instance.bootstrap.initialize());
     const control = await Deno.readFile(`${dataDir}/global/pg_control`);
     await Deno.writeFile(`${dataDir}/global/pg_control`, control.with(40, 77));
-    assert(/pg_control.*checksum is wrong: clone/.test(await why()), await why());
+    assert(INSTANCE.controlFileCorrupt.test(await why()), await why());
     await Deno.truncate(`${dataDir}/global/pg_control`, 0);
-    assert(/0 bytes only: clone/.test(await why()), await why());
+    assert(INSTANCE.controlFileEmpty.test(await why()), await why());
     await Deno.remove(`${dataDir}/global/pg_control`);
-    assert(/lacks global\/pg_control/.test(await why()), await why());
+    assert(INSTANCE.controlFileMissing.test(await why()), await why());
     await Deno.writeTextFile(`${dataDir}/PG_VERSION`, "13\n");
-    assert(/written by PostgreSQL 13.*pg_upgrade/.test(await why()), await why());
+    assert(INSTANCE.dataVersionTooOld.test(await why()), await why());
     await Deno.remove(dataDir, { recursive: true });
     await Deno.writeTextFile(dataDir, "a file");
-    assert(/cannot be read: it must be a directory/.test(await why()), await why());
+    assert(INSTANCE.notDirectory.test(await why()), await why());
   }));
 
 Deno.test("start() says that the port is taken, and leaves nothing running", () =>
@@ -103,14 +104,14 @@ Deno.test("start() says that the port is taken, and leaves nothing running", () 
     const listener = Deno.listen({ hostname: "127.0.0.1", port });
     kit.defer(() => listener.close());
     await instance.files.render(STANDALONE);
-    await refuses("port_taken", /127\.0\.0\.1:\d+ is taken.*elsewhere/, () => instance.start());
+    await refuses("port_taken", INSTANCE.portTaken, () => instance.start());
     assertEquals(instance.processes.isOccupied(), false);
   }));
 
 Deno.test("start() reports PostgreSQL's error for a wrong parameter", () =>
   withKit(async (kit) => {
     const { instance } = await kit.initialized("a", { parameters: new Map([["shared_buffers", "much"]]) });
-    await refuses("start_failed", /server\.log" ends with: .*shared_buffers/, () => instance.start());
+    await refuses("start_failed", INSTANCE.startFailedWithLog, () => instance.start());
   }));
 
 Deno.test("start() leaves out a parameter that PostgreSQL does not know, and says so once", () =>
@@ -127,14 +128,14 @@ Deno.test("start() leaves out a parameter that PostgreSQL does not know, and say
     const rows = await instance.query<{ work_mem: string }>("show work_mem");
     assertEquals(rows, [{ work_mem: "5MB" }]);
     assertEquals(log.filter((line) => line.includes("max_conections")), [
-      'warning: PostgreSQL does not know the parameter "max_conections", which is left out: correct it in [postgresql.parameters], or with pgraft ctl config set',
+      INSTANCE.unknownParameter,
     ]);
   }));
 
 Deno.test("start() refuses to start twice", () =>
   withKit(async (kit) => {
     const { instance } = await kit.primary("a");
-    await refuses("already_running", /as process \d+: stop it first/, () => instance.start());
+    await refuses("already_running", INSTANCE.alreadyRunning, () => instance.start());
   }));
 
 Deno.test("reload() says that a pg_hba rule can't be read any more, and the former rules stay", () =>
@@ -161,7 +162,7 @@ Deno.test("initialize() says that the disk is full, and leaves nothing", () =>
     const dir = await programs(kit, { initdb: 'echo "could not write: No space left on device" >&2; exit 1' });
     const binaries = { ...await findBinaries(null), dir };
     const { instance } = await kit.make("a", { binaries });
-    await refuses("disk_full", /no space left: free some/, () => instance.bootstrap.initialize());
+    await refuses("disk_full", INSTANCE.diskFull, () => instance.bootstrap.initialize());
     const names = (await Array.fromAsync(Deno.readDir(kit.root))).map(({ name }) => name);
     assertEquals(names.toSorted(), ["a.run", "bin"]);
   }));
@@ -169,7 +170,7 @@ Deno.test("initialize() says that the disk is full, and leaves nothing", () =>
 Deno.test("initialize() that fails at the role says why, without the password", () =>
   withKit(async (kit) => {
     const { instance } = await kit.make("a", { replicationUser: "pg_mine" });
-    await refuses("command_failed", /role "pg_mine" failed.*reserved/, () => instance.bootstrap.initialize());
+    await refuses("command_failed", INSTANCE.reservedRole, () => instance.bootstrap.initialize());
     assertEquals(await instance.data.inspect(), { kind: "empty" });
   }));
 
@@ -181,7 +182,7 @@ Deno.test("clone() ends at once when the copy cannot fit, and leaves the former 
     const binaries = { ...PROGRAMS, dir, hasBaseBackup: true };
     const { instance } = await kit.initialized("a", { binaries });
     const options = { source: { host: "127.0.0.1", port: 9 }, ...LOGIN, systemId: null };
-    await refuses("disk_full", /needs \d+ bytes.*are free/, () => instance.rejoin.clone(options));
+    await refuses("disk_full", INSTANCE.tooLittleSpace, () => instance.rejoin.clone(options));
     assertEquals((await instance.data.inspect()).kind, "present");
     await untilInstance("its children are gone", () => !allProcessTitles().includes("sleep 1001"));
   }));
@@ -198,17 +199,13 @@ Deno.test({
         ...LOGIN,
         systemId,
       });
-      await refuses("not_stopped", /stop it before the clone/, () => a.instance.rejoin.clone(from(a.port)));
-      await refuses("command_failed", /Cloning from 127\.0\.0\.1:9 failed.*refused/, () =>
-        b.instance.rejoin.clone(from(9)));
-      await refuses("foreign_data", /expected 42: correct the address/, () =>
-        b.instance.rejoin.clone(from(a.port, "42")));
+      await refuses("not_stopped", INSTANCE.cloneWhileRunning, () => a.instance.rejoin.clone(from(a.port)));
+      await refuses("command_failed", INSTANCE.cloneSourceRefuses, () => b.instance.rejoin.clone(from(9)));
+      await refuses("foreign_data", INSTANCE.wrongSystemId, () => b.instance.rejoin.clone(from(a.port, "42")));
       const abort = AbortSignal.abort();
-      await refuses("aborted", /was aborted/, () =>
-        b.instance.rejoin.clone({ ...from(a.port), signal: abort }));
+      await refuses("aborted", INSTANCE.aborted, () => b.instance.rejoin.clone({ ...from(a.port), signal: abort }));
       assertEquals(await b.instance.data.inspect(), { kind: "empty" });
-      await refuses("bad_setting", /cannot be next.*choose a higher/, () =>
-        a.instance.wal.createFillerHistory(2));
+      await refuses("bad_setting", INSTANCE.timelineTooLow, () => a.instance.wal.createFillerHistory(2));
     }),
 });
 
@@ -217,7 +214,7 @@ Deno.test("a data directory that could not be replaced is refused, and an unread
     const parent = `${kit.root}/shut`;
     await Deno.mkdir(parent, { mode: 0o500 });
     const make = (): Promise<TestInstance> => kit.make("a", { dataDir: `${parent}/a` });
-    await refuses("bad_directory", /can't make directories in ".*\/shut": chown/, make);
+    await refuses("bad_directory", INSTANCE.parentUnwritable, make);
     await Deno.chmod(parent, 0o700);
     const { instance } = await make();
     assertEquals(await instance.data.inspect(), { kind: "empty" });
@@ -240,8 +237,7 @@ Deno.test("a socket directory in /tmp that another user has created is not used"
     await Deno.mkdir(target, { mode: 0o755 });
     await Deno.symlink(target, trap);
     kit.defer(() => Deno.remove(trap));
-    const refused = (): Promise<void> =>
-      refuses("bad_directory", /made by another user/, () => kit.make("a", { runDir }));
+    const refused = (): Promise<void> => refuses("bad_directory", INSTANCE.wrongOwner, () => kit.make("a", { runDir }));
     await refused();
     assertEquals(((await Deno.stat(target)).mode ?? 0) & 0o777, 0o755);
     await Deno.remove(trap);

@@ -2,6 +2,7 @@ import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { LIMIT_MS, readRows, STANDALONE, type TestInstance, withKit } from "../kits/pg/instance/instance_kit.ts";
 import { InstanceError } from "../../pg/instance/host/errors.ts";
+import { INSTANCE } from "../wording/patterns/instance.ts";
 
 const LIMIT = { timeoutMs: LIMIT_MS };
 
@@ -57,7 +58,7 @@ Deno.test("a file that is not PostgreSQL's own to write is left as it is", () =>
     await append(a, "postgresql.conf", [`include '${path}'`]);
     const error = await assertRejects(() => a.instance.reload(LIMIT), InstanceError);
     assertEquals(error.code, "bad_setting");
-    assertMatch(error.message, /line 1 of ".*others\.conf".*correct it$/);
+    assertMatch(error.message, INSTANCE.invalidIncludedLine);
     assertEquals(await Deno.readTextFile(path), "root:x:0\n");
     await Deno.chmod(directory, 0o700);
   }));

@@ -13,6 +13,7 @@ import {
 import { InstanceError } from "../../pg/instance/host/errors.ts";
 import { NO_CONTENT } from "../../pg/instance/initial_content.ts";
 import { titleOf } from "../../pg/instance/host/processes.ts";
+import { INSTANCE } from "../wording/patterns/instance.ts";
 
 const USER_PASSWORD = "app's \\ et-9f3";
 
@@ -86,9 +87,9 @@ Deno.test(
         const [text, words] of [
           [
             "create table a (id int);\nselect * from nowhere;",
-            /"\/setup.sql" failed: .*"nowhere" does not exist \(line 2\); correct it/,
+            INSTANCE.scriptFailed,
           ],
-          ["copy pg_class from stdin", /"\/setup.sql" failed: COPY FROM STDIN is not possible/],
+          ["copy pg_class from stdin", INSTANCE.scriptCopiesFromStdin],
         ] as const
       ) {
         const error = await assertRejects(
@@ -111,7 +112,7 @@ Deno.test(
           }),
         InstanceError,
       );
-      assertMatch(taken.message, /first_user "postgres" failed: .*exists/);
+      assertMatch(taken.message, INSTANCE.firstUserExists);
       await made.instance.bootstrap.initialize({ firstContent: content });
       assertEquals((await made.instance.data.inspect()).kind, "present");
     }),

@@ -3,18 +3,18 @@ import { parseLsn, present } from "../../base/mod.ts";
 import { PROGRAMS, withKit } from "../kits/pg/instance/instance_kit.ts";
 import { readControl } from "../../pg/instance/host/control_file.ts";
 import { findDamagedDatabase } from "../../pg/instance/wal/database_copies.ts";
+import { BACKUP } from "../wording/patterns/backup.ts";
 
 const TIMEOUT_MS = 60_000;
 const STRATEGY = PROGRAMS.major < 15 ? "" : "strategy file_copy";
-const CHANGED = /used as a template, and then changed or dropped/;
 
 /** What happens after the database `model` was copied: where, what, and the damage. The last drops it. */
 const CASES: readonly (readonly [string, string, RegExp | null])[] = [
   ["postgres", "create table public.other as select 1", null],
-  ["model", "insert into public.empty values (1)", CHANGED],
-  ["model", "set local wal_compression = off; delete from public.filled where id = 1", CHANGED],
-  ["model", "set local wal_compression = on; delete from public.filled where id = 2", CHANGED],
-  ["postgres", "drop database model", CHANGED],
+  ["model", "insert into public.empty values (1)", BACKUP.usedTemplateChanged],
+  ["model", "set local wal_compression = off; delete from public.filled where id = 1", BACKUP.usedTemplateChanged],
+  ["model", "set local wal_compression = on; delete from public.filled where id = 2", BACKUP.usedTemplateChanged],
+  ["postgres", "drop database model", BACKUP.usedTemplateChanged],
 ];
 
 Deno.test("the WAL tells whether the template of a database was changed after its files were copied", () =>

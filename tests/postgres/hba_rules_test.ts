@@ -4,6 +4,8 @@ import type { NamedHbaRule } from "../../pg/cluster/mod.ts";
 import { checkPostgresConfig } from "../../pg/instance/config/checks.ts";
 import { rulesToOpen, type UserRules } from "../../pg/instance/config/user_rules.ts";
 import { withoutPasswords } from "../../pg/instance/config/hba.ts";
+import { INSTANCE } from "../wording/patterns/instance.ts";
+import { SETTINGS } from "../wording/patterns/settings.ts";
 
 const GOOD: NamedHbaRule = { name: "all", rule: "host all all 127.0.0.1/32 trust" };
 const TLS: NamedHbaRule = { name: "tls", rule: "hostssl all all all reject" };
@@ -38,7 +40,7 @@ Deno.test("the last complete rule set that PostgreSQL accepted applies, across r
     for (let start = 0; start < 2; start++) {
       const { rules, fault } = await rendered(kit, [GOOD, BAD]);
       assertEquals([rules, fault?.isShut], [[GOOD.rule, TLS.rule], false]);
-      assertMatch(fault?.why ?? "", /"office" is wrong: invalid CIDR mask/);
+      assertMatch(fault?.why ?? "", SETTINGS.officeRuleInvalid);
     }
     assertEquals((await rendered(kit, [GOOD])).rules, [GOOD.rule]);
   }));
@@ -65,7 +67,7 @@ Deno.test("an error about a rule shows no password that it contains", () => {
 Deno.test("no database is made to which nobody could log in", () =>
   withKit(async (kit) => {
     const { instance } = await kit.make("a", { hbaRules: [GOOD, BAD] });
-    await assertRejects(() => instance.bootstrap.initialize(), Error, "so it is not made: correct the rule");
+    await assertRejects(() => instance.bootstrap.initialize(), Error, INSTANCE.invalidHbaRule);
     assertEquals(await instance.data.inspect(), { kind: "empty" });
   }));
 
@@ -89,7 +91,7 @@ Deno.test("checkPostgresConfig() names each parameter and rule that PostgreSQL r
       parameters: new Map(),
       hbaRules: [{ name: "two", rule: lines[2] ?? "" }],
     });
-    assertMatch(two?.why ?? "", /more than one line/);
+    assertMatch(two?.why ?? "", INSTANCE.multilineRule);
   }));
 
 Deno.test("a map goes into pg_ident.conf of an open server, unless PostgreSQL would refuse that file", () =>
@@ -100,7 +102,7 @@ Deno.test("a map goes into pg_ident.conf of an open server, unless PostgreSQL wo
       return fault?.why ?? await Deno.readTextFile(`${dataDir}/pgraft_ident.conf`);
     };
     assertMatch(await mapped("map staff /^(.*)@shop$ \\1"), /^staff \/\^\(\.\*\)@shop\$ \\1$/m);
-    assertMatch(await mapped("map staff alice"), /"staff" is wrong: write it as map NAME/);
+    assertMatch(await mapped("map staff alice"), INSTANCE.invalidIdentMap);
     assertMatch(await mapped("map staff /( app"), /invalid regular expression/);
     assertEquals((await Deno.readTextFile(`${dataDir}/pgraft_hba.conf`)).includes("staff"), false);
   }));

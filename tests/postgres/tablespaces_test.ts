@@ -17,6 +17,7 @@ import {
 } from "../kits/pg/instance/instance_kit.ts";
 import { locationsOf } from "../../pg/instance/host/tablespaces.ts";
 import type { CloneOptions } from "../../pg/instance/clone/fetch_clone.ts";
+import { INSTANCE } from "../wording/patterns/instance.ts";
 
 /** A primary with a row in a tablespace, and where that is. */
 async function withSpace(kit: InstanceKit): Promise<{ source: TestInstance; location: string }> {
@@ -130,7 +131,7 @@ Deno.test({
         source: { host: "127.0.0.1", port: copy.port },
         timeoutMs: 60_000,
       });
-      assertMatch(rewound.kind === "failed" ? rewound.why : "", /would delete what else is in .*space$/);
+      assertMatch(rewound.kind === "failed" ? rewound.why : "", INSTANCE.tablespaceHasOtherFiles);
     }),
 });
 
@@ -178,7 +179,11 @@ Deno.test(
         }
       }
       const copy = await bare(kit, "b");
-      await assertRejects(() => copy.instance.rejoin.clone(cloneFrom(source, withMove)), Error, "another tablespace");
+      await assertRejects(
+        () => copy.instance.rejoin.clone(cloneFrom(source, withMove)),
+        Error,
+        INSTANCE.tablespaceClash,
+      );
       await copy.instance.rejoin.clone(cloneFrom(source));
       await streams(copy, source);
     }),

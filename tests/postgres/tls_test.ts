@@ -17,6 +17,7 @@ import {
 } from "../kits/pg/instance/instance_kit.ts";
 import { checkPostgresConfig } from "../../pg/instance/config/checks.ts";
 import { InstanceError } from "../../pg/instance/host/errors.ts";
+import { TLS } from "../wording/patterns/tls.ts";
 
 interface Certificates {
   readonly cert: string;
@@ -158,9 +159,8 @@ Deno.test("a renewed certificate is taken without a restart", () =>
     await Deno.copyFile(half.cert, tls.cert);
     await a.instance.keepClosed();
     await a.instance.keepClosed();
-    assertEquals(a.log.filter((line) => /The ones before stay/.test(line)), [
-      `error: tls_key in [postgresql] is ${tls.key}, which is not the key of the certificate in ${tls.cert}: ` +
-      "name the two that were made together. The ones before stay in use",
+    assertEquals(a.log.filter((line) => TLS.previousFilesKept.test(line)), [
+      TLS.postgresKeyMismatch(tls.key, tls.cert),
     ]);
     await a.instance.stop("fast");
     await a.instance.start();
@@ -173,9 +173,9 @@ Deno.test("a certificate that cannot be used is refused with its setting", () =>
     const tls = await certificates(kit, "ours");
     await Deno.writeTextFile(tls.ca, "nothing");
     const error = await assertRejects(() => kit.make("a", { tls }), InstanceError);
-    assertMatch(error.message, /^tls_ca in \[postgresql\].*no PEM file; correct/);
+    assertMatch(error.message, TLS.postgresCaNotPem);
     await Deno.remove(tls.ca);
     const missing = await assertRejects(() => kit.make("a", { tls }), InstanceError);
-    assertMatch(missing.message, /^tls_ca in .*No such file.*correct/);
+    assertMatch(missing.message, TLS.postgresCaMissing);
     await Deno.writeTextFile(tls.ca, "-----BEGIN CERTIFICATE-----\n");
   }));

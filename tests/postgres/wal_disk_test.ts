@@ -13,6 +13,7 @@ import {
   withKit,
 } from "../kits/pg/instance/instance_kit.ts";
 import { createInstance } from "../../pg/instance/instance.ts";
+import { INSTANCE } from "../wording/patterns/instance.ts";
 
 /** A directory on another mount than the kit's, which needs no root. */
 async function otherDisk(kit: InstanceKit): Promise<string> {
@@ -67,10 +68,10 @@ Deno.test(
       await data.removeData({ kind: "scratch" });
       assertEquals(await listNames(walDir), names(second));
       await data.dropOld({ kind: "scratch" });
-      assert(!copy.log.join().includes("links to the WAL"));
+      assert(!INSTANCE.walDirectoryShared.test(copy.log.join()));
       await removeIfThere(`${data.path}.aside`);
       await data.dropOld({ kind: "scratch" });
-      assertMatch(copy.log.join(), /links to the WAL/);
+      assertMatch(copy.log.join(), INSTANCE.walDirectoryShared);
       assertEquals(await listNames(walDir), names(second));
     }),
 );

@@ -4,6 +4,7 @@ import { until } from "../../kits/nodes/mod.ts";
 import { listing, ownerOf } from "../../kits/postgres/fault_kit.ts";
 import { connectPostgres, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { findProgram } from "../../kits/programs.ts";
+import { ADOPT } from "../../wording/patterns/adopt.ts";
 
 async function run(program: string, words: readonly string[]): Promise<void> {
   const owner = ownerOf("postgres");
@@ -64,7 +65,7 @@ Deno.test("a database that was there becomes the first primary, whoever is kille
     prepare: (root) => makeForeign(join(root, "node2.pg")),
   }, async (cluster) => {
     const adopter = cluster.node(2);
-    await until(() => /Adopting the database/.test(adopter.agent.output()) || null, { what: "the adoption begins" });
+    await until(() => ADOPT.started.test(adopter.agent.output()) || null, { what: "the adoption begins" });
     await adopter.kill();
     adopter.restart();
     const { primary } = await cluster.settled();
@@ -75,7 +76,7 @@ Deno.test("a database that was there becomes the first primary, whoever is kille
     const view = await cluster.view();
     assertEquals(view.primary?.timeline, 3);
     const [bootstrap] = await cluster.history();
-    assertMatch(bootstrap?.why ?? "", /database that is adopted/);
+    assertMatch(bootstrap?.why ?? "", ADOPT.waitingForDatabase);
     assertMatch(
       await Deno.readTextFile(`${adopter.dataDir}/postgresql.conf.before-pgraft`),
       /synchronous_commit = off/,
@@ -105,7 +106,7 @@ Deno.test("of two databases none is adopted or touched", () =>
     const before = await listData();
     await until(async () => {
       const { findings } = await cluster.explain();
-      return findings.some(({ text }) => /node1, node2 have a database each.*move the others away/.test(text)) || null;
+      return findings.some(({ text }) => ADOPT.severalDatabases.test(text)) || null;
     }, { what: "explain says why nothing is bootstrapped" });
     assertEquals(await listData(), before);
     await Deno.rename(second.dataDir, `${second.dataDir}.away`);

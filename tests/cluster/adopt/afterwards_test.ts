@@ -1,6 +1,7 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { until } from "../../kits/nodes/mod.ts";
 import { PlainServer } from "./plain_server.ts";
+import { ADOPT } from "../../wording/patterns/adopt.ts";
 
 const SET_UP = `printf '%s\\n' 'archive_mode = on' "archive_command = 'env >../environment'" >>postgresql.conf
 sed -i '1i local all app peer map=staff' pg_hba.conf
@@ -23,12 +24,12 @@ Deno.test("an adopted server without TLS has its rules changed, and grows", asyn
     await server.query("create table archived (); select pg_switch_wal()");
     await until(() => server.run("grep -x HOME=/ pg/environment"), { what: "archive_command runs" });
     await server.run("grep ARCHIVE_KEY pg/environment", 1);
-    assertMatch(printed, /environment of archive_command/);
+    assertMatch(printed, ADOPT.archiveCommandEnvironment);
   });
   await t.step("the dry run and health name the map by which everybody is the superuser", async () => {
     await logIn("postgres", 0);
     assertMatch(await server.run(`${ctl} doctor || true`), /hba remove trusted/);
-    assertMatch(printed, /every user .* as postgres .* rule trusted/);
+    assertMatch(printed, ADOPT.trustRuleWarning);
   });
   await t.step("Patroni's pg_hba neither shows nor removes the maps", async () => {
     const pg_hba = ["local all app peer map=staff", "host all postgres 127.0.0.0/8 trust"];

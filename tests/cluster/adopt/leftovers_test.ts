@@ -1,6 +1,7 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { until } from "../../kits/nodes/mod.ts";
 import { ADOPTION_LIMITS, KILLED, PlainServer } from "./plain_server.ts";
+import { ADOPT } from "../../wording/patterns/adopt.ts";
 
 const SET_UP = `printf '%s\\n' "archive_cleanup_command = 'pg_archivecleanup /archive %r'" >>postgresql.conf
 sed -i -e '1i local all +admins trust' -e '1i local all all peer' pg_hba.conf`;
@@ -65,12 +66,12 @@ Deno.test("a copy whose replay has paused for a raised limit stops the cut-over,
     what: "the copy pauses",
     ...ADOPTION_LIMITS,
   });
-  assertMatch(await source.adopt("--status"), /node1 has stopped/);
-  assertMatch(await source.adopt("--cut-over", 1), /leave the source running/);
+  assertMatch(await source.adopt("--status"), ADOPT.node1Stopped);
+  assertMatch(await source.adopt("--cut-over", 1), ADOPT.leaveSourceRunning);
   await source.control("stop");
-  assertMatch(await source.adopt("--undo", 1), /may be the only one/);
+  assertMatch(await source.adopt("--undo", 1), ADOPT.possiblyOnlyCopy);
   await source.control("start");
-  assertMatch(await source.adopt("--finish"), /All copies stream/);
+  assertMatch(await source.adopt("--finish"), ADOPT.allStreaming);
   const lsn = await source.query("select pg_current_wal_lsn()");
   await until(
     async () => await source.query(`select replay_lsn >= '${lsn}' from pg_stat_replication`) === "t" || null,

@@ -10,6 +10,7 @@ import {
   reportPause,
   SETTINGS_SQL,
 } from "./plain_server.ts";
+import { ADOPT } from "../../wording/patterns/adopt.ts";
 
 const SET_UP = `mkdir ../conf.d ../archive
 cat >>postgresql.conf <<END
@@ -65,7 +66,7 @@ Deno.test("a running server becomes a cluster of one that answers as before, and
   await t.step("a difference that loses rows is an obstacle, and nothing is changed", async () => {
     assertMatch(
       await server.adopt(flagsOf(server), 1),
-      /postgres\.public\.cache -> empty[^]*--accept unlogged_tables[^]*Nothing was changed/,
+      ADOPT.unloggedTablesBlock,
     );
     assertEquals(await server.run("ls"), "bin\npg");
   });
@@ -76,7 +77,7 @@ Deno.test("a running server becomes a cluster of one that answers as before, and
     await reportPause(ledger, since);
     assertOnlyListedDiffer(before, await server.query(SETTINGS_SQL), printed);
     assertEquals(await server.query(ANSWERS), "2026-02-01|2026-03-02|7MB|t");
-    assertMatch(formerLogins, /nobody as app/);
+    assertMatch(formerLogins, ADOPT.identMapping);
     assertEquals(await logins(), formerLogins);
     const revoked =
       `host=${server.host} port=${server.port} user=app sslmode=require sslcert=pg/app.crt sslkey=pg/app.key`;
@@ -107,7 +108,7 @@ Deno.test("a running server becomes a cluster of one that answers as before, and
     await server.run(
       `psql "host=${server.network}.2 port=7432 user=postgres sslmode=verify-full sslrootcert=pg/server.crt" -c ''`,
     );
-    assertMatch(await server.adopt("--undo", 1), /no way back/);
+    assertMatch(await server.adopt("--undo", 1), ADOPT.noRollback);
   });
   await t.step("a member that joined takes over with every row and setting", async () => {
     server.kill("node1");
@@ -125,7 +126,7 @@ Deno.test("an adoption that is killed at any step is undone or finished", async 
   await using ledger = startLedger({ hosts: [server], everyMs: 50 });
   const files = await server.run(FILES);
   const undo = async (): Promise<void> => {
-    assertMatch(await server.adopt("--undo"), /runs as before/);
+    assertMatch(await server.adopt("--undo"), ADOPT.rolledBack);
     await server.assertNothingLost(ledger);
     assertEquals([await server.run(FILES), await server.run("find node1 -type f ! -name pgraft.log")], [files, ""]);
   };
@@ -144,7 +145,7 @@ Deno.test("an adoption that is killed at any step is undone or finished", async 
       await server.adopt(flagsOf(server), KILLED, { KILL_AT: step });
       assertMatch(
         await server.adopt(docBlock("docs/start/adopt.md#finish", { "sudo pgraft adopt": "" })),
-        /pgraft runs the cluster/,
+        ADOPT.alreadyManaged,
       );
       await server.assertNothingLost(ledger);
       await undo();

@@ -3,6 +3,8 @@ import { docBlock } from "../../kits/docs/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { type Ledger, startLedger } from "../../kits/postgres/mod.ts";
 import { assertOnlyListedDiffer, KILLED, PlainServer, reportPause, SETTINGS_SQL } from "./plain_server.ts";
+import { ADOPT } from "../../wording/patterns/adopt.ts";
+import { CTL } from "../../wording/patterns/ctl.ts";
 
 const PASSWORD = "s3cret:of-the-source";
 const SET_UP = `cat >>postgresql.conf <<END
@@ -58,11 +60,11 @@ Deno.test("three machines move a server in under writes, with no row lost and no
   const copied = await inodes();
 
   await t.step("the lag is shown", async () => {
-    assertMatch(await source.adopt("--status"), /node1 streams, .* behind[^]*node3 streams/);
+    assertMatch(await source.adopt("--status"), ADOPT.streamingProgress);
   });
   await t.step("the cut-over opens the cluster after a clean shutdown", async () => {
     const since = ledger.rows().length;
-    assertMatch(await cutOver(source, `${PG_CTL} stop`, 0), /pgraft runs the cluster/);
+    assertMatch(await cutOver(source, `${PG_CTL} stop`, 0), ADOPT.alreadyManaged);
     await source.assertNothingLost(ledger, first);
     await reportPause(ledger, since);
     assertOnlyListedDiffer(before, await source.query(SETTINGS_SQL, first), printed);
@@ -84,7 +86,7 @@ Deno.test("nothing opens without the proof, and the move is called off without a
   await using source = await startSource("127.59.4", 25904);
   await using ledger = startClients(source);
   const resume = async (): Promise<void> => {
-    assertMatch(await source.adopt("--finish"), /All copies stream/);
+    assertMatch(await source.adopt("--finish"), ADOPT.allStreaming);
     await source.assertNothingLost(ledger);
   };
 
@@ -94,7 +96,7 @@ Deno.test("nothing opens without the proof, and the move is called off without a
     );
     await source.query("create unlogged table cache ()");
     const said = await source.adopt(`${moveIn(source, 1).replace("--accept hba.rule2", "")} --dry-run`, 1);
-    for (const part of [/library \$libdir\/missing/, /--accept unlogged_tables/, /--accept hba.rule2/]) {
+    for (const part of [ADOPT.libraryMissing, /--accept unlogged_tables/, /--accept hba.rule2/]) {
       assertMatch(said, part);
     }
     assertNotMatch(said, /s3cret/);
@@ -107,23 +109,23 @@ Deno.test("nothing opens without the proof, and the move is called off without a
   await t.step("a source that crashes opens nothing", async () => {
     assertMatch(
       await cutOver(source, `${PG_CTL} stop -m immediate`, 1),
-      /not said that it shut down cleanly[^]*Nothing has opened/,
+      ADOPT.sourceShutdownUnconfirmed,
     );
     assertMatch(
       await source.adopt(docBlock("docs/start/adopt.md#at", { "pgraft adopt": "", "0/5000028": `$(${POSITION})` }), 1),
-      /Nothing has opened/,
+      ADOPT.notPromoted,
     );
     await source.control("start");
     await resume();
   });
   await t.step("a source that restarts opens nothing", async () => {
-    assertMatch(await cutOver(source, `${PG_CTL} restart`, 1), /Nothing has opened/);
+    assertMatch(await cutOver(source, `${PG_CTL} restart`, 1), ADOPT.notPromoted);
     await resume();
   });
   await t.step("a source that stops without a cut-over opens nothing, and its copy is not removed", async () => {
     await source.control("stop");
-    assertMatch(await source.adopt("--cut-over", 1), /Nothing was changed/);
-    assertMatch(await source.adopt("--undo", 1), /may be the only one/);
+    assertMatch(await source.adopt("--cut-over", 1), CTL.nothingChanged);
+    assertMatch(await source.adopt("--undo", 1), ADOPT.possiblyOnlyCopy);
     await source.run("test -f node1/data/pg/PG_VERSION");
     await source.control("start");
   });
@@ -135,7 +137,7 @@ Deno.test("nothing opens without the proof, and the move is called off without a
     await until(() => source.run("test ! -e /proc/$(head -1 node1/data/pg/postmaster.pid)"), {
       what: "the postmaster is reaped",
     });
-    assertMatch(await source.adopt("--finish", 1), /no longer keeps the WAL/);
+    assertMatch(await source.adopt("--finish", 1), ADOPT.sourceWalRemoved);
   });
   await t.step("it is called off, also while it streams", async () => {
     await source.adopt("--undo");
@@ -151,7 +153,7 @@ Deno.test("nothing opens without the proof, and the move is called off without a
     for (const step of ["keepData", "requireSourceDown", "start"]) {
       await source.adopt(`--cut-over ${at}`, KILLED, { KILL_AT: step });
     }
-    assertMatch(await source.adopt("--undo", 1), /no way back/);
+    assertMatch(await source.adopt("--undo", 1), ADOPT.noRollback);
     assertMatch(await source.adopt("--finish", 1), /--at LSN/);
     await source.adopt(`--finish ${at}`, KILLED, { KILL_AT: "tidy" });
     await source.adopt(`--finish ${at}`);

@@ -1,6 +1,7 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { until } from "../../kits/nodes/mod.ts";
 import { ADOPTION_LIMITS, KILLED, PlainServer } from "./plain_server.ts";
+import { ADOPT } from "../../wording/patterns/adopt.ts";
 
 /** The archiver, and with it a shutdown, waits while the file `hold` exists. */
 const SET_UP = `printf '%s\\n' 'archive_mode = on' \
@@ -27,7 +28,7 @@ Deno.test("the way back leaves no server down", async (t) => {
     });
     await server.run("rm pg/hold");
     await until(() => server.query("select 1"), { what: "the server runs again" });
-    assertMatch(await undone, /runs as before/);
+    assertMatch(await undone, ADOPT.rolledBack);
   });
 });
 

@@ -25,6 +25,7 @@ import {
 import { configurePgBackRest, REPLICATION_RULE, withRecoveredCopy } from "../../kits/postgres/pgbackrest_kit.ts";
 import { post } from "../../kits/postgres/scenario_kit.ts";
 import { findProgram, hasProgram } from "../../kits/programs.ts";
+import { ARCHIVE } from "../../wording/patterns/archive.ts";
 
 const SEGMENT_BYTES = 16 * 1024 ** 2;
 const ROWS = 5;
@@ -197,7 +198,7 @@ async function runSteps(
     for (const [name, run] of steps) {
       assert(await t.step(name, async () => void await run(scene)), `Not tried: what follows "${name}"`);
     }
-    assert(!cluster.output().includes("has a gap"));
+    assert(!ARCHIVE.gap.test(cluster.output()));
   });
 }
 
@@ -297,7 +298,7 @@ async function passesADuplicate(scene: Scene): Promise<void> {
   await untilWhole(scene);
   await until(async () => {
     await untilWhole(scene);
-    return /refuses a file of the former primary/.exec(scene.cluster.output());
+    return ARCHIVE.formerPrimaryFileRefused.exec(scene.cluster.output());
   }, { what: "the duplicate is given up", timeoutMs: BACKUP_WAIT_MS });
 }
 

@@ -21,6 +21,8 @@ import {
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
+import { BACKUP } from "../../wording/patterns/backup.ts";
+import { RESTORE } from "../../wording/patterns/restore.ts";
 
 const FAST_AUDITS = { "backup-audit-interval": "2s", "backup-test-interval": "0" };
 /** So many rounds of the archiver must pass without an upload. */
@@ -67,7 +69,7 @@ async function writesSmallObjectsAgain(cluster: PgCluster, target: TestTarget): 
 
 async function keepsABackup(cluster: PgCluster): Promise<void> {
   await runBesideNode(cluster.node(1).agent, docBlock("docs/guides/backup.md#keep"));
-  assertMatch(await runCtl(cluster, "backup list"), /end-of-year +kept/);
+  assertMatch(await runCtl(cluster, "backup list"), BACKUP.listedAsKept);
   await runCtl(cluster, "backup keep end-of-year --off");
   assertEquals((await untilRestorable(cluster)).backups.at(-1)?.is_kept, false);
 }
@@ -76,9 +78,9 @@ async function buildsOnNoLostPart(cluster: PgCluster, target: TestTarget): Promi
   const [first] = (await untilRestorable(cluster)).backups;
   await Deno.remove(join(await archiveOf(cluster, target), `base/${first?.id}/00000000`));
   const { backups, warnings } = await untilBackups(cluster, "a new backup is made", (now) => now.backups.length === 2);
-  assertMatch(backups[0]?.damage ?? "", /00000000 is missing/);
+  assertMatch(backups[0]?.damage ?? "", BACKUP.firstPartMissing);
   assertEquals([backups[1]?.parent, backups[1]?.damage], [null, null]);
-  assertMatch(warnings.join(), /Some of the past can't be restored/);
+  assertMatch(warnings.join(), BACKUP.partlyUnrestorable);
   await runCtl(cluster, `backup delete ${first?.id} --yes`);
   await untilBackups(cluster, "the warning ends", (now) => now.warnings.length === 0);
 }
@@ -86,7 +88,7 @@ async function buildsOnNoLostPart(cluster: PgCluster, target: TestTarget): Promi
 async function findsADamagedPart(cluster: PgCluster, target: TestTarget): Promise<void> {
   const { id } = present((await untilRestorable(cluster)).backups.at(-1), "a backup");
   await Deno.writeTextFile(join(await archiveOf(cluster, target), `base/${id}/00000001`), "rot");
-  assertMatch((await tryCtl(cluster, "backup verify -t 240")).err, /00000001 is damaged or forged/);
+  assertMatch((await tryCtl(cluster, "backup verify -t 240")).err, BACKUP.partDamagedOrForged);
   await untilBackups(
     cluster,
     "a full backup follows",
@@ -147,9 +149,9 @@ async function marksABackupWithACorruptPage(cluster: PgCluster): Promise<void> {
   const { primary } = await cluster.settled();
   const file = join(primary.dataDir, path);
   await Deno.writeFile(file, (await Deno.readFile(file)).fill(7, 8000, 8004));
-  assertMatch(await runBackupCtl(cluster, "create"), /is complete, but contains a corrupt page/);
+  assertMatch(await runBackupCtl(cluster, "create"), BACKUP.corruptPage);
   assertMatch((await untilRestorable(cluster)).backups.at(-1)?.bad_page ?? "", new RegExp(path));
-  assertMatch((await tryCtl(cluster, "health")).out, new RegExp(`Not healthy.*node${primary.id}: .*${path}`, "s"));
+  assertMatch((await tryCtl(cluster, "health")).out, BACKUP.corruptionInHealth(primary.id, path));
 
   await runCtl(cluster, "switchover --yes");
   await runBackupCtl(cluster, "create");
@@ -199,7 +201,7 @@ Deno.test("a restore ends at a damaged WAL object only if it needs what is after
     assertEquals(await count(archive?.lsn ?? ""), "1");
     assertMatch(
       await runWithNodeFlags(flagsOfNode(node), "pgraft restore --preview --to latest", 1),
-      /is damaged.*--allow-short/,
+      RESTORE.damagedWal,
     );
     assertEquals(await count("latest --allow-short"), "1");
   });

@@ -23,6 +23,10 @@ import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.ts";
 import { findProgram } from "../../kits/programs.ts";
 import { CONTENT_QUERY, losesTheSite, makesIncrementalBackup } from "./steps.ts";
+import { ARCHIVE } from "../../wording/patterns/archive.ts";
+import { BACKUP } from "../../wording/patterns/backup.ts";
+import { REPOSITORY } from "../../wording/patterns/repository.ts";
+import { RESTORE } from "../../wording/patterns/restore.ts";
 
 async function rescuesATable(cluster: PgCluster): Promise<void> {
   await onPrimary(
@@ -54,16 +58,16 @@ async function refusesBadInput(cluster: PgCluster): Promise<void> {
   const flags = flagsOfNode(cluster.node(1));
   for (
     const [words, said] of [
-      ["--to latest", /Node 1 has data/],
-      ["--preview --to 2020-01-01T00:00Z", /does not have 2020.* It has\n +archive \S+: \S+Z to \S+Z/],
-      [`--preview --to latest --backup-key-file ${cluster.root}/token`, /must be a backup key/],
+      ["--to latest", RESTORE.nodeHasData],
+      ["--preview --to 2020-01-01T00:00Z", RESTORE.timeOutOfRangeWithRanges],
+      [`--preview --to latest --backup-key-file ${cluster.root}/token`, BACKUP.invalidKey],
     ] as const
   ) {
     assertMatch(await runWithNodeFlags(flags, `pgraft restore ${words}`, 1), said);
   }
-  assertMatch((await tryCtl(cluster, "backup delete whole --yes")).err, /builds on it/);
-  assertMatch((await tryCtl(cluster, "backup create whole")).err, /named whole already/);
-  assertMatch((await tryCtl(cluster, `backup setup ${cluster.root}/absent --yes`)).err, /node3: .*mount it/);
+  assertMatch((await tryCtl(cluster, "backup delete whole --yes")).err, BACKUP.hasDependents);
+  assertMatch((await tryCtl(cluster, "backup create whole")).err, BACKUP.nameTaken);
+  assertMatch((await tryCtl(cluster, `backup setup ${cluster.root}/absent --yes`)).err, REPOSITORY.notMountedOnNode3);
 }
 
 async function testsItsFirstBackup(cluster: PgCluster): Promise<void> {
@@ -72,10 +76,10 @@ async function testsItsFirstBackup(cluster: PgCluster): Promise<void> {
     "a test restore has ended",
     ({ jobs }) => jobs.some(({ kind, state }) => kind === "test" && /done|failed/.test(state)),
   );
-  assertMatch(jobs.at(-1)?.text ?? "", /\d{4} pages have the right checksum/);
+  assertMatch(jobs.at(-1)?.text ?? "", BACKUP.thousandsOfPagesVerified);
   assertMatch(
     await runBesideNode(cluster.node(1).agent, docBlock("docs/guides/backup.md#list")),
-    /Restorable to .* ago, tested .* ago[^]* full /,
+    BACKUP.listedAsTested,
   );
 }
 
@@ -89,7 +93,7 @@ async function distrustsAReplacedKey(cluster: PgCluster, target: TestTarget): Pr
     await using forged = await forgeObject(cluster, target, "manifest", present(old, "a key"));
     assertMatch(
       (await tryCtl(cluster, "backup verify")).err,
-      new RegExp(`${forged.name} has the replaced key .* forged`),
+      BACKUP.signedWithReplacedKey(forged.name),
     );
   }
   await untilBackups(cluster, "another backup replaces it", (now) => now.backups.length > backups.length + 1);
@@ -113,7 +117,7 @@ async function restoresInPlace(cluster: PgCluster, target: TestTarget): Promise<
     if (agent === cluster.node(1).agent) {
       assertMatch(
         await runWithNodeFlags([`--config=${agent.configFile}`], "pgraft restore --to latest", 1),
-        /--backup-key-file.*add --unverified/,
+        RESTORE.needsKey,
       );
     }
     await runWithNodeFlags([`--config=${agent.configFile}`], line);
@@ -130,8 +134,8 @@ async function restoresInPlace(cluster: PgCluster, target: TestTarget): Promise<
   assertEquals(await onPrimary(cluster, "show work_mem"), "7MB");
   assertEquals((await untilRestorable(cluster)).key, key);
   const flags = flagsOfNode(cluster.node(1));
-  assertMatch(await runWithNodeFlags(flags, "pgraft restore --preview --to latest", 1), /several archives/);
-  assertMatch(await runWithNodeFlags(flags, "pgraft ctl rescue --time latest --dry-run"), /can be restored here/);
+  assertMatch(await runWithNodeFlags(flags, "pgraft restore --preview --to latest", 1), ARCHIVE.several);
+  assertMatch(await runWithNodeFlags(flags, "pgraft ctl rescue --time latest --dry-run"), RESTORE.possible);
 }
 
 Deno.test("a cluster with a backup target", async (t) => {

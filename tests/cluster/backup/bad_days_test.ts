@@ -19,21 +19,23 @@ import {
 import { ctlSocketOf, runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.ts";
+import { ARCHIVE } from "../../wording/patterns/archive.ts";
+import { BACKUP } from "../../wording/patterns/backup.ts";
 
 const WITNESS = 3;
 /** About 1.5 MB that do not compress. */
 const NOISE = "select gen_random_uuid() from generate_series(1, 100000)";
 
 async function verifiesByReading(cluster: PgCluster, target: string): Promise<void> {
-  assertMatch(await runBackupCtl(cluster, "verify"), /Every object was read and checked, but no backup .* MB are free/);
+  assertMatch(await runBackupCtl(cluster, "verify"), BACKUP.noSpaceForTestRestore);
   const { archive, backups: [first], health } = await untilRestorable(cluster);
-  assertMatch(health?.text ?? "", /^Restorable to .*, tested .* by reading only$/);
+  assertMatch(health?.text ?? "", BACKUP.testedByReadingOnly);
   assertEquals([health?.problems, first?.is_tested], [[], true]);
 
   const part = join(target, `${archive?.id}/base/${first?.id}/00000001`);
   const intact = await Deno.readFile(part);
   await Deno.writeFile(part, intact.map((byte, at) => at === intact.length >> 1 ? ~byte : byte));
-  assertMatch((await tryCtl(cluster, "backup verify -t 240")).err, /00000001 is damaged or forged/);
+  assertMatch((await tryCtl(cluster, "backup verify -t 240")).err, BACKUP.partDamagedOrForged);
   await Deno.writeFile(part, intact);
   await runBackupCtl(cluster, "verify");
   assertEquals((await untilRestorable(cluster)).warnings, []);
@@ -42,10 +44,10 @@ async function verifiesByReading(cluster: PgCluster, target: string): Promise<vo
 async function blamesNoBackup(cluster: PgCluster): Promise<void> {
   const [first] = (await untilRestorable(cluster)).backups;
   // The test of one backup is a restore or nothing.
-  assertMatch((await tryCtl(cluster, `backup verify ${first?.id} -t 240`)).err, /MB are free/);
+  assertMatch((await tryCtl(cluster, `backup verify ${first?.id} -t 240`)).err, BACKUP.freeSpace);
   await runBackupCtl(cluster, "create next");
   const { backups, health, warnings } = await untilRestorable(cluster);
-  assertMatch(warnings.join(), /^The last test did not finish, which says nothing about the backups/);
+  assertMatch(warnings.join(), BACKUP.testInconclusive);
   assertEquals(health?.problems, []);
   assertEquals(backups.map(({ parent, damage }) => [parent, damage]), [[null, null], [first?.id, null]]);
 }
@@ -65,13 +67,13 @@ async function freesAFullRepository(
   await until(async () => {
     await fillDisk(ballast);
     await onPrimary(cluster, `insert into noise ${NOISE} limit 1000`);
-    assertMatch(await runCtl(cluster, "backup list"), /WAL is not archived.*No space left.*backup\s+delete/s);
+    assertMatch(await runCtl(cluster, "backup list"), ARCHIVE.repositoryFull);
   }, { what: "the repository is full", timeoutMs: BACKUP_WAIT_MS });
   if (hasGap) {
     await finishSegments(cluster, 12);
     await until(async () => {
       await onPrimary(cluster, "checkpoint");
-      assertMatch((await tryCtl(cluster, "health")).out, /has a gap/);
+      assertMatch((await tryCtl(cluster, "health")).out, ARCHIVE.gap);
     }, { what: "a gap is declared", longestPauseMs: 1000 });
   }
   // A node that starts now can neither pass its check of the repository nor write a claim.
@@ -118,12 +120,12 @@ async function restoresAnAbandonedTimeline(cluster: PgCluster, roomy: string): P
   const after = await note("new");
 
   const listed = await runCtl(cluster, "backup list");
-  const [, time, timeline] = [...listed.matchAll(/abandoned timeline .* --time (\S+) or --timeline (\d+) /g)].at(-1) ??
+  const [, time, timeline] = [...listed.matchAll(ARCHIVE.abandonedTimelines)].at(-1) ??
     [];
   assert(time && timeline, listed);
   assertMatch(
     await runWithNodeFlags(flagsOfNode(survivor), "pgraft archive list"),
-    new RegExp(`the abandoned timeline ${timeline} up to`),
+    ARCHIVE.abandonedTimeline(timeline),
   );
   for (
     const [when, words] of [

@@ -23,6 +23,7 @@ import { type PgCluster, type PgNode, startLedger, withPgCluster } from "../../k
 import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 import { connectPostgres } from "../../kits/postgres/wire.ts";
 import { needing } from "../../kits/programs.ts";
+import { ARCHIVE } from "../../wording/patterns/archive.ts";
 
 const ROWS = "3000";
 const COUNT = "select count(*) from real";
@@ -122,7 +123,7 @@ async function recoverOnCopy(cluster: PgCluster, setup?: string): Promise<Copy> 
   const lost = `--lost=${cluster.nodes.filter((node) => node !== standby).map(({ id }) => id)}`;
   await using ledger = startLedger({ hosts: cluster.hosts(), everyMs: 100 });
   await ledger.untilAcknowledged(1);
-  assertMatch(await copy.recover(lost), /^1: [^]*The archive grows/);
+  assertMatch(await copy.recover(lost), ARCHIVE.stillGrowing);
   assertMatch(await copy.recover(lost, "--skip-archive"), /^0: /);
   return copy;
 }
@@ -159,7 +160,7 @@ async function assertSeparate(cluster: PgCluster, copy: Copy): Promise<void> {
   );
   for (const to of ["latest", new Date(nowMs).toISOString()]) {
     const said = await runWithNodeFlags(flagsOfNode(cluster.node(1)), `pgraft restore --preview --to ${to}`, 1);
-    for (const id of [own, other?.id]) assertMatch(said, new RegExp(`with --archive:[^]*archive ${id}: `));
+    for (const id of [own, other?.id]) assertMatch(said, ARCHIVE.chooseArchive(id));
   }
   const sql = `select count(*) || ' ' || (to_regclass('rehearsed') is not null) from real`;
   assertEquals(await restored(cluster, `--archive ${own}`, sql), `${ROWS} false`);
@@ -187,7 +188,7 @@ Deno.test(
     await untilNextClaim(target, original);
     const files = await readdir(join(target.path, original), { recursive: true });
     await copy.serve();
-    await copy.untilBackups("it warns", ({ warnings }) => warnings.join().includes(`claim on archive ${original}`));
+    await copy.untilBackups("it warns", ({ warnings }) => warnings.join().includes(ARCHIVE.claim(original)));
     await assertSeparate(cluster, copy);
     assertEquals(await archiveId(cluster), original);
     const left = await readdir(join(target.path, original), { recursive: true });
@@ -208,7 +209,7 @@ Deno.test(
       "a full backup runs in a new archive",
       ({ archive, jobs }) => archive?.id !== original && jobs[0]?.kind === "full" && jobs[0].state === "running",
     );
-    assertMatch(`${health?.problems} ${warnings}`, /no base backup.*lost its claim/);
+    assertMatch(`${health?.problems} ${warnings}`, ARCHIVE.claimLost);
     assertEquals((await tryCtl(cluster, "health")).code, 1);
     await assertSeparate(cluster, copy);
   }),

@@ -18,6 +18,8 @@ import {
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
 import { completeMemberTask, post } from "../../kits/postgres/scenario_kit.ts";
+import { ARCHIVE } from "../../wording/patterns/archive.ts";
+import { BACKUP } from "../../wording/patterns/backup.ts";
 
 const SEGMENT_BYTES = 16 << 20;
 
@@ -81,9 +83,9 @@ const STEPS: Readonly<Record<string, Step>> = {
     // The slot gives way, and checkpoints remove what it has kept.
     await until(async () => {
       await onPrimary(cluster, "checkpoint");
-      return (await runCtl(cluster, "backup list")).includes("Gap after") || null;
+      return (await runCtl(cluster, "backup list")).includes(ARCHIVE.gapListed) || null;
     }, { what: "a gap is declared", longestPauseMs: 1000 });
-    assertMatch((await tryCtl(cluster, "health")).out, /Not healthy[^]*has a gap .* max_backlog/);
+    assertMatch((await tryCtl(cluster, "health")).out, ARCHIVE.backlogExceeded);
     await target.setBlocked(false);
     await untilRestorable(cluster);
     await runBackupCtl(cluster, "verify");
@@ -99,7 +101,7 @@ const STEPS: Readonly<Record<string, Step>> = {
     assertEquals(await listNames(join(folder, "catalog")), backups.map(({ id }) => id));
     assertMatch(
       (await tryCtl(cluster, `backup delete ${backups[0]?.id} --yes`)).err,
-      /It is the newest restorable backup/,
+      BACKUP.newestRestorable,
     );
   },
   "are cleared when their node dies": async (cluster, target) => {
@@ -132,11 +134,11 @@ const STEPS: Readonly<Record<string, Step>> = {
       await damage(join(node.dataDir, file));
     }
     const { id } = JSON.parse(await runBackupCtl(cluster, "create --full --json"));
-    assertMatch((await tryCtl(cluster, "backup verify")).err, new RegExp(`Block 0 of ${file} has a wrong checksum`));
+    assertMatch((await tryCtl(cluster, "backup verify")).err, BACKUP.wrongChecksum(file));
     await onPrimary(cluster, "drop table rotten");
     await damage(await folderOf(cluster, target, "base", id, "00000000"));
-    assertMatch((await tryCtl(cluster, "backup verify")).err, /00000000 is damaged/);
-    assertMatch((await tryCtl(cluster, "health")).out, /A test restore has failed/);
+    assertMatch((await tryCtl(cluster, "backup verify")).err, BACKUP.firstPartDamaged);
+    assertMatch((await tryCtl(cluster, "health")).out, BACKUP.testRestoreFailed);
   },
 };
 
@@ -180,7 +182,7 @@ Deno.test("a restore keeps out of a running member's tablespace, enters no datab
     assertEquals(await previewValue(cluster, "ctl rescue --time latest", query), await onPrimary(cluster, query));
     const place = "select pg_tablespace_location(oid) from pg_tablespace where spcname = 'space'";
     assertMatch(`${await previewValue(cluster, "ctl rescue --time latest", place)}`, /^pg_tblspc\//);
-    assertMatch(await runBackupCtl(cluster, "verify"), /pages have the right checksum/);
+    assertMatch(await runBackupCtl(cluster, "verify"), BACKUP.pagesVerified);
     await runBackupCtl(cluster, "create");
     await onPrimary(cluster, "insert into far values (2)");
     assertEquals(await previewValue(cluster, "ctl rescue --time latest", "select sum(id) from far"), "3");
@@ -236,7 +238,7 @@ Deno.test("a missing preloaded library fails the restore test and health, but ma
     await Deno.remove(library);
 
     assertMatch((await tryCtl(cluster, "backup verify -t 240")).err, /preloaded/);
-    assertMatch((await tryCtl(cluster, "health")).out, /Not healthy[^]*A test restore has failed/);
+    assertMatch((await tryCtl(cluster, "health")).out, BACKUP.testRestoreFailedInHealth);
     assertEquals((await untilRestorable(cluster)).backups.map(({ damage }) => damage), [null, null]);
 
     await install();

@@ -19,6 +19,8 @@ import {
 import { ctlSocketOf, runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { completeMemberTask } from "../../kits/postgres/scenario_kit.ts";
+import { ARCHIVE } from "../../wording/patterns/archive.ts";
+import { BACKUP } from "../../wording/patterns/backup.ts";
 
 /** Loses all nodes but the survivor, which is down already. Returns the line that recovers it. */
 async function loseOthers(cluster: PgCluster, survivor: PgNode): Promise<string> {
@@ -77,7 +79,7 @@ Deno.test("recover refuses an archive that the survivor never knew, even without
     await untilBackups(
       cluster,
       "the primary has no use for it",
-      ({ health }) => /must be a backup key/.test(`${health?.problems}`),
+      ({ health }) => BACKUP.invalidKey.test(`${health?.problems}`),
     );
     await target.setBlocked(false);
     await untilBackups(cluster, "the others have reported", ({ health }) => health?.problems.length === 1);
@@ -88,7 +90,7 @@ Deno.test("recover refuses an archive that the survivor never knew, even without
     const before = await untilRestorable(cluster);
     const line = await loseOthers(cluster, survivor);
     const refused = await command(line);
-    assertMatch(refused.text, new RegExp(`has continued in archive ${before.archive?.id}.*--skip-archive`));
+    assertMatch(refused.text, ARCHIVE.continuedIn(before.archive?.id));
     const done = await command(`${line} --skip-archive`);
     assertEquals(done.code, 0, done.text);
     survivor.restart();

@@ -8,6 +8,8 @@ import type { BackupsJson } from "../../../server/backup/schemas.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { BACKUP_WAIT_MS } from "../../kits/postgres/backup_kit.ts";
+import { BACKUP } from "../../wording/patterns/backup.ts";
+import { RESTORE } from "../../wording/patterns/restore.ts";
 
 /** Scripts have the guide's paths and names. A site either has those, or replaces them by its own. */
 export interface GuideSetup {
@@ -61,11 +63,11 @@ async function usesABucket(site: GuideSetup): Promise<void> {
     export PGRAFT_BACKUP_S3_CREDENTIALS_FILE=/media/safe/s3-credentials
     ${docBlock("docs/guides/backup-targets.md#archive-list")}`,
   );
-  assertMatch(listed, /It can restore:[^]* full /);
+  assertMatch(listed, BACKUP.fullListed);
   await site.onMember(docBlock("docs/guides/backup.md#off", { "backup off": "backup off --yes" }));
   await eventually(
     "backups are off",
-    async () => assertMatch(await site.onMember("pgraft ctl backup list"), /no backups/),
+    async () => assertMatch(await site.onMember("pgraft ctl backup list"), BACKUP.none),
   );
 }
 
@@ -78,11 +80,11 @@ async function usesADirectory(site: GuideSetup): Promise<void> {
   await site.onMember(docBlock("docs/guides/backup.md#keep"));
   assertMatch(
     await site.onMember(docBlock("docs/guides/backup.md#settings")),
-    /^keep_for +30d +the cluster's configuration$/m,
+    BACKUP.retentionFromCluster,
   );
   assertMatch(
     await site.onMember(docBlock("docs/guides/backup.md#list")),
-    /^Restorable to [^]*is confirmed[^]*end-of-year +kept/,
+    BACKUP.listedWithConfirmedKey,
   );
 }
 
@@ -137,7 +139,7 @@ async function doesWithoutPgraft(site: GuideSetup): Promise<void> {
 async function losesEverything(site: GuideSetup): Promise<void> {
   await site.destroy();
   const unverified = docBlock("docs/disasters/restore.md#unverified", IN_DIRECTORY).trim();
-  assertMatch(await site.elsewhere(`${unverified} ${site.nodeFlags}`), /forged object is not noticed[^]*--join/);
+  assertMatch(await site.elsewhere(`${unverified} ${site.nodeFlags}`), RESTORE.unverified);
   await site.comeBack(docBlock("docs/disasters/restore.md#restore", IN_DIRECTORY).trim());
   await eventually("the application logs in", () => asApp(site, "select"));
   assertEquals(await asApp(site, LEDGER), "21");

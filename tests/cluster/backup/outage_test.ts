@@ -16,12 +16,13 @@ import {
 } from "../../kits/postgres/backup_kit.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
 import { startS3Server } from "../../kits/s3/mod.ts";
+import { BACKUP } from "../../wording/patterns/backup.ts";
+import { RESTORE } from "../../wording/patterns/restore.ts";
 
 const AWAY_MS = 60_000;
-const WAITING = /Waiting up to 15 minutes for the target/;
 const FLAGS = { "backup-interval": "0", "backup-test-interval": "0" };
 const FILL = "create table filled as select generate_series(1, 300000) as id";
-const RESTORE = "pgraft restore --to latest";
+const RESTORE_COMMAND = "pgraft restore --to latest";
 
 async function assertFilled(cluster: PgCluster): Promise<void> {
   assertEquals(await onPrimary(cluster, "select count(*) from filled"), "300000");
@@ -59,20 +60,20 @@ Deno.test("a backup and a restore wait out a minute without S3", async () => {
       untilBackups(cluster, `the job says ${pattern}`, ({ jobs }) => pattern.test(jobs.at(-1)?.text ?? ""));
     await Promise.all([
       runBackupCtl(cluster, "create"),
-      untilJobSays(/Copying/).then(() => stayAway(() => untilJobSays(WAITING))),
+      untilJobSays(RESTORE.copying).then(() => stayAway(() => untilJobSays(RESTORE.waitingForRepository))),
     ]);
     await untilRestorable(cluster);
   });
   const beforeStart = async (nodeFlags: readonly string[]): Promise<void> => {
-    await using restore = startWithNodeFlags(nodeFlags, RESTORE);
+    await using restore = startWithNodeFlags(nodeFlags, RESTORE_COMMAND);
     const untilSaid = (pattern: RegExp): Promise<unknown> =>
       until(() => pattern.exec(restore.output()), {
         what: `the restore says ${pattern}`,
         timeoutMs: BACKUP_WAIT_MS,
         vain: () => restore.status() && new Error(restore.output()),
       });
-    await untilSaid(/Unpacking/);
-    await stayAway(() => untilSaid(WAITING));
+    await untilSaid(RESTORE.unpacking);
+    await stayAway(() => untilSaid(RESTORE.waitingForRepository));
     await until(restore.status, { what: "the restore ends", timeoutMs: BACKUP_WAIT_MS });
     assertEquals((await restore.ended).code, 0, restore.output());
   };
@@ -89,7 +90,7 @@ Deno.test("a restore that has failed goes on where it stopped, in the backup and
     await onPrimary(cluster, FILL);
     await untilBackups(cluster, "the archive has begun", ({ archive }) => archive);
     await runBackupCtl(cluster, "create");
-    assertMatch(await runBackupCtl(cluster, "verify"), /pages have the right checksum/);
+    assertMatch(await runBackupCtl(cluster, "verify"), BACKUP.pagesVerified);
     await finishSegments(cluster, 1);
     await onPrimary(cluster, `create tablespace space location '${space}'`, "alter table filled set tablespace space");
     // So much WAL makes the replay save the checkpoint. It reads ahead by half a megabyte of records.
@@ -108,21 +109,21 @@ Deno.test("a restore that has failed goes on where it stopped, in the backup and
     const [first, third] = [join(folder, "00000000"), join(folder, "00000002")];
     const intact = await Deno.readFile(third);
     await Deno.truncate(third, 100);
-    assertMatch(await runWithNodeFlags(nodeFlags, RESTORE, 1), /The unpacked files stay in[^]*00000002 is damaged/);
+    assertMatch(await runWithNodeFlags(nodeFlags, RESTORE_COMMAND, 1), RESTORE.filesKeptAfterDamage);
     await Deno.writeFile(third, intact);
     // A restore that began anew would fail at it.
     await Deno.truncate(first, 100);
     // The last object is already read when the restore is planned.
     const segment = join(archiveDir, (await listWalKeys(archiveDir)).at(-2) ?? "");
     await Deno.chmod(segment, 0);
-    const output = await runWithNodeFlags(nodeFlags, RESTORE, 1);
-    assertMatch(output, /Going on with the files[^]*Replaying WAL[^]*files stay in[^]*Permission denied/);
+    const output = await runWithNodeFlags(nodeFlags, RESTORE_COMMAND, 1);
+    assertMatch(output, RESTORE.resumedThenDenied);
     assertEquals((await listNames(space)).length, 1);
     await Deno.chmod(segment, 0o600);
     await Deno.truncate(third, 100);
-    const last = await runWithNodeFlags(nodeFlags, RESTORE);
-    assertMatch(last, /Going on with the files/);
-    assertNotMatch(last, /Unpacking/);
+    const last = await runWithNodeFlags(nodeFlags, RESTORE_COMMAND);
+    assertMatch(last, RESTORE.resumed);
+    assertNotMatch(last, RESTORE.unpacking);
   };
   await withPgCluster({ ...options, beforeStart, settle: false }, async (cluster) => {
     await assertFilled(cluster);

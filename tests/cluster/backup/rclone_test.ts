@@ -18,6 +18,7 @@ import {
 import { withPgCluster } from "../../kits/postgres/mod.ts";
 import { startS3Server } from "../../kits/s3/mod.ts";
 import { checkStoreContract, createSkippingClock, randomObject } from "../../kits/server/store/mod.ts";
+import { REPOSITORY } from "../../wording/patterns/repository.ts";
 
 const { signal } = new AbortController();
 
@@ -91,7 +92,7 @@ Deno.test("an SFTP server is a backup target", async (t) => {
   await t.step("a server that is away is not an empty one", async () => {
     for (const call of ["read", "list", "remove", "create"] as const) {
       using _remote = defineRemote({ type: "sftp", host: "127.0.0.1", port: `${port}` });
-      await assertRejects(() => store[call]("top", randomObject(1)), Error, "rclone failed");
+      await assertRejects(() => store[call]("top", randomObject(1)), Error, REPOSITORY.rcloneFailed);
     }
   });
   await t.step("calls work again when the server is back, and after rclone was killed", async () => {
@@ -123,7 +124,7 @@ Deno.test("an unknown remote and a missing rclone are named", async () => {
   await using target = await makeTestTarget();
   for (const name of ["rm", "nice"]) await Deno.symlink(`/usr/bin/${name}`, join(target.path, name));
   Deno.env.set("PATH", target.path);
-  await assertRejects(() => store.read("x"), Error, "is not installed").finally(() => Deno.env.set("PATH", path));
+  await assertRejects(() => store.read("x"), Error, REPOSITORY.rcloneMissing).finally(() => Deno.env.set("PATH", path));
 });
 
 Deno.test("a cluster is backed up and tested by SFTP, and rclone ends with a node that is killed", async () => {
@@ -161,14 +162,18 @@ Deno.test("a writer of the storage runs no program by a name, and fills no memor
     await Deno.writeTextFile(join(shop, id, "history", name), "");
     await Deno.remove(join(shop, "archives", id));
     await Deno.remove(join(shop, "pgraft-target.json"));
-    await until(() => agent.process().output().includes("an object that is not pgraft's") || null, {
+    await until(() => agent.process().output().includes(REPOSITORY.foreignObject) || null, {
       what: "the node reports the name",
       timeoutMs: BACKUP_WAIT_MS,
     });
     await untilRestorable(cluster);
     assert(existsSync(join(shop, id, "history", name)));
     await Deno.truncate(join(shop, "pgraft-target.json"), 600 << 20);
-    await untilBackups(cluster, "the marker is refused", (json) => JSON.stringify(json).includes("too large"));
+    await untilBackups(
+      cluster,
+      "the marker is refused",
+      (json) => JSON.stringify(json).includes(REPOSITORY.objectTooLarge),
+    );
     const grownBytes = await residentBytes() - before;
     await printToTerminal(`a marker of 600 MB: ${grownBytes >> 20} MB more\n`);
     assert(grownBytes < 150 << 20);

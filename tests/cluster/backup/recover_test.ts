@@ -15,10 +15,10 @@ import {
   withPreview,
 } from "../../kits/postgres/backup_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
+import { ARCHIVE } from "../../wording/patterns/archive.ts";
 
 const ROWS = 1000;
 const WITNESS = 3;
-const REFUSAL = /has the commits up to .*(is ahead of|do not know).*pgraft restore.*--skip-archive/s;
 const COUNT = "select count(*) from kept";
 
 interface Disaster {
@@ -58,7 +58,7 @@ async function assertSkipped(
 ): Promise<BackupsJson> {
   assertEquals(await onPrimary(cluster, COUNT), "0");
   const [record] = await cluster.history();
-  assertMatch(record?.why ?? "", /continues without those commits/);
+  assertMatch(record?.why ?? "", ARCHIVE.commitsSkipped);
   assert(record?.possible_loss);
   const listed = await untilRestorable(cluster);
   assertEquals(listed.archive?.gaps, []);
@@ -100,11 +100,11 @@ for (const failovers of [0, 2]) {
       await target.setBlocked(true);
       const refused = await command(line);
       assertEquals(refused.code, 1, refused.text);
-      assertMatch(refused.text, /can't be read .*--skip-archive/);
+      assertMatch(refused.text, ARCHIVE.unreadable);
       await target.setBlocked(false);
       const ahead = await command(line);
       assertEquals(ahead.code, 1, ahead.text);
-      assertMatch(ahead.text, REFUSAL);
+      assertMatch(ahead.text, ARCHIVE.aheadOfSurvivor);
       const done = await command(`${line} --skip-archive`);
       assertEquals(done.code, 0, done.text);
       survivor.restart();
@@ -114,7 +114,7 @@ for (const failovers of [0, 2]) {
       await ctlOn(cluster, survivor.id, "backup verify -t 240");
       assertMatch(
         await runWithNodeFlags(flagsOfNode(survivor), "pgraft restore --preview --to latest", 1),
-        new RegExp(`several archives.*--archive.*${disaster.archive}.*${archive?.id}`, "s"),
+        ARCHIVE.severalListed(disaster.archive, archive?.id),
       );
 
       // A lost node knows nothing of the recovery, but finds the new archive.
@@ -123,7 +123,7 @@ for (const failovers of [0, 2]) {
       const others = cluster.nodes.map(({ id }) => id).filter((other) => other !== id);
       const second = await present(commands[id - 1], "a node")(`recover --lost ${others}`);
       assertEquals(second.code, 1, second.text);
-      assertMatch(second.text, new RegExp(`has continued in archive ${archive?.id}.*--skip-archive`, "s"));
+      assertMatch(second.text, ARCHIVE.continuedIn(archive?.id));
     });
   });
 
@@ -136,11 +136,11 @@ for (const failovers of [0, 2]) {
       const line = `failover ${survivor.id} --allow-data-loss --yes`;
       await until(async () => {
         const { message } = await assertRejects(() => ctlOn(cluster, WITNESS, line), Error);
-        return assertMatch(message, REFUSAL) ?? true;
+        return assertMatch(message, ARCHIVE.aheadOfSurvivor) ?? true;
       }, { what: "the survivor reports", timeoutMs: BACKUP_WAIT_MS });
       await target.setBlocked(true);
       await assertRejects(() => ctlOn(cluster, WITNESS, line), Error, "add --skip-archive");
-      assertMatch(await ctlOn(cluster, WITNESS, `${line} --skip-archive --dry-run`), /continues without/);
+      assertMatch(await ctlOn(cluster, WITNESS, `${line} --skip-archive --dry-run`), ARCHIVE.anythingSkipped);
       await target.setBlocked(false);
       await ctlOn(cluster, WITNESS, `${line} --skip-archive`);
       assertEquals((await assertSkipped(cluster, disaster)).archive?.id, disaster.archive);

@@ -16,6 +16,7 @@ import {
 } from "../../kits/postgres/backup_kit.ts";
 import { connectPostgres, type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.ts";
+import { RESTORE } from "../../wording/patterns/restore.ts";
 
 const ODD = `"Odd ""Schema"""."Größe.*'\\ x"`;
 const SHOP = `
@@ -95,16 +96,16 @@ async function findsAnOddName(cluster: PgCluster): Promise<void> {
 async function saysWhyItFails(cluster: PgCluster): Promise<void> {
   for (
     const [words, said] of [
-      ["--time latest --database shpo", /no database shpo/],
-      ["--before-drop never --database shop", /no commit that dropped never in shop/],
-      ["--time latest --dir /nowhere", /can't write to \/nowhere/],
+      ["--time latest --database shpo", RESTORE.unknownDatabase],
+      ["--before-drop never --database shop", RESTORE.dropNotFound],
+      ["--time latest --dir /nowhere", RESTORE.outputUnwritable],
     ] as const
   ) assertMatch(await rescue(cluster, words, 1), said);
 }
 
 async function worksWithoutItsNode(cluster: PgCluster): Promise<void> {
   const flags = [...flagsOfNode(cluster.node(1)), `--api-socket=${cluster.node(1).agent.directory}/none.sock`];
-  assertMatch(await runWithNodeFlags(flags, "pgraft ctl rescue --time latest --dry-run"), /can be restored here/);
+  assertMatch(await runWithNodeFlags(flags, "pgraft ctl rescue --time latest --dry-run"), RESTORE.possible);
 }
 
 async function opensOneDatabaseBeforeADrop(cluster: PgCluster, dir: string): Promise<void> {

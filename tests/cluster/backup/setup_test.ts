@@ -19,6 +19,8 @@ import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.ts";
 import { startS3Server } from "../../kits/s3/mod.ts";
+import { BACKUP } from "../../wording/patterns/backup.ts";
+import { REPOSITORY } from "../../wording/patterns/repository.ts";
 
 async function assertRefused(cluster: PgCluster, line: string, said: RegExp, input = ""): Promise<void> {
   const before = await runCtl(cluster, "backup settings");
@@ -37,13 +39,13 @@ function untilSound(cluster: PgCluster, target: string): Promise<BackupsJson> {
 }
 
 async function refusesWhatCannotWork(cluster: PgCluster, { root, path }: TestTarget): Promise<void> {
-  await assertRefused(cluster, `${root}/absent`, /Nothing was changed\. node1, node2: .*mount it/);
-  await assertRefused(cluster, `${path} --keep-for soon`, /--keep-for is "soon"; allowed/);
-  await assertRefused(cluster, "''", /TARGET must be/);
+  await assertRefused(cluster, `${root}/absent`, REPOSITORY.setupRefusedUnmounted);
+  await assertRefused(cluster, `${path} --keep-for soon`, BACKUP.invalidRetention);
+  await assertRefused(cluster, "''", REPOSITORY.invalidLocation);
   await runCtl(cluster, `backup setup ${path} --dry-run`);
   assertEquals((await Array.fromAsync(Deno.readDir(path))).filter(({ isFile }) => isFile), []);
   assertEquals(await listNames(join(path, "probes")), []);
-  assertMatch(await runCtl(cluster, "backup list"), /There are no backups: .*backup setup/);
+  assertMatch(await runCtl(cluster, "backup list"), BACKUP.notSetUp);
 }
 
 async function setsUp(cluster: PgCluster, { path }: TestTarget): Promise<void> {
@@ -51,23 +53,26 @@ async function setsUp(cluster: PgCluster, { path }: TestTarget): Promise<void> {
   await runCtl(cluster, "backup setup --test-interval 0");
   assertMatch(
     await runBesideNode(agent, docBlock("docs/guides/backup.md#setup", { "/mnt/backups/shop": path })),
-    /Backups go to/,
+    BACKUP.setUp,
   );
   await untilSound(cluster, path);
   assertMatch(
     await runBesideNode(agent, docBlock("docs/guides/backup.md#settings")),
-    /^keep_for +30d +the cluster's configuration$/m,
+    BACKUP.retentionFromCluster,
   );
   await untilRestorable(cluster);
   assertMatch(
     await runWithNodeFlags(flagsOfNode(cluster.node(2)), "pgraft ctl rescue --time latest --dry-run"),
-    /Backup /,
+    BACKUP.mentioned,
   );
 }
 
 async function versionsTheSettings(cluster: PgCluster, { root, path }: TestTarget): Promise<void> {
   assertMatch(await runCtl(cluster, "config history"), /\+ backup.keep_for = 30d/);
-  assertMatch((await tryCtl(cluster, `config set backup.target=${root}/absent --yes`)).err, /node1, node2: .*mount it/);
+  assertMatch(
+    (await tryCtl(cluster, `config set backup.target=${root}/absent --yes`)).err,
+    REPOSITORY.notMountedOnTwoNodes,
+  );
   await runCtl(cluster, "config set backup.max_rate=100MB work_mem=8MB");
   const undone = await runCtl(cluster, "config rollback 2");
   assertMatch(undone, /- backup.max_rate = 100MB/);
@@ -81,8 +86,8 @@ async function namesAMemberThatIsDown(cluster: PgCluster, { root, path }: TestTa
   await untilSound(cluster, path);
   assertMatch(await runBesideNode(node.agent, "pgraft ctl backup settings"), /^keep_for +30d/m);
   await node.kill();
-  await assertRefused(cluster, root, /node3 does not answer/);
-  assertMatch(await runCtl(cluster, `backup setup ${path}`), /node3 is down/);
+  await assertRefused(cluster, root, REPOSITORY.node3Unreachable);
+  assertMatch(await runCtl(cluster, `backup setup ${path}`), REPOSITORY.node3Down);
 }
 
 async function mendsTheMarker(cluster: PgCluster, { path }: TestTarget): Promise<void> {
@@ -105,7 +110,7 @@ async function turnsOff(cluster: PgCluster, { path }: TestTarget): Promise<void>
   );
   await untilBackups(cluster, "backups are off", ({ archive, health }) => archive === null && health === null);
   assert(await pathExists(join(path, "archives", archive?.id ?? "none")));
-  assertMatch(await Deno.readTextFile(join(path, "ended", archive?.id ?? "none")), /went on without backups/);
+  assertMatch(await Deno.readTextFile(join(path, "ended", archive?.id ?? "none")), BACKUP.gapWhileDisabled);
   cluster.node(3).restart();
   await cluster.settled();
 }
@@ -122,7 +127,7 @@ async function movesToABucket(cluster: PgCluster, { root, path }: TestTarget): P
   await assertRefused(
     cluster,
     `${bucket} ${where} --s3-credentials -`,
-    /node3: .*check aws_secret_access_key/,
+    REPOSITORY.wrongSecretKeyOnNode3,
     withSecret("hunter2"),
   );
   await Deno.writeTextFile(file, withSecret(s3.secretAccessKey));
@@ -168,7 +173,7 @@ Deno.test("a directory that the members do not share is refused", async () => {
   const command = ["sh", "-c", script, target.root, Deno.execPath(), ...RUN_PGRAFT];
   await withPgCluster(
     { size: 2, flags: LONG_TIMEOUT_FLAGS, command },
-    (cluster) => assertRefused(cluster, "/proc/self/cwd", /node\d: It does not see what another member has stored/),
+    (cluster) => assertRefused(cluster, "/proc/self/cwd", REPOSITORY.notShared),
   );
 });
 
@@ -181,7 +186,7 @@ Deno.test("the repository of the bootstrapping node reaches a node that has none
       await untilSound(cluster, target.path);
       assertMatch(
         await runBesideNode(cluster.node(2).agent, "pgraft ctl backup settings"),
-        /^target .* the cluster's/m,
+        BACKUP.repositoryFromCluster,
       );
     },
   );

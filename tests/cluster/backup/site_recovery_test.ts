@@ -9,6 +9,8 @@ import { RUN_PGRAFT } from "../../kits/nodes/program.ts";
 import { localCommandOf, type RecoverOutput } from "../../kits/nodes/recover_kit.ts";
 import { BACKUP_WAIT_MS, makeTestTarget, onPrimary, untilRestorable } from "../../kits/postgres/backup_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
+import { ARCHIVE } from "../../wording/patterns/archive.ts";
+import { RECOVER } from "../../wording/patterns/recover.ts";
 
 // An automatic ANALYZE is a commit too.
 const LAYOUT = {
@@ -16,7 +18,7 @@ const LAYOUT = {
   parameters: { autovacuum: "off" },
   flagsOf: (id: number) => ({ "node-site": id <= 2 ? "a" : "b" }),
 };
-const RECOVER = "recover --site b --lost node1,node2";
+const RECOVER_COMMAND = "recover --site b --lost node1,node2";
 const INSERT = "insert into kept select generate_series(1, 100)";
 const COUNT = "select count(*) from kept";
 
@@ -84,7 +86,7 @@ Deno.test("a site goes on with its best copy, although another member has the ne
   withPgCluster(LAYOUT, async (cluster) => {
     const { a, b, run, assertRecovered } = await addSite(cluster);
     const [best, newest] = [cluster.node(3), cluster.node(4)];
-    assertOutput(await run(3, RECOVER), 1, /has a majority/);
+    assertOutput(await run(3, RECOVER_COMMAND), 1, RECOVER.hasQuorum);
     await newest.kill();
     await onPrimary(cluster, INSERT);
     await untilRows([best], 200);
@@ -97,12 +99,12 @@ Deno.test("a site goes on with its best copy, although another member has the ne
     await until(async () => okValue(await newest.agent.client.put("late", "1")), { what: "it has the log" });
     await lose(a);
 
-    await until(async () => assertOutput(await run(4, RECOVER), 1, /No answer from node3/) ?? true, {
+    await until(async () => assertOutput(await run(4, RECOVER_COMMAND), 1, RECOVER.node3Unreachable) ?? true, {
       what: "a refusal",
     });
     await start([best]);
-    assertOutput(await run(3, RECOVER), 1, /Run the command on node4/);
-    assertOutput(await run(4, RECOVER), 0, /node3 would become the primary/);
+    assertOutput(await run(3, RECOVER_COMMAND), 1, RECOVER.runOnNode4);
+    assertOutput(await run(4, RECOVER_COMMAND), 0, RECOVER.node3WouldBePrimary);
     await assertRecovered(200);
     assertEquals(okValue(await best.agent.client.get("late"))?.value, "1");
 
@@ -122,7 +124,7 @@ Deno.test("a site goes on with its best copy, although another member has the ne
     // Without that WAL, its tables are all that is left of those commits.
     const wal = join(cluster.node(2).dataDir, "pg_wal");
     for (const name of await listNames(wal)) await Deno.remove(join(wal, name), { recursive: true });
-    assertMatch(await replace(cluster, 2, "--rewind", 400), /not rewound[^]*former database is kept/);
+    assertMatch(await replace(cluster, 2, "--rewind", 400), RECOVER.keptWithoutRewind);
   }));
 
 Deno.test("a site that was cut off recovers once, and the old site stays out (R48)", async (t) => {
@@ -147,19 +149,19 @@ Deno.test("a site that was cut off recovers once, and the old site stays out (R4
     await start(b);
 
     await t.step("of two commands at once, one goes on", async () => {
-      const outputs = await Promise.all(b.map(({ id }) => run(id, `${RECOVER} --skip-archive`)));
+      const outputs = await Promise.all(b.map(({ id }) => run(id, `${RECOVER_COMMAND} --skip-archive`)));
       const text = outputs.map((one) => one.text).join("\n");
       assertEquals(outputs.map(({ code }) => code).sort(), [0, 1], text);
-      assertMatch(text, /continues without those commits/);
-      assertMatch(text, /keeps accepting writes unless it is powered off/);
+      assertMatch(text, ARCHIVE.commitsSkipped);
+      assertMatch(text, RECOVER.splitBrainWarning);
       await assertRecovered(100);
-      for (const { id } of b) assertOutput(await run(id, RECOVER), 1, /has a majority/);
+      for (const { id } of b) assertOutput(await run(id, RECOVER_COMMAND), 1, RECOVER.hasQuorum);
       assertEquals((await untilRestorable(cluster)).archive?.gaps, []);
     });
 
     await t.step("the old site cannot be recovered as well, and closes at its first contact", async () => {
       await lose(b);
-      assertOutput(await run(1, "recover --lost 2,3,4"), 1, /has continued in archive/);
+      assertOutput(await run(1, "recover --lost 2,3,4"), 1, ARCHIVE.continuedElsewhere);
       await start(a);
       await start(b);
       for (const node of a) await untilLeftWith(node, "4");
@@ -168,7 +170,7 @@ Deno.test("a site that was cut off recovers once, and the old site stays out (R4
 
     await t.step("init --replace brings a member back, and keeps its database", async () => {
       const text = await replace(cluster, 2, "", 200);
-      assert((await Deno.stat(`${/database is kept in (\S+)/.exec(text)?.[1]}/pg_wal`)).isDirectory);
+      assert((await Deno.stat(`${RECOVER.keptDatabasePath.exec(text)?.[1]}/pg_wal`)).isDirectory);
     });
     await t.step("with --rewind it keeps the WAL", () => assertRewinds(cluster, 1, 200));
   });
@@ -204,7 +206,7 @@ async function replace(cluster: PgCluster, id: number, flag: string, rows: numbe
 async function assertRewinds(cluster: PgCluster, id: number, rows: number): Promise<void> {
   const { dataDir } = cluster.node(id);
   const { ino } = await Deno.stat(dataDir);
-  const aside = /WAL is kept in (\S+)/.exec(await replace(cluster, id, "--rewind", rows))?.[1] ?? "";
+  const aside = RECOVER.keptWalPath.exec(await replace(cluster, id, "--rewind", rows))?.[1] ?? "";
   assert((await listNames(aside)).some((name) => name.length === 24));
   // A start judges the copy by its files.
   await cluster.node(id).kill();

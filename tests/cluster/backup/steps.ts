@@ -10,6 +10,7 @@ import {
   withRestoredCluster,
 } from "../../kits/postgres/backup_kit.ts";
 import { type LedgerRow, type PgCluster, type PgClusterOptions, startLedger } from "../../kits/postgres/mod.ts";
+import { ARCHIVE } from "../../wording/patterns/archive.ts";
 
 /** Sums up the tables that {@linkcode makesIncrementalBackup} changes. */
 export const CONTENT_QUERY =
@@ -53,7 +54,7 @@ export async function losesTheSite(
   await untilBackups(
     cluster,
     "the blocked target is reported",
-    ({ health }) => health?.problems.join().includes("WAL is not archived"),
+    ({ health }) => health?.problems.join().includes(ARCHIVE.failing),
   );
   await finishSegments(cluster, 2);
   const { primary, epoch } = await cluster.settled();

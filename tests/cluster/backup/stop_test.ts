@@ -11,6 +11,7 @@ import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { startLedger, withPgCluster } from "../../kits/postgres/mod.ts";
 import { needing } from "../../kits/programs.ts";
 import { bucketFlags, startS3Server } from "../../kits/s3/mod.ts";
+import { ARCHIVE } from "../../wording/patterns/archive.ts";
 
 const ROWS = "select writer || '.' || number from ledger";
 
@@ -52,7 +53,7 @@ Deno.test(
       await runCtl(cluster, "switchover --yes");
       const { primary } = await cluster.settled();
       await runWithNodeFlags(flagsOfNode(primary), "pgraft stop");
-      assertMatch(cluster.output(), /The last WAL was not archived/);
+      assertMatch(cluster.output(), ARCHIVE.lastWalNotArchived);
     });
   },
 );

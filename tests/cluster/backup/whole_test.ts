@@ -11,6 +11,8 @@ import { findProgram, needing } from "../../kits/programs.ts";
 import { startS3Server } from "../../kits/s3/mod.ts";
 import { followBackupGuide } from "./guide.ts";
 import { installProgram, runWithoutNode } from "./without_node.ts";
+import { BACKUP } from "../../wording/patterns/backup.ts";
+import { RESTORE } from "../../wording/patterns/restore.ts";
 
 Deno.test("a cluster made by init comes back from the target and the key alone:", async (t) => {
   await using target = await makeTestTarget();
@@ -80,15 +82,15 @@ Deno.test("a cluster made by init comes back from the target and the key alone:"
 
   await t.step("a wrong key or time leaves the machine empty", async () => {
     await Deno.writeTextFile(join(root, "wrong"), generateBackupKey().secret, { mode: 0o600 });
-    assertMatch(await restore({ backup_keys: "wrong" }, 1), /unknown key/);
-    assertMatch(await restore({ latest: "2020-01-01T00:00Z" }, 1), /does not have 2020/);
+    assertMatch(await restore({ backup_keys: "wrong" }, 1), BACKUP.unknownKey);
+    assertMatch(await restore({ latest: "2020-01-01T00:00Z" }, 1), RESTORE.timeOutOfRange);
     assertEquals(await pathExists(one.directory), false);
   });
 
   const printed = await restore({ latest: chosen.toISOString() });
 
   await t.step("the command says what is back, and what is not", async () => {
-    for (const said of [/in the mode strict/, /revoked later.*: grafana/, /keys: 1$/m, /^Not restored: /m]) {
+    for (const said of [RESTORE.strictMode, RESTORE.tokenRevokedLater, /keys: 1$/m, RESTORE.omissions]) {
       assertMatch(printed, said);
     }
     assertNotEquals(await run(`cat ${one.directory}/secret`), await run("cat old_secret"));
@@ -206,14 +208,14 @@ Deno.test(
     const firstNode = serve(old);
     await eventually("it writes", () => ctl(old, "query 'create table if not exists ledger as select 7 as n'"));
     await ctl(old, `backup setup ${place} ${flags.replaceAll("--backup-", "--").replace("-file", "")} --yes`);
-    await eventually("it has a backup", () => ctl(old, "backup list"), /Restorable/);
+    await eventually("it has a backup", () => ctl(old, "backup list"), BACKUP.restorable);
     const [restore = "", preview = "", ...others] = [
       ...(await run("pgraft restore --help")).matchAll(/\$ (pgraft .*)/g),
     ].map(([, line]) => line);
     assertEquals(others, []);
     const line = `${preview.replace("14:05:30", new Date().toISOString())} --dry-run --config ${old.config}`;
     await ctl(old, "query 'create table later ()'");
-    await eventually("the preview works", () => run(line), /can be restored here/);
+    await eventually("the preview works", () => run(line), RESTORE.possible);
     // As from a stick, whose files anybody may change.
     await run(
       `install -m 666 -o nobody ${old.directory}/data/backup_keys .; pgraft stop --postgres --config ${old.config}`,

@@ -2,6 +2,7 @@ import { assert } from "@std/assert";
 import { until } from "../../kits/nodes/mod.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { type PgTestScenario, runScenarios, untilFailedOver } from "../../kits/postgres/scenario_kit.ts";
+import { AGENT } from "../../wording/patterns/agent.ts";
 
 const SCENARIOS: readonly PgTestScenario[] = [
   ["the primary's agent is killed and stays away", async (scenario) => {
@@ -80,10 +81,10 @@ async function granted(cluster: PgCluster, since: number): Promise<PgNode> {
 
 /** The winner's log lines, from the grant until it opens. */
 const STATES = [
-  /Commits will wait for/,
-  /Promoted to timeline/,
-  /A test commit is confirmed/,
-  /Accepting clients as primary/,
+  AGENT.synchronousStandbysSet,
+  AGENT.promoted,
+  AGENT.testCommitConfirmed,
+  AGENT.acceptingConnections,
 ];
 
 const DEATHS: readonly PgTestScenario[] = STATES.map((state) => [
@@ -106,9 +107,9 @@ const DEATHS: readonly PgTestScenario[] = STATES.map((state) => [
 
 /** Scenarios that kill the agent that decides the failover or follows the winner. */
 const OTHERS: readonly PgTestScenario[] = [
-  /Changing the primary/,
-  /Choosing the next primary/,
-  /Following node/,
+  AGENT.changingPrimary,
+  AGENT.choosingPrimary,
+  AGENT.following,
 ].map((state) => [
   `an agent dies once it has written ${state}`,
   async (scenario) => {

@@ -6,6 +6,7 @@ import { untilLogged } from "../../kits/postgres/fault_kit.ts";
 import { connectPostgres, type PgNode } from "../../kits/postgres/mod.ts";
 import type { PgTestScenario } from "../../kits/postgres/scenario_kit.ts";
 import { findProgram } from "../../kits/programs.ts";
+import { AGENT } from "../../wording/patterns/agent.ts";
 
 /** What a server says whose upstream does not have the log that comes next. */
 const HOPELESS = "could not find record while";
@@ -88,7 +89,7 @@ export const IMPOSTOR_SCENARIOS: readonly PgTestScenario[] = [
         stderr: "null",
       }).spawn();
       try {
-        await untilLogged(primary, new RegExp(`${POSER} streamed under the name`));
+        await untilLogged(primary, AGENT.impostorStreamed(POSER));
       } finally {
         sendSignal(receiver.pid, "SIGKILL");
         await receiver.status;

@@ -8,6 +8,7 @@ import {
   runScenarios,
   untilFailedOver,
 } from "../../kits/postgres/scenario_kit.ts";
+import { AGENT } from "../../wording/patterns/agent.ts";
 
 /** The initial `max_connections`. Each scenario lowers it by ten. */
 const AT_BOOTSTRAP = 150;
@@ -39,9 +40,9 @@ function outputOf({ agent }: PgNode): string {
 
 /** The points at which to kill the winner, detected from its log or its postmaster's arguments. */
 const MOMENTS: readonly (readonly [string, (node: PgNode, said: string) => boolean])[] = [
-  ["stops", (_, said) => said.includes("Restarting PostgreSQL during the promotion")],
+  ["stops", (_, said) => said.includes(AGENT.restartDuringPromotion)],
   ["has started without hot standby", isUnseen],
-  ["has promoted", (_, said) => said.includes("Promoted to timeline")],
+  ["has promoted", (_, said) => AGENT.promoted.test(said)],
 ];
 
 const DEATHS = ["its agent", "all of it"] as const;

@@ -6,6 +6,7 @@ import { okValue, until } from "../../kits/nodes/mod.ts";
 import { checkLedger, startLedger, withPgCluster } from "../../kits/postgres/mod.ts";
 import { assertSound } from "../../kits/postgres/scenario_kit.ts";
 import { Pods, startBusyClients } from "./pods.ts";
+import { HEALTH } from "../../wording/patterns/health.ts";
 
 const CORES = 0.15;
 const BUSY_BACKENDS = 30;
@@ -45,7 +46,7 @@ Deno.test({
         const { findings } = okValue(await standby.agent.client.request("GET", "/v1/cluster")) as ClusterJson;
         return symptomsOf(findings).find((one) => one.code === "cpu" && one.member_id === primary.id) ?? null;
       }, { what: "the status names the cause" });
-      assertMatch(text, /CPU limit of 0.15 cores/);
+      assertMatch(text, HEALTH.cpuLimit);
       assertEquals((await cluster.opened()).epoch, epoch);
 
       primary.freeze();

@@ -5,6 +5,7 @@ import { killWithUnreplicatedWal, startByHand, untilLogged } from "../../kits/po
 import { connectPostgres } from "../../kits/postgres/mod.ts";
 import { type PgTestScenario, ROWS, untilFailedOver } from "../../kits/postgres/scenario_kit.ts";
 import { findProgram } from "../../kits/programs.ts";
+import { AGENT } from "../../wording/patterns/agent.ts";
 
 /** How many transactions of the old primary nobody else gets. */
 const TAIL = 20;
@@ -21,7 +22,7 @@ export const REJOIN_SCENARIOS: readonly PgTestScenario[] = [
       primary.restart();
       await cluster.settled();
       const { hasRewind } = await findBinaries(null);
-      assertMatch(primary.agent.process().output(), hasRewind ? /Rewound to node/ : /Cloned from node/);
+      assertMatch(primary.agent.process().output(), hasRewind ? AGENT.rewoundToNode : AGENT.clonedFromNode);
       const [record] = await cluster.history();
       // All nodes were down, so none can say when writes stopped.
       assertEquals(record?.gap_ms, null);
@@ -52,7 +53,7 @@ export const REJOIN_SCENARIOS: readonly PgTestScenario[] = [
       const [standby] = await cluster.standbys();
       assert(standby);
       await runAsNodeUser(findProgram("pg_ctl"), "promote", "-D", standby.dataDir, "--no-wait");
-      await untilLogged(standby, /Stopping PostgreSQL .*is the primary/);
+      await untilLogged(standby, AGENT.stoppingFormerPrimary);
       const after = await cluster.settled();
       assertEquals([after.primary.id, after.epoch], [before.primary.id, before.epoch]);
     },
@@ -68,7 +69,7 @@ export const REJOIN_SCENARIOS: readonly PgTestScenario[] = [
       const before = await show();
       await primary.queryLocally("alter system set synchronous_standby_names = ''");
       await primary.queryLocally("select pg_reload_conf()");
-      await untilLogged(primary, /synchronous_standby_names was changed to ""/);
+      await untilLogged(primary, AGENT.synchronousStandbysCleared);
       await until(async () => await show() === before || null, { what: "the list is as it was" });
       await ledger.untilAcknowledged(ROWS);
       await cluster.settled();

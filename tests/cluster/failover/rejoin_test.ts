@@ -4,6 +4,8 @@ import { type NodeClientResult, until } from "../../kits/nodes/mod.ts";
 import { killWithUnreplicatedWal, untilLogged } from "../../kits/postgres/fault_kit.ts";
 import { commandLineOf, type PgNode, processesNaming, withPgCluster } from "../../kits/postgres/mod.ts";
 import { type PgTestScenario, runScenarios, untilFailedOver } from "../../kits/postgres/scenario_kit.ts";
+import { AGENT } from "../../wording/patterns/agent.ts";
+import { FAILOVER } from "../../wording/patterns/failover.ts";
 
 /** Enough data to make a rewind take a while. */
 const MUCH = "create table much as select n, repeat('x', 500) as text from generate_series(1, 200000) n";
@@ -29,7 +31,7 @@ const SCENARIOS: readonly PgTestScenario[] = [
     sendSignal(pid, "SIGKILL");
     await Deno.stat(`${primary.dataDir}.rewinding`);
     primary.restart();
-    await untilLogged(primary, /Cloned from node/);
+    await untilLogged(primary, AGENT.clonedFromNode);
   }],
   ["a standby loses its data directory", async ({ cluster }) => {
     const [standby] = await cluster.standbys();
@@ -37,7 +39,7 @@ const SCENARIOS: readonly PgTestScenario[] = [
     await standby.kill();
     await Deno.remove(standby.dataDir, { recursive: true });
     standby.restart();
-    await untilLogged(standby, /Cloned from node/);
+    await untilLogged(standby, AGENT.clonedFromNode);
   }],
   ["a dead primary comes back without its data directory", async (scenario) => {
     const { before: { primary } } = scenario;
@@ -45,7 +47,7 @@ const SCENARIOS: readonly PgTestScenario[] = [
     await Deno.remove(primary.dataDir, { recursive: true });
     await untilFailedOver(scenario);
     primary.restart();
-    await untilLogged(primary, /Cloned from node/);
+    await untilLogged(primary, AGENT.clonedFromNode);
   }],
 ];
 
@@ -96,7 +98,7 @@ const AWAY: readonly PgTestScenario[] = [
         return rows[0]?.[0] === "t" || null;
       }, { what: "the standby's log is gone", timeoutMs: 120_000 });
       standby.restart();
-      await untilLogged(standby, /Cloned from node/);
+      await untilLogged(standby, AGENT.clonedFromNode);
       await cluster.settled();
     },
   ],
@@ -126,7 +128,7 @@ Deno.test("a forced failover gives up what nobody else has, and only when that i
       return answer.status === 0 || answer.status === 503 ? null : answer;
     }, { what: "the failover is answered" });
     assert(refused.kind !== "ok");
-    assertMatch(refused.detail, /could be lost/);
+    assertMatch(refused.detail, FAILOVER.dataLossRisk);
 
     const answer = await force(true);
     assert(answer.kind === "ok", JSON.stringify(answer));

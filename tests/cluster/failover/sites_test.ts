@@ -5,6 +5,9 @@ import { until } from "../../kits/nodes/mod.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import type { PgCluster } from "../../kits/postgres/mod.ts";
 import { stepsUnderLoad, testOnCluster } from "../../kits/postgres/scenario_kit.ts";
+import { AGENT } from "../../wording/patterns/agent.ts";
+import { FAILOVER } from "../../wording/patterns/failover.ts";
+import { HEALTH } from "../../wording/patterns/health.ts";
 
 const WEST = [3, 4];
 
@@ -25,11 +28,11 @@ testOnCluster("a second site", {
 }, [
   ["confirms no commit, and status shows how far behind it is", async (cluster) => {
     assertEquals((await cluster.view()).sync?.standbys, [2]);
-    await until(async () => /Site west is at most \d+ s behind/.test(await runCtl(cluster, "status")) || null, {
+    await until(async () => HEALTH.siteLag.test(await runCtl(cluster, "status")) || null, {
       what: "it is shown",
     });
     assertMatch((await tryCtl(cluster, "switchover 3 --yes")).err, /site switch west/);
-    assertMatch((await tryCtl(cluster, "site switch east --yes")).err, /no site east/);
+    assertMatch((await tryCtl(cluster, "site switch east --yes")).err, FAILOVER.unknownSite);
   }],
   ...stepsUnderLoad([[
     "another member crosses the link when the first dies, and no switch begins then",
@@ -37,12 +40,12 @@ testOnCluster("a second site", {
       const relay = cluster.node(await untilRelay(cluster, WEST));
       await relay.kill();
       await untilRelay(cluster, WEST.filter((id) => id !== relay.id));
-      assertMatch((await tryCtl(cluster, "site switch west --yes")).err, /does not answer/);
+      assertMatch((await tryCtl(cluster, "site switch west --yes")).err, HEALTH.unreachable);
       relay.restart();
       await untilRelay(cluster, WEST);
     },
   ], ["takes the primary and the votes, and gives them back, without a clone", async ({ cluster }) => {
-    const countClones = (): number => cluster.output().split("Cloning from").length;
+    const countClones = (): number => cluster.output().split(AGENT.cloning).length;
     const clones = countClones();
     await runBesideNode(cluster.node(1).agent, docBlock("docs/guides/layouts.md#switch"));
     assert(WEST.includes((await cluster.settled()).primary.id));

@@ -4,6 +4,7 @@ import { okValue, startProcess, until } from "../../kits/nodes/mod.ts";
 import { untilLogged } from "../../kits/postgres/fault_kit.ts";
 import { type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { post, ROWS, underLoad, untilFailedOver } from "../../kits/postgres/scenario_kit.ts";
+import { AGENT } from "../../wording/patterns/agent.ts";
 
 /** A load of 15 on two cores. */
 const BUSY_LOOPS = Math.ceil(7.5 * navigator.hardwareConcurrency);
@@ -63,7 +64,7 @@ Deno.test("a standby whose replay gets no processor time does not seal below wha
       sendSignal(Number(rows[0]?.[0]), "SIGSTOP");
       await ledger.untilAcknowledged(ROWS);
       await primary.kill();
-      await untilLogged(ahead, /Commits will wait for/);
+      await untilLogged(ahead, AGENT.synchronousStandbysSet);
       ahead.thaw();
       await untilFailedOver(scenario);
       primary.restart();

@@ -11,6 +11,8 @@ import {
   runScenarios,
   untilFailedOver,
 } from "../../kits/postgres/scenario_kit.ts";
+import { AGENT } from "../../wording/patterns/agent.ts";
+import { HEALTH } from "../../wording/patterns/health.ts";
 
 const OLDEST_BIN_DIR = Deno.env.get("TEST_OLDEST_BIN_DIR");
 /** How many transactions of the old primary nobody else gets. */
@@ -29,7 +31,7 @@ const SCENARIOS: readonly PgTestScenario[] = [
       primary.restart();
       await cluster.settled();
       const said = primary.agent.process().output();
-      assertMatch(said, /Cloned from node/);
+      assertMatch(said, AGENT.clonedFromNode);
       const [record] = await cluster.history();
       assert((record?.given_up[0]?.commits ?? 0) >= TAIL);
       const { rows } = await next.primary.query("select count(*) from ledger where writer = 0");
@@ -81,7 +83,7 @@ for (const major of [16, 17, 18, 19]) {
       assertMatch(rows[0]?.[0] ?? "", new RegExp(`^${major}\\.`));
       for (const standby of await cluster.standbys()) {
         const said = standby.agent.process().output();
-        assertEquals([...said.matchAll(/Cloning from node/g)].length, 1);
+        assertEquals([...said.matchAll(AGENT.everyClone)].length, 1);
       }
       const more = MORE.get(major) ?? [];
       await runScenarios(t, cluster, [...SCENARIOS, ...more]);
@@ -103,7 +105,7 @@ Deno.test({
     await runCtl(cluster, "switchover --yes");
     await cluster.settled();
     const { out } = await tryCtl(cluster, "doctor");
-    assert(!/does not exist|can't be measured/.test(out), out);
+    assert(!HEALTH.measurementFailed.test(out), out);
     await until(async () => assertEquals((await tryCtl(cluster, "health")).code, 0), { what: "health passes" });
   }));
 
@@ -114,8 +116,7 @@ Deno.test("health names a member whose collation has another version than the da
       "create database old template template0 locale_provider icu icu_locale 'en' collation_version '1'",
     );
     await until(
-      async () =>
-        assertMatch((await tryCtl(cluster, "health")).out, /collation of old has version 1, and node\d has \d/),
+      async () => assertMatch((await tryCtl(cluster, "health")).out, HEALTH.collationMismatch),
       { what: "health names it" },
     );
   }));

@@ -7,6 +7,7 @@ import { bothStandbys } from "../../kits/postgres/hardship_kit.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
+import { AGENT } from "../../wording/patterns/agent.ts";
 
 /** Stops the agent, and sees to it that the next one can't write its guard's file. */
 async function stopAndBarGuard({ agent }: PgNode): Promise<void> {
@@ -22,7 +23,7 @@ Deno.test("R29: the operator's own pg.old outlasts a clone", () =>
       await Deno.writeTextFile(join(own, "PG_VERSION"), "13\n");
       await giveToNodes(own);
       await runCtl(cluster, `nodes reinit ${standby.id} --yes`);
-      await untilLogged(standby, /the clone that has replaced it streams/);
+      await untilLogged(standby, AGENT.replacedDataDeleted);
       await standby.agent.terminate();
       assertEquals(await listNames(own), ["PG_VERSION"]);
     }
@@ -45,5 +46,5 @@ Deno.test("R28: an isolated primary that can't get a guard is fenced all the sam
     await stopAndBarGuard(primary);
     for (const standby of standbys) await standby.kill();
     primary.agent.restart();
-    await untilLogged(primary, /Closing PostgreSQL to clients/);
+    await untilLogged(primary, AGENT.rejectingConnections);
   }));

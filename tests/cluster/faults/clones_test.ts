@@ -15,6 +15,8 @@ import {
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS, post, ROWS, underLoad } from "../../kits/postgres/scenario_kit.ts";
+import { AGENT } from "../../wording/patterns/agent.ts";
+import { HEALTH } from "../../wording/patterns/health.ts";
 
 const DISK_MB = 200;
 const test = CAN_MOUNT ? Deno.test : Deno.test.ignore;
@@ -92,10 +94,10 @@ for (
       await run("sh", "-c", `${script}; ${fill}`, standby.dataDir);
       standby.restart();
       if (needsOperator) {
-        await untilLogged(standby, /clone failed/);
+        await untilLogged(standby, AGENT.anyCloneFailure);
         await runCtl(cluster, `nodes reinit ${standby.id} --discard --yes --timeout 60`);
       }
-      await untilLogged(standby, /Cloned from/);
+      await untilLogged(standby, AGENT.cloned);
       await cluster.settled();
     }));
 }
@@ -113,7 +115,7 @@ Deno.test("a clone from a standby that hangs tries another source", () =>
     await freezeTitled(source, /sending backup|BASE_BACKUP/);
     source.freeze();
     try {
-      await untilLogged(cloned, /that has stalled[^]*Cloned from/);
+      await untilLogged(cloned, AGENT.clonedAfterStall);
     } finally {
       source.thaw();
       await asked;
@@ -142,8 +144,8 @@ Deno.test("a pg_basebackup that has outlived its node is ended before the next c
     cloned.restart();
 
     const said = (): string => cloned.agent.process().output();
-    await until(() => /Cloned from|The clone failed/.exec(said()), { what: "the next clone ends" });
-    assertNotMatch(said(), /The clone failed/);
+    await until(() => AGENT.cloneEnded.exec(said()), { what: "the next clone ends" });
+    assertNotMatch(said(), AGENT.cloneFailed);
     assertEquals(orphans.filter((pid) => readCommandLine(pid).join("") !== ""), []);
     await cluster.settled();
   }));
@@ -181,7 +183,7 @@ test("R4: standbys whose disks are full are rebuilt by the command that status n
       await Deno.rename(crashed.dataDir, `${crashed.dataDir}.pgraft-dropped`);
       await fillDisk(`${crashed.dataDir}.pgraft-dropped/filler`);
       crashed.restart();
-      await untilLogged(crashed, /Cloned from/);
+      await untilLogged(crashed, AGENT.cloned);
       assertEquals((await cluster.settled()).epoch, epoch);
     }, "light");
   }));
@@ -202,7 +204,7 @@ testUnderLoad(
     await damaged.query("checkpoint");
     await Deno.writeFile(path, (await Deno.readFile(path)).fill(0xff, 4000, 4100));
     await runCtl(cluster, `nodes reinit ${cloned.id} --yes --timeout 40`);
-    assertMatch(cloned.agent.output(), new RegExp(`checksum[^]*Cloned from node ?${primary.id}`));
+    assertMatch(cloned.agent.output(), AGENT.clonedAfterChecksumError(primary.id));
     await cluster.settled();
   },
 );
@@ -242,15 +244,15 @@ test("R29: a restart tries a standby again that has kept dying, and whose clone 
     await primary.query("drop tablespace gone");
     await Deno.remove(location, { recursive: true });
     await tryCtl(cluster, `nodes start ${standby.id} --timeout 1`);
-    await untilTrouble(cluster, standby, /keeps failing/);
+    await untilTrouble(cluster, standby, HEALTH.repeatedFailure);
     await post(standby, `/v1/nodes/${standby.id}/reinit`, {});
-    await untilLogged(standby, /The clone failed/);
+    await untilLogged(standby, AGENT.cloneFailed);
 
     await makeLocation();
     await runCtl(cluster, `restart ${standby.id} --yes --timeout 30`);
 
     await cluster.settled();
-    assertNotMatch(standby.agent.process().output(), /Cloned from[^]*Cloned from/);
+    assertNotMatch(standby.agent.process().output(), AGENT.clonedTwice);
   }));
 
 Deno.test("R29: a standby with wrong permissions is reported, and rejoins without a clone", () =>
@@ -259,8 +261,8 @@ Deno.test("R29: a standby with wrong permissions is reported, and rejoins withou
     for (
       const [path, mode, error] of [
         [standby.dataDir, 0o777, /invalid permissions[^]*nodes reinit/],
-        [join(standby.dataDir, "global"), 0, /cannot be read/],
-        [standby.dataDir, 0, /cannot be read/],
+        [join(standby.dataDir, "global"), 0, HEALTH.unreadable],
+        [standby.dataDir, 0, HEALTH.unreadable],
       ] as const
     ) {
       const { length } = standby.agent.output();
@@ -270,7 +272,7 @@ Deno.test("R29: a standby with wrong permissions is reported, and rejoins withou
       assertMatch((await tryCtl(cluster, "status")).out.replace(/\s+/g, " "), error);
       await Deno.chmod(path, 0o700);
       await cluster.settled();
-      assertNotMatch(standby.agent.output().slice(length), /Cloning from/);
+      assertNotMatch(standby.agent.output().slice(length), AGENT.cloning);
     }
   }));
 
@@ -284,7 +286,7 @@ Deno.test("R21: reinit replaces a standby that fails to start while the promoted
       standby.killPostmaster();
       await untilTrouble(cluster, standby, /pg_notify[^]*nodes reinit/);
       primary.killPostmaster();
-      await untilLogged(primary, /Promoted to[^]*Promoted to/);
+      await untilLogged(primary, AGENT.promotedTwice);
 
       await runCtl(cluster, `nodes reinit ${standby.id} --yes --timeout 60`);
 

@@ -7,6 +7,7 @@ import { testUnderLoad, untilTrouble } from "../../kits/postgres/hardship_kit.ts
 import { connectPostgres, type PgCluster, type PgNode } from "../../kits/postgres/mod.ts";
 import { post } from "../../kits/postgres/scenario_kit.ts";
 import { findProgram } from "../../kits/programs.ts";
+import { HEALTH } from "../../wording/patterns/health.ts";
 
 /** Runs a statement over the local socket, as pgraft's OS user. Returns whether it succeeded. */
 async function runLocally({ agent, port }: PgNode, role: string, sql: string): Promise<boolean> {
@@ -48,14 +49,14 @@ for (const [size, [cause, cure]] of [[1, CAUSES[0]], [3, CAUSES[0]], [3, CAUSES[
     await session.query("create role admin superuser login");
     await untilRoleSeen(cluster, "admin");
     await session.query(cause);
-    assert((await untilTrouble(cluster, primary, /can't log in/)).endsWith(cure));
+    assert((await untilTrouble(cluster, primary, HEALTH.loginFails)).endsWith(cure));
     assertEquals((await post(primary, "/v1/switchover", {})).kind, "refused");
 
     primary.killPostmaster();
     let held = await untilHeld(cluster, epoch);
     assert(held.epoch <= epoch + size, `epoch ${held.epoch}`);
     const { findings } = await cluster.explain();
-    assertMatch(findings[0]?.text ?? "", /can't open: .*(not permitted to log in|not currently accepting)/);
+    assertMatch(findings[0]?.text ?? "", HEALTH.cannotAcceptConnections);
     await assertRejects(() => connectPostgres({ place: { host: "127.0.0.1", port: held.winner.port, user: "app" } }));
 
     if (size > 1) {

@@ -15,6 +15,8 @@ import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
 import type { FaultUnderLoad } from "../../kits/postgres/scenario_kit.ts";
 import { damageWal } from "../../stand/machine.ts";
+import { AGENT } from "../../wording/patterns/agent.ts";
+import { FAILOVER } from "../../wording/patterns/failover.ts";
 
 /** Returns a position, after which so many more rows are acknowledged. */
 async function positionBeforeRows({ ledger, before: { primary } }: FaultUnderLoad): Promise<number> {
@@ -55,10 +57,10 @@ testUnderLoad(
     await cluster.settled();
     assertMatch(
       await runCtl(cluster, "history"),
-      new RegExp(`Damage in epoch \\d+: The disk of node${primary.id} has lost WAL`),
+      FAILOVER.walLost(primary.id),
     );
     // Its tables may have changes that its WAL no longer describes.
-    assertMatch(primary.agent.process().output(), /Cloned from/);
+    assertMatch(primary.agent.process().output(), AGENT.cloned);
   },
 );
 
@@ -78,9 +80,9 @@ testUnderLoad(
     // Until the other standby has started, the finding names both.
     const text = await until(async () => {
       const text = await untilFinding(cluster, /^wal_lost$/);
-      return text.includes(`Start node${good.id}`) ? text : null;
+      return text.includes(FAILOVER.startNode(good.id)) ? text : null;
     }, { what: "only the good copy is missing" });
-    assertStringIncludes(text, `node${primary.id} has WAL up to`);
+    assertStringIncludes(text, FAILOVER.walPosition(primary.id));
     assertStringIncludes(text, "pgraft ctl failover --allow-data-loss");
     good.restart();
     assertEquals((await cluster.opened(epoch)).primary, good);
@@ -110,15 +112,15 @@ Deno.test("R38: a standby that has what its primary lost is kept, and can be mad
     behind.restart();
     assertEquals(await valueOn((await cluster.opened(epoch)).primary, count), "0");
     good.restart();
-    await untilTrouble(cluster, good, /may exist only here.*pgraft ctl nodes reinit/);
+    await untilTrouble(cluster, good, FAILOVER.possiblyOnlyCopy);
     assertEquals(await valueOn(good, count), "1000");
     assertEquals((await tryCtl(cluster, "health")).code, 1);
-    assertMatch((await tryCtl(cluster, `failover ${good.id} --yes`)).err, /would give up all commits/);
+    assertMatch((await tryCtl(cluster, `failover ${good.id} --yes`)).err, FAILOVER.wouldLoseAllCommits);
     await runCtl(cluster, `failover ${good.id} --allow-data-loss --yes`);
     await streaming();
     assertEquals((await cluster.opened()).primary, good);
     assertEquals(await valueOn(good, count), "1000");
-    assertMatch(await runCtl(cluster, "history"), /Possibly lost in epoch/);
+    assertMatch(await runCtl(cluster, "history"), FAILOVER.possiblyLostInEpoch);
   }));
 
 for (const who of ["primary", "standby"]) {
@@ -154,7 +156,7 @@ testUnderLoad("R38: WAL that a failover discards is no loss, and no warning", {}
   primary.restart();
   await cluster.settled();
   const history = await runCtl(cluster, "history");
-  assertMatch(history, /Discarded, never acknowledged, in epoch/);
-  assertNotMatch(history, /Possibly lost/);
-  assertNotMatch(primary.agent.process().output(), /warn.*Discarding/i);
+  assertMatch(history, FAILOVER.unacknowledgedDiscarded);
+  assertNotMatch(history, FAILOVER.possiblyLost);
+  assertNotMatch(primary.agent.process().output(), FAILOVER.discardWarning);
 });

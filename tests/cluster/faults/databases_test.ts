@@ -3,6 +3,7 @@ import { until } from "../../kits/nodes/mod.ts";
 import { tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { withPgCluster } from "../../kits/postgres/mod.ts";
 import { CHANGE_TIMEOUT_MS, LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
+import { HEALTH } from "../../wording/patterns/health.ts";
 
 Deno.test("status claims no fault tolerance while a database cannot be opened on some node", (t) =>
   withPgCluster({ flags: LONG_TIMEOUT_FLAGS }, async (cluster) => {
@@ -13,7 +14,7 @@ Deno.test("status claims no fault tolerance while a database cannot be opened on
       until(async () => {
         const { out } = await tryCtl(cluster, "health");
         assertMatch(out, pattern);
-        assertNotMatch(out, /is unknown/);
+        assertNotMatch(out, HEALTH.unknown);
         assertEquals((await cluster.view()).service?.spare_nodes, spareNodes);
       }, { what: `health reports ${pattern}`, timeoutMs: CHANGE_TIMEOUT_MS });
     await primary.query("create database shop oid 50000");
@@ -23,20 +24,20 @@ Deno.test("status claims no fault tolerance while a database cannot be opened on
     await t.step("a file is missing on one standby, and is then restored", async () => {
       const path = `${standby.dataDir}/base/50000/PG_VERSION`;
       await Deno.rename(path, `${path}.moved`);
-      await untilHealth(new RegExp(`database shop cannot be opened on node${standby.id}`), 0);
-      assertNotMatch((await tryCtl(cluster, "status")).out, /Survives/);
+      await untilHealth(HEALTH.databaseUnavailableOn(standby.id), 0);
+      assertNotMatch((await tryCtl(cluster, "status")).out, HEALTH.faultTolerant);
       await Deno.rename(`${path}.moved`, path);
-      await untilHealth(/^Healthy/, 1);
+      await untilHealth(HEALTH.healthy, 1);
     });
     await t.step("the database postgres is damaged on one standby", async () => {
       const path = `${standby.dataDir}/base/5/PG_VERSION`;
       await Deno.rename(path, `${path}.moved`);
-      await until(async () => assertMatch((await cluster.view()).service?.text ?? "", /cannot be opened/), {
+      await until(async () => assertMatch((await cluster.view()).service?.text ?? "", HEALTH.databaseUnavailable), {
         what: "status reports it",
         timeoutMs: CHANGE_TIMEOUT_MS,
       });
       await Deno.rename(`${path}.moved`, path);
-      await untilHealth(/^Healthy/, 1);
+      await untilHealth(HEALTH.healthy, 1);
     });
     await t.step("a library that its sessions preload is missing", async () => {
       await primary.queryLocally("alter database shop set session_preload_libraries = 'missing'");
@@ -47,7 +48,7 @@ Deno.test("status claims no fault tolerance while a database cannot be opened on
       await primary.queryLocally("update pg_database set datcollate = 'xx_XX.UTF-8' where datname = 'shop'");
       await untilHealth(/locale\s+is\s+incompatible/, 0);
       await primary.query("drop database shop");
-      await untilHealth(/^Healthy/, 1);
+      await untilHealth(HEALTH.healthy, 1);
     });
     assertEquals((await cluster.settled()).epoch, epoch);
   }));

@@ -8,6 +8,9 @@ import { bothStandbys, testUnderLoad, untilTrouble } from "../../kits/postgres/h
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { type FaultUnderLoad, LONG_TIMEOUT_FLAGS, ROWS } from "../../kits/postgres/scenario_kit.ts";
+import { AGENT } from "../../wording/patterns/agent.ts";
+import { HEALTH } from "../../wording/patterns/health.ts";
+import { MEMBERS } from "../../wording/patterns/members.ts";
 
 /** Kills a node, and starts it on the empty directory below a mount point. Returns how to boot it with its volume. */
 async function bootWithout(node: PgNode, directory: string): Promise<() => Promise<void>> {
@@ -44,8 +47,8 @@ testUnderLoad("R34: the only current copy boots without its volume, and then wit
   const epoch = await degradeToSecond(scenario);
   const mount = await bootWithout(current, current.agent.directory);
   behind.restart();
-  await untilLogged(current, /Join accepted|mount it/);
-  assertNotMatch(current.agent.process().output(), /Join accepted/);
+  await untilLogged(current, MEMBERS.joinAcceptedOrUnmounted);
+  assertNotMatch(current.agent.process().output(), MEMBERS.joinAccepted);
   await mount();
   assertEquals((await cluster.opened(epoch)).primary, current);
   await cluster.settled();
@@ -60,8 +63,8 @@ testUnderLoad(
     const epoch = await degradeToSecond(scenario);
     const mount = await bootWithout(current, current.dataDir);
     behind.restart();
-    await untilTrouble(cluster, current, /No valid data|has stopped/);
-    await untilLogged(behind, /Starting PostgreSQL/);
+    await untilTrouble(cluster, current, AGENT.noDataOrStopped);
+    await untilLogged(behind, AGENT.startingPostgres);
     await mount();
     assertEquals((await cluster.opened(epoch)).primary, current);
     await cluster.settled();
@@ -99,13 +102,13 @@ testUnderLoad(
       witness.signal(isFrozen ? "SIGSTOP" : "SIGCONT");
     }, STUTTER_MS);
     try {
-      await untilLogged(cluster.node(2), /Cloning from/);
+      await untilLogged(cluster.node(2), AGENT.cloning);
     } finally {
       clearInterval(stutter);
       witness.signal("SIGCONT");
     }
     await cluster.settled();
-    assertNotMatch(primary.agent.output().slice(before), /Commits wait for no standby/);
+    assertNotMatch(primary.agent.output().slice(before), HEALTH.noSynchronousStandby);
   },
 );
 
@@ -114,7 +117,7 @@ testUnderLoad("Mode strict is refused while it would stop writes", PAIR, async (
   await cluster.settled();
   await cluster.node(2).kill();
   await ledger.untilAcknowledged(ROWS);
-  assertMatch((await tryCtl(cluster, "config set synchronous_mode=strict")).err, /Writes would stop/);
+  assertMatch((await tryCtl(cluster, "config set synchronous_mode=strict")).err, MEMBERS.writesWouldStop);
   cluster.node(2).restart();
   await cluster.settled();
   await runCtl(cluster, "config set synchronous_mode=strict");
@@ -150,11 +153,11 @@ testUnderLoad(
     const [live, dead] = await bothStandbys(cluster);
     await cluster.lead(primary.agent);
     await dead.kill();
-    await untilTrouble(cluster, dead, /does not answer/);
+    await untilTrouble(cluster, dead, HEALTH.unreachable);
     const lines = [`reinit ${live.id}`, `restart ${live.id}`, `restart ${primary.id}`]
       .flatMap((line) => [`${line} --dry-run`, `${line} --yes`]);
     for (const line of [...lines, `tags ${live.id} nosync=true`]) {
-      assertMatch((await tryCtl(cluster, `nodes ${line}`)).err, /Writes would stop/, line);
+      assertMatch((await tryCtl(cluster, `nodes ${line}`)).err, MEMBERS.writesWouldStop, line);
     }
     await runCtl(cluster, `nodes reinit ${live.id} --allow-downtime --yes`);
     dead.restart();
@@ -170,7 +173,7 @@ testUnderLoad("A removal that a later step refuses is taken back", { flags: LONG
   // The leader still counts on the frozen node when the command begins, and no longer when the sync rule has changed.
   // That change takes failover_timeout, which is as long as the default timeout of ctl.
   other.freeze();
-  assertMatch((await tryCtl(cluster, `nodes remove ${removed.id} --yes --timeout 60`)).err, /too few of the voters/);
+  assertMatch((await tryCtl(cluster, `nodes remove ${removed.id} --yes --timeout 60`)).err, MEMBERS.tooFewVoters);
   assertEquals(await secretOf(primary.agent), secret);
   other.thaw();
   await cluster.settled();
@@ -188,7 +191,7 @@ Deno.test("recover refuses a survivor that has lost its copy, and says so", () =
       await lose();
       const { code, text } = await run(`recover --lost ${primary.id}`);
       assertEquals(code, 1, text);
-      assertMatch(text, /has no copy of the database/);
+      assertMatch(text, MEMBERS.hasNoDatabase);
       await removeIfThere(rewindMarker(dataDir));
     }
   }));

@@ -10,6 +10,7 @@ import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { connectPostgres, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 import { findProgram } from "../../kits/programs.ts";
+import { HEALTH } from "../../wording/patterns/health.ts";
 
 async function pgCtl({ dataDir }: PgNode, ...args: string[]): Promise<void> {
   const options = { args: ["-D", dataDir, "-l", "/dev/null", ...args], cwd: "/", ...nodeAccount() };
@@ -115,9 +116,9 @@ Deno.test("neither a start nor an ejection replays into the mount point of a tab
     await Deno.rename(location, volume);
     await Deno.mkdir(location);
     await giveToNodes(location);
-    assertMatch((await run("eject --dry-run")).text, /mount its disk/);
+    assertMatch((await run("eject --dry-run")).text, HEALTH.diskNotMounted);
     primary.restart();
-    await untilTrouble(cluster, primary, /mount its disk/);
+    await untilTrouble(cluster, primary, HEALTH.diskNotMounted);
     await Deno.rename(volume, location);
     await cluster.opened(epoch);
     assertEquals(await valueOf(primary, "select count(*) from spaced"), "100");
@@ -132,7 +133,7 @@ Deno.test("R23: a data directory that has moved behind a link starts only after 
     await Deno.rename(dataDir, `${dataDir}-big`);
     await Deno.symlink(`${dataDir}-big`, dataDir);
     primary.agent.process().signal("SIGCONT");
-    await untilTrouble(cluster, primary, /has moved to/);
+    await untilTrouble(cluster, primary, HEALTH.moved);
     await primary.killAgent();
     primary.restart();
     await cluster.opened(epoch);
@@ -156,7 +157,7 @@ Deno.test("a standby that has lost a tablespace waits until an operator has it r
       await Deno.remove(await Deno.realPath(join(links, name)), { recursive: true });
     }
     standby.restart();
-    await untilTrouble(cluster, standby, /mount its disk/);
+    await untilTrouble(cluster, standby, HEALTH.diskNotMounted);
     await runCtl(cluster, "nodes reinit 2 --yes --timeout 60");
     await cluster.settled();
     assertEquals((await standby.queryLocally("select * from spaced")).rows, [["0"]]);

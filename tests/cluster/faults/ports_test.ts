@@ -16,6 +16,8 @@ import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { CHANGE_TIMEOUT_MS, type FaultUnderLoad, underLoad } from "../../kits/postgres/scenario_kit.ts";
 import { PortProxies } from "./port_proxies.ts";
+import { FAILOVER } from "../../wording/patterns/failover.ts";
+import { HEALTH } from "../../wording/patterns/health.ts";
 
 function testWithProxies(name: string, run: (scenario: FaultUnderLoad, proxies: PortProxies) => Promise<void>): void {
   Deno.test(name, async () => {
@@ -73,8 +75,8 @@ testWithProxies(
     await runCtl(cluster, "pause");
     const [, target] = await bothStandbys(cluster);
     proxies.cut(before.primary);
-    await untilTrouble(cluster, target, /does not reach PostgreSQL on node/);
-    assertMatch(await runCtl(cluster, "explain"), /does not reach PostgreSQL on node/);
+    await untilTrouble(cluster, target, HEALTH.postgresUnreachable);
+    assertMatch(await runCtl(cluster, "explain"), HEALTH.postgresUnreachable);
     await runCtl(cluster, `failover ${target.id} --yes`);
     assertEquals((await cluster.opened(before.epoch)).primary, target);
     await runCtl(cluster, "resume");
@@ -87,7 +89,7 @@ testUnderLoad("R32: a target that can't win is refused before anything stops", {
   for (const flags of ["", "--allow-data-loss"]) {
     const { code, err } = await tryCtl(cluster, `failover ${target.id} --yes ${flags}`);
     assertNotEquals(code, 0);
-    assertMatch(err, /is in maintenance/);
+    assertMatch(err, FAILOVER.targetInMaintenance);
   }
   assertEquals(await cluster.settled(), before);
 });
@@ -134,16 +136,16 @@ testWithProxies("a streaming standby that the others can't reach is no spare", a
   const [standby] = await bothStandbys(cluster);
   const untilStatus = (text: RegExp): Promise<void> =>
     until(async () => assertMatch((await tryCtl(cluster, "status")).out, text), { what: `status says ${text}` });
-  await untilStatus(/Survives the loss of one node/);
+  await untilStatus(HEALTH.nodeLossTolerated);
   proxies.cut(standby);
   const cutAtMs = performance.now();
-  await untilStatus(/It is unknown whether writes go on|Writes may stop if a node is lost/);
+  await untilStatus(HEALTH.faultToleranceInDoubt);
   // deno-lint-ignore no-console
   console.log(`"Survives" was claimed for ${Math.round(performance.now() - cutAtMs)} ms after the port was blocked`);
-  await untilStatus(/Writes may stop if a node is lost[^]*can't connect to PostgreSQL on node/);
-  assertMatch((await tryCtl(cluster, `switchover ${standby.id} --yes`)).err, /can't connect to PostgreSQL on node/);
+  await untilStatus(HEALTH.writesAtRiskFromBlockedPort);
+  assertMatch((await tryCtl(cluster, `switchover ${standby.id} --yes`)).err, HEALTH.cannotConnect);
   proxies.heal();
-  await untilStatus(/Survives the loss of one node/);
+  await untilStatus(HEALTH.nodeLossTolerated);
 });
 
 /** How far into its segment the timeline forks. */

@@ -17,6 +17,7 @@ import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { readOrEmpty } from "../../kits/postgres/processes.ts";
 import { type FaultUnderLoad, underLoad } from "../../kits/postgres/scenario_kit.ts";
+import { HEALTH } from "../../wording/patterns/health.ts";
 
 const asRoot = CAN_MOUNT ? Deno.test : Deno.test.ignore;
 
@@ -119,9 +120,9 @@ Deno.test("R9: a system error on all nodes causes no failover, even when a stand
     const [standby] = await bothStandbys(cluster);
     using session = await before.primary.connect();
     for (const node of cluster.nodes) await limitProcesses(node, "1");
-    assertMatch(await untilFinding(cluster, /^watch$/), /could not fork.*nobody could take over/);
+    assertMatch(await untilFinding(cluster, /^watch$/), HEALTH.forkFailsWithoutCandidate);
     const { out } = await tryCtl(cluster, "status");
-    assertMatch(out, /system error/);
+    assertMatch(out, HEALTH.systemError);
     assertNotMatch(out, /hba/);
     await standby.killAgent();
     standby.restart();

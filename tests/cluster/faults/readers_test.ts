@@ -4,6 +4,8 @@ import { until } from "../../kits/nodes/mod.ts";
 import { bothStandbys, reportGap, testUnderLoad, untilTrouble, valueOn } from "../../kits/postgres/hardship_kit.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
+import { HEALTH } from "../../wording/patterns/health.ts";
+import { SETTINGS } from "../../wording/patterns/settings.ts";
 
 const UNLIMITED_STANDBY_DELAY = { parameters: { max_standby_streaming_delay: "-1", max_standby_archive_delay: "-1" } };
 
@@ -66,7 +68,7 @@ testUnderLoad(
     await before.primary.query(
       `select pg_terminate_backend(pid) from pg_stat_replication where usename = '${roleName(first.id)}'`,
     );
-    await untilTrouble(cluster, first, /Queries on this standby block its replay/);
+    await untilTrouble(cluster, first, HEALTH.replayBlocked);
     await ledger.untilAcknowledged(20);
     for (const standby of standbys) {
       assertEquals(await valueOn(standby, readers), "1");
@@ -85,9 +87,9 @@ Deno.test("users may set hot_standby_feedback and the WAL timeouts, which have P
     const settings =
       "select current_setting('hot_standby_feedback') || current_setting('wal_receiver_timeout') || current_setting('wal_sender_timeout')";
     assertEquals(await valueOn(standby, settings), "off1min1min");
-    assertMatch((await tryCtl(cluster, "config set stall_timeout=60s")).err, /use failover_timeout instead/);
+    assertMatch((await tryCtl(cluster, "config set stall_timeout=60s")).err, SETTINGS.useFailoverTimeout);
     await runCtl(cluster, "config set hot_standby_feedback=true wal_receiver_timeout=2min wal_sender_timeout=3min");
     await until(async () => await valueOn(standby, settings) === "on2min3min" || null, { what: "they are in force" });
     await cluster.settled();
-    assertNotMatch(cluster.cluster.output(), /which pgraft undoes/);
+    assertNotMatch(cluster.cluster.output(), SETTINGS.overridden);
   }));

@@ -5,6 +5,7 @@ import { until } from "../../kits/nodes/mod.ts";
 import { bothStandbys, freezeTitled, untilTrouble } from "../../kits/postgres/hardship_kit.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
+import { HEALTH } from "../../wording/patterns/health.ts";
 
 async function ask({ agent }: PgNode, path: string): Promise<{ status: number; text: string }> {
   const response = await agent.client.fetch(path);
@@ -34,7 +35,7 @@ Deno.test("a standby that only says that it streams passes no check", (t) =>
 
     await t.step("its WAL receiver stands still", () =>
       whileReceiverIsFrozen(standby, async () => {
-        await untilTrouble(cluster, standby, /stands still/);
+        await untilTrouble(cluster, standby, HEALTH.stalled);
         assertEquals((await ask(primary, `/v1/restart?node=${other.id}`)).status, 409);
         await untilStatus(standby, "/replica", 503);
         assertEquals((await ask(standby, "/readiness")).status, 503);
@@ -55,7 +56,7 @@ Deno.test("a standby that only says that it streams passes no check", (t) =>
       await standby.queryLocally("checkpoint");
       await standby.kill();
       standby.restart();
-      await untilTrouble(cluster, standby, /admits no sessions/);
+      await untilTrouble(cluster, standby, HEALTH.rejectsSessions);
       await assertRejects(() => standby.query("select"));
       assertEquals((await ask(standby, "/replica")).status, 503);
       assertEquals(JSON.parse((await ask(standby, `/api/v1/nodes/${standby.id}`)).text).data.is_healthy, false);
@@ -69,7 +70,7 @@ Deno.test("a standby that only says that it streams passes no check", (t) =>
         (await cluster.view()).members.some(({ upstream_id }) => upstream_id === standby.id) || null;
       await until(cascades, { what: "one standby streams from the other" });
       await whileReceiverIsFrozen(other, async () => {
-        await untilTrouble(cluster, other, /stands still/);
+        await untilTrouble(cluster, other, HEALTH.stalled);
         await untilStatus(other, "/replica", 503);
       });
     });

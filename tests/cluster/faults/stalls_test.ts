@@ -14,6 +14,7 @@ import {
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { readersOf, routedTo } from "../../kits/postgres/router_kit.ts";
+import { HEALTH } from "../../wording/patterns/health.ts";
 
 /** A stall is a fault that lasts so long. */
 function stall(ms: number): Promise<void> {
@@ -94,7 +95,7 @@ Deno.test("R33: what a pause holds up is refused, with the way out", () =>
     await Deno.remove(`${primary.dataDir}/pg_notify`, { recursive: true });
     primary.killPostmaster();
     await untilFinding(cluster, /^restart$/);
-    await untilTrouble(cluster, primary, /did not start/);
+    await untilTrouble(cluster, primary, HEALTH.startFailed);
     assertMatch((await tryCtl(cluster, "failover --yes")).err, /pgraft ctl resume/);
     await runCtl(cluster, "resume");
     await cluster.opened(epoch);
@@ -175,11 +176,11 @@ Deno.test("R9: a standby with a frozen postmaster gets no readers, and is restar
     const before = await cluster.settled();
     const [frozen, other] = await bothStandbys(cluster);
     const pid = freezePostmaster(frozen);
-    await untilTrouble(cluster, frozen, /answered no new connection/);
+    await untilTrouble(cluster, frozen, HEALTH.connectionsHang);
     const response = await frozen.agent.client.fetchUnauthenticated("/replica");
     await response.body?.cancel();
     assertEquals(response.status, 503);
-    assertMatch((await tryCtl(cluster, "health")).out, /answered no new connection/);
+    assertMatch((await tryCtl(cluster, "health")).out, HEALTH.connectionsHang);
     for (const _ of [1, 2]) assertEquals((await routedTo(readersOf(frozen))).port, other.port);
     await untilReplaced(cluster, frozen, pid);
     assertEquals(await cluster.settled(), before);

@@ -5,6 +5,7 @@ import { historyFileName } from "../../../pg/instance/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { untilLogged } from "../../kits/postgres/fault_kit.ts";
 import { bothStandbys, testUnderLoad } from "../../kits/postgres/hardship_kit.ts";
+import { AGENT } from "../../wording/patterns/agent.ts";
 
 testUnderLoad("R19: a promotion that outlasts its timeout is not aborted", {
   size: 1,
@@ -15,7 +16,7 @@ testUnderLoad("R19: a promotion that outlasts its timeout is not aborted", {
   const pipe = join(primary.dataDir, "pg_wal/archive_status", `${historyFileName(timeline)}.ready`);
   assert((await new Deno.Command("mkfifo", { args: ["-m", "666", pipe] }).output()).success);
   primary.killPostmaster();
-  await untilLogged(primary, /was not promoted within/);
+  await untilLogged(primary, AGENT.promotionTimedOut);
   await Deno.readFile(pipe);
   assertEquals((await cluster.opened(epoch)).epoch, epoch + 1);
 });

@@ -8,6 +8,8 @@ import { killWithUnreplicatedWal } from "../../kits/postgres/fault_kit.ts";
 import { bothStandbys } from "../../kits/postgres/hardship_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { completeMemberTask, underLoad } from "../../kits/postgres/scenario_kit.ts";
+import { AGENT } from "../../wording/patterns/agent.ts";
+import { HEALTH } from "../../wording/patterns/health.ts";
 
 const DISK_MB = 512;
 const test = CAN_MOUNT ? Deno.test : Deno.test.ignore;
@@ -55,7 +57,7 @@ test("WAL stays on its own disk through a failover, a rewind, clones and the los
         await cluster.opened(scenario.before.epoch);
         old.restart();
         await cluster.settled();
-        assertMatch(old.agent.process().output(), /Rewound to/);
+        assertMatch(old.agent.process().output(), AGENT.rewound);
         assertEquals(await walOf(old), rewound);
 
         await completeMemberTask(cluster, old, "reinit");
@@ -72,7 +74,7 @@ test("WAL stays on its own disk through a failover, a rewind, clones and the los
           await run("umount", "--lazy", disk);
           await Deno.chmod(disk, 0o777);
           old.restart();
-          await untilSaid(cluster, /No disk of its own is mounted/);
+          await untilSaid(cluster, HEALTH.walDiskNotMounted);
           assertEquals(await listNames(disk), []);
           await run("mount", "--bind", aside, disk);
         } finally {
@@ -135,7 +137,7 @@ test("The WAL of a node with data moves to wal_dir and back, also after a crash 
 async function untilStreams(cluster: PgCluster, node: PgNode): Promise<void> {
   await until(() => node.postmaster(), { what: "PostgreSQL runs" });
   await cluster.settled();
-  assert(!node.agent.process().output().includes("Cloning from"));
+  assert(!AGENT.cloning.test(node.agent.process().output()));
 }
 
 test("A backup of a cluster with WAL disks is restored onto WAL disks", async () => {

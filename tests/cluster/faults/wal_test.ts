@@ -16,6 +16,8 @@ import {
 import { ctlSocketOf, runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { type FaultUnderLoad, underLoad } from "../../kits/postgres/scenario_kit.ts";
+import { AGENT } from "../../wording/patterns/agent.ts";
+import { ARCHIVE } from "../../wording/patterns/archive.ts";
 
 /** Only slots keep WAL. */
 const LITTLE_WAL = { wal_keep_size: "0", max_wal_size: "128MB" };
@@ -25,7 +27,7 @@ const LITTLE_ROOM = { ...LITTLE_WAL, max_slot_wal_keep_size: "32MB" };
 const SETTLE_MS = 600_000;
 
 function countClones({ agent }: PgNode): number {
-  return agent.process().output().split("Cloning from").length - 1;
+  return agent.process().output().split(AGENT.cloning).length - 1;
 }
 
 /** Kills the primary with a commit of its own, and brings it back after the next one has written much WAL. */
@@ -57,14 +59,14 @@ async function moveWalToArchive(cluster: PgCluster, absent: PgNode): Promise<voi
 
 testUnderLoad("R41: an old primary that returns after 3 GB of WAL is rewound, not cloned", {}, async (scenario) => {
   await returnLate(scenario, 3072);
-  assertMatch(scenario.before.primary.agent.process().output(), /Rewound to/);
+  assertMatch(scenario.before.primary.agent.process().output(), AGENT.rewound);
   assertEquals(countClones(scenario.before.primary), 0);
 });
 
 Deno.test("R41: without room on disk, the old primary gets those 3 GB from the archive", () =>
   withArchive(async (scenario) => {
     await returnLate(scenario, 3072, () => moveWalToArchive(scenario.cluster, scenario.before.primary));
-    assertMatch(scenario.before.primary.agent.process().output(), /Rewound to[^]*taking it from the archive/);
+    assertMatch(scenario.before.primary.agent.process().output(), ARCHIVE.walFetchedAfterRewind);
     assertEquals(countClones(scenario.before.primary), 0);
   }));
 
@@ -82,7 +84,7 @@ Deno.test("R41: a standby that has missed a failover and much WAL catches up fro
     await moveWalToArchive(cluster, absent);
     absent.restart();
     await cluster.settled(SETTLE_MS);
-    assertMatch(absent.agent.process().output(), /taking it from the archive/);
+    assertMatch(absent.agent.process().output(), ARCHIVE.walFetched);
     assertEquals(countClones(absent), 0);
   }));
 
@@ -98,7 +100,7 @@ Deno.test("R41: a second site that was away for long catches up from the archive
     for (const node of west) await moveWalToArchive(cluster, node);
     for (const node of west) node.restart();
     await cluster.settled(SETTLE_MS);
-    assertMatch(cluster.output(), /taking it from the archive/);
+    assertMatch(cluster.output(), ARCHIVE.walFetched);
     assertEquals(west.map(countClones), [0, 0]);
   });
 });
@@ -118,7 +120,7 @@ Deno.test("R41: a rewind takes the WAL before the fork from the archive", () =>
     await cluster.opened(epoch);
     old.restart();
     await cluster.settled(SETTLE_MS);
-    assertMatch(old.agent.process().output(), /Rewound to/);
+    assertMatch(old.agent.process().output(), AGENT.rewound);
     assertEquals(countClones(old), 0);
   }));
 

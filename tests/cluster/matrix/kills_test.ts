@@ -10,6 +10,7 @@ import { reportGap, testUnderLoad } from "../../kits/postgres/hardship_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { type FaultUnderLoad, post, underLoad } from "../../kits/postgres/scenario_kit.ts";
 import type { KillOrder, Victim } from "./step_killer.ts";
+import { AGENT } from "../../wording/patterns/agent.ts";
 
 const VICTIMS: readonly Victim[] = ["the server", "the agent", "both"];
 
@@ -142,6 +143,6 @@ for (const size of [1, 3]) {
     await cluster.opened(before.epoch);
     await reportGap(ledger, sinceMs, `a kill during a promotion, on ${size}`);
     await cluster.settled();
-    assert(!winner.agent.process().output().includes("Cloning from"));
+    assert(!AGENT.cloning.test(winner.agent.process().output()));
   });
 }

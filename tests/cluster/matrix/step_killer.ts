@@ -7,6 +7,7 @@
 import { existsSync, readFileSync, writeFileSync } from "node:fs";
 import { sendSignal } from "../../../base/mod.ts";
 import { pidsInDirectory } from "../../kits/postgres/processes.ts";
+import { AGENT } from "../../wording/patterns/agent.ts";
 
 export type Victim = "the server" | "the agent" | "both";
 
@@ -20,8 +21,6 @@ export type KillOrder = {
   readonly killedAfter: string;
 };
 
-/** The steps of the agent's loop, and those within a promotion, a rewind and a clone. */
-const STEP = /Did \w+|Promoted to|A test commit|Rewinding to|Discarding WAL|Rewound to|Cloning from|Cloned from/g;
 /** The renames by which a rewind and a clone change the data directory. */
 const RENAME = /\/pg(?:\.pgraft-old|\.rewinding)?$/;
 
@@ -44,7 +43,7 @@ if (file !== null) {
   const write = stderr.write.bind(stderr);
   stderr.write = (bytes) => {
     const text = new TextDecoder().decode(bytes);
-    for (const [what] of text.matchAll(STEP)) {
+    for (const [what] of text.matchAll(AGENT.steps)) {
       countStep(file, what, ({ name }) => text.includes(` ${name} postgresql: `));
     }
     return write(bytes);

@@ -10,6 +10,8 @@ import {
   ROWS,
   untilFailedOver,
 } from "../../kits/postgres/scenario_kit.ts";
+import { AGENT } from "../../wording/patterns/agent.ts";
+import { SERVE } from "../../wording/patterns/serve.ts";
 
 async function put({ agent }: PgNode, path: string, body: unknown): Promise<void> {
   const options = { timeoutMs: CHANGE_TIMEOUT_MS };
@@ -47,7 +49,7 @@ export const LIFE_SCENARIOS: readonly PgTestScenario[] = [
     ({ before: { primary } }) => {
       const { agent, dataDir } = primary;
       const nice = niceOf(agent.process().pid);
-      const isTold = /may not raise its scheduling priority/.test(agent.output());
+      const isTold = SERVE.priorityDenied.test(agent.output());
       assertEquals([nice, isTold], isTold ? [0, true] : [-19, false]);
       const named = processesNaming(dataDir).filter((pid) => pid !== agent.process().pid);
       assert(named.length > 0);
@@ -83,7 +85,9 @@ export const LIFE_SCENARIOS: readonly PgTestScenario[] = [
     for (const node of cluster.nodes) {
       const answer = await post(node, `/v1/nodes/${node.id}/reload`, {});
       assert(answer.kind === "ok", JSON.stringify(answer));
-      await until(() => /asks for a reload/.test(node.agent.output()) || null, { what: `node ${node.id} is reloaded` });
+      await until(() => AGENT.reloadRequested.test(node.agent.output()) || null, {
+        what: `node ${node.id} is reloaded`,
+      });
     }
     await ledger.untilAcknowledged(ROWS);
     assertEquals(failedRows(scenario), []);

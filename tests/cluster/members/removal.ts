@@ -13,6 +13,9 @@ import {
   stepsUnderLoad,
   untilFailedOver,
 } from "../../kits/postgres/scenario_kit.ts";
+import { MEMBERS } from "../../wording/patterns/members.ts";
+import { RECOVER } from "../../wording/patterns/recover.ts";
+import { SERVE } from "../../wording/patterns/serve.ts";
 
 /** A member's role and password, as whoever has its machine can read them. */
 async function passwordOf({ agent }: PgNode): Promise<{ user: string; password: string }> {
@@ -46,8 +49,8 @@ async function isThere(path: string): Promise<boolean> {
 /** Has a removed node that runs join again, and checks that its data is kept. */
 async function rejoin(node: PgNode, secret: string): Promise<void> {
   const { text } = await (await localCommandOf(node.agent))("rejoin", secret);
-  assertMatch(text, /has joined/);
-  const [, aside] = /database is kept in (.*)/.exec(text) ?? [];
+  assertMatch(text, MEMBERS.joined);
+  const [, aside] = RECOVER.keptDatabaseLine.exec(text) ?? [];
   assert(await isThere(`${aside}/global/pg_control`), text);
 }
 
@@ -92,23 +95,23 @@ const REMOVED_WHILE_DOWN: PgTestScenario = [
     const [standby] = await cluster.standbys();
     assert(standby);
     const run = await localCommandOf(standby.agent);
-    assertMatch((await run("wipe --yes")).text, /nothing was deleted/);
-    assertMatch((await run("rejoin --force")).text, /member of a working cluster/);
+    assertMatch((await run("wipe --yes")).text, RECOVER.nothingDeleted);
+    assertMatch((await run("rejoin --force")).text, RECOVER.clusterWorks);
     await standby.kill();
     await remove(primary, standby);
     standby.restart();
-    await untilLogged(standby, /The node was removed/);
+    await untilLogged(standby, MEMBERS.nodeRemoved);
     // It has started PostgreSQL, closed, before it heard of a leader (R15).
     await standby.stopped();
 
-    assertMatch((await run("wipe --yes")).text, /is deleted/);
+    assertMatch((await run("wipe --yes")).text, RECOVER.dataDeleted);
     assertEquals(await isThere(standby.dataDir), false);
     await standby.agent.process().ended;
     standby.restart();
-    await untilLogged(standby, /was wiped/);
+    await untilLogged(standby, RECOVER.wiped);
     await standby.agent.process().ended;
     await handOutSecret(primary.agent, standby.agent);
-    assertMatch((await run("rejoin")).text, /Start node/);
+    assertMatch((await run("rejoin")).text, RECOVER.startNode);
     standby.restart();
     await cluster.settled();
   },
@@ -119,7 +122,7 @@ const STOPPED: PgTestScenario = [
   async (scenario) => {
     const { cluster, before: { primary } } = scenario;
     const run = await localCommandOf(primary.agent);
-    assertMatch((await run("stop --postgres")).text, /has stopped/);
+    assertMatch((await run("stop --postgres")).text, SERVE.stopped);
     assertEquals(primary.processes(), []);
     assertEquals((await primary.agent.process().ended).code, 0);
     await untilFailedOver(scenario);
@@ -160,7 +163,7 @@ const PASSWORDS: readonly PgTestScenario[] = [
 ];
 
 function countSuspensions({ agent }: PgNode): number {
-  return agent.output().split("Stopping until a local command").length - 1;
+  return agent.output().split(RECOVER.waitingForLocalCommand).length - 1;
 }
 
 async function countKept(node: PgNode): Promise<unknown> {
@@ -176,7 +179,7 @@ async function loseMajority(cluster: PgCluster): Promise<void> {
   assert(survivor && other);
   await until(async () => `${await countKept(survivor)}` === "50" || null, { what: "the survivor has all rows" });
   const run = await localCommandOf(survivor.agent);
-  assertMatch((await run("recover")).text, /The cluster has a majority/);
+  assertMatch((await run("recover")).text, RECOVER.clusterHasQuorum);
 
   // Killing a node takes so long that the other two could fail over meanwhile.
   for (const { agent } of [primary, other]) agent.freeze();
@@ -192,11 +195,11 @@ async function loseMajority(cluster: PgCluster): Promise<void> {
     const early = await run(`recover --lost ${both}`);
     assertEquals(early.code, 1, early.text);
     assertEquals(countSuspensions(survivor), suspensions);
-    assertMatch(early.text, /Something still answers for node ?\d/);
+    assertMatch(early.text, RECOVER.lostNodeResponds);
   }
   const asked = await run(`recover --lost=${other.id}`);
   assertEquals(asked.code, 1, asked.text);
-  assertMatch(asked.text, /Commits that were acknowledged may be missing/);
+  assertMatch(asked.text, RECOVER.dataLossWarning);
   const done = await run(`recover --lost ${both}`);
   assertEquals(done.code, 0, done.text);
 
@@ -210,7 +213,7 @@ async function loseMajority(cluster: PgCluster): Promise<void> {
   const lost = [primary, other];
   for (const node of lost) node.restart();
   for (const node of lost) {
-    await untilLogged(node, /The node was removed/);
+    await untilLogged(node, MEMBERS.nodeRemoved);
     await node.stopped();
     await rejoin(node, await secretOf(survivor.agent));
   }

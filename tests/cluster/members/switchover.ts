@@ -4,6 +4,9 @@ import type { ClusterJson } from "../../../server/ha/schemas.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import type { PgCluster, PgNode } from "../../kits/postgres/mod.ts";
 import { type PgTestScenario, post, ROWS, untilFailedOver } from "../../kits/postgres/scenario_kit.ts";
+import { FAILOVER } from "../../wording/patterns/failover.ts";
+import { HEALTH } from "../../wording/patterns/health.ts";
+import { MEMBERS } from "../../wording/patterns/members.ts";
 
 /** Why something is refused; it must be. */
 async function refusal(node: PgNode, path: string, body: unknown): Promise<string> {
@@ -40,7 +43,7 @@ export const SWITCHOVER_SCENARIOS: readonly PgTestScenario[] = [
     assertEquals(await target.agent.terminate(), 0);
     // This is the cluster's first step, so the logs hold a start, two switchovers and a stop.
     const logs = cluster.nodes.map(({ agent }) => agent.output()).join("\n");
-    assertEquals(logs.match(/^.*(?: WARNING | ERROR |health is critical).*$/gm), null);
+    assertEquals(logs.match(HEALTH.alarmingLogLines), null);
     target.restart();
     await target.agent.ready();
     await cluster.settled();
@@ -62,8 +65,8 @@ export const SWITCHOVER_SCENARIOS: readonly PgTestScenario[] = [
       const [standby, other] = await cluster.standbys();
       assert(standby && other);
       const to = (target: number): Promise<string> => refusal(primary, "/v1/switchover", { target });
-      assertMatch(await to(primary.id), /is the primary/);
-      assertMatch(await to(9), /no member/);
+      assertMatch(await to(primary.id), FAILOVER.isPrimary);
+      assertMatch(await to(9), MEMBERS.unknown);
       await primary.agent.client.request("PUT", `/v1/nodes/${standby.id}/tags`, { nofailover: true });
       assertMatch(await to(standby.id), /nofailover/);
       await primary.agent.client.request("PUT", `/v1/nodes/${standby.id}/tags`, { nofailover: false });
@@ -77,7 +80,7 @@ export const SWITCHOVER_SCENARIOS: readonly PgTestScenario[] = [
           const seen = members.find(({ id }) => id === other.id);
           return seen?.state !== "streaming" || null;
         }, { what: `node ${other.id} is missed` });
-        assertMatch(await to(other.id), /does not answer|does not stream/);
+        assertMatch(await to(other.id), FAILOVER.targetUnavailable);
       } finally {
         other.thaw();
       }

@@ -10,6 +10,7 @@ import {
   withCluster,
 } from "../../kits/nodes/mod.ts";
 import { getMembers, getStatus, logOf, untilWritable, untilWritten } from "../../kits/nodes/node_kit.ts";
+import { SERVE } from "../../wording/patterns/serve.ts";
 
 Deno.test("F7: three nodes that start at the same moment form one cluster, which keeps its data when all start again", () =>
   withCluster({}, async (cluster) => {
@@ -204,7 +205,7 @@ Deno.test("a second signal ends a node at once", () =>
     for (const node of cluster.nodes) if (node !== leader) node.freeze();
 
     leader.process().signal("SIGTERM");
-    await untilWritten(leader, /Stopping/);
+    await untilWritten(leader, SERVE.stopping);
     leader.process().signal("SIGTERM");
 
     const { code } = await leader.process().ended;
@@ -223,7 +224,7 @@ Deno.test("a node without quorum stops when it is told to", () =>
     await Promise.all(others.map((node) => node.kill()));
     await one.kill();
     one.restart();
-    await untilWritten(one, /Serving the API/);
+    await untilWritten(one, SERVE.apiReady);
 
     assertEquals(await one.terminate(), 0);
   }));

@@ -3,6 +3,8 @@ import { join } from "node:path";
 import { readEvents } from "../../../base/mod.ts";
 import { type ClusterNode, okValue, RUN_PGRAFT, startProcess, until, withCluster } from "../../kits/nodes/mod.ts";
 import { untilWritten } from "../../kits/nodes/node_kit.ts";
+import { FAILOVER } from "../../wording/patterns/failover.ts";
+import { SERVE } from "../../wording/patterns/serve.ts";
 
 /** Everything that a node remembers, as `kind text`. */
 async function remembered({ client }: ClusterNode): Promise<string[]> {
@@ -23,12 +25,12 @@ Deno.test("every node reports a lost leader and the next one, and a node that co
     for (const node of cluster.up()) {
       await until(async () => {
         const events = await remembered(node);
-        const at = [`leader node${first.id} leads in term`, `leader node${next.id} leads in term`].map((text) =>
+        const at = [FAILOVER.leaderEventWithTerm(first.id), FAILOVER.leaderEventWithTerm(next.id)].map((text) =>
           // The first leader is elected before it has published its name.
           events.findIndex((one) => one.replace("node ", "node").startsWith(text))
         );
         const isTold = at.every((place, i) => place > (at[i - 1] ?? -1));
-        const isPaused = events.includes("paused Automatic failover is paused");
+        const isPaused = events.includes(FAILOVER.pausedEvent);
         return isTold && isPaused || null;
       }, { what: `node ${node.id} tells of both leaders, and of the pause` });
     }
@@ -36,13 +38,13 @@ Deno.test("every node reports a lost leader and the next one, and a node that co
     await first.ready();
     const told = await until(async () => {
       const events = await remembered(first);
-      return events.some((one) => one.replace("node ", "node").includes(`node${next.id} leads`)) ? events : null;
+      return events.some((one) => one.replace("node ", "node").includes(FAILOVER.leaderEvent(next.id))) ? events : null;
     }, { what: "the node that came back tells who leads" });
     assertEquals(told.filter((one) => one.startsWith("paused")), []);
     // What is committed before it has caught up is nothing new to it: a read of its own comes after that.
     okValue(await first.client.request("GET", "/v1/kv?limit=0"));
     okValue(await next.client.request("POST", "/v1/resume", {}));
-    await until(async () => (await remembered(first)).includes("paused Automatic failover is resumed") || null, {
+    await until(async () => (await remembered(first)).includes(FAILOVER.resumedEvent) || null, {
       what: "it tells of what is new",
     });
   }));
@@ -97,7 +99,7 @@ Deno.test("changes are audited in a node's log with their author, and without se
     const node = cluster.node(1);
     await untilWritten(
       node,
-      /audit: A changing call was answered caller="token token_file" from=127\.0\.0\.1 call="POST \/v1\/pause" outcome=done/,
+      SERVE.pauseAuditedForTokenFile,
     );
     await untilWritten(node, /call="POST \/v1\/config" request="?parameters=\(primary_conninfo\)"? outcome=\w+/);
     assertEquals(node.output().includes(secret), false);

@@ -14,6 +14,9 @@ import {
 } from "../../kits/nodes/mod.ts";
 import { getMembers, getStatus, unreadyReason, untilWritten } from "../../kits/nodes/node_kit.ts";
 import { localCommandOf } from "../../kits/nodes/recover_kit.ts";
+import { MEMBERS } from "../../wording/patterns/members.ts";
+import { RECOVER } from "../../wording/patterns/recover.ts";
+import { SERVE } from "../../wording/patterns/serve.ts";
 
 async function untilMember(
   at: ClusterNode,
@@ -40,7 +43,7 @@ Deno.test("a member whose disk was wiped comes back as a learner of a new incarn
 
     const after = await untilMember(leader, wiped.id, ({ role }) => role === "voter");
     assert(after.incarnation !== before.incarnation);
-    assertMatch(wiped.process().output(), /Joining a cluster/);
+    assertMatch(wiped.process().output(), MEMBERS.joining);
     const read = okValue(await wiped.client.get("a"));
     assertEquals(read?.value, "kept");
 
@@ -73,9 +76,9 @@ Deno.test("a fourth node joins, is removed, says so, and takes no part any more"
     await until(async () => (await getStatus(fourth)).state === "removed" || null, {
       what: "the node knows that it was removed",
     });
-    assertMatch(await unreadyReason(fourth), /The node was removed from the cluster/);
-    assertMatch((await getStatus(fourth)).waiting_for ?? "", /was removed.*pgraft rejoin/);
-    assertMatch(fourth.output(), /The node was removed/);
+    assertMatch(await unreadyReason(fourth), MEMBERS.removedFromCluster);
+    assertMatch((await getStatus(fourth)).waiting_for ?? "", MEMBERS.removedWithHint);
+    assertMatch(fourth.output(), MEMBERS.nodeRemoved);
     const put = await fourth.client.put("a", "3", { timeoutMs: 10_000 });
     assert(put.kind === "refused", JSON.stringify(put));
     assertEquals((await getMembers(leader)).map(({ id }) => id), [1, 2, 3]);
@@ -83,8 +86,8 @@ Deno.test("a fourth node joins, is removed, says so, and takes no part any more"
     // Also after it was started again.
     assertEquals(await fourth.terminate(), 0);
     fourth.restart();
-    await untilWritten(fourth, /The node was removed[^]*Serving the API address/);
-    assertMatch(await unreadyReason(fourth), /removed/);
+    await untilWritten(fourth, MEMBERS.servingAfterRemoval);
+    assertMatch(await unreadyReason(fourth), MEMBERS.removalMentioned);
     assertEquals((await getMembers(leader)).map(({ id }) => id), [1, 2, 3]);
     assertEquals(await fourth.terminate(), 0);
 
@@ -93,7 +96,7 @@ Deno.test("a fourth node joins, is removed, says so, and takes no part any more"
     fourth.restart();
     await fourth.ready();
     const run = await localCommandOf(fourth);
-    assertMatch((await run("wipe --yes")).text, /nothing was deleted/);
+    assertMatch((await run("wipe --yes")).text, RECOVER.nothingDeleted);
   }));
 
 Deno.test(
@@ -111,9 +114,9 @@ Deno.test(
         [
           "secret",
           { "cluster-secret-file": secret },
-          /Requesting to join through \S+: .*the secrets of the two differ/,
+          MEMBERS.joinWithWrongSecret,
         ],
-        ["name", { "cluster-name": "another" }, /Requesting to join through \S+: .*it belongs to another cluster/],
+        ["name", { "cluster-name": "another" }, MEMBERS.joinToOtherCluster],
       ];
       for (const [at, [what, flags, pattern]] of cases.entries()) {
         const joiner = cluster.add(10 + at, { "cluster-join": peers, ...flags });
@@ -134,7 +137,7 @@ Deno.test(
         "node-data-dir": `${two.directory}-fresh`,
         "raft-listen": two.raft,
       });
-      await untilWritten(firstNode, /Waiting for node 1, 3 to bootstrap the cluster; .*the secrets of the two differ/);
+      await untilWritten(firstNode, MEMBERS.bootstrapWithWrongSecret);
       assertEquals((await getStatus(firstNode)).state, "bootstrapping");
       assertEquals(await firstNode.terminate(), 0);
 
@@ -148,7 +151,7 @@ Deno.test(
       assertEquals(await pathExists(`${two.directory}/${AUTO_TLS_DIRECTORY}`), false, "it made no certificate there");
       assertMatch(
         foreign.output(),
-        /belongs to node 2 of cluster "pgraft_cluster", not to node 2 of cluster "another"/,
+        MEMBERS.dataOfOtherCluster,
       );
 
       two.restart();
@@ -176,7 +179,7 @@ Deno.test("initial members without a secret refuse to start, also on one machine
     });
 
     assertEquals((await process.ended).code, 2);
-    assertMatch(process.output(), /cluster\.secret_file is empty .*openssl rand -hex 32, in a file of mode 600/);
+    assertMatch(process.output(), SERVE.secretEmpty);
   } finally {
     await Deno.remove(directory, { recursive: true });
   }

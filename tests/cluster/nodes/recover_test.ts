@@ -3,6 +3,8 @@ import type { ClusterJson } from "../../../server/ha/schemas.ts";
 import { okValue, until, withCluster } from "../../kits/nodes/mod.ts";
 import { getStatus, untilWritten } from "../../kits/nodes/node_kit.ts";
 import { localCommandOf } from "../../kits/nodes/recover_kit.ts";
+import { MEMBERS } from "../../wording/patterns/members.ts";
+import { RECOVER } from "../../wording/patterns/recover.ts";
 
 Deno.test("two of three nodes are lost for good: the third goes on alone, and they stay out, also where they meet without it", () =>
   withCluster({}, async (cluster) => {
@@ -21,7 +23,7 @@ Deno.test("two of three nodes are lost for good: the third goes on alone, and th
       const { service, findings } = okValue(answer) as ClusterJson;
       return service?.code === "no_majority" ? findings[0]?.text ?? null : null;
     }, { what: "the missing majority is named" });
-    assertStringIncludes(next, `Start node${ids.join(", node")}, `);
+    assertStringIncludes(next, RECOVER.startNodes(ids));
     assertStringIncludes(next, "pgraft recover");
 
     await until(async () => {
@@ -36,8 +38,8 @@ Deno.test("two of three nodes are lost for good: the third goes on alone, and th
     await survivor.terminate();
     const { code, text } = await run(`recover --lost=${ids}`);
     assertEquals(code, 0, text);
-    assertStringIncludes(text, `node${survivor.id} would go on without node${ids.join(", node")}`);
-    assertStringIncludes(text, "Removing the lost nodes from the cluster, because an operator has run pgraft recover");
+    assertStringIncludes(text, RECOVER.plan(survivor.id, ids));
+    assertStringIncludes(text, RECOVER.removingLostNodes);
     assertNotMatch(text, /[0-9a-f]{32}/, "no secret is printed");
     survivor.restart();
     await survivor.ready();
@@ -45,7 +47,7 @@ Deno.test("two of three nodes are lost for good: the third goes on alone, and th
     okValue(await survivor.client.put("kept", "2"));
 
     for (const node of lost) node.restart();
-    for (const node of lost) await untilWritten(node, /The node was removed/);
+    for (const node of lost) await untilWritten(node, MEMBERS.nodeRemoved);
 
     // Together they are a majority of what the group was.
     await survivor.kill();
@@ -54,11 +56,11 @@ Deno.test("two of three nodes are lost for good: the third goes on alone, and th
       node.restart();
     }
     for (const node of lost) {
-      const written = /The node was removed[^]*Serving the API address/;
+      const written = MEMBERS.servingAfterRemoval;
       await untilWritten(node, written);
       const put = await node.client.put("kept", "3");
       assert(put.kind === "refused", JSON.stringify(put));
-      assertMatch(put.detail, /was removed/);
+      assertMatch(put.detail, MEMBERS.removed);
       const { state, raft } = await getStatus(node);
       assertEquals([state, raft?.leader_id], ["removed", 0]);
     }

@@ -14,6 +14,7 @@ import { createPeerDialer } from "../../../server/platform/peers/dialer.ts";
 import { freePort } from "../../kits/base/ports.ts";
 import { type ClusterNode, type NodeCluster, okValue, until, withCluster } from "../../kits/nodes/mod.ts";
 import { getMembers, getStatus, untilWritten } from "../../kits/nodes/node_kit.ts";
+import { MEMBERS } from "../../wording/patterns/members.ts";
 
 /** What is on the disk of a machine that was a member. */
 interface Loot {
@@ -141,7 +142,7 @@ Deno.test("a removed machine gains no access with the files on its disk, under a
 
       okValue(await leader.client.request("DELETE", `/v1/nodes/${removed.id}`));
 
-      await untilWritten(removed, /The node was removed/);
+      await untilWritten(removed, MEMBERS.nodeRemoved);
       assertEquals((await getStatus(removed)).state, "removed");
       await removed.kill();
       const poses: [string, Pose, string[]][] = [

@@ -5,6 +5,8 @@ import { createFileLogStore } from "../../../raft/log/mod.ts";
 import { markDirectory } from "../../../server/platform/state/data_directory.ts";
 import { type ClusterNode, giveToNodes, type NodeCluster, okValue, until, withCluster } from "../../kits/nodes/mod.ts";
 import { getMembers } from "../../kits/nodes/node_kit.ts";
+import { MEMBERS } from "../../wording/patterns/members.ts";
+import { SERVE } from "../../wording/patterns/serve.ts";
 
 const INCARNATION = 4_711;
 /** The name of a cluster that nobody has named. */
@@ -52,7 +54,7 @@ Deno.test(
       fourth.restart();
       await fourth.ready();
 
-      assertMatch(fourth.process().output(), /Joining a cluster/);
+      assertMatch(fourth.process().output(), MEMBERS.joining);
       assertEquals(okValue(await fourth.client.get("a"))?.value, "kept");
       const member = (await getMembers(leader)).find(({ id }) => id === 4);
       assertEquals(member?.incarnation, INCARNATION);
@@ -134,7 +136,7 @@ async function giveUpWithoutMajority(cluster: NodeCluster): Promise<void> {
   for (const response of await Promise.all(late)) {
     const { code, detail } = await response.json();
     assertEquals([response.status, code], [503, "no_quorum"]);
-    assertMatch(detail, /nothing happened/);
+    assertMatch(detail, SERVE.requestHadNoEffect);
   }
   await untilInFlight(asked, 3, "the others wait for a leader");
   caller.abort();
@@ -170,5 +172,5 @@ Deno.test("a request that the leader dies with has an unknown outcome", () =>
     const refused = await answer;
     assert(refused.kind === "unknown", JSON.stringify(refused));
     assertEquals(refused.code, "outcome_unknown");
-    assertMatch(refused.detail, /did not answer: .*look at \/v1\/nodes/);
+    assertMatch(refused.detail, SERVE.leaderDidNotRespond);
   }));

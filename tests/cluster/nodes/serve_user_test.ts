@@ -2,6 +2,7 @@ import { assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { nodeAccount } from "../../../cli/lab/cluster.ts";
 import { giveToNodes, RUN_PGRAFT } from "../../kits/nodes/mod.ts";
+import { SERVE } from "../../wording/patterns/serve.ts";
 
 const IS_ROOT = Deno.uid() === 0;
 const LOW_PORT = 623;
@@ -60,18 +61,18 @@ Deno.test({
       const { root, secret } = place;
       const refused = await check(place);
       assertEquals(refused.code, 2, refused.said);
-      const [, command = ""] = /may not read it: (chown root:\S+ \S+ && chmod 640 \S+)/.exec(refused.said) ?? [];
+      const [, command = ""] = SERVE.fileUnreadable.exec(refused.said) ?? [];
       assertEquals((await run(["sh", "-c", command])).code, 0, refused.said);
       const taken = await check(place);
       assertEquals(taken.code, 0, taken.said);
 
       await Deno.chmod(secret, 0o644);
-      assertMatch((await check(place)).said, /mode 644.*run chmod 640/);
+      assertMatch((await check(place)).said, SERVE.fileModeTooOpen);
       await Deno.chmod(secret, 0o640);
 
       await Deno.chmod(root, 0o700);
       const closed = await check(place);
-      assertMatch(closed.said, new RegExp(`may not enter ${root}: chown .* chmod 750`));
+      assertMatch(closed.said, SERVE.directoryInaccessible(root));
       const left = await Array.fromAsync(Deno.readDir(root));
       assertEquals(left.map(({ name }) => name).sort(), ["pgraft.conf", "secret"]);
     }),
@@ -89,7 +90,7 @@ Deno.test({
       await Deno.chmod(config, 0o666);
       const open = await check(place);
       assertEquals(open.code, 1, open.said);
-      assertMatch(open.said, /others can change .*pgraft\.conf: chown root/);
+      assertMatch(open.said, SERVE.configWritableByOthers);
       await Deno.chmod(config, 0o644);
 
       // Whose directory it is puts another file there.
@@ -97,7 +98,7 @@ Deno.test({
       assertEquals((await check(place)).code, 0);
       const named = await check(place, "--postgresql-os-user=daemon");
       assertEquals(named.code, 1, named.said);
-      assertMatch(named.said, /others can change \/.*: chown root/);
+      assertMatch(named.said, SERVE.pathWritableByOthers);
     }),
 });
 
@@ -132,10 +133,10 @@ Deno.test({
     inPlace(async (place) => {
       const none = await check(place, "--postgresql-os-user=no-such-user");
       assertEquals(none.code, 1);
-      assertMatch(none.said, /There is no user no-such-user.*useradd/);
+      assertMatch(none.said, SERVE.unknownUser);
       const root = await check(place, "--postgresql-os-user=root");
       assertEquals(root.code, 1);
-      assertMatch(root.said, /refuses to run as "root".*set os_user/);
+      assertMatch(root.said, SERVE.rootRefused);
     }),
 });
 
@@ -151,12 +152,12 @@ Deno.test({
       assertEquals(own.code, 0, own.said);
       const other = await run([...[...as, ...words, "--config", place.config], "--postgresql-os-user=daemon"]);
       assertEquals(other.code, 2);
-      assertMatch(other.said, /os_user is daemon, and \w+ runs pgraft: start it as daemon or as root/);
+      assertMatch(other.said, SERVE.wrongUser);
       const first = await Deno.readTextFile("/proc/sys/net/ipv4/ip_unprivileged_port_start");
       if (Number(first) <= LOW_PORT) return;
       const low = `--api-listen=127.0.0.1:${LOW_PORT}`;
       const closed = await run([...[...as, ...words, "--config", place.config], low]);
-      assertMatch(closed.said, /api\.listen has a port .*CAP_NET_BIND_SERVICE/);
+      assertMatch(closed.said, SERVE.privilegedPort);
       await giveToNodes(place.secret);
       assertEquals((await check(place, low)).code, 0);
     }),
@@ -175,7 +176,7 @@ Deno.test({
       await giveToNodes(theirs);
       const { said } = await check({ ...place, config });
       assertEquals(said.includes("hunter2"), false, said);
-      assertMatch(said, /root follows no link/);
+      assertMatch(said, SERVE.symlinkRefused);
     }),
 });
 
@@ -190,8 +191,8 @@ Deno.test({
       const list = (): ReturnType<typeof run> =>
         run([Deno.execPath(), ...RUN_PGRAFT, "archive", "list", "--unverified", "--config", config]);
       // The node's directory is missing, and only root may read the target.
-      assertMatch((await list()).said, new RegExp(`let the user ${nodeAccount()?.name} read`));
+      assertMatch((await list()).said, SERVE.grantReadAccess(nodeAccount()?.name));
       await Deno.writeTextFile(config, "[raft]\nelection_timeout = soon\n", { append: true });
-      assertMatch((await list()).said, /Root obeys this node's files only as the node's user.*election_timeout/s);
+      assertMatch((await list()).said, SERVE.untrustedConfigAsRoot);
     }),
 });

@@ -1,6 +1,7 @@
 import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { type ClusterNode, okValue, until, withCluster } from "../../kits/nodes/mod.ts";
+import { SERVE } from "../../wording/patterns/serve.ts";
 
 async function writes(node: ClusterNode, text: RegExp): Promise<void> {
   await until(() => text.test(node.output()) || null, { what: `the node writes ${text}` });
@@ -20,17 +21,17 @@ Deno.test("M2: SIGHUP has a node read its configuration again and say what chang
     const node = cluster.node(1);
     const hangUp = (): void => node.process().signal("SIGHUP");
     hangUp();
-    await writes(node, /read again: nothing has changed/);
+    await writes(node, SERVE.reloadedUnchanged);
 
     await configure("[log]", "level = debug", "[node]", "nice = -3");
     hangUp();
-    await writes(node, /read again.*in_force=log\.level.*needs_restart=node\.nice/);
+    await writes(node, SERVE.reloadedWithChanges);
     const level = okValue(await node.client.request("GET", "/v1/log-level"));
     assertEquals(level, { level: "debug", configured: "debug" });
 
     await configure("[log]", "level = loud");
     hangUp();
-    await writes(node, /read again and is wrong, so nothing changes.*log\.level/s);
+    await writes(node, SERVE.reloadRejected);
     assert(node.isUp());
     await node.ready();
   });
@@ -42,8 +43,8 @@ Deno.test("SIGHUP has a node open its log file again after a rotation", () =>
     const path = `${node.directory}.log`;
     await Deno.rename(path, `${path}.1`);
     node.process().signal("SIGHUP");
-    await until(async () => (await Deno.readTextFile(path)).includes("read again") || null, {
+    await until(async () => (await Deno.readTextFile(path)).includes(SERVE.reloaded) || null, {
       what: "the new file gets lines",
     });
-    assert((await Deno.readTextFile(`${path}.1`)).includes("Serving the API"));
+    assert(SERVE.apiReady.test(await Deno.readTextFile(`${path}.1`)));
   }));

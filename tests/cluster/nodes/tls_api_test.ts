@@ -5,6 +5,8 @@ import { present } from "../../../base/mod.ts";
 import { allocatePorts } from "../../kits/base/ports.ts";
 import { makeAuthority, replaceFiles, withCertificates } from "../../kits/certificates/mod.ts";
 import { giveToNodes, type ManagedProcess, RUN_PGRAFT, startProcess, until } from "../../kits/nodes/mod.ts";
+import { CTL } from "../../wording/patterns/ctl.ts";
+import { TLS } from "../../wording/patterns/tls.ts";
 
 interface ApiNode {
   readonly api: string;
@@ -193,11 +195,11 @@ async function assertCtlSpeaksTls({ api }: ApiNode, ca: string, tokenFile: strin
   const port = api.split(":")[1];
   const quick = ["--timeout", "1", "status"];
   const failures: [words: string[], says: RegExp][] = [
-    [["--api", api], /speaks HTTPS; give --ca-file/],
-    [["--api", `https://${api}`], /its certificate is not signed by an authority of --ca-file/],
+    [["--api", api], TLS.needsCaFile],
+    [["--api", `https://${api}`], TLS.unknownAuthority],
     [
       ["--ca-file", ca, "--api", `localhost:${port}`],
-      /its certificate is for another name than the address given/,
+      TLS.hostnameMismatch,
     ],
   ];
   for (const [words, says] of failures) {
@@ -240,10 +242,10 @@ Deno.test("an API that verifies its callers serves members of its authority only
       const untrusting = await ctl([...place, "--timeout", "1", "status"]);
       assertEquals(untrusting.code, 1);
       // An alert, an end or a reset, whichever is there first.
-      assertMatch(untrusting.err, /No node could be reached/);
+      assertMatch(untrusting.err, CTL.noNodeReachable);
       const half = await ctl([...place, ...shown.slice(0, 2), "status"]);
       assertEquals(half.code, 2);
-      assertMatch(half.err, /belong together/);
+      assertMatch(half.err, TLS.needsBothFiles);
     });
   }));
 
@@ -264,7 +266,7 @@ Deno.test("serve and serve --check say what is wrong with certificates, and noth
         .output();
       const text = new TextDecoder().decode(said.stdout) + new TextDecoder().decode(said.stderr);
       assertEquals(said.code, code, text);
-      assertMatch(text, /raft\.tls_cert: the certificate in .* is for DNS:a/);
+      assertMatch(text, TLS.wrongDnsName);
     }
     assert(await Deno.stat(data).then(() => false, () => true));
   }));

@@ -10,6 +10,7 @@ import {
   replaceFiles,
   withCertificates,
 } from "../../kits/certificates/mod.ts";
+import { TLS } from "../../wording/patterns/tls.ts";
 
 const USE = { name: { host: "127.0.0.1", setting: "raft.advertise" }, isCaller: true };
 const HOUR_MS = 3_600_000;
@@ -32,17 +33,17 @@ const CASES: readonly Case[] = [
   {
     what: "a file that is not there",
     files: ({ good }) => Promise.resolve({ ...good, cert: "/nowhere/a.pem" }),
-    says: /^raft\.tls_cert: the file \/nowhere\/a\.pem can't be read \(.*\); correct the path/,
+    says: TLS.fileUnreadable,
   },
   {
     what: "a key in place of a certificate",
     files: ({ good }) => Promise.resolve({ ...good, cert: good.key }),
-    says: /^raft\.tls_cert: the file .* holds no PEM certificate; name one/,
+    says: TLS.notCertificate,
   },
   {
     what: "a certificate in place of a key",
     files: ({ good }) => Promise.resolve({ ...good, key: `${good.cert}.640` }),
-    says: /^raft\.tls_key: the file .* holds no PEM private key; name the one/,
+    says: TLS.notPrivateKey,
   },
   {
     what: "a torn certificate",
@@ -52,7 +53,7 @@ const CASES: readonly Case[] = [
       await Deno.writeTextFile(cert, text.replace(/\n.{20}/, "\n"));
       return { ...good, cert };
     },
-    says: /^raft\.tls_cert: the certificate in .* can't be read .*; put a whole/,
+    says: TLS.certificateTruncated,
   },
   {
     what: "a key that everybody can read",
@@ -62,7 +63,7 @@ const CASES: readonly Case[] = [
       await Deno.chmod(key, 0o644);
       return { ...good, key };
     },
-    says: /^raft\.tls_key: the key .* has mode 644, .*; run chmod 640/,
+    says: TLS.keyModeTooOpen,
   },
   {
     what: "a key under a passphrase",
@@ -74,44 +75,42 @@ const CASES: readonly Case[] = [
       assert(success);
       return { ...good, key };
     },
-    says: /^raft\.tls_key: the key in .* is under a passphrase.*openssl pkey/,
+    says: TLS.keyEncrypted,
   },
   {
     what: "the key of another certificate",
     files: async ({ ours, good }) => ({ ...good, key: (await ours.issue("other")).key }),
-    says: /^raft\.tls_key: the key in .* is not that of the first certificate in/,
+    says: TLS.keyMismatch,
   },
   {
     what: "an expired certificate",
     files: ({ ours }) => ours.issue("old", { lifeMs: -HOUR_MS }),
-    says:
-      /^raft\.tls_cert: the certificate of CN=old in .* expired on \d{4}-\d\d-\d\d \d\d:\d\d UTC; put a renewed one/,
+    says: TLS.expired,
   },
   {
     what: "a certificate of tomorrow",
     files: ({ ours }) => ours.issue("early", { fromMs: HOUR_MS, lifeMs: 2 * HOUR_MS }),
-    says: /CN=early in .* is not valid before .*; correct the clock/,
+    says: TLS.notYetValid,
   },
   {
     what: "a foreign certificate",
     files: ({ theirs }) => theirs.issue("foreign"),
-    says: /CN=foreign in .* is not trusted: its issuer CN=theirs is not in .*, which holds CN=ours; use one/,
+    says: TLS.untrustedIssuer,
   },
   {
     what: "a certificate for another address",
     files: ({ ours }) => ours.issue("elsewhere", { names: "IP:10.0.0.1,DNS:node1" }),
-    says:
-      /is for IP:10\.0\.0\.1, DNS:node1, and others reach this node as 127\.0\.0\.1 \(raft\.advertise\); issue one for IP:127\.0\.0\.1, or correct/,
+    says: TLS.wrongAddress,
   },
   {
     what: "a certificate that names nobody",
     files: ({ ours }) => ours.issue("127.0.0.1", { names: "" }),
-    says: /has no subject alternative names, and others/,
+    says: TLS.noAlternativeNames,
   },
   {
     what: "a certificate for servers only",
     files: ({ ours }) => ours.issue("server", { purposes: "serverAuth" }),
-    says: /may not be used for clientAuth; issue one/,
+    says: TLS.noClientAuth,
   },
 ];
 
@@ -152,7 +151,7 @@ Deno.test("a chain over an intermediate authority is followed, and its parts may
     const { directory, ours } = ground;
     const middle = await issueAuthority(directory, ours);
     const leaf = await middle.issue("leaf");
-    await assertRejects(() => check(filesOf(ground, leaf)), TlsError, "not trusted");
+    await assertRejects(() => check(filesOf(ground, leaf)), TlsError, TLS.untrusted);
 
     const [own, between, root] = await Promise.all(
       [leaf.cert, middle.ca, ours.ca].map((path) => Deno.readTextFile(path)),
@@ -167,7 +166,7 @@ Deno.test("a chain over an intermediate authority is followed, and its parts may
 
     const forPostgres = (ca: string) => check({ ...filesOf(ground, { ...leaf, ca }), section: "postgresql" });
     await forPostgres(both);
-    await assertRejects(() => forPostgres(middle.ca), TlsError, "not trusted");
+    await assertRejects(() => forPostgres(middle.ca), TlsError, TLS.untrusted);
   }));
 
 /** An authority whose certificate another one has signed. */
@@ -240,7 +239,7 @@ Deno.test("a store loads usable certificates, and otherwise keeps its current on
       await store.poll();
       assertEquals(changes, 1);
       assertEquals(store.current().cert, await Deno.readTextFile(good.cert));
-      assertEquals(lines().at(-1), 'info New certificates for peers are in use subject="CN=next"');
+      assertEquals(lines().at(-1), TLS.reloadedLogLine);
     });
   }));
 
@@ -248,7 +247,7 @@ Deno.test("a store opens with an expired certificate, and logs an error", () =>
   withGround(async (ground) => {
     await withStore(ground, await ground.ours.issue("old", { lifeMs: -HOUR_MS }), async ({ lines, store }) => {
       await store.poll();
-      assertMatch(lines().join("\n"), /^error Starting with .* expired on .*$/);
+      assertMatch(lines().join("\n"), TLS.startingExpired);
     });
   }));
 

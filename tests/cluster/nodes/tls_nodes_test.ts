@@ -10,6 +10,7 @@ import {
   withCertificates,
 } from "../../kits/certificates/mod.ts";
 import { type ClusterOptions, okValue, until, withCluster } from "../../kits/nodes/mod.ts";
+import { TLS } from "../../wording/patterns/tls.ts";
 
 /** Flags by which every node has a certificate of its own, of one authority, in `directory`. */
 function peersOverTls(directory: string): ClusterOptions {
@@ -96,7 +97,7 @@ Deno.test("certificates may expire under streams, and renewed ones are taken whi
       const restarted = cluster.node(3);
       await restarted.terminate();
       restarted.restart();
-      await until(() => assertMatch(restarted.process().output(), /expired on[^]*Serving the API/), {
+      await until(() => assertMatch(restarted.process().output(), TLS.servingDespiteExpiry), {
         what: "a node starts with its expired certificate",
       });
       assert((await restarted.client.put("a", "rejected")).kind !== "ok");
@@ -106,7 +107,7 @@ Deno.test("certificates may expire under streams, and renewed ones are taken whi
         await replaceFiles(files, present(short[at], "what it renews"));
       }
       for (const node of cluster.nodes) {
-        await until(() => /New certificates for peers are in use/.test(node.output()) || null, {
+        await until(() => TLS.reloaded.test(node.output()) || null, {
           what: `node ${node.id} uses its renewed certificate`,
         });
       }

@@ -5,6 +5,7 @@ import { allocatePorts } from "../../kits/base/ports.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
 import { type InitMachine, joinTokensIn, openInitShell } from "../../kits/nodes/init_kit.ts";
 import { type ManagedProcess, until } from "../../kits/nodes/mod.ts";
+import { WEBHOOK } from "../../wording/patterns/webhook.ts";
 
 interface Received {
   readonly headers: Headers;
@@ -71,20 +72,20 @@ Deno.test("docs/guides/alerts.md holds on a cluster made by init", async (t) => 
       ! pgraft ctl webhook set http://127.0.0.1:${allocatePorts(1)[0]}/hidden-key
       pgraft ctl webhook show`,
     );
-    assertMatch(refusals, /must begin with https.*Connection refused.*Nothing was changed.*There is no webhook/s);
+    assertMatch(refusals, WEBHOOK.setupErrors);
     const set = await at(one, docBlock("docs/guides/alerts.md#set", { "https://chat.example.com/hooks/KEY": url }));
     secret = /whsec_\S+/.exec(set)?.[0] ?? "";
     await add(three, "cedar");
     const tested = await at(three, docBlock("docs/guides/alerts.md#test"));
-    await told(/^\[shop\] this is a test from cedar/);
+    await told(WEBHOOK.test);
     assert(!/hidden-key/.test(refusals + set + tested) && !tested.includes(secret));
   });
 
   await t.step("a webhook that hangs holds up no switchover, and is a finding", async () => {
     status = "hang";
     await at(one, "pgraft ctl switchover birch --yes");
-    await told(/birch is the primary after a switchover from ash/, "hang");
-    await until(async () => assertMatch(await at(one, "pgraft ctl status || true"), /the webhook fails/), {
+    await told(WEBHOOK.switchoverToBirch, "hang");
+    await until(async () => assertMatch(await at(one, "pgraft ctl status || true"), WEBHOOK.failing), {
       what: "the finding is shown",
       longestPauseMs: 5000,
     });
@@ -94,30 +95,30 @@ Deno.test("docs/guides/alerts.md holds on a cluster made by init", async (t) => 
     await Promise.all([one, two, three].map(kill));
     status = 200;
     start(three);
-    await told(/problem: cedar has no leader/);
+    await told(WEBHOOK.noLeader);
   });
 
   await t.step("a message outlasts the restart of all nodes, with its ID", async () => {
     start(one);
-    const [first, again] = [await told(/after a switchover/, "hang"), await told(/after a switchover/)];
+    const [first, again] = [await told(WEBHOOK.switchover, "hang"), await told(WEBHOOK.switchover)];
     assertEquals([again.body, again.headers.get("webhook-id")], [first.body, first.message.id]);
-    await told(/this is over: cedar has no leader/);
+    await told(WEBHOOK.noLeaderResolved);
   });
 
   await t.step("a failover is told, and a dead node until it is back", async () => {
-    await told(/pgraft on birch does not answer\. Check/);
+    await told(WEBHOOK.nodeUnreachable);
     await at(two, "pgraft stop --postgres");
-    await told(/is the primary after a failover from birch/);
+    await told(WEBHOOK.failover);
     start(two);
-    await told(/this is over: pgraft on birch does not answer/);
+    await told(WEBHOOK.nodeUnreachableResolved);
   });
 
   await t.step("messages, ctl and the log use names, also for a member that was removed", async () => {
     await settled(one);
     const said = await at(one, "pgraft ctl nodes remove birch --yes; pgraft ctl explain; pgraft ctl history --wide");
-    assertMatch(said, /birch is no longer a member.*cedar.*switchover +ash +birch/s);
+    assertMatch(said, WEBHOOK.namesInHistory);
     for (const text of [said, ...received.map(({ message }) => message.text)]) assert(!/nodes? \d/i.test(text), text);
-    assertMatch(running.get(three)?.output() ?? "", /, leader (ash|cedar) /);
+    assertMatch(running.get(three)?.output() ?? "", WEBHOOK.leaderName);
   });
 
   await t.step("all was signed, no secret was logged, and off forgets it", async () => {

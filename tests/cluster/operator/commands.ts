@@ -7,6 +7,9 @@ import { ctlSocketOf, runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts
 import type { PgCluster, PgNode } from "../../kits/postgres/mod.ts";
 import { type ClusterStep, stepsUnderLoad } from "../../kits/postgres/scenario_kit.ts";
 import { openTerminal } from "../../kits/terminal/mod.ts";
+import { CTL } from "../../wording/patterns/ctl.ts";
+import { FAILOVER } from "../../wording/patterns/failover.ts";
+import { HEALTH } from "../../wording/patterns/health.ts";
 
 const WORK_TIMEOUT_MS = 120_000;
 
@@ -54,11 +57,11 @@ async function changesNothing(cluster: PgCluster): Promise<void> {
       "maintenance primary on",
     ]
   ) {
-    assertMatch(await runCtl(cluster, `--dry-run ${line} --yes`), /nothing was changed/);
-    await refuses(cluster, line, /not a terminal/);
+    assertMatch(await runCtl(cluster, `--dry-run ${line} --yes`), CTL.nothingChangedClause);
+    await refuses(cluster, line, CTL.notTerminal);
   }
-  await refuses(cluster, "switchover primary --dry-run", /is the primary/);
-  await refuses(cluster, "--cluster-name other switchover --yes", /another cluster/);
+  await refuses(cluster, "switchover primary --dry-run", FAILOVER.isPrimary);
+  await refuses(cluster, "--cluster-name other switchover --yes", CTL.otherCluster);
   assertEquals(cluster.nodes.map((node) => node.postmaster()), before);
 }
 
@@ -92,8 +95,8 @@ async function makesUsers(cluster: PgCluster): Promise<void> {
   assertMatch(await runCtl(cluster, "user list"), /\nbob +no +no +yes/);
   assertMatch(await runCtl(cluster, "database list"), /\na"; b +bob/);
   await refuses(cluster, "user create bob", /already exists/);
-  await refuses(cluster, "user password pgraft_1 --yes", /managed by pgraft/);
-  await refuses(cluster, "query 'select pg_terminate_backend(pg_backend_pid())'", /not known whether/);
+  await refuses(cluster, "user password pgraft_1 --yes", CTL.managedRole);
+  await refuses(cluster, "query 'select pg_terminate_backend(pg_backend_pid())'", CTL.outcomeUnknown);
   assert(cluster.nodes.every((node) => !node.serverLog().includes("SCRAM-SHA-256$")));
 }
 
@@ -126,10 +129,10 @@ async function promptsInTerminal(cluster: PgCluster): Promise<void> {
     { directory: cluster.root, env: { PGRAFT_API: ctlSocketOf(cluster) } },
   );
   const dialogue = [
-    [/all others end. *\nGo on/, "n"],
-    [/Nothing was done *\nNew password:/, "hidden"],
-    [/Again:/, "hidden"],
-    [/Password of ann:/, "hidden"],
+    [CTL.sessionsEndPrompt, "n"],
+    [CTL.declinedThenPasswordPrompt, "hidden"],
+    [CTL.repeatPasswordPrompt, "hidden"],
+    [CTL.passwordPrompt, "hidden"],
     [/postgres=>$/, "selec 1; "],
     [/syntax error.*\npostgres=>$/, "select user, length('; "],
     [/postgres->$/, "'); "],
@@ -144,9 +147,9 @@ async function promptsInTerminal(cluster: PgCluster): Promise<void> {
 
 async function schedules(cluster: PgCluster): Promise<void> {
   const after = (seconds: number): string => new Date(Date.now() + seconds * 1000).toISOString();
-  await refuses(cluster, "restart --at 2020-01-01T03:00Z --yes", /within the next year/);
+  await refuses(cluster, "restart --at 2020-01-01T03:00Z --yes", CTL.scheduleTooFar);
   await runCtl(cluster, `restart --at ${after(3600)} --force`);
-  assertMatch(await runCtl(cluster, "job cancel restart"), /Cancelled before/);
+  assertMatch(await runCtl(cluster, "job cancel restart"), CTL.jobCancelled);
   const { id } = await aStandby(cluster);
   const job = JSON.parse(await runCtl(cluster, `switchover ${id} --at ${after(5)} --wait --yes --json`));
   const { history: [record] } = JSON.parse(await runCtl(cluster, "history --json"));
@@ -164,13 +167,13 @@ async function restartsWithoutOperator(cluster: PgCluster): Promise<void> {
       what: `the job is ${text}`,
       timeoutMs: WORK_TIMEOUT_MS,
     });
-  await shows(/at once +running/);
+  await shows(CTL.jobRunning);
   interrupt();
-  await refuses(cluster, "restart --all --yes", /is under way/);
+  await refuses(cluster, "restart --all --yes", CTL.jobInProgress);
   assertEquals((await first).code, 130);
   await runCtl(cluster, "transfer");
-  await shows(/at once +(done|failed)/);
-  assertMatch(await runCtl(cluster, "schedule"), /at once +done/);
+  await shows(CTL.jobEnded);
+  assertMatch(await runCtl(cluster, "schedule"), CTL.jobDone);
   for (const node of cluster.nodes) {
     await until(async () => assertEquals((await node.query("show max_connections")).rows, [["61"]]), {
       what: "the lower limit applies",
@@ -179,12 +182,12 @@ async function restartsWithoutOperator(cluster: PgCluster): Promise<void> {
 }
 
 async function stopsAndStarts(cluster: PgCluster): Promise<void> {
-  assertMatch(await runCtl(cluster, "restart --role standby --force"), /^Restarted node\d, node\d\n$/);
+  assertMatch(await runCtl(cluster, "restart --role standby --force"), CTL.standbysRestarted);
   await runCtl(cluster, "health --wait -t 60");
   const { primary } = await cluster.settled();
   await runCtl(cluster, "cluster stop --node=primary --force");
   await assertRejects(() => primary.query("select"));
-  await refuses(cluster, "stop primary --yes", new RegExp(`PostgreSQL on node${primary.id} `));
+  await refuses(cluster, "stop primary --yes", CTL.postgresOn(primary.id));
   await refuses(cluster, `restart ${primary.id} --yes`, /ctl nodes start/);
   await runCtl(cluster, "query 'create table meanwhile ()'");
   assertEquals(primary.postmaster(), null);
@@ -195,10 +198,10 @@ async function pauses(cluster: PgCluster): Promise<void> {
   const { epoch } = await cluster.settled();
   await runCtl(cluster, "pause --wait");
   const { primary } = await cluster.settled();
-  await refuses(cluster, `nodes remove ${primary.id % 3 + 1} --yes`, /During a pause/);
+  await refuses(cluster, `nodes remove ${primary.id % 3 + 1} --yes`, CTL.paused);
   await primary.kill();
   const api = ctlSocketOf(cluster, primary.id % 3 + 1);
-  await until(async () => assertMatch((await runMain(["ctl", "--api", api, "health"])).out, /does not answer/), {
+  await until(async () => assertMatch((await runMain(["ctl", "--api", api, "health"])).out, HEALTH.unreachable), {
     what: "the loss is noticed",
   });
   assertEquals((await cluster.history())[0]?.epoch, epoch);

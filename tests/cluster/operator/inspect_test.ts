@@ -18,6 +18,10 @@ import {
 } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 import { needing } from "../../kits/programs.ts";
+import { CTL } from "../../wording/patterns/ctl.ts";
+import { HEALTH } from "../../wording/patterns/health.ts";
+import { MEMBERS } from "../../wording/patterns/members.ts";
+import { SERVE } from "../../wording/patterns/serve.ts";
 
 /** The operator sits at `near`, a standby, so all that concerns the primary crosses the peer connection. */
 interface Scene {
@@ -66,10 +70,10 @@ async function start(client: WireConnection, sql: string): Promise<{ pid: number
 async function readsLogs(scene: Scene): Promise<void> {
   const { primary } = scene;
   const log = (text: string): Promise<unknown> => primary.query(`do $$ begin raise log '%', ${text}; end $$`);
-  await shows(scene, "logs -n 1000", `Serving the API.*${scene.near.agent.api}`);
-  await shows(scene, `logs node${primary.id} -n 1000`, `Serving the API.*${primary.agent.api}`);
+  await shows(scene, "logs -n 1000", SERVE.apiReadyAt(scene.near.agent.api));
+  await shows(scene, `logs node${primary.id} -n 1000`, SERVE.apiReadyAt(primary.agent.api));
   assertEquals(JSON.parse(await shows(scene, "logs 2 -n 3 --json", /exit 0$/)).lines.length, 3);
-  await shows(scene, "logs 9", /Node 9 is not a member/, /exit 1$/);
+  await shows(scene, "logs 9", MEMBERS.node9Unknown, /exit 1$/);
   await log("'first' || chr(27)");
   let out = "";
   let interrupt = (): void => {};
@@ -112,11 +116,11 @@ async function resolvesLock(scene: Scene): Promise<void> {
       headers: { "content-type": "application/json" },
       body: JSON.stringify({ pid, start: "1.5" }),
     });
-    assertMatch(await stale.text(), /has ended or moved on/);
-    await shows(scene, `${kind} ${primary.id} ${pid}`, /give --yes/, /exit 2$/);
+    assertMatch(await stale.text(), CTL.sessionGone);
+    await shows(scene, `${kind} ${primary.id} ${pid}`, CTL.needsYes, /exit 2$/);
     await shows(scene, `${kind} ${primary.id} ${pid} --dry-run`, /select pg_advisory_lock/, /exit 0$/);
   }
-  await shows(scene, `cancel ${primary.id} ${held.pid} --yes`, /runs no statement/, /exit 1$/);
+  await shows(scene, `cancel ${primary.id} ${held.pid} --yes`, CTL.sessionIdle, /exit 1$/);
   assertEquals(JSON.parse((await tryCtl(scene, `cancel ${primary.id} ${pid} --yes --json`)).out).pid, pid);
   assertMatch(await outcome, /^failed: .*canceling statement/);
   assertEquals(
@@ -126,7 +130,7 @@ async function resolvesLock(scene: Scene): Promise<void> {
   await waiter.query("select pg_advisory_lock(1)");
   const own = await primary.query("select pid from pg_stat_activity where application_name like 'pgraft%'");
   for (const [pid] of own.rows) {
-    await shows(scene, `terminate ${primary.id} ${pid} --yes`, /No client of node/);
+    await shows(scene, `terminate ${primary.id} ${pid} --yes`, CTL.unknownSession);
   }
 }
 
@@ -154,9 +158,9 @@ async function sparesWaitingCommit(scene: Scene): Promise<void> {
     const { pid, outcome } = await start(client, "create table waits ()");
     await shows(scene, "session list --view waiting", `${pid} .* wait standbys`);
     const refused = await tryCtl(scene, `cancel ${primary.id} ${pid} --yes`);
-    assertMatch(refused.err, /waits for its standbys.*\(conflict\)/);
+    assertMatch(refused.err, CTL.cancelRefusedDuringCommit);
     const { out } = await tryCtl(scene, `terminate ${primary.id} ${pid} --yes`);
-    assertMatch(out, /Its commit is not rolled back/);
+    assertMatch(out, CTL.commitNotRolledBack);
     assertMatch(await outcome, /^failed/);
     await until(() => primary.query("table waits"), { what: "others read the commit" });
   } finally {
@@ -174,7 +178,7 @@ async function sparesCommittingLoop(scene: Scene): Promise<void> {
   const refusal = (await tryCtl(scene, `cancel ${primary.id} ${pid} --yes`)).err;
   await primary.query(`select pg_terminate_backend(${pid})`);
   await outcome;
-  assertMatch(refusal, /may be about to commit/);
+  assertMatch(refusal, CTL.sessionMayCommit);
 }
 
 async function keepsRights(scene: Scene): Promise<void> {
@@ -191,7 +195,7 @@ async function keepsRights(scene: Scene): Promise<void> {
       files: { [ca]: Deno.readTextFileSync(ca) },
     });
   await until(async () => {
-    assertMatch((await asReader("session list")).out, new RegExp(`${pid} .*for administrators`));
+    assertMatch((await asReader("session list")).out, CTL.queryHidden(pid));
     assertEquals((await asReader("session list --json")).out.match(/private/), null);
     for (const line of ["logs", "doctor", "report -", `terminate ${primary.id} ${pid} --yes`]) {
       assertMatch((await asReader(line)).err, /forbidden/);
@@ -239,8 +243,8 @@ async function findsReadOnlyDefault(scene: Scene): Promise<void> {
   const { primary } = scene;
   const mend = async (): Promise<void> => {
     const [finding] = await untilProblems(scene, `read_only ${primary.id}`);
-    await shows(scene, "status", /^Reads work on node\d, but writes are refused/);
-    await shows(scene, "explain", /writes are refused/);
+    await shows(scene, "status", HEALTH.readOnlySummary);
+    await shows(scene, "explain", HEALTH.writesRefused);
     await untilResponse(scene.near, "/api/v1/cluster/status", v.object({ status: v.literal("degraded") }), () => {});
     await runWithoutPassword(primary, present(finding, "a finding").command);
     await untilProblems(scene);
@@ -264,7 +268,7 @@ async function namesHiddenWarnings(scene: Scene): Promise<void> {
       assertEquals(named.map(({ title }) => title.split(" from ")[1]), expected);
       return named;
     }, { what: `health names ${expected}`, ...POLLING });
-  const findings = await untilNamed("all sessions", '"Quiet"', 'all in database "template1"');
+  const findings = await untilNamed(HEALTH.allSessions, '"Quiet"', 'all in database "template1"');
   for (const { command } of findings) await runWithoutPassword(primary, command);
   await untilNamed();
 }
@@ -275,7 +279,7 @@ async function namesFrozenReceiver(scene: Scene): Promise<void> {
   Deno.kill(pid, "SIGSTOP");
   try {
     await untilProblems(scene, `server ${far.id}`);
-    await shows(scene, "status", `node${far.id} +\\S+ +standby +running`, /gets no confirmations/);
+    await shows(scene, "status", `node${far.id} +\\S+ +standby +running`, HEALTH.commitsUnconfirmed);
   } finally {
     Deno.kill(pid, "SIGCONT");
   }
@@ -308,7 +312,7 @@ async function reportsWithoutSecrets(scene: Scene): Promise<void> {
   );
   await runBesideNode(near.agent, docBlock("docs/disasters/troubleshooting.md#report", { "report.json": file }));
   assertEquals(present((await Deno.stat(file)).mode, "a mode") & 0o777, 0o600);
-  await shows(scene, `report ${file}`, /does not exist yet/, /exit 1$/);
+  await shows(scene, `report ${file}`, CTL.notCreatedYet, /exit 1$/);
   const text = await until(async () => {
     await Deno.remove(file);
     assertEquals(JSON.parse((await tryCtl(scene, `report ${file} --json`)).out), { file, missing: [] });
@@ -341,7 +345,7 @@ async function blamesDeadPrimary(scene: Scene): Promise<void> {
     const [silent] = await untilProblems(scene, `silent ${primary.id}`, "paused null");
     assertEquals(silent?.consequences.map(({ code }) => code), ["not_writable", "server", "server"]);
   }, { what: "the dead primary has its consequences" });
-  await shows(scene, "status", /does not answer.*Consequences: clients can't write/);
+  await shows(scene, "status", HEALTH.primaryUnreachable);
   await shows(scene, "metrics", /^(?=[^]*\npgraft_cluster_writable 0)[^]*code="not_writable".*cause="silent"/);
   primary.restart();
 }
@@ -365,12 +369,12 @@ async function measuresBeforeAnswering(scene: Scene): Promise<void> {
 async function worksWithOneNode(scene: Scene): Promise<void> {
   const { primary, near, far } = scene;
   await far.kill();
-  const sentence = `node${far.id} does not answer`;
+  const sentence = HEALTH.nodeUnreachable(far.id);
   for (const line of [`logs ${far.id}`, "session list", "replication slots", "doctor", `cancel ${far.id} 1 --yes`]) {
     await shows(scene, line, sentence, /exit 1$/);
   }
   await primary.kill();
-  await shows(scene, "doctor", /no majority/, /clocks +incomplete/);
+  await shows(scene, "doctor", HEALTH.noQuorum, /clocks +incomplete/);
   await untilProblems(scene, "no_majority null", "paused null");
   await shows(scene, "session list", sentence, /exit 1$/);
   const file = join(scene.cluster.root, "alone.json");

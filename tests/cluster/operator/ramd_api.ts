@@ -11,6 +11,8 @@ import { until } from "../../kits/nodes/mod.ts";
 import { curlNode, healthyPair, untilMetricLines, untilResponse } from "../../kits/postgres/foreign_api_kit.ts";
 import type { PgCluster, PgNode } from "../../kits/postgres/mod.ts";
 import { checkExposition } from "../../kits/server/observe/exposition.ts";
+import { CTL } from "../../wording/patterns/ctl.ts";
+import { FAILOVER } from "../../wording/patterns/failover.ts";
 
 /** The names that the queries of RAM's two dashboards use, without `ramd_`. */
 const DASHBOARD_NAMES = `cluster_has_quorum cluster_nodes_total cluster_nodes_healthy node_health_score node_healthy
@@ -79,7 +81,7 @@ async function refusesWrongRoutes(cluster: PgCluster): Promise<void> {
 async function promotes(cluster: PgCluster): Promise<void> {
   const { primary, standby } = await healthyPair(cluster);
   const { error } = await ask(standby, `POST promote/${primary.id}`, 409);
-  assertMatch(String(error), /is the primary/);
+  assertMatch(String(error), FAILOVER.isPrimary);
   await ask(standby, `POST demote/${standby.id}`, 409);
   const done = await ask(standby, `POST promote/${standby.id}`, 200);
   assertEquals([done.promoted_node_id, done.demoted_node_id], [standby.id, primary.id]);
@@ -140,7 +142,7 @@ async function feedsDashboards(cluster: PgCluster): Promise<void> {
 
 async function refusesBootstrap(cluster: PgCluster): Promise<void> {
   const { error } = await ask(cluster.node(1), "POST bootstrap/primary", 409, {});
-  assertMatch(String(error), /has a database already/);
+  assertMatch(String(error), CTL.alreadyBootstrapped);
 }
 
 async function reloadsFile(cluster: PgCluster): Promise<void> {

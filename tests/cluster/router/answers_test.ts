@@ -7,6 +7,7 @@ import { writersOf } from "../../kits/postgres/router_kit.ts";
 import { LONG_TIMEOUT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.ts";
 import { openTestSession, OVER_TLS, withSessionCluster } from "../../kits/postgres/session_kit.ts";
 import { startStandaloneRouter } from "../../kits/postgres/standalone_router.ts";
+import { ROUTER } from "../../wording/patterns/router.ts";
 
 const WAITING = "from pg_stat_activity where wait_event = 'SyncRep' and query like 'insert%'";
 
@@ -35,7 +36,7 @@ async function obeysRevocationBesideGoneNodes(cluster: PgCluster): Promise<void>
   await using router = await startStandaloneRouter(cluster, "old", `--api=${apis.map((one) => `https://${one}`)}`);
   await using session = await openTestSession(router.readWrite);
   await runCtl(cluster, "token revoke old");
-  assertMatch(await session.ended(), /refuses this router's token/);
+  assertMatch(await session.ended(), ROUTER.tokenRefused);
 }
 
 async function servesBesideLockedDatabase(cluster: PgCluster): Promise<void> {
@@ -60,7 +61,7 @@ async function ignoresEndedSessions(cluster: PgCluster): Promise<void> {
   using idle = await connectPostgres({ place: writersOf(primary) });
   const { rows } = await idle.query("select pg_backend_pid()");
   await primary.query(`select pg_terminate_backend(${rows[0]?.[0]}, 10000)`);
-  assertNotMatch(await runCtl(cluster, "switchover --dry-run"), /does not end its transaction/);
+  assertNotMatch(await runCtl(cluster, "switchover --dry-run"), ROUTER.openTransaction);
 }
 
 async function outlivesAllAgents(cluster: PgCluster): Promise<void> {

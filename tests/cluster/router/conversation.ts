@@ -24,6 +24,7 @@ import {
   type WireResult,
 } from "../../kits/postgres/mod.ts";
 import { createScramClient } from "../../kits/postgres/scram_client.ts";
+import { ROUTER } from "../../wording/patterns/router.ts";
 
 /** The messages that answer one request, each as its type and its body. */
 type Answer = RawText[];
@@ -41,8 +42,6 @@ const ALLOWED = {
   /** The router's answer to a cancel names no place in PostgreSQL's source. */
   source: /(?<=\0C57014\0M[^\0]*\0)F.*/s,
 };
-/** An ending that promises that the unanswered request has had no effect. */
-const NOTHING_RAN = /\0H(?:No statement was running|None of it has run)/;
 const SHOWN_STEPS = 8;
 
 /** One of a conversation's two sessions. */
@@ -223,7 +222,7 @@ export class Conversation {
       `Ended after ${rest.length} messages: ${shown(ending)}`,
     );
     this.#outcomes.push(await this.#contents(this.reference));
-    if (!exchange.unblock && !NOTHING_RAN.test(ending)) {
+    if (!exchange.unblock && !ROUTER.safeToRetryHint.test(ending)) {
       const requests = exchange.requests.slice(answered, answered + 1);
       const { whole: [expected = []] } = await this.#play(this.reference, { ...exchange, requests });
       const begun = this.#comparable(rest);

@@ -3,6 +3,7 @@ import { present } from "../../../base/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { openTestSession, withSessionCluster } from "../../kits/postgres/session_kit.ts";
+import { ROUTER } from "../../wording/patterns/router.ts";
 
 const PTRACE = { seize: 0x4206, interrupt: 0x4207, detach: 17 };
 /** Only the router's threads have the scheduling policy SCHED_BATCH. This is its field after the thread's name. */
@@ -45,7 +46,7 @@ Deno.test("a router thread that hangs is reported and fails the router's check, 
       using _frozen = freezeRouterThread(agent.process().pid);
       await untilReported(true);
       assertEquals(await Promise.all(["/readyz/router", "/livez", "/primary"].map(statusOf)), [503, 200, 200]);
-      assertStringIncludes(agent.output(), "A thread of the router hangs");
+      assertStringIncludes(agent.output(), ROUTER.threadHangs);
       await primary.query("create table written ()");
     }
     await untilReported(false);

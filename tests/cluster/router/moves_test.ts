@@ -13,6 +13,7 @@ import {
   type TestSession,
   withSessionCluster,
 } from "../../kits/postgres/session_kit.ts";
+import { ROUTER } from "../../wording/patterns/router.ts";
 
 const SERVER = "select inet_server_port()";
 const REPLAN = "cached plan must not change result type";
@@ -102,7 +103,7 @@ async function endsOrServesLocalStatements(cluster: PgCluster): Promise<void> {
     const first = await use(one).catch(messageOf);
     if (first === "42") continue;
     assertEquals(first, REPLAN);
-    assertMatch(await use(one).catch(messageOf), /could not be prepared as it was/);
+    assertMatch(await use(one).catch(messageOf), new RegExp(ROUTER.prepareFailed));
     await one[0].ended();
   }
 }
@@ -195,7 +196,7 @@ async function looksAtDeferrableSession(cluster: PgCluster): Promise<void> {
   await using writer = await open(cluster);
   await reader.value("set session characteristics as transaction isolation level serializable, read only, deferrable");
   await writer.client.query("begin isolation level serializable; create table serial_rows as select 1");
-  assertMatch((await tryCtl(cluster, "switchover --dry-run")).out, /1 would move and 1 would end/);
+  assertMatch((await tryCtl(cluster, "switchover --dry-run")).out, ROUTER.oneMovesOneEnds);
   await writer.value("commit");
   await switchOverAndSettle(cluster);
   assertEquals(await reader.value("show transaction_deferrable"), "on");
@@ -227,7 +228,7 @@ async function looksWithoutHarm(cluster: PgCluster): Promise<void> {
       const beganMs = performance.now();
       const { out, err } = await tryCtl(cluster, command);
       const tookMs = Math.round(performance.now() - beganMs);
-      const said = /^(?:Of the routers|sessions ).*(?:\n .*)*/m.exec(out)?.[0];
+      const said = ROUTER.sessionSummary.exec(out)?.[0];
       await printToTerminal(`${command} with ${what}, ${tookMs} ms:\n${said}\n`);
       assert(said, out + err);
       for (const session of sessions) await assertOnPrimary(cluster, session);

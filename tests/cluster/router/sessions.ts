@@ -15,6 +15,7 @@ import {
   underPgbench,
 } from "../../kits/postgres/session_kit.ts";
 import { movesOrEndsAsDocumented } from "./states.ts";
+import { ROUTER } from "../../wording/patterns/router.ts";
 
 const SERVER = "select inet_server_port()";
 const TWICE = { name: "twice", text: "select 2 * $1::int", values: [21] };
@@ -147,7 +148,7 @@ async function showsClientAddresses(cluster: PgCluster): Promise<void> {
   const { client, router } = present(sessions.find(({ application }) => application === "afar"), "the session");
   assertEquals([client, router], ["127.0.0.77", "127.0.0.1"]);
   await assertRejects(() => openTestSession(through.router.readWrite, { ...options, password: "wrong" }));
-  await until(() => /A login failed.*127\.0\.0\.77/.test(through.agent.output()) || null, {
+  await until(() => ROUTER.loginFailed.test(through.agent.output()) || null, {
     what: "the failure is logged",
   });
 }
@@ -163,11 +164,11 @@ async function survivesDryRuns(cluster: PgCluster): Promise<void> {
   await large.value({ name: "large", text: `select 1 -- ${"x".repeat(17e6)}` });
   await migration.client.query("begin; lock table columns");
   const dryRun = (): Promise<string> => runCtl(cluster, "switchover --dry-run");
-  assertStringIncludes(await dryRun(), "1 would move");
+  assertStringIncludes(await dryRun(), ROUTER.oneMoves);
   await migration.client.query("commit");
   assertEquals(await idle.value(read), "1");
   assertEquals(await large.value("show lock_timeout"), "0");
-  assertStringIncludes(await dryRun(), "1 × a session that has more settings or prepared statements");
+  assertStringIncludes(await dryRun(), ROUTER.oneWithTooMuchState);
 }
 
 async function keepsCancelKeys(cluster: PgCluster): Promise<void> {
@@ -198,10 +199,10 @@ async function rejectsReadAfter(cluster: PgCluster): Promise<void> {
   await assertRejects(
     () => openTestSession(cluster.node(1).router.readOnly, { options, ...OVER_TLS }),
     Error,
-    "was removed",
+    ROUTER.nodeRemoved,
   );
   for (const name of ["router.read_after", "pgraft.read_after"]) {
-    await assertRejects(() => runCtl(cluster, `config set ${name}=latest`), Error, "use the read-write port");
+    await assertRejects(() => runCtl(cluster, `config set ${name}=latest`), Error, ROUTER.useReadWritePort);
   }
 }
 
@@ -221,7 +222,7 @@ async function endsInFailover(cluster: PgCluster): Promise<void> {
   await using session = await openTestSession((await anyStandby(cluster)).router.readWrite);
   await session.value("begin");
   primary.freeze();
-  await assertRejects(() => session.value("commit"), Error, "the connection to the server is lost");
+  await assertRejects(() => session.value("commit"), Error, ROUTER.serverConnectionLost);
   primary.thaw();
 }
 

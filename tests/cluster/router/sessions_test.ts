@@ -14,6 +14,7 @@ import {
   underPgbench,
   withSessionCluster,
 } from "../../kits/postgres/session_kit.ts";
+import { ROUTER } from "../../wording/patterns/router.ts";
 
 const SWITCHOVERS = Number(Deno.env.get("SWITCHOVERS") ?? 100);
 /** Three pools, two frameworks and pgbench's six make more than 200 sessions. */
@@ -109,7 +110,7 @@ async function changeAgainAndAgain(cluster: PgCluster): Promise<void> {
     await long.client.query("begin; insert into turns values ('never committed', 1)");
     assertStringIncludes(
       await runCtl(cluster, "switchover --dry-run"),
-      "1 × a session that does not end its transaction",
+      ROUTER.oneWithOpenTransaction,
     );
     await switchOverAndSettle(cluster);
     assertMatch(await long.ended(), OPEN_TRANSACTION_END);

@@ -19,6 +19,7 @@ import {
   type StandaloneRouter,
   startStandaloneRouter,
 } from "../../kits/postgres/standalone_router.ts";
+import { ROUTER } from "../../wording/patterns/router.ts";
 
 const TURN_MS = 20;
 const SLEEPERS = "select count(*) from pg_stat_activity where wait_event = 'PgSleep'";
@@ -70,10 +71,10 @@ async function endsBetweenTransactions(cluster: PgCluster): Promise<void> {
   await using stuck = await openTestSession(router.readWrite, OVER_TLS);
   for (const session of [busy, stuck]) await session.value("begin");
   await startDrain(router);
-  assertMatch(await idle.ended(), /this router is stopping/);
+  assertMatch(await idle.ended(), ROUTER.stopping);
   assertEquals(await busy.value("select 1"), "1");
   await busy.value("commit");
-  assertMatch(await busy.ended(), /this router is stopping/);
+  assertMatch(await busy.ended(), ROUTER.stopping);
   router.terminate();
   assertEquals(await router.exitCode, 0);
 }
@@ -155,7 +156,7 @@ async function followsItsFiles(cluster: PgCluster): Promise<void> {
   await mount();
   const files = [`--ca-file=${link}/ca.crt`, `--tls-cert=${link}/router.crt`, `--tls-key=${link}/router.key`];
   await using router = await spawnStandaloneRouter(cluster, "renewed", ...files);
-  await until(() => /waits for a node that gives it routes; https:.*certificate/.test(router.log()) || null, {
+  await until(() => ROUTER.waitingOnBadCertificate.test(router.log()) || null, {
     what: "it says why it waits",
   });
   assertEquals(await router.isReady(), false);

@@ -14,6 +14,8 @@ import {
   switchOverAndSettle,
   type TestSession,
 } from "../../kits/postgres/session_kit.ts";
+import { ROUTER } from "../../wording/patterns/router.ts";
+import { SESSION_MOVE } from "../../wording/patterns/session_move.ts";
 
 interface StateCase {
   /** Set up by the superuser. With it the case has a database of its own, and only the long run has time for most. */
@@ -110,42 +112,45 @@ const CASES: Readonly<Record<string, readonly StateCase[]>> = {
     {
       database: HELPER,
       session: ["select set_context('unit', 'b')"],
-      ends: /computed name.*function public.set_context/,
+      ends: SESSION_MOVE.computedNameInSetContext,
     },
-    { session: ["select set_config('ctx.' || 'unit', 'b', false)"], ends: /computed name/ },
-    { session: [{ text: "select set_config($1, $2, true)", values: ["app.bound", "b"] }], ends: /computed name/ },
+    { session: ["select set_config('ctx.' || 'unit', 'b', false)"], ends: SESSION_MOVE.computedName },
+    {
+      session: [{ text: "select set_config($1, $2, true)", values: ["app.bound", "b"] }],
+      ends: SESSION_MOVE.computedName,
+    },
     {
       database:
         "create function enter(k text) returns void language plpgsql as $$ begin EXECUTE E'\\nSET ctx.' || k || ' = 1'; end $$",
       session: [],
-      ends: /computed name.*function public.enter/,
+      ends: SESSION_MOVE.computedNameInEnter,
     },
     {
       database:
         "create function enter(k text) returns void language plpgsql as $$ begin execute 'set local.' || k; end $$",
       session: [],
-      ends: /computed name.*function public.enter/,
+      ends: SESSION_MOVE.computedNameInEnter,
     },
     {
       database: "create function run(q text) returns void language plpgsql as $$ begin execute q || ';'; end $$",
       session: ["select run('set ctx.unit = 1')"],
-      ends: /computed name.*function public.run/,
+      ends: SESSION_MOVE.computedNameInRun,
     },
   ],
   "Changed defaults": [
-    { session: [], later: "alter role % set search_path = a", ends: /other defaults.*search_path/ },
+    { session: [], later: "alter role % set search_path = a", ends: SESSION_MOVE.searchPathDefault },
     {
       session: ["set role first_name"],
       later: "alter role first_name rename to other_name; create role first_name role %",
-      ends: /other defaults.*role/,
+      ends: SESSION_MOVE.roleDefault,
     },
     {
       database: `create extension pg_trgm; ${declare("similarity_threshold", "0.2").replace("pgraft", "pg_trgm")}`,
       session: ["select 'hello' % 'help'"],
       later: "alter role % set pg_trgm.similarity_threshold = 0.9",
-      ends: /other defaults.*similarity_threshold/,
+      ends: SESSION_MOVE.extensionDefault,
     },
-    { session: [], later: "alter role % set ctx.unit = 'a'", ends: /other defaults.*ctx.unit/ },
+    { session: [], later: "alter role % set ctx.unit = 'a'", ends: SESSION_MOVE.customDefault },
   ],
   "Prepared statements": [
     { session: [], same: NAMED },
@@ -161,11 +166,11 @@ const CASES: Readonly<Record<string, readonly StateCase[]>> = {
   ],
   "`PREPARE` among other statements": [{
     session: ["prepare plus (int) as select $1 + 1; insert into marks values (1)"],
-    ends: /prepared statement.*plus/,
+    ends: SESSION_MOVE.preparedPlus,
   }],
   "A prepared `FETCH`": [{
     session: [CURSOR, { name: "next", text: "/* a page */ FETCH 5 from c" }, "commit"],
-    ends: /prepared statement.*next/,
+    ends: SESSION_MOVE.preparedNext,
   }],
   "Stale prepared statements": [
     { session: [STALE, "alter table wide add m int"], fails: [STALE, REPLAN] },
@@ -174,17 +179,17 @@ const CASES: Readonly<Record<string, readonly StateCase[]>> = {
   "Constants that would be read differently": [
     {
       session: ["prepare day as select '01/02/2026'::date", "set datestyle = dmy"],
-      ends: /prepared statement.*day/,
+      ends: SESSION_MOVE.preparedDay,
     },
-    { session: ["prepare moment as select 'now'::timestamptz"], ends: /prepared statement.*moment/ },
-    { session: ["prepare span as select $$[now,)$$::tstzrange"], ends: /prepared statement.*span/ },
+    { session: ["prepare moment as select 'now'::timestamptz"], ends: SESSION_MOVE.preparedMoment },
+    { session: ["prepare span as select $$[now,)$$::tstzrange"], ends: SESSION_MOVE.preparedSpan },
     {
       session: ["set datestyle = dmy; prepare day as select '01/02/2026'::date; reset datestyle"],
-      ends: /prepared statement.*day/,
+      ends: SESSION_MOVE.preparedDay,
     },
     {
       session: ["set transform_null_equals = on", "prepare nothing as select null::int = null", "reset all"],
-      ends: /prepared statement.*nothing/,
+      ends: SESSION_MOVE.preparedNothing,
     },
   ],
   "Known extensions": [
@@ -206,7 +211,7 @@ const CASES: Readonly<Record<string, readonly StateCase[]>> = {
   "Other extensions and languages": [{
     database: "create function own() returns int language c as 'pg_buffercache', 'pg_buffercache_pages'",
     session: [],
-    ends: /state in its backend.*public.own/,
+    ends: SESSION_MOVE.backendState,
   }],
   "Unreadable state in the backend": [
     { session: ["select setseed(0.5)"], ends: /setseed/ },
@@ -219,38 +224,38 @@ const CASES: Readonly<Record<string, readonly StateCase[]>> = {
     {
       database: "create function plans() returns void language plpgsql as $$ begin load 'auto_explain'; end $$",
       session: [],
-      ends: /LOAD in function public.plans/,
+      ends: SESSION_MOVE.loadInFunction,
     },
   ],
   "Too much state": [
     {
       session: ["select length(set_config('app.large', repeat('x', 20000000), false))"],
-      ends: /more settings or prepared/,
+      ends: SESSION_MOVE.tooMuchState,
     },
   ],
   "Temporary objects, held cursors, advisory locks": [
-    { session: ["create temp table t (n int)"], ends: /temporary table/ },
+    { session: ["create temp table t (n int)"], ends: SESSION_MOVE.temporaryTable },
     {
       isSuperuser: true,
       session: ["select pg_create_physical_replication_slot('mine', true, true)"],
-      ends: /temporary object/,
+      ends: SESSION_MOVE.temporaryObject,
     },
-    { session: ["declare c cursor with hold for select 1"], ends: /cursor with hold/ },
-    { session: ["select pg_advisory_lock(7)"], ends: /advisory lock/ },
+    { session: ["declare c cursor with hold for select 1"], ends: SESSION_MOVE.holdCursor },
+    { session: ["select pg_advisory_lock(7)"], ends: SESSION_MOVE.advisoryLock },
   ],
-  "`LISTEN`": [{ session: ["listen news"], ends: /listens for notifications/ }],
+  "`LISTEN`": [{ session: ["listen news"], ends: SESSION_MOVE.listening }],
   "Unlogged relations with content": [
-    { database: OWN_STAGING, session: [], ends: /unlogged relation.*public.staging/ },
+    { database: OWN_STAGING, session: [], ends: SESSION_MOVE.unloggedTable },
     {
       database: `create table parent (n int primary key); insert into parent values (1); grant all on parent to app;
         create unlogged table child (n int references parent); insert into child values (1)`,
       session: [],
-      ends: /unlogged relation.*public.child/,
+      ends: SESSION_MOVE.unloggedChild,
     },
     {
       database: "create unlogged sequence ids; grant all on ids to app",
       session: ["select nextval('ids')"],
-      ends: /unlogged relation.*public.ids/,
+      ends: SESSION_MOVE.unloggedSequence,
     },
   ],
   "Empty, cached or inaccessible unlogged relations": [
@@ -264,12 +269,12 @@ const CASES: Readonly<Record<string, readonly StateCase[]>> = {
   "`currval` and `lastval`": [
     {
       session: ["select nextval('numbers'), lastval()"],
-      fails: ["select lastval()", "has moved to another server"],
+      fails: ["select lastval()", SESSION_MOVE.moved],
     },
     {
       database: "create sequence s; create view last as select currval('s'); grant all on s, last to app",
       session: ["select nextval('s')"],
-      fails: ["table last", "has moved to another server"],
+      fails: ["table last", SESSION_MOVE.moved],
     },
     {
       session: ["select nextval('numbers'), lastval()", "discard all"],
@@ -280,18 +285,18 @@ const CASES: Readonly<Record<string, readonly StateCase[]>> = {
     database: `create sequence s; grant all on s to app; create function last_id() returns bigint language plpgsql
       as $$ begin return lastval(); exception when others then return null; end $$`,
     session: ["select nextval('s')"],
-    ends: /currval.*function public.last_id/,
+    ends: SESSION_MOVE.currvalInFunction,
   }],
   "Moving turned off": [
-    { session: ["set pgraft.move_sessions = off"], ends: /move_sessions off/ },
-    { session: [], later: "alter role % set pgraft.move_sessions = off", ends: /move_sessions off/ },
+    { session: ["set pgraft.move_sessions = off"], ends: SESSION_MOVE.disabled },
+    { session: [], later: "alter role % set pgraft.move_sessions = off", ends: SESSION_MOVE.disabled },
   ],
   "A changed login": [
-    { session: [], later: "drop role %", ends: /stopped as planned/ },
+    { session: [], later: "drop role %", ends: SESSION_MOVE.plannedStop },
     { session: [], later: "alter role % password 'other'", ends: /password authentication failed/ },
     { session: [], later: "alter role % nologin", ends: /not permitted to log in/ },
   ],
-  "An open transaction": [{ session: ["begin"], ends: /does not end its transaction|administrator command/ }],
+  "An open transaction": [{ session: ["begin"], ends: SESSION_MOVE.openTransactionOrShutdown }],
 };
 
 async function documentedRows(): Promise<string[][]> {
@@ -340,7 +345,7 @@ export async function movesOrEndsAsDocumented(cluster: PgCluster): Promise<void>
     opened.push({ ...one, session, before: one.same ? await session.value(one.same) : "1" });
   }
   const dryRun = await runCtl(cluster, "switchover --dry-run");
-  assertMatch(dryRun, /public.staging in state_\d+: \d/);
+  assertMatch(dryRun, SESSION_MOVE.unloggedTableCount);
   for (const { ends, later } of opened) {
     if (ends && !later) assertMatch(dryRun, ends);
   }
@@ -357,7 +362,7 @@ export async function movesOrEndsAsDocumented(cluster: PgCluster): Promise<void>
     assertEquals(await session.value(same), before, JSON.stringify(same));
     if (fails) await assertRejects(() => session.value(fails[0]), Error, fails[1]);
     if (fails?.[1] === REPLAN) {
-      await assertRejects(() => session.value(fails[0]), Error, "could not be prepared as it was");
+      await assertRejects(() => session.value(fails[0]), Error, ROUTER.prepareFailed);
     }
   }
   using last = await (await cluster.settled()).primary.connect("common");

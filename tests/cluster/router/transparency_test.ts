@@ -16,6 +16,7 @@ import {
   withSessionCluster,
 } from "../../kits/postgres/session_kit.ts";
 import { protocolMessage } from "../../kits/server/router/router_kit.ts";
+import { ROUTER } from "../../wording/patterns/router.ts";
 
 const SERVER = "select inet_server_port()";
 const INSTALL_TIMEOUT_MS = 120_000;
@@ -58,7 +59,7 @@ async function leavesLaggingStandby(cluster: PgCluster): Promise<void> {
   await movable.client.query("RESET ALL;CLOSE ALL; set work_mem = '9MB'");
   await primary.query(WRITE_30_MB);
 
-  assertMatch(await unmovable.ended(), /no longer accepts read-only sessions.*advisory lock/);
+  assertMatch(await unmovable.ended(), ROUTER.drainedWithAdvisoryLock);
   await untilMoved(movable, lagging);
   assertEquals(await movable.value("show work_mem"), "9MB");
   assertEquals(await busy.value(SERVER), `${lagging.port}`);
@@ -175,10 +176,10 @@ async function drainsOnStop(cluster: PgCluster): Promise<void> {
 
   const stopping = node.agent.terminate();
 
-  assertMatch(await idle.ended(), /this router is stopping/);
+  assertMatch(await idle.ended(), ROUTER.stopping);
   assertEquals((await routerOf(node)).drained, true);
   await working.value("commit");
-  for (const session of [working, abandoned]) assertMatch(await session.ended(), /this router is stopping/);
+  for (const session of [working, abandoned]) assertMatch(await session.ended(), ROUTER.stopping);
   await stopping;
   node.restart();
   await (await cluster.settled()).primary.query("table drained");

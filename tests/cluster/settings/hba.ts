@@ -5,6 +5,7 @@ import { okValue, until } from "../../kits/nodes/mod.ts";
 import { untilLogged } from "../../kits/postgres/fault_kit.ts";
 import type { PgNode } from "../../kits/postgres/mod.ts";
 import { CHANGE_TIMEOUT_MS, type PgTestScenario, post, ROWS } from "../../kits/postgres/scenario_kit.ts";
+import { SETTINGS } from "../../wording/patterns/settings.ts";
 
 const WRONG = "host shop app 10.0.0.0/33 scram-sha-256";
 
@@ -43,7 +44,7 @@ export const HBA_SCENARIOS: readonly PgTestScenario[] = [
       const hba = { barred: "host template1 all all reject" };
       const refused = await post(primary, "/v1/config", { hba: { ...hba, office: WRONG } });
       assert(refused.kind === "refused", JSON.stringify(refused));
-      assertMatch(refused.detail, /"office" is wrong: invalid CIDR mask/);
+      assertMatch(refused.detail, SETTINGS.officeRuleInvalid);
 
       const version = await change(primary, { hba, hba_order: ["barred"] });
       await untilLogins(cluster.nodes, /rejects connection/);
@@ -57,13 +58,13 @@ export const HBA_SCENARIOS: readonly PgTestScenario[] = [
     "the last rule can't be removed, and logins that fail otherwise are reported without a failover",
     async ({ cluster, before: { primary, epoch } }) => {
       const last = await post(primary, "/v1/config", { hba: { clients1: null } });
-      assertMatch(JSON.stringify(last), /No client could log in/);
+      assertMatch(JSON.stringify(last), SETTINGS.wouldLockOut);
       const typo = await post(primary, "/v1/config", { hba: { clients1: "hostssl postgrse all all scram-sha-256" } });
-      assertMatch(JSON.stringify(typo), /did you mean postgres/);
+      assertMatch(JSON.stringify(typo), SETTINGS.postgresSuggestion);
 
       // Only a real login finds this: the rules are right, and superusers get in.
       await primary.query("alter role pgraft_login_check connection limit 0");
-      await untilShown(primary, "/v1/explain", /no further client can log in/);
+      await untilShown(primary, "/v1/explain", SETTINGS.lockedOut);
       await primary.query("alter role pgraft_login_check connection limit -1");
       assertEquals((await cluster.settled()).epoch, epoch);
     },
@@ -79,12 +80,12 @@ export const HBA_SCENARIOS: readonly PgTestScenario[] = [
         await Deno.writeTextFile(join(node.dataDir, "office"), address);
       }
       await change(primary, { hba: { office: "host shop app @office scram-sha-256" } });
-      await untilShown(primary, "/v1/config", /is wrong: invalid CIDR mask/);
+      await untilShown(primary, "/v1/config", SETTINGS.invalidCidr);
 
       await Deno.writeTextFile(standby.agent.configFile, `[postgresql.hba]\noffice = ${WRONG}\n`, { append: true });
       await standby.agent.terminate();
       standby.agent.restart();
-      await untilLogged(standby, /differs from the cluster's rules/);
+      await untilLogged(standby, SETTINGS.hbaDiffers);
       await cluster.settled();
       await until(async () => {
         // On a slow machine the other standby may be ahead, and win.
@@ -94,7 +95,7 @@ export const HBA_SCENARIOS: readonly PgTestScenario[] = [
       await ledger.untilAcknowledged(ROWS);
 
       await Deno.writeTextFile(join(standby.dataDir, "office"), "10.0.0.0/8");
-      await untilShown(standby, "/v1/config", /^(?![^]*is wrong)/);
+      await untilShown(standby, "/v1/config", SETTINGS.noInvalidRule);
     },
   ],
 ];

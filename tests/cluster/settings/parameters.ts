@@ -11,6 +11,10 @@ import {
   post,
   ROWS,
 } from "../../kits/postgres/scenario_kit.ts";
+import { CTL } from "../../wording/patterns/ctl.ts";
+import { FAILOVER } from "../../wording/patterns/failover.ts";
+import { ROUTER } from "../../wording/patterns/router.ts";
+import { SETTINGS } from "../../wording/patterns/settings.ts";
 
 async function set(node: PgNode, parameters: Readonly<Record<string, string | null>>): Promise<number> {
   const answer = await post(node, "/v1/config", { parameters });
@@ -75,7 +79,7 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
       await runCtl(cluster, "config set kv_quota=1MB");
       assertMatch(await put(1, "first"), /"ok"/);
       for (const { id } of cluster.nodes) {
-        assertMatch(await put(id, "second"), /store is full/);
+        assertMatch(await put(id, "second"), CTL.kvStoreFull);
       }
       await runCtl(cluster, "config set kv_quota=64MB");
       assertMatch(await put(2, "second"), /"ok"/);
@@ -100,7 +104,7 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
   [
     "what can change while a server runs counts at once, everywhere",
     async ({ cluster }) => {
-      assertMatch(await runCtl(cluster, "config set work_mem=7MB"), /^Version \d+ is in force\n[^\n]*\n$/);
+      assertMatch(await runCtl(cluster, "config set work_mem=7MB"), SETTINGS.versionApplied);
       for (const node of cluster.nodes) {
         assertEquals(await settingOf(node, "work_mem"), "7MB");
         await until(async () => {
@@ -118,22 +122,22 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
       const before = await config(primary);
       for (
         const [parameters, why] of [
-          [{ fsync: "off" }, /lose data/],
+          [{ fsync: "off" }, SETTINGS.dataLossWarning],
           [{ synchronous_commit: "off" }, /synchronous_mode/],
           [{ work_mem: "many" }, /invalid value for parameter "work_mem"/],
           [{ nosuch: "1" }, /unrecognized configuration parameter "nosuch"/],
-          [{ work_men: "1MB" }, /did you mean work_mem/],
-          [{ session_preload_libraries: "auto_explan" }, /"auto_explan".*did you mean auto_explain/],
-          [{ shared_preload_libraries: "pg_stat_statement" }, /did you mean pg_stat_statements/],
+          [{ work_men: "1MB" }, SETTINGS.parameterSuggestion],
+          [{ session_preload_libraries: "auto_explan" }, SETTINGS.autoExplainSuggestion],
+          [{ shared_preload_libraries: "pg_stat_statement" }, SETTINGS.statStatementsSuggestion],
           [{ shared_preload_libraries: "auto_explain", "auto_explain.log_format": "jsno" }, /invalid value/],
           [{ shared_preload_libraries: '"auto_explain,pg_stat_statements"' }, /could not access file/],
           [{ local_preload_libraries: "auto_explain" }, /plugins.auto_explain/],
           [{ client_encoding: "MULE_INTERNAL" }, /invalid value for parameter "client_encoding"/],
           [{ default_tablespace: "nosuch" }, /nosuch/],
-          [{ shared_buffers: "4TB" }, /would not start/],
+          [{ shared_buffers: "4TB" }, SETTINGS.wouldNotStart],
           [{ max_connections: "4" }, /must be less than "?max_connections/],
-          [{ "router.max_lagg": "1MB" }, /did you mean router.max_lag/],
-          [{ "work mem": "1MB" }, /no parameter's name/],
+          [{ "router.max_lagg": "1MB" }, SETTINGS.settingSuggestion],
+          [{ "work mem": "1MB" }, SETTINGS.invalidParameterName],
         ] as const
       ) {
         const answer = await post(primary, "/v1/config", { parameters });
@@ -143,7 +147,7 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
       const stale = { parameters: { work_mem: "9MB" }, expected_version: 1 };
       const late = await post(primary, "/v1/config", stale);
       assert(late.kind !== "ok");
-      assertMatch(late.detail, /decide anew/);
+      assertMatch(late.detail, SETTINGS.versionConflict);
       assertEquals((await config(primary)).version, before.version);
     },
   ],
@@ -166,8 +170,8 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
       for (
         const [given, why] of [
           [{ synchronous_mode: "sync" }, /quorum, strict, off/],
-          [{ maximum_lag_on_failover: "much" }, /a size from/],
-          [{ agent_grace: "1s" }, /no setting of the cluster/],
+          [{ maximum_lag_on_failover: "much" }, SETTINGS.sizeOutOfRange],
+          [{ agent_grace: "1s" }, SETTINGS.notClusterSetting],
         ] as const
       ) {
         const answer = await post(primary, "/v1/config", { cluster: given });
@@ -176,7 +180,7 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
       }
       const misplaced = await post(primary, "/v1/config", { parameters: settled });
       assert(misplaced.kind !== "ok");
-      assertMatch(misplaced.detail, /a setting of pgraft/);
+      assertMatch(misplaced.detail, SETTINGS.notPostgresParameter);
       const both = await post(primary, "/v1/config", {
         parameters: { work_mem: "5MB" },
         cluster: { maximum_lag_on_failover: 4096 },
@@ -219,7 +223,7 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
         assertMatch(await (await node.agent.client.fetchUnauthenticated("/metrics", {})).text(), /^patroni_/m);
         assertEquals(await settingOf(node, "app.tenant"), "7");
       }
-      await assertRejects(() => routedTo(place), Error, "1 sessions already");
+      await assertRejects(() => routedTo(place), Error, ROUTER.sessionLimit);
       assertMatch(await runCtl(cluster, "config export"), /^\[router\]\nmax_connections = 1$/m);
       await runCtl(cluster, "config set --unset api.metrics_aliases --unset router.max_connections --unset app.tenant");
       await routedTo(place);
@@ -232,13 +236,13 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
       await primary.query("alter system set temp_buffers = '9MB'");
       await standby.query("alter system set temp_buffers = '10MB'");
       await standby.query("alter system set geqo_effort = 7");
-      assertMatch((await tryCtl(cluster, "doctor")).out, /ALTER\s+SYSTEM\s+was\s+used[^]*config adopt/);
+      assertMatch((await tryCtl(cluster, "doctor")).out, SETTINGS.alterSystemUsed);
       await runCtl(cluster, "config set geqo_effort=6");
       await runCtl(cluster, "config adopt --yes");
       for (const node of cluster.nodes) {
         assertEquals([await settingOf(node, "temp_buffers"), await settingOf(node, "geqo_effort")], ["9MB", "6"]);
       }
-      assertMatch(await runCtl(cluster, "config adopt"), /has set nothing/);
+      assertMatch(await runCtl(cluster, "config adopt"), SETTINGS.nothingToAdopt);
     },
   ],
   [
@@ -304,9 +308,9 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
       await completeMemberTask(cluster, standby, "restart");
       const { members } = await config(primary);
       const fault = members.find(({ id }) => id === standby.id)?.fault ?? "";
-      assertMatch(fault, /does not start with configuration/);
+      assertMatch(fault, SETTINGS.startFails);
       const later = await tryCtl(cluster, "config set work_mem=6MB");
-      assertMatch(later.out, /refuses it: PostgreSQL does not start/);
+      assertMatch(later.out, SETTINGS.refusedAfterStartFailure);
       const back = await post(primary, "/v1/config/rollback", { version: good });
       assert(back.kind === "ok", JSON.stringify(back));
       const { version } = back.value as { version: number };
@@ -323,7 +327,7 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
     const [record] = await cluster.history();
     assertEquals(record?.kind, "switchover");
     // A server that was stopped on purpose is no failure, and nothing more is asked of it.
-    assert(!/No PostgreSQL runs/.test(cluster.output()));
+    assert(!SETTINGS.noPostgresRunning.test(cluster.output()));
   }],
   [
     "a standby takes a new copy of the data when asked to, the primary never",
@@ -333,7 +337,7 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
       assert(standby);
       const refused = await post(primary, `/v1/nodes/${primary.id}/reinit`, {});
       assert(refused.kind !== "ok");
-      assertMatch(refused.detail, /is the primary/);
+      assertMatch(refused.detail, FAILOVER.isPrimary);
       await completeMemberTask(cluster, standby, "reinit");
     },
   ],

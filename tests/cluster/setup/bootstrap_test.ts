@@ -12,6 +12,7 @@ import {
   TEST_PASSWORD,
   withPgCluster,
 } from "../../kits/postgres/mod.ts";
+import { AGENT } from "../../wording/patterns/agent.ts";
 
 /** Returns the first node whose output matches a pattern, or null. */
 function whoSaid(cluster: PgCluster, pattern: RegExp): PgNode | null {
@@ -20,9 +21,9 @@ function whoSaid(cluster: PgCluster, pattern: RegExp): PgNode | null {
 
 for (
   const [when, pattern] of [
-    ["makes the database", /Making a new database/],
-    ["has made the database", /Created the database/],
-    ["promotes it", /Promoted to timeline/],
+    ["makes the database", AGENT.creatingDatabase],
+    ["has made the database", AGENT.databaseCreated],
+    ["promotes it", AGENT.promoted],
   ] as const
 ) {
   Deno.test(`one database is bootstrapped when a node dies that ${when}`, () =>
@@ -125,7 +126,7 @@ Deno.test({
         await primary.kill();
         await cluster.opened(epoch);
         primary.restart();
-        await untilLogged(primary, /Following node|Starting PostgreSQL/);
+        await untilLogged(primary, AGENT.followingOrStarting);
         await cluster.settled();
       });
     } finally {

@@ -4,6 +4,7 @@ import { nodeAccount } from "../../../cli/lab/cluster.ts";
 import { type InitMachine, joinTokensIn, openInitShell } from "../../kits/nodes/init_kit.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { findProgram } from "../../kits/programs.ts";
+import { TLS } from "../../wording/patterns/tls.ts";
 
 const WITNESS = "--postgresql-managed false";
 const NEW_KEY = "-newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes";
@@ -44,7 +45,7 @@ Deno.test("pgraft init with networks, a domain and a certificate for the API:", 
 
   await t.step("a node outside of them does not use its token up", async () => {
     const init = `pgraft init ${two.flags} ${WITNESS} --join ${token}`;
-    assertMatch(await run(`${init} --raft-advertise 10.0.1.1:7400`, 1), /may not sign for 10.0.1.1/);
+    assertMatch(await run(`${init} --raft-advertise 10.0.1.1:7400`, 1), TLS.addressNotPermitted);
     await run(init);
   });
 
@@ -94,7 +95,7 @@ END`);
 
   await t.step("a node with a wrong secret is told so", async () => {
     const node = shell.serve(two);
-    await eventually(node.output, /not signed by .* secret/);
+    await eventually(node.output, TLS.notSignedBySecret);
     await run(`pgraft stop --config ${two.config}`);
   });
 
@@ -129,6 +130,6 @@ END`);
 
   await t.step("a removal names what the machine still knows", async () => {
     const printed = await ctl(one, "nodes remove 2 --yes");
-    assertMatch(printed, /secret that you supplied stays valid.*from --api.*passwords.*The CA was not replaced/s);
+    assertMatch(printed, TLS.rotationCaveats);
   });
 });

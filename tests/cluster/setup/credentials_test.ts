@@ -17,6 +17,8 @@ import { giveToNodes, until } from "../../kits/nodes/mod.ts";
 import { makeTestTarget } from "../../kits/postgres/backup_kit.ts";
 import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 import { findProgram } from "../../kits/programs.ts";
+import { HEALTH } from "../../wording/patterns/health.ts";
+import { TLS } from "../../wording/patterns/tls.ts";
 
 const HOUR_MS = 3_600_000;
 const CERTIFICATE_LIFE_MS = 3650 * 24 * HOUR_MS;
@@ -140,7 +142,7 @@ const KINDS: readonly Kind[] = [
       const link = signLink(secret, lifeMs);
       return {
         isAccepted: async () => await scene.openLink(link) !== undefined,
-        revoke: async () => assertMatch(await scene.ctl("secret rotate"), /The CA was not replaced/),
+        revoke: async () => assertMatch(await scene.ctl("secret rotate"), TLS.caKept),
       };
     },
   },
@@ -294,7 +296,7 @@ for (const isSupplied of [false, true]) {
     const second = await scene.join("second", flags);
     let third = await scene.join("third", flags);
     await scene.untilFaultTolerant();
-    const aboutSecret = isSupplied ? /stays valid.*CA was not replaced/s : /no longer valid.*CA was not replaced/s;
+    const aboutSecret = isSupplied ? TLS.oldSecretStillValid : TLS.oldSecretInvalid;
 
     for (const kind of isSupplied ? [] : KINDS) {
       await t.step(`expiry and revocation of ${kind.name}`, () => checkExpiryAndRevocation(scene, kind));
@@ -304,7 +306,7 @@ for (const isSupplied of [false, true]) {
       checkDeparture(scene, isSupplied, async () => {
         const output = await scene.ctl("nodes remove 3 --yes", third);
         assertMatch(output, aboutSecret);
-        assertMatch(output, new RegExp(`Drop ${third.api} from --api`));
+        assertMatch(output, TLS.dropApiAddress(third.api));
         await scene.stop(third);
         third = await scene.join("fourth", flags);
         scene.leavingId = 4;
@@ -362,7 +364,7 @@ for (const isSupplied of [false, true]) {
         const { service } = await scene.call<ClusterJson>("/v1/cluster");
         assertEquals([service?.spare_nodes, service?.text], [
           0,
-          "Writable on node1, but a certificate of node2 has expired",
+          HEALTH.certificateExpired,
         ]);
       });
       assertMatch(await scene.curl("/livez", "", second.api), /000$/);

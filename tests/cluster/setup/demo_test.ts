@@ -7,8 +7,10 @@ import { startProcess, until } from "../../kits/nodes/mod.ts";
 import { commandLineOf, processesNaming } from "../../kits/postgres/mod.ts";
 import { hasProgram } from "../../kits/programs.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
+import { DEMO } from "../../wording/patterns/demo.ts";
+import { WEB_UI } from "../../wording/patterns/web_ui.ts";
 
-const DEMO = [Deno.execPath(), "run", "-A", join(REPOSITORY_ROOT, "main.ts"), "demo"];
+const DEMO_COMMAND = [Deno.execPath(), "run", "-A", join(REPOSITORY_ROOT, "main.ts"), "demo"];
 const WAIT_MS = 60_000;
 
 function isThere(program: string): boolean {
@@ -57,8 +59,8 @@ async function commandWithoutPostgres(root: string): Promise<string[]> {
   const { success } = await new Deno.Command("unshare", { args: [...hide.slice(1), "true"], stderr: "null" }).output();
   // Where nothing can be hidden, a version is asked for that distributions do not have beside another.
   return success && !root.includes(" ")
-    ? [...hide, ...DEMO, "--check", "--json"]
-    : [...DEMO, "--check", "--json", "--postgres", "16"];
+    ? [...hide, ...DEMO_COMMAND, "--check", "--json"]
+    : [...DEMO_COMMAND, "--check", "--json", "--postgres", "16"];
 }
 
 Deno.test("demo --check finds all as promised without a PostgreSQL, also beside another demo, and leaves nothing", () =>
@@ -67,7 +69,7 @@ Deno.test("demo --check finds all as promised without a PostgreSQL, also beside 
     const path = (Deno.env.get("PATH") ?? "").split(":").filter((each) => !each.includes("postgresql")).join(":");
     const env = { TMPDIR: root, PATH: path, NO_COLOR: "1" };
     await using one = startProcess({ name: "bare", command: bare, args, env });
-    const [command = "", ...rest] = DEMO;
+    const [command = "", ...rest] = DEMO_COMMAND;
     await using other = startProcess({
       name: "other",
       command,
@@ -79,13 +81,13 @@ Deno.test("demo --check finds all as promised without a PostgreSQL, also beside 
     const json = /^\{\n[^]*^\}\n/m.exec(one.output())?.[0] ?? "{}";
     const report = JSON.parse(json);
     if (bare === "unshare") {
-      assertMatch(one.output(), /no user postgres: .* runs as nobody, in \//);
+      assertMatch(one.output(), DEMO.runsAsNobody);
     }
-    assertMatch(report.postgresql, /^PostgreSQL \d+\.\d+ from npm$/);
+    assertMatch(report.postgresql, DEMO.postgresSourceLine);
     assertEquals([report.ok, report.rows_lost, report.rows_twice, report.problems], [true, 0, 0, []]);
     assert(report.rows_acknowledged >= 200 && report.epoch === 2);
     assert(report.primary !== report.killed);
-    assertMatch(other.output(), /As promised: node\d is the primary/);
+    assertMatch(other.output(), DEMO.checkPassed);
   }));
 
 function outputOf(...processes: { output(): string }[]): string {
@@ -112,15 +114,15 @@ function plain(line: string): string {
   return line.replaceAll(/\/\S*pgraft-demo-[0-9a-f]+/g, "DIR").replaceAll(/127\.0\.0\.1:\d+/g, "HOST").replaceAll(
     /demo:[0-9a-f]+@/g,
     "demo:PASSWORD@",
-  ).replaceAll(/\d+ rows/g, "N rows").replaceAll(/\d+\.\d\d s\b/g, "T").replaceAll(
-    /PostgreSQL \d+\.\d+ from npm/g,
+  ).replaceAll(DEMO.rowCounts, "N rows").replaceAll(/\d+\.\d\d s\b/g, "T").replaceAll(
+    DEMO.postgresSources,
     "PostgreSQL from npm",
   ).trimEnd();
 }
 
 async function inTerminal(root: string, run: (screen: Screen) => Promise<void>): Promise<void> {
   const socket = join(root, "tmux");
-  const words = [...DEMO, "--postgres", "17"].map((word) => `'${word}'`);
+  const words = [...DEMO_COMMAND, "--postgres", "17"].map((word) => `'${word}'`);
   const shell = `TMPDIR='${root}' BROWSER= NO_COLOR=1 ${words.join(" ")}; echo "ended with $?"; sleep 600`;
   await tmux(socket, "new-session", "-d", "-x", "170", "-y", "40", shell);
   const read = async (): Promise<string[]> => (await tmux(socket, "capture-pane", "-p")).split("\n").map(plain);
@@ -186,14 +188,14 @@ const PROMISED = [
   /^2 +running +(primary|standby) +(running|streaming) +(leader|follower) +\d +(-|\S+ \S+) +HOST$/,
   /^3 +running +(primary|standby) +(running|streaming) +(leader|follower) +\d +(-|\S+ \S+) +HOST$/,
   "",
-  "A client writes: N rows acknowledged, none lost",
+  DEMO.clientProgress,
   "",
-  "Keys: k kill the primary's node, f freeze it, t thaw, b bring back what was killed, s switch over, q quit",
+  DEMO.keys,
   "",
-  "Open the page in a browser. It has the same buttons:",
+  DEMO.openWebUi,
   /^ {2}http:\/\/HOST\/#demo&token=[0-9a-f]{32}$/,
   "",
-  "Try, in another terminal:",
+  DEMO.tryCommands,
   "  psql 'postgresql://demo:PASSWORD@HOST,HOST,HOST/postgres?target_session_attrs=read-write'",
   "  curl -s --unix-socket DIR/node1/api.sock http://localhost/v1/explain",
   "  tail -f DIR/node1.log",
@@ -214,52 +216,52 @@ Deno.test({
     inDirectory((root) =>
       inTerminal(root, async (screen) => {
         const wait = (what: string, rows: string[], event: RegExp | null) => untilShown(screen, what, rows, event);
-        assertPromised(await wait("a healthy cluster", HEALTHY, /N rows .*, none lost$/));
+        assertPromised(await wait("a healthy cluster", HEALTHY, DEMO.noRowsLost));
 
         const left = HEALTHY.slice(0, 2);
         await screen.press("k");
         await wait(
           "a killed primary and its successor",
           ["killed - -", ...left],
-          /^ {2}node\d was killed: T without writes; node\d is the primary, in epoch 2$/,
+          DEMO.killed,
         );
 
         await screen.press("b");
         await wait(
           "that it is back",
           HEALTHY,
-          /^ {2}node\d was brought back: T without writes; node\d is the primary as before$/,
+          DEMO.restarted,
         );
 
         await screen.press("f");
         await wait(
           "a frozen primary and its successor",
           ["frozen - -", ...left],
-          /^ {2}node\d was frozen: T without writes; node\d is the primary, in epoch 3$/,
+          DEMO.frozen,
         );
 
         await screen.press("t");
         await wait(
           "that it goes on, as a standby",
           HEALTHY,
-          /^ {2}node\d was thawed: T without writes; node\d is the primary as before$/,
+          DEMO.thawed,
         );
 
         await screen.press("s");
         await wait(
           "another primary",
           HEALTHY,
-          /^ {2}the primary was changed: T without writes; node\d is the primary, in epoch 4$/,
+          DEMO.switchedOver,
         );
-        await wait("that no row was lost", HEALTHY, /N rows .*, none lost$/);
+        await wait("that no row was lost", HEALTHY, DEMO.noRowsLost);
 
         await screen.press("t");
-        await wait("why not", HEALTHY, /^No node is frozen$/);
+        await wait("why not", HEALTHY, DEMO.nothingFrozen);
 
         await screen.press("C-c");
         await until(async () => {
           const text = (await screen.read()).join("\n");
-          return /nothing is left behind\s+ended with 130/.test(text) || null;
+          return DEMO.cleanedUp.test(text) || null;
         }, { what: "the demo has ended", timeoutMs: WAIT_MS });
       })
     ),
@@ -282,7 +284,7 @@ Deno.test({
       using held = new DisposableStack();
       const [opener, asked] = [join(root, "opener"), join(root, "asked")];
       await Deno.writeTextFile(opener, `#!/bin/sh\necho "$@" >'${asked}'\n`, { mode: 0o700 });
-      const [command = "", ...args] = DEMO;
+      const [command = "", ...args] = DEMO_COMMAND;
       const demo = startProcess({ name: "demo", command, args, env: { TMPDIR: root, BROWSER: opener } });
       try {
         const address = await until(
@@ -299,10 +301,10 @@ Deno.test({
         await unauthenticated.write(new TextEncoder().encode("GET / HTTP/1.1\r\n"));
         const tab = await browser.openTab();
         await tab.goTo(address);
-        await tab.click("button", "Kill the primary");
-        await tab.untilText(".demo", /none lost\. Node\d was killed: [\d.]+ s without writes; node\d is the primary/);
-        await tab.click("button", "Bring it back");
-        await tab.untilText(".summary", "Survives the loss of one node.");
+        await tab.click("button", DEMO.killButton);
+        await tab.untilText(".demo", DEMO.killedInWebUi);
+        await tab.click("button", DEMO.restartButton);
+        await tab.untilText(".summary", WEB_UI.nodeLossTolerated);
         assertEquals(scriptComplaints(tab), []);
       } finally {
         demo.signal("SIGINT");

@@ -5,6 +5,7 @@ import { titleOf } from "../../../pg/instance/host/processes.ts";
 import { giveToNodes, until } from "../../kits/nodes/mod.ts";
 import { type PgCluster, type PgNode, TEST_PASSWORD, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
+import { INIT } from "../../wording/patterns/init.ts";
 
 /** A command that hangs for a primary as long as its file is there. */
 async function makeHook(root: string): Promise<string> {
@@ -62,11 +63,11 @@ Deno.test("the first user, database and SQL are made once, by the first node, a 
         await until(async () => {
           const { members } = await cluster.view();
           const troubles = members.map(({ trouble }) => trouble ?? "");
-          return troubles.some((one) => /first\.sql" failed/.test(one)) || null;
+          return troubles.some((one) => INIT.scriptFailed.test(one)) || null;
         }, { what: "a member says what is wrong" });
         const { members, primary } = await cluster.view();
         const trouble = members.map((one) => one.trouble).join(" ");
-        assertMatch(trouble, /column "x" does not exist \(line 2\); correct it/);
+        assertMatch(trouble, INIT.scriptErrorLine);
         assertEquals(primary, null);
         await Deno.writeTextFile(sql, "create table goods (id int);\ninsert into goods values (7);\n");
         const { primary: first } = await cluster.settled();

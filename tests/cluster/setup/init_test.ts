@@ -7,6 +7,8 @@ import { type InitMachine, joinTokensIn, openInitShell } from "../../kits/nodes/
 import { until } from "../../kits/nodes/mod.ts";
 import { listing, ownerOf } from "../../kits/postgres/fault_kit.ts";
 import { findProgram } from "../../kits/programs.ts";
+import { INIT } from "../../wording/patterns/init.ts";
+import { MEMBERS } from "../../wording/patterns/members.ts";
 
 /** The test starts the nodes itself. */
 const NO_SERVICE = { "sudo systemctl enable --now pgraft": "" };
@@ -51,19 +53,19 @@ Deno.test("pgraft init makes a cluster:", async (t) => {
   });
 
   await t.step("a second run overwrites nothing", async () => {
-    assertMatch(await run(first, 1), /pgraft.conf exists, and pgraft init overwrites nothing/);
+    assertMatch(await run(first, 1), INIT.configExists);
   });
 
   await t.step("two nodes join, and mistakes do not use their tokens up", async () => {
     await joinAs(two, second);
     const wrongPin = third.replace(/.(?=.@)/, (letter) => letter === "A" ? "B" : "A");
-    assertMatch(await joinAs(three, wrongPin, 1), /does not have the key that the token names/);
-    assertMatch(await joinAs(three, `${third} --node-name node1`, 1), /has the name node1/);
+    assertMatch(await joinAs(three, wrongPin, 1), INIT.keyMismatch);
+    assertMatch(await joinAs(three, `${third} --node-name node1`, 1), INIT.nameTaken);
     {
       using _taken = Deno.listen({ hostname: "127.0.0.1", port: Number(three.routerPort) });
-      assertMatch(await joinAs(three, third, 1), /is taken .* set --router-read-write to/);
+      assertMatch(await joinAs(three, third, 1), INIT.routerPortTaken);
     }
-    assertMatch(await joinAs(three, third), /for node3 \(ID 3\) of/);
+    assertMatch(await joinAs(three, third), INIT.configuredNode3);
     serve(two);
     serve(three);
     await streaming(one);
@@ -79,7 +81,7 @@ Deno.test("pgraft init makes a cluster:", async (t) => {
     // A token ends with the pin and the address of the member that made it.
     const member = /.{43}@.*/;
     const atTwo = second.replace(member, member.exec(await newToken())?.[0] ?? "");
-    assertMatch(await joinAs(four, atTwo, 1), /already used, for node ?2/);
+    assertMatch(await joinAs(four, atTwo, 1), INIT.tokenUsed);
     assertEquals(await listNames(four.directory), []);
   });
 
@@ -87,14 +89,14 @@ Deno.test("pgraft init makes a cluster:", async (t) => {
     await run(`pgraft stop --postgres --config ${one.config}`);
     assert((await firstNode.ended).success);
     await run(`rm -r ${one.directory}/data/*`);
-    assertMatch(await run(`exec pgraft serve --config ${one.config}`, 1), /would found a second one/);
+    assertMatch(await run(`exec pgraft serve --config ${one.config}`, 1), INIT.wouldBootstrapSecondCluster);
   });
 
   await t.step("a machine replaces the first node, whose removal revokes older tokens", async () => {
     const older = await newToken();
-    await eventually("node 1 is removed", () => ctl(two, "nodes remove 1 --yes || true"), /removed|no member/);
-    assertMatch(await joinAs(four, older, 1), /revoked/);
-    assertMatch(await joinAs(four, await newToken()), /\(ID 4\) of/);
+    await eventually("node 1 is removed", () => ctl(two, "nodes remove 1 --yes || true"), MEMBERS.removedOrUnknown);
+    assertMatch(await joinAs(four, older, 1), INIT.tokenRevoked);
+    assertMatch(await joinAs(four, await newToken()), INIT.configuredNode4);
     await Deno.remove(join(four.directory, "data", "node.crt"));
     serve(four);
     await streaming(four);
@@ -112,7 +114,7 @@ Deno.test("pgraft init makes a cluster:", async (t) => {
     assert(success);
     const before = await listing(dataDir);
     serve(four);
-    await eventually("it says so", () => ctl(four, "status"), /database of another cluster/);
+    await eventually("it says so", () => ctl(four, "status"), INIT.databaseOfOtherCluster);
     assertEquals(await listing(dataDir), before);
     await Deno.rename(dataDir, join(shell.root, "foreign"));
     await streaming(four);
@@ -128,14 +130,14 @@ Deno.test("pgraft init asks on a terminal, and again after a wrong answer", asyn
   try {
     for (
       const [prompt, answer] of [
-        [/Join token.*:$/, ""],
-        [/Address of.*:$/, "0.0.0.0"],
-        [/Allowed: an IP.*\nAddress of.*:$/, "127.0.0.1"],
-        [/cluster \[pgraft_cluster\]:$/, "shop"],
-        [/user \[app\]:$/, "clerk"],
-        [/database \[clerk\]:$/, ""],
-        [/Backup target.*:$/, "s3://backups/shop"],
-        [/Networks.*\[all\]:$/, "10.0.0.0/8, 127.0.0.0/8"],
+        [INIT.tokenPrompt, ""],
+        [INIT.addressPrompt, "0.0.0.0"],
+        [INIT.addressPromptRepeated, "127.0.0.1"],
+        [INIT.clusterPrompt, "shop"],
+        [INIT.userPrompt, "clerk"],
+        [INIT.databasePrompt, ""],
+        [INIT.repositoryPrompt, "s3://backups/shop"],
+        [INIT.networksPrompt, "10.0.0.0/8, 127.0.0.0/8"],
         [/ended with 0$/, ""],
       ] as const
     ) {
@@ -158,12 +160,12 @@ Deno.test("pgraft init asks on a terminal, and again after a wrong answer", asyn
 Deno.test("pgraft init refuses, and writes nothing:", async (t) => {
   await using shell = await openInitShell();
   const cases = [
-    ["an empty token", "", "--join ''", /no join token/],
-    ["a link in place of a secret", "ln -s ../victim secret", "", /secret exists/],
-    ["another node's data", "mkdir -p data/raft", "", /data of another node/],
+    ["an empty token", "", "--join ''", INIT.invalidToken],
+    ["a link in place of a secret", "ln -s ../victim secret", "", INIT.secretExists],
+    ["another node's data", "mkdir -p data/raft", "", INIT.dataOfOtherNode],
     ["a wrong setting", "", "--cluster-name 'a b'", /cluster.name/],
     ...nodeAccount()
-      ? [["as root, a directory that others can change", "chmod 777 .", "", /Others can change/] as const]
+      ? [["as root, a directory that others can change", "chmod 777 .", "", INIT.writableByOthers] as const]
       : [],
   ] as const;
   for (const [at, [title, prepare, more, pattern]] of cases.entries()) {

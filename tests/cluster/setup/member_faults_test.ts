@@ -3,6 +3,8 @@ import { join } from "node:path";
 import { joinTokensIn, openInitShell } from "../../kits/nodes/init_kit.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { makeInstallation } from "../../kits/postgres/installation.ts";
+import { CATALOG } from "../../wording/patterns/catalog.ts";
+import { SETTINGS } from "../../wording/patterns/settings.ts";
 
 const WAIT_MS = 120_000;
 
@@ -27,25 +29,27 @@ Deno.test("what only one member has wrong:", async (t) => {
 
   await t.step("the files of an extension, or only its library", async () => {
     for (const name of ["cube", "hstore", "intagg"]) await ctl(`extension add ${name} -d app`);
-    assertNotMatch(await ctl("doctor || true"), /lacks/);
+    assertNotMatch(await ctl("doctor || true"), CATALOG.filesMissing);
     await shell.run(
       "mkdir aside; find other -name cube.control -o -name hstore.so -o -name pg_trgm.so | xargs mv -t aside",
     );
-    assertMatch(await ctl("extension add pg_trgm", 1), /pg_trgm .* missing on node ?2/i);
+    assertMatch(await ctl("extension add pg_trgm", 1), CATALOG.trgmMissing);
     assertMatch(await ctl("extension list -d app"), /hstore +\S+ +\S+ +node ?2/i);
-    await eventually("doctor", /node2 lacks the files of cube, hstore/);
-    await eventually("status", /node2 lacks the files of cube, hstore/);
+    await eventually("doctor", CATALOG.extensionFilesMissing);
+    await eventually("status", CATALOG.extensionFilesMissing);
     for (const name of ["cube", "hstore"]) await ctl(`extension drop ${name} -d app --yes`);
-    await until(async () => assertNotMatch(await ctl("doctor || true"), /lacks/), { what: "the finding ends" });
+    await until(async () => assertNotMatch(await ctl("doctor || true"), CATALOG.filesMissing), {
+      what: "the finding ends",
+    });
   });
 
   await t.step("a value of ALTER SYSTEM that can't be adopted, or that pgraft overrides", async () => {
     await ctl("query -m 2 'alter system set ssl = off'");
-    assertMatch(await ctl("config adopt --yes", 1), /ssl on node ?2.*--discard/i);
+    assertMatch(await ctl("config adopt --yes", 1), SETTINGS.sslNotAdoptable);
     await ctl("query -m 2 'alter system set fsync = off'");
-    await eventually("status", /no effect on fsync/);
+    await eventually("status", SETTINGS.fsyncIgnored);
     await ctl("config adopt --discard --yes");
-    assertMatch(await ctl("config adopt"), /has set nothing/);
+    assertMatch(await ctl("config adopt"), SETTINGS.nothingToAdopt);
   });
 
   await t.step("a value of ALTER SYSTEM with which the server does not start", async () => {
@@ -53,11 +57,13 @@ Deno.test("what only one member has wrong:", async (t) => {
     await ctl(`query -m 2 "alter system set shared_preload_libraries = 'pg_stat_statements,auto_explain'"`);
     await ctl("query -m 2 'alter system set geqo_effort = 7'");
     await ctl("restart 2 --yes");
-    await eventually("status", /node2 could not use a value of ALTER SYSTEM[^]*shared_preload_libraries/);
-    assertNotMatch(await ctl("status || true"), /refuses the configuration/);
+    await eventually("status", SETTINGS.alterSystemValueUnusable);
+    assertNotMatch(await ctl("status || true"), SETTINGS.refusedByNode);
     const values = await ctl(`query -m 2 "select current_setting('work_mem') || current_setting('geqo_effort')"`);
     assertMatch(values, /11MB7/);
     await ctl("query -m 2 'alter system reset shared_preload_libraries'");
-    await until(async () => assertNotMatch(await ctl("status || true"), /could not use/), { what: "the finding ends" });
+    await until(async () => assertNotMatch(await ctl("status || true"), SETTINGS.valueUnusable), {
+      what: "the finding ends",
+    });
   });
 });

@@ -13,7 +13,5 @@ Deno.test("a healthy start, switchover and stop log no warning", () =>
     const lines = cluster.nodes.flatMap(({ agent }) => agent.output().split("\n"));
     const levels = Map.groupBy(lines, (line) => line.split(" ")[1]);
     assert(levels.has("INFO"));
-    // The machine of a test may really be short of processor time.
-    const warnings = levels.get("WARNING")?.filter((line) => !line.includes("too little processor time"));
-    assertEquals([...warnings ?? [], ...levels.get("ERROR") ?? []], []);
+    assertEquals([...levels.get("WARNING") ?? [], ...levels.get("ERROR") ?? []], []);
   }));

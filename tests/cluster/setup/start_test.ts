@@ -5,6 +5,7 @@ import { allocatePorts } from "../../kits/base/ports.ts";
 import { giveToNodes, RUN_PGRAFT, startProcess, until } from "../../kits/nodes/mod.ts";
 import { listing, ownerOf } from "../../kits/postgres/fault_kit.ts";
 import { findProgram } from "../../kits/programs.ts";
+import { SERVE } from "../../wording/patterns/serve.ts";
 
 /** A node that can't be what it is asked to be: how it ends, and what it says. */
 async function startInVain(root: string, flags: Readonly<Record<string, string>>): Promise<string> {
@@ -69,7 +70,7 @@ Deno.test("serve says in a sentence what is wrong with PostgreSQL, before it cha
   await t.step("there are no binaries where they should be", () =>
     inDirectory(async (root) => {
       const said = await startInVain(root, { "postgresql-bin-dir": root });
-      assertMatch(said, /no .*postgres.*(install|set|correct|bin_dir)/i);
+      assertMatch(said, SERVE.postgresMissing);
       assertEquals(await filesIn(root), [join(root, "secret")]);
     }));
 
@@ -100,7 +101,7 @@ Deno.test("serve says in a sentence what is wrong with PostgreSQL, before it cha
       if (owner) await Deno.chown(dataDir, owner.uid, owner.gid);
       const before = await listing(dataDir);
       const said = await startInVain(root, {});
-      assertMatch(said, /was written by PostgreSQL 99.*(install|upgrade)/);
+      assertMatch(said, SERVE.dataVersionTooNew);
       assertEquals(await listing(dataDir), before);
     }));
 
@@ -120,7 +121,7 @@ Deno.test("serve says in a sentence what is wrong with PostgreSQL, before it cha
       assert(success);
       const before = await listing(dataDir);
       const said = await startInVain(root, {});
-      assertMatch(said, /pgraft did not make.*(choose|move)/);
+      assertMatch(said, SERVE.foreignDataDirectory);
       assertEquals(await listing(dataDir), before);
     }));
 
@@ -129,7 +130,7 @@ Deno.test("serve says in a sentence what is wrong with PostgreSQL, before it cha
       const config = join(root, "pgraft.conf");
       await Deno.writeTextFile(config, "[postgresql.parameters]\nfsync = off\n");
       const said = await startInVain(root, { config });
-      assertMatch(said, /fsync, which pgraft owns: .*remove it/);
+      assertMatch(said, SERVE.reservedParameter);
       assertEquals(await filesIn(root), [config, join(root, "secret")]);
     }));
 
@@ -137,7 +138,7 @@ Deno.test("serve says in a sentence what is wrong with PostgreSQL, before it cha
     if (Deno.uid() !== 0) return;
     await inDirectory(async (root) => {
       const said = await startInVain(root, { "postgresql-os-user": "root" });
-      assertMatch(said, /refuses to run as "root".*set os_user/);
+      assertMatch(said, SERVE.rootRefused);
       assertEquals(await filesIn(root), [join(root, "secret")]);
     });
   });
@@ -146,11 +147,9 @@ Deno.test("serve says in a sentence what is wrong with PostgreSQL, before it cha
     inDirectory(async (root) => {
       using taken = Deno.listen({ hostname: "127.0.0.1", port: 0 });
       const said = await startInVain(root, { "postgresql-listen": `127.0.0.1:${taken.addr.port}` });
-      assertMatch(said, /is taken.*(stop|listen elsewhere)/);
+      assertMatch(said, SERVE.portTakenWithHint);
     }));
 });
-
-const WITHOUT_TLS = /Replication leaves this machine without TLS: set tls_cert/g;
 
 Deno.test("serve warns once where replication leaves the machine without TLS, and else never", () =>
   inDirectory(async (root) => {
@@ -162,8 +161,8 @@ Deno.test("serve warns once where replication leaves the machine without TLS, an
         "postgresql-advertise": `${advertised}:${taken.addr.port}`,
         ...more,
       });
-      assertMatch(said, /is taken/);
-      return [...said.matchAll(WITHOUT_TLS)].length;
+      assertMatch(said, SERVE.portTaken);
+      return [...said.matchAll(SERVE.unencryptedReplication)].length;
     };
     const files = Object.fromEntries(
       await Promise.all(["cert", "key", "ca"].map(async (name) => {

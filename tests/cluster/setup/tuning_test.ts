@@ -5,6 +5,10 @@ import { docBlock } from "../../kits/docs/mod.ts";
 import { type InitMachine, joinTokensIn, openInitShell } from "../../kits/nodes/init_kit.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { withPgCluster } from "../../kits/postgres/mod.ts";
+import { BACKUP } from "../../wording/patterns/backup.ts";
+import { HEALTH } from "../../wording/patterns/health.ts";
+import { SETTINGS } from "../../wording/patterns/settings.ts";
+import { TUNING } from "../../wording/patterns/tuning.ts";
 
 Deno.test("a cluster of pgraft init is sized to its machines:", async (t) => {
   await using shell = await openInitShell();
@@ -32,52 +36,52 @@ Deno.test("a cluster of pgraft init is sized to its machines:", async (t) => {
   const firstNode = serve(one);
 
   await t.step("init shows what and why, and the first start has it", async () => {
-    assertMatch(printed, /2.0 GB of memory.*one of 3 nodes[^]*shared_buffers = 512MB +a quarter/);
+    assertMatch(printed, TUNING.sharedMachinePlan);
     assertNotMatch(printed, / work_mem/);
     await eventually(() => query("select count(*) > 0 as seen from public.pg_stat_statements"), /\bt(rue)?\b/);
     assertMatch(await query("select current_setting('shared_buffers') || current_setting('work_mem')"), /512MB32MB/);
-    assertMatch(firstNode.output(), /shared_buffers = 512MB +a quarter/);
+    assertMatch(firstNode.output(), TUNING.sharedBuffers);
     assertNotMatch(await ctl("config show"), /restart/);
-    assertMatch(await block("docs/guides/tuning.md#propose"), /work_mem = 32MB stays.*\nThere is nothing to change/);
+    assertMatch(await block("docs/guides/tuning.md#propose"), TUNING.nothingToChange);
     assertMatch(await ctl("doctor || true"), /backups +warning/);
   });
 
   await t.step("a restore onto a smaller machine says so", async () => {
     await ctl(`backup setup ${backups}`);
-    await eventually(() => ctl("backup list"), /Restorable/);
+    await eventually(() => ctl("backup list"), BACKUP.restorable);
     await run(`cp ${one.directory}/data/backup_keys .`);
     const restore = `pgraft restore --target ${backups} --to latest`;
     assertMatch(
       await run(`${restore} --backup-key-file ${shell.root}/backup_keys ${flags(three, "512MB")}`, 1),
-      /be killed.*--set postgresql.parameters.shared_buffers=128MB/,
+      TUNING.outOfMemoryWithFlag,
     );
     assertMatch(
       await run(`${restore} --dir ${three.directory} --postgresql-memory 1GB`),
-      /Warning: This machine has less.*ctl tune --all/,
+      TUNING.smallerMachine,
     );
   });
 
   await t.step("a machine that is too small is refused, and a smaller one is told", async () => {
-    assertMatch(await run(`pgraft init --join ${token} ${flags(two, "512MB")}`, 1), /be killed.*shared_buffers=128MB/);
-    assertMatch(await run(`pgraft init --join ${token} ${flags(two, "1GB")}`), /Warning: .*512 MB of the 1.0 GB/);
+    assertMatch(await run(`pgraft init --join ${token} ${flags(two, "512MB")}`, 1), TUNING.outOfMemory);
+    assertMatch(await run(`pgraft init --join ${token} ${flags(two, "1GB")}`), TUNING.memoryWarning);
     serve(two);
     await eventually(() => ctl("status"), /streaming/);
-    assertMatch(await ctl("doctor || true"), /node2 has too little memory/);
+    assertMatch(await ctl("doctor || true"), HEALTH.tooLittleMemory);
   });
 
   await t.step("ctl tune sizes to the smallest member, and keeps what an operator has set", async () => {
     await ctl("config set shared_preload_libraries=auto_explain");
     await query("alter system set random_page_cost = 3");
     const proposal = await block("docs/guides/tuning.md#propose");
-    assertMatch(proposal, /random_page_cost = 3 stays/);
+    assertMatch(proposal, TUNING.pageCostKept);
     await query("alter system reset random_page_cost");
-    assertMatch(proposal, /~ shared_buffers = 256MB \(was 512MB\): a quarter[^]*work_mem = 32MB stays/);
+    assertMatch(proposal, TUNING.retuned);
     assertMatch(proposal, /shared_preload_libraries = auto_explain,pg_stat_statements/);
-    assertMatch(await ctl("tune --all --dry-run"), /work_mem = 4MB .*an operator's value/);
+    assertMatch(await ctl("tune --all --dry-run"), TUNING.operatorValue);
     await block("docs/guides/postgresql.md#json");
     await block("docs/guides/tuning.md#accept");
     await eventually(() => query("show shared_buffers", two), /256MB/);
-    assertMatch(await ctl("tune --yes"), /work_mem = 32MB stays.*\nThere is nothing to change/);
+    assertMatch(await ctl("tune --yes"), TUNING.nothingToChange);
     assertNotMatch(await ctl("doctor || true"), /memory|ALTER SYSTEM/);
   });
 
@@ -103,5 +107,5 @@ Deno.test("with the logging collector, a killed primary is replaced and returns,
     primary.killPostmaster();
     await cluster.opened(epoch);
     await cluster.settled();
-    assertNotMatch(cluster.cluster.output(), /which pgraft undoes/);
+    assertNotMatch(cluster.cluster.output(), SETTINGS.overridden);
   }));

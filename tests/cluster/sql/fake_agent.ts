@@ -3,6 +3,7 @@ import { join } from "node:path";
 import { until } from "../../kits/nodes/mod.ts";
 import type { PgCluster, PgNode } from "../../kits/postgres/mod.ts";
 import { assertFails, sqlValue, trySql } from "../../kits/postgres/sql_kit.ts";
+import { SQL_API } from "../../wording/patterns/sql_api.ts";
 
 /** How the fake agent treats calls. */
 type Manner =
@@ -98,7 +99,7 @@ export async function boundsAnyAgent(cluster: PgCluster): Promise<void> {
   const [node] = await cluster.standbys();
   assert(node);
   await node.killAgent();
-  assertMatch(await assertFails(node, "select pgraft_get_leader()", "08001"), /agent of this node does not answer/);
+  assertMatch(await assertFails(node, "select pgraft_get_leader()", "08001"), SQL_API.agentUnreachable);
   await assertFails(node, "select pgraft_append_log('x')", "08001");
   await asAgent(node, "full", async () => {
     await assertFails(node, "select pgraft_append_log('x')", "08001");
@@ -116,7 +117,7 @@ export async function boundsAnyAgent(cluster: PgCluster): Promise<void> {
       assertFails(node, callWithin(SHORT_WAIT_MS, false), "08006"),
       assertFails(node, callWithin(SHORT_WAIT_MS, true), "40003"),
     ]);
-    assertMatch(text ?? "", /has not answered pgraft_get_leader/);
+    assertMatch(text ?? "", SQL_API.agentTimedOut);
     const cancelled = await trySql(node, "select pgraft_get_leader()", { before: "set statement_timeout = '300ms'" });
     assertEquals("code" in cancelled ? cancelled.code : "", "57014");
   });

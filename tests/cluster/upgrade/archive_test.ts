@@ -19,6 +19,8 @@ import {
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { startLedger, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LACKS_NEW, NEW, OLD, UPGRADE_WAIT_MS, upgradeBlock } from "../../kits/postgres/upgrade_kit.ts";
+import { ARCHIVE } from "../../wording/patterns/archive.ts";
+import { UPGRADE } from "../../wording/patterns/upgrade.ts";
 
 const NOTES = "select string_agg(note, ' ' order by note) from notes";
 
@@ -56,7 +58,7 @@ Deno.test(`the archive from before an upgrade is listed, can be read, and expire
 
     await step("it is listed, and a time in it is opened with the old programs", async () => {
       const listed = await run("pgraft ctl backup list");
-      assertMatch(listed, new RegExp(`former archive ${id} has PostgreSQL ${OLD.major}`));
+      assertMatch(listed, UPGRADE.formerArchive(id, OLD.major));
       assertStringIncludes(listed, `--archive ${id}`);
       assertEquals(await notesAt(`pgraft ctl rescue --time ${new Date(firstMs ?? 0).toISOString()}`), "first");
     });
@@ -70,7 +72,7 @@ Deno.test(`the archive from before an upgrade is listed, can be read, and expire
     await step("it outlasts keep_for until the upgrade is finished, and while a backup is kept", async () => {
       await run(`pgraft ctl backup keep ${backup}\n${upgradeBlock("finish")}`);
       await runBackupCtl(cluster, "create");
-      assertMatch(await run("pgraft ctl backup list"), new RegExp(`kept backup ${backup}`));
+      assertMatch(await run("pgraft ctl backup list"), UPGRADE.keptBackup(backup));
       assertStringIncludes(await filesOf(id), backup);
     });
     await step("then it expires, and the other archives stay", async () => {
@@ -101,7 +103,7 @@ Deno.test(`an upgrade does not give up the WAL that waits for the target${LACKS_
     await untilBackups(
       cluster,
       "archiving fails",
-      (backups) => JSON.stringify(backups).includes("WAL is not archived"),
+      (backups) => JSON.stringify(backups).includes(ARCHIVE.failing),
     );
     const said = await runBesideNode(primary.agent, `${upgradeBlock("major").trim()} 2>&1 || true`);
     await target.setBlocked(false);
@@ -109,7 +111,7 @@ Deno.test(`an upgrade does not give up the WAL that waits for the target${LACKS_
     await withPreview(primary, `pgraft restore --preview --to latest --archive ${id}`, async (session) => {
       assertEquals((await session.query(NOTES)).rows, [["first waiting"]]);
     });
-    assertMatch(said, /WAL is not archived.*An upgrade would give up/s);
+    assertMatch(said, UPGRADE.archivingFails);
   });
 });
 

@@ -2,13 +2,14 @@ import { assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { runMain } from "../../kits/cli/cli_kit.ts";
 import { until, withCluster } from "../../kits/nodes/mod.ts";
+import { UPGRADE } from "../../wording/patterns/upgrade.ts";
 
 Deno.test("upgrade --check waits until the node that it has named is back", () =>
   withCluster({ size: 3 }, async (cluster) => {
     const ctl = (...words: string[]) =>
       runMain(["ctl", "--api", join(cluster.node(3).directory, "api.sock"), ...words]);
     const passes = async (...words: string[]) => (await ctl(...words)).code === 0 || null;
-    await until(async () => /begins with node1\nThe cluster may go on/.exec((await ctl("upgrade", "--check")).out), {
+    await until(async () => UPGRADE.checkPassed.exec((await ctl("upgrade", "--check")).out), {
       what: "the check names node 1",
     });
 

@@ -15,6 +15,7 @@ import { spawnStandaloneRouter } from "../../kits/postgres/standalone_router.ts"
 import { tryTool } from "../../kits/programs.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 import { copyTree } from "../../sim/mutations/trial.ts";
+import { UPGRADE } from "../../wording/patterns/upgrade.ts";
 
 const SOURCES = ["base", "cli", "pg", "raft", "server", "std_stand_ins", "main.ts", "deno.json", "deno.lock"];
 const WAIT = { timeoutMs: 120_000 };
@@ -134,7 +135,7 @@ Deno.test("pgraft is upgraded across a feature level, and back, under load", asy
       const upgrade = new Upgrade(cluster, builds, ledger);
       const [first, second, third, witness] = [1, 2, 3, 4].map((id) => cluster.cluster.node(id));
       assert(first && second && third && witness);
-      const needsNew = new RegExp(`at feature level ${NEXT.level}, which needs pgraft ${NEXT.version} or later`);
+      const needsNew = UPGRADE.levelTooNew(NEXT.level, NEXT.version);
       let isSound = true;
       const step = async (name: string, run: () => Promise<void>): Promise<void> => {
         isSound &&= await t.step(name, run);
@@ -147,7 +148,7 @@ Deno.test("pgraft is upgraded across a feature level, and back, under load", asy
         await upgrade.roll("new", [first, third]);
         const behind = `needs feature level ${NEXT.level}.*upgrade pgraft on node2, node4`;
         await upgrade.assertRefused(`token create ${NEXT.token} --right read`, new RegExp(behind));
-        await upgrade.assertRefused("upgrade level --yes", /Upgrade node2, node4 to pgraft 99/);
+        await upgrade.assertRefused("upgrade level --yes", UPGRADE.twoNodesOutdated);
         assertMatch(JSON.stringify(await setNewSetting(first)), new RegExp(`${NEXT.setting} ${behind}`));
       });
       await step("with both builds, a primary of either fails over", async () => {
@@ -166,21 +167,21 @@ Deno.test("pgraft is upgraded across a feature level, and back, under load", asy
       });
       await step("a witness, a node that is down and a router that runs alone hold the level back", async () => {
         await upgrade.roll("new", [second]);
-        await upgrade.assertRefused("upgrade level --yes", /Upgrade node4 to/);
+        await upgrade.assertRefused("upgrade level --yes", UPGRADE.oneNodeOutdated);
         await upgrade.roll("new", [witness]);
         await witness.terminate();
-        await upgrade.assertRefused("upgrade level --yes", /node4 does not answer/);
+        await upgrade.assertRefused("upgrade level --yes", UPGRADE.nodeUnreachable);
         witness.restart();
         await witness.ready(WAIT.timeoutMs);
         await using router = await spawnStandaloneRouter(cluster, "edge");
         await until(async () => await router.isReady() || null, { what: "the old router is ready", ...WAIT });
-        await upgrade.assertRefused("upgrade level --yes", /Upgrade the router with token edge/);
+        await upgrade.assertRefused("upgrade level --yes", UPGRADE.routerOutdated);
       });
       await step("the level rises, and the new behaviour begins", async () => {
         const { epoch } = await cluster.settled(WAIT.timeoutMs);
         assertMatch(
           await runCtl(cluster, "upgrade --check"),
-          new RegExp(`level ${NEWEST_LEVEL.level}[^]*upgrade level`),
+          UPGRADE.levelCanBeRaised(NEWEST_LEVEL.level),
         );
         await until(async () => (await tryCtl(cluster, "upgrade level --dry-run")).code === 0 || null, {
           what: "the router is forgotten",

@@ -20,6 +20,8 @@ import {
   UPGRADE_WAIT_MS,
   upgradeBlock,
 } from "../../kits/postgres/upgrade_kit.ts";
+import { AGENT } from "../../wording/patterns/agent.ts";
+import { UPGRADE } from "../../wording/patterns/upgrade.ts";
 
 const ignore = LACKS_NEW !== "";
 const OPTIONS = { flags: { "postgresql-bin-dir": OLD.dir }, readyTimeoutMs: UPGRADE_WAIT_MS };
@@ -66,9 +68,9 @@ Deno.test(`a major upgrade keeps every row and session, and clones nothing${LACK
     const files = await Promise.all(cluster.nodes.map(fileOf));
 
     await step("an obstacle is named before any session is held", async () => {
-      assertMatch(await run(`pgraft ctl upgrade --to ${OLD.dir} --yes`, 1), /a newer major/);
+      assertMatch(await run(`pgraft ctl upgrade --to ${OLD.dir} --yes`, 1), UPGRADE.needsNewerMajor);
       await primary.query("create table obstacle (name regproc)");
-      assertMatch(await run(upgradeBlock("major"), 1), /obstacle/);
+      assertMatch(await run(upgradeBlock("major"), 1), UPGRADE.blocker);
       await primary.query("drop table obstacle");
       await primary.query(
         "create role picky; alter role picky set session_preload_libraries = auto_explain, old_snapshot",
@@ -78,14 +80,14 @@ Deno.test(`a major upgrade keeps every row and session, and clones nothing${LACK
       await primary.query(
         "create subscription feed connection '' publication p with (connect = false, slot_name = none)",
       );
-      assertMatch(await run(upgradeBlock("major"), 1), /drop feed/);
+      assertMatch(await run(upgradeBlock("major"), 1), UPGRADE.dropSlot);
       await primary.query("drop subscription feed");
       assertEquals((await cluster.history()).length, 1);
     });
     await step("the rehearsal tells the pause", async () => {
       // PostgreSQL refuses this role such a library, so the upgrade must not try to load it.
       await primary.query("create role sly; alter role sly set local_preload_libraries = '/tmp/planted'");
-      assertMatch(await run(upgradeBlock("rehearse")), /expect clients to wait/);
+      assertMatch(await run(upgradeBlock("rehearse")), UPGRADE.expectedPause);
     });
     await step("no client sees an error, and the tables keep their files", async () => {
       using same = await connectPostgres({ place: writersOf(primary) });
@@ -104,7 +106,7 @@ Deno.test(`a major upgrade keeps every row and session, and clones nothing${LACK
       assertEquals(await Promise.all(cluster.nodes.map(fileOf)), files);
       assertEquals(await sqlValue(primary, "select count(*) from scratch"), "100");
       assertEquals(await sqlValue(primary, "select pgraft_get_leader() > 0"), "t");
-      assertMatch(await run(upgradeBlock("status")), /takes clients/);
+      assertMatch(await run(upgradeBlock("status")), UPGRADE.acceptingConnections);
     });
     await step("a new base backup follows by itself", async () => {
       await untilRestorable(cluster);
@@ -159,9 +161,9 @@ Deno.test(
       await primary.query("delete from plain");
       const { dataDir } = present(cluster.nodes[majors.indexOf(OLD.major)], "the kept member");
       await Deno.rename(join(dataDir, "global"), join(dataDir, "away"));
-      assertMatch(await runBesideNode(primary.agent, upgradeBlock("rollback"), 1), /old data is gone/);
+      assertMatch(await runBesideNode(primary.agent, upgradeBlock("rollback"), 1), UPGRADE.oldDataDeleted);
       await Deno.rename(join(dataDir, "away"), join(dataDir, "global"));
-      assertMatch(await runBesideNode(primary.agent, upgradeBlock("rollback")), /ARE DISCARDED: \d+ so far/);
+      assertMatch(await runBesideNode(primary.agent, upgradeBlock("rollback")), UPGRADE.rollbackDiscardsCommits);
       await until(async () => await dataMajor(primary.dataDir) === OLD.major || null, {
         what: "the primary is cloned",
         timeoutMs: UPGRADE_WAIT_MS,
@@ -214,7 +216,7 @@ Deno.test(
       await cluster.settled();
       assertMatch(
         await runBesideNode(primary.agent, `pgraft ctl health --wait\n${upgradeBlock("major")}`, 1),
-        /Data checksums are (on|off) on node/,
+        UPGRADE.dataChecksums,
       );
       await assertWhole(cluster, OLD.major, sums);
     }),
@@ -255,7 +257,7 @@ Deno.test(
       await onPrimary(cluster, ...CONTENT);
       const { primary } = await cluster.settled();
       const sums = await sumsOf(primary);
-      const countClones = (): number => cluster.output().split("Cloning from").length;
+      const countClones = (): number => cluster.output().split(AGENT.cloning).length;
       const clones = countClones();
       await runBesideNode(primary.agent, `${upgradeBlock("major")}\n${upgradeBlock("finish")}`);
       await assertWhole(cluster, NEW.major, sums);

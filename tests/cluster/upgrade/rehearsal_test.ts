@@ -10,6 +10,7 @@ import { tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { connectPostgres, type PgCluster, TEST_PASSWORD, withPgCluster } from "../../kits/postgres/mod.ts";
 import { sourceAt, untilTrue } from "../../kits/postgres/subscriber_kit.ts";
 import { LACKS_NEW, NEW, OLD, UPGRADE_WAIT_MS, upgradeBlock } from "../../kits/postgres/upgrade_kit.ts";
+import { UPGRADE } from "../../wording/patterns/upgrade.ts";
 
 const OPTIONS = {
   flags: { "postgresql-bin-dir": OLD.dir },
@@ -73,17 +74,17 @@ test(
       size: 1,
       parameters: { ...OPTIONS.parameters, archive_mode: "on", archive_command: "sleep 1000" },
     }, async (cluster) => {
-      await assertRefusedBeforePause(cluster, "--max-pause 1s", /clients would wait about \d+ s.*--max-pause/);
+      await assertRefusedBeforePause(cluster, "--max-pause 1s", UPGRADE.pauseTooLong);
       await using _consumer = await startLazyConsumer(cluster);
       if (OLD.major >= SLOT_SYNC_MAJOR) {
-        await assertRefusedBeforePause(cluster, "", /consumer of the slot lazy has not confirmed/);
+        await assertRefusedBeforePause(cluster, "", UPGRADE.slotUnconfirmed);
         await onPrimary(
           cluster,
           "select pg_terminate_backend(active_pid, 60000) from pg_replication_slots",
           "select pg_drop_replication_slot('lazy')",
         );
       }
-      assertMatch(await upgrade(cluster, "--max-pause 50s"), /runs PostgreSQL/);
+      assertMatch(await upgrade(cluster, "--max-pause 50s"), UPGRADE.runningVersion);
     }),
 );
 
@@ -95,7 +96,7 @@ test(
       const { dataDir, id } = present((await cluster.standbys())[0], "a standby");
       await new Deno.Command("mount", { args: ["--bind", dataDir, dataDir] }).output();
       try {
-        await assertRefusedBeforePause(cluster, "", new RegExp(`node ?${id}: The files in .* can't be linked`));
+        await assertRefusedBeforePause(cluster, "", UPGRADE.cannotLink(id));
       } finally {
         await new Deno.Command("umount", { args: ["--lazy", dataDir] }).output();
       }
@@ -119,9 +120,9 @@ test(
         "alter database postgres set statement_timeout = '1min'",
       );
       const said = await upgrade(cluster);
-      assertMatch(said, /Try 3 of 3 .* has failed[^]*broken[^]*statistics are incomplete/);
+      assertMatch(said, UPGRADE.analyzeGaveUp);
       assertNotMatch(said, /timed|Try 4/);
-      assertMatch((await tryCtl(cluster, "health")).out, /statistics has failed/);
+      assertMatch((await tryCtl(cluster, "health")).out, UPGRADE.analyzeFailed);
     }),
 );
 
@@ -160,7 +161,7 @@ test(
        exec ${program}.real "$@"`,
         { mode: 0o755 },
       );
-      assertMatch(await upgrade(cluster, "", 1), /public.noted in the database postgres was changed during pg_upgrade/);
+      assertMatch(await upgrade(cluster, "", 1), UPGRADE.tableChanged);
       assertMatch(await onPrimary(cluster, "show server_version"), new RegExp(`^${OLD.major}`));
     }),
 );
@@ -220,12 +221,12 @@ test(
       await Deno.mkdir(inner);
       await giveToNodes(inner);
       await primary.query(`create tablespace inner_space location '${inner}'`);
-      await assertRefusedBeforePause(cluster, "", /inner" is a tablespace/);
+      await assertRefusedBeforePause(cluster, "", UPGRADE.nestedTablespace);
       await primary.query("drop tablespace inner_space");
       using stuck = await primary.connect();
       const pid = Number((await stuck.query("select pg_backend_pid()")).rows[0]?.[0]);
       sendSignal(pid, "SIGSTOP");
-      assertMatch(await upgrade(cluster, "", 1), /this process did not end: postgres: .* 127.0.0.1/);
+      assertMatch(await upgrade(cluster, "", 1), UPGRADE.processStillRunning);
       await onPrimary(
         cluster,
         "create table parted (n int) partition by hash (n); create table part partition of parted for values with (modulus 1, remainder 0)",
@@ -283,7 +284,7 @@ test(
         "do $$ begin loop create temp table brief (id int primary key, note text); commit; drop table brief; commit; perform pg_sleep(0.01); end loop; end $$",
         UPGRADE_WAIT_MS,
       ).catch(() => null);
-      assertMatch(await upgrade(cluster), /statistics are complete/);
+      assertMatch(await upgrade(cluster), UPGRADE.analyzeComplete);
       await churn;
     }),
 );
@@ -302,8 +303,8 @@ test(
         "alter subscription s0 enable",
         "select pg_replication_origin_create('own')",
       );
-      await assertRefusedBeforePause(cluster, "--keep-old", /After a rollback, the subscription s0 would skip rows/);
-      await assertRefusedBeforePause(cluster, "--set work_mem=1MB", /The old version knows work_mem/);
+      await assertRefusedBeforePause(cluster, "--keep-old", UPGRADE.subscriptionWouldSkipRows);
+      await assertRefusedBeforePause(cluster, "--set work_mem=1MB", UPGRADE.parameterKnownToOldVersion);
       await onPrimary(cluster, "alter subscription s0 disable");
       await primary.query("select pg_create_logical_replication_slot('changes', '$libdir/test_decoding')");
       const consumer = startProcess({
@@ -319,7 +320,7 @@ test(
       await untilTrue(primary, "select active from pg_replication_slots where slot_name = 'changes'");
       await assertRefusedBeforePause(cluster, "", /output_plugin_libraries/);
       const allow = "--set 'output_plugin_libraries=\"$libdir/test_decoding\"'";
-      assertMatch(await upgrade(cluster, `${allow} --dry-run`), /replication origins do not come along: own/);
+      assertMatch(await upgrade(cluster, `${allow} --dry-run`), UPGRADE.originsLost);
       await upgrade(cluster, allow);
       for (const node of cluster.nodes) {
         await untilTrue(node, "select current_setting('output_plugin_libraries', true) ~ 'libdir'");
@@ -341,7 +342,7 @@ test(
       );
       assertMatch(
         await upgrade(cluster),
-        /copy in place of a link: tuning.inc\. [^]*track_commit_timestamp[^]*REINDEX[^]*Unicode[^]*folded/,
+        UPGRADE.caveats,
       );
     }),
 );
@@ -353,7 +354,7 @@ test(
     withPgCluster({ ...OPTIONS, size: 2, witness: true }, async (cluster) => {
       using stuck = await present((await cluster.standbys())[0], "a standby").connect();
       sendSignal(Number((await stuck.query("select pg_backend_pid()")).rows[0]?.[0]), "SIGSTOP");
-      assertMatch(await upgrade(cluster, "", 1), /this process did not end: postgres: .* 127.0.0.1/);
+      assertMatch(await upgrade(cluster, "", 1), UPGRADE.processStillRunning);
     }),
 );
 
@@ -365,7 +366,7 @@ test("a pg_hba rule that the new build refuses is an obstacle", false, () =>
       readyTimeoutMs: UPGRADE_WAIT_MS,
       hba: ["host all staff 10.0.0.0/8 pam", "host all all 127.0.0.1/32 scram-sha-256"],
     },
-    (cluster) => assertRefusedBeforePause(cluster, "", /refuses line \d+ of pgraft_hba.conf .*pam/),
+    (cluster) => assertRefusedBeforePause(cluster, "", UPGRADE.pamRuleRefused),
   ));
 
 test(
@@ -378,7 +379,7 @@ test(
       const paths =
         `data_directory = '${dataDir}'\nhba_file = '/gone/pg_hba.conf'\nident_file = '/gone/pg_ident.conf'\n`;
       await Deno.writeTextFile(file, paths + await Deno.readTextFile(file));
-      assertMatch(await upgrade(cluster), /runs PostgreSQL/);
+      assertMatch(await upgrade(cluster), UPGRADE.runningVersion);
     }),
 );
 
@@ -393,7 +394,7 @@ test(
         await runBesideNode(agent, `pgraft ctl config set hba.admins='host all @${name} ::1/128 scram-sha-256' --yes`);
       };
       await use("admins");
-      await assertRefusedBeforePause(cluster, "", /refuses line \d+ of pgraft_hba.conf .*admins/);
+      await assertRefusedBeforePause(cluster, "", UPGRADE.adminsRuleRefused);
       await use("admins.conf");
       await upgrade(cluster);
       assertEquals(await onPrimary(cluster, "select count(error) from pg_hba_file_rules"), "0");

@@ -24,6 +24,7 @@ import {
 } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 import { needing } from "../../kits/programs.ts";
+import { WEB_UI } from "../../wording/patterns/web_ui.ts";
 
 const HOSTILE = "<script>hit()</script><img src=//a.invalid onerror=hit()>";
 const VIEWS = ["", "activity", "history", "settings", "backups", "upgrade", "node/1", "node/1/postgresql", "change/2"];
@@ -50,7 +51,7 @@ async function signsIn({ cluster, browser }: Scene): Promise<void> {
   await tab.goTo(`${client.url}/`);
   await tab.type("[name=token]", "no-such-token");
   await tab.press("Enter");
-  await tab.untilText("[role=alert]", "The token was refused");
+  await tab.untilText("[role=alert]", WEB_UI.tokenRefused);
   assertEquals(await accessibilityFaults(tab), []);
   assertEquals(await tab.textOf(".node"), "");
 
@@ -65,15 +66,15 @@ async function signsIn({ cluster, browser }: Scene): Promise<void> {
   await untilStatus(200);
   await tab.type("[name=token]", token);
   await tab.press("Enter");
-  await tab.untilText(".node", "Primary");
+  await tab.untilText(".node", WEB_UI.primaryRole);
   assertEquals(await tab.textOf("main button:enabled:not(.plain)"), "");
   await showView(tab, "node/1");
-  assertStringIncludes(await tab.textOf("main"), "Only administrators see the logs");
+  assertStringIncludes(await tab.textOf("main"), WEB_UI.logsForAdminsOnly);
 
   await runCtl(cluster, "token revoke wall");
   await untilStatus(401);
   await tab.tools.send("Page.reload");
-  await tab.untilText("[role=alert]", "The token was refused");
+  await tab.untilText("[role=alert]", WEB_UI.tokenRefused);
   assertEquals(await tab.run("sessionStorage.getItem('token')"), null);
   assertEquals(scriptComplaints(tab), []);
 }
@@ -82,22 +83,22 @@ async function switchesOver({ cluster, tab }: Scene): Promise<void> {
   const { primary, epoch } = await cluster.settled();
   using _session = await connectPostgres({ place: present(cluster.routers()[0], "a router"), user: "postgres" });
   await tab.untilText(".router", "1 client");
-  const text = await plan(tab, "Switch over");
+  const text = await plan(tab, WEB_UI.switchoverButton);
   assertMatch(
     text,
-    /takes over from node\d[^]*(1 would move and 0|0 would move and 1) would end[^]*pgraft ctl switchover/,
+    WEB_UI.switchoverPlan,
   );
   assertEquals(await accessibilityFaults(tab), []);
   assertEquals((await cluster.opened()).epoch, epoch, "a dry run changes nothing");
   const outcome = await confirmPlan(tab);
   const next = (await cluster.settled()).primary;
-  assertEquals([outcome, next === primary], [`node${next.id} is the primary.`, false]);
+  assertEquals([outcome, next === primary], [WEB_UI.switchoverDone(next.id), false]);
   await tab.untilText(".node.primary", `node${next.id}`);
-  await tab.click(".change a", "Replay");
-  await tab.untilText(".steps", /Detect\s+[\d.]+ m?s[^]*Seal[^]*Promote[^]*is promoted[^]*Barrier[^]*Open/);
-  await tab.click(".steps button", "Before");
+  await tab.click(".change a", WEB_UI.replayLink);
+  await tab.untilText(".steps", WEB_UI.failoverSteps);
+  await tab.click(".steps button", WEB_UI.beforeStep);
   await tab.untilText(".node.primary", `node${primary.id}`);
-  await tab.click(".steps button", "Open");
+  await tab.click(".steps button", WEB_UI.openStep);
   await tab.untilText(".node.primary", `node${next.id}`);
 }
 
@@ -108,42 +109,42 @@ async function worksByKeyboard({ cluster, tab }: Scene): Promise<void> {
       await tab.press("Tab");
       return await focused() === label || null;
     }, { what: `Tab leads to ${label}` });
-  await tabTo("Pause…");
+  await tabTo(WEB_UI.pauseButton);
   await tab.press("Enter");
-  await tab.untilText("dialog", "is not replaced until you resume");
+  await tab.untilText("dialog", WEB_UI.paused);
   await closeDialog(tab);
-  assertEquals(await focused(), "Pause…");
+  assertEquals(await focused(), WEB_UI.pauseButton);
   await tab.press("Enter");
-  await tabTo("Pause");
+  await tabTo(WEB_UI.confirmPauseButton);
   await tab.press("Enter");
-  await tab.untilText(".summary", "Writable, but failover is paused.");
+  await tab.untilText(".summary", WEB_UI.pausedHeadline);
   await closeDialog(tab);
-  await plan(tab, "Resume");
+  await plan(tab, WEB_UI.resumeButton);
   await confirmPlan(tab);
   await until(async () => !(await cluster.view()).paused || null, { what: "failover is resumed" });
 }
 
 async function changesSettings({ cluster, tab }: Scene): Promise<void> {
   await showView(tab, "settings");
-  await tab.click("main button", "Set a parameter");
+  await tab.click("main button", WEB_UI.setParameterButton);
   await tab.type("dialog [name=name]", "work_mem");
   await tab.type("dialog [name=value]", "much");
   await tab.press("Enter");
-  await tab.untilText("dialog", /would be refused. PostgreSQL refuses this/);
+  await tab.untilText("dialog", WEB_UI.parameterRefused);
   assertEquals(await tab.textOf("dialog .primary:enabled"), "");
   await closeDialog(tab);
 
   const fields = { name: "shared_buffers", value: "48MB", comment: HOSTILE };
-  assertMatch(await plan(tab, "Set a parameter", fields), /shared_buffers = 48MB[^]*after a restart/);
+  assertMatch(await plan(tab, WEB_UI.setParameterButton, fields), WEB_UI.parameterNeedsRestart);
   assertEquals((await runCtl(cluster, "config show")).includes("48MB"), false);
   await confirmPlan(tab);
   await showView(tab, "");
   await tab.untilText("[data-code=restart]", "shared_buffers");
   await showView(tab, "history");
-  await tab.untilText("main", /shared_buffers = 48MB[^]*Who did what[^]*token_file asked to change the configuration/);
+  await tab.untilText("main", WEB_UI.parameterAudited);
   assertStringIncludes(await tab.textOf("main"), HOSTILE);
   assertEquals((await tab.textOf("main")).includes("dry_run"), false);
-  assertStringIncludes(await plan(tab, "Back to"), "shared_buffers");
+  assertStringIncludes(await plan(tab, WEB_UI.rollbackButton), "shared_buffers");
   await confirmPlan(tab);
   assertEquals((await runCtl(cluster, "config show")).includes("48MB"), false);
 }
@@ -153,14 +154,14 @@ async function actsOnNode({ cluster, tab }: Scene): Promise<void> {
   const standby = present((await cluster.standbys())[0], "a standby");
   const name = `node${standby.id}`;
   await tab.click(".node", name);
-  await tab.untilText("main", /Standby, streaming[^]*free[^]*Replication slots/);
+  await tab.untilText("main", WEB_UI.standbyDetails);
   const pid = standby.postmaster();
   for (
     const [label, outcome] of [
-      ["Maintenance", `${name} is in maintenance.`],
-      ["End maintenance", `${name} serves again.`],
-      ["Reload", `Reloaded: ${name}.`],
-      ["Restart", `${name} is restarted.`],
+      [WEB_UI.maintenanceButton, WEB_UI.maintenanceStarted(name)],
+      [WEB_UI.endMaintenanceButton, WEB_UI.maintenanceEnded(name)],
+      [WEB_UI.reloadButton, WEB_UI.reloaded(name)],
+      [WEB_UI.restartButton, WEB_UI.restarted(name)],
     ] as const
   ) {
     await plan(tab, label);
@@ -169,18 +170,18 @@ async function actsOnNode({ cluster, tab }: Scene): Promise<void> {
   await cluster.settled();
   assert(standby.postmaster() !== pid);
   await showView(tab, "");
-  assertStringIncludes(await plan(tab, "Add a node"), "Of then 4 voters, 1 may fail");
+  assertStringIncludes(await plan(tab, WEB_UI.addNodeButton), WEB_UI.addNodePlan);
   await closeDialog(tab);
 }
 
 async function backsUp({ cluster, tab }: Scene): Promise<void> {
   await untilRestorable(cluster);
-  await tab.untilText(".summary", /Restorable to \d+ s ago/);
+  await tab.untilText(".summary", WEB_UI.restorable);
   await showView(tab, "backups");
-  await plan(tab, "Back up", { name: "by-button" });
+  await plan(tab, WEB_UI.backupButton, { name: "by-button" });
   await confirmPlan(tab);
   await tab.untilText("table", "by-button");
-  assertMatch(await plan(tab, "Restore"), /restores backup \S+, and replays[^]*pgraft ctl rescue --time \d{4}-/);
+  assertMatch(await plan(tab, WEB_UI.restoreButton), WEB_UI.restorePlan);
   await closeDialog(tab);
 }
 
@@ -198,22 +199,22 @@ async function showsBlockers({ cluster, tab }: Scene): Promise<void> {
   await holder.query(`begin; lock orders; select ${text}`);
   const waiting = waiter.query("table orders", LONG_WAIT_MS).then(() => "done", (error) => error.code);
 
-  await tab.untilText("[data-code=locks]", `in the database ${HOSTILE}. Session`);
+  await tab.untilText("[data-code=locks]", WEB_UI.sessionDatabase(HOSTILE));
   for (const route of ["settings", "history", `node/${primary.id}/postgresql`, "activity"]) {
     await showView(tab, route);
     await tab.untilText("main", HOSTILE);
   }
-  const row = await tab.untilText(".session[aria-level='1']", "blocks others");
+  const row = await tab.untilText(".session[aria-level='1']", WEB_UI.blockingSession);
   assertEquals(row.split(HOSTILE).length - 1, 4, "user, database, application and statement");
-  await tab.untilText(".session[aria-level='2']", /waits for \d+[^]*table orders/);
+  await tab.untilText(".session[aria-level='2']", WEB_UI.blockedSession);
   await isAccessibleEverywhere(tab);
 
   await showView(tab, "activity");
-  await tab.click(".session[aria-level='2'] button", "Cancel");
+  await tab.click(".session[aria-level='2'] button", WEB_UI.cancelButton);
   await confirmPlan(tab);
   assertEquals(await waiting, "57014");
-  await tab.click(".session[aria-level='1'] button", "Terminate");
-  await tab.untilText("dialog", `It belongs to ${HOSTILE}`);
+  await tab.click(".session[aria-level='1'] button", WEB_UI.terminateButton);
+  await tab.untilText("dialog", WEB_UI.sessionOwner(HOSTILE));
   await confirmPlan(tab);
   await waiter.query("table orders");
   assertEquals(await tab.run("[document.scripts.length, document.images.length]"), [1, 1]);
@@ -242,9 +243,9 @@ async function sparesWaitingCommit({ cluster, tab }: Scene): Promise<void> {
   for (const pid of receivers) sendSignal(pid, "SIGSTOP");
   const commit = primary.query(`insert into ${LEDGER_TABLE} values (1, 1)`, LONG_WAIT_MS).catch(() => {});
   try {
-    const row = await tab.untilText(".session", "waits for standbys");
-    assertMatch(row, /It can't be cancelled[^]*Terminate…/);
-    assertEquals(row.includes("Cancel…"), false);
+    const row = await tab.untilText(".session", WEB_UI.waitingForStandbys);
+    assertMatch(row, WEB_UI.cannotCancel);
+    assertEquals(row.includes(WEB_UI.cancelButtonLabel), false);
   } finally {
     for (const pid of receivers) sendSignal(pid, "SIGCONT");
     await commit;
@@ -255,8 +256,8 @@ async function sparesWaitingCommit({ cluster, tab }: Scene): Promise<void> {
 async function outlivesItsNode({ cluster, browser }: Scene): Promise<void> {
   const { primary, epoch } = await cluster.settled();
   const tab = await openPageOf(browser, primary);
-  await tab.untilText("[data-chart=commit_ms]", /\d m?s\s+(\d\d:\d\d\s+){3}peak/);
-  await plan(tab, "Reload");
+  await tab.untilText("[data-chart=commit_ms]", WEB_UI.commitChart);
+  await plan(tab, WEB_UI.reloadButton);
   await tab.run(`globalThis.mostPrimaries = 0; new MutationObserver(() => {
     const roles = [...document.querySelectorAll(".role")].filter((one) => one.textContent.startsWith("Primary"));
     mostPrimaries = Math.max(mostPrimaries, roles.length);
@@ -265,21 +266,21 @@ async function outlivesItsNode({ cluster, browser }: Scene): Promise<void> {
   const next = (await cluster.opened(epoch)).primary;
   await tab.untilText(".node.primary", `node${next.id}`);
   await tab.untilText("[data-code=silent]", `pgraft on node${primary.id} does not answer`);
-  await tab.untilText("dialog", "The primary has changed meanwhile");
+  await tab.untilText("dialog", WEB_UI.primaryChanged);
   assertEquals(await tab.textOf("dialog .primary:enabled"), "");
   await closeDialog(tab);
-  await tab.untilText("[data-code=failover]", "No acknowledged commit was lost");
+  await tab.untilText("[data-code=failover]", WEB_UI.noCommitLost);
   assertEquals(await tab.run("mostPrimaries"), 1);
   assertEquals(await accessibilityFaults(tab), []);
 
   await next.kill();
-  await tab.untilText(".summary", /Not writable: 1 of 3 nodes[^]*may be old/);
+  await tab.untilText(".summary", WEB_UI.staleWithoutQuorum);
   assertEquals(await accessibilityFaults(tab), []);
   await present(cluster.nodes.find((one) => one !== primary && one !== next), "a third node").kill();
-  await tab.untilText(".summary", /No node answers. What you see is old[^]*\d+ s ago/);
+  await tab.untilText(".summary", WEB_UI.noNodeReachable);
   assertEquals(await accessibilityFaults(tab), []);
   for (const node of cluster.nodes) node.restart();
-  await tab.untilText("h1", /^Writable/);
+  await tab.untilText("h1", WEB_UI.writable);
   assertEquals(scriptComplaints(tab), []);
   assertEquals(requestsElsewhere(cluster, tab), []);
 }
@@ -292,9 +293,9 @@ function requestsElsewhere({ nodes }: PgCluster, { requests }: BrowserTab): stri
 
 async function rehearsesUpgrade({ tab }: Scene): Promise<void> {
   await showView(tab, "upgrade");
-  assertMatch(await plan(tab, "Rehearse or upgrade…", { to: "/nowhere" }), /copy of the schema[^]*--dry-run/);
+  assertMatch(await plan(tab, WEB_UI.upgradeButton, { to: "/nowhere" }), WEB_UI.upgradePlan);
   await confirmPlan(tab);
-  await tab.untilText(".view", /failed[^]*\d m?s\s+On .*No postgres.*nowhere/);
+  await tab.untilText(".view", WEB_UI.upgradeFailed);
 }
 
 const STEPS: readonly (readonly [string, (scene: Scene) => Promise<void>])[] = [

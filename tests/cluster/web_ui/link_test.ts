@@ -8,6 +8,7 @@ import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 import { needing } from "../../kits/programs.ts";
+import { WEB_UI } from "../../wording/patterns/web_ui.ts";
 
 /** Spreads requests over the nodes that run, under another port and a path. */
 function balance(cluster: PgCluster, seen: string[]): Deno.HttpServer<Deno.NetAddr> {
@@ -52,11 +53,11 @@ Deno.test({
         const link = await linkFor("administer");
         const tab = await open(link);
         await t.step("signs in, stays so after a reload, and shows how to connect", async () => {
-          await tab.untilText(".node", "Primary");
+          await tab.untilText(".node", WEB_UI.primaryRole);
           assertEquals(await tab.run("location.href"), `${home}page`);
           await tab.run("sessionStorage.clear()");
           await tab.tools.send("Page.reload");
-          await tab.untilText("main", /postgresql:[^,]+,[^,]+,[^,]+connect_timeout[^]*databases take [\d.]+ MB/);
+          await tab.untilText("main", WEB_UI.connectionDetails);
           assertEquals(await accessibilityFaults(tab), []);
           await showView(tab, "activity");
           await tab.untilText("table", "pg_sleep");
@@ -67,20 +68,20 @@ Deno.test({
           const headers = { authorization: `Bearer ${link.split("#link=")[1]}` };
           for (const { agent } of cluster.nodes) {
             const response = await agent.client.fetchUnauthenticated("/v1/page/session", { method: "POST", headers });
-            assertMatch((await response.json()).detail, /used already/);
+            assertMatch((await response.json()).detail, WEB_UI.linkUsed);
           }
         });
         await t.step("hides statements from a reader, who can be revoked", async () => {
           const second = await open(link);
-          await second.untilText("[role=alert]", "used already");
+          await second.untilText("[role=alert]", WEB_UI.linkUsed);
           const readLink = await linkFor("read");
           await second.goTo(readLink);
           await second.untilText(".source", "read-only");
           await showView(second, "activity");
-          assertEquals((await second.untilText("table", "Only administrators")).includes("pg_sleep"), false);
+          assertEquals((await second.untilText("table", WEB_UI.adminsOnly)).includes("pg_sleep"), false);
           await runCtl(cluster, `token revoke ${/link=([^~]+)/.exec(readLink)?.[1]}`);
           await second.tools.send("Page.reload");
-          await second.untilText("[role=alert]", "expired, or was revoked");
+          await second.untilText("[role=alert]", WEB_UI.linkExpired);
           await second.goTo("about:blank");
         });
         await t.step("goes on through a failover, offers to replace the node, and remembers its calls", async () => {
@@ -96,14 +97,14 @@ Deno.test({
           await primary.kill();
           await cluster.opened(epoch);
           await tab.untilText("[data-code=silent]", "pgraft serve");
-          assertMatch(await planAction(tab, "Replace"), /takes the name and the place of node\d/);
+          assertMatch(await planAction(tab, WEB_UI.replaceButton), WEB_UI.replaceNodePlan);
           await closeDialog(tab);
           primary.restart();
           await cluster.settled();
           await showView(tab, "history");
-          await tab.untilText("main", /asked to make a link to this page \(name bob, right read\)/);
-          await tab.click("button", "Sign out");
-          await tab.untilText("h1", "Sign in");
+          await tab.untilText("main", WEB_UI.linkAudited);
+          await tab.click("button", WEB_UI.signOutButton);
+          await tab.untilText("h1", WEB_UI.signIn);
           assertEquals([await tab.run("localStorage.length"), await tab.textOf("[role=alert]")], [0, ""]);
         });
         assertEquals([scriptComplaints(tab), seen.filter((one) => /~|pgraft_/.test(one))], [[], []]);

@@ -24,13 +24,13 @@ import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { connectPostgres, type PgCluster, startLedger, withPgCluster } from "../../kits/postgres/mod.ts";
 import { hasProgram } from "../../kits/programs.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
+import { WEB_UI } from "../../wording/patterns/web_ui.ts";
 
 const PICTURES = join(REPOSITORY_ROOT, "dist", "page");
 const DAY_MS = 86_400_000;
 const LONG_WAIT_MS = 600_000;
 /** Four fifths of the shortest axis, so that the charts show something. */
 const WARM_SAMPLES = 48;
-const ALL_WELL = /^Writable\. Survives the loss of one node\. Restorable to \d+ s ago\.$/;
 
 interface Scene {
   readonly cluster: PgCluster;
@@ -65,8 +65,8 @@ const TROUBLES: readonly Trouble[] = [{
     await standby.query("select pg_wal_replay_pause()");
     mend.defer(async () => void await standby.query("select pg_wal_replay_resume()"));
   },
-  headline: /^Writable, but the standby node\d lags\.$/,
-  card: /since [^]* s behind[^]*paused replay[^]*pgraft ctl session list node\d/,
+  headline: WEB_UI.lagHeadline,
+  card: WEB_UI.lagDetails,
 }, {
   name: "a blocked table",
   async cause({ cluster, tab }, mend): Promise<void> {
@@ -85,8 +85,8 @@ const TROUBLES: readonly Trouble[] = [{
       await Promise.all(waits);
     });
   },
-  headline: /^Writable, but statements on node\d are blocked by a lock\.$/,
-  card: /since [^]*2 sessions wait[^]*idle in transaction[^]*pgraft ctl session terminate node\d \d+/,
+  headline: WEB_UI.lockHeadline,
+  card: WEB_UI.lockDetails,
 }, {
   name: "a slot that holds the log",
   async cause({ cluster }, mend): Promise<void> {
@@ -95,8 +95,8 @@ const TROUBLES: readonly Trouble[] = [{
     await primary.query("create table filler as select generate_series(1, 500000)", LONG_WAIT_MS);
     mend.defer(async () => void await primary.query("select pg_drop_replication_slot('reporting')"));
   },
-  headline: /^Writable, but a replication slot on node\d/,
-  card: /Nobody reads the slot reporting, which keeps \d\d+ MB[^]*pg_drop_replication_slot/,
+  headline: WEB_UI.slotHeadline,
+  card: WEB_UI.slotDetails,
 }, {
   name: "a certificate that ends",
   async cause({ authority, certificate }, mend): Promise<void> {
@@ -105,16 +105,16 @@ const TROUBLES: readonly Trouble[] = [{
     await renew("short", 3);
     mend.defer(() => renew("renewed", 90));
   },
-  headline: /^Writable, but a certificate of node3 expires in 2 days\.$/,
-  card: /expires at \d{4}-[^]*cp NEW_CERTIFICATE/,
+  headline: WEB_UI.certificateHeadline,
+  card: WEB_UI.certificateDetails,
 }, {
   name: "archiving that stands still",
   async cause({ target }, mend): Promise<void> {
     await target.setBlocked(true);
     mend.defer(() => target.setBlocked(false));
   },
-  headline: /^Writable, but WAL is not archived\.$/,
-  card: /since [^]*WAL is not archived\. .+[^]*pgraft ctl backup list/,
+  headline: WEB_UI.archivingHeadline,
+  card: WEB_UI.archivingDetails,
 }, {
   name: "a full disk",
   async cause({ cluster }, mend): Promise<void> {
@@ -122,8 +122,8 @@ const TROUBLES: readonly Trouble[] = [{
     await new Deno.Command("dd", { args: ["if=/dev/zero", `of=${file}`, "bs=1M"] }).output();
     mend.defer(() => Deno.remove(file));
   },
-  headline: /^Writable, but a disk of node3 is full\.$/,
-  card: /has 0 MB of \d+ MB free\. Enlarge the disk[^]*pgraft ctl nodes reinit node3 --discard/,
+  headline: WEB_UI.diskFullHeadline,
+  card: WEB_UI.diskFullDetails,
 }, {
   name: "no majority",
   async cause({ cluster }, mend): Promise<void> {
@@ -132,15 +132,15 @@ const TROUBLES: readonly Trouble[] = [{
       mend.defer(() => node.restart());
     }
   },
-  headline: /^Not writable: 1 of 3 nodes are reached and 2 are needed; node\d, node\d are missing\.$/,
-  card: /since [^]*Start node\d, node\d[^]*Run on each missing node[^]*pgraft serve/,
+  headline: WEB_UI.noQuorumHeadline,
+  card: WEB_UI.noQuorumDetails,
 }, {
   name: "a failover in the night",
   async cause({ cluster, tab }): Promise<void> {
     const { primary, epoch } = await cluster.settled();
     await primary.kill();
     await cluster.opened(epoch);
-    await tab.untilText(".view", /[1-9] clients?[^]*lag[^]*does not answer[^]*There was a failover/);
+    await tab.untilText(".view", WEB_UI.overviewAfterFailover);
     await photograph(tab, "failover", "screen");
     await tab.setScreen(PHONE);
     await photograph(tab, "phone");
@@ -148,14 +148,14 @@ const TROUBLES: readonly Trouble[] = [{
     primary.restart();
     await cluster.settled();
   },
-  headline: ALL_WELL,
-  card: /failover from node\d to node\d\s+At \d\d:[^]*No acknowledged commit was lost[^]*See what happened/,
+  headline: WEB_UI.healthyHeadline,
+  card: WEB_UI.failoverNotice,
 }];
 
 async function isOnFirstScreen(scene: Scene, { name, cause, headline, card }: Trouble): Promise<void> {
   const { tab, cluster } = scene;
   await cluster.settled();
-  await tab.untilText("h1", ALL_WELL);
+  await tab.untilText("h1", WEB_UI.healthyHeadline);
   await using mend = new AsyncDisposableStack();
   await cause(scene, mend);
   await tab.untilText(".finding:first-child", card);
@@ -172,10 +172,10 @@ async function photographHealthy({ cluster, tab }: Scene): Promise<void> {
     const response = await cluster.node(1).agent.client.fetch("/v1/charts");
     return (await response.json()).samples.length >= WARM_SAMPLES || null;
   }, { what: "the charts are filled", timeoutMs: LONG_WAIT_MS, longestPauseMs: 1000 });
-  await tab.untilText("h1", ALL_WELL);
-  assertMatch(await tab.textOf("[data-chart=writes]"), /peak [1-9]/);
+  await tab.untilText("h1", WEB_UI.healthyHeadline);
+  assertMatch(await tab.textOf("[data-chart=writes]"), WEB_UI.chartPeak);
   await photograph(tab, "healthy", "screen");
-  await planAction(tab, "Switch over");
+  await planAction(tab, WEB_UI.switchoverButton);
   await photograph(tab, "switchover", "screen");
   await closeDialog(tab);
   await tab.run("document.activeElement.blur()");
@@ -186,8 +186,8 @@ async function photographHealthy({ cluster, tab }: Scene): Promise<void> {
 
 async function photographViews({ tab }: Scene): Promise<void> {
   await tab.setScreen({ ...LAPTOP, scheme: "dark" });
-  await tab.click(".finding a", "See what happened");
-  await tab.click(".steps button", "Barrier");
+  await tab.click(".finding a", WEB_UI.failoverDetailsButton);
+  await tab.click(".steps button", WEB_UI.barrierStep);
   await photograph(tab, "replay", "screen");
   await tab.setScreen(LAPTOP);
   for (const route of ["history", "settings", "backups", "node/1"]) {

@@ -7,6 +7,10 @@ import { type ManagedProcess, until } from "../../kits/nodes/mod.ts";
 import { makeInstallation } from "../../kits/postgres/installation.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 import { openTerminal } from "../../kits/terminal/mod.ts";
+import { CATALOG } from "../../wording/patterns/catalog.ts";
+import { CTL } from "../../wording/patterns/ctl.ts";
+import { HEALTH } from "../../wording/patterns/health.ts";
+import { SETTINGS } from "../../wording/patterns/settings.ts";
 
 const WAIT_MS = 120_000;
 
@@ -61,10 +65,10 @@ Deno.test("connect.md and extensions.md on a cluster made by init:", async (t) =
   await t.step("a standby's operator is the superuser on the primary, and nobody else is", async () => {
     assertMatch(await ctl("dsn"), /user=app dbname=app sslmode=verify-full/);
     await run(docBlock("docs/guides/connect.md#create"));
-    assertMatch(await ctl("hba add late 'hostssl shop shop all reject' 2>&1"), /never applies.*--before clients1/);
+    assertMatch(await ctl("hba add late 'hostssl shop shop all reject' 2>&1"), SETTINGS.shadowedRuleWithHint);
     await ctl("hba remove late --yes");
     const rules = await run(docBlock("docs/guides/connect.md#rules").replace("10.0.0.0/24", "127.0.0.0/8"));
-    assertNotMatch(rules + await ctl("doctor || true"), /never applies/);
+    assertNotMatch(rules + await ctl("doctor || true"), SETTINGS.shadowedRule);
     assertMatch(await run(docBlock("docs/guides/connect.md#query")), /count \n-+\n +0/);
     assertMatch(await ctl("query 'select user, pg_is_in_recovery()'"), /boss +f/);
     const copied = await run(
@@ -76,7 +80,7 @@ Deno.test("connect.md and extensions.md on a cluster made by init:", async (t) =
     const asked = `curl -s --cacert ${two.directory}/ca.crt -H "Authorization: Bearer $(cat token)"`;
     assertMatch(await run(`${asked} https://${two.api}/v1/local-login`), /"socket": ?null/);
     const remote = `--api ${two.api} --ca-file ${two.directory}/ca.crt --token-file token`;
-    assertMatch(await ctl(`${remote} query -U boss 'select 1'`, 1), /can't log in/);
+    assertMatch(await ctl(`${remote} query -U boss 'select 1'`, 1), HEALTH.loginFails);
   });
 
   await t.step("Ctrl-C cancels a statement in psql, and a silent session lives on", async () => {
@@ -96,40 +100,40 @@ Deno.test("connect.md and extensions.md on a cluster made by init:", async (t) =
   });
 
   await t.step("an extension is added only if all members have it, with its preload", async () => {
-    assertMatch(await ctl("extension add earthdistance", 1), /cube .* missing on node ?\d/i);
-    assertMatch(await ctl("extension add intarray", 1), /intarray .* missing on node ?\d/i);
-    assertMatch(await ctl("extension add pg_trmg", 1), /did you mean pg_trgm/);
-    assertMatch(await ctl("extension add pg_trgm -d ap", 1), /did you mean app/);
+    assertMatch(await ctl("extension add earthdistance", 1), CATALOG.cubeMissing);
+    assertMatch(await ctl("extension add intarray", 1), CATALOG.intarrayMissing);
+    assertMatch(await ctl("extension add pg_trmg", 1), CATALOG.extensionSuggestion);
+    assertMatch(await ctl("extension add pg_trgm -d ap", 1), CATALOG.appSuggestion);
     await run(docBlock("docs/guides/extensions.md#add"));
     assertMatch(await run(docBlock("docs/guides/extensions.md#list")), /pg_trgm +1[^]*\ncube +- +\S+ +node ?\d/i);
     await ctl("config set shared_preload_libraries=auto_explain");
-    assertMatch(await ctl("extension add pg_prewarm --preload", 2), /becomes auto_explain,pg_prewarm/);
-    assertMatch(await run(docBlock("docs/guides/extensions.md#preload")), /pg_prewarm is ready/);
+    assertMatch(await ctl("extension add pg_prewarm --preload", 2), CATALOG.preloadListChanged);
+    assertMatch(await run(docBlock("docs/guides/extensions.md#preload")), CATALOG.prewarmReady);
     for (const id of [1, 2, 3]) {
       assertMatch(await ctl(`query -m ${id} 'show shared_preload_libraries'`), /auto_explain,pg_prewarm/);
     }
-    assertMatch(await ctl("extension add pg_prewarm --preload -d shop"), /is ready/);
+    assertMatch(await ctl("extension add pg_prewarm --preload -d shop"), CATALOG.extensionReady);
     await run(docBlock("docs/guides/extensions.md#update"));
     await ctl(
       "query -d app 'create table t (a text); create index fuzzy on public.t using gin (a public.gin_trgm_ops)'",
     );
-    assertMatch(await ctl("extension drop pg_trgm -d app --yes", 1), /used by: index public.fuzzy\. /);
+    assertMatch(await ctl("extension drop pg_trgm -d app --yes", 1), CATALOG.extensionInUse);
     await ctl("query -d app 'drop table t'");
     await run(docBlock("docs/guides/extensions.md#drop"));
-    assertMatch(await ctl("extension drop pg_trgm -d app --yes", 1), /no installed extension/);
+    assertMatch(await ctl("extension drop pg_trgm -d app --yes", 1), CATALOG.extensionNotInstalled);
   });
 
   await t.step("each form connects while the first host, which was the primary, is silent or dead", async () => {
     assertMatch(await run(AS_SHOP + docBlock("docs/guides/connect.md#read")), /\n [tf]\n/);
-    if (!(await ctl("leader")).includes("Primary: node1")) await ctl("switchover 1 --yes");
+    if (!(await ctl("leader")).includes(CTL.primaryIsNode1)) await ctl("switchover 1 --yes");
     firstNode.signal("SIGSTOP");
-    await eventually("pgraft ctl leader", /Primary: node[23]/);
+    await eventually("pgraft ctl leader", CTL.primaryIsAnotherNode);
     assertMatch(await run(docBlock("docs/guides/connect.md#psql")), /shop[^]*shop/);
     firstNode.signal("SIGKILL");
     await firstNode.ended;
     await run(`pgraft stop --postgres --config ${one.config}`);
     await eventually("pgraft ctl query 'select pg_is_in_recovery()'", /\nf/);
-    assertMatch(await ctl("extension add pg_trgm", 1), /not known whether every member/);
+    assertMatch(await ctl("extension add pg_trgm", 1), CATALOG.availabilityUnknown);
     assertMatch(await run(docBlock("docs/guides/connect.md#dsn")), new RegExp(`port=${one.routerPort},\\d+,\\d+ `));
     assertMatch(await run(docBlock("docs/guides/connect.md#psql")), /shop[^]*shop/);
     await run(docBlock("docs/guides/connect.md#env"));
@@ -156,20 +160,20 @@ Deno.test("connect.md and extensions.md on a cluster made by init:", async (t) =
       psql "$(pgraft ctl dsn -U shop -d $db)" -c 'select pg_sleep(1000)' > /dev/null 2>&1 & done`);
     await eventually(SLEEPERS, /count +2/);
     const refusals = [
-      ["user drop shpo", /did you mean shop/],
-      ["user drop shop", /owns or may use: database shop\. .*reassign owned/],
-      ["user drop boss", /pgraft needs/],
-      ["database drop postgres", /pgraft needs/],
-      ["database drop shop", /open sessions: 1 of shop in shop.*--end-sessions/],
+      ["user drop shpo", CATALOG.shopSuggestion],
+      ["user drop shop", CATALOG.userOwnsObjects],
+      ["user drop boss", CATALOG.requiredByPgraft],
+      ["database drop postgres", CATALOG.requiredByPgraft],
+      ["database drop shop", CATALOG.databaseHasSessions],
     ] as const;
     for (const [line, said] of refusals) assertMatch(await ctl(`${line} --yes`, 1), said);
     assertMatch(
       await ctl("database drop shop --end-sessions", 2),
-      /give --yes[^]*kB, owned by shop[^]*sessions .* end/,
+      CATALOG.dropDatabasePlan,
     );
     await ctl("database drop shop --end-sessions --yes");
     await ctl("database create shop");
-    assertMatch(await run(docBlock("docs/guides/connect.md#drop")), /nothing was changed[^]*The user shop is dropped/);
+    assertMatch(await run(docBlock("docs/guides/connect.md#drop")), CATALOG.dropUserPlan);
     await eventually(SLEEPERS, /count +0/);
     assert(!(await run("pgraft ctl user list; pgraft ctl database list")).includes("shop"));
   });

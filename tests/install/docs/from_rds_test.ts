@@ -11,6 +11,7 @@ import { connectPostgres, type PgCluster, type PgNode, withPgCluster } from "../
 import { CHANGE_TIMEOUT_MS } from "../../kits/postgres/scenario_kit.ts";
 import { rowsOf, sqlValue } from "../../kits/postgres/sql_kit.ts";
 import { findProgram } from "../../kits/programs.ts";
+import { HEALTH } from "../../wording/patterns/health.ts";
 
 const SHOP = { database: "shop" };
 const SCHEMA = `
@@ -89,7 +90,7 @@ async function namesAConflict({ cluster, port, run }: Move): Promise<void> {
     "health names the subscription",
     async () => await countWarningNodes(cluster) === cluster.nodes.length,
   );
-  assertMatch(await run(docBlock("docs/start/from-rds.md#progress"), 1), /the subscription move_in fails/);
+  assertMatch(await run(docBlock("docs/start/from-rds.md#progress"), 1), HEALTH.subscriptionFails);
   await rowsOf(primary, `delete from "Odd 'notes'"`, SHOP);
   await untilHolds("the subscription is well again", async () => await countWarningNodes(cluster) === 0);
 }
@@ -108,7 +109,7 @@ async function subscribeLosers({ cluster, port, run }: Move): Promise<void> {
   }
   await insertForLosers(port, 1);
   await untilLosersHave(primary, 1);
-  assertMatch(await run("sudo pgraft ctl health", 1), /subscription "careless" confirms rows/);
+  assertMatch(await run("sudo pgraft ctl health", 1), HEALTH.subscriptionConfirmsEarly);
 }
 
 /** Returns a position in the source's WAL after the commit. */
@@ -203,7 +204,7 @@ Deno.test("docs/start/from-rds.md moves every row of a database in use, through 
       }),
     );
     const progress = docBlock("docs/start/from-rds.md#progress");
-    await untilHolds("the tables are copied", async () => /^behind by .*\nHealthy/.test(await run(progress)));
+    await untilHolds("the tables are copied", async () => HEALTH.healthyAfterLag.test(await run(progress)));
     await run(docBlock("docs/start/from-rds.md#analyze"));
 
     await namesAConflict(move);

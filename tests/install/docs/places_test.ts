@@ -10,6 +10,9 @@ import { docBlock } from "../../kits/docs/mod.ts";
 import { joinTokensIn } from "../../kits/nodes/init_kit.ts";
 import { canMakeNetworks } from "../../kits/nodes/mod.ts";
 import { makeTestTarget } from "../../kits/postgres/backup_kit.ts";
+import { INIT } from "../../wording/patterns/init.ts";
+import { MEMBERS } from "../../wording/patterns/members.ts";
+import { RECOVER } from "../../wording/patterns/recover.ts";
 
 const ignore = !canMakeNetworks();
 const METRICS = "curl -sS --unix-socket /var/lib/pgraft/api.sock localhost/metrics";
@@ -101,9 +104,9 @@ Deno.test(
 
       await step(t, "a join without a zone is refused, and its token stays valid", async () => {
         const printed = await one.run(docBlock("docs/start/linux.md#first", { "10.0.0.1": "10.0.0.1 --node-zone a" }));
-        assertMatch(printed, /Add --node-zone NAME to each/);
+        assertMatch(printed, INIT.zoneHint);
         const [second = "", third = ""] = joinTokensIn(printed);
-        assertMatch(await refusal(two, second), /names its zones \(a\).*--node-zone/);
+        assertMatch(await refusal(two, second), INIT.zoneRequired);
         await Promise.all([join(two, second, "--node-zone b"), join(three, third, "--node-zone c")]);
         await untilStreaming(one, 2);
         await one.run(docBlock("docs/guides/layouts.md#survive"));
@@ -119,7 +122,7 @@ Deno.test(
       });
 
       await step(t, "a new machine inherits the zone at the first try", async () => {
-        assertMatch(await replace(two, four, "node1"), /for node1 .*, in zone a\./);
+        assertMatch(await replace(two, four, "node1"), INIT.node1InZone);
         await untilStreaming(two, 2);
         assertMatch(
           await two.retry("pgraft ctl status | grep -B99 -A99 'loss of any one zone'"),
@@ -131,7 +134,7 @@ Deno.test(
         await two.retry("pgraft ctl config set survive=node --yes");
         await two.retry("pgraft ctl nodes remove node1 --yes");
         await four[Symbol.asyncDispose]();
-        assertMatch(await replace(two, five, "node1"), /, in zone a\./);
+        assertMatch(await replace(two, five, "node1"), INIT.inZone);
         await untilStreaming(two, 2);
       });
     }),
@@ -149,7 +152,7 @@ Deno.test(
         const [second = "", third = ""] = joinTokensIn(await one.run(docBlock("docs/start/linux.md#first")));
         await join(two, second, "--node-site west");
         await untilStreaming(one, 1);
-        assertMatch(await refusal(three, third), /names its sites \(main, west\).*--node-site/);
+        assertMatch(await refusal(three, third), INIT.siteRequired);
         await join(three, third, "--node-site west");
         await untilStreaming(one, 2);
         await untilMetric(one, 'site_lag_seconds\\{site="west"\\} [0-9]+');
@@ -158,8 +161,8 @@ Deno.test(
       await step(t, "a new machine inherits the site", async () => {
         await three[Symbol.asyncDispose]();
         await one.retry("pgraft ctl status | grep 'pgraft on node3 does not answer'");
-        assertMatch(await refusal(four, await newToken(one), "--replace node3 --node-site main"), /is in site west/);
-        assertMatch(await replace(one, four, "node3"), /, in site west\./);
+        assertMatch(await refusal(four, await newToken(one), "--replace node3 --node-site main"), INIT.siteMismatch);
+        assertMatch(await replace(one, four, "node3"), INIT.inSite);
         await untilStreaming(one, 2);
       });
 
@@ -177,7 +180,7 @@ Deno.test(
         const recover = (machine: DocMachine): Promise<string> =>
           machine.run(`${docBlock("docs/disasters/lost-site.md#recover-site").trim()} --lost node1 || true`);
         const output = await recover(two);
-        assertMatch(output.includes("Run the command on node3") ? await recover(four) : output, /opens site west/);
+        assertMatch(output.includes(RECOVER.runOnNode3) ? await recover(four) : output, RECOVER.promotesSite);
       });
 
       await step(t, "a new machine brings a member of the lost site back there", async () => {
@@ -223,7 +226,7 @@ Deno.test(`a cluster that had no places gets them, and is restored (${MACHINES_N
       await four.run("systemctl start pgraft");
       assertMatch(
         await one.retry(`${addNode} > said 2>&1 || true; cat said; ! grep -q 'answers at' said`),
-        /needs a zone/,
+        MEMBERS.zoneRequired,
       );
       await restartWith(four, "s/^site = main/site = west/");
       await one.retry(addNode);

@@ -2,6 +2,7 @@ import { assertEquals } from "@std/assert";
 import { until } from "../nodes/mod.ts";
 import type { PgNode } from "../postgres/mod.ts";
 import type { Browser, BrowserTab, ScreenOptions } from "./browser.ts";
+import { WEB_UI } from "../../wording/patterns/web_ui.ts";
 
 export const LAPTOP: ScreenOptions = { width: 1280, height: 800, scheme: "light" };
 /** A small phone's. */
@@ -12,7 +13,7 @@ export async function openPageOf(browser: Browser, { agent }: PgNode): Promise<B
   const tab = await browser.openTab();
   await tab.setScreen(LAPTOP);
   await tab.goTo(`${agent.client.url}/#token=${agent.token}`);
-  await tab.untilText(".node", "Primary");
+  await tab.untilText(".node", WEB_UI.primaryRole);
   return tab;
 }
 
@@ -22,7 +23,7 @@ export async function showView(tab: BrowserTab, route: string): Promise<void> {
     addEventListener("hashchange", () => setTimeout(shown), { once: true });
     location.hash = "#/${route}";
   })`);
-  await tab.untilText(".view", /^(?![^]*Reading…)/);
+  await tab.untilText(".view", WEB_UI.loaded);
 }
 
 /** Opens an action's dialog, fills it in, and returns what it says would happen. */
@@ -37,9 +38,9 @@ export async function planAction(
   }
   // A dry run is refused while the cluster is still busy with the step before.
   await until(async () => {
-    const text = await tab.untilText("dialog .plan", /What would happen|refused|Check it/);
-    if (text.includes("What would happen")) return true;
-    await tab.click("dialog button", "Check");
+    const text = await tab.untilText("dialog .plan", WEB_UI.dialogReady);
+    if (text.includes(WEB_UI.planHeading)) return true;
+    await tab.click("dialog button", WEB_UI.checkButton);
     throw new Error(text);
   }, { what: `${label} is planned`, longestPauseMs: 500 });
   return await tab.textOf("dialog");

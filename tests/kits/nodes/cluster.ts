@@ -13,6 +13,7 @@ import { type ManagedProcess, startProcess } from "./process.ts";
 import { RUN_PGRAFT } from "./program.ts";
 import { until, UNTIL_TIMEOUT_MS } from "./until.ts";
 import { giveToNodes, userVariable } from "./user.ts";
+import { INIT } from "../../wording/patterns/init.ts";
 
 const HOST = "127.0.0.1";
 const PROBE_TIMEOUT_MS = 3000;
@@ -299,7 +300,7 @@ async function initNodes(nodes: ClusterNode[], root: string, options: ClusterOpt
 
 async function initJoiningNode(root: string, options: ClusterOptions, id: number, token: string): Promise<ClusterNode> {
   const place = placeOf(root, options, id);
-  assertStringIncludes(await runInit(root, options, place, ["--join", token]), `(ID ${id}) of`);
+  assertStringIncludes(await runInit(root, options, place, ["--join", token]), INIT.configured(id));
   return await serveInitialized(root, options, place);
 }
 

@@ -5,6 +5,7 @@ import { type LocalCommand, localCommandOf } from "../nodes/recover_kit.ts";
 import type { PgCluster } from "./cluster.ts";
 import type { PgNode } from "./node.ts";
 import { connectPostgres } from "./wire.ts";
+import { EJECT } from "../../wording/patterns/eject.ts";
 
 /** Runs a shell script, and returns its output. */
 export async function runScript(script: string): Promise<string> {
@@ -22,7 +23,7 @@ export function startCommandIn(text: string): string {
 export async function ejectAndStart(run: LocalCommand): Promise<string> {
   const { code, text } = await run("eject --yes");
   assertEquals(code, 0, text);
-  assertMatch(text, /must stay off for good, and only one copy may be ejected/);
+  assertMatch(text, EJECT.splitBrainWarning);
   await runScript(startCommandIn(text));
   return text;
 }
@@ -45,11 +46,11 @@ export async function ejectCrashedPrimary(cluster: PgCluster): Promise<void> {
   const run = await localCommandOf(primary.agent);
   await primary.query("truncate ledger; insert into ledger values (1, 1)");
   await primary.kill();
-  await assertRefused(run, "eject --yes", /still answer: the agent of node\d/);
+  await assertRefused(run, "eject --yes", EJECT.agentResponds);
   await Promise.all(cluster.cluster.nodes.map((node) => node.kill()));
   await Promise.all(cluster.nodes.map((node) => node.kill()));
   await ejectAndStart(run);
   await askAsClient(primary, "insert into ledger values (1, 2)");
   assertEquals(await askAsClient(primary, "select count(*) from ledger"), "2");
-  await assertRefused(run, "serve", /was ejected/);
+  await assertRefused(run, "serve", EJECT.alreadyEjected);
 }

@@ -6,6 +6,7 @@ import { type PgCluster, type PgClusterOptions, type PrimaryEpoch, withPgCluster
 import { type Ledger, startLedger } from "./ledger.ts";
 import type { PgNode } from "./node.ts";
 import { checkLedger, type LedgerVerdict } from "./verdict.ts";
+import { AGENT } from "../../wording/patterns/agent.ts";
 
 /** The context of a fault scenario: a cluster under write load. */
 export interface FaultUnderLoad {
@@ -127,6 +128,6 @@ export const CLONE_FROM_STANDBY: PgTestScenario = [
     assertEquals((await tag(true)).kind, "ok");
     await completeMemberTask(cluster, standby, "reinit");
     assertEquals((await tag(false)).kind, "ok");
-    assertMatch(standby.agent.output(), new RegExp(`Cloned from node ?${source.id}`));
+    assertMatch(standby.agent.output(), AGENT.clonedFrom(source.id));
   },
 ];

@@ -1,0 +1,23 @@
+/** Messages about users, databases and extensions. */
+export const CATALOG = {
+  appSuggestion: /did you mean app/,
+  availabilityUnknown: /not known whether every member/,
+  cubeMissing: /cube .* missing on node ?\d/i,
+  databaseHasSessions: /open sessions: 1 of shop in shop.*--end-sessions/,
+  dropDatabasePlan: /give --yes[^]*kB, owned by shop[^]*sessions .* end/,
+  dropUserPlan: /nothing was changed[^]*The user shop is dropped/,
+  extensionFilesMissing: /node2 lacks the files of cube, hstore/,
+  extensionInUse: /used by: index public.fuzzy\. /,
+  extensionNotInstalled: /no installed extension/,
+  extensionReady: /is ready/,
+  extensionSuggestion: /did you mean pg_trgm/,
+  filesMissing: /lacks/,
+  intarrayMissing: /intarray .* missing on node ?\d/i,
+  preloadListChanged: /becomes auto_explain,pg_prewarm/,
+  prewarmReady: /pg_prewarm is ready/,
+  requiredByPgraft: /pgraft needs/,
+  shopSuggestion: /did you mean shop/,
+  trgmMissing: /pg_trgm .* missing on node ?2/i,
+  userOwnsObjects: /owns or may use: database shop\. .*reassign owned/,
+  vectorReady: /The extension vector is ready in the database postgres/,
+};

@@ -1,0 +1,23 @@
+/** Output of `pgraft demo`. The tests replace row counts with N and durations with T. */
+export const DEMO = {
+  checkPassed: /As promised: node\d is the primary/,
+  cleanedUp: /nothing is left behind\s+ended with 130/,
+  clientProgress: "A client writes: N rows acknowledged, none lost",
+  frozen: /^ {2}node\d was frozen: T without writes; node\d is the primary, in epoch 3$/,
+  keys: "Keys: k kill the primary's node, f freeze it, t thaw, b bring back what was killed, s switch over, q quit",
+  killButton: "Kill the primary",
+  killed: /^ {2}node\d was killed: T without writes; node\d is the primary, in epoch 2$/,
+  killedInWebUi: /none lost\. Node\d was killed: [\d.]+ s without writes; node\d is the primary/,
+  noRowsLost: /N rows .*, none lost$/,
+  nothingFrozen: /^No node is frozen$/,
+  openWebUi: "Open the page in a browser. It has the same buttons:",
+  postgresSourceLine: /^PostgreSQL \d+\.\d+ from npm$/,
+  postgresSources: /PostgreSQL \d+\.\d+ from npm/g,
+  restartButton: "Bring it back",
+  restarted: /^ {2}node\d was brought back: T without writes; node\d is the primary as before$/,
+  rowCounts: /\d+ rows/g,
+  runsAsNobody: /no user postgres: .* runs as nobody, in \//,
+  switchedOver: /^ {2}the primary was changed: T without writes; node\d is the primary, in epoch 4$/,
+  thawed: /^ {2}node\d was thawed: T without writes; node\d is the primary as before$/,
+  tryCommands: "Try, in another terminal:",
+};

@@ -1,0 +1,8 @@
+/** Messages of the SQL extension. */
+export const SQL_API = {
+  agentTimedOut: /has not answered pgraft_get_leader/,
+  agentUnreachable: /agent of this node does not answer/,
+  invalidLogLevel: /loud.*allowed: debug/,
+  logLevelKept: /pgraft\.log_level = "loud" is refused.*it stays info/,
+  needsRestart: /needs a restart/,
+};
