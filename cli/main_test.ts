@@ -3,6 +3,10 @@ import { join } from "node:path";
 import manifest from "../deno.json" with { type: "json" };
 import { freePort } from "../tests/kits/base/ports.ts";
 import { startFakeNode } from "../tests/kits/cli/cli_kit.ts";
+import { wordingOf } from "../tests/wording/mod.ts";
+import { COMMAND_LINE } from "../tests/wording/patterns/command_line.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 const PROGRAM = join(import.meta.dirname ?? ".", "..", "main.ts");
 
@@ -31,11 +35,11 @@ Deno.test("pgraft --version names version, deno and system", async () => {
   assertStringIncludes(out, manifest.version);
 });
 
-Deno.test("pgraft exits 2 for an unknown command and names the nearest", async () => {
+Deno.test("pgraft exits 2 for an unknown command and names the nearest", async (t) => {
   const { code, out, err } = await pgraft(["sevre"]);
 
   assertEquals([code, out], [2, ""]);
-  assertStringIncludes(err, "did you mean serve");
+  await assertWording(t, err);
 });
 
 Deno.test("pgraft ctl reaches a node from a process of its own", async () => {
@@ -67,7 +71,7 @@ Deno.test({
   name: "pgraft colours a terminal, but not with NO_COLOR or a dumb one",
   ignore: !hasScript,
   fn: async () => {
-    assertStringIncludes(await onTerminal({}), "\x1b[1mUsage:");
+    assertStringIncludes(await onTerminal({}), `\x1b[1m${COMMAND_LINE.usageHeading}`);
     assertEquals((await onTerminal({ NO_COLOR: "1" })).includes("\x1b"), false);
     assertEquals((await onTerminal({ TERM: "dumb" })).includes("\x1b"), false);
   },

@@ -1,6 +1,7 @@
-import { assert, assertEquals, assertMatch } from "@std/assert";
+import { assert, assertEquals, assertStringIncludes } from "@std/assert";
 import { freePort } from "../tests/kits/base/ports.ts";
 import { type CliResult, fakeProblem, type FakeResponder, runMain, startFakeNode } from "../tests/kits/cli/cli_kit.ts";
+import { COMMAND_LINE } from "../tests/wording/patterns/command_line.ts";
 import { buildCommandTree } from "./commands.ts";
 import { parseCommandLine } from "./framework/parse.ts";
 import { FOREIGN_COMMANDS } from "./framework/suggestions.ts";
@@ -25,12 +26,16 @@ function ramctrl(line: string, api = `127.0.0.1:${freePort()}`): Promise<CliResu
   return runMain(["ctl", "--ramctrl", ...line.trim().split(" ")], { env: { RAMCTRL_API_URL: `http://${api}` } });
 }
 
+function suggestionIn(message: string): string | undefined {
+  return COMMAND_LINE.suggestion.exec(message)?.[1];
+}
+
 Deno.test("C1: every command of ramctrl has a help", async () => {
   for (const [group, names] of Object.entries(NAMES)) {
     for (const name of names.split(" ")) {
       const { code, out, err } = await ramctrl(`${group} ${name} --help`, "");
       assertEquals(code, 0, err);
-      assertMatch(out, /Usage:/);
+      assertStringIncludes(out, COMMAND_LINE.usageHeading);
     }
   }
 });
@@ -79,9 +84,9 @@ Deno.test("another tool's command suggests ours", async () => {
   const root = buildCommandTree();
   for (const [word, ours] of FOREIGN_COMMANDS) {
     assert(root.find(...ours.split(" ")), ours);
-    assertMatch((await runMain(["ctl", word])).err, new RegExp(`did you mean pgraft ${ours}\n`), word);
+    assertEquals(suggestionIn((await runMain(["ctl", word])).err), `pgraft ${ours}`, word);
   }
-  assertMatch((await runMain(["switchover"])).err, /did you mean pgraft ctl switchover/);
+  assertEquals(suggestionIn((await runMain(["switchover"])).err), "pgraft ctl switchover");
 });
 
 Deno.test("the names from before commands were grouped by noun still work", () => {
@@ -108,7 +113,7 @@ Deno.test("no word, in any group, leads to the suggestion of a destructive comma
     const misses = [...group.children.keys(), ...group.aliases.keys()].map((name) => `${name}x`);
     for (const word of [...harmless, ...misses]) {
       const parsed = parseCommandLine(root, [...path, word], {});
-      const meant = parsed.kind === "wrong" && /did you mean (.*)/.exec(parsed.message)?.[1]?.split(" ");
+      const meant = parsed.kind === "wrong" && suggestionIn(parsed.message)?.split(" ");
       // Whoever has left out only "ctl" has typed the command's own name.
       if (!meant || meant.join(" ") === `pgraft ctl ${word}`) continue;
       const target = meant[0] === "pgraft" ? root.find(...meant.slice(1)) : group.find(...meant);
@@ -116,5 +121,6 @@ Deno.test("no word, in any group, leads to the suggestion of a destructive comma
     }
   }
   const slip = parseCommandLine(root, ["ctl", "swichover"], {});
-  assert(slip.kind === "wrong" && slip.message.endsWith("did you mean switchover"));
+  assert(slip.kind === "wrong");
+  assertEquals(suggestionIn(slip.message), "switchover");
 });

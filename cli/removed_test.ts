@@ -1,6 +1,9 @@
 import { assert, assertStringIncludes } from "@std/assert";
+import { wordingOf } from "../tests/wording/mod.ts";
 import { buildCommandTree } from "./commands.ts";
 import { parseCommandLine } from "./framework/parse.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 const REPLACEMENTS = {
   "drill --yes": "pgraft ctl switchover",
@@ -15,9 +18,9 @@ const REPLACEMENTS = {
   "nodes rotate-key 2": "pgraft init --replace",
   "nodes remove 2 --keep-secret": "pgraft ctl secret show",
   "restart --scheduled 03:00": "--at",
-  "restart --any": "the argument NODE",
+  "restart --any": "NODE",
   "switchover --primary 1": "--leader",
-  "failover --candidate 2": "the argument TARGET",
+  "failover --candidate 2": "TARGET",
   "status -e": "--wide",
   "status --extended": "--wide",
   "status -W": "--watch",
@@ -25,11 +28,14 @@ const REPLACEMENTS = {
   "config edit --pg work_mem=8MB": "pgraft ctl config set",
 };
 
-Deno.test("a removed command or option fails with its replacement", () => {
+Deno.test("a removed command or option fails with its replacement", async (t) => {
   const root = buildCommandTree();
+  const messages: Record<string, string> = {};
   for (const [line, replacement] of Object.entries(REPLACEMENTS)) {
     const parsed = parseCommandLine(root, ["ctl", ...line.split(" ")], {});
     assert(parsed.kind === "wrong", line);
-    assertStringIncludes(parsed.message, `was removed; use ${replacement}`);
+    assertStringIncludes(parsed.message, replacement);
+    messages[line] = parsed.message;
   }
+  await assertWording(t, messages);
 });

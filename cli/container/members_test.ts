@@ -1,5 +1,8 @@
 import { assertEquals, assertMatch, assertThrows } from "@std/assert";
+import { wordingOf } from "../../tests/wording/mod.ts";
 import { memberSettings } from "./members.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 Deno.test("memberSettings() numbers a node by its host name", () => {
   const cases = [
@@ -26,13 +29,15 @@ Deno.test("memberSettings() gives a lone node an address if the engine's host na
   assertMatch(memberSettings("123456789012", "")["cluster.members"] ?? "", /^1@\d+\.\d+\.\d+\.\d+:7400$/);
 });
 
-Deno.test("memberSettings() refuses names that give no number of their own", () => {
+Deno.test("memberSettings() refuses names that give no number of their own", async (t) => {
   const cases = [
-    ["pg1", "pg1,pg1", "both have the number 1"],
-    ["pg1", "pg1,db", "db does not end in"],
-    ["c0ffee42", "pg1,pg2", "is not like those"],
+    ["pg1", "pg1,pg1"],
+    ["pg1", "pg1,db"],
+    ["c0ffee42", "pg1,pg2"],
   ] as const;
-  for (const [hostname, nodes, message] of cases) {
-    assertThrows(() => memberSettings(hostname, nodes), Error, message);
+  const messages: Record<string, string> = {};
+  for (const [hostname, nodes] of cases) {
+    messages[`${hostname} in ${nodes}`] = assertThrows(() => memberSettings(hostname, nodes), Error).message;
   }
+  await assertWording(t, messages);
 });

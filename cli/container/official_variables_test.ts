@@ -1,5 +1,8 @@
 import { assertEquals, assertThrows } from "@std/assert";
+import { wordingOf } from "../../tests/wording/mod.ts";
 import { containerHbaSettings, newDatabaseSettings, serverArgumentSettings } from "./official_variables.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 Deno.test("newDatabaseSettings() reads initdb's arguments in each spelling", () => {
   const cases = [
@@ -14,13 +17,13 @@ Deno.test("newDatabaseSettings() reads initdb's arguments in each spelling", () 
   }
 });
 
-Deno.test("serverArgumentSettings() takes parameters and nothing else", () => {
+Deno.test("serverArgumentSettings() takes parameters and nothing else", async (t) => {
   assertEquals(serverArgumentSettings(["-c", "cron.a=b=c", "--work-mem=1MB", "-cjit=off"]), {
     "postgresql.parameters.cron.a": "b=c",
     "postgresql.parameters.work_mem": "1MB",
     "postgresql.parameters.jit": "off",
   });
-  assertThrows(() => serverArgumentSettings(["-N", "5"]), Error, "-N is none");
+  await assertWording(t, assertThrows(() => serverArgumentSettings(["-N", "5"]), Error).message);
 });
 
 Deno.test("containerHbaSettings() admits nobody whom an adopted database refused", () => {

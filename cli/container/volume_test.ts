@@ -1,7 +1,10 @@
 import { assertEquals, assertRejects } from "@std/assert";
+import { wordingOf } from "../../tests/wording/mod.ts";
 import { dirname, join, relative } from "node:path";
 import { listNames } from "../../base/mod.ts";
 import { findVolumeLayout, moveDatabaseDown, type VolumeQuery } from "./volume.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 /** Each file holds `17`. */
 async function withVolume(
@@ -19,6 +22,12 @@ async function withVolume(
   } finally {
     await Deno.remove(home, { recursive: true });
   }
+}
+
+/** Returns the message with which a volume is refused, without its temporary path. */
+async function refusalOf(query: VolumeQuery): Promise<string> {
+  const error = await assertRejects(() => findVolumeLayout(query), Error);
+  return error.message.replaceAll(query.home, "HOME");
 }
 
 Deno.test("findVolumeLayout() finds the database wherever its volume is mounted", async () => {
@@ -44,19 +53,19 @@ Deno.test("findVolumeLayout() finds the database wherever its volume is mounted"
   }
 });
 
-Deno.test("findVolumeLayout() starts no empty database beside one that it would not use", async () => {
+Deno.test("findVolumeLayout() starts no empty database beside one that it would not use", async (t) => {
   await withVolume("", ["17/docker/PG_VERSION"], async (query) => {
-    await assertRejects(() => findVolumeLayout({ ...query, major: "18" }), Error, "holds data of PostgreSQL 17");
+    await assertWording(t, await refusalOf({ ...query, major: "18" }));
   });
   await withVolume("data", ["data/17/docker/PG_VERSION"], async (query) => {
-    await assertRejects(() => findVolumeLayout(query), Error, "where the image does not look");
+    await assertWording(t, await refusalOf(query));
   });
   await withVolume("", ["data/.empty"], async (query) => {
-    await assertRejects(() => findVolumeLayout(query), Error, "unnamed volume");
+    await assertWording(t, await refusalOf(query));
   });
 });
 
-Deno.test("findVolumeLayout() of an image with two versions takes that of the data, else the first", async () => {
+Deno.test("findVolumeLayout() of an image with two versions takes that of the data, else the first", async (t) => {
   const cases = [
     [[], "16", "17", "16"],
     [["17/docker/PG_VERSION"], "17", "18", "17"],
@@ -70,7 +79,7 @@ Deno.test("findVolumeLayout() of an image with two versions takes that of the da
     });
   }
   await withVolume("", ["17/docker/PG_VERSION"], async (query) => {
-    await assertRejects(() => findVolumeLayout({ ...query, major: "18", nextMajor: "19" }), Error, "has 18 and 19");
+    await assertWording(t, await refusalOf({ ...query, major: "18", nextMajor: "19" }));
   });
 });
 

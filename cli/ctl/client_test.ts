@@ -1,7 +1,11 @@
-import { assert, assertEquals, assertStringIncludes } from "@std/assert";
+import { assert, assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
 import { freePort } from "../../tests/kits/base/ports.ts";
-import { fakeProblem, type FakeResponder, runMain, startFakeNode } from "../../tests/kits/cli/cli_kit.ts";
+import { fakeProblem, type FakeResponder, maskVolatile, runMain, startFakeNode } from "../../tests/kits/cli/cli_kit.ts";
+import { wordingOf } from "../../tests/wording/mod.ts";
+import { COMMAND_LINE } from "../../tests/wording/patterns/command_line.ts";
 import { requestTo } from "./request.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 const GET = ["kv", "get", "k"];
 const PUT = ["kv", "put", "k", "v"];
@@ -48,40 +52,27 @@ Deno.test("ctl tells a node how long a change may take to begin, and gives the o
   assertEquals(told.map((one) => Number(one) > 30_000), [false, false, true]);
 });
 
-const final: Array<[string, string[], () => Response, number, string]> = [
-  ["a missing key", GET, () => fakeProblem(404, "not_found"), 1, "Detail of not_found (not_found)"],
-  ["a missing token", GET, () => fakeProblem(401, "unauthorized"), 1, "--token-file"],
+const final: Array<[string, string[], () => Response, number]> = [
+  ["a missing key", GET, () => fakeProblem(404, "not_found"), 1],
+  ["a missing token", GET, () => fakeProblem(401, "unauthorized"), 1],
   [
     "a compare-and-set that did not match",
     PUT,
     () => fakeProblem(412, "precondition_failed", { current: { value: "x" } }),
     1,
-    'Current value: {"value":"x"}',
   ],
-  [
-    "a change of members of unknown outcome",
-    ADD,
-    () => fakeProblem(504, "outcome_unknown"),
-    4,
-    "check before you retry",
-  ],
-  [
-    "a change of members while the node stops",
-    ADD,
-    () => fakeProblem(503, "stopping"),
-    1,
-    "Detail of stopping",
-  ],
-  ["what is no API", GET, () => new Response("<html>", { status: 404 }), 1, "no details (404)"],
+  ["a change of members of unknown outcome", ADD, () => fakeProblem(504, "outcome_unknown"), 4],
+  ["a change of members while the node stops", ADD, () => fakeProblem(503, "stopping"), 1],
+  ["what is no API", GET, () => new Response("<html>", { status: 404 }), 1],
 ];
 
-for (const [name, line, refusal, code, words] of final) {
-  Deno.test(`ctl does not repeat ${name}, and exits ${code}`, async () => {
+for (const [name, line, refusal, code] of final) {
+  Deno.test(`ctl does not repeat ${name}, and exits ${code}`, async (t) => {
     await using node = startFakeNode(() => refusal());
     const ended = await runMain(["ctl", "--api", node.api, ...line]);
 
     assertEquals([ended.code, ended.out, node.seen.length], [code, "", 1]);
-    assertStringIncludes(ended.err, words);
+    await assertWording(t, maskVolatile(ended.err));
   });
 }
 
@@ -104,7 +95,7 @@ for (const [line, status, refusal, want] of refusedRetries) {
 
     assertEquals([code, node.seen.length], [want, 2]);
     assertStringIncludes(err, `Detail of ${refusal}`);
-    assertEquals(err.includes("not known"), want === 4);
+    assertEquals(COMMAND_LINE.mentionsUncertainty.test(err), want === 4);
     assertEquals(err.includes(`pgraft ctl raft change ${id}`), want === 4);
   });
 }
@@ -132,8 +123,8 @@ Deno.test("ctl names the leader, the node that spoke and the request, also when 
   );
   const { err } = await runMain(["ctl", "--api", node.api, "-t0.1", ...GET]);
 
-  assertStringIncludes(err, "Node 2 leads; try --api 10.0.0.2:8008");
-  assertStringIncludes(err, `Reported by ${node.api}, request c0ffee`);
+  assertStringIncludes(err, COMMAND_LINE.tryLeader(leader.id, leader.api));
+  assertStringIncludes(err, COMMAND_LINE.reportedBy(node.api, "c0ffee"));
 });
 
 Deno.test("ctl tells once that it is trying on, unless --quiet", async () => {
@@ -141,7 +132,7 @@ Deno.test("ctl tells once that it is trying on, unless --quiet", async () => {
     await using node = startFakeNode(after(3, () => fakeProblem(503, "no_quorum")));
     const { err } = await runMain(["ctl", "--api", node.api, ...flags, ...GET]);
 
-    assertEquals(err.split("retrying").length - 1, times);
+    assertEquals(err.split(COMMAND_LINE.retrying).length - 1, times);
   }
 });
 
@@ -160,7 +151,7 @@ Deno.test("ctl exits 4 when nobody answers a read in time", async () => {
     const { code, err } = await runMain(["ctl", "--api", api, "-t0.2", ...GET]);
 
     assertEquals(code, 4);
-    assertStringIncludes(err, "No node answered within 200ms");
+    assertStringIncludes(err, COMMAND_LINE.noAnswerWithin("200ms"));
     assertStringIncludes(err, api);
   });
 });
@@ -170,7 +161,7 @@ Deno.test("ctl exits 4 when nobody answers a change in time, and says what that 
     const { code, err } = await runMain(["ctl", "--api", api, "-t0.2", ...ADD]);
 
     assertEquals(code, 4);
-    assertStringIncludes(err, "not known whether this happened");
+    assertMatch(err, COMMAND_LINE.outcomeUnknown);
     assertStringIncludes(err, "pgraft ctl raft change ");
   });
 });
@@ -200,7 +191,7 @@ Deno.test("ctl sends a change of members once when the connection breaks, and ex
     const { code, err } = await runMain(["ctl", "--api", api, ...ADD]);
 
     assertEquals(code, 4);
-    assertStringIncludes(err, "not known whether this happened");
+    assertMatch(err, COMMAND_LINE.outcomeUnknown);
   });
 
   assertEquals(count, 1);
@@ -290,7 +281,7 @@ Deno.test("ctl does not follow a node to another place", async () => {
   assertEquals([code, other.seen.length], [1, 0]);
 });
 
-Deno.test("Ctrl-C ends a call with 130", async () => {
+Deno.test("Ctrl-C ends a call with 130", async (t) => {
   await withSilence(async (api) => {
     const stopped = runMain(["ctl", "--api", api, "log", "tail"], {
       onListen: (interrupt) => queueMicrotask(interrupt),
@@ -298,7 +289,7 @@ Deno.test("Ctrl-C ends a call with 130", async () => {
     const { code, err } = await stopped;
 
     assertEquals(code, 130);
-    assertStringIncludes(err, "Interrupted");
+    await assertWording(t, err);
   });
 });
 

@@ -1,7 +1,10 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
 import { freePort } from "../../tests/kits/base/ports.ts";
-import { type FakeIoOptions, runMain } from "../../tests/kits/cli/cli_kit.ts";
+import { type FakeIoOptions, maskVolatile, runMain } from "../../tests/kits/cli/cli_kit.ts";
 import { ctl } from "../../tests/kits/cli/ctl_kit.ts";
+import { wordingOf } from "../../tests/wording/mod.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 const requests: Array<[string[], string, unknown]> = [
   [["nodes", "add", "4", "h:7400"], "POST /v1/nodes", { id: 4, raft_address: "h:7400" }],
@@ -60,28 +63,16 @@ for (const [line, route, body] of requests) {
 }
 
 const answers: Array<[string[], unknown, string]> = [
-  [["transfer"], { leader_id: 2, term: 7 }, "node 2 leads in term 7\n"],
-  [["kv", "put", "k", "v"], { revision: 5, created: true }, "Created at revision 5\n"],
-  [["kv", "put", "k", "v"], { revision: 6, created: false }, "Changed at revision 6\n"],
   [["kv", "put", "k", "v", "-q"], { revision: 6, created: false }, ""],
-  [["kv", "delete", "k"], { revision: 7, deleted: 1 }, "Deleted at revision 7\n"],
-  [["kv", "delete", "k"], { revision: 7, deleted: 0 }, "There was no such key\n"],
   [["kv", "get", "k"], { key: "k", value: "v\x1b" }, "v\x1b"],
   [["kv", "get", "k"], { key: "k", value_base64: "aGk=" }, "hi"],
   [["kv", "get", "k", "--base64"], { key: "k", value: "hi" }, "aGk=\n"],
-  [["kv", "list"], { kvs: [] }, "KEY  MOD_REVISION  VALUE\n"],
-  [
-    ["kv", "list"],
-    { kvs: [{ key: "k", mod_revision: 3, value: "a\nb" }] },
-    "KEY  MOD_REVISION  VALUE\nk    3             a\\u000ab\n",
-  ],
   [["kv", "list", "--keys"], { kvs: [{ key: "k" }, { key: "l" }] }, "k\nl\n"],
   [["kv", "list", "--keys"], { kvs: [] }, ""],
   [["log", "append", "x"], { index: 12 }, "12\n"],
   [["log", "append", "x", "-q"], { index: 12 }, "12\n"],
   [["log", "read", "7"], { index: 7, data: "d" }, "d"],
   [["log", "read"], { entries: [{ index: 1, data: "a" }, { index: 2, data_base64: "/w==" }] }, "1  a\n2  /w==\n"],
-  [["log", "wait", "7"], { index: 7 }, "Entry 7 is applied\n"],
 ];
 
 for (const [line, answer, want] of answers) {
@@ -89,6 +80,26 @@ for (const [line, answer, want] of answers) {
     const { code, out } = await ctl(line, () => Response.json(answer));
 
     assertEquals([code, out], [0, want]);
+  });
+}
+
+const reports: Array<[string[], unknown]> = [
+  [["transfer"], { leader_id: 2, term: 7 }],
+  [["kv", "put", "k", "v"], { revision: 5, created: true }],
+  [["kv", "put", "k", "v"], { revision: 6, created: false }],
+  [["kv", "delete", "k"], { revision: 7, deleted: 1 }],
+  [["kv", "delete", "k"], { revision: 7, deleted: 0 }],
+  [["kv", "list"], { kvs: [] }],
+  [["kv", "list"], { kvs: [{ key: "k", mod_revision: 3, value: "a\nb" }] }],
+  [["log", "wait", "7"], { index: 7 }],
+];
+
+for (const [line, answer] of reports) {
+  Deno.test(`ctl ${line.join(" ")} reports ${JSON.stringify(answer)}`, async (t) => {
+    const { code, out } = await ctl(line, () => Response.json(answer));
+
+    assertEquals(code, 0);
+    await assertWording(t, out);
   });
 }
 
@@ -105,40 +116,41 @@ Deno.test("kv get gives a terminal no control characters", async () => {
   assertEquals(out, "a\\u001b[2J\n\n");
 });
 
-Deno.test("kv list says that there is more", async () => {
+Deno.test("kv list says that there is more", async (t) => {
   const { err } = await ctl(["kv", "list", "-n1"], () => Response.json({ kvs: [{ key: "k" }], more: true }));
 
-  assertStringIncludes(err, "raise --limit");
+  await assertWording(t, err);
 });
 
-const usage: Array<[string, string[]]> = [
-  ["VALUE is missing", ["kv", "put", "k"]],
-  ["Both VALUE and --file", ["kv", "put", "k", "v", "--file", "bin"]],
-  ["not valid base64", ["kv", "put", "k", "%%", "--base64"]],
-  ["not a valid node address", ["nodes", "add", "4", "h"]],
+const usage: string[][] = [
+  ["kv", "put", "k"],
+  ["kv", "put", "k", "v", "--file", "bin"],
+  ["kv", "put", "k", "%%", "--base64"],
+  ["nodes", "add", "4", "h"],
 ];
 
-for (const [want, line] of usage) {
-  Deno.test(`ctl ${line.join(" ")} exits 2 and asks nobody`, async () => {
+for (const line of usage) {
+  Deno.test(`ctl ${line.join(" ")} exits 2 and asks nobody`, async (t) => {
     const { code, err, seen } = await ctl(line, () => Response.json({}), WORLD);
 
     assertEquals([code, seen.length], [2, 0]);
-    assertStringIncludes(err, want);
+    await assertWording(t, err);
   });
 }
 
-Deno.test("a file that is not there is named", async () => {
+Deno.test("a file that is not there is named", async (t) => {
   const { code, err } = await ctl(["kv", "put", "k", "--file", "nowhere"], () => Response.json({}));
 
   assertEquals(code, 1);
-  assertStringIncludes(err, "The file nowhere cannot be read");
+  await assertWording(t, err);
 });
 
-Deno.test("a port where nobody listens is named with what to do", async () => {
+Deno.test("a port where nobody listens is named with what to do", async (t) => {
   const api = `127.0.0.1:${freePort()}`;
   const { code, out, err } = await runMain(["ctl", "--api", api, "status"]);
 
   assertEquals([code, out], [1, ""]);
-  assertStringIncludes(err, `${api} (Connection refused)`);
+  assertStringIncludes(err, api);
   assertStringIncludes(err, "pgraft serve");
+  await assertWording(t, maskVolatile(err));
 });

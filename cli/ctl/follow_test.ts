@@ -1,6 +1,9 @@
-import { assert, assertEquals, assertStringIncludes } from "@std/assert";
-import { fakeProblem, type FakeResponder, runMain, startFakeNode } from "../../tests/kits/cli/cli_kit.ts";
+import { assert, assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
+import { fakeProblem, type FakeResponder, maskVolatile, runMain, startFakeNode } from "../../tests/kits/cli/cli_kit.ts";
 import { ctl } from "../../tests/kits/cli/ctl_kit.ts";
+import { wordingOf } from "../../tests/wording/mod.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 /** A stream of events that ends, or goes on until the client does. */
 function stream(text: string, end: "ends" | "goes on" = "ends"): Response {
@@ -21,7 +24,7 @@ function changes(...revisions: number[]): string {
   }).join("");
 }
 
-Deno.test("ctl watch goes on behind the last change when its stream breaks, until Ctrl-C", async () => {
+Deno.test("ctl watch goes on behind the last change when its stream breaks, until Ctrl-C", async (t) => {
   const { code, out, err, seen } = await ctl(
     ["watch", "k"],
     (_seen, count) =>
@@ -35,7 +38,7 @@ Deno.test("ctl watch goes on behind the last change when its stream breaks, unti
     },
   );
   assertEquals([code, out], [130, "7  put  k7  v\n8  put  k8  v\n9  put  k9  v\n"]);
-  assertStringIncludes(err, "The stream ended");
+  await assertWording(t, maskVolatile(err));
   assertEquals(seen.map(({ path, headers }) => [path, headers.get("last-event-id")]), [["/v1/watch?prefix=k", null], [
     "/v1/watch?prefix=k",
     "7",
@@ -64,11 +67,12 @@ const FORGOTTEN: [string, FakeResponder][] = [
 ];
 
 for (const [how, answer] of FORGOTTEN) {
-  Deno.test(`ctl watch ends with 1 when it is ${how} that changes are forgotten`, async () => {
+  Deno.test(`ctl watch ends with 1 when it is ${how} that changes are forgotten`, async (t) => {
     const { code, err, seen } = await ctl(["watch", "--from", "3"], answer);
     assertEquals([code, seen.length], [1, 1]);
-    assertStringIncludes(err, "Changes before 9 are gone (compacted)");
+    assertMatch(err, /Changes before 9 are gone.*compacted/);
     assertStringIncludes(err, "kv list");
+    await assertWording(t, maskVolatile(err));
   });
 }
 
@@ -87,7 +91,7 @@ Deno.test("ctl watch asks for one key, prints deletions and whole revisions as J
 const LEADER =
   'event:leader\nid:aaaaaaaa-5\ndata:{"node":1,"at_ms":0,"text":"node 2 leads in term 3","leader_id":2,"term":3}\n\n';
 
-Deno.test("ctl events prints what has happened and ends, with --once", async () => {
+Deno.test("ctl events prints what has happened and ends, with --once", async (t) => {
   const { code, out, err, seen } = await ctl(
     ["events", "--once", "--last", "5", "--kind", "leader", "--kind", "phase"],
     () =>
@@ -95,8 +99,9 @@ Deno.test("ctl events prints what has happened and ends, with --once", async () 
         `event:now\nid:aaaaaaaa-4\ndata:{"node":1,"stage":"running","leader_id":2,"term":3,"primary":0,"role":"follower","members":[1,2],"disk_full":false,"phase":"unformed","epoch":0,"paused":false,"mode":"quorum"}\n\n${LEADER}`,
       ),
   );
-  assertEquals([code, out], [0, "1970-01-01T00:00:00.000Z  node 1  leader         node 2 leads in term 3\n"]);
-  assertStringIncludes(err, "Following node 1");
+  assertEquals(code, 0);
+  await assertWording(t, out);
+  await assertWording(t, maskVolatile(err));
   assertEquals(seen.map(({ path }) => path), ["/v1/events?last=5&kinds=leader%2Cphase&once=true"]);
 });
 
@@ -110,12 +115,12 @@ Deno.test("ctl events says what is lost, and prints JSON lines with their ids", 
 });
 
 for (const line of [["kv", "watch"], ["events"]]) {
-  Deno.test(`ctl ${line} tells at once that nobody is there`, async () => {
+  Deno.test(`ctl ${line} tells at once that nobody is there`, async (t) => {
     const node = startFakeNode(() => fakeProblem(404, "not_found"));
     await node[Symbol.asyncDispose]();
     const { code, err } = await runMain(["ctl", "--api", node.api, ...line]);
     assertEquals(code, 1);
-    assertStringIncludes(err, "No node could be reached");
+    await assertWording(t, maskVolatile(err));
   });
 }
 

@@ -2,8 +2,11 @@ import { assertEquals } from "@std/assert";
 import { describeQuorum, formatRoundedBytes } from "../../base/mod.ts";
 import { CLUSTER_RESPONSE, type MemberJson } from "../../server/ha/schemas.ts";
 import { sampleOf } from "../../tests/kits/server/api/sample_kit.ts";
+import { wordingOf } from "../../tests/wording/mod.ts";
 import { formatMemberState, postgresCells } from "./member_format.ts";
 import { formatPhases } from "./phases.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 const PRIMARY = { id: 1, name: "node1", role: "primary", timeline: 2, lag_bytes: 0, trouble: null, trouble_code: null };
 const STANDBY = {
@@ -55,25 +58,27 @@ Deno.test("postgresCells() shows timeline, lag and whether commits count on a me
   assertEquals(postgresCells(CLUSTER, sampleOf(MEMBER, dead)), ["2", "1.5 kB", "no"]);
 });
 
-Deno.test("describeQuorum() names whom commits wait for", () => {
+Deno.test("describeQuorum() names whom commits wait for", async (t) => {
   const cases = [
-    [0, [], "no standby"],
-    [1, [], "the first standby"],
-    [1, ["c"], "c"],
-    [1, ["a", "c"], "a or c"],
-    [2, ["a", "c"], "a and c"],
-    [2, ["a", "b", "c"], "any 2 of a, b, c"],
+    [0, []],
+    [1, []],
+    [1, ["c"]],
+    [1, ["a", "c"]],
+    [2, ["a", "c"]],
+    [2, ["a", "b", "c"]],
   ] as const;
-  for (const [required, standbys, want] of cases) assertEquals(describeQuorum(required, standbys), want);
+  const texts: Record<string, string> = {};
+  for (const [required, standbys] of cases) texts[`${required} of [${standbys}]`] = describeQuorum(required, standbys);
+  await assertWording(t, texts);
 });
 
-Deno.test("formatPhases() leaves out what is not known", () => {
+Deno.test("formatPhases() leaves out what is not known", async (t) => {
   const phases_ms = { detect: 0, seal: 30, promote: null, barrier: null, open: null };
-  assertEquals(formatPhases({ phases_ms }), "detect 0 ms, seal 30 ms");
+  await assertWording(t, formatPhases({ phases_ms }));
   assertEquals(formatPhases(null), "");
 });
 
-Deno.test("formatMemberState() says how far a copy is, as soon as that is known", () => {
+Deno.test("formatMemberState() says how far a copy is, as soon as that is known", async (t) => {
   const copyOf = (done_bytes: number, total_bytes: number, left_ms: number | null = null): MemberJson["copy"] => ({
     source: "node2",
     done_bytes,
@@ -84,9 +89,10 @@ Deno.test("formatMemberState() says how far a copy is, as soon as that is known"
   assertEquals(formatMemberState({ state: "streaming" }), "streaming");
   assertEquals(cloning(null), "cloning");
   assertEquals(cloning(copyOf(0, 0)), "cloning");
-  assertEquals(cloning(copyOf(459, 1000, 180_000)), "cloning 45 % from node2, 3 min left");
-  assertEquals(cloning(copyOf(459, 1000, 180_000), 10), "cloning 40 % from node2");
-  // The source has grown meanwhile.
-  assertEquals(cloning(copyOf(9, 8)), "cloning 100 % from node2");
-  assertEquals(formatMemberState({ state: "running", copy: copyOf(1, 2) }), "catching up 50 % from node2");
+  await assertWording(t, {
+    "45.9 %": cloning(copyOf(459, 1000, 180_000)),
+    "45.9 % in steps of 10": cloning(copyOf(459, 1000, 180_000), 10),
+    "the source has grown": cloning(copyOf(9, 8)),
+    "running at 50 %": formatMemberState({ state: "running", copy: copyOf(1, 2) }),
+  });
 });

@@ -1,5 +1,8 @@
-import { assertEquals, assertStringIncludes } from "@std/assert";
+import { assertEquals } from "@std/assert";
 import { runMain, startFakeNode } from "../../tests/kits/cli/cli_kit.ts";
+import { wordingOf } from "../../tests/wording/mod.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 const FILE = "/home/dba/.config/pgraft/ctl.conf";
 const LINE = ["ctl", "--cluster", "prod", "pause"];
@@ -14,14 +17,16 @@ Deno.test("--cluster uses neither the address nor the token that the environment
   assertEquals([code, prod.seen.length, other.seen.length], [0, 1, 0]);
 });
 
-Deno.test("--cluster says what is wrong with ctl.conf", async () => {
+Deno.test("--cluster says what is wrong with ctl.conf", async (t) => {
   const cases = [
-    ["[test]\napi = a", "It has test"],
-    ["[prod]\napi = a\ntoken = x", "ctl.conf:3: There is no key token"],
-    ["[prod]\napi = a:b", "ctl.conf:2: api takes"],
-    ["[prod]\napi = a\nca_file = ca.crt", "/home/dba/.config/pgraft/ca.crt cannot be read"],
-  ] as const;
-  for (const [text, message] of cases) {
-    assertStringIncludes((await runMain(LINE, { env: { HOME: "/home/dba" }, files: { [FILE]: text } })).err, message);
+    "[test]\napi = a",
+    "[prod]\napi = a\ntoken = x",
+    "[prod]\napi = a:b",
+    "[prod]\napi = a\nca_file = ca.crt",
+  ];
+  const messages: Record<string, string> = {};
+  for (const text of cases) {
+    messages[text] = (await runMain(LINE, { env: { HOME: "/home/dba" }, files: { [FILE]: text } })).err;
   }
+  await assertWording(t, messages);
 });

@@ -2,6 +2,9 @@ import { assertEquals, assertStringIncludes } from "@std/assert";
 import { NAMES_HEADER } from "../../server/platform/http/contract.ts";
 import type { FakeResponder } from "../../tests/kits/cli/cli_kit.ts";
 import { ctl } from "../../tests/kits/cli/ctl_kit.ts";
+import { wordingOf } from "../../tests/wording/mod.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 const NODES = [{ id: 1, name: "node1" }, { id: 2, name: "twin" }, { id: 3, name: "twin" }];
 
@@ -33,24 +36,21 @@ for (const [line, route, body] of cases) {
   });
 }
 
-Deno.test("a name that no node or more than one has is refused with the names there are", async () => {
-  for (
-    const [name, why] of [
-      ["node9", 'No node has the name "node9"'],
-      ["twin", 'More than one node has the name "twin": give its number'],
-    ] as const
-  ) {
+Deno.test("a name that no node or more than one has is refused with the names there are", async (t) => {
+  for (const name of ["node9", "twin"]) {
     const { code, err, seen } = await ctl(["switchover", "--yes", name], NODE);
 
     assertEquals([code, seen.length], [1, 1]);
-    assertStringIncludes(err, why);
-    assertStringIncludes(err, '"node1" (1), "twin" (2), "twin" (3)');
+    await assertWording(t, err);
   }
 });
 
-Deno.test("ctl's sentences use the names that come with an answer, and leave the words of the user alone", async () => {
+Deno.test("ctl's sentences use the names that come with an answer, and leave the words of the user alone", async (t) => {
   const named: FakeResponder = () =>
     Response.json({ leader_id: 5, term: 1, name: "node 5" }, { headers: { [NAMES_HEADER]: '[[5,"node2"]]' } });
-  assertStringIncludes((await ctl(["transfer"], named)).out, "node2 leads");
-  assertStringIncludes((await ctl(["database", "create", "node 5"], named)).out, "database node 5 ");
+  const transfer = await ctl(["transfer"], named);
+  const create = await ctl(["database", "create", "node 5"], named);
+  assertStringIncludes(transfer.out, "node2");
+  assertStringIncludes(create.out, "node 5");
+  await assertWording(t, transfer.out + create.out);
 });

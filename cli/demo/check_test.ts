@@ -1,7 +1,10 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
+import { wordingOf } from "../../tests/wording/mod.ts";
 import { systemIo } from "../framework/io.ts";
 import { createPaint } from "../framework/text.ts";
 import { type DemoCheckReport, printReport, reportLines } from "./check.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 const REPORT: DemoCheckReport = {
   ok: true,
@@ -21,23 +24,8 @@ const REPORT: DemoCheckReport = {
   rows_twice: 0,
 };
 
-Deno.test("reportLines() shows every figure and the verdict", () => {
-  assertEquals(reportLines(REPORT, createPaint(false)), [
-    "pgraft demo --check, PostgreSQL 18.4 from npm",
-    "",
-    "WHAT                                       FIGURE",
-    "start of three nodes until the first row   4.23 s",
-    "start until both standbys streamed         4.30 s",
-    "node3 killed: longest time without writes  0.27 s",
-    "node3 started until it streamed again      0.70 s",
-    "total time                                 8.10 s",
-    "rows acknowledged                          250",
-    "rows with an unknown outcome               1",
-    "acknowledged rows lost                     0",
-    "duplicate rows                             0",
-    "",
-    "As promised: node1 is the primary, in epoch 2",
-  ]);
+Deno.test("reportLines() shows every figure and the verdict", async (t) => {
+  await assertWording(t, reportLines(REPORT, createPaint(false)).join("\n"));
 });
 
 Deno.test("a check that found something exits 1, and says what", async () => {

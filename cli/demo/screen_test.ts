@@ -2,8 +2,11 @@ import { assertEquals } from "@std/assert";
 import * as v from "valibot";
 import { CLUSTER_RESPONSE } from "../../server/ha/schemas.ts";
 import { sampleOf } from "../../tests/kits/server/api/sample_kit.ts";
+import { wordingOf } from "../../tests/wording/mod.ts";
 import { createPaint } from "../framework/text.ts";
 import { type DemoScreen, fitToTerminal, renderDemoScreen } from "./screen.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 const BODY = {
   term: 3,
@@ -31,46 +34,25 @@ const PICTURE: DemoScreen = {
   note: "",
 };
 
-Deno.test("renderDemoScreen() shows the nodes, what was done and what it cost, and what can be done", () => {
-  assertEquals(renderDemoScreen(PICTURE, createPaint(false)), [
-    "pgraft demo: 3 nodes with PostgreSQL 18.4 from npm",
-    "",
-    "NODE  AGENT    ROLE     STATE      RAFT      TIMELINE  LAG     POSTGRESQL",
-    "1     killed   -        -          -         -         -       127.0.0.1:5431",
-    "2     running  primary  running    leader    3         -       127.0.0.1:5432",
-    "3     running  standby  streaming  follower  3         2.0 kB  127.0.0.1:5433",
-    "",
-    "A client writes: 1234 rows acknowledged, none lost",
-    "  node1 was killed: 0.23 s without writes; node2 is the primary, in epoch 2",
-    "",
-    "Keys: k kill the primary's node, f freeze it, t thaw, b bring back what was killed, s switch over, q quit",
-    "",
-    "The page is open in your browser, with the same buttons:",
-    "  http://127.0.0.1:7401/#demo&token=t",
-    "",
-    "Try, in another terminal:",
-    "  psql 'postgresql://demo:secret@127.0.0.1:5431,127.0.0.1:5432,127.0.0.1:5433/postgres?target_session_attrs=read-write'",
-    "  curl -s --unix-socket /tmp/pgraft-demo-1/node1/api.sock http://localhost/v1/explain",
-    "  tail -f /tmp/pgraft-demo-1/node1.log",
-  ]);
+Deno.test("renderDemoScreen() shows the nodes, what was done and what it cost, and what can be done", async (t) => {
+  await assertWording(t, renderDemoScreen(PICTURE, createPaint(false)).join("\n"));
 });
 
-Deno.test("renderDemoScreen() says when nobody answers, rows are lost, or nothing is known", () => {
+Deno.test("renderDemoScreen() says when nobody answers, rows are lost, or nothing is known", async (t) => {
   const shown = (change: Partial<DemoScreen>): string[] =>
     renderDemoScreen({ ...PICTURE, ...change }, createPaint(false));
   const lines = shown({ lost: 2, sinceLastRowMs: 1500, view: null, note: "Wait" });
-  assertEquals(lines[7], "A client writes: 1234 rows acknowledged, 2 LOST, no answer for 1.50 s");
   assertEquals(lines[9], "Wait");
-  assertEquals(lines[4], "2     running  -     -      -     -         -    127.0.0.1:5432");
+  assertEquals(lines[4]?.split(/ +/), ["2", "running", "-", "-", "-", "-", "-", "127.0.0.1:5432"]);
   const gone = PICTURE.nodes.map((node) => ({
     ...node,
     condition: node.id === 2 ? "frozen" as const : node.condition,
   }));
-  assertEquals(
-    shown({ nodes: gone })[9],
-    "Only 1 of 3 nodes are running, so writes are blocked: bring back or thaw a node",
-  );
-  assertEquals(shown({ lost: null })[7], "A client writes: 1234 rows acknowledged, not checked yet");
+  await assertWording(t, {
+    "rows lost, and no answer": lines[7],
+    "two nodes down": shown({ nodes: gone })[9],
+    "rows not checked": shown({ lost: null })[7],
+  });
 });
 
 Deno.test("fitToTerminal() keeps what a terminal has room for", () => {

@@ -3,9 +3,13 @@ import { globSync } from "node:fs";
 import { runMain } from "../../tests/kits/cli/cli_kit.ts";
 import { findUnknownUsage } from "../../tests/kits/cli/usage_kit.ts";
 import { REPOSITORY_ROOT } from "../../tests/kits/repository.ts";
+import { wordingOf } from "../../tests/wording/mod.ts";
+import { COMMAND_LINE } from "../../tests/wording/patterns/command_line.ts";
 import { longOptionName } from "./options.ts";
 import { buildCommandTree } from "../commands.ts";
 import { fullHelp, HELP_WIDTH, shortHelp } from "./help.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 const ROOT = buildCommandTree();
 
@@ -19,8 +23,8 @@ for (const node of ROOT.list()) {
       assert(line.length <= HELP_WIDTH, line);
       assertEquals(line, line.trimEnd());
     }
-    const examples = text.indexOf("Examples:");
-    assert(examples > 0 && examples < text.indexOf("Usage:"), text);
+    const examples = text.indexOf(COMMAND_LINE.examplesHeading);
+    assert(examples > 0 && examples < text.indexOf(COMMAND_LINE.usageHeading), text);
     assert(!text.includes("undefined") && !text.includes("null"), text);
   });
 
@@ -51,25 +55,28 @@ Deno.test("help COMMAND prints what COMMAND --help prints", async () => {
   assertEquals(one, other);
 });
 
-Deno.test("help suggests the nearest command for an unknown one", async () => {
+Deno.test("help suggests the nearest command for an unknown one", async (t) => {
   const { code, out, err } = await runMain(["help", "ctl", "kv", "putt"]);
 
   assertEquals([code, out], [2, ""]);
-  assertStringIncludes(err, "did you mean put");
+  await assertWording(t, err);
 });
 
-Deno.test("ctl help all tells the exit codes", async () => {
+Deno.test("ctl help all tells the exit codes", async (t) => {
   const { out } = await runMain(["ctl", "help", "all"]);
 
-  assertStringIncludes(out, "3    There is no leader or no quorum");
+  const exitCodes = out.split("\n").filter((line) => /^ +\d+ {2,}/.test(line)).join("\n");
+  assertMatch(exitCodes, /^ +3 /m);
+  await assertWording(t, exitCodes);
 });
 
-Deno.test("a group without a command prints short help", async () => {
+Deno.test("a group without a command prints short help", async (t) => {
   const { code, out, err } = await runMain(["ctl", "nodes"]);
 
   assertEquals([code, err], [0, ""]);
   assertStringIncludes(out, "promote");
-  assertStringIncludes(out, "More: pgraft ctl nodes --help");
+  assertStringIncludes(out, "pgraft ctl nodes --help");
+  await assertWording(t, out.trimEnd().split("\n").at(-1));
 });
 
 Deno.test("each command of ctl has a heading, and ctl help all lists it", async () => {
@@ -81,13 +88,15 @@ Deno.test("each command of ctl has a heading, and ctl help all lists it", async 
   assertEquals(ROOT.list().filter(({ definition }) => definition.heading && !/^ctl \S+$/.test(definition.path)), []);
 });
 
-Deno.test("ctl, ctl --help and ctl help show the everyday commands on one screen", async () => {
+Deno.test("ctl, ctl --help and ctl help show the everyday commands on one screen", async (t) => {
   const { out } = await runMain(["ctl"]);
   const lines = out.trimEnd().split("\n");
 
   assert(lines.length <= 40 && lines.every((line) => line.length <= 80), out);
   assert(lines.filter((line) => /^ {2}[a-z-]+ {2}/.test(line)).length <= 17, out);
-  assertMatch(out, /See how it is:\n {2}status /);
+  const statusLine = lines.findIndex((line) => line.startsWith("  status "));
+  assert(statusLine > 0, out);
+  await assertWording(t, lines[statusLine - 1]);
   for (const word of ["--help", "help"]) assertEquals((await runMain(["ctl", word])).out, out);
 });
 
@@ -118,11 +127,11 @@ Deno.test("messages and help advise native names", () => {
   assertEquals(foreign, []);
 });
 
-Deno.test("a wrong command line says what to read, on standard error", async () => {
+Deno.test("a wrong command line says what to read, on standard error", async (t) => {
   const { code, out, err } = await runMain(["ctl", "nodes", "lst"]);
 
   assertEquals([code, out], [2, ""]);
-  assertStringIncludes(err, "did you mean list");
+  await assertWording(t, err);
   assertStringIncludes(err, "pgraft ctl nodes --help");
 });
 

@@ -1,6 +1,9 @@
-import { assertEquals } from "@std/assert";
+import { assert, assertEquals, assertStringIncludes } from "@std/assert";
+import { wordingOf } from "../../tests/wording/mod.ts";
 import { buildCommandTree } from "../commands.ts";
 import { parseCommandLine } from "./parse.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 const ROOT = buildCommandTree();
 
@@ -11,7 +14,7 @@ function parsed(line: readonly string[], env = {}): string {
     case "run":
       return `run ${result.node.definition.path} ${JSON.stringify(result.args)}`;
     case "wrong":
-      return `wrong in "${result.node.definition.path}": ${result.message}`;
+      return `wrong in "${result.node.definition.path}"`;
     case "help":
     case "bare":
       return `${result.kind} ${result.node.definition.path}`;
@@ -55,71 +58,29 @@ const lines: Array<[string, string[], string]> = [
     ["serve", "--node-id", "1", "--check"],
     'run serve {"settings":["--node-id","1"]}',
   ],
-  [
-    "leaves what follows --watch that is no number",
-    ["ctl", "status", "-w", "x"],
-    'wrong in "ctl status": Nothing more is expected, got "x"',
-  ],
-  ["names a command that is near", ["clt"], 'wrong in "": There is no command "clt" here; did you mean ctl'],
-  ["names nothing that is far", ["zzzzzzzz"], 'wrong in "": There is no command "zzzzzzzz" here'],
-  [
-    "names a command below",
-    ["ctl", "nodes", "lits"],
-    'wrong in "ctl nodes": There is no command "lits" here; did you mean list',
-  ],
-  [
-    "names an option that is near",
-    ["ctl", "status", "--jsn"],
-    'wrong in "ctl status": There is no option --jsn here; did you mean --json',
-  ],
-  [
-    "refuses an unknown letter in a cluster",
-    ["ctl", "status", "-jZ"],
-    'wrong in "ctl status": There is no option -Z here',
-  ],
-  [
-    "refuses a value where none belongs",
-    ["ctl", "status", "--json=no"],
-    'wrong in "ctl status": --json takes no value, got "no"',
-  ],
-  [
-    "asks for a missing value",
-    ["ctl", "status", "--timeout"],
-    'wrong in "ctl status": --timeout needs a value: TIME',
-  ],
-  [
-    "takes no option for a value",
-    ["ctl", "status", "--timeout", "--json"],
-    'wrong in "ctl status": --timeout needs a value: TIME',
-  ],
-  ["refuses a value twice", ["ctl", "status", "-t1", "-t2"], 'wrong in "ctl status": --timeout is given twice'],
-  ["asks for a missing argument", ["ctl", "kv", "get"], 'wrong in "ctl kv get": KEY is missing'],
-  [
-    "refuses one argument too many",
-    ["ctl", "kv", "get", "a", "b"],
-    'wrong in "ctl kv get": Nothing more is expected, got "b"',
-  ],
-  [
-    "refuses a wrong argument",
-    ["ctl", "nodes", "remove", "0"],
-    'wrong in "ctl nodes remove": NODE is "0"; allowed: a whole number, 1 to 1000, or the name of a node',
-  ],
-  [
-    "asks for a missing option",
-    ["ctl", "token", "create", "a"],
-    'wrong in "ctl token create": --right is missing',
-  ],
-  ["refuses an option before its command", ["--json", "ctl"], 'wrong in "": There is no option --json here'],
-  [
-    "does not find what every object has",
-    ["constructor"],
-    'wrong in "": There is no command "constructor" here',
-  ],
+  ["leaves what follows --watch that is no number", ["ctl", "status", "-w", "x"], 'wrong in "ctl status"'],
+  ["names a command that is near", ["clt"], 'wrong in ""'],
+  ["names nothing that is far", ["zzzzzzzz"], 'wrong in ""'],
+  ["names a command below", ["ctl", "nodes", "lits"], 'wrong in "ctl nodes"'],
+  ["names an option that is near", ["ctl", "status", "--jsn"], 'wrong in "ctl status"'],
+  ["refuses an unknown letter in a cluster", ["ctl", "status", "-jZ"], 'wrong in "ctl status"'],
+  ["refuses a value where none belongs", ["ctl", "status", "--json=no"], 'wrong in "ctl status"'],
+  ["asks for a missing value", ["ctl", "status", "--timeout"], 'wrong in "ctl status"'],
+  ["takes no option for a value", ["ctl", "status", "--timeout", "--json"], 'wrong in "ctl status"'],
+  ["refuses a value twice", ["ctl", "status", "-t1", "-t2"], 'wrong in "ctl status"'],
+  ["asks for a missing argument", ["ctl", "kv", "get"], 'wrong in "ctl kv get"'],
+  ["refuses one argument too many", ["ctl", "kv", "get", "a", "b"], 'wrong in "ctl kv get"'],
+  ["refuses a wrong argument", ["ctl", "nodes", "remove", "0"], 'wrong in "ctl nodes remove"'],
+  ["asks for a missing option", ["ctl", "token", "create", "a"], 'wrong in "ctl token create"'],
+  ["refuses an option before its command", ["--json", "ctl"], 'wrong in ""'],
+  ["does not find what every object has", ["constructor"], 'wrong in ""'],
 ];
 
 for (const [name, line, want] of lines) {
-  Deno.test(`parseCommandLine() ${name}`, () => {
+  Deno.test(`parseCommandLine() ${name}`, async (t) => {
     assertEquals(parsed(line), want);
+    const result = parseCommandLine(ROOT, line, {});
+    if (result.kind === "wrong") await assertWording(t, result.message);
   });
 }
 
@@ -160,10 +121,12 @@ Deno.test("parseCommandLine() takes the environment only where no option is give
   assertEquals(optionOf(STATUS, "api", { PGRAFT_API: "" }), []);
 });
 
-Deno.test("parseCommandLine() names the variable that is wrong", () => {
-  const got = parsed(STATUS, { PGRAFT_API: "a:b:c" });
+Deno.test("parseCommandLine() names the variable that is wrong", async (t) => {
+  const result = parseCommandLine(ROOT, STATUS, { PGRAFT_API: "a:b:c" });
 
-  assertEquals(got.includes('PGRAFT_API is "a:b:c"; allowed: host:port'), true);
+  assert(result.kind === "wrong");
+  assertStringIncludes(result.message, "PGRAFT_API");
+  await assertWording(t, result.message);
 });
 
 Deno.test("every example that a shell would not change is a command line that runs", () => {

@@ -1,7 +1,10 @@
 import { assertEquals } from "@std/assert";
-import { runMain } from "../../tests/kits/cli/cli_kit.ts";
+import { type CliResult, runMain } from "../../tests/kits/cli/cli_kit.ts";
+import { wordingOf } from "../../tests/wording/mod.ts";
 
-function recover(directory: string, ...more: string[]): Promise<unknown> {
+const assertWording = wordingOf(import.meta.url);
+
+function recover(directory: string, ...more: string[]): Promise<CliResult> {
   return runMain([
     "recover",
     "--node-id=1",
@@ -10,13 +13,15 @@ function recover(directory: string, ...more: string[]): Promise<unknown> {
     "--postgresql-managed=false",
     `--node-data-dir=${directory}`,
     ...more,
-  ]).then(({ code, err }) => [code, err]);
+  ]);
 }
 
-Deno.test("recover creates nothing if there is no node", async () => {
+Deno.test("recover creates nothing if there is no node", async (t) => {
   const directory = await Deno.makeTempDir();
   for (const lost of [["--lost", "2,3"], ["--lost=node2,node3"], []]) {
-    assertEquals(await recover(directory, ...lost), [1, `Nothing was done. There is no node in ${directory}\n`]);
+    const { code, err } = await recover(directory, ...lost);
+    assertEquals(code, 1);
+    await assertWording(t, err.replaceAll(directory, "DIRECTORY"));
   }
   assertEquals(await Array.fromAsync(Deno.readDir(directory)), []);
   await Deno.remove(directory);

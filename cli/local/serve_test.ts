@@ -1,5 +1,6 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
 import { runMain } from "../../tests/kits/cli/cli_kit.ts";
+import { COMMAND_LINE } from "../../tests/wording/patterns/command_line.ts";
 
 const NODE = [
   "--node-id=1",
@@ -20,7 +21,7 @@ Deno.test("serve --check exits 2 for a wrong setting", async () => {
   const { code, out } = await runMain(["serve", "--check", "--node-di=1"]);
 
   assertEquals(code, 2);
-  assertStringIncludes(out, "did you mean --node-id");
+  assertStringIncludes(COMMAND_LINE.suggestion.exec(out)?.[1] ?? "", "--node-id");
 });
 
 Deno.test("serve exits 2 for a wrong setting, and says so on standard error", async () => {

@@ -1,9 +1,12 @@
 import { assertEquals } from "@std/assert";
 import { member, membersById, openState, sealingState } from "../../tests/kits/pg/cluster/state_kit.ts";
 import { alive, policyInput, primaryReport, report, unheard } from "../../tests/kits/pg/policy/policy_kit.ts";
+import { wordingOf } from "../../tests/wording/mod.ts";
 import { type ClusterState, EMPTY_STATE } from "../../pg/cluster/mod.ts";
 import type { Observation } from "../../pg/policy/mod.ts";
 import { whyNotRestart } from "./availability/service.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 interface Case {
   readonly state?: ClusterState;
@@ -32,55 +35,37 @@ function withThird(patch: Parameters<typeof member>[1]): ClusterState {
   return openState({ members: membersById(member(1), member(2), member(3, patch)) });
 }
 
-const cases: Array<[string, Case, string | null]> = [
-  ["a whole cluster", {}, null],
-  ["a whole cluster's node 1", { node: 1 }, null],
-  ["a group without PostgreSQL", { state: EMPTY_STATE }, null],
-  [
-    "another node's copy",
-    { seen: { 3: alive(report(3, { state: "cloning" })) } },
-    "PostgreSQL on node 3 is cloning",
-  ],
+const cases: Array<[name: string, given: Case, isRefused: boolean]> = [
+  ["a whole cluster", {}, false],
+  ["a whole cluster's node 1", { node: 1 }, false],
+  ["a group without PostgreSQL", { state: EMPTY_STATE }, false],
+  ["another node's copy", { seen: { 3: alive(report(3, { state: "cloning" })) } }, true],
   [
     "a standby that still catches up",
     { seen: { 1: alive(primaryReport({ absent: [{ id: 3, ms: 5000 }] })) }, node: 2 },
-    "PostgreSQL on node 3 does not keep up with the primary",
+    true,
   ],
-  ["the node's own failure", { seen: { 3: alive(report(3, { state: "failed" })) }, node: 3 }, null],
-  [
-    "a node that was stopped and left PostgreSQL running",
-    { state: withThird({ away: true }) },
-    "pgraft is stopped on node 3",
-  ],
-  [
-    "an agent that is not heard",
-    { seen: { 3: unheard("gone", 500, report(3)) } },
-    "pgraft on node 3 does not answer",
-  ],
-  [
-    "a missing voter",
-    { missing: [3] },
-    "Without one more node there would be 1 of 3 voting nodes, and 2 are needed",
-  ],
-  [
-    "a missing voter and another node",
-    { missing: [3], node: 2 },
-    "Without node 2 there would be 1 of 3 voting nodes, and 2 are needed",
-  ],
-  ["the missing voter itself", { missing: [3], node: 3 }, null],
-  ["a failover", { state: sealingState() }, "Not writable: the next primary is being chosen"],
-  ["work on a member", { state: withThird({ task: TASK }), node: 3 }, "node 3 has not finished its restart"],
-  ["work that is done", { state: withThird({ task: DONE }) }, null],
-  ["a removal", { state: withThird({ leaving: true }) }, "node 3 is being removed"],
+  ["the node's own failure", { seen: { 3: alive(report(3, { state: "failed" })) }, node: 3 }, false],
+  ["a node that was stopped and left PostgreSQL running", { state: withThird({ away: true }) }, true],
+  ["an agent that is not heard", { seen: { 3: unheard("gone", 500, report(3)) } }, true],
+  ["a missing voter", { missing: [3] }, true],
+  ["a missing voter and another node", { missing: [3], node: 2 }, true],
+  ["the missing voter itself", { missing: [3], node: 3 }, false],
+  ["a failover", { state: sealingState() }, true],
+  ["work on a member", { state: withThird({ task: TASK }), node: 3 }, true],
+  ["work that is done", { state: withThird({ task: DONE }) }, false],
+  ["a removal", { state: withThird({ leaving: true }) }, true],
   [
     "a switchover",
     { state: openState({ phase: { kind: "open", epoch: 1, switchover: { number: 1, target: 2 } } }) },
-    "A switchover is under way",
+    true,
   ],
 ];
 
-for (const [name, given, want] of cases) {
-  Deno.test(`${name} ${want === null ? "is no" : "is a"} reason against a restart`, () => {
-    assertEquals(whyNot(given), want);
+for (const [name, given, isRefused] of cases) {
+  Deno.test(`${name} ${isRefused ? "is a" : "is no"} reason against a restart`, async (t) => {
+    const why = whyNot(given);
+    assertEquals(why !== null, isRefused);
+    if (isRefused) await assertWording(t, why);
   });
 }

@@ -4,7 +4,11 @@ import { fakeProblem } from "../../../tests/kits/cli/cli_kit.ts";
 import { ctl, fakeRoutes } from "../../../tests/kits/cli/ctl_kit.ts";
 import { sampleOf } from "../../../tests/kits/server/api/sample_kit.ts";
 import { factsWith } from "../../../tests/kits/server/facts_kit.ts";
+import { CommandFailure } from "../../framework/failure.ts";
+import { wordingOf } from "../../../tests/wording/mod.ts";
 import { parseManifest, settingsToSend } from "./manifest.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 const APPLIED = "pgraft_apply.parameters";
 const CONFIG = {
@@ -57,8 +61,9 @@ for (
     "parameters: { a: [1] }",
   ]
 ) {
-  Deno.test(`ctl apply refuses the file "${file}"`, () =>
-    void assertThrows(() => parseManifest(file), Error, "The file is"));
+  Deno.test(`ctl apply refuses the file "${file}"`, async (t) => {
+    await assertWording(t, assertThrows(() => parseManifest(file), CommandFailure).message);
+  });
 }
 
 for (

@@ -1,9 +1,19 @@
-import { assert, assertEquals, assertStringIncludes } from "@std/assert";
+import { assert, assertEquals, assertMatch, assertNotMatch, assertStringIncludes } from "@std/assert";
 import { HISTORY_RESPONSE } from "../../../server/ha/schemas.ts";
 import { freePort } from "../../../tests/kits/base/ports.ts";
-import { fakeProblem, type FakeResponder, runMain, startFakeNode } from "../../../tests/kits/cli/cli_kit.ts";
+import {
+  fakeProblem,
+  type FakeResponder,
+  maskVolatile,
+  runMain,
+  startFakeNode,
+} from "../../../tests/kits/cli/cli_kit.ts";
 import { ctl, fakeRoutes } from "../../../tests/kits/cli/ctl_kit.ts";
 import { sampleOf } from "../../../tests/kits/server/api/sample_kit.ts";
+import { wordingOf } from "../../../tests/wording/mod.ts";
+import { COMMAND_LINE } from "../../../tests/wording/patterns/command_line.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 const RECORD = sampleOf(HISTORY_RESPONSE.entries.history.item, {
   epoch: 4,
@@ -44,11 +54,6 @@ const NODE = fakeRoutes({
   "POST /v1/dry-run": { nodes: [1], archive: "The archive has more" },
 });
 
-const CHANGED_TEXT = `node 2 is the primary in epoch 4
-Took detect 0 ms, seal 31 ms, promote 20 ms, barrier 8 ms, open 1 ms
-Chosen because: node 2 was asked for
-`;
-
 const requests: Array<[string[], string, unknown]> = [
   [["switchover", "--yes"], "POST /v1/switchover", {}],
   [["switchover", "--yes", "2"], "POST /v1/switchover", { target: 2 }],
@@ -59,22 +64,23 @@ const requests: Array<[string[], string, unknown]> = [
 ];
 
 for (const [line, route, body] of requests) {
-  Deno.test(`ctl ${line.join(" ")} sends ${route} once, and tells how it went`, async () => {
+  Deno.test(`ctl ${line.join(" ")} sends ${route} once, and tells how it went`, async (t) => {
     const { code, out, err, seen } = await ctl(line, NODE);
     const changes = seen.filter(({ method }) => method !== "GET");
 
-    assertEquals([code, out], [0, CHANGED_TEXT]);
-    if (line.includes("--allow-data-loss")) assertStringIncludes(err, "must be powered off");
+    assertEquals(code, 0);
+    await assertWording(t, out);
+    if (line.includes("--allow-data-loss")) await assertWording(t, err);
     else assertEquals(err, "");
     assertEquals(changes.map(({ method, path }) => `${method} ${path}`), [route]);
     assertEquals(changes[0]?.body, body);
   });
 }
 
-Deno.test("a confirmed switchover is bound to the primary that the question named", async () => {
+Deno.test("a confirmed switchover is bound to the primary that the question named", async (t) => {
   assertEquals((await ctl(["switchover"], NODE)).code, 2);
   const { err, seen } = await ctl(["switchover"], NODE, { typed: "y" });
-  assertStringIncludes(err, "takes over from node 1");
+  await assertWording(t, err);
   assertEquals(seen.at(-1)?.body, { from: 1 });
 });
 
@@ -83,13 +89,14 @@ Deno.test("switchover --json prints what the API answered", async () => {
   assertEquals(JSON.parse(out), CHANGED);
 });
 
-Deno.test("failover names what it gave up", async () => {
+Deno.test("failover names what it gave up", async (t) => {
   const record = { ...RECORD, gave_up: EXPLAINED.rules };
   const { out } = await ctl(
     ["failover", "--allow-data-loss", "--yes"],
     fakeRoutes({ "GET /v1/explain": EXPLAINED, "POST /v1/failover": { ...CHANGED, record } }),
   );
-  assertStringIncludes(out, "Gave up: node 1 needs 1 of 2, 3 (epoch 3)");
+  assertStringIncludes(out, "node 1 needs 1 of 2, 3 (epoch 3)");
+  await assertWording(t, out);
 });
 
 const answersOf: Array<[string, number, number]> = [["y\n", 0, 1], ["YES\n", 0, 1], ["n\n", 1, 0], ["\n", 1, 0], [
@@ -99,35 +106,35 @@ const answersOf: Array<[string, number, number]> = [["y\n", 0, 1], ["YES\n", 0, 
 ]];
 
 for (const [typed, want, changes] of answersOf) {
-  Deno.test(`failover asks, and takes ${JSON.stringify(typed)} for ${want === 0 ? "yes" : "no"}`, async () => {
+  Deno.test(`failover asks, and takes ${JSON.stringify(typed)} for ${want === 0 ? "yes" : "no"}`, async (t) => {
     const { code, err, seen } = await ctl(["failover"], NODE, { typed });
 
     assertEquals(code, want);
     assertEquals(seen.filter(({ method }) => method === "POST").length, changes);
-    assertStringIncludes(err, "Go on? [y/N]");
+    await assertWording(t, err);
     assertStringIncludes(err, "node 2 can't: its agent is gone");
-    assertEquals(err.includes("may be lost"), false);
+    assertNotMatch(err, COMMAND_LINE.mentionsDataLoss);
   });
 }
 
-Deno.test("failover --allow-data-loss shows the rules before it asks", async () => {
+Deno.test("failover --allow-data-loss shows the rules before it asks", async (t) => {
   const { err } = await ctl(["failover", "--allow-data-loss"], NODE, { typed: "no\n" });
-  assertStringIncludes(err, "Acknowledged commits may be lost for good");
+  assertMatch(err, COMMAND_LINE.mentionsDataLoss);
   assertStringIncludes(err, "The archive has more");
   assertStringIncludes(err, "  node 1 needs 1 of 2, 3 (epoch 3)");
-  assertStringIncludes(err, "Nothing was done");
+  await assertWording(t, err);
 });
 
-Deno.test("failover without a terminal needs --yes, and says what would happen", async () => {
+Deno.test("failover without a terminal needs --yes, and says what would happen", async (t) => {
   const { code, err, seen } = await ctl(["failover"], NODE);
 
   assertEquals(code, 2);
   assertEquals(seen.filter(({ method }) => method === "POST"), []);
-  assertStringIncludes(err, "give --yes");
-  assertStringIncludes(err, "All sessions of the primary are ended");
+  assertStringIncludes(err, "--yes");
+  await assertWording(t, err);
 });
 
-Deno.test("failover that could lose commits names the nodes and the rules", async () => {
+Deno.test("failover that could lose commits names the nodes and the rules", async (t) => {
   const refusal = fakeProblem(409, "conflict", {
     detail: "Acknowledged commits could be lost",
     missing: [1, 2],
@@ -139,10 +146,8 @@ Deno.test("failover that could lose commits names the nodes and the rules", asyn
   );
 
   assertEquals(code, 1);
-  assertStringIncludes(err, "Acknowledged commits could be lost (conflict)");
-  assertStringIncludes(err, "Not sealed: node 1, node 2");
-  assertStringIncludes(err, "Would be given up: node 1 needs 1 of 2, 3 (epoch 3)");
-  assertStringIncludes(err, "Reported by 127.0.0.1");
+  assertStringIncludes(err, "Acknowledged commits could be lost");
+  await assertWording(t, maskVolatile(err));
 });
 
 for (const verb of ["switchover", "failover"]) {
@@ -153,16 +158,16 @@ for (const verb of ["switchover", "failover"]) {
 
     assertEquals(code, 4);
     assertEquals(seen.filter(({ method }) => method === "POST").length, 1);
-    assertStringIncludes(err, "it is not known whether this happened");
+    assertMatch(err, COMMAND_LINE.outcomeUnknown);
     assertStringIncludes(err, "pgraft ctl history");
   });
 }
 
-Deno.test("switchover that is interrupted says where to look", async () => {
+Deno.test("switchover that is interrupted says where to look", async (t) => {
   const { code, err } = await interruptedSwitchover();
 
   assertEquals(code, 130);
-  assertStringIncludes(err, "the change may have been applied");
+  await assertWording(t, maskVolatile(err));
   assertStringIncludes(err, "pgraft ctl history");
 });
 
@@ -204,24 +209,18 @@ Deno.test("help of switchover and failover shows one timeout, longer than a node
   for (const [verb, timeout] of Object.entries({ switchover: "5min", failover: "75s" })) {
     const { out } = await runMain(["ctl", verb, "--help"]);
     assertEquals(out.match(/--timeout TIME/g)?.length, 1);
-    assertStringIncludes(out, `default ${timeout}`);
+    assertStringIncludes(out, COMMAND_LINE.optionDefault(timeout));
   }
 });
 
-Deno.test("history shows the changes as an aligned table", async () => {
+Deno.test("history shows the changes as an aligned table", async (t) => {
   const { code, out } = await ctl(["history", "--wide"], NODE);
 
   assertEquals(code, 0);
-  assertEquals(out.split("\n"), [
-    "EPOCH  WHEN                  KIND        FROM    TO      REASON      GAP  DETECT  SEAL  PROMOTE  BARRIER  OPEN",
-    "4      1970-01-01T00:00:00Z  switchover  node 1  node 2  switchover  77   0       31    20       8        1",
-    "Discarded, never acknowledged, in epoch 4: node 1: 2.0 kB, 3 commits",
-    "Epoch 4: node 2 was asked for",
-    "",
-  ]);
+  await assertWording(t, out);
 });
 
-Deno.test("history shows an epoch that nobody was granted, and rules that were given up", async () => {
+Deno.test("history shows an epoch that nobody was granted, and rules that were given up", async (t) => {
   const record = {
     ...RECORD,
     to: 0,
@@ -231,11 +230,7 @@ Deno.test("history shows an epoch that nobody was granted, and rules that were g
     given_up: [{ id: 1, bytes: 10, commits: 1, may_be_acknowledged: true }],
   };
   const { out } = await ctl(["history", "--wide"], fakeRoutes({ "GET /v1/failover/history": { history: [record] } }));
-  assertStringIncludes(
-    out,
-    "node 1  -   switchover  -    5       -     -        -        -\n" +
-      "Possibly lost in epoch 4: rule: node 1 needs 1 of 2, 3 (epoch 3); node 1: 10 B, 1 commit\n",
-  );
+  await assertWording(t, out);
 });
 
 Deno.test("history --limit cuts the list, also with --json", async () => {
@@ -244,35 +239,22 @@ Deno.test("history --limit cuts the list, also with --json", async () => {
   assertEquals(JSON.parse(out), { history: history.slice(0, 2) });
 });
 
-Deno.test("explain tells the phase, the members, the rules and the findings", async () => {
+Deno.test("explain tells the phase, the members, the rules and the findings", async (t) => {
   const { code, out } = await ctl(["explain"], NODE);
 
   assertEquals(code, 0);
-  assertEquals(out.split("\n"), [
-    "Phase open of epoch 3: a primary was chosen and opened; mode quorum",
-    "",
-    "Members:",
-    "  node 1 is the primary",
-    "  node 2 can't: its agent is gone",
-    "  node 3 stands by at 3/0/3000060",
-    "",
-    "Rules in force:",
-    "  node 1 needs 1 of 2, 3 (epoch 3)",
-    "",
-    "Findings:",
-    "  Nothing is to be done",
-    "",
-  ]);
+  await assertWording(t, out);
 });
 
-Deno.test("explain without a majority tells only what the node knew last", async () => {
+Deno.test("explain without a majority tells only what the node knew last", async (t) => {
   const service = { code: "no_majority", writable: false, spare_nodes: 0, text: "Not writable" };
   const { out } = await ctl(["explain"], fakeRoutes({ "GET /v1/explain": { ...EXPLAINED, service, next: "attempt" } }));
   assertStringIncludes(out, "node 3 stands by at 3/0/3000060");
-  assert(!/Phase|Findings|attempt/.test(out), out);
+  assertNotMatch(out, /Nothing is to be done|attempt/);
+  await assertWording(t, out);
 });
 
-Deno.test("explain NODE tells only what concerns it", async () => {
+Deno.test("explain NODE tells only what concerns it", async (t) => {
   const one = await ctl(["explain", "2"], NODE);
   assertEquals([one.code, one.out], [0, "node 2 can't: its agent is gone\n"]);
   const json = JSON.parse((await ctl(["explain", "2", "-j"], NODE)).out);
@@ -280,18 +262,18 @@ Deno.test("explain NODE tells only what concerns it", async () => {
 
   const none = await ctl(["explain", "9"], NODE);
   assertEquals(none.code, 1);
-  assertStringIncludes(none.err, "Node 9 is not a member with PostgreSQL");
+  await assertWording(t, none.err);
 });
 
-Deno.test("explain lets no text act on a terminal", async () => {
+Deno.test("explain lets no text act on a terminal", async (t) => {
   const findings = [{ member: 1, code: "x", text: "a\x1b[2J" }];
   const { out } = await ctl(["explain"], fakeRoutes({ "GET /v1/explain": { ...EXPLAINED, findings, paused: true } }));
   assert(!out.includes("\x1b"));
-  assertStringIncludes(out, "paused");
+  await assertWording(t, out);
 });
 
-Deno.test("history says that a failover in the mode off may have lost commits", async () => {
+Deno.test("history says that a failover in the mode off may have lost commits", async (t) => {
   const record = { ...RECORD, given_up: [], possible_loss: "the synchronous mode was off" };
   const { out } = await ctl(["history"], fakeRoutes({ "GET /v1/failover/history": { history: [record] } }));
-  assertStringIncludes(out, "Possibly lost in epoch 4: commits, because the synchronous mode was off");
+  await assertWording(t, out);
 });

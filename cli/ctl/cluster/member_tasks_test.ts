@@ -1,6 +1,9 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
-import { fakeProblem, type FakeResponder } from "../../../tests/kits/cli/cli_kit.ts";
+import { fakeProblem, type FakeResponder, maskVolatile } from "../../../tests/kits/cli/cli_kit.ts";
 import { ctl } from "../../../tests/kits/cli/ctl_kit.ts";
+import { wordingOf } from "../../../tests/wording/mod.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 interface Member {
   readonly id: number;
@@ -45,7 +48,7 @@ async function runTasks(
   return { code, paths, out };
 }
 
-Deno.test("restart fails if the node comes back with its former settings", async () => {
+Deno.test("restart fails if the node comes back with its former settings", async (t) => {
   const refusing: FakeResponder = ({ method, path }) => {
     if (method !== "GET") {
       return Response.json({ id: Number(path.split("/")[3]), order: 1 });
@@ -62,7 +65,8 @@ Deno.test("restart fails if the node comes back with its former settings", async
   };
   const { code, err, seen } = await ctl(["restart", "2", "--yes"], refusing);
   assertEquals(code, 1);
-  assertStringIncludes(err, "node 2 runs with its former settings: no memory");
+  assertStringIncludes(err, "no memory");
+  await assertWording(t, maskVolatile(err));
   const changes = seen.filter(({ method }) => method !== "GET");
   assertEquals(changes.map(({ path }) => path), ["/v1/nodes/2/restart"]);
 });
@@ -80,7 +84,7 @@ Deno.test("reload, reinit and maintenance ask the node that is named", async () 
   }
 });
 
-Deno.test("reinit tells how far the copy is until the node streams again", async () => {
+Deno.test("reinit tells how far the copy is until the node streams again", async (t) => {
   const states = [
     { state: "cloning", copy: { source: "node1", left_ms: null, done_bytes: 1, total_bytes: 4 } },
     { state: "cloning", copy: { source: "node1", left_ms: null, done_bytes: 26, total_bytes: 100 } },
@@ -95,17 +99,14 @@ Deno.test("reinit tells how far the copy is until the node streams again", async
     return Response.json({ members: [{ id: 2, kind: "data", ...now, order: { number: 1, state } }] });
   });
   assertEquals(code, 0);
-  assertEquals(
-    err.replace(/pgraft: Waited .*\n$/, ""),
-    ["cloning 20 % from node1", "cloning 70 % from node1", "streaming"].map((state) => `pgraft: node 2: ${state}\n`)
-      .join(""),
-  );
+  await assertWording(t, maskVolatile(err));
 });
 
-Deno.test("what a node refuses is told with its reason", async () => {
+Deno.test("what a node refuses is told with its reason", async (t) => {
   const { code, err } = await ctl(["nodes", "reinit", "2", "--yes"], cluster(THREE, "It is the primary"));
   assertEquals(code, 1);
-  assertStringIncludes(err, "node 2 refuses: It is the primary");
+  assertStringIncludes(err, "It is the primary");
+  await assertWording(t, maskVolatile(err));
 });
 
 const wrong: string[][] = [
@@ -125,13 +126,14 @@ for (const line of wrong) {
   });
 }
 
-Deno.test("restart --check asks whether a node may be restarted, and restarts none", async () => {
+Deno.test("restart --check asks whether a node may be restarted, and restarts none", async (t) => {
   const why = "PostgreSQL on node 3 is cloning";
   const answer: FakeResponder = ({ path }) =>
     path === "/v1/restart?node=2" ? Response.json({ allowed: true }) : fakeProblem(409, "conflict", { detail: why });
 
   const good = await ctl(["restart", "--check", "2"], answer);
-  assertEquals([good.code, good.out], [0, "node 2 may be restarted\n"]);
+  assertEquals(good.code, 0);
+  await assertWording(t, good.out);
   const bad = await ctl(["restart", "--check"], answer);
   assertEquals([bad.code, bad.out], [1, ""]);
   assertStringIncludes(bad.err, why);

@@ -1,14 +1,17 @@
-import { assertEquals, assertStringIncludes } from "@std/assert";
+import { assertEquals } from "@std/assert";
 import { ctl, fakeRoutes } from "../../../tests/kits/cli/ctl_kit.ts";
+import { wordingOf } from "../../../tests/wording/mod.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 const MADE = { name: "ci", right: "operate", created_at_ms: 0, expires_at_ms: 86_400_000, token: "pgraft_abc" };
 
-Deno.test("token create prints the token alone, and what it is beside it", async () => {
+Deno.test("token create prints the token alone, and what it is beside it", async (t) => {
   const line = ["token", "create", "ci", "--right", "operate"];
   const answer = fakeRoutes({ "POST /v1/tokens": MADE });
   const { code, out, err, seen } = await ctl([...line, "--expires", "1d"], answer);
   assertEquals([code, out], [0, "pgraft_abc\n"]);
-  assertStringIncludes(err, "ci may operate until 1970-01-02T00:00:00.000Z");
+  await assertWording(t, err);
   assertEquals(seen[0]?.body, { name: "ci", right: "operate", expires_in_ms: 86_400_000 });
   const quiet = await ctl([...line, "--quiet"], answer);
   assertEquals([quiet.out, quiet.err], ["pgraft_abc\n", ""]);
@@ -21,22 +24,18 @@ Deno.test("token create knows three rights, and has none by itself", async () =>
   }
 });
 
-Deno.test("token list shows ends, and which are over", async () => {
+Deno.test("token list shows ends, and which are over", async (t) => {
   const { token: _, ...expired } = MADE;
   const endless = { ...expired, name: "ops", expires_at_ms: null };
   const { code, out } = await ctl(["token", "list"], fakeRoutes({ "GET /v1/tokens": { tokens: [expired, endless] } }));
   assertEquals(code, 0);
-  assertEquals(out.split("\n").map((line) => line.split(/ {2,}/)), [
-    ["NAME", "RIGHT", "CREATED", "EXPIRES"],
-    ["ci", "operate", "1970-01-01T00:00:00.000Z", "1970-01-02T00:00:00.000Z (expired)"],
-    ["ops", "operate", "1970-01-01T00:00:00.000Z", "never"],
-    [""],
-  ]);
+  await assertWording(t, out);
 });
 
-Deno.test("token revoke names the token, and fails where there is none", async () => {
+Deno.test("token revoke names the token, and fails where there is none", async (t) => {
   const answer = fakeRoutes({ "DELETE /v1/tokens/ci": { name: "ci", revoked: true } });
   const { code, out } = await ctl(["token", "revoke", "ci"], answer);
-  assertEquals([code, out], [0, "The token ci is revoked\n"]);
+  assertEquals(code, 0);
+  await assertWording(t, out);
   assertEquals((await ctl(["token", "revoke", "x"], answer)).code, 1);
 });

@@ -1,7 +1,10 @@
-import { assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
+import { assertEquals, assertStringIncludes } from "@std/assert";
 import type { UpgradeJson } from "../../../server/upgrade/schemas.ts";
-import { fakeProblem, type FakeResponder } from "../../../tests/kits/cli/cli_kit.ts";
+import { fakeProblem, type FakeResponder, maskVolatile } from "../../../tests/kits/cli/cli_kit.ts";
 import { ctl, type CtlTestResult, fakeRoutes } from "../../../tests/kits/cli/ctl_kit.ts";
+import { wordingOf } from "../../../tests/wording/mod.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 type Versions = readonly [pgraft: string, max_level: number, postgresql: string];
 
@@ -28,36 +31,38 @@ function clusterOf(all: readonly Versions[], down: number | null = null): FakeRe
   });
 }
 
-Deno.test("upgrade --check names the next node, the primary last, and says whether to wait", async () => {
+Deno.test("upgrade --check names the next node, the primary last, and says whether to wait", async (t) => {
   const older: Versions[] = [["0.9.0", 3, "17.10"], ["0.10.0-rc.1", 3, "17.10"], ["0.10.0", 2, "17.10"], [
     "0.10.0",
     3,
     "17.9",
   ]];
+  const advice: Record<string, string[]> = {};
   for (const old of older) {
-    const cases: [Versions[], number | null, string][] = [
-      [[old, old, old], null, "begins with node 2\nThe cluster may go on"],
-      [[old, NEW, old], 2, "3, 1. node 3 is next\nWait: node 2 is down"],
-      [[old, NEW, NEW], null, "1. node 1 is next\nThe cluster may go on"],
+    const cases: [name: string, all: Versions[], down: number | null][] = [
+      ["none upgraded", [old, old, old], null],
+      ["node 2 upgraded and down", [old, NEW, old], 2],
+      ["only the primary left", [old, NEW, NEW], null],
     ];
-    for (const [all, down, text] of cases) {
+    for (const [name, all, down] of cases) {
       const ended = await ctl(["upgrade", "--check"], clusterOf(all, down));
-      assertStringIncludes(ended.out, text, ended.err);
-      assertEquals(ended.code, down === null ? 0 : 1);
+      advice[`${old}: ${name}`] = ended.out.trimEnd().split("\n").slice(-2);
+      assertEquals(ended.code, down === null ? 0 : 1, ended.err);
     }
   }
+  await assertWording(t, advice);
 });
 
-Deno.test("upgrade --check waits for a node whose new version has not started", async () => {
+Deno.test("upgrade --check waits for a node whose new version has not started", async (t) => {
   const { code, out } = await ctl(["upgrade", "--check"], clusterOf([NEW, NEW, NEW], 2));
-  assertStringIncludes(out, "Wait: node 2 is down");
+  await assertWording(t, out);
   assertEquals(code, 1);
 });
 
-Deno.test("upgrade --check goes on from a node that has the new pgraft and an older PostgreSQL", async () => {
+Deno.test("upgrade --check goes on from a node that has the new pgraft and an older PostgreSQL", async (t) => {
   const old: Versions = ["0.9.0", 2, "17.10"];
   const { out } = await ctl(["upgrade", "--check"], clusterOf([old, ["0.10.0", 3, "17.9"], old]));
-  assertStringIncludes(out, "3, 1. node 3 is next");
+  await assertWording(t, out);
 });
 
 const BEGUN: UpgradeJson = {
@@ -96,31 +101,34 @@ function changesOf({ seen }: CtlTestResult): string[] {
   ).map(({ path }) => path);
 }
 
-Deno.test("upgrade and its subcommands say what happens, and change nothing unless confirmed", async () => {
+Deno.test("upgrade and its subcommands say what happens, and change nothing unless confirmed", async (t) => {
   const rehearsed: Partial<UpgradeJson> = { stage: "rehearsed", notes: ["A slot will be gone"] };
   const failed: Partial<UpgradeJson> = {
     stage: "failed",
     steps: [...BEGUN.steps, { stage: "failed", text: "A library is missing", at_ms: 2000 }],
   };
-  const cases: [line: string, end: Partial<UpgradeJson>, code: number, said: RegExp, changes: string[]][] = [
-    ["--to 18 --dry-run", rehearsed, 0, /15 becomes 18[^]*2 would move[^]*A slot will be gone/, []],
-    ["--to 18 --dry-run --yes", rehearsed, 0, /nothing was changed/, []],
-    ["--to 18", rehearsed, 2, /--yes/, []],
-    ["--to 18 --keep-old --yes", OPEN, 0, /runs PostgreSQL 18[^]*node ?3 keeps PostgreSQL 15/i, ["/v1/upgrade"]],
-    ["--to 18 --yes", failed, 1, /A library is missing[^]*stays on PostgreSQL 15/, ["/v1/upgrade"]],
-    ["status", OPEN, 0, /from 15 to 18, begun by ann[^]*The members check/, []],
-    ["cancel", {}, 0, /stays on PostgreSQL 15/, ["/v1/upgrade/cancel"]],
-    ["finish", OPEN, 2, /--yes/, []],
-    ["finish --yes", OPEN, 0, /is finished/, ["/v1/upgrade/finish"]],
-    ["rollback --dry-run", OPEN, 0, /DISCARDED: 7/, []],
-    ["rollback", OPEN, 2, /--yes/, []],
-    ["rollback --yes", OPEN, 0, /DISCARDED: 7/, ["/v1/upgrade/rollback"]],
+  const cases: [line: string, end: Partial<UpgradeJson>, code: number, changes: string[]][] = [
+    ["--to 18 --dry-run", rehearsed, 0, []],
+    ["--to 18 --dry-run --yes", rehearsed, 0, []],
+    ["--to 18", rehearsed, 2, []],
+    ["--to 18 --keep-old --yes", OPEN, 0, ["/v1/upgrade"]],
+    ["--to 18 --yes", failed, 1, ["/v1/upgrade"]],
+    ["status", OPEN, 0, []],
+    ["cancel", {}, 0, ["/v1/upgrade/cancel"]],
+    ["finish", OPEN, 2, []],
+    ["finish --yes", OPEN, 0, ["/v1/upgrade/finish"]],
+    ["rollback --dry-run", OPEN, 0, []],
+    ["rollback", OPEN, 2, []],
+    ["rollback --yes", OPEN, 0, ["/v1/upgrade/rollback"]],
   ];
-  for (const [line, end, code, said, changes] of cases) {
+  const outputs: Record<string, string[]> = {};
+  for (const [line, end, code, changes] of cases) {
     const ended = await ctl(["upgrade", ...line.split(" ")], upgradeThatEnds(end));
-    assertMatch(ended.out + ended.err, said, `${line}: ${ended.out}${ended.err}`);
+    outputs[line] = maskVolatile(ended.out + ended.err).trimEnd().split("\n");
     assertEquals([ended.code, changesOf(ended)], [code, changes], line);
+    if (code === 2) assertStringIncludes(ended.err, "--yes");
   }
+  await assertWording(t, outputs);
 });
 
 Deno.test("upgrade refuses an option that would be ignored, before it asks the cluster", async () => {
@@ -132,6 +140,6 @@ Deno.test("upgrade refuses an option that would be ignored, before it asks the c
 
 Deno.test("upgrade --check offers the next feature level only when all nodes have it", async () => {
   const offers = async (all: Versions[]): Promise<boolean> =>
-    (await ctl(["upgrade", "--check"], clusterOf(all))).out.includes("run pgraft ctl upgrade level");
+    (await ctl(["upgrade", "--check"], clusterOf(all))).out.includes("pgraft ctl upgrade level");
   assertEquals([await offers([NEW, NEW, NEW]), await offers([NEW, NEW, ["0.9.0", 2, "17.10"]])], [true, false]);
 });

@@ -1,5 +1,8 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
 import { ctl, fakeRoutes } from "../../../tests/kits/cli/ctl_kit.ts";
+import { wordingOf } from "../../../tests/wording/mod.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 const CONFIG = {
   version: 3,
@@ -19,7 +22,6 @@ const CHANGES = [
   { name: "port", from: "1", to: null },
   { name: "work_mem", from: "4MB", to: "64MB" },
 ];
-const SHOWN_CHANGES = "+ jit = off\n- port = 1\n~ work_mem = 64MB (was 4MB)\n";
 
 const NODE = fakeRoutes({
   "GET /v1/config": CONFIG,
@@ -34,30 +36,26 @@ const NODE = fakeRoutes({
   "POST /v1/config/rollback": { ...CONFIG, version: 4, changes: [] },
 });
 
-Deno.test("config show tells what is in force, and who lacks what", async () => {
+Deno.test("config show tells what is in force, and who lacks what", async (t) => {
   const { code, out } = await ctl(["config", "show"], NODE);
   assertEquals(code, 0);
-  assertEquals(
-    out,
-    "Version 3, 1970-01-01T00:00:00.000Z, by ann: slow\n" + "synchronous_mode = strict\njit = off\nwork_mem = 64MB\n" +
-      "node 2 waits for a restart: max_connections\n" + "node 3 has version 2 so far\nnode 3: It does not start\n",
-  );
+  await assertWording(t, out);
 });
 
-Deno.test("config get prints a value, and refuses what is not set", async () => {
+Deno.test("config get prints a value, and refuses what is not set", async (t) => {
   assertEquals((await ctl(["config", "get", "JIT"], NODE)).out, "off\n");
   const mode = await ctl(["config", "get", "synchronous_mode"], NODE);
   assertEquals(mode.out, "strict\n");
   const { code, err } = await ctl(["config", "get", "fsync"], NODE);
   assertEquals(code, 1);
-  assertStringIncludes(err, `"fsync" is not set`);
+  await assertWording(t, err);
 });
 
-Deno.test("config set decides on the version that it saw", async () => {
+Deno.test("config set decides on the version that it saw", async (t) => {
   const line = [...["config", "set", "work_mem=64MB", "a.b=x=y", "synchronous_mode=off"], ...["--unset", "port"]];
   const { code, out, err, seen } = await ctl(line, NODE, { env: { USER: "ann" } });
-  assertEquals([code, out], [0, `Version 4 is in force\n${SHOWN_CHANGES}`]);
-  assertEquals(err, "");
+  assertEquals([code, err], [0, ""]);
+  await assertWording(t, out);
   assertEquals(seen[1]?.body, {
     parameters: { work_mem: "64MB", "a.b": "x=y", port: null },
     cluster: { synchronous_mode: "off" },
@@ -67,42 +65,37 @@ Deno.test("config set decides on the version that it saw", async () => {
   });
 });
 
-Deno.test("config set names the members that lack the change, and a restart that it needs", async () => {
+Deno.test("config set names the members that lack the change, and a restart that it needs", async (t) => {
   const changes = [{ name: "max_connections", from: null, to: "200" }];
   const missing = [{ member_id: 3, member: "n3", why: "It is down" }];
   const node = fakeRoutes({ "GET /v1/config": CONFIG, "POST /v1/config": { ...CONFIG, changes, missing } });
-  assertEquals(
-    (await ctl(["config", "set", "max_connections=200"], node)).out,
-    "Version 3 is stored\n+ max_connections = 200\nn3 gets it later. It is down\n" +
-      "A restart is needed for max_connections: run pgraft ctl restart --pending\n",
-  );
+  await assertWording(t, (await ctl(["config", "set", "max_connections=200"], node)).out);
 });
 
-Deno.test("config set --dry-run has the node check the change, and says what needs a restart", async () => {
+Deno.test("config set --dry-run has the node check the change, and says what needs a restart", async (t) => {
   const node = fakeRoutes({
     "GET /v1/config": CONFIG,
     "POST /v1/config": { ...CONFIG, changes: CHANGES, needs_restart: ["port"] },
   });
   const { out, seen } = await ctl(["config", "set", "jit=off", "--dry-run"], node);
-  assertEquals(out, `${SHOWN_CHANGES}port takes effect after a restart.\nDry run: nothing was changed.\n`);
+  await assertWording(t, out);
   assertStringIncludes(JSON.stringify(seen[1]?.body), '"dry_run":true');
 });
 
-Deno.test("config diff compares with what is in force", async () => {
+Deno.test("config diff compares with what is in force", async (t) => {
   const { out } = await ctl(["config", "diff", "2"], NODE);
-  assertEquals(out, "+ jit = off\n+ synchronous_mode = strict\n~ work_mem = 64MB (was 4MB)\n");
+  await assertWording(t, out);
 });
 
-Deno.test("config history shows what each version changed", async () => {
+Deno.test("config history shows what each version changed", async (t) => {
   const { out } = await ctl(["config", "history"], NODE);
-  assertStringIncludes(out, "Version 3");
-  assertStringIncludes(out, "  ~ work_mem = 64MB (was 4MB)");
+  await assertWording(t, out);
 });
 
-Deno.test("config rollback says when nothing differs", async () => {
+Deno.test("config rollback says when nothing differs", async (t) => {
   const line = ["config", "rollback", "2", "--expect", "3"];
   const { out, seen } = await ctl(line, NODE);
-  assertEquals(out, "Nothing differs from what is in force\n");
+  await assertWording(t, out);
   assertEquals((seen[1]?.body as { version: number }).version, 2);
 });
 

@@ -1,6 +1,9 @@
-import { assertEquals, assertStringIncludes } from "@std/assert";
+import { assertEquals } from "@std/assert";
 import { fakeProblem } from "../../../tests/kits/cli/cli_kit.ts";
 import { ctl, fakeRoutes } from "../../../tests/kits/cli/ctl_kit.ts";
+import { wordingOf } from "../../../tests/wording/mod.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 const TAGS = {
   nofailover: true,
@@ -11,9 +14,6 @@ const TAGS = {
   cascade_from: null,
 };
 
-const TAGS_TEXT =
-  "node 3: nofailover=true nosync=false failover_priority=100 noloadbalance=false clonefrom=false cascade_from=none\n";
-
 const NODE = fakeRoutes({
   "POST /v1/pause": { paused: true },
   "POST /v1/resume": { paused: false },
@@ -23,35 +23,35 @@ const NODE = fakeRoutes({
   "GET /v1/cluster": { members: [{ id: 3, tags: TAGS }, { id: 4, tags: {} }] },
 });
 
-const cases: Array<[string[], string, unknown, string]> = [
-  [["pause"], "POST /v1/pause", {}, "Paused: a primary that is lost is not replaced until pgraft ctl resume\n"],
-  [["resume"], "POST /v1/resume", {}, "Resumed\n"],
-  [["mode", "strict"], "PUT /v1/synchronous-mode", { mode: "strict", author: "" }, "The mode is strict\n"],
-  [["mode"], "GET /v1/explain", null, "quorum\n"],
+const cases: Array<[string[], string, unknown]> = [
+  [["pause"], "POST /v1/pause", {}],
+  [["resume"], "POST /v1/resume", {}],
+  [["mode", "strict"], "PUT /v1/synchronous-mode", { mode: "strict", author: "" }],
+  [["mode"], "GET /v1/explain", null],
   [
     ["tags", "3", "nofailover=true", "nosync=no", "failover_priority=0"],
     "PUT /v1/nodes/3/tags",
     { nofailover: true, nosync: false, failover_priority: 0 },
-    TAGS_TEXT,
   ],
-  [["tags", "3", "nofailover"], "PUT /v1/nodes/3/tags", { nofailover: true }, TAGS_TEXT],
-  [["tags", "3"], "GET /v1/cluster", null, TAGS_TEXT],
+  [["tags", "3", "nofailover"], "PUT /v1/nodes/3/tags", { nofailover: true }],
+  [["tags", "3"], "GET /v1/cluster", null],
 ];
 
-for (const [line, route, body, want] of cases) {
-  Deno.test(`ctl ${line.join(" ")} sends ${route}`, async () => {
+for (const [line, route, body] of cases) {
+  Deno.test(`ctl ${line.join(" ")} sends ${route}`, async (t) => {
     const { code, out, err, seen } = await ctl(line, NODE);
     const [first] = seen;
 
-    assertEquals([code, err, out], [0, "", want]);
+    assertEquals([code, err], [0, ""]);
     assertEquals(`${first?.method} ${first?.path}`, route);
     assertEquals(first?.body, body);
+    await assertWording(t, out);
   });
 }
 
-Deno.test("mode off warns, unless --quiet is given", async () => {
+Deno.test("mode off warns, unless --quiet is given", async (t) => {
   const { err } = await ctl(["mode", "off"], NODE);
-  assertStringIncludes(err, "may lose acknowledged commits");
+  await assertWording(t, err);
   assertEquals((await ctl(["mode", "off", "-q"], NODE)).err, "");
 });
 
@@ -77,10 +77,10 @@ for (const line of wrong) {
   });
 }
 
-Deno.test("tags of a node without PostgreSQL are refused with where to look", async () => {
+Deno.test("tags of a node without PostgreSQL are refused with where to look", async (t) => {
   const { code, err } = await ctl(["tags", "4"], NODE);
   assertEquals(code, 1);
-  assertStringIncludes(err, "Node 4 is not a member with PostgreSQL");
+  await assertWording(t, err);
 });
 
 Deno.test("pause is repeated when its outcome is not known: twice is as once", async () => {

@@ -1,10 +1,14 @@
-import { assert, assertEquals, assertMatch } from "@std/assert";
+import { assert, assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
 import { runMain } from "../../../tests/kits/cli/cli_kit.ts";
 import { ctl, fakeRoutes } from "../../../tests/kits/cli/ctl_kit.ts";
+import { wordingOf } from "../../../tests/wording/mod.ts";
+import { COMMAND_LINE } from "../../../tests/wording/patterns/command_line.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 const FILES = { kind: "installed", directory: "/usr/share/extension" };
 
-Deno.test("ctl functions install names the database and tells what became of it", async () => {
+Deno.test("ctl functions install names the database and tells what became of it", async (t) => {
   const { code, out, seen } = await ctl(
     ["functions", "install", "--database", "app"],
     fakeRoutes({
@@ -13,10 +17,10 @@ Deno.test("ctl functions install names the database and tells what became of it"
   );
   assertEquals(code, 0);
   assertEquals(seen[0]?.body, { database: "app" });
-  assertEquals(out, "The extension pgraft 2.0 was made in the database app\nIts files are in /usr/share/extension\n");
+  await assertWording(t, out);
 });
 
-Deno.test("ctl functions install says where the files could not be put, and that it is plain SQL", async () => {
+Deno.test("ctl functions install says where the files could not be put, and that it is plain SQL", async (t) => {
   const { out } = await ctl(
     ["functions", "install"],
     fakeRoutes({
@@ -29,8 +33,8 @@ Deno.test("ctl functions install says where the files could not be put, and that
       },
     }),
   );
-  assertMatch(out, /was made as plain SQL in the database postgres/);
-  assertMatch(out, /may not put .*as root run there: pgraft ctl functions files \/usr\/share\/extension$/m);
+  await assertWording(t, out);
+  assertStringIncludes(out, "pgraft ctl functions files /usr/share/extension");
 });
 
 Deno.test("ctl functions files puts them in place, over older ones and under no newer ones", async () => {
@@ -40,7 +44,7 @@ Deno.test("ctl functions files puts them in place, over older ones and under no 
     const put = async (): Promise<string> => {
       const { code, out } = await runMain([...["ctl", "functions", "files", directory]]);
       assertEquals(code, 0);
-      return /are of version (\S+)$/m.exec(out)?.[1] ?? "";
+      return COMMAND_LINE.extensionFilesVersion.exec(out)?.[1] ?? "";
     };
     await Deno.writeTextFile(control, "default_version = '0.9'\n");
     const version = await put();
@@ -51,7 +55,7 @@ Deno.test("ctl functions files puts them in place, over older ones and under no 
     assertEquals(await Deno.readTextFile(control), "default_version = '99.0'\n");
     const { code, err } = await runMain([...["ctl", "functions", "files", `${directory}/none`]]);
     assertEquals(code, 1);
-    assertMatch(err, /can't be put into .*\/none: /);
+    assertStringIncludes(err, COMMAND_LINE.extensionFilesNotWritten(`${directory}/none`));
   } finally {
     await Deno.remove(directory, { recursive: true });
   }
@@ -72,7 +76,7 @@ Deno.test({
       await Deno.chown(directory, 65_534, null);
       const { code, err } = await runMain(["ctl", "functions", "files", directory]);
       assertEquals(code, 1);
-      assertMatch(err, /users other than root can change/);
+      assertMatch(err, COMMAND_LINE.directoryWritableByOthers);
       assertEquals(await Array.fromAsync(Deno.readDir(directory)), []);
     } finally {
       await Deno.remove(directory, { recursive: true });

@@ -1,6 +1,7 @@
 import { assert, assertEquals, assertStringIncludes } from "@std/assert";
 import { fakeProblem, type FakeResponder } from "../../../tests/kits/cli/cli_kit.ts";
 import { ctl } from "../../../tests/kits/cli/ctl_kit.ts";
+import { COMMAND_LINE } from "../../../tests/wording/patterns/command_line.ts";
 
 /** A log with some entries, where the wait for the next one answers as told. */
 function logOf(count: number, onWait: (index: number) => Response): FakeResponder {
@@ -58,5 +59,5 @@ Deno.test("log wait asks again until --timeout, and exits 4", async () => {
 
   assertEquals(code, 4);
   assert(seen.length > 1);
-  assertStringIncludes(err, "Entry 9 was not applied within 200ms");
+  assertStringIncludes(err, COMMAND_LINE.entryNotApplied(9, "200ms"));
 });

@@ -1,5 +1,8 @@
 import { assertEquals } from "@std/assert";
 import { ctl, fakeRoutes } from "../../../tests/kits/cli/ctl_kit.ts";
+import { wordingOf } from "../../../tests/wording/mod.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 const IDLE = {
   drained: false,
@@ -32,33 +35,18 @@ const BUSY = {
   bytes_from_servers: 1 << 20,
 };
 
-Deno.test("ctl router status shows where sessions lead, who waits and who was refused", async () => {
+Deno.test("ctl router status shows where sessions lead, who waits and who was refused", async (t) => {
   const { code, out, err } = await ctl(["router", "status"], fakeRoutes({ "GET /v1/router": BUSY }));
   assertEquals([code, err], [0, ""]);
-  assertEquals(
-    out,
-    `Writers wait: Epoch 3 is about to open
-Waiting: 7, the longest for 321 ms; opening: 0; cancel requests: 0
-Since its start: 1000 accepted; refused: 2 wait_timeout; ended: 12 epoch_over, 1 idle; moved: 0
-Bytes: 2.0 kB from clients, 1.0 MB from servers
-
-PORT        NODE  ROLE     EPOCH  SESSIONS
-read_write  1     primary  2      12
-read_only   3     standby  -      4
-`,
-  );
+  await assertWording(t, out);
 });
 
-for (
-  const [what, drained, want] of [
-    ["drain", true, "Drained: the router accepts no new sessions\n"],
-    ["resume", false, "The router accepts sessions\n"],
-  ] as const
-) {
-  Deno.test(`ctl router ${what} says what became of it`, async () => {
+for (const [what, drained] of [["drain", true], ["resume", false]] as const) {
+  Deno.test(`ctl router ${what} says what became of it`, async (t) => {
     const path = `POST /v1/router/${what}`;
     const { code, out, err, seen } = await ctl(["router", what], fakeRoutes({ [path]: { ...IDLE, drained } }));
-    assertEquals([code, err, out], [0, "", want]);
+    assertEquals([code, err], [0, ""]);
+    await assertWording(t, out);
     assertEquals(seen[0]?.body, {});
   });
 }

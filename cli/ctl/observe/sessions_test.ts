@@ -1,5 +1,8 @@
-import { assertEquals, assertMatch } from "@std/assert";
+import { assertEquals } from "@std/assert";
 import { ctl, fakeRoutes } from "../../../tests/kits/cli/ctl_kit.ts";
+import { wordingOf } from "../../../tests/wording/mod.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 const SESSIONS = [
   { pid: 11, state: "idle in transaction", blocking: true },
@@ -14,19 +17,10 @@ function list(answer: object, ...words: string[]): ReturnType<typeof ctl> {
   return ctl(["session", "list", ...words], fakeRoutes({ "GET /v1/sessions": answer }));
 }
 
-Deno.test("ctl session list says what each busy session does", async () => {
+Deno.test("ctl session list says what each busy session does", async (t) => {
   const { code, out, err } = await list({ sessions: SESSIONS });
   assertEquals([code, err], [0, ""]);
-  assertEquals(
-    out,
-    `MEMBER  PID  USER  TIME  STATE           STATEMENT
-node1   11   app   1.5s  idle, blocking  select 1
-node1   12   app   1.5s  wait 11         select 1
-node1   13   app   1.5s  wait standbys   select 1
-node1   14   app   1.5s  running         select 1
-node1   15   app   1.5s  idle in tx      select 1
-`,
-  );
+  await assertWording(t, out);
 });
 
 Deno.test("ctl session list --view chooses the sessions, also in JSON", async () => {
@@ -43,12 +37,12 @@ Deno.test("ctl session list fits 80 columns, and prints no control character", a
   assertEquals(out.match(/.{81}|(?!\n)\p{Cc}/u), null);
 });
 
-Deno.test("ctl session list says what it lacks, and fails if that is a member", async () => {
+Deno.test("ctl session list says what it lacks, and fails if that is a member", async (t) => {
   const { code, err } = await list({
     sessions: SESSIONS,
     totals: [{ sessions: 9 }],
     missing: [{ why: "node2 does not answer" }],
   });
-  assertMatch(err, /3 more sessions are not listed[^]*node2 does not answer/);
+  await assertWording(t, err);
   assertEquals(code, 1);
 });

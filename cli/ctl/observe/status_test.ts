@@ -1,9 +1,12 @@
-import { assert, assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
+import { assert, assertEquals, assertMatch, assertNotMatch, assertStringIncludes } from "@std/assert";
 import { AGENT_IS_SILENT, CLUSTER_RESPONSE } from "../../../server/ha/schemas.ts";
 import { STATUS_RESPONSE } from "../../../server/platform/http/schemas.ts";
-import { fakeProblem, type FakeResponder } from "../../../tests/kits/cli/cli_kit.ts";
+import { fakeProblem, type FakeResponder, maskVolatile } from "../../../tests/kits/cli/cli_kit.ts";
 import { ctl, fakeRoutes } from "../../../tests/kits/cli/ctl_kit.ts";
 import { sampleOf } from "../../../tests/kits/server/api/sample_kit.ts";
+import { wordingOf } from "../../../tests/wording/mod.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 const MEMBERS = [
   { id: 1, name: "node1", kind: "data", role: "none", state: "running", raft: "leader", last_contact_ms: 0 },
@@ -59,31 +62,22 @@ async function statusOf(cluster: object, ...flags: string[]): Promise<string> {
   return (await ctl(["status", ...flags], fakeRoutes({ "GET /v1/cluster": cluster, "GET /v1/status": STATUS }))).out;
 }
 
-Deno.test("status says that all is well, and keeps epochs and terms for --wide", async () => {
-  assertEquals((await statusOf(WELL)).split("\n"), [
-    "All is well. Writable on node1. Survives the loss of one node",
-    "",
-    "ID  NAME   ADDRESS   ROLE     STATE      LAG  SYNC",
-    "1   node1  db1:5432  primary  running    -    -",
-    "2   node2  db2:5432  standby  streaming  0 B  yes",
-    "3   node3  db3:5432  standby  streaming  0 B  yes",
-    "",
-    "Cluster c1: commits wait for node2 or node3",
-    "",
-  ]);
-  assertMatch(await statusOf(WELL, "--wide"), /follower[^]*epoch 3, timeline 2[^]*leader node1, term 3/);
+Deno.test("status says that all is well, and keeps epochs and terms for --wide", async (t) => {
+  await assertWording(t, await statusOf(WELL));
+  await assertWording(t, await statusOf(WELL, "--wide"));
 });
 
-Deno.test("status puts a finding and its remedy below the verdict, and calls no dead node a follower", async () => {
+Deno.test("status puts a finding and its remedy below the verdict, and calls no dead node a follower", async (t) => {
   const dead = { ...DATA_MEMBERS[2], role: "none", state: "stopped", trouble: AGENT_IS_SILENT, trouble_code: "silent" };
   const findings = [{ severity: "warning", title: "node3 does not answer", text: "Start it", command: "start it" }];
   const out = await statusOf({ ...WELL, findings, members: [...DATA_MEMBERS.slice(0, 2), dead] }, "--wide");
 
-  assertMatch(out, /^Needs attention\. Writable.*\nwarning: node3 does not answer\. Start it\n {2}\$ start it\n/);
-  assertMatch(out, /node3 +db3:5432 +- +no answer( +-){4}/);
+  assertMatch(out, /^.*\n.*node3 does not answer.*Start it\n.*start it\n/);
+  assertNotMatch(out, /node3 .*follower/);
+  await assertWording(t, out);
 });
 
-Deno.test("status begins with what a client would find, and notes what an operator must know", async () => {
+Deno.test("status begins with what a client would find, and notes what an operator must know", async (t) => {
   const service = {
     code: "commits_wait",
     writable: false,
@@ -103,8 +97,7 @@ Deno.test("status begins with what a client would find, and notes what an operat
 
   const lines = out.split("\n");
   assertEquals(lines[0], service.text);
-  assertStringIncludes(out, "restart pending, settings refused, nofailover");
-  assertStringIncludes(out, "node2: maintenance");
+  await assertWording(t, out);
 });
 
 Deno.test("status --json prints what the API answered", async () => {
@@ -113,21 +106,21 @@ Deno.test("status --json prints what the API answered", async () => {
   assertEquals(JSON.parse(out), { cluster: CLUSTER, node: STATUS });
 });
 
-Deno.test("status exits 3 while there is no leader, and still shows what there is", async () => {
+Deno.test("status exits 3 while there is no leader, and still shows what there is", async (t) => {
   const lost = { ...CLUSTER, leader_id: 0, has_quorum: false };
   const { code, out } = await ctl(["status"], fakeRoutes({ "GET /v1/cluster": lost, "GET /v1/status": STATUS }));
 
   assertEquals(code, 3);
-  assertStringIncludes(out, "Not writable: no leader is known");
+  await assertWording(t, out);
 });
 
-Deno.test("status colours only what may be coloured", async () => {
+Deno.test("status colours only what may be coloured", async (t) => {
   const plain = await ctl(["status"], BOTH, { isTerminal: true });
   const coloured = await ctl(["status"], BOTH, { color: true });
 
   assertEquals(plain.out.includes("\x1b"), false);
-  assertStringIncludes(coloured.out, "\x1b[31mno answer");
-  assertStringIncludes(coloured.out, "\x1b[32mAll is well");
+  for (const color of ["\x1b[31m", "\x1b[32m"]) assertStringIncludes(coloured.out, color);
+  await assertWording(t, coloured.out.replaceAll("\x1b", "<ESC>"));
 });
 
 Deno.test("a table shows names from elsewhere without letting them act", async () => {
@@ -162,7 +155,7 @@ Deno.test("status --watch outlives a failure and says it", async () => {
   assertEquals(second.cluster, CLUSTER);
 });
 
-Deno.test("nodes list --watch draws anew on a terminal", async () => {
+Deno.test("nodes list --watch draws anew on a terminal", async (t) => {
   const nodes = { nodes: [{ id: 1, name: "n1", leader: true }] };
   const { code, out } = await ctl(
     ["nodes", "list", "-w"],
@@ -172,22 +165,19 @@ Deno.test("nodes list --watch draws anew on a terminal", async () => {
 
   assertEquals(code, 130);
   assert(out.startsWith("\x1b[H\x1b[2J"));
-  assertStringIncludes(out, "RAFT ADDRESS");
+  await assertWording(t, out.replaceAll("\x1b", "<ESC>"));
 });
 
-Deno.test("a response that does not fit its schema is refused with the field's name", async () => {
+Deno.test("a response that does not fit its schema is refused with the field's name", async (t) => {
   const wrong = (): Response => Response.json({ revision: "secret" });
   const read = await ctl(["kv", "get", "k"], wrong);
   assertEquals([read.code, read.out], [1, ""]);
-  assertStringIncludes(
-    read.err,
-    "The response to GET /v1/kv/k has an unexpected format: revision is not of type number",
-  );
+  await assertWording(t, maskVolatile(read.err));
   assertEquals(read.err.includes("secret"), false);
 
   const change = await ctl(["kv", "put", "k", "v"], () => new Response("{}"));
   assertEquals(change.code, 4);
-  assertStringIncludes(change.err, "revision is missing");
+  await assertWording(t, maskVolatile(change.err));
   assertStringIncludes(change.err, "pgraft ctl raft change ");
 });
 

@@ -23,6 +23,10 @@ import { loadBackupSettings } from "../../../server/platform/config/load.ts";
 import { type CliResult, runMain } from "../../../tests/kits/cli/cli_kit.ts";
 import { backupDay, sampleArchive, sampleBackup } from "../../../tests/kits/pg/archive/archive_kit.ts";
 import { FormatReader } from "../../../tests/kits/pg/archive/format_reader.ts";
+import { wordingOf } from "../../../tests/wording/mod.ts";
+import { COMMAND_LINE } from "../../../tests/wording/patterns/command_line.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 const ID = "20270103-020000-0a1b2c3d";
 const SEGMENT = 1024 * 1024;
@@ -137,6 +141,14 @@ async function pathOfObject({ path }: Sample, folder: string, prefix: string): P
   return join(path, ID, folder, present(name, prefix));
 }
 
+/** Masks what differs in each run, so that output fits a snapshot: the directory, key IDs and progress. */
+function maskSample({ root }: Sample, output: string): string {
+  return output
+    .replaceAll(root, "ROOT")
+    .replaceAll(/(?<![\w/-])[0-9a-f]{16}\b/g, "KEY")
+    .replaceAll(COMMAND_LINE.unpackingLines, "");
+}
+
 async function flipBit(path: string): Promise<void> {
   const bytes = await Deno.readFile(path);
   await Deno.writeFile(path, bytes.with(30, (bytes[30] ?? 0) ^ 1));
@@ -182,62 +194,59 @@ Deno.test("archive wal-get gives what a stock archive would have", async () => {
   }
 });
 
-Deno.test("archive wal-get aborts a recovery at whatever is not the end of the archive", async () => {
+Deno.test("archive wal-get aborts a recovery at whatever is not the end of the archive", async (t) => {
   const third = "000000040000000000000003 FILE";
   const wal = (sample: Sample): Promise<string> =>
     pathOfObject(sample, `wal/${walFolderName(2, 4, 2 * SEGMENT)}`, "0000000000300000");
   const lose = (name: string) => ({ path }: Sample) => Deno.remove(join(path, name), { recursive: true });
-  const cases: [string, RegExp, ((sample: Sample) => Promise<void>)?][] = [
-    [third, /is damaged/, async (sample) => await flipBit(await wal(sample))],
-    [third, /lacks the WAL at 0\/300000/, async (sample) => await Deno.remove(await wal(sample))],
-    ["000000020000000000000002 FILE", /history\/00000004 is missing/, lose(`${ID}/history/00000004`)],
-    ["00000003.history FILE", /history\/00000004 is missing/, lose(`${ID}/history/00000004`)],
-    [third, /mount/, lose("")],
-    [third, /unknown key/, ({ root }) => Deno.writeTextFile(join(root, "key"), generateBackupKey().secret)],
-    [third, /several archives/, ({ path }) => Deno.writeTextFile(join(path, "archives", "2028.1"), "")],
-    [`${third} --archive 1`, /has no archive 1, but: 2027/],
-    [`${third} --backup-keyfile /a`, /did you mean --backup-key-file/],
-    [`${third}/none`, /No such file/],
-    ["%f FILE", /NAME is "%f"/],
+  const cases: [name: string, line: string, harm?: (sample: Sample) => Promise<void>][] = [
+    ["damaged WAL", third, async (sample) => await flipBit(await wal(sample))],
+    ["missing WAL", third, async (sample) => await Deno.remove(await wal(sample))],
+    ["a segment without the history", "000000020000000000000002 FILE", lose(`${ID}/history/00000004`)],
+    ["a history file without the history", "00000003.history FILE", lose(`${ID}/history/00000004`)],
+    ["missing repository", third, lose("")],
+    ["wrong key", third, ({ root }) => Deno.writeTextFile(join(root, "key"), generateBackupKey().secret)],
+    ["several archives", third, ({ path }) => Deno.writeTextFile(join(path, "archives", "2028.1"), "")],
+    ["unknown archive", `${third} --archive 1`],
+    ["unknown option", `${third} --backup-keyfile /a`],
+    ["missing directory", `${third}/none`],
+    ["unexpanded placeholder", "%f FILE"],
   ];
-  for (const [line, said, harm] of cases) {
+  const messages: Record<string, string> = {};
+  for (const [name, line, harm] of cases) {
     await using sample = await makeSample();
     await harm?.(sample);
     const { code, err } = await sample.run(`wal-get ${line.replace("FILE", join(sample.root, "file"))}`);
-    assertMatch(err, said);
+    // With the wrong key, any of the objects that are read concurrently can fail first.
+    const stable = name === "wrong key" ? err.replace(/\S+\/\S+/, "OBJECT") : err;
+    messages[name] = maskSample(sample, stable);
     assertEquals(code, 255, err);
   }
+  await assertWording(t, messages);
 });
 
-Deno.test("archive list shows backups and times, also beside an archive that can't be read", async () => {
+Deno.test("archive list shows backups and times, also beside an archive that can't be read", async (t) => {
   await using sample = await makeSample();
   const { code, out } = await sample.run("list");
-  assertMatch(
-    out,
-    /^Archive 2027.* shop\n.*\n +2027-01-03T02:01\S+ to 2027-01-05.*\n +the abandoned timeline 2 [^]*\n0 +full .*\n1 +incr .* 000000020000000000000001 /,
-  );
+  await assertWording(t, maskSample(sample, out));
   assertEquals(code, 0);
   await Deno.writeTextFile(join(sample.path, "archives", "2028.1"), "");
   const both = await sample.run("list --json");
   const [good, bad] = JSON.parse(both.out).archives;
   assertEquals([both.code, good.backups[1].parent, good.wal[0].end_lsn, bad.is_readable], [1, "0", "0/4000A0", false]);
-  assertMatch(bad.problems[0], /archives\/2028.1 is damaged|lacks catalog\/1/);
+  assertMatch(bad.problems[0], COMMAND_LINE.unreadableArchive("archives/2028.1"));
 });
 
-Deno.test("archive export refuses bad input, and leaves nothing of a damaged backup", async () => {
+Deno.test("archive export refuses bad input, and leaves nothing of a damaged backup", async (t) => {
   await using sample = await makeSample();
   const copy = join(sample.root, "copy");
   await flipBit(await pathOfObject(sample, "base/1", "00000000"));
-  const cases: [string, RegExp][] = [
-    [sample.root, /is not empty/],
-    [`${copy} --to 2020-01-01T00:00Z`, /does not have 2020/],
-    [`${copy} -T /a=/b`, /no tablespace in \/a/],
-    [copy, /Nothing was exported.*base\/1\/00000000 is damaged/],
-  ];
-  for (const [line, said] of cases) {
+  const messages: Record<string, string> = {};
+  for (const line of [sample.root, `${copy} --to 2020-01-01T00:00Z`, `${copy} -T /a=/b`, copy]) {
     const { code, err } = await sample.run(`export ${line}`);
-    assertMatch(err, said);
+    messages[maskSample(sample, line)] = maskSample(sample, err);
     assertEquals([code, await listNames(copy)], [1, []]);
   }
+  await assertWording(t, messages);
   assertEquals(await listNames(sample.root), ["copy", "key", "target"]);
 });

@@ -1,6 +1,9 @@
-import { assert, assertEquals, assertMatch } from "@std/assert";
+import { assert, assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
 import { parseIni } from "../../../server/platform/config/ini.ts";
 import { type CliResult, runMain } from "../../../tests/kits/cli/cli_kit.ts";
+import { wordingOf } from "../../../tests/wording/mod.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 function runImport(name: string, text: string): Promise<CliResult> {
   return runMain(["import", name], { files: { [name]: text } });
@@ -39,7 +42,7 @@ postgresql:
   - staff alice app
 `;
 
-Deno.test("import translates a patroni.yml, names what has no equivalent, and shows no password", async () => {
+Deno.test("import translates a patroni.yml, names what has no equivalent, and shows no password", async (t) => {
   const { code, out, err } = await runImport("patroni.yml", PATRONI);
   assertEquals(code, 0, err);
   assertEquals(settingsIn(out), {
@@ -56,10 +59,13 @@ Deno.test("import translates a patroni.yml, names what has no equivalent, and sh
     "postgresql.hba.rule2": "local all all peer map=staff",
     "postgresql.hba.map1": "map staff alice app",
   });
-  for (const key of ["etcd3", "novelty", "restapi.authentication", "parameter fsync", "pg_hba rule 3"]) {
-    assert(out.includes(`# - ${key}`), key);
+  const untranslated = out.split("\n").filter((line) => line.startsWith("# - ")).join("\n");
+  for (const key of ["etcd3", "novelty", "restapi.authentication", "fsync", "pg_hba"]) {
+    assertStringIncludes(untranslated, key);
   }
-  assertMatch(err, /To do: .*cluster\.members/);
+  assertStringIncludes(err, "cluster.members");
+  await assertWording(t, untranslated);
+  await assertWording(t, err);
   assert(!(out + err).includes("hunter2"));
 });
 
@@ -87,17 +93,13 @@ Deno.test("import numbers the old extension's node by its place in initial_clust
   });
 });
 
-Deno.test("import prints nothing for a file that it cannot translate", async () => {
-  for (
-    const [text, message] of Object.entries({
-      "a: 1\npassword: hunter2: x": /p\.yml:2 is not valid YAML: correct it\n$/,
-      "- a": /holds no settings/,
-      "a: &a {b: *a}": /nested too deeply/,
-      'name: "a\\n[api]"': /line break/,
-    })
-  ) {
+Deno.test("import prints nothing for a file that it cannot translate", async (t) => {
+  const messages: Record<string, string> = {};
+  for (const text of ["a: 1\npassword: hunter2: x", "- a", "a: &a {b: *a}", 'name: "a\\n[api]"']) {
     const { code, out, err } = await runImport("p.yml", text);
     assertEquals([code, out], [1, ""]);
-    assertMatch(err, message);
+    assert(!err.includes("hunter2"));
+    messages[text] = err;
   }
+  await assertWording(t, messages);
 });

@@ -1,9 +1,14 @@
 import { assertEquals, assertMatch } from "@std/assert";
-import { withNode } from "../../../tests/kits/server/api/api_kit.ts";
+import { type TestJson, withNode } from "../../../tests/kits/server/api/api_kit.ts";
+import { wordingOf } from "../../../tests/wording/mod.ts";
 
-Deno.test("a node explains itself while there is no database, and has no history", () =>
+const assertWording = wordingOf(import.meta.url);
+
+Deno.test("a node explains itself while there is no database, and has no history", (t) =>
   withNode(async ({ ask }) => {
     const explain = await ask("GET", "/v1/explain");
+    const text = (explain.body.findings as TestJson[])[0]?.text;
+    await assertWording(t, text);
     assertEquals([explain.status, explain.body], [200, {
       service: null,
       phase: "unformed",
@@ -13,11 +18,7 @@ Deno.test("a node explains itself while there is no database, and has no history
       rules: [],
       flushed: null,
       next: null,
-      findings: [{
-        member: null,
-        code: "bootstrap",
-        text: "No data member with an empty directory has registered yet",
-      }],
+      findings: [{ member: null, code: "bootstrap", text }],
       members: [],
     }]);
     const history = await ask("GET", "/v1/failover/history");
@@ -49,30 +50,30 @@ Deno.test("the synchronous mode is set, and explained", () =>
     }
   }));
 
-Deno.test("nothing is switched over where no primary serves, and the answer says where to look", () =>
+Deno.test("nothing is switched over where no primary serves, and the answer says where to look", (t) =>
   withNode(async ({ ask }) => {
     for (const body of [{}, { target: 1 }]) {
       const switched = await ask("POST", "/v1/switchover", body);
       assertEquals([switched.status, switched.body.code], [409, "conflict"]);
-      assertMatch(String(switched.body.detail), /no open primary.*\/v1\/explain/);
+      await assertWording(t, switched.body.detail);
     }
   }));
 
-Deno.test("nothing fails over where there is no database, also when loss is allowed", () =>
+Deno.test("nothing fails over where there is no database, also when loss is allowed", (t) =>
   withNode(async ({ ask }) => {
     for (const body of [{}, { target: 1, allow_data_loss: true }]) {
       const failed = await ask("POST", "/v1/failover", body);
       assertEquals([failed.status, failed.body.code], [409, "conflict"]);
-      assertMatch(String(failed.body.detail), /no database yet/);
+      await assertWording(t, failed.body.detail);
     }
     assertEquals((await ask("GET", "/v1/failover/history")).body, { history: [] });
   }));
 
-Deno.test("a member without PostgreSQL has no tags", () =>
+Deno.test("a member without PostgreSQL has no tags", (t) =>
   withNode(async ({ ask }) => {
     const tagged = await ask("PUT", "/v1/nodes/1/tags", { nofailover: true });
     assertEquals([tagged.status, tagged.body.code], [404, "not_found"]);
-    assertMatch(String(tagged.body.detail), /node1 is no data member/);
+    await assertWording(t, tagged.body.detail);
   }));
 
 Deno.test("malformed requests are refused, and name their field", () =>
@@ -108,11 +109,11 @@ Deno.test("requests need the right method", () =>
     assertEquals((await ask("GET", "/v1/cluster")).body.paused, false);
   }));
 
-Deno.test("the only node may not be restarted, and an unknown one is not found", () =>
+Deno.test("the only node may not be restarted, and an unknown one is not found", (t) =>
   withNode(async ({ ask }) => {
     const alone = await ask("GET", "/v1/restart");
     assertEquals([alone.status, alone.body.code], [409, "conflict"]);
-    assertMatch(String(alone.body.detail), /0 of 1 voting nodes/);
+    await assertWording(t, alone.body.detail);
     const unknown = await ask("GET", "/v1/restart?node=7");
     assertEquals([unknown.status, unknown.body.code], [404, "not_found"]);
   }));

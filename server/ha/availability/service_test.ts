@@ -1,4 +1,4 @@
-import { assertEquals, assertStringIncludes } from "@std/assert";
+import { assert, assertEquals, assertStringIncludes } from "@std/assert";
 import {
   copy,
   grantedState,
@@ -9,6 +9,7 @@ import {
   sealingState,
 } from "../../../tests/kits/pg/cluster/state_kit.ts";
 import { alive, policyInput, primaryReport, report, unheard } from "../../../tests/kits/pg/policy/policy_kit.ts";
+import { wordingOf } from "../../../tests/wording/mod.ts";
 import { type ClusterState, EMPTY_STATE } from "../../../pg/cluster/mod.ts";
 import { decide } from "../../../pg/policy/decide.ts";
 import type { Observation, StandbyView } from "../../../pg/policy/mod.ts";
@@ -16,6 +17,8 @@ import { type GroupView, whyUnconfirmed } from "../../../pg/policy/service.ts";
 import { availabilityHint } from "../../health/rules/availability.ts";
 import type { ServiceJson } from "../schemas.ts";
 import { describeService, whyNotRestart } from "./service.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 /** A group of nodes 1 to `size`, of which the missing ones are not reached. */
 function group(size: number, missing: readonly number[] = []): GroupView {
@@ -56,19 +59,19 @@ function fiveNodes(...left: readonly number[]): ServiceJson {
   return serviceOf(state, seen, group(5, missing));
 }
 
-Deno.test("a whole cluster is writable, and says how many nodes may fail", () => {
+Deno.test("a whole cluster is writable, and says how many nodes may fail", async (t) => {
   const service = serviceOf(openState());
   assertEquals([service.code, service.spare_nodes], ["writable", 1]);
-  assertEquals(service.text, "Writable on node 1. Survives the loss of one node");
+  await assertWording(t, service.text);
   assertEquals(fiveNodes(2, 3, 4, 5).spare_nodes, 2);
   assertEquals(fiveNodes(2, 3, 4).spare_nodes, 1);
   assertEquals(fiveNodes(2, 3).spare_nodes, 0);
 });
 
-Deno.test("a missing majority is named first, with the nodes that are missing", () => {
+Deno.test("a missing majority is named first, with the nodes that are missing", async (t) => {
   const service = serviceOf(openState(), HEALTHY, group(3, [2, 3]));
   assertEquals([service.code, service.writable], ["no_majority", false]);
-  assertStringIncludes(service.text, "1 of 3 nodes are reached and 2 are needed");
+  await assertWording(t, service.text);
 });
 
 Deno.test("an election is no missing majority", () => {
@@ -98,12 +101,12 @@ Deno.test("commits that no standby can confirm are said to wait", () => {
   assertEquals([service.code, service.writable], ["commits_wait", false]);
 });
 
-Deno.test("a survivor that commits alone is writable and unprotected", () => {
+Deno.test("a survivor that commits alone is writable and unprotected", async (t) => {
   const state = openState({ rules: [rule([], 0)] });
   const seen = { 1: alive(primaryReport({ standbys: [] })) };
   const service = serviceOf(state, seen, group(3, [2]));
   assertEquals([service.code, service.writable], ["unprotected", true]);
-  assertEquals(service.text, "Writable on node 1. Writes may stop if a node is lost");
+  await assertWording(t, service.text);
 });
 
 Deno.test("two copies and a witness survive the loss of one copy in mode quorum, not in strict", () => {
@@ -152,14 +155,15 @@ Deno.test("a standby that believes it streams is named if the primary misses it"
   assertEquals(whyUnconfirmed(policyInput({ ...seen(5000, 1), 3: standby(3, 1, 20) }).observations, 3), "catches_up");
 });
 
-Deno.test("the primary must not fail while no standby may replace it", () => {
+Deno.test("the primary must not fail while no standby may replace it", async (t) => {
   const members = membersById(
     member(1),
     { ...member(2), maintenance: true },
     { ...member(3), tags: { ...member(3).tags, nofailover: true } },
   );
   const { spare_nodes: spareNodes, hint } = serviceOf(openState({ members }));
-  assertEquals([spareNodes, hint], [0, "After the loss of a node, no standby could be promoted"]);
+  assertEquals(spareNodes, 0);
+  await assertWording(t, hint);
 });
 
 Deno.test("three copies of which one is being cloned survive no further loss", () => {
@@ -199,7 +203,7 @@ Deno.test("a report of an earlier epoch is no evidence that clients can write", 
   assertEquals(serviceOf(openState(), { ...HEALTHY, 1: alive(primaryReport({ epoch: 0 })) }).code, "primary_silent");
 });
 
-Deno.test("a loss is not survived if the primary that is left does not reach the witness", () => {
+Deno.test("a loss is not survived if the primary that is left does not reach the witness", async (t) => {
   const state = openState({ members: membersById(member(1), member(2)), rules: [rule([2], 1)] });
   const primary = (unreachedNodes: number[]): Observation =>
     alive(primaryReport({ standbys: streaming(2) }, { unreachedNodes }));
@@ -207,29 +211,33 @@ Deno.test("a loss is not survived if the primary that is left does not reach the
     ["node 2", { 1: primary([]), 2: alive(report(2, { unreachedNodes: [3] })) }],
     ["node 1", { 1: primary([3]), 2: HEALTHY[2] }],
   ] as const;
+  const hints: Record<string, string | null> = {};
   for (const [name, seen] of cases) {
     const { code, spare_nodes: spareNodes, hint } = serviceOf(state, seen);
     assertEquals([code, spareNodes], ["unprotected", 0], name);
-    assertStringIncludes(hint ?? "", `${name} does not reach node 3`);
+    hints[name] = hint;
   }
+  await assertWording(t, hints);
 });
 
-Deno.test("a voter that can't write its Raft log is not counted on for a majority", () => {
+Deno.test("a voter that can't write its Raft log is not counted on for a majority", async (t) => {
   const voters = group(3).voters.map((one) => ({ ...one, isDiskFull: one.id === 3 }));
   const view = { hasLeader: true, voters };
   const { code, spare_nodes: spareNodes, hint } = serviceOf(openState(), HEALTHY, view);
   assertEquals([code, spareNodes], ["unprotected", 0]);
-  assertStringIncludes(hint ?? "", "node 3 could not vote");
+  await assertWording(t, hint);
   const { observations } = policyInput(HEALTHY);
   const mayRestart = (id: number): boolean =>
     whyNotRestart({ state: openState(), observations, group: view, nameOf: String }, id) === null;
   assertEquals([2, 3].map(mayRestart), [false, true]);
 });
 
-Deno.test("an expired certificate withdraws the claim of fault tolerance, and blocks a restart", () => {
+Deno.test("an expired certificate withdraws the claim of fault tolerance, and blocks a restart", async (t) => {
   const { observations } = policyInput(HEALTHY);
   const evidence = { state: openState(), observations, group: group(3), nameOf: String, expiredMember: 2 };
   const { spare_nodes: spareNodes, text } = describeService(evidence);
-  assertEquals([spareNodes, text], [0, "Writable on 1, but a certificate of 2 has expired"]);
-  assertStringIncludes(whyNotRestart(evidence, 3) ?? "", "expired certificate");
+  assertEquals(spareNodes, 0);
+  const restartRefusal = whyNotRestart(evidence, 3);
+  assert(restartRefusal !== null);
+  await assertWording(t, { text, restartRefusal });
 });

@@ -1,4 +1,4 @@
-import { assertEquals, assertMatch } from "@std/assert";
+import { assertEquals } from "@std/assert";
 import {
   alive,
   applyAccepted,
@@ -12,36 +12,42 @@ import {
   sealingState,
   unheard,
 } from "../../../tests/kits/pg/policy/policy_kit.ts";
+import { wordingOf } from "../../../tests/wording/mod.ts";
 import { addConfig, type ClusterState, type MemberId, NO_TAGS } from "../../../pg/cluster/mod.ts";
 import type { AgentReport } from "../../../pg/policy/mod.ts";
 import { wouldStopWrites } from "./write_availability.ts";
 import { whyIrreplaceable } from "./settled.ts";
 
-function assertObjection(why: string | null, expected: RegExp | null): void {
-  if (expected === null) assertEquals(why, null);
-  else assertMatch(why ?? "", expected);
-}
+const assertWording = wordingOf(import.meta.url);
 
-const NOT_OPEN = /No primary is open/;
 const WINNER = { epoch: 2, open: false };
 
-const REPLACEMENTS: readonly [string, ClusterState, MemberId, AgentReport | null, RegExp | null][] = [
-  ["a standby of an open primary", openState(), 3, primaryReport(), null],
-  ["the primary, whatever it has reported", openState(), 1, primaryReport(), /is the primary/],
-  ["a standby of a silent primary", openState(), 3, null, NOT_OPEN],
-  ["a standby of a closed primary", openState(), 3, primaryReport({ open: false }), NOT_OPEN],
-  ["a standby of a failing primary", openState(), 3, primaryReport({}, failed("system_error")), NOT_OPEN],
-  ["a standby, by a report of another epoch", openState(), 3, primaryReport({ epoch: 7 }), NOT_OPEN],
-  ["a member during an attempt", sealingState(), 3, primaryReport(), NOT_OPEN],
-  ["a witness during an attempt", sealingState(), 4, null, null],
-  ["a member while the winner is about to open", grantedState(), 3, primaryReport(WINNER), NOT_OPEN],
-  ["a member that the winner needs to open", grantedState(), 3, primaryReport({ ...WINNER, standbys: [] }), null],
-  ["a member that leaves", applyAccepted(openState(), { type: "leave", id: 3 }), 3, primaryReport(), /being removed/],
+const REPLACEMENTS: readonly [
+  name: string,
+  state: ClusterState,
+  id: MemberId,
+  primary: AgentReport | null,
+  isRefused: boolean,
+][] = [
+  ["a standby of an open primary", openState(), 3, primaryReport(), false],
+  ["the primary, whatever it has reported", openState(), 1, primaryReport(), true],
+  ["a standby of a silent primary", openState(), 3, null, true],
+  ["a standby of a closed primary", openState(), 3, primaryReport({ open: false }), true],
+  ["a standby of a failing primary", openState(), 3, primaryReport({}, failed("system_error")), true],
+  ["a standby, by a report of another epoch", openState(), 3, primaryReport({ epoch: 7 }), true],
+  ["a member during an attempt", sealingState(), 3, primaryReport(), true],
+  ["a witness during an attempt", sealingState(), 4, null, false],
+  ["a member while the winner is about to open", grantedState(), 3, primaryReport(WINNER), true],
+  ["a member that the winner needs to open", grantedState(), 3, primaryReport({ ...WINNER, standbys: [] }), false],
+  ["a member that leaves", applyAccepted(openState(), { type: "leave", id: 3 }), 3, primaryReport(), true],
 ];
 
-for (const [name, state, id, told, expected] of REPLACEMENTS) {
-  Deno.test(`an empty node ${expected ? "does not replace" : "replaces"} ${name} (R34)`, () =>
-    assertObjection(whyIrreplaceable(state, id, told), expected));
+for (const [name, state, id, told, isRefused] of REPLACEMENTS) {
+  Deno.test(`an empty node ${isRefused ? "does not replace" : "replaces"} ${name} (R34)`, async (t) => {
+    const why = whyIrreplaceable(state, id, told);
+    assertEquals(why !== null, isRefused);
+    if (isRefused) await assertWording(t, why);
+  });
 }
 
 const STOP = { stopped: true } as const;

@@ -1,5 +1,9 @@
 import { assertEquals, assertThrows } from "@std/assert";
+import { wordingOf } from "../../../tests/wording/mod.ts";
+import { Problem } from "../../platform/http/problem.ts";
 import { changeHbaRules } from "./hba_changes.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 const CURRENT = ["a", "b"].map((name) => ({ name, rule: `host ${name}` }));
 
@@ -13,12 +17,16 @@ Deno.test("changeHbaRules() keeps a changed rule in its place, and puts a new on
   assertEquals(edit({ c: "host c" }, ["c"]), "c=host c,a=host a,b=host b");
 });
 
-Deno.test("changeHbaRules() refuses unknown names and all that is not exactly one rule", () => {
-  assertThrows(() => edit({ c: null }), Error, "does not exist");
-  assertThrows(() => edit({}, ["c"]), Error, "does not exist");
-  assertThrows(() => edit({ "c\\": "host c" }), Error, "another name");
-  assertThrows(() => edit({ c: "include other.conf" }), Error, "begins with");
-  for (const c of ["host c\nhost d", "host c \\", "host c\0"]) {
-    assertThrows(() => edit({ c }), Error, "one line");
-  }
+Deno.test("changeHbaRules() refuses unknown names and all that is not exactly one rule", async (t) => {
+  const refusalOf = (...change: Parameters<typeof edit>): string =>
+    assertThrows(() => edit(...change), Problem).message;
+  await assertWording(t, {
+    "removing an unknown rule": refusalOf({ c: null }),
+    "ordering an unknown rule": refusalOf({}, ["c"]),
+    "a backslash in the name": refusalOf({ "c\\": "host c" }),
+    "an include": refusalOf({ c: "include other.conf" }),
+    "two lines": refusalOf({ c: "host c\nhost d" }),
+    "a continuation": refusalOf({ c: "host c \\" }),
+    "a null byte": refusalOf({ c: "host c\0" }),
+  });
 });

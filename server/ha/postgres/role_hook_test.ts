@@ -1,8 +1,11 @@
-import { assert, assertEquals, assertMatch } from "@std/assert";
+import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
 import type { AgentReport, RoleChange } from "../../../pg/policy/mod.ts";
 import { idleNode } from "../../../tests/kits/server/node_kit.ts";
+import { wordingOf } from "../../../tests/wording/mod.ts";
 import { describeHookFailure, RoleHook } from "./role_hook.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 const LIMIT_MS = 10_000;
 
@@ -126,7 +129,7 @@ Deno.test("of the roles that change while the command runs, only the last is pas
     assertEquals(await kit.written(), ["standby", "primary"]);
   }));
 
-Deno.test("the command's outcome is recorded: an exit, a kill with its children at the deadline, or no start", () =>
+Deno.test("the command's outcome is recorded: an exit, a kill with its children at the deadline, or no start", (t) =>
   withScript(async (kit) => {
     const failing = await kit.hook("echo no such address >&2; exit 3");
     const beforeMs = Date.now();
@@ -134,8 +137,9 @@ Deno.test("the command's outcome is recorded: an exit, a kill with its children 
     const { exitCode, said, atMs, ...rest } = await ended(failing, "standby");
     assertEquals([exitCode, said], [3, "no such address"]);
     assert(atMs >= beforeMs);
-    assertEquals(describeHookFailure({ exitCode, said, atMs, ...rest }), "ended with 3");
-    assertMatch(kit.log.join("\n"), /warning: on_role_change .* ended with 3/);
+    const failure = describeHookFailure({ exitCode, said, atMs, ...rest });
+    await assertWording(t, failure);
+    assert(kit.log.some((line) => /^warning: .*on_role_change/.test(line) && line.includes(failure)));
     await failing[Symbol.asyncDispose]();
 
     const slow = await kit.hook('sleep 3600 & echo "$!" >> out; wait', 200);
@@ -153,7 +157,7 @@ Deno.test("the command's outcome is recorded: an exit, a kill with its children 
     missing.observe(report("standby"));
     const none = await ended(missing, "standby");
     assertEquals(none.state, "not_started");
-    assertMatch(describeHookFailure(none), /could not be run/);
+    await assertWording(t, describeHookFailure({ ...none, said: "REASON" }));
     await missing[Symbol.asyncDispose]();
   }));
 

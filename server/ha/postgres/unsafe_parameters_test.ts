@@ -1,53 +1,68 @@
-import { assertEquals, assertMatch } from "@std/assert";
+import { assertEquals } from "@std/assert";
+import { wordingOf } from "../../../tests/wording/mod.ts";
 import { findNearestSetting, whyNoParameter } from "../../platform/config/shared_settings.ts";
 import { admitsSomebody } from "./unsafe_hba.ts";
 import { findValueTrap } from "./unsafe_parameters.ts";
 
-Deno.test("a name with a dot that PostgreSQL would take and ignore is refused, with the right one", () => {
-  const cases: [string, RegExp][] = [
-    ["app.tenant", /^null$/],
-    ["app.listen", /^null$/],
-    ["auto_explain.log_format", /^null$/],
-    ["pgraft.move_sessions", /^null$/],
-    ["pgraft.move_session", /did you mean pgraft.move_sessions$/],
-    ["pgraft.log_level", /Write log.level instead/],
-    ["router.max_lagg", /did you mean router.max_lag$/],
-    ["routr.max_lag", /would do nothing; did you mean router.max_lag$/],
-    ["backups.target", /did you mean backup.target$/],
-    ["backup.key_file", /each node's own/],
-    ["backup.s3_credentials", /no setting of pgraft/],
-    ["api.listen", /each node's own: set listen in \[api\]/],
-    ["cluster.failover_timeout", /Write failover_timeout instead/],
-    ["cluster.stall_timeout", /was removed; use failover_timeout/],
-    ["postgresql.parameters.work_mem", /Write work_mem instead/],
+const assertWording = wordingOf(import.meta.url);
+
+Deno.test("a name with a dot that PostgreSQL would take and ignore is refused, with the right one", async (t) => {
+  const cases: [name: string, isRefused: boolean][] = [
+    ["app.tenant", false],
+    ["app.listen", false],
+    ["auto_explain.log_format", false],
+    ["pgraft.move_sessions", false],
+    ["pgraft.move_session", true],
+    ["pgraft.log_level", true],
+    ["router.max_lagg", true],
+    ["routr.max_lag", true],
+    ["backups.target", true],
+    ["backup.key_file", true],
+    ["backup.s3_credentials", true],
+    ["api.listen", true],
+    ["cluster.failover_timeout", true],
+    ["cluster.stall_timeout", true],
+    ["postgresql.parameters.work_mem", true],
   ];
-  for (const [name, want] of cases) assertMatch(String(whyNoParameter(name)), want, name);
+  const messages: Record<string, string> = {};
+  for (const [name, isRefused] of cases) {
+    const why = whyNoParameter(name);
+    assertEquals(why !== null, isRefused, name);
+    if (why !== null) messages[name] = why;
+  }
+  await assertWording(t, messages);
   assertEquals(findNearestSetting("election_timeout", ["lock_timeout"]), "raft.election_timeout");
   assertEquals(findNearestSetting("work_men", ["work_mem"]), "work_mem");
 });
 
-Deno.test("a value that would lock clients out, or would not count, is refused", () => {
-  const cases: [string, string, RegExp][] = [
-    ["statement_timeout", "30", /as in 30s/],
-    ["statement_timeout", "30s", /^null$/],
-    ["statement_timeout", "0", /^null$/],
-    ["idle_session_timeout", "900us", /cut every client off/],
-    ["router.idle_timeout", "5ms", /cut every client off/],
-    ["lock_timeout", "5", /^null$/],
-    ["pre_auth_delay", "60", /holds up every login/],
-    ["transaction_read_only", "on", /did you mean default_transaction_read_only/],
-    ["router.max_waiting", "0", /turn clients away/],
-    ["router.wait_timeout", "0ms", /turn clients away/],
-    ["router.wait_timeout", "2s", /^null$/],
-    ["ssl_groups", "ffdhe8192", /none could connect/],
-    ["ssl_groups", "X25519:ffdhe8192", /^null$/],
-    ["default_transaction_isolation", "serializable", /on a standby/],
-    ["wal_level", "minimal", /would stay replica/],
-    ["wal_level", "logical", /^null$/],
-    ["max_wal_senders", "2", /would stay 10/],
-    ["max_wal_senders", "20", /^null$/],
+Deno.test("a value that would lock clients out, or would not count, is refused", async (t) => {
+  const cases: [name: string, value: string, isRefused: boolean][] = [
+    ["statement_timeout", "30", true],
+    ["statement_timeout", "30s", false],
+    ["statement_timeout", "0", false],
+    ["idle_session_timeout", "900us", true],
+    ["router.idle_timeout", "5ms", true],
+    ["lock_timeout", "5", false],
+    ["pre_auth_delay", "60", true],
+    ["transaction_read_only", "on", true],
+    ["router.max_waiting", "0", true],
+    ["router.wait_timeout", "0ms", true],
+    ["router.wait_timeout", "2s", false],
+    ["ssl_groups", "ffdhe8192", true],
+    ["ssl_groups", "X25519:ffdhe8192", false],
+    ["default_transaction_isolation", "serializable", true],
+    ["wal_level", "minimal", true],
+    ["wal_level", "logical", false],
+    ["max_wal_senders", "2", true],
+    ["max_wal_senders", "20", false],
   ];
-  for (const [name, value, want] of cases) assertMatch(String(findValueTrap(name, value)), want, name);
+  const messages: Record<string, string> = {};
+  for (const [name, value, isRefused] of cases) {
+    const why = findValueTrap(name, value);
+    assertEquals(why !== null, isRefused, name);
+    if (why !== null) messages[`${name}=${value}`] = why;
+  }
+  await assertWording(t, messages);
 });
 
 Deno.test("pg_hba rules that admit nobody are recognized", () => {

@@ -1,9 +1,12 @@
 import { assertThrows } from "@std/assert";
 import { applyAccepted, grantCommand, openState } from "../../../tests/kits/pg/cluster/state_kit.ts";
 import { attemptCommand } from "../../../tests/kits/pg/cluster/command_kit.ts";
+import { wordingOf } from "../../../tests/wording/mod.ts";
 import { refuseSamePrimary } from "./operator_requests.ts";
 
-Deno.test("a switchover after which the old primary serves again has failed, and says why", () => {
+const assertWording = wordingOf(import.meta.url);
+
+Deno.test("a switchover after which the old primary serves again has failed, and says why", async (t) => {
   const switching = attemptCommand({ attempt: { kind: "planned", target: null }, reason: "switchover" });
   const failing = attemptCommand({
     epoch: 3,
@@ -13,6 +16,6 @@ Deno.test("a switchover after which the old primary serves again has failed, and
   });
   const state = applyAccepted(openState(), switching, grantCommand(), failing);
 
-  assertThrows(() => refuseSamePrimary(state, 1, { primary: 1 }), Error, "is the primary again: node 2 can't open");
+  await assertWording(t, assertThrows(() => refuseSamePrimary(state, 1, { primary: 1 }), Error).message);
   refuseSamePrimary(state, 1, { primary: 3 });
 });

@@ -1,5 +1,8 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { type TestJson, withNode } from "../../../tests/kits/server/api/api_kit.ts";
+import { wordingOf } from "../../../tests/wording/mod.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 Deno.test("a node shows itself, its cluster and its members", () =>
   withNode(async ({ ask, api }) => {
@@ -81,11 +84,11 @@ Deno.test("a node shows itself, its cluster and its members", () =>
     assertEquals((await ask("GET", "/v1/nodes/2")).body.code, "not_found");
   }));
 
-Deno.test("members are added, promoted and removed as far as the quorum allows", () =>
+Deno.test("members are added, promoted and removed as far as the quorum allows", (t) =>
   withNode(async ({ ask, newcomer }) => {
     const absent = { id: 2, raft_address: "127.0.0.1:8" };
     const unknown = await ask("POST", "/v1/nodes", absent);
-    assertMatch(String(unknown.body.detail), /No node 2 answers/);
+    await assertWording(t, unknown.body.detail);
     const learner = { id: 2, raft_address: await newcomer(2), role: "learner" };
     const stale = { ...learner, expected_configuration_index: 99 };
     assertEquals((await ask("POST", "/v1/nodes", stale)).body.code, "conflict");
@@ -126,21 +129,17 @@ Deno.test("an election and a snapshot can be asked for; a node alone has nobody 
     assertEquals([snapshot.status, snapshot.body], [202, { started: true }]);
   }));
 
-Deno.test("malformed requests are refused, and name their field", () =>
+Deno.test("malformed requests are refused, and name their field", (t) =>
   withNode(async ({ ask }) => {
     const node = { id: 2, raft_address: "127.0.0.1:8" };
+    const blockedPort = { ...node, raft_address: "10.0.0.4:10080" };
     const cases: [method: string, path: string, body: unknown, detail: RegExp][] = [
       ["POST", "/v1/nodes", {}, /id: .*raft_address: /],
       ["POST", "/v1/nodes", { ...node, id: 1001 }, /^id: /],
       ["POST", "/v1/nodes", { ...node, role: "boss" }, /^role: /],
       ["POST", "/v1/nodes", { ...node, raft_address: "" }, /^raft_address: /],
       ["POST", "/v1/nodes", { ...node, raft_address: "nowhere" }, /^raft_address: /],
-      [
-        "POST",
-        "/v1/nodes",
-        { ...node, raft_address: "10.0.0.4:10080" },
-        /^raft_address: .*a port that clients of HTTP refuse/,
-      ],
+      ["POST", "/v1/nodes", blockedPort, /^raft_address: /],
       ["DELETE", "/v1/nodes/0", undefined, /^id: /],
       ["DELETE", "/v1/nodes/x", undefined, /^id: /],
       ["DELETE", "/v1/nodes/2?force=maybe", undefined, /^force: /],
@@ -154,5 +153,6 @@ Deno.test("malformed requests are refused, and name their field", () =>
       const answer = await ask(method, path, body);
       assertEquals([answer.status, answer.body.code], [400, "bad_request"], path);
       assertMatch(String(answer.body.detail), detail);
+      if (body === blockedPort) await assertWording(t, answer.body.detail);
     }
   }));

@@ -1,4 +1,5 @@
 import { assertEquals } from "@std/assert";
+import { wordingOf } from "../../../tests/wording/mod.ts";
 import {
   type ClusterState,
   type DataMember,
@@ -8,6 +9,8 @@ import {
   NEW_MEMBER,
 } from "../../../pg/cluster/mod.ts";
 import { eventsBetween, type ObservedState } from "./diff.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 const BEFORE: ObservedState = {
   stage: "running",
@@ -70,23 +73,23 @@ interface Case {
   /** @default {{}} */
   readonly from?: Partial<ObservedState>;
   readonly to: Partial<ObservedState>;
-  readonly want: readonly string[];
+  readonly kinds: readonly string[];
 }
 
 const CASES: readonly Case[] = [
-  { name: "nothing", to: {}, want: [] },
-  { name: "a leader that is lost", to: raft({ leaderId: 0 }), want: ["leader: No leader is known, in term 3"] },
+  { name: "nothing", to: {}, kinds: [] },
+  { name: "a leader that is lost", to: raft({ leaderId: 0 }), kinds: ["leader"] },
   {
     name: "a term that goes on without a leader",
     from: raft({ leaderId: 0 }),
     to: raft({ leaderId: 0, term: 4 }),
-    want: [],
+    kinds: [],
   },
-  { name: "the same leader in a later term", to: raft({ term: 5 }), want: ["leader: node 1 leads in term 5"] },
+  { name: "the same leader in a later term", to: raft({ term: 5 }), kinds: ["leader"] },
   {
     name: "this node's election",
     to: raft({ role: "leader", leaderId: 2, term: 4 }),
-    want: ["leader: node 2 leads in term 4", "raft_role: This node is the leader, in term 4"],
+    kinds: ["leader", "raft_role"],
   },
   {
     name: "members that come, go and move",
@@ -98,25 +101,23 @@ const CASES: readonly Case[] = [
         { id: 4, role: "learner", address: "10.0.0.4:7400" },
       ],
     },
-    want: [
-      "members: The members changed: node 4 joined as a learner, node 2 was removed, node 1 is a voter at 10.0.0.9:7400",
-    ],
+    kinds: ["members"],
   },
   {
     name: "a disk that is full",
     to: { isDiskFull: true },
-    want: ["disk: This node's disk is full: writes wait until there is space"],
+    kinds: ["disk"],
   },
   {
     name: "a removal",
     to: { stage: "removed", waitingFor: "It was removed" },
-    want: ["stage: This node is removed: It was removed"],
+    kinds: ["stage"],
   },
   {
     name: "a sealing",
     from: cluster({ phase: { kind: "open", epoch: 3, switchover: null } }),
     to: cluster({ phase: { kind: "sealing", epoch: 4, attempt: { kind: "automatic" }, catchUp: null } }),
-    want: ["phase: Every member seals for epoch 4, because the primary is lost", "primary: No primary is open"],
+    kinds: ["phase", "primary"],
   },
   {
     name: "a new primary that is open",
@@ -127,17 +128,12 @@ const CASES: readonly Case[] = [
       ...members(MEMBER),
       history: [{ ...RECORD, openedAtMs: 1100 }],
     }),
-    want: [
-      "phase: The primary of epoch 4 is open for clients",
-      "primary: node 2 is the primary, in epoch 4",
-      "failover: The failover to epoch 4 is complete: node 2 after node 1",
-      "data_member: node 2 is a member with PostgreSQL",
-    ],
+    kinds: ["phase", "primary", "failover", "data_member"],
   },
   {
     name: "wishes of an operator",
     to: cluster({ paused: true, mode: "strict" }),
-    want: ["paused: Automatic failover is paused", "mode: The synchronous mode is strict"],
+    kinds: ["paused", "mode"],
   },
   {
     name: "what is said about a member",
@@ -155,12 +151,7 @@ const CASES: readonly Case[] = [
         outcome: { done: false, why: "It is the primary" },
       },
     })),
-    want: [
-      "data_member: node 2 was stopped and left its PostgreSQL running",
-      "tags: The tags of node 2 changed",
-      "maintenance: node 2 is under maintenance",
-      "task: The restart of node 2 is refused: It is the primary",
-    ],
+    kinds: ["data_member", "tags", "maintenance", "task"],
   },
   {
     name: "parameters, by name only",
@@ -175,28 +166,27 @@ const CASES: readonly Case[] = [
         atMs: 0,
       }],
     }),
-    want: [
-      "config: Version 1 of the configuration: failover_timeout, jit, kv_quota, maximum_lag_on_failover, primary_conninfo, synchronous_mode",
-    ],
+    kinds: ["config"],
   },
   {
     name: "a standby in trouble",
     from: { postgres: new Map([[2, { role: "standby", state: "streaming", trouble: null }]]) },
     to: { postgres: new Map([[2, { role: "standby", state: "running", trouble: "It is 7 bytes behind" }]]) },
-    want: ["postgres: PostgreSQL of node 2 is running as standby: It is 7 bytes behind"],
+    kinds: ["postgres"],
   },
   {
     name: "a trouble whose numbers move",
     from: { postgres: new Map([[2, { role: "none", state: "failed", trouble: "7" }]]) },
     to: { postgres: new Map([[2, { role: "none", state: "failed", trouble: "1234" }]]) },
-    want: [],
+    kinds: [],
   },
 ];
 
-for (const { name, from = {}, to, want } of CASES) {
-  Deno.test(`eventsBetween() tells of ${name}`, () => {
+for (const { name, from = {}, to, kinds } of CASES) {
+  Deno.test(`eventsBetween() tells of ${name}`, async (t) => {
     const events = eventsBetween({ ...BEFORE, ...from }, { ...BEFORE, ...to }, (id) => `node ${id}`);
-    assertEquals(events.map(({ kind, text }) => `${kind}: ${text}`), want);
+    assertEquals(events.map(({ kind }) => kind), kinds);
     assertEquals(JSON.stringify(events).includes("secret"), false);
+    if (events.length > 0) await assertWording(t, events.map(({ text }) => text).join("\n"));
   });
 }

@@ -1,11 +1,15 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { FACTS_MS, type FactsChange, factsWith, SAMPLE_SLOT } from "../../../tests/kits/server/facts_kit.ts";
+import { wordingOf } from "../../../tests/wording/mod.ts";
+import type { FindingCode } from "../../ha/finding_codes.ts";
 import { AGENT_IS_SILENT } from "../../ha/schemas.ts";
 import type { LinkFacts } from "../measure/facts.ts";
 import type { SlotFacts } from "../measure/server_facts.ts";
 import { Findings } from "./findings.ts";
 import type { Facts } from "../rules/facts.ts";
 import type { DoctorJson } from "../schemas.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 const GB = 1024 ** 3;
 const DAY_MS = 86_400_000;
@@ -52,90 +56,95 @@ function config(pending: string[], fault: string | null): FactsChange {
   return { member: { config: { version: 1, pending_primary: [], pending_restart: pending, fault } } };
 }
 
-const CASES: readonly (readonly [FactsChange, RegExp | null])[] = [
+/** The pattern matches the check, its status and the member, then the values and commands in the finding. */
+const CASES: readonly (readonly [change: FactsChange, code: FindingCode | null, pattern?: RegExp])[] = [
   [{}, null],
-  [{ cluster: { backup: null } }, /^backups warning .*no backups.*backup setup/],
-  [memory(16, "128MB"), /^settings warning .*stock 128 MB.*16.0 GB.*ctl tune/],
+  [{ cluster: { backup: null } }, "no_backups", /^backups warning .*backup setup/],
+  [memory(16, "128MB"), "stock_memory", /^settings warning .*ctl tune/],
   [memory(0.5, "128MB"), null],
   [memory(0.75, "192MB"), null],
-  [memory(0.75, "512MB"), /^settings warning n1 .*too little memory.*ctl tune/],
-  [{ cluster: { has_quorum: false, service: null } }, /^members problem .*no majority/],
-  [{ cluster: { sync: { ...SYNC, degraded: true } } }, /^members problem .*no standby/],
-  [{ ids: [1, 2] }, /^members warning .*join-token/],
-  [{ measured: { server: null, failure: "hung" } }, /^members problem n1 .*hung/],
-  [link({ error: "timeout" }), /^reachability problem n1 .*Raft on n2.*nc -zv b 7/],
-  [link({ port: "PostgreSQL", error: "refused" }), /^reachability problem .*\[postgresql\]/],
-  [{ measured: { version: "0.9.0" } }, /^versions warning n1 .*0.10.0/],
-  [{ member: { postgresql_version: "17.4" } }, /^versions problem n2 .*17.5.*restart n2/],
-  [{ member: { postgresql_version: "17.9" } }, /^versions warning n2 .*17.10/],
-  [{ postgres: "14.20" }, /^versions warning .*no more security fixes/],
+  [memory(0.75, "512MB"), "small_machine", /^settings warning n1 .*ctl tune/],
+  [{ cluster: { has_quorum: false, service: null } }, "no_majority", /^members problem /],
+  [{ cluster: { sync: { ...SYNC, degraded: true } } }, "degraded", /^members problem /],
+  [{ ids: [1, 2] }, "few_voters", /^members warning .*join-token/],
+  [{ measured: { server: null, failure: "hung" } }, "unmeasured", /^members problem n1 .*hung/],
+  [link({ error: "timeout" }), "unreachable", /^reachability problem n1 .*nc -zv b 7/],
+  [link({ port: "PostgreSQL", error: "refused" }), "unreachable", /^reachability problem .*\[postgresql\]/],
+  [{ measured: { version: "0.9.0" } }, "old_pgraft", /^versions warning n1 .*0.10.0/],
+  [{ member: { postgresql_version: "17.4" } }, "unsafe_postgresql", /^versions problem n2 .*17.5.*restart n2/],
+  [{ member: { postgresql_version: "17.9" } }, "old_postgresql", /^versions warning n2 .*17.10/],
+  [{ postgres: "14.20" }, "end_of_life", /^versions warning /],
   [disk(15, 100), null],
-  [disk(14, 100), /^disks warning/],
-  [disk(4, 100), /^disks problem/],
-  [disk(0.5, 1), /^disks warning .*max_wal_size/],
-  [
-    { measured: { disks: [{ directory: "", path: "/d", usage: null }] } },
-    /^disks problem .*state of n1 is unknown.*df -h/,
-  ],
+  [disk(14, 100), "disk", /^disks warning/],
+  [disk(4, 100), "disk", /^disks problem/],
+  [disk(0.5, 1), "disk", /^disks warning .*max_wal_size/],
+  [{ measured: { disks: [{ directory: "", path: "/d", usage: null }] } }, "disk_unknown", /^disks problem .*df -h/],
   [link({ clock: { aheadMs: 1400, roundTripMs: 900 } }), null],
-  [link({ clock: { aheadMs: 1400, roundTripMs: 2 } }), /^clocks warning n1 .*1.4 s behind/],
-  [link({ clock: { aheadMs: -5000, roundTripMs: 2 } }), /^clocks warning .*ahead of.*set-ntp/],
-  [{ measured: { maxOpenFiles: 1024 } }, /^limits warning .*LimitNOFILE/],
-  [{ server: { connections: 76 } }, /^limits warning .*max_connections=200/],
-  [{ server: { connections: 95 } }, /^limits problem/],
-  [{ server: { maxSlots: 1 } }, /^limits warning .*max_replication_slots=2/],
-  [{ hba: [] }, /^hba warning .*hba add/],
-  [{ hba: ["host all all 10.0.0.0/8 trust"] }, /^hba problem .*hba.r0=/],
-  [{ hba: ["host all all 127.0.0.1/0 trust"] }, /^hba problem/],
-  [{ hba: ["host all all ::1/128 trust"] }, /^hba warning/],
-  [{ hba: ["host all all all password"] }, /^hba warning .*clear text/],
+  [link({ clock: { aheadMs: 1400, roundTripMs: 2 } }), "clock", /^clocks warning n1 /],
+  [link({ clock: { aheadMs: -5000, roundTripMs: 2 } }), "clock", /^clocks warning .*set-ntp/],
+  [{ measured: { maxOpenFiles: 1024 } }, "open_files", /^limits warning .*LimitNOFILE/],
+  [{ server: { connections: 76 } }, "connections", /^limits warning .*max_connections=200/],
+  [{ server: { connections: 95 } }, "connections", /^limits problem/],
+  [{ server: { maxSlots: 1 } }, "slot_count", /^limits warning .*max_replication_slots=2/],
+  [{ hba: [] }, "hba_closed", /^hba warning .*hba add/],
+  [{ hba: ["host all all 10.0.0.0/8 trust"] }, "hba_trust", /^hba problem .*hba.r0=/],
+  [{ hba: ["host all all 127.0.0.1/0 trust"] }, "hba_trust", /^hba problem/],
+  [{ hba: ["host all all ::1/128 trust"] }, "hba_trust", /^hba warning/],
+  [{ hba: ["host all all all password"] }, "hba_password", /^hba warning /],
   [{ hba: ["hostssl all all all password", "host all all all reject"] }, null],
-  [{ hba: ["host all all all md5", "host a b all reject"] }, /^hba warning .*remove r1/],
+  [{ hba: ["host all all all md5", "host a b all reject"] }, "hba_unused", /^hba warning .*remove r1/],
   [{ hba: ["host all all all md5", "host replication b all md5"] }, null],
-  [{ hba: ["hostssl all all all md5", "hostssl a b 10.1.0.0/16 md5"] }, /^hba warning .*remove r1/],
-  [{ hba: ["host a all 10.0.0.0/8 md5", "hostssl a b 10.1.0.0/16 reject"] }, /^hba warning .*remove r1/],
+  [{ hba: ["hostssl all all all md5", "hostssl a b 10.1.0.0/16 md5"] }, "hba_unused", /^hba warning .*remove r1/],
+  [{ hba: ["host a all 10.0.0.0/8 md5", "hostssl a b 10.1.0.0/16 reject"] }, "hba_unused", /^hba warning .*remove r1/],
   [{ hba: ["host a all 10.0.0.0/16 md5", "host a b 10.0.0.0/8 md5", "host c b 10.0.0.0/16 md5"] }, null],
   [expiry(15), null],
-  [expiry(13), /^certificates warning .*'\/a b'$/],
-  [expiry(-1), /^certificates problem/],
-  [{ measured: { withoutTls: ["api"] } }, /^certificates warning .*\[api\]/],
+  [expiry(13), "certificate", /^certificates warning .*'\/a b'$/],
+  [expiry(-1), "certificate_ends", /^certificates problem/],
+  [{ measured: { withoutTls: ["api"] } }, "no_tls", /^certificates warning .*\[api\]/],
   [slot({ managed: true, active: false }), null],
-  [slot({ active: false }), /^slots warning .*on n1, as root.* ctl query -m n1 .*pg_drop_replication_slot\('s'\)/],
-  [logical({ isFailover: false }), /^slots warning n1 .*on n1, as root.* psql -h \/run\/pg .*"s" \(FAILOVER true\)/],
-  [logical({ isFailover: null }), /^slots warning n1 .*Before PostgreSQL 17.*ctl upgrade/],
+  [slot({ active: false }), "slot", /^slots warning .* ctl query -m n1 .*pg_drop_replication_slot\('s'\)/],
+  [logical({ isFailover: false }), "slot_failover", /^slots warning n1 .* psql -h \/run\/pg .*"s" \(FAILOVER true\)/],
+  [logical({ isFailover: null }), "slot_failover", /^slots warning n1 .*ctl upgrade/],
   [logical({ isUsable: false }), null],
   [logical({ active: false, isCopy: true, isUsable: false }), null],
-  [slot({ wal_status: "lost" }), /^slots problem/],
-  [slot({ retained_bytes: 2 * GB }), /^slots warning .*more than half/],
-  [{ server: { isSlotWalUnlimited: true } }, /^slots warning .*without a limit/],
-  [{ cluster: { paused: true } }, /^settings problem .*ctl resume/],
-  [{ cluster: { sync: { ...SYNC, mode: "off" } } }, /^settings warning .*mode quorum/],
-  [{ member: { maintenance: true } }, /^settings ok .*maintenance n2 off/],
-  [config(["shared_buffers"], null), /^settings ok .*--pending/],
-  [config([], "too large"), /^settings problem .*rollback/],
-  [{ server: { oldestXidAge: 1.1e9 } }, /^database problem .*on n1, as root.* vacuumdb -h \/run\/pg /],
-  [{ server: { isArchiveFailing: true } }, /^database problem .*Archiving/],
+  [slot({ wal_status: "lost" }), "slot_lost", /^slots problem/],
+  [slot({ retained_bytes: 2 * GB }), "slot", /^slots warning /],
+  [{ server: { isSlotWalUnlimited: true } }, "slot_unlimited", /^slots warning /],
+  [{ cluster: { paused: true } }, "paused", /^settings problem .*ctl resume/],
+  [{ cluster: { sync: { ...SYNC, mode: "off" } } }, "asynchronous", /^settings warning .*mode quorum/],
+  [{ member: { maintenance: true } }, "maintenance", /^settings ok .*maintenance n2 off/],
+  [config(["shared_buffers"], null), "restart", /^settings ok .*--pending/],
+  [config([], "too large"), "config", /^settings problem .*rollback/],
+  [{ server: { oldestXidAge: 1.1e9 } }, "wraparound", /^database problem .* vacuumdb -h \/run\/pg /],
+  [{ server: { isArchiveFailing: true } }, "archive_command", /^database problem /],
   [
     { measured: { weakCommits: [{ role: null, database: "a" }] } },
-    /on n1, as root.* ctl query -m n1 .*role all in database "a" reset/,
+    "weak_commits",
+    / ctl query -m n1 .*role all in database "a" reset/,
   ],
 ];
 
-Deno.test("the doctor gives one finding for each fault, and none without", () => {
-  for (const [change, expected] of CASES) {
-    const found = diagnose(factsWith(change)).checks.flatMap(({ name, status, findings }) =>
-      findings.map(({ member, title, text, command }) => `${name} ${status} ${member} ${title} ${text} ${command}`)
+Deno.test("the doctor gives one finding for each fault, and none without", async (t) => {
+  const lines: string[] = [];
+  for (const [change, code, pattern] of CASES) {
+    const findings = diagnose(factsWith(change)).checks.flatMap(({ name, status, findings }) =>
+      findings.map((finding) => ({ ...finding, name, status }))
     );
-    assertEquals(found.length, expected ? 1 : 0, JSON.stringify([change, found]));
-    if (expected) assertMatch(found.join(), expected);
+    assertEquals(findings.map((finding) => finding.code), code ? [code] : [], JSON.stringify(change));
+    for (const { name, status, member, title, text, command } of findings) {
+      const line = `${name} ${status} ${member} | ${title} | ${text} | ${command}`;
+      if (pattern) assertMatch(line, pattern);
+      lines.push(line);
+    }
   }
+  await assertWording(t, lines.join("\n"));
 });
 
-Deno.test("the doctor names each standby that lacks a failover slot", () => {
+Deno.test("the doctor names each standby that lacks a failover slot", async (t) => {
   const { checks } = diagnose(factsWith(logical({})));
   const findings = checks.flatMap((one) => one.findings);
   assertEquals(findings.map(({ member }) => member), ["n2", "n3"]);
-  assertMatch(findings[0]?.text ?? "", /slot s has no usable copy/);
+  await assertWording(t, findings[0]?.text);
 });
 
 Deno.test("the doctor names a dead member once, and calls nothing ok that it could not check", () => {

@@ -11,7 +11,10 @@ import {
   SAMPLE_SLOT,
   senderWith,
 } from "../../../tests/kits/server/facts_kit.ts";
+import { wordingOf } from "../../../tests/wording/mod.ts";
+import { COMMAND_LINE } from "../../../tests/wording/patterns/command_line.ts";
 import { ramdConditionOf } from "../../compat/ramd_status.ts";
+import type { FindingCode } from "../../ha/finding_codes.ts";
 import { tagsToJson } from "../../ha/status/responses.ts";
 import {
   AGENT_IS_SILENT,
@@ -27,9 +30,10 @@ import { FINDINGS_GAUGE } from "./metrics.ts";
 import { summarizeCluster } from "./summary.ts";
 import { findingsToAnnounce } from "../webhook/notifications.ts";
 
+const assertWording = wordingOf(import.meta.url);
+
 const MB = 1024 ** 2;
 const HOUR_MS = 3_600_000;
-const ALL_WELL = "Writable. Survives the loss of one node. Restorable to 3 s ago.";
 const SLOT = { ...SAMPLE_SLOT, name: "old", active: false, retained_bytes: 900 * MB, safe_bytes: null };
 const DEGRADED = { mode: "quorum", standbys: [], required: 0, degraded: true } as const;
 const NOSYNC = { tags: tagsToJson({ ...NO_TAGS, nosync: true }) };
@@ -57,15 +61,24 @@ function clusterWith(change: FactsChange): ClusterJson {
   return withFindings(facts, new Findings().of(facts));
 }
 
-/** The headline, and the first finding's text with its command; null for no finding. */
-const CASES: readonly (readonly [string, FactsChange, string, RegExp | null])[] = [
-  ["a healthy cluster", {}, ALL_WELL, null],
-  ["no backups", { cluster: { backup: null } }, "Writable. Survives the loss of one node.", null],
+/** The level of the overview, the code of the first finding, and the command or setting that it must advise. */
+type OverviewCase = readonly [
+  name: string,
+  change: FactsChange,
+  level: string,
+  code: FindingCode | null,
+  advice?: RegExp,
+];
+
+const CASES: readonly OverviewCase[] = [
+  ["a healthy cluster", {}, "ok", null],
+  ["no backups", { cluster: { backup: null } }, "ok", null],
   [
     "the mode off",
     { cluster: { backup: null, sync: { mode: "off", standbys: [], required: 0, degraded: false } } },
-    "Writable. Replication is asynchronous: no automatic failover if the primary's machine is lost.",
-    /Power it off.*--allow-data-loss.*synchronous_commit = local/,
+    "ok",
+    "asynchronous",
+    /--allow-data-loss.*synchronous_commit = local/,
   ],
   [
     "no majority",
@@ -81,8 +94,9 @@ const CASES: readonly (readonly [string, FactsChange, string, RegExp | null])[] 
       },
       member: { state: "stopped", trouble: AGENT_IS_SILENT, trouble_code: "silent" },
     },
-    "Not writable: 1 of 3.",
-    /^Start n2, or mend.*can lose commits \$ sudo systemctl start pgraft {2}# on n2$/,
+    "down",
+    "no_majority",
+    /sudo systemctl start pgraft/,
   ],
   [
     "no majority, seen from a second site",
@@ -93,69 +107,71 @@ const CASES: readonly (readonly [string, FactsChange, string, RegExp | null])[] 
         service: { code: "no_majority", writable: false, spare_nodes: 0, text: "Not writable: 0 of 3" },
       },
     },
-    "Not writable: 0 of 3.",
-    /lost for good, pgraft recover --site west goes on/,
+    "down",
+    "no_majority",
+    /pgraft recover --site west/,
   ],
   [
     "a silent member",
     { member: { state: "stopped", trouble: AGENT_IS_SILENT, trouble_code: "silent" } },
-    "Writable, but pgraft on n2 does not answer.",
+    "warning",
+    "silent",
     /systemctl start pgraft/,
   ],
   [
     "a failed server",
     { member: { state: "failed", trouble: "It can't start" } },
-    "Writable, but the server of n2 has failed.",
-    /can't start \$ pgraft ctl logs n2 --postgresql/,
+    "warning",
+    "server",
+    /pgraft ctl logs n2 --postgresql/,
   ],
   [
     "commits without a standby",
     { cluster: { sync: { mode: "quorum", standbys: [], required: 0, degraded: true } } },
-    "Writable, but commits wait for no standby.",
-    /only on the primary's disk/,
+    "warning",
+    "degraded",
   ],
   [
     "a standby that its tag keeps from confirming commits",
     { cluster: { sync: DEGRADED }, ids: [1, 2], member: NOSYNC },
-    "Writable, but commits wait for no standby.",
-    /tags .* \$ pgraft ctl nodes tags n2 nosync=false cascade_from=none/,
+    "warning",
+    "degraded",
+    /pgraft ctl nodes tags n2 nosync=false cascade_from=none/,
   ],
   [
     "a tagged primary and one standby",
     { cluster: { sync: DEGRADED }, ids: [1, 2], each: { 1: NOSYNC } },
-    "Writable, but commits wait for no standby.",
+    "warning",
+    "degraded",
     /nodes tags n1 /,
   ],
   [
     "a tagged primary, a tagged standby and a dead one",
     { cluster: { sync: DEGRADED }, each: { 1: NOSYNC, 2: NOSYNC, 3: { state: "stopped" } } },
-    "Writable, but commits wait for no standby.",
+    "warning",
+    "degraded",
     /nodes tags n2 /,
   ],
-  ["a little lag", { member: { lag_bytes: MB, replay_lag_bytes: MB } }, ALL_WELL, null],
-  [
-    "WAL that does not arrive",
-    { member: { lag_bytes: 20 * MB } },
-    "Writable, but the standby n2 lags.",
-    /20.0 MB behind.*network/,
-  ],
+  ["a little lag", { member: { lag_bytes: MB, replay_lag_bytes: MB } }, "ok", null],
+  ["WAL that does not arrive", { member: { lag_bytes: 20 * MB } }, "warning", "lag"],
   [
     "a replay that stands still",
     { member: { replay_lag_bytes: 512 }, server: { senders: [senderWith(2, 1, 30_000)] } },
-    "Writable, but the standby n2 lags.",
-    /512 B and 30 s behind.*paused replay/,
+    "warning",
+    "replay_lag",
   ],
   [
     "a standby that has caught up since it was measured",
     { server: { senders: [senderWith(2, 1, 30_000)] } },
-    ALL_WELL,
+    "ok",
     null,
   ],
   [
     "a full disk, before the server that it has stopped",
     { measured: FULL_DISK, member: { state: "failed", trouble: "No space" } },
-    "Writable, but a disk of n1 is full.",
-    /0 MB of 100 MB free.*du -xh/,
+    "warning",
+    "disk",
+    /du -xh/,
   ],
   [
     "a blocked table",
@@ -164,45 +180,38 @@ const CASES: readonly (readonly [string, FactsChange, string, RegExp | null])[] 
         locks: { sessions: 3, longestMs: 9000, database: "shop", holder: 77, holderState: "idle in transaction" },
       },
     },
-    "Writable, but statements on n1 are blocked by a lock.",
-    /3 sessions wait in the database shop. Session 77 .*idle in transaction. .* back \$ pgraft ctl session terminate n1 77/,
+    "warning",
+    "locks",
+    /pgraft ctl session terminate n1 77/,
   ],
   [
     "a subscription that fails",
     { measured: { failingSubscriptions: [{ id: 1, name: "feed", database: "shop", isReceiving: false, errors: 0 }] } },
-    "Writable, but the subscription feed fails.",
-    /database shop falls behind.* pgraft ctl logs n1 --postgresql/,
+    "warning",
+    "subscription",
+    /pgraft ctl logs n1 --postgresql/,
   ],
-  [
-    "a slot that holds the log",
-    { server: { slots: [SLOT] } },
-    "Writable, but a replication slot on n1 holds WAL back.",
-    /keeps 900 MB.*pg_drop_replication_slot\('old'\)/,
-  ],
+  ["a slot that holds the log", { server: { slots: [SLOT] } }, "warning", "slot", /pg_drop_replication_slot\('old'\)/],
   [
     "a certificate that ends",
     { measured: { certificates: [{ server: "api", path: "/c.pem", expiresAtMs: FACTS_MS + HOUR_MS }] } },
-    "Writable, but a certificate of n1 expires in 1 h.",
-    /c.pem expires at/,
+    "warning",
+    "certificate_ends",
   ],
   [
     "a router without a certificate",
     { measured: { routerLacksCertificate: true } },
-    "Writable, but the router on n1 rejects TLS clients.",
+    "warning",
+    "router_tls",
     /auto_tls/,
   ],
   [
     "a token that expires",
     { expiringTokens: [{ name: "old", expiresAtMs: 0 }, { name: "router", expiresAtMs: FACTS_MS + HOUR_MS }] },
-    "Writable, but the token old has expired, router expires in 1 h.",
-    /Replace and then revoke/,
+    "warning",
+    "token_expiry",
   ],
-  [
-    "a secret that stays valid after a removal",
-    { isSecretExposed: true },
-    "Writable, but a former member may know the cluster secret.",
-    /Rotate it/,
-  ],
+  ["a secret that stays valid after a removal", { isSecretExposed: true }, "warning", "secret_exposed"],
   [
     "archiving that stands still",
     {
@@ -213,8 +222,9 @@ const CASES: readonly (readonly [string, FactsChange, string, RegExp | null])[] 
         text: "WAL is not archived. No route",
       }],
     },
-    "Writable, but WAL is not archived.",
-    /No route. n1 uploads it.* \$ pgraft ctl backup list/,
+    "warning",
+    "backup_upload",
+    /pgraft ctl backup list/,
   ],
   [
     "an archive that is behind",
@@ -226,69 +236,64 @@ const CASES: readonly (readonly [string, FactsChange, string, RegExp | null])[] 
         text: "The archive ends 5 min ago: check it",
       }],
     },
-    "Writable, but the archive ends 5 min ago.",
-    /check it/,
+    "warning",
+    "backup_behind",
   ],
   [
     "a primary that the configuration makes read-only",
     { server: { readOnlyFile: "/data/pgraft.conf" } },
-    "Reads work on n1, but writes are refused.",
-    / \$ pgraft ctl config set default_transaction_read_only=off$/,
+    "down",
+    "read_only",
+    /pgraft ctl config set default_transaction_read_only=off$/,
   ],
   [
     "a setting that ALTER SYSTEM has made",
     { server: { altered: ["work_mem"] } },
-    "Writable, but ALTER SYSTEM was used on n1.",
-    /^work_mem may change with the next primary.* \$ pgraft ctl config adopt$/,
+    "warning",
+    "alter_system",
+    /pgraft ctl config adopt$/,
   ],
   [
     "a member that lacks the files of an extension",
     { each: { 2: { lackingExtensions: [{ name: "cube", database: "app" }] } } },
-    "Writable, but n2 lacks the files of cube.",
-    /the database app.* \$ pgraft ctl extension list --database app$/,
+    "warning",
+    "extension",
+    /pgraft ctl extension list --database app$/,
   ],
   [
     "a member with another C library",
     { server: { otherCollations: [{ database: "app", recorded: "2.36", here: "2.41" }] } },
-    "Writable, but n1 may sort text in another order than the indexes have.",
-    /^The collation of app has version 2.36, and n1 has 2.41/,
+    "warning",
+    "collation",
   ],
-  [
-    "a setting of ALTER SYSTEM that pgraft overrides",
-    { server: { altered: ["fsync"] } },
-    "Writable, but ALTER SYSTEM was used on n1.",
-    /^It has no effect on fsync, which pgraft owns/,
-  ],
+  ["a setting of ALTER SYSTEM that pgraft overrides", { server: { altered: ["fsync"] } }, "warning", "alter_system"],
   [
     "a setting of ALTER SYSTEM with which the server did not start",
     { server: { disabled: ["huge_pages"] } },
-    "Writable, but PostgreSQL on n1 could not use a value of ALTER SYSTEM.",
-    /huge_pages.*alter system reset huge_pages/,
+    "warning",
+    "alter_system_disabled",
+    /alter system reset huge_pages/,
   ],
   [
     "a server that an operator has stopped",
     { each: { 2: { state: "stopped", trouble: "Stopped", maintenance: true, isKeptStopped: true } } },
-    "Writable, but an operator has stopped the server of n2.",
-    /Consequences: maintenance is on for n2 \$ pgraft ctl nodes start n2$/,
+    "warning",
+    "server",
+    /pgraft ctl nodes start n2$/,
   ],
-  ["a pause", { cluster: { paused: true } }, "Writable, but failover is paused.", /pgraft ctl resume/],
-  ["maintenance", { member: { maintenance: true } }, ALL_WELL, /pgraft ctl nodes maintenance n2 off/],
+  ["a pause", { cluster: { paused: true } }, "warning", "paused", /pgraft ctl resume/],
+  ["maintenance", { member: { maintenance: true } }, "ok", "maintenance", /pgraft ctl nodes maintenance n2 off/],
   [
     "a running job",
     { jobs: [sampleOf(JOB_RESPONSE, { kind: "restart", state: "running", text: "Node 2 restarts" })] },
-    ALL_WELL,
-    /Node 2 restarts/,
+    "ok",
+    "job",
   ],
-  [
-    "a failover in the night",
-    { history: [failover(5 * HOUR_MS)] },
-    ALL_WELL,
-    /^Gone. Writes paused for about 0.5 s. By now n2 is back as a standby. No acknowledged commit was lost/,
-  ],
+  ["a failover in the night", { history: [failover(5 * HOUR_MS)] }, "ok", "failover"],
   [
     "a failover of last week, and a switchover",
     { history: [failover(170 * HOUR_MS), failover(0, { reason: "switchover" })] },
-    ALL_WELL,
+    "ok",
     null,
   ],
   [
@@ -299,56 +304,31 @@ const CASES: readonly (readonly [string, FactsChange, string, RegExp | null])[] 
         failover(0, { from: 1 }),
       ],
     },
-    "Writable, but the failover to n1 may have lost commits.",
-    /of n2 may be missing, because it was forced/,
+    "warning",
+    "failover",
   ],
-  [
-    "standbys that may not be promoted",
-    { candidates: 0 },
-    "Writable, but no standby may become the primary.",
-    /nofailover/,
-  ],
-  [
-    "a server that can't be measured",
-    { measured: { failure: "Timed out" } },
-    "Writable, but the state of n1 is unknown.",
-    /be shown. Timed out/,
-  ],
-  [
-    "data members without a database",
-    { cluster: { service: null } },
-    "There is no database yet.",
-    /no database yet/,
-  ],
-  [
-    "a member that does not serve yet",
-    { member: { state: "cloning" } },
-    "Writable, but the server of n2 is cloning.",
-    /until it streams/,
-  ],
+  ["standbys that may not be promoted", { candidates: 0 }, "warning", "no_candidate", /nofailover/],
+  ["a server that can't be measured", { measured: { failure: "Timed out" } }, "warning", "unmeasured"],
+  ["data members without a database", { cluster: { service: null } }, "down", "not_writable"],
+  ["a member that does not serve yet", { member: { state: "cloning" } }, "warning", "server"],
   [
     "a standby that fetches WAL after its start",
     { member: { state: "running", trouble: "It takes WAL from the archive", trouble_code: "work" } },
-    "Writable, but the server of n2 is starting.",
-    /archive. That is normal/,
+    "warning",
+    "server",
   ],
   [
     "a standby that stands still",
     { member: { state: "running", trouble: "The primary gets no confirmations from it" } },
-    "Writable, but the server of n2 is in trouble.",
-    /no confirmations/,
+    "warning",
+    "server",
   ],
-  [
-    "a member without a role yet",
-    { member: { state: "running", role: "none" } },
-    "Writable, but the server of n2 is starting.",
-    /until it streams/,
-  ],
+  ["a member without a role yet", { member: { state: "running", role: "none" } }, "warning", "server"],
   [
     "a witness that is down",
     { member: { kind: "witness", state: "stopped", trouble: AGENT_IS_SILENT, trouble_code: "silent" } },
-    "Writable, but pgraft on n2 does not answer.",
-    /start pgraft/,
+    "warning",
+    "silent",
   ],
   [
     "a role hook that fails",
@@ -365,21 +345,17 @@ const CASES: readonly (readonly [string, FactsChange, string, RegExp | null])[] 
         },
       },
     },
-    "Writable, but the role hook of n2 has failed.",
-    /on_role_change for standby exited with 1/,
+    "warning",
+    "role_hook",
   ],
   [
     "a role that gets no warnings",
     { server: { hiddenWarnings: [{ role: "app", database: "shop" }] } },
-    'Writable, but client_min_messages hides warnings from "app" in database "shop".',
-    /may lose it.*alter role "app" in database "shop" reset client_min_messages/,
+    "warning",
+    "hidden_warnings",
+    /alter role "app" in database "shop" reset client_min_messages/,
   ],
-  [
-    "a router that hangs",
-    { measured: { isRouterHung: true } },
-    "Writable, but a thread of the router on n1 hangs.",
-    /keep their locks.*systemctl restart pgraft/,
-  ],
+  ["a router that hangs", { measured: { isRouterHung: true } }, "warning", "router_hung", /systemctl restart pgraft/],
   [
     "advice about the setup",
     {
@@ -388,18 +364,19 @@ const CASES: readonly (readonly [string, FactsChange, string, RegExp | null])[] 
       measured: { maxOpenFiles: 10, withoutTls: ["api"], weakCommits: [{ role: "app", database: null }] },
       server: { isSlotWalUnlimited: true },
     },
-    ALL_WELL,
+    "ok",
     null,
   ],
 ];
 
-for (const [name, change, headline, advice] of CASES) {
-  Deno.test(`the overview of ${name} says "${headline}"`, () => {
+for (const [name, change, level, code, advice] of CASES) {
+  Deno.test(`the overview of ${name}`, async (t) => {
     const cluster = clusterWith(change);
-    const { findings } = cluster;
-    assertEquals(summarizeCluster(cluster).text, headline);
-    if (advice === null) return assertEquals(findings, []);
-    assertMatch(`${findings[0]?.text} $ ${findings[0]?.command}`, advice);
+    const summary = summarizeCluster(cluster);
+    const [first] = cluster.findings;
+    assertEquals([summary.level, first?.code ?? null], [level, code]);
+    if (advice) assertMatch(`${first?.text} $ ${first?.command}`, advice);
+    await assertWording(t, { headline: summary.text, text: first?.text, command: first?.command });
   });
 }
 
@@ -620,12 +597,9 @@ for (const [name, change, ...expected] of FAULTS) {
   });
 }
 
-Deno.test("a cause that stops writes does so in every renderer", () => {
+Deno.test("a cause that stops writes does so in every renderer", async (t) => {
   const cluster = clusterWith({ each: { 1: DEAD }, cluster: stopped("primary_silent") });
-  assertMatch(
-    cluster.findings[0]?.text ?? "",
-    /start pgraft there\. Consequences: clients can't write \(see pgraft ctl explain\)$/,
-  );
+  await assertWording(t, cluster.findings[0]?.text);
   assertEquals([summarizeCluster(cluster).level, rateCluster(cluster).overall_status], ["down", "critical"]);
   assertEquals(FINDINGS_GAUGE.read(cluster.findings), [
     { labels: { code: "silent", severity: "problem", member: "n1", cause: "" }, value: 1 },
@@ -667,10 +641,10 @@ Deno.test("ctl, the page, SQL, ramd, the metrics and the doctor agree on every c
 
     const health = await ctl(["health"], node);
     assertEquals(health.code, !cluster.has_quorum ? 3 : isHealthy ? 0 : 1, name);
-    assertEquals(health.out.startsWith("Healthy\n"), isHealthy, name);
+    assertEquals(COMMAND_LINE.healthy.test(health.out), isHealthy, name);
     for (const { out } of [health, await ctl(["status"], node)]) {
       assertEquals(
-        [...out.matchAll(/^ *(?:problem|warning): .*/gm)].map(([line]) => line.trim()),
+        [...out.matchAll(COMMAND_LINE.findingLines)].map(([line]) => line.trim()),
         [...problems, ...warnings].map(describeFinding),
         name,
       );

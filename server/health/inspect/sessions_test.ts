@@ -1,8 +1,11 @@
 import { assertEquals, assertRejects } from "@std/assert";
+import { wordingOf } from "../../../tests/wording/mod.ts";
 import { Problem } from "../../platform/http/problem.ts";
 import { watchForCancelledWait } from "./sessions.ts";
 
-Deno.test("a cancel that hit a commit is not reported as a success", async () => {
+const assertWording = wordingOf(import.meta.url);
+
+Deno.test("a cancel that hit a commit is not reported as a success", async (t) => {
   const path = await Deno.makeTempFile();
   const sent = { pid: 7, ended: true, waited_for_standbys: false };
   const cancelLogging = (line: string): Promise<unknown> =>
@@ -11,11 +14,11 @@ Deno.test("a cancel that hit a commit is not reported as a success", async () =>
       return sent;
     });
   try {
-    await assertRejects(
+    const problem = await assertRejects(
       () => cancelLogging("WARNING:  canceling wait for synchronous replication"),
       Problem,
-      "in its commit",
     );
+    await assertWording(t, problem.message);
     assertEquals(await cancelLogging("ERROR:  canceling statement"), sent);
   } finally {
     await Deno.remove(path);

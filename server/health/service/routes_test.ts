@@ -1,7 +1,10 @@
-import { assertEquals, assertMatch } from "@std/assert";
+import { assert, assertEquals, assertMatch } from "@std/assert";
 import { withNode } from "../../../tests/kits/server/api/api_kit.ts";
 import { checkExposition } from "../../../tests/kits/server/observe/exposition.ts";
+import { wordingOf } from "../../../tests/wording/mod.ts";
 import { postgresNotReadyReason } from "./probes.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 Deno.test("a node alone is live, ready and healthy, also to HEAD", () =>
   withNode(async ({ ask }) => {
@@ -36,7 +39,7 @@ Deno.test("metrics are a sound exposition that counts requests by route", () =>
     assertEquals((await ask("HEAD", "/metrics")).status, 200);
   }));
 
-Deno.test("a node is ready when its own PostgreSQL serves, and not before", () => {
+Deno.test("a node is ready when its own PostgreSQL serves, and not before", async (t) => {
   const standby = { primary: null };
   const primary = (open: boolean): Parameters<typeof postgresNotReadyReason>[0] => ({
     state: "running",
@@ -62,24 +65,25 @@ Deno.test("a node is ready when its own PostgreSQL serves, and not before", () =
   for (const report of ready) {
     assertEquals(postgresNotReadyReason(report), null);
   }
-  const reasons: [Parameters<typeof postgresNotReadyReason>[0], RegExp][] = [
-    ["not started", /has not started/],
-    [{ ...standby, state: "cloning" }, /is cloning; pgraft ctl status says/],
-    [{ ...standby, state: "starting" }, /is starting; /],
-    [primary(false), /closed to clients/],
-    [{ ...standby, state: "streaming", isClosed: true }, /closed to clients/],
-    [{ ...standby, state: "streaming", loginsRefused: "a" }, /^No client can/],
-  ];
-  for (const [report, reason] of reasons) {
-    assertMatch(postgresNotReadyReason(report) ?? "", reason);
-  }
+  const reasons = {
+    "not started": postgresNotReadyReason("not started"),
+    "cloning": postgresNotReadyReason({ ...standby, state: "cloning" }),
+    "starting": postgresNotReadyReason({ ...standby, state: "starting" }),
+    "a closed primary": postgresNotReadyReason(primary(false)),
+    "a closed standby": postgresNotReadyReason({ ...standby, state: "streaming", isClosed: true }),
+    "logins refused": postgresNotReadyReason({ ...standby, state: "streaming", loginsRefused: "a" }),
+  };
+  for (const [name, reason] of Object.entries(reasons)) assert(reason !== null, name);
+  await assertWording(t, reasons);
 });
 
-Deno.test("what a server has said of its trouble is told to nobody who only asks whether it is ready", () => {
+Deno.test("what a server has said of its trouble is told to nobody who only asks whether it is ready", async (t) => {
   const report = {
     state: "stopped",
     primary: null,
     trouble: "PostgreSQL did not start; its log ends with: invalid value: s3 --key=AKIA",
   } as const;
-  assertEquals(postgresNotReadyReason(report), "PostgreSQL is stopped; pgraft ctl status says more");
+  const reason = postgresNotReadyReason(report);
+  assert(reason !== null && !reason.includes("AKIA"));
+  await assertWording(t, reason);
 });

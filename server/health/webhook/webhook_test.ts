@@ -1,4 +1,5 @@
 import { assert, assertEquals } from "@std/assert";
+import { wordingOf } from "../../../tests/wording/mod.ts";
 import type { HistoryRecord } from "../../../pg/cluster/mod.ts";
 import type { FindingCode } from "../../ha/finding_codes.ts";
 import { webhookBody } from "./delivery.ts";
@@ -10,6 +11,8 @@ import {
   NO_WEBHOOK,
   type WebhookMessage,
 } from "./state.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 const TARGET = { url: "https://chat.example.com/hooks/KEY", secret: "whsec_a2V5" };
 const ON = applyToWebhook(NO_WEBHOOK, { type: "set", target: TARGET, epoch: 3 });
@@ -89,12 +92,12 @@ Deno.test("a finding is not over while a worse one stands in its place, or keeps
   assertEquals(wrong.map(([told, now]) => `${told.code}, then ${now.code}`), []);
 });
 
-Deno.test("a finding that is shown for a day only is not called over", () => {
+Deno.test("a finding that is shown for a day only is not called over", async (t) => {
   const [notification] = findingNotifications([finding("one_copy")], [], []).values();
-  assertEquals(notification?.text, "status no longer shows this: one_copy.");
+  await assertWording(t, notification?.text);
 });
 
-Deno.test("a primary that opens after a forced one that never did is told with that loss", () => {
+Deno.test("a primary that opens after a forced one that never did is told with that loss", async (t) => {
   const record = (epoch: number, fields: Partial<HistoryRecord> = {}): HistoryRecord =>
     ({
       epoch,
@@ -108,13 +111,8 @@ Deno.test("a primary that opens after a forced one that never did is told with t
     }) as HistoryRecord;
   const history = [record(1), record(2, { possibleLoss: { kind: "forced" }, openedAtMs: null }), record(3), record(4)];
   const told = primaryChangeNotifications(history, 1, String);
-  assertEquals(
-    told.map(({ notification, atMs }) => [atMs, notification.severity, notification.text.split(". ").at(-1)]),
-    [
-      [3, "problem", "Commits may be missing, because it was forced."],
-      [4, "warning", "No acknowledged commit was lost."],
-    ],
-  );
+  assertEquals(told.map(({ notification, atMs }) => [atMs, notification.severity]), [[3, "problem"], [4, "warning"]]);
+  await assertWording(t, told.map(({ notification }) => notification.text));
 });
 
 Deno.test("the outbox refuses a former leader's message, is bounded, and moves to a new URL", () => {

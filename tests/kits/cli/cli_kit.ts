@@ -1,5 +1,6 @@
 import { type Io, main } from "../../../cli/mod.ts";
 import { jsonSchemaOf } from "../../../server/platform/http/openapi.ts";
+import { COMMAND_LINE } from "../../wording/patterns/command_line.ts";
 import { freePort } from "../base/ports.ts";
 import { routeOfRequest, withRequiredFields } from "../server/api/sample_kit.ts";
 
@@ -70,6 +71,14 @@ export async function runMain(args: readonly string[], world: FakeIoOptions = {}
   };
   const code = await main(args, io);
   return { code, out: textOut(), err, bytes: new Uint8Array(written) };
+}
+
+/** Masks what differs in each run, so that output fits a snapshot: ports, change IDs and the elapsed time. */
+export function maskVolatile(output: string): string {
+  return output
+    .replaceAll(/127\.0\.0\.1:\d+/g, "127.0.0.1:PORT")
+    .replaceAll(/(ctl raft change) [\w-]+/g, "$1 ID")
+    .replace(COMMAND_LINE.elapsedTimeLine, "");
 }
 
 /** A request that the fake node received. */
