@@ -26,7 +26,7 @@ export async function runNamedProgram(
 }
 
 /** Runs a program on this terminal, and returns its exit code. */
-async function runProgram(
+export async function runProgram(
   [, path, ...flags]: Program,
   baseUrl: string,
   args: readonly string[],

@@ -13,8 +13,8 @@ import { RUN_PGRAFT } from "../../kits/nodes/mod.ts";
 import { isolateStand, printStandEvidence, runStandLine } from "../../stand/run.ts";
 import { EXPECT_TIMEOUT_MS, Stand } from "../../stand/stand.ts";
 import { parseStandLayout, STAND_PORTS } from "../../stand/system.ts";
-import { measureWrites } from "../measure/stand_writer.ts";
 import { printToTerminal } from "../measure/terminal.ts";
+import { measureWrites } from "./stand_writer.ts";
 
 interface Fault {
   /** The stand's commands that inject it. */

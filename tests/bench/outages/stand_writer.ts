@@ -3,8 +3,7 @@ import { LedgerWriter } from "../../../cli/lab/ledger.ts";
 import { runStandLine } from "../../stand/run.ts";
 import { EXPECT_TIMEOUT_MS, type Stand } from "../../stand/stand.ts";
 import { STAND_PORTS } from "../../stand/system.ts";
-import { median } from "./figures.ts";
-import { type Acknowledged, longestWriteGap } from "./write_probe.ts";
+import { type Acknowledged, longestWriteGap } from "../measure/write_probe.ts";
 
 const WRITE_INTERVAL_MS = 20;
 
@@ -12,8 +11,6 @@ const WRITE_INTERVAL_MS = 20;
 interface WriteFigures {
   /** The longest time without a commit. */
   readonly downtimeMs: number;
-  readonly commitMs: number;
-  readonly errors: number;
 }
 
 /** Runs commands of the stand while a client writes through a node's router. */
@@ -38,7 +35,5 @@ export async function measureWrites(stand: Stand, node: string, ...lines: string
   await stand.expect("the client writes again", () => (commits.at(-1)?.sentMs ?? 0) > untilMs);
   return {
     downtimeMs: Math.round(longestWriteGap(commits, fromMs, untilMs).lengthMs),
-    commitMs: median(commits.map(({ sentMs, ackMs }) => ackMs - sentMs)),
-    errors: writer.doubtful.length,
   };
 }
