@@ -8,7 +8,7 @@ import * as v from "valibot";
 import { present } from "../../../base/mod.ts";
 import { allocatePorts } from "../../kits/base/ports.ts";
 import { until } from "../../kits/nodes/mod.ts";
-import { startEtcd } from "./etcd.ts";
+import { startEtcd } from "../measure/etcd.ts";
 import { makeServiceRoot, type PgService, startPgService } from "./service.ts";
 
 /** Options for {@linkcode startPatroni}. */

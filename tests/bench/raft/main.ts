@@ -8,12 +8,24 @@
  */
 import { parseArgs } from "@std/cli";
 import { startCluster } from "../../kits/nodes/mod.ts";
+import { startEtcd } from "../measure/etcd.ts";
 import { type FigureColumn, formatFigure, median, tableHead, tableRow } from "../measure/figures.ts";
 import { printToTerminal, runBenchmark } from "../measure/terminal.ts";
 import { readUsage, sumCpuSeconds, type Usage } from "../measure/usage.ts";
-import { type BenchCluster, startBenchEtcd } from "./etcd.ts";
-import { isOnPath, type LoadFigures, type LoadKind, type LoadProgram, runLoad } from "./load.ts";
+import { isOnPath, type LoadFigures, type LoadKind, type LoadProgram, type LoadSystem, runLoad } from "./load.ts";
 import { KEYS } from "./load_client.ts";
+
+/** A pgraft or etcd cluster under measurement. */
+interface BenchCluster extends AsyncDisposable {
+  /** The name in the results. */
+  readonly name: LoadSystem;
+  /** The processes whose CPU time and memory count. */
+  readonly pids: readonly number[];
+  /** The bearer token, or null if none is needed. */
+  readonly token: string | null;
+  /** Returns the API address of the leader or of the first follower. */
+  api(role: "leader" | "follower"): Promise<string>;
+}
 
 const USAGE = `Usage: deno task bench raft [options]
 
@@ -117,7 +129,7 @@ async function startSubjects(options: Options, dir: string, stack: AsyncDisposab
     subjects.push(stack.use(await startOurs(options, dir)));
   }
   if (options.only !== "pgraft" && isOnPath("etcd")) {
-    subjects.push(stack.use(await startBenchEtcd(dir)));
+    subjects.push({ ...stack.use(await startEtcd(dir)), name: "etcd", token: null });
   }
   return subjects;
 }
