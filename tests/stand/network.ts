@@ -1,14 +1,7 @@
 import { every, invariant, present, systemClock } from "../../base/mod.ts";
 import { compact } from "../../cli/framework/text.ts";
-import {
-  findSystemProgram,
-  hasPrivateNetwork,
-  HOST_OFFSET,
-  openDeviceFile,
-  runSystemProgram,
-  STAND_PORTS,
-  StandRefusal,
-} from "./system.ts";
+import { BRIDGE_DEVICE, NetworkNamespace } from "../kits/base/network.ts";
+import { hasPrivateNetwork, HOST_OFFSET, openDeviceFile, STAND_PORTS, StandRefusal } from "./system.ts";
 
 /** The network device whose packets are held back. */
 const DELAY_DEVICE = "delay";
@@ -41,30 +34,6 @@ export type LinkFilter = (from: number, to: number) => boolean;
 /** A link without faults. */
 export const WHOLE_LINK = { isCut: false, isPortBlocked: false, lossPercent: 0, delayMs: 0 };
 
-/** Runs commands of `ip`. */
-async function ip(prefix: readonly string[], ...commands: string[]): Promise<void> {
-  for (const command of commands) {
-    const [program, ...args] = [...prefix, findSystemProgram("ip") ?? "ip", ...command.split(" ")];
-    await runSystemProgram(program ?? "", ...args);
-  }
-}
-
-/** Starts a process that keeps a namespace alive until its stdin closes, so it also ends when the stand is killed. */
-async function holdNamespace(stack: AsyncDisposableStack): Promise<number> {
-  const child = new Deno.Command("unshare", {
-    args: ["--net", "sh", "-c", "echo; exec cat"],
-    stdin: "piped",
-    stdout: "piped",
-    detached: true,
-  }).spawn();
-  stack.defer(async () => {
-    await child.stdin.close();
-    await child.status;
-  });
-  for await (const _ of child.stdout) break;
-  return child.pid;
-}
-
 function counterOf({ from, to }: StandLink): string {
   return `from${from}to${to}`;
 }
@@ -74,8 +43,8 @@ export class StandNetwork implements AsyncDisposable {
   readonly links: readonly StandLink[];
   readonly #prefix: string;
   readonly #ids: readonly number[];
-  /** The process that holds each node's namespace. */
-  readonly #holders = new Map<number, number>();
+  readonly #hub = NetworkNamespace.current();
+  readonly #namespaces = new Map<number, NetworkNamespace>();
   readonly #stack = new AsyncDisposableStack();
   #delayLine: Disposable | null = null;
 
@@ -88,27 +57,11 @@ export class StandNetwork implements AsyncDisposable {
 
   async start(): Promise<void> {
     invariant(hasPrivateNetwork(), "the stand has its own network namespace");
-    await ip(
-      [],
-      "link set lo up",
-      "link add hub type bridge",
-      `addr add ${this.#prefix}.1/24 dev hub`,
-      "link set hub up",
-    );
+    await this.#hub.createBridge(`${this.#prefix}.1`);
     for (const id of this.#ids) {
-      const pid = await holdNamespace(this.#stack);
-      this.#holders.set(id, pid);
-      await ip(
-        [],
-        `link add port${id} type veth peer name eth0 netns ${pid}`,
-        `link set port${id} master hub mtu ${MAX_PACKET_BYTES} up`,
-      );
-      await ip(
-        this.enter(id),
-        "link set lo up",
-        `addr add ${this.hostOf(id)}/24 dev eth0`,
-        `link set eth0 mtu ${MAX_PACKET_BYTES} up`,
-      );
+      const namespace = await NetworkNamespace.create(this.#stack);
+      this.#namespaces.set(id, namespace);
+      await this.#hub.attach(namespace, this.hostOf(id), MAX_PACKET_BYTES);
     }
     await this.#writeRules();
   }
@@ -119,7 +72,11 @@ export class StandNetwork implements AsyncDisposable {
 
   /** The command prefix that runs a program in a node's namespace. */
   enter(id: number): string[] {
-    return ["nsenter", `--net=/proc/${present(this.#holders.get(id), "the node")}/ns/net`];
+    return [...this.#namespaceOf(id).enter];
+  }
+
+  #namespaceOf(id: number): NetworkNamespace {
+    return present(this.#namespaces.get(id), "the node");
   }
 
   link(from: number, to: number): StandLink | undefined {
@@ -137,7 +94,7 @@ export class StandNetwork implements AsyncDisposable {
 
   /** Counts the packets that each link has dropped, in the order of `links`. */
   async dropped(): Promise<number[]> {
-    const text = await runSystemProgram("nft", "list counters");
+    const text = await this.#hub.nft("list counters");
     return this.links.map((link) => Number(new RegExp(`${counterOf(link)} \\{\\s+packets (\\d+)`).exec(text)?.[1]));
   }
 
@@ -152,15 +109,12 @@ export class StandNetwork implements AsyncDisposable {
         link.isPortBlocked && `ip saddr ${to} ip daddr ${from} tcp sport ${STAND_PORTS.postgres}`,
       ]).map((match) => `add rule bridge stand links ${match} counter name ${counterOf(link)} drop`);
     });
-    await runSystemProgram(
-      "nft",
-      [
-        "add table bridge stand",
-        "add chain bridge stand links { type filter hook prerouting priority 0; }",
-        ...this.links.map((link) => `add counter bridge stand ${counterOf(link)}`),
-        "flush chain bridge stand links",
-        ...rules,
-      ].join("; "),
+    await this.#hub.nft(
+      "add table bridge stand",
+      "add chain bridge stand links { type filter hook prerouting priority 0; }",
+      ...this.links.map((link) => `add counter bridge stand ${counterOf(link)}`),
+      "flush chain bridge stand links",
+      ...rules,
     );
   }
 
@@ -171,19 +125,17 @@ export class StandNetwork implements AsyncDisposable {
         this.link(source - HOST_OFFSET, destination - HOST_OFFSET)?.delayMs ?? 0
       );
       await Deno.writeTextFile("/proc/sys/net/ipv4/ip_forward", "1");
-      for (const device of ["all", "hub", DELAY_DEVICE]) {
+      for (const device of ["all", BRIDGE_DEVICE, DELAY_DEVICE]) {
         await Deno.writeTextFile(`/proc/sys/net/ipv4/conf/${device}/rp_filter`, "0");
       }
-      await ip(
-        [],
+      await this.#hub.ip(
         `link set dev ${DELAY_DEVICE} mtu ${MAX_PACKET_BYTES} txqueuelen ${MAX_HELD_PACKETS} up`,
         `route add default dev ${DELAY_DEVICE} table 7`,
-        "rule add iif hub table 7",
+        `rule add iif ${BRIDGE_DEVICE} table 7`,
       );
     }
     if ((delayMs > 0) !== (link.delayMs > 0)) {
-      await ip(
-        this.enter(link.from),
+      await this.#namespaceOf(link.from).ip(
         `route ${delayMs > 0 ? "add" : "del"} ${this.hostOf(link.to)} via ${this.#prefix}.1`,
       );
     }
@@ -191,7 +143,7 @@ export class StandNetwork implements AsyncDisposable {
     if (!this.#delayLine || this.links.some((one) => one.delayMs > 0)) return;
     this.#delayLine[Symbol.dispose]();
     this.#delayLine = null;
-    await ip([], "rule del iif hub table 7");
+    await this.#hub.ip(`rule del iif ${BRIDGE_DEVICE} table 7`);
   }
 
   async [Symbol.asyncDispose](): Promise<void> {

@@ -1,4 +1,5 @@
 import { dirname } from "node:path";
+import { NetworkNamespace } from "../base/network.ts";
 import { type ManagedProcess, PGRAFT_IN_SHELL, startProcess, until } from "../nodes/mod.ts";
 
 /**
@@ -54,7 +55,6 @@ echo "$1" > /run/bin/systemctl
 echo "$2" > /run/bin/pgraft
 printf '#!/bin/sh\\ntest "$1" != -u || { shift 2; set -- runuser -u postgres -- "$@"; }\\nexec "$@"\\n' > /run/bin/sudo
 chmod +x /run/bin/*
-ip link set lo up
 echo booted
 sleep infinity & wait`;
 
@@ -104,16 +104,13 @@ function machineOf(init: ManagedProcess): DocMachine {
 /** Runs a function with a new network. On failure, the error includes the nodes' logs. */
 export async function withMachines(run: (network: DocNetwork) => Promise<void>): Promise<void> {
   await using stack = new AsyncDisposableStack();
-  const hub = await boot(stack, "hub");
-  const onHub = (script: string): Promise<string> =>
-    enter("hub", [`--target=${hub.pid}`, "--net", "sh", "-ec", script]);
-  await onHub("ip link add hub up type bridge");
+  const hub = await NetworkNamespace.create(stack);
+  await hub.createBridge(null);
   const machines: DocMachine[] = [];
   const add = async (address: string): Promise<DocMachine> => {
     const init = await boot(stack, address);
-    await onHub(`ip link add v${init.pid} up master hub type veth peer name eth0 netns ${init.pid}`);
+    await hub.attach(new NetworkNamespace(init.pid), address);
     const machine = machineOf(init);
-    await machine.run(`ip addr add ${address}/24 dev eth0; ip link set eth0 up`);
     machines.push(machine);
     return machine;
   };

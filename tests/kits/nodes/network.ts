@@ -1,7 +1,7 @@
 import { present } from "../../../base/mod.ts";
-import { hasProgram, runTool } from "../programs.ts";
-import { type ManagedProcess, startProcess } from "./process.ts";
-import { until } from "./until.ts";
+import { NetworkNamespace } from "../base/network.ts";
+import { hasProgram } from "../programs.ts";
+import { startProcess } from "./process.ts";
 
 /** The network namespace of one node. */
 export interface Host {
@@ -26,6 +26,13 @@ export interface HostNetwork extends AsyncDisposable {
 const PREFIX = "10.77.0";
 const HUB = 254;
 const TOOLS = ["ip", "nft", "nsenter", "unshare"];
+/** Drops incoming packets whose source is in the set `from`. */
+const PARTITION_FILTER = [
+  "add table inet cut",
+  "add set inet cut from { type ipv4_addr; }",
+  "add chain inet cut in { type filter hook input priority 0; }",
+  "add rule inet cut in ip saddr @from drop",
+];
 
 /** Returns whether tests can create networks. That requires Linux, root, iproute2 and nftables. */
 export function canMakeNetworks(): boolean {
@@ -56,69 +63,33 @@ export async function runInOwnNetwork(script: string): Promise<{ success: boolea
  */
 export async function startNetwork(size: number): Promise<HostNetwork> {
   await using stack = new AsyncDisposableStack();
-  await run("ip", "link", "set", "lo", "up");
-  await run("ip", "link", "add", "hub", "type", "bridge");
-  await run("ip", "addr", "add", `${PREFIX}.${HUB}/24`, "dev", "hub");
-  await run("ip", "link", "set", "hub", "up");
-  const hosts: Host[] = [];
+  const hub = NetworkNamespace.current();
+  await hub.createBridge(addressOf(HUB));
+  const namespaces: NetworkNamespace[] = [];
   for (let id = 1; id <= size; id++) {
-    // This process keeps the namespace alive.
-    const holder = stack.use(
-      startProcess({ name: `network ${id}`, command: "unshare", args: ["--net", "sleep", "infinity"] }),
-    );
-    hosts.push(await connect(holder, id));
+    const namespace = await NetworkNamespace.create(stack);
+    await hub.attach(namespace, addressOf(id));
+    await namespace.nft(...PARTITION_FILTER);
+    namespaces.push(namespace);
   }
   const ending = stack.move();
-  const nft = (id: number, ...words: string[]): Promise<void> =>
-    run(...present(hosts[id - 1], `host ${id}`).enter, "nft", ...words);
-  const cut = (from: number, to: number): Promise<void> =>
-    nft(to, "add", "element", "inet", "cut", "from", `{ ${PREFIX}.${from} }`);
+  const cut = async (from: number, to: number): Promise<void> => {
+    await present(namespaces[to - 1], `host ${to}`).nft(`add element inet cut from { ${addressOf(from)} }`);
+  };
   return {
-    hosts,
+    hosts: namespaces.map(({ enter }, index) => ({ address: addressOf(index + 1), enter })),
     cut,
     cutApart: async (one, other) => {
       await cut(one, other);
       await cut(other, one);
     },
     heal: async () => {
-      for (const id of hosts.keys()) {
-        await nft(id + 1, "flush", "set", "inet", "cut", "from");
-      }
+      for (const namespace of namespaces) await namespace.nft("flush set inet cut from");
     },
     [Symbol.asyncDispose]: () => ending.disposeAsync(),
   };
 }
 
-/** Sets up a namespace's address and the packet filter for partitions. */
-async function connect(holder: ManagedProcess, id: number): Promise<Host> {
-  const { pid } = holder;
-  await untilApart(pid);
-  const enter = ["nsenter", `--net=/proc/${pid}/ns/net`];
-  const address = `${PREFIX}.${id}`;
-  const port = `port${id}`;
-  const peer = ["peer", "name", "eth0", "netns", String(pid)];
-  await run("ip", "link", "add", port, "type", "veth", ...peer);
-  await run("ip", "link", "set", port, "master", "hub");
-  await run("ip", "link", "set", port, "up");
-  const within = (...words: string[]): Promise<void> => run(...enter, ...words);
-  await within("ip", "link", "set", "lo", "up");
-  await within("ip", "addr", "add", `${address}/24`, "dev", "eth0");
-  await within("ip", "link", "set", "eth0", "up");
-  await within("nft", "add table inet cut");
-  await within("nft", "add set inet cut from { type ipv4_addr; }");
-  await within("nft", "add chain inet cut in { type filter hook input priority 0; }");
-  await within("nft", "add rule inet cut in ip saddr @from drop");
-  return { address, enter };
-}
-
-/** Waits until a process has its own network namespace. */
-async function untilApart(pid: number): Promise<void> {
-  const own = await Deno.readLink("/proc/self/ns/net");
-  await until(async () => await Deno.readLink(`/proc/${pid}/ns/net`) !== own || null, {
-    what: `process ${pid} has a network of its own`,
-  });
-}
-
-async function run(...line: string[]): Promise<void> {
-  await runTool(line);
+function addressOf(id: number): string {
+  return `${PREFIX}.${id}`;
 }
