@@ -8,7 +8,7 @@ import { openTestSession, type TestSession } from "../kits/postgres/session_kit.
 import { createPackageFolder, runInSourceTree } from "./package_steps.ts";
 import { installSshUser } from "./patroni_machines.ts";
 import { bootThreeMachines, runOnMachine as sh } from "./systemd_machines.ts";
-import { ADOPTION_LIMITS, assertOnlyListedDiffer, reportPause, SETTINGS_SQL } from "../cluster/adopt/plain_server.ts";
+import { ADOPTION_LIMITS, assertOnlyListedDiffer, reportPause, SETTINGS_SQL } from "../cluster/adopt/source_server.ts";
 import { ADOPT } from "../wording/patterns/adopt.ts";
 
 /** No stable release of Debian has 18. Its tools and units run the programs of `TEST_NEW_BIN_DIR` instead. */

@@ -1,13 +1,13 @@
 import { assertEquals } from "@std/assert";
 import { until } from "../kits/nodes/mod.ts";
-import { PlainServer } from "../cluster/adopt/plain_server.ts";
+import { SourceServer } from "../cluster/adopt/source_server.ts";
 
 /** What `AmbientCapabilities=` does. The second lets the user read the libraries in root's cache. */
 const CAPABILITIES = "+net_bind_service,+dac_read_search";
 const CONFIG = '--config "$ROOT/node1/pgraft.conf"';
 
 Deno.test("a service with ambient capabilities runs PostgreSQL, and only its hook inherits them", async () => {
-  await using server = await PlainServer.start("127.59.18", 1, 25918, "");
+  await using server = await SourceServer.start("127.59.18", 1, 25918, "");
   const { dataDir, host } = server;
   await server.adopt(`--postgresql-data-dir ${dataDir} --address ${host} --yes`);
   await server.run(`pgraft stop --postgres ${CONFIG}

@@ -1,5 +1,5 @@
 import { assertEquals, assertMatch } from "@std/assert";
-import { PlainServer } from "../cluster/adopt/plain_server.ts";
+import { SourceServer } from "../cluster/adopt/source_server.ts";
 
 const SET_UP = `printf '%s\\n' 'max_connections = 300' "include 'more.conf'" >>postgresql.conf
 echo 'wal_keep_size = 2GB' >more.conf
@@ -7,7 +7,7 @@ echo "wal_level = 'logical'" >>postgresql.auto.conf
 echo 'staff nobody app' >>pg_ident.conf`;
 
 /** Runs what the image runs first, with the data directory as the volume, and prints the configuration. */
-function prepare(server: PlainServer, code: number, before = "", args = ""): Promise<string> {
+function prepare(server: SourceServer, code: number, before = "", args = ""): Promise<string> {
   const script = `mount --bind pg/data pg/data; ${before}
 export PGDATA="$ROOT/pg/data" PG_MAJOR=$(postgres -V | grep -o '[0-9]*' | head -n 1) DENO_DIR=/dev/null/deno
 setpriv --reuid=postgres --regid=postgres --clear-groups --inh-caps=+dac_read_search --ambient-caps=+dac_read_search \\
@@ -17,7 +17,7 @@ cat pg/run/pgraft.conf`;
 }
 
 Deno.test("the image takes a volume of the official image as it is, or leaves it alone", async (t) => {
-  await using server = await PlainServer.start("127.59.16", 1, 25916, SET_UP);
+  await using server = await SourceServer.start("127.59.16", 1, 25916, SET_UP);
   const isUntouched = (): Promise<string> => server.run("test -f pg/data/PG_VERSION -a ! -e pg/data/pgraft");
 
   await t.step("a tablespace that would move is refused", async () => {

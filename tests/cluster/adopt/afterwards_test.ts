@@ -1,6 +1,6 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { until } from "../../kits/nodes/mod.ts";
-import { PlainServer } from "./plain_server.ts";
+import { SourceServer } from "./source_server.ts";
 import { ADOPT } from "../../wording/patterns/adopt.ts";
 
 const SET_UP = `printf '%s\\n' 'archive_mode = on' "archive_command = 'env >../environment'" >>postgresql.conf
@@ -8,7 +8,7 @@ sed -i '1i local all app peer map=staff' pg_hba.conf
 echo 'staff nobody app' >>pg_ident.conf`;
 
 Deno.test("an adopted server without TLS has its rules changed, and grows", async (t) => {
-  await using server = await PlainServer.start("127.59.15", 1, 25915, SET_UP);
+  await using server = await SourceServer.start("127.59.15", 1, 25915, SET_UP);
   await server.query("create role app login");
   const printed = await server.adopt(
     `--postgresql-data-dir ${server.dataDir} --address ${server.host} --postgresql-auto-tls false --yes`,

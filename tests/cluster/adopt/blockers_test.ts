@@ -1,5 +1,5 @@
 import { assertMatch } from "@std/assert";
-import { PlainServer } from "./plain_server.ts";
+import { SourceServer } from "./source_server.ts";
 import { ADOPT } from "../../wording/patterns/adopt.ts";
 
 const SET_UP = `echo 'max_slot_wal_keep_size = 4GB' >>postgresql.conf
@@ -8,7 +8,7 @@ printf '%s\\n' 'local all all peer' 'host all postgres all trust' 'host replicat
 const LOCALE = "C_XX.utf8";
 
 Deno.test("the dry run of a move refuses what would spoil the copy", async (t) => {
-  await using source = await PlainServer.start("127.59.12", 9, 25912, SET_UP);
+  await using source = await SourceServer.start("127.59.12", 9, 25912, SET_UP);
   const dryRun = `--from postgresql://${source.host}:${source.port} --address ${source.network}.1 --dry-run`;
   await source.query(`create database shop template template0 locale '${LOCALE}'`);
 

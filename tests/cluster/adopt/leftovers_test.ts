@@ -1,13 +1,13 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { until } from "../../kits/nodes/mod.ts";
-import { ADOPTION_LIMITS, KILLED, PlainServer } from "./plain_server.ts";
+import { ADOPTION_LIMITS, KILLED, SourceServer } from "./source_server.ts";
 import { ADOPT } from "../../wording/patterns/adopt.ts";
 
 const SET_UP = `printf '%s\\n' "archive_cleanup_command = 'pg_archivecleanup /archive %r'" >>postgresql.conf
 sed -i -e '1i local all +admins trust' -e '1i local all all peer' pg_hba.conf`;
 
 Deno.test("what an operator has left on a server does no harm in its adoption, or on the way back", async (t) => {
-  await using server = await PlainServer.start("127.59.7", 1, 25907, SET_UP);
+  await using server = await SourceServer.start("127.59.7", 1, 25907, SET_UP);
   const flags = `--postgresql-data-dir ${server.dataDir} --address ${server.host} --accept hba.superuser --yes`;
   const enterDataDir = (): Promise<string> =>
     server.run(
@@ -45,7 +45,7 @@ Deno.test("what an operator has left on a server does no harm in its adoption, o
 Deno.test("a source that was made read-only for its cut-over opens as the cluster", async () => {
   const setUp =
     "echo 'max_slot_wal_keep_size = 4GB' >>postgresql.conf; printf 'host %s all all trust\\n' all replication >pg_hba.conf";
-  await using source = await PlainServer.start("127.59.17", 9, 25917, setUp);
+  await using source = await SourceServer.start("127.59.17", 9, 25917, setUp);
   const first = `${source.network}.1`;
   await source.query("alter system set default_transaction_read_only = on");
   await source.control("restart");
@@ -58,7 +58,7 @@ Deno.test("a source that was made read-only for its cut-over opens as the cluste
 Deno.test("a copy whose replay has paused for a raised limit stops the cut-over, and can go on, also after a refused --undo", async () => {
   const setUp =
     "echo 'max_slot_wal_keep_size = 4GB' >>postgresql.conf; printf 'host %s all all trust\\n' all replication >pg_hba.conf";
-  await using source = await PlainServer.start("127.59.8", 9, 25908, setUp);
+  await using source = await SourceServer.start("127.59.8", 9, 25908, setUp);
   await source.adopt(`--from postgresql://${source.host}:${source.port} --address ${source.network}.1 --yes`);
   await source.query("alter system set max_connections = 120");
   await source.control("restart");
@@ -85,7 +85,7 @@ Deno.test("a copy whose replay has paused for a raised limit stops the cut-over,
 Deno.test("a move that is called off drops the slot of a machine that was set up anew", async () => {
   const setUp =
     "echo 'max_slot_wal_keep_size = 4GB' >>postgresql.conf; printf 'host %s all all trust\\n' all replication >pg_hba.conf";
-  await using source = await PlainServer.start("127.59.13", 9, 25913, setUp);
+  await using source = await SourceServer.start("127.59.13", 9, 25913, setUp);
   const { host, port, network } = source;
   const flags = `--from postgresql://${host}:${port} --address ${network}.1 --standbys ${network}.2 --yes`;
   await source.adopt(flags, KILLED, { KILL_AT: "progress" });

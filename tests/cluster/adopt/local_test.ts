@@ -6,10 +6,10 @@ import {
   ADOPTION_LIMITS,
   assertOnlyListedDiffer,
   KILLED,
-  PlainServer,
   reportPause,
   SETTINGS_SQL,
-} from "./plain_server.ts";
+  SourceServer,
+} from "./source_server.ts";
 import { ADOPT } from "../../wording/patterns/adopt.ts";
 
 const SET_UP = `mkdir ../conf.d ../archive
@@ -45,12 +45,12 @@ const FILES =
 const OWN_CERTIFICATE =
   "--postgresql-tls-cert $ROOT/pg/server.crt --postgresql-tls-key $ROOT/pg/server.key --postgresql-tls-ca $ROOT/pg/server.crt";
 
-function flagsOf({ dataDir, host }: PlainServer, certificate = "--accept certificate,ssl_ca_file"): string {
+function flagsOf({ dataDir, host }: SourceServer, certificate = "--accept certificate,ssl_ca_file"): string {
   return `--postgresql-data-dir ${dataDir} --address ${host} --yes ${certificate}`;
 }
 
 Deno.test("a running server becomes a cluster of one that answers as before, and grows while it serves", async (t) => {
-  await using server = await PlainServer.start("127.59.1", 1, 25901, SET_UP);
+  await using server = await SourceServer.start("127.59.1", 1, 25901, SET_UP);
   await server.query("create role app login; create table kept as select 1; create unlogged table cache as select 1");
   await using ledger = startLedger({
     hosts: [1, 2, 3].map((n) => ({ host: `${server.network}.${n}`, port: server.port })),
@@ -122,7 +122,7 @@ Deno.test("a running server becomes a cluster of one that answers as before, and
 });
 
 Deno.test("an adoption that is killed at any step is undone or finished", async (t) => {
-  await using server = await PlainServer.start("127.59.2", 1, 25902, SET_UP);
+  await using server = await SourceServer.start("127.59.2", 1, 25902, SET_UP);
   await using ledger = startLedger({ hosts: [server], everyMs: 50 });
   const files = await server.run(FILES);
   const undo = async (): Promise<void> => {

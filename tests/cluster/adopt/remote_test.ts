@@ -2,7 +2,7 @@ import { assertEquals, assertMatch, assertNotMatch } from "@std/assert";
 import { docBlock } from "../../kits/docs/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { type Ledger, startLedger } from "../../kits/postgres/mod.ts";
-import { assertOnlyListedDiffer, KILLED, PlainServer, reportPause, SETTINGS_SQL } from "./plain_server.ts";
+import { assertOnlyListedDiffer, KILLED, reportPause, SETTINGS_SQL, SourceServer } from "./source_server.ts";
 import { ADOPT } from "../../wording/patterns/adopt.ts";
 import { CTL } from "../../wording/patterns/ctl.ts";
 
@@ -15,25 +15,25 @@ printf '%s\\n' 'local all all peer' 'host all postgres 127.0.0.0/8 trust' 'host 
   'host replication mover all scram-sha-256' >pg_hba.conf`;
 const POSITION = `pg_controldata pg/data | sed -n 's/^Latest checkpoint location: *//p'`;
 
-async function startSource(network: string, port: number): Promise<PlainServer> {
-  const source = await PlainServer.start(network, 9, port, SET_UP);
+async function startSource(network: string, port: number): Promise<SourceServer> {
+  const source = await SourceServer.start(network, 9, port, SET_UP);
   await source.query(`create role mover login superuser password '${PASSWORD}'`);
   return source;
 }
 
-function moveIn({ network, host, port }: PlainServer, members: number): string {
+function moveIn({ network, host, port }: SourceServer, members: number): string {
   const standbys = members > 1 ? `--standbys ${network}.2,${network}.3` : "";
   return `--from 'postgresql://mover:${
     encodeURIComponent(PASSWORD)
   }@${host}:${port}' --address ${network}.1 ${standbys} --accept hba.rule2 --yes`;
 }
 
-function startClients({ network, port }: PlainServer): Ledger {
+function startClients({ network, port }: SourceServer): Ledger {
   return startLedger({ hosts: [9, 1, 2, 3].map((n) => ({ host: `${network}.${n}`, port })), everyMs: 50 });
 }
 
 /** Runs a cut-over, and a command as soon as it asks for the shutdown. */
-function cutOver(source: PlainServer, command: string, code: number, env = {}): Promise<string> {
+function cutOver(source: SourceServer, command: string, code: number, env = {}): Promise<string> {
   return source.run(
     `(pgraft adopt --dir "$ROOT/node1" --cut-over 2>&1 && echo 0 >code || echo $? >code) | while read -r line; do
   echo "$line"

@@ -1,6 +1,6 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { until } from "../../kits/nodes/mod.ts";
-import { ADOPTION_LIMITS, KILLED, PlainServer } from "./plain_server.ts";
+import { ADOPTION_LIMITS, KILLED, SourceServer } from "./source_server.ts";
 import { ADOPT } from "../../wording/patterns/adopt.ts";
 
 /** The archiver, and with it a shutdown, waits while the file `hold` exists. */
@@ -8,7 +8,7 @@ const SET_UP = `printf '%s\\n' 'archive_mode = on' \
   "archive_command = 'while [ -e ../hold ]; do sleep 0.1; done'" >>postgresql.conf`;
 
 Deno.test("the way back leaves no server down", async (t) => {
-  await using server = await PlainServer.start("127.59.14", 1, 25914, SET_UP);
+  await using server = await SourceServer.start("127.59.14", 1, 25914, SET_UP);
   const flags = `--postgresql-data-dir ${server.dataDir} --address ${server.host} --yes`;
 
   await t.step("a start.conf that it could not restore is an obstacle", async () => {
@@ -34,7 +34,7 @@ Deno.test("the way back leaves no server down", async (t) => {
 
 Deno.test("a server that was once restored is adopted, and after an ejection again, with a way back", async (t) => {
   const setUp = `echo "recovery_target_time = '2020-01-01 00:00:00+00'" >>postgresql.auto.conf`;
-  await using server = await PlainServer.start("127.59.19", 1, 25919, setUp);
+  await using server = await SourceServer.start("127.59.19", 1, 25919, setUp);
   const flags = `--postgresql-data-dir ${server.dataDir} --address ${server.host} --yes`;
 
   await t.step("the target of its recovery is left behind", async () => {

@@ -1,6 +1,6 @@
 import { assertEquals } from "@std/assert";
 import { docBlock } from "../../kits/docs/mod.ts";
-import { PlainServer } from "../../cluster/adopt/plain_server.ts";
+import { SourceServer } from "../../cluster/adopt/source_server.ts";
 
 const GENERATED = "g int generated always as (n + 1) stored";
 const TABLES = {
@@ -14,7 +14,7 @@ const TABLES = {
 };
 
 Deno.test("the check of docs/start/from-rds.md names each table whose updates or copy would fail", async () => {
-  await using source = await PlainServer.start("127.59.9", 1, 25909, "echo 'wal_level = logical' >>postgresql.conf");
+  await using source = await SourceServer.start("127.59.9", 1, 25909, "echo 'wal_level = logical' >>postgresql.conf");
   const psql = `psql -XAtq -h ${source.host} -p ${source.port} -U postgres -v ON_ERROR_STOP=1`;
   const check = (): Promise<string> => source.run(`old() { ${psql}; }\n${docBlock("docs/start/from-rds.md#check")}`);
   await source.query(Object.entries(TABLES).map(([name, rest]) => `create table ${name} ${rest}`).join(";"));

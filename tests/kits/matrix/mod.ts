@@ -17,8 +17,8 @@ import {
   type WireConnection,
   withPgCluster,
 } from "../postgres/mod.ts";
+import { PlainServer } from "../postgres/plain_server.ts";
 import { type FaultUnderLoad, post, underLoad } from "../postgres/scenario_kit.ts";
-import { PlainServer } from "./plain.ts";
 import { type DatabaseState, MATRIX_PARAMETERS } from "./states.ts";
 
 export * from "./states.ts";
@@ -178,8 +178,8 @@ async function runOnCluster(scenario: FaultUnderLoad, [state, event]: Cell, able
 export function testCells(name: string, size: 1 | 3, cells: readonly Cell[]): void {
   const options = { size, parameters: MATRIX_PARAMETERS };
   Deno.test(name, async (t) => {
-    await using plain = await PlainServer.start();
-    await runAs((user) => plain.connect(user), "postgres", [SETUP]);
+    await using plain = await PlainServer.startOnSocket(MATRIX_PARAMETERS);
+    await runAs((user) => plain.connect(user), "postgres", ["create role app login", SETUP]);
     const fitting = cells.filter(([{ sinceMajor = 0 }, { needsStandbys }]) =>
       sinceMajor <= plain.binaries.major && (size > 1 || !needsStandbys)
     );

@@ -1,8 +1,10 @@
 import { assertEquals } from "@std/assert";
 import { dirname, join } from "node:path";
 import { cwdOf, listPids, readCommandLine, sendSignal, writeAll } from "../../../base/mod.ts";
+import { type Binaries, findBinaries } from "../../../pg/instance/mod.ts";
 import { quoteForShell, RUN_PGRAFT, until } from "../../kits/nodes/mod.ts";
 import { type Ledger, LEDGER_TABLE } from "../../kits/postgres/mod.ts";
+import { PlainServer } from "../../kits/postgres/plain_server.ts";
 import { findProgram, tryTool } from "../../kits/programs.ts";
 
 export const ADOPTION_LIMITS = { timeoutMs: 180_000, longestPauseMs: 500 };
@@ -21,18 +23,22 @@ const LOCAL_SSH = String.raw`#!/bin/sh
 shift 6
 sed "s|$ROOT/node1|$ROOT/node$(echo "$1" | cut -d. -f4)|g" | /bin/sh -c "$2"`;
 
-/** A server as `initdb` makes it, and room for nodes at further loopback addresses. It needs root. */
-export class PlainServer implements AsyncDisposable {
-  readonly dataDir: string;
-  readonly binDir = dirname(findProgram("initdb"));
-
+/** A server to adopt, with a shell that runs pgraft nodes on neighboring loopback addresses. It needs root. */
+export class SourceServer extends PlainServer {
   /** @param network The first three bytes of the addresses. */
-  private constructor(readonly root: string, readonly network: string, readonly host: string, readonly port: number) {
-    this.dataDir = join(root, "pg", "data");
+  private constructor(
+    binaries: Binaries,
+    root: string,
+    readonly network: string,
+    readonly host: string,
+    readonly port: number,
+  ) {
+    super(binaries, root);
   }
 
-  static async start(network: string, last: number, port: number, setUp: string): Promise<PlainServer> {
-    const server = new PlainServer(
+  static async start(network: string, last: number, port: number, setUp: string): Promise<SourceServer> {
+    const server = new SourceServer(
+      await findBinaries(dirname(findProgram("initdb"))),
       await Deno.makeTempDir({ prefix: "pgraft-adopt-" }),
       network,
       `${network}.${last}`,
@@ -44,9 +50,8 @@ export class PlainServer implements AsyncDisposable {
     for (const [name, text] of Object.entries({ sh: STEP_SHELL, ssh: LOCAL_SSH, pgraft })) {
       await Deno.writeTextFile(join(root, "bin", name), `${text}\n`, { mode: 0o755 });
     }
-    await server.run(`chmod 755 .; install -d -o postgres pg
-runuser -u postgres -- initdb -N -A trust -E UTF8 --locale=C.UTF-8 pg/data
-cd pg/data
+    await server.initdb("--encoding=UTF8", "--locale=C.UTF-8");
+    await server.run(`cd pg/data
 printf '%s\\n' "listen_addresses = '${host}'" 'port = ${port}' >>postgresql.conf
 echo "unix_socket_directories = '/var/run/postgresql'" >>postgresql.conf
 echo 'host all postgres 127.0.0.0/8 trust' >>pg_hba.conf
@@ -57,12 +62,15 @@ chown -R postgres ..`);
     return server;
   }
 
+  protected override environment(): Record<string, string> {
+    return { PATH: [join(this.root, "bin"), this.binaries.dir, Deno.env.get("PATH")].join(":"), ROOT: this.root };
+  }
+
   /** Runs a script in the root, checks its exit code, and returns all its output. */
   async run(script: string, code = 0, env: Readonly<Record<string, string>> = {}): Promise<string> {
-    const PATH = [join(this.root, "bin"), this.binDir, Deno.env.get("PATH")].join(":");
     const ended = await tryTool(["/bin/sh", "-ec", `exec 2>&1\n${script}`], {
       cwd: this.root,
-      env: { PATH, ROOT: this.root, ...env },
+      env: { ...this.environment(), ...env },
     });
     assertEquals(ended.code, code, `${script}\n${ended.stdout}${await this.#logs()}`);
     return ended.stdout.trim();
@@ -70,10 +78,6 @@ chown -R postgres ..`);
 
   async #logs(): Promise<string> {
     return (await tryTool(["/bin/sh", "-c", "tail -n 25 node*/pgraft.log"], { cwd: this.root })).stdout;
-  }
-
-  control(words: string): Promise<string> {
-    return this.run(`cd pg; runuser -u postgres -- pg_ctl -D data -l server.log ${words}`);
   }
 
   query(sql: string, host = this.host): Promise<string> {
@@ -131,13 +135,6 @@ chown -R postgres ..`);
       count,
     );
     return host;
-  }
-
-  async [Symbol.asyncDispose](): Promise<void> {
-    await until(async () => {
-      this.kill();
-      return await Deno.remove(this.root, { recursive: true }).then(() => true);
-    }, { what: "the servers' directory is removed" });
   }
 }
 
