@@ -4,6 +4,7 @@
  *
  * @module
  */
+import { print } from "../kits/base/print.ts";
 import { type FuzzFailure, runInputs } from "./run.ts";
 import { TARGETS } from "./targets.ts";
 
@@ -26,10 +27,7 @@ export type AttackEvent =
   };
 
 function tell(news: AttackEvent): void {
-  const line = new TextEncoder().encode(`${JSON.stringify(news)}\n`);
-  for (let at = 0; at < line.length;) {
-    at += Deno.stdout.writeSync(line.subarray(at));
-  }
+  print(JSON.stringify(news));
 }
 
 async function attack({ target: name, seed, inputs, minutes }: AttackOptions): Promise<void> {

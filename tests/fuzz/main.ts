@@ -9,6 +9,7 @@
  */
 import { parseArgs } from "@std/cli/parse-args";
 import { randomBelow, systemRandom } from "../../base/mod.ts";
+import { print } from "../kits/base/print.ts";
 import { ArgumentsError, parseIntegerOption } from "../sim/raft/mod.ts";
 import type { AttackEvent, AttackOptions } from "./attack.ts";
 import { BATCH } from "./run.ts";
@@ -28,10 +29,6 @@ const HEAP_MB = 512;
 const MAX_PRINTED_CHARS = 2000;
 
 type End = Extract<AttackEvent, { kind: "end" }>;
-
-function print(line: string): void {
-  Deno.stdout.writeSync(new TextEncoder().encode(`${line}\n`));
-}
 
 /** Fuzzes a target in a child process. Returns its final event, or a failure if the child crashes or hangs. */
 async function run(options: AttackOptions): Promise<End> {

@@ -189,7 +189,7 @@ for (const [release, major] of Object.entries(MAJORS) as [DebianRelease, number]
           const since = ledger.rows().length;
           await adopt();
           await assertNothingLost(ledger, first);
-          await reportPause(ledger, since);
+          reportPause(ledger, since);
           assertOnlyListedDiffer(before, await query(first, SETTINGS_SQL), dryRun);
           assertEquals(await sh(first, `systemctl is-enabled ${unit} pgraft`), "masked\nenabled");
           await sh(first, guide("docs/start/adopt.md#undo"));
@@ -246,7 +246,7 @@ for (const [release, major] of Object.entries(MAJORS) as [DebianRelease, number]
           await sh(third, guide("docs/start/adopt.md#stop").replaceAll("17", String(major)));
           await cutOver;
           await assertNothingLost(ledger, second);
-          await reportPause(ledger, since);
+          reportPause(ledger, since);
           assertEquals(await inodes(), copied);
           for (const machine of [first, second]) {
             await sh(

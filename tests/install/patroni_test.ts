@@ -1,5 +1,5 @@
 import { assert, assertEquals, assertMatch, assertNotEquals } from "@std/assert";
-import { writeAll } from "../../base/mod.ts";
+import { print } from "../kits/base/print.ts";
 import { containerTest, type TestContainer } from "../kits/containers/mod.ts";
 import { docBlock } from "../kits/docs/mod.ts";
 import { until } from "../kits/nodes/mod.ts";
@@ -117,7 +117,7 @@ const DEBIAN_STEPS: Steps = {
       endMs
     );
     const gapMs = Math.max(...times.map((ms, at) => ms - (times[at - 1] ?? ms)));
-    await writeAll(Deno.stdout, `Writes stood still for ${Math.round(gapMs)} ms\n`);
+    print(`Writes stood still for ${Math.round(gapMs)} ms`);
   },
   "a rebooted primary starts pgraft and not Patroni, and an adopted standby takes over": async (site) => {
     const primary = await untilOnePrimary(site.machines);

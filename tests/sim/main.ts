@@ -5,6 +5,7 @@
  *
  * @module
  */
+import { print } from "../kits/base/print.ts";
 import { runArchiveSimulator } from "./archive/mod.ts";
 import { runPgSimulator } from "./pg/mod.ts";
 import { runPlanted } from "./mutations/mod.ts";
@@ -26,8 +27,7 @@ const SIMULATORS = [
 async function runAll(): Promise<number> {
   let code = Math.max(await runPgSimulator(["--scenarios"]), await runPgSimulator(["--upgrades", "--scenarios"]));
   for (const { name, run, seeds } of SIMULATORS) {
-    const line = `${name}: ${seeds} seeds\n`;
-    await Deno.stdout.write(new TextEncoder().encode(line));
+    print(`${name}: ${seeds} seeds`);
     code = Math.max(code, await run(["--from=1", `--seeds=${seeds}`]));
   }
   return Math.max(code, runSearch(["small"]));

@@ -4,10 +4,11 @@
  * @module
  */
 import { bundleProgram } from "../../../deploy/packaging/bundle.ts";
+import { printText } from "../../kits/base/print.ts";
 import { BUNDLE_VARIABLE } from "../../kits/nodes/mod.ts";
 import { hasProgram } from "../../kits/programs.ts";
 import { runProgram } from "../../tools/programs.ts";
-import { printToTerminal, runBenchmark } from "../measure/terminal.ts";
+import { runBenchmark } from "../measure/interrupt.ts";
 import { measureRequests } from "./requests.ts";
 
 const USAGE = "Usage: deno task bench backup   (needs minio, and takes over five minutes)\n";
@@ -26,7 +27,7 @@ async function runOnBundle(): Promise<void> {
 async function main(interrupted: Promise<never>): Promise<void> {
   if (Deno.args.length > 0 || !hasProgram("minio")) {
     Deno.exitCode = Deno.args.includes("--help") ? 0 : 2;
-    return await printToTerminal(USAGE);
+    return printText(USAGE);
   }
   if (Deno.env.has(BUNDLE_VARIABLE)) await measureRequests(interrupted);
   else await runOnBundle();

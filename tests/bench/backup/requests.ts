@@ -1,8 +1,8 @@
 import { pause, systemClock } from "../../../base/mod.ts";
+import { print, printText } from "../../kits/base/print.ts";
 import { runBackupCtl, untilBackups } from "../../kits/postgres/backup_kit.ts";
 import { startLedger, startPgCluster } from "../../kits/postgres/mod.ts";
 import { bucketFlags, startS3Server } from "../../kits/s3/mod.ts";
-import { printToTerminal } from "../measure/terminal.ts";
 
 /** Longer than `checkpoint_timeout`. */
 const LOAD_SECONDS = 310;
@@ -29,7 +29,7 @@ export async function measureRequests(interrupted: Promise<never>): Promise<void
     const dollars = DAYS * timesADay * counts.reduce((sum, { count, price }) => sum + count * price, 0);
     total += dollars;
     const text = counts.map(({ kind, count }) => `${count} ${kind}`).join(", ");
-    await printToTerminal(`${what.padEnd(20)}${text.padEnd(44)}$${dollars.toFixed(3)} a month\n`);
+    print(`${what.padEnd(20)}${text.padEnd(44)}$${dollars.toFixed(3)} a month`);
   };
   const untilAudited = (): Promise<unknown> => {
     const nowMs = Date.now();
@@ -49,7 +49,7 @@ export async function measureRequests(interrupted: Promise<never>): Promise<void
   // Each audit lists every folder, and each test lists them three times and reads every object.
   const folders = RETAINED.objects / 1000 + RETAINED.backups;
   const added = DAYS * (folders * (24 + 3 / 7) * DOLLARS.LIST + RETAINED.objects / 7 * DOLLARS.GET);
-  await printToTerminal(
+  printText(
     `Total: $${total.toFixed(2)} a month, or a calculated $${
       (total + added).toFixed(2)
     } with 21 days retained. The bar is $4.\n\n`,

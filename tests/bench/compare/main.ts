@@ -6,9 +6,10 @@
  */
 import { parseArgs } from "@std/cli/parse-args";
 import { messageOf } from "../../../base/mod.ts";
+import { print, printText } from "../../kits/base/print.ts";
 import { startProcess } from "../../kits/nodes/mod.ts";
 import { formatFigure, median, quantile, tableHead, tableRow } from "../measure/figures.ts";
-import { printToTerminal, runBenchmark } from "../measure/terminal.ts";
+import { runBenchmark } from "../measure/interrupt.ts";
 import { type Contender, CONTENDERS } from "./contenders.ts";
 import { COMPARED_FAULTS, type ComparedCluster, measureComparedRound, type RoundResult } from "./round.ts";
 
@@ -34,10 +35,10 @@ async function firstLine(...args: string[]): Promise<string | null> {
 async function startIfInstalled({ name, programs, start }: Contender, binDir: string): Promise<ComparedCluster | null> {
   const versions = await Promise.all(programs.map((words) => firstLine(...words, "--version")));
   if (versions.includes(null)) {
-    await printToTerminal(`${name}: left out, install ${programs.join(" and ")}\n`);
+    print(`${name}: left out, install ${programs.join(" and ")}`);
     return null;
   }
-  await printToTerminal(`${name}: ${versions.join(", ")}\n`);
+  print(`${name}: ${versions.join(", ")}`);
   return await start(binDir);
 }
 
@@ -48,12 +49,12 @@ async function measureRounds(name: string, cluster: ComparedCluster, rounds: num
       for (let round = 0; round < rounds; round++) {
         const result = await measureComparedRound(cluster, fault);
         samples.push({ ...result, name, fault, load: Deno.loadavg()[0] ?? NaN });
-        await printToTerminal(`  ${fault}: ${formatFigure(result.gapMs / 1000, 2)} s\n`);
+        print(`  ${fault}: ${formatFigure(result.gapMs / 1000, 2)} s`);
       }
     }
   } catch (error) {
     Deno.exitCode = 1;
-    await printToTerminal(`  failed: ${messageOf(error)}\n`);
+    print(`  failed: ${messageOf(error)}`);
   }
 }
 
@@ -89,7 +90,7 @@ async function compare(interrupted: Promise<never>): Promise<void> {
   }
   const binDir = flags["bin-dir"] ?? await firstLine("pg_config", "--bindir");
   if (binDir === null) throw new Error("pg_config is missing: give --bin-dir");
-  await printToTerminal(`${await firstLine(`${binDir}/postgres`, "--version")}\n`);
+  print(`${await firstLine(`${binDir}/postgres`, "--version")}`);
   const samples: Sample[] = [];
   try {
     for (const contender of CONTENDERS.filter(({ name }) => names.includes(name))) {
@@ -102,7 +103,7 @@ async function compare(interrupted: Promise<never>): Promise<void> {
       await Promise.race([measureRounds(contender.name, cluster, rounds, samples), interrupted]);
     }
   } finally {
-    await printToTerminal(formatSamples(samples));
+    printText(formatSamples(samples));
   }
 }
 

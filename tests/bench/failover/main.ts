@@ -7,6 +7,7 @@
  */
 import { parseArgs } from "@std/cli";
 import type { HistoryRecordJson } from "../../../server/ha/schemas.ts";
+import { printText } from "../../kits/base/print.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import {
   checkLedger,
@@ -18,7 +19,7 @@ import {
 } from "../../kits/postgres/mod.ts";
 import { type FigureColumn, formatFigure, median, quantile, tableHead, tableRow } from "../measure/figures.ts";
 import { comparePgbench } from "../measure/pgbench.ts";
-import { printToTerminal, runBenchmark } from "../measure/terminal.ts";
+import { runBenchmark } from "../measure/interrupt.ts";
 import { longestWriteGap } from "../measure/write_probe.ts";
 import { FAILURE_CLASSES, type FailureClass, type FailureRound, wantedLeader } from "./classes.ts";
 import { measureFloor } from "./floor.ts";
@@ -193,7 +194,7 @@ async function runClass(
   const { lost } = await checkLedger(cluster, ledger);
   const gapsMs = measured.map(({ gapMs }) => gapMs);
   const phases = measured.flatMap((one) => one.phases ?? []);
-  await printToTerminal(tableRow(COLUMNS, [
+  printText(tableRow(COLUMNS, [
     failure.name,
     placement,
     String(measured.length),
@@ -213,7 +214,7 @@ async function runClass(
   }
   const middle = measured.toSorted((a, b) => a.gapMs - b.gapMs)[rounds >> 1];
   if (trace && middle) {
-    await printToTerminal(drawTrace(middle.trace, middle.gapMs));
+    printText(drawTrace(middle.trace, middle.gapMs));
   }
   return { name: failure.name, placement, gapMs: median(gapsMs) };
 }
@@ -289,15 +290,15 @@ function floorText(floorMs: readonly number[], results: readonly ClassResult[]):
 }
 
 async function measureAll(options: Options, interrupted: Promise<never>): Promise<void> {
-  await printToTerminal(tableHead(COLUMNS));
+  printText(tableHead(COLUMNS));
   const byHand = async (): Promise<number[]> =>
     options.floor ? await measureFloor(Math.ceil(options.rounds / 2), options.dir) : [];
   const before = await byHand();
   const results = await measureSize(3, options, interrupted);
   const floorMs = [...before, ...await byHand()];
   await measureSize(2, options, interrupted);
-  if (options.floor) await printToTerminal(floorText(floorMs, results));
-  await printToTerminal(
+  if (options.floor) printText(floorText(floorMs, results));
+  printText(
     "\nMilliseconds; the phases are medians. Detect runs from the fault, client from the opening to the" +
       "\nfirst acknowledged row; broken counts rows whose writing was not acknowledged. Of the classes" +
       "\nswitchover and agent the gap is the longest time between two acknowledged rows. The way is how writes came" +
@@ -307,7 +308,7 @@ async function measureAll(options: Options, interrupted: Promise<never>): Promis
 
 async function main(interrupted: Promise<never>): Promise<void> {
   const options = readOptions(Deno.args);
-  if (options === null) return await printToTerminal(USAGE);
+  if (options === null) return printText(USAGE);
   if (options.pgbench) return await comparePgbench(options, interrupted);
   await measureAll(options, interrupted);
 }

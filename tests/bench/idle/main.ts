@@ -8,10 +8,11 @@ import { parseArgs } from "@std/cli";
 import { join } from "node:path";
 import { buildBundle } from "../../../deploy/packaging/bundle.ts";
 import { stagingFolder } from "../../../deploy/packaging/tools.ts";
+import { print, printText } from "../../kits/base/print.ts";
 import { type ClusterNode, startCluster } from "../../kits/nodes/mod.ts";
 import { startPgCluster } from "../../kits/postgres/mod.ts";
 import { type FigureColumn, formatFigure, tableHead, tableRow } from "../measure/figures.ts";
-import { printToTerminal, runBenchmark } from "../measure/terminal.ts";
+import { runBenchmark } from "../measure/interrupt.ts";
 import { readUsage, sumCpuSeconds } from "../measure/usage.ts";
 
 const USAGE = `Usage: deno task bench idle [options]
@@ -58,7 +59,7 @@ async function main(interrupted: Promise<never>): Promise<void> {
     alias: { help: "h" },
     default: { seconds: "60", settle: "60" },
   });
-  if (given.help) return await printToTerminal(USAGE);
+  if (given.help) return printText(USAGE);
   await using stack = new AsyncDisposableStack();
   const { path } = stack.use(await stagingFolder());
   if (given.command === undefined) await buildBundle(path);
@@ -75,8 +76,8 @@ async function main(interrupted: Promise<never>): Promise<void> {
   const rows = cluster.nodes.map(async (node) =>
     tableRow(COLUMNS, [node === leader ? "leader" : "follower", ...await watch(node, Number(given.seconds))])
   );
-  await printToTerminal([tableHead(COLUMNS), ...await Promise.race([interrupted, Promise.all(rows)])].join(""));
-  await printToTerminal("bars: 1.2% and 115 MB of RSS; goals: 0.5% and 80 MB\n");
+  printText([tableHead(COLUMNS), ...await Promise.race([interrupted, Promise.all(rows)])].join(""));
+  print("bars: 1.2% and 115 MB of RSS; goals: 0.5% and 80 MB");
 }
 
 if (import.meta.main) await runBenchmark(main);

@@ -1,7 +1,7 @@
+import { printText } from "../../kits/base/print.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { type PgCluster, startPgCluster } from "../../kits/postgres/mod.ts";
 import { formatFigure, median, quantile } from "./figures.ts";
-import { printToTerminal } from "./terminal.ts";
 import { readUsage, sumCpuSeconds } from "./usage.ts";
 
 /** Options for {@linkcode comparePgbench}. */
@@ -81,14 +81,14 @@ async function compare(cluster: PgCluster, options: PgbenchOptions): Promise<voi
     measured.push({ before, withoutOne, without, after });
     before = after;
   }
-  await tell(measured, options, median(cores));
+  tell(measured, options, median(cores));
 }
 
-async function tell(measured: readonly Round[], { rounds, seconds }: PgbenchOptions, cores: number): Promise<void> {
+function tell(measured: readonly Round[], { rounds, seconds }: PgbenchOptions, cores: number): void {
   const ratiosTo = (of: (round: Round) => number): number[] =>
     measured.map((round) => (round.before + round.after) / 2 / of(round));
   const tps = (of: (round: Round) => number): string => formatFigure(median(measured.map(of)));
-  await printToTerminal(
+  printText(
     `pgbench, TPC-B, scale ${SCALE}, ${CLIENTS} clients, ${rounds} rounds, ${seconds} s each\n` +
       `with all three agents     ${tps(({ before }) => before)} tps; they use ${
         formatFigure(cores, 3)

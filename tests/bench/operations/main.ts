@@ -9,6 +9,7 @@ import { join } from "node:path";
 import { forEachInParallel, numbersBetween, sendSignal } from "../../../base/mod.ts";
 import { buildBundle } from "../../../deploy/packaging/bundle.ts";
 import { stagingFolder } from "../../../deploy/packaging/tools.ts";
+import { print, printText } from "../../kits/base/print.ts";
 import { startProcess } from "../../kits/nodes/mod.ts";
 import {
   type Ledger,
@@ -20,7 +21,7 @@ import {
 import { findProgram, runTool } from "../../kits/programs.ts";
 import { TRACE_FLAGS } from "../failover/trace.ts";
 import { type FigureColumn, formatFigure, median, tableHead, tableRow } from "../measure/figures.ts";
-import { printToTerminal, runBenchmark } from "../measure/terminal.ts";
+import { runBenchmark } from "../measure/interrupt.ts";
 import { readUsage } from "../measure/usage.ts";
 import { longestWriteGap } from "../measure/write_probe.ts";
 import { ByHand } from "./by_hand.ts";
@@ -254,17 +255,17 @@ async function switchOverInCrowd(pgraft: ByPgraft, sessions: number): Promise<Sp
     Math.max(...rows.filter(({ endMs }) => endMs >= startMs).map(({ sentMs, endMs }) => endMs - sentMs))
   );
   const failed = ledger.rows().filter(({ outcome }) => outcome !== "acknowledged");
-  if (failed.length > 0) await printToTerminal(`${failed.length} statements failed: ${failed[0]?.why}\n`);
+  if (failed.length > 0) print(`${failed.length} statements failed: ${failed[0]?.why}`);
   await requireRows(pgraft, ledger);
   const ended: string[] = [];
   await forEachInParallel(idle, 8, async (session) => {
     const answer = await session.query("show work_mem", LONG_MS).catch((error) => void ended.push(error.message));
     if (answer) assertEquals(answer.rows, [["5MB"]]);
   });
-  await printToTerminal(
-    `With ${sessions} idle sessions, the command took ${formatFigure(ms)} ms, and ${ended.length} ended\n`,
+  print(
+    `With ${sessions} idle sessions, the command took ${formatFigure(ms)} ms, and ${ended.length} ended`,
   );
-  for (const why of new Set(ended)) await printToTerminal(`  ${why}\n`);
+  for (const why of new Set(ended)) print(`  ${why}`);
   return { startMs: startMs + ms - median(pauses), ms: median(pauses) };
 }
 
@@ -312,33 +313,33 @@ async function measure(
   only: readonly string[],
   options: Options,
 ): Promise<void> {
-  const add = async (name: string, { startMs, ms }: Span, isFloor: boolean): Promise<void> => {
+  const add = (name: string, { startMs, ms }: Span, isFloor: boolean): void => {
     const rounds = results.get(name) ?? { pgraft: [], floorMs: [] };
     results.set(name, rounds);
     if (isFloor) rounds.floorMs.push(ms);
     else rounds.pgraft.push({ ms, trace: pgraft?.trace(startMs, ms) ?? "" });
-    await printToTerminal(`${name}${isFloor ? ", the floor" : ""}: ${formatFigure(ms)} ms\n`);
+    print(`${name}${isFloor ? ", the floor" : ""}: ${formatFigure(ms)} ms`);
   };
   const contenders = [pgraft, byHand].filter((one) => one !== undefined);
   for (const contender of contenders) await fill(contender, options).then(() => checkpointAll(contender, options));
-  if (pgraft && only.includes("idle")) await printToTerminal(await measureIdle(pgraft));
+  if (pgraft && only.includes("idle")) printText(await measureIdle(pgraft));
   for (const round of numbersBetween(0, options.rounds)) {
     const names = only.filter((name) => name !== "clone" || round < options.clones);
     for (const operation of names.flatMap((name) => OPERATIONS[name] ?? [])) {
       for (const contender of contenders) {
         const spans = await operation(contender, options);
-        for (const [name, span] of Object.entries(spans)) await add(name, span, contender === byHand);
+        for (const [name, span] of Object.entries(spans)) add(name, span, contender === byHand);
         await contender.settle();
       }
     }
     if (byHand && only.includes("power") && options.members > 1) {
       await using _load = await prepare(byHand, options);
       await byHand.killAll();
-      await add(POWER_OF_ALL, await time(() => byHand.powerOnAll()), true);
+      add(POWER_OF_ALL, await time(() => byHand.powerOnAll()), true);
     }
     if (!pgraft || !only.includes("crowd")) continue;
     for (const sessions of [options.sessions, 0]) {
-      await add("crowd", await switchOverInCrowd(pgraft, sessions), sessions === 0);
+      add("crowd", await switchOverInCrowd(pgraft, sessions), sessions === 0);
     }
   }
   results.get(POWER_OF_ALL)?.pgraft.push(...results.get("power")?.pgraft.map(({ ms }) => ({ ms, trace: "" })) ?? []);
@@ -350,7 +351,7 @@ async function main(interrupted: Promise<never>): Promise<void> {
     string: ["only", "dir", ...Object.keys(DEFAULTS)],
     alias: { help: "h" },
   });
-  if (given.help) return await printToTerminal(USAGE);
+  if (given.help) return printText(USAGE);
   const options = { ...DEFAULTS };
   for (const name of Object.keys(DEFAULTS) as (keyof Options)[]) options[name] = Number(given[name] ?? DEFAULTS[name]);
   const only = given.only?.split(",") ?? Object.keys(OPERATIONS);
@@ -376,7 +377,7 @@ async function main(interrupted: Promise<never>): Promise<void> {
     await using byHand = await ByHand.start(setup);
     await Promise.race([interrupted, measure(results, { byHand }, only, options)]);
   }
-  await printToTerminal(formatResults(results));
+  printText(formatResults(results));
 }
 
 if (import.meta.main) await runBenchmark(main);

@@ -9,11 +9,11 @@ import { present } from "../../../base/mod.ts";
 import type { LabSession } from "../../../cli/lab/session.ts";
 import { StopListener } from "../../../cli/lab/stop_listener.ts";
 import type { HistoryRecordJson } from "../../../server/ha/schemas.ts";
+import { print, say } from "../../kits/base/print.ts";
 import { RUN_PGRAFT } from "../../kits/nodes/mod.ts";
 import { isolateStand, printStandEvidence, runStandLine } from "../../stand/run.ts";
 import { EXPECT_TIMEOUT_MS, Stand } from "../../stand/stand.ts";
 import { parseStandLayout, STAND_PORTS } from "../../stand/system.ts";
-import { printToTerminal } from "../measure/terminal.ts";
 import { measureWrites } from "./stand_writer.ts";
 
 interface Fault {
@@ -45,10 +45,6 @@ The primary is the Raft leader in odd rounds, and a standby in even rounds. The 
 failover or terminates an idle session, or if an acknowledged row is lost.`;
 const LOG_LINES = 40;
 const BUSY_QUERY = "do $$ begin loop end loop; end $$";
-
-function say(line: string): Promise<void> {
-  return printToTerminal(`${line}\n`);
-}
 
 async function run(stand: Stand, ...lines: readonly string[]): Promise<void> {
   for (const line of lines) await runStandLine(stand, line);
@@ -97,7 +93,7 @@ async function measure(stand: Stand, name: string, rounds: number): Promise<void
     const leader = stand.named([round % 2 === 1 ? "primary" : "standby1"])[0]?.id;
     if (leader !== stand.roles?.leader_id) await run(stand, `ctl raft transfer ${leader}`, "expect healthy");
     const result = await (fault.isTransient ? measurePause(stand, fault) : measureFailover(stand, fault));
-    await say(`${name} ${round}: ${result}; load ${Deno.loadavg()[0]?.toFixed(1)}`);
+    print(`${name} ${round}: ${result}; load ${Deno.loadavg()[0]?.toFixed(1)}`);
     await run(stand, "heal", "expect healthy");
   }
 }
@@ -111,7 +107,7 @@ async function main(): Promise<number> {
   const names = args._.length > 0 ? args._.map(String) : Object.keys(FAULTS);
   const rounds = Number(args.rounds);
   if (args.help || !(rounds >= 1) || !names.every((name) => Object.hasOwn(FAULTS, name))) {
-    await say(USAGE);
+    print(USAGE);
     return args.help ? 0 : 2;
   }
   await isolateStand({ major: null, say });

@@ -5,7 +5,7 @@
  * @module
  */
 import { invariant, type Random, randomBelow, seededRandom } from "../../../base/mod.ts";
-import { printToTerminal } from "../measure/terminal.ts";
+import { printText } from "../../kits/base/print.ts";
 import type { HttpLoadOptions } from "./load.ts";
 
 export const KEYS = 10_000;
@@ -159,5 +159,5 @@ async function run(options: HttpLoadOptions): Promise<string> {
 }
 
 if (import.meta.main) {
-  await printToTerminal(await run(JSON.parse(Deno.args[0] ?? "")));
+  printText(await run(JSON.parse(Deno.args[0] ?? "")));
 }

@@ -7,10 +7,11 @@
  * @module
  */
 import { parseArgs } from "@std/cli";
+import { print, printText } from "../../kits/base/print.ts";
 import { startCluster } from "../../kits/nodes/mod.ts";
 import { startEtcd } from "../measure/etcd.ts";
 import { type FigureColumn, formatFigure, median, tableHead, tableRow } from "../measure/figures.ts";
-import { printToTerminal, runBenchmark } from "../measure/terminal.ts";
+import { runBenchmark } from "../measure/interrupt.ts";
 import { readUsage, sumCpuSeconds, type Usage } from "../measure/usage.ts";
 import { isOnPath, type LoadFigures, type LoadKind, type LoadProgram, type LoadSystem, runLoad } from "./load.ts";
 import { KEYS } from "./load_client.ts";
@@ -114,7 +115,7 @@ async function startOurs(options: Options, dir: string): Promise<BenchCluster> {
     api: async (role) => {
       const now = await cluster.leader();
       if (now !== leader) {
-        await printToTerminal(`The leader changed to node ${now.id}\n`);
+        print(`The leader changed to node ${now.id}`);
       }
       const follower = cluster.nodes.find((node) => node !== now) ?? now;
       return role === "leader" ? now.api : follower.api;
@@ -253,20 +254,20 @@ function ratioRow(ours: Summary, theirs: Summary): string {
 
 async function measureAll(subjects: readonly BenchCluster[], program: LoadProgram, options: Options): Promise<void> {
   await fill(subjects, program, options);
-  await printToTerminal(tableHead(COLUMNS));
+  printText(tableHead(COLUMNS));
   for (const load of options.loads) {
     for (const connections of options.connections) {
       const summaries = (await measureLoad(...[subjects, program, options, load, connections] as const)).map(summarise);
       for (const [at, one] of summaries.entries()) {
         const label = at === 0 ? [load, String(connections)] : ["", ""];
-        await printToTerminal(summaryRow(subjects[at]?.name ?? "", one, label));
+        printText(summaryRow(subjects[at]?.name ?? "", one, label));
       }
       const [ours, theirs] = summaries;
-      if (ours && theirs) await printToTerminal(ratioRow(ours, theirs));
+      if (ours && theirs) printText(ratioRow(ours, theirs));
     }
   }
   for (const { name, pids } of subjects) {
-    await printToTerminal(memoryLine(name, await readUsage(pids)));
+    printText(memoryLine(name, await readUsage(pids)));
   }
 }
 
@@ -277,7 +278,7 @@ function memoryLine(name: string, usages: readonly Usage[]): string {
 
 async function main(interrupted: Promise<never>): Promise<void> {
   const options = readOptions(Deno.args);
-  if (options === null) return await printToTerminal(USAGE);
+  if (options === null) return printText(USAGE);
   await using stack = new AsyncDisposableStack();
   const dir = await Deno.makeTempDir({ dir: options.dir, prefix: ".bench-" });
   // Nodes that root starts run as PostgreSQL's user.
@@ -285,8 +286,8 @@ async function main(interrupted: Promise<never>): Promise<void> {
   stack.defer(() => Deno.remove(dir, { recursive: true }));
   const subjects = await startSubjects(options, dir, stack);
   const program = isOnPath("wrk") ? "wrk" : "deno";
-  await printToTerminal(
-    `${options.rounds} rounds of ${options.seconds} s; load by ${program}; ` + `medians, of the maximum the largest\n`,
+  print(
+    `${options.rounds} rounds of ${options.seconds} s; load by ${program}; ` + `medians, of the maximum the largest`,
   );
   await Promise.race([interrupted, measureAll(subjects, program, options)]);
 }

@@ -1,3 +1,4 @@
+import { printText } from "../../kits/base/print.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import {
   checkLedger,
@@ -8,7 +9,6 @@ import {
   startLedger,
 } from "../../kits/postgres/mod.ts";
 import { type FigureColumn, formatFigure, median, quantile, tableHead, tableRow } from "../measure/figures.ts";
-import { printToTerminal } from "../measure/terminal.ts";
 
 /** Options for {@linkcode measureFailover}. */
 export interface FailoverOptions {
@@ -82,7 +82,7 @@ const HAPPENINGS: readonly Happening[] = [
  */
 export async function measureFailover(cluster: PgCluster, options: FailoverOptions): Promise<void> {
   const { rounds, writers } = options;
-  await printToTerminal(tableHead(COLUMNS));
+  printText(tableHead(COLUMNS));
   await using ledger = startLedger({
     ...SHORT_TIMEOUTS,
     hosts: cluster.routers(),
@@ -98,7 +98,7 @@ export async function measureFailover(cluster: PgCluster, options: FailoverOptio
     }
     const lastMs = all.map((took) => Math.max(...took));
     const verdict = median(lastMs) <= BAR_MS ? "reached" : "missed";
-    await printToTerminal(tableRow(COLUMNS, [
+    printText(tableRow(COLUMNS, [
       happening.name,
       `${rounds}`,
       formatFigure(median(all.map((took) => Math.min(...took)))),
@@ -110,7 +110,7 @@ export async function measureFailover(cluster: PgCluster, options: FailoverOptio
   }
   await ledger.stop();
   const { lost, twice } = await checkLedger(cluster, ledger);
-  await printToTerminal(
+  printText(
     `\nMilliseconds until the first, half and the last of ${writers} clients had a row acknowledged that it sent after\n` +
       `the fault; medians of the rounds. The bar is ${BAR_MS} ms for the last. ${lost.length} rows lost, ${twice.length} twice.\n`,
   );

@@ -6,8 +6,8 @@
  */
 import { type ClusterState, EMPTY_STATE, NO_TAGS } from "../../../pg/cluster/mod.ts";
 import type { Observations } from "../../../pg/policy/mod.ts";
+import { print } from "../../kits/base/print.ts";
 import { startTestRouter } from "../../kits/server/router/router_kit.ts";
-import { printToTerminal } from "../measure/terminal.ts";
 
 const HOST = "127.0.0.1";
 const WINNER = { id: 1, incarnation: 1 };
@@ -83,5 +83,5 @@ if (import.meta.main) {
     confirm: () => Promise.resolve(),
     syncWaiters: () => Promise.resolve([]),
   });
-  await printToTerminal(`${router.ports.read_write}\n`);
+  print(`${router.ports.read_write}`);
 }

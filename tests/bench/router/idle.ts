@@ -1,7 +1,7 @@
 import { join } from "node:path";
+import { printText } from "../../kits/base/print.ts";
 import { startProcess, until } from "../../kits/nodes/mod.ts";
 import { formatFigure } from "../measure/figures.ts";
-import { printToTerminal } from "../measure/terminal.ts";
 import { readUsage } from "../measure/usage.ts";
 
 const HOST = "127.0.0.1";
@@ -45,7 +45,7 @@ export async function measureIdle(count: number): Promise<void> {
     const [after] = await readUsage([host.pid]);
     const bytes = ((full?.residentBytes ?? NaN) - (before?.residentBytes ?? NaN)) / (count - BATCH);
     const cores = ((after?.cpuSeconds ?? NaN) - (full?.cpuSeconds ?? NaN)) / CPU_SECONDS;
-    await printToTerminal(
+    printText(
       `${count} idle sessions held\n` +
         `memory of one  ${formatFigure(bytes / KB, 1)} KB (bar ${BAR_BYTES / KB} KB): ${
           bytes <= BAR_BYTES ? "reached" : "missed"

@@ -7,10 +7,11 @@
  */
 import { parseArgs } from "@std/cli";
 import { pause, systemClock } from "../../../base/mod.ts";
+import { print, printText } from "../../kits/base/print.ts";
 import { type PgCluster, startPgCluster } from "../../kits/postgres/mod.ts";
 import { switchOverAndSettle } from "../../kits/postgres/session_kit.ts";
 import { type FigureColumn, formatFigure, median, quantile, tableHead, tableRow } from "../measure/figures.ts";
-import { printToTerminal, runBenchmark } from "../measure/terminal.ts";
+import { runBenchmark } from "../measure/interrupt.ts";
 import { readUsage, sumCpuSeconds } from "../measure/usage.ts";
 import { measureFailover } from "./failover.ts";
 import { measureIdle } from "./idle.ts";
@@ -163,7 +164,7 @@ async function measurePoint(
   for (const [way, all] of results) {
     const of = (name: string): number => median(all.map(({ tps }, at) => tps / (tpsOf(name)[at] ?? NaN)));
     const middle = (key: keyof Measured): number => median(all.map((one) => one[key]));
-    await printToTerminal(tableRow(COLUMNS, [
+    printText(tableRow(COLUMNS, [
       script,
       `${clients}`,
       way.name,
@@ -199,7 +200,7 @@ async function measureConnecting(
     }
   }
   const parts = [...results].map(([{ name }, tookMs]) => `${name} ${formatFigure(median(tookMs), 3)}`);
-  await printToTerminal(`\nms until a new connection stands: ${parts.join(", ")}\n`);
+  print(`\nms until a new connection stands: ${parts.join(", ")}`);
 }
 
 async function measure(cluster: PgCluster, options: Options, interrupted: Promise<never>): Promise<void> {
@@ -217,7 +218,7 @@ async function measure(cluster: PgCluster, options: Options, interrupted: Promis
     ...proxies,
   ];
   await pgbench(primary.port, ["-i", "-q", "-s", `${SCALE}`], directory);
-  await printToTerminal(tableHead(COLUMNS));
+  printText(tableHead(COLUMNS));
   for (const script of options.scripts) {
     for (const clients of options.clients) {
       const point = measurePoint(
@@ -231,7 +232,7 @@ async function measure(cluster: PgCluster, options: Options, interrupted: Promis
     }
   }
   await measureConnecting(ways, options, directory);
-  await printToTerminal(
+  printText(
     `\nMedians of ${options.rounds} runs of ${options.seconds} s; ratios are medians of the rounds' own. CPU is that of` +
       `\nthe process in between: of the router the whole agent's. The bar is ${BAR} of HAProxy, the goal ${GOAL}.\n`,
   );
@@ -258,13 +259,13 @@ async function measureSwitchovers(cluster: PgCluster, { rounds }: Options): Prom
     const tps = TPS.exec(await running)?.[1];
     pausesMs.push(await longestPauseMs(root));
     const [record] = await cluster.history();
-    await printToTerminal(
+    printText(
       `pause ${formatFigure(pausesMs.at(-1) ?? NaN)} ms at ${
         formatFigure(Number(tps))
       } tps; the cluster's own gap ${record?.gap_ms} ms\n`,
     );
   }
-  await printToTerminal(`median ${formatFigure(median(pausesMs))} ms; the bar is 400, the goal 200\n`);
+  print(`median ${formatFigure(median(pausesMs))} ms; the bar is 400, the goal 200`);
 }
 
 function readOptions(args: string[]): Options | null {
@@ -298,7 +299,7 @@ function readOptions(args: string[]): Options | null {
 
 async function main(interrupted: Promise<never>): Promise<void> {
   const options = readOptions(Deno.args);
-  if (options === null) return await printToTerminal(USAGE);
+  if (options === null) return printText(USAGE);
   if (options.isIdle) {
     return await Promise.race([interrupted, measureIdle(options.sessions)]);
   }

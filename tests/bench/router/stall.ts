@@ -5,6 +5,7 @@
  */
 import { connect } from "node:net";
 import { pause, systemClock } from "../../../base/mod.ts";
+import { printText } from "../../kits/base/print.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { connectPostgres, type PgCluster, startPgCluster } from "../../kits/postgres/mod.ts";
 import { writersOf } from "../../kits/postgres/router_kit.ts";
@@ -12,7 +13,6 @@ import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 import { openTestSession } from "../../kits/postgres/session_kit.ts";
 import { frontendMessage, startup } from "../../kits/postgres/wire.ts";
 import { type FigureColumn, formatFigure, quantile, tableHead, tableRow } from "../measure/figures.ts";
-import { printToTerminal } from "../measure/terminal.ts";
 
 /** Attacks the router of node 1 once. */
 type Attack = (cluster: PgCluster) => Promise<unknown>;
@@ -78,7 +78,7 @@ function* attacks(): Generator<readonly [name: string, attack: Attack]> {
 
 async function measure(cluster: PgCluster, seconds: number): Promise<void> {
   using bystander = await connectPostgres({ place: writersOf(cluster.node(1)), user: "app" });
-  await printToTerminal(tableHead(COLUMNS));
+  printText(tableHead(COLUMNS));
   for (const [name, attack] of attacks()) {
     const endMs = performance.now() + seconds * 1000;
     const tookMs: number[] = [];
@@ -96,7 +96,7 @@ async function measure(cluster: PgCluster, seconds: number): Promise<void> {
     };
     await Promise.all([watch(), repeat().finally(() => isOver = true)]);
     const figures = [0.5, 0.99, 1].map((share) => formatFigure(quantile(tookMs, share), 1));
-    await printToTerminal(tableRow(COLUMNS, [name, `${times}`, `${tookMs.length}`, ...figures]));
+    printText(tableRow(COLUMNS, [name, `${times}`, `${tookMs.length}`, ...figures]));
   }
 }
 

@@ -5,9 +5,10 @@
  * @module
  */
 import { parseArgs } from "@std/cli";
+import { print, printText } from "../../kits/base/print.ts";
 import { startCluster } from "../../kits/nodes/mod.ts";
 import { type FigureColumn, formatFigure, tableHead, tableRow } from "../measure/figures.ts";
-import { printToTerminal, runBenchmark } from "../measure/terminal.ts";
+import { runBenchmark } from "../measure/interrupt.ts";
 import { prefillStore, type SoakLoad, soakPause, startLoad } from "./load.ts";
 import { readNodes, restartRepeatedly } from "./nodes.ts";
 import { assessSoak, type SoakComparison, type SoakSample, windowsOf } from "./verdict.ts";
@@ -109,7 +110,7 @@ async function soak(options: Options, interrupted: Promise<never>): Promise<Resu
         nodes: await readNodes(cluster, originals),
         latenciesMs,
       });
-      if (!options.json) await progress(slices);
+      if (!options.json) progress(slices);
     }
     isOver = true;
     restarts = await restarting;
@@ -132,13 +133,13 @@ async function failureOf(work: Promise<unknown>): Promise<never> {
 }
 
 /** Prints one progress line per minute. */
-async function progress(slices: readonly SoakSample[]): Promise<void> {
+function progress(slices: readonly SoakSample[]): void {
   const last = slices.at(-1);
   if (!last || last.endSeconds % 60 !== 0) return;
   const nodes = last.nodes.map(({ id, residentBytes, openFiles, logBytes }) =>
     `${id}: ${formatFigure(residentBytes / MB)} MB ${openFiles} files ${formatFigure(logBytes / MB)} MB log`
   );
-  await printToTerminal(`${last.endSeconds / 60} min  ${nodes.join("  ")}\n`);
+  print(`${last.endSeconds / 60} min  ${nodes.join("  ")}`);
 }
 
 function shown(value: number | null, unit: SoakComparison["unit"]): string {
@@ -153,13 +154,13 @@ function shown(value: number | null, unit: SoakComparison["unit"]): string {
   }
 }
 
-async function printTable(
+function printTable(
   rows: readonly SoakComparison[],
   { calls, failed, restarts, watching }: Result,
-): Promise<void> {
-  await printToTerminal(tableHead(COLUMNS));
+): void {
+  printText(tableHead(COLUMNS));
   for (const { what, node, unit, start, end, limit, isFlat } of rows) {
-    await printToTerminal(tableRow(COLUMNS, [
+    printText(tableRow(COLUMNS, [
       what,
       node === null ? "all" : `${node}`,
       shown(start, unit),
@@ -168,26 +169,26 @@ async function printTable(
       limit === null ? "" : isFlat ? "flat" : "GROWS",
     ]));
   }
-  await printToTerminal(
+  printText(
     `${calls} calls, ${failed} failed; ${watching.events} events, ` +
       `${watching.reconnects} times watched anew; ${restarts} restarts\n`,
   );
   for (const fault of watching.faults.slice(0, 20)) {
-    await printToTerminal(`FAULT ${fault}\n`);
+    print(`FAULT ${fault}`);
   }
 }
 
 async function main(interrupted: Promise<never>): Promise<void> {
   const options = readOptions(Deno.args);
-  if (options === null) return await printToTerminal(USAGE);
+  if (options === null) return printText(USAGE);
   const result = await soak(options, interrupted);
   const windows = windowsOf(options.minutes * 60);
   const rows = assessSoak(result.slices, windows);
   const { slices: _, ...counts } = result;
   if (options.json) {
     const body = { ...options, ...windows, rows, ...counts };
-    await printToTerminal(`${JSON.stringify(body, null, 2)}\n`);
-  } else await printTable(rows, result);
+    print(`${JSON.stringify(body, null, 2)}`);
+  } else printTable(rows, result);
   const { failed, watching } = result;
   const isGood = rows.length > 0 && rows.every(({ isFlat }) => isFlat) && failed === 0 &&
     watching.faults.length === 0;

@@ -7,6 +7,7 @@
 import { parseArgs } from "@std/cli";
 import { join } from "node:path";
 import { removeIfThere } from "../../../base/mod.ts";
+import { print, printText } from "../../kits/base/print.ts";
 import { runBesideNode } from "../../kits/docs/shell_kit.ts";
 import { giveToNodes } from "../../kits/nodes/mod.ts";
 import { ownerOf } from "../../kits/postgres/fault_kit.ts";
@@ -14,7 +15,7 @@ import { type PgCluster, startLedger, startPgCluster } from "../../kits/postgres
 import { LACKS_NEW, NEW, OLD, UPGRADE_WAIT_MS, upgradeBlock } from "../../kits/postgres/upgrade_kit.ts";
 import { formatFigure } from "../measure/figures.ts";
 import { initializePgbench, pgbench } from "../measure/pgbench.ts";
-import { printToTerminal, runBenchmark } from "../measure/terminal.ts";
+import { runBenchmark } from "../measure/interrupt.ts";
 
 const USAGE = `Usage: TEST_NEW_BIN_DIR=DIR deno task bench upgrade [options]
 
@@ -64,7 +65,7 @@ async function pauseMs(cluster: PgCluster, rate: string): Promise<number> {
   const output = load.output();
   await using ledger = startLedger({ hosts: cluster.routers(), writers: 1, everyMs: 10, statementMs: UPGRADE_WAIT_MS });
   try {
-    await printToTerminal(await runBesideNode(primary.agent, upgradeBlock("major")));
+    printText(await runBesideNode(primary.agent, upgradeBlock("major")));
     await ledger.untilAcknowledged(1);
   } finally {
     load.kill("SIGTERM");
@@ -72,7 +73,7 @@ async function pauseMs(cluster: PgCluster, rate: string): Promise<number> {
   const rows = ledger.rows();
   const errors = rows.filter(({ outcome }) => outcome !== "acknowledged").length +
     (new TextDecoder().decode((await output).stderr).match(/error/g) ?? []).length;
-  await printToTerminal(`client errors: ${errors}\n`);
+  print(`client errors: ${errors}`);
   return rows.reduce((longest, { endMs }, at) => Math.max(longest, endMs - (rows[at - 1]?.endMs ?? endMs)), 0);
 }
 
@@ -82,7 +83,7 @@ async function main(interrupted: Promise<never>): Promise<void> {
     string: ["scales", "rate"],
     default: { scales: "7,340", rate: "200" },
   });
-  if (given.help || LACKS_NEW) return await printToTerminal(USAGE);
+  if (given.help || LACKS_NEW) return printText(USAGE);
   let before: { readonly name: string; readonly ms: number } | null = null;
   for (const scale of given.scales.split(",")) {
     await using cluster = await startPgCluster({
@@ -95,7 +96,7 @@ async function main(interrupted: Promise<never>): Promise<void> {
     await Promise.race([interrupted, initializePgbench(primary.port, scale)]);
     before ??= { name: "a bare pg_upgrade --link", ms: await bareUpgradeMs(cluster) };
     const ms = await Promise.race([interrupted, pauseMs(cluster, given.rate)]);
-    await printToTerminal(
+    printText(
       `scale ${scale}: pause ${formatFigure(ms)} ms, ${formatFigure(ms / before.ms, 2)} times ${before.name} (${
         formatFigure(before.ms)
       } ms)\n`,

@@ -74,7 +74,7 @@ Deno.test("a running server becomes a cluster of one that answers as before, and
     const since = ledger.rows().length;
     printed = await server.adopt(`${flagsOf(server, OWN_CERTIFICATE)} --accept unlogged_tables`);
     await server.assertNothingLost(ledger);
-    await reportPause(ledger, since);
+    reportPause(ledger, since);
     assertOnlyListedDiffer(before, await server.query(SETTINGS_SQL), printed);
     assertEquals(await server.query(ANSWERS), "2026-02-01|2026-03-02|7MB|t");
     assertMatch(formerLogins, ADOPT.identMapping);

@@ -66,7 +66,7 @@ Deno.test("three machines move a server in under writes, with no row lost and no
     const since = ledger.rows().length;
     assertMatch(await cutOver(source, `${PG_CTL} stop`, 0), ADOPT.alreadyManaged);
     await source.assertNothingLost(ledger, first);
-    await reportPause(ledger, since);
+    reportPause(ledger, since);
     assertOnlyListedDiffer(before, await source.query(SETTINGS_SQL, first), printed);
     assertEquals(await inodes(), copied);
   });

@@ -1,7 +1,8 @@
 import { assertEquals } from "@std/assert";
 import { dirname, join } from "node:path";
-import { cwdOf, listPids, readCommandLine, sendSignal, writeAll } from "../../../base/mod.ts";
+import { cwdOf, listPids, readCommandLine, sendSignal } from "../../../base/mod.ts";
 import { type Binaries, findBinaries } from "../../../pg/instance/mod.ts";
+import { print } from "../../kits/base/print.ts";
 import { quoteForShell, RUN_PGRAFT, until } from "../../kits/nodes/mod.ts";
 import { type Ledger, LEDGER_TABLE } from "../../kits/postgres/mod.ts";
 import { PlainServer } from "../../kits/postgres/plain_server.ts";
@@ -139,12 +140,12 @@ chown -R postgres ..`);
 }
 
 /** Prints the longest time without a write since a row. */
-export async function reportPause(ledger: Ledger, since: number): Promise<void> {
+export function reportPause(ledger: Ledger, since: number): void {
   const times = ledger.rows().slice(Math.max(0, since - 1)).filter(({ outcome }) => outcome === "acknowledged").map((
     { endMs },
   ) => endMs);
   const gapMs = Math.max(...times.map((ms, at) => ms - (times[at - 1] ?? ms)));
-  await writeAll(Deno.stdout, `Writes stood still for ${Math.round(gapMs)} ms\n`);
+  print(`Writes stood still for ${Math.round(gapMs)} ms`);
 }
 
 export const SETTINGS_SQL = "select lower(name), setting from pg_settings where context <> 'internal' order by 1";

@@ -3,9 +3,9 @@ import { existsSync } from "node:fs";
 import { join } from "node:path";
 import { listNames, listPids, readCommandLine, readProcessStat, sendSignal } from "../../../base/mod.ts";
 import { RcloneStore } from "../../../server/backup/storage/rclone.ts";
-import { printToTerminal } from "../../bench/measure/terminal.ts";
 import { readUsage } from "../../bench/measure/usage.ts";
 import { allocatePorts } from "../../kits/base/ports.ts";
+import { print } from "../../kits/base/print.ts";
 import { RUN_PGRAFT, startProcess, until } from "../../kits/nodes/mod.ts";
 import {
   BACKUP_WAIT_MS,
@@ -175,7 +175,7 @@ Deno.test("a writer of the storage runs no program by a name, and fills no memor
       (json) => JSON.stringify(json).includes(REPOSITORY.objectTooLarge),
     );
     const grownBytes = await residentBytes() - before;
-    await printToTerminal(`a marker of 600 MB: ${grownBytes >> 20} MB more\n`);
+    print(`a marker of 600 MB: ${grownBytes >> 20} MB more`);
     assert(grownBytes < 150 << 20);
   });
 });

@@ -7,7 +7,7 @@
 import { parseArgs } from "@std/cli";
 import { every, messageOf, pause, systemClock } from "../../../base/mod.ts";
 import { StopListener } from "../../../cli/lab/stop_listener.ts";
-import { printToTerminal } from "../../bench/measure/terminal.ts";
+import { print, printText, say } from "../../kits/base/print.ts";
 import { RUN_PGRAFT } from "../../kits/nodes/mod.ts";
 import { isolateStand, printStandEvidence, runStandLine } from "../../stand/run.ts";
 import { Stand } from "../../stand/stand.ts";
@@ -40,16 +40,12 @@ interface ChaosPlan {
   readonly megabytes: number;
 }
 
-function say(line: string): Promise<void> {
-  return printToTerminal(`${line}\n`);
-}
-
 /** During one fault, a second may be impossible, and an operator may be refused. */
 async function runRound(stand: Stand, { lines }: ChaosRound): Promise<void> {
   for (const line of lines) {
     await runStandLine(stand, line).catch(async (error) => {
       if (!(error instanceof StandRefusal) || / needs? /.test(error.message) && !line.startsWith("ctl")) throw error;
-      await say(`Refused: ${line}: ${error.message}`);
+      print(`Refused: ${line}: ${error.message}`);
     });
   }
 }
@@ -68,14 +64,14 @@ async function runRounds(stand: Stand, recorder: ChaosRecorder, plan: ChaosPlan)
       moment = `round ${number} at ${
         new Date().toISOString()
       }, primary ${stand.roles?.primary?.id}, leader ${stand.roles?.leader_id}: ${round.lines.join("; ")}`;
-      await say(moment);
+      print(moment);
       recorder.beginRound(round.kind);
       await runRound(stand, round);
       const gapMs = recorder.rounds.at(-1)?.longestGapMs ?? 0;
-      await say(`  the longest gap: ${Math.round(gapMs)} ms`);
+      print(`  the longest gap: ${Math.round(gapMs)} ms`);
       await pause(systemClock(), Math.max(0, startedMs + plan.everyMs - performance.now()), stand.signal);
     }
-    await say(`Checked: ${await workloads.finish()}`);
+    print(`Checked: ${await workloads.finish()}`);
     if (stand.options.hasBackups) await checkChaosArchive(stand);
     if (workloads.violations.length === 0) return null;
     throw new Error(workloads.violations.slice(0, LOG_LINES).join("\n"));
@@ -111,7 +107,7 @@ async function main(): Promise<number> {
   ].map(Number);
   const [minutes = 0, seed = 0, nodes = 0, from = 0, seconds = 0, megabytes = 0] = numbers;
   if (given.help || layout !== given.layout || nodes < 3 || from < 1 || !numbers.every((one) => one >= 0)) {
-    await printToTerminal(USAGE);
+    printText(USAGE);
     return given.help ? 0 : 2;
   }
   const major = given.postgres ? Number(given.postgres) : null;
@@ -120,7 +116,7 @@ async function main(): Promise<number> {
   const replay =
     `deno task gate cluster/chaos --debug --minutes ${minutes} ${shape} --megabytes ${megabytes} --seed ${seed}` +
     (given.other === undefined ? "" : ` --other ${given.other}`);
-  await say(replay);
+  print(replay);
   using stop = new StopListener();
   const recorder = createChaosRecorder(() => performance.now());
   await using stand = new Stand({
@@ -143,7 +139,7 @@ async function main(): Promise<number> {
     (error) => `Not finished: ${stop.failure?.stack ?? messageOf(error)}`,
   );
   timer.cancel();
-  await say(`\n${formatChaosTable(recorder.rounds)}\n${replay}\n${verdict ?? "No violation"}`);
+  print(`\n${formatChaosTable(recorder.rounds)}\n${replay}\n${verdict ?? "No violation"}`);
   return verdict === null ? 0 : 1;
 }
 
@@ -163,7 +159,7 @@ function isMajorityWhole(stand: Stand): boolean {
 if (import.meta.main) {
   Deno.exit(
     await main().catch(async (error) => {
-      await say(messageOf(error));
+      print(messageOf(error));
       return 1;
     }),
   );

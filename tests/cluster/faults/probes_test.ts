@@ -2,6 +2,7 @@ import { assert, assertEquals, assertMatch, assertNotMatch } from "@std/assert";
 import { join } from "node:path";
 import { listNames, present, sendSignal } from "../../../base/mod.ts";
 import { CAN_MOUNT, mountDisk } from "../../kits/base/disk.ts";
+import { print } from "../../kits/base/print.ts";
 import { giveToNodes, until } from "../../kits/nodes/mod.ts";
 import { endAllIn } from "../../kits/postgres/cluster.ts";
 import {
@@ -48,7 +49,7 @@ async function mountExt4(): Promise<AsyncDisposable & { readonly path: string }>
 async function untilFailover(cluster: PgCluster, epoch: number): Promise<PgNode> {
   const sinceMs = performance.now();
   const { primary } = await cluster.opened(epoch);
-  await Deno.stdout.write(new TextEncoder().encode(`open after ${Math.round(performance.now() - sinceMs)} ms\n`));
+  print(`open after ${Math.round(performance.now() - sinceMs)} ms`);
   return primary;
 }
 

@@ -3,6 +3,7 @@ import { existsSync } from "node:fs";
 import { join } from "node:path";
 import { present } from "../../../base/mod.ts";
 import { historyFileName } from "../../../pg/instance/mod.ts";
+import { print } from "../../kits/base/print.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { RUN_PGRAFT } from "../../kits/nodes/program.ts";
 import { killWithUnreplicatedWal } from "../../kits/postgres/fault_kit.ts";
@@ -111,7 +112,7 @@ for (const [name, size, work] of WORKS) {
           }, "light");
         }
       });
-      await Deno.stdout.write(new TextEncoder().encode(`killed after: ${steps.join(", ")}\n`));
+      print(`killed after: ${steps.join(", ")}`);
       assert(steps.length >= 3);
     });
   }

@@ -1,5 +1,5 @@
 import { assert } from "@std/assert";
-import { printToTerminal } from "../../bench/measure/terminal.ts";
+import { print } from "../../kits/base/print.ts";
 import { okValue, until } from "../../kits/nodes/mod.ts";
 import type { PgCluster } from "../../kits/postgres/mod.ts";
 import { type ClusterStep, post, runSteps } from "../../kits/postgres/scenario_kit.ts";
@@ -62,7 +62,7 @@ async function switchesOverDespite(cluster: PgCluster, stuck: StuckClient): Prom
   });
   const tookMs = Math.round(performance.now() - startMs);
 
-  await printToTerminal(`The former primary was streaming after ${tookMs} ms\n`);
+  print(`The former primary was streaming after ${tookMs} ms`);
   assert(tookMs < MAX_SWITCHOVER_MS);
 }
 

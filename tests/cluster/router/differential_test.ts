@@ -1,7 +1,6 @@
 // Random conversations get the same answers through the router as from a PostgreSQL that never stops. ROUNDS is the
 // number of switchovers. SEED chooses what is said, but not how far each conversation is when a switchover meets it.
 import { assert, assertEquals } from "@std/assert";
-import { printToTerminal } from "../../bench/measure/terminal.ts";
 import { messageOf, present, type Random, randomBelow, seededRandom } from "../../../base/mod.ts";
 import {
   bytesOfRawText,
@@ -10,6 +9,7 @@ import {
   rawInteger,
   type RawText,
 } from "../../../pg/protocol/mod.ts";
+import { print } from "../../kits/base/print.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { type PgCluster, requestCancel, type WireAddress } from "../../kits/postgres/mod.ts";
 import { switchOverAndSettle, withSessionCluster } from "../../kits/postgres/session_kit.ts";
@@ -382,7 +382,7 @@ Deno.test(`the router answers as PostgreSQL does, through ${ROUNDS} switchovers 
     (reference) =>
       withSessionCluster({ flags: { "router-quiet-timeout": "1s" } }, async (subject) => {
         const { counts, endings, differences } = await fuzz(subject, reference);
-        await printToTerminal(`${Deno.inspect(counts)} ${Deno.inspect(endings)}\n`);
+        print(`${Deno.inspect(counts)} ${Deno.inspect(endings)}`);
         assert(differences.length === 0, `${differences.length} conversations differ\n\n${differences.join("\n\n")}`);
         assert(counts.moved >= counts.met / 4, "too few sessions have moved and lived");
       }),

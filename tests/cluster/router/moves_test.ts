@@ -1,7 +1,7 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import postgres from "postgres";
 import { messageOf } from "../../../base/mod.ts";
-import { printToTerminal } from "../../bench/measure/terminal.ts";
+import { print } from "../../kits/base/print.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, TEST_PASSWORD } from "../../kits/postgres/mod.ts";
@@ -229,7 +229,7 @@ async function looksWithoutHarm(cluster: PgCluster): Promise<void> {
       const { out, err } = await tryCtl(cluster, command);
       const tookMs = Math.round(performance.now() - beganMs);
       const said = ROUTER.sessionSummary.exec(out)?.[0];
-      await printToTerminal(`${command} with ${what}, ${tookMs} ms:\n${said}\n`);
+      print(`${command} with ${what}, ${tookMs} ms:\n${said}`);
       assert(said, out + err);
       for (const session of sessions) await assertOnPrimary(cluster, session);
       assertEquals((await cluster.settled()).epoch, epoch);

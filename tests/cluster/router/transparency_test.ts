@@ -1,7 +1,7 @@
 import { assert, assertEquals, assertMatch, assertNotEquals, assertRejects } from "@std/assert";
 import { messageOf, pause, present, systemClock, writeAll } from "../../../base/mod.ts";
 import { rawTextOf } from "../../../pg/protocol/mod.ts";
-import { printToTerminal } from "../../bench/measure/terminal.ts";
+import { print } from "../../kits/base/print.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, type PgNode, startup } from "../../kits/postgres/mod.ts";
@@ -253,6 +253,6 @@ Deno.test(`no login fails in ${SWITCHOVERS} switchovers under load`, () =>
       for (let left = SWITCHOVERS; left > 0; left--) await switchOverAndSettle(cluster);
     }).finally(() => isDone = true);
     await Promise.all([switching, ...ports.map(logInRepeatedly)]);
-    await printToTerminal(`${failures.length} of ${logins} logins failed\n`);
+    print(`${failures.length} of ${logins} logins failed`);
     assertEquals(failures, []);
   }));

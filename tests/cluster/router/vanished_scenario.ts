@@ -1,7 +1,7 @@
 /** Clients lock a row each through a router, and then their network drops every packet. See vanished_test.ts. */
 import { assertEquals } from "@std/assert";
 import { present } from "../../../base/mod.ts";
-import { printToTerminal } from "../../bench/measure/terminal.ts";
+import { print } from "../../kits/base/print.ts";
 import { startNetwork, until } from "../../kits/nodes/mod.ts";
 import { startPgCluster, TEST_PASSWORD } from "../../kits/postgres/mod.ts";
 import { runClient } from "../../kits/postgres/router_kit.ts";
@@ -55,7 +55,7 @@ const freed = new Set<unknown>();
 await until(async () => {
   for (const client of new Set(await freeSeats()).difference(freed)) {
     freed.add(client);
-    await printToTerminal(`${client}: free after ${((performance.now() - sinceMs) / 1000).toFixed(1)} s\n`);
+    print(`${client}: free after ${((performance.now() - sinceMs) / 1000).toFixed(1)} s`);
   }
   return freed.size === Object.keys(CLIENTS).length || null;
 }, { what: "all locks are free", timeoutMs: 60_000 });

@@ -1,6 +1,6 @@
 import { assert } from "@std/assert";
 import { join } from "node:path";
-import { printToTerminal } from "../../bench/measure/terminal.ts";
+import { printText } from "../../kits/base/print.ts";
 import { canMakeNetworks, runInOwnNetwork } from "../../kits/nodes/mod.ts";
 
 const PROMISES = [
@@ -15,7 +15,7 @@ for (const [promise, scenario] of PROMISES) {
     fn: async () => {
       const { success, output } = await runInOwnNetwork(join(import.meta.dirname ?? ".", scenario));
       assert(success, output);
-      await printToTerminal(output);
+      printText(output);
     },
   });
 }

@@ -2,7 +2,7 @@ import { assert, assertEquals, assertMatch, assertNotMatch } from "@std/assert";
 import { join } from "node:path";
 import { present, sendSignal } from "../../../base/mod.ts";
 import { SLOT_SYNC_MAJOR } from "../../../pg/cluster/mod.ts";
-import { printToTerminal } from "../../bench/measure/terminal.ts";
+import { print, printText } from "../../kits/base/print.ts";
 import { runBesideNode } from "../../kits/docs/shell_kit.ts";
 import { giveToNodes, startProcess, until } from "../../kits/nodes/mod.ts";
 import { onPrimary } from "../../kits/postgres/backup_kit.ts";
@@ -29,7 +29,7 @@ async function upgrade(cluster: PgCluster, more = "", code = 0): Promise<string>
     `${upgradeBlock("major").trim()} ${more}`,
     code,
   );
-  await printToTerminal(said);
+  printText(said);
   return said;
 }
 
@@ -199,7 +199,7 @@ test(
         })();
         await upgrade(cluster).finally(() => isWriting = false);
         await writing;
-        await printToTerminal(`${Math.round(1000 * rows / (performance.now() - beganMs))} rows a second\n`);
+        print(`${Math.round(1000 * rows / (performance.now() - beganMs))} rows a second`);
         assert(rows > 0);
         await until(
           async () => assertEquals((await subscriber.query("select count(*) from busy")).rows, [[`${rows}`]]),

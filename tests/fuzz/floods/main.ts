@@ -4,6 +4,7 @@
  * @module
  */
 import { present } from "../../../base/mod.ts";
+import { printText } from "../../kits/base/print.ts";
 import { FLOODS, type FloodSize, type FloodTarget, playFlood } from "./floods.ts";
 
 /** The program's argument, passed as JSON. */
@@ -16,5 +17,5 @@ if (import.meta.main) {
   const { name, target, ...size }: FloodArguments = JSON.parse(Deno.args[0] ?? "");
   const flood = present(FLOODS.find((one) => one.name === name), name);
   const count = await playFlood(flood, target, size);
-  await Deno.stdout.write(new TextEncoder().encode(String(count)));
+  printText(String(count));
 }

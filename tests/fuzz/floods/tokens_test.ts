@@ -3,8 +3,8 @@ import type { Socket } from "node:net";
 import { dirname, join } from "node:path";
 import { connect } from "node:tls";
 import { parseHostPort, pause, present, systemClock } from "../../../base/mod.ts";
-import { printToTerminal } from "../../bench/measure/terminal.ts";
 import { readUsage } from "../../bench/measure/usage.ts";
+import { print } from "../../kits/base/print.ts";
 import { type ClusterNode, NodeClient, okValue } from "../../kits/nodes/mod.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
 
@@ -64,7 +64,7 @@ async function survive(cluster: PgCluster, [what, right, call, body = "", put]: 
   } finally {
     for (const socket of sockets) socket.destroy();
   }
-  await printToTerminal(`${what}: ${Math.round((most - before) / MB)} MB more\n`);
+  print(`${what}: ${Math.round((most - before) / MB)} MB more`);
   assert(most - before < MAX_GROWTH_BYTES);
   assertEquals((await cluster.settled()).epoch, epoch);
 }

@@ -9,15 +9,12 @@
  */
 import { parseArgs } from "@std/cli/parse-args";
 import { randomBelow, seededRandom, systemRandom } from "../../../base/mod.ts";
+import { print } from "../../kits/base/print.ts";
 import { withPgCluster } from "../../kits/postgres/mod.ts";
 import { play } from "./play.ts";
 
 const MIN_OPERATIONS = 100;
 const MINUTE_MS = 60_000;
-
-function print(text: string): void {
-  Deno.stdout.writeSync(new TextEncoder().encode(`${text}\n`));
-}
 
 async function main(): Promise<void> {
   const given = parseArgs(Deno.args, { string: ["minutes", "seed"], boolean: ["verbose"] });

@@ -4,7 +4,7 @@
  * @module
  */
 import { assertEquals, assertMatch } from "@std/assert";
-import { printToTerminal } from "../../bench/measure/terminal.ts";
+import { print } from "../../kits/base/print.ts";
 import { type DocMachine, MACHINES_NEED, withMachines } from "../../kits/docs/machines.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
 import { joinTokensIn } from "../../kits/nodes/init_kit.ts";
@@ -86,7 +86,7 @@ async function writeThroughSilence(first: DocMachine, client: DocMachine): Promi
   await client.run("touch silent");
   for (const [n, name] of Object.keys(CLIENTS).entries()) {
     const atMs = Number(await client.retry(`grep . wrote${n}`));
-    await printToTerminal(`A client ${name} writes again after ${((atMs - sinceMs) / 1000).toFixed(1)} s\n`);
+    print(`A client ${name} writes again after ${((atMs - sinceMs) / 1000).toFixed(1)} s`);
   }
   assertEquals(
     await client.run(`${login}; ${psql} -c 'select distinct n from t order by n' 2> /dev/null`),

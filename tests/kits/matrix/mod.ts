@@ -7,6 +7,7 @@
  */
 import { assert, assertEquals } from "@std/assert";
 import { messageOf, present, sendSignal } from "../../../base/mod.ts";
+import { print } from "../base/print.ts";
 import { okValue, until } from "../nodes/mod.ts";
 import { LONG_STATEMENT_MS } from "../postgres/hardship_kit.ts";
 import {
@@ -170,7 +171,7 @@ async function runOnCluster(scenario: FaultUnderLoad, [state, event]: Cell, able
   await runAs(connect, ADMIN, state.cure);
   // The figure decides nothing.
   if (event.plain) {
-    await Deno.stdout.write(new TextEncoder().encode(`open after ${tookMs} ms: ${state.name}; ${event.name}\n`));
+    print(`open after ${tookMs} ms: ${state.name}; ${event.name}`);
   }
 }
 

@@ -4,6 +4,7 @@
  * @module
  */
 import { present, sendSignal } from "../../../base/mod.ts";
+import { print } from "../base/print.ts";
 import { until } from "../nodes/mod.ts";
 import { type PgCluster, type PgClusterOptions, withPgCluster } from "./cluster.ts";
 import type { Ledger } from "./ledger.ts";
@@ -73,7 +74,7 @@ export async function reportGap(ledger: Ledger, sinceMs: number, what: string): 
     { endMs },
   ) => endMs);
   const gapMs = ends.reduce((longest, endMs, at) => Math.max(longest, endMs - (ends[at - 1] ?? sinceMs)), 0);
-  await Deno.stdout.write(new TextEncoder().encode(`gap: ${what}: ${Math.round(gapMs)} ms\n`));
+  print(`gap: ${what}: ${Math.round(gapMs)} ms`);
 }
 
 /** Defines a test of a cluster with the default timeouts, under write load. No acknowledged row may be lost. */

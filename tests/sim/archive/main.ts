@@ -5,15 +5,12 @@
  */
 import { parseArgs } from "@std/cli/parse-args";
 import { numbersBetween } from "../../../base/mod.ts";
+import { print } from "../../kits/base/print.ts";
 import { rejectUnknownOption } from "../raft/arguments.ts";
 import { parseIntegerOption } from "../raft/mod.ts";
 import { simulateArchive } from "./run.ts";
 
 const DEFAULT_SEEDS = 200;
-
-function print(line: string): void {
-  Deno.stdout.writeSync(new TextEncoder().encode(`${line}\n`));
-}
 
 async function runSeeds(from: number, count: number, mode: "all" | "until_failure" | "trace"): Promise<number> {
   const totals = new Map<string, number>();

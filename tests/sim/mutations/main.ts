@@ -1,4 +1,5 @@
 import { parseArgs } from "@std/cli/parse-args";
+import { print } from "../../kits/base/print.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 import { ARCHIVE_BUGS } from "./archive.ts";
 import { PatchError, type PlantedBug } from "./patch.ts";
@@ -68,8 +69,4 @@ function describe({ bug, seed, said, tookMs }: Trial): string {
   const seconds = (tookMs / 1000).toFixed(1).padStart(6);
   const short = said.length > MAX_SAID_CHARACTERS ? said.slice(0, MAX_SAID_CHARACTERS - 1) + "…" : said;
   return [bug.name.padEnd(38), found.padEnd(18), `${seconds} s`, short].join("  ");
-}
-
-function print(line: string): void {
-  Deno.stdout.writeSync(new TextEncoder().encode(`${line}\n`));
 }

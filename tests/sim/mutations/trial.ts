@@ -7,6 +7,7 @@ const NEEDED = [
   "pg",
   "raft",
   "server",
+  "tests/kits/base",
   "tests/kits/pg",
   "tests/sim",
   "std_stand_ins",

@@ -12,6 +12,7 @@
  * @module
  */
 import { parseArgs } from "@std/cli/parse-args";
+import { print } from "../../kits/base/print.ts";
 import { rejectUnknownOption } from "../raft/arguments.ts";
 import { parseIntegerOption } from "../raft/mod.ts";
 import { simulatePg } from "./run.ts";
@@ -28,10 +29,6 @@ interface Totals {
   simulatedMs: number;
   events: number;
   readonly counts: Map<string, number>;
-}
-
-function print(line: string): void {
-  Deno.stdout.writeSync(new TextEncoder().encode(`${line}\n`));
 }
 
 /** Which seeds to run. */

@@ -8,6 +8,7 @@
  * @module
  */
 import { parseArgs } from "@std/cli/parse-args";
+import { print } from "../../kits/base/print.ts";
 import { parseIntegerOption, rejectUnknownOption } from "./arguments.ts";
 import { type SimReport, simulate } from "./run.ts";
 
@@ -19,10 +20,6 @@ interface Totals {
   failed: number;
   readonly sums: Map<string, number>;
   readonly faults: Map<string, number>;
-}
-
-function print(line: string): void {
-  Deno.stdout.writeSync(new TextEncoder().encode(`${line}\n`));
 }
 
 interface Seeds {

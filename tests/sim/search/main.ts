@@ -4,6 +4,7 @@
  *
  * @module
  */
+import { print } from "../../kits/base/print.ts";
 import { type Bounds, search } from "./search.ts";
 
 const BASE = { failovers: 2, writes: 1, rules: 0, clones: 0, damages: 0, start: "majority", unsteady: 1 } as const;
@@ -40,10 +41,6 @@ export function runSearch(args: string[]): number {
     return 1;
   }
   return 0;
-}
-
-function print(line: string): void {
-  Deno.stdout.writeSync(new TextEncoder().encode(`${line}\n`));
 }
 
 if (import.meta.main) Deno.exitCode = runSearch(Deno.args);

@@ -5,6 +5,7 @@
  */
 import { globSync } from "node:fs";
 import { join } from "node:path";
+import { printText } from "../../kits/base/print.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 
 const GENERATED = /^docs\/reference\/(?:api|ctl|metrics|rights|settings|sql)\.md$/;
@@ -23,5 +24,5 @@ if (import.meta.main) {
     const { all, withoutBorders } = countWords(text);
     return `${String(all).padStart(6)} ${String(withoutBorders).padStart(15)}  ${name}\n`;
   });
-  await Deno.stdout.write(new TextEncoder().encode(` wc -w without borders\n${lines.join("")}`));
+  printText(` wc -w without borders\n${lines.join("")}`);
 }

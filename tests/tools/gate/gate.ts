@@ -6,8 +6,8 @@
 import { createHash } from "node:crypto";
 import { dirname, join } from "node:path";
 import { formatTimeLeft } from "../../../base/mod.ts";
+import { print } from "../../kits/base/print.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
-import { print } from "../runner/terminal.ts";
 import { execute } from "./execute.ts";
 import { hashSources } from "./hash.ts";
 import { type GateJob, isExclusive } from "./jobs.ts";

@@ -4,6 +4,7 @@ const NPM_TIMEOUT_MS = 60_000;
 const { compare } = new Intl.Collator("en", { numeric: true });
 
 /** Returns the newest published version of each major that is ahead of its pin, or of all pins. */
+import { print } from "../../kits/base/print.ts";
 export function newerThanPins(pinned: readonly string[], published: readonly string[]): string[] {
   const byMajor = (versions: readonly string[]): Map<number, string> =>
     new Map(versions.toSorted(compare).map((one) => [parseInt(one, 10), one]));
@@ -44,6 +45,6 @@ if (import.meta.main) {
     ...newer.map((one) => `Newer than the pins: ${one}`),
     "Edit pg/embedded/deno.json and docs/reference/node.md, and run deno install --lockfile-only in pg/embedded",
   ];
-  await Deno.stdout.write(new TextEncoder().encode(`${lines.join("\n")}\n`));
+  print(`${lines.join("\n")}`);
   Deno.exitCode = newer.length === 0 ? 0 : 1;
 }

@@ -4,6 +4,7 @@ import { bundleProgram } from "../../../deploy/packaging/bundle.ts";
 import { InstanceError } from "../../../pg/instance/mod.ts";
 import { findSharedPostgres } from "../../../server/ha/postgres/binaries.ts";
 import { LANE_VARIABLE } from "../../kits/base/ports.ts";
+import { print } from "../../kits/base/print.ts";
 import { BUNDLE_VARIABLE } from "../../kits/nodes/mod.ts";
 import { endAllIn } from "../../kits/postgres/cluster.ts";
 import { TEMPLATES_VARIABLE } from "../../kits/postgres/installation.ts";
@@ -14,7 +15,7 @@ import { testCommand } from "./command.ts";
 import type { TestJob } from "./jobs.ts";
 import { findMemory } from "./memory.ts";
 import { formatProblems, formatSlowest, formatTotals, type TestCase } from "./report.ts";
-import { EXIT_INTERRUPTED, interruptSignal, print } from "./terminal.ts";
+import { EXIT_INTERRUPTED, interruptSignal } from "./interrupt.ts";
 
 export interface RunOptions {
   /** How many jobs run at once. With one, their output is shown as it comes; otherwise only that of a failure. */

@@ -1,13 +1,4 @@
 /**
- * Writes text to the terminal.
- *
- * @param text The text, including newlines.
- */
-export async function printToTerminal(text: string): Promise<void> {
-  await new Blob([text]).stream().pipeTo(Deno.stdout.writable, { preventClose: true });
-}
-
-/**
  * Runs a benchmark so that it still cleans up after SIGINT or SIGTERM.
  *
  * @param run The benchmark. It must race long operations against `interrupted`, which rejects on a signal.

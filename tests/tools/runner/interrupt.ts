@@ -9,11 +9,3 @@ export function interruptSignal(): AbortSignal {
   }
   return interrupt.signal;
 }
-
-/** Prints synchronously, so that the lines of concurrent jobs do not interleave. */
-export function print(text: string): void {
-  const bytes = new TextEncoder().encode(`${text}\n`);
-  for (let offset = 0; offset < bytes.length;) {
-    offset += Deno.stdout.writeSync(bytes.subarray(offset));
-  }
-}
