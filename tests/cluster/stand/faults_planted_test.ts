@@ -2,8 +2,8 @@ import { assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { bundleProgram } from "../../../deploy/packaging/bundle.ts";
 import { BUNDLE_VARIABLE } from "../../kits/nodes/mod.ts";
-import { REPOSITORY_ROOT } from "../../kits/repository.ts";
-import { copyTree, patchedFiles, STAND_BUGS } from "../../sim/mutations/mod.ts";
+import { copyRepository, REPOSITORY_ROOT } from "../../kits/repository.ts";
+import { patchedFiles, STAND_BUGS } from "../../sim/mutations/mod.ts";
 import { tryFaultScript } from "./stand_process.ts";
 
 const PROGRAM = ["deno.json", "deno.lock", "main.ts", "base", "cli", "pg", "raft", "server", "std_stand_ins"];
@@ -17,13 +17,8 @@ for (const bug of STAND_BUGS) {
       await Deno.makeTempDir({ prefix: "pgraft-planted-" }),
       (path) => Deno.remove(path, { recursive: true }),
     );
-    await Deno.chmod(copy, 0o755);
-    for (const name of PROGRAM) {
-      await copyTree(join(REPOSITORY_ROOT, name), join(copy, name));
-    }
-    for (const [file, text] of await patchedFiles(bug, (file) => Deno.readTextFile(join(copy, file)))) {
-      await Deno.writeTextFile(join(copy, file), text);
-    }
+    const patched = await patchedFiles(bug, (file) => Deno.readTextFile(join(REPOSITORY_ROOT, file)));
+    await copyRepository(copy, PROGRAM, patched);
     const script = await bundleProgram(join(copy, "bundle"), copy);
     let failure = null;
     for (let runs = 0; failure === null && runs < MAX_RUNS; runs++) {

@@ -13,8 +13,7 @@ import { checkLedger, type Ledger, type PgCluster, startLedger, withPgCluster } 
 import { assertSound, LONG_TIMEOUT_FLAGS, ROWS } from "../../kits/postgres/scenario_kit.ts";
 import { spawnStandaloneRouter } from "../../kits/postgres/standalone_router.ts";
 import { tryTool } from "../../kits/programs.ts";
-import { REPOSITORY_ROOT } from "../../kits/repository.ts";
-import { copyTree } from "../../sim/mutations/trial.ts";
+import { copyRepository, REPOSITORY_ROOT } from "../../kits/repository.ts";
 import { UPGRADE } from "../../wording/patterns/upgrade.ts";
 
 const SOURCES = ["base", "cli", "pg", "raft", "server", "std_stand_ins", "main.ts", "deno.json", "deno.lock"];
@@ -31,12 +30,7 @@ class Builds {
   static async make(root: string): Promise<Builds> {
     await Deno.chmod(root, 0o755);
     const source = join(root, "source");
-    for (const name of [...SOURCES, "tests/compatibility/golden.ts"]) {
-      await copyTree(join(REPOSITORY_ROOT, name), join(source, name));
-    }
-    for (const [file, text] of await nextBuildFiles(REPOSITORY_ROOT)) {
-      await Deno.writeTextFile(join(source, file), text);
-    }
+    await copyRepository(source, [...SOURCES, "tests/compatibility/golden.ts"], await nextBuildFiles(REPOSITORY_ROOT));
     await bundleProgram(join(root, "old"));
     await bundleProgram(join(root, "new"), source);
     const lines = [

@@ -1,6 +1,5 @@
 import { parseArgs } from "@std/cli/parse-args";
 import { print } from "../../kits/base/print.ts";
-import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 import { ARCHIVE_BUGS } from "./archive.ts";
 import { PatchError, type PlantedBug } from "./patch.ts";
 import { PG_BUGS } from "./pg.ts";
@@ -52,7 +51,7 @@ function isKnown(name: string): boolean {
 
 async function lineOf(bug: PlantedBug): Promise<{ readonly caught: boolean; readonly text: string }> {
   try {
-    const trial = await tryBug(REPOSITORY_ROOT, bug);
+    const trial = await tryBug(bug);
     return { caught: trial.seed !== null, text: describe(trial) };
   } catch (error) {
     if (!(error instanceof PatchError)) throw error;

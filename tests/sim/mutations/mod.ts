@@ -6,4 +6,3 @@
 export { runPlanted } from "./main.ts";
 export { patchedFiles } from "./patch.ts";
 export { STAND_BUGS } from "./stand.ts";
-export { copyTree } from "./trial.ts";

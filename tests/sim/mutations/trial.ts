@@ -1,4 +1,5 @@
-import { dirname, join } from "node:path";
+import { join } from "node:path";
+import { copyRepository, REPOSITORY_ROOT } from "../../kits/repository.ts";
 import { patchedFiles, type PlantedBug } from "./patch.ts";
 
 /** The parts of the repository that the simulator needs. */
@@ -31,40 +32,19 @@ export interface Trial {
 /**
  * Plants a bug in a copy of the tree and simulates that, seed by seed.
  *
- * @param root The repository root.
  * @returns Whether and how the bug was caught.
  * @throws {PatchError} When the patch does not apply.
  */
-export async function tryBug(root: string, bug: PlantedBug): Promise<Trial> {
+export async function tryBug(bug: PlantedBug): Promise<Trial> {
   const startedAtMs = performance.now();
   const copy = await Deno.makeTempDir({ prefix: "pgraft-planted-" });
   try {
-    await plant(root, copy, bug);
+    const patched = await patchedFiles(bug, (file) => Deno.readTextFile(join(REPOSITORY_ROOT, file)));
+    await copyRepository(copy, NEEDED, patched);
     const output = await simulate(copy, bug);
     return judge(bug, output, performance.now() - startedAtMs);
   } finally {
     await Deno.remove(copy, { recursive: true });
-  }
-}
-
-async function plant(root: string, copy: string, bug: PlantedBug): Promise<void> {
-  const files = await patchedFiles(bug, (file) => Deno.readTextFile(join(root, file)));
-  for (const name of NEEDED) await copyTree(join(root, name), join(copy, name));
-  for (const [file, text] of files) {
-    await Deno.writeTextFile(join(copy, file), text);
-  }
-}
-
-/** Copies a file or a folder. */
-export async function copyTree(from: string, to: string): Promise<void> {
-  const { isDirectory } = await Deno.stat(from);
-  if (!isDirectory) {
-    await Deno.mkdir(dirname(to), { recursive: true });
-    await Deno.copyFile(from, to);
-    return;
-  }
-  for await (const { name } of Deno.readDir(from)) {
-    await copyTree(join(from, name), join(to, name));
   }
 }
 

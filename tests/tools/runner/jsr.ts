@@ -7,21 +7,10 @@
  *
  * @module
  */
-import { cp } from "node:fs/promises";
-import { relative } from "node:path";
-import { REPOSITORY_ROOT } from "../../kits/repository.ts";
+import { copyRepository, REPOSITORY_ROOT } from "../../kits/repository.ts";
 
 const NOT_COPIED = [".git", ".env", "coverage", "dist", "node_modules"];
 const STEPS = [["task", "jsr"], ["check"], ["task", "test", ...Deno.args, "--quick"]];
-
-async function copyCheckout(copy: string): Promise<void> {
-  await cp(REPOSITORY_ROOT, copy, {
-    recursive: true,
-    filter: (path) => !NOT_COPIED.includes(relative(REPOSITORY_ROOT, path)),
-  });
-  // Under root, the nodes run as another user.
-  await Deno.chmod(copy, 0o755);
-}
 
 /** Runs the steps up to the first failure, and returns its exit code. */
 async function runSteps(cwd: string): Promise<number> {
@@ -39,7 +28,8 @@ async function runSteps(cwd: string): Promise<number> {
 
 const copy = await Deno.makeTempDir({ prefix: "pgraft-jsr-" });
 try {
-  await copyCheckout(copy);
+  const entries = await Array.fromAsync(Deno.readDir(REPOSITORY_ROOT), ({ name }) => name);
+  await copyRepository(copy, entries.filter((name) => !NOT_COPIED.includes(name)));
   Deno.exitCode = await runSteps(copy);
 } finally {
   await Deno.remove(copy, { recursive: true });
