@@ -1,4 +1,4 @@
-import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
+import { assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { chmod } from "node:fs/promises";
 import { join } from "node:path";
 import { pathExists } from "../../base/mod.ts";
@@ -16,6 +16,7 @@ import { listAdoptionProblems } from "../../pg/instance/adoption_checks.ts";
 import { InstanceError } from "../../pg/instance/host/errors.ts";
 import { runSingle } from "../../pg/instance/single_user.ts";
 import { runCommand } from "../../pg/instance/host/commands.ts";
+import { runTool } from "../kits/programs.ts";
 import { ADOPT } from "../wording/patterns/adopt.ts";
 
 const OWN_HBA = "local all all trust\nhost all all 127.0.0.1/32 trust\n";
@@ -155,9 +156,7 @@ Deno.test("a database that cannot be adopted is not touched, and the reason says
     for (const [name, words, prepare] of cases) {
       await t.step(name, async () => {
         const made = await kit.make(`copy${number++}`, { superuser: "boss" });
-        const { success } = await new Deno.Command("cp", { args: ["-a", "--", original.dataDir, made.dataDir] })
-          .output();
-        assert(success);
+        await runTool(["cp", "-a", "--", original.dataDir, made.dataDir]);
         // Its run directory is made by the first call.
         await made.instance.data.inspect();
         await prepare(made);

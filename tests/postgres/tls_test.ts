@@ -17,6 +17,7 @@ import {
 } from "../kits/pg/instance/instance_kit.ts";
 import { checkPostgresConfig } from "../../pg/instance/config/checks.ts";
 import { InstanceError } from "../../pg/instance/host/errors.ts";
+import { runTool } from "../kits/programs.ts";
 import { TLS } from "../wording/patterns/tls.ts";
 
 interface Certificates {
@@ -26,8 +27,7 @@ interface Certificates {
 }
 
 async function openssl(words: readonly string[]): Promise<void> {
-  const { success, stderr } = await new Deno.Command("openssl", { args: [...words] }).output();
-  if (!success) throw new Error(new TextDecoder().decode(stderr));
+  await runTool(["openssl", ...words]);
 }
 
 /** An authority of that name, and a certificate that it has signed. */

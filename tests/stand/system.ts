@@ -1,6 +1,5 @@
-import { existsSync } from "node:fs";
-import { join } from "node:path";
 import { ipBytes, isBlockedPort, parseHostPort } from "../../base/mod.ts";
+import { findProgram, hasProgram, pathOfProgram, tryTool } from "../kits/programs.ts";
 
 const PROGRAM_TIMEOUT_MS = 600_000;
 const O_CLOEXEC = 0o2000000;
@@ -28,21 +27,12 @@ export class StandRefusal extends Error {
   override readonly name = "StandRefusal";
 }
 
-/** Finds a program on PATH or in the sbin directories; null if it is missing. */
-export function findSystemProgram(name: string): string | null {
-  const folders = [...(Deno.env.get("PATH") ?? "").split(":").filter(Boolean), "/usr/sbin", "/sbin"];
-  return folders.map((folder) => join(folder, name)).find((path) => existsSync(path)) ?? null;
-}
-
 /** Runs a program and returns its output. Throws if it fails. */
 export async function runSystemProgram(name: string, ...args: readonly string[]): Promise<string> {
-  const { success, stdout, stderr } = await new Deno.Command(findSystemProgram(name) ?? name, {
-    args: [...args],
-    signal: AbortSignal.timeout(PROGRAM_TIMEOUT_MS),
-  }).output();
-  const decoder = new TextDecoder();
-  if (success) return decoder.decode(stdout);
-  throw new Error(`${name} ${args.join(" ")} failed: ${decoder.decode(stderr).trim()}`);
+  const signal = AbortSignal.timeout(PROGRAM_TIMEOUT_MS);
+  const { code, stdout, stderr } = await tryTool([pathOfProgram(name) ?? name, ...args], { signal });
+  if (code === 0) return stdout;
+  throw new Error(`${name} ${args.join(" ")} failed: ${stderr.trim()}`);
 }
 
 function cString(text: string): Uint8Array<ArrayBuffer> {
@@ -88,7 +78,7 @@ export function hasPrivateNetwork(): boolean {
  */
 export async function enterPrivateNetwork(line: readonly string[]): Promise<never> {
   for (const [program, from] of Object.entries(NETWORK_PROGRAMS)) {
-    if (!findSystemProgram(program)) throw new StandRefusal(`The stand needs the program ${program}: install ${from}`);
+    if (!hasProgram(program)) throw new StandRefusal(`The stand needs the program ${program}: install ${from}`);
   }
   const flags = ["--net", "--mount", "--ipc", ...Deno.uid() === 0 ? [] : ["--map-current-user", "--keep-caps"]];
   await runSystemProgram("unshare", ...flags, "true").catch(() => {
@@ -100,7 +90,7 @@ export async function enterPrivateNetwork(line: readonly string[]): Promise<neve
   const words = ["unshare", ...flags, ...line].map(cString);
   const pointers = words.map((word) => Deno.UnsafePointer.value(Deno.UnsafePointer.of(word)));
   Deno.dlopen("libc.so.6", SYMBOLS).symbols.execv(
-    cString(findSystemProgram("unshare") ?? ""),
+    cString(findProgram("unshare")),
     new BigUint64Array([...pointers, 0n]),
   );
   // Referring to the arguments here keeps them from being garbage-collected during the call.

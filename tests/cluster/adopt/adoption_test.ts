@@ -1,22 +1,10 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
-import { until } from "../../kits/nodes/mod.ts";
+import { runAsNodeUser, until } from "../../kits/nodes/mod.ts";
 import { listing, ownerOf } from "../../kits/postgres/fault_kit.ts";
 import { connectPostgres, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { findProgram } from "../../kits/programs.ts";
 import { ADOPT } from "../../wording/patterns/adopt.ts";
-
-async function run(program: string, words: readonly string[]): Promise<void> {
-  const owner = ownerOf("postgres");
-  const { success, stderr } = await new Deno.Command(findProgram(program), {
-    args: [...words],
-    cwd: "/",
-    stdin: "null",
-    stdout: "null",
-    ...owner,
-  }).output();
-  if (!success) throw new Error(new TextDecoder().decode(stderr));
-}
 
 /** A database of somebody else's, on timeline 2, with a row in a tablespace; stopped in order. */
 async function makeForeign(dataDir: string): Promise<void> {
@@ -26,21 +14,21 @@ async function makeForeign(dataDir: string): Promise<void> {
     await Deno.mkdir(directory, { mode: 0o700 });
     if (owner) await Deno.chown(directory, owner.uid, owner.gid);
   }
-  await run("initdb", ["-D", dataDir, "-U", "boss", "-A", "trust", "-N"]);
+  await runAsNodeUser(findProgram("initdb"), "-D", dataDir, "-U", "boss", "-A", "trust", "-N");
   await Deno.writeTextFile(join(dataDir, "postgresql.conf"), "work_mem = 7MB\nsynchronous_commit = off\n", {
     append: true,
   });
   await Deno.writeTextFile(join(dataDir, "standby.signal"), "");
   const options = `-c listen_addresses= -k ${dataDir} -p 1`;
   const log = join(dataDir, "by_hand.log");
-  await run("pg_ctl", ["-D", dataDir, "-w", "-o", options, "-l", log, "start"]);
-  await run("pg_ctl", ["-D", dataDir, "-w", "promote"]);
+  await runAsNodeUser(findProgram("pg_ctl"), "-D", dataDir, "-w", "-o", options, "-l", log, "start");
+  await runAsNodeUser(findProgram("pg_ctl"), "-D", dataDir, "-w", "promote");
   {
     using boss = await connectPostgres({ place: { socket: join(dataDir, ".s.PGSQL.1") }, user: "boss" });
     await boss.query(`create tablespace space location '${space}'`);
     await boss.query("create table kept (id int) tablespace space; insert into kept values (7)");
   }
-  await run("pg_ctl", ["-D", dataDir, "-m", "fast", "-w", "stop"]);
+  await runAsNodeUser(findProgram("pg_ctl"), "-D", dataDir, "-m", "fast", "-w", "stop");
 }
 
 /** A server lets clients in a moment after the cluster knows that it may. */

@@ -1,4 +1,4 @@
-import { assert, assertEquals, assertMatch, assertNotMatch } from "@std/assert";
+import { assertEquals, assertMatch, assertNotMatch } from "@std/assert";
 import { join } from "node:path";
 import { listPids, present, readCommandLine, sendSignal } from "../../../base/mod.ts";
 import { CAN_MOUNT, fillDisk, mountDisk } from "../../kits/base/disk.ts";
@@ -15,29 +15,26 @@ import {
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS, post, ROWS, underLoad } from "../../kits/postgres/scenario_kit.ts";
+import { runTool } from "../../kits/programs.ts";
 import { AGENT } from "../../wording/patterns/agent.ts";
 import { HEALTH } from "../../wording/patterns/health.ts";
 
 const DISK_MB = 200;
 const test = CAN_MOUNT ? Deno.test : Deno.test.ignore;
 
-async function run(command: string, ...args: string[]): Promise<void> {
-  assert((await new Deno.Command(command, { args }).output()).success, `${command} failed`);
-}
-
 /** Moves a node's directory, with pgraft's files and PostgreSQL's, to a small disk. */
 async function moveToSmallDisk(node: PgNode): Promise<AsyncDisposable> {
   const { directory } = node.agent;
   const disk = await mountDisk(DISK_MB);
   await node.kill();
-  await run("cp", "-a", `${directory}/.`, disk.path);
-  await run("mount", "--bind", disk.path, directory);
+  await runTool(["cp", "-a", `${directory}/.`, disk.path]);
+  await runTool(["mount", "--bind", disk.path, directory]);
   node.restart();
   await node.agent.ready();
   return {
     async [Symbol.asyncDispose](): Promise<void> {
       await node.kill();
-      await run("umount", "--lazy", directory);
+      await runTool(["umount", "--lazy", directory]);
       await disk[Symbol.asyncDispose]();
     },
   };
@@ -91,7 +88,7 @@ for (
       await using _disk = await moveToSmallDisk(standby);
       await standby.kill();
       const fill = 'fallocate -l $(($(df --output=avail -k "${0%/*}" | tail -1) - 12000))K "$bulk"';
-      await run("sh", "-c", `${script}; ${fill}`, standby.dataDir);
+      await runTool(["sh", "-c", `${script}; ${fill}`, standby.dataDir]);
       standby.restart();
       if (needsOperator) {
         await untilLogged(standby, AGENT.anyCloneFailure);

@@ -18,28 +18,24 @@ import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { readOrEmpty } from "../../kits/postgres/processes.ts";
 import { type FaultUnderLoad, underLoad } from "../../kits/postgres/scenario_kit.ts";
+import { runTool } from "../../kits/programs.ts";
 import { HEALTH } from "../../wording/patterns/health.ts";
 
 const asRoot = CAN_MOUNT ? Deno.test : Deno.test.ignore;
-
-async function run(command: string, ...args: string[]): Promise<void> {
-  const { success, stderr } = await new Deno.Command(command, { args }).output();
-  assert(success, `${command}: ${new TextDecoder().decode(stderr)}`);
-}
 
 /** A file system that can be frozen. */
 async function mountExt4(): Promise<AsyncDisposable & { readonly path: string }> {
   const root = await Deno.makeTempDir();
   const [image, path] = [join(root, "image"), join(root, "disk")];
   await Deno.mkdir(path);
-  await run("mkfs.ext4", "-q", image, "400M");
-  await run("mount", "-o", "loop,errors=remount-ro", image, path);
+  await runTool(["mkfs.ext4", "-q", image, "400M"]);
+  await runTool(["mount", "-o", "loop,errors=remount-ro", image, path]);
   await giveToNodes(root);
   return {
     path,
     async [Symbol.asyncDispose](): Promise<void> {
       await endAllIn(path);
-      await run("umount", path);
+      await runTool(["umount", path]);
       await Deno.remove(root, { recursive: true });
     },
   };
@@ -54,11 +50,11 @@ async function untilFailover(cluster: PgCluster, epoch: number): Promise<PgNode>
 }
 
 async function failsOverWhileFrozen({ cluster, before }: FaultUnderLoad, disk: string): Promise<void> {
-  await run("fsfreeze", "--freeze", disk);
+  await runTool(["fsfreeze", "--freeze", disk]);
   try {
     await untilFailover(cluster, before.epoch);
   } finally {
-    await run("fsfreeze", "--unfreeze", disk);
+    await runTool(["fsfreeze", "--unfreeze", disk]);
   }
 }
 
@@ -192,12 +188,12 @@ asRoot("R9: a primary whose tablespace hangs is replaced", async () => {
     }, "light"));
 });
 
-function limitProcesses(node: PgNode, soft: string): Promise<void> {
+function limitProcesses(node: PgNode, soft: string): Promise<string> {
   const { uid } = Deno.statSync(node.dataDir);
   const limit = ["prlimit", `--pid=${present(node.postmaster(), "a postmaster")}`, `--nproc=${soft}:`];
   return Deno.uid() === 0
-    ? run("setpriv", `--reuid=${uid}`, `--regid=${Deno.statSync(node.dataDir).gid}`, "--clear-groups", ...limit)
-    : run("env", ...limit);
+    ? runTool(["setpriv", `--reuid=${uid}`, `--regid=${Deno.statSync(node.dataDir).gid}`, "--clear-groups", ...limit])
+    : runTool(["env", ...limit]);
 }
 
 testUnderLoad(
@@ -231,7 +227,7 @@ testUnderLoad("R41: a standby that has received invalid WAL streams again", {}, 
   assert((await listNames(wal)).includes(name));
   const { size } = await Deno.stat(join(wal, name));
   await Deno.rename(join(wal, name), join(wal, "aside"));
-  await run("truncate", "-s", String(size), join(wal, name));
+  await runTool(["truncate", "-s", String(size), join(wal, name)]);
   await giveToNodes(join(wal, name));
   standby.thaw();
   await until(

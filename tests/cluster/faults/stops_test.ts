@@ -1,4 +1,4 @@
-import { assert, assertEquals, assertMatch } from "@std/assert";
+import { assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { present, removeIfThere } from "../../../base/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
@@ -7,6 +7,7 @@ import { untilFinding, valueOn } from "../../kits/postgres/hardship_kit.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, type PrimaryEpoch, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
+import { runTool } from "../../kits/programs.ts";
 import { AGENT } from "../../wording/patterns/agent.ts";
 
 Deno.test("a reload that has failed is not reported as done", () =>
@@ -27,7 +28,7 @@ Deno.test("a stop ends although a read of the node's directory never returns", (
     await agent.terminate();
     const path = join(agent.directory, "webhook.json");
     await removeIfThere(path);
-    assert((await new Deno.Command("mkfifo", { args: ["-m", "666", path] }).output()).success);
+    await runTool(["mkfifo", "-m", "666", path]);
     agent.restart();
     await agent.ready();
     assertEquals(await agent.terminate(45_000), 1);

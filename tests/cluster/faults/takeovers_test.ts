@@ -5,6 +5,7 @@ import { historyFileName } from "../../../pg/instance/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { untilLogged } from "../../kits/postgres/fault_kit.ts";
 import { bothStandbys, testUnderLoad } from "../../kits/postgres/hardship_kit.ts";
+import { runTool } from "../../kits/programs.ts";
 import { AGENT } from "../../wording/patterns/agent.ts";
 
 testUnderLoad("R19: a promotion that outlasts its timeout is not aborted", {
@@ -14,7 +15,7 @@ testUnderLoad("R19: a promotion that outlasts its timeout is not aborted", {
   // A promotion creates this file right after the history of its timeline. A pipe blocks that until it is read.
   const timeline = present((await cluster.view()).primary, "a primary").timeline + 4;
   const pipe = join(primary.dataDir, "pg_wal/archive_status", `${historyFileName(timeline)}.ready`);
-  assert((await new Deno.Command("mkfifo", { args: ["-m", "666", pipe] }).output()).success);
+  await runTool(["mkfifo", "-m", "666", pipe]);
   primary.killPostmaster();
   await untilLogged(primary, AGENT.promotionTimedOut);
   await Deno.readFile(pipe);

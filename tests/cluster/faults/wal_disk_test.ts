@@ -8,6 +8,7 @@ import { killWithUnreplicatedWal } from "../../kits/postgres/fault_kit.ts";
 import { bothStandbys } from "../../kits/postgres/hardship_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { completeMemberTask, underLoad } from "../../kits/postgres/scenario_kit.ts";
+import { runTool } from "../../kits/programs.ts";
 import { AGENT } from "../../wording/patterns/agent.ts";
 import { HEALTH } from "../../wording/patterns/health.ts";
 
@@ -23,10 +24,6 @@ async function untilOnlyWal(node: PgNode, disk: string): Promise<void> {
   assertEquals(dirname(await walOf(node)), disk);
   const expected = ["lost+found", basename(await walOf(node))].join();
   await until(async () => (await listNames(disk)).join() === expected || null, { what: `${disk} has one copy's WAL` });
-}
-
-async function run(command: string, ...args: string[]): Promise<void> {
-  assert((await new Deno.Command(command, { args }).output()).success, `${command} failed`);
 }
 
 /** Like a new volume in Kubernetes: it belongs to root, and has lost+found. */
@@ -69,16 +66,16 @@ test("WAL stays on its own disk through a failover, a rewind, clones and the los
         const [cloned, aside] = [await walOf(old), join(cluster.root, "aside")];
         await old.kill();
         await Deno.mkdir(aside);
-        await run("mount", "--bind", disk, aside);
+        await runTool(["mount", "--bind", disk, aside]);
         try {
-          await run("umount", "--lazy", disk);
+          await runTool(["umount", "--lazy", disk]);
           await Deno.chmod(disk, 0o777);
           old.restart();
           await untilSaid(cluster, HEALTH.walDiskNotMounted);
           assertEquals(await listNames(disk), []);
-          await run("mount", "--bind", aside, disk);
+          await runTool(["mount", "--bind", aside, disk]);
         } finally {
-          await run("umount", "--lazy", aside);
+          await runTool(["umount", "--lazy", aside]);
         }
         const { primary, epoch } = await cluster.settled();
         assertEquals(await walOf(old), cloned);

@@ -2,6 +2,7 @@ import { assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { nodeAccount } from "../../../cli/lab/cluster.ts";
 import { giveToNodes, RUN_PGRAFT } from "../../kits/nodes/mod.ts";
+import { tryTool } from "../../kits/programs.ts";
 import { SERVE } from "../../wording/patterns/serve.ts";
 
 const IS_ROOT = Deno.uid() === 0;
@@ -42,10 +43,8 @@ os_user = ${nodeAccount()?.name}
 }
 
 async function run(words: readonly string[]): Promise<{ code: number; said: string }> {
-  const [command = "", ...args] = words;
-  const { code, stdout, stderr } = await new Deno.Command(command, { args, stdin: "null" }).output();
-  const decoder = new TextDecoder();
-  return { code, said: decoder.decode(stdout) + decoder.decode(stderr) };
+  const { code, stdout, stderr } = await tryTool(words);
+  return { code, said: stdout + stderr };
 }
 
 function check({ config }: Place, ...more: string[]): Promise<{ code: number; said: string }> {

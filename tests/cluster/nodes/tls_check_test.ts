@@ -10,6 +10,7 @@ import {
   replaceFiles,
   withCertificates,
 } from "../../kits/certificates/mod.ts";
+import { runTool } from "../../kits/programs.ts";
 import { TLS } from "../../wording/patterns/tls.ts";
 
 const USE = { name: { host: "127.0.0.1", setting: "raft.advertise" }, isCaller: true };
@@ -69,10 +70,7 @@ const CASES: readonly Case[] = [
     what: "a key under a passphrase",
     files: async ({ directory, good }) => {
       const key = `${directory}/locked.key`;
-      const { success } = await new Deno.Command("openssl", {
-        args: [...["pkey", "-in", good.key, "-aes256", "-passout", "pass:secret"], ...["-out", key]],
-      }).output();
-      assert(success);
+      await runTool(["openssl", ...["pkey", "-in", good.key, "-aes256", "-passout", "pass:secret"], ...["-out", key]]);
       return { ...good, key };
     },
     says: TLS.keyEncrypted,
@@ -185,8 +183,7 @@ async function issueAuthority(directory: string, root: Authority): Promise<Autho
     ],
   ];
   for (const args of steps) {
-    const { success, stderr } = await new Deno.Command("openssl", { args }).output();
-    assert(success, new TextDecoder().decode(stderr));
+    await runTool(["openssl", ...args]);
   }
   return middle;
 }

@@ -4,18 +4,19 @@ import { giveToNodes } from "../../kits/nodes/mod.ts";
 import { killWithUnreplicatedWal } from "../../kits/postgres/fault_kit.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
 import { type PgTestScenario, runScenarios, untilFailedOver } from "../../kits/postgres/scenario_kit.ts";
+import { runTool } from "../../kits/programs.ts";
 
 /** Creates one self-signed certificate for all members. */
 async function makeCertificate(directory: string): Promise<Record<string, string>> {
   const [cert, key] = [join(directory, "crt"), join(directory, "key")];
-  const { success, stderr } = await new Deno.Command("openssl", {
-    args: [
-      ...["req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "2"],
-      ...["-subj", "/CN=members", "-keyout", key, "-out", cert],
-      ...["-addext", "subjectAltName=IP:127.0.0.1"],
-    ],
-  }).output();
-  if (!success) throw new Error(new TextDecoder().decode(stderr));
+  await runTool(["openssl", ...["req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "2"], ...[
+    "-subj",
+    "/CN=members",
+    "-keyout",
+    key,
+    "-out",
+    cert,
+  ], ...["-addext", "subjectAltName=IP:127.0.0.1"]]);
   await Deno.chmod(key, 0o600);
   return { "postgresql-tls-cert": cert, "postgresql-tls-key": key, "postgresql-tls-ca": cert };
 }

@@ -22,7 +22,7 @@ import { until } from "../../kits/nodes/mod.ts";
 import { makeTestTarget, type TestTarget, untilRestorable } from "../../kits/postgres/backup_kit.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { connectPostgres, type PgCluster, startLedger, withPgCluster } from "../../kits/postgres/mod.ts";
-import { hasProgram } from "../../kits/programs.ts";
+import { hasProgram, runTool } from "../../kits/programs.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 import { WEB_UI } from "../../wording/patterns/web_ui.ts";
 
@@ -47,10 +47,6 @@ interface Trouble {
   readonly headline: RegExp;
   /** What its card says: since when, and what helps. */
   readonly card: RegExp;
-}
-
-async function run(command: string, ...args: string[]): Promise<void> {
-  assert((await new Deno.Command(command, { args }).output()).success, `${command} ${args.join(" ")}`);
 }
 
 async function photograph(tab: BrowserTab, name: string, part: "screen" | "page" = "page"): Promise<void> {
@@ -233,14 +229,14 @@ Deno.test({
       async prepare(root): Promise<void> {
         const disk = join(root, "node3", "data");
         await Deno.mkdir(disk, { recursive: true });
-        await run("mount", "-t", "tmpfs", "-o", "size=3g,mode=700,uid=postgres", "pgraft", disk);
+        await runTool(["mount", "-t", "tmpfs", "-o", "size=3g,mode=700,uid=postgres", "pgraft", disk]);
       },
     }, async (cluster) => {
       try {
         const tab = await openPageOf(browser, cluster.node(1));
         await walkThrough(t, { cluster, tab, target, authority, certificate });
       } finally {
-        await run("umount", "--lazy", cluster.node(3).agent.directory);
+        await runTool(["umount", "--lazy", cluster.node(3).agent.directory]);
       }
     });
   },
