@@ -1,5 +1,5 @@
-/** What a program does, its path, and further flags for `deno run`. */
-type Program = readonly [summary: string, path: string, ...flags: string[]];
+/** What a program does, and its path. */
+type Program = readonly [summary: string, path: string];
 
 /**
  * Runs the program that the first argument names, passes it the other arguments, and takes over its exit code. Lists
@@ -27,7 +27,7 @@ export async function runNamedProgram(
 
 /** Runs a program on this terminal, and returns its exit code. */
 export async function runProgram(
-  [, path, ...flags]: Program,
+  [, path]: Program,
   baseUrl: string,
   args: readonly string[],
 ): Promise<number> {
@@ -36,7 +36,7 @@ export async function runProgram(
   Deno.addSignalListener("SIGINT", ignore);
   try {
     const { code } = await new Deno.Command(Deno.execPath(), {
-      args: ["run", "-A", ...flags, new URL(path, baseUrl).href, ...args],
+      args: ["run", "-A", new URL(path, baseUrl).href, ...args],
     }).spawn().status;
     return code;
   } finally {

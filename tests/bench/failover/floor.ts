@@ -12,7 +12,7 @@ import {
   type WireConnection,
 } from "../../kits/postgres/mod.ts";
 import { findProgram } from "../../kits/programs.ts";
-import { longestWriteGap } from "../measure/write_probe.ts";
+import { longestWriteGap } from "../measure/write_gap.ts";
 
 const HOST = "127.0.0.1";
 const FIRST_ROWS = 50;

@@ -20,7 +20,7 @@ import {
 import { type FigureColumn, formatFigure, median, quantile, tableHead, tableRow } from "../measure/figures.ts";
 import { comparePgbench } from "../measure/pgbench.ts";
 import { runBenchmark } from "../measure/interrupt.ts";
-import { longestWriteGap } from "../measure/write_probe.ts";
+import { longestWriteGap } from "../measure/write_gap.ts";
 import { FAILURE_CLASSES, type FailureClass, type FailureRound, wantedLeader } from "./classes.ts";
 import { measureFloor } from "./floor.ts";
 import { drawTrace, readTrace, TRACE_FLAGS, type TracedStep } from "./trace.ts";

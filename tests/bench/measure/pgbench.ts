@@ -24,7 +24,7 @@ const SETTLE_SECONDS = 2;
 /** The allowed delay of pgbench's progress lines. */
 const LATE_MS = 10_000;
 /** Avoids autovacuum and checkpoints, which would affect only some of the measurements. */
-export const STEADY_PARAMETERS: Readonly<Record<string, string>> = {
+const STEADY_PARAMETERS: Readonly<Record<string, string>> = {
   autovacuum: "off",
   checkpoint_timeout: "1h",
   max_wal_size: "32GB",
@@ -103,7 +103,7 @@ function tell(measured: readonly Round[], { rounds, seconds }: PgbenchOptions, c
 }
 
 /** Judges the rounds' ratios of throughput against the bar. */
-export function judgeThroughput(ratios: readonly number[]): string {
+function judgeThroughput(ratios: readonly number[]): string {
   const ratio = median(ratios);
   const [low, high] = [quantile(ratios, 0.25), quantile(ratios, 0.75)];
   const judged = ratio >= BAR ? "reached" : "missed";
@@ -113,7 +113,7 @@ export function judgeThroughput(ratios: readonly number[]): string {
 }
 
 /** A continuously running pgbench. */
-export interface PgbenchLoad extends AsyncDisposable {
+interface PgbenchLoad extends AsyncDisposable {
   /** Returns the mean transactions per second over the next `seconds`. */
   count(seconds: number): Promise<number>;
 }
@@ -122,7 +122,7 @@ export interface PgbenchLoad extends AsyncDisposable {
 const PROGRESS = /^progress: ([\d.]+) s, ([\d.]+) tps/;
 
 /** Starts TPC-B. */
-export function startPgbench(port: number): PgbenchLoad {
+function startPgbench(port: number): PgbenchLoad {
   const words = ["-n", "-c", CLIENTS, "-j", THREADS, "-T", "1000000"];
   const child = pgbench(port, [...words, "-P", "1", "--progress-timestamp"]);
   const told: { readonly atS: number; readonly tps: number }[] = [];
@@ -182,7 +182,7 @@ async function pauseSeconds(seconds: number): Promise<void> {
 }
 
 /** Stops the agents cleanly. Both they and their guards leave PostgreSQL running. */
-export async function stopAgents({ cluster, nodes }: PgCluster): Promise<void> {
+async function stopAgents({ cluster, nodes }: PgCluster): Promise<void> {
   for (const node of cluster.nodes) {
     if (node.process().status() === null) await node.terminate();
   }
@@ -192,7 +192,7 @@ export async function stopAgents({ cluster, nodes }: PgCluster): Promise<void> {
 }
 
 /** Starts the stopped agents, and waits until all standbys stream. */
-export async function startAgents({ cluster, settled }: PgCluster): Promise<void> {
+async function startAgents({ cluster, settled }: PgCluster): Promise<void> {
   for (const node of cluster.nodes) node.restart();
   await cluster.ready();
   await settled();

@@ -50,7 +50,7 @@ export function parseCpuSeconds(stat: string): number {
  * @param status The file's text.
  * @returns The memory, or NaN for a process that has ended.
  */
-export function parseResidentBytes(status: string): number {
+function parseResidentBytes(status: string): number {
   return Number(/^VmRSS:\s+(\d+) kB$/m.exec(status)?.[1]) * KB;
 }
 

@@ -23,7 +23,7 @@ import { TRACE_FLAGS } from "../failover/trace.ts";
 import { type FigureColumn, formatFigure, median, tableHead, tableRow } from "../measure/figures.ts";
 import { runBenchmark } from "../measure/interrupt.ts";
 import { readUsage } from "../measure/usage.ts";
-import { longestWriteGap } from "../measure/write_probe.ts";
+import { longestWriteGap } from "../measure/write_gap.ts";
 import { ByHand } from "./by_hand.ts";
 import { ByPgraft } from "./by_pgraft.ts";
 import type { Contender } from "./contender.ts";

@@ -3,7 +3,7 @@ import { LedgerWriter } from "../../../cli/lab/ledger.ts";
 import { runStandLine } from "../../stand/run.ts";
 import { EXPECT_TIMEOUT_MS, type Stand } from "../../stand/stand.ts";
 import { STAND_PORTS } from "../../stand/system.ts";
-import { type Acknowledged, longestWriteGap } from "../measure/write_probe.ts";
+import { type Acknowledged, longestWriteGap } from "../measure/write_gap.ts";
 
 const WRITE_INTERVAL_MS = 20;
 
