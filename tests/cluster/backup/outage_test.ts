@@ -15,7 +15,7 @@ import {
   untilRestorable,
 } from "../../kits/postgres/backup_kit.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
-import { startS3Server } from "../../kits/s3/mod.ts";
+import { startS3Server, writeS3Credentials } from "../../kits/s3/mod.ts";
 import { BACKUP } from "../../wording/patterns/backup.ts";
 import { RESTORE } from "../../wording/patterns/restore.ts";
 
@@ -31,13 +31,7 @@ async function assertFilled(cluster: PgCluster): Promise<void> {
 Deno.test("a backup and a restore wait out a minute without S3", async () => {
   await using target = await makeTestTarget();
   await using s3 = await startS3Server();
-  const credentials = join(target.root, "credentials");
-  await Deno.writeTextFile(
-    credentials,
-    `aws_access_key_id = ${s3.accessKeyId}\naws_secret_access_key = ${s3.secretAccessKey}\n`,
-    { mode: 0o600 },
-  );
-  await giveToNodes(credentials);
+  const credentials = await writeS3Credentials(s3, target.root);
   const flags = {
     ...target.encryptedFlags,
     ...FLAGS,

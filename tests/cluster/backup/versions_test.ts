@@ -1,9 +1,7 @@
-import { join } from "node:path";
 import { losesTheSite, makesIncrementalBackup, restoresAlone } from "./steps.ts";
-import { giveToNodes } from "../../kits/nodes/mod.ts";
 import { BACKUP_WAIT_MS, makeTestTarget, runBackupCtl, untilRestorable } from "../../kits/postgres/backup_kit.ts";
 import { withPgCluster } from "../../kits/postgres/mod.ts";
-import { startS3Server } from "../../kits/s3/mod.ts";
+import { startS3Server, writeS3Credentials } from "../../kits/s3/mod.ts";
 
 async function runArchiveTest(
   flags: Record<string, string>,
@@ -33,13 +31,7 @@ for (const major of [16, 17, 18, 19]) {
 Deno.test("a lost site is restored with each promised row from S3, which was away and then faulty", async () => {
   await using target = await makeTestTarget();
   await using s3 = await startS3Server();
-  const credentials = join(target.root, "credentials");
-  await Deno.writeTextFile(
-    credentials,
-    `aws_access_key_id = ${s3.accessKeyId}\naws_secret_access_key = ${s3.secretAccessKey}\n`,
-    { mode: 0o600 },
-  );
-  await giveToNodes(credentials);
+  const credentials = await writeS3Credentials(s3, target.root);
   await runArchiveTest({
     ...target.encryptedFlags,
     "backup-target": `s3://${s3.bucket}/shop`,

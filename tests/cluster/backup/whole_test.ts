@@ -4,7 +4,7 @@ import { pathExists } from "../../../base/mod.ts";
 import { generateBackupKey } from "../../../server/backup/key_files.ts";
 import type { BackupsJson } from "../../../server/backup/schemas.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
-import { type InitMachine, openInitShell } from "../../kits/nodes/init_kit.ts";
+import { type InitMachine, type InitShell, openInitShell } from "../../kits/nodes/init_kit.ts";
 import { giveToNodes, until } from "../../kits/nodes/mod.ts";
 import { BACKUP_WAIT_MS, makeTestTarget } from "../../kits/postgres/backup_kit.ts";
 import { findProgram, needing } from "../../kits/programs.ts";
@@ -14,19 +14,27 @@ import { installProgram, runWithoutNode } from "./without_node.ts";
 import { BACKUP } from "../../wording/patterns/backup.ts";
 import { RESTORE } from "../../wording/patterns/restore.ts";
 
+interface ShellHelpers {
+  ctl(at: InitMachine, words: string): Promise<string>;
+  /** Retries until `look` succeeds and its output matches. */
+  eventually(what: string, look: () => Promise<string>, pattern?: RegExp): Promise<void>;
+}
+
+function helpersOf({ run, failure }: InitShell): ShellHelpers {
+  const limits = { timeoutMs: BACKUP_WAIT_MS, longestPauseMs: 2000, vain: failure };
+  return {
+    ctl: (at, words) => run(`pgraft ctl --config ${at.config} ${words}`),
+    eventually: (what, look, pattern = /^/) =>
+      until(async () => assertMatch(await look(), pattern), { what, ...limits }),
+  };
+}
+
 Deno.test("a cluster made by init comes back from the target and the key alone:", async (t) => {
   await using target = await makeTestTarget();
   await using shell = await openInitShell();
   const { run, serve, machine, root } = shell;
   const [old, one, two, three] = [machine("old"), machine("a"), machine("b"), machine("c")];
-  const ctl = (at: InitMachine, words: string): Promise<string> => run(`pgraft ctl --config ${at.config} ${words}`);
-  const eventually = (what: string, look: () => Promise<string>, pattern = /^/): Promise<void> =>
-    until(async () => assertMatch(await look(), pattern), {
-      what,
-      timeoutMs: BACKUP_WAIT_MS,
-      longestPauseMs: 2000,
-      vain: shell.failure,
-    });
+  const { ctl, eventually } = helpersOf(shell);
   const asApp = (at: InitMachine, sql: string): Promise<string> =>
     run(
       `PGPASSWORD=$(cat password) ${findProgram("psql")} -Atc "${sql}" ` +
@@ -193,14 +201,7 @@ Deno.test(
     const place = `s3://${s3.bucket}/shop`;
     const flags =
       `--backup-s3-endpoint ${s3.directEndpoint} --backup-s3-region ${s3.region} --backup-s3-credentials-file credentials`;
-    const ctl = (at: InitMachine, words: string): Promise<string> => run(`pgraft ctl --config ${at.config} ${words}`);
-    const eventually = (what: string, look: () => Promise<string>, pattern = /^/): Promise<void> =>
-      until(async () => assertMatch(await look(), pattern), {
-        what,
-        timeoutMs: BACKUP_WAIT_MS,
-        longestPauseMs: 2000,
-        vain: shell.failure,
-      });
+    const { ctl, eventually } = helpersOf(shell);
     await run(
       `printf 'aws_access_key_id = %s\\naws_secret_access_key = %s\\n' ${s3.accessKeyId} ${s3.secretAccessKey} >credentials`,
     );

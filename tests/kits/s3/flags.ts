@@ -2,13 +2,19 @@ import { join } from "node:path";
 import { giveToNodes } from "../nodes/mod.ts";
 import type { S3Server } from "./server.ts";
 
+/** Writes a credentials file that belongs to the nodes' user, and returns its path. */
+export async function writeS3Credentials(s3: S3Server, directory: string): Promise<string> {
+  const path = join(directory, "credentials");
+  const keys = `aws_access_key_id = ${s3.accessKeyId}\naws_secret_access_key = ${s3.secretAccessKey}\n`;
+  await Deno.writeTextFile(path, keys, { mode: 0o600 });
+  await giveToNodes(path);
+  return path;
+}
+
 /** Node flags for a bucket. The other backup settings keep their defaults, but no nightly job falls into a run. */
 export async function bucketFlags(s3: S3Server, bucket = s3.bucket): Promise<Record<string, string>> {
-  const credentials = join(s3.directory, "credentials");
-  const keys = `aws_access_key_id = ${s3.accessKeyId}\naws_secret_access_key = ${s3.secretAccessKey}\n`;
-  await Deno.writeTextFile(credentials, keys, { mode: 0o600 });
+  const credentials = await writeS3Credentials(s3, s3.directory);
   await Deno.chmod(s3.directory, 0o711);
-  await giveToNodes(credentials);
   return {
     "backup-target": `s3://${bucket}/shop`,
     "backup-s3-endpoint": s3.endpoint,
