@@ -43,7 +43,7 @@ interface ChaosPlan {
 /** During one fault, a second may be impossible, and an operator may be refused. */
 async function runRound(stand: Stand, { lines }: ChaosRound): Promise<void> {
   for (const line of lines) {
-    await runStandLine(stand, line).catch(async (error) => {
+    await runStandLine(stand, line).catch((error) => {
       if (!(error instanceof StandRefusal) || / needs? /.test(error.message) && !line.startsWith("ctl")) throw error;
       print(`Refused: ${line}: ${error.message}`);
     });
@@ -158,7 +158,7 @@ function isMajorityWhole(stand: Stand): boolean {
 
 if (import.meta.main) {
   Deno.exit(
-    await main().catch(async (error) => {
+    await main().catch((error) => {
       print(messageOf(error));
       return 1;
     }),
