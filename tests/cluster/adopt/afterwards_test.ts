@@ -1,4 +1,4 @@
-import { assertEquals, assertMatch } from "@std/assert";
+import { assertMatch } from "@std/assert";
 import { until } from "../../kits/nodes/mod.ts";
 import { SourceServer } from "./source_server.ts";
 import { ADOPT } from "../../wording/patterns/adopt.ts";
@@ -31,15 +31,9 @@ Deno.test("an adopted server without TLS has its rules changed, and grows", asyn
     assertMatch(await server.run(`${ctl} doctor || true`), /hba remove trusted/);
     assertMatch(printed, ADOPT.trustRuleWarning);
   });
-  await t.step("Patroni's pg_hba neither shows nor removes the maps", async () => {
-    const pg_hba = ["local all app peer map=staff", "host all postgres 127.0.0.0/8 trust"];
-    const answer = await server.run(
-      `curl -sS --unix-socket node1/data/api.sock -X PATCH -H 'content-type: application/json' -d "$BODY" localhost/config`,
-      0,
-      { BODY: JSON.stringify({ postgresql: { pg_hba } }) },
-    );
-    assertEquals(JSON.parse(answer).postgresql.pg_hba, pg_hba);
-    await until(() => server.run("! grep '^local all all trust' pg/data/pgraft_hba.conf"), { what: "the rules apply" });
+  await t.step("changing the rules keeps the server's own map", async () => {
+    await server.run(`${ctl} hba remove trusted --yes`);
+    await until(() => logIn("postgres", 2), { what: "the rules apply" });
     await logIn("app", 0);
   });
   await t.step("a member that joins does not insist on TLS", async () => {
