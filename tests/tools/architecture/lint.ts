@@ -451,6 +451,23 @@ function wholePlaceholders(path: string, report: Report, text: string): Deno.lin
   };
 }
 
+/** Conditional spreads and nested ternaries hide branches inside an expression. */
+function plainBranches(path: string, report: Report): Deno.lint.LintVisitor {
+  if (!isProduct(path)) return {};
+  const isTernary = (node: Node): boolean => node.type === "ConditionalExpression";
+  return {
+    SpreadElement({ argument }): void {
+      const isGuarded = argument.type === "LogicalExpression" && argument.operator === "&&";
+      if (isGuarded || isTernary(argument)) report(argument, "Conditional spread: use an if statement");
+    },
+    ConditionalExpression(node): void {
+      if ([node.test, node.consequent, node.alternate].some(isTernary)) {
+        report(node, "Nested ternary: use early returns");
+      }
+    },
+  };
+}
+
 function lengths(path: string, report: Report, text: string): Deno.lint.LintVisitor {
   if (path.endsWith("_test.ts") || path.startsWith("tests/kits/")) return {};
   const functions: Node[] = [];
@@ -507,6 +524,7 @@ const plugin: Deno.lint.Plugin = {
     "sql-schemas": rule(sqlSchemas),
     "owned-work": rule(ownedWork),
     "whole-placeholders": rule(wholePlaceholders),
+    "plain-branches": rule(plainBranches),
     lengths: rule(lengths),
   },
 };

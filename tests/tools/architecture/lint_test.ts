@@ -131,6 +131,12 @@ const CASES: Readonly<Record<string, readonly (readonly [string, string, ...stri
     ["pg/a.ts", "`select ${a}\n  from ${b(c)}` +\n  `${d}`;"],
     ["pg/a_test.ts", "`${\n  a\n}`;"],
   ],
+  "plain-branches": [
+    ["pg/a.ts", "[...a ? [b] : []];", "Conditional spread: use an if statement"],
+    ["pg/a.ts", "f({ ...(a && { b }) });", "Conditional spread: use an if statement"],
+    ["pg/a.ts", "a ? b : c ? d : e;", "Nested ternary: use early returns"],
+    ["pg/a.ts", "[...a ?? [], b ? c : d];"],
+  ],
   lengths: [
     ["pg/a.ts", calls(1000), "1001 lines, more than 1000"],
     ["pg/a.ts", `const A = [\n${calls(1000)}];`],
