@@ -12,17 +12,17 @@
  */
 
 export { setUpForRestore } from "./backup/restore/empty_host.ts";
-export { exportFromTarget, listTarget, readWalFile } from "./backup/restore/open_archive.ts";
+export { exportFromTarget, listTarget, readWalFile } from "./backup/restore/archive_commands.ts";
 export { previewRestore } from "./backup/restore/preview.ts";
 export { RECOVERY_ARCHIVE } from "./backup/restore/reach.ts";
 export { restoreLocalNode } from "./backup/restore/restore.ts";
 export { ejectLocalNode } from "./adopt/eject.ts";
 export { dropRootPrivileges } from "./members/local/privileges.ts";
-export { firstJoinTokens } from "./members/init.ts";
+export { firstJoinTokens } from "./members/local/init.ts";
 export { rejoinLocalNode } from "./members/local/rejoin.ts";
-export { stopLocalNode, wipeLocalNode } from "./members/local_commands.ts";
-export { openQuorumRecovery } from "./members/recovery.ts";
+export { stopLocalNode, wipeLocalNode } from "./members/local/commands.ts";
+export { openQuorumRecovery } from "./members/local/recovery.ts";
 export { STATE_PARTS } from "./node.ts";
 export { refuseOtherFormat } from "./platform/state/data_directory.ts";
 export { readNamedSecrets, withNamedSecrets } from "./backup/restore/named_secrets.ts";
-export { isOperatorSupplied, readOwnSecret } from "./members/secret.ts";
+export { isOperatorSupplied, readOwnSecret } from "./members/credentials/secret.ts";

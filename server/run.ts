@@ -6,8 +6,8 @@
  * @module
  */
 import { messageOf, releaseFreedMemory, systemClock } from "../base/mod.ts";
-import { refuseEjectedNode } from "./members/ejected.ts";
-import { refuseWipedNode } from "./members/local_commands.ts";
+import { refuseEjectedNode } from "./members/local/ejected.ts";
+import { refuseWipedNode } from "./members/local/commands.ts";
 import { Node } from "./node.ts";
 import type { LoadConfigResult } from "./platform/config/load.ts";
 import type { NodeConfig } from "./platform/config/node_config.ts";

@@ -15,7 +15,7 @@ import {
   writePrivateFile,
 } from "../../base/mod.ts";
 import { parseMountPoints } from "../../pg/instance/mod.ts";
-import { authorityKeyOf } from "../../server/members/certificates.ts";
+import { authorityKeyOf } from "../../server/members/credentials/certificates.ts";
 import { AUTO_TLS_DIRECTORY, AUTO_TLS_FILES } from "../../server/platform/config/derived_defaults.ts";
 import { loadConfiguration } from "../../server/platform/config/load.ts";
 import type { NodeConfig } from "../../server/platform/config/node_config.ts";

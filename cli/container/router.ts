@@ -7,7 +7,7 @@
 import { createHmac } from "node:crypto";
 import { join } from "node:path";
 import { writePrivateFile } from "../../base/mod.ts";
-import { authorityKeyOf, generateAuthority } from "../../server/members/certificates.ts";
+import { authorityKeyOf, generateAuthority } from "../../server/members/credentials/certificates.ts";
 import type { Environment } from "../../server/platform/config/sources.ts";
 import { refuseContainer } from "./refuse.ts";
 

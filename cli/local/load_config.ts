@@ -49,7 +49,7 @@ export async function loadConfigAsNodeUser(
 
   // Imported lazily, so that other commands start faster.
   const { dropRootPrivileges } = await import("../../server/members/local/privileges.ts");
-  const { checkHost } = await import("../../server/members/host_checks.ts");
+  const { checkHost } = await import("../../server/members/local/host_checks.ts");
   const { refuseOtherFormat, refuseUnmarkedDirectory } = await import("../../server/platform/state/data_directory.ts");
   if (isRoot) {
     await refuseUnmarkedDirectory(first.config.node.dataDir);

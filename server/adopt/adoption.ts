@@ -15,7 +15,7 @@
  */
 import { endOf, formatLsn, formatRoundedBytes, type Lsn, messageOf, pause, systemClock } from "../../base/mod.ts";
 import type { ShutdownCheckpoint } from "../../pg/instance/mod.ts";
-import { generateClusterSecret } from "../members/secret.ts";
+import { generateClusterSecret } from "../members/credentials/secret.ts";
 import { type AdoptionDraft, draftAdoption } from "./plan.ts";
 import type { AdoptionRequest } from "./request.ts";
 import type { AdoptionMember, AdoptionPlan, AdoptionRecord, StepInput, StepName, StepOutput } from "./messages.ts";

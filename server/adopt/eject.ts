@@ -45,11 +45,11 @@ import { CLUSTER } from "../ha/state.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { isNodeRunning } from "../platform/os/node_lock.ts";
 import { NodeMachine, type StatePart } from "../platform/state/machine.ts";
-import { namesIn } from "../platform/state/parts.ts";
-import { readEjectionStage, writeEjectionStage } from "../members/ejected.ts";
-import { lockLocalNode } from "../members/local_commands.ts";
+import { namesIn } from "../platform/state/member_table.ts";
+import { readEjectionStage, writeEjectionStage } from "../members/local/ejected.ts";
+import { lockLocalNode } from "../members/local/commands.ts";
 import { REMOVAL_FILE } from "../members/membership.ts";
-import { APPLY_TIMEOUT_MS, openGroup } from "../members/recovery.ts";
+import { APPLY_TIMEOUT_MS, openGroup } from "../members/local/recovery.ts";
 import { answeringOf } from "../members/site_recovery.ts";
 
 const SPLIT_BRAIN_WARNING = "All other nodes must stay off for good, and only one copy may be ejected: " +

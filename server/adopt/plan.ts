@@ -8,7 +8,7 @@ import { formatHostPort, messageOf } from "../../base/mod.ts";
 import type { Imported } from "../compat/import.ts";
 import { findUnroutableRules, type UnroutableRule } from "../ha/config/router_rules.ts";
 import { listenersOf } from "../members/local/ports.ts";
-import { configOfSettings } from "../members/init.ts";
+import { configOfSettings } from "../members/local/init.ts";
 import { carryRules, overridesHba } from "./carry_over.ts";
 import { type Difference, listDifferences } from "./differences.ts";
 import { type AdoptionMember, type AdoptionPlan, slotPrefix, type Source } from "./messages.ts";
@@ -166,7 +166,9 @@ export async function draftAdoption(runStep: RunMemberStep, request: AdoptionReq
     given,
     accepted,
   };
-  const ports = listenersOf(config).map(({ section, key, address }) => `${formatHostPort(address)} (${section}.${key})`);
+  const ports = listenersOf(config).map(({ section, key, address }) =>
+    `${formatHostPort(address)} (${section}.${key})`
+  );
   const unroutable = findUnroutableRules(
     config.postgresql.hba,
     machines.map(({ routerAddress }) => routerAddress),

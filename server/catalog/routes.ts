@@ -8,7 +8,7 @@ import type { Ha } from "../ha/ha.ts";
 import { requirePrimaryId } from "../ha/status/responses.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { bindRoutes, type Route, type RouteCall } from "../platform/http/route.ts";
-import { Question } from "../platform/question.ts";
+import { Question } from "../platform/member_call.ts";
 import { type CatalogChange, changeCatalog, MAX_CATALOG_CHANGE_MS } from "./changes.ts";
 import { type Drop, inDatabase, queryDatabases, queryUsers } from "./catalog.ts";
 import { examineDrop } from "./drop.ts";

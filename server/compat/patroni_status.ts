@@ -16,7 +16,7 @@ import type { Health } from "../health/service/health.ts";
 import type { JsonOf } from "../platform/http/contract.ts";
 import { defineRoute, type Route } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
-import { MEMBER_TABLE } from "../platform/state/parts.ts";
+import { MEMBER_TABLE } from "../platform/state/member_table.ts";
 import { formatPatroniTime, scheduledRestartOf, scheduledSwitchoverOf } from "./patroni_format.ts";
 import { PATRONI_CLUSTER_RESPONSE, PATRONI_HISTORY_RESPONSE, PATRONI_NODE_RESPONSE, type Writable } from "./schemas.ts";
 

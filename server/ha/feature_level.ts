@@ -7,7 +7,7 @@
 import type { CallDeadline } from "../platform/http/call_deadline.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { LocalNode } from "../platform/local_node.ts";
-import { Question } from "../platform/question.ts";
+import { Question } from "../platform/member_call.ts";
 import { type Level, NEWEST_LEVEL } from "../platform/state/level.ts";
 import { LEVEL } from "../platform/state/machine.ts";
 

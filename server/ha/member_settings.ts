@@ -22,7 +22,7 @@ import type { AgentReport } from "../../pg/policy/mod.ts";
 import { findNearestSetting } from "../platform/config/shared_settings.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logAtDebug } from "../platform/observe/logger.ts";
-import { type GatheredAnswers, Question } from "../platform/question.ts";
+import { type GatheredAnswers, Question } from "../platform/member_call.ts";
 import type { LocalAgent } from "./local_agent.ts";
 import type { LocalPostgres } from "./postgres/local_postgres.ts";
 import { measureMachine } from "./postgres/resources.ts";

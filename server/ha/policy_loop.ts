@@ -27,7 +27,7 @@ import {
 import type { Term } from "../../raft/mod.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
-import { MEMBER_TABLE } from "../platform/state/parts.ts";
+import { MEMBER_TABLE } from "../platform/state/member_table.ts";
 import { describeEpochEnd } from "./messages/history.ts";
 import { explainFinding } from "./messages/policy.ts";
 import { CLUSTER, onClusterChange } from "./state.ts";

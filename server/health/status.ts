@@ -18,7 +18,7 @@ import { Problem, refuseIf } from "../platform/http/problem.ts";
 import { bindRoutes, type Route } from "../platform/http/route.ts";
 import type { StatusJson } from "../platform/http/schemas.ts";
 import type { LocalNode } from "../platform/local_node.ts";
-import { MEMBER_TABLE } from "../platform/state/parts.ts";
+import { MEMBER_TABLE } from "../platform/state/member_table.ts";
 import { HEALTH_API } from "./schemas.ts";
 
 /** The routes that show this node and its cluster. */

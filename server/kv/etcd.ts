@@ -8,7 +8,7 @@ import * as v from "valibot";
 import type { MemberStatus } from "../../raft/mod.ts";
 import { defineRoute, type Route } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
-import { MEMBER_TABLE } from "../platform/state/parts.ts";
+import { MEMBER_TABLE } from "../platform/state/member_table.ts";
 import {
   ETCD_MEMBERS_RESPONSE,
   ETCD_PUT_RESPONSE,

@@ -3,7 +3,7 @@
  *
  * @module
  */
-import type { KeySnapshot } from "../backup/repository/saved_keys.ts";
+import type { KeySnapshot } from "../backup/repository/kv_snapshot.ts";
 import { batchesOf } from "../platform/state/list_snapshot.ts";
 import type { KvMachine } from "./machine.ts";
 import { encodeKvOperation } from "./operation.ts";

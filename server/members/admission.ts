@@ -15,13 +15,13 @@ import { type CallDeadline, proposeLimitsFor } from "../platform/http/call_deadl
 import { Problem, refuseIf } from "../platform/http/problem.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
-import { MEMBER_TABLE, namesIn } from "../platform/state/parts.ts";
+import { MEMBER_TABLE, namesIn } from "../platform/state/member_table.ts";
 import { newcomerObjection } from "./admission_checks.ts";
 import { type Admission, ADMISSION_REQUEST, type AdmissionRequest } from "./admission_messages.ts";
-import { limitObjection } from "./certificates.ts";
+import { limitObjection } from "./credentials/certificates.ts";
 import { USED_JOIN_TOKENS, type UseJoinToken } from "./credentials/join_token_state.ts";
 import { type LocalAuthority, readAuthority } from "./credentials/node_certificate.ts";
-import { decryptJoinMessage, encryptJoinMessage, joinTokenExpiryMs, joinTokenKey } from "./join_token.ts";
+import { decryptJoinMessage, encryptJoinMessage, joinTokenExpiryMs, joinTokenKey } from "./credentials/join_token.ts";
 import type { Members } from "./members.ts";
 
 const NEW_TOKEN_HINT = "run pgraft ctl join-token on a member";

@@ -9,7 +9,7 @@ import type { Place } from "../../pg/cluster/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { type LevelRange, LEVELS, whyUnfit } from "../platform/state/level.ts";
 import { LEVEL, type NodeMachine } from "../platform/state/machine.ts";
-import { MEMBER_TABLE, toPlace } from "../platform/state/parts.ts";
+import { MEMBER_TABLE, toPlace } from "../platform/state/member_table.ts";
 
 /** Failover needs no time of day, but the expiry of tokens and `now()` after a failover do. */
 const MAX_CLOCK_OFFSET_MS = 300_000;

@@ -2,9 +2,9 @@ import { assertEquals, assertMatch } from "@std/assert";
 import * as v from "valibot";
 import { pollUntil, systemClock } from "../../base/mod.ts";
 import { withJoinNode } from "../../tests/kits/server/api/join_kit.ts";
-import { MEMBER_TABLE } from "../platform/state/parts.ts";
+import { MEMBER_TABLE } from "../platform/state/member_table.ts";
 import { ADMISSION } from "./admission_messages.ts";
-import { decryptJoinMessage, parseJoinToken } from "./join_token.ts";
+import { decryptJoinMessage, parseJoinToken } from "./credentials/join_token.ts";
 
 Deno.test("POST /v1/join", (t) =>
   withJoinNode(async ({ node, post, redeem }) => {

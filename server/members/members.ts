@@ -26,7 +26,7 @@ import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
 import type { MemberList } from "../platform/peers/known_members.ts";
 import type { RemoteCall } from "../platform/peers/peers.ts";
-import { MEMBER_TABLE } from "../platform/state/parts.ts";
+import { MEMBER_TABLE } from "../platform/state/member_table.ts";
 import {
   addressObjection,
   introduce,
@@ -45,14 +45,14 @@ import {
   type LeaderOperation,
   type MembershipRequest,
 } from "./leader_requests.ts";
-import { generateClusterSecret, isOperatorSupplied, readOwnSecret } from "./secret.ts";
+import { generateClusterSecret, isOperatorSupplied, readOwnSecret } from "./credentials/secret.ts";
 import {
   CLUSTER_SECRET,
   formerHolders,
   hasCompletedDeparture,
   recordDeparture,
   UNLISTED_MEMBER,
-} from "./secret_state.ts";
+} from "./credentials/secret_state.ts";
 import { serveRecoveryReport } from "./site_recovery.ts";
 
 /** How long one call to a peer may take. */

@@ -21,7 +21,7 @@ import type { RunsAs } from "../platform/http/schemas.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logAtDebug, logger } from "../platform/observe/logger.ts";
 import { LEVELS } from "../platform/state/level.ts";
-import { MEMBER_TABLE, type MemberInfo, toPlace } from "../platform/state/parts.ts";
+import { MEMBER_TABLE, type MemberInfo, toPlace } from "../platform/state/member_table.ts";
 import { clockObjection, introduce, nameObjection } from "./admission_checks.ts";
 import { removeBootstrapFile } from "./bootstrap.ts";
 import { Bootstrapper, otherInitialMembers } from "./bootstrapper.ts";

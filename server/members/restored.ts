@@ -20,8 +20,8 @@ import type { LocalNode } from "../platform/local_node.ts";
 import type { StatePart } from "../platform/state/machine.ts";
 import { type NamedToken, TOKENS } from "../platform/tokens.ts";
 import { rotateOwnSecret } from "./credentials/secret_rotation.ts";
-import { isOperatorSupplied, readOwnSecret } from "./secret.ts";
-import { recordDeparture, UNLISTED_MEMBER } from "./secret_state.ts";
+import { isOperatorSupplied, readOwnSecret } from "./credentials/secret.ts";
+import { recordDeparture, UNLISTED_MEMBER } from "./credentials/secret_state.ts";
 
 /** Marks a node whose database was restored, until it has bootstrapped its cluster. */
 export const RESTORED_FILE = "restored.json";

@@ -9,13 +9,13 @@ import type { JsonOf } from "../platform/http/contract.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { bindRoutes, type Route } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
-import { MEMBER_TABLE } from "../platform/state/parts.ts";
+import { MEMBER_TABLE } from "../platform/state/member_table.ts";
 import { admit, requireAuthority } from "./admission.ts";
 import { readApiPin } from "./credentials/node_certificate.ts";
-import { createJoinToken } from "./join_token.ts";
+import { createJoinToken } from "./credentials/join_token.ts";
 import type { Members } from "./members.ts";
 import { MEMBERS_API, type NEW_LEADER_RESPONSE } from "./schemas.ts";
-import { isOperatorSupplied } from "./secret.ts";
+import { isOperatorSupplied } from "./credentials/secret.ts";
 
 /** How long a requested election may take. */
 const ELECTION_WAIT_MS = 5000;

@@ -34,7 +34,7 @@ import type { NodeConfig } from "../platform/config/node_config.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { Peers, type RemoteCall } from "../platform/peers/peers.ts";
 import type { NodeMachine } from "../platform/state/machine.ts";
-import { MEMBER_TABLE } from "../platform/state/parts.ts";
+import { MEMBER_TABLE } from "../platform/state/member_table.ts";
 import { openCredentials } from "../platform/tls/credentials.ts";
 
 /** How long another member has to respond. */

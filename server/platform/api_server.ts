@@ -17,7 +17,7 @@ import type { Route, RouteRequest } from "./http/route.ts";
 import type { LocalNode } from "./local_node.ts";
 import { logger } from "./observe/logger.ts";
 import { OTHER_LABEL } from "./observe/metrics.ts";
-import { MEMBER_TABLE } from "./state/parts.ts";
+import { MEMBER_TABLE } from "./state/member_table.ts";
 import { type FileTokens, logTlsFailures } from "./tls/credentials.ts";
 import type { FileWatcher } from "./tls/file_watcher.ts";
 import { hashToken, identifyNamedToken, mayBeUnappliedToken } from "./tokens.ts";

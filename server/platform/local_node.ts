@@ -31,7 +31,7 @@ import { logger, type LogLevel, LogLevelControl } from "./observe/logger.ts";
 import type { RecentLogEvent } from "./observe/logging.ts";
 import { Peers } from "./peers/peers.ts";
 import { NodeMachine, type StatePart } from "./state/machine.ts";
-import { MEMBER_TABLE, type MemberInfo, namesIn, toPlace } from "./state/parts.ts";
+import { MEMBER_TABLE, type MemberInfo, namesIn, toPlace } from "./state/member_table.ts";
 import { type Proposal, Proposer, proposerOf } from "./state/propose.ts";
 import type { Credentials } from "./tls/credentials.ts";
 

@@ -14,7 +14,7 @@ import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { whyUnfit } from "../platform/state/level.ts";
 import { LEVEL } from "../platform/state/machine.ts";
-import { MEMBER_TABLE } from "../platform/state/parts.ts";
+import { MEMBER_TABLE } from "../platform/state/member_table.ts";
 import { alternatePlaces } from "./dsn.ts";
 import type { AttachedRouters } from "./attached_routers.ts";
 import type { Router } from "./router.ts";

@@ -13,8 +13,8 @@ import { Problem } from "../platform/http/problem.ts";
 import type { MissingMembersJson } from "../platform/http/schemas.ts";
 import { parseCertificates } from "../platform/tls/files.ts";
 import { logAtDebug } from "../platform/observe/logger.ts";
-import { Question } from "../platform/question.ts";
-import { MEMBER_TABLE } from "../platform/state/parts.ts";
+import { Question } from "../platform/member_call.ts";
+import { MEMBER_TABLE } from "../platform/state/member_table.ts";
 import { AttachedRouters, type ClusterDescription } from "./attached_routers.ts";
 import { type AgentQueries, ClusterRoutes } from "./cluster_routes.ts";
 import {

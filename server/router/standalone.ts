@@ -20,7 +20,7 @@ import {
   generateAuthority,
   generateTlsKey,
   issueNodeCertificate,
-} from "../members/certificates.ts";
+} from "../members/credentials/certificates.ts";
 import { readSecretFile } from "../platform/config/secret_file.ts";
 import { firstExpiry } from "../platform/tls/verify.ts";
 import { logAtDebug, logger } from "../platform/observe/logger.ts";

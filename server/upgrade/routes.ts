@@ -23,7 +23,7 @@ import { proposeRequest } from "../ha/requests/propose.ts";
 import { CLUSTER } from "../ha/state.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { bindRoutes, type Route, type RouteCall } from "../platform/http/route.ts";
-import { Question } from "../platform/question.ts";
+import { Question } from "../platform/member_call.ts";
 import { UPGRADE_API, type UpgradeJson } from "./schemas.ts";
 
 /** Counting more WAL than this would keep the operator waiting. */

@@ -8,7 +8,7 @@
  */
 import { createHmac, timingSafeEqual } from "node:crypto";
 import { formatHostPort, randomId } from "../../base/mod.ts";
-import { readOwnSecret } from "../members/secret.ts";
+import { readOwnSecret } from "../members/credentials/secret.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { hashToken } from "../platform/tokens.ts";
 import { PAGE_RIGHTS } from "../api/web_ui_schemas.ts";

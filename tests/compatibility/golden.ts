@@ -15,7 +15,7 @@ import { startSingleMemberCluster } from "../../raft/mod.ts";
 import { readClusterPast } from "../../server/backup/repository/cluster_records.ts";
 import { findRestorePlan } from "../../server/backup/repository/find_plan.ts";
 import { parseBackupKeys } from "../../server/backup/key_files.ts";
-import { readKeySnapshot } from "../../server/backup/repository/saved_keys.ts";
+import { readKeySnapshot } from "../../server/backup/repository/kv_snapshot.ts";
 import { accessRepository } from "../../server/backup/repository/repository.ts";
 import { STATE_PARTS } from "../../server/node.ts";
 import type { NodeConfig } from "../../server/platform/config/node_config.ts";

@@ -14,11 +14,11 @@ import { encodeKvOperation, type KvOperation, type KvRecord } from "../../server
 import { KV, REPLICATED_LOG } from "../../server/kv/state.ts";
 import { USED_JOIN_TOKENS } from "../../server/members/credentials/join_token_state.ts";
 import { LOST_SITE } from "../../server/members/lost_site.ts";
-import { CLUSTER_SECRET } from "../../server/members/secret_state.ts";
+import { CLUSTER_SECRET } from "../../server/members/credentials/secret_state.ts";
 import { type NamedToken, TOKENS } from "../../server/platform/tokens.ts";
 import { NEWEST_LEVEL } from "../../server/platform/state/level.ts";
 import { LEVEL, type NodeMachine, type StatePart } from "../../server/platform/state/machine.ts";
-import { MEMBER_TABLE } from "../../server/platform/state/parts.ts";
+import { MEMBER_TABLE } from "../../server/platform/state/member_table.ts";
 import { sampleBackup, usableTarget } from "../kits/pg/archive/archive_kit.ts";
 
 export interface PartCommand {

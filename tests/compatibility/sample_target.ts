@@ -9,7 +9,7 @@ import {
 import { createManifest } from "../../pg/backup/postgres/manifest.ts";
 import { encodePart } from "../../pg/backup/postgres/part.ts";
 import { updateClusterRecords } from "../../server/backup/repository/cluster_records.ts";
-import { saveKeySnapshot } from "../../server/backup/repository/saved_keys.ts";
+import { saveKeySnapshot } from "../../server/backup/repository/kv_snapshot.ts";
 import { accessRepository, createRepositoryMarker } from "../../server/backup/repository/repository.ts";
 import { encodeKvOperation } from "../../server/kv/operation.ts";
 import type { NodeConfig } from "../../server/platform/config/node_config.ts";

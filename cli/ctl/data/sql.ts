@@ -55,7 +55,7 @@ async function runPsql(session: CtlSession, login: SqlLogin, args: readonly stri
 /** Reads statements from the terminal and runs them, until `\q` or the end of the input. */
 async function runPrompt(session: CtlSession, login: SqlLogin): Outcome {
   const { io, signal } = session;
-  const { endsWithSemicolon } = await import("../../../server/sql/statements.ts");
+  const { endsWithSemicolon } = await import("../../../server/sql/lexer.ts");
   await using sql = await connect(session, login);
   await session.note(`${session.nameOf(login.id)}, without psql: end statements with ; and leave with \\q`);
 

@@ -7,7 +7,7 @@
 import { createConnection } from "node:net";
 import postgres from "postgres";
 import { invariant, messageOf, systemClock, withTimeout } from "../../../base/mod.ts";
-import { copiesWithClient } from "../../../server/sql/statements.ts";
+import { copiesWithClient } from "../../../server/sql/lexer.ts";
 import { CommandFailure, commandFailure, EXIT } from "../../framework/failure.ts";
 import { readNamedText } from "../../framework/input.ts";
 import { untilInterrupted } from "../../framework/interrupt.ts";

@@ -6,7 +6,7 @@
  */
 import { resolve } from "node:path";
 import { formatRoundedBytes, messageOf, pathExists, type ValueType } from "../../../base/mod.ts";
-import type { ArchiveSource, ListedArchive } from "../../../server/backup/restore/open_archive.ts";
+import type { ArchiveSource, ListedArchive } from "../../../server/backup/restore/archive_commands.ts";
 import { loadBackupSettings } from "../../../server/platform/config/load.ts";
 import { readFileIfThere } from "../../../server/platform/config/secret_file.ts";
 import { formatConfigProblem } from "../../../server/platform/config/sources.ts";

@@ -1,5 +1,5 @@
 /**
- * `pgraft init`: collects the settings of a new node from flags and prompts. `server/members/init.ts` writes its
+ * `pgraft init`: collects the settings of a new node from flags and prompts. `server/members/local/init.ts` writes its
  * files.
  *
  * @module
@@ -7,7 +7,7 @@
 import { resolve } from "node:path";
 import { ipBytes, splitCommaList } from "../../../base/mod.ts";
 import { describeMachine, formatTuned, tuneAround } from "../../../server/ha/postgres/tuning.ts";
-import type { InitializedNode } from "../../../server/members/init.ts";
+import type { InitializedNode } from "../../../server/members/local/init.ts";
 import type { NodeConfig } from "../../../server/platform/config/node_config.ts";
 import type { SettingTexts } from "../../../server/platform/config/report.ts";
 import { BACKUP_SETTINGS } from "../../../server/platform/config/sections/backup.ts";
@@ -89,7 +89,7 @@ async function promptForCluster(prompt: Prompt, flags: SettingTexts): Promise<Se
 
 /** Sets up the first node of a new cluster, or a joining node if there is a token. */
 async function init(options: Values<typeof OPTIONS>, flags: SettingTexts, io: Io): Promise<InitializedNode> {
-  const { checkInitDirectory, initFirstNode, initJoiningNode } = await import("../../../server/members/init.ts");
+  const { checkInitDirectory, initFirstNode, initJoiningNode } = await import("../../../server/members/local/init.ts");
   const directory = resolve(options.dir ?? DEFAULT_CONFIG_DIRECTORY);
   const { replace, rewind } = options;
   if (rewind && replace === null) throw usageFailure("--rewind needs --replace with this node's name");

@@ -5,7 +5,7 @@
  */
 import { basename, dirname, join } from "node:path";
 import { commandWord } from "../../../base/mod.ts";
-import type { InitializedNode } from "../../../server/members/init.ts";
+import type { InitializedNode } from "../../../server/members/local/init.ts";
 import type { NodeConfig } from "../../../server/platform/config/node_config.ts";
 import { DEFAULT_CONFIG_FILE } from "../../../server/platform/config/sources.ts";
 import { formatConnection } from "../../../server/router/dsn.ts";

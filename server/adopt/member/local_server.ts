@@ -27,7 +27,7 @@ import {
   writeDurably,
 } from "../../../pg/instance/mod.ts";
 import { ejectLocalNode, readCluster } from "../eject.ts";
-import { lockLocalNode, queryLocalCluster, stopLocalNode } from "../../members/local_commands.ts";
+import { lockLocalNode, queryLocalCluster, stopLocalNode } from "../../members/local/commands.ts";
 import { REMOVAL_FILE } from "../../members/membership.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import type { StatePart } from "../../platform/state/machine.ts";

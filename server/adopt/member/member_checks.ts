@@ -18,7 +18,7 @@ import { dataDirParentProblem, findBinaries, PUBLIC_SOCKET_DIR } from "../../../
 import { refuseSyncRace } from "../../ha/postgres/local_postgres.ts";
 import { postgresCertificatesOf, validatePostgresSettings } from "../../ha/postgres/options.ts";
 import { checkPortsAvailable } from "../../members/local/ports.ts";
-import { configOfSettings } from "../../members/init.ts";
+import { configOfSettings } from "../../members/local/init.ts";
 import { withoutUnmadeTls } from "../../members/credentials/node_certificate.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { HTTP_LISTENER_LIMITS } from "../../platform/http/connection_table.ts";

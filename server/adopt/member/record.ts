@@ -12,7 +12,7 @@ import { formatImported, type Imported } from "../../compat/import.ts";
 import { instanceOptions } from "../../ha/postgres/options.ts";
 import { nodeAccount } from "../../members/local/privileges.ts";
 import { INIT_FILES } from "../../members/local/init_settings.ts";
-import { loadConfigFile } from "../../members/init.ts";
+import { loadConfigFile } from "../../members/local/init.ts";
 import { withoutUnmadeTls } from "../../members/credentials/node_certificate.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { readFileIfThere } from "../../platform/config/secret_file.ts";

@@ -17,9 +17,9 @@ import {
   writePrivateFile,
 } from "../../../base/mod.ts";
 import { makePrivate } from "../../../pg/instance/mod.ts";
-import { checkHost } from "../../members/host_checks.ts";
+import { checkHost } from "../../members/local/host_checks.ts";
 import { checkPortsAvailable } from "../../members/local/ports.ts";
-import { loadConfigFile, prepareDataDirectory, requireValidConfig } from "../../members/init.ts";
+import { loadConfigFile, prepareDataDirectory, requireValidConfig } from "../../members/local/init.ts";
 import {
   awaitFormerServer,
   disableStartFile,

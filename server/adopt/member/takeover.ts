@@ -27,8 +27,8 @@ import {
   type ShutdownCheckpoint,
 } from "../../../pg/instance/mod.ts";
 import type { MemberJson } from "../../ha/schemas.ts";
-import { firstJoinTokens } from "../../members/init.ts";
-import { queryLocalCluster } from "../../members/local_commands.ts";
+import { firstJoinTokens } from "../../members/local/init.ts";
+import { queryLocalCluster } from "../../members/local/commands.ts";
 import { AUTO_TLS_DIRECTORY } from "../../platform/config/derived_defaults.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { BACKLOG_DIRECTORY, markDirectory } from "../../platform/state/data_directory.ts";

@@ -21,7 +21,7 @@ import { hasRight } from "../../platform/http/permissions.ts";
 import { Problem } from "../../platform/http/problem.ts";
 import { bindRoutes, type Route, type RouteCall } from "../../platform/http/route.ts";
 import type { LocalNode } from "../../platform/local_node.ts";
-import { Question } from "../../platform/question.ts";
+import { Question } from "../../platform/member_call.ts";
 import { generateBackupKey } from "../key_files.ts";
 import { ARCHIVE, REACH_TIMEOUT_MS } from "../member.ts";
 import { BACKUP_API, type BackupJobJson, type BackupKeyJson } from "../schemas.ts";

@@ -21,7 +21,7 @@ import {
 import { CLUSTER } from "../../ha/state.ts";
 import type { LocalNode } from "../../platform/local_node.ts";
 import { type CollectedMetric, gaugeOf } from "../../platform/observe/metrics.ts";
-import { namesIn } from "../../platform/state/parts.ts";
+import { namesIn } from "../../platform/state/member_table.ts";
 import { ARCHIVE, archivingMembers } from "../member.ts";
 import type { BackupJobJson, BackupJson, BackupKeyJson, BackupsJson } from "../schemas.ts";
 

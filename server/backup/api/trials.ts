@@ -10,7 +10,7 @@ import type { BackupSetup } from "../../platform/config/backup_setup.ts";
 import { Problem } from "../../platform/http/problem.ts";
 import type { LocalNode } from "../../platform/local_node.ts";
 import { logAtDebug, logger } from "../../platform/observe/logger.ts";
-import { Question } from "../../platform/question.ts";
+import { Question } from "../../platform/member_call.ts";
 import { ARCHIVE, archivingMembers } from "../member.ts";
 import type { Trial, TrialResult } from "../repository/trial.ts";
 

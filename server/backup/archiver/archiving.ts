@@ -21,7 +21,7 @@ import { segmentOf, type WalFile } from "../../../pg/instance/mod.ts";
 import { logger } from "../../platform/observe/logger.ts";
 import { storeKeys } from "../key_files.ts";
 import { archiveOfDatabase, type BackupMember, type Step } from "../member.ts";
-import type { KeySnapshot } from "../repository/saved_keys.ts";
+import type { KeySnapshot } from "../repository/kv_snapshot.ts";
 import { RepositoryMonitor } from "../repository/monitor.ts";
 import { temporaryDestinationOf } from "../scratch_directories.ts";
 import { Archiver } from "./archiver.ts";

@@ -17,7 +17,7 @@ import {
 import { copyBaseBackup } from "../../../pg/backup/postgres/mod.ts";
 import { grantOf, newestConfig } from "../../../pg/cluster/mod.ts";
 import { findDamagedDatabase } from "../../../pg/instance/mod.ts";
-import { saveKeySnapshot } from "../repository/saved_keys.ts";
+import { saveKeySnapshot } from "../repository/kv_snapshot.ts";
 import type { JobContext, JobOutcome } from "./job_context.ts";
 
 const POLL_MS = 20;

@@ -7,7 +7,7 @@ import type { BackupJob, JobFault, JobResult, WalArchive } from "../../../pg/bac
 import type { BackupProgress } from "../../../pg/backup/postgres/mod.ts";
 import type { BackupMember } from "../member.ts";
 import type { BackupRepository } from "../repository/repository.ts";
-import type { KeySnapshot } from "../repository/saved_keys.ts";
+import type { KeySnapshot } from "../repository/kv_snapshot.ts";
 
 /** Everything that a running job needs. */
 export interface JobContext {

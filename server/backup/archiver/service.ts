@@ -12,7 +12,7 @@ import type { LocalPostgres } from "../../ha/postgres/local_postgres.ts";
 import { openEpochOf } from "../../ha/state.ts";
 import { logger } from "../../platform/observe/logger.ts";
 import { BackupMember, type Step } from "../member.ts";
-import type { KeySnapshot } from "../repository/saved_keys.ts";
+import type { KeySnapshot } from "../repository/kv_snapshot.ts";
 import { BACKUP_SETUP } from "../setup_state.ts";
 import { ArchiveCommandFeeder } from "./archive_command.ts";
 import type { Archiving } from "./archiving.ts";

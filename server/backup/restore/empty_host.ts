@@ -9,7 +9,7 @@ import { present } from "../../../base/mod.ts";
 import type { BackupKey } from "../../../pg/backup/archive/mod.ts";
 import { readPlannedManifest } from "../../../pg/backup/postgres/mod.ts";
 import { removeBootstrapFile } from "../../members/bootstrap.ts";
-import { checkInitDirectory, checkNewNode, initFirstNode } from "../../members/init.ts";
+import { checkInitDirectory, checkNewNode, initFirstNode } from "../../members/local/init.ts";
 import { firstNodeSettings, INIT_FILES, type NodeChoices } from "../../members/local/init_settings.ts";
 import { keepBackupSetup, withKeptCredentials } from "../../platform/config/backup_setup.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";

@@ -8,7 +8,7 @@ import type { NameOf } from "../../../base/mod.ts";
 import { type ClusterState, type MemberId, type Place, siteOf } from "../../../pg/cluster/mod.ts";
 import type { GroupView, Observations, Voter } from "../../../pg/policy/mod.ts";
 import type { MemberStatus, RaftStatus } from "../../../raft/mod.ts";
-import { MEMBER_TABLE } from "../../platform/state/parts.ts";
+import { MEMBER_TABLE } from "../../platform/state/member_table.ts";
 import type { Ha } from "../ha.ts";
 
 /** Takes a snapshot. A caller that has read Raft's status passes it, so that both describe the same moment. */

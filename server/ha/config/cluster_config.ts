@@ -11,7 +11,7 @@ import { addConfig, type ConfigVersion, newestConfig, type SyncMode, zonesOf } f
 import { librariesOf } from "../../../pg/instance/mod.ts";
 import { Problem } from "../../platform/http/problem.ts";
 import type { LocalNode } from "../../platform/local_node.ts";
-import { MEMBER_TABLE } from "../../platform/state/parts.ts";
+import { MEMBER_TABLE } from "../../platform/state/member_table.ts";
 import { refuseUnfitLayout } from "../availability/layout.ts";
 import { wouldModeStopWrites } from "../checks/write_availability.ts";
 import type { Ha } from "../ha.ts";

@@ -16,7 +16,7 @@ import {
 } from "../../../pg/cluster/mod.ts";
 import { cutOffFrom, isEligible, isStreaming, nextVoteChange, type Observations } from "../../../pg/policy/mod.ts";
 import { logger } from "../../platform/observe/logger.ts";
-import { MEMBER_TABLE } from "../../platform/state/parts.ts";
+import { MEMBER_TABLE } from "../../platform/state/member_table.ts";
 import { placedNodes } from "../availability/layout.ts";
 import { whyNotSettled } from "../checks/settled.ts";
 import type { Ha } from "../ha.ts";

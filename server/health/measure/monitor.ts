@@ -6,7 +6,7 @@
  */
 import { messageOf } from "../../../base/mod.ts";
 import { logAtDebug } from "../../platform/observe/logger.ts";
-import type { Question } from "../../platform/question.ts";
+import type { Question } from "../../platform/member_call.ts";
 import type { ChartSampleJson } from "../schemas.ts";
 import { bytesBehind, type ClusterView } from "../status.ts";
 import type { Measured, Vitals } from "./facts.ts";

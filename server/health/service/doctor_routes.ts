@@ -11,7 +11,7 @@ import { explainToJson } from "../../ha/status/responses.ts";
 import type { JsonOf } from "../../platform/http/contract.ts";
 import { Problem } from "../../platform/http/problem.ts";
 import { bindRoutes, type Route } from "../../platform/http/route.ts";
-import { type GatheredAnswers, Question } from "../../platform/question.ts";
+import { type GatheredAnswers, Question } from "../../platform/member_call.ts";
 import { type LogPageRequest, pageOfAgentLog, readServerLogPage } from "../inspect/logs.ts";
 import { redactConfig, redactDeeply, redactServerLog } from "../inspect/redaction.ts";
 import { type BUG_REPORT_RESPONSE, HEALTH_API } from "../schemas.ts";

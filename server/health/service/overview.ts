@@ -9,7 +9,7 @@ import { historyRecordToJson } from "../../ha/status/history.ts";
 import { bindRoutes, jsonResponse, type Route } from "../../platform/http/route.ts";
 import type { LocalNode } from "../../platform/local_node.ts";
 import { logAtDebug } from "../../platform/observe/logger.ts";
-import { MEMBER_TABLE } from "../../platform/state/parts.ts";
+import { MEMBER_TABLE } from "../../platform/state/member_table.ts";
 import { formatConnection } from "../../router/dsn.ts";
 import { routersToJson } from "../../router/routes.ts";
 import { summarizeCluster } from "../findings/summary.ts";

@@ -10,7 +10,7 @@ import { requireTimeLeft } from "../../platform/http/call_deadline.ts";
 import type { JsonOf } from "../../platform/http/contract.ts";
 import { hasRight } from "../../platform/http/permissions.ts";
 import { bindRoutes, type Route, type RouteCall } from "../../platform/http/route.ts";
-import { type GatheredAnswers, Question } from "../../platform/question.ts";
+import { type GatheredAnswers, Question } from "../../platform/member_call.ts";
 import { backendKeysOf } from "../../router/data_path/loop/messages.ts";
 import type { Routing } from "../../router/service.ts";
 import {

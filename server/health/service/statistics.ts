@@ -11,7 +11,7 @@ import { hasRight } from "../../platform/http/permissions.ts";
 import { Problem } from "../../platform/http/problem.ts";
 import { bindRoutes, type Route } from "../../platform/http/route.ts";
 import { logAtDebug } from "../../platform/observe/logger.ts";
-import { Question } from "../../platform/question.ts";
+import { Question } from "../../platform/member_call.ts";
 import { HEALTH_API, type StatisticsJson } from "../schemas.ts";
 
 const MAX_STATEMENTS = 10;

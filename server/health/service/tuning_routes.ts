@@ -11,7 +11,7 @@ import { describeMachine, type Machine, PRELOAD, smallestOf, tuneFor, wasTuned }
 import { Problem } from "../../platform/http/problem.ts";
 import { bindRoutes, type Route } from "../../platform/http/route.ts";
 import { logAtDebug } from "../../platform/observe/logger.ts";
-import { type GatheredAnswers, Question } from "../../platform/question.ts";
+import { type GatheredAnswers, Question } from "../../platform/member_call.ts";
 import { HEALTH_API } from "../schemas.ts";
 
 /**

@@ -27,9 +27,9 @@ import {
   issueNodeCertificate,
   KEY_CURVE,
   limitObjection,
-} from "../certificates.ts";
-import { pinOf } from "../join_token.ts";
-import { readOwnSecret } from "../secret.ts";
+} from "./certificates.ts";
+import { pinOf } from "./join_token.ts";
+import { readOwnSecret } from "./secret.ts";
 
 const DNS_NAME = /^[a-z][a-z\d]*([.-][a-z\d]+)*$/;
 /**

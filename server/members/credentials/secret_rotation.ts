@@ -8,7 +8,7 @@ import { join } from "node:path";
 import { pathExists, writePrivateFile } from "../../../base/mod.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { logAtDebug } from "../../platform/observe/logger.ts";
-import { secretWithAuthority } from "../certificates.ts";
+import { secretWithAuthority } from "./certificates.ts";
 import {
   generateClusterSecret,
   GENERATED_SECRET_FILE,
@@ -16,7 +16,7 @@ import {
   isOperatorSupplied,
   JOIN_SECRET_FILE,
   readOwnSecret,
-} from "../secret.ts";
+} from "./secret.ts";
 import { makeOwnCertificate, readAuthority } from "./node_certificate.ts";
 
 /** Generates the successor of a secret, of the same kind. A node that joins with it derives the members' CA. */

@@ -11,7 +11,7 @@ import * as v from "valibot";
 import { decodeJson, formatHostPort, messageOf, pause, systemClock } from "../../../base/mod.ts";
 import { introduce } from "../admission_checks.ts";
 import { ADMISSION, type Admission, type AdmissionRequest } from "../admission_messages.ts";
-import { decryptJoinMessage, encryptJoinMessage, type JoinToken, pinOf } from "../join_token.ts";
+import { decryptJoinMessage, encryptJoinMessage, type JoinToken, pinOf } from "../credentials/join_token.ts";
 import { JOIN_RESPONSE } from "../schemas.ts";
 
 /** The first node may still be starting. */

@@ -10,7 +10,7 @@ import { createDurableState } from "../../../pg/agent/mod.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { STATUS_RESPONSE, type StatusJson } from "../../platform/http/schemas.ts";
 import { signalNode } from "../../platform/os/node_lock.ts";
-import { EJECTED_FILE, refuseEjectedDatabase } from "../ejected.ts";
+import { EJECTED_FILE, refuseEjectedDatabase } from "./ejected.ts";
 import {
   hasFile,
   lockLocalNode,
@@ -19,9 +19,9 @@ import {
   stopLocalPostgres,
   wasRemoved,
   WIPED_FILE,
-} from "../local_commands.ts";
+} from "./commands.ts";
 import { prepareRewind, requireFork } from "../lost_site.ts";
-import { JOIN_SECRET_FILE } from "../secret.ts";
+import { JOIN_SECRET_FILE } from "../credentials/secret.ts";
 
 const JOIN_TIMEOUT_MS = 30_000;
 const JOIN_POLL_MS = 100;

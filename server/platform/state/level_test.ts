@@ -3,7 +3,7 @@ import type { RaftOperation, RaftServer } from "../../../raft/mod.ts";
 import { applyTo } from "../../../tests/kits/server/node_kit.ts";
 import { NEWEST_LEVEL, whyUnfit } from "./level.ts";
 import { LEVEL, NodeMachine, valuePart } from "./machine.ts";
-import { MEMBER_TABLE } from "./parts.ts";
+import { MEMBER_TABLE } from "./member_table.ts";
 import { proposerOf } from "./propose.ts";
 
 const LATER = { level: NEWEST_LEVEL.level + 1, since: "7.0.0" };

@@ -13,8 +13,8 @@ import { TOKENS } from "../tokens.ts";
 import { encodePartOperation } from "./envelope.ts";
 import { IDEMPOTENCY_KEY_REUSED, IDEMPOTENCY_OK, type IdempotencyKey } from "./idempotency.ts";
 import { NodeMachine } from "./machine.ts";
-import { CLUSTER_SECRET } from "../../members/secret_state.ts";
-import { MEMBER_TABLE, type MemberInfo } from "./parts.ts";
+import { CLUSTER_SECRET } from "../../members/credentials/secret_state.ts";
+import { MEMBER_TABLE, type MemberInfo } from "./member_table.ts";
 
 const INFO: MemberInfo = { id: 2, name: "node2", api: "10.0.0.2:8008", kind: "witness", version: "1.2.3", maxLevel: 1 };
 

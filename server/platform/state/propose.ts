@@ -17,7 +17,7 @@ import { encodePartOperation, NO_PART, type PartOperation } from "./envelope.ts"
 import { BEGUN_FINGERPRINT, CANCELLED_FINGERPRINT, IDEMPOTENCY_OK, type IdempotencyKey } from "./idempotency.ts";
 import { NEWEST_LEVEL, NO_LEVEL } from "./level.ts";
 import { LEVEL, type NodeMachine, type StatePart } from "./machine.ts";
-import { MEMBER_TABLE, namesIn } from "./parts.ts";
+import { MEMBER_TABLE, namesIn } from "./member_table.ts";
 
 /** An operation, with the feature level that it needs. */
 export interface Proposal extends PartOperation {

@@ -6,7 +6,7 @@
 import { isoTime } from "../../../base/mod.ts";
 import { describeWinner } from "../../ha/messages/history.ts";
 import { KV } from "../../kv/state.ts";
-import { namesIn } from "../../platform/state/parts.ts";
+import { namesIn } from "../../platform/state/member_table.ts";
 import type { BridgeOperation } from "./context.ts";
 import { knownLeaderId, raftStateName, raftStatusOrNull, termOf } from "./node_state.ts";
 

@@ -8,7 +8,7 @@ import type { HistoryRecord } from "../../../pg/cluster/mod.ts";
 import { describeEpochEnd, describeWinner } from "../../ha/messages/history.ts";
 import { switchOver } from "../../ha/requests/operator_requests.ts";
 import { explainToJson, memberPostgresToJson, syncToJson } from "../../ha/status/responses.ts";
-import { namesIn } from "../../platform/state/parts.ts";
+import { namesIn } from "../../platform/state/member_table.ts";
 import { requireNumberArgument } from "./call.ts";
 import type { BridgeOperation } from "./context.ts";
 

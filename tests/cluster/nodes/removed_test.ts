@@ -9,7 +9,7 @@ import {
   type ListedMember,
   signWith,
 } from "../../../raft/transport/mod.ts";
-import { generateClusterSecret } from "../../../server/members/secret.ts";
+import { generateClusterSecret } from "../../../server/members/credentials/secret.ts";
 import { createPeerDialer } from "../../../server/platform/peers/dialer.ts";
 import { freePort } from "../../kits/base/ports.ts";
 import { type ClusterNode, type NodeCluster, okValue, until, withCluster } from "../../kits/nodes/mod.ts";

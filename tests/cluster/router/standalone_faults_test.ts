@@ -2,7 +2,7 @@ import { assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { pause, systemClock } from "../../../base/mod.ts";
 import { bytesOfRawText, CANCEL_REQUEST, encodeRawMessage, rawInteger } from "../../../pg/protocol/mod.ts";
-import { generateAuthority } from "../../../server/members/certificates.ts";
+import { generateAuthority } from "../../../server/members/credentials/certificates.ts";
 import { writeRouterCertificate } from "../../../server/router/standalone.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { authorityFileOf, type PgCluster } from "../../kits/postgres/mod.ts";

@@ -19,7 +19,7 @@ const ENTRY_POINTS: readonly (readonly [what: string, use: RegExp, files: readon
     "server/platform/tokens.ts",
   ]],
   ["a link or a join token is checked only there too", /\b(?:verifyPageLink|joinTokenKey)\(/, [
-    "server/members/join_token.ts",
+    "server/members/credentials/join_token.ts",
     "server/members/admission.ts",
     "server/web_ui/links.ts",
     "server/web_ui/sign_in.ts",

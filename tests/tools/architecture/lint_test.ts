@@ -74,7 +74,7 @@ const CASES: Readonly<Record<string, readonly (readonly [string, string, ...stri
   "files-as-root": [
     ["cli/a.ts", "Deno.open(a);", "Code that root runs may not use Deno.open"],
     ["cli/local/serve.ts", "Deno.removeSignalListener(a);"],
-    ["server/members/host_checks.ts", "new Deno.Command(a);", "Code that root runs may not use Deno.Command"],
+    ["server/members/local/host_checks.ts", "new Deno.Command(a);", "Code that root runs may not use Deno.Command"],
     ["server/platform/config/a.ts", "writeFileDurably(a);", "Code that root runs may not use writeFileDurably"],
     [
       "cli/local/daemon.ts",

@@ -46,15 +46,15 @@ export const MAY_USE_FILES = [
   "server/sql/tunnel.ts",
   "server/node.ts",
   "server/members/bootstrap.ts",
-  "server/members/ejected.ts",
+  "server/members/local/ejected.ts",
   "server/members/credentials/node_certificate.ts",
   "server/members/credentials/secret_rotation.ts",
   "server/members/local/rejoin.ts",
-  "server/members/local_commands.ts",
+  "server/members/local/commands.ts",
   "server/members/lost_site.ts",
   "server/members/membership.ts",
   "server/members/restored.ts",
-  "server/members/secret.ts",
+  "server/members/credentials/secret.ts",
   "server/platform/http",
   "server/platform/observe",
   "server/platform/node_metrics.ts",
@@ -95,10 +95,10 @@ export const FUNCTIONS_THAT_USE_FILES: Readonly<Record<string, readonly string[]
   // The first executes this same program; the second runs after dropping privileges.
   "cli/local/daemon.ts": ["startRamdDaemon", "holdRamdPidFile"],
   // These read only /proc.
-  "server/members/host_checks.ts": ["portProblems"],
+  "server/members/local/host_checks.ts": ["portProblems"],
   "server/members/local/ports.ts": ["privilegedPortSettings"],
   // Drops privileges first.
-  "server/members/init.ts": ["prepareDataDirectory"],
+  "server/members/local/init.ts": ["prepareDataDirectory"],
 };
 
 /** By file, the arguments of deletions that affect neither data nor WAL, and so need no `destroy()`. */

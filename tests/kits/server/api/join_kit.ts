@@ -1,10 +1,10 @@
 import { join } from "node:path";
 import { pollUntil, present, systemClock } from "../../../../base/mod.ts";
-import { generateAuthority, generateTlsKey } from "../../../../server/members/certificates.ts";
-import { checkNewNode } from "../../../../server/members/init.ts";
+import { generateAuthority, generateTlsKey } from "../../../../server/members/credentials/certificates.ts";
+import { checkNewNode } from "../../../../server/members/local/init.ts";
 import { firstNodeSettings, INIT_FILES } from "../../../../server/members/local/init_settings.ts";
 import type { AdmissionRequest } from "../../../../server/members/admission_messages.ts";
-import { encryptJoinMessage, parseJoinToken } from "../../../../server/members/join_token.ts";
+import { encryptJoinMessage, parseJoinToken } from "../../../../server/members/credentials/join_token.ts";
 import { Node } from "../../../../server/node.ts";
 import type { LocalNode } from "../../../../server/platform/local_node.ts";
 import { freePort } from "../../base/ports.ts";

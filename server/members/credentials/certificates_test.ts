@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { verifyTls } from "../platform/tls/verify.ts";
+import { verifyTls } from "../../platform/tls/verify.ts";
 import { generateAuthority, generateTlsKey, isCertificateCurrent, issueNodeCertificate } from "./certificates.ts";
 
 const YEAR_MS = 365 * 86_400_000;

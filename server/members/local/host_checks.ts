@@ -4,17 +4,17 @@
  *
  * @module
  */
-import { currentUserAndGroup, findAccount, messageOf } from "../../base/mod.ts";
-import { type SettingFault, validatePostgresSettings } from "../ha/postgres/options.ts";
-import type { LoadConfigResult, ValidConfig } from "../platform/config/load.ts";
-import { configValue, type NodeConfig } from "../platform/config/node_config.ts";
-import { checkSecretAccess } from "../platform/config/secret_file.ts";
-import { KNOWN_SETTINGS } from "../platform/config/setting_names.ts";
-import type { ConfigProblem } from "../platform/config/sources.ts";
-import { certificateProblems } from "../platform/tls/credentials.ts";
-import { dueCertificate, withoutUnmadeTls } from "./credentials/node_certificate.ts";
-import { privilegedPortSettings } from "./local/ports.ts";
-import { findUntrustedFile } from "./local/privileges.ts";
+import { currentUserAndGroup, findAccount, messageOf } from "../../../base/mod.ts";
+import { type SettingFault, validatePostgresSettings } from "../../ha/postgres/options.ts";
+import type { LoadConfigResult, ValidConfig } from "../../platform/config/load.ts";
+import { configValue, type NodeConfig } from "../../platform/config/node_config.ts";
+import { checkSecretAccess } from "../../platform/config/secret_file.ts";
+import { KNOWN_SETTINGS } from "../../platform/config/setting_names.ts";
+import type { ConfigProblem } from "../../platform/config/sources.ts";
+import { certificateProblems } from "../../platform/tls/credentials.ts";
+import { dueCertificate, withoutUnmadeTls } from "../credentials/node_certificate.ts";
+import { privilegedPortSettings } from "./ports.ts";
+import { findUntrustedFile } from "./privileges.ts";
 
 const CAP_NET_BIND_SERVICE = 1n << 10n;
 

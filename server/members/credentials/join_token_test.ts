@@ -1,11 +1,11 @@
 import { assert, assertEquals, assertRejects } from "@std/assert";
 import type { X509Certificate } from "node:crypto";
-import { freePort } from "../../tests/kits/base/ports.ts";
-import { applyTo } from "../../tests/kits/server/node_kit.ts";
-import { STATE_PARTS } from "../node.ts";
-import { NodeMachine } from "../platform/state/machine.ts";
+import { freePort } from "../../../tests/kits/base/ports.ts";
+import { applyTo } from "../../../tests/kits/server/node_kit.ts";
+import { STATE_PARTS } from "../../node.ts";
+import { NodeMachine } from "../../platform/state/machine.ts";
 import { generateAuthority, generateTlsKey, issueNodeCertificate } from "./certificates.ts";
-import { redeemJoinToken } from "./local/join_client.ts";
+import { redeemJoinToken } from "../local/join_client.ts";
 import {
   createJoinToken,
   decryptJoinMessage,
@@ -16,7 +16,7 @@ import {
   parseJoinToken,
   pinOf,
 } from "./join_token.ts";
-import { USED_JOIN_TOKENS } from "./credentials/join_token_state.ts";
+import { USED_JOIN_TOKENS } from "./join_token_state.ts";
 
 const authority = generateAuthority();
 const memberKey = generateTlsKey();

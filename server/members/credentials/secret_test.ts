@@ -1,8 +1,8 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
-import { applyTo, idleNode } from "../../tests/kits/server/node_kit.ts";
-import { loadConfiguration } from "../platform/config/load.ts";
-import type { NodeConfig } from "../platform/config/node_config.ts";
+import { applyTo, idleNode } from "../../../tests/kits/server/node_kit.ts";
+import { loadConfiguration } from "../../platform/config/load.ts";
+import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { generateClusterSecret, readOwnSecret } from "./secret.ts";
 import { CLUSTER_SECRET } from "./secret_state.ts";
 

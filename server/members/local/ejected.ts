@@ -5,8 +5,8 @@
  * @module
  */
 import { join } from "node:path";
-import { pathExists, readTextFileIfExists, writePrivateFile } from "../../base/mod.ts";
-import type { NodeConfig } from "../platform/config/node_config.ts";
+import { pathExists, readTextFileIfExists, writePrivateFile } from "../../../base/mod.ts";
+import type { NodeConfig } from "../../platform/config/node_config.ts";
 
 export const EJECTED_FILE = "ejected";
 

@@ -18,9 +18,9 @@ import {
   sign,
   X509Certificate,
 } from "node:crypto";
-import { ipBytes, present } from "../../base/mod.ts";
-import { isInNetwork, netmaskOf } from "../../pg/protocol/mod.ts";
-import { der, DER_TAG, derContent, derElements, derTime, sequence } from "./credentials/der.ts";
+import { ipBytes, present } from "../../../base/mod.ts";
+import { isInNetwork, netmaskOf } from "../../../pg/protocol/mod.ts";
+import { der, DER_TAG, derContent, derElements, derTime, sequence } from "./der.ts";
 
 /** The curve of all keys: P-256, which every TLS library supports. */
 export const KEY_CURVE = "prime256v1";

@@ -5,10 +5,10 @@
  * @module
  */
 import { join } from "node:path";
-import { randomHex, readTextFileIfExists, writePrivateFile } from "../../base/mod.ts";
-import type { NodeConfig } from "../platform/config/node_config.ts";
-import { readSecretFile } from "../platform/config/secret_file.ts";
-import { logger } from "../platform/observe/logger.ts";
+import { randomHex, readTextFileIfExists, writePrivateFile } from "../../../base/mod.ts";
+import type { NodeConfig } from "../../platform/config/node_config.ts";
+import { readSecretFile } from "../../platform/config/secret_file.ts";
+import { logger } from "../../platform/observe/logger.ts";
 
 /** The file for the generated secret of a cluster that a single node bootstrapped. */
 export const GENERATED_SECRET_FILE = "secret";

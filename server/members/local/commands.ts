@@ -13,23 +13,23 @@ import {
   nullIfSystemError,
   openSocketPath,
   writePrivateFile,
-} from "../../base/mod.ts";
-import { BACKUP_KEYS_FILE } from "../../pg/backup/archive/mod.ts";
-import { createInstance, type Instance } from "../../pg/instance/mod.ts";
-import { findDataBinaries } from "../ha/postgres/binaries.ts";
-import { instanceOptions } from "../ha/postgres/options.ts";
-import { CLUSTER_RESPONSE, type ClusterJson } from "../ha/schemas.ts";
-import { BACKUP_CREDENTIALS_FILE, BACKUP_SETUP_FILE } from "../platform/config/backup_setup.ts";
-import { AUTO_TLS_DIRECTORY } from "../platform/config/derived_defaults.ts";
-import type { NodeConfig } from "../platform/config/node_config.ts";
-import { AUDIT_FILE } from "../platform/http/audit.ts";
-import { lockDataDirectory, signalNode } from "../platform/os/node_lock.ts";
-import { BACKLOG_DIRECTORY } from "../platform/state/data_directory.ts";
+} from "../../../base/mod.ts";
+import { BACKUP_KEYS_FILE } from "../../../pg/backup/archive/mod.ts";
+import { createInstance, type Instance } from "../../../pg/instance/mod.ts";
+import { findDataBinaries } from "../../ha/postgres/binaries.ts";
+import { instanceOptions } from "../../ha/postgres/options.ts";
+import { CLUSTER_RESPONSE, type ClusterJson } from "../../ha/schemas.ts";
+import { BACKUP_CREDENTIALS_FILE, BACKUP_SETUP_FILE } from "../../platform/config/backup_setup.ts";
+import { AUTO_TLS_DIRECTORY } from "../../platform/config/derived_defaults.ts";
+import type { NodeConfig } from "../../platform/config/node_config.ts";
+import { AUDIT_FILE } from "../../platform/http/audit.ts";
+import { lockDataDirectory, signalNode } from "../../platform/os/node_lock.ts";
+import { BACKLOG_DIRECTORY } from "../../platform/state/data_directory.ts";
 import { EJECTED_FILE, readEjectionStage, refuseEjectedNode } from "./ejected.ts";
-import { FORK_FILE } from "./lost_site.ts";
-import { REMOVAL_FILE, WEBHOOK_FILE } from "./membership.ts";
-import { RESTORED_FILE, RESTORED_KEYS_FILE } from "./restored.ts";
-import { JOIN_SECRET_FILE } from "./secret.ts";
+import { FORK_FILE } from "../lost_site.ts";
+import { REMOVAL_FILE, WEBHOOK_FILE } from "../membership.ts";
+import { RESTORED_FILE, RESTORED_KEYS_FILE } from "../restored.ts";
+import { JOIN_SECRET_FILE } from "../credentials/secret.ts";
 
 /** How long a command waits for a node that is starting, or for another command. */
 const LOCK_TIMEOUT_MS = 30_000;

@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { copiesWithClient } from "./statements.ts";
+import { copiesWithClient } from "./lexer.ts";
 
 Deno.test("copiesWithClient() finds COPY only at the start of a statement, outside quotes and comments", () => {
   const cases = [

@@ -8,7 +8,7 @@
  */
 import { Buffer } from "node:buffer";
 import { createCipheriv, createDecipheriv, createHash, createHmac, randomBytes, X509Certificate } from "node:crypto";
-import { formatHostPort, type HostPort, parseHostPort } from "../../base/mod.ts";
+import { formatHostPort, type HostPort, parseHostPort } from "../../../base/mod.ts";
 
 const EXPIRY_BYTES = 6;
 const ID_BYTES = 14;

@@ -8,11 +8,11 @@
  *
  * @module
  */
-import type { Incarnation, Member } from "../../raft/mod.ts";
-import { type CallDeadline, NO_CALL_DEADLINE } from "../platform/http/call_deadline.ts";
-import { DONE, type NodeMachine, valuePart } from "../platform/state/machine.ts";
-import { MEMBER_TABLE } from "../platform/state/parts.ts";
-import type { Proposer } from "../platform/state/propose.ts";
+import type { Incarnation, Member } from "../../../raft/mod.ts";
+import { type CallDeadline, NO_CALL_DEADLINE } from "../../platform/http/call_deadline.ts";
+import { DONE, type NodeMachine, valuePart } from "../../platform/state/machine.ts";
+import { MEMBER_TABLE } from "../../platform/state/member_table.ts";
+import type { Proposer } from "../../platform/state/propose.ts";
 
 type MemberIdentity = Pick<Member, "id" | "incarnation">;
 

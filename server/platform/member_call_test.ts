@@ -3,7 +3,7 @@ import type { RaftStatus } from "../../raft/mod.ts";
 import { callPeersBy, idleNode, runOn } from "../../tests/kits/server/node_kit.ts";
 import { Problem } from "./http/problem.ts";
 import type { LocalNode } from "./local_node.ts";
-import { PeriodicQuestion, Question } from "./question.ts";
+import { PeriodicQuestion, Question } from "./member_call.ts";
 
 Deno.test("a signal to a starting member is refused, and one to a silent member has an unknown outcome", async () => {
   const refusal = (code: string): Uint8Array =>

@@ -20,7 +20,7 @@ import {
   pause,
   type Result,
   systemClock,
-} from "../../base/mod.ts";
+} from "../../../base/mod.ts";
 import {
   type ArchiveReach,
   type ClusterState,
@@ -28,17 +28,17 @@ import {
   type MemberPosition,
   newestEpoch,
   positionOf,
-} from "../../pg/cluster/mod.ts";
-import { createFileLogStore, StoreLockedError } from "../../raft/log/mod.ts";
-import { type Member, type NodeId, type SingleMemberCluster, startSingleMemberCluster } from "../../raft/mod.ts";
-import { describeArchive } from "../ha/messages/history.ts";
-import { CLUSTER } from "../ha/state.ts";
-import type { NodeConfig } from "../platform/config/node_config.ts";
-import { signalNode } from "../platform/os/node_lock.ts";
-import { openKeyRing } from "../platform/peers/key_ring.ts";
-import { NodeMachine, type StatePart } from "../platform/state/machine.ts";
-import { namesIn } from "../platform/state/parts.ts";
-import { type Proposer, proposerOf } from "../platform/state/propose.ts";
+} from "../../../pg/cluster/mod.ts";
+import { createFileLogStore, StoreLockedError } from "../../../raft/log/mod.ts";
+import { type Member, type NodeId, type SingleMemberCluster, startSingleMemberCluster } from "../../../raft/mod.ts";
+import { describeArchive } from "../../ha/messages/history.ts";
+import { CLUSTER } from "../../ha/state.ts";
+import type { NodeConfig } from "../../platform/config/node_config.ts";
+import { signalNode } from "../../platform/os/node_lock.ts";
+import { openKeyRing } from "../../platform/peers/key_ring.ts";
+import { NodeMachine, type StatePart } from "../../platform/state/machine.ts";
+import { namesIn } from "../../platform/state/member_table.ts";
+import { type Proposer, proposerOf } from "../../platform/state/propose.ts";
 import { refuseEjectedNode } from "./ejected.ts";
 import {
   describeAnsweringMembers,
@@ -49,12 +49,12 @@ import {
   recoveryCommands,
   type RecoverySurvey,
   whyNotRecover,
-} from "./local/recovery_plan.ts";
-import { lockLocalNode, queryLocalCluster } from "./local_commands.ts";
-import { LOST_SITE } from "./lost_site.ts";
-import { REMOVAL_FILE } from "./membership.ts";
-import { recordDeparture } from "./secret_state.ts";
-import { answeringOf, openSiteSurvey, readWalEnd, type SiteSurvey, survivorsOf } from "./site_recovery.ts";
+} from "./recovery_plan.ts";
+import { lockLocalNode, queryLocalCluster } from "./commands.ts";
+import { LOST_SITE } from "../lost_site.ts";
+import { REMOVAL_FILE } from "../membership.ts";
+import { recordDeparture } from "../credentials/secret_state.ts";
+import { answeringOf, openSiteSurvey, readWalEnd, type SiteSurvey, survivorsOf } from "../site_recovery.ts";
 
 /** How long reading the whole state may take. */
 export const APPLY_TIMEOUT_MS = 60_000;

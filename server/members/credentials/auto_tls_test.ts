@@ -1,11 +1,11 @@
 import { assert, assertEquals, assertNotEquals } from "@std/assert";
 import { join } from "node:path";
-import type { NodeConfig } from "../platform/config/node_config.ts";
-import { loadSettingTexts } from "../platform/config/report.ts";
+import type { NodeConfig } from "../../platform/config/node_config.ts";
+import { loadSettingTexts } from "../../platform/config/report.ts";
 import { authorityKeyOf } from "./certificates.ts";
 import { generateClusterSecret } from "./secret.ts";
-import { generateNextSecret } from "./credentials/secret_rotation.ts";
-import { keepAuthority, makeOwnCertificate } from "./credentials/node_certificate.ts";
+import { generateNextSecret } from "./secret_rotation.ts";
+import { keepAuthority, makeOwnCertificate } from "./node_certificate.ts";
 
 Deno.test("the authority follows the secret until a member has one in its secret_file", async () => {
   await using cleanup = new AsyncDisposableStack();

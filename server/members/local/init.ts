@@ -15,26 +15,26 @@ import {
   nullIfSystemError,
   pathExists,
   writePrivateFile,
-} from "../../base/mod.ts";
-import { measureMachine } from "../ha/postgres/resources.ts";
-import { type LoadConfigResult, loadConfiguration, type ValidConfig } from "../platform/config/load.ts";
-import type { NodeConfig } from "../platform/config/node_config.ts";
-import { formatConfigFile, loadSettingTexts, type SettingTexts } from "../platform/config/report.ts";
-import { readFileIfThere } from "../platform/config/secret_file.ts";
-import { formatConfigProblem } from "../platform/config/sources.ts";
+} from "../../../base/mod.ts";
+import { measureMachine } from "../../ha/postgres/resources.ts";
+import { type LoadConfigResult, loadConfiguration, type ValidConfig } from "../../platform/config/load.ts";
+import type { NodeConfig } from "../../platform/config/node_config.ts";
+import { formatConfigFile, loadSettingTexts, type SettingTexts } from "../../platform/config/report.ts";
+import { readFileIfThere } from "../../platform/config/secret_file.ts";
+import { formatConfigProblem } from "../../platform/config/sources.ts";
 import {
   createConfigFiles,
   makeConfigDirectory,
   moveConfigFilesAside,
   type NewConfigFile,
-} from "../platform/os/root_files.ts";
-import { namedPlace } from "./admission_checks.ts";
-import type { Admission } from "./admission_messages.ts";
-import { authorityKeyOf, generateAuthority, generateTlsKey } from "./certificates.ts";
-import { makeOwnCertificate, readApiPin } from "./credentials/node_certificate.ts";
+} from "../../platform/os/root_files.ts";
+import { namedPlace } from "../admission_checks.ts";
+import type { Admission } from "../admission_messages.ts";
+import { authorityKeyOf, generateAuthority, generateTlsKey } from "../credentials/certificates.ts";
+import { makeOwnCertificate, readApiPin } from "../credentials/node_certificate.ts";
 import { refuseEjectedDatabase } from "./ejected.ts";
 import { checkHost } from "./host_checks.ts";
-import { createJoinToken, type JoinToken, parseJoinToken } from "./join_token.ts";
+import { createJoinToken, type JoinToken, parseJoinToken } from "../credentials/join_token.ts";
 import {
   type ClusterSecrets,
   FIRST_TOKENS,
@@ -43,12 +43,12 @@ import {
   joiningNodeSettings,
   type NodeChoices,
   placeSettings,
-} from "./local/init_settings.ts";
-import { redeemJoinToken } from "./local/join_client.ts";
-import { checkPortsAvailable } from "./local/ports.ts";
-import { dropRootPrivileges, nodeAccount } from "./local/privileges.ts";
-import { JOIN_TOKEN_LIFETIME_MS } from "./schemas.ts";
-import { generateClusterSecret, generatePassword, readOwnSecret } from "./secret.ts";
+} from "./init_settings.ts";
+import { redeemJoinToken } from "./join_client.ts";
+import { checkPortsAvailable } from "./ports.ts";
+import { dropRootPrivileges, nodeAccount } from "./privileges.ts";
+import { JOIN_TOKEN_LIFETIME_MS } from "../schemas.ts";
+import { generateClusterSecret, generatePassword, readOwnSecret } from "../credentials/secret.ts";
 
 const PROBE_TIMEOUT_MS = 1000;
 /** Stands in for the values that a joining node learns only when it is admitted. */
@@ -208,13 +208,13 @@ export async function initJoiningNode(
   }
 
   if (rewind) {
-    const { requireFork } = await import("./lost_site.ts");
+    const { requireFork } = await import("../lost_site.ts");
     await requireFork(config);
   }
 
   await makeConfigDirectory(directory);
   // Import this before root privileges are dropped: the node's user may be unable to read the module.
-  const rejoin = isInPlace ? await import("./local/rejoin.ts") : null;
+  const rejoin = isInPlace ? await import("./rejoin.ts") : null;
 
   const admission = await requestAdmission(token, choices, config, onNote);
 
