@@ -17,7 +17,7 @@ export function quoteLiteral(text: string): string {
 }
 
 /** Quotes a shell word if necessary. Operators paste suggested commands, which may contain names chosen by users. */
-export function commandWord(text: string): string {
+export function quoteShellWord(text: string): string {
   return /^[\w@./:=-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
 }
 

@@ -12,7 +12,7 @@
  */
 
 export { setUpForRestore } from "./backup/restore/empty_host.ts";
-export { exportFromTarget, listTarget, readWalFile } from "./backup/restore/archive_commands.ts";
+export { exportFromRepository, listRepository, readWalFile } from "./backup/restore/archive_commands.ts";
 export { previewRestore } from "./backup/restore/preview.ts";
 export { RECOVERY_ARCHIVE } from "./backup/restore/reach.ts";
 export { restoreLocalNode } from "./backup/restore/restore.ts";
@@ -25,4 +25,4 @@ export { openQuorumRecovery } from "./members/local/recovery.ts";
 export { STATE_PARTS } from "./node.ts";
 export { refuseOtherFormat } from "./platform/state/data_directory.ts";
 export { readNamedSecrets, withNamedSecrets } from "./backup/restore/named_secrets.ts";
-export { isOperatorSupplied, readOwnSecret } from "./members/credentials/secret.ts";
+export { isOperatorSupplied, readLocalSecret } from "./members/credentials/secret.ts";

@@ -12,7 +12,7 @@ import { createFileLogStore, refuseForeignStore } from "../raft/log/mod.ts";
 import type { Leadership } from "../raft/mod.ts";
 import { backupRoutes, defineReachQuestion } from "./backup/api/routes.ts";
 import { BackupSettings } from "./backup/api/setup.ts";
-import { BACKUP_METRICS, backupsToJson, whyWalWaits } from "./backup/api/status.ts";
+import { BACKUP_METRICS, backupsToJson, whyArchivingLags } from "./backup/api/status.ts";
 import { ARCHIVE } from "./backup/member.ts";
 import { BACKUP_SETUP } from "./backup/setup_state.ts";
 import { catalogRoutes } from "./catalog/routes.ts";
@@ -31,7 +31,7 @@ import type { ServiceJson } from "./ha/schemas.ts";
 import { CLUSTER } from "./ha/state.ts";
 import { roleRoutes } from "./ha/status/role_checks.ts";
 import { defineHaMetrics } from "./ha/status/status.ts";
-import { RAFT_ROLE_WORDS } from "./health/events/diff.ts";
+import { RAFT_ROLE_LABELS } from "./health/events/diff.ts";
 import { eventRoutes } from "./health/events/stream.ts";
 import { Health } from "./health/service/health.ts";
 import { overviewRoutes } from "./health/service/overview.ts";
@@ -52,7 +52,7 @@ import { tryToRenewCertificate } from "./members/credentials/node_certificate.ts
 import { checkPortsAvailable } from "./members/local/ports.ts";
 import { ForkNotice, LOST_SITE } from "./members/lost_site.ts";
 import { Members } from "./members/members.ts";
-import { OwnMembership } from "./members/membership.ts";
+import { LocalMembership } from "./members/membership.ts";
 import { commitRestored, configAfterRestore, forgetRestoreOnceBootstrapped } from "./members/restored.ts";
 import { membershipRoutes } from "./members/routes.ts";
 import { CLUSTER_SECRET } from "./members/credentials/secret_state.ts";
@@ -78,7 +78,7 @@ import { Routing } from "./router/service.ts";
 import { sqlRoutes } from "./sql/routes.ts";
 import { SqlServices } from "./sql/services.ts";
 import { upgradeRoutes } from "./upgrade/routes.ts";
-import { pageRoutes } from "./web_ui/routes.ts";
+import { webUiRoutes } from "./web_ui/routes.ts";
 
 /** How long a stop waits for the leadership transfer. */
 const HAND_OVER_TIMEOUT_MS = 1000;
@@ -111,7 +111,7 @@ export class Node {
   readonly local: LocalNode;
   readonly routes: readonly Route[];
   readonly sql: SqlServices;
-  readonly membership: OwnMembership;
+  readonly membership: LocalMembership;
   readonly #ha: Ha;
   readonly #routing: Routing;
   readonly #health: Health;
@@ -138,7 +138,7 @@ export class Node {
     this.#routing = routing;
     this.#health = health;
     this.sql = new SqlServices(health, hub, () => node.background.spawn(() => this.#drainAndEnd()));
-    this.membership = new OwnMembership(members);
+    this.membership = new LocalMembership(members);
     this.#forkNotice = new ForkNotice(ha);
     this.#onStop = node.config.postgresql.onStop;
 
@@ -156,10 +156,14 @@ export class Node {
       }),
       ...changeRoutes(node),
       ...tokenRoutes(node),
-      ...pageRoutes(members, roleRoutes(ha)),
+      ...webUiRoutes(members, roleRoutes(ha)),
       ...haRoutes(ha, defineReachQuestion(node), service),
       ...configRoutes(ha, backupSettings.commit),
-      ...upgradeRoutes(ha, defineLevelRaise(node, () => routing.attached?.levels() ?? []), () => whyWalWaits(node)),
+      ...upgradeRoutes(
+        ha,
+        defineLevelRaise(node, () => routing.attached?.levels() ?? []),
+        () => whyArchivingLags(node),
+      ),
       ...membershipRoutes(members),
       ...backupRoutes(ha),
       ...backupSettings.routes(),
@@ -243,7 +247,7 @@ export class Node {
     scope.defer(() => node.peers.transport.stop());
     scope.defer(() => node.raft.stop({ timeoutMs: HAND_OVER_TIMEOUT_MS }));
     await this.membership.open();
-    await node.audit.keepChangesIn(join(node.config.node.dataDir, AUDIT_FILE));
+    await node.audit.persistChangesTo(join(node.config.node.dataDir, AUDIT_FILE));
     const member = scope.use(new Scope());
 
     // Report a port conflict before other members rely on this node.
@@ -291,7 +295,7 @@ export class Node {
       if (leaderId !== last.leaderId || role !== last.role) {
         const leader = leaderId === 0 ? "no leader" : `leader ${this.local.nameOf(leaderId)}`;
         LOG.info(
-          `This node is ${RAFT_ROLE_WORDS[role]}, ${leader}`,
+          `This node is ${RAFT_ROLE_LABELS[role]}, ${leader}`,
           { term },
         );
       }

@@ -5,7 +5,7 @@
  * @module
  */
 import { messageOf } from "../base/mod.ts";
-import type { SettingsInForce } from "./platform/config/applied_settings.ts";
+import type { EffectiveSettings } from "./platform/config/applied_settings.ts";
 import type { LoadConfigResult } from "./platform/config/load.ts";
 import type { NodeConfig } from "./platform/config/node_config.ts";
 import { changedSettings } from "./platform/config/report.ts";
@@ -26,7 +26,7 @@ interface ReloadOptions {
   /** The configuration that the node was started with. */
   readonly config: NodeConfig;
   readonly load: () => Promise<LoadConfigResult>;
-  readonly settings: SettingsInForce;
+  readonly settings: EffectiveSettings;
 }
 
 /**

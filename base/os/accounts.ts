@@ -77,7 +77,7 @@ function cStringAt(view: Deno.UnsafePointerView, offset: number): string {
  * Returns whether this process may create and rename files in a directory. It asks the kernel: Deno's `access()` knows
  * neither groups nor read-only mounts.
  */
-export function canChange(directory: string): boolean {
+export function canWriteDirectory(directory: string): boolean {
   const path = new TextEncoder().encode(`${directory}\0`);
   return withLibc(SYMBOLS, (libc) => libc.access(path, WRITE_AND_ENTER) === 0);
 }

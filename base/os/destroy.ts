@@ -7,7 +7,7 @@
  * @module
  */
 import { formatLsn, type Lsn } from "../lsn.ts";
-import { removeIfThere } from "./files.ts";
+import { removeIfExists } from "./files.ts";
 
 /** Why data, WAL or a member is not the only good copy. A new way to destroy one needs a case here. */
 export type Expendable =
@@ -72,7 +72,7 @@ export async function destroyPath(path: string, reason: Expendable): Promise<voi
     // After any other error the path may exist, so attempt the removal and let it report the failure.
     if (error instanceof Deno.errors.NotFound) return;
   }
-  await destroy(`Deleting "${path}"`, reason, () => removeIfThere(path));
+  await destroy(`Deleting "${path}"`, reason, () => removeIfExists(path));
 }
 
 function describe(reason: Expendable): string {

@@ -20,7 +20,7 @@ export function openFileLimit(): number {
 }
 
 /** Divides a file descriptor limit among the listeners. The router gets what the others leave. */
-export function shareFiles(limit: number): Readonly<Record<"api" | "peers" | "bridge" | "router", number>> {
+export function budgetFileDescriptors(limit: number): Readonly<Record<"api" | "peers" | "bridge" | "router", number>> {
   const free = Math.max(limit - RESERVED_FILES, limit / 2);
   const share = (fraction: number, max: number): number => Math.min(Math.floor(free * fraction), max);
   const api = share(1 / 4, MAX_API_FILES);

@@ -22,7 +22,7 @@ export async function pathExists(path: string): Promise<boolean> {
 }
 
 /** Removes a file or tree if it exists. */
-export async function removeIfThere(path: string): Promise<void> {
+export async function removeIfExists(path: string): Promise<void> {
   await nullIfMissing(Deno.remove(path, { recursive: true })).catch(nullIfBelowFile);
 }
 

@@ -1,6 +1,6 @@
 import { assertEquals, assertRejects } from "@std/assert";
 import { join } from "node:path";
-import { listNames, pathExists, readTextFileIfExists, removeIfThere, writePrivateFile } from "./files.ts";
+import { listNames, pathExists, readTextFileIfExists, removeIfExists, writePrivateFile } from "./files.ts";
 
 Deno.test("writePrivateFile() writes everything despite short writes", async () => {
   const directory = await Deno.makeTempDir({ prefix: "pgraft-private-" });
@@ -31,12 +31,12 @@ Deno.test("a missing path is no error for the file helpers, but other failures a
     for (const path of [`${root}/c`, `${root}/b/c`]) {
       assertEquals(await pathExists(path), false);
       assertEquals(await readTextFileIfExists(path), null);
-      await removeIfThere(path);
+      await removeIfExists(path);
     }
     await assertRejects(() => readTextFileIfExists(root));
     await assertRejects(() => listNames(`${root}/b`));
   } finally {
-    await removeIfThere(root);
+    await removeIfExists(root);
   }
   assertEquals(await listNames(root), []);
 });

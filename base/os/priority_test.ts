@@ -1,6 +1,6 @@
 import { assertEquals, assertMatch, assertThrows } from "@std/assert";
 import { getPriority } from "node:os";
-import { type CommandLine, inOwnSession } from "./subprocess.ts";
+import { type CommandLine, inNewSession } from "./subprocess.ts";
 import { normalNice, resetPriority, setNice } from "./priority.ts";
 
 /** How nice a process is that is started so. */
@@ -11,18 +11,18 @@ function niceOf({ program, args }: CommandLine): number {
 
 const PLAIN: CommandLine = { program: "nice", args: [] };
 
-Deno.test("inOwnSession() starts a child at normal priority, and the parent keeps its own", () => {
+Deno.test("inNewSession() starts a child at normal priority, and the parent keeps its own", () => {
   const refused = setNice(-3);
   if (refused !== null) {
     // Whoever may not claim anything is told so, and is as before.
     assertMatch(refused, /EACCES|EPERM|permi/i);
-    assertEquals(niceOf(inOwnSession("nice", [])), Math.max(normalNice(), getPriority(0)));
+    assertEquals(niceOf(inNewSession("nice", [])), Math.max(normalNice(), getPriority(0)));
     return;
   }
   try {
     assertEquals(niceOf(PLAIN), -3);
-    assertEquals(niceOf(inOwnSession("nice", [])), 0);
-    assertThrows(() => inOwnSession("/no/such/program", []), Deno.errors.NotFound);
+    assertEquals(niceOf(inNewSession("nice", [])), 0);
+    assertThrows(() => inNewSession("/no/such/program", []), Deno.errors.NotFound);
     assertEquals(getPriority(0), -3);
   } finally {
     resetPriority();

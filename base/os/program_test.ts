@@ -2,7 +2,7 @@ import { assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { imitateRuntime } from "../../tests/kits/nodes/mod.ts";
 import { REPOSITORY_ROOT } from "../../tests/kits/repository.ts";
-import { removeIfThere } from "./files.ts";
+import { removeIfExists } from "./files.ts";
 
 Deno.test("a binary starts itself, needs no file of its modules, and runs no script itself", async () => {
   const root = await Deno.makeTempDir();
@@ -18,6 +18,6 @@ console.log(JSON.stringify([program.ownCommand(), program.backupWorkerCommand(),
     const decoder = new TextDecoder();
     assertEquals(decoder.decode(stdout), '[["/opt/pgraft"],["/opt/pgraft"],["deno","npx"]]\n', decoder.decode(stderr));
   } finally {
-    await removeIfThere(root);
+    await removeIfExists(root);
   }
 });

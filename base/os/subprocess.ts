@@ -26,7 +26,7 @@ export interface CommandLine {
  *
  * @throws {Deno.errors.NotFound} If the program is a path that does not exist.
  */
-export function inOwnSession(
+export function inNewSession(
   program: string,
   args: readonly string[],
   { keepsCapabilities = false } = {},

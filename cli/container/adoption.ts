@@ -6,7 +6,7 @@
  */
 import { dirname, join } from "node:path";
 import { pathExists, readTextFileIfExists, writePrivateFile } from "../../base/mod.ts";
-import { findBinaries, listFilledUnlogged, showSetting } from "../../pg/instance/mod.ts";
+import { findBinaries, listNonEmptyUnlogged, showSetting } from "../../pg/instance/mod.ts";
 import { RESTORED_FILE } from "../../server/members/restored.ts";
 import type { Environment } from "../../server/platform/config/sources.ts";
 import { usageFailure } from "../framework/failure.ts";
@@ -89,7 +89,7 @@ async function refuseFilledUnlogged({ dataDir, database, major }: VolumeLayout):
   for (const name of ["PG_VERSION", "global/pg_control"]) {
     if (!await pathExists(join(directory, name))) return;
   }
-  if ((await listFilledUnlogged(directory, Number(major))).length === 0) return;
+  if ((await listNonEmptyUnlogged(directory, Number(major))).length === 0) return;
   refuseContainer(
     "Unlogged tables or sequences would be emptied; keep them with ALTER TABLE … SET LOGGED in your former image, or allow it",
     'PGRAFT_EMPTY_UNLOGGED: "true"',

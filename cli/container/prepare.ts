@@ -15,7 +15,7 @@ import {
   writePrivateFile,
 } from "../../base/mod.ts";
 import { parseMountPoints } from "../../pg/instance/mod.ts";
-import { authorityKeyOf } from "../../server/members/credentials/certificates.ts";
+import { deriveCaKey } from "../../server/members/credentials/certificates.ts";
 import { AUTO_TLS_DIRECTORY, AUTO_TLS_FILES } from "../../server/platform/config/derived_defaults.ts";
 import { loadConfiguration } from "../../server/platform/config/load.ts";
 import type { NodeConfig } from "../../server/platform/config/node_config.ts";
@@ -156,7 +156,7 @@ async function writeConfiguration(
     entries.push([setting, path]);
   }
   // The token has an effect only if api.route_token_file names it, as in compose.yaml.
-  if (env["PGRAFT_SECRET"]) await writeRouteToken(directory, authorityKeyOf(env["PGRAFT_SECRET"].trim()));
+  if (env["PGRAFT_SECRET"]) await writeRouteToken(directory, deriveCaKey(env["PGRAFT_SECRET"].trim()));
 
   await writePrivateFile(file, formatConfigFile(Object.fromEntries(entries)));
   const loaded = await loadConfiguration({ args: ["--config", file], env, readFile: readTextFileIfExists });

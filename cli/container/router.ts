@@ -7,7 +7,7 @@
 import { createHmac } from "node:crypto";
 import { join } from "node:path";
 import { writePrivateFile } from "../../base/mod.ts";
-import { authorityKeyOf, generateAuthority } from "../../server/members/credentials/certificates.ts";
+import { deriveCaKey, generateCa } from "../../server/members/credentials/certificates.ts";
 import type { Environment } from "../../server/platform/config/sources.ts";
 import { refuseContainer } from "./refuse.ts";
 
@@ -22,7 +22,7 @@ export async function writeRouteToken(directory: string, caKey: string): Promise
 /** Writes what a router needs to serve the nodes that have the same PGRAFT_SECRET. */
 export async function prepareRouter({ PGRAFT_SECRET: secret }: Environment, directory: string): Promise<void> {
   if (!secret) refuseContainer("The router needs the nodes' secret", "PGRAFT_SECRET: the same as on the nodes");
-  const ca = generateAuthority(authorityKeyOf(secret.trim()));
+  const ca = generateCa(deriveCaKey(secret.trim()));
   const { writeRouterCertificate } = await import("../../server/router/standalone.ts");
   await writeRouterCertificate(directory, ca);
   await writeRouteToken(directory, ca.key);

@@ -5,7 +5,14 @@
  * @module
  */
 import { dirname, join, resolve } from "node:path";
-import { canChange, listNames, nullIfSystemError, pathExists, readTextFileIfExists, syncPath } from "../../base/mod.ts";
+import {
+  canWriteDirectory,
+  listNames,
+  nullIfSystemError,
+  pathExists,
+  readTextFileIfExists,
+  syncPath,
+} from "../../base/mod.ts";
 import { RESTORED_FILE } from "../../server/members/restored.ts";
 import { usageFailure } from "../framework/failure.ts";
 import { compact } from "../framework/text.ts";
@@ -156,7 +163,7 @@ async function findOfficialDataDir({ home, major, mounts }: VolumeQuery): Promis
 
 /** Refuses a directory that the container's user cannot write to. */
 async function refuseForeignDirectory(directory: string): Promise<void> {
-  if (canChange(directory) || !await pathExists(directory)) return;
+  if (canWriteDirectory(directory) || !await pathExists(directory)) return;
   const { uid, gid } = await Deno.stat(directory);
   const what = `The container runs as user ${Deno.uid()}, who can't write to ${directory}`;
   if (uid !== 0 && uid !== Deno.uid()) refuseContainer(what, `user: "${uid}:${gid}"`);

@@ -4,7 +4,7 @@
  * @module
  */
 import { formatRoundedBytes, formatTimeLeft } from "../../base/mod.ts";
-import { type ClusterJson, isMemberSilent, type MemberJson } from "../../server/ha/schemas.ts";
+import { type ClusterJson, isNodeUnreachable, type MemberJson } from "../../server/ha/schemas.ts";
 import { compact, type TextStyle } from "../framework/text.ts";
 import { formatCell, type TableCell } from "./table.ts";
 
@@ -21,7 +21,7 @@ const STATE_STYLES: ReadonlyMap<string, TextStyle> = new Map([
 
 /** Formats a member's state as a table cell. */
 export function stateCell(member: MemberJson): TableCell {
-  if (isMemberSilent(member)) return { text: "no answer", style: "red" };
+  if (isNodeUnreachable(member)) return { text: "no answer", style: "red" };
   const style = STATE_STYLES.get(member.state);
   const text = formatMemberState(member);
   return style === undefined ? text : { text, style };
@@ -46,7 +46,7 @@ function lagText(member: MemberJson): string {
 
 /** Formats a member's timeline, lag and sync state. */
 export function postgresCells(cluster: ClusterJson, member: MemberJson): TableCell[] {
-  if (member.timeline === undefined || isMemberSilent(member)) return ["-", "-", "-"];
+  if (member.timeline === undefined || isNodeUnreachable(member)) return ["-", "-", "-"];
   const timeline = formatCell(member.timeline || null);
   if (member.role === "primary") return [timeline, "-", "-"];
 

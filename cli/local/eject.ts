@@ -3,7 +3,7 @@
  *
  * @module
  */
-import { commandWord, currentUserAndGroup } from "../../base/mod.ts";
+import { currentUserAndGroup, quoteShellWord } from "../../base/mod.ts";
 import { YES_OPTION } from "../ctl/options.ts";
 import { type CliCommand, defineCommand } from "../framework/command.ts";
 import { flagOption } from "../framework/options.ts";
@@ -41,7 +41,7 @@ export const EJECT_COMMAND: CliCommand = defineCommand({
     });
     if (ejected === null) return await io.err("Dry run: nothing was changed.\n");
 
-    const sudo = io.isRoot ? `sudo -u ${commandWord(currentUserAndGroup().user)} ` : "";
+    const sudo = io.isRoot ? `sudo -u ${quoteShellWord(currentUserAndGroup().user)} ` : "";
     await io.out(formatLines(...ejected.lines, `  ${sudo}${ejected.startCommand}`));
   },
 });

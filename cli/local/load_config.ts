@@ -8,7 +8,7 @@ import { withBackupSetup } from "../../server/platform/config/backup_setup.ts";
 import { type LoadConfigResult, loadConfiguration } from "../../server/platform/config/load.ts";
 import type { NodeConfig } from "../../server/platform/config/node_config.ts";
 import { formatCheckReport } from "../../server/platform/config/report.ts";
-import { readFileIfThere } from "../../server/platform/config/secret_file.ts";
+import { readConfigFileIfExists } from "../../server/platform/config/secret_file.ts";
 import { CONFIG_FILE_VARIABLE, type Environment } from "../../server/platform/config/sources.ts";
 import type { CliContext } from "../framework/command.ts";
 import { refuseWithoutSudo, usageFailure } from "../framework/failure.ts";
@@ -24,7 +24,7 @@ export function nodeEnvironment({ io, root }: CliContext): Environment {
 
 /** Creates a function that loads a node's configuration. */
 export function createConfigLoader(context: CliContext, args: readonly string[]): () => Promise<LoadConfigResult> {
-  return () => loadConfiguration({ args, env: nodeEnvironment(context), readFile: readFileIfThere });
+  return () => loadConfiguration({ args, env: nodeEnvironment(context), readFile: readConfigFileIfExists });
 }
 
 interface LoadOptions {

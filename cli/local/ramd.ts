@@ -10,7 +10,7 @@ import { importRam, parseRamFile } from "../../server/compat/ramd_import.ts";
 import { formatArgument, splitArguments } from "../../server/platform/config/arguments.ts";
 import { type LoadConfigResult, loadConfiguration } from "../../server/platform/config/load.ts";
 import { formatCheckReport } from "../../server/platform/config/report.ts";
-import { readFileIfThere } from "../../server/platform/config/secret_file.ts";
+import { readConfigFileIfExists } from "../../server/platform/config/secret_file.ts";
 import { BOOLEAN_TYPE } from "../../server/platform/config/sections/value_types.ts";
 import {
   CONFIG_FILE_VARIABLE,
@@ -170,7 +170,7 @@ interface RamdConfig {
 
 /** Loads a node's configuration from a file with ramd's keys. As in ramd, an unknown key is only a warning. */
 async function loadRamdConfig(path: string, args: readonly string[], env: Environment): Promise<RamdConfig> {
-  const text = await readFileIfThere(path);
+  const text = await readConfigFileIfExists(path);
   if (text === null) throw new Error(`There is no ${path}: give --config FILE`);
   const entries = parseRamFile(text, path);
 
@@ -184,7 +184,7 @@ async function loadRamdConfig(path: string, args: readonly string[], env: Enviro
   const loaded = await loadConfiguration({
     args: ["--config", path, ...args],
     env,
-    readFile: async (wanted) => wanted === path ? formatImported(imported) : await readFileIfThere(wanted),
+    readFile: async (wanted) => wanted === path ? formatImported(imported) : await readConfigFileIfExists(wanted),
     isTranslated: true,
   });
   const warnings: ConfigProblem[] = [

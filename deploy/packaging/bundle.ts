@@ -4,7 +4,7 @@
  * @module
  */
 import { join } from "node:path";
-import { BUNDLE_FLAGS, listNames, removeIfThere, SIDE_MODULES } from "../../base/mod.ts";
+import { BUNDLE_FLAGS, listNames, removeIfExists, SIDE_MODULES } from "../../base/mod.ts";
 import { fillTemplate, runBuildTool, SOURCE_ROOT, stageText } from "./tools.ts";
 
 /**
@@ -12,7 +12,7 @@ import { fillTemplate, runBuildTool, SOURCE_ROOT, stageText } from "./tools.ts";
  * upgrade would replace the parts under it.
  */
 async function buildCtl(folder: string): Promise<void> {
-  await removeIfThere(folder);
+  await removeIfExists(folder);
   await runBuildTool(Deno.execPath(), ["bundle", "--code-splitting", "--outdir", folder, "main.ts"]);
   await Deno.chmod(folder, 0o755);
   for (const name of await listNames(folder)) {

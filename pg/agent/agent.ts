@@ -155,7 +155,7 @@ export class Agent {
     // Upkeep errors are only collected. They must not prevent or delay a step, which may be a fence or a seal.
     const upkeepErrors: string[] = [];
     const runUpkeep = (step: AgentStep): Promise<unknown> => {
-      ctx.options.onChore?.(step);
+      ctx.options.onUpkeep?.(step);
       return executeStep(this.#components, step, view).catch((error) => upkeepErrors.push(messageOf(error)));
     };
 

@@ -106,7 +106,7 @@ export async function executeStep(components: Components, step: AgentStep, view:
     case "abort_upgrade_work":
       return upgrading.abort();
     case "end_orphans":
-      return await pg.processes.endOrphans();
+      return await pg.processes.killOrphans();
     case "note_started":
       return await server.noteStarted(step.server);
     case "undo_drift":

@@ -13,7 +13,7 @@ import type {
   TagsCommand,
 } from "./commands.ts";
 import type { Draft } from "./draft.ts";
-import { type DataMember, type MemberTask, NEW_MEMBER } from "./members.ts";
+import { type DatabaseNode, type MemberTask, NEW_MEMBER } from "./members.ts";
 import { nameOf } from "./names.ts";
 import { hasLeftRules, isNamedInRules } from "./rules.ts";
 import {
@@ -60,7 +60,7 @@ export function changeMember(state: ClusterState, command: MemberCommand): Trans
   const member = state.members.get(id);
   if (!member) return "The node is not a member";
 
-  const change = (patch: Partial<DataMember>): ClusterState => patchMember(state, id, { ...member, ...patch });
+  const change = (patch: Partial<DatabaseNode>): ClusterState => patchMember(state, id, { ...member, ...patch });
   const isPrimary = primaryId(state) === id;
   switch (command.type) {
     case "enter":
@@ -99,7 +99,7 @@ export function changeMember(state: ClusterState, command: MemberCommand): Trans
 }
 
 /** Removes a member once no sync rule names it. */
-function forgetMember(state: ClusterState, { id, incarnation }: DataMember): Transition {
+function forgetMember(state: ClusterState, { id, incarnation }: DatabaseNode): Transition {
   if (incarnation !== null && isNamedInRules(state, { id, incarnation })) return "A rule still names it";
   const members = new Map(state.members);
   members.delete(id);
@@ -132,19 +132,19 @@ export function recordDiscardedWal(state: ClusterState, command: DiscardedWalCom
 }
 
 /** Turns a member's maintenance mode on or off. */
-function applyMaintenance(state: ClusterState, member: DataMember, command: MaintenanceCommand): Transition {
+function applyMaintenance(state: ClusterState, member: DatabaseNode, command: MaintenanceCommand): Transition {
   const { id, maintenance } = command;
   const other = [...state.members.values()].find((node) => node.stopped && node.id !== id);
   if (command.stopped && other) return `${nameOf(state, other.id)} is stopped already; start it first`;
 
-  const next: Draft<DataMember> = { ...member, maintenance };
+  const next: Draft<DatabaseNode> = { ...member, maintenance };
   delete next.stopped;
   if (maintenance && (member.stopped || command.stopped)) next.stopped = true;
   return patchMember(state, id, next);
 }
 
 /** Assigns a task to a member. It replaces an unfinished earlier task. */
-function applyAssignTask(state: ClusterState, member: DataMember, command: AssignTaskCommand): Transition {
+function applyAssignTask(state: ClusterState, member: DatabaseNode, command: AssignTaskCommand): Transition {
   const { id, kind, inPlace, discards, checkedAfter = Infinity, atMs } = command;
   if (state.upgrade?.kept?.id === id) {
     return "That node is the way back from the upgrade: run pgraft ctl upgrade finish first";

@@ -11,7 +11,7 @@ import type { Lsn } from "../../base/mod.ts";
 import type { ClusterSettings, ConfigVersion, NamedHbaRule, SyncMode } from "./config.ts";
 import type { ArchiveFinding, AttemptKind, CatchUp, FlushedPosition, ProposedRule, SealedAt } from "./epoch.ts";
 import type { DiscardedWal, EpochEndDetail, EpochEndReason, HistoryRecord } from "./history.ts";
-import type { Copy, CopyIncarnation, Epoch, MemberId, Timeline } from "./identifiers.ts";
+import type { Copy, DataIncarnation, Epoch, MemberId, Timeline } from "./identifiers.ts";
 import type { Place, Tags, TaskKind, TaskOutcome } from "./members.ts";
 import type { CleanEnd, UpgradeFailure, UpgradeRequest } from "./upgrade_state.ts";
 
@@ -43,7 +43,7 @@ export interface BootstrapDatabaseCommand {
   readonly bootstrapNode: MemberId;
   readonly attempt: number;
   readonly systemId: string;
-  readonly incarnation: CopyIncarnation;
+  readonly incarnation: DataIncarnation;
   /** The bootstrap node's parameters. They become the first version of the cluster's configuration. */
   readonly parameters: Readonly<Record<string, string>>;
   readonly comment?: string;
@@ -251,9 +251,9 @@ type MemberChange =
   /** A member has a new data directory, consistent and following (R4). */
   | {
     readonly type: "enter";
-    readonly incarnation: CopyIncarnation;
+    readonly incarnation: DataIncarnation;
     /** The previous incarnation; null if there was none. */
-    readonly replaces: CopyIncarnation | null;
+    readonly replaces: DataIncarnation | null;
     readonly epoch: Epoch;
   }
   /** A standby has caught up and is included in n from now on (R6, R18). */

@@ -8,7 +8,7 @@
  * @module
  */
 import type { Lsn } from "../../base/mod.ts";
-import type { Copy, CopyIncarnation, Epoch, MemberId, MemberPosition, Position, Timeline } from "./identifiers.ts";
+import type { Copy, DataIncarnation, Epoch, MemberId, MemberPosition, Position, Timeline } from "./identifiers.ts";
 
 /** How many rules of one epoch may be in effect before no more are proposed. */
 export const MAX_RULES = 32;
@@ -83,7 +83,7 @@ export interface CatchUp {
 /** A sealed member's position when the winner was chosen. */
 export interface SealedAt {
   readonly id: MemberId;
-  readonly incarnation: CopyIncarnation;
+  readonly incarnation: DataIncarnation;
   readonly position: Position | null;
   /** The last epoch that the data directory was configured to follow. Present only if its position is unknown. */
   readonly followed?: Epoch;

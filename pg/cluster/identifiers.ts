@@ -12,7 +12,7 @@ export type MemberId = number;
 export type Epoch = number;
 
 /** A random number that a data directory gets when it is created or cloned. A rewind keeps it. */
-export type CopyIncarnation = number;
+export type DataIncarnation = number;
 
 /** A PostgreSQL timeline ID. */
 export type Timeline = number;
@@ -23,7 +23,7 @@ export type Timeline = number;
  */
 export interface Copy {
   readonly id: MemberId;
-  readonly incarnation: CopyIncarnation;
+  readonly incarnation: DataIncarnation;
 }
 
 /** Where a member's WAL ends. The epoch of the last record is compared before the LSN (R14). */

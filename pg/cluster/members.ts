@@ -3,7 +3,7 @@
  *
  * @module
  */
-import type { CopyIncarnation, MemberId } from "./identifiers.ts";
+import type { DataIncarnation, MemberId } from "./identifiers.ts";
 
 /** A member's tags, set by an operator. */
 export interface Tags {
@@ -42,7 +42,7 @@ export interface Place {
 }
 
 /** A database node: a Raft member that runs PostgreSQL, unlike a witness. */
-export interface DataMember extends Place {
+export interface DatabaseNode extends Place {
   readonly id: MemberId;
   /** The display name. The protocol uses only the ID. */
   readonly name?: string;
@@ -55,7 +55,7 @@ export interface DataMember extends Place {
   readonly version: string;
   readonly tags: Tags;
   /** The identity of the member's data directory; null until it has one of this cluster. */
-  readonly incarnation: CopyIncarnation | null;
+  readonly incarnation: DataIncarnation | null;
   /** Whether the member is included in n, from which k is computed (R6). */
   readonly counted: boolean;
   /** The member is about to be removed and must be taken out of the sync rules (R18). */
@@ -103,7 +103,7 @@ export interface TaskOutcome {
 }
 
 /** The default fields of a new member. */
-export const NEW_MEMBER: Omit<DataMember, "id" | "host" | "port" | "version" | "verifier"> = {
+export const NEW_MEMBER: Omit<DatabaseNode, "id" | "host" | "port" | "version" | "verifier"> = {
   tags: NO_TAGS,
   incarnation: null,
   counted: false,

@@ -57,7 +57,7 @@ interface NamedCopy {
 }
 
 /** Parses a name made by {@linkcode applicationName}; null for other names. */
-export function copyOfName(name: string): NamedCopy | null {
+export function parseApplicationName(name: string): NamedCopy | null {
   const match = /^pgraft_(\d+)_([0-9a-z]+)_(\d+)$/.exec(name);
   if (!match) return null;
   const incarnation = parseInt(present(match[2], "an incarnation"), 36);

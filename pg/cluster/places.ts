@@ -7,7 +7,7 @@
 import { newestConfig } from "./apply_config.ts";
 import type { SyncRule } from "./epoch.ts";
 import type { MemberId } from "./identifiers.ts";
-import { type DataMember, DEFAULT_SITE, type Place } from "./members.ts";
+import { type DatabaseNode, DEFAULT_SITE, type Place } from "./members.ts";
 import { countedMembers, newestRule, requiredStandbyCount } from "./rules.ts";
 import { type ClusterState, newestGrant, patchMember } from "./state.ts";
 
@@ -66,8 +66,8 @@ export function mustSurviveZone(state: ClusterState): boolean {
 
 /** A primary's possible synchronous standbys, in its own zone and in others. */
 export interface ZoneSides {
-  readonly inside: readonly DataMember[];
-  readonly outside: readonly DataMember[];
+  readonly inside: readonly DatabaseNode[];
+  readonly outside: readonly DatabaseNode[];
 }
 
 /**
@@ -79,7 +79,7 @@ export function zoneSidesOf(state: ClusterState, primary: MemberId): ZoneSides |
   const counted = countedMembers(state);
   const primaryMember = state.members.get(primary);
   const required = requiredStandbyCount(state);
-  const survivesZoneOf = (lost: DataMember): boolean =>
+  const survivesZoneOf = (lost: DatabaseNode): boolean =>
     counted.filter((member) => isInOtherZone(lost, member)).length > required;
   if (counted.every(survivesZoneOf)) return null;
 

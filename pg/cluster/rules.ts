@@ -9,7 +9,7 @@
  */
 import type { Grant, ProposedRule, SealedAt, SyncRule } from "./epoch.ts";
 import { type Copy, hasCopy, isSameCopy } from "./identifiers.ts";
-import type { DataMember } from "./members.ts";
+import type { DatabaseNode } from "./members.ts";
 import type { ClusterState } from "./state.ts";
 
 /**
@@ -97,13 +97,13 @@ export function mustReconnect({ rules }: ClusterState, rule: SyncRule, copy: Cop
 
 /** Whether a member is included in n. A cascading standby is not: it confirms nothing to the primary (R6). */
 export function countsForQuorum(
-  { counted, tags, leaving, isRemote }: Pick<DataMember, "counted" | "tags" | "leaving" | "isRemote">,
+  { counted, tags, leaving, isRemote }: Pick<DatabaseNode, "counted" | "tags" | "leaving" | "isRemote">,
 ): boolean {
   return counted && !tags.nosync && tags.cascadeFrom === null && !leaving && !isRemote;
 }
 
 /** The members from whose number k is computed. */
-export function countedMembers({ members }: ClusterState): DataMember[] {
+export function countedMembers({ members }: ClusterState): DatabaseNode[] {
   return [...members.values()].filter(countsForQuorum);
 }
 
@@ -139,6 +139,6 @@ export function isNamedInRules({ rules }: ClusterState, copy: Copy): boolean {
 }
 
 /** Whether a member is leaving and no sync rule names its data directory. It must receive no more data (R18). */
-export function hasLeftRules(state: ClusterState, { id, incarnation, leaving }: DataMember): boolean {
+export function hasLeftRules(state: ClusterState, { id, incarnation, leaving }: DatabaseNode): boolean {
   return leaving && (incarnation === null || !isNamedInRules(state, { id, incarnation }));
 }

@@ -10,7 +10,7 @@ import {
 } from "../../tests/kits/pg/cluster/state_kit.ts";
 import type { SealedAt } from "./epoch.ts";
 import type { Copy } from "./identifiers.ts";
-import { applicationName, copyOfName, PLACEHOLDER_LIST, synchronousStandbyNames } from "./names.ts";
+import { applicationName, parseApplicationName, PLACEHOLDER_LIST, synchronousStandbyNames } from "./names.ts";
 import {
   bindingRules,
   isCovered,
@@ -146,11 +146,11 @@ Deno.test("the list names copies one by one and is never empty for k of 1 or mor
 
 Deno.test("an application name identifies the copy, and the placeholder identifies none (R3)", () => {
   for (const one of [copy(2), copy(12, 281474976710655), copy(1, 1)]) {
-    const named = copyOfName(applicationName(one, 7));
+    const named = parseApplicationName(applicationName(one, 7));
     assertEquals(named, { copy: one, epoch: 7 });
   }
   for (const name of ["pgraft_nobody", "pgraft_nobody1", "*", "pgraft_2", "pgraft_2_k"]) {
-    assertEquals(copyOfName(name), null, name);
+    assertEquals(parseApplicationName(name), null, name);
   }
 });
 

@@ -8,7 +8,7 @@ import type { ConfigVersion, SyncMode } from "./config.ts";
 import type { ClusterPhase, FlushedPosition, Grant, SyncRule } from "./epoch.ts";
 import { type HistoryRecord, MAX_HISTORY } from "./history.ts";
 import type { Copy, Epoch, MemberId } from "./identifiers.ts";
-import type { DataMember } from "./members.ts";
+import type { DatabaseNode } from "./members.ts";
 import type { Programs, Upgrade } from "./upgrade_state.ts";
 
 /** The replicated state of PostgreSQL. */
@@ -31,7 +31,7 @@ export interface ClusterState {
   readonly seeded: boolean;
   /** Whether an operator has paused automatic failover (R33). */
   readonly paused: boolean;
-  readonly members: ReadonlyMap<MemberId, DataMember>;
+  readonly members: ReadonlyMap<MemberId, DatabaseNode>;
   readonly phase: ClusterPhase;
   /** The sync rules in effect, oldest first. A failover must cover all of them (R1, R2). */
   readonly rules: readonly SyncRule[];
@@ -71,7 +71,7 @@ export const EMPTY_STATE: ClusterState = {
 export type Transition = ClusterState | string;
 
 /** Returns the state with a member's record replaced. */
-export function patchMember(state: ClusterState, id: MemberId, member: DataMember): ClusterState {
+export function patchMember(state: ClusterState, id: MemberId, member: DatabaseNode): ClusterState {
   const members = new Map(state.members);
   members.set(id, member);
   return { ...state, members };

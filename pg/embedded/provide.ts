@@ -11,7 +11,7 @@ import {
   nullIfMissing,
   pathExists,
   randomId,
-  removeIfThere,
+  removeIfExists,
   syncPath,
 } from "../../base/mod.ts";
 import { fetchPackage } from "./download.ts";
@@ -126,7 +126,7 @@ export async function copyPackage(destination: string, fetch: () => Promise<stri
     await syncPath(parent);
     return true;
   } finally {
-    await removeIfThere(draft);
+    await removeIfExists(draft);
   }
 }
 
@@ -140,6 +140,6 @@ async function removeStaleDrafts(destination: string): Promise<void> {
     const stat = await nullIfMissing(Deno.stat(path));
     if (stat === null) continue;
     const ageMs = Date.now() - (stat.mtime?.getTime() ?? 0);
-    if (ageMs >= OLD_DRAFT_MS) await removeIfThere(path);
+    if (ageMs >= OLD_DRAFT_MS) await removeIfExists(path);
   }
 }

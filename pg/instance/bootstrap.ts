@@ -5,20 +5,20 @@
  * @module
  */
 import { join } from "node:path";
-import { destroyPath, formatLsn, nullIf, pathExists, quoteLiteral, removeIfThere, syncPath } from "../../base/mod.ts";
+import { destroyPath, formatLsn, nullIf, pathExists, quoteLiteral, removeIfExists, syncPath } from "../../base/mod.ts";
 import { listAdoptionProblems, wasManaged } from "./adoption_checks.ts";
 import { type ConfigFiles, keepOriginal } from "./config/files.ts";
 import { fixedSettings } from "./config/settings.ts";
 import { commandFailed } from "./host/commands.ts";
 import { readControl, type ShutdownCheckpoint } from "./host/control_file.ts";
 import { type DataDir, writeStandbySignal } from "./host/data_dir.ts";
-import { makePrivate, writeDurably } from "./host/disk.ts";
+import { createPrivateDir, writeDurably } from "./host/disk.ts";
 import { InstanceError } from "./host/errors.ts";
 import { postgresPidsIn } from "./host/processes.ts";
 import { type BootstrapContent, createBootstrapContent, NO_CONTENT } from "./initial_content.ts";
 import { groupStatements } from "./server/member_roles.ts";
 import type { Processes } from "./server/postmaster.ts";
-import { runSingle, singleUserOutput } from "./single_user.ts";
+import { runSingleUserMode, singleUserOutput } from "./single_user.ts";
 import type { Wal } from "./wal/wal.ts";
 
 const INITDB_TIMEOUT_MS = 120_000;
@@ -63,7 +63,7 @@ export class Bootstrap {
       await this.#refuseBadRules(staging);
       // Run with the configured limits. They replace initdb's in pg_control, which would count as a minimum (T30).
       const limits = this.files.loweredSettings;
-      const result = await runSingle(
+      const result = await runSingleUserMode(
         binaries,
         staging,
         [...groupStatements(replicationUser, { exists: false }), "CHECKPOINT"],
@@ -76,8 +76,8 @@ export class Bootstrap {
       );
 
       // Remove initdb's sample files, so that they are not backed up as the user's.
-      await removeIfThere(join(staging, "pg_hba.conf"));
-      await removeIfThere(join(staging, "pg_ident.conf"));
+      await removeIfExists(join(staging, "pg_hba.conf"));
+      await removeIfExists(join(staging, "pg_ident.conf"));
       await this.files.writeClosed(staging);
 
       // This must precede standby.signal. It is the only time that the server is writable without a grant.
@@ -123,7 +123,7 @@ export class Bootstrap {
     await this.#refuseBadRules(path);
     await this.processes.removeStaleFiles();
     // pgraft left this file in an interrupted adoption or a former cluster. Single-user mode refuses it.
-    if (await wasManaged(path)) await removeIfThere(data.file("standby.signal"));
+    if (await wasManaged(path)) await removeIfExists(data.file("standby.signal"));
     for (const name of REPLACED_FILES) await keepOriginal(data.file(name));
 
     // Single-user mode needs the parameters. For example, without track_commit_timestamp it deletes the timestamps.
@@ -176,7 +176,7 @@ export class Bootstrap {
     // Use pgraft's wal_level: a standby cannot replay WAL written with "minimal".
     const settings = fixedSettings(await this.files.userParameters());
     return singleUserOutput(
-      await runSingle(options.binaries, path, statements, settings, database),
+      await runSingleUserMode(options.binaries, path, statements, settings, database),
       `Preparing the database in "${path}"`,
       "Fix the cause; pgraft will retry",
     );
@@ -188,7 +188,7 @@ export class Bootstrap {
    */
   async adoptStandby(end: ShutdownCheckpoint, { isDryRun }: { readonly isDryRun: boolean }): Promise<void> {
     const data = this.data;
-    const why = await this.whyNotAt(end);
+    const why = await this.findCheckpointMismatch(end);
     if (why !== null) throw new InstanceError("foreign_data", `"${data.path}" cannot be adopted as a standby: ${why}`);
     if (isDryRun) return;
     for (const name of REPLACED_FILES) await keepOriginal(data.file(name));
@@ -200,7 +200,7 @@ export class Bootstrap {
    * Checks that the data is a stopped standby that has replayed exactly up to a primary's shutdown checkpoint, which
    * proves that both have the same rows. Returns the first mismatch, or null.
    */
-  async whyNotAt(end: ShutdownCheckpoint): Promise<string | null> {
+  async findCheckpointMismatch(end: ShutdownCheckpoint): Promise<string | null> {
     const [pid] = postgresPidsIn(this.data.path);
     if (pid !== undefined) return `process ${pid} works in it`;
     const data = await this.data.inspect();
@@ -251,7 +251,7 @@ async function initdb(
     const locales = requestedLocale === null ? LOCALES : [requestedLocale];
     for (const locale of locales) {
       await destroyPath(staging, { kind: "scratch" });
-      await makePrivate(staging);
+      await createPrivateDir(staging);
       const result = await data.run("initdb", [...args, `--locale=${locale}`], {
         timeoutMs: INITDB_TIMEOUT_MS,
         signal,
@@ -269,6 +269,6 @@ async function initdb(
       }
     }
   } finally {
-    await removeIfThere(passwordFile);
+    await removeIfExists(passwordFile);
   }
 }

@@ -5,7 +5,7 @@
  * @module
  */
 import { join } from "node:path";
-import { listNames, messageOf, nullIfMissing, removeIfThere, syncPath } from "../../base/mod.ts";
+import { listNames, messageOf, nullIfMissing, removeIfExists, syncPath } from "../../base/mod.ts";
 import type { NamedHbaRule } from "../cluster/mod.ts";
 import {
   PARAMETERS_FILE,
@@ -52,7 +52,7 @@ export interface EjectionOptions extends EjectRecoveryOptions {
  * upstream. The pg_hba rules and standby.signal come last, so that until then any other start still yields a standby
  * that rejects clients (R25).
  */
-export async function ejectCopy(instance: Instance, options: EjectionOptions): Promise<void> {
+export async function ejectDataDir(instance: Instance, options: EjectionOptions): Promise<void> {
   const { data, files } = instance;
   // The guard of a killed agent would interrupt the clean shutdown, unless it finds another token (R8).
   await writeDurably(join(data.runDir, GUARD_TAKEOVER_FILE), `${RECOVERY_NAME}\n`);
@@ -69,7 +69,7 @@ export async function ejectCopy(instance: Instance, options: EjectionOptions): P
   await instance.wal.removeFillerHistory();
   await dropOwnSlots(data);
   await writePlainRules(data, rules);
-  for (const name of [...LEFTOVERS, "recovery.signal", "standby.signal"]) await removeIfThere(data.file(name));
+  for (const name of [...LEFTOVERS, "recovery.signal", "standby.signal"]) await removeIfExists(data.file(name));
   await syncPath(data.path);
 }
 
@@ -128,7 +128,7 @@ async function dropOwnSlots(data: DataDir): Promise<void> {
     const slot = data.file(`pg_replslot/${name}`);
     const dropped = `${slot}.tmp`;
     await renameDurably(slot, dropped);
-    await removeIfThere(dropped);
+    await removeIfExists(dropped);
   }
 }
 

@@ -19,7 +19,7 @@ import type { FoundWalEnd } from "./wal/wal.ts";
 const OTHER_NODE_HINT = "eject the copy of another node";
 
 /** A data directory that has passed the checks. */
-export interface EjectableCopy {
+export interface EjectableDataDir {
   readonly systemId: string;
   readonly end: FoundWalEnd;
   /** False for a primary that has shut down cleanly. */
@@ -56,10 +56,10 @@ export async function whyUnfinished(path: string): Promise<string | null> {
  *
  * @throws {InstanceError} If the directory is incomplete or in use.
  */
-export async function surveyEjection(
+export async function checkEjection(
   instance: Instance,
   { isResuming }: { readonly isResuming: boolean },
-): Promise<EjectableCopy> {
+): Promise<EjectableDataDir> {
   const { data } = instance;
   const { path } = data;
   const refusal = (why: string): InstanceError => new InstanceError("unreadable_data", why);

@@ -5,7 +5,7 @@
  * @module
  */
 import { join } from "node:path";
-import { formatLsn, present, removeIfThere, sendSignal } from "../../base/mod.ts";
+import { formatLsn, present, removeIfExists, sendSignal } from "../../base/mod.ts";
 import { runCommand, settingFlags } from "./host/commands.ts";
 import { writeStandbySignal } from "./host/data_dir.ts";
 import { writeDurably } from "./host/disk.ts";
@@ -70,7 +70,7 @@ export async function endRecovery(instance: Instance, { newestTimeline, note }: 
   await wal.createFillerHistory(timeline);
   await writeDurably(data.file("recovery.signal"), "");
   try {
-    await removeIfThere(data.file("standby.signal"));
+    await removeIfExists(data.file("standby.signal"));
     await runRecovery(instance, followed);
   } finally {
     await writeStandbySignal(data.path);

@@ -17,7 +17,7 @@ import {
   quoteIdentifier,
   quoteLiteral,
   readTextFileIfExists,
-  removeIfThere,
+  removeIfExists,
   Scope,
   sendSignal,
 } from "../../base/mod.ts";
@@ -92,7 +92,7 @@ export async function createBootstrapContent(
   const hbaFile = join(data.runDir, "bootstrap_hba.conf");
   await Deno.writeTextFile(hbaFile, "local all all trust\n");
   // After a container's restart, another process may have the PID that a killed server left in this file.
-  await removeIfThere(`${socketIn(data.socketDir, SOCKET_NUMBER)}.lock`);
+  await removeIfExists(`${socketIn(data.socketDir, SOCKET_NUMBER)}.lock`);
 
   const server = new StagingServer(data, hbaFile, signal);
   try {
@@ -102,7 +102,7 @@ export async function createBootstrapContent(
     signal.throwIfAborted();
   } finally {
     await server.stop();
-    await removeIfThere(hbaFile);
+    await removeIfExists(hbaFile);
   }
 
   const result = await server.exited;

@@ -7,7 +7,7 @@
  *
  * @module
  */
-import { type Lsn, removeIfThere, sendSignal } from "../../base/mod.ts";
+import { type Lsn, removeIfExists, sendSignal } from "../../base/mod.ts";
 import { Bootstrap } from "./bootstrap.ts";
 import { streamBackup } from "./clone/backup_stream.ts";
 import { Rejoin } from "./clone/rejoin.ts";
@@ -183,7 +183,7 @@ export class Instance {
 
     await this.#launcher.prepare();
     try {
-      await removeIfThere(data.file("standby.signal"));
+      await removeIfExists(data.file("standby.signal"));
       const pid = await this.#launcher.launch(files.loweredSettings);
       await this.#launcher.waitUntilReady(pid, timeoutMs);
     } finally {
@@ -315,7 +315,7 @@ export class Instance {
     await writeDurably(data.file("recovery.signal"), "");
     let pid = 0;
     try {
-      await removeIfThere(data.file("standby.signal"));
+      await removeIfExists(data.file("standby.signal"));
       pid = await this.#launcher.launch(settings);
       const hasReadSignalFiles = async (): Promise<boolean> =>
         ["standby", "ready"].includes(await processes.status(pid) ?? "");

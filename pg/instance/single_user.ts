@@ -28,7 +28,7 @@ const SINGLE_SETTINGS = {
  * Runs statements, each of which must be a single line. They are sent over a pipe, so they may contain passwords. The
  * server must be stopped, and must not be a standby.
  */
-export function runSingle(
+export function runSingleUserMode(
   binaries: Binaries,
   dataDir: string,
   statements: readonly string[],

@@ -4,7 +4,7 @@
  * @module
  */
 import { type ClusterState, DEFAULT_SITE, type MemberId, siteOf } from "../cluster/mod.ts";
-import { currentReport, type Decision, isUnheard, type PolicyInput, wait } from "./decision.ts";
+import { currentReport, type Decision, isAgentUnreachable, type PolicyInput, wait } from "./decision.ts";
 
 /** How long the leader waits for all members to report before it appoints a bootstrap node. */
 const GATHER_MS = 500;
@@ -20,7 +20,7 @@ export function decideDatabaseBootstrap(state: ClusterState, input: PolicyInput)
   const candidates = bootstrapCandidates(state, input);
   if (phase.kind === "bootstrapping") {
     const { bootstrapNode, attempt } = phase;
-    const isLost = isUnheard(bootstrapNode, input, input.settings.agentGraceMs) ||
+    const isLost = isAgentUnreachable(bootstrapNode, input, input.settings.agentGraceMs) ||
       input.observations.get(bootstrapNode)?.report?.state === "failed";
     if (!isLost) return wait({ kind: "initializing", member: bootstrapNode });
 

@@ -6,7 +6,7 @@
  */
 import { type ClusterState, comparePositions, isSameCopy, type SealingPhase, SWITCHOVER } from "../cluster/mod.ts";
 import { canCatchUp, chooseWinner, mostAdvanced, type SealedMember, targetOf } from "./choose_winner.ts";
-import { type Decision, isUnheard, type PolicyFinding, type PolicyInput, wait } from "./decision.ts";
+import { type Decision, isAgentUnreachable, type PolicyFinding, type PolicyInput, wait } from "./decision.ts";
 
 /** No eligible member has the highest position, so the best of them first takes the missing WAL (R16). */
 export function decideRequiredCatchUp(
@@ -76,7 +76,7 @@ export function decideOptionalCatchUp(
 export function abandonCatchUp({ epoch, catchUp }: SealingPhase, input: PolicyInput): Decision | null {
   if (!catchUp) return null;
   const isLate = catchUp.isOptional && input.phaseMs >= SWITCHOVER.successorMs;
-  if (!isLate && !isUnheard(catchUp.source.id, input, input.settings.staleMs)) return null;
+  if (!isLate && !isAgentUnreachable(catchUp.source.id, input, input.settings.staleMs)) return null;
   return {
     command: { type: "catch_up", epoch, catchUp: null },
     findings: [{ kind: "catch_up_lost", member: catchUp.target.id, source: catchUp.source.id }],

@@ -11,7 +11,7 @@ import {
   type Copy,
   copyOf,
   type Coverage,
-  type DataMember,
+  type DatabaseNode,
   type EpochEndReason,
   type HistoryRecord,
   isBelowFlushed,
@@ -36,7 +36,7 @@ const READY_BYTES = 1 << 24;
 
 /** A member that is sealed for the current attempt. */
 export interface SealedMember {
-  readonly member: DataMember;
+  readonly member: DatabaseNode;
   readonly copy: Copy;
   readonly position: Position;
   readonly replayLsn: Lsn;
@@ -162,12 +162,12 @@ export function mayWin(state: ClusterState, { member, copy, isAlive }: SealedMem
 }
 
 /** Whether the operator lets a member become primary. */
-export function isEligible({ tags, maintenance, leaving, isRemote }: DataMember): boolean {
+export function isEligible({ tags, maintenance, leaving, isRemote }: DatabaseNode): boolean {
   return !tags.nofailover && !maintenance && !leaving && !isRemote;
 }
 
 /** Whether a member may win this attempt. A remote one may only if the attempt's target is in its site (R46). */
-function isEligibleNow({ phase, members }: ClusterState, { isRemote, ...member }: DataMember): boolean {
+function isEligibleNow({ phase, members }: ClusterState, { isRemote, ...member }: DatabaseNode): boolean {
   const target = phase.kind === "sealing" ? members.get(targetOf(phase) ?? 0) : undefined;
   const isInTargetSite = target !== undefined && siteOf(target) === siteOf(member);
   return isEligible(member) && (!isRemote || isInTargetSite);

@@ -125,7 +125,7 @@ export function wait(...findings: PolicyFinding[]): Decision {
  * Whether a member's agent is gone, or has been silent for a timeout. A new leader may have no observation yet, and
  * counts from the beginning of the phase.
  */
-export function isUnheard(id: MemberId, input: PolicyInput, timeoutMs = input.settings.failoverMs): boolean {
+export function isAgentUnreachable(id: MemberId, input: PolicyInput, timeoutMs = input.settings.failoverMs): boolean {
   const observation = input.observations.get(id);
   return observation?.agent === "gone" || (observation?.silentMs ?? input.phaseMs) >= timeoutMs;
 }

@@ -9,7 +9,7 @@ import {
   comparePositions,
   type Copy,
   type Damage,
-  type DataMember,
+  type DatabaseNode,
   isSameCopy,
   type MemberId,
   type Position,
@@ -58,7 +58,7 @@ export function awaitedEvidence(
   if (uncoveredRules(state, covering).length === 0) return [];
   if (phaseMs >= settings.evidenceMs) return [];
 
-  const mayStillSeal = ({ id, incarnation, stopped }: DataMember): boolean => {
+  const mayStillSeal = ({ id, incarnation, stopped }: DatabaseNode): boolean => {
     if (incarnation === null || stopped || sealed.some(({ member }) => member.id === id)) return false;
 
     const report = currentReport(observations, id);

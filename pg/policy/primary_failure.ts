@@ -14,7 +14,7 @@ import {
   type Copy,
   copyOf,
   currentPrimary,
-  type DataMember,
+  type DatabaseNode,
   type EpochEndReason,
   isSameCopy,
   type MemberId,
@@ -114,7 +114,7 @@ function isSwitchStuck(state: ClusterState, winner: Copy, input: PolicyInput): b
 }
 
 /** The standbys that could be promoted now. */
-function successorsOf(state: ClusterState, primary: Copy, { observations }: PolicyInput): DataMember[] {
+function successorsOf(state: ClusterState, primary: Copy, { observations }: PolicyInput): DatabaseNode[] {
   return [...state.members.values()].filter((member) => {
     const report = currentReport(observations, member.id);
     if (member.id === primary.id || !isEligible(member) || report?.role !== "standby") return false;
@@ -155,7 +155,7 @@ function unlessIrreplaceable(
 function isFailoverFutile(
   state: ClusterState,
   primary: Copy,
-  successors: readonly DataMember[],
+  successors: readonly DatabaseNode[],
   { observations }: PolicyInput,
   failure: PrimaryFailure,
 ): boolean {

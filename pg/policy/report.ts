@@ -9,7 +9,7 @@
 import type { Lsn } from "../../base/mod.ts";
 import {
   type Copy,
-  type CopyIncarnation,
+  type DataIncarnation,
   type Draft,
   type Epoch,
   type EpochEndDetail,
@@ -115,13 +115,13 @@ export interface RoleChange {
 }
 
 /** Where a clone gets its files, or a standby the WAL that its upstream has removed. */
-export type CopySource =
+export type TransferSource =
   | { readonly kind: "member"; readonly id: MemberId }
   | { readonly kind: "archive" };
 
 /** The progress of a clone. */
-export interface CopyProgress {
-  readonly source: CopySource;
+export interface TransferProgress {
+  readonly source: TransferSource;
   /** The estimated remaining time; null if there is no estimate. */
   readonly leftMs: number | null;
   readonly doneBytes: number;
@@ -169,7 +169,7 @@ interface DataReport {
   /** The node follows no epoch below this one (R12). */
   readonly pledge: Epoch;
   /** The data directory that the report describes; null for none. */
-  readonly incarnation: CopyIncarnation | null;
+  readonly incarnation: DataIncarnation | null;
   /** The attempt that the data directory is sealed for; 0 for none. */
   readonly sealed: Epoch;
   /** The end of the data directory's WAL; null without valid data. */
@@ -240,7 +240,7 @@ interface NetworkReport {
 /** The progress of a clone or rewind. */
 interface RejoinReport {
   /** The progress of the running clone; absent for none. */
-  readonly copy?: CopyProgress;
+  readonly copy?: TransferProgress;
   /** The member needs a clone and waits until the sync rules release its data directory (R4). */
   readonly needsClone: boolean;
   /** The member must be rewound and waits for the primary's checkpoint (T17); otherwise absent. */

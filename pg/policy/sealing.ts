@@ -13,7 +13,7 @@ import {
   copyOf,
   type Coverage,
   type Damage,
-  type DataMember,
+  type DatabaseNode,
   type Epoch,
   hasCopy,
   holdsLostWal,
@@ -196,7 +196,7 @@ function withoutLaggards(
 
 /** The report of a member that is sealed for an attempt. */
 interface SealReport {
-  readonly member: DataMember;
+  readonly member: DatabaseNode;
   readonly copy: Copy;
   readonly isAlive: boolean;
   readonly report: AgentReport;

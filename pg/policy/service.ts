@@ -77,8 +77,8 @@ export type Writability =
  * primary which says that it is open, admits clients, has not stalled, assigns transaction IDs, and has the standbys
  * that its commits wait for. A recent write probe must have been acknowledged.
  */
-export function claimWritable(state: ClusterState, observations: Observations, group: GroupView): Writability {
-  if (!group.hasLeader) return { kind: hasMajority(group.voters, []) ? "electing" : "no_majority" };
+export function assessWritability(state: ClusterState, observations: Observations, group: GroupView): Writability {
+  if (!group.hasLeader) return { kind: hasVoterQuorum(group.voters, []) ? "electing" : "no_majority" };
   const { phase, upgrade } = state;
   if (phase.kind === "unformed") return { kind: "no_database", bootstrapNode: null };
   if (phase.kind === "bootstrapping") return { kind: "no_database", bootstrapNode: phase.bootstrapNode };
@@ -120,7 +120,7 @@ export function isOpenPrimary({ phase }: ClusterState, report: AgentReport | nul
 }
 
 /** Whether the voters that are reached would be a quorum without some members. */
-export function hasMajority(
+export function hasVoterQuorum(
   voters: readonly Voter[],
   without: readonly MemberId[],
 ): boolean {

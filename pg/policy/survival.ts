@@ -23,7 +23,7 @@ import {
 import { decide } from "./decide.ts";
 import { currentReport, type Observation, type Observations } from "./decision.ts";
 import type { AgentReport } from "./report.ts";
-import { cutOffFrom, hasMajority, isStreaming, type Voter } from "./service.ts";
+import { cutOffFrom, hasVoterQuorum, isStreaming, type Voter } from "./service.ts";
 
 /** How long a connection to a standby's port counts as evidence that the next would succeed. */
 export const MAX_CONNECTION_AGE_MS = 4500;
@@ -63,7 +63,11 @@ export interface Survival {
 }
 
 /** Tries the loss of each node, then of each two, and so on. The cluster must be writable. */
-export function claimSurvival(state: ClusterState, observations: Observations, voters: readonly Voter[]): Survival {
+export function assessFaultTolerance(
+  state: ClusterState,
+  observations: Observations,
+  voters: readonly Voter[],
+): Survival {
   const local = state.members.values().filter(({ isRemote }) => !isRemote);
   const ids = [...new Set([...voters, ...local].map(({ id }) => id))];
   let losses: MemberId[][] = [[]];
@@ -98,10 +102,10 @@ export function whyLossStops(
   voters: readonly Voter[],
   lost: readonly MemberId[],
 ): Obstacle | null {
-  if (!hasMajority(voters, lost)) return { kind: "no_majority" };
+  if (!hasVoterQuorum(voters, lost)) return { kind: "no_majority" };
   const full = voters.filter(({ isDiskFull }) => isDiskFull).map(({ id }) => id);
   const voteless = [...lost, ...full];
-  if (!hasMajority(voters, voteless)) return { kind: "disk_full", member: full[0] ?? 0 };
+  if (!hasVoterQuorum(voters, voteless)) return { kind: "disk_full", member: full[0] ?? 0 };
 
   const primary = primaryId(state);
   const survivors = [...state.members.keys()].filter((id) =>
@@ -109,7 +113,7 @@ export function whyLossStops(
   );
   const whyCutOff = (member: MemberId): Obstacle | null => {
     const from = currentReport(observations, member)?.unreachedNodes ?? [];
-    return hasMajority(voters, [...voteless, ...from]) ? null : { kind: "cut_off", member, from };
+    return hasVoterQuorum(voters, [...voteless, ...from]) ? null : { kind: "cut_off", member, from };
   };
   if (survivors.includes(primary)) {
     return whyCommitsWait(rehearse(state, observations, survivors, primary), survivors) ?? whyCutOff(primary);

@@ -15,7 +15,7 @@ import {
   countedMembers,
   countsForQuorum,
   currentPrimary,
-  type DataMember,
+  type DatabaseNode,
   hasCopy,
   isRuleChanging,
   isSameCopy,
@@ -27,7 +27,13 @@ import {
   type ZoneSides,
   zoneSidesOf,
 } from "../cluster/mod.ts";
-import { currentReport, isUnheard, type PolicyFinding, type PolicyInput, reportOfPrimary } from "./decision.ts";
+import {
+  currentReport,
+  isAgentUnreachable,
+  type PolicyFinding,
+  type PolicyInput,
+  reportOfPrimary,
+} from "./decision.ts";
 import { type AgentReport, isMet, type PrimaryReport } from "./report.ts";
 
 /** A standby that lags by at most this much has caught up. The barrier proves the rest. */
@@ -44,8 +50,8 @@ const NO_STANDBYS: ProposedRule = { standbys: [], required: 0 };
 export function firstRuleOf(state: ClusterState, winner: Copy, input: PolicyInput): ProposedRule {
   const required = requiredStandbyCount(state);
   if (required === 0) return NO_STANDBYS;
-  const isReached = ({ id }: DataMember): boolean => !isUnheard(id, input);
-  const copiesOf = (members: readonly DataMember[]): Copy[] => members.flatMap(({ id }) => copyOf(state, id) ?? []);
+  const isReached = ({ id }: DatabaseNode): boolean => !isAgentUnreachable(id, input);
+  const copiesOf = (members: readonly DatabaseNode[]): Copy[] => members.flatMap(({ id }) => copyOf(state, id) ?? []);
   const counted = countedMembers(state);
   const others = counted.filter(({ id }) => id !== winner.id);
   const sides = zoneSidesOf(state, winner.id);
@@ -126,7 +132,7 @@ function wantedRule(
   // With two database nodes, the survivor may commit alone (R6).
   const isAlone = standbys.length > 0
     ? standbys.some((copy) => isLost(copy, primary, input))
-    : rule.standbys.some(({ id }) => id === other.id) || isUnheard(other.id, input);
+    : rule.standbys.some(({ id }) => id === other.id) || isAgentUnreachable(other.id, input);
   if (isAlone) {
     findings.push({ kind: "degraded", member: other.id });
     return NO_STANDBYS;
@@ -148,14 +154,14 @@ function wantedZoneRule(
 ): ProposedRule {
   const confirms = (copy: Copy): boolean => {
     if (hasCopy(rule.standbys, copy)) return !isLost(copy, primary, input);
-    if (isUnheard(copy.id, input, input.settings.staleMs)) return false;
+    if (isAgentUnreachable(copy.id, input, input.settings.staleMs)) return false;
     return primary.isUnresponsive
       ? input.observations.get(copy.id)?.report?.following?.streaming === true
       : isCaughtUp(primary, copy);
   };
 
   // The first rule of a new database names nobody, because the others still clone.
-  const awaitsClones = rule.standbys.length < rule.required && outside.some(({ id }) => !isUnheard(id, input));
+  const awaitsClones = rule.standbys.length < rule.required && outside.some(({ id }) => !isAgentUnreachable(id, input));
   const mayDegrade = state.mode === "quorum" && !awaitsClones;
   const choices = (mayDegrade ? [outside, inside] : [outside]).map((side) => keptCopies(state, side, input));
   const firstChoiceWith = (qualifies: (copy: Copy) => boolean): Copy[] | undefined =>
@@ -170,7 +176,7 @@ function wantedZoneRule(
 }
 
 /** The members' data directories, except those that are given up for a clone (R4). */
-function keptCopies(state: ClusterState, members: readonly DataMember[], { observations }: PolicyInput): Copy[] {
+function keptCopies(state: ClusterState, members: readonly DatabaseNode[], { observations }: PolicyInput): Copy[] {
   const kept = members.filter(({ id }) => !observations.get(id)?.report?.needsClone);
   return kept.flatMap(({ id }) => copyOf(state, id) ?? []);
 }
@@ -184,14 +190,14 @@ function isLost(copy: Copy, primary: PrimaryReport, input: PolicyInput): boolean
   const following = observations.get(copy.id)?.report?.following;
   const isCutOff = (following?.unreachedMs ?? 0) >= settings.failoverMs;
   // The waiting commit may hold the very lock that blocks the agent's queries on the primary (R37).
-  if (primary.isUnresponsive) return isUnheard(copy.id, input) || !following || isCutOff;
+  if (primary.isUnresponsive) return isAgentUnreachable(copy.id, input) || !following || isCutOff;
 
   const absent = primary.absent.find(({ id }) => id === copy.id);
   if (!absent) return false;
   const isConnected = primary.standbys.some((standby) => isSameCopy(standby.copy, copy));
   // A quick restart of the standby does not lower durability.
   const staysStopped = absent.ms >= settings.staleMs && isStopped(currentReport(observations, copy.id));
-  const isDown = !isConnected && (isUnheard(copy.id, input) || staysStopped);
+  const isDown = !isConnected && (isAgentUnreachable(copy.id, input) || staysStopped);
   return isDown || isCutOff || absent.ms >= settings.failoverMs;
 }
 

@@ -18,7 +18,7 @@ import {
   type UpgradeCommand,
   type UpgradeFailure,
 } from "../cluster/mod.ts";
-import { isUnheard, type Observations, type PolicyInput } from "./decision.ts";
+import { isAgentUnreachable, type Observations, type PolicyInput } from "./decision.ts";
 
 /** How long the commit waits for the other standbys once it has enough. They are cloned if they miss it. */
 const LINK_WAIT_MS = 15_000;
@@ -31,7 +31,7 @@ export function decideUpgrade(state: ClusterState, input: PolicyInput): UpgradeC
   if (!upgrade) return null;
   const { number, stage, kept, keepsOld } = upgrade;
   const head = { type: "upgrade", number, atMs: input.wallMs } as const;
-  const isLost = (id: MemberId): boolean => isUnheard(id, input, input.settings.agentGraceMs);
+  const isLost = (id: MemberId): boolean => isAgentUnreachable(id, input, input.settings.agentGraceMs);
   if (stage === "preparing" || stage === "holding") {
     const lost = state.members.keys().find(isLost);
     return lost === undefined ? null : { ...head, step: "fail", why: { kind: "member_lost", member: lost } };

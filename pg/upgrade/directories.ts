@@ -19,23 +19,23 @@ import {
   pathExists,
   present,
   readTextFileIfExists,
-  removeIfThere,
+  removeIfExists,
   sendSignal,
   syncPath,
 } from "../../base/mod.ts";
 import type { UpgradeRequest } from "../cluster/mod.ts";
 import {
   CONTROL_FILE,
+  createPrivateDir,
   type DataDir,
   dataMajor,
   formatSettings,
   holdsWithin,
   KILL_TIMEOUT_MS,
   killProcessesIn,
-  locationsOf,
-  makePrivate,
   postgresPidsIn,
   renameDurably,
+  tablespaceLocations,
   type Wal,
   writeDurably,
   writeStandbySignal,
@@ -102,13 +102,13 @@ export class UpgradeDirectories {
   }
 
   async createStaging(): Promise<void> {
-    await makePrivate(this.staging);
+    await createPrivateDir(this.staging);
     await this.#refresh();
   }
 
   /** Creates a standby's empty new directory, and saves the old pg_control for the check in `swap()`. */
   async createForStandby(): Promise<void> {
-    await makePrivate(this.newDir);
+    await createPrivateDir(this.newDir);
     await this.#refresh();
     await cp(this.data.file(CONTROL_FILE), this.#savedControl);
     await this.data.walDisk.place(this.newDir);
@@ -135,7 +135,7 @@ export class UpgradeDirectories {
     const { path } = this.data;
     await writeDurably(this.#runningMarker, "");
     try {
-      await removeIfThere(join(path, "standby.signal"));
+      await removeIfExists(join(path, "standby.signal"));
       await run();
     } finally {
       await this.#restoreOldDirectory();
@@ -157,7 +157,7 @@ export class UpgradeDirectories {
     if (await pathExists(`${control}.old`) && !await pathExists(control)) {
       await renameDurably(`${control}.old`, control);
     }
-    await removeIfThere(this.#runningMarker);
+    await removeIfExists(this.#runningMarker);
   }
 
   /** Stops pg_upgrade's old server. A clean shutdown is tried first, because a crash empties unlogged tables. */
@@ -221,7 +221,7 @@ export class UpgradeDirectories {
     await this.#restoreOldDirectory();
 
     // Remove the marker durably first, so that a partly deleted directory never counts as complete.
-    await removeIfThere(this.#linkedMarker);
+    await removeIfExists(this.#linkedMarker);
     await syncPath(this.staging);
     await this.#refresh();
 
@@ -247,8 +247,8 @@ export class UpgradeDirectories {
     invariant(directory !== data.path, "an upgrade never removes the live data directory");
 
     const major = await dataMajor(directory);
-    const inUse = await dataMajor(data.path) === major ? await locationsOf(data.path) : [];
-    for (const location of await locationsOf(directory)) {
+    const inUse = await dataMajor(data.path) === major ? await tablespaceLocations(data.path) : [];
+    for (const location of await tablespaceLocations(directory)) {
       if (inUse.includes(location)) continue;
       for (const name of await listNames(location)) {
         if (name.startsWith(`PG_${major}_`)) await destroyPath(join(location, name), reason);

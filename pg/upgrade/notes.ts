@@ -5,7 +5,7 @@
  * @module
  */
 import { join } from "node:path";
-import { commandWord, listNames, quoteIdentifier } from "../../base/mod.ts";
+import { listNames, quoteIdentifier, quoteShellWord } from "../../base/mod.ts";
 import { SLOT_SYNC_MAJOR } from "../cluster/mod.ts";
 import { type Connections, SLOT_PREFIX } from "../instance/mod.ts";
 import { LOGICAL_SLOTS, queryCatalog, queryNames, SETTING_NAMES } from "./catalog.ts";
@@ -113,7 +113,7 @@ select name from pg_catalog.pg_available_extensions where installed_version <> d
 export async function noteOutdatedExtensions(connections: Connections, database: string): Promise<string[]> {
   const names = await queryNames(connections, OUTDATED, database);
   return names.map((name) => {
-    const update = commandWord(`alter extension ${quoteIdentifier(name)} update`);
-    return `An extension has a newer version: pgraft ctl query -d ${commandWord(database)} ${update}`;
+    const update = quoteShellWord(`alter extension ${quoteIdentifier(name)} update`);
+    return `An extension has a newer version: pgraft ctl query -d ${quoteShellWord(database)} ${update}`;
   });
 }

@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { commandWord, messageOf, present, readTextFileIfExists } from "../../base/mod.ts";
+import { messageOf, present, quoteShellWord, readTextFileIfExists } from "../../base/mod.ts";
 import { type Binaries, type Connections, type DataDir, LOGIN_TRIGGER_MAJOR } from "../instance/mod.ts";
 import type { Inventory } from "./catalog.ts";
 import type { UpgradeDirectories } from "./directories.ts";
@@ -111,7 +111,7 @@ function realServerSettings({ major }: Binaries): string[] {
 function serverOptions({ major }: Binaries, settings: readonly string[]): string {
   const flags = asFlags(settings);
   if (major >= LOGIN_TRIGGER_MAJOR) flags.push("-c", "event_triggers=off");
-  return flags.map(commandWord).join(" ");
+  return flags.map(quoteShellWord).join(" ");
 }
 
 /** Returns each warning in pg_upgrade's output as one line, with the content of the report that it refers to. */

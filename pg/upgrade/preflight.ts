@@ -18,9 +18,9 @@ import {
   type Binaries,
   CLOCK,
   listBackup,
-  locationsOf,
   parseMountPoints,
   syncRaceFixedIn,
+  tablespaceLocations,
   totalBytesOf,
 } from "../instance/mod.ts";
 import {
@@ -74,7 +74,7 @@ export async function checkPrograms(old: Binaries, { dir, version, major }: Bina
 
 /** Checks that no tablespace already has a directory of the new version. */
 export async function checkTablespaces({ data, newBinaries }: UpgradeContext): Promise<void> {
-  for (const location of await locationsOf(data.path)) {
+  for (const location of await tablespaceLocations(data.path)) {
     const taken = (await listNames(location)).find((name) => name.startsWith(`PG_${newBinaries.major}_`));
     if (taken) throw new Error(`The new version needs the name "${join(location, taken)}": move that directory away`);
   }
@@ -145,7 +145,7 @@ export async function checkHardLinks({ data, directories }: UpgradeContext): Pro
 /** Rejects mount points and link targets inside the data directory, because the swap would rename them with it. */
 export async function checkNestedStorage({ data }: UpgradeContext): Promise<void> {
   const path = await Deno.realPath(data.path);
-  const links = await locationsOf(path);
+  const links = await tablespaceLocations(path);
   const walPath = join(path, "pg_wal");
   if ((await Deno.lstat(walPath)).isSymlink) links.push(walPath);
 

@@ -11,8 +11,8 @@ import {
   commandFailed,
   type DataDir,
   InstanceError,
-  locationsOf,
   runCommand,
+  tablespaceLocations,
 } from "../instance/mod.ts";
 
 /** A step that runs for a day is considered stuck. The cluster enforces its own limit on the downtime. */
@@ -87,7 +87,7 @@ export function asFlags(settings: readonly string[]): string[] {
 
 /** Syncs each file system that a data directory spans, which is far cheaper than an fsync of each new file. */
 export async function syncFileSystems(directory: string): Promise<void> {
-  const paths = [directory, join(directory, "pg_wal/"), ...await locationsOf(directory)];
+  const paths = [directory, join(directory, "pg_wal/"), ...await tablespaceLocations(directory)];
   const result = await runCommand("sync", ["--file-system", ...paths], { timeoutMs: STEP_TIMEOUT_MS });
   if (result.code !== 0) throw commandFailed(`Syncing "${directory}"`, result, "Check the disk");
 }

@@ -8,7 +8,7 @@
 import { join } from "node:path";
 import { messageOf, present, quoteLiteral } from "../../base/mod.ts";
 import { SLOT_SYNC_MAJOR, type UpgradeRequest } from "../cluster/mod.ts";
-import { backupFrames, type Binaries, checkHbaRules, CLOCK, makePrivate, writeBackup } from "../instance/mod.ts";
+import { backupFrames, type Binaries, checkHbaRules, CLOCK, createPrivateDir, writeBackup } from "../instance/mod.ts";
 import { type Inventory, isUserRelationFile, LOGICAL_SLOTS, queryCatalog } from "./catalog.ts";
 import { readUpgradeWarnings, runPgUpgrade, type UpgradeContext } from "./pg_upgrade.ts";
 import { asFlags, pathSettings, runUpgradeProgram, SCRATCH_SETTINGS } from "./programs.ts";
@@ -115,7 +115,7 @@ export async function rehearse(
 ): Promise<{ rehearsalMs: number; warnings: string[] }> {
   const { data, connections, directories, newBinaries, signal } = context;
   const { rehearsalDir } = directories;
-  await makePrivate(rehearsalDir);
+  await createPrivateDir(rehearsalDir);
   const frames = backupFrames(data, connections, (path) => isUserRelationFile(inventory, path));
   await writeBackup(data, rehearsalDir, frames, {
     systemId: null,

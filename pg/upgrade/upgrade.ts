@@ -169,7 +169,7 @@ export class MajorUpgrade {
     openStream: () => AsyncIterable<Uint8Array>,
     request: UpgradeRequest,
   ): Promise<void> {
-    const mismatch = await this.bootstrap.whyNotAt(checkpoint);
+    const mismatch = await this.bootstrap.findCheckpointMismatch(checkpoint);
     if (mismatch !== null) throw new Error(`It can't prove that it has all of the primary's data: ${mismatch}`);
 
     const directories = this.#directories;
@@ -218,7 +218,7 @@ export class MajorUpgrade {
   }
 
   /** Returns why this node cannot roll back to the old database with this system identifier; null if it can. */
-  async whyNoWayBack(systemId: string | null): Promise<string | null> {
+  async findRollbackBlocker(systemId: string | null): Promise<string | null> {
     const state = await this.data.inspect();
     if (state.kind !== "present" || state.systemId !== systemId) return "its old data is gone or damaged";
 

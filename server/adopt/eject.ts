@@ -8,7 +8,6 @@
  */
 import { join } from "node:path";
 import {
-  commandWord,
   formatHostPort,
   formatLsn,
   type HostPort,
@@ -17,6 +16,7 @@ import {
   nullIfSystemError,
   parseHostPort,
   pathExists,
+  quoteShellWord,
 } from "../../base/mod.ts";
 import { loadDurableState } from "../../pg/agent/mod.ts";
 import {
@@ -29,12 +29,12 @@ import {
   positionOf,
 } from "../../pg/cluster/mod.ts";
 import {
+  checkEjection,
   DataDir,
   describeEjected,
-  type EjectableCopy,
-  ejectCopy,
+  type EjectableDataDir,
+  ejectDataDir,
   Instance,
-  surveyEjection,
   whyUnfinished,
 } from "../../pg/instance/mod.ts";
 import type { Member } from "../../raft/mod.ts";
@@ -49,8 +49,8 @@ import { namesIn } from "../platform/state/member_table.ts";
 import { readEjectionStage, writeEjectionStage } from "../members/local/ejected.ts";
 import { lockLocalNode } from "../members/local/commands.ts";
 import { REMOVAL_FILE } from "../members/membership.ts";
-import { APPLY_TIMEOUT_MS, openGroup } from "../members/local/recovery.ts";
-import { answeringOf } from "../members/site_recovery.ts";
+import { APPLY_TIMEOUT_MS, openAsSingleMember } from "../members/local/recovery.ts";
+import { filterListening } from "../members/site_recovery.ts";
 
 const SPLIT_BRAIN_WARNING = "All other nodes must stay off for good, and only one copy may be ejected: " +
   "otherwise two servers take writes, and nothing can merge them";
@@ -117,7 +117,7 @@ export async function ejectLocalNode(
   if (stage === "done") return await describeResult(data, warnings);
 
   const instance = new Instance(data);
-  const database = await surveyEjection(instance, { isResuming: stage === "begun" });
+  const database = await checkEjection(instance, { isResuming: stage === "begun" });
   const cluster = await readCluster(config, parts);
   await requireOthersDown(config, cluster);
   if (!await confirm(await describeEjection(config, cluster, database))) return null;
@@ -127,7 +127,7 @@ export async function ejectLocalNode(
   await writeEjectionStage(config, "begun");
   const state = cluster.kind === "read" ? cluster.state : null;
   const newest = state && newestConfig(state);
-  await ejectCopy(instance, {
+  await ejectDataDir(instance, {
     config: newest && { parameters: new Map(Object.entries(newest.parameters)), hba: newest.hba },
     newestTimeline: Math.max(0, ...state?.grants.map(({ timeline }) => timeline) ?? []),
     backupTarget: config.backup.target,
@@ -149,7 +149,7 @@ export async function readCluster(config: NodeConfig, parts: readonly StatePart[
   const machine = new NodeMachine(parts);
   try {
     await using resources = new AsyncDisposableStack();
-    const { raft, former } = resources.adopt(await openGroup(config, machine), (group) => group.close());
+    const { raft, former } = resources.adopt(await openAsSingleMember(config, machine), (group) => group.close());
     await raft.read(() => {}, { timeoutMs: APPLY_TIMEOUT_MS });
     return { kind: "read", state: machine.get(CLUSTER), members: former.members, nameOf: namesIn(machine) };
   } catch (error) {
@@ -179,7 +179,7 @@ function listOtherAddresses({ node, cluster: file }: NodeConfig, cluster: KnownC
 
 /** Throws if anything listens at another member's address. A frozen process counts, because it may resume. */
 async function requireOthersDown(config: NodeConfig, cluster: KnownCluster): Promise<void> {
-  const reachable = await answeringOf(listOtherAddresses(config, cluster), ({ address }) => address);
+  const reachable = await filterListening(listOtherAddresses(config, cluster), ({ address }) => address);
   if (reachable.length === 0) return;
   const descriptions = reachable.map(({ what, address }) => `${what} at ${formatHostPort(address)}`);
   throw new Error(
@@ -189,7 +189,11 @@ async function requireOthersDown(config: NodeConfig, cluster: KnownCluster): Pro
 }
 
 /** Lists the consequences that the operator must confirm. */
-async function describeEjection(config: NodeConfig, cluster: KnownCluster, database: EjectableCopy): Promise<string[]> {
+async function describeEjection(
+  config: NodeConfig,
+  cluster: KnownCluster,
+  database: EjectableDataDir,
+): Promise<string[]> {
   const { node: { name, dataDir }, postgresql } = config;
   const isRemoved = await pathExists(join(dataDir, REMOVAL_FILE));
   const lines = [
@@ -213,7 +217,7 @@ async function describeEjection(config: NodeConfig, cluster: KnownCluster, datab
 async function describeMissingCommits(
   { node }: NodeConfig,
   cluster: KnownCluster,
-  database: EjectableCopy,
+  database: EjectableDataDir,
 ): Promise<string[]> {
   const { lsn, timeline } = database.end;
   const walEnd = `Its WAL ends at ${formatLsn(lsn)} on timeline ${timeline}`;
@@ -261,6 +265,6 @@ async function describeResult(data: DataDir, warnings: readonly string[]): Promi
       SPLIT_BRAIN_WARNING,
       "Disable pgraft's service here too, and start the server:",
     ],
-    startCommand: command.map(commandWord).join(" "),
+    startCommand: command.map(quoteShellWord).join(" "),
   };
 }

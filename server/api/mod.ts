@@ -13,7 +13,7 @@ import { UPGRADE_API } from "../upgrade/schemas.ts";
 import { HEALTH_API } from "../health/schemas.ts";
 import { KV_API } from "../kv/schemas.ts";
 import { MEMBERS_API } from "../members/schemas.ts";
-import { PAGE_API } from "./web_ui_schemas.ts";
+import { WEB_UI_API } from "./web_ui_schemas.ts";
 import type { RequestOf, ResponseOf } from "../platform/http/contract.ts";
 import { PLATFORM_API } from "../platform/http/schemas.ts";
 import { ROUTER_API } from "../router/schemas.ts";
@@ -29,7 +29,7 @@ export const API = {
   ...ROUTER_API,
   ...HEALTH_API,
   ...CATALOG_API,
-  ...PAGE_API,
+  ...WEB_UI_API,
   ...KV_API,
   ...SQL_API,
 };

@@ -12,15 +12,15 @@ import { described, responseSchema } from "../platform/http/schemas.ts";
 const MAX_NAME_CHARS = 40;
 
 /** The permissions that a web UI session can have. */
-export const PAGE_RIGHTS = ["read", "operate", "administer"] as const;
+export const WEB_UI_PERMISSIONS = ["read", "operate", "administer"] as const;
 
-export const PAGE_API = {
+export const WEB_UI_API = {
   "POST /v1/page/links": {
     access: "administer",
     summary: "Make a link that signs one browser in to the page, within ten minutes",
     body: v.strictObject({
       name: v.pipe(v.string(), v.maxLength(MAX_NAME_CHARS)),
-      right: v.picklist(PAGE_RIGHTS),
+      right: v.picklist(WEB_UI_PERMISSIONS),
     }),
     status: 201,
     response: responseSchema("The link", {

@@ -15,7 +15,7 @@ import {
   withKeys,
 } from "../../pg/backup/archive/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
-import { checkSecretAccess, readFileIfThere } from "../platform/config/secret_file.ts";
+import { checkSecretAccess, readConfigFileIfExists } from "../platform/config/secret_file.ts";
 
 const KEY_BYTES = 32;
 export const KEY_ID_BYTES = 8;
@@ -55,7 +55,7 @@ export function parseBackupKeys(text: string, path: string): BackupKey[] {
 
 export async function readStoredKeys(directory: string): Promise<BackupKey[]> {
   const path = join(directory, BACKUP_KEYS_FILE);
-  const text = await readFileIfThere(path);
+  const text = await readConfigFileIfExists(path);
   return text === null ? [] : parseBackupKeys(text, path);
 }
 

@@ -8,10 +8,10 @@
  *
  * @module
  */
-import { type BackupSetup, withKeptCredentials } from "../platform/config/backup_setup.ts";
+import { type BackupSetup, withCachedCredentials } from "../platform/config/backup_setup.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import type { SettingTexts } from "../platform/config/report.ts";
-import { leadsToArchive } from "../platform/config/shared_settings.ts";
+import { isRepositorySetting } from "../platform/config/shared_settings.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { valuePart } from "../platform/state/machine.ts";
 
@@ -59,7 +59,7 @@ export const BACKUP_SETUP = valuePart<SetupState, SetupCommand, { readonly kind:
 
 /** Identifies a repository's location by all settings that affect it. Two services may have buckets of one name. */
 export function locationKeyOf(texts: SettingTexts): string {
-  return Object.keys(texts).filter(leadsToArchive).toSorted().map((name) => `${name}=${texts[name]}`).join(" ");
+  return Object.keys(texts).filter(isRepositorySetting).toSorted().map((name) => `${name}=${texts[name]}`).join(" ");
 }
 
 /** Picks the backup settings from those of a cluster, and adds the credentials that go with them. */
@@ -87,5 +87,5 @@ export function formatCredentials(accessKeyId: string, secretAccessKey: string):
 
 /** Returns a node's configuration, pointing to the file with the cluster's S3 credentials if there are any. */
 export function configForBackups(node: LocalNode): NodeConfig {
-  return localSetup(node).credentials === null ? node.config : withKeptCredentials(node.config);
+  return localSetup(node).credentials === null ? node.config : withCachedCredentials(node.config);
 }

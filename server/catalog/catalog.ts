@@ -3,7 +3,7 @@
  *
  * @module
  */
-import { commandWord, didYouMean, findNearestWord } from "../../base/mod.ts";
+import { didYouMean, findNearestWord, quoteShellWord } from "../../base/mod.ts";
 import type { Instance } from "../../pg/instance/mod.ts";
 import { type InspectQuery, withInspectQuery } from "../ha/postgres/inspect.ts";
 import type { InputOf } from "../platform/http/contract.ts";
@@ -50,7 +50,7 @@ export function unknownName(what: string, name: string, known: readonly string[]
   const suggestion = findNearestWord(name, known);
   return new Problem(
     "not_found",
-    `There is no ${what} ${commandWord(name)}${didYouMean(suggestion && commandWord(suggestion))}`,
+    `There is no ${what} ${quoteShellWord(name)}${didYouMean(suggestion && quoteShellWord(suggestion))}`,
   );
 }
 

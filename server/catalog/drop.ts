@@ -3,7 +3,7 @@
  *
  * @module
  */
-import { commandWord, quoteIdentifier, quoteLiteral } from "../../base/mod.ts";
+import { quoteIdentifier, quoteLiteral, quoteShellWord } from "../../base/mod.ts";
 import type { InspectQuery } from "../ha/postgres/inspect.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { type Drop, requireOid } from "./catalog.ts";
@@ -49,7 +49,7 @@ async function examineDatabaseDrop(list: ListQuery, { name, end_sessions: mayTer
   if (sessions && !mayTerminate) {
     throw new Problem(
       "conflict",
-      `${commandWord(name)} has open sessions: ${sessions}. Stop their programs, or give --end-sessions`,
+      `${quoteShellWord(name)} has open sessions: ${sessions}. Stop their programs, or give --end-sessions`,
     );
   }
 
@@ -58,7 +58,7 @@ async function examineDatabaseDrop(list: ListQuery, { name, end_sessions: mayTer
       pg_catalog.pg_get_userbyid(datdba)) as text from pg_catalog.pg_database where oid = $1::pg_catalog.oid`,
   );
   return [
-    `The database ${commandWord(name)} (${sizeAndOwner}) is deleted on all members, with all its data.`,
+    `The database ${quoteShellWord(name)} (${sizeAndOwner}) is deleted on all members, with all its data.`,
     ...describeTerminated(sessions),
   ];
 }
@@ -72,14 +72,14 @@ async function examineUserDrop(list: ListQuery, { name }: Drop): Promise<string[
     const role = quoteIdentifier(name);
     throw new Problem(
       "conflict",
-      `${commandWord(name)} still owns or may use: ${dependents}. ` +
+      `${quoteShellWord(name)} still owns or may use: ${dependents}. ` +
         "Hand that over in each database with: pgraft ctl query -d DATABASE " +
-        commandWord(`reassign owned by ${role} to NEW_OWNER; drop owned by ${role}`),
+        quoteShellWord(`reassign owned by ${role} to NEW_OWNER; drop owned by ${role}`),
     );
   }
 
   const sessions = await listSessions(list, "usesysid");
-  return [`The user ${commandWord(name)} is deleted, and can no longer log in.`, ...describeTerminated(sessions)];
+  return [`The user ${quoteShellWord(name)} is deleted, and can no longer log in.`, ...describeTerminated(sessions)];
 }
 
 async function examineExtensionDrop(list: ListQuery, { name, database }: Drop): Promise<string[]> {
@@ -94,14 +94,14 @@ async function examineExtensionDrop(list: ListQuery, { name, database }: Drop): 
   if (dependents) {
     throw new Problem(
       "conflict",
-      `The extension ${commandWord(name)} is used by: ${dependents}. Drop or change these first`,
+      `The extension ${quoteShellWord(name)} is used by: ${dependents}. Drop or change these first`,
     );
   }
 
   const tables = await list(`${parts} select oid::pg_catalog.regclass::pg_catalog.text as text from pg_catalog.pg_class
     where (tableoid, oid) in (table parts) and relkind in ('r', 'p')`);
   const effects = [
-    `The extension ${commandWord(name)} is removed from the database ${database}, with its functions and types.`,
+    `The extension ${quoteShellWord(name)} is removed from the database ${database}, with its functions and types.`,
   ];
   if (tables) effects.push(`These tables go with it, and their rows: ${tables}.`);
   return effects;

@@ -78,14 +78,14 @@ where extname <> 'pgraft' and (extname not in (select name from pg_catalog.pg_av
   ) as used where not ${hasLibrarySql("probin")}))
 order by 1`;
 
-export interface LackingExtension {
+export interface MissingExtension {
   readonly name: string;
   readonly database: string;
 }
 
 /** Periodically scans all databases for extensions whose files this member lacks. It works on standbys too. */
 export class ExtensionWatch {
-  lacking: readonly LackingExtension[] = [];
+  lacking: readonly MissingExtension[] = [];
   #dueAtMs = -Infinity;
   #scanning: Promise<void> | null = null;
 
@@ -109,9 +109,9 @@ export class ExtensionWatch {
       // If PostgreSQL is not serving, scan as soon as it is.
       pauseMs = this.ha.servingInstance() ? PAUSE_PER_DATABASE_MS : 0;
     } else {
-      const lacking: LackingExtension[] = [];
+      const lacking: MissingExtension[] = [];
       for (const { name } of databases) {
-        const rows = await this.#query<LackingExtension>(name, LACKING_SQL);
+        const rows = await this.#query<MissingExtension>(name, LACKING_SQL);
         const previous = this.lacking.filter(({ database }) => database === name);
         lacking.push(...rows ?? previous);
       }

@@ -8,7 +8,7 @@ import type { Ha } from "../ha/ha.ts";
 import { requirePrimaryId } from "../ha/status/responses.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { bindRoutes, type Route, type RouteCall } from "../platform/http/route.ts";
-import { Question } from "../platform/member_call.ts";
+import { MemberCall } from "../platform/member_call.ts";
 import { type CatalogChange, changeCatalog, MAX_CATALOG_CHANGE_MS } from "./changes.ts";
 import { type Drop, inDatabase, queryDatabases, queryUsers } from "./catalog.ts";
 import { examineDrop } from "./drop.ts";
@@ -24,21 +24,21 @@ const SCRAM_VERIFIER = /^SCRAM-SHA-256\$[1-9]\d{3,6}:[A-Za-z0-9+/]{22}==\$[A-Za-
 export function catalogRoutes(ha: Ha): Route[] {
   const { node } = ha;
   const { superuser } = node.config.postgresql;
-  const users = new Question(node, "users", (_input: null) => ha.inspect(queryUsers));
-  const databases = new Question(node, "databases", (_input: null) => ha.inspect(queryDatabases));
-  const extensions = new Question(
+  const users = new MemberCall(node, "users", (_input: null) => ha.inspect(queryUsers));
+  const databases = new MemberCall(node, "databases", (_input: null) => ha.inspect(queryDatabases));
+  const extensions = new MemberCall(
     node,
     "extensions",
     (database: string) => inDatabase(ha.requireQueryable(), database, queryExtensions),
     { timeoutMs: QUERY_TIMEOUT_MS },
   );
-  const drops = new Question(
+  const drops = new MemberCall(
     node,
     "examine_drop",
     (drop: Drop) => inDatabase(ha.requireQueryable(), drop.database, (query) => examineDrop(query, drop)),
     { timeoutMs: QUERY_TIMEOUT_MS },
   );
-  const catalog = new Question(
+  const catalog = new MemberCall(
     node,
     "change_catalog",
     (change: CatalogChange) => changeCatalog(ha.requireQueryable(), change),
@@ -60,7 +60,7 @@ export function catalogRoutes(ha: Ha): Route[] {
     const primary = await extensions.ask(id, database);
     const standbys = node.members().filter((member) => member.kind === "data" && member.id !== id);
     // Query the standbys in `postgres`: they may not have replayed a new database yet, and the files are the same.
-    const { answers, missing } = await extensions.askEach(standbys, "postgres", (id) => ha.reports.isLost(id));
+    const { answers, missing } = await extensions.callEach(standbys, "postgres", (id) => ha.reports.isLost(id));
     return { primary, members: [{ member_id: id, answer: primary }, ...answers], missing };
   }
 

@@ -6,7 +6,7 @@
  */
 import { ownedReason } from "../../pg/instance/mod.ts";
 import { formatConfigFile, loadSettingTexts, type SettingTexts } from "../platform/config/report.ts";
-import { whyNoHbaRule } from "../platform/config/setting_names.ts";
+import { whyInvalidHbaRule } from "../platform/config/setting_names.ts";
 
 /** Settings by name, while they are being collected. */
 export type MutableSettings = Record<string, string>;
@@ -50,7 +50,7 @@ export function formatImported({ settings, notes }: Imported, toDo: readonly str
 }
 
 /** Lists why a node would not start with these settings. */
-export async function listImportGaps({ settings }: Imported): Promise<string[]> {
+export async function listImportProblems({ settings }: Imported): Promise<string[]> {
   const loaded = await loadSettingTexts(settings);
   return loaded.ok ? [] : loaded.errors.map(({ message }) => message);
 }
@@ -78,7 +78,9 @@ export function importParameters(parameters: Iterable<readonly [string, string]>
 }
 
 function whyNotPortable(rule: string): string | null {
-  return /^(?:map )?include(?:_dir|_if_exists)? |[\s,]@/.test(rule) ? "refers to another file" : whyNoHbaRule(rule);
+  return /^(?:map )?include(?:_dir|_if_exists)? |[\s,]@/.test(rule)
+    ? "refers to another file"
+    : whyInvalidHbaRule(rule);
 }
 
 /** The lines of a pg_hba.conf or pg_ident.conf, without comments and continuations. */

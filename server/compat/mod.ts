@@ -9,7 +9,7 @@
  * @module
  */
 
-export { formatImported, listImportGaps, mergeImported } from "./import.ts";
+export { formatImported, listImportProblems, mergeImported } from "./import.ts";
 export { parsePatroniFile } from "./patroni_file.ts";
 export { importPatroni } from "./patroni_import.ts";
 export { importRam, parseRamFile } from "./ramd_import.ts";

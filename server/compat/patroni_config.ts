@@ -8,7 +8,7 @@ import { isMap } from "../../pg/instance/mod.ts";
 import { currentClusterConfig } from "../ha/config/versions.ts";
 import type { Ha } from "../ha/ha.ts";
 import type { JsonOf } from "../platform/http/contract.ts";
-import { hasRight } from "../platform/http/permissions.ts";
+import { hasPermission } from "../platform/http/permissions.ts";
 import { defineRoute, type Route, type RouteCall } from "../platform/http/route.ts";
 import { PATRONI_CONFIG_RESPONSE, type Writable } from "./schemas.ts";
 
@@ -29,7 +29,7 @@ function patroniConfigOf(state: ClusterState, { identity }: RouteCall): JsonOf<t
     synchronous_mode_strict: mode === "strict",
     maximum_lag_on_failover: maximumLagBytes,
     // Values and rules may contain secrets, so other callers see only the parameters' names.
-    postgresql: hasRight(identity, "administer")
+    postgresql: hasPermission(identity, "administer")
       ? { parameters, pg_hba: hba.filter((entry) => !isMap(entry)).map(({ rule }) => rule) }
       : { parameters: Object.fromEntries(Object.keys(parameters).map((name) => [name, null])) },
   };

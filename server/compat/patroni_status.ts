@@ -6,7 +6,14 @@
  */
 import { formatLsn } from "../../base/mod.ts";
 import { isPostgresRunning } from "../../pg/agent/mod.ts";
-import { continuesTimeline, copyOfName, type DataMember, grantOf, NO_TAGS, type Tags } from "../../pg/cluster/mod.ts";
+import {
+  continuesTimeline,
+  type DatabaseNode,
+  grantOf,
+  NO_TAGS,
+  parseApplicationName,
+  type Tags,
+} from "../../pg/cluster/mod.ts";
 import type { AgentReport, InstanceState } from "../../pg/policy/mod.ts";
 import type { Ha } from "../ha/ha.ts";
 import { syncRoleOf } from "../ha/status/role_checks.ts";
@@ -140,7 +147,7 @@ function xlogOf({ primary, position, replayLsn }: AgentReport, facts: ServerFact
 /** Returns the rows of `pg_stat_replication`. Patroni's clients expect a member's name as the `application_name`. */
 function replicationOf(node: LocalNode, { senders }: ServerFacts): PatroniNodeJson["replication"] {
   return senders.map(({ replayLagMs: _replayLagMs, flushLagMs: _flushLagMs, ...row }) => {
-    const id = copyOfName(row.application_name)?.copy.id;
+    const id = parseApplicationName(row.application_name)?.copy.id;
     return id ? { ...row, application_name: node.nameOf(id) } : row;
   });
 }
@@ -158,7 +165,7 @@ function clusterOf(ha: Ha): Cluster {
   return { ...json, scope: ha.node.clusterName };
 }
 
-function memberOf(ha: Ha, { id, host, port }: DataMember): Member {
+function memberOf(ha: Ha, { id, host, port }: DatabaseNode): Member {
   const primary = openPrimaryOf(ha);
   const report = liveReportOf(ha, id);
   const api = ha.node.state(MEMBER_TABLE).get(id)?.api;

@@ -11,7 +11,7 @@ import { assessPrimary } from "../../pg/policy/mod.ts";
 import { setSynchronousMode } from "../ha/config/cluster_config.ts";
 import { setMaintenance } from "../ha/requests/member_requests.ts";
 import { failOver, type PrimaryChangeResult, switchOver } from "../ha/requests/operator_requests.ts";
-import { requireMajority } from "../ha/api/routes.ts";
+import { requireRaftQuorum } from "../ha/api/routes.ts";
 import { CLUSTER } from "../ha/state.ts";
 import { unixSeconds } from "../ha/status/status.ts";
 import type { Members } from "../members/members.ts";
@@ -142,7 +142,7 @@ async function failOverIfNeeded(
   call: RouteCall,
 ): Promise<JsonOf<typeof RAMD_FAILOVER_RESPONSE>> {
   const ha = members.ha.forCall(call);
-  requireMajority(ha);
+  requireRaftQuorum(ha);
   await ha.confirm();
 
   const current = currentPrimary(ha.state())?.id;

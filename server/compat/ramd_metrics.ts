@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { copyOfName, type HistoryRecord } from "../../pg/cluster/mod.ts";
+import { type HistoryRecord, parseApplicationName } from "../../pg/cluster/mod.ts";
 import type { Ha } from "../ha/ha.ts";
 import { liveReportOf } from "../ha/status/status.ts";
 import type { ServerFacts } from "../health/measure/server_facts.ts";
@@ -139,7 +139,7 @@ function localHealth(scrape: Scrape): MetricSample[] {
 function lagsOf(facts: ServerFacts | null): Map<number, number> {
   const lagsMs = new Map<number, number>();
   for (const { application_name: name, replayLagMs } of facts?.senders ?? []) {
-    const id = copyOfName(name)?.copy.id;
+    const id = parseApplicationName(name)?.copy.id;
     if (id && replayLagMs !== null) lagsMs.set(id, replayLagMs);
   }
   return lagsMs;

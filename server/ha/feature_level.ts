@@ -7,7 +7,7 @@
 import type { CallDeadline } from "../platform/http/call_deadline.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { LocalNode } from "../platform/local_node.ts";
-import { Question } from "../platform/member_call.ts";
+import { MemberCall } from "../platform/member_call.ts";
 import { type Level, NEWEST_LEVEL } from "../platform/state/level.ts";
 import { LEVEL } from "../platform/state/machine.ts";
 
@@ -30,10 +30,10 @@ export type RaiseLevel = (
  * that is downgraded between its response and the commit stops at that entry, and says which version it needs.
  */
 export function defineLevelRaise(node: LocalNode, routers: () => readonly RouterLevel[]): RaiseLevel {
-  const question = new Question(node, "level", (_input: null) => ({ newest: NEWEST_LEVEL, routers: routers() }));
+  const question = new MemberCall(node, "level", (_input: null) => ({ newest: NEWEST_LEVEL, routers: routers() }));
   return async (deadline, { isDryRun }) => {
     const current = await node.read(() => node.state(LEVEL));
-    const { answers, missing } = await question.askEach(node.members(), null);
+    const { answers, missing } = await question.callEach(node.members(), null);
     const next = answers.reduce<Level>(
       (best, { answer }) => answer.newest.level > best.level ? answer.newest : best,
       current,

@@ -30,7 +30,7 @@ import type { DatabaseCheck } from "./postgres/database_check.ts";
 import type { LocalPostgres } from "./postgres/local_postgres.ts";
 import { measureMachine } from "./postgres/resources.ts";
 import { RoleHook } from "./postgres/role_hook.ts";
-import { describeMachine, formatTuned, tuneAround, tuningComment } from "./postgres/tuning.ts";
+import { describeMachine, formatTuned, tuneUnsetParameters, tuningComment } from "./postgres/tuning.ts";
 import { CLUSTER, onClusterChange } from "./state.ts";
 
 /** The name of the download that a node without pg_basebackup requests from a peer. */
@@ -223,7 +223,7 @@ async function tuneNewCluster(
   binaries: Binaries,
 ): Promise<Pick<ConfigVersion, "parameters" | "comment">> {
   const machine = await measureMachine(config, binaries);
-  const tuned = tuneAround(machine, config.postgresql.parameters);
+  const tuned = tuneUnsetParameters(machine, config.postgresql.parameters);
   LOG.info(`PostgreSQL is sized to ${describeMachine(machine)}`);
   for (const parameter of tuned) LOG.info(formatTuned(parameter));
   return {

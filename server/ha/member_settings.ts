@@ -22,12 +22,12 @@ import type { AgentReport } from "../../pg/policy/mod.ts";
 import { findNearestSetting } from "../platform/config/shared_settings.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logAtDebug } from "../platform/observe/logger.ts";
-import { type GatheredAnswers, Question } from "../platform/member_call.ts";
+import { MemberCall, type MemberResponses } from "../platform/member_call.ts";
 import type { LocalAgent } from "./local_agent.ts";
 import type { LocalPostgres } from "./postgres/local_postgres.ts";
 import { measureMachine } from "./postgres/resources.ts";
-import { findMisfit } from "./postgres/tuning.ts";
-import type { HbaSurroundings } from "./postgres/unsafe_hba.ts";
+import { findResourceConflict } from "./postgres/tuning.ts";
+import type { HbaCheckContext } from "./postgres/unsafe_hba.ts";
 import type { MemberConfigJson } from "./schemas.ts";
 import { CLUSTER } from "./state.ts";
 
@@ -55,7 +55,7 @@ const CATALOG = `
 select array(select datname::pg_catalog.text from pg_catalog.pg_database) as databases,
   array(select rolname::pg_catalog.text from pg_catalog.pg_roles) as users`;
 
-interface CheckedRules extends Pick<HbaSurroundings, "catalog"> {
+interface CheckedRules extends Pick<HbaCheckContext, "catalog"> {
   /** Why PostgreSQL refuses them, or null. */
   readonly fault: string | null;
 }
@@ -74,20 +74,20 @@ export class MemberSettings {
   ) {
     const longTimeout = { timeoutMs: CHECK_TIMEOUT_MS };
     this.#questions = {
-      check: new Question(
+      check: new MemberCall(
         node,
         "check_parameters",
         (next: ParameterValues) => this.#checkParameters(next),
         longTimeout,
       ),
-      rules: new Question(
+      rules: new MemberCall(
         node,
         "check_rules",
         (rules: NamedHbaRule[]) => this.#checkRules(rules),
         longTimeout,
       ),
-      altered: new Question(node, "altered_settings", (_input: null) => this.#altered(), longTimeout),
-      apply: new Question(
+      altered: new MemberCall(node, "altered_settings", (_input: null) => this.#altered(), longTimeout),
+      apply: new MemberCall(
         node,
         "await_config",
         (input: [version: number, names: string[]]) => this.#awaitVersion(...input),
@@ -97,7 +97,7 @@ export class MemberSettings {
   }
 
   /** Each member's reason to refuse the parameters, or null. */
-  checkParameters(next: ParameterValues): Promise<GatheredAnswers<string | null>> {
+  checkParameters(next: ParameterValues): Promise<MemberResponses<string | null>> {
     return this.#askAll(this.#questions.check, next);
   }
 
@@ -109,14 +109,14 @@ export class MemberSettings {
   }
 
   /** What `ALTER SYSTEM` has set on each member. */
-  altered(): Promise<GatheredAnswers<ParameterValues>> {
+  altered(): Promise<MemberResponses<ParameterValues>> {
     return this.#askAll(this.#questions.altered, null);
   }
 
   /**
    * Waits until all nodes have applied a version. Resets any `ALTER SYSTEM` value that would override one of `names`.
    */
-  awaitVersion(version: number, names: readonly string[]): Promise<GatheredAnswers<MemberConfigJson>> {
+  awaitVersion(version: number, names: readonly string[]): Promise<MemberResponses<MemberConfigJson>> {
     return this.#askAll(this.#questions.apply, [version, [...names]]);
   }
 
@@ -124,8 +124,8 @@ export class MemberSettings {
     return [...this.node.state(CLUSTER).members.keys()].map((id) => ({ id, name: this.node.nameOf(id) }));
   }
 
-  #askAll<I, O>(question: Question<I, O>, input: I): Promise<GatheredAnswers<O>> {
-    return question.askEach(this.#members(), input, (id) => id !== this.node.id && this.reports.isLost(id));
+  #askAll<I, O>(question: MemberCall<I, O>, input: I): Promise<MemberResponses<O>> {
+    return question.callEach(this.#members(), input, (id) => id !== this.node.id && this.reports.isLost(id));
   }
 
   #instance(): Instance {
@@ -156,7 +156,7 @@ export class MemberSettings {
       // The node's share of the machine is advice. The whole machine is a limit.
       const { config } = this.node;
       const wholeMachine = { ...config, postgresql: { ...config.postgresql, memory: null, nodesPerMachine: 1 } };
-      const misfit = findMisfit({ ...await measureMachine(wholeMachine), hasStatements: null }, next);
+      const misfit = findResourceConflict({ ...await measureMachine(wholeMachine), hasStatements: null }, next);
       if (misfit?.isFatal) return `${misfit.text}; ${misfit.setting} would fit`;
     }
 

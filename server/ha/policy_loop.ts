@@ -11,7 +11,7 @@ import {
   type ClusterCommand,
   type ClusterPhase,
   type ClusterState,
-  type DataMember,
+  type DatabaseNode,
   failoverDeadlines,
   failoverTimeoutMs,
   type MemberId,
@@ -184,7 +184,7 @@ function logDecision(command: ClusterCommand, why: string, nameOf: NameOf): void
 /** The part of the replicated state that determines the poll interval. */
 interface PolicyPollState {
   readonly phase: ClusterPhase;
-  readonly members: ReadonlyMap<MemberId, Pick<DataMember, "away">>;
+  readonly members: ReadonlyMap<MemberId, Pick<DatabaseNode, "away">>;
 }
 
 /** Returns the leader's next poll interval. Only polling detects silence, and any delay lengthens a failover. */

@@ -119,12 +119,12 @@ const MEMBER = v.object({
 export type MemberJson = JsonOf<typeof MEMBER>;
 
 /** A member's `trouble` while it sends no reports. */
-export const AGENT_IS_SILENT = "Its agent does not answer";
+export const AGENT_UNREACHABLE_TEXT = "Its agent does not answer";
 
 /**
  * Whether a node's pgraft is unreachable, as opposed to its PostgreSQL being stopped. A witness has no trouble code.
  */
-export function isMemberSilent({ state, trouble_code: code }: MemberJson): boolean {
+export function isNodeUnreachable({ state, trouble_code: code }: MemberJson): boolean {
   return code === undefined ? state === "stopped" : code === "silent";
 }
 

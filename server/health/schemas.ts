@@ -15,9 +15,9 @@ import {
 import {
   booleanParameter,
   type Contracts,
-  eventStreamAnswers,
-  jsonAnswers,
+  eventStreamResponseSpecs,
   type JsonOf,
+  jsonResponseSpecs,
   MEMBER_ID,
   optionalIntegerParameter,
   RIGHTS,
@@ -262,7 +262,7 @@ export const HEALTH_API = {
     summary: "The cluster in one sentence, what is wrong, and what helps",
     params: { follow: booleanParameter("Send a line after each event and every two seconds, for a minute") },
     response: OVERVIEW_RESPONSE,
-    answers: jsonAnswers(OVERVIEW_RESPONSE),
+    answers: jsonResponseSpecs(OVERVIEW_RESPONSE),
   },
   "GET /v1/charts": {
     access: "read",
@@ -284,7 +284,7 @@ export const HEALTH_API = {
       kinds: stringParameter("The kinds of events to send, separated by commas; all when empty"),
       once: booleanParameter("End the stream after the past events"),
     },
-    answers: eventStreamAnswers(["now", "lost", "end", ...EVENT_KINDS]),
+    answers: eventStreamResponseSpecs(["now", "lost", "end", ...EVENT_KINDS]),
   },
   "GET /v1/webhook": { access: "read", summary: "Whether the webhook takes its messages", response: WEBHOOK_RESPONSE },
   "PUT /v1/webhook": {

@@ -3,7 +3,7 @@
  *
  * @module
  */
-import type { KeySnapshot } from "../backup/repository/kv_snapshot.ts";
+import type { KvSnapshot } from "../backup/repository/kv_snapshot.ts";
 import { batchesOf } from "../platform/state/list_snapshot.ts";
 import type { KvMachine } from "./machine.ts";
 import { encodeKvOperation } from "./operation.ts";
@@ -13,7 +13,7 @@ import { recordBytes } from "./store.ts";
 const COMMAND_BYTES = 256 * 1024;
 
 /** Captures the store for a backup. */
-export function exportKeys(kv: KvMachine): KeySnapshot {
+export function exportKeys(kv: KvMachine): KvSnapshot {
   const revision = kv.revision();
   const commands = batchesOf(kv.capture(), recordBytes, COMMAND_BYTES)
     .map((records) => encodeKvOperation({ type: "load", revision, records }));

@@ -7,7 +7,7 @@ import * as v from "valibot";
 import {
   booleanParameter,
   type Contracts,
-  eventStreamAnswers,
+  eventStreamResponseSpecs,
   integerParameter,
   type JsonOf,
   optionalIntegerParameter,
@@ -188,7 +188,7 @@ export const KV_API = {
       ),
       previous: booleanParameter("Include the previous value of each changed key"),
     },
-    answers: eventStreamAnswers(["change", "progress", "compacted", "end"]),
+    answers: eventStreamResponseSpecs(["change", "progress", "compacted", "end"]),
   },
   // The only route of etcd that `ctl` calls. Compaction takes effect at once, so `physical` is ignored.
   "POST /v3/kv/compaction": {

@@ -7,20 +7,20 @@
 import * as v from "valibot";
 import { didYouMean, findNearestWord, parseHostPort } from "../../base/mod.ts";
 import { newestConfig } from "../../pg/cluster/mod.ts";
-import { placeNewcomer } from "../ha/availability/layout.ts";
+import { locateJoiningNode } from "../ha/availability/layout.ts";
 import { postgresCertificatesOf } from "../ha/postgres/options.ts";
-import { findMisfit } from "../ha/postgres/tuning.ts";
+import { findResourceConflict } from "../ha/postgres/tuning.ts";
 import { CLUSTER } from "../ha/state.ts";
 import { type CallDeadline, proposeLimitsFor } from "../platform/http/call_deadline.ts";
 import { Problem, refuseIf } from "../platform/http/problem.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { MEMBER_TABLE, namesIn } from "../platform/state/member_table.ts";
-import { newcomerObjection } from "./admission_checks.ts";
+import { checkIntroduction } from "./admission_checks.ts";
 import { type Admission, ADMISSION_REQUEST, type AdmissionRequest } from "./admission_messages.ts";
-import { limitObjection } from "./credentials/certificates.ts";
+import { checkNameConstraints } from "./credentials/certificates.ts";
 import { USED_JOIN_TOKENS, type UseJoinToken } from "./credentials/join_token_state.ts";
-import { type LocalAuthority, readAuthority } from "./credentials/node_certificate.ts";
+import { type LocalCa, readLocalCa } from "./credentials/node_certificate.ts";
 import { decryptJoinMessage, encryptJoinMessage, joinTokenExpiryMs, joinTokenKey } from "./credentials/join_token.ts";
 import type { Members } from "./members.ts";
 
@@ -28,8 +28,8 @@ const NEW_TOKEN_HINT = "run pgraft ctl join-token on a member";
 const LOG = logger("audit");
 
 /** Returns the CA that new nodes receive. Throws unless this node can issue and redeem join tokens. */
-export async function requireAuthority(node: LocalNode): Promise<LocalAuthority> {
-  const authority = await readAuthority(node.config);
+export async function requireLocalCa(node: LocalNode): Promise<LocalCa> {
+  const authority = await readLocalCa(node.config);
   if (authority && node.schemes.api === "https") return authority;
   throw new Problem(
     "conflict",
@@ -60,7 +60,7 @@ export async function admit(
   }
 
   node.requireMember();
-  const authority = await requireAuthority(node);
+  const authority = await requireLocalCa(node);
   // This node may have been behind a change of the secret, and a revoked token must not use up an ID.
   if (await node.vouch(() => members.secret()) !== secret) throw invalidToken();
 
@@ -68,7 +68,7 @@ export async function admit(
   const replaces = await findReplaced(members, request);
   checkNewNode(node, request, authority, replaces?.id);
   requireReadyCluster(node);
-  const place = placeNewcomer(members.ha, replaces?.id, request.place);
+  const place = locateJoiningNode(members.ha, replaces?.id, request.place);
   const warning = checkMachine(node, request);
   const { attempt, raftAddress } = request;
   const nodeId = await useToken(node, { tokenId, attempt, replaces }, deadline);
@@ -117,7 +117,7 @@ async function findReplaced(
 
   const { id, kind } = replaced;
   const member = node.status().members.find((candidate) => candidate.id === id);
-  refuseIf(await members.replacementObjection(id));
+  refuseIf(await members.checkReplaceable(id));
   if (!member) return { id, incarnation: null };
   if (node.isReachable(member)) {
     throw new Problem(
@@ -139,7 +139,7 @@ async function findReplaced(
 function checkNewNode(
   { id, raft, machine }: LocalNode,
   request: AdmissionRequest,
-  authority: LocalAuthority,
+  authority: LocalCa,
   replacedId?: number,
 ): void {
   const address = parseHostPort(request.raftAddress);
@@ -153,15 +153,15 @@ function checkNewNode(
     );
   }
 
-  refuseIf(newcomerObjection(request, { id, machine, others }));
+  refuseIf(checkIntroduction(request, { id, machine, others }));
 
   const { tlsNames = [] } = request;
-  refuseIf(limitObjection(authority, address ? [address.host, ...tlsNames] : tlsNames));
+  refuseIf(checkNameConstraints(authority, address ? [address.host, ...tlsNames] : tlsNames));
 }
 
 /** Refuses a machine on which PostgreSQL can't run, and returns a warning for one that is merely small. */
 function checkMachine(node: LocalNode, { machine }: AdmissionRequest): string | undefined {
-  const shortfall = machine && findMisfit(machine, newestConfig(node.state(CLUSTER))?.parameters ?? {});
+  const shortfall = machine && findResourceConflict(machine, newestConfig(node.state(CLUSTER))?.parameters ?? {});
   if (!shortfall) return undefined;
   const text = `This machine has less than the cluster is set up for: ${shortfall.text}`;
   if (!shortfall.isFatal) return `${text}. Once the node runs, pgraft ctl tune sizes the cluster to it`;

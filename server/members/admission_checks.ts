@@ -29,7 +29,7 @@ export function introduce(name: string | undefined): NodeIntroduction & { readon
 }
 
 /** Describes a new node whose version can't run at the cluster's feature level; null if it can. */
-export function levelObjection(levels: LevelRange | undefined, machine: NodeMachine): string | null {
+export function checkNodeLevel(levels: LevelRange | undefined, machine: NodeMachine): string | null {
   if (!levels) return null;
   const why = whyUnfit(levels, machine.get(LEVEL));
   return why ? `The cluster ${why}` : null;
@@ -50,7 +50,7 @@ export function namedPlace({ node }: NodeConfig): Place {
  * @param peer The node that it was compared with.
  * @returns The text; null if the clocks are close enough.
  */
-export function clockObjection(offsetMs: number, peer: number): string | null {
+export function checkClockSkew(offsetMs: number, peer: number): string | null {
   const distanceMs = Math.abs(offsetMs);
   if (distanceMs <= MAX_CLOCK_OFFSET_MS) return null;
   const distance = formatDuration(Math.round(distanceMs / MINUTE_MS) * MINUTE_MS);
@@ -59,7 +59,7 @@ export function clockObjection(offsetMs: number, peer: number): string | null {
 }
 
 /** Describes a name that one of the other nodes has; null if it is free. */
-export function nameObjection(
+export function checkNameConflict(
   name: string | undefined,
   others: readonly { readonly id: number; readonly name?: string | undefined }[],
 ): string | null {
@@ -69,7 +69,7 @@ export function nameObjection(
 }
 
 /** Describes an address at which no member could be called; null if it is valid. */
-export function addressObjection(address: string): string | null {
+export function checkRaftAddress(address: string): string | null {
   const parsed = parseHostPort(address);
   if (parsed !== null && !isBlockedPort(parsed.port)) return null;
   const why = parsed === null ? "is no host:port" : "has a port that clients of HTTP refuse; give the node another";
@@ -77,13 +77,13 @@ export function addressObjection(address: string): string | null {
 }
 
 /** Checks a new node's version, name and clock against the cluster, as seen by `member`. */
-export function newcomerObjection({ name, nowMs, levels }: NodeIntroduction, member: {
+export function checkIntroduction({ name, nowMs, levels }: NodeIntroduction, member: {
   readonly id: number;
   readonly machine: NodeMachine;
   /** The members, without one that the new node replaces. */
   readonly others: readonly { readonly id: number }[];
 }): string | null {
   const registered = member.others.flatMap(({ id }) => member.machine.get(MEMBER_TABLE).get(id) ?? []);
-  const clockSkew = nowMs === undefined ? null : clockObjection(nowMs - Date.now(), member.id);
-  return levelObjection(levels, member.machine) ?? nameObjection(name, registered) ?? clockSkew;
+  const clockSkew = nowMs === undefined ? null : checkClockSkew(nowMs - Date.now(), member.id);
+  return checkNodeLevel(levels, member.machine) ?? checkNameConflict(name, registered) ?? clockSkew;
 }

@@ -9,7 +9,7 @@ import type { NodeId } from "../../raft/mod.ts";
 import { HandshakeRefusedError } from "../../raft/transport/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { LEVELS } from "../platform/state/level.ts";
-import { clockObjection, nameObjection } from "./admission_checks.ts";
+import { checkClockSkew, checkNameConflict } from "./admission_checks.ts";
 import {
   type BootstrapDecision,
   bootstrapIdOf,
@@ -124,7 +124,7 @@ function whyIncompatible(
 ): string | null {
   if (bootstrapped !== null || nowMs === undefined) return null;
   if (levels?.max !== LEVELS.max) return `Node ${id} runs another version of pgraft: begin with the same on all nodes`;
-  return nameObjection(ownName, [{ id, name }]) ?? clockObjection(Date.now() - nowMs, id);
+  return checkNameConflict(ownName, [{ id, name }]) ?? checkClockSkew(Date.now() - nowMs, id);
 }
 
 function describeWait(

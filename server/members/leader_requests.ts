@@ -10,7 +10,7 @@ import type { RaftServer } from "../../raft/mod.ts";
 import { type CallingNode, isPublicKey } from "../../raft/transport/mod.ts";
 import { type CallDeadline, requireTimeLeft } from "../platform/http/call_deadline.ts";
 import { Problem } from "../platform/http/problem.ts";
-import { addressObjection } from "./admission_checks.ts";
+import { checkRaftAddress } from "./admission_checks.ts";
 import type { InitialMember } from "./bootstrap.ts";
 
 /** A change of members or leadership that an operator asks for. */
@@ -85,7 +85,7 @@ function validateRequest(raft: RaftServer, request: MembershipRequest): void {
   switch (request.kind) {
     case "add":
     case "join": {
-      const invalidAddress = addressObjection(request.address);
+      const invalidAddress = checkRaftAddress(request.address);
       if (invalidAddress !== null) throw new Problem("bad_request", invalidAddress);
       // A member without a key would count for the quorum, and could never authenticate.
       if (isPublicKey(request.key)) return;

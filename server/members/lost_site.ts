@@ -20,7 +20,7 @@ import { loadDurableState } from "../../pg/agent/mod.ts";
 import {
   branchesOf,
   type ClusterState,
-  type CopyIncarnation,
+  type DataIncarnation,
   type Epoch,
   grantOf,
   type Timeline,
@@ -59,7 +59,7 @@ interface Fork {
   readonly timeline: Timeline;
   readonly lsn: Lsn;
   /** The data directory that was the primary in that epoch. */
-  readonly writer: CopyIncarnation;
+  readonly writer: DataIncarnation;
 }
 
 /** A member of the lost site keeps the fork in this file. */

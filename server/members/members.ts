@@ -28,11 +28,11 @@ import type { MemberList } from "../platform/peers/known_members.ts";
 import type { RemoteCall } from "../platform/peers/peers.ts";
 import { MEMBER_TABLE } from "../platform/state/member_table.ts";
 import {
-  addressObjection,
+  checkIntroduction,
+  checkNodeLevel,
+  checkRaftAddress,
   introduce,
-  levelObjection,
   namedPlace,
-  newcomerObjection,
   type NodeIntroduction,
 } from "./admission_checks.ts";
 import type { BootstrapPeer, BootstrapResponse } from "./bootstrap.ts";
@@ -45,7 +45,7 @@ import {
   type LeaderOperation,
   type MembershipRequest,
 } from "./leader_requests.ts";
-import { generateClusterSecret, isOperatorSupplied, readOwnSecret } from "./credentials/secret.ts";
+import { generateClusterSecret, isOperatorSupplied, readLocalSecret } from "./credentials/secret.ts";
 import {
   CLUSTER_SECRET,
   formerHolders,
@@ -113,9 +113,9 @@ export class Members {
       bootstrapped: this.bootstrapState.bootstrapped ?? (node.hasJoined ? [] : null),
       ...introduce(node.name),
       place: namedPlace(node.config),
-    }), { isForNewcomers: true });
+    }), { allowsNonMembers: true });
     this.#request = peers.define("membership", (call: MembershipCall, caller) => this.#serveRequest(call, caller), {
-      isForNewcomers: true,
+      allowsNonMembers: true,
     });
     serveRecoveryReport(ha);
   }
@@ -123,7 +123,7 @@ export class Members {
   /** Reads the node's secret, and opens the peer port. */
   async listen(): Promise<void> {
     const { config, peers, incarnation, credentials } = this.node;
-    this.#fileSecret = await readOwnSecret(config);
+    this.#fileSecret = await readLocalSecret(config);
     await peers.listen(incarnation, () => new TextEncoder().encode(this.secret()), credentials.certificates.peers);
   }
 
@@ -191,13 +191,13 @@ export class Members {
     deadline: CallDeadline,
     refusal?: (why: string) => Error,
   ): Promise<void> {
-    const blocker = addressObjection(address);
+    const blocker = checkRaftAddress(address);
     if (blocker !== null) throw refusal?.(blocker) ?? new Problem("bad_request", blocker);
     const { incarnation, key, place, levels } = await this.queryBootstrap({ id, address }).catch((error) => {
       const why = `No node ${id} answers at ${address}: ${messageOf(error)}`;
       throw refusal?.(why) ?? new Problem("conflict", `${why}; start pgraft serve there first`);
     });
-    refuseIf(levelObjection(levels, this.node.machine) ?? whyMisplaced(this.ha, id, place));
+    refuseIf(checkNodeLevel(levels, this.node.machine) ?? whyMisplaced(this.ha, id, place));
     if (role === "voter") role = joiningRole(this.ha, place);
     await this.change({ kind: "add", id, incarnation, key, address, role, expectedIndex }, deadline);
   }
@@ -225,7 +225,7 @@ export class Members {
   }
 
   /** Returns why a member cannot be replaced now, or null. It may hold the only copy of the latest commits (R34). */
-  async replacementObjection(id: number): Promise<string | null> {
+  async checkReplaceable(id: number): Promise<string | null> {
     const { ha, node: { clock } } = this;
     await ha.confirm();
     const primaryId = currentPrimary(ha.state())?.id ?? id;
@@ -325,7 +325,7 @@ export class Members {
     if (former?.incarnation === request.incarnation) return;
 
     const others = members.filter((member) => member !== former);
-    refuseIf(newcomerObjection(introduction, { id, machine, others }));
+    refuseIf(checkIntroduction(introduction, { id, machine, others }));
     refuseIf(whyMisplaced(this.ha, request.id, request.place));
     if (former) await this.#beginReplacement(former, request.address);
   }
@@ -346,7 +346,7 @@ export class Members {
       );
     }
 
-    const blocker = await this.replacementObjection(id);
+    const blocker = await this.checkReplaceable(id);
     if (blocker !== null) {
       throw new Problem(
         "conflict",

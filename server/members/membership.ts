@@ -1,5 +1,5 @@
 /**
- * This node's own membership, from its first start to its removal. `Node` calls the steps of {@linkcode OwnMembership}
+ * This node's own membership, from its first start to its removal. `Node` calls the steps of {@linkcode LocalMembership}
  * in order: `open`, `startRaft`, `join` and `register`. They move the node through its `NodeStage`s.
  *
  * @module
@@ -11,7 +11,7 @@ import {
   messageOf,
   pause,
   readTextFileIfExists,
-  removeIfThere,
+  removeIfExists,
   withTimeout,
   writePrivateFile,
 } from "../../base/mod.ts";
@@ -22,10 +22,10 @@ import type { LocalNode } from "../platform/local_node.ts";
 import { logAtDebug, logger } from "../platform/observe/logger.ts";
 import { LEVELS } from "../platform/state/level.ts";
 import { MEMBER_TABLE, type MemberInfo, toPlace } from "../platform/state/member_table.ts";
-import { clockObjection, introduce, nameObjection } from "./admission_checks.ts";
+import { checkClockSkew, checkNameConflict, introduce } from "./admission_checks.ts";
 import { removeBootstrapFile } from "./bootstrap.ts";
 import { Bootstrapper, otherInitialMembers } from "./bootstrapper.ts";
-import { keepAuthority, tryToRenewCertificate } from "./credentials/node_certificate.ts";
+import { confirmCa, tryToRenewCertificate } from "./credentials/node_certificate.ts";
 import type { Members } from "./members.ts";
 
 /** How often a joining node repeats its request. */
@@ -58,7 +58,7 @@ const MAX_LOGGED_MESSAGES = 64;
 const LOG = logger("node");
 
 /** This node's membership life cycle: bootstrap or join, registration, upkeep and removal. */
-export class OwnMembership {
+export class LocalMembership {
   readonly #members: Members;
   readonly #node: LocalNode;
   readonly #bootstrapper: Bootstrapper;
@@ -89,9 +89,9 @@ export class OwnMembership {
     const path = join(dataDir, REMOVAL_FILE);
     if (isEmpty) {
       // After the node was emptied by hand, a stale record would let `pgraft wipe` delete the member that it becomes.
-      await removeIfThere(path);
+      await removeIfExists(path);
       // A cluster that is restored here must not write to the former one's webhook.
-      await removeIfThere(join(dataDir, WEBHOOK_FILE));
+      await removeIfExists(join(dataDir, WEBHOOK_FILE));
     }
 
     const removal: Removal | null = JSON.parse(await readTextFileIfExists(path) ?? "null");
@@ -115,11 +115,11 @@ export class OwnMembership {
     }
     await removeBootstrapFile(node.config);
     await node.raft.start();
-    node.raftRuns = true;
+    node.isRaftRunning = true;
   }
 
   markRaftStopped(): void {
-    this.#node.raftRuns = false;
+    this.#node.isRaftRunning = false;
   }
 
   /** Sets the reason that the status gives while the node is not running. */
@@ -131,11 +131,11 @@ export class OwnMembership {
   async join(): Promise<boolean> {
     const node = this.#node;
     const { config, raft, signal } = node;
-    if (!node.raftRuns) return false;
+    if (!node.isRaftRunning) return false;
 
     // The list is also empty on a node that stopped after it was added, but before it received the membership.
     if (raft.status().members.length === 0) await this.#requestJoinUntilListed();
-    if (this.#isListed()) await keepAuthority(config);
+    if (this.#isListed()) await confirmCa(config);
     if (signal.aborted) return false;
     // The node may already know that it was removed.
     if (node.stage === "removed") return true;
@@ -270,7 +270,7 @@ export class OwnMembership {
   /** The configured name, unless another member has it. A member must keep serving, so it only warns. */
   #nameToPublish(): string {
     const node = this.#node;
-    const conflict = nameObjection(
+    const conflict = checkNameConflict(
       node.name,
       node.otherMembers().flatMap(({ id }) => node.state(MEMBER_TABLE).get(id) ?? []),
     );
@@ -319,7 +319,7 @@ export class OwnMembership {
       this.#node.otherMembers().map(async (member) => {
         const response = await this.#members.queryBootstrap(member).catch(logAtDebug("Could not read a peer's clock"));
         if (!response || response.nowMs === undefined) return null;
-        return clockObjection(Date.now() - response.nowMs, member.id);
+        return checkClockSkew(Date.now() - response.nowMs, member.id);
       }),
     );
   }

@@ -19,8 +19,8 @@ import type { NodeConfig } from "../platform/config/node_config.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import type { StatePart } from "../platform/state/machine.ts";
 import { type NamedToken, TOKENS } from "../platform/tokens.ts";
-import { rotateOwnSecret } from "./credentials/secret_rotation.ts";
-import { isOperatorSupplied, readOwnSecret } from "./credentials/secret.ts";
+import { rotateLocalSecret } from "./credentials/secret_rotation.ts";
+import { isOperatorSupplied, readLocalSecret } from "./credentials/secret.ts";
 import { recordDeparture, UNLISTED_MEMBER } from "./credentials/secret_state.ts";
 
 /** Marks a node whose database was restored, until it has bootstrapped its cluster. */
@@ -64,7 +64,7 @@ export async function markRestored(
   const { dataDir } = config.node;
   // The secret in the node's file may have been rotated since. This cannot wait for the start, because the restore
   // prints join tokens.
-  await rotateOwnSecret(config);
+  await rotateLocalSecret(config);
   await writePrivateFile(join(dataDir, RESTORED_FILE), JSON.stringify(cluster));
   await writePrivateFile(join(dataDir, RESTORED_KEYS_FILE), joinCommands(keyCommands));
 }
@@ -106,14 +106,14 @@ export async function commitRestored(
   const { dataDir } = node.config.node;
   const path = join(dataDir, RESTORED_KEYS_FILE);
   const restored = await readRestored(node.config);
-  if (restored === null || !node.raftRuns || !await pathExists(path)) return;
+  if (restored === null || !node.isRaftRunning || !await pathExists(path)) return;
 
   onWait("The node is loading the restored tokens and keys");
   await node.waitFor(() => node.raft.leadership().leaderId !== 0, BOOTSTRAP_WAIT_MS);
   const options = { timeoutMs: BOOTSTRAP_WAIT_MS };
 
   // An operator's secret was not rotated by the restore, so the former cluster's machines still know it.
-  const keptSecret = isOperatorSupplied(await readOwnSecret(node.config));
+  const keptSecret = isOperatorSupplied(await readLocalSecret(node.config));
   if (keptSecret) await recordDeparture(node.internal, UNLISTED_MEMBER, "removal");
   for (const token of restored.tokens) await node.internal.propose(TOKENS, { type: "create", token }, options);
   for (const command of splitCommands(await Deno.readFile(path))) await node.internal.propose(kv, command, options);

@@ -10,7 +10,7 @@ import { Problem } from "../platform/http/problem.ts";
 import { bindRoutes, type Route } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { MEMBER_TABLE } from "../platform/state/member_table.ts";
-import { admit, requireAuthority } from "./admission.ts";
+import { admit, requireLocalCa } from "./admission.ts";
 import { readApiPin } from "./credentials/node_certificate.ts";
 import { createJoinToken } from "./credentials/join_token.ts";
 import type { Members } from "./members.ts";
@@ -70,7 +70,7 @@ export function membershipRoutes(members: Members): Route[] {
       return { started: true };
     },
     "POST /v1/join-tokens": async ({ body: { expires_in_ms: lifetimeMs } }) => {
-      await requireAuthority(node);
+      await requireLocalCa(node);
       const pin = present(await readApiPin(node.config), "the API's certificate");
       // Catch up first, so that the token is not derived from a secret that has been rotated.
       await node.read(() => {});

@@ -59,7 +59,7 @@ export interface RecoveryReport {
 }
 
 /** The facts from which the recovery of a site is planned (R48). */
-export interface SiteSurvey {
+export interface SiteFacts {
   readonly name: string;
   /** All members of the site. */
   readonly siteMembers: readonly NodeId[];
@@ -97,7 +97,7 @@ export function serveRecoveryReport({ node, local, reports }: Ha): void {
 }
 
 /** Returns the items at whose address any process is listening, even a frozen one. */
-export async function answeringOf<T>(
+export async function filterListening<T>(
   items: readonly T[],
   addressOf: (item: T) => HostPort | null | undefined,
 ): Promise<T[]> {
@@ -111,14 +111,14 @@ export async function answeringOf<T>(
  * Opens the peer port in place of the suspended node, until `resources` is disposed of. Returns a function that queries
  * all members. The port serves the same query, so that two concurrent commands agree on which one proceeds.
  */
-export async function openSiteSurvey(
+export async function openSiteInspection(
   config: NodeConfig,
   { former, formerEnd, raft }: SingleMemberCluster,
   machine: NodeMachine,
   name: string,
   lost: readonly NodeId[],
   resources: AsyncDisposableStack,
-): Promise<() => Promise<SiteSurvey>> {
+): Promise<() => Promise<SiteFacts>> {
   const credentials = resources.use(await openCredentials(config));
   // With nothing committed, it tells nobody that they were removed.
   const peers = new Peers(config, new Scope(AbortSignal.abort()), () => 0);
@@ -161,7 +161,7 @@ export async function openSiteSurvey(
 
   return async () => {
     const [serving, responses] = await Promise.all([
-      answeringOf(ids, (id) => state.members.get(id)),
+      filterListening(ids, (id) => state.members.get(id)),
       Promise.all(former.members.map(query)),
     ]);
     const reports = new Map<NodeId, RecoveryReport>();
@@ -174,7 +174,7 @@ export async function openSiteSurvey(
 }
 
 /** Returns the WAL positions of the kept members that have a usable data directory. */
-export function survivorsOf(state: ClusterState, { kept, reports }: SiteSurvey): MemberPosition[] {
+export function survivorsOf(state: ClusterState, { kept, reports }: SiteFacts): MemberPosition[] {
   return kept.flatMap((id) => {
     const end = reports.get(id)?.walEnd;
     const hasCopy = end && copyOf(state, id) !== null && !state.members.get(id)?.leaving;
@@ -196,7 +196,7 @@ export interface SurvivorView {
 }
 
 /** Returns why this member may not recover the site, with advice; null if it may. */
-export function whyNotRecoverSite(view: SurvivorView, site: SiteSurvey): string | null {
+export function whyNotRecoverSite(view: SurvivorView, site: SiteFacts): string | null {
   const { id, members, state, nameOf } = view;
   const { name, siteMembers, kept, reports } = site;
   if (!kept.includes(id)) return `${nameOf(id)} is no survivor in site ${name}: run the command on one that is`;
@@ -224,7 +224,7 @@ export function whyNotRecoverSite(view: SurvivorView, site: SiteSurvey): string 
  * Chooses the member that must run the command: the one with the newest Raft log, which knows every epoch that any
  * survivor has pledged (R15). All members rank alike, so only one of two concurrent commands proceeds.
  */
-function recoveringMemberOf({ reports, kept }: SiteSurvey): NodeId | undefined {
+function recoveringMemberOf({ reports, kept }: SiteFacts): NodeId | undefined {
   const candidates = [...reports]
     .filter(([id]) => kept.includes(id))
     .map(([id, { lastTerm, lastIndex, walEnd }]) => ({ id, lastTerm, lastIndex, hasData: walEnd ? 1 : 0 }));
@@ -237,7 +237,7 @@ function recoveringMemberOf({ reports, kept }: SiteSurvey): NodeId | undefined {
 /** Returns evidence that the rest of the cluster may still be running, or null if there is none. */
 function whyNotLost(
   { members, answering, nameOf }: SurvivorView,
-  { siteMembers, kept, reports, serving }: SiteSurvey,
+  { siteMembers, kept, reports, serving }: SiteFacts,
 ): string | null {
   for (const [id, { isLeader, isOpenPrimary }] of reports) {
     if (isLeader) return `The cluster has a majority: ${nameOf(id)} is its leader`;

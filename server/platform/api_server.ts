@@ -5,7 +5,7 @@
  * @module
  */
 import { timingSafeEqual } from "node:crypto";
-import { type HostPort, messageOf, openFileLimit, shareFiles, withTimeout } from "../../base/mod.ts";
+import { budgetFileDescriptors, type HostPort, messageOf, openFileLimit, withTimeout } from "../../base/mod.ts";
 import { type AccessRules, isMemberOrigin, type RequestSource } from "./http/access.ts";
 import { serveSocket } from "./http/api_socket.ts";
 import { HTTP_LISTENER_LIMITS } from "./http/connection_table.ts";
@@ -74,7 +74,7 @@ function accessRules(node: LocalNode): AccessRules {
         identifyNamedToken(node, presented.toString("hex"));
     },
     mayBeUnapplied: (token) => mayBeUnappliedToken(node, token),
-    wayIn:
+    authenticationHint:
       `send Authorization: Bearer and a token. On a node "pgraft ctl token create NAME --right read" makes one: its socket needs none, also with curl --unix-socket ${socket}`,
   };
 }
@@ -132,7 +132,7 @@ export async function serveApi(node: LocalNode, routes: readonly Route[]): Promi
   const server = await listenHttp1({
     where: { host, port },
     handler: (request, client) => handleWithCors(node, handler, request, { kind: "tcp", ...client }),
-    limits: { ...HTTP_LISTENER_LIMITS, maxConnections: shareFiles(openFileLimit()).api },
+    limits: { ...HTTP_LISTENER_LIMITS, maxConnections: budgetFileDescriptors(openFileLimit()).api },
     clock,
     tls: source && { source, redirects: true, onFailure: logTlsFailures("the API", clock) },
   });

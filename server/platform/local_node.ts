@@ -18,7 +18,7 @@ import {
   type RaftServer,
   type RaftStatus,
 } from "../../raft/mod.ts";
-import { SettingsInForce } from "./config/applied_settings.ts";
+import { EffectiveSettings } from "./config/applied_settings.ts";
 import type { NodeConfig } from "./config/node_config.ts";
 import { browserOrigins } from "./http/access.ts";
 import { AuditTrail } from "./http/audit.ts";
@@ -121,9 +121,9 @@ export class LocalNode {
   readonly audit: AuditTrail;
   readonly logLevel: LogLevelControl;
   readonly metrics: NodeMetrics;
-  readonly settings: SettingsInForce;
+  readonly settings: EffectiveSettings;
 
-  // The life cycle. Only `OwnMembership` writes these four fields.
+  // The life cycle. Only `LocalMembership` writes these four fields.
 
   /** Identifies the data directory; 0 until the Raft log is open. */
   incarnation = 0;
@@ -131,7 +131,7 @@ export class LocalNode {
   /** Why the node is not running; null while it is. */
   waitingFor: string | null = null;
   /** Whether the Raft server has started, and not stopped. */
-  raftRuns = false;
+  isRaftRunning = false;
 
   // What higher layers contribute. Each field has one writer.
 
@@ -161,10 +161,10 @@ export class LocalNode {
     this.apiAddress = formatHostPort(api.advertise);
     this.schemes = { peers: raft.tlsCert === null ? "http" : "https", api: api.tlsCert === null ? "http" : "https" };
     this.machine = new NodeMachine(parts);
-    this.peers = new Peers(config, this.background, () => this.raftRuns ? this.raft.status().commitIndex : 0);
+    this.peers = new Peers(config, this.background, () => this.isRaftRunning ? this.raft.status().commitIndex : 0);
     this.audit = new AuditTrail(log.audit);
     this.logLevel = new LogLevelControl(log.level, host.setLevel);
-    this.settings = new SettingsInForce(config, this);
+    this.settings = new EffectiveSettings(config, this);
     this.metrics = new NodeMetrics({
       node: { id, name, cluster: cluster.name, version },
       status: () => this.hasJoined ? this.raft.status() : null,
@@ -312,7 +312,7 @@ export class LocalNode {
     if (name === undefined) return this.hasJoined && isMember() ? this.nameOf(id) : undefined;
 
     const isNameReused = table.values().some((other) => other.id !== id && other.name === name);
-    return this.raftRuns && isNameReused && !isMember() ? `${name} (former)` : name;
+    return this.isRaftRunning && isNameReused && !isMember() ? `${name} (former)` : name;
   }
 
   /** @throws {Problem} Until the node has joined. */

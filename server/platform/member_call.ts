@@ -14,13 +14,13 @@ import type { RemoteCall, SendNote } from "./peers/peers.ts";
 const READ_TIMEOUT_MS = 4000;
 
 /** The responses of the members that could be reached, and the reason for each one that could not. */
-export interface GatheredAnswers<T> {
+export interface MemberResponses<T> {
   readonly answers: readonly { member_id: number; member: string; answer: T }[];
   readonly missing: MissingMembersJson;
 }
 
 /** A procedure that every member serves. The calling node must have checked the client's permission. */
-export class Question<I, O> {
+export class MemberCall<I, O> {
   readonly #call: RemoteCall<I, O>;
   readonly #timeoutMs: number;
   /** The error code when there is no response. For a change, the outcome is then unknown. */
@@ -63,11 +63,11 @@ export class Question<I, O> {
   }
 
   /** Calls members concurrently, and reports failures per member. Those for which `isDown` is true are not called. */
-  async askEach(
+  async callEach(
     members: readonly { readonly id: number; readonly name: string }[],
     input: I,
     isDown = (_id: number) => false,
-  ): Promise<GatheredAnswers<O>> {
+  ): Promise<MemberResponses<O>> {
     const results = await Promise.all(members.map(async ({ id, name }) => {
       const member = { member_id: id, member: name };
       if (isDown(id)) return { ...member, why: `${this.node.nameOf(id)} does not answer` };
@@ -88,13 +88,13 @@ export class Question<I, O> {
  * A procedure that all members call on each other periodically. That would need a TLS connection for each pair, so a
  * member broadcasts its own result over Raft's streams. Only a member that has sent nothing recently is called.
  */
-export class PeriodicQuestion<O> {
-  readonly #question: Question<null, O>;
+export class PeriodicMemberCall<O> {
+  readonly #question: MemberCall<null, O>;
   readonly #send: SendNote<O>;
   readonly #received = new Map<number, { readonly answer: O; readonly untilMs: number }>();
 
   constructor(private readonly node: LocalNode, name: string, answer: () => Promise<O>, maxAgeMs: number) {
-    this.#question = new Question(node, name, answer);
+    this.#question = new MemberCall(node, name, answer);
     this.#send = node.peers.defineNote(name, (answer, from) => {
       this.#received.set(from, { answer, untilMs: node.clock.nowMs() + maxAgeMs });
     });

@@ -3,7 +3,7 @@ import type { RaftStatus } from "../../raft/mod.ts";
 import { callPeersBy, idleNode, runOn } from "../../tests/kits/server/node_kit.ts";
 import { Problem } from "./http/problem.ts";
 import type { LocalNode } from "./local_node.ts";
-import { PeriodicQuestion, Question } from "./member_call.ts";
+import { MemberCall, PeriodicMemberCall } from "./member_call.ts";
 
 Deno.test("a signal to a starting member is refused, and one to a silent member has an unknown outcome", async () => {
   const refusal = (code: string): Uint8Array =>
@@ -18,7 +18,7 @@ Deno.test("a signal to a starting member is refused, and one to a silent member 
     const status = { members: [{ id: 2, address: "b:7" }] } as unknown as RaftStatus;
     const { node } = runOn(await idleNode(), { status: () => status });
     callPeersBy(node, call);
-    const signal = new Question(node, "signal", (_input: null) => null, { isChange: true });
+    const signal = new MemberCall(node, "signal", (_input: null) => null, { isChange: true });
     const problem = await assertRejects(() => signal.ask(2, null), Problem, text);
     assertEquals(problem.code, code);
   }
@@ -43,7 +43,7 @@ Deno.test("a periodic question sends its own answer, and calls only a member tha
       },
     },
   };
-  const question = new PeriodicQuestion(
+  const question = new PeriodicMemberCall(
     node as unknown as LocalNode,
     "vitals",
     () => Promise.resolve("own"),

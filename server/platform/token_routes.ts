@@ -7,7 +7,7 @@ import { Problem } from "./http/problem.ts";
 import { bindRoutes, type Route } from "./http/route.ts";
 import { PLATFORM_API, type TokenJson } from "./http/schemas.ts";
 import type { LocalNode } from "./local_node.ts";
-import { isTokenName, makeToken, type NamedToken, TOKENS } from "./tokens.ts";
+import { generateApiToken, isTokenName, type NamedToken, TOKENS } from "./tokens.ts";
 
 /** A token's secret is returned once, by the route that creates it. It is never stored. */
 export function tokenRoutes(node: LocalNode): Route[] {
@@ -23,7 +23,7 @@ export function tokenRoutes(node: LocalNode): Route[] {
         throw new Problem("bad_request", "prefix: only a token with the right keys can have one");
       }
 
-      const { secret, token } = makeToken({ name, right, prefix }, lifetimeMs);
+      const { secret, token } = generateApiToken({ name, right, prefix }, lifetimeMs);
       const result = await node.proposer.proposeStep(TOKENS, { type: "create", token }, deadline);
       if (result.kind === "refused") throw new Problem("conflict", result.why);
       return { ...tokenToJson(token), token: secret };

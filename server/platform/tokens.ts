@@ -176,7 +176,7 @@ export function listExpiringTokens(table: TokenTable, nowMs: number): ExpiringTo
 }
 
 /** Generates a token. `secret` goes to the client, and `token` into the replicated state. */
-export function makeToken(
+export function generateApiToken(
   fields: Pick<NamedToken, "name" | "right" | "prefix" | "isSession">,
   lifetimeMs?: number,
 ): { secret: string; token: NamedToken } {

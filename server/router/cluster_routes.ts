@@ -19,7 +19,7 @@ export interface AgentQueries {
   /** A role's stored password; null if it has none. */
   verifier(member: MemberId, user: string): Promise<string | null>;
   /** The questions that need no knowledge of the routes. */
-  answer(question: Exclude<LoopQuestion, Question<"verifier">>): Promise<string>;
+  answer(question: Exclude<LoopQuestion, MemberCall<"verifier">>): Promise<string>;
 }
 
 export interface ClusterRoutesOptions {
@@ -42,7 +42,7 @@ const VERIFIER_TIMEOUT_MS = 2000;
 const VERIFIER_RETRY_MS = 100;
 const MAX_VERIFIERS = 1000;
 
-type Question<K> = Extract<LoopQuestion, { kind: K }>;
+type MemberCall<K> = Extract<LoopQuestion, { kind: K }>;
 
 /**
  * Turns any failure of a peer or its PostgreSQL into "no answer", because a loop waits for a reply to each question.
@@ -92,7 +92,7 @@ export class ClusterRoutes implements RouteSource {
    * Returns a role's verifier if the proof matches it, the empty string if not, and null if the server's agent is
    * unreachable. The local PostgreSQL is tried first, but it may be down, or not have replayed a new password yet.
    */
-  async #provenVerifier({ member, user, proof }: Question<"verifier">): Promise<string | null> {
+  async #provenVerifier({ member, user, proof }: MemberCall<"verifier">): Promise<string | null> {
     const { agents, clock, signal } = this.node;
     const cached = await this.#cachedVerifier(user);
     if (cached !== null && proof.kind === "scram" && isProofOf(proof, cached)) return cached;

@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { commandWord, formatHostPort, type HostPort } from "../../base/mod.ts";
+import { formatHostPort, type HostPort, quoteShellWord } from "../../base/mod.ts";
 import type { Place } from "../../pg/cluster/mod.ts";
 
 export const DSN_FORMATS = ["libpq", "url", "jdbc", "env"] as const;
@@ -48,7 +48,7 @@ function quoteForLibpq(value: string): string {
  * Orders nodes by alternating sites, and zones within each, so that a client does not try a failed domain's routers in
  * a row.
  */
-export function alternatePlaces<T extends Place>(nodes: readonly T[]): T[] {
+export function alternateFailureDomains<T extends Place>(nodes: readonly T[]): T[] {
   const sites = [...Map.groupBy(nodes, ({ site }) => site).values()];
   return interleave(sites.map((siteNodes) => interleave([...Map.groupBy(siteNodes, ({ zone }) => zone).values()])));
 }
@@ -104,7 +104,7 @@ export function formatConnection(
           PGKEEP_ALIVE: Math.max(KEEP_ALIVE_S, tcpTimeoutSeconds - NODE_PROBES_S),
         },
         "\n",
-        commandWord,
+        quoteShellWord,
       );
   }
 }

@@ -15,7 +15,7 @@ import { logger } from "../platform/observe/logger.ts";
 import { whyUnfit } from "../platform/state/level.ts";
 import { LEVEL } from "../platform/state/machine.ts";
 import { MEMBER_TABLE } from "../platform/state/member_table.ts";
-import { alternatePlaces } from "./dsn.ts";
+import { alternateFailureDomains } from "./dsn.ts";
 import type { AttachedRouters } from "./attached_routers.ts";
 import type { Router } from "./router.ts";
 import { POLL_BODY, QUESTION_BODY, ROUTER_API, type RouterJson } from "./schemas.ts";
@@ -107,7 +107,7 @@ export function routersToJson(node: LocalNode): ResponseOf<typeof ROUTER_API["GE
   const { postgresql, raft } = node.config;
   const members = node.members().flatMap(({ id }) => node.state(MEMBER_TABLE).get(id) ?? []);
   return {
-    routers: alternatePlaces(members.filter(({ router }) => router)).flatMap(({ router }) => router ?? []),
+    routers: alternateFailureDomains(members.filter(({ router }) => router)).flatMap(({ router }) => router ?? []),
     // A witness has no PostgreSQL, and the same CA signs its own certificate.
     ca_file: postgresql.tlsCa ?? (node.kind === "witness" ? raft.tlsCa : null),
     failover_timeout_ms: failoverTimeoutMs(node.state(CLUSTER)),

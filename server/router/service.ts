@@ -13,7 +13,7 @@ import { Problem } from "../platform/http/problem.ts";
 import type { MissingMembersJson } from "../platform/http/schemas.ts";
 import { parseCertificates } from "../platform/tls/files.ts";
 import { logAtDebug } from "../platform/observe/logger.ts";
-import { Question } from "../platform/member_call.ts";
+import { MemberCall } from "../platform/member_call.ts";
 import { MEMBER_TABLE } from "../platform/state/member_table.ts";
 import { AttachedRouters, type ClusterDescription } from "./attached_routers.ts";
 import { type AgentQueries, ClusterRoutes } from "./cluster_routes.ts";
@@ -52,9 +52,9 @@ export class Routing {
   readonly attached: AttachedRouters | null;
   /** Null if none is configured, and until the node starts it. */
   router: Router | null = null;
-  readonly #sessions: Question<SessionQuery, SessionAnswer>;
-  readonly #survey: Question<SessionQuery, SessionAnswer>;
-  readonly #risks: Question<string, MoveRisks>;
+  readonly #sessions: MemberCall<SessionQuery, SessionAnswer>;
+  readonly #survey: MemberCall<SessionQuery, SessionAnswer>;
+  readonly #risks: MemberCall<string, MoveRisks>;
   readonly #refreshCa: () => Promise<void>;
   /** The cached CA file of PostgreSQL; null without TLS, and empty if it is unreadable. */
   #caPem: string | null = null;
@@ -65,10 +65,10 @@ export class Routing {
     const { node, reports } = ha;
     const { id, config, raft, clock, signal } = node;
     const queryRouters = (query: SessionQuery): Promise<SessionAnswer> => this.#queryOwnRouters(query);
-    this.#sessions = new Question(node, "routers", queryRouters);
-    this.#survey = new Question(node, "survey", queryRouters, { timeoutMs: SURVEY_TIMEOUT_MS });
+    this.#sessions = new MemberCall(node, "routers", queryRouters);
+    this.#survey = new MemberCall(node, "survey", queryRouters, { timeoutMs: SURVEY_TIMEOUT_MS });
     const search = new DatabaseSearch(() => ha.requireQueryable(), clock);
-    this.#risks = new Question(
+    this.#risks = new MemberCall(
       node,
       "move_risks",
       (from: string) => queryMoveRisks(ha.requireQueryable(), search, clock, from),
@@ -139,7 +139,7 @@ export class Routing {
     const { node, reports } = this.ha;
     const members = node.members().filter(({ kind }) => kind === "data");
     const question = query.kind === "survey" ? this.#survey : this.#sessions;
-    const { answers, missing } = await question.askEach(members, query, (id) => reports.isLost(id));
+    const { answers, missing } = await question.callEach(members, query, (id) => reports.isLost(id));
     return { ...mergeSessionAnswers(answers.map(({ answer }) => answer)), missing };
   }
 
@@ -157,8 +157,8 @@ export class Routing {
   }
 
   #hasLeader(): boolean {
-    const { raftRuns, raft } = this.ha.node;
-    return raftRuns && raft.leadership().leaderId !== 0;
+    const { isRaftRunning, raft } = this.ha.node;
+    return isRaftRunning && raft.leadership().leaderId !== 0;
   }
 
   #describe(): ClusterDescription {
@@ -190,17 +190,17 @@ export class Routing {
   #agentQueries(search: DatabaseSearch): AgentQueries {
     const { ha } = this;
     const { node } = ha;
-    const verifier = new Question(
+    const verifier = new MemberCall(
       node,
       "verifier",
       (user: string) => queryPasswordVerifier(ha.requireInstance(), user),
       { timeoutMs: QUESTION_TIMEOUT_MS },
     );
     const findWaiters = shareFreshCalls(() => querySyncWaiters(ha.requireInstance()), node.clock, WAITERS_INTERVAL_MS);
-    const waiters = new Question<null, number[]>(node, "sync_waiters", findWaiters, {
+    const waiters = new MemberCall<null, number[]>(node, "sync_waiters", findWaiters, {
       timeoutMs: SYNC_WAITERS_TIMEOUT_MS,
     });
-    const searched = new Question(node, "search", (database: string) => search.run(database), {
+    const searched = new MemberCall(node, "search", (database: string) => search.run(database), {
       timeoutMs: SEARCH_TIMEOUT_MS,
     });
     return {

@@ -16,8 +16,8 @@ import {
 } from "../../base/mod.ts";
 import { readTls } from "../../pg/instance/mod.ts";
 import {
-  type ClusterAuthority,
-  generateAuthority,
+  type ClusterCa,
+  generateCa,
   generateTlsKey,
   issueNodeCertificate,
 } from "../members/credentials/certificates.ts";
@@ -61,7 +61,7 @@ const LOG = logger("router");
  */
 export async function writeRouterCertificate(
   directory: string,
-  authority: ClusterAuthority = generateAuthority(),
+  authority: ClusterCa = generateCa(),
 ): Promise<{ cert: string; key: string }> {
   const files = { cert: join(directory, "router.crt"), key: join(directory, "router.key") };
   const key = generateTlsKey();

@@ -15,7 +15,7 @@ import {
   messageOf,
   nullIfClosed,
   nullIfSystemError,
-  removeIfThere,
+  removeIfExists,
   Scope,
   withTimeout,
   writeAll,
@@ -75,7 +75,7 @@ export class SqlTunnels {
 
   async #listen(address: SocketAddress): Promise<void> {
     await Deno.mkdir(address.directory, { recursive: true, mode: 0o700 });
-    await removeIfThere(socketIn(address.directory, address.port));
+    await removeIfExists(socketIn(address.directory, address.port));
     const listener = Deno.listen({ transport: "unix", path: socketIn(address.directory, address.port) });
     this.#scope.spawn(async (signal) => {
       await using accepting = new Scope(signal);

@@ -23,7 +23,7 @@ import { proposeRequest } from "../ha/requests/propose.ts";
 import { CLUSTER } from "../ha/state.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { bindRoutes, type Route, type RouteCall } from "../platform/http/route.ts";
-import { Question } from "../platform/member_call.ts";
+import { MemberCall } from "../platform/member_call.ts";
 import { UPGRADE_API, type UpgradeJson } from "./schemas.ts";
 
 /** Counting more WAL than this would keep the operator waiting. */
@@ -71,18 +71,18 @@ function requireUpgrade(ha: Ha): Upgrade {
   throw new Problem("conflict", "No upgrade is under way: pgraft ctl upgrade status shows the last one");
 }
 
-/** Binds the routes. `whyWalWaits` returns why WAL is not archived yet, or null. */
-export function upgradeRoutes(shared: Ha, raiseLevel: RaiseLevel, whyWalWaits: () => string | null): Route[] {
+/** Binds the routes. `whyArchivingLags` returns why WAL is not archived yet, or null. */
+export function upgradeRoutes(shared: Ha, raiseLevel: RaiseLevel, whyArchivingLags: () => string | null): Route[] {
   const { node } = shared;
-  const countCommits = new Question(node, "count_commits", async (fromLsn: Lsn) => {
+  const countCommits = new MemberCall(node, "count_commits", async (fromLsn: Lsn) => {
     const counted = await shared.requireInstance().wal.countDiscardedWal(fromLsn);
     return counted?.commits ?? null;
   }, { timeoutMs: COUNT_TIMEOUT_MS });
 
-  const checkRollback = new Question(
+  const checkRollback = new MemberCall(
     node,
     "way_back",
-    (systemId: string | null) => shared.requireLocal().upgrade.whyNoWayBack(systemId),
+    (systemId: string | null) => shared.requireLocal().upgrade.findRollbackBlocker(systemId),
     { timeoutMs: COUNT_TIMEOUT_MS },
   );
 
@@ -116,7 +116,7 @@ export function upgradeRoutes(shared: Ha, raiseLevel: RaiseLevel, whyWalWaits: (
       if (why !== null) {
         throw new Problem("conflict", `${why}. An upgrade needs every member: try again when all is well`);
       }
-      const archiveBacklog = whyWalWaits();
+      const archiveBacklog = whyArchivingLags();
       if (archiveBacklog !== null) {
         throw new Problem(
           "conflict",

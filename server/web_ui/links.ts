@@ -8,10 +8,10 @@
  */
 import { createHmac, timingSafeEqual } from "node:crypto";
 import { formatHostPort, randomId } from "../../base/mod.ts";
-import { readOwnSecret } from "../members/credentials/secret.ts";
+import { readLocalSecret } from "../members/credentials/secret.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { hashToken } from "../platform/tokens.ts";
-import { PAGE_RIGHTS } from "../api/web_ui_schemas.ts";
+import { WEB_UI_PERMISSIONS } from "../api/web_ui_schemas.ts";
 
 export const LINK_LIFE_MS = 600_000;
 /** The first link lasts longer, because the node has yet to be started. */
@@ -24,7 +24,7 @@ const EXPIRY_RADIX = 36;
 export interface PageLink {
   /** The name of the session's token. */
   readonly name: string;
-  readonly right: typeof PAGE_RIGHTS[number];
+  readonly right: typeof WEB_UI_PERMISSIONS[number];
   readonly expiresAtMs: number;
   /** A prefix of the hash of the named token that issued the link. The link is valid only as long as that token. */
   readonly by?: string;
@@ -48,7 +48,7 @@ export function createPageLink({ api }: NodeConfig, secret: string, link: PageLi
 /** Returns a link's content, or null if it is malformed, expired, or not signed with this secret. */
 export function verifyPageLink(secret: string, text: string, nowMs: number): PageLink | null {
   const [name = "", permission, expiry = "", by = ""] = text.split("~");
-  const right = PAGE_RIGHTS.find((known) => known === permission);
+  const right = WEB_UI_PERMISSIONS.find((known) => known === permission);
   if (right === undefined) return null;
 
   const link = { name, right, expiresAtMs: parseInt(expiry, EXPIRY_RADIX), by };
@@ -60,6 +60,6 @@ export function verifyPageLink(secret: string, text: string, nowMs: number): Pag
 /** Returns the link that a new node prints. Such output often ends up in logs, so the link is read-only. */
 export async function firstLinkLines(config: NodeConfig): Promise<string> {
   const expiresAtMs = Date.now() + FIRST_LINK_LIFE_MS;
-  const { url } = createPageLink(config, await readOwnSecret(config), { name: "first", right: "read", expiresAtMs });
+  const { url } = createPageLink(config, await readLocalSecret(config), { name: "first", right: "read", expiresAtMs });
   return `Watch the cluster in a browser. This link can only read, and works once, within an hour; pgraft ctl page makes more:\n  ${url}\n`;
 }

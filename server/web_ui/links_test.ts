@@ -2,7 +2,7 @@ import { assert, assertEquals, assertMatch } from "@std/assert";
 import { type ApiTestResponse, withNode } from "../../tests/kits/server/api/api_kit.ts";
 import { factsWith } from "../../tests/kits/server/facts_kit.ts";
 import { idleNode } from "../../tests/kits/server/node_kit.ts";
-import { AGENT_IS_SILENT } from "../ha/schemas.ts";
+import { AGENT_UNREACHABLE_TEXT } from "../ha/schemas.ts";
 import { Findings } from "../health/findings/findings.ts";
 import { redirectToHttps } from "../platform/http/listener.ts";
 import { AUDIT_FILE, AuditTrail } from "../platform/http/audit.ts";
@@ -86,12 +86,12 @@ Deno.test("who did what survives a restart, and a damaged file does not stop one
     const file = `${directory}/${AUDIT_FILE}`;
     await Deno.writeTextFile(file, "[{");
     const [before, after] = [new AuditTrail("control"), new AuditTrail("control")];
-    await before.keepChangesIn(file);
+    await before.persistChangesTo(file);
     for (const call of ["POST /v1/pause", "POST /v1/resume"]) {
       before.record({ kind: "control", caller: "token ann", from: "a", call, request: "", outcome: "done", tookMs: 0 });
     }
     await before.saved();
-    await after.keepChangesIn(file);
+    await after.persistChangesTo(file);
     assertEquals([after.changes().length, after.changes()], [2, before.changes()]);
   } finally {
     await Deno.remove(directory, { recursive: true });
@@ -108,7 +108,7 @@ for (
 ) {
   Deno.test(`the advice for a silent node fits ${runs}`, () => {
     const facts = factsWith({
-      member: { state: "stopped", trouble: AGENT_IS_SILENT, trouble_code: "silent" },
+      member: { state: "stopped", trouble: AGENT_UNREACHABLE_TEXT, trouble_code: "silent" },
       each: { 2: { runs } },
     });
     assertEquals(new Findings().of(facts).map((one) => one.command), [command]);

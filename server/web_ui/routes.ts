@@ -16,7 +16,7 @@ import { signInRoutes } from "./sign_in.ts";
 const HEADERS = { "cache-control": "no-store", "x-content-type-options": "nosniff" };
 
 /** Returns the web UI's routes together with `roleChecks`, because the two share `GET /`. */
-export function pageRoutes(members: Members, roleChecks: readonly Route[]): Route[] {
+export function webUiRoutes(members: Members, roleChecks: readonly Route[]): Route[] {
   return [
     ...roleChecks.map((route) => withPageAtRoot(members.node, route)),
     pageRoute(members.node),
@@ -110,7 +110,7 @@ export function pageDocument(origins: readonly string[]): RouteResponse {
 }
 
 /** Returns a static file, or null if there is none of that name. */
-export function pageFile(name: string): RouteResponse | null {
+function pageFile(name: string): RouteResponse | null {
   const text = PAGE_FILES.get(name);
   const contentType = CONTENT_TYPES[name.slice(name.lastIndexOf(".") + 1)];
   return text === undefined || contentType === undefined ? null : { status: 200, contentType, text, headers: HEADERS };

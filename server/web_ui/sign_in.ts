@@ -6,10 +6,10 @@
 import type { Members } from "../members/members.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { bindRoutes, type Route, type RouteCall } from "../platform/http/route.ts";
-import { findToken, isTokenName, makeToken, TOKENS } from "../platform/tokens.ts";
+import { findToken, generateApiToken, isTokenName, TOKENS } from "../platform/tokens.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { createPageLink, LINK_LIFE_MS, type PageLink, verifyPageLink } from "./links.ts";
-import { PAGE_API } from "../api/web_ui_schemas.ts";
+import { WEB_UI_API } from "../api/web_ui_schemas.ts";
 
 /** How much of the issuing token's hash a link includes: enough to identify it. */
 const ISSUER_HASH_DIGITS = 16;
@@ -19,7 +19,7 @@ const SESSION_LIFE_MS = { read: 7 * 24 * HOUR_MS, operate: 12 * HOUR_MS, adminis
 
 export function signInRoutes(members: Members): Route[] {
   const { node } = members;
-  return bindRoutes(PAGE_API, {
+  return bindRoutes(WEB_UI_API, {
     "POST /v1/page/links": async ({ body }, { identity }) => {
       node.requireMember();
       if (!isTokenName(body.name)) {
@@ -61,7 +61,7 @@ async function createSession(members: Members, { request, from }: RouteCall): Pr
     throw new Problem("unauthorized", "The token that made this link has expired or was revoked");
   }
 
-  const { secret, token } = makeToken({ name, right, prefix: "", isSession: true }, SESSION_LIFE_MS[right]);
+  const { secret, token } = generateApiToken({ name, right, prefix: "", isSession: true }, SESSION_LIFE_MS[right]);
   const result = await node.proposer.propose(TOKENS, { type: "create", token });
   if (result.kind === "refused") throw isUsed() ? alreadyUsed : new Problem("conflict", result.why);
 

@@ -15,7 +15,7 @@ import { startSingleMemberCluster } from "../../raft/mod.ts";
 import { readClusterPast } from "../../server/backup/repository/cluster_records.ts";
 import { findRestorePlan } from "../../server/backup/repository/find_plan.ts";
 import { parseBackupKeys } from "../../server/backup/key_files.ts";
-import { readKeySnapshot } from "../../server/backup/repository/kv_snapshot.ts";
+import { readKvSnapshot } from "../../server/backup/repository/kv_snapshot.ts";
 import { accessRepository } from "../../server/backup/repository/repository.ts";
 import { STATE_PARTS } from "../../server/node.ts";
 import type { NodeConfig } from "../../server/platform/config/node_config.ts";
@@ -157,7 +157,7 @@ export async function hashOfTarget(directory: string): Promise<string> {
     return await readFiles(dataDir);
   });
   const content = await readArchiveContent(plan.store);
-  const keys = await readKeySnapshot(plan.store, plan.backup.id);
+  const keys = await readKvSnapshot(plan.store, plan.backup.id);
   if (content === null || keys instanceof Error) throw new Error("The archive can't be read", { cause: keys });
   const wal = [];
   for (const name of ["00000002.history", "000000020000000000000000", "000000020000000000000001"]) {

@@ -9,7 +9,7 @@ import {
 import { createManifest } from "../../pg/backup/postgres/manifest.ts";
 import { encodePart } from "../../pg/backup/postgres/part.ts";
 import { updateClusterRecords } from "../../server/backup/repository/cluster_records.ts";
-import { saveKeySnapshot } from "../../server/backup/repository/kv_snapshot.ts";
+import { saveKvSnapshot } from "../../server/backup/repository/kv_snapshot.ts";
 import { accessRepository, createRepositoryMarker } from "../../server/backup/repository/repository.ts";
 import { encodeKvOperation } from "../../server/kv/operation.ts";
 import type { NodeConfig } from "../../server/platform/config/node_config.ts";
@@ -54,7 +54,7 @@ export async function writeSampleTarget(directory: string): Promise<void> {
       parts: 1,
     });
     const commands = [encodeKvOperation({ type: "load", revision: 9, records: [SAMPLE_KV_RECORD] })];
-    const extras = await saveKeySnapshot(into, backup.id, { revision: 9, count: 1, commands });
+    const extras = await saveKvSnapshot(into, backup.id, { revision: 9, count: 1, commands });
     await createCatalogEntry(into, archive, { ...backup, manifestDigest, extras });
   };
   await addBackup(sampleBackup(1), 0, "full".repeat(1000));

@@ -38,7 +38,7 @@ function rulesOf(): RequestHandlerOptions["rules"] {
         : token === TOKENS.reader
         ? { caller: "token reader", right: "read" }
         : null,
-    wayIn: "ask for a token",
+    authenticationHint: "ask for a token",
   };
 }
 

@@ -14,7 +14,7 @@ import {
 } from "../kits/pg/instance/instance_kit.ts";
 import { listAdoptionProblems } from "../../pg/instance/adoption_checks.ts";
 import { InstanceError } from "../../pg/instance/host/errors.ts";
-import { runSingle } from "../../pg/instance/single_user.ts";
+import { runSingleUserMode } from "../../pg/instance/single_user.ts";
 import { runCommand } from "../../pg/instance/host/commands.ts";
 import { runTool } from "../kits/programs.ts";
 import { ADOPT } from "../wording/patterns/adopt.ts";
@@ -71,8 +71,8 @@ Deno.test(
       const made = await foreign(kit, "a", settings);
       const { dataDir, instance } = made;
       // As in databases that PostgreSQL 14 made.
-      await runSingle(made.options.binaries, dataDir, ["GRANT CREATE ON SCHEMA public TO PUBLIC"]);
-      await runSingle(made.options.binaries, dataDir, [
+      await runSingleUserMode(made.options.binaries, dataDir, ["GRANT CREATE ON SCHEMA public TO PUBLIC"]);
+      await runSingleUserMode(made.options.binaries, dataDir, [
         'CREATE DATABASE "--work_mem=none" TEMPLATE postgres',
         "CREATE DATABASE dropped",
         "UPDATE pg_database SET datconnlimit = -2 WHERE datname = 'dropped'",
@@ -200,10 +200,10 @@ Deno.test(
       const parameters = new Map([["track_commit_timestamp", "on"]]);
       await foreign(kit, "a");
       const { dataDir, instance, options: { binaries } } = await kit.make("a", { superuser: "boss", parameters });
-      await runSingle(binaries, dataDir, ["CREATE TABLE public.kept AS SELECT 1"], parameters);
+      await runSingleUserMode(binaries, dataDir, ["CREATE TABLE public.kept AS SELECT 1"], parameters);
       await instance.bootstrap.adopt({ resumes: false });
       await Deno.remove(join(dataDir, "standby.signal"));
       const sql = "SELECT pg_xact_commit_timestamp(xmin) IS NOT NULL AS found FROM public.kept";
-      assertMatch((await runSingle(binaries, dataDir, [sql], parameters)).stdout, /found = "t"/);
+      assertMatch((await runSingleUserMode(binaries, dataDir, [sql], parameters)).stdout, /found = "t"/);
     }),
 );

@@ -10,7 +10,7 @@ import {
 } from "../kits/pg/instance/instance_kit.ts";
 import { GUARD_TAKEOVER_FILE } from "../../pg/instance/server/guard.ts";
 import type { Postmaster } from "../../pg/instance/server/postmaster.ts";
-import { helpersAmong, listTitles, titleOf } from "../../pg/instance/host/processes.ts";
+import { auxiliaryProcesses, listTitles, titleOf } from "../../pg/instance/host/processes.ts";
 
 const GRACE_MS = 300;
 
@@ -142,7 +142,7 @@ Deno.test("the guard kills the children of its dead postmaster, and no other pro
     const made = await started(kit);
     const agent = await startAgent(kit, made);
     await using shell = await runInDataDir(kit, made, "bash");
-    const orphan = present(helpersAmong(listTitles(made.dataDir), "startup")[0], "the startup process");
+    const orphan = present(auxiliaryProcesses(listTitles(made.dataDir), "startup")[0], "the startup process");
     Deno.kill(orphan.pid, "SIGSTOP");
     Deno.kill((await postmasterOf(made)).pid, "SIGKILL");
     await kill(agent);

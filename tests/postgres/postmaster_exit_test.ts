@@ -16,7 +16,7 @@ function hears(made: TestInstance, pid: number): () => boolean {
   return () => isHeard;
 }
 
-Deno.test("waitForExit() detects a postmaster's exit although a session survives, and endOrphans() ends that (R23)", () =>
+Deno.test("waitForExit() detects a postmaster's exit although a session survives, and killOrphans() ends that (R23)", () =>
   withKit(async (kit) => {
     const made = await kit.primary("a");
     const pid = await postmasterOf(made);
@@ -27,7 +27,7 @@ Deno.test("waitForExit() detects a postmaster's exit although a session survives
     Deno.kill(pid, "SIGKILL");
     await untilInstance("its end is heard", heard);
     assert(pidsIn(made.dataDir).includes(session.pid));
-    await made.instance.processes.endOrphans();
+    await made.instance.processes.killOrphans();
     await untilInstance("it has gone", () => !made.instance.processes.isOccupied());
   }));
 

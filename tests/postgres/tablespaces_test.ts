@@ -15,7 +15,7 @@ import {
   untilInstance,
   withKit,
 } from "../kits/pg/instance/instance_kit.ts";
-import { locationsOf } from "../../pg/instance/host/tablespaces.ts";
+import { tablespaceLocations } from "../../pg/instance/host/tablespaces.ts";
 import type { CloneOptions } from "../../pg/instance/clone/fetch_clone.ts";
 import { INSTANCE } from "../wording/patterns/instance.ts";
 
@@ -74,7 +74,7 @@ Deno.test(
       await Deno.writeTextFile(join(formerVersion, "99"), "rows");
       await Deno.mkdir(join(location, "lost+found"), { mode: 0o000 });
       try {
-        assertEquals(await instance.data.listFilledUnlogged(), [row?.path.split("/").slice(-2).join("/")]);
+        assertEquals(await instance.data.listNonEmptyUnlogged(), [row?.path.split("/").slice(-2).join("/")]);
       } finally {
         await Deno.remove(join(location, "lost+found"));
       }
@@ -89,14 +89,14 @@ Deno.test(
       const before = await namesIn(location);
       const copy = await bare(kit, "b");
       await copy.instance.rejoin.clone(cloneFrom(source));
-      const [first = ""] = await locationsOf(copy.dataDir);
+      const [first = ""] = await tablespaceLocations(copy.dataDir);
       assertMatch(first, /\/space\/pgraft-[0-9a-f]{8}$/);
       await streams(copy, source);
       await source.instance.query("insert into public.t values (8)");
       await untilInstance("it has the row", () => hasReplayedAll(copy, source));
       await copy.instance.stop("fast");
       await copy.instance.rejoin.clone(cloneFrom(source));
-      const [second = ""] = await locationsOf(copy.dataDir);
+      const [second = ""] = await tablespaceLocations(copy.dataDir);
       assert(second !== first && await pathExists(first));
       await streams(copy, source);
       await copy.instance.data.dropOld({ kind: "scratch" });
@@ -105,7 +105,7 @@ Deno.test(
       await copy.instance.stop("fast");
       // One that is torn leaves what was there.
       await assertRejects(() => copy.instance.rejoin.clone(cloneFrom(source, () => half(source))));
-      assertEquals(await locationsOf(copy.dataDir), [second]);
+      assertEquals(await tablespaceLocations(copy.dataDir), [second]);
       await streams(copy, source);
       assertEquals(await readRows(copy), [7, 8]);
       const own = (await namesIn(location)).filter((name) => !before.includes(name));
@@ -151,7 +151,7 @@ Deno.test("a free location is used, and this node's own unfinished copy is remov
     };
     await left(`${copy.dataDir}.pgraft-new`);
     await copy.instance.rejoin.clone(cloneFrom(source, again));
-    assertEquals(await locationsOf(copy.dataDir), [location]);
+    assertEquals(await tablespaceLocations(copy.dataDir), [location]);
     await copy.instance.files.render(STANDALONE);
     await copy.instance.start();
     assertEquals(await readRows(copy), [7]);
@@ -160,7 +160,7 @@ Deno.test("a free location is used, and this node's own unfinished copy is remov
     // Another node's is that node's.
     await left("/elsewhere/pg.pgraft-new");
     await copy.instance.rejoin.clone(cloneFrom(source, again));
-    const [own = ""] = await locationsOf(copy.dataDir);
+    const [own = ""] = await tablespaceLocations(copy.dataDir);
     assertMatch(own, /\/space\/pgraft-[0-9a-f]{8}$/);
     assert((await namesIn(location)).includes("pgraft_unfinished_copy"));
   }));

@@ -20,13 +20,13 @@ Deno.test("a server offers WAL from its last gap on", () =>
     }
     await writeRow(made, 5);
     const endLsn = await endOf(made);
-    const oldestLsn = await instance.wal.oldestLog(endLsn);
+    const oldestLsn = await instance.wal.oldestWalLsn(endLsn);
     assert(oldestLsn !== null && oldestLsn <= endLsn - 4 * SEGMENT_BYTES);
     const [file] = await instance.query<{ name: string }>(
       `select pg_walfile_name(pg_current_wal_lsn() - 2 * ${SEGMENT_BYTES}) as name`,
     );
     await Deno.remove(join(dataDir, "pg_wal", file?.name ?? ""));
     const last = Math.floor((endLsn - 1) / SEGMENT_BYTES) * SEGMENT_BYTES;
-    assertEquals(await instance.wal.oldestLog(endLsn), last - SEGMENT_BYTES);
-    assertEquals(await instance.wal.oldestLog(2 ** 50), null);
+    assertEquals(await instance.wal.oldestWalLsn(endLsn), last - SEGMENT_BYTES);
+    assertEquals(await instance.wal.oldestWalLsn(2 ** 50), null);
   }));

@@ -150,7 +150,7 @@ Deno.test("a renewed certificate is taken without a restart", () =>
     }
     await a.instance.keepClosed();
     await b.instance.keepClosed();
-    await a.instance.sessions.endWalSenders(["b"]);
+    await a.instance.sessions.terminateWalSenders(["b"]);
     await untilInstance("b streams from the renewed server", async () => (await replicationOf(a)).includes("b true"));
     assertEquals(await a.instance.processes.postmaster(), start);
 

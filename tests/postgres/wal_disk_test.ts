@@ -1,6 +1,6 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { basename, dirname, join } from "node:path";
-import { listNames, removeIfThere } from "../../base/mod.ts";
+import { listNames, removeIfExists } from "../../base/mod.ts";
 import {
   backupSentBy,
   following,
@@ -18,7 +18,7 @@ import { INSTANCE } from "../wording/patterns/instance.ts";
 /** A directory on another mount than the kit's, which needs no root. */
 async function otherDisk(kit: InstanceKit): Promise<string> {
   const disk = await Deno.makeTempDir({ dir: "/dev/shm" });
-  kit.defer(() => removeIfThere(disk));
+  kit.defer(() => removeIfExists(disk));
   return disk;
 }
 
@@ -69,7 +69,7 @@ Deno.test(
       assertEquals(await listNames(walDir), names(second));
       await data.dropOld({ kind: "scratch" });
       assert(!INSTANCE.walDirectoryShared.test(copy.log.join()));
-      await removeIfThere(`${data.path}.aside`);
+      await removeIfExists(`${data.path}.aside`);
       await data.dropOld({ kind: "scratch" });
       assertMatch(copy.log.join(), INSTANCE.walDirectoryShared);
       assertEquals(await listNames(walDir), names(second));

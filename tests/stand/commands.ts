@@ -1,5 +1,5 @@
 import { join } from "node:path";
-import { messageOf, parseDurationMs, pathExists, present, removeIfThere } from "../../base/mod.ts";
+import { messageOf, parseDurationMs, pathExists, present, removeIfExists } from "../../base/mod.ts";
 import { tableLines } from "../../cli/ctl/table.ts";
 import { createPaint } from "../../cli/framework/text.ts";
 import { damageWal, DISK_STATES, MACHINE_PARTS, type MachinePart, type StandMachine } from "./machine.ts";
@@ -113,7 +113,7 @@ function wipe(stand: Stand, words: readonly string[]): unknown {
   return onEach(async (machine) => {
     await machine.kill();
     await machine.disk.set("ok");
-    await removeIfThere(join(machine.node.directory, isPart ? "pg" : ""));
+    await removeIfExists(join(machine.node.directory, isPart ? "pg" : ""));
   })(stand, words.slice(isPart ? 1 : 0));
 }
 
@@ -129,7 +129,7 @@ async function damage(machine: StandMachine): Promise<void> {
 /** Kills a machine, and replaces a directory by a copy of another. */
 async function copyDisk(machine: StandMachine, source: string, target: string): Promise<void> {
   await machine.kill();
-  await removeIfThere(target);
+  await removeIfExists(target);
   await runSystemProgram("cp", "-a", source, target);
   // A later loss of power would otherwise empty files that pgraft had synced.
   await runSystemProgram("sync", "--file-system", target);

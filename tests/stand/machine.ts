@@ -7,7 +7,7 @@ import {
   pause,
   present,
   readCommandLine,
-  removeIfThere,
+  removeIfExists,
   syncPath,
   systemClock,
 } from "../../base/mod.ts";
@@ -220,7 +220,7 @@ async function breakDisk(path: string, state: Exclude<DiskState, "ok">): Promise
         if (bavail > blocks / 10) throw error;
       });
       return async () => {
-        await removeIfThere(filler);
+        await removeIfExists(filler);
         // Sync the removal, so that a power failure does not undo it.
         await syncPath(path);
       };

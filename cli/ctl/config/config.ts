@@ -6,7 +6,11 @@
 import type { ResponseFrom } from "../../../server/api/mod.ts";
 import type { ConfigHeadJson, ConfigJson } from "../../../server/ha/schemas.ts";
 import { HBA_PREFIX } from "../../../server/platform/config/setting_names.ts";
-import { BACKUP_TARGET, isClusterSetting, SETTABLE_NAMES } from "../../../server/platform/config/shared_settings.ts";
+import {
+  BACKUP_REPOSITORY_SETTING,
+  isClusterSetting,
+  SETTABLE_NAMES,
+} from "../../../server/platform/config/shared_settings.ts";
 import type { CliCommand } from "../../framework/command.ts";
 import { commandFailure, EXIT, usageFailure } from "../../framework/failure.ts";
 import { readNamedText } from "../../framework/input.ts";
@@ -158,7 +162,9 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
       ];
       if (assignments.length === 0) throw usageFailure("Nothing is to be set", "Write NAME=VALUE, or --unset NAME");
 
-      const effects = options.dryRun ? [] : await archiveWarnings(session, new Map(assignments).get(BACKUP_TARGET));
+      const effects = options.dryRun
+        ? []
+        : await archiveWarnings(session, new Map(assignments).get(BACKUP_REPOSITORY_SETTING));
       if (effects.length > 0) await session.mayProceed(options, effects);
       return await submitConfigChange(session, "POST /v1/config", configChangeBody(assignments), options);
     },

@@ -5,7 +5,11 @@
  */
 import type { ConfigJson } from "../../../server/ha/schemas.ts";
 import { HBA_ORDER } from "../../../server/platform/config/setting_names.ts";
-import { alwaysHasValue, BACKUP_TARGET, protectsBackups } from "../../../server/platform/config/shared_settings.ts";
+import {
+  alwaysHasValue,
+  BACKUP_REPOSITORY_SETTING,
+  protectsBackups,
+} from "../../../server/platform/config/shared_settings.ts";
 import type { Outcome } from "../../framework/command.ts";
 import { commandFailure, usageFailure } from "../../framework/failure.ts";
 import type { Io } from "../../framework/io.ts";
@@ -45,7 +49,7 @@ export async function replaceConfig(
   const lines = changes.map(formatConfigChange);
   if (dryRun || changes.length === 0) return await session.print({ changes }, lines.join("\n") || "Nothing differs");
 
-  const target = changes.find(({ name }) => name === BACKUP_TARGET)?.to;
+  const target = changes.find(({ name }) => name === BACKUP_REPOSITORY_SETTING)?.to;
   await session.mayProceed({ yes }, [...lines, ...await archiveWarnings(session, target)]);
 
   const body = configChangeBody(changes.map(({ name, to = null }) => [name, to]));

@@ -1,6 +1,6 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
 import { withLibraries } from "../../../base/mod.ts";
-import { alternatePlaces, formatConnection } from "../../../server/router/dsn.ts";
+import { alternateFailureDomains, formatConnection } from "../../../server/router/dsn.ts";
 import { docBlock } from "../../../tests/kits/docs/mod.ts";
 
 const LIBPQ = "connect_timeout=5 keepalives_idle=1 keepalives_interval=1 keepalives_count=10 tcp_user_timeout=11000";
@@ -56,7 +56,7 @@ Deno.test("the hosts alternate between sites, and between the zones of each", ()
       const [site, zone] = place.split("/");
       return { id: at + 1, site, zone };
     });
-    assertEquals(alternatePlaces(nodes).map(({ id }) => id).join(""), expected);
+    assertEquals(alternateFailureDomains(nodes).map(({ id }) => id).join(""), expected);
   }
 });
 

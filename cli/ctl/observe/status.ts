@@ -4,7 +4,7 @@
  * @module
  */
 import { describeQuorum, formatHostPort } from "../../../base/mod.ts";
-import { type ClusterJson, describeLayout, isMemberSilent, type MemberJson } from "../../../server/ha/schemas.ts";
+import { type ClusterJson, describeLayout, isNodeUnreachable, type MemberJson } from "../../../server/ha/schemas.ts";
 import type { StatusJson } from "../../../server/platform/http/schemas.ts";
 import type { CliCommand } from "../../framework/command.ts";
 import { EXIT } from "../../framework/failure.ts";
@@ -49,7 +49,7 @@ function memberRow(cluster: ClusterJson, member: MemberJson): TableCell[] {
     roleCell(member),
     stateCell(member),
     ...postgresCells(cluster, member),
-    isMemberSilent(member) ? "-" : member.raft,
+    isNodeUnreachable(member) ? "-" : member.raft,
     formatElapsed(member.last_contact_ms),
   ];
 }

@@ -1,5 +1,5 @@
 import { assert, assertEquals, assertMatch, assertNotMatch, assertStringIncludes } from "@std/assert";
-import { AGENT_IS_SILENT, CLUSTER_RESPONSE } from "../../../server/ha/schemas.ts";
+import { AGENT_UNREACHABLE_TEXT, CLUSTER_RESPONSE } from "../../../server/ha/schemas.ts";
 import { STATUS_RESPONSE } from "../../../server/platform/http/schemas.ts";
 import { fakeProblem, type FakeResponder, maskVolatile } from "../../../tests/kits/cli/cli_kit.ts";
 import { ctl, fakeRoutes } from "../../../tests/kits/cli/ctl_kit.ts";
@@ -68,7 +68,13 @@ Deno.test("status says that all is well, and keeps epochs and terms for --wide",
 });
 
 Deno.test("status puts a finding and its remedy below the verdict, and calls no dead node a follower", async (t) => {
-  const dead = { ...DATA_MEMBERS[2], role: "none", state: "stopped", trouble: AGENT_IS_SILENT, trouble_code: "silent" };
+  const dead = {
+    ...DATA_MEMBERS[2],
+    role: "none",
+    state: "stopped",
+    trouble: AGENT_UNREACHABLE_TEXT,
+    trouble_code: "silent",
+  };
   const findings = [{ severity: "warning", title: "node3 does not answer", text: "Start it", command: "start it" }];
   const out = await statusOf({ ...WELL, findings, members: [...DATA_MEMBERS.slice(0, 2), dead] }, "--wide");
 

@@ -3,8 +3,8 @@
  *
  * @module
  */
-import { PAGE_RIGHTS } from "../../../server/api/web_ui_schemas.ts";
-import { PAGE_URL_TYPE } from "../../../server/platform/config/sections/value_types.ts";
+import { WEB_UI_PERMISSIONS } from "../../../server/api/web_ui_schemas.ts";
+import { WEB_UI_URL_TYPE } from "../../../server/platform/config/sections/value_types.ts";
 import type { CliCommand } from "../../framework/command.ts";
 import type { Io } from "../../framework/io.ts";
 import { optionWithDefault, valueOption } from "../../framework/options.ts";
@@ -35,9 +35,9 @@ export const WEB_UI_COMMAND: CliCommand = ctlCommand({
     "pgraft ctl page --right read --url https://localhost:8008": "Only to look, through an SSH tunnel",
   },
   options: {
-    right: optionWithDefault(choiceType("RIGHT", PAGE_RIGHTS), "administer", "read, operate or administer"),
+    right: optionWithDefault(choiceType("RIGHT", WEB_UI_PERMISSIONS), "administer", "read, operate or administer"),
     name: valueOption(textType("NAME"), "Who it is for, as the history will say; by default your login"),
-    url: valueOption(PAGE_URL_TYPE, "Where the browser reaches the page, if not at the node's address"),
+    url: valueOption(WEB_UI_URL_TYPE, "Where the browser reaches the page, if not at the node's address"),
   },
   run: async ({ options }, session) => {
     const link = await session.client.call("POST /v1/page/links", {

@@ -8,7 +8,7 @@ import { resolve } from "node:path";
 import { formatRoundedBytes, messageOf, pathExists, type ValueType } from "../../../base/mod.ts";
 import type { ArchiveSource, ListedArchive } from "../../../server/backup/restore/archive_commands.ts";
 import { loadBackupSettings } from "../../../server/platform/config/load.ts";
-import { readFileIfThere } from "../../../server/platform/config/secret_file.ts";
+import { readConfigFileIfExists } from "../../../server/platform/config/secret_file.ts";
 import { formatConfigProblem } from "../../../server/platform/config/sources.ts";
 import { formatData } from "../../ctl/output.ts";
 import { formatCell, formatUtc, tableLines } from "../../ctl/table.ts";
@@ -79,7 +79,7 @@ async function loadSource(
   const args = withRepositoryFlag(resolveSecretFlags(settings).settings, target);
   let hasFile = false;
   const readFile = async (path: string): Promise<string | null> => {
-    const text = await readFileIfThere(path);
+    const text = await readConfigFileIfExists(path);
     hasFile ||= text !== null;
     return text;
   };
@@ -148,8 +148,8 @@ export const ARCHIVE_COMMANDS: readonly CliCommand[] = [
     settingFlags: BACKUP_FLAGS,
     run: async ({ options, args }, context) => {
       const { io } = context;
-      const { listTarget } = await import("../../../server/mod.ts");
-      const archives = await listTarget(await loadSource(context, args.settings, options.target), options);
+      const { listRepository } = await import("../../../server/mod.ts");
+      const archives = await listRepository(await loadSource(context, args.settings, options.target), options);
       const texts = archives.map((archive) => `${archiveLines(archive, createPaint(io.color)).join("\n")}\n`);
       await io.out(options.json ? await formatData("json", { archives }) : texts.join("\n"));
       return archives.every(({ is_readable }) => is_readable) ? EXIT.ok : EXIT.failure;
@@ -180,12 +180,12 @@ export const ARCHIVE_COMMANDS: readonly CliCommand[] = [
     settingFlags: BACKUP_FLAGS,
     run: async ({ options, args }, context) => {
       const { io } = context;
-      const { exportFromTarget } = await import("../../../server/mod.ts");
+      const { exportFromRepository } = await import("../../../server/mod.ts");
       using signal = listenForInterrupt(io, TERMINAL_SIGNALS);
       const source = await loadSource(context, args.settings, options.target, signal);
       const progress = new ProgressPrinter(io);
       return await progress.follow("Nothing was exported", signal, async () => {
-        const lines = await exportFromTarget(source, {
+        const lines = await exportFromRepository(source, {
           ...options,
           to: options.to?.(io.now()) ?? null,
           directory: args.directory,

@@ -87,7 +87,7 @@ export async function restoreNode(
     const { lines, isRestored } = await server.restoreLocalNode(config, { ...options, isIfEmpty: ifEmpty, flags });
     if (!isRestored) return lines.join("\n");
 
-    const isInvalidated = !server.isOperatorSupplied(await server.readOwnSecret(config));
+    const isInvalidated = !server.isOperatorSupplied(await server.readLocalSecret(config));
     const secretNotes = [describePreviousSecret(isInvalidated)];
     if (isInvalidated && source === "file") secretNotes.push(COPY_SECRET);
 

@@ -5,7 +5,7 @@
  * @module
  */
 import { join, resolve } from "node:path";
-import { commandWord, type Lsn, messageOf, nullIfSystemError, parseHost, parseLsn } from "../../../base/mod.ts";
+import { type Lsn, messageOf, nullIfSystemError, parseHost, parseLsn, quoteShellWord } from "../../../base/mod.ts";
 import type { AdoptionOutcome, AdoptionPorts } from "../../../server/adopt/adoption.ts";
 import type { AdoptionDraft } from "../../../server/adopt/plan.ts";
 import type { AdoptionRequest } from "../../../server/adopt/request.ts";
@@ -120,7 +120,7 @@ function formatOutcome(outcome: AdoptionOutcome, directory: string, io: Io): str
   }
   const { plan, tokens, isService } = outcome;
   const configFile = join(directory, "pgraft.conf");
-  const flag = directory === DEFAULT_CONFIG_DIRECTORY ? "" : ` --config ${commandWord(configFile)}`;
+  const flag = directory === DEFAULT_CONFIG_DIRECTORY ? "" : ` --config ${quoteShellWord(configFile)}`;
   const lines = [`pgraft runs the cluster: see pgraft ctl${flag} status. ${FINAL_NOTES[plan.source]}`];
   if (!isService) {
     const logFile = join(directory, "pgraft.log");
@@ -235,9 +235,9 @@ export const ADOPT_STEP_COMMAND: CliCommand = defineCommand({
   examples: { "pgraft adopt-step": "Read a step from standard input, and print its result" },
   run: async (_call, { io }) => {
     if (io.inIsTerminal) throw usageFailure("This is a part of pgraft adopt: run that");
-    const { answerStep } = await import("../../../server/adopt/member/steps.ts");
+    const { handleStepRequest } = await import("../../../server/adopt/member/steps.ts");
     const request = new TextDecoder().decode(await io.readInput());
     const loadStateParts = async () => (await import("../../../server/mod.ts")).STATE_PARTS;
-    await io.out(`\n${await answerStep(request, VERSION, loadStateParts)}\n`);
+    await io.out(`\n${await handleStepRequest(request, VERSION, loadStateParts)}\n`);
   },
 });

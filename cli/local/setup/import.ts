@@ -45,7 +45,7 @@ export const IMPORT_COMMAND: CliCommand = defineCommand({
       ? server.importPatroni(server.parsePatroniFile(text, file))
       : server.importRam(server.parseRamFile(text, file));
     const imported = server.mergeImported(translated, overrides);
-    const gaps = await server.listImportGaps(imported);
+    const gaps = await server.listImportProblems(imported);
     await io.out(server.formatImported(imported, gaps));
 
     const lines = [

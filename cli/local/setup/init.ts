@@ -6,7 +6,7 @@
  */
 import { resolve } from "node:path";
 import { ipBytes, splitCommaList } from "../../../base/mod.ts";
-import { describeMachine, formatTuned, tuneAround } from "../../../server/ha/postgres/tuning.ts";
+import { describeMachine, formatTuned, tuneUnsetParameters } from "../../../server/ha/postgres/tuning.ts";
 import type { InitializedNode } from "../../../server/members/local/init.ts";
 import type { NodeConfig } from "../../../server/platform/config/node_config.ts";
 import type { SettingTexts } from "../../../server/platform/config/report.ts";
@@ -165,7 +165,7 @@ async function formatTuning(config: NodeConfig): Promise<string> {
   const machine = await measureMachine(config);
   return [
     `\nPostgreSQL will be sized to ${describeMachine(machine)}${nodes > 1 ? `, as one of ${nodes} nodes here` : ""}:`,
-    ...tuneAround(machine, parameters).map((parameter) => `  ${formatTuned(parameter)}`),
+    ...tuneUnsetParameters(machine, parameters).map((parameter) => `  ${formatTuned(parameter)}`),
     "Your own values in [postgresql.parameters] win. Later, pgraft ctl tune sizes it anew.\n",
   ].join("\n");
 }

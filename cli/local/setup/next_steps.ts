@@ -4,7 +4,7 @@
  * @module
  */
 import { basename, dirname, join } from "node:path";
-import { commandWord } from "../../../base/mod.ts";
+import { quoteShellWord } from "../../../base/mod.ts";
 import type { InitializedNode } from "../../../server/members/local/init.ts";
 import type { NodeConfig } from "../../../server/platform/config/node_config.ts";
 import { DEFAULT_CONFIG_FILE } from "../../../server/platform/config/sources.ts";
@@ -23,16 +23,21 @@ function loginLines({ cluster, postgresql, router }: NodeConfig, sudo: string): 
     caFile: tlsCa,
     failoverTimeoutMs: cluster.failoverTimeoutMs,
   });
-  return ["", "Log in:", `  PGPASSWORD=$(${sudo}cat ${commandWord(firstUserPasswordFile)}) psql ${commandWord(url)}`];
+  return [
+    "",
+    "Log in:",
+    `  PGPASSWORD=$(${sudo}cat ${quoteShellWord(firstUserPasswordFile)}) psql ${quoteShellWord(url)}`,
+  ];
 }
 
 function backupLines({ backup: { target }, postgresql }: NodeConfig, ctl: string): string[] {
   if (!postgresql.managed) return [];
   if (target === null) return ["", `There are no backups yet: ${ctl} backup setup TARGET turns them on.`];
+  const setup = `${ctl} backup setup ${quoteShellWord(target)}`;
   const s3Hint = target.startsWith("s3:") ? "; --s3-credentials FILE gives all of them the bucket's credentials" : "";
   return [
     "",
-    `Nodes that join get the backup target. ${ctl} backup setup ${commandWord(target)} checks it from each${s3Hint}.`,
+    `Nodes that join get the backup target. ${setup} checks it from each${s3Hint}.`,
   ];
 }
 
@@ -48,7 +53,7 @@ function locationFlags(host: string, configFile: string, number: number | undefi
   if (!isSingleMachine(host)) return isService ? "" : ` --dir ${name}`;
 
   const directory = isService ? `/srv/pgraft/${name}` : join(dirname(configFile), "..", name);
-  return ` --dir ${commandWord(directory)} --address 127.0.0.${number}`;
+  return ` --dir ${quoteShellWord(directory)} --address 127.0.0.${number}`;
 }
 
 /** Formats the commands with which additional nodes join the first one. `sudo` is the prefix of each. */
@@ -64,7 +69,7 @@ export function formatJoinLines(
   const directoryName = basename(dirname(configFile));
   const unused = NODE_NUMBERS.filter((number) => host !== `127.0.0.${number}` && directoryName !== `node${number}`);
   for (const [index, token] of tokens.entries()) {
-    lines.push(`  ${sudo}pgraft init${locationFlags(host, configFile, unused[index])} --join ${commandWord(token)}`);
+    lines.push(`  ${sudo}pgraft init${locationFlags(host, configFile, unused[index])} --join ${quoteShellWord(token)}`);
   }
 
   const flags: string[] = [];
@@ -83,7 +88,7 @@ export function formatNextSteps(
 ): string {
   const sudo = isRoot ? "sudo " : "";
   const isService = configFile === DEFAULT_CONFIG_FILE;
-  const flag = isService ? "" : ` --config ${commandWord(configFile)}`;
+  const flag = isService ? "" : ` --config ${quoteShellWord(configFile)}`;
   const lines = [
     "",
     "Start the node, and see the cluster:",

@@ -129,7 +129,7 @@ export interface Postgres extends
     | "readMark"
     | "writeMark"
     | "diskFreeBytes"
-    | "listFilledUnlogged"
+    | "listNonEmptyUnlogged"
     | "dropOld"
     | "moveAside"
     | "vacate"
@@ -139,11 +139,11 @@ export interface Postgres extends
   readonly processes: Pick<
     Processes,
     | "postmaster"
-    | "hurryShutdown"
+    | "escalateShutdown"
     | "ping"
     | "cpuWaitMs"
     | "isOccupied"
-    | "endOrphans"
+    | "killOrphans"
     | "signal"
     | "waitForExit"
     | "startGuard"
@@ -167,7 +167,7 @@ export interface Postgres extends
 }
 
 /** The file operations of a major upgrade. */
-export type UpgradePort = Omit<MajorUpgrade, "send" | "whyNoWayBack">;
+export type UpgradePort = Omit<MajorUpgrade, "send" | "findRollbackBlocker">;
 
 /** Settings of an agent. */
 export interface AgentOptions {
@@ -204,7 +204,7 @@ export interface AgentOptions {
   /** Sees each planned step before it runs. The simulator uses it to crash an agent within a step. */
   readonly onStep?: (step: AgentStep) => void;
   /** Sees each upkeep step before it runs. */
-  readonly onChore?: (step: AgentStep) => void;
+  readonly onUpkeep?: (step: AgentStep) => void;
 }
 
 /** The write probe's commits since the agent's start, and how long they took together without the standbys. */

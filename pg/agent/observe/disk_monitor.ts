@@ -43,7 +43,7 @@ export class DiskMonitor {
       this.#samples = [...this.#samples, freeBytes].slice(-DISK_SAMPLES);
 
       // Turns a smart shutdown into a fast one (R42). That reads the disk, so it runs only while the disk responds.
-      if (freeBytes !== null && ctx.isUp) await ctx.pg.processes.hurryShutdown().catch(ctx.warn);
+      if (freeBytes !== null && ctx.isUp) await ctx.pg.processes.escalateShutdown().catch(ctx.warn);
       await ctx.pause(delayToNextTick(ctx.nowMs, freeBytes === null ? DISK_RETRY_MS : DISK_INTERVAL_MS));
     }
   }

@@ -64,7 +64,7 @@ export class Observer {
   /** Since when a standby's queries have timed out; null if the last one did not. */
   #hungSinceMs: number | null = null;
   /** Whether somebody else has shut down the primary. */
-  #isShutDownByHand = false;
+  #isShutDownExternally = false;
   /** The oldest LSN of contiguous local WAL. It only grows, so a cached value never causes a needless clone. */
   #oldestLsn: Lsn | null = null;
   #oldestCheckedAtMs = -Infinity;
@@ -107,7 +107,7 @@ export class Observer {
         roles: this.#lastObservation?.replicationRoles ?? new Map(),
         users: this.#lastObservation?.replicationUsers ?? [],
       },
-      isShutDownByHand: this.#isShutDownByHand,
+      isShutDownExternally: this.#isShutDownExternally,
       hasOldHost: this.#hasOldHost,
     };
   }
@@ -164,7 +164,7 @@ export class Observer {
     // A quick shutdown may begin and end between two observations.
     if (this.#isOpenPrimary()) {
       const data = await pg.data.inspect();
-      this.#isShutDownByHand = data.kind === "present" && data.controlState === "shut down";
+      this.#isShutDownExternally = data.kind === "present" && data.controlState === "shut down";
     }
     const end = await this.#endOfIdleServer(NO_POSTMASTER);
     return end ? { kind: "stopped", end } : { kind: "stopped" };
@@ -174,7 +174,7 @@ export class Observer {
   async #fromQuery(pid: number, observation: ServerObservation): Promise<ServerView> {
     const ctx = this.ctx;
     this.#hungSinceMs = null;
-    this.#isShutDownByHand = false;
+    this.#isShutDownExternally = false;
     this.#isWarm = false;
     this.#watchExit(pid);
 
@@ -187,7 +187,7 @@ export class Observer {
     this.files.recordDrift(observation.drift, lsn);
     const { nowMs } = ctx;
     if (nowMs - this.#oldestCheckedAtMs >= OLDEST_WAL_INTERVAL_MS) {
-      this.#oldestLsn = await ctx.pg.wal.oldestLog(lsn);
+      this.#oldestLsn = await ctx.pg.wal.oldestWalLsn(lsn);
       this.#oldestCheckedAtMs = nowMs;
     }
 
@@ -217,7 +217,7 @@ export class Observer {
 
     const outside = await this.ctx.pg.status.viewFromOutside(pid);
     if (outside && admitsNoSession(outside)) return await this.#withoutSessions(pid, outside);
-    if (outside?.state === "stopping" && this.#isOpenPrimary()) this.#isShutDownByHand = true;
+    if (outside?.state === "stopping" && this.#isOpenPrimary()) this.#isShutDownExternally = true;
     // A lost connection proves nothing: somebody may have terminated the session. The probe decides then (R9).
     const isRefused = error.sqlState === CANNOT_CONNECT_NOW;
     if (!outside || outside.state === "stopping" || isRefused) return { kind: "starting" };
@@ -336,7 +336,7 @@ export class Observer {
       const { job, view, state } = this.ctx;
       // During a step, the processes may be ones that the agent has just started.
       if (waker.isSleeping() && !job && view && hasData(state, view)) {
-        await pg.processes.endOrphans().catch(this.ctx.warn);
+        await pg.processes.killOrphans().catch(this.ctx.warn);
       }
       waker.wake();
     });
@@ -348,7 +348,7 @@ export class Observer {
     this.#logical = NO_LOGICAL_SLOTS;
     this.#hungSinceMs = null;
     this.#oldestLsn = null;
-    this.#isShutDownByHand = false;
+    this.#isShutDownExternally = false;
     this.#isWarm = false;
     this.#standbyProgress.forget();
     this.system.forget();

@@ -5,7 +5,7 @@
  * @module
  */
 import { delayToNextTick, withDeadline } from "../../../base/mod.ts";
-import { type DataMember, type MemberId, primaryId } from "../../cluster/mod.ts";
+import { type DatabaseNode, type MemberId, primaryId } from "../../cluster/mod.ts";
 import { type AgentReport, MAX_CONNECTION_AGE_MS } from "../../policy/mod.ts";
 import type { Context } from "../core/context.ts";
 
@@ -52,7 +52,7 @@ export class Reachability {
     }
   }
 
-  #standbysToCheck(): DataMember[] {
+  #standbysToCheck(): DatabaseNode[] {
     const { state, options, ports } = this.ctx;
     const self = state.members.get(options.id);
     if (!self) return [];
@@ -64,7 +64,7 @@ export class Reachability {
     });
   }
 
-  async #check(member: DataMember): Promise<Link> {
+  async #check(member: DatabaseNode): Promise<Link> {
     const { clock, scope, machine, nowMs } = this.ctx;
     try {
       await withDeadline(clock, TIMEOUT_MS, scope.signal, (signal) => machine.ping(member, signal));

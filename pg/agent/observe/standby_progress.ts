@@ -5,7 +5,7 @@
  * @module
  */
 import type { Lsn } from "../../../base/mod.ts";
-import { copyOfName, type MemberId } from "../../cluster/mod.ts";
+import { type MemberId, parseApplicationName } from "../../cluster/mod.ts";
 import type { ServerObservation } from "../../instance/mod.ts";
 import type { PrimaryServer, StandbyView } from "../../policy/mod.ts";
 import type { Context } from "../core/context.ts";
@@ -43,7 +43,7 @@ export class StandbyProgress {
   /** The standbys that are connected for this epoch. One that still names an older epoch confirms nothing (R3). */
   #connectedStandbys({ replication }: ServerObservation): StandbyView[] {
     return replication.flatMap(({ name, state, flushLsn }) => {
-      const named = copyOfName(name);
+      const named = parseApplicationName(name);
       if (named?.epoch !== this.ctx.saved.epoch) return [];
       return { copy: named.copy, streaming: state === "streaming", flushLsn: flushLsn ?? 0 };
     });

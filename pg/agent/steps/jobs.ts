@@ -8,7 +8,15 @@
  */
 import { messageOf } from "../../../base/mod.ts";
 import { argumentFor, type MemberTask, newestEpoch } from "../../cluster/mod.ts";
-import type { AgentStep, CopyProgress, Job, ReinitRequest, RejoinView, ServerView, StepOf } from "../../policy/mod.ts";
+import type {
+  AgentStep,
+  Job,
+  ReinitRequest,
+  RejoinView,
+  ServerView,
+  StepOf,
+  TransferProgress,
+} from "../../policy/mod.ts";
 import type { Context } from "../core/context.ts";
 import type { DatabaseBootstrap } from "./bootstrap.ts";
 import type { Rebuild } from "./rebuild.ts";
@@ -74,7 +82,7 @@ export class Jobs {
   }
 
   /** The progress of a clone, or of WAL from the archive. */
-  observeProgress(server: ServerView): CopyProgress | null {
+  observeProgress(server: ServerView): TransferProgress | null {
     const hasRejoined = server.kind === "primary" || (server.kind === "standby" && server.streaming);
     if (hasRejoined) this.rejoin.apply({ kind: "rejoined" });
     const { activity } = this.rejoin.state;

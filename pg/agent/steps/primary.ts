@@ -14,7 +14,6 @@ import { backoffMs, describeQuorum, formatLsn, type Lsn, messageOf, pollUntil } 
 import {
   type ClusterState,
   continuesTimeline,
-  copyOfName,
   type Epoch,
   grantOf,
   hasCopy,
@@ -22,6 +21,7 @@ import {
   mustReconnect,
   nameOf,
   newestRule,
+  parseApplicationName,
   PLACEHOLDER_LIST,
   recordOf,
   synchronousStandbyNames,
@@ -174,9 +174,9 @@ export class Primary {
     const { state, pg } = this.#ctx;
     if (!isRuleChanging(state)) return;
     const { replication } = await pg.status.observe(SHORT_QUERY);
-    await pg.sessions.endWalSenders(
+    await pg.sessions.terminateWalSenders(
       replication.map(({ name }) => name).filter((name) => {
-        const named = copyOfName(name);
+        const named = parseApplicationName(name);
         return named !== null && mustReconnect(state, rule, named.copy);
       }),
     );
@@ -355,7 +355,7 @@ export class Primary {
     const { replication } = await this.#ctx.pg.status.observe(SHORT_QUERY);
     const holders = new Set<string>();
     for (const { name, flushLsn } of replication) {
-      const named = copyOfName(name);
+      const named = parseApplicationName(name);
       if (named?.epoch !== rule.epoch || (flushLsn ?? 0) < lsn) continue;
       if (hasCopy(rule.standbys, named.copy)) holders.add(name);
     }

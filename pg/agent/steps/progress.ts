@@ -3,7 +3,7 @@
  *
  * @module
  */
-import type { CopyProgress } from "../../policy/mod.ts";
+import type { TransferProgress } from "../../policy/mod.ts";
 
 /** The delay before the first estimate. An earlier estimate would mostly measure the start. */
 const ESTIMATE_AFTER_MS = 3000;
@@ -11,11 +11,11 @@ const ESTIMATE_AFTER_MS = 3000;
 /** A transfer's latest progress, and the first sample, from which its rate is measured. */
 export interface Progress {
   readonly first: { readonly leftBytes: number; readonly atMs: number };
-  readonly report: CopyProgress;
+  readonly report: TransferProgress;
 }
 
 /** The bytes transferred and expected at one moment. */
-export type ProgressSample = Omit<CopyProgress, "leftMs">;
+export type ProgressSample = Omit<TransferProgress, "leftMs">;
 
 /** Adds a sample. The total may grow, so the time left follows from how fast the remainder shrinks. */
 export function nextProgress(last: Progress | null, sample: ProgressSample, nowMs: number): Progress {

@@ -15,7 +15,7 @@ import {
   synchronousStandbyNames,
   type SyncRule,
 } from "../../cluster/mod.ts";
-import { admitsNoQuery, hasCode } from "../../instance/mod.ts";
+import { hasCode, isQueryBlocked } from "../../instance/mod.ts";
 import type { PrimaryServer, StandbyServer, UnloggedReport } from "../../policy/mod.ts";
 import type { ClusterParameters } from "../config/parameters.ts";
 import type { ServerFiles } from "../config/server_files.ts";
@@ -218,7 +218,7 @@ export class ServerControl {
   async #listUnlogged(): Promise<void> {
     const { pg, saved: { epoch }, waker } = this.#ctx;
     // Any error means "unknown": routers then assume that every unlogged relation had content (R36).
-    const files = await pg.data.listFilledUnlogged().catch(this.#ctx.debug);
+    const files = await pg.data.listNonEmptyUnlogged().catch(this.#ctx.debug);
     this.#unlogged = { epoch, filled: files && files.length <= MAX_UNLOGGED_FILES ? files : null };
     waker.wake();
   }
@@ -285,7 +285,7 @@ export class ServerControl {
         await pg.reload();
         return await pg.sessions.endSessions(limit);
       } catch (error) {
-        if (!admitsNoQuery(error)) throw error;
+        if (!isQueryBlocked(error)) throw error;
       }
     }
 

@@ -82,7 +82,7 @@ export class Streaming {
   async unblockReplay(): Promise<void> {
     const { pg, log, server, waker } = this.#ctx;
     if (server?.kind !== "standby") return;
-    const sessions = server.isReplayBlocked ? await pg.sessions.endReplayBlockers(SHORT_QUERY) : 0;
+    const sessions = server.isReplayBlocked ? await pg.sessions.terminateReplayBlockers(SHORT_QUERY) : 0;
     if (sessions > 0) {
       log("warning", "Terminated the sessions that blocked replay, because this standby is needed", { sessions });
     }

@@ -18,9 +18,9 @@ import {
   syncPath,
 } from "../../../base/mod.ts";
 import {
+  createPrivateDir,
   formatSettings,
   historyFileName,
-  makePrivate,
   ownedReason,
   parameterNameOf,
   renameDurably,
@@ -262,7 +262,7 @@ export async function exportBackup(
   destination: UnpackDestination,
 ): Promise<ExportedBackup> {
   await checkExportDirectories(manifest, destination.dataDir);
-  await makePrivate(destination.dataDir);
+  await createPrivateDir(destination.dataDir);
   try {
     return await writeExport(plan, manifest, destination);
   } catch (error) {

@@ -5,7 +5,7 @@
  * @module
  */
 import { dirname, join } from "node:path";
-import { forEachInParallel, readTextFileIfExists, removeIfThere, syncPath } from "../../../base/mod.ts";
+import { forEachInParallel, readTextFileIfExists, removeIfExists, syncPath } from "../../../base/mod.ts";
 import { CLOCK, writeDurably } from "../../instance/mod.ts";
 import type { RestorePlan } from "../archive/mod.ts";
 
@@ -74,7 +74,7 @@ export class UnpackJournal {
 
   /** Removes the journal durably. Call this before anything else modifies the unpacked files. */
   async remove(): Promise<void> {
-    await removeIfThere(join(this.#dataDir, JOURNAL_FILE));
+    await removeIfExists(join(this.#dataDir, JOURNAL_FILE));
     await syncPath(this.#dataDir);
   }
 }

@@ -12,7 +12,7 @@ import {
   pathExists,
   readMemoryLimit,
   readTextFileIfExists,
-  removeIfThere,
+  removeIfExists,
   type Result,
 } from "../../../base/mod.ts";
 import { type Instance, killProcessesIn, readControl, requireLsn, writeDurably } from "../../instance/mod.ts";
@@ -218,7 +218,7 @@ export async function restoreDatabase(
 ): Promise<RecoveredState> {
   if (await isReplaying(plan, destination.dataDir)) {
     // After a reboot, the PID of the previous server may belong to another process.
-    await removeIfThere(join(destination.dataDir, "postmaster.pid"));
+    await removeIfExists(join(destination.dataDir, "postmaster.pid"));
   } else {
     await prepareReplay(plan, manifest, destination, skippedFiles);
   }
@@ -244,7 +244,7 @@ export async function restoreDatabase(
     const isAtLimit = result.reason.includes("maximum number of prepared transactions");
     if (starts === MAX_STARTS || !(isAtEnd || isAtLimit)) {
       // The files may be the cause, so the next run starts over.
-      await removeIfThere(join(destination.dataDir, SIGNAL_FILE));
+      await removeIfExists(join(destination.dataDir, SIGNAL_FILE));
       throw new ReplayFailure(`PostgreSQL could not recover backup ${plan.backup.id}: ${result.reason}`);
     }
     if (isAtEnd) stop = { kind: "latest" };

@@ -11,7 +11,7 @@ import {
   pathExists,
   pause,
   readTextFileIfExists,
-  removeIfThere,
+  removeIfExists,
   sendSignal,
   withTimeout,
 } from "../../../base/mod.ts";
@@ -125,10 +125,10 @@ async function launch(
 ): Promise<Deno.ChildProcess> {
   const hbaFile = join(socketDir, `restore_${port}_hba.conf`);
   await Deno.writeTextFile(hbaFile, "local all all trust\n", { mode: 0o600 });
-  await removeIfThere(join(socketDir, `.s.PGSQL.${port}.lock`));
+  await removeIfExists(join(socketDir, `.s.PGSQL.${port}.lock`));
 
   const control = await readControl(dataDir);
-  const minimums = control.ok ? control.value.leastSettings : [];
+  const minimums = control.ok ? control.value.standbyLimits : [];
   const localesAndLibraries = [...parameters].filter(([name]) => /^lc_|_preload_libraries$/.test(name));
   const originsLimit = binaries.major < 18 ? "max_replication_slots" : "max_active_replication_origins";
   const overrides: Record<string, string | number> = { ...SETTINGS, [originsLimit]: MAX_ORIGINS };

@@ -7,10 +7,10 @@
 import { basename, isAbsolute, join } from "node:path";
 import { forEachInParallel, nullIfMissing, nullIfSystemError, numbersBetween, syncPath } from "../../../base/mod.ts";
 import {
+  createPrivateDir,
   listBackup,
   makeDirectories,
   makeLocation,
-  makePrivate,
   runCommand,
   type Tablespace,
   totalBytesOf,
@@ -45,7 +45,7 @@ async function placeTablespace(
 ): Promise<string> {
   if (purpose === "node" && isAbsolute(location)) return await makeLocation(location, dataDir);
   const inside = join("..", "pgraft_tablespaces", basename(path));
-  await makePrivate(join(dataDir, "pg_tblspc", inside));
+  await createPrivateDir(join(dataDir, "pg_tblspc", inside));
   return inside;
 }
 

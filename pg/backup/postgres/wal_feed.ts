@@ -18,7 +18,7 @@ import {
   present,
   Scope,
 } from "../../../base/mod.ts";
-import { locationsOf, segmentOf, segmentOfName, walSegmentName } from "../../instance/mod.ts";
+import { segmentOf, segmentOfName, tablespaceLocations, walSegmentName } from "../../instance/mod.ts";
 import {
   type ArchivedWal,
   createWalScanner,
@@ -142,7 +142,7 @@ export class WalFeed {
       return true;
     }
 
-    if ((await locationsOf(this.destination.dataDir)).includes(location)) return true;
+    if ((await tablespaceLocations(this.destination.dataDir)).includes(location)) return true;
     if ((await listNames(location)).length > 0) return false;
     // If this fails, PostgreSQL reports the missing directory when it reaches the record.
     await Deno.mkdir(location, { recursive: true, mode: 0o700 }).catch(nullIfSystemError);

@@ -7,7 +7,7 @@
 import { isAbsolute, join } from "node:path";
 import { forEachInParallel, type Lsn, nullIfMissing, readFully, writeAll } from "../../../base/mod.ts";
 import { parseControl } from "../host/control_file.ts";
-import { makePrivate } from "../host/disk.ts";
+import { createPrivateDir } from "../host/disk.ts";
 import type { DedicatedConnection } from "../server/connection.ts";
 import { requireLsn } from "../server/query_errors.ts";
 import { type BackupListing, CONTROL_FILE, type Tablespace } from "./listing.ts";
@@ -116,12 +116,12 @@ export async function makeDirectories(
   { directories, tablespaces }: Omit<BackupListing, "files">,
   createTablespace: (tablespace: Tablespace) => Promise<string>,
 ): Promise<void> {
-  await makePrivate(join(destination, "pg_tblspc"));
+  await createPrivateDir(join(destination, "pg_tblspc"));
   for (const tablespace of tablespaces) {
     const link = resolveWithin(destination, tablespace.path);
     await Deno.symlink(await createTablespace(tablespace), link);
   }
-  for (const path of directories) await makePrivate(resolveWithin(destination, path));
+  for (const path of directories) await createPrivateDir(resolveWithin(destination, path));
 }
 
 /** An entry of a map from paths to their pieces. Without any piece, the file is only created. */

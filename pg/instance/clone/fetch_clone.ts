@@ -12,11 +12,11 @@ import { commandFailed, type SubprocessResult } from "../host/commands.ts";
 import { readControl } from "../host/control_file.ts";
 import type { DataDir } from "../host/data_dir.ts";
 import { dataMajor } from "../host/data_state.ts";
-import { makePrivate } from "../host/disk.ts";
+import { createPrivateDir } from "../host/disk.ts";
 import { InstanceError } from "../host/errors.ts";
 import { findDamagedDatabase } from "../wal/database_copies.ts";
 import { backupLabelStartLsn } from "../wal/wal.ts";
-import { noRoomForClone, writeBackup } from "./receive_backup.ts";
+import { noSpaceForClone, writeBackup } from "./receive_backup.ts";
 
 /** A clone that runs for a week is considered stuck. */
 const CLONE_TIMEOUT_MS = 7 * 24 * 3_600_000;
@@ -47,7 +47,7 @@ export interface CloneOptions extends ReplicationLogin {
 /** Fills the staging directory with a verified backup. After a failure, the caller must remove that directory. */
 export async function fetchClone(data: DataDir, files: ConfigFiles, options: CloneOptions): Promise<void> {
   await data.clearStaging();
-  await makePrivate(data.staging);
+  await createPrivateDir(data.staging);
   await files.writePassFile(options, options.source);
 
   await copyFromSource(data, files, options);
@@ -69,7 +69,7 @@ async function copyFromSource(data: DataDir, files: ConfigFiles, options: CloneO
       throw commandFailed(`Cloning from ${from}`, result, "Nothing was replaced");
     }
     await destroyPath(staging, { kind: "scratch" });
-    await makePrivate(staging);
+    await createPrivateDir(staging);
   }
 
   if (!openBackup) {
@@ -117,7 +117,7 @@ async function runBaseBackup(
 
     // With several tablespaces, the total includes data for other disks.
     if (tablespaces === "1" && freeBytes !== null && totalBytes > freeBytes) {
-      diskTooSmall.abort(noRoomForClone(data, totalBytes, freeBytes));
+      diskTooSmall.abort(noSpaceForClone(data, totalBytes, freeBytes));
     }
   };
 

@@ -4,7 +4,7 @@
  * @module
  */
 import { isAbsolute, join } from "node:path";
-import { destroyPath, forEachInParallel, removeIfThere, syncPath } from "../../../base/mod.ts";
+import { destroyPath, forEachInParallel, removeIfExists, syncPath } from "../../../base/mod.ts";
 import type { DataDir } from "../host/data_dir.ts";
 import { asDiskFull, writeDurably } from "../host/disk.ts";
 import { InstanceError } from "../host/errors.ts";
@@ -88,7 +88,7 @@ export async function writeBackup(
     // Make everything durable before the label declares the backup complete.
     await forEachInParallel(written, MAX_SYNCING, (path) => syncPath(join(staging, path)));
     for (const location of locations) {
-      await removeIfThere(join(location, UNFINISHED));
+      await removeIfExists(join(location, UNFINISHED));
       await syncPath(location);
     }
     await writeDurably(join(staging, "backup_label"), label);
@@ -122,11 +122,11 @@ async function checkSource(
   // The total includes the tablespaces, which have disks of their own.
   if (tablespaces.length > 0) return;
   const freeBytes = await data.diskFreeBytes({ withWal: false });
-  if (freeBytes !== null && totalBytes > freeBytes) throw noRoomForClone(data, totalBytes, freeBytes);
+  if (freeBytes !== null && totalBytes > freeBytes) throw noSpaceForClone(data, totalBytes, freeBytes);
 }
 
 /** The error for a clone that does not fit on the disk. */
-export function noRoomForClone({ path }: DataDir, needBytes: number, freeBytes: number): InstanceError {
+export function noSpaceForClone({ path }: DataDir, needBytes: number, freeBytes: number): InstanceError {
   return new InstanceError(
     "disk_full",
     `The clone needs ${needBytes} bytes beside "${path}" and ${freeBytes} are free: free some space, or delete the old copy first with pgraft ctl nodes reinit NODE --discard`,

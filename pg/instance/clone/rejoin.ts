@@ -6,7 +6,7 @@
  * @module
  */
 import { join } from "node:path";
-import { invariant, readTextFileIfExists, removeIfThere, syncPath } from "../../../base/mod.ts";
+import { invariant, readTextFileIfExists, removeIfExists, syncPath } from "../../../base/mod.ts";
 import type { ConfigFiles } from "../config/files.ts";
 import { mergeAutoConf } from "../config/syntax.ts";
 import { faultLines } from "../host/commands.ts";
@@ -68,7 +68,7 @@ export class Rejoin {
       // The clone is complete and durable, so the old data may now make way for it.
       await options.beforeReplacing?.();
       await data.setAside({ kind: "cloned", source: `${options.source.host}:${options.source.port}` });
-      await removeIfThere(rewindMarker(data.path));
+      await removeIfExists(rewindMarker(data.path));
       await renameDurably(staging, data.path);
     } finally {
       await data.removeCopy(staging, { kind: "scratch" });
@@ -94,7 +94,7 @@ export class Rejoin {
     await files.writePassFile(options, options.source);
 
     // pg_rewind refuses a directory with a signal file if it must recover it first (T18).
-    await removeIfThere(data.file("standby.signal"));
+    await removeIfExists(data.file("standby.signal"));
     await syncPath(data.path);
     try {
       // pg_rewind would run crash recovery itself, but then no dry run is possible and any failure would force a clone.
@@ -154,7 +154,7 @@ export class Rejoin {
 
   async #removeRewindMarker(): Promise<void> {
     const { data } = this;
-    await removeIfThere(rewindMarker(data.path));
+    await removeIfExists(rewindMarker(data.path));
     await syncPath(data.file(".."));
   }
 }

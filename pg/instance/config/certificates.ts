@@ -7,7 +7,7 @@
 import { createPrivateKey, X509Certificate } from "node:crypto";
 import { dirname, join } from "node:path";
 import { whyUnreadable } from "../../../base/mod.ts";
-import { makePrivate, writeIfChanged } from "../host/disk.ts";
+import { createPrivateDir, writeIfChanged } from "../host/disk.ts";
 import { InstanceError } from "../host/errors.ts";
 import type { InstanceOptions, TlsFiles } from "../host/options.ts";
 
@@ -32,7 +32,7 @@ export function tlsSettings(options: Pick<InstanceOptions, "runDir">): Record<st
 /** Writes the copies, and returns whether any changed. */
 export async function writeTlsCopies(runDir: string, texts: TlsFiles): Promise<boolean> {
   const paths = tlsPaths({ runDir });
-  await makePrivate(dirname(paths.key));
+  await createPrivateDir(dirname(paths.key));
   const wroteCert = await writeIfChanged(paths.cert, texts.cert);
   const wroteKey = await writeIfChanged(paths.key, texts.key);
   const wroteCa = await writeIfChanged(paths.ca, texts.ca);

@@ -7,7 +7,7 @@
 import { currentUserAndGroup, pathExists, readTextFileIfExists } from "../../../base/mod.ts";
 import { type NamedHbaRule, SLOT_SYNC_MAJOR } from "../../cluster/mod.ts";
 import type { DataDir } from "../host/data_dir.ts";
-import { makePrivate, writeDurably } from "../host/disk.ts";
+import { createPrivateDir, writeDurably } from "../host/disk.ts";
 import { tlsPaths } from "./certificates.ts";
 import { showSetting } from "./checks.ts";
 import { formatMaps, isMap, LOGIN_CHECK_ROLE, SUPERUSER_MAP } from "./hba.ts";
@@ -67,7 +67,7 @@ async function copyCertificates(data: DataDir): Promise<Record<string, string>> 
     await writeDurably(data.file(path), await Deno.readFile(source));
     return path;
   };
-  await makePrivate(data.file(TLS_DIRECTORY));
+  await createPrivateDir(data.file(TLS_DIRECTORY));
   return {
     ssl: "on",
     ssl_cert_file: await copy(from.cert, "server.crt"),

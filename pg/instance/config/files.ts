@@ -275,7 +275,7 @@ export class ConfigFiles {
     const control = await this.data.control(directory);
     return {
       parameters: this.#parameters,
-      least: control?.leastSettings ?? new Map(),
+      least: control?.standbyLimits ?? new Map(),
       major: this.#options.binaries.major,
     };
   }

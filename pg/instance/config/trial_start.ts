@@ -9,7 +9,7 @@ import { join } from "node:path";
 import { destroyPath, pathExists } from "../../../base/mod.ts";
 import type { Binaries } from "../host/binaries.ts";
 import { commandFailed, runCommand, settingFlags, type SubprocessResult } from "../host/commands.ts";
-import { makePrivate } from "../host/disk.ts";
+import { createPrivateDir } from "../host/disk.ts";
 
 /** The timeout of the trial, and of the initdb that it may need. */
 const TRIAL_TIMEOUT_MS = 30_000;
@@ -47,7 +47,7 @@ export function runTrial(
 ): Promise<SubprocessResult> {
   return inScratchDir(runDir, async (directory) => {
     const template = model ?? await createTemplate(binaries, join(directory, "model"));
-    for (const name of DIRECTORIES) await makePrivate(join(directory, name));
+    for (const name of DIRECTORIES) await createPrivateDir(join(directory, name));
     for (const name of ["PG_VERSION", "global/pg_control"]) {
       await Deno.copyFile(join(template, name), join(directory, name));
     }
@@ -69,7 +69,7 @@ export function hasLoadedFiles({ stderr }: SubprocessResult): boolean {
 export async function inScratchDir<T>(runDir: string, use: (directory: string) => Promise<T>): Promise<T> {
   const directory = join(runDir, `check-${crypto.randomUUID()}`);
   try {
-    await makePrivate(directory);
+    await createPrivateDir(directory);
     return await use(directory);
   } finally {
     await destroyPath(directory, { kind: "scratch" });

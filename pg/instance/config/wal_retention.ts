@@ -36,7 +36,7 @@ export class SlotRetention {
 
   /** Measures the disk, and returns whether the limit has changed. */
   async update(neededBytes: number): Promise<boolean> {
-    const availableBytes = await nullIfMissing(measureRoom(this.data));
+    const availableBytes = await nullIfMissing(measureWalSpace(this.data));
     if (availableBytes === null) return false;
 
     const bytes = retentionBytes(availableBytes, neededBytes);
@@ -60,7 +60,7 @@ export function retentionBytes(availableBytes: number, neededBytes: number): num
 }
 
 /** The disk space available for WAL: the free space plus the existing segments. Null if pg_control is invalid. */
-export async function measureRoom(data: DataDir): Promise<number | null> {
+export async function measureWalSpace(data: DataDir): Promise<number | null> {
   const control = await data.control();
   if (!control) return null;
   const files = await listWalFiles(data.path, SEGMENT_FILE_NAME);

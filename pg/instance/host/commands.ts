@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { inOwnSession, killGroup, messageOf, nullIfClosed } from "../../../base/mod.ts";
+import { inNewSession, killGroup, messageOf, nullIfClosed } from "../../../base/mod.ts";
 import { InstanceError, type InstanceErrorCode } from "./errors.ts";
 import { CLOCK, type Timeout } from "./polling.ts";
 
@@ -105,7 +105,7 @@ export function spawnCommand(
   options: Pick<CommandOptions, "directory" | "env">,
 ): Deno.ChildProcess {
   try {
-    const line = inOwnSession(path, args);
+    const line = inNewSession(path, args);
     return new Deno.Command(line.program, {
       args: [...line.args],
       cwd: options.directory ?? "/",

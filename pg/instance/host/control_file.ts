@@ -32,7 +32,7 @@ const STANDBY_LIMIT_OFFSETS: readonly (readonly [string, number])[] = [
 ];
 
 /** The names of the limits that a standby must at least match. */
-export const LEAST_SETTING_NAMES: readonly string[] = STANDBY_LIMIT_OFFSETS.map(([name]) => name);
+export const STANDBY_LIMIT_NAMES: readonly string[] = STANDBY_LIMIT_OFFSETS.map(([name]) => name);
 
 /** The end of the longest layout. PostgreSQL pads the file to 8 kB. */
 const MIN_BYTES = 312;
@@ -65,7 +65,7 @@ export interface ControlData {
   /** Whether hint bits are logged, as pg_rewind needs where there are no checksums. */
   readonly walLogHints: boolean;
   /** The primary's values of the limits that a standby must at least match (T30). */
-  readonly leastSettings: ReadonlyMap<string, number>;
+  readonly standbyLimits: ReadonlyMap<string, number>;
 }
 
 /** The last WAL record of a primary that was shut down cleanly. */
@@ -127,7 +127,7 @@ export function parseControl(bytes: Uint8Array): Result<ControlData> {
     segmentBytes: view.getUint32(segmentBytesAt, true),
     walLogHints: view.getUint8(SHIFTED_OFFSETS.walLogHints + shift) !== 0,
     hasChecksums: view.getUint32(checksumsAt, true) === 1,
-    leastSettings: new Map(STANDBY_LIMIT_OFFSETS.map(([name, offset]) => [name, view.getInt32(offset + shift, true)])),
+    standbyLimits: new Map(STANDBY_LIMIT_OFFSETS.map(([name, offset]) => [name, view.getInt32(offset + shift, true)])),
   };
   return { ok: true, value };
 }

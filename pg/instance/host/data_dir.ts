@@ -9,7 +9,7 @@
  */
 import { basename, dirname, join } from "node:path";
 import {
-  canChange,
+  canWriteDirectory,
   currentUserAndGroup,
   destroy,
   type Expendable,
@@ -18,12 +18,12 @@ import {
   nullIfSystemError,
   pathExists,
   readTextFileIfExists,
-  removeIfThere,
+  removeIfExists,
 } from "../../../base/mod.ts";
 import { type CommandOptions, passEnvironment, runCommand, type SubprocessResult } from "./commands.ts";
 import { type ControlData, readControl } from "./control_file.ts";
 import { type DataState, inspectDataDir, rewindMarker } from "./data_state.ts";
-import { freeBytesAt, makePrivate, renameDurably, writeDurably } from "./disk.ts";
+import { createPrivateDir, freeBytesAt, renameDurably, writeDurably } from "./disk.ts";
 import { writeToEachDisk } from "./disk_probe.ts";
 import { InstanceError } from "./errors.ts";
 import type { InstanceOptions } from "./options.ts";
@@ -31,8 +31,8 @@ import { settleWithin } from "./polling.ts";
 import { killProcessesIn, postgresPidsIn } from "./processes.ts";
 import { clientEnvironment } from "./session_settings.ts";
 import { chooseSocketDir, PUBLIC_SOCKET_DIR } from "./sockets.ts";
-import { locationsOf, removeWithTablespaces, versionDirectory } from "./tablespaces.ts";
-import { listFilledUnlogged } from "./unlogged.ts";
+import { removeWithTablespaces, tablespaceLocations, versionDirectory } from "./tablespaces.ts";
+import { listNonEmptyUnlogged } from "./unlogged.ts";
 import { linkTarget, WalDisk } from "./wal_disk.ts";
 
 /** statfs blocks on a hung disk. */
@@ -67,7 +67,7 @@ export class DataDir {
     /** The directory of the server's own socket, which only its OS user can enter. */
     readonly socketDir: string,
   ) {
-    this.socketDirs = options.hasPublicSocket && canChange(PUBLIC_SOCKET_DIR)
+    this.socketDirs = options.hasPublicSocket && canWriteDirectory(PUBLIC_SOCKET_DIR)
       ? [socketDir, PUBLIC_SOCKET_DIR]
       : [socketDir];
     this.staging = `${path}.pgraft-new`;
@@ -84,10 +84,10 @@ export class DataDir {
     }
     passEnvironment(options.passEnvironment ?? []);
     const path = await findDataDir(options.dataDir);
-    await makePrivate(options.runDir);
+    await createPrivateDir(options.runDir);
     const runDir = await Deno.realPath(options.runDir);
     const data = new DataDir(options, path, runDir, await chooseSocketDir(runDir));
-    await data.walDisk.undoBrokenMove();
+    await data.walDisk.undoInterruptedMove();
     return data;
   }
 
@@ -181,8 +181,8 @@ export class DataDir {
     return this.#probing;
   }
 
-  listFilledUnlogged(): Promise<string[]> {
-    return listFilledUnlogged(this.path, this.options.binaries.major);
+  listNonEmptyUnlogged(): Promise<string[]> {
+    return listNonEmptyUnlogged(this.path, this.options.binaries.major);
   }
 
   /** Throws if any process runs in the data directory. */
@@ -233,7 +233,7 @@ export class DataDir {
   async removeCopy(directory: string, reason: Expendable): Promise<void> {
     if (!await pathExists(directory)) return;
     await this.walDisk.remove(directory, reason);
-    const kept = directory === this.path ? [] : await locationsOf(this.path);
+    const kept = directory === this.path ? [] : await tablespaceLocations(this.path);
     await removeWithTablespaces(directory, reason, kept, (message) => this.options.log("warning", message));
   }
 
@@ -264,7 +264,7 @@ export class DataDir {
   async dropOld(reason: Expendable): Promise<void> {
     if (reason.kind === "clone_streams") await this.clearStaging();
     await this.vacate(reason, `${this.path}.pgraft-old`);
-    await this.walDisk.reportStrays();
+    await this.walDisk.reportOrphans();
   }
 
   /** Deletes the data directory, and what clones and rewinds have left beside it. */
@@ -276,7 +276,7 @@ export class DataDir {
       await this.removeCopy(`${this.path}.pgraft-${suffix}`, reason);
     }
     await this.removeCopy(this.path, reason);
-    await removeIfThere(rewindMarker(this.path));
+    await removeIfExists(rewindMarker(this.path));
   }
 
   /** Renames the data directory together with its rewind marker, and returns its new path. */
@@ -312,7 +312,7 @@ async function findDataDir(path: string): Promise<string> {
 /** Why a data directory could not be replaced by a rename; null if it could. */
 export function dataDirParentProblem(dataDir: string): string | null {
   const parent = dirname(dataDir);
-  if (canChange(parent)) return null;
+  if (canWriteDirectory(parent)) return null;
   const { user } = currentUserAndGroup();
   return `"${dataDir}" is replaced as a whole when it is cloned, and ${user} can't make directories in "${parent}": ` +
     `chown ${user} "${parent}", or choose a directory in one that is ${user}'s`;

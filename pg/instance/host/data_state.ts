@@ -35,7 +35,7 @@ type UnusableCause =
   | "wal_disk_missing";
 
 /** A data directory that PostgreSQL can start from. */
-export interface PresentData extends Omit<ControlData, "leastSettings" | "backupStartLsn"> {
+export interface PresentData extends Omit<ControlData, "standbyLimits" | "backupStartLsn"> {
   readonly kind: "present";
   /** The major version that wrote it. */
   readonly major: number;

@@ -6,11 +6,11 @@
  */
 import { statfs } from "node:fs/promises";
 import { dirname } from "node:path";
-import { pathExists, readTextFileIfExists, removeIfThere, syncPath, writePrivateFile } from "../../../base/mod.ts";
+import { pathExists, readTextFileIfExists, removeIfExists, syncPath, writePrivateFile } from "../../../base/mod.ts";
 import { InstanceError, nativeCodeOf } from "./errors.ts";
 
 /** Creates a directory if needed and sets mode 0700. */
-export async function makePrivate(path: string): Promise<void> {
+export async function createPrivateDir(path: string): Promise<void> {
   await Deno.mkdir(path, { recursive: true, mode: 0o700 });
   await Deno.chmod(path, 0o700);
 }
@@ -32,7 +32,7 @@ export async function replaceIfChanged(path: string, content: string): Promise<b
   if (await readTextFileIfExists(path) === content) return false;
   const draft = `${path}.pgraft-new`;
   try {
-    await removeIfThere(draft);
+    await removeIfExists(draft);
     await Deno.writeTextFile(draft, content, { mode: 0o600, createNew: true });
     await Deno.rename(draft, path);
   } catch (error) {

@@ -72,7 +72,7 @@ export function isSystemError(error: unknown): boolean {
 }
 
 /** Whether a running server could not be queried, because a catalog is locked or the login was refused (R37). */
-export function admitsNoQuery(error: unknown): boolean {
+export function isQueryBlocked(error: unknown): boolean {
   return hasCode(error, "locked") || hasCode(error, "query_failed") || hasCode(error, "no_connection");
 }
 

@@ -61,7 +61,10 @@ export function listTitles(dataDir: string): TitledProcess[] {
 }
 
 /** Selects the auxiliary processes of one kind. */
-export function helpersAmong(processes: readonly TitledProcess[], kind: "startup" | "walreceiver"): TitledProcess[] {
+export function auxiliaryProcesses(
+  processes: readonly TitledProcess[],
+  kind: "startup" | "walreceiver",
+): TitledProcess[] {
   const pattern = new RegExp(`^postgres: (?:.*: )?${kind}(?: |$)`);
   return processes.filter(({ title }) => pattern.test(title) && !CLIENT_ADDRESS.test(title));
 }

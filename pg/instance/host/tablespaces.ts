@@ -18,7 +18,7 @@ import {
   readTextFileIfExists,
 } from "../../../base/mod.ts";
 import { readCatalogVersion } from "./control_file.ts";
-import { makePrivate } from "./disk.ts";
+import { createPrivateDir } from "./disk.ts";
 import { InstanceError } from "./errors.ts";
 
 /** The name of a subdirectory that pgraft has created in a tablespace location. */
@@ -27,7 +27,7 @@ const MANAGED_NAME = /^pgraft-[0-9a-f]{8}$/;
 export const UNFINISHED = "pgraft_unfinished_copy";
 
 /** Lists the targets of a data directory's tablespace symlinks. */
-export async function locationsOf(dataDir: string): Promise<string[]> {
+export async function tablespaceLocations(dataDir: string): Promise<string[]> {
   const links = join(dataDir, "pg_tblspc");
   const locations: string[] = [];
   for (const name of await listNames(links)) {
@@ -57,14 +57,14 @@ export async function makeLocation(location: string, staging: string): Promise<s
   if ((await listNames(root)).length === 0) return root;
 
   const subdirectory = join(root, `pgraft-${randomId()}`);
-  await makePrivate(subdirectory);
+  await createPrivateDir(subdirectory);
   return subdirectory;
 }
 
 /** Creates a private directory, or accepts one that this user owns. The path comes from another node. */
 async function claimDirectory(path: string): Promise<void> {
   try {
-    if (!await pathExists(path) || (await Deno.stat(path)).uid === Deno.uid()) return await makePrivate(path);
+    if (!await pathExists(path) || (await Deno.stat(path)).uid === Deno.uid()) return await createPrivateDir(path);
   } catch (error) {
     if (!(error instanceof Deno.errors.PermissionDenied)) throw error;
   }
@@ -92,7 +92,7 @@ export async function removeWithTablespaces(
   kept: readonly string[],
   warn: (message: string) => void,
 ): Promise<void> {
-  for (const location of await locationsOf(dataDir)) {
+  for (const location of await tablespaceLocations(dataDir)) {
     if (kept.includes(location) || !await pathExists(location)) continue;
     if (MANAGED_NAME.test(basename(location))) {
       // Best effort: leftover files only take disk space.

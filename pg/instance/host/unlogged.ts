@@ -21,7 +21,7 @@ const MAX_PAGE_BYTES = 32 * 1024;
  * The unlogged tables and sequences of a stopped server that a start in recovery would reset, as
  * `DATABASE_OID/FILENODE`.
  */
-export async function listFilledUnlogged(dataDir: string, major: number): Promise<string[]> {
+export async function listNonEmptyUnlogged(dataDir: string, major: number): Promise<string[]> {
   // A tablespace's directory may also hold other copies, or a lost+found that only root can read.
   const version = await versionDirectory(dataDir, major);
   const tablespaces = (await listNames(join(dataDir, "pg_tblspc"))).map((oid) =>

@@ -9,7 +9,7 @@
  */
 import { basename, dirname, join, resolve } from "node:path";
 import {
-  canChange,
+  canWriteDirectory,
   currentUserAndGroup,
   destroyPath,
   type Expendable,
@@ -19,7 +19,7 @@ import {
   randomId,
   syncPath,
 } from "../../../base/mod.ts";
-import { makePrivate, parseMountPoints, renameDurably } from "./disk.ts";
+import { createPrivateDir, parseMountPoints, renameDurably } from "./disk.ts";
 import { InstanceError } from "./errors.ts";
 
 /** The name of a directory that pgraft has created in `wal_dir`. No other is ever removed. */
@@ -51,7 +51,7 @@ export class WalDisk {
     // If this fails, the check below reports it with a hint.
     await Deno.mkdir(root, { recursive: true }).catch(nullIfSystemError);
     const { user } = currentUserAndGroup();
-    return canChange(root) ? null : `${user} can't write to wal_dir "${root}": make it, and chown ${user} it`;
+    return canWriteDirectory(root) ? null : `${user} can't write to wal_dir "${root}": make it, and chown ${user} it`;
   }
 
   async requireUsable(): Promise<void> {
@@ -85,7 +85,7 @@ export class WalDisk {
     try {
       if (target !== null) await Deno.symlink(target, next);
       await syncPath(directory);
-      await makePrivate(target ?? next);
+      await createPrivateDir(target ?? next);
       await syncPath(dirname(target ?? next));
       if (await pathExists(current)) {
         this.log("info", `Moving the WAL to ${target ?? current}`);
@@ -101,13 +101,13 @@ export class WalDisk {
 
   /** Removes the leftovers of a completed or interrupted move. The renames are synced before the old WAL is deleted. */
   async #cleanUpMove(directory: string): Promise<void> {
-    await this.undoBrokenMove(directory);
+    await this.undoInterruptedMove(directory);
     if (await pathExists(join(directory, FORMER))) await syncPath(directory);
     await this.#drop(directory, [NEXT, FORMER], { kind: "superseded" });
   }
 
   /** Restores `pg_wal` after a crash between the two renames of a move. */
-  async undoBrokenMove(directory = this.dataDir): Promise<void> {
+  async undoInterruptedMove(directory = this.dataDir): Promise<void> {
     // An unreadable data directory is reported when it is inspected.
     const names = await listNames(directory).catch(nullIfSystemError) ?? [];
     if (names.includes(FORMER) && !names.includes(CURRENT)) {
@@ -134,7 +134,7 @@ export class WalDisk {
   }
 
   /** Warns of WAL directories that nothing here links to. They are not deleted, because they may be another node's. */
-  async reportStrays(): Promise<void> {
+  async reportOrphans(): Promise<void> {
     if (this.#root === null) return;
     const orphans = new Set((await listNames(this.#root)).filter((name) => MANAGED_NAME.test(name)));
     const parent = dirname(this.dataDir);
@@ -170,7 +170,7 @@ async function copyDurably(from: string, to: string): Promise<void> {
     const source = join(from, name);
     const destination = join(to, name);
     if ((await Deno.stat(source)).isDirectory) {
-      await makePrivate(destination);
+      await createPrivateDir(destination);
       await copyDurably(source, destination);
     } else {
       await Deno.copyFile(source, destination);

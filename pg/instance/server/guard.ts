@@ -6,7 +6,7 @@
  * @module
  */
 import { join } from "node:path";
-import { inOwnSession } from "../../../base/mod.ts";
+import { inNewSession } from "../../../base/mod.ts";
 import { childEnvironment, feed } from "../host/commands.ts";
 import type { DataDir } from "../host/data_dir.ts";
 import { writeDurably } from "../host/disk.ts";
@@ -85,7 +85,7 @@ export interface Guard {
 /** Starts a guard that outlives this process (R8). Its token in the file takes over from any earlier guard. */
 export async function spawnGuard(data: DataDir, { postmaster, graceMs }: GuardOptions): Promise<Guard> {
   const takeoverFile = join(data.runDir, GUARD_TAKEOVER_FILE);
-  const { program, args } = inOwnSession("/bin/sh", [
+  const { program, args } = inNewSession("/bin/sh", [
     "-c",
     GUARD_SCRIPT,
     "pgraft-guard",

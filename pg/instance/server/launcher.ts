@@ -5,7 +5,7 @@
  * @module
  */
 import { basename, join } from "node:path";
-import { formatHostPort, messageOf, readProcessStat, readTextFileIfExists, removeIfThere } from "../../../base/mod.ts";
+import { formatHostPort, messageOf, readProcessStat, readTextFileIfExists, removeIfExists } from "../../../base/mod.ts";
 import type { ConfigFiles } from "../config/files.ts";
 import { runCommand, settingFlags } from "../host/commands.ts";
 import type { DataDir } from "../host/data_dir.ts";
@@ -55,7 +55,7 @@ export class Launcher {
 
     // The files of an interrupted promotion must not affect this start.
     await this.wal.removeFillerHistory();
-    for (const name of ["promote", "recovery.signal"]) await removeIfThere(data.file(name));
+    for (const name of ["promote", "recovery.signal"]) await removeIfExists(data.file(name));
 
     await this.connections.drop();
     await this.serverLog.open();

@@ -19,7 +19,7 @@ import {
   revokeImpersonators,
   withoutLoginTriggers,
 } from "./member_roles.ts";
-import { didNotEnd } from "./sessions.ts";
+import { terminationTimeout } from "./sessions.ts";
 
 const LOCK_POLL_MS = 100;
 /** The address at which this machine reaches a server that listens on all addresses. */
@@ -168,7 +168,7 @@ export class MemberLogins {
       }
       return stale.length === 0;
     });
-    if (!haveExited) throw didNotEnd("Sessions of members that left", timeoutMs);
+    if (!haveExited) throw terminationTimeout("Sessions of members that left", timeoutMs);
   }
 
   /**

@@ -10,7 +10,7 @@ import {
   readCpuWaitMs,
   readProcessStat,
   readTextFileIfExists,
-  removeIfThere,
+  removeIfExists,
   sendSignal,
 } from "../../../base/mod.ts";
 import { encodeSslRequest } from "../../protocol/mod.ts";
@@ -117,7 +117,7 @@ export class Processes {
    * Escalates a smart shutdown (SIGTERM) to a fast one. A smart shutdown rejects new connections and would wait forever
    * for the agent's and routers' sessions. Other shutdown modes ignore the signal.
    */
-  async hurryShutdown(): Promise<void> {
+  async escalateShutdown(): Promise<void> {
     const postmaster = await this.postmaster();
     if (postmaster && await this.status(postmaster.pid) === "stopping") sendSignal(postmaster.pid, "SIGINT");
   }
@@ -154,7 +154,7 @@ export class Processes {
    * Their acknowledged commits are already in the local WAL and on the required standbys. Do not call it during a
    * start.
    */
-  async endOrphans(): Promise<void> {
+  async killOrphans(): Promise<void> {
     if (!await this.postmaster()) this.#tracker.kill();
   }
 
@@ -177,14 +177,14 @@ export class Processes {
   async removeStaleFiles(): Promise<void> {
     const { path, socketDir, socketDirs, options } = this.data;
     if (await this.postmaster()) return;
-    await removeIfThere(this.#pidFile);
+    await removeIfExists(this.#pidFile);
     for (const directory of socketDirs) {
       const socket = socketIn(directory, options.listen.port);
       const lock = await readTextFileIfExists(`${socket}.lock`);
       // The second line names the data directory: another server's socket is not ours to remove.
       if (directory !== socketDir && lock?.split("\n")[1] !== path) continue;
-      await removeIfThere(socket);
-      await removeIfThere(`${socket}.lock`);
+      await removeIfExists(socket);
+      await removeIfExists(`${socket}.lock`);
     }
   }
 

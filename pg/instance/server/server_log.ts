@@ -5,7 +5,7 @@
  * @module
  */
 import { join } from "node:path";
-import { messageOf, Mutex, nullIfMissing, pathExists, removeIfThere, writeAll } from "../../../base/mod.ts";
+import { messageOf, Mutex, nullIfMissing, pathExists, removeIfExists, writeAll } from "../../../base/mod.ts";
 import { lastLines } from "../host/commands.ts";
 import type { DataDir } from "../host/data_dir.ts";
 import type { InstanceOptions } from "../host/options.ts";
@@ -77,16 +77,16 @@ export class ServerLog {
 async function archiveLog(path: string, files: number): Promise<void> {
   const draft = `${path}.pgraft-new`;
   // Remove the oldest first, to free disk space for the copy.
-  await removeIfThere(`${path}.${files - 1}`);
+  await removeIfExists(`${path}.${files - 1}`);
   try {
-    await removeIfThere(draft);
+    await removeIfExists(draft);
     await copyGrowing(path, draft);
     for (let number = files - 2; number >= 1; number--) {
       await nullIfMissing(Deno.rename(`${path}.${number}`, `${path}.${number + 1}`));
     }
     await Deno.rename(draft, `${path}.1`);
   } finally {
-    await removeIfThere(draft);
+    await removeIfExists(draft);
   }
 }
 

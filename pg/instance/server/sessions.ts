@@ -10,7 +10,7 @@ import { formatLsn, type Lsn, nullIf, pidsIn, readProcessStat, sendSignal } from
 import type { DataDir } from "../host/data_dir.ts";
 import { InstanceError } from "../host/errors.ts";
 import { holdsWithin, type Timeout } from "../host/polling.ts";
-import { CLIENT_ADDRESS, clientsOf, helpersAmong, listTitles, titleOf } from "../host/processes.ts";
+import { auxiliaryProcesses, CLIENT_ADDRESS, clientsOf, listTitles, titleOf } from "../host/processes.ts";
 import type { Connections } from "./connection.ts";
 import { hasReacted, type Processes } from "./postmaster.ts";
 import type { ServerLog } from "./server_log.ts";
@@ -146,7 +146,7 @@ export class Sessions {
   }
 
   /** Terminates the sessions that a standby's replay waits for (R40). Returns how many there were. */
-  async endReplayBlockers({ timeoutMs }: Timeout): Promise<number> {
+  async terminateReplayBlockers({ timeoutMs }: Timeout): Promise<number> {
     const postmaster = await this.processes.requirePid();
     const queried = await this.connections.run<{ pid: number }>("work", REPLAY_BLOCKERS, [], timeoutMs).catch(
       nullIf(InstanceError),
@@ -156,7 +156,7 @@ export class Sessions {
     const blockers = queried ?? clientsOf(this.#dataDir, postmaster).filter(({ title }) => !INACTIVE_TITLE.test(title));
     for (const { pid } of blockers) this.processes.signal(pid, "SIGTERM");
     // Wake the startup process, which sleeps for up to a second between two checks of its blockers.
-    for (const { pid } of helpersAmong(listTitles(this.#dataDir), "startup")) sendSignal(pid, "SIGHUP");
+    for (const { pid } of auxiliaryProcesses(listTitles(this.#dataDir), "startup")) sendSignal(pid, "SIGHUP");
     return blockers.length;
   }
 
@@ -164,7 +164,7 @@ export class Sessions {
    * Terminates the walsenders of these application names, so that their standbys reconnect under the current sync rule
    * (R18).
    */
-  async endWalSenders(names: readonly string[]): Promise<void> {
+  async terminateWalSenders(names: readonly string[]): Promise<void> {
     // Never put pg_terminate_backend() in a WHERE: the planner may evaluate it first, for every row.
     const rows = await this.#run<{ pid: number; name: string }>(
       "select pid, application_name as name from pg_catalog.pg_stat_replication",
@@ -172,7 +172,7 @@ export class Sessions {
     const senders = rows.filter(({ name }) => names.includes(name));
     for (const { pid } of senders) sendSignal(pid, "SIGTERM");
     if (await holdsWithin(TIMEOUT_MS, () => !senders.some(({ pid }) => this.processes.has(pid)))) return;
-    throw didNotEnd(`Walsenders of ${names.join(", ")}`, TIMEOUT_MS);
+    throw terminationTimeout(`Walsenders of ${names.join(", ")}`, TIMEOUT_MS);
   }
 
   /**
@@ -183,12 +183,12 @@ export class Sessions {
   async stopReceiving({ timeoutMs }: Timeout): Promise<void> {
     await this.#signalReload(timeoutMs);
     const hasExited = await holdsWithin(timeoutMs, () => !this.terminateReceiver(), POLL_MS);
-    if (!hasExited) throw didNotEnd("The walreceiver", timeoutMs);
+    if (!hasExited) throw terminationTimeout("The walreceiver", timeoutMs);
   }
 
   /** Sends SIGTERM to the walreceiver, and returns whether one was running. With an upstream, PostgreSQL starts another. */
   terminateReceiver(): boolean {
-    const receivers = helpersAmong(listTitles(this.#dataDir), "walreceiver");
+    const receivers = auxiliaryProcesses(listTitles(this.#dataDir), "walreceiver");
     for (const { pid } of receivers) sendSignal(pid, "SIGTERM");
     return receivers.length > 0;
   }
@@ -267,7 +267,7 @@ function isUnlistedHelper(title: string): boolean {
 }
 
 /** The error for processes that have outlived their SIGTERM. */
-export function didNotEnd(what: string, timeoutMs: number): InstanceError {
+export function terminationTimeout(what: string, timeoutMs: number): InstanceError {
   return new InstanceError(
     "timeout",
     `${what} did not end within ${timeoutMs} ms: the disk or the machine may be stuck`,

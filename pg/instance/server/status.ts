@@ -7,11 +7,11 @@ import { type Lsn, nullIfSystemError, parseLsn, pathExists } from "../../../base
 import type { ConfigFiles } from "../config/files.ts";
 import { withoutPasswords } from "../config/hba.ts";
 import { OWNED_NAMES } from "../config/settings.ts";
-import { type ControlData, LEAST_SETTING_NAMES } from "../host/control_file.ts";
+import { type ControlData, STANDBY_LIMIT_NAMES } from "../host/control_file.ts";
 import type { DataDir } from "../host/data_dir.ts";
 import { InstanceError, isSystemError } from "../host/errors.ts";
 import { CLOCK, settleWithin, type Timeout } from "../host/polling.ts";
-import { helpersAmong, listTitles } from "../host/processes.ts";
+import { auxiliaryProcesses, listTitles } from "../host/processes.ts";
 import { segmentOfName } from "../wal/file_names.ts";
 import type { Connections } from "./connection.ts";
 import { observeSql, parseObservation, type ServerObservation } from "./observation.ts";
@@ -120,8 +120,8 @@ export class Status {
     const { controlState, segmentBytes, timeline, backupStartLsn } = control;
     // A primary may have thousands of processes, and none of these.
     const processes = controlState === "in production" ? [] : listTitles(this.data.path);
-    const [receiver] = helpersAmong(processes, "walreceiver");
-    const [startup] = helpersAmong(processes, "startup");
+    const [receiver] = auxiliaryProcesses(processes, "walreceiver");
+    const [startup] = auxiliaryProcesses(processes, "startup");
 
     // The titles end in "recovering SEGMENT", optionally followed by "waiting", and in "streaming LSN".
     const startupTitle = startup?.title ?? "";
@@ -216,9 +216,9 @@ export class Status {
     const rows = await this.#query<{ name: string; current: number; standby: boolean }>(
       limit,
       CURRENT_LIMITS,
-      LEAST_SETTING_NAMES.join(","),
+      STANDBY_LIMIT_NAMES.join(","),
     );
-    const required = (await this.data.control())?.leastSettings;
+    const required = (await this.data.control())?.standbyLimits;
     const needRestart = new Set(pending.map(({ name }) => name));
     if (!await this.data.walDisk.isPlaced()) needRestart.add("wal_dir");
     const needPrimary: string[] = [];
@@ -248,9 +248,9 @@ export class Status {
     const rows = await this.#query<{ name: string; value: string }>(
       limit,
       `select name, pg_catalog.current_setting(name) as value from pg_catalog.unnest(pg_catalog.string_to_array($1, ',')) as name`,
-      LEAST_SETTING_NAMES.join(","),
+      STANDBY_LIMIT_NAMES.join(","),
     );
-    const tooLow = rows.filter(({ name, value }) => Number(value) < (control.leastSettings.get(name) ?? 0));
+    const tooLow = rows.filter(({ name, value }) => Number(value) < (control.standbyLimits.get(name) ?? 0));
     return tooLow.map(({ name }) => name);
   }
 }

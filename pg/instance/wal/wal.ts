@@ -14,7 +14,7 @@ import {
   numbersBetween,
   parseLsn,
   readTextFileIfExists,
-  removeIfThere,
+  removeIfExists,
   syncPath,
 } from "../../../base/mod.ts";
 import type { ControlData } from "../host/control_file.ts";
@@ -182,7 +182,7 @@ export class Wal {
     if (fork && await recordAt(path, control.segmentBytes, fork.switchLsn)) return false;
     // The history file sorts first, so a crash in between leaves no timeline without its segment.
     for (const name of names) await destroyPath(`${this.#directory}/${name}`, { kind: "no_records" });
-    await removeIfThere(`${this.#directory}/archive_status/${history}.ready`);
+    await removeIfExists(`${this.#directory}/archive_status/${history}.ready`);
     await syncPath(this.#directory);
     return true;
   }
@@ -240,7 +240,7 @@ export class Wal {
   /**
    * The start of the contiguous local WAL that ends at `lsn`. Neither older WAL nor a `.partial` file can be streamed.
    */
-  async oldestLog(lsn: Lsn): Promise<Lsn | null> {
+  async oldestWalLsn(lsn: Lsn): Promise<Lsn | null> {
     const control = await this.data.control();
     if (!control || lsn <= 0) return null;
     const { segmentBytes } = control;
@@ -355,7 +355,7 @@ function reachedTimeline({ timeline, minRecoveryTimeline }: ControlData): number
  */
 async function writeFiller(path: string): Promise<void> {
   const draft = `${path}.pgraft-new`;
-  await removeIfThere(draft);
+  await removeIfExists(draft);
   await Deno.writeTextFile(draft, FILLER_TEXT, { mode: 0o600, createNew: true });
   await syncPath(draft);
   await Deno.link(draft, path);

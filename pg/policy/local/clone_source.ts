@@ -3,7 +3,7 @@
  *
  * @module
  */
-import { type DataMember, type Place, siteOf } from "../../cluster/mod.ts";
+import { type DatabaseNode, type Place, siteOf } from "../../cluster/mod.ts";
 
 /**
  * Chooses where to clone from. After a failure it is the next source, because the fault may be the source's, like a
@@ -15,12 +15,12 @@ import { type DataMember, type Place, siteOf } from "../../cluster/mod.ts";
  */
 export function chooseCloneSource(
   destination: Place | undefined,
-  primary: DataMember,
-  standbys: readonly DataMember[],
+  primary: DatabaseNode,
+  standbys: readonly DatabaseNode[],
   failures: number,
-): DataMember {
-  const isTagged = (member: DataMember): number => Number(member !== primary && member.tags.clonefrom);
-  const isInSite = (member: DataMember): number => Number(siteOf(member) === siteOf(destination));
+): DatabaseNode {
+  const isTagged = (member: DatabaseNode): number => Number(member !== primary && member.tags.clonefrom);
+  const isInSite = (member: DatabaseNode): number => Number(siteOf(member) === siteOf(destination));
   const sources = [primary, ...standbys].toSorted((a, b) => isTagged(b) - isTagged(a) || isInSite(b) - isInSite(a));
   return sources[failures % sources.length] ?? primary;
 }

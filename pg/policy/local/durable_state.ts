@@ -5,7 +5,7 @@
  * @module
  */
 import type { Lsn } from "../../../base/mod.ts";
-import type { CopyIncarnation, Epoch, MemberId, Timeline } from "../../cluster/mod.ts";
+import type { DataIncarnation, Epoch, MemberId, Timeline } from "../../cluster/mod.ts";
 
 /** The member and epoch that a standby is configured to stream from. */
 export interface UpstreamMember {
@@ -18,7 +18,7 @@ export interface DurableState {
   /** The agent follows no epoch below this one. */
   readonly pledge: Epoch;
   /** The identity of the data directory; null for none. */
-  readonly incarnation: CopyIncarnation | null;
+  readonly incarnation: DataIncarnation | null;
   /** The epoch that the data follows or was primary in. It determines the history that its LSNs belong to. */
   readonly epoch: Epoch;
   /**

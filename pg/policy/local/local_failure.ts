@@ -44,7 +44,7 @@ function isPersistent({ count, sinceMs, cause }: OpenFailure, grant: Grant, dead
 
 /** Why a promoted server no longer works as a primary; null if it does. A restart needs a new epoch too (R24). */
 function serverFailureOf({ members }: ClusterState, epoch: number, view: LocalView): PrimaryFailure | null {
-  const { id, server, saved, instance: { isShutDownByHand } } = view;
+  const { id, server, saved, instance: { isShutDownExternally } } = view;
   if (server.kind === "primary") {
     return server.failing && { reason: server.failing.reason, detail: { kind: "error", text: server.failing.detail } };
   }
@@ -54,10 +54,10 @@ function serverFailureOf({ members }: ClusterState, epoch: number, view: LocalVi
   if (task?.kind === "restart" && task.inPlace && task.outcome === null) {
     return { reason: "restart", detail: { kind: "restart_requested", member: id } };
   }
-  if (isShutDown(view) && !isShutDownByHand && saved.epoch === epoch) {
+  if (isShutDown(view) && !isShutDownExternally && saved.epoch === epoch) {
     return { reason: "restart", detail: { kind: "started_again", member: id } };
   }
-  return isShutDownByHand && server.kind !== "standby"
+  return isShutDownExternally && server.kind !== "standby"
     ? { reason: "shut_down", detail: { kind: "shut_down" } }
     : { reason: "postmaster_gone", detail: { kind: "stopped" } };
 }

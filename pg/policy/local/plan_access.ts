@@ -6,7 +6,7 @@
  */
 import {
   type ClusterState,
-  type DataMember,
+  type DatabaseNode,
   hasLeftRules,
   type MemberId,
   roleName,
@@ -18,7 +18,7 @@ import type { LocalView } from "./view.ts";
 const FINGERPRINT_CHARS = 12;
 
 /** The members that may still receive data (R18). */
-function admittedMembers(state: ClusterState): DataMember[] {
+function admittedMembers(state: ClusterState): DatabaseNode[] {
   return [...state.members.values()].filter((member) => !hasLeftRules(state, member));
 }
 

@@ -175,7 +175,7 @@ Deno.test("an epoch that has begun is lost with its server (R7 a, R24)", () => {
   assertEquals(lost({ server: { kind: "starting" } }), "postmaster_gone");
   assertEquals(lost({ server: cutStandby() }), "postmaster_gone");
   assertEquals(lost({ server: primaryServer({ unanswered: "A lock" }) }), null);
-  assertEquals(lost({ server: { kind: "stopped" }, isShutDownByHand: true }), "shut_down");
+  assertEquals(lost({ server: { kind: "stopped" }, isShutDownExternally: true }), "shut_down");
   // Its disk is a snapshot from before its promotion.
   assertEquals(lost({ server: cutStandby(), saved: { epoch: 0 } }), "postmaster_gone");
   const failing = { reason: "disk_full", detail: "" } as const;

@@ -104,7 +104,7 @@ export interface InstanceView {
   /** Whether PostgreSQL was started with a listen address other than the configured one. */
   readonly hasOldHost: boolean;
   /** Whether the primary was shut down outside pgraft, after this agent had seen it running. */
-  readonly isShutDownByHand: boolean;
+  readonly isShutDownExternally: boolean;
 }
 
 /** The results of the background checks. Produced by `ViewBuilder`. */

@@ -5,8 +5,15 @@
  * @module
  */
 import { dirname, isAbsolute, join } from "node:path";
-import { canChange, destroyPath, formatRoundedBytes, listNames, pathExists, quoteLiteral } from "../../../base/mod.ts";
-import { type Binaries, freeBytesAt, parseMountPoints, runSingle } from "../../../pg/instance/mod.ts";
+import {
+  canWriteDirectory,
+  destroyPath,
+  formatRoundedBytes,
+  listNames,
+  pathExists,
+  quoteLiteral,
+} from "../../../base/mod.ts";
+import { type Binaries, freeBytesAt, parseMountPoints, runSingleUserMode } from "../../../pg/instance/mod.ts";
 import { runOnMember } from "./machine.ts";
 import type { ServerFacts } from "../messages.ts";
 
@@ -31,7 +38,7 @@ export async function storageProblems({ bytes, tablespaces }: Needs, dataDir: st
   const disks = new Map<number, { readonly path: string; readonly bytes: number }>();
   for (const directory of [{ location: dataDir, bytes }, ...tablespaces]) {
     const path = await nearestExistingPath(directory.location);
-    if (directory.location !== dataDir && !canChange(path)) {
+    if (directory.location !== dataDir && !canWriteDirectory(path)) {
       problems.push(
         `The source has a tablespace in ${directory.location}: make that directory here, for PostgreSQL's user`,
       );
@@ -60,7 +67,13 @@ type ScratchQuery = (database: string, ...statements: string[]) => Promise<strin
 export async function installationProblems({ libraries, collations }: Needs, binaries: Binaries): Promise<string[]> {
   const scratch = await Deno.makeTempDir({ prefix: "pgraft-check-" });
   const query: ScratchQuery = async (database, ...statements) => {
-    const { code, stdout } = await runSingle(binaries, scratch, statements, new Map([["fsync", "off"]]), database);
+    const { code, stdout } = await runSingleUserMode(
+      binaries,
+      scratch,
+      statements,
+      new Map([["fsync", "off"]]),
+      database,
+    );
     if (code !== 0) return null;
     // Single-user mode has no machine-readable output format.
     return /found = "(.*)"\t/.exec(stdout)?.[1] ?? "";

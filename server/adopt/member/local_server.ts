@@ -13,7 +13,7 @@ import {
   pathExists,
   readCommandLine,
   readTextFileIfExists,
-  removeIfThere,
+  removeIfExists,
   syncPath,
 } from "../../../base/mod.ts";
 import { isManaged } from "../../../pg/agent/mod.ts";
@@ -215,11 +215,11 @@ export async function releaseServer(
 
     for (const name of REPLACED_FILES) {
       const text = await readTextFileIfExists(join(originals, name));
-      if (text === null) await removeIfThere(data.file(name));
+      if (text === null) await removeIfExists(data.file(name));
       else await writeDurably(data.file(name), text);
-      await removeIfThere(data.file(`${name}.before-pgraft`));
+      await removeIfExists(data.file(`${name}.before-pgraft`));
     }
-    await removeIfThere(data.file(PARAMETERS_FILE));
+    await removeIfExists(data.file(PARAMETERS_FILE));
     await syncPath(data.path);
 
     // From here on the former server may be running. The rename keeps a repeated step from touching it.

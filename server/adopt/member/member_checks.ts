@@ -6,7 +6,7 @@
 import { lookup } from "node:dns/promises";
 import { dirname, join } from "node:path";
 import {
-  canChange,
+  canWriteDirectory,
   formatHostPort,
   listNames,
   messageOf,
@@ -19,7 +19,7 @@ import { refuseSyncRace } from "../../ha/postgres/local_postgres.ts";
 import { postgresCertificatesOf, validatePostgresSettings } from "../../ha/postgres/options.ts";
 import { checkPortsAvailable } from "../../members/local/ports.ts";
 import { configOfSettings } from "../../members/local/init.ts";
-import { withoutUnmadeTls } from "../../members/credentials/node_certificate.ts";
+import { withoutPendingAutoTls } from "../../members/credentials/node_certificate.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { HTTP_LISTENER_LIMITS } from "../../platform/http/connection_table.ts";
 import { listenHttp1 } from "../../platform/http/http1.ts";
@@ -50,7 +50,7 @@ async function verifyCertificate({ postgresql, raft }: NodeConfig): Promise<void
   if (paths === null || paths.cert === raft.tlsCert) return;
   const files = { ...paths, section: "postgresql" } as const;
   const name = { host: postgresql.advertise.host, setting: "postgresql.advertise" };
-  await verifyTls(files, await readTlsFiles(files), { name, isCaller: false });
+  await verifyTls(files, await readTlsFiles(files), { name, isClientCertificate: false });
 }
 
 async function parentDirProblems(dataDir: string): Promise<string[]> {
@@ -120,7 +120,7 @@ export async function checkMember(files: AdoptionFiles, input: StepInput<"check"
     () => checkPortsAvailable(ports, source.kind === "remote" ? "init" : "serve"),
     async () =>
       refuseSyncRace((await findBinaries(postgresql.binDir, server.needs.major)).version, cluster.synchronousMode),
-    async () => (await validatePostgresSettings(await withoutUnmadeTls(config))).map(({ message }) => message),
+    async () => (await validatePostgresSettings(await withoutPendingAutoTls(config))).map(({ message }) => message),
     () => verifyCertificate(config),
     ...replicaChecks(config, input),
   ];
@@ -129,7 +129,7 @@ export async function checkMember(files: AdoptionFiles, input: StepInput<"check"
   return {
     addresses: Deno.networkInterfaces().map(({ address }) => address).filter((address) => !address.startsWith("fe80:")),
     routerAddress: (await lookup(postgresql.advertise.host)).address,
-    hasPublicSocket: canChange(PUBLIC_SOCKET_DIR),
+    hasPublicSocket: canWriteDirectory(PUBLIC_SOCKET_DIR),
     problems: [...new Set(problems)],
   };
 }

@@ -6,17 +6,17 @@
  */
 import { join } from "node:path";
 import * as v from "valibot";
-import { nullIfMissing, pathExists, removeIfThere, syncPath, writePrivateFile } from "../../../base/mod.ts";
+import { nullIfMissing, pathExists, removeIfExists, syncPath, writePrivateFile } from "../../../base/mod.ts";
 import { createInstance, findBinaries, type Instance } from "../../../pg/instance/mod.ts";
 import { formatImported, type Imported } from "../../compat/import.ts";
 import { instanceOptions } from "../../ha/postgres/options.ts";
 import { nodeAccount } from "../../members/local/privileges.ts";
 import { INIT_FILES } from "../../members/local/init_settings.ts";
 import { loadConfigFile } from "../../members/local/init.ts";
-import { withoutUnmadeTls } from "../../members/credentials/node_certificate.ts";
+import { withoutPendingAutoTls } from "../../members/credentials/node_certificate.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
-import { readFileIfThere } from "../../platform/config/secret_file.ts";
-import { createConfigFiles, makeConfigDirectory, type NewConfigFile } from "../../platform/os/root_files.ts";
+import { readConfigFileIfExists } from "../../platform/config/secret_file.ts";
+import { createConfigDirectory, createConfigFiles, type NewConfigFile } from "../../platform/os/root_files.ts";
 import { continueAs, waitOnMember } from "./machine.ts";
 import { ADOPTION_DECISION, ADOPTION_RECORD, type AdoptionRecord } from "../messages.ts";
 
@@ -54,7 +54,7 @@ export class AdoptionFiles {
   }
 
   async #read<S extends v.GenericSchema>(schema: S, name: string): Promise<v.InferOutput<S> | null> {
-    const text = await readFileIfThere(this.path(name));
+    const text = await readConfigFileIfExists(this.path(name));
     return text ? v.parse(schema, JSON.parse(text)) : null;
   }
 
@@ -86,7 +86,7 @@ export class AdoptionFiles {
   /** Writes the record and the node's files. Of two attempts, only one can create the record. */
   async create(record: AdoptionRecord, config: Imported, secret: string): Promise<void> {
     await this.requireUnused();
-    await makeConfigDirectory(this.directory);
+    await createConfigDirectory(this.directory);
     // Parameters and pg_hba rules may hold passwords.
     await this.#createPrivate(record.user, {
       [RECORD]: JSON.stringify(record),
@@ -97,7 +97,7 @@ export class AdoptionFiles {
   }
 
   async replaceConfig(user: string, config: Imported): Promise<void> {
-    await removeIfThere(this.path(NEXT_CONFIG));
+    await removeIfExists(this.path(NEXT_CONFIG));
     await this.#createPrivate(user, { [NEXT_CONFIG]: formatImported(config) });
     await this.#installConfig();
   }
@@ -114,7 +114,7 @@ export class AdoptionFiles {
   }
 
   async remove(): Promise<void> {
-    for (const name of FILES) await removeIfThere(this.path(name));
+    for (const name of FILES) await removeIfExists(this.path(name));
   }
 
   decision(): Promise<Decision | null> {
@@ -144,7 +144,7 @@ export class AdoptionFiles {
     continueAs(user);
     const config = await this.config();
     const binaries = await findBinaries(config.postgresql.binDir, config.postgresql.version);
-    const options = instanceOptions(await withoutUnmadeTls(config), { binaries, log: () => {} });
+    const options = instanceOptions(await withoutPendingAutoTls(config), { binaries, log: () => {} });
     return { config, instance: await createInstance(options), workDir: workDirOf(config) };
   }
 }

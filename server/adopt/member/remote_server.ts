@@ -17,7 +17,7 @@ import {
   probePort,
   quoteLiteral,
   readTextFileIfExists,
-  removeIfThere,
+  removeIfExists,
   writePrivateFile,
 } from "../../../base/mod.ts";
 import {
@@ -30,7 +30,7 @@ import {
   recordAt,
   REPLACED_FILES,
   runCommand,
-  runSingle,
+  runSingleUserMode,
   type ShutdownCheckpoint,
   userSettings,
 } from "../../../pg/instance/mod.ts";
@@ -286,9 +286,9 @@ export class SourceReplica {
   /** Turns the stopped standby into a stopped primary on the same timeline, so that the others can follow it. */
   async leaveRecovery(): Promise<void> {
     const { data, files } = this.node.instance;
-    await removeIfThere(data.file("standby.signal"));
+    await removeIfExists(data.file("standby.signal"));
 
-    const { code, stderr } = await runSingle(data.options.binaries, data.path, [], files.loweredSettings);
+    const { code, stderr } = await runSingleUserMode(data.options.binaries, data.path, [], files.loweredSettings);
     if (code !== 0) throw new Error(`The copy could not end its recovery: ${lastLines(stderr)}`);
   }
 

@@ -10,10 +10,10 @@
 import { join } from "node:path";
 import { destroyPath, type Lsn, messageOf, pause, systemClock } from "../../../base/mod.ts";
 import {
+  createPrivateDir,
   InstanceError,
   lastLines,
   listWalFiles,
-  makePrivate,
   requireLsn,
   runCommand,
   segmentOf,
@@ -48,7 +48,7 @@ export async function watchForShutdown(source: ForeignServer, options: WatchOpti
   const { workDir, segmentBytes, applicationName, onReady } = options;
   const scratch = await Deno.makeTempDir({ dir: workDir });
   const walDir = join(scratch, "pg_wal");
-  await makePrivate(walDir);
+  await createPrivateDir(walDir);
 
   const stop = new AbortController();
   let exitReason: string | null = null;

@@ -16,7 +16,7 @@ import {
   writeAll,
   writePrivateFile,
 } from "../../../base/mod.ts";
-import { makePrivate } from "../../../pg/instance/mod.ts";
+import { createPrivateDir } from "../../../pg/instance/mod.ts";
 import { checkHost } from "../../members/local/host_checks.ts";
 import { checkPortsAvailable } from "../../members/local/ports.ts";
 import { loadConfigFile, prepareDataDirectory, requireValidConfig } from "../../members/local/init.ts";
@@ -90,7 +90,7 @@ const MEMBER_STEPS: { readonly [N in StepName]: Step<StepInput<N>, StepOutput<N>
     using _lock = await files.lock();
     const nodeConfig = await prepareDataDirectory(files.configFile);
     requireValidConfig(await checkHost(await loadConfigFile(files.configFile), { withSecrets: true }));
-    await makePrivate(workDirOf(nodeConfig));
+    await createPrivateDir(workDirOf(nodeConfig));
     const { source } = record;
     if (source.kind === "remote") await storePassword(workDirOf(nodeConfig), password);
     // A checkpoint now shortens the shutdown checkpoint.
@@ -263,7 +263,7 @@ function runStep<N extends StepName>(step: N, input: unknown, context: StepConte
 }
 
 /** Runs a request from `connectMembers`, and returns the response as a line of JSON. Errors are returned in it. */
-export async function answerStep(
+export async function handleStepRequest(
   request: string,
   ownVersion: string,
   loadParts: StepContext["loadParts"],

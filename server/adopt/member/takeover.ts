@@ -12,16 +12,16 @@ import {
   quoteLiteral,
   randomIdentity,
   readTextFileIfExists,
-  removeIfThere,
+  removeIfExists,
   systemRandom,
   writePrivateFile,
 } from "../../../base/mod.ts";
 import { createDurableState, isManaged } from "../../../pg/agent/mod.ts";
 import { BACKUP_KEYS_FILE } from "../../../pg/backup/archive/mod.ts";
 import {
+  createPrivateDir,
   type Instance,
   listAdoptionProblems,
-  makePrivate,
   renameDurably,
   REPLACED_FILES,
   type ShutdownCheckpoint,
@@ -69,14 +69,14 @@ export async function stopPrimary({ data }: Instance): Promise<ShutdownCheckpoin
 async function replaceSettings({ instance: { data, files }, workDir }: AdoptingNode): Promise<void> {
   const originals = join(workDir, ORIGINALS);
   if (!await pathExists(originals)) {
-    await makePrivate(`${originals}.new`);
+    await createPrivateDir(`${originals}.new`);
     for (const name of REPLACED_FILES) {
       const text = await readTextFileIfExists(data.file(name));
       if (text !== null) await writePrivateFile(join(`${originals}.new`, name), text);
     }
     await renameDurably(`${originals}.new`, originals);
   }
-  for (const name of REPLACED_FILES) await removeIfThere(data.file(name));
+  for (const name of REPLACED_FILES) await removeIfExists(data.file(name));
   // A replica leaves recovery in single-user mode, which needs the parameters before any agent writes them.
   await files.writeParameters();
 }

@@ -16,12 +16,12 @@ import {
   whyNotDelete,
 } from "../../../pg/backup/archive/mod.ts";
 import type { Ha } from "../../ha/ha.ts";
-import type { AskArchiveReach } from "../../ha/requests/operator_requests.ts";
-import { hasRight } from "../../platform/http/permissions.ts";
+import type { ReadArchiveReach } from "../../ha/requests/operator_requests.ts";
+import { hasPermission } from "../../platform/http/permissions.ts";
 import { Problem } from "../../platform/http/problem.ts";
 import { bindRoutes, type Route, type RouteCall } from "../../platform/http/route.ts";
 import type { LocalNode } from "../../platform/local_node.ts";
-import { Question } from "../../platform/member_call.ts";
+import { MemberCall } from "../../platform/member_call.ts";
 import { generateBackupKey } from "../key_files.ts";
 import { ARCHIVE, REACH_TIMEOUT_MS } from "../member.ts";
 import { BACKUP_API, type BackupJobJson, type BackupKeyJson } from "../schemas.ts";
@@ -91,7 +91,7 @@ export function backupRoutes(ha: Ha): Route[] {
       changeKeys(ha, call, { type: "keys", keys: [generateBackupKey()], replaces: true, atMs: Date.now() }),
     "PUT /v1/backup-key/copy": ({ body }, call) => changeKeys(ha, call, { type: "keys_kept", ids: body.key_ids }),
     "POST /v1/backup-job": async ({ body }, call) => {
-      if (body.kind !== "test" && body.keep && !hasRight(call.identity, "administer")) {
+      if (body.kind !== "test" && body.keep && !hasPermission(call.identity, "administer")) {
         throw new Problem(
           "forbidden",
           "Keeping a backup for good needs the right administer: leave --keep out, or use such a token",
@@ -115,8 +115,8 @@ export function backupRoutes(ha: Ha): Route[] {
 }
 
 /** Returns a function that has a database node read the archive's reach. A witness has no repository. */
-export function defineReachQuestion(node: LocalNode): AskArchiveReach {
-  const question = new Question(node, "archive_reach", async (_input: null) => {
+export function defineReachQuestion(node: LocalNode): ReadArchiveReach {
+  const question = new MemberCall(node, "archive_reach", async (_input: null) => {
     const { readArchiveReach } = await import("../restore/reach.ts");
     return await readArchiveReach(configForBackups(node), node.machine);
   }, { timeoutMs: REACH_TIMEOUT_MS + REPLY_MARGIN_MS });

@@ -19,9 +19,9 @@ import type { Ha } from "../../ha/ha.ts";
 import type { BackupSetup } from "../../platform/config/backup_setup.ts";
 import { configValue } from "../../platform/config/node_config.ts";
 import {
-  BACKUP_TARGET,
+  BACKUP_REPOSITORY_SETTING,
   changedBackupTexts,
-  leadsToArchive,
+  isRepositorySetting,
   SHARED_BACKUP_SETTINGS,
   withSharedSettings,
 } from "../../platform/config/shared_settings.ts";
@@ -80,7 +80,7 @@ export class BackupSettings {
 
   /** Commits any configuration change, after a trial if it affects the repository's location. */
   readonly commit = async (call: RouteCall, change: CheckedConfigChange, isDryRun: boolean): Promise<ConfigVersion> => {
-    const checked = change.changes.some(({ name }) => leadsToArchive(name)) ? await this.#check(change) : null;
+    const checked = change.changes.some(({ name }) => isRepositorySetting(name)) ? await this.#check(change) : null;
     if (isDryRun) return change.current;
     return checked
       ? await this.#commit(call, change, checked)
@@ -102,7 +102,7 @@ export class BackupSettings {
           Object.entries(body.settings).map(([key, text]) => [`backup.${key}`, text]),
         );
         // The first shared repository takes this node's other settings with it, such as the endpoint.
-        const isFirst = BACKUP_TARGET in requested && !(BACKUP_TARGET in node.settings.shared);
+        const isFirst = BACKUP_REPOSITORY_SETTING in requested && !(BACKUP_REPOSITORY_SETTING in node.settings.shared);
         const cluster = isFirst ? { ...changedBackupTexts(node.config), ...requested } : requested;
         const change = await checkConfigChange(ha, { ...NO_CHANGE, cluster, author: call.identity.caller });
         const checked = await this.#check(change, body.s3_credentials);
@@ -125,7 +125,7 @@ export class BackupSettings {
     const { node } = this.#ha;
     const state = node.state(BACKUP_SETUP);
     const shared = next.cluster.shared ?? {};
-    const configured = shared[BACKUP_TARGET] ?? node.settings.own.backup.target;
+    const configured = shared[BACKUP_REPOSITORY_SETTING] ?? node.settings.own.backup.target;
     const repository = configured ?? node.state(ARCHIVE).archive?.target ?? "";
     const isBucket = repository.startsWith("s3:");
     if (keys && !isBucket) throw new Problem("bad_request", "Only an s3:// target takes credentials: leave them out");
@@ -137,10 +137,18 @@ export class BackupSettings {
     const setup = { ...setupOf(state, shared), credentials: isBucket ? credentials : null };
 
     // The schedule and the retention can be changed while the repository is unavailable or full.
-    const needsTrial = repository !== "" && (keys !== undefined || Object.keys(request.cluster).some(leadsToArchive));
+    const needsTrial = repository !== "" &&
+      (keys !== undefined || Object.keys(request.cluster).some(isRepositorySetting));
     const tried = needsTrial ? await this.#trials.run(setup) : { down: this.#trials.downNodes(), warnings: [] };
     const setsCredentials = keys !== undefined || (!isBucket && Boolean(state.fallback));
-    return { setup, former, repository, setsCredentials, setsRepository: BACKUP_TARGET in request.cluster, ...tried };
+    return {
+      setup,
+      former,
+      repository,
+      setsCredentials,
+      setsRepository: BACKUP_REPOSITORY_SETTING in request.cluster,
+      ...tried,
+    };
   }
 
   /**

@@ -31,7 +31,7 @@ export function currentBackupHealth({ machine }: LocalNode): BackupHealth | null
 }
 
 /** Why the archive does not keep up with the primary; null if it does, or if there is none. */
-export function whyWalWaits(node: LocalNode): string | null {
+export function whyArchivingLags(node: LocalNode): string | null {
   const problems = currentBackupHealth(node)?.problems ?? [];
   return problems.find(({ code }) => code === "backup_upload" || code === "backup_behind")?.text ?? null;
 }

@@ -10,7 +10,7 @@ import type { BackupSetup } from "../../platform/config/backup_setup.ts";
 import { Problem } from "../../platform/http/problem.ts";
 import type { LocalNode } from "../../platform/local_node.ts";
 import { logAtDebug, logger } from "../../platform/observe/logger.ts";
-import { Question } from "../../platform/member_call.ts";
+import { MemberCall } from "../../platform/member_call.ts";
 import { ARCHIVE, archivingMembers } from "../member.ts";
 import type { Trial, TrialResult } from "../repository/trial.ts";
 
@@ -30,7 +30,7 @@ interface TrialReply {
   readonly why: string | null;
 }
 
-type TrialReplies = Awaited<ReturnType<Question<Trial, TrialReply>["askEach"]>>;
+type TrialReplies = Awaited<ReturnType<MemberCall<Trial, TrialReply>["callEach"]>>;
 
 /** The result of a successful trial. */
 export interface TrialOutcome {
@@ -79,11 +79,11 @@ function requireSuccess({ answers, missing }: TrialReplies): void {
 /** Sends trial steps to the database nodes, and serves those that other nodes send. */
 export class RepositoryTrials {
   readonly #ha: Ha;
-  readonly #question: Question<Trial, TrialReply>;
+  readonly #question: MemberCall<Trial, TrialReply>;
 
   constructor(ha: Ha) {
     this.#ha = ha;
-    this.#question = new Question(ha.node, "try_backup_target", (trial: Trial) => answerTrial(ha.node, trial), {
+    this.#question = new MemberCall(ha.node, "try_backup_target", (trial: Trial) => answerTrial(ha.node, trial), {
       timeoutMs: REPLY_TIMEOUT_MS,
     });
   }
@@ -98,7 +98,7 @@ export class RepositoryTrials {
     const probe = crypto.randomUUID();
     const send = (ids: readonly number[], step: Trial["step"]): Promise<TrialReplies> => {
       const members = ids.map((id) => ({ id, name: node.nameOf(id) }));
-      return this.#question.askEach(members, { setup, probe, step }, this.#isDown);
+      return this.#question.callEach(members, { setup, probe, step }, this.#isDown);
     };
     const all = archivingMembers(this.#ha.state());
     if (all.length === 0) {

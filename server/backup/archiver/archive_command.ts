@@ -14,7 +14,7 @@ import {
   numbersBetween,
   pathExists,
   present,
-  removeIfThere,
+  removeIfExists,
   sendSignal,
   writePrivateFile,
 } from "../../../base/mod.ts";
@@ -201,7 +201,7 @@ export class ArchiveCommandFeeder {
     const path = this.member.walPath(name);
     const status = this.#statusPath(name);
     // Removing the .done file first keeps checkpoints from recycling the segment.
-    await removeIfThere(`${status}.done`);
+    await removeIfExists(`${status}.done`);
     if (!await pathExists(path)) {
       const bytes = segment === null ? null : await this.backlog.read(serving, wholeSegmentOf(serving, segment));
       if (bytes === null) return false;

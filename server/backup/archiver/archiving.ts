@@ -21,7 +21,7 @@ import { segmentOf, type WalFile } from "../../../pg/instance/mod.ts";
 import { logger } from "../../platform/observe/logger.ts";
 import { storeKeys } from "../key_files.ts";
 import { archiveOfDatabase, type BackupMember, type Step } from "../member.ts";
-import type { KeySnapshot } from "../repository/kv_snapshot.ts";
+import type { KvSnapshot } from "../repository/kv_snapshot.ts";
 import { RepositoryMonitor } from "../repository/monitor.ts";
 import { temporaryDestinationOf } from "../scratch_directories.ts";
 import { Archiver } from "./archiver.ts";
@@ -69,7 +69,7 @@ export class Archiving {
   #storedKeys = NO_ARCHIVE.keys;
   #hasCleanedScratch = false;
 
-  constructor(member: BackupMember, backlog: WalBacklog, exportKeys: () => KeySnapshot) {
+  constructor(member: BackupMember, backlog: WalBacklog, exportKeys: () => KvSnapshot) {
     const monitor = new RepositoryMonitor(member);
     const ownership = createOwnership(member, monitor);
     const archiver = new Archiver(member, monitor, backlog, ownership);

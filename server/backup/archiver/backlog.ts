@@ -29,7 +29,7 @@ import {
 import {
   ARCHIVE_SLOT,
   freeBytesAt,
-  measureRoom,
+  measureWalSpace,
   rewindMarker,
   segmentOf,
   segmentOfName,
@@ -131,7 +131,7 @@ export class WalBacklog {
     const wal = await Deno.stat(member.walPath());
     const savedBytes = (await listNames(this.#directory)).length * segmentBytes;
     this.#otherDiskBytes = saved?.dev === wal.dev ? 0 : savedBytes;
-    this.#availableBytes = (await measureRoom(member.local.instance.data) ?? Infinity) + savedBytes -
+    this.#availableBytes = (await measureWalSpace(member.local.instance.data) ?? Infinity) + savedBytes -
       this.#otherDiskBytes;
   }
 

@@ -17,7 +17,7 @@ import {
 import { copyBaseBackup } from "../../../pg/backup/postgres/mod.ts";
 import { grantOf, newestConfig } from "../../../pg/cluster/mod.ts";
 import { findDamagedDatabase } from "../../../pg/instance/mod.ts";
-import { saveKeySnapshot } from "../repository/kv_snapshot.ts";
+import { saveKvSnapshot } from "../repository/kv_snapshot.ts";
 import type { JobContext, JobOutcome } from "./job_context.ts";
 
 const POLL_MS = 20;
@@ -88,7 +88,7 @@ export async function takeBackup(
     config: newestConfig(member.ha.state()),
     parent: job.task.kind === "full" ? null : parentForIncremental(archive, incarnation),
   }).finally(() => session.end());
-  const extras = await saveKeySnapshot(store, id, context.exportKeys());
+  const extras = await saveKvSnapshot(store, id, context.exportKeys());
 
   // Stopping the backup has switched segments. This command wakes the uploader.
   await member.propose({ type: "progress", id, text: "Copied" });

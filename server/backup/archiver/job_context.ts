@@ -7,7 +7,7 @@ import type { BackupJob, JobFault, JobResult, WalArchive } from "../../../pg/bac
 import type { BackupProgress } from "../../../pg/backup/postgres/mod.ts";
 import type { BackupMember } from "../member.ts";
 import type { BackupRepository } from "../repository/repository.ts";
-import type { KeySnapshot } from "../repository/kv_snapshot.ts";
+import type { KvSnapshot } from "../repository/kv_snapshot.ts";
 
 /** Everything that a running job needs. */
 export interface JobContext {
@@ -16,7 +16,7 @@ export interface JobContext {
   /** The archive's state when the job started. */
   readonly archive: WalArchive;
   readonly repository: BackupRepository;
-  readonly exportKeys: () => KeySnapshot;
+  readonly exportKeys: () => KvSnapshot;
   readonly signal: AbortSignal;
   readonly onProgress: BackupProgress;
 }

@@ -10,7 +10,7 @@ import type { RetryOptions } from "../../../pg/backup/postgres/mod.ts";
 import { newestEpoch } from "../../../pg/cluster/mod.ts";
 import { logAtDebug, logger } from "../../platform/observe/logger.ts";
 import type { BackupMember } from "../member.ts";
-import type { KeySnapshot } from "../repository/kv_snapshot.ts";
+import type { KvSnapshot } from "../repository/kv_snapshot.ts";
 import type { RepositoryMonitor } from "../repository/monitor.ts";
 import { takeBackup } from "./backup_job.ts";
 import { type JobContext, type JobOutcome, TestRestoreFailure } from "./job_context.ts";
@@ -65,7 +65,7 @@ async function supervise(assignment: Omit<JobContext, "signal" | "onProgress">):
 export async function runAssignedJob(
   member: BackupMember,
   monitor: RepositoryMonitor,
-  exportKeys: () => KeySnapshot,
+  exportKeys: () => KvSnapshot,
 ): Promise<void> {
   const { archive } = member.state();
   const job = archive && activeBackupJob(archive);

@@ -12,7 +12,7 @@ import type { LocalPostgres } from "../../ha/postgres/local_postgres.ts";
 import { openEpochOf } from "../../ha/state.ts";
 import { logger } from "../../platform/observe/logger.ts";
 import { BackupMember, type Step } from "../member.ts";
-import type { KeySnapshot } from "../repository/kv_snapshot.ts";
+import type { KvSnapshot } from "../repository/kv_snapshot.ts";
 import { BACKUP_SETUP } from "../setup_state.ts";
 import { ArchiveCommandFeeder } from "./archive_command.ts";
 import type { Archiving } from "./archiving.ts";
@@ -36,12 +36,12 @@ const JOB_STEPS = ["tend", "schedule", "job", "upload"];
 export class BackupService {
   readonly #member: BackupMember;
   readonly #backlog: WalBacklog;
-  readonly #exportKeys: () => KeySnapshot;
+  readonly #exportKeys: () => KvSnapshot;
   readonly #wakers = new Map<string, Waker>();
   readonly #scope: Scope;
   #archiving: Promise<Archiving> | null = null;
 
-  constructor(ha: Ha, local: LocalPostgres, exportKeys: () => KeySnapshot) {
+  constructor(ha: Ha, local: LocalPostgres, exportKeys: () => KvSnapshot) {
     const member = new BackupMember(ha, local);
     const backlog = new WalBacklog(member);
     const archiveCommand = new ArchiveCommandFeeder(member, backlog);

@@ -23,7 +23,7 @@ const PART_BYTES = 8 * 1024 ** 2;
 const FORMAT = 2;
 
 /** The key-value store at one revision. Backups may not import that feature, so the node passes snapshots in. */
-export interface KeySnapshot {
+export interface KvSnapshot {
   readonly revision: number;
   readonly count: number;
   /** The encoded commands that rebuild the store from empty. */
@@ -47,10 +47,10 @@ function partKey(backup: string, revision: number, part: number): string {
 }
 
 /** Stores a snapshot, and returns the keys of the objects that it wrote. */
-export async function saveKeySnapshot(
+export async function saveKvSnapshot(
   store: ObjectStore,
   backup: string,
-  { revision, count, commands }: KeySnapshot,
+  { revision, count, commands }: KvSnapshot,
 ): Promise<string[]> {
   let parts = 0;
   let pending: Uint8Array[] = [];
@@ -76,7 +76,7 @@ export async function saveKeySnapshot(
 }
 
 /** Reads a backup's snapshot. Damage is returned rather than thrown, so that the database can still be restored. */
-export async function readKeySnapshot(store: ObjectStore, backup: string): Promise<KeySnapshot | ArchiveDamage> {
+export async function readKvSnapshot(store: ObjectStore, backup: string): Promise<KvSnapshot | ArchiveDamage> {
   try {
     const { format, revision, count, parts } = await readJsonObject<KeyIndex>(store, indexKey(backup));
     if (format !== FORMAT) {

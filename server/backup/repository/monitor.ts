@@ -18,10 +18,10 @@ import {
   type RepositoryReport,
   type WalArchive,
 } from "../../../pg/backup/archive/mod.ts";
-import { BACKUP_CREDENTIALS_FILE, type BackupSetup, keepBackupSetup } from "../../platform/config/backup_setup.ts";
+import { BACKUP_CREDENTIALS_FILE, type BackupSetup, cacheBackupSetup } from "../../platform/config/backup_setup.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { POLICY_SETTINGS } from "../../platform/config/sections/backup.ts";
-import { BACKUP_TARGET } from "../../platform/config/shared_settings.ts";
+import { BACKUP_REPOSITORY_SETTING } from "../../platform/config/shared_settings.ts";
 import { logAtDebug, logger } from "../../platform/observe/logger.ts";
 import { changesForLocalKeys, type LocalKeys, readLocalKeys } from "../key_files.ts";
 import { archivingMembers, type BackupMember } from "../member.ts";
@@ -177,8 +177,8 @@ export class RepositoryMonitor {
     const setup = localSetup(node);
     // Save the settings on disk, for restores. A restored cluster may have no repository yet, and then keeps the
     // previous settings so that the restore can be repeated.
-    const keepsFormer = settings.target === null && !(BACKUP_TARGET in setup.texts);
-    if (!keepsFormer && !this.#isCurrent()) await keepBackupSetup(node.config.node.dataDir, setup);
+    const keepsFormer = settings.target === null && !(BACKUP_REPOSITORY_SETTING in setup.texts);
+    if (!keepsFormer && !this.#isCurrent()) await cacheBackupSetup(node.config.node.dataDir, setup);
 
     if (settings.target === null) {
       this.#repository = null;

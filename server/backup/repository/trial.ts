@@ -5,12 +5,12 @@
  * @module
  */
 import { join } from "node:path";
-import { present, removeIfThere, writePrivateFile } from "../../../base/mod.ts";
+import { present, removeIfExists, writePrivateFile } from "../../../base/mod.ts";
 import type { BackupSetup } from "../../platform/config/backup_setup.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import {
   changedBackupTexts,
-  leadsToArchive,
+  isRepositorySetting,
   protectsBackups,
   withSharedSettings,
 } from "../../platform/config/shared_settings.ts";
@@ -56,7 +56,7 @@ export async function runTrialStep(
   await using stack = new AsyncDisposableStack();
   const temporaryFile = join(node.config.node.dataDir, "run", `credentials-${crypto.randomUUID()}`);
   if (credentials !== null) {
-    stack.defer(() => removeIfThere(temporaryFile));
+    stack.defer(() => removeIfExists(temporaryFile));
     await writePrivateFile(temporaryFile, credentials);
   }
   const s3CredentialsFile = credentials === null ? settings.s3CredentialsFile : temporaryFile;
@@ -86,7 +86,7 @@ export async function runTrialStep(
 async function checkRepository(node: LocalNode, config: NodeConfig, access: RepositoryAccess): Promise<TrialResult> {
   const marker = await verifyMarker(access, node.clusterName, node.state(ARCHIVE));
   const protection = Object.entries(changedBackupTexts(config))
-    .filter(([name]) => protectsBackups(name) && !leadsToArchive(name))
+    .filter(([name]) => protectsBackups(name) && !isRepositorySetting(name))
     .map(([name, text]) => `${name}=${text}`)
     .join(" ");
   return { marker, protection, hasAtomicCreate: await probeRepository(access) };

@@ -76,7 +76,7 @@ export interface ListedArchive {
   readonly problems: readonly string[];
 }
 
-/** Options of {@linkcode exportFromTarget}. */
+/** Options of {@linkcode exportFromRepository}. */
 interface ExportOptions extends Omit<RestoreChoice, "to"> {
   /** Null for the end of the backup. */
   readonly to: RestoreTarget | null;
@@ -147,7 +147,7 @@ function describeContent(content: ArchiveContent): Omit<ListedArchive, "id" | "i
 }
 
 /** Describes a repository's archives, oldest first. One that can't be read does not hide the others. */
-export async function listTarget(source: ArchiveSource, choice: ArchiveChoice): Promise<ListedArchive[]> {
+export async function listRepository(source: ArchiveSource, choice: ArchiveChoice): Promise<ListedArchive[]> {
   using access = await accessOf(source);
   const listed: ListedArchive[] = [];
   for (const { id, store } of await chooseArchives(access, source, choice)) {
@@ -188,7 +188,7 @@ export async function readWalFile(
 }
 
 /** Exports a backup in the format of `pg_basebackup`. Returns the lines of a summary. */
-export async function exportFromTarget(source: ArchiveSource, options: ExportOptions): Promise<string[]> {
+export async function exportFromRepository(source: ArchiveSource, options: ExportOptions): Promise<string[]> {
   const { directory: dataDir, from, onProgress } = options;
   using access = await accessOf(source, onProgress);
   const to: RestoreTarget = options.to ?? (from === null ? { kind: "latest" } : { kind: "name", name: from });

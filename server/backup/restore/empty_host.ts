@@ -11,7 +11,7 @@ import { readPlannedManifest } from "../../../pg/backup/postgres/mod.ts";
 import { removeBootstrapFile } from "../../members/bootstrap.ts";
 import { checkInitDirectory, checkNewNode, initFirstNode } from "../../members/local/init.ts";
 import { firstNodeSettings, INIT_FILES, type NodeChoices } from "../../members/local/init_settings.ts";
-import { keepBackupSetup, withKeptCredentials } from "../../platform/config/backup_setup.ts";
+import { cacheBackupSetup, withCachedCredentials } from "../../platform/config/backup_setup.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { readRestoreKeys, storeKeys } from "../key_files.ts";
 import { readClusterPast } from "../repository/cluster_records.ts";
@@ -94,11 +94,11 @@ export async function setUpForRestore(
   await storeKeys(config.node.dataDir, keys);
   // The node shares the credentials with its cluster, so the other nodes need none.
   const credentials = secrets.s3CredentialsFile ?? null;
-  await keepBackupSetup(config.node.dataDir, { texts: {}, credentials });
+  await cacheBackupSetup(config.node.dataDir, { texts: {}, credentials });
 
   const restoring = { ...config, backup: { ...backup, keyFile: null, encrypt: config.backup.encrypt } };
   return {
-    config: credentials === null ? restoring : withKeptCredentials(restoring),
+    config: credentials === null ? restoring : withCachedCredentials(restoring),
     notes: [
       `Wrote the configuration of ${name}, a new secret and a new certificate authority to ${dirname(configFile)}. ` +
       `Clients that verify the server need its ${INIT_FILES.caCertificates}`,

@@ -7,7 +7,7 @@
 import { join } from "node:path";
 import { messageOf, writePrivateFile } from "../../../base/mod.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
-import { readFileIfThere } from "../../platform/config/secret_file.ts";
+import { readConfigFileIfExists } from "../../platform/config/secret_file.ts";
 import { parseBackupKeys } from "../key_files.ts";
 
 /** The paths or contents of secret files, by the setting that each stands for. */
@@ -17,7 +17,7 @@ export type NamedSecrets = Partial<Readonly<Record<"keyFile" | "s3CredentialsFil
 export async function readNamedSecrets(paths: NamedSecrets): Promise<NamedSecrets> {
   const texts = await Promise.all(
     Object.entries(paths).map(async ([setting, path]) => {
-      const text = await readFileIfThere(path).catch((cause) => {
+      const text = await readConfigFileIfExists(path).catch((cause) => {
         throw new Error(`${path} can't be read: ${messageOf(cause)}`, { cause });
       });
       if (text === null) throw new Error(`There is no file ${path}: correct the path`);

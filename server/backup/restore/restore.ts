@@ -22,7 +22,7 @@ import { createInstance, type Instance, rememberBinaries } from "../../../pg/ins
 import { resolveNodeBinaries } from "../../ha/postgres/binaries.ts";
 import { instanceOptions } from "../../ha/postgres/options.ts";
 import { measureMachine } from "../../ha/postgres/resources.ts";
-import { findMisfit } from "../../ha/postgres/tuning.ts";
+import { findResourceConflict } from "../../ha/postgres/tuning.ts";
 import { lockLocalNode } from "../../members/local/commands.ts";
 import { tryToRenewCertificate } from "../../members/credentials/node_certificate.ts";
 import { markRestored } from "../../members/restored.ts";
@@ -34,7 +34,7 @@ import { readRestoreKeys, storeKeys } from "../key_files.ts";
 import { readClusterPast } from "../repository/cluster_records.ts";
 import { findRestorePlan, type RestoreChoice } from "../repository/find_plan.ts";
 import { accessRepository } from "../repository/repository.ts";
-import { readKeySnapshot } from "../repository/kv_snapshot.ts";
+import { readKvSnapshot } from "../repository/kv_snapshot.ts";
 import { lockRestore, temporaryDestinationOf } from "../scratch_directories.ts";
 import { refuseRunningMembers, refuseUsedNode, whySkipRestore } from "./preflight.ts";
 import { formatNote, infoNote, restoredClusterOf, type RestoreNote, warningNote } from "./restored_cluster.ts";
@@ -124,7 +124,7 @@ async function readKeyValues(
   { raft }: NodeConfig,
   { store, backup }: RestorePlan,
 ): Promise<{ commands: Uint8Array[]; note: RestoreNote }> {
-  const snapshot = await readKeySnapshot(store, backup.id);
+  const snapshot = await readKvSnapshot(store, backup.id);
   if (snapshot instanceof ArchiveDamage) {
     const text = `the key-value store is not restored; --from takes that of an older backup. ${snapshot.message}`;
     return { commands: [], note: warningNote(text) };
@@ -168,7 +168,7 @@ async function readRestoredCluster(
     flags,
   });
 
-  const misfit = findMisfit(await measureMachine(config, destination.binaries), restored.cluster.parameters);
+  const misfit = findResourceConflict(await measureMachine(config, destination.binaries), restored.cluster.parameters);
   if (misfit === null) return restored;
   const text = `This machine has less than the cluster was set up for: ${misfit.text}`;
   if (misfit.isFatal) throw new Error(`${text}. Mend that, or add --set postgresql.parameters.${misfit.setting}`);

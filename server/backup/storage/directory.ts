@@ -17,7 +17,7 @@ import {
   nullIfMissing,
   nullIfSystemError,
   readFully,
-  removeIfThere,
+  removeIfExists,
   syncPath,
   systemClock,
   withTimeout,
@@ -114,7 +114,7 @@ async function createFile(
         await syncPath(folder);
         return result;
       } finally {
-        await removeIfThere(draft);
+        await removeIfExists(draft);
       }
     }));
 }
@@ -123,7 +123,7 @@ async function createFile(
 function removeOldDrafts(root: string): Promise<void> {
   return inFolder(root, DRAFTS, async (drafts) => {
     for (const name of await listNames(drafts)) {
-      if (isOldDraft(name)) await removeIfThere(drafts + name);
+      if (isOldDraft(name)) await removeIfExists(drafts + name);
     }
   });
 }
@@ -144,7 +144,7 @@ async function readFile(root: string, key: string): Promise<Bytes> {
 }
 
 async function removeFile(root: string, key: string): Promise<void> {
-  await inFolder(root, dirname(key), (folder) => removeIfThere(folder + basename(key)));
+  await inFolder(root, dirname(key), (folder) => removeIfExists(folder + basename(key)));
   // The folders of expired WAL and backups would otherwise accumulate. This fails unless the folder is empty.
   const [, parent, name] = /^(.+\/(?:wal|base))\/([^/]+)\//.exec(key) ?? [];
   if (parent) await inFolder(root, parent, (folder) => rmdir(folder + name).catch(nullIfSystemError));

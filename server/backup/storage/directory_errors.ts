@@ -4,7 +4,7 @@
  * @module
  */
 import { constants as osConstants } from "node:os";
-import { commandWord, currentUserAndGroup, messageOf } from "../../../base/mod.ts";
+import { currentUserAndGroup, messageOf, quoteShellWord } from "../../../base/mod.ts";
 import { RepositoryUnavailable } from "../../../pg/backup/archive/mod.ts";
 
 const { EACCES, EIO, ENOENT, ENOTCONN, ESTALE, ETIMEDOUT } = osConstants.errno;
@@ -40,7 +40,7 @@ function adviceFor(error: unknown, root: string): string {
   if (error instanceof Deno.errors.PermissionDenied || failureOf(error).errno === EACCES) {
     return `let the user ${user} read and write it, with one user ID on all members`;
   }
-  if (isNotFound(error)) return `mount it, or make it with sudo install -d -o ${user} ${commandWord(root)}`;
+  if (isNotFound(error)) return `mount it, or make it with sudo install -d -o ${user} ${quoteShellWord(root)}`;
   return "check its file system";
 }
 

@@ -6,7 +6,7 @@
  */
 import * as v from "valibot";
 import { basename, join } from "node:path";
-import { type Clock, endOf, messageOf, removeIfThere, systemClock, withDeadline } from "../../../base/mod.ts";
+import { type Clock, endOf, messageOf, removeIfExists, systemClock, withDeadline } from "../../../base/mod.ts";
 import { ArchiveDamage, type Bytes, type ObjectStore, RepositoryUnavailable } from "../../../pg/backup/archive/mod.ts";
 import { isOldDraft, MAX_TRANSFER_BYTES, newDraftName, slowestTransferMs } from "./object_names.ts";
 import { parseResponse, RcloneDaemon } from "./rclone_daemon.ts";
@@ -90,7 +90,7 @@ async function upload(call: Call, key: string, bytes: Bytes, needsDraft: boolean
     await Deno.writeFile(join(folder, name), bytes, { createNew: true, mode: 0o600 });
     await transfer(call, "copyfile", folder, name, needsDraft ? draft : key);
   } finally {
-    await removeIfThere(join(folder, name));
+    await removeIfExists(join(folder, name));
   }
 
   if (!needsDraft) return "created";

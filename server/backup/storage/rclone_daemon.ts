@@ -5,7 +5,7 @@
  * @module
  */
 import * as v from "valibot";
-import { type Clock, followText, inOwnSession, messageOf, readBounded, withTimeout } from "../../../base/mod.ts";
+import { type Clock, followText, inNewSession, messageOf, readBounded, withTimeout } from "../../../base/mod.ts";
 import type { Bytes } from "../../../pg/backup/archive/mod.ts";
 import { createDirectClient } from "../../../raft/transport/mod.ts";
 import { MAX_TRANSFER_BYTES, maxBytesOf, oversizedObject } from "./object_names.ts";
@@ -113,7 +113,7 @@ export class RcloneDaemon {
 
   /** Runs the process until it exits or is stopped, and returns why it ended. */
   async #run(clock: Clock): Promise<string> {
-    const { program, args } = inOwnSession("/bin/sh", ["-c", SUPERVISOR, "sh", this.folder, ...COMMAND]);
+    const { program, args } = inNewSession("/bin/sh", ["-c", SUPERVISOR, "sh", this.folder, ...COMMAND]);
     const child = new Deno.Command(program, {
       args: [...args],
       cwd: "/",

@@ -9,7 +9,7 @@ import { type ConfigVersion, currentPrimary } from "../../../pg/cluster/mod.ts";
 import { ownedReason } from "../../../pg/instance/mod.ts";
 import { protectsBackups, SHARED_SETTINGS } from "../../platform/config/shared_settings.ts";
 import type { JsonOf } from "../../platform/http/contract.ts";
-import { type CallerIdentity, hasRight } from "../../platform/http/permissions.ts";
+import { type CallerIdentity, hasPermission } from "../../platform/http/permissions.ts";
 import { Problem } from "../../platform/http/problem.ts";
 import { bindRoutes, type Route, type RouteCall } from "../../platform/http/route.ts";
 import { logAtDebug } from "../../platform/observe/logger.ts";
@@ -54,7 +54,7 @@ export function configRoutes(ha: Ha, commit: CommitConfig): Route[] {
       const state = ha.joined().state();
       const config = version === null ? currentClusterConfig(state) : getConfigVersion(state, version);
       const json = configToJson(ha, config);
-      if (hasRight(identity, "administer")) return json;
+      if (hasPermission(identity, "administer")) return json;
       const names = Object.keys(config.parameters);
       const parameters = Object.fromEntries(names.map((name) => [name, null]));
       const hba = config.hba.map(({ name }) => ({ name, rule: null }));
@@ -62,7 +62,7 @@ export function configRoutes(ha: Ha, commit: CommitConfig): Route[] {
     },
     "GET /v1/config/history": (_input, { identity }) => {
       const json = configVersionsToJson(ha.joined());
-      if (hasRight(identity, "administer")) return json;
+      if (hasPermission(identity, "administer")) return json;
       const versions = json.versions.map(({ changes, ...head }) => ({
         ...head,
         changes: changes && changes.map(({ name }) => ({ name })),

@@ -7,7 +7,7 @@
 import type * as v from "valibot";
 import { countsForQuorum, type TaskKind } from "../../../pg/cluster/mod.ts";
 import type { ResponseOf } from "../../platform/http/contract.ts";
-import { requireRight } from "../../platform/http/permissions.ts";
+import { requirePermission } from "../../platform/http/permissions.ts";
 import { Problem } from "../../platform/http/problem.ts";
 import { bindRoutes, type Route, type RouteCall } from "../../platform/http/route.ts";
 import { setSynchronousMode } from "../config/cluster_config.ts";
@@ -23,12 +23,12 @@ import {
   stopMember,
 } from "../requests/member_requests.ts";
 import {
-  type AskArchiveReach,
+  checkArchiveForFailover,
   checkFailover,
   failOver,
   type PrimaryChangeResult,
+  type ReadArchiveReach,
   setPaused,
-  surveyArchive,
   switchOver,
 } from "../requests/operator_requests.ts";
 import { checkRemoval } from "../requests/removal.ts";
@@ -40,7 +40,7 @@ import { formatConfigAuthor } from "./config_routes.ts";
 import { actionOf, checkJob, jobRoutes, primaryIds } from "./job_routes.ts";
 
 /** The routes of PostgreSQL's high availability. */
-export function haRoutes(shared: Ha, askReach: AskArchiveReach, service: () => ServiceJson | null): Route[] {
+export function haRoutes(shared: Ha, askReach: ReadArchiveReach, service: () => ServiceJson | null): Route[] {
   const { node } = shared;
   async function pause(call: RouteCall, paused: boolean): Promise<{ paused: boolean }> {
     await setPaused(shared.forCall(call), paused);
@@ -67,8 +67,8 @@ export function haRoutes(shared: Ha, askReach: AskArchiveReach, service: () => S
     "POST /v1/failover": async ({ body }, call) => {
       const { target = null, allow_data_loss: allowDataLoss, ignore_lag: ignoreLag, skip_archive: skipArchive } = body;
       const ha = shared.forCall(call);
-      requireMajority(ha);
-      const archive = allowDataLoss ? await surveyArchive(ha, askReach, { target, skipArchive }) : undefined;
+      requireRaftQuorum(ha);
+      const archive = allowDataLoss ? await checkArchiveForFailover(ha, askReach, { target, skipArchive }) : undefined;
       return newPrimaryToJson(ha, await failOver(ha, { target, allowDataLoss, ignoreLag, archive }));
     },
     "POST /v1/pause": (_input, call) => pause(call, true),
@@ -82,7 +82,7 @@ export function haRoutes(shared: Ha, askReach: AskArchiveReach, service: () => S
     },
     "PUT /v1/nodes/:id/tags": async ({ id, body }, call) => {
       if (body.nosync || body.cascade_from) {
-        requireRight(call.identity, "administer", "A tag that keeps a standby from confirming commits");
+        requirePermission(call.identity, "administer", "A tag that keeps a standby from confirming commits");
       }
       const {
         failover_priority: failoverPriority,
@@ -108,13 +108,16 @@ export function haRoutes(shared: Ha, askReach: AskArchiveReach, service: () => S
       const ha = await shared.confirmedFor(call);
       const nodes = dryRun(ha, body);
       if (body.kind !== "failover" || !body.allow_data_loss) return { nodes };
-      const archive = await surveyArchive(ha, askReach, { target: body.target, skipArchive: body.skip_archive });
+      const archive = await checkArchiveForFailover(ha, askReach, {
+        target: body.target,
+        skipArchive: body.skip_archive,
+      });
       return archive ? { nodes, archive: describeArchive(archive, node.nameOf) } : { nodes };
     },
     "POST /v1/nodes/:id/stop": async ({ id }, call) => {
       const ha = await shared.confirmedFor(call);
       if ([...ha.state().members.values()].filter(countsForQuorum).length === 2) {
-        requireRight(
+        requirePermission(
           call.identity,
           "administer",
           "Stopping one of two members, after which commits wait for no standby,",
@@ -132,7 +135,7 @@ function newPrimaryToJson(ha: Ha, { primary, epoch, record }: PrimaryChangeResul
 }
 
 /** Fails at once without a Raft quorum. A failover cannot help then, even if it allows data loss. */
-export function requireMajority(ha: Ha): void {
+export function requireRaftQuorum(ha: Ha): void {
   const service = serviceStatusOf(ha, ha.node.status());
   if (service?.code !== "no_majority") return;
   throw new Problem(

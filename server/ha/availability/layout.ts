@@ -93,7 +93,7 @@ function howToSet(key: keyof Place): string {
  *
  * @throws {Problem} If the node would be refused when it starts, or lacks a zone in a site that has zones.
  */
-export function placeNewcomer(ha: Ha, replacedId = 0, requested: Place = {}): Place {
+export function locateJoiningNode(ha: Ha, replacedId = 0, requested: Place = {}): Place {
   const former = placeOf(ha, replacedId);
   // Each site has zones of its own.
   const inherits = former !== undefined && (requested.site ?? siteOf(former)) === siteOf(former);

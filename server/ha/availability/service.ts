@@ -1,13 +1,13 @@
 /**
- * Turns the policy's claims about availability (`claimWritable` and `claimSurvival`) into the service status that the
+ * Turns the policy's claims about availability (`assessWritability` and `assessFaultTolerance`) into the service status that the
  * API shows: a code, a sentence, and the number of nodes that may still fail.
  *
  * @module
  */
 import { type ClusterState, type MemberId, mustSurviveZone } from "../../../pg/cluster/mod.ts";
 import {
-  claimSurvival,
-  claimWritable,
+  assessFaultTolerance,
+  assessWritability,
   countLocalMembers,
   currentReport,
   cutOffFrom,
@@ -28,7 +28,7 @@ import type { ServiceJson } from "../schemas.ts";
 import type { Evidence } from "./evidence.ts";
 
 /** Why a primary gets no confirmations from a standby. A standby catches up after every start. */
-export const UNCONFIRMED_TEXTS = {
+export const UNCONFIRMED_REASONS = {
   catches_up: "It catches up with the primary",
   stalled: "The primary gets no confirmations from it: its WAL receiver, its disk or the network stands still",
 } as const;
@@ -63,7 +63,7 @@ export function recoveryCommand({ secondSite }: Pick<Evidence, "secondSite">): s
 /** Describes the cluster's availability to clients. What to do about it is left to the health findings. */
 export function describeService(evidence: Evidence): ServiceJson {
   const { state, observations, group, nameOf } = evidence;
-  const claim = claimWritable(state, observations, group);
+  const claim = assessWritability(state, observations, group);
   if (claim.kind !== "writable") {
     const { code, text } = describeOutage(claim, evidence);
     return { code, writable: false, spare_nodes: 0, text };
@@ -75,7 +75,7 @@ export function describeService(evidence: Evidence): ServiceJson {
     return { code: "unprotected", writable: true, spare_nodes: 0, text };
   }
 
-  const { spareNodes, obstacle } = claimSurvival(state, observations, group.voters);
+  const { spareNodes, obstacle } = assessFaultTolerance(state, observations, group.voters);
   // A cluster that is not set up for automatic failover is not expected to tolerate a failure.
   const expectsFailover = countLocalMembers(state) > 1 && state.mode !== "off" && !state.paused;
   let code: ServiceCode = "writable";
@@ -83,7 +83,7 @@ export function describeService(evidence: Evidence): ServiceJson {
     code = obstacle.kind === "unknown" ? "protection_unknown" : "unprotected";
   }
 
-  let tolerance = describeSpare(code, spareNodes);
+  let tolerance = describeSpareNodes(code, spareNodes);
   if (state.paused) tolerance = "Failover is paused";
   else if (state.mode === "off" && state.members.size > 1) tolerance = ASYNCHRONOUS_SUMMARY;
   return { code, writable: true, spare_nodes: spareNodes, text: `Writable on ${nameOf(claim.primary)}. ${tolerance}` };
@@ -103,14 +103,14 @@ function describeFailoverRisk({ state, observations, nameOf, expiredMember }: Ev
 }
 
 /** Says what the cluster survives, in a sentence without a period. */
-export function describeSpare(code: string, spareNodes: number): string {
+export function describeSpareNodes(code: string, spareNodes: number): string {
   if (code === "protection_unknown") return "It is unknown whether writes go on if a node is lost";
   if (spareNodes === 0) return "Writes may stop if a node is lost";
   return `Survives the loss of ${spareNodes === 1 ? "one node" : `${spareNodes} nodes`}`;
 }
 
 /**
- * Formats a claim of `claimWritable`. Several kinds of claim share one API code. The text says no more than is known:
+ * Formats a claim of `assessWritability`. Several kinds of claim share one API code. The text says no more than is known:
  * "Not writable" needs evidence that no primary is open, a primary that does not respond is "unreachable", and "Reads
  * work" means that only writes are affected.
  */

@@ -7,7 +7,7 @@
 import {
   type ClusterState,
   copyOf,
-  type DataMember,
+  type DatabaseNode,
   isUncommitted,
   type MemberId,
   nameOf,
@@ -35,12 +35,12 @@ function whyClusterBusy({ phase, members, upgrade }: ClusterState): string | nul
   return phase.kind === "open" && phase.switchover !== null ? "A switchover is under way" : null;
 }
 
-function whyNodeBusy(state: ClusterState, { id, task, leaving }: DataMember): string | null {
+function whyNodeBusy(state: ClusterState, { id, task, leaving }: DatabaseNode): string | null {
   if (leaving) return `${nameOf(state, id)} is being removed`;
   return task !== null && task.outcome === null ? `${nameOf(state, id)} has not finished its ${task.kind}` : null;
 }
 
-function whyNotServing(state: ClusterState, { id, away }: DataMember, observations: Observations): string | null {
+function whyNotServing(state: ClusterState, { id, away }: DatabaseNode, observations: Observations): string | null {
   const observation = observations.get(id);
   if (away) return `pgraft is stopped on ${nameOf(state, id)}`;
   if (observation?.agent !== "alive") return `pgraft on ${nameOf(state, id)} does not answer`;

@@ -7,7 +7,7 @@
 import {
   type ClusterState,
   countedMembers,
-  type DataMember,
+  type DatabaseNode,
   type MemberId,
   patchMember,
   primaryId,
@@ -25,7 +25,7 @@ export function wouldStopWrites(
   state: ClusterState,
   observations: Observations,
   id: MemberId,
-  change: Partial<Pick<DataMember, "stopped" | "leaving" | "tags">>,
+  change: Partial<Pick<DatabaseNode, "stopped" | "leaving" | "tags">>,
 ): boolean {
   const member = state.members.get(id);
   if (!member || !canCommit(state, observations)) return false;
@@ -45,13 +45,13 @@ function canCommit(state: ClusterState, observations: Observations): boolean {
   const required = requiredStandbyCount(state);
   if (required === 0) return true;
 
-  const serves = (member: DataMember): boolean =>
+  const serves = (member: DatabaseNode): boolean =>
     !isGoingDown(member) && (member === primary || isStreaming(observations, member.id));
   // In mode quorum, the leader may relax the rule instead of letting commits block. A pause prevents that.
   const mayDegrade = state.mode === "quorum" && !state.paused;
   const counted = countedMembers(state);
 
-  const canCommitOn = ({ id }: DataMember): boolean => {
+  const canCommitOn = ({ id }: DatabaseNode): boolean => {
     const sides = zoneSidesOf(state, id);
     if (sides) {
       // With survive=zone, a standby in another zone must confirm. The fallback is the primary's own zone.
@@ -71,7 +71,7 @@ function canCommit(state: ClusterState, observations: Observations): boolean {
 }
 
 /** Whether a node is about to stop, restart or be cloned. It still streams for a moment, and must not be counted. */
-function isGoingDown({ stopped, task }: DataMember): boolean {
+function isGoingDown({ stopped, task }: DatabaseNode): boolean {
   if (stopped) return true;
   return task?.outcome === null && (task.kind === "restart" || task.kind === "reinit");
 }

@@ -16,8 +16,8 @@ import { refuseUnfitLayout } from "../availability/layout.ts";
 import { wouldModeStopWrites } from "../checks/write_availability.ts";
 import type { Ha } from "../ha.ts";
 import { refuseSyncRaces } from "../postgres/local_postgres.ts";
-import { findRulesTrap, withNearestMethod } from "../postgres/unsafe_hba.ts";
-import { findValueTrap } from "../postgres/unsafe_parameters.ts";
+import { whyUnsafeHbaChange, withNearestMethod } from "../postgres/unsafe_hba.ts";
+import { whyUnsafeValue } from "../postgres/unsafe_parameters.ts";
 import { proposeRequest } from "../requests/propose.ts";
 import { changeHbaRules, type HbaChange } from "./hba_changes.ts";
 import { changeParameters, type ParameterChanges } from "./parameter_changes.ts";
@@ -155,7 +155,7 @@ async function checkRules({ node, settings }: Ha, current: ConfigValues, next: C
   const { fault, catalog } = await settings.checkRules(next.hba);
   if (fault !== null) return withNearestMethod(fault);
 
-  const mistake = findRulesTrap(current.hba, next.hba, {
+  const mistake = whyUnsafeHbaChange(current.hba, next.hba, {
     catalog,
     hasTls: hasCertificates(node),
     routers: node.members().flatMap(({ id }) => node.state(MEMBER_TABLE).get(id)?.router?.host ?? []),
@@ -165,7 +165,7 @@ async function checkRules({ node, settings }: Ha, current: ConfigValues, next: C
 }
 
 function refuseUnsafeValues(changes: readonly ParameterDifference[]): void {
-  const faults = changes.flatMap(({ name, to }) => (to === null ? null : findValueTrap(name, to)) ?? []);
+  const faults = changes.flatMap(({ name, to }) => (to === null ? null : whyUnsafeValue(name, to)) ?? []);
   if (faults.length > 0) throw new Problem("bad_request", faults.join("; "));
 }
 

@@ -6,7 +6,7 @@
  */
 import { didYouMean, findNearestWord } from "../../../base/mod.ts";
 import type { NamedHbaRule } from "../../../pg/cluster/mod.ts";
-import { whyNoHbaRule } from "../../platform/config/setting_names.ts";
+import { whyInvalidHbaRule } from "../../platform/config/setting_names.ts";
 import { Problem } from "../../platform/http/problem.ts";
 
 const MAX_RULES = 500;
@@ -61,7 +61,7 @@ export function changeHbaRules(current: readonly NamedHbaRule[], change: HbaChan
 }
 
 function whyMalformed(rule: string): string | null {
-  return rule.length > MAX_RULE_CHARS ? `has more than ${MAX_RULE_CHARS} characters` : whyNoHbaRule(rule);
+  return rule.length > MAX_RULE_CHARS ? `has more than ${MAX_RULE_CHARS} characters` : whyInvalidHbaRule(rule);
 }
 
 function refusal(name: string, why: string): Problem {

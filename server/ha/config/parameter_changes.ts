@@ -8,7 +8,7 @@ import { didYouMean, findNearestWord } from "../../../base/mod.ts";
 import type { ConfigVersion } from "../../../pg/cluster/mod.ts";
 import { ownedReason } from "../../../pg/instance/mod.ts";
 import { HBA_PREFIX, whyRemoved } from "../../platform/config/setting_names.ts";
-import { isClusterSetting, whyNoParameter } from "../../platform/config/shared_settings.ts";
+import { isClusterSetting, whyInvalidParameterName } from "../../platform/config/shared_settings.ts";
 import { Problem } from "../../platform/http/problem.ts";
 
 /** How many parameters may be set. */
@@ -64,7 +64,7 @@ export function whyInvalid(name: string, value: string | null): string | null {
   if (reason !== null) return `${name} is pgraft's own: ${reason}`;
   if (isClusterSetting(name)) return `${name} is a setting of pgraft: send it in "cluster", not in "parameters"`;
 
-  const why = whyRemoved(name) ?? whyNoParameter(name);
+  const why = whyRemoved(name) ?? whyInvalidParameterName(name);
   if (why !== null) return why;
   if (value === null) return null;
   if (name.startsWith(HBA_PREFIX)) return `${name} is a pg_hba rule: send it in "hba", not in "parameters"`;

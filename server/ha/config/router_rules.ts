@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { commandWord, ipBytes } from "../../../base/mod.ts";
+import { ipBytes, quoteShellWord } from "../../../base/mod.ts";
 import type { NamedHbaRule } from "../../../pg/cluster/mod.ts";
 import {
   findHbaBypass,
@@ -62,7 +62,7 @@ function commandFor(
   if (options) rule.push("OPTIONS");
 
   const newName = `${name}_${router.replaceAll(":", ".")}`;
-  return `pgraft ctl hba add ${newName} ${commandWord(rule.join(" "))} --before ${name}`;
+  return `pgraft ctl hba add ${newName} ${quoteShellWord(rule.join(" "))} --before ${name}`;
 }
 
 /** Lists the rules whose clients are rejected by a router at one of these IP addresses. */

@@ -12,7 +12,7 @@ import { CLUSTER_PROPERTIES, CLUSTER_SETTINGS, RAFT_SETTINGS } from "../../platf
 import {
   alwaysHasValue,
   findNearestSetting,
-  leadsToArchive,
+  isRepositorySetting,
   SHARED_SETTINGS,
   withSharedSettings,
 } from "../../platform/config/shared_settings.ts";
@@ -30,7 +30,7 @@ function parseSetting(name: string, type: SettingType<unknown>, text: string | n
   if (parsed.ok) return parsed.value;
 
   // A URL may hold a password.
-  const shown = leadsToArchive(name) ? "wrong" : JSON.stringify(text);
+  const shown = isRepositorySetting(name) ? "wrong" : JSON.stringify(text);
   throw new Problem("bad_request", `${name} is ${shown}; allowed: ${type.allowed}`);
 }
 

@@ -54,7 +54,7 @@ export function describeRule({ primary, standbys, required, epoch }: SyncRule, n
   return `${nameOf(primary.id)} needs ${quorum} (epoch ${epoch})`;
 }
 
-export function describeUnheard(name: string, isGone: boolean): string {
+export function describeLostAgent(name: string, isGone: boolean): string {
   return `The agent of ${name} is ${isGone ? "gone" : "silent"}`;
 }
 
@@ -88,9 +88,9 @@ export function describeEpochEnd(detail: EpochEndDetail, nameOf: NameOf): string
     case "started_again":
       return `${name} has started again after a clean shutdown`;
     case "lost_before_opening":
-      return `${describeUnheard(name, detail.isGone)} before it had opened`;
+      return `${describeLostAgent(name, detail.isGone)} before it had opened`;
     case "wal_stopped":
-      return `${describeUnheard(name, detail.isGone)} and its write-ahead log has stopped`;
+      return `${describeLostAgent(name, detail.isGone)} and its write-ahead log has stopped`;
     case "agent_absent":
       return `The agent of ${name} had not answered for at least ${time}`;
     case "hung":

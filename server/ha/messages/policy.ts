@@ -10,8 +10,8 @@ import { type PolicyFinding, targetOf } from "../../../pg/policy/mod.ts";
 import {
   describeDamage,
   describeEpochEnd,
+  describeLostAgent,
   describeRule,
-  describeUnheard,
   describeWinner,
   formatPosition,
 } from "./history.ts";
@@ -145,7 +145,7 @@ function sentences(...parts: readonly (string | false | null | undefined)[]): st
 function describeWatch(watch: Extract<PolicyFinding, { kind: "watch" }>, primary: string, nodeName: NameOf): string {
   const symptom = "failure" in watch
     ? describeEpochEnd(watch.failure.detail, nodeName)
-    : describeUnheard(primary, "isGone" in watch && watch.isGone);
+    : describeLostAgent(primary, "isGone" in watch && watch.isGone);
   switch (watch.why) {
     case "unreported":
       return `${primary} has not reported yet`;

@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { followText, inOwnSession, killGroup, messageOf, Scope, withTimeout } from "../../../base/mod.ts";
+import { followText, inNewSession, killGroup, messageOf, Scope, withTimeout } from "../../../base/mod.ts";
 import type { InstanceLog } from "../../../pg/instance/mod.ts";
 import type { AgentReport, ClientVisibleRole, RoleChange } from "../../../pg/policy/mod.ts";
 import type { LocalNode } from "../../platform/local_node.ts";
@@ -107,7 +107,7 @@ export class RoleHook implements AsyncDisposable {
     const { id, name, clusterName, clock, config } = this.node;
     let child: Deno.ChildProcess;
     try {
-      const { program, args } = inOwnSession(command, [role], { keepsCapabilities: true });
+      const { program, args } = inNewSession(command, [role], { keepsCapabilities: true });
       child = new Deno.Command(program, {
         args: [...args],
         cwd: "/",

@@ -114,7 +114,7 @@ export function tuneFor(machine: Machine, current: Parameters): TunedParameter[]
 }
 
 /** Returns the proposals for a new cluster, except for parameters that the operator has configured. */
-export function tuneAround(machine: Machine, configured: ReadonlyMap<string, string>): TunedParameter[] {
+export function tuneUnsetParameters(machine: Machine, configured: ReadonlyMap<string, string>): TunedParameter[] {
   const current = Object.fromEntries([...configured].map(([name, value]) => [name.toLowerCase(), value]));
   return tuneFor(machine, current).filter(({ name }) => !(name in current));
 }
@@ -164,7 +164,7 @@ export interface Misfit {
 }
 
 /** Returns why PostgreSQL would fail or run short of memory on a machine; null if the parameters fit. */
-export function findMisfit({ memoryBytes, hasStatements }: Machine, parameters: Parameters): Misfit | null {
+export function findResourceConflict({ memoryBytes, hasStatements }: Machine, parameters: Parameters): Misfit | null {
   if (hasStatements === false && loadsStatements(parameters)) {
     const otherLibraries = splitLibraries(parameters[PRELOAD]).filter((library) => !library.includes(STATEMENTS));
     return {

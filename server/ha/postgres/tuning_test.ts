@@ -1,5 +1,13 @@
 import { assert, assertEquals } from "@std/assert";
-import { findMisfit, type Machine, smallestOf, tuneAround, tuneFor, tuningComment, wasTuned } from "./tuning.ts";
+import {
+  findResourceConflict,
+  type Machine,
+  smallestOf,
+  tuneFor,
+  tuneUnsetParameters,
+  tuningComment,
+  wasTuned,
+} from "./tuning.ts";
 
 const MB = 1024 ** 2;
 const GB = 1024 ** 3;
@@ -37,7 +45,7 @@ Deno.test("parameters follow the machine", () => {
 });
 
 Deno.test("a new cluster keeps the operator's parameters, however they are spelled", () => {
-  const names = tuneAround(machine(), new Map([["Work_Mem", "1MB"]])).map(({ name }) => name);
+  const names = tuneUnsetParameters(machine(), new Map([["Work_Mem", "1MB"]])).map(({ name }) => name);
   assertEquals([names.includes("work_mem"), names.includes("shared_buffers")], [false, true]);
 });
 
@@ -51,7 +59,7 @@ Deno.test("the smallest machine has the least of each", () => {
 
 Deno.test("a machine fits its own parameters, and a smaller one is warned or refused", () => {
   for (const memoryBytes of [200 * MB, 256 * MB, GB, 3.7 * GB, 2048 * GB]) {
-    assertEquals(findMisfit(machine({ memoryBytes }), valuesFor({ memoryBytes })), null);
+    assertEquals(findResourceConflict(machine({ memoryBytes }), valuesFor({ memoryBytes })), null);
   }
   const cases: [Partial<Machine>, Record<string, string>, [boolean, string] | null][] = [
     [{ memoryBytes: 15 * GB }, valuesFor({}), null],
@@ -66,7 +74,7 @@ Deno.test("a machine fits its own parameters, and a smaller one is warned or ref
     ]],
   ];
   for (const [change, parameters, expected] of cases) {
-    const misfit = findMisfit(machine(change), parameters);
+    const misfit = findResourceConflict(machine(change), parameters);
     assertEquals(misfit && [misfit.isFatal, misfit.setting], expected);
   }
 });

@@ -13,7 +13,7 @@ const NAME_FIELDS = ["databases", "users"] as const;
 const HBA_METHODS = "trust reject scram-sha-256 md5 password gss ident peer ldap radius cert pam oauth".split(" ");
 
 /** What the pg_hba rules are compared with. */
-export interface HbaSurroundings {
+export interface HbaCheckContext {
   readonly hasTls: boolean;
   /** Null if PostgreSQL could not be asked. */
   readonly catalog: Readonly<Record<"databases" | "users", readonly string[]>> | null;
@@ -25,7 +25,7 @@ export interface HbaSurroundings {
 function unknownNames(
   rule: ParsedHbaRule,
   field: "databases" | "users",
-  { catalog }: HbaSurroundings,
+  { catalog }: HbaCheckContext,
 ): ParsedHbaRule["users"] {
   return rule[field].filter(({ text }) =>
     catalog && !/^[+@/]/.test(text) && !HBA_KEYWORDS.includes(text) && !catalog[field].includes(text)
@@ -33,7 +33,7 @@ function unknownNames(
 }
 
 /** Whether the rules let any client in over TCP, and through a router if there is one. */
-export function admitsSomebody(rules: readonly NamedHbaRule[], context: HbaSurroundings): boolean {
+export function admitsAnyClient(rules: readonly NamedHbaRule[], context: HbaCheckContext): boolean {
   // A rule that names only unknown databases, or only unknown users, matches nobody.
   const effective = parseNamedHba(rules).filter((rule) =>
     NAME_FIELDS.every((field) => unknownNames(rule, field, context).length < rule[field].length)
@@ -68,7 +68,7 @@ function includesAll(names: ParsedHbaRule["users"]): boolean {
 }
 
 /** Reports an unknown name that is one edit away from a known one. Quoting a name skips the check. */
-function findTypo(rule: ParsedHbaRule, context: HbaSurroundings): string | null {
+function findTypo(rule: ParsedHbaRule, context: HbaCheckContext): string | null {
   for (const field of NAME_FIELDS) {
     const existing = context.catalog?.[field] ?? [];
     for (const { text, isQuoted } of unknownNames(rule, field, context)) {
@@ -81,10 +81,10 @@ function findTypo(rule: ParsedHbaRule, context: HbaSurroundings): string | null 
 }
 
 /** Says why a change of the rules is refused; null if it is not. */
-export function findRulesTrap(
+export function whyUnsafeHbaChange(
   current: readonly NamedHbaRule[],
   next: readonly NamedHbaRule[],
-  context: HbaSurroundings,
+  context: HbaCheckContext,
 ): string | null {
   const added = next.filter(({ rule }) => !current.some((old) => old.rule === rule));
   for (const rule of parseNamedHba(added)) {
@@ -93,7 +93,7 @@ export function findRulesTrap(
   }
 
   // If the current rules admit nobody either, the change makes nothing worse.
-  if (admitsSomebody(next, context) || !admitsSomebody(current, context)) return null;
+  if (admitsAnyClient(next, context) || !admitsAnyClient(current, context)) return null;
   const routers = context.routers.length === 0 ? "" : `, also from the routers at ${context.routers.join(", ")}`;
   return `No client could log in by these pg_hba rules: keep one that admits an existing user${routers}`;
 }

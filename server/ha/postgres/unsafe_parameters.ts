@@ -20,7 +20,7 @@ const USUAL_TLS: Readonly<Record<string, RegExp>> = {
 const MIN_WAITING = 10;
 
 /** Says why a new value of a parameter or setting is refused; null if it is not. */
-export function findValueTrap(name: string, value: string): string | null {
+export function whyUnsafeValue(name: string, value: string): string | null {
   const [, number = "0", unit] = /^\s*([\d.]+)\s*(ms|us)?\s*$/.exec(value) ?? [];
   const ms = Number(number) / (unit === "us" ? 1000 : 1);
   if (TIMEOUT.test(name) && ms > 0 && ms < MIN_TIMEOUT_MS) {

@@ -1,8 +1,8 @@
 import { assertEquals } from "@std/assert";
 import { wordingOf } from "../../../tests/wording/mod.ts";
-import { findNearestSetting, whyNoParameter } from "../../platform/config/shared_settings.ts";
-import { admitsSomebody } from "./unsafe_hba.ts";
-import { findValueTrap } from "./unsafe_parameters.ts";
+import { findNearestSetting, whyInvalidParameterName } from "../../platform/config/shared_settings.ts";
+import { admitsAnyClient } from "./unsafe_hba.ts";
+import { whyUnsafeValue } from "./unsafe_parameters.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
@@ -26,7 +26,7 @@ Deno.test("a name with a dot that PostgreSQL would take and ignore is refused, w
   ];
   const messages: Record<string, string> = {};
   for (const [name, isRefused] of cases) {
-    const why = whyNoParameter(name);
+    const why = whyInvalidParameterName(name);
     assertEquals(why !== null, isRefused, name);
     if (why !== null) messages[name] = why;
   }
@@ -58,7 +58,7 @@ Deno.test("a value that would lock clients out, or would not count, is refused",
   ];
   const messages: Record<string, string> = {};
   for (const [name, value, isRefused] of cases) {
-    const why = findValueTrap(name, value);
+    const why = whyUnsafeValue(name, value);
     assertEquals(why !== null, isRefused, name);
     if (why !== null) messages[`${name}=${value}`] = why;
   }
@@ -85,6 +85,6 @@ Deno.test("pg_hba rules that admit nobody are recognized", () => {
   ];
   for (const [lines, hasTls, want] of cases) {
     const around = { hasTls, catalog: { databases: ["shop"], users: ["app", "intern"] }, routers: ["10.0.0.1"] };
-    assertEquals(admitsSomebody(lines.map((rule) => ({ name: "", rule })), around), want, lines.join("; "));
+    assertEquals(admitsAnyClient(lines.map((rule) => ({ name: "", rule })), around), want, lines.join("; "));
   }
 });

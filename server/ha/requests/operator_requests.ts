@@ -154,21 +154,21 @@ interface FailoverRequest {
   readonly allowDataLoss: boolean;
   /** Permission to exceed `maximum_lag_on_failover` (R30). */
   readonly ignoreLag?: boolean;
-  /** From {@linkcode surveyArchive}. */
+  /** From {@linkcode checkArchiveForFailover}. */
   readonly archive?: ArchiveFinding | undefined;
 }
 
 /** Has a node read where the archived WAL ends. Resolves with null if the cluster has no archive. */
-export type AskArchiveReach = (id: MemberId) => Promise<Result<ArchiveReach> | null>;
+export type ReadArchiveReach = (id: MemberId) => Promise<Result<ArchiveReach> | null>;
 
 /**
  * Compares the archive with the members that can be reached, for a forced failover (R43).
  *
  * @throws {Problem} If it may have commits that they lack, and the operator has not accepted that loss.
  */
-export async function surveyArchive(
+export async function checkArchiveForFailover(
   ha: Ha,
-  askReach: AskArchiveReach,
+  askReach: ReadArchiveReach,
   request: { readonly target: MemberId | null; readonly skipArchive: boolean },
 ): Promise<ArchiveFinding | undefined> {
   await ha.confirm();

@@ -4,7 +4,7 @@
  * @module
  */
 import { waitForChange } from "../../../base/mod.ts";
-import type { ClusterCommand, ClusterState, DataMember, MemberId } from "../../../pg/cluster/mod.ts";
+import type { ClusterCommand, ClusterState, DatabaseNode, MemberId } from "../../../pg/cluster/mod.ts";
 import { Problem } from "../../platform/http/problem.ts";
 import type { Ha } from "../ha.ts";
 import { onClusterChange } from "../state.ts";
@@ -13,7 +13,7 @@ import { onClusterChange } from "../state.ts";
 export const CHANGE_TIMEOUT_MS = 60_000;
 
 /** Returns a database node. Throws `not_found` for a witness or an unknown ID. */
-export function memberOf(ha: Ha, id: MemberId): DataMember {
+export function memberOf(ha: Ha, id: MemberId): DatabaseNode {
   const member = ha.state().members.get(id);
   if (member) return member;
   throw new Problem("not_found", `${ha.node.knownName(id) ?? `Node ${id}`} is no data member`);

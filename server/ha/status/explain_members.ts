@@ -10,7 +10,7 @@ import {
   comparePositions,
   copyOf,
   currentPrimary,
-  type DataMember,
+  type DatabaseNode,
   isSameCopy,
   type MemberId,
   nameOf,
@@ -28,7 +28,7 @@ export function explainMembers(state: ClusterState, input: PolicyInput): Explana
   );
 }
 
-function explainMember(state: ClusterState, member: DataMember, input: PolicyInput): Explanation {
+function explainMember(state: ClusterState, member: DatabaseNode, input: PolicyInput): Explanation {
   const { id } = member;
   const observation = input.observations.get(id) ?? null;
   const primary = currentPrimary(state);
@@ -43,7 +43,7 @@ function explainMember(state: ClusterState, member: DataMember, input: PolicyInp
 /** Returns the reason why a member cannot be chosen in its current state; null if it can. */
 function explainIneligible(
   state: ClusterState,
-  { id, tags, leaving, maintenance, stopped, incarnation, isRemote }: DataMember,
+  { id, tags, leaving, maintenance, stopped, incarnation, isRemote }: DatabaseNode,
   observation: Observation | null,
 ): Explanation | null {
   const name = nameOf(state, id);

@@ -4,11 +4,11 @@
  *
  * @module
  */
-import { commandWord, formatLsn, quoteIdentifier } from "../../../base/mod.ts";
+import { formatLsn, quoteIdentifier, quoteShellWord } from "../../../base/mod.ts";
 import {
   type ClusterState,
   currentPrimary,
-  type DataMember,
+  type DatabaseNode,
   type MemberTask,
   newestGrant,
   newestRule,
@@ -17,14 +17,14 @@ import {
 } from "../../../pg/cluster/mod.ts";
 import {
   type AgentReport,
-  type CopyProgress,
   countLocalMembers,
   type RoleChange,
+  type TransferProgress,
   whyUnconfirmed,
 } from "../../../pg/policy/mod.ts";
 import { Problem } from "../../platform/http/problem.ts";
 import type { RouteCall } from "../../platform/http/route.ts";
-import { UNCONFIRMED_TEXTS, whyUnreachable } from "../availability/service.ts";
+import { UNCONFIRMED_REASONS, whyUnreachable } from "../availability/service.ts";
 import type { Ha } from "../ha.ts";
 import { memberConfigToJson } from "../member_settings.ts";
 import { describeRule } from "../messages/history.ts";
@@ -32,7 +32,7 @@ import { explainFinding } from "../messages/policy.ts";
 import { describeTrouble, troubleCodeOf } from "../messages/trouble.ts";
 import { describeHookFailure } from "../postgres/role_hook.ts";
 import {
-  AGENT_IS_SILENT,
+  AGENT_UNREACHABLE_TEXT,
   type ClusterJson,
   type ExplainJson,
   type MemberJson,
@@ -129,12 +129,12 @@ function troubleOf(ha: Ha, id: number): { trouble: string | null; code: MemberPo
   if (observation?.agent !== "alive") {
     return id === ha.node.id
       ? { trouble: "It has just started, and waits for a majority", code: "fault" }
-      : { trouble: AGENT_IS_SILENT, code: "silent" };
+      : { trouble: AGENT_UNREACHABLE_TEXT, code: "silent" };
   }
 
   const { report } = observation;
   if (report?.trouble) return { trouble: describeTrouble(ha.state(), id, report.trouble), code: troubleCodeOf(report) };
-  if (whyUnconfirmed(observations, id) === "stalled") return { trouble: UNCONFIRMED_TEXTS.stalled, code: "fault" };
+  if (whyUnconfirmed(observations, id) === "stalled") return { trouble: UNCONFIRMED_REASONS.stalled, code: "fault" };
   return {
     trouble: whyUnreachable({ observations, nameOf: ha.node.nameOf }, id) ??
       subscriptionTrouble(ha.state(), report),
@@ -156,7 +156,7 @@ function subscriptionTrouble({ members }: ClusterState, report: AgentReport | nu
   const sql = names.map((name) => `alter subscription ${name} set (synchronous_commit = on)`).join("; ");
   return `The subscription ${names.join(", ")} confirms rows to its publisher before a standby has them, ` +
     "so a failover would lose rows without an error. " +
-    `Run on this node: pgraft ctl query -d ${commandWord(database)} ${commandWord(sql)}`;
+    `Run on this node: pgraft ctl query -d ${quoteShellWord(database)} ${quoteShellWord(sql)}`;
 }
 
 /** Returns why no client can log in on the primary, or null. */
@@ -171,7 +171,7 @@ export function acceptsClients(report: AgentReport | null): boolean {
 }
 
 /** The progress of a member's clone; null if none is running. */
-function cloneProgressToJson({ node }: Ha, copy: CopyProgress | undefined): MemberPostgresJson["copy"] {
+function cloneProgressToJson({ node }: Ha, copy: TransferProgress | undefined): MemberPostgresJson["copy"] {
   if (!copy) return null;
 
   const { source, doneBytes, totalBytes, leftMs } = copy;
@@ -209,7 +209,7 @@ export function tagsToJson({ failoverPriority, cascadeFrom, ...flags }: Tags): T
 }
 
 /** A server counts as primary only if it runs as one and the replicated state names it. */
-function roleOf(state: ClusterState, { id }: DataMember, report: AgentReport | null): MemberJson["role"] {
+function roleOf(state: ClusterState, { id }: DatabaseNode, report: AgentReport | null): MemberJson["role"] {
   if (!report) return "none";
 
   const isGranted = primaryId(state) === id;

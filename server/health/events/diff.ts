@@ -10,7 +10,7 @@ import {
   type ClusterPhase,
   type ClusterState,
   type ConfigVersion,
-  type DataMember,
+  type DatabaseNode,
   newestGrant,
   primaryId,
 } from "../../../pg/cluster/mod.ts";
@@ -23,7 +23,7 @@ import { tagsToJson, taskToJson } from "../../ha/status/responses.ts";
 import type { EventDraft } from "../../platform/observe/event_journal.ts";
 
 /** How events and log lines name a Raft role. */
-export const RAFT_ROLE_WORDS: Readonly<Record<string, string>> = {
+export const RAFT_ROLE_LABELS: Readonly<Record<string, string>> = {
   follower: "a follower",
   pre_candidate: "asking for an election",
   candidate: "a candidate",
@@ -112,7 +112,7 @@ function* leadershipEvents(nameOf: NameOf, before: Leadership | null, after: Lea
   }
 
   if (before?.role !== role) {
-    yield event("raft_role", `This node is ${RAFT_ROLE_WORDS[role]}, in term ${term}`, { role, term });
+    yield event("raft_role", `This node is ${RAFT_ROLE_LABELS[role]}, in term ${term}`, { role, term });
   }
 }
 
@@ -252,8 +252,8 @@ export function openPrimary(state: ClusterState): { id: number; epoch: number } 
 function* databaseNodeEvents(
   nameOf: NameOf,
   id: number,
-  before?: DataMember,
-  after?: DataMember,
+  before?: DatabaseNode,
+  after?: DatabaseNode,
 ): Generator<EventDraft> {
   if (before === after) return;
 

@@ -2,7 +2,7 @@ import { assertEquals } from "@std/assert";
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import {
   type ClusterState,
-  type DataMember,
+  type DatabaseNode,
   EMPTY_STATE,
   type Grant,
   type HistoryRecord,
@@ -22,7 +22,7 @@ const BEFORE: ObservedState = {
   postgres: new Map(),
 };
 
-const MEMBER: DataMember = { ...NEW_MEMBER, id: 2, host: "10.0.0.2", port: 5432, verifier: "", version: "15.1" };
+const MEMBER: DatabaseNode = { ...NEW_MEMBER, id: 2, host: "10.0.0.2", port: 5432, verifier: "", version: "15.1" };
 const GRANT: Grant = {
   epoch: 4,
   winner: { id: 2, incarnation: 9 },
@@ -64,7 +64,7 @@ function cluster(change: Partial<ClusterState>): Partial<ObservedState> {
   return { cluster: { ...EMPTY_STATE, ...change } };
 }
 
-function members(...all: DataMember[]): Partial<ClusterState> {
+function members(...all: DatabaseNode[]): Partial<ClusterState> {
   return { members: new Map(all.map((one) => [one.id, one])) };
 }
 

@@ -8,7 +8,7 @@ import { messageOf } from "../../../base/mod.ts";
 import type { AgentReports } from "../../../pg/agent/mod.ts";
 import type { Leadership } from "../../../raft/mod.ts";
 import { troubleCodeOf, troubleTextOf } from "../../ha/messages/trouble.ts";
-import { AGENT_IS_SILENT } from "../../ha/schemas.ts";
+import { AGENT_UNREACHABLE_TEXT } from "../../ha/schemas.ts";
 import { CLUSTER } from "../../ha/state.ts";
 import type { LocalNode } from "../../platform/local_node.ts";
 import { logger } from "../../platform/observe/logger.ts";
@@ -37,7 +37,7 @@ export class EventRecorder {
   observe(): void {
     const { node } = this;
     const { stage, waitingFor, isDiskFull } = node;
-    const raft = node.raftRuns ? node.raft.leadership() : null;
+    const raft = node.isRaftRunning ? node.raft.leadership() : null;
     const cluster = node.state(CLUSTER);
     const members = raft && raft.configurationIndex !== this.seen.raft?.configurationIndex
       ? node.raft.status().members
@@ -74,7 +74,7 @@ export class EventRecorder {
   #observePostgres(id: number): ObservedPostgres | undefined {
     const report = this.reports.report(id);
     if (!report) return this.seen.postgres.get(id);
-    if (this.reports.isLost(id)) return { role: "none", state: "stopped", trouble: AGENT_IS_SILENT };
+    if (this.reports.isLost(id)) return { role: "none", state: "stopped", trouble: AGENT_UNREACHABLE_TEXT };
     return { ...report, trouble: troubleTextOf(this.seen.cluster, report), troubleCode: troubleCodeOf(report) };
   }
 

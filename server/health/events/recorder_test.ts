@@ -37,7 +37,7 @@ function observed(): { world: World; journal: EventJournal; recorder: EventRecor
     stage: "running",
     waitingFor: null,
     isDiskFull: false,
-    raftRuns: true,
+    isRaftRunning: true,
     background: new Scope(),
     state: (part: unknown) => part === CLUSTER ? world.cluster : settings,
     raft: {

@@ -2,7 +2,7 @@ import { assertEquals, assertMatch } from "@std/assert";
 import { FACTS_MS, type FactsChange, factsWith, SAMPLE_SLOT } from "../../../tests/kits/server/facts_kit.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import type { FindingCode } from "../../ha/finding_codes.ts";
-import { AGENT_IS_SILENT } from "../../ha/schemas.ts";
+import { AGENT_UNREACHABLE_TEXT } from "../../ha/schemas.ts";
 import type { LinkFacts } from "../measure/facts.ts";
 import type { SlotFacts } from "../measure/server_facts.ts";
 import { Findings } from "./findings.ts";
@@ -151,7 +151,7 @@ Deno.test("the doctor names a dead member once, and calls nothing ok that it cou
   const facts = factsWith({
     ...link({ error: "refused" }),
     cluster: { service: { code: "unprotected", writable: true, spare_nodes: 0, text: "" } },
-    member: { state: "stopped", trouble: AGENT_IS_SILENT, trouble_code: "silent", lag_bytes: GB },
+    member: { state: "stopped", trouble: AGENT_UNREACHABLE_TEXT, trouble_code: "silent", lag_bytes: GB },
   });
   const { checks } = diagnose(facts);
   assertEquals(checks.flatMap(({ findings }) => findings).map(({ member }) => member), ["n2"]);

@@ -7,7 +7,7 @@
 import {
   type ClusterJson,
   type FindingJson,
-  isMemberSilent,
+  isNodeUnreachable,
   type MemberJson,
   SEVERITIES,
   type SymptomJson,
@@ -28,7 +28,7 @@ const SAME_FINDING_MS = 15_000;
 
 /** Combines a node's current state with its last measurements, and drops those that the state shows to be outdated. */
 export function withMeasurements(member: MemberFacts, measured: Partial<Examination> = {}): MemberFacts {
-  if (isMemberSilent(member)) return { ...member, failure: measured.failure ?? null };
+  if (isNodeUnreachable(member)) return { ...member, failure: measured.failure ?? null };
   if (!isServing(member)) return { ...member, ...measured, server: null, locks: null };
   return { ...member, ...measured };
 }

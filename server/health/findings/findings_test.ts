@@ -17,7 +17,7 @@ import { ramdConditionOf } from "../../compat/ramd_status.ts";
 import type { FindingCode } from "../../ha/finding_codes.ts";
 import { tagsToJson } from "../../ha/status/responses.ts";
 import {
-  AGENT_IS_SILENT,
+  AGENT_UNREACHABLE_TEXT,
   type ClusterJson,
   JOB_RESPONSE,
   type ServiceJson,
@@ -92,7 +92,7 @@ const CASES: readonly OverviewCase[] = [
           text: "Not writable: 1 of 3",
         },
       },
-      member: { state: "stopped", trouble: AGENT_IS_SILENT, trouble_code: "silent" },
+      member: { state: "stopped", trouble: AGENT_UNREACHABLE_TEXT, trouble_code: "silent" },
     },
     "down",
     "no_majority",
@@ -113,7 +113,7 @@ const CASES: readonly OverviewCase[] = [
   ],
   [
     "a silent member",
-    { member: { state: "stopped", trouble: AGENT_IS_SILENT, trouble_code: "silent" } },
+    { member: { state: "stopped", trouble: AGENT_UNREACHABLE_TEXT, trouble_code: "silent" } },
     "warning",
     "silent",
     /systemctl start pgraft/,
@@ -326,7 +326,7 @@ const CASES: readonly OverviewCase[] = [
   ["a member without a role yet", { member: { state: "running", role: "none" } }, "warning", "server"],
   [
     "a witness that is down",
-    { member: { kind: "witness", state: "stopped", trouble: AGENT_IS_SILENT, trouble_code: "silent" } },
+    { member: { kind: "witness", state: "stopped", trouble: AGENT_UNREACHABLE_TEXT, trouble_code: "silent" } },
     "warning",
     "silent",
   ],
@@ -380,7 +380,7 @@ for (const [name, change, level, code, advice] of CASES) {
   });
 }
 
-const DEAD = { role: "none", state: "stopped", trouble: AGENT_IS_SILENT, trouble_code: "silent" } as const;
+const DEAD = { role: "none", state: "stopped", trouble: AGENT_UNREACHABLE_TEXT, trouble_code: "silent" } as const;
 const HUNG = { trouble: "PostgreSQL did not answer", trouble_code: "unanswered" } as const;
 const CUT_OFF = { state: "running", trouble: "It does not reach PostgreSQL on node 1", unreached: 1 } as const;
 const SEALED = { state: "sealed", trouble: "Sealed" } as const;
@@ -707,7 +707,7 @@ Deno.test("the tag to clear is that of a member that streams", () => {
 
 Deno.test("a dead member gives one finding, whatever was last measured of it", () => {
   const facts = factsWith({
-    member: { state: "stopped", trouble: AGENT_IS_SILENT, trouble_code: "silent", lag_bytes: 99 * MB },
+    member: { state: "stopped", trouble: AGENT_UNREACHABLE_TEXT, trouble_code: "silent", lag_bytes: 99 * MB },
   });
   const stale = measuredWith({ measured: { ...FULL_DISK, failure: "Timed out" } });
   const members = facts.members.map((one) => one.id === 2 ? withMeasurements(one, stale) : one);

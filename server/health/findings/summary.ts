@@ -3,7 +3,7 @@
  *
  * @module
  */
-import { describeSpare } from "../../ha/availability/service.ts";
+import { describeSpareNodes } from "../../ha/availability/service.ts";
 import { ASYNCHRONOUS_SUMMARY } from "../../ha/messages/asynchronous_mode.ts";
 import { type ClusterJson, describeLayout } from "../../ha/schemas.ts";
 import type { OverviewJson } from "../schemas.ts";
@@ -35,5 +35,5 @@ export function summarizeCluster(cluster: ClusterJson): OverviewJson["summary"] 
 function describeFaultTolerance({ service, sync }: ClusterJson): string {
   if (!service) return "No member has PostgreSQL.";
   if (sync?.mode === "off") return `${ASYNCHRONOUS_SUMMARY}.`;
-  return `${describeSpare(service.code, service.spare_nodes)}.`;
+  return `${describeSpareNodes(service.code, service.spare_nodes)}.`;
 }

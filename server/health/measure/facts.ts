@@ -5,7 +5,7 @@
  * @module
  */
 import type { ProbeTotals } from "../../../pg/agent/mod.ts";
-import type { LackingExtension } from "../../catalog/extensions.ts";
+import type { MissingExtension } from "../../catalog/extensions.ts";
 import type { DatabaseFailure } from "../../ha/postgres/database_check.ts";
 import type { Machine } from "../../ha/postgres/tuning.ts";
 import type { RouterJson } from "../../router/schemas.ts";
@@ -28,7 +28,7 @@ export interface Measured {
   readonly certificates: readonly CertificateFacts[];
   /** Null unless PostgreSQL is running and responds in time. */
   readonly server: ServerFacts | null;
-  readonly lackingExtensions?: readonly LackingExtension[];
+  readonly lackingExtensions?: readonly MissingExtension[];
   readonly failedDatabases?: readonly DatabaseFailure[];
   readonly failingSubscriptions?: readonly SubscriptionFacts[];
   /** Null unless a wait is long. */

@@ -6,7 +6,7 @@
  */
 import { messageOf } from "../../../base/mod.ts";
 import { logAtDebug } from "../../platform/observe/logger.ts";
-import type { Question } from "../../platform/member_call.ts";
+import type { MemberCall } from "../../platform/member_call.ts";
 import type { ChartSampleJson } from "../schemas.ts";
 import { bytesBehind, type ClusterView } from "../status.ts";
 import type { Measured, Vitals } from "./facts.ts";
@@ -24,8 +24,8 @@ type VitalsByMember = ReadonlyMap<number, Partial<Vitals>>;
 
 /** The remote calls with which a monitor polls a node. */
 interface PeerCalls {
-  readonly vitals: Pick<Question<null, Vitals>, "ask">;
-  readonly samples: Pick<Question<null, readonly ChartSampleJson[]>, "ask">;
+  readonly vitals: Pick<MemberCall<null, Vitals>, "ask">;
+  readonly samples: Pick<MemberCall<null, readonly ChartSampleJson[]>, "ask">;
 }
 
 /** One node's record of the cluster's measurements. */

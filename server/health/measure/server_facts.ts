@@ -5,7 +5,7 @@
  * @module
  */
 import { present } from "../../../base/mod.ts";
-import { copyOfName } from "../../../pg/cluster/mod.ts";
+import { parseApplicationName } from "../../../pg/cluster/mod.ts";
 import { ALTERED_SETTINGS } from "../../ha/member_settings.ts";
 import type { DatabaseFailure } from "../../ha/postgres/database_check.ts";
 import type { InspectQuery } from "../../ha/postgres/inspect.ts";
@@ -266,5 +266,5 @@ export function queryWeakCommits(query: InspectQuery): Promise<RoleDefault[]> {
 
 /** The row of `pg_stat_replication` for a member that streams from this server. */
 export function senderTo(id: number, server?: ServerFacts | null): WalSenderFacts | undefined {
-  return server?.senders.find((sender) => copyOfName(sender.application_name)?.copy.id === id);
+  return server?.senders.find((sender) => parseApplicationName(sender.application_name)?.copy.id === id);
 }

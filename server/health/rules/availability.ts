@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { claimSurvival, claimWritable, type Writability } from "../../../pg/policy/mod.ts";
+import { assessFaultTolerance, assessWritability, type Writability } from "../../../pg/policy/mod.ts";
 import type { Evidence } from "../../ha/availability/evidence.ts";
 import { describeObstacle } from "../../ha/availability/service.ts";
 
@@ -27,10 +27,10 @@ const OUTAGE_HINTS: Partial<Record<Writability["kind"], string>> = {
 /** Returns what to do about an outage, or why a writable cluster is not fault tolerant; otherwise null. */
 export function availabilityHint(evidence: Evidence): string | null {
   const { state, observations, group } = evidence;
-  const claim = claimWritable(state, observations, group);
+  const claim = assessWritability(state, observations, group);
   if (claim.kind !== "writable") return OUTAGE_HINTS[claim.kind] ?? null;
 
-  const { spareNodes, obstacle } = claimSurvival(state, observations, group.voters);
+  const { spareNodes, obstacle } = assessFaultTolerance(state, observations, group.voters);
   if (spareNodes > 0 || obstacle === null || obstacle.kind === "unknown") return null;
   const consequence = `After the loss of a node, ${describeObstacle(obstacle, evidence)}`;
   return group.voters.length === 2 ? `${consequence}. Add a database node or a witness` : consequence;

@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { commandWord, nodeArgument, quoteIdentifier } from "../../../base/mod.ts";
+import { nodeArgument, quoteIdentifier, quoteShellWord } from "../../../base/mod.ts";
 import type { RoleDefault } from "../measure/server_facts.ts";
 import type { MemberFacts } from "./facts.ts";
 
@@ -24,7 +24,7 @@ interface DeploymentCommands {
 
 /** Returns the commands for the way that some nodes are deployed. All are assumed to be deployed like the first. */
 export function commandsFor(...members: readonly Pick<MemberFacts, "name" | "runs">[]): DeploymentCommands {
-  const names = members.map(({ name }) => commandWord(name)).join(" ");
+  const names = members.map(({ name }) => quoteShellWord(name)).join(" ");
   const onHosts = (command: string): string => `${command}  # on ${names.replaceAll(" ", ", ")}`;
 
   switch (members[0]?.runs ?? "systemd") {
@@ -77,7 +77,7 @@ export function queryOn({ id, name }: MemberFacts): string {
 }
 
 export function clientOptions({ socketDir, port, superuser = "USER" }: MemberFacts): string {
-  return `-h ${commandWord(socketDir ?? "SOCKET_DIRECTORY")} -p ${port ?? "PORT"} -U ${commandWord(superuser)}`;
+  return `-h ${quoteShellWord(socketDir ?? "SOCKET_DIRECTORY")} -p ${port ?? "PORT"} -U ${quoteShellWord(superuser)}`;
 }
 
 /** The command that doubles a parameter which needs a restart. */

@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { type ClusterState, countsForQuorum, type DataMember, type MemberId } from "../../../pg/cluster/mod.ts";
+import { type ClusterState, countsForQuorum, type DatabaseNode, type MemberId } from "../../../pg/cluster/mod.ts";
 import type { FindingCode } from "../../ha/finding_codes.ts";
 import type { MemberJson } from "../../ha/schemas.ts";
 
@@ -46,13 +46,13 @@ export function workOf({ history, members }: ClusterState, nowMs: number, uptime
 }
 
 /** Whether a node has no data directory yet, or will become a synchronous standby once it has caught up. */
-function isJoining(member: DataMember): boolean {
+function isJoining(member: DatabaseNode): boolean {
   if (member.incarnation === null) return true;
   return !member.counted && countsForQuorum({ ...member, counted: true });
 }
 
 /** Whether a member's PostgreSQL is on its way to serving, and nothing has gone wrong. */
-export function isComingUp({ trouble, trouble_code: code, state }: MemberJson): boolean {
+export function isStartingNormally({ trouble, trouble_code: code, state }: MemberJson): boolean {
   return trouble ? code === "work" : state !== "stopped" && state !== "failed" && state !== "sealed";
 }
 
@@ -63,7 +63,7 @@ export function isCausedByWork(
   code: FindingCode,
   subject?: MemberJson,
 ): boolean {
-  const isJoiningNormally = (member: MemberJson): boolean => joining.includes(member.id) && isComingUp(member);
+  const isJoiningNormally = (member: MemberJson): boolean => joining.includes(member.id) && isStartingNormally(member);
   if (code === "server" && subject && isJoiningNormally(subject)) return true;
 
   const standbys = members.filter(({ kind, role }) => kind === "data" && role !== "primary");

@@ -11,7 +11,7 @@ import { explainToJson } from "../../ha/status/responses.ts";
 import type { JsonOf } from "../../platform/http/contract.ts";
 import { Problem } from "../../platform/http/problem.ts";
 import { bindRoutes, type Route } from "../../platform/http/route.ts";
-import { type GatheredAnswers, Question } from "../../platform/member_call.ts";
+import { MemberCall, type MemberResponses } from "../../platform/member_call.ts";
 import { type LogPageRequest, pageOfAgentLog, readServerLogPage } from "../inspect/logs.ts";
 import { redactConfig, redactDeeply, redactServerLog } from "../inspect/redaction.ts";
 import { type BUG_REPORT_RESPONSE, HEALTH_API } from "../schemas.ts";
@@ -21,13 +21,13 @@ import type { Health } from "./health.ts";
 export function doctorRoutes(health: Health): Route[] {
   const { node } = health;
   const runId = Date.now().toString(36);
-  const examination = new Question(node, "facts", (_input: null) => health.meter.examine());
-  const agentLog = new Question(
+  const examination = new MemberCall(node, "facts", (_input: null) => health.meter.examine());
+  const agentLog = new MemberCall(
     node,
     "agent_log",
     (page: LogPageRequest) => pageOfAgentLog(node.host.recentLogs(), runId, page),
   );
-  const serverLog = new Question(node, "postgresql_log", (page: LogPageRequest) => {
+  const serverLog = new MemberCall(node, "postgresql_log", (page: LogPageRequest) => {
     health.ha.requireInstance();
     return readServerLogPage(serverLogOf(node.config), page);
   });
@@ -39,9 +39,9 @@ export function doctorRoutes(health: Health): Route[] {
     const members = cluster?.members ?? [node];
     const tail = { lines, after: "" };
     const [facts, agentLogs, serverLogs] = await Promise.all([
-      examination.askEach(members, null),
-      agentLog.askEach(members, tail),
-      serverLog.askEach(members.filter(({ kind }) => kind === "data"), tail),
+      examination.callEach(members, null),
+      agentLog.callEach(members, tail),
+      serverLog.callEach(members.filter(({ kind }) => kind === "data"), tail),
     ]);
     const configs = ha?.state().configs.map(redactConfig) ?? [];
     const secrets = [health.members.storedSecret(), ...configs.flatMap((config) => config.secrets)];
@@ -70,7 +70,7 @@ export function doctorRoutes(health: Health): Route[] {
 
   return bindRoutes(HEALTH_API, {
     "GET /v1/doctor": async () => {
-      const examinations = await examination.askEach(node.members(), null);
+      const examinations = await examination.callEach(node.members(), null);
       // Without a primary that responds, the check of sessions is reported as incomplete.
       const risks = await health.routing.askMoveRisks().catch(nullIf(Problem));
       return health.diagnose(examinations, risks ?? undefined);
@@ -81,6 +81,6 @@ export function doctorRoutes(health: Health): Route[] {
   });
 }
 
-function byMember<T>({ answers }: GatheredAnswers<T>, format: (answer: T) => unknown): Record<string, unknown> {
+function byMember<T>({ answers }: MemberResponses<T>, format: (answer: T) => unknown): Record<string, unknown> {
   return Object.fromEntries(answers.map(({ member_id, answer }) => [member_id, format(answer)]));
 }

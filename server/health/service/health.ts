@@ -30,7 +30,7 @@ import { Problem } from "../../platform/http/problem.ts";
 import type { LocalNode } from "../../platform/local_node.ts";
 import { logAtDebug, logger } from "../../platform/observe/logger.ts";
 import { gaugeOf, type MetricRegistry } from "../../platform/observe/metrics.ts";
-import { type GatheredAnswers, PeriodicQuestion, Question } from "../../platform/member_call.ts";
+import { MemberCall, type MemberResponses, PeriodicMemberCall } from "../../platform/member_call.ts";
 import { MEMBER_TABLE } from "../../platform/state/member_table.ts";
 import { type ExpiringToken, listExpiringTokens, TOKENS } from "../../platform/tokens.ts";
 import type { MoveRisks } from "../../router/queries.ts";
@@ -91,9 +91,9 @@ export class Health {
     node.metrics.collectors.read(() => listExpiringTokens(node.state(TOKENS), Date.now())[0] ?? null, [TOKEN_GAUGE]);
     node.hasExpiredCertificate = (id) => hasExpiredCertificate(this.monitor.vitals.get(id) ?? {});
     this.#questions = {
-      vitals: new PeriodicQuestion(node, "vitals", meter.vitals, CHART_INTERVAL_MS),
-      measure: new Question(node, "measure", (_input: null) => meter.measure()),
-      samples: new Question(node, "samples", (_input: null) => this.monitor.samples),
+      vitals: new PeriodicMemberCall(node, "vitals", meter.vitals, CHART_INTERVAL_MS),
+      measure: new MemberCall(node, "measure", (_input: null) => meter.measure()),
+      samples: new MemberCall(node, "samples", (_input: null) => this.monitor.samples),
     };
   }
 
@@ -115,7 +115,7 @@ export class Health {
   }
 
   /** Evaluates all rules, including the doctor's, on the nodes' examinations. */
-  diagnose({ answers, missing }: GatheredAnswers<Examination>, risks?: MoveRisks): DoctorJson {
+  diagnose({ answers, missing }: MemberResponses<Examination>, risks?: MoveRisks): DoctorJson {
     const measured = new Map<number, Partial<Examination>>();
     for (const { member_id, answer } of answers) measured.set(member_id, answer);
     for (const { member_id, why } of missing) measured.set(member_id, { failure: why });

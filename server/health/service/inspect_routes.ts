@@ -7,24 +7,24 @@
 import { Problem } from "../../platform/http/problem.ts";
 import { bindRoutes, type Route } from "../../platform/http/route.ts";
 import type { LocalNode } from "../../platform/local_node.ts";
-import { Question } from "../../platform/member_call.ts";
+import { MemberCall } from "../../platform/member_call.ts";
 import { querySlots } from "../measure/server_facts.ts";
 import { HEALTH_API } from "../schemas.ts";
 import type { Health } from "./health.ts";
 
 /** Binds the routes, and registers the remote calls with which other nodes fetch this node's part. */
 export function inspectRoutes({ node, ha }: Health): Route[] {
-  const slotsCall = new Question(node, "slots", (_input: null) => ha.inspect(querySlots));
-  const auditCall = new Question(node, "audit", (limit: number) => node.audit.changes().slice(-limit));
+  const slotsCall = new MemberCall(node, "slots", (_input: null) => ha.inspect(querySlots));
+  const auditCall = new MemberCall(node, "audit", (limit: number) => node.audit.changes().slice(-limit));
 
   return bindRoutes(HEALTH_API, {
     "GET /v1/slots": async ({ node: only }) => {
-      const { answers, missing } = await slotsCall.askEach(chosenMembers(node, only), null);
+      const { answers, missing } = await slotsCall.callEach(chosenMembers(node, only), null);
       const slots = answers.flatMap(({ answer, ...member }) => answer.map((slot) => ({ ...member, ...slot })));
       return { slots, missing };
     },
     "GET /v1/audit": async ({ limit }) => {
-      const { answers, missing } = await auditCall.askEach(node.members(), limit);
+      const { answers, missing } = await auditCall.callEach(node.members(), limit);
       const calls = answers.flatMap(({ answer, ...member }) =>
         answer.map(({ atMs, summary, ...call }) => ({ ...member, ...call, at_ms: atMs, request: summary }))
       );

@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { isMemberSilent } from "../../ha/schemas.ts";
+import { isNodeUnreachable } from "../../ha/schemas.ts";
 import { historyRecordToJson } from "../../ha/status/history.ts";
 import { bindRoutes, jsonResponse, type Route } from "../../platform/http/route.ts";
 import type { LocalNode } from "../../platform/local_node.ts";
@@ -79,7 +79,7 @@ function overviewToJson(health: Health): Omit<OverviewJson, "right"> {
       id: member.id,
       version: node.state(MEMBER_TABLE).get(member.id)?.version ?? "",
       runs: node.state(MEMBER_TABLE).get(member.id)?.runs ?? "systemd",
-      answers: !isMemberSilent(member),
+      answers: !isNodeUnreachable(member),
       ...vitalsToJson(monitor.vitals.get(member.id)),
     })),
     dsn: dsnOf(node),

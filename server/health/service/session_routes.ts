@@ -8,9 +8,9 @@ import { shareResult } from "../../../base/mod.ts";
 import { type Ha, serverLogOf } from "../../ha/ha.ts";
 import { requireTimeLeft } from "../../platform/http/call_deadline.ts";
 import type { JsonOf } from "../../platform/http/contract.ts";
-import { hasRight } from "../../platform/http/permissions.ts";
+import { hasPermission } from "../../platform/http/permissions.ts";
 import { bindRoutes, type Route, type RouteCall } from "../../platform/http/route.ts";
-import { type GatheredAnswers, Question } from "../../platform/member_call.ts";
+import { MemberCall, type MemberResponses } from "../../platform/member_call.ts";
 import { backendKeysOf } from "../../router/data_path/loop/messages.ts";
 import type { Routing } from "../../router/service.ts";
 import {
@@ -36,10 +36,10 @@ type SignalHandler = (input: { id: number; body: SignalTarget }, call: RouteCall
 
 export function sessionRoutes({ node, ha, routing }: Health): Route[] {
   const queryLocal = (pid: number | null): Promise<LocalSessions> => ha.inspect((query) => querySessions(query, pid));
-  const sessionsCall = new Question(node, "sessions", queryLocal);
+  const sessionsCall = new MemberCall(node, "sessions", queryLocal);
 
   async function list(nodeId: number | null, pid: number | null): Promise<SessionsJson> {
-    return await mergeSessions(routing, await sessionsCall.askEach(chosenMembers(node, nodeId), pid));
+    return await mergeSessions(routing, await sessionsCall.callEach(chosenMembers(node, nodeId), pid));
   }
 
   const listAllCached = shareResult(() => list(null, null), {
@@ -51,7 +51,7 @@ export function sessionRoutes({ node, ha, routing }: Health): Route[] {
     "GET /v1/sessions": async ({ node: nodeId, pid, shared }, { identity }) => {
       const mayUseCache = shared && nodeId === null && pid === null;
       const response = mayUseCache ? await listAllCached() : await list(nodeId, pid);
-      if (hasRight(identity, "administer")) return response;
+      if (hasPermission(identity, "administer")) return response;
 
       // A statement may contain user data.
       return { ...response, sessions: response.sessions.map((session) => ({ ...session, statement: null })) };
@@ -64,7 +64,7 @@ export function sessionRoutes({ node, ha, routing }: Health): Route[] {
 /** Merges the nodes' lists. For a routed session PostgreSQL sees the router's address, so the routers add the client. */
 async function mergeSessions(
   routing: Routing,
-  { answers, missing }: GatheredAnswers<LocalSessions>,
+  { answers, missing }: MemberResponses<LocalSessions>,
 ): Promise<SessionsJson> {
   const listed = answers.flatMap(({ answer, ...member }) =>
     answer.sessions.map(({ client_port: port, ...row }) => ({
@@ -89,7 +89,7 @@ function defineSignal({ node, inspect }: Ha, kind: "cancel" | "terminate"): Sign
       const send = (): Promise<SignalJson> => signalSession(query, node.clock, kind, target);
       return kind === "cancel" ? watchForCancelledWait(serverLogOf(node.config), send) : send();
     });
-  const signalCall = new Question(node, kind, signalLocal, SIGNAL);
+  const signalCall = new MemberCall(node, kind, signalLocal, SIGNAL);
 
   return ({ id, body }, { deadline }) => {
     requireTimeLeft(deadline);

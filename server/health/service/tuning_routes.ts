@@ -11,7 +11,7 @@ import { describeMachine, type Machine, PRELOAD, smallestOf, tuneFor, wasTuned }
 import { Problem } from "../../platform/http/problem.ts";
 import { bindRoutes, type Route } from "../../platform/http/route.ts";
 import { logAtDebug } from "../../platform/observe/logger.ts";
-import { type GatheredAnswers, Question } from "../../platform/member_call.ts";
+import { MemberCall, type MemberResponses } from "../../platform/member_call.ts";
 import { HEALTH_API } from "../schemas.ts";
 
 /**
@@ -37,14 +37,14 @@ interface TuningInput {
 
 export function tuningRoutes(ha: Ha): Route[] {
   const { node } = ha;
-  const question = new Question(node, "machine", (_input: null) => measureForTuning(ha));
+  const question = new MemberCall(node, "machine", (_input: null) => measureForTuning(ha));
 
   return bindRoutes(HEALTH_API, {
     "GET /v1/tuning": async (_input, call) => {
       const state = (await ha.confirmedFor(call)).state();
       const { version, parameters } = currentClusterConfig(state);
       const databaseNodes = node.members().filter(({ kind }) => kind === "data");
-      const inputs = requireComplete(await question.askEach(databaseNodes, null));
+      const inputs = requireComplete(await question.callEach(databaseNodes, null));
 
       const external = inputs.flatMap(({ rows }) => rows ?? []).map(({ name, value }) => [name, value]);
       const altered: Record<string, string> = {};
@@ -81,7 +81,7 @@ async function measureForTuning(ha: Ha): Promise<TuningInput> {
 }
 
 /** Throws unless every machine was measured, and at least one PostgreSQL responded. */
-function requireComplete({ answers, missing }: GatheredAnswers<TuningInput>): TuningInput[] {
+function requireComplete({ answers, missing }: MemberResponses<TuningInput>): TuningInput[] {
   const inputs = answers.map(({ answer }) => answer);
   if (missing.length === 0 && inputs.some(({ rows }) => rows)) return inputs;
 

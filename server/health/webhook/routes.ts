@@ -4,7 +4,7 @@
  * @module
  */
 import type { Ha } from "../../ha/ha.ts";
-import { hasRight } from "../../platform/http/permissions.ts";
+import { hasPermission } from "../../platform/http/permissions.ts";
 import { Problem } from "../../platform/http/problem.ts";
 import { bindRoutes, type Route, type RouteCall } from "../../platform/http/route.ts";
 import { HEALTH_API, type WebhookJson } from "../schemas.ts";
@@ -18,7 +18,7 @@ export function webhookRoutes(ha: Ha): Route[] {
   const { node } = ha;
   const describe = ({ identity }: RouteCall): WebhookJson => {
     const { target, waiting, dropped, failure } = node.state(WEBHOOK);
-    const host = target && hasRight(identity, "administer") ? new URL(target.url).host : null;
+    const host = target && hasPermission(identity, "administer") ? new URL(target.url).host : null;
     return { enabled: target !== null, host, waiting: waiting.length, dropped, failure };
   };
   const sendTest = async (target: WebhookTarget, advice: string): Promise<void> => {

@@ -2,10 +2,10 @@ import { assert, assertEquals, assertNotEquals } from "@std/assert";
 import { join } from "node:path";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { loadSettingTexts } from "../../platform/config/report.ts";
-import { authorityKeyOf } from "./certificates.ts";
+import { deriveCaKey } from "./certificates.ts";
 import { generateClusterSecret } from "./secret.ts";
 import { generateNextSecret } from "./secret_rotation.ts";
-import { keepAuthority, makeOwnCertificate } from "./node_certificate.ts";
+import { confirmCa, ensureNodeCertificate } from "./node_certificate.ts";
 
 Deno.test("the authority follows the secret until a member has one in its secret_file", async () => {
   await using cleanup = new AsyncDisposableStack();
@@ -21,18 +21,18 @@ Deno.test("the authority follows the secret until a member has one in its secret
       "cluster.secret_file": secret === null ? "" : file,
     });
     assert(loaded.ok);
-    await makeOwnCertificate(loaded.config);
+    await ensureNodeCertificate(loaded.config);
     return loaded.config;
   };
   const ownKey = (): Promise<string> => Deno.readTextFile(join(directory, "tls", "ca.key"));
   const shared = generateClusterSecret();
-  const key = authorityKeyOf(shared);
+  const key = deriveCaKey(shared);
 
-  await keepAuthority(await start(null));
+  await confirmCa(await start(null));
   await start(generateClusterSecret());
   assertNotEquals(await ownKey(), key);
-  await keepAuthority(await start(shared));
+  await confirmCa(await start(shared));
   const config = await start(generateClusterSecret());
   assertEquals(await ownKey(), key);
-  assertEquals(authorityKeyOf(await generateNextSecret(config, shared)), key);
+  assertEquals(deriveCaKey(await generateNextSecret(config, shared)), key);
 });

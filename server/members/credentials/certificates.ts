@@ -38,7 +38,7 @@ const NO_EXPIRY = new Date("9999-12-31T23:59:59Z");
 const EMBEDDED_CA_KEY = /\.ca\.([0-9a-f]{64})$/;
 
 /** The cluster's certificate authority. */
-export interface ClusterAuthority {
+export interface ClusterCa {
   readonly certificate: X509Certificate;
   /** The private key, PEM. */
   readonly key: string;
@@ -154,10 +154,10 @@ function subtree(constraint: string): Buffer {
  * @param constraints The domains and networks that it may sign for. Without a domain it may sign for any name, and
  * without a network for any address.
  */
-export function generateAuthority(
+export function generateCa(
   key: string = generateTlsKey(),
   constraints: readonly string[] = [],
-): ClusterAuthority {
+): ClusterCa {
   const self = { name: commonName(caNameOf(key)), key };
   const extensions = [
     extension("basicConstraints", sequence(TRUE, PATH_LENGTH_ZERO)),
@@ -172,7 +172,7 @@ export function generateAuthority(
 }
 
 /** Derives the CA's private key from the cluster's secret, as PEM. */
-export function authorityKeyOf(secret: string): string {
+export function deriveCaKey(secret: string): string {
   const embedded = EMBEDDED_CA_KEY.exec(secret)?.[1];
   // Anybody who sees a certificate can test guesses of the secret, so each guess must be slow.
   const scalar = embedded === undefined
@@ -194,7 +194,7 @@ export function authorityKeyOf(secret: string): string {
  * Appends the CA's key to a new secret, so that the CA can still be derived from it. An operator's own CA is never
  * derived, so the secret is then returned unchanged.
  */
-export function secretWithAuthority(secret: string, { certificate, key }: ClusterAuthority): string {
+export function secretWithCaKey(secret: string, { certificate, key }: ClusterCa): string {
   if (certificate.subject !== `CN=${caNameOf(key)}`) return secret;
   const { d = "" } = createPrivateKey(key).export({ format: "jwk" });
   return `${secret}.ca.${Buffer.from(d, "base64url").toString("hex")}`;
@@ -227,7 +227,7 @@ function isWithin(host: string, constraint: Buffer): boolean {
 }
 
 /** Describes a host that the CA's name constraints exclude; null if there is none. */
-export function limitObjection({ certificate }: ClusterAuthority, hosts: readonly string[]): string | null {
+export function checkNameConstraints({ certificate }: ClusterCa, hosts: readonly string[]): string | null {
   const allConstraints = nameConstraintsOf(certificate);
   const excluded = hosts.find((host) => {
     const kind = ipBytes(host) ? DER_TAG.ipAddress : DER_TAG.dnsName;
@@ -241,7 +241,7 @@ export function limitObjection({ certificate }: ClusterAuthority, hosts: readonl
 
 /** Issues a certificate that is valid for both server and client authentication. */
 export function issueNodeCertificate(
-  ca: ClusterAuthority,
+  ca: ClusterCa,
   { name, hosts, key }: CertifiedNode,
   nowMs: number,
 ): X509Certificate {
@@ -266,7 +266,7 @@ export function issueNodeCertificate(
 /** Whether a certificate matches the CA and the node, and has half of its lifetime left. */
 export function isCertificateCurrent(
   certificate: X509Certificate,
-  ca: ClusterAuthority,
+  ca: ClusterCa,
   { hosts, key }: CertifiedNode,
   nowMs: number,
 ): boolean {

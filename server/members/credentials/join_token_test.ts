@@ -4,7 +4,7 @@ import { freePort } from "../../../tests/kits/base/ports.ts";
 import { applyTo } from "../../../tests/kits/server/node_kit.ts";
 import { STATE_PARTS } from "../../node.ts";
 import { NodeMachine } from "../../platform/state/machine.ts";
-import { generateAuthority, generateTlsKey, issueNodeCertificate } from "./certificates.ts";
+import { generateCa, generateTlsKey, issueNodeCertificate } from "./certificates.ts";
 import { redeemJoinToken } from "../local/join_client.ts";
 import {
   createJoinToken,
@@ -18,7 +18,7 @@ import {
 } from "./join_token.ts";
 import { USED_JOIN_TOKENS } from "./join_token_state.ts";
 
-const authority = generateAuthority();
+const authority = generateCa();
 const memberKey = generateTlsKey();
 
 function certificateOf(key: string): X509Certificate {

@@ -19,17 +19,17 @@ import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { readSecretFile } from "../../platform/config/secret_file.ts";
 import { parseCertificates } from "../../platform/tls/files.ts";
 import {
-  authorityKeyOf,
-  type ClusterAuthority,
-  generateAuthority,
+  checkNameConstraints,
+  type ClusterCa,
+  deriveCaKey,
+  generateCa,
   generateTlsKey,
   isCertificateCurrent,
   issueNodeCertificate,
   KEY_CURVE,
-  limitObjection,
 } from "./certificates.ts";
 import { pinOf } from "./join_token.ts";
-import { readOwnSecret } from "./secret.ts";
+import { readLocalSecret } from "./secret.ts";
 
 const DNS_NAME = /^[a-z][a-z\d]*([.-][a-z\d]+)*$/;
 /**
@@ -39,13 +39,13 @@ const DNS_NAME = /^[a-z][a-z\d]*([.-][a-z\d]+)*$/;
 const PROVISIONAL_FILE = "unproven";
 
 /** The CA with which a node issues certificates. */
-export interface LocalAuthority extends ClusterAuthority {
+export interface LocalCa extends ClusterCa {
   /** All of `tls_ca`: it holds two CAs while one replaces the other. */
   readonly trusted: string;
 }
 
 /** Reads the CA of `tls_ca_key`; null if that is not set. */
-export async function readAuthority({ raft: { tlsCa, tlsCaKey } }: NodeConfig): Promise<LocalAuthority | null> {
+export async function readLocalCa({ raft: { tlsCa, tlsCaKey } }: NodeConfig): Promise<LocalCa | null> {
   if (tlsCaKey === null || tlsCa === null) return null;
   const key = await readSecretFile(tlsCaKey);
   const trusted = await Deno.readTextFile(tlsCa);
@@ -60,7 +60,7 @@ export async function readAuthority({ raft: { tlsCa, tlsCaKey } }: NodeConfig): 
 /** Returns the certificate that should replace the node's; null if none is due. Writes nothing. */
 export async function dueCertificate(config: NodeConfig): Promise<string | null> {
   const { raft } = config;
-  const ca = await readAuthority(config);
+  const ca = await readLocalCa(config);
   if (!ca || raft.tlsCert === null || raft.tlsKey === null) return null;
 
   const node = {
@@ -71,13 +71,13 @@ export async function dueCertificate(config: NodeConfig): Promise<string | null>
 
   const [current] = parseCertificates(await readTextFileIfExists(raft.tlsCert) ?? "");
   if (current && isCertificateCurrent(current, ca, node, Date.now())) return null;
-  const violation = limitObjection(ca, node.hosts);
+  const violation = checkNameConstraints(ca, node.hosts);
   if (violation !== null) throw new Error(violation);
   return issueNodeCertificate(ca, node, Date.now()).toString();
 }
 
 /** Lists the host names and addresses that the node's certificate must cover. */
-function certificateHosts({ raft, api, postgresql }: NodeConfig, ca: LocalAuthority): string[] {
+function certificateHosts({ raft, api, postgresql }: NodeConfig, ca: LocalCa): string[] {
   const hosts = [raft.advertise.host, postgresql.advertise.host];
   // The API may have the operator's certificate, for a name that the CA may not sign for.
   if (api.tlsCert === null || api.tlsCert === raft.tlsCert) hosts.push(api.advertise.host);
@@ -85,7 +85,7 @@ function certificateHosts({ raft, api, postgresql }: NodeConfig, ca: LocalAuthor
 
   // Clients may use the machine's own name, but a name that the CA may not sign for must not stop the node.
   const hostname = Deno.hostname().toLowerCase();
-  if (DNS_NAME.test(hostname) && limitObjection(ca, [hostname]) === null) hosts.push(hostname);
+  if (DNS_NAME.test(hostname) && checkNameConstraints(ca, [hostname]) === null) hosts.push(hostname);
   return [...new Set([...hosts, "localhost", "127.0.0.1"])];
 }
 
@@ -118,16 +118,16 @@ async function deriveCa(config: NodeConfig): Promise<void> {
   const existingKey = await readTextFileIfExists(keyFile);
   if (existingKey !== null && !await pathExists(provisionalMarker)) return;
 
-  const key = authorityKeyOf(await readOwnSecret(config));
+  const key = deriveCaKey(await readLocalSecret(config));
   if (key === existingKey) return;
   await writePrivateFile(provisionalMarker, "");
-  const { certificate } = generateAuthority(key);
+  const { certificate } = generateCa(key);
   await writePrivateFile(autoTlsPath(config, AUTO_TLS_FILES.tlsCa), certificate.toString());
   await writePrivateFile(keyFile, key);
 }
 
 /** Creates the files of `auto_tls` that are missing, and issues the node's certificate if one is due. */
-export async function makeOwnCertificate(config: NodeConfig): Promise<void> {
+export async function ensureNodeCertificate(config: NodeConfig): Promise<void> {
   if (isAutomatic(config, "tlsCert")) {
     await Deno.mkdir(autoTlsPath(config, ""), { recursive: true, mode: 0o700 });
     const keyFile = autoTlsPath(config, AUTO_TLS_FILES.tlsKey);
@@ -138,7 +138,7 @@ export async function makeOwnCertificate(config: NodeConfig): Promise<void> {
 }
 
 /** Confirms the CA once the node is a member, so that later changes of `secret_file` do not replace it. */
-export async function keepAuthority(config: NodeConfig): Promise<void> {
+export async function confirmCa(config: NodeConfig): Promise<void> {
   // A node that generated its own secret may be given another when the cluster grows, and the new nodes derive the CA
   // from that.
   if (config.cluster.secretFile === null) return;
@@ -147,7 +147,7 @@ export async function keepAuthority(config: NodeConfig): Promise<void> {
 }
 
 /** Leaves out the files of `auto_tls` if the first start has yet to create them, so that the rest can be checked. */
-export async function withoutUnmadeTls(config: NodeConfig): Promise<NodeConfig> {
+export async function withoutPendingAutoTls(config: NodeConfig): Promise<NodeConfig> {
   const { raft, api, postgresql } = config;
   const autoCertificate = autoTlsPath(config, AUTO_TLS_FILES.tlsCert);
   if (raft.tlsCert !== autoCertificate) return config;
@@ -169,7 +169,7 @@ export async function tryToRenewCertificate(config: NodeConfig): Promise<string 
   if (config.raft.tlsCaKey === null) return null;
   try {
     await Deno.mkdir(config.node.dataDir, { recursive: true, mode: 0o700 });
-    await makeOwnCertificate(config);
+    await ensureNodeCertificate(config);
     return null;
   } catch (error) {
     return `This node cannot issue its certificate with tls_ca_key: ${messageOf(error)}`;

@@ -43,7 +43,7 @@ export function isOperatorSupplied(secret: string): boolean {
  * @param config The node's configuration. Its directory must exist.
  * @throws {Error} If the secret is unusable.
  */
-export async function readOwnSecret({ cluster, node }: NodeConfig): Promise<string> {
+export async function readLocalSecret({ cluster, node }: NodeConfig): Promise<string> {
   const override = await readTextFileIfExists(join(node.dataDir, JOIN_SECRET_FILE));
   if (override !== null) return override.trim();
   if (cluster.secretFile !== null) return await readSecretFile(cluster.secretFile);

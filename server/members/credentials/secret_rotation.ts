@@ -8,31 +8,31 @@ import { join } from "node:path";
 import { pathExists, writePrivateFile } from "../../../base/mod.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { logAtDebug } from "../../platform/observe/logger.ts";
-import { secretWithAuthority } from "./certificates.ts";
+import { secretWithCaKey } from "./certificates.ts";
 import {
   generateClusterSecret,
   GENERATED_SECRET_FILE,
   generatePassword,
   isOperatorSupplied,
   JOIN_SECRET_FILE,
-  readOwnSecret,
+  readLocalSecret,
 } from "./secret.ts";
-import { makeOwnCertificate, readAuthority } from "./node_certificate.ts";
+import { ensureNodeCertificate, readLocalCa } from "./node_certificate.ts";
 
 /** Generates the successor of a secret, of the same kind. A node that joins with it derives the members' CA. */
 export async function generateNextSecret(config: NodeConfig, current: string): Promise<string> {
   const secret = isOperatorSupplied(current) ? generatePassword() : generateClusterSecret();
   // No failure to read the CA may keep the old secret valid. The periodic certificate renewal reports it.
-  const ca = await readAuthority(config).catch(logAtDebug("The new secret does not embed the CA's key"));
-  return ca ? secretWithAuthority(secret, ca) : secret;
+  const ca = await readLocalCa(config).catch(logAtDebug("The new secret does not embed the CA's key"));
+  return ca ? secretWithCaKey(secret, ca) : secret;
 }
 
 /** Rotates the secret of a node that has no Raft log yet, unless the operator supplies it. */
-export async function rotateOwnSecret(config: NodeConfig): Promise<void> {
-  const current = await readOwnSecret(config);
+export async function rotateLocalSecret(config: NodeConfig): Promise<void> {
+  const current = await readLocalSecret(config);
   if (isOperatorSupplied(current)) return;
   // Derive the CA from the previous secret first, because clients trust it.
-  await makeOwnCertificate(config);
+  await ensureNodeCertificate(config);
   const joinFile = join(config.node.dataDir, JOIN_SECRET_FILE);
   const usesOwnFile = config.cluster.secretFile === null && !await pathExists(joinFile);
   const path = usesOwnFile ? join(config.node.dataDir, GENERATED_SECRET_FILE) : joinFile;

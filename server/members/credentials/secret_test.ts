@@ -3,7 +3,7 @@ import { join } from "node:path";
 import { applyTo, idleNode } from "../../../tests/kits/server/node_kit.ts";
 import { loadConfiguration } from "../../platform/config/load.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
-import { generateClusterSecret, readOwnSecret } from "./secret.ts";
+import { generateClusterSecret, readLocalSecret } from "./secret.ts";
 import { CLUSTER_SECRET } from "./secret_state.ts";
 
 async function configFor(directory: string): Promise<NodeConfig> {
@@ -21,15 +21,15 @@ async function configFor(directory: string): Promise<NodeConfig> {
   return loaded.config;
 }
 
-Deno.test("readOwnSecret() generates a secret for a node that bootstraps alone, and finds it again", async () => {
+Deno.test("readLocalSecret() generates a secret for a node that bootstraps alone, and finds it again", async () => {
   const directory = await Deno.makeTempDir({ prefix: "pgraft-secret-" });
   try {
     const config = await configFor(directory);
-    const secret = await readOwnSecret(config);
+    const secret = await readLocalSecret(config);
     assertMatch(secret, /^pgraft_secret_[0-9a-f]{64}$/);
     const { mode } = await Deno.stat(join(directory, "secret"));
     assertEquals((mode ?? 0) & 0o777, 0o600);
-    assertEquals(await readOwnSecret(config), secret);
+    assertEquals(await readLocalSecret(config), secret);
   } finally {
     await Deno.remove(directory, { recursive: true });
   }

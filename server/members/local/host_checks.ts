@@ -12,7 +12,7 @@ import { checkSecretAccess } from "../../platform/config/secret_file.ts";
 import { KNOWN_SETTINGS } from "../../platform/config/setting_names.ts";
 import type { ConfigProblem } from "../../platform/config/sources.ts";
 import { certificateProblems } from "../../platform/tls/credentials.ts";
-import { dueCertificate, withoutUnmadeTls } from "../credentials/node_certificate.ts";
+import { dueCertificate, withoutPendingAutoTls } from "../credentials/node_certificate.ts";
 import { privilegedPortSettings } from "./ports.ts";
 import { findUntrustedFile } from "./privileges.ts";
 
@@ -30,7 +30,7 @@ export async function checkHost(
 ): Promise<LoadConfigResult> {
   const errors = [...userProblems(loaded), ...portProblems(loaded), ...opensslProblems(loaded)];
   if (withSecrets) {
-    const config = await withoutUnmadeTls(loaded.config);
+    const config = await withoutPendingAutoTls(loaded.config);
     errors.push(...await secretProblems({ ...loaded, config }));
     for (const { setting, message } of await contentProblems(config)) errors.push(problemOf(loaded, setting, message));
   }
@@ -109,7 +109,7 @@ async function secretProblems(loaded: ValidConfig): Promise<ConfigProblem[]> {
   for (const { name, section, property, row } of KNOWN_SETTINGS) {
     const path = configValue(loaded.config, section, property);
     // TLS keys are checked with their certificates.
-    const isSecret = row.leadsToSecret === true && row.key !== "tls_key";
+    const isSecret = row.isSecretPath === true && row.key !== "tls_key";
     if (!isSecret || typeof path !== "string") continue;
     try {
       await checkSecretAccess(path);

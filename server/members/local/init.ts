@@ -7,7 +7,7 @@
  */
 import { dirname, join } from "node:path";
 import {
-  canChange,
+  canWriteDirectory,
   formatHostPort,
   ipBytes,
   isListening,
@@ -20,18 +20,18 @@ import { measureMachine } from "../../ha/postgres/resources.ts";
 import { type LoadConfigResult, loadConfiguration, type ValidConfig } from "../../platform/config/load.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { formatConfigFile, loadSettingTexts, type SettingTexts } from "../../platform/config/report.ts";
-import { readFileIfThere } from "../../platform/config/secret_file.ts";
+import { readConfigFileIfExists } from "../../platform/config/secret_file.ts";
 import { formatConfigProblem } from "../../platform/config/sources.ts";
 import {
+  createConfigDirectory,
   createConfigFiles,
-  makeConfigDirectory,
   moveConfigFilesAside,
   type NewConfigFile,
 } from "../../platform/os/root_files.ts";
 import { namedPlace } from "../admission_checks.ts";
 import type { Admission } from "../admission_messages.ts";
-import { authorityKeyOf, generateAuthority, generateTlsKey } from "../credentials/certificates.ts";
-import { makeOwnCertificate, readApiPin } from "../credentials/node_certificate.ts";
+import { deriveCaKey, generateCa, generateTlsKey } from "../credentials/certificates.ts";
+import { ensureNodeCertificate, readApiPin } from "../credentials/node_certificate.ts";
 import { refuseEjectedDatabase } from "./ejected.ts";
 import { checkHost } from "./host_checks.ts";
 import { createJoinToken, type JoinToken, parseJoinToken } from "../credentials/join_token.ts";
@@ -48,7 +48,7 @@ import { redeemJoinToken } from "./join_client.ts";
 import { checkPortsAvailable } from "./ports.ts";
 import { dropRootPrivileges, nodeAccount } from "./privileges.ts";
 import { JOIN_TOKEN_LIFETIME_MS } from "../schemas.ts";
-import { generateClusterSecret, generatePassword, readOwnSecret } from "../credentials/secret.ts";
+import { generateClusterSecret, generatePassword, readLocalSecret } from "../credentials/secret.ts";
 
 const PROBE_TIMEOUT_MS = 1000;
 /** Stands in for the values that a joining node learns only when it is admitted. */
@@ -70,7 +70,7 @@ export function requireValidConfig(loaded: LoadConfigResult, { withOrigins = fal
 
 /** Loads a node's file, ignoring the environment. */
 export async function loadConfigFile(configFile: string): Promise<ValidConfig> {
-  const loaded = await loadConfiguration({ args: ["--config", configFile], env: {}, readFile: readFileIfThere });
+  const loaded = await loadConfiguration({ args: ["--config", configFile], env: {}, readFile: readConfigFileIfExists });
   return requireValidConfig(loaded, { withOrigins: true });
 }
 
@@ -94,7 +94,7 @@ export async function prepareDataDirectory(configFile: string): Promise<NodeConf
   await Deno.mkdir(config.node.dataDir, { recursive: true, mode: 0o700 });
   const { bootstrapFile } = config.cluster;
   if (bootstrapFile !== null) await writePrivateFile(bootstrapFile, "");
-  await makeOwnCertificate(config);
+  await ensureNodeCertificate(config);
   return requireValidConfig(await checkHost(loaded, { withSecrets: false }), { withOrigins: true }).config;
 }
 
@@ -161,9 +161,9 @@ export async function initFirstNode(
 ): Promise<InitializedNode> {
   const settings = firstNodeSettings(choices, networks);
   const config = await checkNewNode(settings);
-  await makeConfigDirectory(choices.directory);
+  await createConfigDirectory(choices.directory);
   const secret = generateClusterSecret();
-  const ca = generateAuthority(authorityKeyOf(secret), caNameConstraints(config, networks, domains));
+  const ca = generateCa(deriveCaKey(secret), caNameConstraints(config, networks, domains));
   const node = await writeNode(choices.directory, config, settings, {
     secret,
     caCertificates: ca.certificate.toString(),
@@ -176,7 +176,7 @@ export async function initFirstNode(
 export async function firstJoinTokens(config: NodeConfig): Promise<string[]> {
   const pin = await readApiPin(config);
   if (pin === null || config.raft.tlsCaKey === null) return [];
-  const secret = await readOwnSecret(config);
+  const secret = await readLocalSecret(config);
   const expiresAtMs = Date.now() + JOIN_TOKEN_LIFETIME_MS;
   const address = config.api.advertise;
   return Array.from({ length: FIRST_TOKENS }, () => createJoinToken({ secret, pin, address, expiresAtMs }));
@@ -212,7 +212,7 @@ export async function initJoiningNode(
     await requireFork(config);
   }
 
-  await makeConfigDirectory(directory);
+  await createConfigDirectory(directory);
   // Import this before root privileges are dropped: the node's user may be unable to read the module.
   const rejoin = isInPlace ? await import("./rejoin.ts") : null;
 
@@ -292,7 +292,7 @@ async function findReplacedNode({ directory, replaces }: NodeChoices): Promise<N
 async function refuseUnwritable(directory: string): Promise<void> {
   let nearest = directory;
   while (!await mayExist(nearest)) nearest = dirname(nearest);
-  if (canChange(nearest)) return;
+  if (canWriteDirectory(nearest)) return;
   throw new Error(`This user may not write to ${directory}: run sudo pgraft init, or give --dir DIRECTORY`);
 }
 

@@ -13,7 +13,7 @@ import { keepAwsModuleLoadable } from "../../platform/os/aws_module.ts";
 import { raisePriority } from "../../platform/os/priority.ts";
 import {
   chownEmptyDirectory,
-  makeDirectoryFor,
+  createDirectoryFor,
   resolveTrustedPath,
   ROOT_ONLY,
   type TrustedOwners,
@@ -78,7 +78,7 @@ export function nodeAccount(name: string): OsAccount {
 
 async function createDirectories({ node, postgresql }: NodeConfig, account: OsAccount): Promise<void> {
   await createConfiguredDirectory("data_dir in [node]", node.dataDir, async () => {
-    if (await makeDirectoryFor(node.dataDir, account)) return;
+    if (await createDirectoryFor(node.dataDir, account)) return;
     await chownEmptyDirectory(node.dataDir, account);
   });
   if (!postgresql.managed) return;
@@ -88,7 +88,7 @@ async function createDirectories({ node, postgresql }: NodeConfig, account: OsAc
   await createConfiguredDirectory(
     "data_dir in [postgresql]",
     dataDir,
-    () => makeDirectoryFor(dirname(dataDir), account),
+    () => createDirectoryFor(dirname(dataDir), account),
   );
 }
 

@@ -41,20 +41,20 @@ import { namesIn } from "../../platform/state/member_table.ts";
 import { type Proposer, proposerOf } from "../../platform/state/propose.ts";
 import { refuseEjectedNode } from "./ejected.ts";
 import {
-  describeAnsweringMembers,
+  describeReachableMembers,
   describeRecovery,
   findMemberIds,
   lostMemberIds,
   namesAllLostMembers,
   recoveryCommands,
-  type RecoverySurvey,
+  type RecoveryFacts,
   whyNotRecover,
 } from "./recovery_plan.ts";
 import { lockLocalNode, queryLocalCluster } from "./commands.ts";
 import { LOST_SITE } from "../lost_site.ts";
 import { REMOVAL_FILE } from "../membership.ts";
 import { recordDeparture } from "../credentials/secret_state.ts";
-import { answeringOf, openSiteSurvey, readWalEnd, type SiteSurvey, survivorsOf } from "../site_recovery.ts";
+import { filterListening, openSiteInspection, readWalEnd, type SiteFacts, survivorsOf } from "../site_recovery.ts";
 
 /** How long reading the whole state may take. */
 export const APPLY_TIMEOUT_MS = 60_000;
@@ -108,7 +108,7 @@ interface SiteRequest {
 
 /** The result of a check that found nothing to forbid the recovery. */
 interface Recoverable {
-  readonly facts: RecoverySurvey;
+  readonly facts: RecoveryFacts;
   /** The end of the archive; null if it is absent, empty or unreadable. */
   readonly archivedLsn: Lsn | null;
 }
@@ -137,7 +137,7 @@ export async function openQuorumRecovery(
   const wasRunning = await signalNode(config.node.dataDir, "suspend");
 
   const machine = new NodeMachine(parts);
-  const singleNode = await openGroup(config, machine);
+  const singleNode = await openAsSingleMember(config, machine);
   resources.defer(() => singleNode.close());
 
   // The state is complete once the node has applied the first entry of its own term.
@@ -145,7 +145,8 @@ export async function openQuorumRecovery(
 
   const idsOf = (named: readonly string[]): NodeId[] =>
     findMemberIds(named, singleNode.former.members, namesIn(machine));
-  const inspectSite = site && await openSiteSurvey(config, singleNode, machine, site.name, idsOf(site.lost), resources);
+  const inspectSite = site &&
+    await openSiteInspection(config, singleNode, machine, site.name, idsOf(site.lost), resources);
   await refuseRemoved(config);
 
   // A site's recovery usually needs --skip-archive, and a cut link looks just like a lost site (R48).
@@ -204,7 +205,7 @@ export async function openQuorumRecovery(
 }
 
 /** Throws if the archive rules out continuing from the survivor's data (R43). */
-function refuseArchivedLoss({ archive, nameOf }: RecoverySurvey): void {
+function refuseArchivedLoss({ archive, nameOf }: RecoveryFacts): void {
   if (archive?.outcome === "refused") throw new Error(describeArchive(archive, nameOf));
 }
 
@@ -234,15 +235,15 @@ async function refuseBeforeSuspending(config: NodeConfig, site: SiteRequest | nu
   const others = cluster.members
     .filter(({ id }) => id !== config.node.id)
     .map(({ id, raft_address: address }) => ({ id, address }));
-  const answering = await answeringOf(others, raftAddressOf);
-  if (answering.length > 0) throw new Error(describeAnsweringMembers(nameOf, answering));
+  const answering = await filterListening(others, raftAddressOf);
+  if (answering.length > 0) throw new Error(describeReachableMembers(nameOf, answering));
 }
 
 /**
  * Opens a stopped node's Raft log as a cluster of one. Its membership stays unchanged on disk unless `keep()` is
  * called.
  */
-export async function openGroup(
+export async function openAsSingleMember(
   { cluster, node, raft }: NodeConfig,
   stateMachine: NodeMachine,
 ): Promise<SingleMemberCluster> {
@@ -271,11 +272,11 @@ async function checkRecoverable(
   { former: { members } }: SingleMemberCluster,
   machine: NodeMachine,
   { readReach, skipArchive }: ArchiveUse,
-  site: SiteSurvey | undefined,
+  site: SiteFacts | undefined,
 ): Promise<Recoverable> {
   const { id } = config.node;
   const others = members.filter((member) => member.id !== id);
-  const answering = await answeringOf(others, raftAddressOf);
+  const answering = await filterListening(others, raftAddressOf);
   const facts = {
     id,
     members,
@@ -317,7 +318,7 @@ async function proposeRecovery(
   { node: { id, dataDir } }: NodeConfig,
   { raft, former }: SingleMemberCluster,
   proposer: Proposer,
-  facts: RecoverySurvey,
+  facts: RecoveryFacts,
 ): Promise<void> {
   // The old key is kept: former members need it to verify the notice of their removal.
   const keys = await openKeyRing(dataDir);

@@ -18,26 +18,26 @@ import {
 } from "../../../pg/cluster/mod.ts";
 import type { Member, NodeId } from "../../../raft/mod.ts";
 import { describeArchive, describeRule, formatPosition } from "../../ha/messages/history.ts";
-import { type SiteSurvey, survivorsOf, type SurvivorView, whyNotRecoverSite } from "../site_recovery.ts";
+import { type SiteFacts, survivorsOf, type SurvivorView, whyNotRecoverSite } from "../site_recovery.ts";
 
 /** The facts from which a recovery after quorum loss is planned. */
-export interface RecoverySurvey extends SurvivorView {
+export interface RecoveryFacts extends SurvivorView {
   /** Absent if the survivor knows of no archive. */
   readonly archive?: ArchiveFinding;
   /** Present if the survivor's site is recovered with it. */
-  readonly site?: SiteSurvey | undefined;
+  readonly site?: SiteFacts | undefined;
 }
 
-function keptMemberIds({ id, site }: RecoverySurvey): readonly NodeId[] {
+function keptMemberIds({ id, site }: RecoveryFacts): readonly NodeId[] {
   return site?.kept ?? [id];
 }
 
-export function lostMemberIds(facts: RecoverySurvey): NodeId[] {
+export function lostMemberIds(facts: RecoveryFacts): NodeId[] {
   return facts.members.map(({ id }) => id).filter((id) => !keptMemberIds(facts).includes(id));
 }
 
 /** Chooses the new primary: the survivor with the most WAL and, among equals, one that is eligible for failover. */
-function successorOf({ id, state, site }: RecoverySurvey): NodeId {
+function successorOf({ id, state, site }: RecoveryFacts): NodeId {
   if (!site) return id;
   const penaltyOf = (survivor: MemberPosition): number => {
     const member = state.members.get(survivor.id);
@@ -50,13 +50,13 @@ function successorOf({ id, state, site }: RecoverySurvey): NodeId {
 }
 
 /** Returns why the survivor may not continue alone, with advice; null if only the operator's confirmation is needed. */
-export function whyNotRecover(facts: RecoverySurvey): string | null {
+export function whyNotRecover(facts: RecoveryFacts): string | null {
   const { id, answering, state, site, nameOf } = facts;
   if (site) return whyNotRecoverSite(facts, site);
   const others = lostMemberIds(facts);
   if (others.length === 0) return `${nameOf(id)} is the only member already, so no majority is missing: start it`;
   if (answering.length > 0) {
-    return describeAnsweringMembers(nameOf, facts.members.filter((member) => answering.includes(member.id)));
+    return describeReachableMembers(nameOf, facts.members.filter((member) => answering.includes(member.id)));
   }
   // A cluster without PostgreSQL has only its key-value store and its log.
   if (state.members.size === 0) return null;
@@ -86,13 +86,13 @@ export function findMemberIds(
 }
 
 /** Returns whether the operator named exactly the nodes that must stay off permanently. */
-export function namesAllLostMembers(facts: RecoverySurvey, named: readonly NodeId[]): boolean {
+export function namesAllLostMembers(facts: RecoveryFacts, named: readonly NodeId[]): boolean {
   const others = new Set(lostMemberIds(facts));
   return others.symmetricDifference(new Set(named)).size === 0;
 }
 
 /** Describes the survivor's data and the possible loss, one sentence per line. */
-export function describeRecovery(facts: RecoverySurvey): string[] {
+export function describeRecovery(facts: RecoveryFacts): string[] {
   const { id, members, state, archive, site, nameOf } = facts;
   if (site) return describeSiteRecovery(facts, site);
   const lost = lostMemberIds(facts).map(nameOf).join(", ");
@@ -118,7 +118,7 @@ export function describeRecovery(facts: RecoverySurvey): string[] {
   return lines;
 }
 
-function describeSiteRecovery(facts: RecoverySurvey, site: SiteSurvey): string[] {
+function describeSiteRecovery(facts: RecoveryFacts, site: SiteFacts): string[] {
   const { state, archive, nameOf } = facts;
   const lost = lostMemberIds(facts);
   const running = lost.filter((id) => site.reports.get(id) && copyOf(state, id));
@@ -142,7 +142,7 @@ function describeSiteRecovery(facts: RecoverySurvey, site: SiteSurvey): string[]
  * Builds the survivor's first commands as the only voter: the successor takes over, under a sync rule that waits for
  * no lost member (R31). {@linkcode whyNotRecover} must have accepted the facts.
  */
-export function recoveryCommands(facts: RecoverySurvey, atMs: number): ClusterCommand[] {
+export function recoveryCommands(facts: RecoveryFacts, atMs: number): ClusterCommand[] {
   const { state, archive, site } = facts;
   const id = successorOf(facts);
   const { phase, members } = state;
@@ -181,7 +181,7 @@ export function recoveryCommands(facts: RecoverySurvey, atMs: number): ClusterCo
 }
 
 /** Says why a recovery is refused while other members answer. */
-export function describeAnsweringMembers(nameOf: NameOf, members: readonly Pick<Member, "id" | "address">[]): string {
+export function describeReachableMembers(nameOf: NameOf, members: readonly Pick<Member, "id" | "address">[]): string {
   const locations = members.map(({ id, address }) => `${nameOf(id)} at ${address}`);
   return `Something still answers for ${locations.join(" and ")}. ` +
     "Where a majority can be brought back, do that: nothing is lost then. " +

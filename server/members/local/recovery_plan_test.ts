@@ -12,10 +12,10 @@ import {
   findMemberIds,
   namesAllLostMembers,
   recoveryCommands,
-  type RecoverySurvey,
+  type RecoveryFacts,
   whyNotRecover,
 } from "./recovery_plan.ts";
-import type { RecoveryReport, SiteSurvey } from "../site_recovery.ts";
+import type { RecoveryReport, SiteFacts } from "../site_recovery.ts";
 
 /** Three data members; node 1 is the primary in epoch 1, and needs one of the others. */
 function stateIn(phase: ClusterPhase): ClusterState {
@@ -47,7 +47,7 @@ function stateIn(phase: ClusterPhase): ClusterState {
 
 const OPEN = stateIn({ kind: "open", epoch: 1, switchover: null });
 
-function survey(change: Partial<RecoverySurvey> = {}): RecoverySurvey {
+function survey(change: Partial<RecoveryFacts> = {}): RecoveryFacts {
   const members = [1, 2, 3].map((id) => ({ id, address: `n${id}:7400`, role: "voter" as const }));
   return { id: 2, members, answering: [], state: OPEN, nameOf: (id) => `node ${id}`, ...change };
 }
@@ -59,7 +59,7 @@ function withOwn(change: Partial<typeof NEW_MEMBER>): ClusterState {
   return { ...OPEN, members };
 }
 
-const CASES: [string, Partial<RecoverySurvey>, RegExp | null][] = [
+const CASES: [string, Partial<RecoveryFacts>, RegExp | null][] = [
   ["nobody else answers", {}, null],
   ["it was the primary", { id: 1 }, null],
   ["another answers", { answering: [3] }, /answers for node 3 at n3:7400/],
@@ -134,8 +134,8 @@ for (const [what, state] of STATES) {
 /** Nodes 2 and 3 are site b, and the voters 1, 4 and 5 are elsewhere. Null makes a member silent. */
 function siteSurvey(
   answers: Record<number, Partial<RecoveryReport> | null>,
-  site: Partial<SiteSurvey> = {},
-): RecoverySurvey {
+  site: Partial<SiteFacts> = {},
+): RecoveryFacts {
   const usual = { lastTerm: 2, lastIndex: 50, isLeader: false, isOpenPrimary: false, walEnd: { epoch: 1, lsn: 100 } };
   const siteMembers = [2, 3];
   const reports = new Map(
@@ -150,7 +150,7 @@ function siteSurvey(
 }
 
 Deno.test("a site is recovered only by one member, and only if the other site can't go on (R48)", () => {
-  const cases: [RecoverySurvey, RegExp][] = [
+  const cases: [RecoveryFacts, RegExp][] = [
     [siteSurvey({}), /^allowed/],
     [siteSurvey({ 1: { lastIndex: 99 } }), /^allowed/],
     [{ ...siteSurvey({}), id: 3 }, /on node 2/],

@@ -17,7 +17,7 @@ const NO_SHARED_SETTINGS: SettingTexts = {};
 interface Consumers {
   readonly logLevel: Pick<LogLevelControl, "configure">;
   readonly raft: Pick<RaftServer, "tune">;
-  readonly raftRuns: boolean;
+  readonly isRaftRunning: boolean;
 }
 
 function tuningOf(
@@ -30,7 +30,7 @@ function tuningOf(
  * The effective settings of a node. Most code reads `config` at each use, and so sees changes at once. The logger and
  * Raft cache their settings, and `apply()` updates them.
  */
-export class SettingsInForce {
+export class EffectiveSettings {
   /** Reads the shared settings. They belong to a feature that this layer may not import, so `Node` assigns this. */
   readShared: () => SettingTexts | undefined = () => NO_SHARED_SETTINGS;
   #local: NodeConfig;
@@ -69,10 +69,10 @@ export class SettingsInForce {
 
   /** Updates the logger and Raft. Call it once Raft has started, and whenever the shared settings may have changed. */
   apply(): void {
-    const { logLevel, raft, raftRuns } = this.consumers;
+    const { logLevel, raft, isRaftRunning } = this.consumers;
     logLevel.configure(this.config.log.level);
     const tuning = tuningOf(this.config);
-    if (!raftRuns || isDeepStrictEqual(tuning, this.#tuning)) return;
+    if (!isRaftRunning || isDeepStrictEqual(tuning, this.#tuning)) return;
     this.#tuning = tuning;
     raft.tune(tuning);
   }

@@ -1,15 +1,15 @@
 import { assertEquals } from "@std/assert";
 import type { RaftTuning } from "../../../raft/mod.ts";
 import { configFrom, MINIMAL_ARGS } from "../../../tests/kits/server/config/config_kit.ts";
-import { SettingsInForce } from "./applied_settings.ts";
+import { EffectiveSettings } from "./applied_settings.ts";
 
-async function bench(): Promise<{ settings: SettingsInForce; levels: string[]; tunings: RaftTuning[] }> {
+async function bench(): Promise<{ settings: EffectiveSettings; levels: string[]; tunings: RaftTuning[] }> {
   const levels: string[] = [];
   const tunings: RaftTuning[] = [];
-  const settings = new SettingsInForce(await configFrom({ args: [...MINIMAL_ARGS, "--raft-batch-size=50"] }), {
+  const settings = new EffectiveSettings(await configFrom({ args: [...MINIMAL_ARGS, "--raft-batch-size=50"] }), {
     logLevel: { configure: (level) => levels.push(level) },
     raft: { tune: (tuning) => tunings.push(tuning) },
-    raftRuns: true,
+    isRaftRunning: true,
   });
   return { settings, levels, tunings };
 }

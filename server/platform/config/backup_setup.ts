@@ -6,9 +6,9 @@
  */
 import { join } from "node:path";
 import * as v from "valibot";
-import { pathExists, removeIfThere, writePrivateFile } from "../../../base/mod.ts";
+import { pathExists, removeIfExists, writePrivateFile } from "../../../base/mod.ts";
 import type { NodeConfig } from "./node_config.ts";
-import { readFileIfThere } from "./secret_file.ts";
+import { readConfigFileIfExists } from "./secret_file.ts";
 import { withSharedSettings } from "./shared_settings.ts";
 import type { SettingOrigin } from "./sources.ts";
 
@@ -28,13 +28,13 @@ export interface BackupSetup {
 }
 
 /** Points a configuration at the cached S3 credentials. */
-export function withKeptCredentials(config: NodeConfig): NodeConfig {
+export function withCachedCredentials(config: NodeConfig): NodeConfig {
   const s3CredentialsFile = join(config.node.dataDir, BACKUP_CREDENTIALS_FILE);
   return { ...config, backup: { ...config.backup, s3CredentialsFile } };
 }
 
 /** Writes the cluster's settings into a node's directory. */
-export async function keepBackupSetup(directory: string, setup: BackupSetup): Promise<void> {
+export async function cacheBackupSetup(directory: string, setup: BackupSetup): Promise<void> {
   const texts = Object.keys(setup.texts).length === 0 ? null : JSON.stringify(setup.texts);
   await updateFile(join(directory, BACKUP_CREDENTIALS_FILE), setup.credentials);
   await updateFile(join(directory, BACKUP_SETUP_FILE), texts);
@@ -43,8 +43,8 @@ export async function keepBackupSetup(directory: string, setup: BackupSetup): Pr
 /** Sets a file's content, or deletes the file if `text` is null. */
 async function updateFile(path: string, text: string | null): Promise<void> {
   // Skip a redundant write: a node that starts on a full disk must still archive WAL, which frees space.
-  if (await readFileIfThere(path) === text) return;
-  if (text === null) await removeIfThere(path);
+  if (await readConfigFileIfExists(path) === text) return;
+  if (text === null) await removeIfExists(path);
   else await writePrivateFile(path, text);
 }
 
@@ -59,7 +59,7 @@ export async function withBackupSetup(
 ): Promise<NodeConfig> {
   const { dataDir } = config.node;
   const path = join(dataDir, BACKUP_SETUP_FILE);
-  const { success, output } = v.safeParse(SETTINGS_JSON, await readFileIfThere(path) ?? "{}");
+  const { success, output } = v.safeParse(SETTINGS_JSON, await readConfigFileIfExists(path) ?? "{}");
   if (!success) throw new Error(`${path} is damaged: copy it from another member, or delete it`);
 
   const isFlag = (name: string): boolean => sources.get(name)?.kind === "flag";
@@ -67,5 +67,5 @@ export async function withBackupSetup(
   const merged = withSharedSettings(config, Object.fromEntries(cached));
   const hasCredentials = !isFlag("backup.s3_credentials_file") &&
     await pathExists(join(dataDir, BACKUP_CREDENTIALS_FILE));
-  return hasCredentials ? withKeptCredentials(merged) : merged;
+  return hasCredentials ? withCachedCredentials(merged) : merged;
 }

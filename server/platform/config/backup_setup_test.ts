@@ -1,7 +1,7 @@
 import { assertEquals, assertRejects } from "@std/assert";
 import { listNames } from "../../../base/mod.ts";
 import { configFrom, MINIMAL_ARGS } from "../../../tests/kits/server/config/config_kit.ts";
-import { BACKUP_SETUP_FILE, type BackupSetup, keepBackupSetup, withBackupSetup } from "./backup_setup.ts";
+import { BACKUP_SETUP_FILE, type BackupSetup, cacheBackupSetup, withBackupSetup } from "./backup_setup.ts";
 import { SHARED_SETTINGS, withSharedSettings } from "./shared_settings.ts";
 
 const NONE: BackupSetup = { texts: {}, credentials: null };
@@ -23,7 +23,7 @@ Deno.test("the cluster's backup settings win over a node's file, but for its pat
 });
 
 Deno.test("no setting of the cluster leads to a secret", () => {
-  assertEquals([...SHARED_SETTINGS.values()].filter(({ row }) => row.leadsToSecret), []);
+  assertEquals([...SHARED_SETTINGS.values()].filter(({ row }) => row.isSecretPath), []);
 });
 
 Deno.test("a command finds the cluster's settings in the node's directory, and its flags win", async () => {
@@ -32,12 +32,12 @@ Deno.test("a command finds the cluster's settings in the node's directory, and i
     const config = await configFrom({ args: [...MINIMAL_ARGS, `--node-data-dir=${root}`, "--backup-target=/own"] });
     assertEquals(await withBackupSetup(config), config);
     const setup = { texts: { "backup.target": "s3://b", "backup.s3_region": "r" }, credentials: "secret" };
-    await keepBackupSetup(root, setup);
+    await cacheBackupSetup(root, setup);
     const { backup } = await withBackupSetup(config);
     assertEquals([backup.target, await Deno.readTextFile(backup.s3CredentialsFile ?? "")], ["s3://b", "secret"]);
     const flagged = await withBackupSetup(config, new Map([["backup.target", { kind: "flag", flag: "--target" }]]));
     assertEquals([flagged.backup.target, flagged.backup.s3Region], ["/own", "r"]);
-    await keepBackupSetup(root, NONE);
+    await cacheBackupSetup(root, NONE);
     assertEquals(await listNames(root), []);
     await Deno.writeTextFile(`${root}/${BACKUP_SETUP_FILE}`, "{");
     await assertRejects(() => withBackupSetup(config), Error, "is damaged");

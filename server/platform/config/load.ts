@@ -105,7 +105,7 @@ async function resolveIndependentSettings(values: SettingValues, readFile: Confi
 
 /** Returns a setting's default. A default that names an optional file is empty if that file does not exist. */
 async function defaultOf(row: SettingDefinition<unknown>, readFile: ConfigFileReader): Promise<string | undefined> {
-  if (!row.defaultIfThere || !row.default) return row.default;
+  if (!row.defaultIfExists || !row.default) return row.default;
   // A file that fails to read, for any reason, still exists. The code that needs it reports the failure.
   const [read] = await Promise.allSettled([readFile(row.default)]);
   const isMissing = read.status === "fulfilled" && read.value === null;

@@ -93,7 +93,7 @@ export function describeDefault({ row }: KnownSetting): string {
   if (row.derived !== undefined) return `default: ${row.derived}`;
   if (row.default === undefined) return "required";
   if (row.default === "") return "default: empty";
-  return `default: ${row.default}${row.defaultIfThere === true ? " when it is there" : ""}`;
+  return `default: ${row.default}${row.defaultIfExists === true ? " when it is there" : ""}`;
 }
 
 /** Writes the settings for the help of `pgraft serve`. */

@@ -18,7 +18,7 @@ const FORBIDDEN_MODE_BITS = 0o077;
 const FORBIDDEN_MODE_BITS_IF_ROOT_OWNED = 0o037;
 
 /** Reads a configuration file; null if it does not exist. As root, it follows no untrusted symlink. */
-export async function readFileIfThere(path: string): Promise<string | null> {
+export async function readConfigFileIfExists(path: string): Promise<string | null> {
   return await nullIfMissing(Deno.uid() === 0 ? readTextAsRoot(path) : Deno.readTextFile(path));
 }
 

@@ -1,6 +1,6 @@
 import { assertEquals } from "@std/assert";
 import { messageOf } from "../../../base/mod.ts";
-import { readFileIfThere, readPasswordFile, readSecretFile } from "./secret_file.ts";
+import { readConfigFileIfExists, readPasswordFile, readSecretFile } from "./secret_file.ts";
 
 async function withDirectory(run: (directory: string) => Promise<void>): Promise<void> {
   const directory = await Deno.makeTempDir();
@@ -60,12 +60,12 @@ Deno.test("readSecretFile() refuses a directory and a file that is not there", (
     assertEquals(missing.startsWith("The secret FILE cannot be read: No such file"), true, missing);
   }));
 
-Deno.test("readFileIfThere() tells a missing file from one that cannot be read", () =>
+Deno.test("readConfigFileIfExists() tells a missing file from one that cannot be read", () =>
   withDirectory(async (directory) => {
     await Deno.writeTextFile(`${directory}/f`, "text");
-    assertEquals(await readFileIfThere(`${directory}/f`), "text");
-    assertEquals(await readFileIfThere(`${directory}/none`), null);
-    const failed = await readFileIfThere(directory).then(() => false, () => true);
+    assertEquals(await readConfigFileIfExists(`${directory}/f`), "text");
+    assertEquals(await readConfigFileIfExists(`${directory}/none`), null);
+    const failed = await readConfigFileIfExists(directory).then(() => false, () => true);
     assertEquals(failed, true);
   }));
 

@@ -75,7 +75,7 @@ export const FREE_SECTIONS: readonly FreeSection[] = [
     name: "postgresql.hba",
     help:
       "Rules of pg_hba.conf, in this order, after pgraft's own; the key names are free; they seed the first formation",
-    validate: (_key, rule) => whyNoHbaRule(rule),
+    validate: (_key, rule) => whyInvalidHbaRule(rule),
     aliases: [],
   },
 ];
@@ -231,7 +231,7 @@ export function hbaAsSettings<T>(
 }
 
 /** Returns why a text is not exactly one pg_hba rule, or null. PostgreSQL checks the rest. */
-export function whyNoHbaRule(rule: string): string | null {
+export function whyInvalidHbaRule(rule: string): string | null {
   if (/[\0\r\n]|\\$/.test(rule)) return "must be one line, without a backslash at its end";
   // No more than the first word is shown: a rule may hold a password further on.
   const firstWord = rule.split(/\s+/, 1)[0] ?? "";

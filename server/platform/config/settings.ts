@@ -23,10 +23,10 @@ import {
   NAME_TYPE,
   NICE_RANGE,
   optionalType,
-  PAGE_URL_TYPE,
   PATH_TYPE,
   PEERS_TYPE,
   USER_TYPE,
+  WEB_UI_URL_TYPE,
 } from "./sections/value_types.ts";
 
 const KB = 1024;
@@ -126,8 +126,8 @@ export const CLUSTER_SETTINGS = {
     key: "secret_file",
     type: optionalType(PATH_TYPE, "none"),
     default: "/etc/pgraft/secret",
-    defaultIfThere: true,
-    leadsToSecret: true,
+    defaultIfExists: true,
+    isSecretPath: true,
     help:
       "The file with the secret that nodes need to join, the same on all of them; a node that bootstraps alone creates one in data_dir",
   }),
@@ -271,7 +271,7 @@ export const RAFT_SETTINGS = {
     key: "tls_key",
     type: optionalType(PATH_TYPE, "no TLS"),
     default: "",
-    leadsToSecret: true,
+    isSecretPath: true,
     help: "The private key of that certificate, PEM, without a passphrase",
     aliases: ["peer_key_file", "pgraft.peer_key_file"],
   }),
@@ -286,7 +286,7 @@ export const RAFT_SETTINGS = {
     key: "tls_ca_key",
     type: optionalType(PATH_TYPE, "none"),
     default: "",
-    leadsToSecret: true,
+    isSecretPath: true,
     help: "The P-256 key of an authority in tls_ca, PEM; the node then issues and renews tls_cert itself",
   }),
   tlsNames: defineSetting({
@@ -318,7 +318,7 @@ export const API_SETTINGS = {
   pageUrl: defineSetting({
     key: "page_url",
     isShared: true,
-    type: optionalType(PAGE_URL_TYPE, "the advertised address"),
+    type: optionalType(WEB_UI_URL_TYPE, "the advertised address"),
     default: "",
     help: "Where browsers reach the page, as through a load balancer; links lead there",
   }),
@@ -338,14 +338,14 @@ export const API_SETTINGS = {
     key: "token_file",
     type: optionalType(PATH_TYPE, "none"),
     default: "",
-    leadsToSecret: true,
+    isSecretPath: true,
     help: "The file of a token that allows everything, over TCP",
   }),
   routeTokenFile: defineSetting({
     key: "route_token_file",
     type: optionalType(PATH_TYPE, "none"),
     default: "",
-    leadsToSecret: true,
+    isSecretPath: true,
     help: "The file of a token for pgraft router",
   }),
   metricsEnabled: defineSetting({
@@ -393,7 +393,7 @@ export const API_SETTINGS = {
     key: "tls_key",
     type: optionalType(PATH_TYPE, "plain HTTP"),
     default: "",
-    leadsToSecret: true,
+    isSecretPath: true,
     help: "The private key of tls_cert, PEM",
     aliases: ["key_file", "tls_key_file", "pgraft.key_file"],
   }),

@@ -19,7 +19,7 @@ export const SHARED_BACKUP_SETTINGS: readonly KnownSetting[] = [...SHARED_SETTIN
 );
 
 /** The setting for the backup repository. An empty value disables backups. */
-export const BACKUP_TARGET = "backup.target";
+export const BACKUP_REPOSITORY_SETTING = "backup.target";
 
 /** The custom PostgreSQL parameters that the routers read. */
 const ROUTER_PARAMETERS = [
@@ -44,13 +44,13 @@ export function isClusterSetting(name: string): boolean {
 
 /** Whether a setting of the cluster can only be changed, and not be unset. */
 export function alwaysHasValue(name: string): boolean {
-  if (name === BACKUP_TARGET) return true;
+  if (name === BACKUP_REPOSITORY_SETTING) return true;
   return CLUSTER_SETTING_NAMES.includes(name) && name !== "preferred_zone";
 }
 
 /** Whether a setting says where the archive is, or how it is reached. */
-export function leadsToArchive(name: string): boolean {
-  return name === BACKUP_TARGET || name.startsWith("backup.s3_");
+export function isRepositorySetting(name: string): boolean {
+  return name === BACKUP_REPOSITORY_SETTING || name.startsWith("backup.s3_");
 }
 
 /**
@@ -58,7 +58,7 @@ export function leadsToArchive(name: string): boolean {
  * move the archive, disable its encryption or expire backups as a side effect.
  */
 export function protectsBackups(name: string): boolean {
-  return leadsToArchive(name) || name === "backup.encrypt" || name.startsWith("backup.keep_");
+  return isRepositorySetting(name) || name === "backup.encrypt" || name.startsWith("backup.keep_");
 }
 
 /** The shared backup settings that differ from their defaults. */
@@ -77,7 +77,7 @@ export function changedBackupTexts(config: NodeConfig): Record<string, string> {
 export function initialSharedSettings(local: NodeConfig): Record<string, string> {
   const { shared = {} } = local.cluster;
   if (local.backup.target === null) return shared;
-  const restored = Object.entries(shared).filter(([name]) => !leadsToArchive(name));
+  const restored = Object.entries(shared).filter(([name]) => !isRepositorySetting(name));
   return { ...changedBackupTexts(local), ...Object.fromEntries(restored) };
 }
 
@@ -96,7 +96,7 @@ export function withSharedSettings(local: NodeConfig, texts: Readonly<Record<str
  * Explains why a dotted name must not be set as a PostgreSQL parameter; null for a custom one such as `app.tenant`.
  * PostgreSQL accepts any dotted name, so a mistyped pgraft setting would silently have no effect.
  */
-export function whyNoParameter(name: string): string | null {
+export function whyInvalidParameterName(name: string): string | null {
   const [, section = "", key = ""] = /^([^.]+)\.(.+)$/.exec(name) ?? [];
   if (section === "" || ROUTER_PARAMETERS.includes(name)) return null;
   if (section !== "pgraft" && !Object.hasOwn(CONFIG_SECTIONS, section)) {

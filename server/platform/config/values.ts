@@ -191,6 +191,6 @@ function labelOf(raw: RawValue | undefined, name: string): string {
 
 /** Quotes a value for an error message, unless it may be a secret that was given in place of its path. */
 function quoteInvalidText(row: Row, text: string): string {
-  if (row.leadsToSecret) return "a text that is not shown";
+  if (row.isSecretPath) return "a text that is not shown";
   return JSON.stringify(text.length > MAX_QUOTED_CHARS ? `${text.slice(0, MAX_QUOTED_CHARS)}…` : text);
 }

@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { type CallerIdentity, requireRight } from "./permissions.ts";
+import { type CallerIdentity, requirePermission } from "./permissions.ts";
 import { Problem } from "./problem.ts";
 import type { Route, RouteRequest } from "./route.ts";
 
@@ -35,7 +35,7 @@ export interface AccessRules {
   /** Whether an unknown token may be valid, because this node has not caught up yet. */
   readonly mayBeUnapplied?: (token: string) => boolean;
   /** A hint on how to authenticate, for clients without a valid token. */
-  readonly wayIn: string;
+  readonly authenticationHint: string;
 }
 
 /**
@@ -64,7 +64,7 @@ export function authenticate(
 export function authorize(identity: CallerIdentity, { access, isForKeys }: Pick<Route, "access" | "isForKeys">): void {
   if (access === "open") return;
   if (isForKeys && identity.right === "keys") return;
-  requireRight(identity, access);
+  requirePermission(identity, access);
 }
 
 /** Whether a route only serves routing or status information, as opposed to keys or log entries. */
@@ -93,7 +93,7 @@ function requireIdentity(rules: AccessRules, { headers }: RouteRequest): CallerI
   const reason = authorization === null
     ? "A call over TCP needs a token, also from this machine"
     : "The token is not valid on this node";
-  throw new Problem("unauthorized", `${reason}; ${rules.wayIn}`, {
+  throw new Problem("unauthorized", `${reason}; ${rules.authenticationHint}`, {
     headers: { "www-authenticate": authorization === null ? "Bearer" : 'Bearer error="invalid_token"' },
   });
 }

@@ -8,7 +8,7 @@ const RULES: AccessRules = {
     const right = token as Right;
     return ["read", "operate", "administer"].includes(token) ? { caller: `token ${right}`, right } : null;
   },
-  wayIn: "ask at the socket",
+  authenticationHint: "ask at the socket",
 };
 
 interface Case {

@@ -135,7 +135,7 @@ export class AuditTrail {
   }
 
   /** Reads the changes of earlier runs from a file, and keeps that up to date. The log has them all in any case. */
-  async keepChangesIn(file: string): Promise<void> {
+  async persistChangesTo(file: string): Promise<void> {
     try {
       const earlier: AuditEntry[] = JSON.parse(await Deno.readTextFile(file));
       for (const entry of earlier) this.#changes.add(`${entry.caller} ${entry.outcome}`, entry);

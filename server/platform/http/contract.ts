@@ -187,7 +187,7 @@ export const MEMBER_ID_FIELD = v.pipe(v.number(), v.integer(), v.minValue(1), v.
 export const EMPTY_BODY = v.strictObject({});
 
 /** Describes a JSON response, which has the same schema for each status. */
-export function jsonAnswers(
+export function jsonResponseSpecs(
   schema: NonNullable<Contract["response"]>,
   statuses: readonly number[] = [200],
 ): ResponseSpecs {
@@ -195,6 +195,6 @@ export function jsonAnswers(
 }
 
 /** Describes a response of server-sent events. */
-export function eventStreamAnswers(events: readonly string[]): ResponseSpecs {
+export function eventStreamResponseSpecs(events: readonly string[]): ResponseSpecs {
   return { 200: { summary: `Events: ${events.join(", ")}`, contentType: "text/event-stream", schema: null } };
 }

@@ -181,8 +181,8 @@ export class HttpListener {
 
     const server = tls.createServer({
       ...context(),
-      requestCert: source.asksCallers,
-      rejectUnauthorized: source.asksCallers,
+      requestCert: source.requiresClientCertificate,
+      rejectUnauthorized: source.requiresClientCertificate,
       ALPNProtocols: protocols,
       handshakeTimeout: this.#options.limits.firstRequestMs,
     }, (socket) => {

@@ -51,14 +51,14 @@ export function revokedProblem(): Problem {
 }
 
 /** Whether a caller has a permission, or one that includes it. */
-export function hasRight({ right: granted }: CallerIdentity, right: Right): boolean {
+export function hasPermission({ right: granted }: CallerIdentity, right: Right): boolean {
   if (granted === right || granted === "administer") return true;
   return granted === "operate" && right === "read";
 }
 
 /** Throws a problem if the caller lacks a permission that `what` needs. */
-export function requireRight(identity: CallerIdentity, right: Right, what = "This"): void {
-  if (hasRight(identity, right)) return;
+export function requirePermission(identity: CallerIdentity, right: Right, what = "This"): void {
+  if (hasPermission(identity, right)) return;
   throw new Problem(
     "forbidden",
     `${what} needs the right to ${right}, and the call came with the right ${identity.right} (${identity.caller})`,

@@ -18,7 +18,7 @@ import {
 } from "./call_deadline.ts";
 import { ASSUMED_BYTES, CallerLoad, COPIES, type OpenRequest } from "./caller_load.ts";
 import { NAMES_HEADER } from "./contract.ts";
-import { type CallerIdentity, hasRight, revokedProblem } from "./permissions.ts";
+import { type CallerIdentity, hasPermission, revokedProblem } from "./permissions.ts";
 import { Problem, PROBLEM_STATUS, type ProblemCode } from "./problem.ts";
 import { whyRouteRemoved } from "./removed_routes.ts";
 import { readBodyText } from "./request_body.ts";
@@ -236,7 +236,7 @@ export class RequestHandler {
   }
 
   #addMemberNames({ request, identity }: RequestContext, response: Response): void {
-    if (!identity || !hasRight(identity, "read") || !request.headers.has(NAMES_HEADER)) return;
+    if (!identity || !hasPermission(identity, "read") || !request.headers.has(NAMES_HEADER)) return;
     const names = this.#options.names?.() ?? [];
     response.headers.set(NAMES_HEADER, JSON.stringify([...names]));
   }

@@ -17,7 +17,7 @@ const RULES: AccessRules = {
     if (token === ADMIN) return { caller: "token admin", right: "administer" };
     return token === READER ? { caller: "token reader", right: "read" } : null;
   },
-  wayIn: "",
+  authenticationHint: "",
 };
 
 function handlerOf(

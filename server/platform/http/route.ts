@@ -13,7 +13,7 @@ import {
   type Contract,
   type Contracts,
   type InputOf,
-  jsonAnswers,
+  jsonResponseSpecs,
   type Method,
   type Parameter,
   parseRouteName,
@@ -84,7 +84,7 @@ export function defineRoute<C extends Contract>(
     path,
     params: Object.fromEntries(inPath),
     query: Object.fromEntries(inQuery),
-    answers: answers ?? jsonAnswers(present(response, `the response of ${name}`), statuses),
+    answers: answers ?? jsonResponseSpecs(present(response, `the response of ${name}`), statuses),
     handle: async (call) => {
       const input: Record<string, unknown> = {};
       for (const [key, parameter] of inPath) input[key] = readParameter(key, parameter, call.params[key] ?? null);

@@ -88,7 +88,7 @@ function componentsOf(path: string): string[] {
  *
  * @returns Whether it was created.
  */
-export async function makeDirectoryFor(path: string, account: OsAccount): Promise<boolean> {
+export async function createDirectoryFor(path: string, account: OsAccount): Promise<boolean> {
   const resolved = await resolveTrustedPath(path, ROOT_ONLY);
   if (resolved.kind !== "missing") return false;
   let current = resolved.path;
@@ -136,7 +136,7 @@ export interface NewConfigFile {
  * @param path An absolute path.
  * @throws {Error} If this process is root, and another user can change the path.
  */
-export async function makeConfigDirectory(path: string): Promise<void> {
+export async function createConfigDirectory(path: string): Promise<void> {
   if (Deno.uid() !== 0) return await Deno.mkdir(path, { recursive: true, mode: 0o755 });
   const resolved = await resolveTrustedPath(path, ROOT_ONLY);
   if (resolved.kind === "there") return;

@@ -1,7 +1,7 @@
 import { assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { findAccount, type OsAccount } from "../../../base/mod.ts";
-import { chownEmptyDirectory, makeDirectoryFor } from "./root_files.ts";
+import { chownEmptyDirectory, createDirectoryFor } from "./root_files.ts";
 
 const IS_ROOT = Deno.uid() === 0;
 
@@ -45,16 +45,16 @@ async function ownersIn(path: string): Promise<Record<string, number>> {
 }
 
 Deno.test({
-  name: "makeDirectoryFor() creates what only root can, and nothing on a path that others control",
+  name: "createDirectoryFor() creates what only root can, and nothing on a path that others control",
   ignore: !IS_ROOT,
   fn: () =>
     inPlace(async ({ root, account }) => {
       const { uid } = account;
       const made = join(root, "a", "b", "data");
-      assertEquals(await makeDirectoryFor(made, account), true);
+      assertEquals(await createDirectoryFor(made, account), true);
       assertEquals(await ownersIn(join(root, "a")), { ".": 0, "b": 0, "b/data": uid });
       assertEquals(((await Deno.stat(made)).mode ?? 0) & 0o777, 0o700);
-      assertEquals(await makeDirectoryFor(made, account), false);
+      assertEquals(await createDirectoryFor(made, account), false);
 
       const victim = await make(join(root, "victim"), 0o755);
       const theirs = await make(join(root, "theirs"), 0o755, uid);
@@ -66,14 +66,14 @@ Deno.test({
       await new Deno.Command("chown", { args: ["-h", String(uid), join(sticky, "link")] }).output();
       for (const trap of [theirs, open, sticky]) {
         const path = join(trap, "link", "data");
-        assertEquals(await makeDirectoryFor(path, account), false, path);
+        assertEquals(await createDirectoryFor(path, account), false, path);
       }
       assertEquals(await ownersIn(victim), { ".": 0 });
 
       // A link that only root can have made is root's word.
       await Deno.symlink("victim", join(root, "roots-link"));
       const path = join(root, "roots-link", "data");
-      assertEquals(await makeDirectoryFor(path, account), true);
+      assertEquals(await createDirectoryFor(path, account), true);
       assertEquals(await ownersIn(victim), { ".": 0, "data": uid });
     }),
 });

@@ -11,12 +11,12 @@ import { once } from "node:events";
 import net from "node:net";
 import { dirname, join } from "node:path";
 import {
+  budgetFileDescriptors,
   type Clock,
   type HostPort,
   nullIfMissing,
   openFileLimit,
   Scope,
-  shareFiles,
   withTimeout,
 } from "../../../base/mod.ts";
 import type { PeerDialer, PeerListener, ServePeer } from "../../../raft/transport/mod.ts";
@@ -77,7 +77,7 @@ async function listen(
 ): Promise<PeerListener> {
   const socketParent = await findSocketParent();
   const servers = new Scope();
-  const files = shareFiles(openFileLimit()).peers;
+  const files = budgetFileDescriptors(openFileLimit()).peers;
   const limits = {
     ...HTTP_LISTENER_LIMITS,
     ...UNAUTHENTICATED_LIMITS,

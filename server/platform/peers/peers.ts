@@ -202,10 +202,10 @@ export class Peers {
   define<I, O>(
     name: string,
     serve: (input: I, caller: CallingNode) => O | Promise<O>,
-    { isForNewcomers = false } = {},
+    { allowsNonMembers = false } = {},
   ): RemoteCall<I, O> {
     this.#calls.set(name, (body, caller) => {
-      if (caller.isMember || isForNewcomers) return serve(decodeJson(body), caller);
+      if (caller.isMember || allowsNonMembers) return serve(decodeJson(body), caller);
       throw new Problem("forbidden", `Node ${caller.id} is not a member: it may only ask to join`);
     });
     return async ({ id, address }, input, options) => {

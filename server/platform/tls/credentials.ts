@@ -29,8 +29,8 @@ function tlsRequirement(config: NodeConfig, section: "raft" | "api"): TlsRequire
   if (cert === null || key === null || (isPeers && ca === null)) return null;
   return {
     files: { section, cert, key, ca },
-    use: { name: { host, setting: `${section}.advertise` }, isCaller: isPeers },
-    asksCallers: isPeers || config.api.tlsVerifyClients,
+    use: { name: { host, setting: `${section}.advertise` }, isClientCertificate: isPeers },
+    requiresClientCertificate: isPeers || config.api.tlsVerifyClients,
   };
 }
 

@@ -117,6 +117,6 @@ async function readText(setting: string, path: string): Promise<string> {
 }
 
 /** Returns the leaf of a chain. {@linkcode readTlsFiles} has checked that there is one. */
-export function ownCertificate(chain: string): X509Certificate {
+export function leafCertificate(chain: string): X509Certificate {
   return present(parseCertificates(chain)[0], "the first certificate");
 }

@@ -7,7 +7,7 @@
 import { isDeepStrictEqual } from "node:util";
 import { logger } from "../observe/logger.ts";
 import { FileWatcher } from "./file_watcher.ts";
-import { ownCertificate, readTlsFiles, type TlsFiles, type TlsMaterial } from "./files.ts";
+import { leafCertificate, readTlsFiles, type TlsFiles, type TlsMaterial } from "./files.ts";
 import {
   type CertificateExpiry,
   type CertificateUsage,
@@ -24,14 +24,17 @@ export interface TlsRequirement {
   readonly files: TlsFiles;
   readonly use: CertificateUsage;
   /** Whether clients must present a certificate signed by `files.ca`. */
-  readonly asksCallers: boolean;
+  readonly requiresClientCertificate: boolean;
 }
 
 /** Provides a listener's certificates. */
-export type TlsSource = Pick<TlsStore, "current" | "onChange" | "asksCallers">;
+export type TlsSource = Pick<TlsStore, "current" | "onChange" | "requiresClientCertificate">;
 
 /** Certificates that are reloaded when their files change. */
-export type TlsStore = FileWatcher<TlsMaterial> & { readonly asksCallers: boolean; expiry(): CertificateExpiry | null };
+export type TlsStore = FileWatcher<TlsMaterial> & {
+  readonly requiresClientCertificate: boolean;
+  expiry(): CertificateExpiry | null;
+};
 
 /**
  * Reads and verifies certificates, then watches their files.
@@ -39,7 +42,7 @@ export type TlsStore = FileWatcher<TlsMaterial> & { readonly asksCallers: boolea
  * @throws {TlsError} If the certificates are unusable.
  */
 export async function openTlsStore(
-  { files, use, asksCallers }: TlsRequirement,
+  { files, use, requiresClientCertificate }: TlsRequirement,
 ): Promise<TlsStore> {
   const listenerName = files.section === "api" ? "the API" : "peers";
   const initial = await readTlsFiles(files);
@@ -62,7 +65,7 @@ export async function openTlsStore(
     (reason) => LOG.error(`${reason}; until then the certificates read before stay in use`),
   );
   watcher.onChange(() => {
-    const leaf = ownCertificate(watcher.current().cert);
+    const leaf = leafCertificate(watcher.current().cert);
     expiry = firstExpiry(watcher.current());
     LOG.info(`New certificates for ${listenerName} are in use`, {
       subject: subjectOf(leaf),
@@ -70,5 +73,5 @@ export async function openTlsStore(
     });
   });
   watcher.start();
-  return Object.assign(watcher, { asksCallers, expiry: () => expiry });
+  return Object.assign(watcher, { requiresClientCertificate, expiry: () => expiry });
 }

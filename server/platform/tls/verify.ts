@@ -9,7 +9,7 @@ import { once } from "node:events";
 import { type AddressInfo, isIP } from "node:net";
 import tls from "node:tls";
 import { messageOf, present } from "../../../base/mod.ts";
-import { ownCertificate, parseCertificates, TlsError, type TlsFiles, type TlsMaterial } from "./files.ts";
+import { leafCertificate, parseCertificates, TlsError, type TlsFiles, type TlsMaterial } from "./files.ts";
 
 /** DER-encoded object identifiers. Deno does not parse the extendedKeyUsage extension. */
 const PURPOSES_EXTENSION = "0603551d25";
@@ -28,7 +28,7 @@ export interface CertificateUsage {
   /** The host by which others reach the node, and the setting that defines it. */
   readonly name: { readonly host: string; readonly setting: string };
   /** Whether the node also presents it as a client certificate. */
-  readonly isCaller: boolean;
+  readonly isClientCertificate: boolean;
 }
 
 /**
@@ -39,9 +39,9 @@ export interface CertificateUsage {
 export async function verifyTls(
   files: TlsFiles,
   material: TlsMaterial,
-  { name, isCaller }: CertificateUsage,
+  { name, isClientCertificate }: CertificateUsage,
 ): Promise<void> {
-  const leaf = ownCertificate(material.cert);
+  const leaf = leafCertificate(material.cert);
   if (!leaf.checkPrivateKey(createPrivateKey(material.key))) {
     const { section, cert, key } = files;
     throw new TlsError(
@@ -53,13 +53,13 @@ export async function verifyTls(
   const path = certificationPath(material);
   if (material.ca !== null) checkChain(files, path, parseCertificates(material.ca));
   checkCertificateName(files, leaf, name);
-  checkPurpose(files, leaf, isCaller);
+  checkPurpose(files, leaf, isClientCertificate);
 
   // After the other static checks, because a start tolerates only this failure.
   for (const entry of path) checkDates(files, entry);
   // PostgreSQL's clients use OpenSSL, which unlike Deno accepts a self-signed certificate as its own CA.
   if (material.ca !== null && files.section !== "postgresql") {
-    await testHandshake(files, material, material.ca, isCaller);
+    await testHandshake(files, material, material.ca, isClientCertificate);
   }
 }
 
@@ -187,13 +187,13 @@ export function checkCertificateName(
 }
 
 /** Checks the extended key usage. A certificate without that extension is valid for all purposes. */
-function checkPurpose({ section, cert }: TlsFiles, leaf: X509Certificate, isCaller: boolean): void {
+function checkPurpose({ section, cert }: TlsFiles, leaf: X509Certificate, isClientCertificate: boolean): void {
   const bytes = leaf.raw.toString("hex");
   if (!bytes.includes(PURPOSES_EXTENSION)) return;
 
   const missing: string[] = [];
   if (!bytes.includes(SERVER_PURPOSE)) missing.push("serverAuth");
-  if (isCaller && !bytes.includes(CLIENT_PURPOSE)) missing.push("clientAuth");
+  if (isClientCertificate && !bytes.includes(CLIENT_PURPOSE)) missing.push("clientAuth");
   if (missing.length === 0) return;
   throw new TlsError(
     `${section}.tls_cert`,
@@ -207,14 +207,14 @@ async function testHandshake(
   { section, cert, ca }: TlsFiles,
   { cert: chain, key }: TlsMaterial,
   authorities: string,
-  isCaller: boolean,
+  isClientCertificate: boolean,
 ): Promise<void> {
   const server = tls.createServer({
     cert: chain,
     key,
     ca: authorities,
-    requestCert: isCaller,
-    rejectUnauthorized: isCaller,
+    requestCert: isClientCertificate,
+    rejectUnauthorized: isClientCertificate,
   });
   const accepted = Promise.withResolvers<void>();
   server.on("secureConnection", (socket) => {
@@ -227,7 +227,7 @@ async function testHandshake(
   using cleanup = new DisposableStack();
   const connect = async (): Promise<void> => {
     await once(server.listen(0, "127.0.0.1"), "listening");
-    const clientCertificate = isCaller ? { cert: chain, key } : {};
+    const clientCertificate = isClientCertificate ? { cert: chain, key } : {};
     const conn = await Deno.connectTls({
       hostname: "127.0.0.1",
       port: (server.address() as AddressInfo).port,

@@ -8,7 +8,7 @@ import type { Lsn } from "../../../base/mod.ts";
 import {
   branchesOf,
   type ClusterState,
-  type DataMember,
+  type DatabaseNode,
   DEFAULT_FAILOVER_TIMEOUT_MS,
   type Epoch,
   failoverTimeoutMs,
@@ -281,11 +281,11 @@ function whyClosed({ phase }: ClusterState): string {
 }
 
 /** Whether a member is excluded from new read-only sessions. */
-function isExcludedFromReads({ tags, maintenance, leaving }: DataMember): boolean {
+function isExcludedFromReads({ tags, maintenance, leaving }: DatabaseNode): boolean {
   return tags.noloadbalance || maintenance || leaving;
 }
 
-function targetOf({ id, host, port }: DataMember, epoch: Epoch): RoutingTarget {
+function targetOf({ id, host, port }: DatabaseNode, epoch: Epoch): RoutingTarget {
   return { member: id, epoch, host, name: host, port };
 }
 

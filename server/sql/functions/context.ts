@@ -3,7 +3,7 @@
  *
  * @module
  */
-import { openFileLimit, shareFiles } from "../../../base/mod.ts";
+import { budgetFileDescriptors, openFileLimit } from "../../../base/mod.ts";
 import type { Ha } from "../../ha/ha.ts";
 import type { WatchHub } from "../../kv/watch.ts";
 import type { Members } from "../../members/members.ts";
@@ -39,4 +39,4 @@ export type BridgeOperation = (
 ) => unknown;
 
 /** How many clients are served at once. */
-export const MAX_CONNECTIONS: number = shareFiles(openFileLimit()).bridge;
+export const MAX_CONNECTIONS: number = budgetFileDescriptors(openFileLimit()).bridge;

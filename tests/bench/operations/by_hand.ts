@@ -1,6 +1,6 @@
 import { join } from "node:path";
 import { formatSettings } from "../../../pg/instance/config/syntax.ts";
-import { parseLsn, present, removeIfThere, sendSignal } from "../../../base/mod.ts";
+import { parseLsn, present, removeIfExists, sendSignal } from "../../../base/mod.ts";
 import { allocatePorts } from "../../kits/base/ports.ts";
 import { giveToNodes, runAsNodeUser } from "../../kits/nodes/mod.ts";
 import { endAllIn } from "../../kits/postgres/cluster.ts";
@@ -109,7 +109,7 @@ export class ByHand implements Contender {
 
   async #removeLock({ dataDir }: Server): Promise<void> {
     await poll(() => pidsInDirectory(dataDir).length === 0 || null);
-    await removeIfThere(join(dataDir, "postmaster.pid"));
+    await removeIfExists(join(dataDir, "postmaster.pid"));
   }
 
   async #run(server: Server, sql: string): Promise<string> {

@@ -6,7 +6,7 @@
  */
 import { parseArgs } from "@std/cli";
 import { join } from "node:path";
-import { removeIfThere } from "../../../base/mod.ts";
+import { removeIfExists } from "../../../base/mod.ts";
 import { print, printText } from "../../kits/base/print.ts";
 import { runBesideNode } from "../../kits/docs/shell_kit.ts";
 import { giveToNodes } from "../../kits/nodes/mod.ts";
@@ -49,7 +49,7 @@ async function bareUpgradeMs(cluster: PgCluster): Promise<number> {
   );
   for (const name of ["postgresql.conf", "postgresql.auto.conf"]) await Deno.writeTextFile(join(cwd, "old", name), "");
   await Deno.writeTextFile(join(cwd, "old", "pg_hba.conf"), "local all all trust\n");
-  await removeIfThere(join(cwd, "old", "standby.signal"));
+  await removeIfExists(join(cwd, "old", "standby.signal"));
   await run(OLD.dir, "postgres --single -D old postgres");
   const { rows } = await primary.query("select datcollate from pg_database where datname = 'template0'");
   await run(NEW.dir, `initdb -D new -U postgres -k -E UTF8 --locale=${rows[0]?.[0]}`);

@@ -1,6 +1,6 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
-import { listNames, numbersBetween, pathExists, present, removeIfThere } from "../../../base/mod.ts";
+import { listNames, numbersBetween, pathExists, present, removeIfExists } from "../../../base/mod.ts";
 import { parseWalHistory, timelineOfSegment } from "../../../pg/backup/archive/mod.ts";
 import { historyFileName, segmentOfName, walSegmentName } from "../../../pg/instance/mod.ts";
 import { runAsNodeUser, until } from "../../kits/nodes/mod.ts";
@@ -225,8 +225,8 @@ const CHANGES: readonly Step[] = [
     const [fresh] = await scene.cluster.standbys();
     assert(fresh);
     await fresh.kill();
-    await removeIfThere(fresh.dataDir);
-    await removeIfThere(join(fresh.agent.directory, "wal_backlog"));
+    await removeIfExists(fresh.dataDir);
+    await removeIfExists(join(fresh.agent.directory, "wal_backlog"));
     fresh.restart();
     await until(() => fresh.query("select"), { what: "it is cloned", timeoutMs: BACKUP_WAIT_MS });
     await switchOver(scene, fresh);

@@ -1,7 +1,7 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { readdir } from "node:fs/promises";
 import { join } from "node:path";
-import { commandWord, listNames, present } from "../../../base/mod.ts";
+import { listNames, present, quoteShellWord } from "../../../base/mod.ts";
 import type { BackupsJson } from "../../../server/backup/schemas.ts";
 import { runMain } from "../../kits/cli/cli_kit.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
@@ -53,7 +53,7 @@ class Copy implements AsyncDisposable {
       this.setup,
       ...this.nodes.map(({ agent: { directory } }) => `mount --bind ${directory}c ${directory}`),
       ...this.nodes.map((node) =>
-        `${[Deno.execPath(), ...RUN_PGRAFT, ...words, ...flagsOfNode(node)].map(commandWord).join(" ")} &`
+        `${[Deno.execPath(), ...RUN_PGRAFT, ...words, ...flagsOfNode(node)].map(quoteShellWord).join(" ")} &`
       ),
       "wait $!",
     ].join("\n");

@@ -1,6 +1,6 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
-import { commandWord, listNames, present } from "../../../base/mod.ts";
+import { listNames, present, quoteShellWord } from "../../../base/mod.ts";
 import { findTableDrops } from "../../../pg/backup/archive/mod.ts";
 import { requireLsn } from "../../../pg/instance/mod.ts";
 import { giveToNodes } from "../../kits/nodes/mod.ts";
@@ -86,7 +86,7 @@ async function findsDropsInWal(cluster: PgCluster): Promise<void> {
 async function findsAnOddName(cluster: PgCluster): Promise<void> {
   await inShop(cluster, `drop schema "Odd ""Schema""" cascade`);
   await untilRestorable(cluster);
-  const line = `pgraft ctl rescue --before-drop ${commandWord(ODD)}`;
+  const line = `pgraft ctl rescue --before-drop ${quoteShellWord(ODD)}`;
   await withPreview(await standbyOf(cluster), line, async (_session, socketDir) => {
     using shop = await connectPostgres({ place: { socket: join(socketDir, ".s.PGSQL.3") }, database: "shop" });
     assertEquals((await shop.query(`select count(*) from ${ODD}`)).rows, [["20"]]);

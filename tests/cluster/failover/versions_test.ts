@@ -62,7 +62,7 @@ async function agreesWithServer(cluster: PgCluster, major: number): Promise<void
         control.value.segmentBytes,
         control.value.hasChecksums,
         control.value.walLogHints,
-        control.value.leastSettings.get("max_locks_per_transaction"),
+        control.value.standbyLimits.get("max_locks_per_transaction"),
         configuredLimits(new Map(), major).get("max_locks_per_transaction"),
       ];
       assertEquals([read.map(String)], rows);

@@ -1,5 +1,5 @@
 import { assertEquals, assertMatch, assertNotMatch } from "@std/assert";
-import { present, removeIfThere } from "../../../base/mod.ts";
+import { present, removeIfExists } from "../../../base/mod.ts";
 import { rewindMarker } from "../../../pg/instance/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { localCommandOf, secretOf } from "../../kits/nodes/recover_kit.ts";
@@ -192,6 +192,6 @@ Deno.test("recover refuses a survivor that has lost its copy, and says so", () =
       const { code, text } = await run(`recover --lost ${primary.id}`);
       assertEquals(code, 1, text);
       assertMatch(text, MEMBERS.hasNoDatabase);
-      await removeIfThere(rewindMarker(dataDir));
+      await removeIfExists(rewindMarker(dataDir));
     }
   }));

@@ -1,6 +1,6 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { pause, present, sendSignal, systemClock } from "../../../base/mod.ts";
-import { AGENT_IS_SILENT } from "../../../server/ha/schemas.ts";
+import { AGENT_UNREACHABLE_TEXT } from "../../../server/ha/schemas.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import {
   bothStandbys,
@@ -166,9 +166,9 @@ async function untilReplaced(cluster: PgCluster, node: PgNode, pid: number): Pro
   const troubles = new Set<string | null | undefined>();
   await until(async () => {
     troubles.add((await cluster.view()).members.find(({ id }) => id === node.id)?.trouble);
-    return troubles.has(AGENT_IS_SILENT) || node.postmaster() !== pid || null;
+    return troubles.has(AGENT_UNREACHABLE_TEXT) || node.postmaster() !== pid || null;
   }, { what: "the frozen postmaster is gone" });
-  assert(!troubles.has(AGENT_IS_SILENT), "Its agent stopped reporting");
+  assert(!troubles.has(AGENT_UNREACHABLE_TEXT), "Its agent stopped reporting");
 }
 
 Deno.test("R9: a standby with a frozen postmaster gets no readers, and is restarted", () =>

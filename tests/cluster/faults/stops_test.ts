@@ -1,6 +1,6 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
-import { present, removeIfThere } from "../../../base/mod.ts";
+import { present, removeIfExists } from "../../../base/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { localCommandOf } from "../../kits/nodes/recover_kit.ts";
 import { untilFinding, valueOn } from "../../kits/postgres/hardship_kit.ts";
@@ -27,7 +27,7 @@ Deno.test("a stop ends although a read of the node's directory never returns", (
     const { agent } = primary;
     await agent.terminate();
     const path = join(agent.directory, "webhook.json");
-    await removeIfThere(path);
+    await removeIfExists(path);
     await runTool(["mkfifo", "-m", "666", path]);
     agent.restart();
     await agent.ready();

@@ -1,6 +1,6 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
-import { removeIfThere } from "../../../base/mod.ts";
+import { removeIfExists } from "../../../base/mod.ts";
 import { slotName } from "../../../pg/cluster/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { finishSegments, makeTestTarget, untilRestorable } from "../../kits/postgres/backup_kit.ts";
@@ -115,7 +115,7 @@ Deno.test("R41: a rewind takes the WAL before the fork from the archive", () =>
     await Promise.all(standbys.map((node) => node.kill()));
     await old.queryLocally("checkpoint");
     await old.kill();
-    await removeIfThere(join(old.dataDir, "pg_wal", first));
+    await removeIfExists(join(old.dataDir, "pg_wal", first));
     for (const node of standbys) node.restart();
     await cluster.opened(epoch);
     old.restart();

@@ -88,7 +88,7 @@ async function put(subject: Subject, value: string): Promise<true> {
   return true;
 }
 
-async function makeToken(subject: Subject, name: string): Promise<string> {
+async function generateApiToken(subject: Subject, name: string): Promise<string> {
   const response = await send(subject, "POST", "/v1/tokens", { name, right: "administer" });
   const text = await response.text();
   assert(response.ok, text);
@@ -196,7 +196,7 @@ const SCENES: readonly Scene[] = [
 for (const scene of SCENES) {
   Deno.test(`a node answers others and keeps its memory under ${scene.what}`, () =>
     withSubject(scene.isTls, async (subject) => {
-      const tokens = await Array.fromAsync({ length: CROWD_TOKENS }, (_, n) => makeToken(subject, `crowd${n}`));
+      const tokens = await Array.fromAsync({ length: CROWD_TOKENS }, (_, n) => generateApiToken(subject, `crowd${n}`));
       const atFirst = await residentBytes(subject);
       const residents: number[] = [];
       for (let round = 0; round < ROUNDS; round++) {

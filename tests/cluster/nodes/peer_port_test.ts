@@ -135,8 +135,8 @@ Deno.test("two nodes keep one stream each way over TLS", () =>
     const files = await authority.issue("node");
     const tls = await openTlsStore({
       files: { section: "raft", ...files, ca: authority.ca },
-      use: { name: { host: "127.0.0.1", setting: "raft.advertise" }, isCaller: true },
-      asksCallers: true,
+      use: { name: { host: "127.0.0.1", setting: "raft.advertise" }, isClientCertificate: true },
+      requiresClientCertificate: true,
     });
     try {
       await assertCarriesInOrder({ tls });

@@ -13,7 +13,7 @@ import {
 import { runTool } from "../../kits/programs.ts";
 import { TLS } from "../../wording/patterns/tls.ts";
 
-const USE = { name: { host: "127.0.0.1", setting: "raft.advertise" }, isCaller: true };
+const USE = { name: { host: "127.0.0.1", setting: "raft.advertise" }, isClientCertificate: true };
 const HOUR_MS = 3_600_000;
 
 interface Ground {
@@ -207,7 +207,7 @@ async function withStore(
   });
   const lines = (): string[] =>
     logging.recent().map(({ level, message }) => `${level} ${message.replace(/ until=.*/, "")}`);
-  const store = await openTlsStore({ files: filesOf(ground, files), use: USE, asksCallers: true });
+  const store = await openTlsStore({ files: filesOf(ground, files), use: USE, requiresClientCertificate: true });
   try {
     await run({ lines, store });
   } finally {

@@ -41,8 +41,8 @@ async function openStore(authority: Authority, id: number): Promise<TlsStore> {
   const files = await authority.issue(`node${id}`, { names: `IP:${HOST},DNS:node${id}.invalid` });
   return await openTlsStore({
     files: { section: "raft", ...files, ca: authority.ca },
-    use: { name: { host: HOST, setting: "raft.advertise" }, isCaller: true },
-    asksCallers: true,
+    use: { name: { host: HOST, setting: "raft.advertise" }, isClientCertificate: true },
+    requiresClientCertificate: true,
   });
 }
 

@@ -2,7 +2,7 @@ import { assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { pause, systemClock } from "../../../base/mod.ts";
 import { bytesOfRawText, CANCEL_REQUEST, encodeRawMessage, rawInteger } from "../../../pg/protocol/mod.ts";
-import { generateAuthority } from "../../../server/members/credentials/certificates.ts";
+import { generateCa } from "../../../server/members/credentials/certificates.ts";
 import { writeRouterCertificate } from "../../../server/router/standalone.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { authorityFileOf, type PgCluster } from "../../kits/postgres/mod.ts";
@@ -145,7 +145,7 @@ async function followsItsFiles(cluster: PgCluster): Promise<void> {
   /** Replaces the files as Kubernetes does, and returns the authority of the router's certificate. */
   const mount = async (apiAuthority?: string): Promise<string> => {
     const directory = await Deno.makeTempDir({ dir: cluster.root });
-    const authority = generateAuthority();
+    const authority = generateCa();
     await writeRouterCertificate(directory, authority);
     await Deno.writeTextFile(join(directory, "ca.crt"), apiAuthority ?? authority.certificate.toString());
     await Deno.symlink(directory, `${link}.new`);

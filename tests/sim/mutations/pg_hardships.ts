@@ -109,8 +109,8 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     standsFor: "R6, R37",
     edits: [{
       file: "pg/policy/sync_rule.ts",
-      old: "  if (primary.isUnresponsive) return isUnheard",
-      new: "  if (primary.isUnresponsive === undefined && false) return isUnheard",
+      old: "  if (primary.isUnresponsive) return isAgentUnreachable",
+      new: "  if (primary.isUnresponsive === undefined && false) return isAgentUnreachable",
     }],
     seeds: 1,
   },

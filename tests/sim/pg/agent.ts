@@ -182,7 +182,7 @@ function optionsOf(scheduler: Scheduler): AgentOptions {
       if (level !== "debug") traceLine(world, () => `${id} ${level}: ${message}`);
     },
     onStep: (step) => scheduler.onStep(step),
-    onChore: ({ kind }) => countSimEvent(scheduler.sim, `step: ${kind}`),
+    onUpkeep: ({ kind }) => countSimEvent(scheduler.sim, `step: ${kind}`),
   };
 }
 

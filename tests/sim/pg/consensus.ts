@@ -39,7 +39,7 @@ function isUp(sim: PgSim, node: SimPgNode | undefined): node is SimPgNode {
 }
 
 /** Whether a node reaches a majority of the voters, itself included. */
-function hasMajority(sim: PgSim, node: SimPgNode): boolean {
+function hasVoterQuorum(sim: PgSim, node: SimPgNode): boolean {
   const members = sim.consensus.members.difference(sim.consensus.learners);
   let reached = 0;
   for (const id of members) {
@@ -56,7 +56,7 @@ export function superviseElections(sim: PgSim): void {
   const { world, consensus } = sim;
   const leader = sim.nodes.get(consensus.leader);
   const leads = leader?.agent?.leads === consensus.term;
-  if (isUp(sim, leader) && leads && hasMajority(sim, leader)) {
+  if (isUp(sim, leader) && leads && hasVoterQuorum(sim, leader)) {
     consensus.leaderGoodAtMs = world.nowMs;
     if (sim.places.length > 0) moveVote(sim);
   } else {
@@ -91,7 +91,7 @@ function moveVote(sim: PgSim): void {
 export function electSimLeader(sim: PgSim): void {
   const { world, consensus, nodes } = sim;
   const able = [...nodes.values()].filter((node) =>
-    consensus.members.has(node.id) && !consensus.learners.has(node.id) && isUp(sim, node) && hasMajority(sim, node)
+    consensus.members.has(node.id) && !consensus.learners.has(node.id) && isUp(sim, node) && hasVoterQuorum(sim, node)
   );
   const winner = pickRandom(world, able);
   if (!winner?.agent) return;
@@ -121,7 +121,7 @@ export function electSimLeader(sim: PgSim): void {
 function sendHeartbeats(sim: PgSim, node: SimPgNode, term: number): void {
   const { agent } = node;
   if (!agent || agent.leads !== term) return;
-  if (sim.consensus.term === term && hasMajority(sim, node)) {
+  if (sim.consensus.term === term && hasVoterQuorum(sim, node)) {
     announceCommit(sim, node);
     agent.leaderAtMs = sim.world.nowMs;
   } else if (sim.world.nowMs - agent.leaderAtMs > ELECTION_TIMEOUT_MS) {
@@ -223,7 +223,7 @@ function replicate(sim: PgSim, leader: SimPgNode, one: SimProposal): void {
   const { world, consensus } = sim;
   schedule(world, randomBetween(world, 0.5, 5), () => {
     if (!consensus.pending.includes(one) || one.term !== consensus.term) return;
-    if (!isUp(sim, leader) || !hasMajority(sim, leader)) {
+    if (!isUp(sim, leader) || !hasVoterQuorum(sim, leader)) {
       schedule(world, 20, () => replicate(sim, leader, one));
       return;
     }
@@ -261,7 +261,7 @@ export function readIndex(sim: PgSim, node: SimPgNode, done: (index: number) => 
     if (!agent || agent.leads !== consensus.term) return;
     if (consensus.leader !== leaderId || agent.ownIndex === Infinity) return;
     const index = consensus.states.length - 1;
-    if (!hasMajority(sim, leader)) return;
+    if (!hasVoterQuorum(sim, leader)) return;
     if (isPgLinkUp(net, leaderId, node.id)) {
       sendOverPgLink(net, leaderId, node.id, () => done(index));
     }

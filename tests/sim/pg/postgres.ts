@@ -3,11 +3,11 @@ import type { Postgres } from "../../../pg/agent/mod.ts";
 import { roleName } from "../../../pg/cluster/mod.ts";
 import {
   type DataState,
-  didNotEnd,
   hasCode,
   InstanceError,
   type OutsideView,
   type ServerObservation,
+  terminationTimeout,
 } from "../../../pg/instance/mod.ts";
 import { chance, randomBetween } from "../raft/mod.ts";
 import { checkDiscard, checkPromotion, checkStartAsPrimary, checkVersion } from "./checks_local.ts";
@@ -105,12 +105,12 @@ export function modelPostgres(scheduler: Scheduler): Postgres {
       ping: (timeoutMs) => server.ping(timeoutMs),
       cpuWaitMs: () => 0,
       isOccupied: () => node.proc !== null,
-      endOrphans: () =>
+      killOrphans: () =>
         scheduler.after([0.5, 10], () => {
           if (!node.proc?.hasPostmaster) killServer(sim, node);
         }),
       signal: () => {},
-      hurryShutdown: () => Promise.resolve(),
+      escalateShutdown: () => Promise.resolve(),
       waitForExit: (pid) =>
         new Promise((resolve) => {
           if (node.proc?.life !== pid || !node.proc.hasPostmaster) return resolve(false);
@@ -169,7 +169,7 @@ function modelData(scheduler: Scheduler): Postgres["data"] {
     readMark: () => Promise.resolve(disk.mark),
     writeMark: (mark) => scheduler.act([0.2, 4], () => void (disk.mark = mark)),
     diskFreeBytes: () => Promise.resolve(sim.world.nowMs < node.diskFullUntilMs ? 0 : FREE_BYTES),
-    listFilledUnlogged: answering([]),
+    listNonEmptyUnlogged: answering([]),
     dropOld: answering(undefined),
     clearDropped: answering(undefined),
     vacate: () =>
@@ -226,7 +226,7 @@ function modelWal(scheduler: Scheduler): Postgres["wal"] {
       return Promise.resolve(parent && start ? { parent: parent.timeline, switchLsn: start.lsn } : null);
     },
     timelineAt: (lsn) => Promise.resolve(disk.wal.history.findLast((one) => one.lsn < lsn)?.timeline ?? null),
-    oldestLog: () => Promise.resolve(disk.oldestLsn),
+    oldestWalLsn: () => Promise.resolve(disk.oldestLsn),
     findWalEnd: () =>
       scheduler.after([0.1, 1], () => {
         if (disk.kind === "empty") return null;
@@ -261,18 +261,18 @@ function modelSessions(scheduler: Scheduler, server: ServerModel): Postgres["ses
         return 0;
       });
     },
-    endReplayBlockers: () =>
+    terminateReplayBlockers: () =>
       scheduler.act([0.5, 3], () => {
         const proc = requireServer(node);
         const count = proc.isReplayBlocked ? 1 : 0;
         proc.isReplayBlocked = false;
         return count;
       }),
-    endWalSenders: (names) => server.run((proc) => endSenders(proc, ({ name }) => names.includes(name))),
+    terminateWalSenders: (names) => server.run((proc) => endSenders(proc, ({ name }) => names.includes(name))),
     async stopReceiving({ timeoutMs }): Promise<void> {
       await server.signalReload(timeoutMs);
       if (!await scheduler.until(timeoutMs, () => !node.proc?.receiver)) {
-        throw didNotEnd("The walreceiver", timeoutMs);
+        throw terminationTimeout("The walreceiver", timeoutMs);
       }
     },
     terminateReceiver(): boolean {

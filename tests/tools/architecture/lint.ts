@@ -68,7 +68,7 @@ const FILE_CALLS =
 const CONVERTERS = /^(?:messageOf|String|Boolean|Function\.prototype)$/;
 
 const DESTROYING_CALLS =
-  /^(?:removeIfThere|Deno\.remove(?:Sync)?|(?:fs\.)?(?:rm|rmdir|unlink)(?:Sync)?|store\.remove|.*\.(?:truncate\w*|removeMember))$/;
+  /^(?:removeIfExists|Deno\.remove(?:Sync)?|(?:fs\.)?(?:rm|rmdir|unlink)(?:Sync)?|store\.remove|.*\.(?:truncate\w*|removeMember))$/;
 /** The arguments that name neither data nor WAL: signals, locks, sockets, settings, markers and drafts. */
 const HARMLESS_TARGET = /\.(?:signal|pid|lock|conf|ready|done)["`]|^draft$|[a-z]File$|^socket$|[mM]arker|[A-Z]_FILE\b/;
 

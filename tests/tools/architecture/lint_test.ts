@@ -44,7 +44,7 @@ const CASES: Readonly<Record<string, readonly (readonly [string, string, ...stri
   ],
   "destroy-gate": [
     // A planted mistake: a clone that makes room for itself by deleting the copy that it replaces.
-    ["pg/instance/clone/rejoin.ts", "await removeIfThere(data.path);", `removeIfThere ${UNGATED}`],
+    ["pg/instance/clone/rejoin.ts", "await removeIfExists(data.path);", `removeIfExists ${UNGATED}`],
     ["pg/instance/wal/wal.ts", "Deno.truncate(segment, 0);", `Deno.truncate ${UNGATED}`],
     ["pg/backup/archive/audit.ts", "store.remove(key);", `store.remove ${UNGATED}`],
     ["server/ha/a.ts", "node.raft.removeMember(id);", `node.raft.removeMember ${UNGATED}`],
@@ -53,7 +53,7 @@ const CASES: Readonly<Record<string, readonly (readonly [string, string, ...stri
     ["base/a.ts", "rm(dataDir, { recursive: true });", `rm ${UNGATED}`],
     ["pg/agent/a.ts", "destroy(what, reason, act); Deno.remove(path);", `Deno.remove ${UNGATED}`],
     ["pg/agent/a.ts", "destroy(what, reason, () => Deno.remove(path));"],
-    ["pg/instance/a.ts", `removeIfThere(data.file("standby.signal")); Deno.remove(draft);`],
+    ["pg/instance/a.ts", `removeIfExists(data.file("standby.signal")); Deno.remove(draft);`],
   ],
   purity: [
     ["raft/core/a.ts", "Date.now();", "A pure folder may not use Date.now"],

@@ -141,7 +141,7 @@ export const HARMLESS_DELETIONS: Readonly<Record<string, readonly string[]>> = {
   "server/adopt/member/local_server.ts": ["data.file(name)", "data.file(`${name}.before-pgraft`)"],
   "server/adopt/member/record.ts": ["this.path(NEXT_CONFIG)", "this.path(name)"],
   "server/adopt/member/takeover.ts": ["data.file(name)"],
-  // The definition of removeIfThere(), Raft's own log segments, and the demo's temporary cluster.
+  // The definition of removeIfExists(), Raft's own log segments, and the demo's temporary cluster.
   "base/os/files.ts": ["path"],
   "raft/log/file_system.ts": ["pathOf(name)"],
   "cli/lab/directory.ts": ["root"],

@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { commandWord, formatRoundedBytes } from "../../../../base/mod.ts";
+import { formatRoundedBytes, quoteShellWord } from "../../../../base/mod.ts";
 import { asSuperuser, clientOptions, KEEP_SIZE, queryOn, quoteRoleDefault, serverLog } from "../commands.ts";
 import { type Facts, type MemberFacts, memberOf } from "../facts.ts";
 import type { Drafts, Rule } from "../rule.ts";
@@ -46,7 +46,7 @@ function* checkLogicalSlots(member: MemberFacts, facts: Facts): Drafts {
     } else if (member === primary) {
       const database = slot.database?.replaceAll(/['\\]/g, "\\$&");
       const enableFailover = `ALTER_REPLICATION_SLOT "${slot.name}" (FAILOVER true)`;
-      const target = commandWord(`dbname='${database}' replication=database`);
+      const target = quoteShellWord(`dbname='${database}' replication=database`);
       yield {
         severity: "warning",
         code: "slot_failover",
@@ -78,7 +78,7 @@ function* checkSynchronousCommit(member: MemberFacts, { primary }: Facts): Draft
       code: "weak_commits",
       title: `synchronous_commit is lowered for ${scope}`,
       text: `So a failover may lose those commits. Run this ${asSuperuser(member)}`,
-      command: `${queryOn(member)} ${commandWord(`alter role ${scope} reset synchronous_commit`)}`,
+      command: `${queryOn(member)} ${quoteShellWord(`alter role ${scope} reset synchronous_commit`)}`,
     };
   }
 }

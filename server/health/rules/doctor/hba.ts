@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { commandWord } from "../../../../base/mod.ts";
+import { quoteShellWord } from "../../../../base/mod.ts";
 import { EVERYBODY_MAP } from "../../../../pg/instance/mod.ts";
 import { type HbaAddress, hidesRule, parseNamedHba } from "../../../../pg/protocol/mod.ts";
 import type { Facts } from "../facts.ts";
@@ -24,7 +24,7 @@ function* checkHbaRules({ hba }: Facts): Drafts {
       code: "hba_trust",
       title: `the rule ${name} is unsafe`,
       text: "It lets every user of a member's machine in as the superuser",
-      command: `pgraft ctl hba remove ${commandWord(name)}`,
+      command: `pgraft ctl hba remove ${quoteShellWord(name)}`,
     };
   }
 
@@ -43,14 +43,14 @@ function* checkHbaRules({ hba }: Facts): Drafts {
     const { name, type, address, method } = rule;
     const earlier = rules.slice(0, index).find((other) => hidesRule(other, rule));
     const unsafe = `the rule ${name} is unsafe`;
-    const replace = `pgraft ctl config set ${commandWord(`hba.${name}`)}=${RULE_TEMPLATE}`;
+    const replace = `pgraft ctl config set ${quoteShellWord(`hba.${name}`)}=${RULE_TEMPLATE}`;
     if (earlier) {
       yield {
         severity: "warning",
         code: "hba_unused",
         title: `the rule ${name} never applies`,
         text: `${earlier.name} comes first and matches all its clients`,
-        command: `pgraft ctl hba remove ${commandWord(name)}`,
+        command: `pgraft ctl hba remove ${quoteShellWord(name)}`,
       };
     } else if (method === "trust" && isLocalAddress(address)) {
       yield {

@@ -3,7 +3,7 @@
  *
  * @module
  */
-import { commandWord, nodeArgument, splitHostPort } from "../../../../base/mod.ts";
+import { nodeArgument, quoteShellWord, splitHostPort } from "../../../../base/mod.ts";
 import { endOfLifeWarning, syncRaceFixedIn } from "../../../../pg/instance/mod.ts";
 import type { LinkFacts } from "../../measure/facts.ts";
 import { commandsFor, doubleParameter, EXPLAIN } from "../commands.ts";
@@ -64,7 +64,7 @@ function* checkReachability({ name, links = [] }: MemberFacts, facts: Facts): Dr
       title: `${name} can't reach ${port} on ${other?.name}`,
       text:
         `At ${address}: ${error}. Correct the firewall, or listen and advertise in [${port.toLowerCase()}] there, until this succeeds`,
-      command: `nc -zv ${commandWord(host)} ${number}`,
+      command: `nc -zv ${quoteShellWord(host)} ${number}`,
     };
   }
 }
@@ -128,7 +128,7 @@ function* checkDisksMeasured({ name, state, disks = [] }: MemberFacts): Drafts {
       code: "disk_unknown",
       title: `a disk of ${name} can't be measured`,
       text: `${path} is missing, or its disk does not answer`,
-      command: `df -h ${commandWord(path)}`,
+      command: `df -h ${quoteShellWord(path)}`,
     };
   }
 }

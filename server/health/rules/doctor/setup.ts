@@ -4,7 +4,7 @@
  * @module
  */
 import { formatRoundedBytes } from "../../../../base/mod.ts";
-import { findMisfit } from "../../../ha/postgres/tuning.ts";
+import { findResourceConflict } from "../../../ha/postgres/tuning.ts";
 import { commandsFor } from "../commands.ts";
 import { type Facts, MB, type MemberFacts } from "../facts.ts";
 import type { Drafts, Rule } from "../rule.ts";
@@ -48,7 +48,7 @@ function* checkTuning({ members }: Facts): Drafts {
 }
 
 function* checkMemory({ name, machine, server }: MemberFacts): Drafts {
-  const misfit = machine && server && findMisfit(machine, { shared_buffers: server.sharedBuffers });
+  const misfit = machine && server && findResourceConflict(machine, { shared_buffers: server.sharedBuffers });
   if (misfit) {
     yield {
       severity: "warning",

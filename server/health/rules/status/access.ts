@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { commandWord } from "../../../../base/mod.ts";
+import { quoteShellWord } from "../../../../base/mod.ts";
 import { DAY_MS, type Facts, type MemberFacts } from "../facts.ts";
 import type { Drafts, Rule } from "../rule.ts";
 
@@ -78,7 +78,7 @@ function* checkCertificates({ name, nowMs = 0, certificates = [] }: MemberFacts)
       text:
         "New connections fail once it has expired, which can stop routers and failover. Replace it and its key; that needs no restart. " +
         `${path} ${expires} at ${new Date(expiresAtMs).toISOString()}`,
-      command: `cp NEW_CERTIFICATE ${commandWord(path)}`,
+      command: `cp NEW_CERTIFICATE ${quoteShellWord(path)}`,
     };
   }
 }

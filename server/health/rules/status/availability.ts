@@ -6,7 +6,7 @@
  */
 import { nodeArgument } from "../../../../base/mod.ts";
 import { recoveryCommand } from "../../../ha/availability/service.ts";
-import { isMemberSilent } from "../../../ha/schemas.ts";
+import { isNodeUnreachable } from "../../../ha/schemas.ts";
 import { commandsFor, EXPLAIN } from "../commands.ts";
 import { areAllNodesHealthy, type Facts, isUpgradePause, lacksQuorum, type MemberFacts, memberOf } from "../facts.ts";
 import type { Cause, Drafts, Rule } from "../rule.ts";
@@ -36,7 +36,7 @@ function* checkAvailability(facts: Facts): Drafts {
       command: "pgraft ctl --api MEMBER status",
     };
   } else if (lacksQuorum(facts)) {
-    const missing = members.filter(isMemberSilent).map(({ name }) => name).join(", ");
+    const missing = members.filter(isNodeUnreachable).map(({ name }) => name).join(", ");
     yield {
       severity: "problem",
       code: "no_majority",
@@ -44,7 +44,7 @@ function* checkAvailability(facts: Facts): Drafts {
       text: `Start ${missing || "the others"}, or mend the network. Waiting loses no commit. ` +
         "If they run and only this node is cut off, they may take writes: open their pages. " +
         `If they are lost for good, ${recoveryCommand(facts)} goes on without them, and can lose commits`,
-      command: missing ? commandsFor(...members.filter(isMemberSilent)).start : EXPLAIN,
+      command: missing ? commandsFor(...members.filter(isNodeUnreachable)).start : EXPLAIN,
     };
   } else if (rejectsWrites) {
     const causes = whyNotWritable(facts);

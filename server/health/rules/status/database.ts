@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { commandWord } from "../../../../base/mod.ts";
+import { quoteShellWord } from "../../../../base/mod.ts";
 import { asSuperuser, clientOptions, queryOn, quoteRoleDefault, serverLog } from "../commands.ts";
 import type { Facts, MemberFacts } from "../facts.ts";
 import type { Draft, Drafts, Rule } from "../rule.ts";
@@ -80,7 +80,7 @@ function* checkHiddenWarnings(member: MemberFacts, { primary }: Facts): Drafts {
   }
 
   for (const scope of server.hiddenWarnings.map(quoteRoleDefault)) {
-    const reset = commandWord(`alter role ${scope} reset client_min_messages`);
+    const reset = quoteShellWord(`alter role ${scope} reset client_min_messages`);
     yield draftFor(scope, `Run this ${asSuperuser(member)}`, `${queryOn(member)} ${reset}`);
   }
 }

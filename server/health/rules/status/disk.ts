@@ -3,7 +3,7 @@
  *
  * @module
  */
-import { commandWord, nodeArgument } from "../../../../base/mod.ts";
+import { nodeArgument, quoteShellWord } from "../../../../base/mod.ts";
 import { type Facts, megabytes, type MemberFacts } from "../facts.ts";
 import type { Drafts, Rule } from "../rule.ts";
 import { FULL_DISK_BYTES, isDiskFull } from "./causes.ts";
@@ -54,7 +54,7 @@ function* checkDiskSpace(member: MemberFacts, { primary }: Facts): Drafts {
         code: "disk",
         title,
         text: `${text}. ${advice}, or see what fills it`,
-        command: `du -xh --max-depth=2 ${commandWord(`${path}/`)}`,
+        command: `du -xh --max-depth=2 ${quoteShellWord(`${path}/`)}`,
       };
     } else if (path.endsWith("/pg_wal") && freeBytes < (server?.maxWalBytes ?? 0)) {
       yield {

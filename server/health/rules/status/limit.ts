@@ -4,7 +4,7 @@
  * @module
  */
 import { formatRoundedBytes, nodeArgument } from "../../../../base/mod.ts";
-import { isMemberSilent } from "../../../ha/schemas.ts";
+import { isNodeUnreachable } from "../../../ha/schemas.ts";
 import { doubleParameter } from "../commands.ts";
 import { BUSY_SHARE, type Facts, type MemberFacts } from "../facts.ts";
 import type { Drafts, Rule } from "../rule.ts";
@@ -46,7 +46,7 @@ function* checkKeyQuota({ keys: { bytes, quotaBytes } }: Facts): Drafts {
 function* checkCpu(member: MemberFacts): Drafts {
   const { id, name, cpuWaitMs = 0, throttledAtCores: cores } = member;
   const thresholdMs = cores ? CPU_WAIT_MS.throttled : CPU_WAIT_MS.otherwise;
-  if (isMemberSilent(member) || cpuWaitMs < thresholdMs) return;
+  if (isNodeUnreachable(member) || cpuWaitMs < thresholdMs) return;
 
   let remedy = "Give it more processors";
   if (cores) remedy = `It uses up its CPU limit of ${cores} cores: raise the limit`;

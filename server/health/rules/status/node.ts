@@ -4,8 +4,8 @@
  *
  * @module
  */
-import { commandWord, nodeArgument } from "../../../../base/mod.ts";
-import { isMemberSilent } from "../../../ha/schemas.ts";
+import { nodeArgument, quoteShellWord } from "../../../../base/mod.ts";
+import { isNodeUnreachable } from "../../../ha/schemas.ts";
 import { asSuperuser, commandsFor, FINISH_UPGRADE, queryOn, serverLog } from "../commands.ts";
 import {
   type Facts,
@@ -17,7 +17,7 @@ import {
   memberOf,
 } from "../facts.ts";
 import { type Cause, type Draft, type Drafts, type Rule, WRITES_STOP } from "../rule.ts";
-import { isComingUp } from "../work.ts";
+import { isStartingNormally } from "../work.ts";
 import { fullDiskOf, outageOf } from "./causes.ts";
 
 const NOT_STREAMING = "It is no copy to count on until it streams";
@@ -31,7 +31,7 @@ export const NODE_RULES: readonly Rule[] = [
 function* checkNodeState(member: MemberFacts, facts: Facts): Drafts {
   const { id, name, kind, role, state, trouble, failure } = member;
   const isDisconnectedStandby = kind === "data" && role !== "primary" && state !== "streaming";
-  if (isMemberSilent(member)) {
+  if (isNodeUnreachable(member)) {
     // Without a quorum, one finding names all missing nodes.
     if (lacksQuorum(facts)) return;
 
@@ -77,12 +77,12 @@ function* checkNodeState(member: MemberFacts, facts: Facts): Drafts {
 }
 
 function describeServerState(member: MemberFacts): string {
-  if (isServing(member)) return isComingUp(member) ? "is starting" : "is in trouble";
+  if (isServing(member)) return isStartingNormally(member) ? "is starting" : "is in trouble";
   return member.state === "failed" ? "has failed" : `is ${member.state}`;
 }
 
 function explainServerState(member: MemberFacts): string {
-  if (!isComingUp(member)) return member.trouble ?? NOT_STREAMING;
+  if (!isStartingNormally(member)) return member.trouble ?? NOT_STREAMING;
   const text = `That is normal for a while after a join, a start or a failover. ${NOT_STREAMING}`;
   return member.trouble ? `${member.trouble}. ${text}` : text;
 }
@@ -141,7 +141,7 @@ function* checkInstallation(member: MemberFacts): Drafts {
       title: `${name} lacks the files of ${lacking.map((extension) => extension.name).join(", ")}`,
       text:
         `In the database ${database}, statements that need them fail on ${name}, also as the primary. Install the same packages on every member`,
-      command: `pgraft ctl extension list --database ${commandWord(database)}`,
+      command: `pgraft ctl extension list --database ${quoteShellWord(database)}`,
     };
   }
 

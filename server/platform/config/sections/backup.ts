@@ -158,7 +158,7 @@ export const BACKUP_SETTINGS = {
     key: "key_file",
     type: optionalType(PATH_TYPE, "the key that pgraft makes"),
     default: "",
-    leadsToSecret: true,
+    isSecretPath: true,
     help: "A file with backup keys: for a restore, or to encrypt with a key of your own",
   }),
   compress: defineSetting({
@@ -213,7 +213,7 @@ export const BACKUP_SETTINGS = {
     key: "s3_credentials_file",
     type: optionalType(PATH_TYPE, "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or else a role"),
     default: "",
-    leadsToSecret: true,
+    isSecretPath: true,
     help: "A file with the lines aws_access_key_id and aws_secret_access_key",
   }),
   s3Encryption: defineSetting({

@@ -172,7 +172,7 @@ export const POSTGRESQL_SETTINGS = {
     key: "tls_key",
     type: optionalType(PATH_TYPE, "no TLS"),
     default: "",
-    leadsToSecret: true,
+    isSecretPath: true,
     help: "The private key of that certificate, PEM, without a passphrase",
   }),
   tlsCa: defineSetting({
@@ -227,7 +227,7 @@ export const POSTGRESQL_SETTINGS = {
     key: "superuser_password_file",
     type: optionalType(PATH_TYPE, "no password"),
     default: "",
-    leadsToSecret: true,
+    isSecretPath: true,
     help: "The file with the superuser's password, in one line; set at bootstrap",
   }),
   firstUser: defineSetting({
@@ -240,7 +240,7 @@ export const POSTGRESQL_SETTINGS = {
     key: "first_user_password_file",
     type: optionalType(PATH_TYPE, "no password"),
     default: "",
-    leadsToSecret: true,
+    isSecretPath: true,
     help: "The file of that role's password, in one line",
   }),
   firstDatabase: defineSetting({

@@ -54,9 +54,9 @@ export interface SettingDefinition<T> {
   /** The default as it would be written; without one the setting is required or derived. */
   readonly default?: string;
   /** The default applies only if that file exists; otherwise the value is empty. */
-  readonly defaultIfThere?: boolean;
+  readonly defaultIfExists?: boolean;
   /** The value is the path of a secret. An invalid value may be the secret itself, so errors do not show it. */
-  readonly leadsToSecret?: boolean;
+  readonly isSecretPath?: boolean;
   /** Describes how `derived_defaults.ts` computes the default from other settings. */
   readonly derived?: string;
   /** Whether `ctl config set` can set it for all nodes. Read it from `node.config` at each use. */
@@ -168,7 +168,7 @@ export const USER_TYPE: SettingType<string> = textSettingType(
 );
 
 /** The public URL of the web UI, without credentials, query or fragment. */
-export const PAGE_URL_TYPE: SettingType<string> = textSettingType(
+export const WEB_UI_URL_TYPE: SettingType<string> = textSettingType(
   "URL",
   "an address such as https://db.example.com/pgraft/",
   (text) => /^https?:\/\/[^\s#?@]+$/.test(text) ? URL.parse(text)?.href ?? null : null,

@@ -5,7 +5,7 @@
  * @module
  */
 import { Buffer } from "node:buffer";
-import { openFileLimit, shareFiles } from "../../../../base/mod.ts";
+import { budgetFileDescriptors, openFileLimit } from "../../../../base/mod.ts";
 import { WOULD_BLOCK } from "../io/libc.ts";
 import { CONNECTION_LOST, ENCRYPTION_RESPONSE, POLL_EVENT } from "../io/sockets.ts";
 import type { RouterScript } from "../scripts/exchange.ts";
@@ -21,7 +21,10 @@ import type { HandedClient } from "./shared_state.ts";
 import { type Loop, NO_BYTES, Session } from "./state.ts";
 
 /** How many clients may be in startup, in addition to the session limit. */
-export const MAX_CLIENTS_IN_STARTUP: number = Math.min(1000, Math.floor(shareFiles(openFileLimit()).router / 3));
+export const MAX_CLIENTS_IN_STARTUP: number = Math.min(
+  1000,
+  Math.floor(budgetFileDescriptors(openFileLimit()).router / 3),
+);
 const ENCRYPTION_REQUEST_BYTES = 8;
 
 /** Creates the session of a client that was assigned to this loop. */

@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { messageOf, openFileLimit, shareFiles } from "../../../../base/mod.ts";
+import { budgetFileDescriptors, messageOf, openFileLimit } from "../../../../base/mod.ts";
 import { NO_SESSIONS, type SessionAnswer } from "../questions.ts";
 import type { Routes, RoutingTable } from "../route_table.ts";
 import { type RouterStats, type SessionCount, sumSessions } from "../stats.ts";
@@ -64,7 +64,7 @@ function handleRequest(loop: Loop, listeners: Listeners, id: number, request: Lo
 export function useSettings(loop: Loop, settings: Pick<RouterSettings, "maxConnections">): void {
   // Two descriptors for each session, and a reserve for clients in startup.
   const limit = openFileLimit();
-  const capacity = Math.max(1, Math.floor((shareFiles(limit).router - MAX_CLIENTS_IN_STARTUP) / 2));
+  const capacity = Math.max(1, Math.floor((budgetFileDescriptors(limit).router - MAX_CLIENTS_IN_STARTUP) / 2));
   const { threads, maxConnections: previous } = loop.settings;
   loop.settings = {
     ...loop.settings,

@@ -4,7 +4,7 @@ import {
   type ClusterCommand,
   type ClusterState,
   type Copy,
-  type DataMember,
+  type DatabaseNode,
   EMPTY_STATE,
   type Grant,
   type GrantCommand,
@@ -22,8 +22,8 @@ export function copy(id: MemberId, incarnation = id * 10): Copy {
 /** A member that counts toward the quorum and has its first copy. */
 export function member(
   id: MemberId,
-  { tags, ...patch }: Partial<Omit<DataMember, "tags">> & { readonly tags?: Partial<Tags> } = {},
-): DataMember {
+  { tags, ...patch }: Partial<Omit<DatabaseNode, "tags">> & { readonly tags?: Partial<Tags> } = {},
+): DatabaseNode {
   return {
     id,
     host: `n${id}`,
@@ -43,7 +43,7 @@ export function member(
 }
 
 /** Indexes members by id. */
-export function membersById(...members: readonly DataMember[]): ReadonlyMap<MemberId, DataMember> {
+export function membersById(...members: readonly DatabaseNode[]): ReadonlyMap<MemberId, DatabaseNode> {
   return new Map(members.map((one) => [one.id, one]));
 }
 

@@ -245,7 +245,7 @@ export function testView(id: MemberId, { saved: savedPatch, ...patch }: ViewPatc
       idleSlots: [],
       logins: loginsOf([1, 2, 3], []),
       hasOldHost: false,
-      isShutDownByHand: false,
+      isShutDownExternally: false,
     },
     health: { freeBytes: Infinity, brokenLoginsMs: null, agentRefused: null, loginsRefused: null },
     settings: { standbyList: "enforced", hasDrift: false, admitsRepair: false },

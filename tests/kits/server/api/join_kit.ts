@@ -1,6 +1,6 @@
 import { join } from "node:path";
 import { pollUntil, present, systemClock } from "../../../../base/mod.ts";
-import { generateAuthority, generateTlsKey } from "../../../../server/members/credentials/certificates.ts";
+import { generateCa, generateTlsKey } from "../../../../server/members/credentials/certificates.ts";
 import { checkNewNode } from "../../../../server/members/local/init.ts";
 import { firstNodeSettings, INIT_FILES } from "../../../../server/members/local/init_settings.ts";
 import type { AdmissionRequest } from "../../../../server/members/admission_messages.ts";
@@ -31,7 +31,7 @@ export async function withJoinNode<T>(run: (node: JoinTestNode) => Promise<T>): 
     "postgresql.os_user": "nobody",
   };
   const config = await checkNewNode(firstNodeSettings({ directory, host: "127.0.0.1", settings }, []));
-  const { certificate, key } = generateAuthority();
+  const { certificate, key } = generateCa();
   const files = {
     [INIT_FILES.caCertificates]: certificate.toString(),
     [INIT_FILES.caKey]: key,

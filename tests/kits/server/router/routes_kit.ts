@@ -1,7 +1,7 @@
 import {
   type ClusterPhase,
   type ClusterState,
-  type DataMember,
+  type DatabaseNode,
   EMPTY_STATE,
   type Epoch,
   type MemberId,
@@ -10,7 +10,7 @@ import {
 import type { AgentReport, Observation, Observations } from "../../../../pg/policy/mod.ts";
 
 /** A member for {@linkcode routedState}. */
-export function routedMember(id: MemberId, patch: Partial<DataMember> = {}): DataMember {
+export function routedMember(id: MemberId, patch: Partial<DatabaseNode> = {}): DatabaseNode {
   return {
     id,
     host: "127.0.0.1",
@@ -33,7 +33,7 @@ export function routedMember(id: MemberId, patch: Partial<DataMember> = {}): Dat
 export function routedState(
   phase: ClusterPhase,
   { winner, epoch, startLsn = 0 }: { readonly winner: MemberId; readonly epoch: Epoch; readonly startLsn?: number },
-  members: readonly DataMember[] = [1, 2, 3].map((id) => routedMember(id)),
+  members: readonly DatabaseNode[] = [1, 2, 3].map((id) => routedMember(id)),
 ): ClusterState {
   return {
     ...EMPTY_STATE,
