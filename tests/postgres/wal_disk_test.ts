@@ -17,7 +17,8 @@ import { INSTANCE } from "../wording/patterns/instance.ts";
 
 /** A directory on another mount than the kit's, which needs no root. */
 async function otherDisk(kit: InstanceKit): Promise<string> {
-  const disk = await Deno.makeTempDir({ dir: "/dev/shm" });
+  const isKitInMemory = Deno.env.get("TMPDIR")?.startsWith("/dev/shm/");
+  const disk = await Deno.makeTempDir({ dir: isKitInMemory ? "/tmp" : "/dev/shm" });
   kit.defer(() => removeIfExists(disk));
   return disk;
 }
