@@ -1,6 +1,9 @@
 import { assert, assertEquals, assertRejects, assertThrows } from "@std/assert";
+import { wordingOf } from "../tests/wording/mod.ts";
 import { freePorts, HIGHEST_FREE_PORT, isBlockedPort, LOWEST_FREE_PORT } from "./ports.ts";
 import type { Random } from "./random.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 /** Draws `ports` first, then others. */
 function drawing(...ports: number[]): Random & { readonly left: number[] } {
@@ -40,8 +43,8 @@ Deno.test("freePorts() skips a port that fetch blocks, and one that the caller m
   assert(port !== 10_080 && port !== taken);
 });
 
-Deno.test("freePorts() gives up if no port is free", () => {
-  assertThrows(() => freePorts(1, { isTaken: () => true }), Error, "Could not find 1 free ports");
+Deno.test("freePorts() gives up if no port is free", async (t) => {
+  await assertWording(t, assertThrows(() => freePorts(1, { isTaken: () => true }), Error).message);
 });
 
 Deno.test("isBlockedPort() recognizes the ports that fetch blocks", async () => {

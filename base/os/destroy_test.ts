@@ -1,6 +1,9 @@
 import { assertEquals } from "@std/assert";
+import { wordingOf } from "../../tests/wording/mod.ts";
 import { destroy, destroyPath, logDestructionTo } from "./destroy.ts";
 import { pathExists } from "./files.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 function captureLog(): Disposable & { readonly lines: string[] } {
   const lines: string[] = [];
@@ -8,11 +11,12 @@ function captureLog(): Disposable & { readonly lines: string[] } {
   return { lines, [Symbol.dispose]: () => logDestructionTo(null) };
 }
 
-Deno.test("destroy() logs the reason before it acts", async () => {
+Deno.test("destroy() logs the reason before it acts", async (t) => {
   using log = captureLog();
   const reason = { kind: "diverged", epoch: 3, sinceLsn: 0x60 } as const;
   const logged = await destroy("Rewinding it", reason, () => Promise.resolve([...log.lines]));
-  assertEquals(logged, ["info: Rewinding it, because its WAL after 0/60 is not in the history of epoch 3"]);
+  assertEquals(logged.map((line) => line.split(":")[0]), ["info"]);
+  await assertWording(t, logged);
 });
 
 Deno.test("destroyPath() deletes a directory and a dangling link, and says nothing of what is missing", async () => {

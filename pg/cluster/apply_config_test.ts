@@ -1,4 +1,4 @@
-import { assertEquals, assertMatch } from "@std/assert";
+import { assertEquals } from "@std/assert";
 import {
   bootstrapCommand,
   bootstrappedState,
@@ -6,12 +6,15 @@ import {
   registeredState,
 } from "../../tests/kits/pg/cluster/command_kit.ts";
 import { applyAccepted, applyRefused } from "../../tests/kits/pg/cluster/state_kit.ts";
+import { wordingOf } from "../../tests/wording/mod.ts";
 import { newestConfig } from "./apply_config.ts";
 import { MAX_CONFIGS } from "./config.ts";
 import { EMPTY_STATE } from "./state.ts";
 
-Deno.test("a configuration change applies only to the version that it is based on", () => {
-  assertMatch(applyRefused(EMPTY_STATE, configureCommand(0, "1MB")), /no database/);
+const assertWording = wordingOf(import.meta.url);
+
+Deno.test("a configuration change applies only to the version that it is based on", async (t) => {
+  await assertWording(t, applyRefused(EMPTY_STATE, configureCommand(0, "1MB")));
   const bootstrapped = bootstrappedState();
   assertEquals(newestConfig(bootstrapped)?.version, 1);
   const changed = applyAccepted(bootstrapped, configureCommand(1, "2MB"));
@@ -24,7 +27,7 @@ Deno.test("a configuration change applies only to the version that it is based o
     comment: "",
     atMs: 1,
   });
-  assertMatch(applyRefused(changed, configureCommand(1, "3MB")), /version 2 by now/);
+  await assertWording(t, applyRefused(changed, configureCommand(1, "3MB")));
 });
 
 Deno.test("a configuration version puts its cluster settings in force", () => {

@@ -1,4 +1,4 @@
-import { assertEquals, assertMatch } from "@std/assert";
+import { assertEquals } from "@std/assert";
 import { present } from "../../base/mod.ts";
 import { attemptCommand, bootstrapCommand, registeredState } from "../../tests/kits/pg/cluster/command_kit.ts";
 import {
@@ -12,32 +12,35 @@ import {
   rule,
   sealingState,
 } from "../../tests/kits/pg/cluster/state_kit.ts";
+import { wordingOf } from "../../tests/wording/mod.ts";
 import type { AttemptCommand, ClusterCommand } from "./commands.ts";
 import { holdsLostWal } from "./lineage.ts";
 import { type ClusterState, currentPrimary, newestEpoch, newestGrant } from "./state.ts";
 
-Deno.test("one bootstrap node at a time is appointed, by compare-and-set (R34)", () => {
+const assertWording = wordingOf(import.meta.url);
+
+Deno.test("one bootstrap node at a time is appointed, by compare-and-set (R34)", async (t) => {
   const first = { type: "appoint", bootstrapNode: 1, after: 0 } as const;
   const state = applyAccepted(registeredState(), first);
   assertEquals(state.phase, { kind: "bootstrapping", bootstrapNode: 1, attempt: 1 });
-  assertMatch(applyRefused(state, { ...first, bootstrapNode: 2 }), /Another bootstrap node/);
+  await assertWording(t, applyRefused(state, { ...first, bootstrapNode: 2 }));
   const second = applyAccepted(state, { ...first, bootstrapNode: 2, after: 1 });
   assertEquals(second.phase, { kind: "bootstrapping", bootstrapNode: 2, attempt: 2 });
-  assertMatch(applyRefused(registeredState(), { ...first, bootstrapNode: 9 }), /no member/);
-  assertMatch(applyRefused(openState(), first), /database already/);
+  await assertWording(t, applyRefused(registeredState(), { ...first, bootstrapNode: 9 }));
+  await assertWording(t, applyRefused(openState(), first));
 });
 
-Deno.test("a bootstrap node that was replaced meanwhile cannot bootstrap (R34)", () => {
+Deno.test("a bootstrap node that was replaced meanwhile cannot bootstrap (R34)", async (t) => {
   const state = applyAccepted(registeredState(), { type: "appoint", bootstrapNode: 1, after: 0 }, {
     type: "appoint",
     bootstrapNode: 2,
     after: 1,
   });
-  assertMatch(applyRefused(state, bootstrapCommand(1, 1)), /Another bootstrap node/);
-  assertMatch(applyRefused(state, bootstrapCommand(2, 1)), /Another bootstrap node/);
-  assertMatch(applyRefused(registeredState(), bootstrapCommand(1, 0)), /Another bootstrap node/);
+  await assertWording(t, applyRefused(state, bootstrapCommand(1, 1)));
+  await assertWording(t, applyRefused(state, bootstrapCommand(2, 1)));
+  await assertWording(t, applyRefused(registeredState(), bootstrapCommand(1, 0)));
   const granted = applyAccepted(state, bootstrapCommand(2, 2));
-  assertMatch(applyRefused(granted, bootstrapCommand(2, 2)), /Another bootstrap node/);
+  await assertWording(t, applyRefused(granted, bootstrapCommand(2, 2)));
 });
 
 Deno.test("the bootstrap grants epoch 1 under a rule that lets nobody commit alone (R6, R17)", () => {
@@ -63,22 +66,22 @@ Deno.test("an adopted database gets a timeline above all that it knows (R17)", (
   assertEquals(state.history.map(({ timeline, why }) => [timeline, why]), [[8, { kind: "adopted" }]]);
 });
 
-Deno.test("an attempt must follow the phase that it was decided on (R10)", () => {
+Deno.test("an attempt must follow the phase that it was decided on (R10)", async (t) => {
   const state = applyAccepted(openState(), attemptCommand());
   assertEquals(state.phase.kind, "sealing");
   assertEquals([newestEpoch(state), currentPrimary(state)], [2, null]);
   assertEquals(state.rules, openState().rules);
-  assertMatch(applyRefused(state, attemptCommand()), /sealing in epoch 2/);
-  const refusals: readonly [Partial<AttemptCommand>, RegExp][] = [
-    [{ expected: { kind: "granted", epoch: 1 } }, /open in epoch 1/],
-    [{ expected: { kind: "open", epoch: 2 } }, /open in epoch 1/],
-    [{ epoch: 3 }, /Another epoch/],
-    [{ epoch: 1 }, /Another epoch/],
+  await assertWording(t, applyRefused(state, attemptCommand()));
+  const refusals: readonly Partial<AttemptCommand>[] = [
+    { expected: { kind: "granted", epoch: 1 } },
+    { expected: { kind: "open", epoch: 2 } },
+    { epoch: 3 },
+    { epoch: 1 },
   ];
-  for (const [patch, why] of refusals) {
-    assertMatch(applyRefused(openState(), attemptCommand(patch)), why);
+  for (const patch of refusals) {
+    await assertWording(t, applyRefused(openState(), attemptCommand(patch)));
   }
-  assertMatch(applyRefused(registeredState(), attemptCommand()), /no database/);
+  await assertWording(t, applyRefused(registeredState(), attemptCommand()));
 });
 
 Deno.test("an attempt retires the rules of an epoch that never opened, and no others (R1, R21)", () => {
@@ -89,15 +92,15 @@ Deno.test("an attempt retires the rules of an epoch that never opened, and no ot
   assertEquals(next(grantedState({ phase }), "open"), [1, 2]);
 });
 
-Deno.test("a pause refuses automatic attempts and accepts an operator's (R33)", () => {
+Deno.test("a pause refuses automatic attempts and accepts an operator's (R33)", async (t) => {
   const state = applyAccepted(openState(), { type: "pause", paused: true });
-  assertMatch(applyRefused(state, attemptCommand()), /paused/);
+  await assertWording(t, applyRefused(state, attemptCommand()));
   const planned = { kind: "planned", target: 2 } as const;
   const asked = applyAccepted(state, attemptCommand({ attempt: planned }));
   assertEquals(asked.history.at(-1)?.kind, "switchover");
 });
 
-Deno.test("a grant is refused while a rule in force is not covered (R2)", () => {
+Deno.test("a grant is refused while a rule in force is not covered (R2)", async (t) => {
   const [two, three] = grantCommand().sealed;
   const refusals: readonly ReturnType<typeof grantCommand>["sealed"][] = [
     [],
@@ -108,43 +111,43 @@ Deno.test("a grant is refused while a rule in force is not covered (R2)", () => 
   ];
   for (const sealed of refusals) {
     const command = grantCommand({ sealed });
-    assertMatch(applyRefused(sealingState(), command), /Rule 1 is not covered/);
+    await assertWording(t, applyRefused(sealingState(), command));
   }
   const older = sealingState({ rules: [rule([], 0, { number: 1, primary: copy(9) }), rule([2, 3], 1)] });
-  assertMatch(applyRefused(older, grantCommand()), /Rule 1 is not covered/);
+  await assertWording(t, applyRefused(older, grantCommand()));
   const state = applyAccepted(sealingState(), grantCommand());
   assertEquals(state.phase, { kind: "granted", epoch: 2 });
   assertEquals(state.rules.map(({ number, epoch }) => [number, epoch]), [[1, 1], [2, 2]]);
 });
 
-Deno.test("an epoch is granted once, to a copy that is still there, with a timeline of its own (R10, R17)", () => {
+Deno.test("an epoch is granted once, to a copy that is still there, with a timeline of its own (R10, R17)", async (t) => {
   const granted = applyAccepted(sealingState(), grantCommand());
-  assertMatch(applyRefused(granted, grantCommand()), /attempt is over/);
-  assertMatch(applyRefused(openState(), grantCommand()), /attempt is over/);
-  assertMatch(applyRefused(sealingState(), grantCommand({ epoch: 3 })), /attempt is over/);
-  assertMatch(applyRefused(sealingState(), grantCommand({ winner: copy(2, 21) })), /another data directory/);
-  assertMatch(applyRefused(sealingState(), grantCommand({ timeline: 2 })), /Timeline 2/);
+  await assertWording(t, applyRefused(granted, grantCommand()));
+  await assertWording(t, applyRefused(openState(), grantCommand()));
+  await assertWording(t, applyRefused(sealingState(), grantCommand({ epoch: 3 })));
+  await assertWording(t, applyRefused(sealingState(), grantCommand({ winner: copy(2, 21) })));
+  await assertWording(t, applyRefused(sealingState(), grantCommand({ timeline: 2 })));
 });
 
-Deno.test("only a forced attempt may lose data, even in mode off (R30, R31)", () => {
+Deno.test("only a forced attempt may lose data, even in mode off (R30, R31)", async (t) => {
   const forced = grantCommand({ coverage: "forced", sealed: [] });
-  assertMatch(applyRefused(sealingState(), forced), /allowed data loss/);
-  assertMatch(applyRefused(sealingState({ mode: "off" }), forced), /No operator/);
+  await assertWording(t, applyRefused(sealingState(), forced));
+  await assertWording(t, applyRefused(sealingState({ mode: "off" }), forced));
   const given = applyAccepted(sealingState(), { type: "force", epoch: 2, target: null, atMs: 1 }, forced);
   // What was given up is in force no more.
   assertEquals(given.rules.map(({ epoch }) => epoch), [2]);
 });
 
-Deno.test("an unregistered copy wins only if rules are abandoned, and is registered by the grant (R3, R31)", () => {
+Deno.test("an unregistered copy wins only if rules are abandoned, and is registered by the grant (R3, R31)", async (t) => {
   const unknown = { winner: copy(2, 21), sealed: [] };
   const force = { type: "force", epoch: 2, target: null, atMs: 1 } as const;
   const given = applyAccepted(sealingState(), force, grantCommand({ ...unknown, coverage: "forced" }));
   assertEquals(given.members.get(2)?.incarnation, 21);
   assertEquals(given.rules.at(-1)?.primary, copy(2, 21));
   const forced = applyAccepted(sealingState(), force);
-  assertMatch(applyRefused(forced, grantCommand(unknown)), /another data directory/);
+  await assertWording(t, applyRefused(forced, grantCommand(unknown)));
   const toNonMember = grantCommand({ winner: copy(9), coverage: "forced" });
-  assertMatch(applyRefused(forced, toNonMember), /no member/);
+  await assertWording(t, applyRefused(forced, toNonMember));
 });
 
 Deno.test("a grant to the former primary is recorded as a restart (R16)", () => {
@@ -156,42 +159,42 @@ Deno.test("a grant to the former primary is recorded as a restart (R16)", () => 
   assertEquals(state.history.at(-1)?.kind, "restart");
 });
 
-Deno.test("force and catch_up apply only to the attempt that they name (R10)", () => {
+Deno.test("force and catch_up apply only to the attempt that they name (R10)", async (t) => {
   const force = { type: "force", epoch: 2, target: 3, atMs: 1 } as const;
   const catchUp = { source: copy(3), target: copy(2), epoch: 1, lsn: 7 };
-  assertMatch(applyRefused(openState(), force), /attempt is over/);
-  assertMatch(applyRefused(sealingState(), { ...force, epoch: 3 }), /is over/);
-  assertMatch(applyRefused(openState(), { type: "catch_up", epoch: 2, catchUp }), /attempt is over/);
+  await assertWording(t, applyRefused(openState(), force));
+  await assertWording(t, applyRefused(sealingState(), { ...force, epoch: 3 }));
+  await assertWording(t, applyRefused(openState(), { type: "catch_up", epoch: 2, catchUp }));
   const state = applyAccepted(sealingState(), { type: "catch_up", epoch: 2, catchUp });
   assertEquals(state.phase, { kind: "sealing", epoch: 2, attempt: { kind: "automatic" }, catchUp });
 });
 
-Deno.test("a promotion is accepted from the winner, and records the fork point (R17)", () => {
+Deno.test("a promotion is accepted from the winner, and records the fork point (R17)", async (t) => {
   const command = { type: "promoted", epoch: 2, winner: copy(2), switchLsn: 90, atMs: 3 } as const;
   const granted = applyAccepted(sealingState(), grantCommand());
   const state = applyAccepted(granted, command);
   assertEquals(state.grants.at(-1), grantAt(2, { winner: copy(2), startLsn: 90 }));
-  assertMatch(applyRefused(granted, { ...command, epoch: 1 }), /epoch is over/);
-  assertMatch(applyRefused(sealingState(), command), /epoch is over/);
+  await assertWording(t, applyRefused(granted, { ...command, epoch: 1 }));
+  await assertWording(t, applyRefused(sealingState(), command));
   for (const winner of [copy(3), copy(2, 21)]) {
-    assertMatch(applyRefused(granted, { ...command, winner }), /granted to another/);
+    await assertWording(t, applyRefused(granted, { ...command, winner }));
   }
 });
 
 /** Node 2 opens epoch 2. */
 const OPENED = { type: "opened", epoch: 2, winner: copy(2), rule: 2, barrierAtMs: 4, gapMs: null, atMs: 5 } as const;
 
-Deno.test("an epoch opens only after its promotion, and retires the rules older than the barrier's (R20)", () => {
+Deno.test("an epoch opens only after its promotion, and retires the rules older than the barrier's (R20)", async (t) => {
   const command = OPENED;
   const state = applyAccepted(grantedState(), command);
   assertEquals(state.phase, { kind: "open", epoch: 2, switchover: null });
   assertEquals(state.rules.map(({ number }) => number), [2]);
-  assertMatch(applyRefused(state, command), /open already/);
-  assertMatch(applyRefused(applyAccepted(sealingState(), grantCommand()), command), /has not promoted/);
-  assertMatch(applyRefused(grantedState(), { ...command, rule: 1 }), /Rule 1/);
-  assertMatch(applyRefused(grantedState(), { ...command, rule: 9 }), /Rule 9/);
+  await assertWording(t, applyRefused(state, command));
+  await assertWording(t, applyRefused(applyAccepted(sealingState(), grantCommand()), command));
+  await assertWording(t, applyRefused(grantedState(), { ...command, rule: 1 }));
+  await assertWording(t, applyRefused(grantedState(), { ...command, rule: 9 }));
   const other = { ...command, winner: copy(2, 21) };
-  assertMatch(applyRefused(grantedState(), other), /granted to another/);
+  await assertWording(t, applyRefused(grantedState(), other));
 });
 
 Deno.test("an opening keeps a rule that was proposed after its barrier (R18)", () => {
@@ -205,28 +208,28 @@ Deno.test("an opening keeps a rule that was proposed after its barrier (R18)", (
   assertEquals(state.rules.map(({ number }) => number), [2, 3]);
 });
 
-Deno.test("a switchover is prepared once, in the epoch in which it was requested (R32)", () => {
+Deno.test("a switchover is prepared once, in the epoch in which it was requested (R32)", async (t) => {
   const ask = { type: "switchover", epoch: 1, target: 2 } as const;
   const state = applyAccepted(openState(), ask);
   assertEquals(state.phase, { kind: "open", epoch: 1, switchover: { number: 1, target: 2 } });
-  assertMatch(applyRefused(state, ask), /under way/);
-  assertMatch(applyRefused(openState(), { ...ask, epoch: 2 }), /changed meanwhile/);
-  assertMatch(applyRefused(grantedState(), { ...ask, epoch: 2 }), /changed/);
+  await assertWording(t, applyRefused(state, ask));
+  await assertWording(t, applyRefused(openState(), { ...ask, epoch: 2 }));
+  await assertWording(t, applyRefused(grantedState(), { ...ask, epoch: 2 }));
   const drop = { type: "cancel_switchover", epoch: 1, number: 1 } as const;
-  assertMatch(applyRefused(state, { ...drop, number: 2 }), /is over/);
-  assertMatch(applyRefused(openState(), drop), /is over/);
+  await assertWording(t, applyRefused(state, { ...drop, number: 2 }));
+  await assertWording(t, applyRefused(openState(), drop));
   const again = applyAccepted(state, drop, ask);
   assertEquals(again.lastSwitchover, 2);
 });
 
-Deno.test("a primary must switch over before maintenance", () => {
+Deno.test("a primary must switch over before maintenance", async (t) => {
   const work = (id: number): ClusterCommand => ({ type: "maintenance", id, maintenance: true });
-  assertMatch(applyRefused(openState(), work(1)), /switch over first/);
+  await assertWording(t, applyRefused(openState(), work(1)));
   const state = applyAccepted(openState(), work(2));
   assertEquals(state.members.get(2)?.maintenance, true);
 });
 
-Deno.test("a copy is kept if it has WAL of an epoch that its primary has lost altogether (R38)", () => {
+Deno.test("a copy is kept if it has WAL of an epoch that its primary has lost altogether (R38)", async (t) => {
   const opened = applyAccepted(grantedState(), OPENED);
   const { startLsn } = present(newestGrant(opened), "a grant");
   const state: ClusterState = {
@@ -234,7 +237,7 @@ Deno.test("a copy is kept if it has WAL of an epoch that its primary has lost al
     phase: { kind: "sealing", epoch: 3, attempt: { kind: "automatic" }, catchUp: null },
   };
   const grant = { ...grantCommand(), epoch: 3, timeline: 99 };
-  assertMatch(applyRefused(state, grant), /lacks WAL/);
+  await assertWording(t, applyRefused(state, grant));
   // As while commits wait for no standby.
   const granted = applyAccepted({ ...state, flushed: null }, grant);
   assertEquals(holdsLostWal(granted, { epoch: 2, lsn: startLsn + 1 }, 3), true);

@@ -1,4 +1,4 @@
-import { assertEquals, assertMatch } from "@std/assert";
+import { assertEquals } from "@std/assert";
 import { attemptCommand, registerCommand } from "../../tests/kits/pg/cluster/command_kit.ts";
 import {
   applyAccepted,
@@ -8,8 +8,11 @@ import {
   openState,
   rule,
 } from "../../tests/kits/pg/cluster/state_kit.ts";
+import { wordingOf } from "../../tests/wording/mod.ts";
 import type { ClusterCommand } from "./commands.ts";
 import { EMPTY_STATE } from "./state.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 Deno.test("a member that registers anew keeps its copy, tags and count", () => {
   const before = openState({ members: membersById(member(1, { tags: { nofailover: true } })) });
@@ -25,39 +28,39 @@ Deno.test("the initial members' files set the mode until it was set or there is 
   assertEquals(applyAccepted(openState(), registerCommand(4, "off")).mode, "quorum");
 });
 
-Deno.test("a member leaves by steps: no rule names it, then it is forgotten (R18)", () => {
+Deno.test("a member leaves by steps: no rule names it, then it is forgotten (R18)", async (t) => {
   const forget = { type: "forget", id: 3 } as const;
-  assertMatch(applyRefused(openState(), forget), /still names/);
-  assertMatch(applyRefused(openState(), { type: "leave", id: 1 }), /switch over/);
-  assertMatch(applyRefused(openState(), { type: "leave", id: 9 }), /not a member/);
+  await assertWording(t, applyRefused(openState(), forget));
+  await assertWording(t, applyRefused(openState(), { type: "leave", id: 1 }));
+  await assertWording(t, applyRefused(openState(), { type: "leave", id: 9 }));
   const leaving = applyAccepted(openState(), { type: "leave", id: 3 });
   assertEquals(leaving.members.get(3)?.leaving, true);
-  assertMatch(applyRefused(leaving, forget), /still names/);
+  await assertWording(t, applyRefused(leaving, forget));
   const free = applyAccepted(openState({ rules: [rule([2], 1)] }), forget);
   assertEquals([...free.members.keys()], [1, 2]);
-  assertMatch(applyRefused(free, forget), /not a member/);
+  await assertWording(t, applyRefused(free, forget));
 });
 
-Deno.test("a member's leaving is taken back, unless it has left the Raft group", () => {
+Deno.test("a member's leaving is taken back, unless it has left the Raft group", async (t) => {
   const state = openState({ rules: [rule([2], 1)] });
   const excluded = applyAccepted(applyAccepted(state, { type: "leave", id: 3 }), { type: "exclude", id: 3 });
   assertEquals(applyAccepted(excluded, { type: "stay", id: 3 }), state);
   const gone = applyAccepted(state, { type: "leave", id: 3, leftGroup: true });
-  assertMatch(applyRefused(gone, { type: "stay", id: 3 }), /not a member/);
+  await assertWording(t, applyRefused(gone, { type: "stay", id: 3 }));
 });
 
-Deno.test("a leaving member is excluded once no rule names it (R18)", () => {
+Deno.test("a leaving member is excluded once no rule names it (R18)", async (t) => {
   const exclude = { type: "exclude", id: 3 } as const;
-  assertMatch(applyRefused(openState({ rules: [] }), exclude), /is not leaving/);
+  await assertWording(t, applyRefused(openState({ rules: [] }), exclude));
   const leaving = applyAccepted(openState(), { type: "leave", id: 3 });
-  assertMatch(applyRefused(leaving, exclude), /rule still names it/);
+  await assertWording(t, applyRefused(leaving, exclude));
   const free = applyAccepted({ ...leaving, rules: [rule([2], 1)] }, exclude);
   assertEquals(free.members.get(3)?.excluded, true);
-  assertMatch(applyRefused(free, exclude), /excluded/);
-  assertMatch(applyRefused(free, { ...exclude, id: 9 }), /not a member/);
+  await assertWording(t, applyRefused(free, exclude));
+  await assertWording(t, applyRefused(free, { ...exclude, id: 9 }));
 });
 
-Deno.test("discarded WAL is recorded once for each member, in the record of the epoch (R29)", () => {
+Deno.test("discarded WAL is recorded once for each member, in the record of the epoch (R29)", async (t) => {
   const gaveUp = { type: "gave_up", id: 1, epoch: 2, bytes: 10, commits: 1, mayBeAcknowledged: false } as const;
   const state = applyAccepted(openState(), attemptCommand(), gaveUp, {
     ...gaveUp,
@@ -69,10 +72,10 @@ Deno.test("discarded WAL is recorded once for each member, in the record of the 
     { id: 1, bytes: 20, commits: null, mayBeAcknowledged: false },
     { id: 3, bytes: 10, commits: 1, mayBeAcknowledged: false },
   ]);
-  assertMatch(applyRefused(openState(), gaveUp), /forgotten/);
+  await assertWording(t, applyRefused(openState(), gaveUp));
 });
 
-Deno.test("commands about a member are refused if it does not exist", () => {
+Deno.test("commands about a member are refused if it does not exist", async (t) => {
   const commands: readonly ClusterCommand[] = [
     { type: "count", id: 9 },
     { type: "away", id: 9, away: true },
@@ -81,22 +84,22 @@ Deno.test("commands about a member are refused if it does not exist", () => {
     { type: "task", id: 9, kind: "reload", inPlace: false, atMs: 0 },
   ];
   for (const command of commands) {
-    assertMatch(applyRefused(openState(), command), /not a member/);
+    await assertWording(t, applyRefused(openState(), command));
   }
-  assertMatch(applyRefused(openState(), { type: "count", id: 1 }), /already/);
+  await assertWording(t, applyRefused(openState(), { type: "count", id: 1 }));
   const away = applyAccepted(openState(), { type: "away", id: 1, away: true });
   assertEquals(away.members.get(1), member(1, { away: true }));
 });
 
-Deno.test("of two tasks that were each found to leave enough standbys, the second is refused", () => {
+Deno.test("of two tasks that were each found to leave enough standbys, the second is refused", async (t) => {
   const reinit = { type: "task", kind: "reinit", inPlace: false, atMs: 5, checkedAfter: 0 } as const;
   const first = applyAccepted(openState(), { ...reinit, id: 2 });
-  assertMatch(applyRefused(first, { ...reinit, id: 3 }), /same moment/);
+  await assertWording(t, applyRefused(first, { ...reinit, id: 3 }));
   applyAccepted(first, { ...reinit, id: 3, checkedAfter: 1 });
   applyAccepted(openState(), { ...reinit, id: 2, kind: "reload" }, { ...reinit, id: 3 });
 });
 
-Deno.test("a member has one task at a time, and an outcome belongs to its task", () => {
+Deno.test("a member has one task at a time, and an outcome belongs to its task", async (t) => {
   const task = (kind: "restart" | "reload"): ClusterCommand => ({
     type: "task",
     id: 2,
@@ -109,7 +112,7 @@ Deno.test("a member has one task at a time, and an outcome belongs to its task",
   const asked = applyAccepted(openState(), task("restart"), task("reload"));
   const { task: given } = asked.members.get(2) ?? {};
   assertEquals(given, { number: 2, kind: "reload", inPlace: false, atMs: 5, outcome: null });
-  assertMatch(applyRefused(asked, fulfil(1)), /newer task/);
+  await assertWording(t, applyRefused(asked, fulfil(1)));
   const carriedOut = applyAccepted(asked, fulfil(2));
   assertEquals(carriedOut.members.get(2)?.task?.outcome, outcome);
 });

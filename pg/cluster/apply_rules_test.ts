@@ -1,4 +1,4 @@
-import { assertEquals, assertMatch } from "@std/assert";
+import { assertEquals } from "@std/assert";
 import {
   applyAccepted,
   applyRefused,
@@ -9,24 +9,27 @@ import {
   rule,
   sealingState,
 } from "../../tests/kits/pg/cluster/state_kit.ts";
+import { wordingOf } from "../../tests/wording/mod.ts";
 import { MAX_RULES } from "./epoch.ts";
 
-Deno.test("old and new rule are both in force until the new one has been proved (R18)", () => {
+const assertWording = wordingOf(import.meta.url);
+
+Deno.test("old and new rule are both in force until the new one has been proved (R18)", async (t) => {
   const propose = { type: "propose_rule", epoch: 1, replaces: 1, standbys: [copy(2)], required: 1 } as const;
   const retire = { type: "retire_rules", epoch: 1, primary: copy(1), rule: 2 } as const;
   const state = applyAccepted(openState(), propose);
   assertEquals(state.rules, [rule([2, 3], 1), rule([2], 1, { number: 2 })]);
-  assertMatch(applyRefused(state, propose), /changed meanwhile/);
-  assertMatch(applyRefused(sealingState(), propose), /epoch is over/);
-  assertMatch(applyRefused(state, { ...propose, epoch: 2 }), /epoch is over/);
-  assertMatch(applyRefused(state, { ...retire, rule: 1 }), /changed again/);
-  assertMatch(applyRefused(state, { ...retire, primary: copy(2) }), /Another/);
-  assertMatch(applyRefused(state, { ...retire, epoch: 2 }), /epoch is over/);
-  assertMatch(applyRefused(grantedState(), { ...retire, epoch: 2 }), /not open/);
+  await assertWording(t, applyRefused(state, propose));
+  await assertWording(t, applyRefused(sealingState(), propose));
+  await assertWording(t, applyRefused(state, { ...propose, epoch: 2 }));
+  await assertWording(t, applyRefused(state, { ...retire, rule: 1 }));
+  await assertWording(t, applyRefused(state, { ...retire, primary: copy(2) }));
+  await assertWording(t, applyRefused(state, { ...retire, epoch: 2 }));
+  await assertWording(t, applyRefused(grantedState(), { ...retire, epoch: 2 }));
   assertEquals(applyAccepted(state, retire).rules.map(({ number }) => number), [2]);
 });
 
-Deno.test("a change that cannot be finished is replaced, with a bound, and all stay in force (R1, R18)", () => {
+Deno.test("a change that cannot be finished is replaced, with a bound, and all stay in force (R1, R18)", async (t) => {
   let state = openState();
   for (let number = 1; number < MAX_RULES; number += 1) {
     state = applyAccepted(state, {
@@ -38,23 +41,23 @@ Deno.test("a change that cannot be finished is replaced, with a bound, and all s
     });
   }
   assertEquals(state.rules.length, MAX_RULES);
-  assertMatch(
+  await assertWording(
+    t,
     applyRefused(state, { type: "propose_rule", epoch: 1, replaces: MAX_RULES, standbys: [], required: 0 }),
-    /Too many/,
   );
   const retired = applyAccepted(state, { type: "retire_rules", epoch: 1, primary: copy(1), rule: MAX_RULES });
   assertEquals(retired.rules.map(({ number }) => number), [MAX_RULES]);
 });
 
-Deno.test("a new copy registers only in the epoch that it names, and never for the primary (R3, R4)", () => {
+Deno.test("a new copy registers only in the epoch that it names, and never for the primary (R3, R4)", async (t) => {
   const enter = { type: "enter", id: 3, incarnation: 31, replaces: 30, epoch: 1 } as const;
   const state = applyAccepted(openState(), enter);
   assertEquals(state.members.get(3), member(3, { incarnation: 31 }));
   // The rule goes on to name the old one, and the new one does not cover it.
   assertEquals(state.rules, openState().rules);
-  assertMatch(applyRefused(state, enter), /data directory has changed/);
-  assertMatch(applyRefused(openState(), { ...enter, epoch: 2 }), /epoch is over/);
-  assertMatch(applyRefused(sealingState(), enter), /epoch is over/);
-  assertMatch(applyRefused(openState(), { ...enter, id: 9 }), /not a member/);
-  assertMatch(applyRefused(openState(), { ...enter, id: 1, replaces: 10 }), /the primary/);
+  await assertWording(t, applyRefused(state, enter));
+  await assertWording(t, applyRefused(openState(), { ...enter, epoch: 2 }));
+  await assertWording(t, applyRefused(sealingState(), enter));
+  await assertWording(t, applyRefused(openState(), { ...enter, id: 9 }));
+  await assertWording(t, applyRefused(openState(), { ...enter, id: 1, replaces: 10 }));
 });

@@ -1,4 +1,4 @@
-import { assertEquals, assertMatch } from "@std/assert";
+import { assertEquals } from "@std/assert";
 import { attemptCommand } from "../../tests/kits/pg/cluster/command_kit.ts";
 import {
   applyAccepted,
@@ -20,9 +20,12 @@ import {
   preparingState,
   upgradeStep,
 } from "../../tests/kits/pg/cluster/upgrade_kit.ts";
+import { wordingOf } from "../../tests/wording/mod.ts";
 import type { ClusterCommand } from "./commands.ts";
 import type { ClusterPhase } from "./epoch.ts";
 import { type ClusterState, copyOf } from "./state.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 Deno.test("an upgrade passes its stages, and only the commit changes the database (R44)", () => {
   const states = [preparingState(), holdingState(), pausedState(), linkedState(1, 2, 3), committedUpgradeState()];
@@ -35,29 +38,40 @@ Deno.test("an upgrade passes its stages, and only the commit changes the databas
   ]);
 });
 
-Deno.test("a step that is out of turn changes nothing (R44)", () => {
-  const table: [ClusterState, ClusterCommand, RegExp][] = [
-    [sealingState(), beginUpgrade(), /primary is being changed/],
-    [openState({ paused: true }), beginUpgrade(), /ctl resume/],
-    [openState({ members: membersById(member(1), member(2)) }), beginUpgrade({ keepsOld: true }), /--keep-old/],
-    [preparingState(), beginUpgrade(), /Another upgrade/],
-    [committedUpgradeState(), beginUpgrade(), /upgrade finish/],
-    [preparingState(), upgradeStep({ step: "commit" }), /pause is over/],
-    [pausedState(), linkedStep(1), /not awaited/],
-    [pausedState(), grantCommand(), /No epoch is granted/],
-    [linkedState(), linkedStep(2), /another database/],
-    [linkedState(), upgradeStep({ step: "commit" }), /primary does not have/],
-    [linkedState(1), upgradeStep({ step: "commit" }), /Too few standbys/],
-    [linkedState(1), upgradeStep({ step: "linked", copy: copy(2, 99), systemId: "8000" }), /not registered/],
-    [linkedState(1, 2), upgradeStep({ step: "finish" }), /not committed/],
-    [committedUpgradeState(), upgradeStep({ step: "fail", why: { kind: "cancelled" } }), /is committed/],
+Deno.test("a step that is out of turn changes nothing (R44)", async (t) => {
+  const table: [string, ClusterState, ClusterCommand][] = [
+    ["begin during a failover", sealingState(), beginUpgrade()],
+    ["begin while paused", openState({ paused: true }), beginUpgrade()],
     [
+      "keep the old version with two nodes",
+      openState({ members: membersById(member(1), member(2)) }),
+      beginUpgrade({ keepsOld: true }),
+    ],
+    ["begin twice", preparingState(), beginUpgrade()],
+    ["begin before the last is finished", committedUpgradeState(), beginUpgrade()],
+    ["commit before the pause", preparingState(), upgradeStep({ step: "commit" })],
+    ["link too early", pausedState(), linkedStep(1)],
+    ["grant during the pause", pausedState(), grantCommand()],
+    ["link another database", linkedState(), linkedStep(2)],
+    ["commit without the primary", linkedState(), upgradeStep({ step: "commit" })],
+    ["commit without standbys", linkedState(1), upgradeStep({ step: "commit" })],
+    [
+      "link an unknown data directory",
+      linkedState(1),
+      upgradeStep({ step: "linked", copy: copy(2, 99), systemId: "8000" }),
+    ],
+    ["finish before the commit", linkedState(1, 2), upgradeStep({ step: "finish" })],
+    ["cancel after the commit", committedUpgradeState(), upgradeStep({ step: "fail", why: { kind: "cancelled" } })],
+    [
+      "roll back after the release",
       applyAccepted(committedUpgradeState(), upgradeStep({ step: "release" })),
       upgradeStep({ step: "rollback" }),
-      /restore/,
     ],
   ];
-  for (const [state, command, why] of table) assertMatch(applyRefused(state, command), why);
+  await assertWording(
+    t,
+    Object.fromEntries(table.map(([name, state, command]) => [name, applyRefused(state, command)])),
+  );
 });
 
 Deno.test("members whose data checksums differ end an upgrade before its pause (R44)", () => {

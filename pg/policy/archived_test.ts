@@ -1,11 +1,14 @@
-import { assert, assertEquals, assertMatch } from "@std/assert";
+import { assert, assertEquals } from "@std/assert";
 import type { Lsn, Result } from "../../base/mod.ts";
 import { describeArchive, describeWinner } from "../../server/ha/messages/history.ts";
 import { applyAccepted, grantAt, openState, sealingState } from "../../tests/kits/pg/cluster/state_kit.ts";
 import { policyInput } from "../../tests/kits/pg/policy/policy_kit.ts";
 import { membersSealedAt } from "../../tests/kits/pg/policy/sealing_kit.ts";
+import { wordingOf } from "../../tests/wording/mod.ts";
 import { type ArchiveFinding, type ArchiveReach, findInArchive } from "../cluster/mod.ts";
 import { decide } from "./decide.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 /** The log knows only timeline 2. The others went on with 6 at 500, and with 10 at 700. */
 const HISTORY = [[1, 0], [2, 50], [6, 500], [10, 700]].map(([timeline = 0, beginLsn = 0]) => ({ timeline, beginLsn }));
@@ -34,21 +37,21 @@ const FORKED = openState({ grants: [grantAt(1), grantAt(2, { timeline: 6, startL
 const SECOND = { history: HISTORY.slice(0, 3), timeline: 6 };
 
 for (
-  const [name, reach, lsn, state, text] of [
-    ["is unreadable", "it is down", 300, openState(), /can't be read \(it is down\)/],
-    ["is ahead", OWN, 899, openState(), /\(0\/384\), and is ahead of 2.*0\/383.*pgraft restore/],
-    ["is ahead beyond missing WAL", { ...OWN, ...HOLE }, 450, openState(), /is ahead of 2/],
-    ["has an unknown timeline", {}, 950, openState(), /do not know.*pgraft restore/],
-    ["has a later timeline than a survivor with a higher LSN", SECOND, 950, FORKED, /is ahead of 2/],
-    ["has a successor", { ...OWN, successor: "next-id" }, 900, openState(), /next-id/],
-    ["is ahead and has a successor", { ...OWN, successor: "next-id" }, 450, openState(), /ahead of 2.*next-id/],
-    ["has lost a timeline's history", { timeline: 14 }, 300, openState(), /lost that timeline's history/],
+  const [name, reach, lsn, state] of [
+    ["is unreadable", "it is down", 300, openState()],
+    ["is ahead", OWN, 899, openState()],
+    ["is ahead beyond missing WAL", { ...OWN, ...HOLE }, 450, openState()],
+    ["has an unknown timeline", {}, 950, openState()],
+    ["has a later timeline than a survivor with a higher LSN", SECOND, 950, FORKED],
+    ["has a successor", { ...OWN, successor: "next-id" }, 900, openState()],
+    ["is ahead and has a successor", { ...OWN, successor: "next-id" }, 450, openState()],
+    ["has lost a timeline's history", { timeline: 14 }, 300, openState()],
   ] as const
 ) {
-  Deno.test(`an archive that ${name} requires --skip-archive (R43)`, () => {
+  Deno.test(`an archive that ${name} requires --skip-archive (R43)`, async (t) => {
     const found = find(reach, lsn, { state });
     assertEquals([found.outcome, find(reach, lsn, { state, skipArchive: true }).outcome], ["refused", "skipped"]);
-    assertMatch(describeArchive(found, String), text);
+    await assertWording(t, describeArchive(found, String));
   });
 }
 
@@ -61,12 +64,12 @@ Deno.test("the check passes if the archive is empty, held by a survivor, or ahea
   assertEquals(findings.map(({ outcome }) => outcome), ["passed", "passed", "passed"]);
 });
 
-Deno.test("after --skip-archive the timeline is above the archive's, and the loss is recorded (R43)", () => {
+Deno.test("after --skip-archive the timeline is above the archive's, and the loss is recorded (R43)", async (t) => {
   const archive = find({}, 501, { skipArchive: true });
   const state = applyAccepted(sealingState(), { type: "force", epoch: 2, target: 2, archive, atMs: 0 });
   // These two cover the sync rule, so only the archive shows the loss.
   const { command } = decide(state, policyInput(membersSealedAt({ 2: 501, 3: 501 })));
   assert(command?.type === "grant");
   assertEquals([command.timeline, command.coverage], [14, "forced"]);
-  assertMatch(describeWinner(command.why, String), /The archive has the commits up to/);
+  await assertWording(t, describeWinner(command.why, String));
 });

@@ -1,4 +1,4 @@
-import { assertEquals, assertMatch } from "@std/assert";
+import { assertEquals } from "@std/assert";
 import { describeWinner } from "../../server/ha/messages/history.ts";
 import { attemptCommand } from "../../tests/kits/pg/cluster/command_kit.ts";
 import {
@@ -13,9 +13,12 @@ import {
 } from "../../tests/kits/pg/cluster/state_kit.ts";
 import { alive, policyInput, sealedReport, unheard } from "../../tests/kits/pg/policy/policy_kit.ts";
 import { fiveNodes, membersSealedAt, outcome } from "../../tests/kits/pg/policy/sealing_kit.ts";
+import { wordingOf } from "../../tests/wording/mod.ts";
 import type { ClusterState, EpochEndReason, Tags } from "../cluster/mod.ts";
 import { decide } from "./decide.ts";
 import type { Observation } from "./decision.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 Deno.test("the highest position wins, by epoch first (R14, R16)", () => {
   assertEquals(outcome(membersSealedAt({ 2: 90, 3: 91 })), ["grant", 3]);
@@ -98,15 +101,15 @@ Deno.test("among equals a member on which no client can log in does not win", ()
   assertEquals(outcome({ ...membersSealedAt({ 3: 100 }), 2: locked }), ["grant", 3]);
 });
 
-Deno.test("a grant says why each other member was not chosen", () => {
+Deno.test("a grant says why each other member was not chosen", async (t) => {
   const tags: Readonly<Record<number, Partial<Tags>>> = { 1: { nofailover: true }, 3: { failoverPriority: 200 } };
   const state = sealingState({ members: membersById(...[1, 2, 3].map((id) => member(id, { tags: tags[id] ?? {} }))) });
   const why = (lsns: Record<number, number>): string => {
     const { command } = decide(state, policyInput(membersSealedAt(lsns), { phaseMs: 10_000 }));
     return command?.type === "grant" ? describeWinner(command.why, (id) => `node ${id}`) : "";
   };
-  assertMatch(why({ 1: 100, 2: 100, 3: 100 }), /^node 3 .*; node 1, .* nofailover.*; node 2, .* has a lower priority$/);
-  assertMatch(why({ 2: 100, 3: 99 }), /^node 2 .*; node 3, at epoch 1, 0\/63, is behind$/);
+  await assertWording(t, why({ 1: 100, 2: 100, 3: 100 }));
+  await assertWording(t, why({ 2: 100, 3: 99 }));
 });
 
 Deno.test("among equals a member to which another can't connect does not win", () => {

@@ -1,4 +1,4 @@
-import { assert, assertEquals, assertMatch } from "@std/assert";
+import { assert, assertEquals } from "@std/assert";
 import { describeLoss } from "../../server/ha/messages/history.ts";
 import {
   applyAccepted,
@@ -24,8 +24,11 @@ import {
   outcome,
   type SealingOutcome,
 } from "../../tests/kits/pg/policy/sealing_kit.ts";
+import { wordingOf } from "../../tests/wording/mod.ts";
 import type { AttemptKind, ClusterState } from "../cluster/mod.ts";
 import { decide } from "./decide.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 const RECOVERING = { role: "none" } as const;
 const GONE = unheard("gone", 5000);
@@ -67,18 +70,15 @@ Deno.test("a primary in crash recovery does not hold up standbys that cover the 
   assertEquals(outcome(seen), ["grant", 3]);
 });
 
-Deno.test("nobody wins below what standbys had flushed, unless it is forced and says so (R38)", () => {
+Deno.test("nobody wins below what standbys had flushed, unless it is forced and says so (R38)", async (t) => {
   const standbys = { ...membersSealedAt({ 2: 80, 3: 85 }), 1: GONE };
   assertEquals(outcome(standbys, flushedTo(85)), ["grant", 3]);
   assertEquals(outcome(standbys, flushedTo(86)), ["wal_lost", null]);
-  assertEquals(applyRefused(flushedTo(101), grantCommand()), "The winner lacks WAL that standbys had flushed");
+  await assertWording(t, applyRefused(flushedTo(101), grantCommand()));
   const forced = flushedTo(86, { kind: "forced", target: null });
   const { command } = decide(forced, policyInput(standbys));
   assert(command?.type === "grant");
-  assertMatch(
-    command.possibleLoss ? describeLoss(command.possibleLoss) : "",
-    /although standbys had flushed WAL up to epoch 1, 0\/56/,
-  );
+  await assertWording(t, command.possibleLoss ? describeLoss(command.possibleLoss) : "");
   assertEquals(applyAccepted(forced, command).flushed, null);
 });
 

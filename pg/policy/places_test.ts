@@ -12,6 +12,7 @@ import {
   report,
   rule,
 } from "../../tests/kits/pg/policy/policy_kit.ts";
+import { PLACEMENT } from "../../tests/wording/patterns/placement.ts";
 import { addConfig, type ClusterState, isInOneZone, withActiveSite } from "../cluster/mod.ts";
 import type { Observations } from "./decision.ts";
 import type { AgentReport } from "./report.ts";
@@ -67,10 +68,10 @@ for (
       0,
       /uncovered/,
     ],
-    ["those without a witness", zoned("aabb", "zone"), [], 0, /Add a witness/],
-    ["two nodes in one of two zones", zoned("aab", "zone"), [], 0, /zone a has 2 of the 3 votes. Add 2 witnesses/],
-    ["data in one zone", zoned("aaBCD", "zone"), [], 0, /Add a data member/],
-    ["a node without a zone", zoned("ab-", "zone"), [], 0, /zone of node 3 is not known/],
+    ["those without a witness", zoned("aabb", "zone"), [], 0, PLACEMENT.needsWitness],
+    ["two nodes in one of two zones", zoned("aab", "zone"), [], 0, PLACEMENT.needsTwoWitnesses],
+    ["data in one zone", zoned("aaBCD", "zone"), [], 0, PLACEMENT.needsDatabaseNode],
+    ["a node without a zone", zoned("ab-", "zone"), [], 0, PLACEMENT.zoneUnknown],
   ] as const
 ) {
   Deno.test(`R45: whyZoneLossStops() judges ${name}`, () =>
@@ -148,9 +149,9 @@ for (
 for (
   const [name, patches, down, answer] of [
     ["begins although a standby of the old site is down", { 2: { state: "stopped" } }, 2, /^3$/],
-    ["does not begin while a node is missing", {}, 4, /node 4 of site west does not answer/],
-    ["does not begin during a clone", { 4: { state: "cloning" } }, 0, /is cloning/],
-    ["does not begin while the site is behind", { 1: { replayLsn: 1 << 30 } }, 0, /behind/],
+    ["does not begin while a node is missing", {}, 4, PLACEMENT.siteNodeUnreachable],
+    ["does not begin during a clone", { 4: { state: "cloning" } }, 0, PLACEMENT.siteNodeCloning],
+    ["does not begin while the site is behind", { 1: { replayLsn: 1 << 30 } }, 0, PLACEMENT.siteLagging],
   ] as const
 ) {
   Deno.test(`R47: a switch of site ${name}`, () => {

@@ -1,4 +1,5 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
+import { SQL_API } from "../../tests/wording/patterns/sql_api.ts";
 import { SQL_FUNCTIONS } from "./functions.ts";
 import { EXTENSION_VERSION } from "./rows.ts";
 import { extensionFiles, plainSql, signatureOf } from "./script.ts";
@@ -55,6 +56,6 @@ Deno.test("every row says what it is for", () => {
 
 Deno.test("a removed function raises an error with its replacement", () => {
   for (const name of ["pgraft_execute", "pgraft_execute_result"]) {
-    assertMatch(plainSql(), new RegExp(`RAISE EXCEPTION .*${name} was removed.*HINT = .*on the primary`));
+    assertMatch(plainSql(), SQL_API.removedFunctionBody(name));
   }
 });

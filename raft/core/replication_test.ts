@@ -23,11 +23,14 @@ import {
   testEntry,
   testMessage,
 } from "../../tests/kits/raft/core/fixtures.ts";
+import { wordingOf } from "../../tests/wording/mod.ts";
 import { latestConfiguration } from "./configuration.ts";
 import { lastIndex } from "./log.ts";
 import type { Message } from "./messages.ts";
 import { nextDeadlineMs } from "./timers.ts";
 import { COMMIT_NOTIFY_DELAY_MS, type Entry, type Term } from "./types.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 const INITIAL = testConfiguration("1 2 3");
 
@@ -84,10 +87,10 @@ Deno.test("late and repeated appends never cut off what matched", () => {
   }
 });
 
-Deno.test("a committed entry can't be dropped", () => {
+Deno.test("a committed entry can't be dropped", async (t) => {
   const cluster = follower([2, 2]);
   deliverOne(cluster, append([3, 2], [], 3));
-  assertThrows(() => deliverOne(cluster, append([1, 1], [3])), InvariantError, "is committed");
+  await assertWording(t, assertThrows(() => deliverOne(cluster, append([1, 1], [3])), InvariantError).message);
 });
 
 Deno.test("a heartbeat commits no more than the log holds", () => {

@@ -2,6 +2,7 @@ import { assert, assertEquals, assertThrows } from "@std/assert";
 import { crc32 } from "node:zlib";
 import { dataViewOf, present } from "../../base/mod.ts";
 import { storeEntries, TEST_IDENTITY } from "../../tests/kits/raft/file/store_kit.ts";
+import { RAFT } from "../../tests/wording/patterns/raft.ts";
 import type { LogBatch } from "../ports.ts";
 import { CorruptLogError, NewerFormatError } from "./errors.ts";
 import { encodeBase, encodeBatch, type LogPosition } from "./record.ts";
@@ -208,7 +209,7 @@ Deno.test("recoverSegments() refuses a torn header before records that were dura
 Deno.test("recoverSegments() refuses a commit index beyond the log", () => {
   const hardState = { term: 1, votedFor: 1, commit: 4 };
   const error = refusal([make(1, [{ hardState, entries: storeEntries(1, 3, 1) }])]);
-  assert(error.message.includes("up to 4"), error.message);
+  assert(error.message.includes(RAFT.entriesUpTo4), error.message);
 });
 
 Deno.test("recoverSegments() refuses a gap, a foreign segment, a renamed one", () => {
@@ -236,5 +237,5 @@ Deno.test("recoverSegments() names versions when a newer program wrote a segment
   const run = (): unknown => recoverSegments([{ bytes, name, sequence }]);
   const error = assertThrows(run, NewerFormatError);
   assert(error.message.includes("version 9"), error.message);
-  assert(error.message.includes("start a newer pgraft"), error.message);
+  assert(error.message.includes(RAFT.newerFormat), error.message);
 });

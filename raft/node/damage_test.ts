@@ -1,4 +1,4 @@
-import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
+import { assert, assertEquals, assertMatch, assertRejects, assertStringIncludes } from "@std/assert";
 import { crc32 } from "node:zlib";
 import { present } from "../../base/mod.ts";
 import { createKvMachine } from "../../server/kv/machine.ts";
@@ -16,6 +16,7 @@ import {
   untilGroup,
   withGroup,
 } from "../../tests/kits/raft/server/group_kit.ts";
+import { RAFT } from "../../tests/wording/patterns/raft.ts";
 import {
   CorruptLogError,
   createFileLogStore,
@@ -91,7 +92,7 @@ Deno.test("a node with a corrupt log does not start, names file and byte, and ch
       const error = await assertRejects(() => server.start(), CorruptLogError);
       assertEquals(error.file, file);
       assert(error.offset <= at);
-      assertMatch(error.message, /damaged at byte \d+: .* delete the directory raft\//);
+      assertMatch(error.message, RAFT.corruptLog);
       await server.stop();
     });
 
@@ -124,7 +125,7 @@ Deno.test("a node does not start on a log of a newer format, and leaves it alone
     await withChange(file, renew, async () => {
       const server = serverOn(createFileLogStore(directory));
       const error = await assertRejects(() => server.start(), NewerFormatError);
-      assertMatch(error.message, /start a newer/);
+      assertStringIncludes(error.message, RAFT.newerFormat);
       await server.stop();
     });
 

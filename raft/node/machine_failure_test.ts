@@ -14,6 +14,7 @@ import {
   untilGroup,
   withGroup,
 } from "../../tests/kits/raft/server/group_kit.ts";
+import { RAFT } from "../../tests/wording/patterns/raft.ts";
 import type { NodeId } from "../core/mod.ts";
 import type { RaftStateMachine } from "../ports.ts";
 
@@ -67,8 +68,8 @@ Deno.test("a machine that throws stops its node before the entry, which is named
 
     const index = present(last, "the entry before").index + 1;
     assertEquals(error.code, "apply_failed");
-    assertMatch(error.message, new RegExp(`entry ${index} of term \\d+ \\(custom`));
-    assertMatch(error.message, /no such branch; fix the state machine/);
+    assertMatch(error.message, RAFT.applyFailed(index));
+    assertMatch(error.message, RAFT.applyFailedHint);
     assertEquals(await leader.server.stopped, error);
 
     // As long as the machine is broken, the node stops at the same place.
@@ -116,7 +117,7 @@ Deno.test("a machine that forgets to count what it applied stops its node", asyn
     fault.ids = [1];
     const error = await raftError(putAll(leader, ["k"]));
     assertEquals(error.code, "apply_failed");
-    assertMatch(error.message, /its last applied index is 0 afterwards/);
+    assertMatch(error.message, RAFT.wrongAppliedIndex);
   });
 });
 
@@ -138,7 +139,7 @@ Deno.test("a machine that throws in its snapshot stops its node, and nothing is 
     const error = await leader.server.stopped;
     assertEquals(error?.code, "apply_failed");
     const index = present(last, "the entry").index;
-    assertMatch(error?.message ?? "", new RegExp(`in its snapshot at ${index}`));
+    assertMatch(error?.message ?? "", RAFT.snapshotFailed(index));
     fault.ids = [];
     const mended = await restartGroupNode(group, 1);
     await untilGroup(group, "all of it", () => nodeHasKey(mended, "before"));

@@ -1,12 +1,15 @@
-import { assertEquals, assertStringIncludes, assertThrows } from "@std/assert";
+import { assertEquals, assertThrows } from "@std/assert";
 import { seededRandom } from "../../base/mod.ts";
 import { createCounterMachine } from "../../docs/examples/counter_machine.ts";
+import { wordingOf } from "../../tests/wording/mod.ts";
 import { DEFAULT_CORE_OPTIONS } from "../core/mod.ts";
 import { RaftError } from "../errors.ts";
 import type { RaftStateMachine } from "../ports.ts";
 import { callStateMachine } from "./applier.ts";
 import { Driver } from "./driver.ts";
 import type { DiskSnapshotWriter, DriverDisk, DriverPorts } from "./driver_ports.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 /** A machine whose snapshots are a generator, which copies nothing before it is asked to. */
 function lazyMachine(state: number[]): RaftStateMachine {
@@ -66,11 +69,11 @@ Deno.test("Snapshots.take() writes an empty snapshot", () => {
   assertEquals(beginSnapshot(lazyMachine([]))(), ["committed"]);
 });
 
-Deno.test("callStateMachine() says that the machine failed, and where", () => {
+Deno.test("callStateMachine() says that the machine failed, and where", async (t) => {
   const error = assertThrows(() =>
     callStateMachine("on entry 7", () => {
       throw new Error("division by zero");
     }), RaftError);
   assertEquals(error.code, "apply_failed");
-  assertStringIncludes(error.message, "on entry 7: division by zero");
+  await assertWording(t, error.message);
 });

@@ -14,6 +14,8 @@ import {
   untilGroup,
   withGroup,
 } from "../../tests/kits/raft/server/group_kit.ts";
+import { wordingOf } from "../../tests/wording/mod.ts";
+import { RAFT } from "../../tests/wording/patterns/raft.ts";
 import { MAX_MEMBERS, type NodeId } from "../core/mod.ts";
 import { RaftError, type RaftErrorCode } from "../errors.ts";
 import { createMemoryLogStore } from "../log/mod.ts";
@@ -21,6 +23,8 @@ import type { RaftOperation, RaftOperationKind } from "../ports.ts";
 import { createMemoryNetwork } from "../transport/mod.ts";
 import { createRaftServer } from "./server.ts";
 import type { NewMember, RaftServer, RaftServerOptions } from "./types.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 /** As the driver bounds it. */
 const MAX_PENDING_PROPOSALS = 8192;
@@ -45,7 +49,7 @@ Deno.test("proposeOperation() without forwarding names the leader", async () => 
 
     const work = server.proposeOperation(put("k"), { forward: false });
 
-    const error = await assertRefused(work, "not_leader", /send .* leader/);
+    const error = await assertRefused(work, "not_leader", RAFT.proposalNeedsLeader);
     assertEquals(error.leader, { id: leader.id, address: "" });
     assertEquals(nodeHasKey(leader, "k"), false);
   });
@@ -56,7 +60,7 @@ Deno.test("changes and transfers on a follower name the leader", async () => {
     const { id } = await groupLeader(group);
     const { server } = await followerOf(group);
     for (const work of [server.addMember(member(4)), server.removeMember(1), server.transferLeadership()]) {
-      const error = await assertRefused(work, "not_leader", /ask the leader/);
+      const error = await assertRefused(work, "not_leader", RAFT.changeNeedsLeader);
       assertEquals(error.leader?.id, id);
     }
   });
@@ -70,7 +74,7 @@ Deno.test("a proposal that no leader takes ends as no_quorum, and is applied now
     await untilGroup(group, "no leader", () => cutOff.server.status().leaderId === 0);
 
     const work = cutOff.server.proposeOperation(put("k"), { timeoutMs: 100 });
-    await assertRefused(work, "no_quorum", /nothing happened/);
+    await assertRefused(work, "no_quorum", RAFT.noQuorum);
 
     group.network.isolate(cutOff.id, false);
     const leader = await groupLeader(group);
@@ -88,7 +92,7 @@ Deno.test("a proposal in the log of a leader that is cut off ends as outcome_unk
 
     const work = leader.server.proposeOperation(put("k"), { timeoutMs: 100 });
 
-    await assertRefused(work, "outcome_unknown", /may be applied yet/);
+    await assertRefused(work, "outcome_unknown", RAFT.proposalOutcomeUnknown);
   });
 });
 
@@ -100,7 +104,7 @@ Deno.test("a change in the log of a leader that is cut off ends as outcome_unkno
 
     const work = leader.server.addMember(member(4), { timeoutMs: 100 });
 
-    await assertRefused(work, "outcome_unknown", /look at the members/);
+    await assertRefused(work, "outcome_unknown", RAFT.changeOutcomeUnknown);
   });
 });
 
@@ -112,7 +116,7 @@ Deno.test("one proposal too many is refused as busy, and those before it are kep
     const taken = keys.map((key) => server.proposeOperation(put(key)));
     const tooMany = server.proposeOperation(put("one too many"));
 
-    await assertRefused(tooMany, "busy", /try again/);
+    await assertRefused(tooMany, "busy", RAFT.busy);
     await Promise.all(taken);
     await server.proposeOperation(put("now it fits"));
   });
@@ -130,7 +134,7 @@ Deno.test("an operation over the limit is refused on any node, one at the limit 
     await assertRefused(
       server.proposeOperation(tooLarge),
       "too_large",
-      /1001 bytes exceeds the limit of 1000; split it/,
+      RAFT.operationTooLarge,
     );
     await server.proposeOperation(fits);
 
@@ -143,7 +147,7 @@ Deno.test("an operation of no known kind is refused, and the node goes on", asyn
     const leader = await groupLeader(group);
     const kind: RaftOperationKind = JSON.parse('"no such kind"');
     const work = leader.server.proposeOperation({ ...put("k"), kind });
-    await assertRefused(work, "bad_call", /"no such kind" is unknown; choose/);
+    await assertRefused(work, "bad_call", RAFT.unknownOperationKind);
     await putAll(leader, ["after"]);
   });
 });
@@ -156,16 +160,16 @@ Deno.test("changes of membership that make no sense are refused, and change noth
     const before = server.status();
 
     const table: readonly (readonly [() => Promise<void>, RegExp])[] = [
-      [() => server.addMember(member(1)), /id exists; remove it first/],
-      [() => server.addMember(member(0)), /not a whole number from 1 to 1000/],
-      [() => server.addMember(member(1.5)), /not a whole number/],
-      [() => server.addMember(member(4, 0)), /initialize\(\) returns/],
-      [() => server.removeMember(9), /no member has this id; look/],
-      [() => server.promoteMember(9), /no member has this id/],
-      [() => server.promoteMember(1), /votes already/],
-      [() => server.moveMember(9, "x"), /no member has this id/],
-      [() => server.removeMember(2, { expectedIndex: 999 }), /another change came first/],
-      [() => server.transferLeadership(9), /name one that is alive/],
+      [() => server.addMember(member(1)), RAFT.memberExists],
+      [() => server.addMember(member(0)), RAFT.invalidMemberId],
+      [() => server.addMember(member(1.5)), RAFT.invalidMemberId],
+      [() => server.addMember(member(4, 0)), RAFT.invalidIncarnation],
+      [() => server.removeMember(9), RAFT.unknownMember],
+      [() => server.promoteMember(9), RAFT.unknownMember],
+      [() => server.promoteMember(1), RAFT.alreadyVoter],
+      [() => server.moveMember(9, "x"), RAFT.unknownMember],
+      [() => server.removeMember(2, { expectedIndex: 999 }), RAFT.configurationChanged],
+      [() => server.transferLeadership(9), RAFT.invalidTransferTarget],
     ];
     for (const [call, says] of table) {
       await assertRefused(call(), "membership", says);
@@ -184,7 +188,7 @@ Deno.test("of two changes at once the second is refused", async () => {
     const first = leader.server.addMember({ ...member(4), role: "learner" });
     const second = leader.server.addMember({ ...member(5), role: "learner" });
 
-    await assertRefused(second, "membership", /another change is under way/);
+    await assertRefused(second, "membership", RAFT.changeInProgress);
     await first;
     const ids = leader.server.status().members.map(({ id }) => id);
     assertEquals(ids, [1, 2, 3, 4]);
@@ -200,7 +204,7 @@ Deno.test("removeMember() does not leave the leader with a dead majority", async
     await untilGroup(group, "the leader sees it", () => leader.server.status().members.some(({ gone }) => gone));
 
     const work = leader.server.removeMember(first?.id ?? 0);
-    await assertRefused(work, "membership", /bring one back first/);
+    await assertRefused(work, "membership", RAFT.removalLosesQuorum);
   });
 });
 
@@ -213,7 +217,7 @@ Deno.test("a group takes as many members as it can, and refuses one more", async
       await server.addMember(learner(id));
     }
     const work = server.addMember(learner(MAX_MEMBERS + 1));
-    await assertRefused(work, "membership", /31 members already; remove one first/);
+    await assertRefused(work, "membership", RAFT.tooManyMembers);
   });
 });
 
@@ -235,7 +239,7 @@ Deno.test("stop() ends every call that waits, and refuses every later one", asyn
 
     for (const error of await Promise.all(waiting)) {
       assertEquals(error.code, "stopped");
-      assertMatch(error.message, /create a new server on its store/);
+      assertMatch(error.message, RAFT.stoppedWhileWaiting);
     }
     for (
       const call of [
@@ -246,7 +250,7 @@ Deno.test("stop() ends every call that waits, and refuses every later one", asyn
         server.transferLeadership(),
       ]
     ) {
-      await assertRefused(call, "stopped", /ask another member/);
+      await assertRefused(call, "stopped", RAFT.stopped);
     }
     assertEquals(server.status().id, 1);
     await server.stop();
@@ -269,32 +273,34 @@ function loneServer(
   });
 }
 
-Deno.test("createRaftServer() refuses a configuration that does not fit together", () => {
-  const table: readonly (readonly [() => unknown, RegExp])[] = [
-    [() => loneServer(0), /Member id 0 is not a whole number from 1 to 1000/],
-    [() => loneServer(1001), /Member id 1001/],
-    [() => loneServer(1, { clusterId: "" }), /id is empty; name it/],
-    [() => loneServer(1, { heartbeatIntervalMs: 0 }), /must be above 0/],
-    [() => loneServer(1, { electionTimeoutMs: 299 }), /at least 3 times/],
-    [() => loneServer(1, { maxEntrySizeBytes: 0 }), /must be from 1 to/],
-    [() => loneServer(1, { maxEntrySizeBytes: 2 ** 40 }), /must be from 1 to/],
-    [() => loneServer(1, { snapshotDistance: -1 }), /0 for none/],
+Deno.test("createRaftServer() refuses a configuration that does not fit together", async (t) => {
+  const table: readonly (readonly [string, () => unknown])[] = [
+    ["ID too low", () => loneServer(0)],
+    ["ID too high", () => loneServer(1001)],
+    ["empty cluster ID", () => loneServer(1, { clusterId: "" })],
+    ["no heartbeat interval", () => loneServer(1, { heartbeatIntervalMs: 0 })],
+    ["short election timeout", () => loneServer(1, { electionTimeoutMs: 299 })],
+    ["entry size too low", () => loneServer(1, { maxEntrySizeBytes: 0 })],
+    ["entry size too high", () => loneServer(1, { maxEntrySizeBytes: 2 ** 40 })],
+    ["negative snapshot distance", () => loneServer(1, { snapshotDistance: -1 })],
   ];
-  for (const [call, says] of table) {
+  const messages: Record<string, string> = {};
+  for (const [name, call] of table) {
     const error = assertThrows(call, RaftError);
     assertEquals(error.code, "bad_call");
-    assertMatch(error.message, says);
+    messages[name] = error.message;
   }
+  await assertWording(t, messages);
 });
 
 Deno.test("bootstrap() refuses initial members that would never make a group", async () => {
   const learner = { ...member(1), role: "learner" } as const;
   const table: readonly (readonly [readonly NewMember[], RegExp])[] = [
-    [[], /Node 1 is not among/],
-    [[member(2)], /Node 1 is not among the initial members; add it/],
-    [[member(1), member(1)], /Member id 1 is given twice/],
-    [[member(1, 0)], /initialize\(\) returns/],
-    [[learner], /make one a voter/],
+    [[], RAFT.notInitialMember],
+    [[member(2)], RAFT.notInitialMember],
+    [[member(1), member(1)], RAFT.duplicateMember],
+    [[member(1, 0)], RAFT.invalidIncarnation],
+    [[learner], RAFT.noVoter],
   ];
   for (const [members, says] of table) {
     const server = loneServer();
@@ -308,14 +314,14 @@ Deno.test("bootstrap() refuses initial members that would never make a group", a
 Deno.test("calls in the wrong order are refused, and say what comes first", async () => {
   const server = loneServer();
   await assertRefused(server.proposeOperation(put("k")), "bad_call", /start/);
-  await assertRefused(server.bootstrap([member(1)]), "bad_call", /Call bootstrap/);
+  await assertRefused(server.bootstrap([member(1)]), "bad_call", RAFT.bootstrapOutOfOrder);
   const { identity } = await server.initialize();
   const initialMembers = [member(1, identity.incarnation)];
   await server.bootstrap(initialMembers);
-  await assertRefused(server.bootstrap(initialMembers), "bad_call", /cluster already/);
+  await assertRefused(server.bootstrap(initialMembers), "bad_call", RAFT.alreadyBootstrapped);
   await server.start();
-  await assertRefused(server.start(), "bad_call", /started before/);
-  await assertRefused(server.initialize(), "bad_call", /before/);
+  await assertRefused(server.start(), "bad_call", RAFT.alreadyStarted);
+  await assertRefused(server.initialize(), "bad_call", RAFT.initializeOutOfOrder);
   await server.stop();
 });
 
@@ -326,7 +332,7 @@ Deno.test("start() refuses a state machine that has already applied entries", as
     await stopGroup(group);
 
     const again = loneServer(1, {}, { stateMachine: used.machine });
-    await assertRefused(again.start(), "bad_call", /start with a new/);
+    await assertRefused(again.start(), "bad_call", RAFT.stateMachineUsed);
     await again.stop();
   });
 });
@@ -337,7 +343,7 @@ Deno.test("a store in memory refuses another cluster and another node", async ()
   const others = [loneServer(1, { clusterId: "other" }, { store }), loneServer(2, {}, { store })];
   for (const server of others) {
     const work = server.initialize();
-    await assertRefused(work, "bad_call", /node 1 of "test"; give each node/);
+    await assertRefused(work, "bad_call", RAFT.foreignMemoryStore);
   }
 });
 

@@ -10,10 +10,14 @@ import {
   untilConnected,
   withNodes,
 } from "../../tests/kits/raft/http/transport_kit.ts";
+import { wordingOf } from "../../tests/wording/mod.ts";
+import { RAFT } from "../../tests/wording/patterns/raft.ts";
 import type { AppendRequest, Message } from "../core/mod.ts";
 import type { PeerStats } from "./peer.ts";
 import { STREAM_PATH } from "./protocol.ts";
 import { createHttpTransport, type HttpTransport } from "./transport.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 function append(from: number, to: number, sizeBytes: number): AppendRequest {
   const envelope = { from, to, fromIncarnation: 1, toIncarnation: 1, term: 1 };
@@ -159,7 +163,7 @@ Deno.test("send() drops a message over the frame limit", async () => {
     a.transport.send(append(1, 2, 9_000));
     await waitFor("the smaller has come", () => b.messages.length === 1);
     assertEquals(b.messages, [append(1, 2, 9_000)]);
-    assert(troubles.includes("Dropped one append over 10000 bytes"), troubles.join());
+    assert(troubles.includes(RAFT.oversizedMessageDropped), troubles.join());
   });
 });
 
@@ -200,11 +204,13 @@ Deno.test("createHttpTransport() reports when another node answers at a peer's a
   });
 });
 
-Deno.test("createHttpTransport() refuses to do without a secret", () => {
-  assertThrows(
-    () => createHttpTransport({ nodeId: 1, incarnation: 1, clusterId: "c", secret: new Uint8Array(0) }),
-    TypeError,
-    "Secret is empty",
+Deno.test("createHttpTransport() refuses to do without a secret", async (t) => {
+  await assertWording(
+    t,
+    assertThrows(
+      () => createHttpTransport({ nodeId: 1, incarnation: 1, clusterId: "c", secret: new Uint8Array(0) }),
+      TypeError,
+    ).message,
   );
 });
 

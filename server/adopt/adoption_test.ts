@@ -1,10 +1,14 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import * as v from "valibot";
+import { wordingOf } from "../../tests/wording/mod.ts";
+import { ADOPT } from "../../tests/wording/patterns/adopt.ts";
 import type { SettingTexts } from "../platform/config/report.ts";
 import { Adoption } from "./adoption.ts";
 import { type AdoptionDraft, draftAdoption, formatDraft } from "./plan.ts";
 import { type ServerFacts, type SourceReport, STEP_MESSAGES } from "./messages.ts";
 import type { RunMemberStep } from "./transport.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 const MEMBERS = ["a", "b", "c"].map((name) => ({ name, host: name }));
 const END = { systemId: "7", timeline: 3, checkpointLsn: 4096 };
@@ -149,7 +153,7 @@ Deno.test("a failure or Ctrl-C rolls back before the decision, and never after i
       const goesBack = at < all.indexOf("decide b");
       assertEquals(calls.some((call) => call.startsWith("restore")), goesBack, failed);
       assertEquals(calls.includes("decide b"), !goesBack, failed);
-      assertEquals(error.includes("as before"), goesBack, failed);
+      assertEquals(error.includes(ADOPT.sourceRestored), goesBack, failed);
     }
   }
 });
@@ -158,24 +162,32 @@ Deno.test("a rollback resumes Patroni without a standby, but not without the pri
   for (const [lost, resumes] of [["c", true], ["b", false]] as const) {
     const { calls, error } = await attempt(failing(`(stopPatroni|restorePatroni) ${lost}`));
     assertEquals(calls.includes("resume b"), resumes);
-    assert(!calls.includes("forget b") && error.includes("--undo on b"), error);
+    assert(!calls.includes("forget b") && error.includes(ADOPT.undoHint("b")), error);
   }
 });
 
-Deno.test("a plan is refused if the members do not agree", async () => {
+Deno.test("a plan is refused if the members do not agree", async (t) => {
   const server = { parameters: { work_mem: "1MB" } };
-  await assertRejects(() => draft({ surveys: { c: { server: { isPrimary: true } } } }), Error, "exactly one primary");
-  await assertRejects(() => draft({ surveys: { c: { name: "a" } } }), Error, "c: c leads to a");
-  for (
-    const [message, surveys] of Object.entries({
-      "c: It has another database": { c: { server: { systemId: "8" } } },
-      "work_mem differs": { c: { server } },
-      "--accept hba.c": { c: { server: { hba: "" } } },
-      "rule 1 refers to another file": { b: { server: { hba: "local all @admins peer" } } },
-      "a: PostgreSQL would not listen": { a: { node: { settings: { "postgresql.listen": "[::]:5432" }, notes: [] } } },
-      "a: late": { a: { problems: ["late"] } },
-    })
-  ) assert((await draft({ surveys })).obstacles.join().includes(message), message);
+  await assertWording(
+    t,
+    (await assertRejects(() => draft({ surveys: { c: { server: { isPrimary: true } } } }), Error)).message,
+  );
+  await assertWording(t, (await assertRejects(() => draft({ surveys: { c: { name: "a" } } }), Error)).message);
+  const cases = {
+    "different system ID": { c: { server: { systemId: "8" } } },
+    "different parameter": { c: { server } },
+    "different pg_hba.conf": { c: { server: { hba: "" } } },
+    "included file": { b: { server: { hba: "local all @admins peer" } } },
+    "wrong listen address": { a: { node: { settings: { "postgresql.listen": "[::]:5432" }, notes: [] } } },
+    "problem on a node": { a: { problems: ["late"] } },
+  };
+  const messages: Record<string, readonly string[]> = {};
+  for (const [name, surveys] of Object.entries(cases)) {
+    const { obstacles } = await draft({ surveys });
+    assert(obstacles.length > 0, name);
+    messages[name] = obstacles;
+  }
+  await assertWording(t, messages);
   assertEquals(
     (await draft({ surveys: { c: { server } }, given: { "postgresql.parameters.work_mem": "1MB" } })).obstacles,
     [],
@@ -237,7 +249,7 @@ Deno.test("a server here is given back if any step before the opening fails", as
   for (const step of ["stopServer", "keepData", "start", "awaitOpen"]) {
     const { calls, error } = await attempt({ ...failing(`${step} a`), source: "local" });
     assertEquals(calls.slice(-5).join(), "requireAlone a,releaseServer a,restoreServer a,clear a,forget a", step);
-    assert(error.includes("as before"), error);
+    assert(error.includes(ADOPT.sourceRestored), error);
   }
 });
 
@@ -245,7 +257,8 @@ Deno.test("a cut-over decides nothing unless each member has its proof and the s
   for (const step of ["stopCopy", "keepData", "requireSourceDown"]) {
     const calls: string[] = [];
     const [adoption] = await begin({ ...failing(`${step} a`), source: "remote" }, calls);
-    await assertRejects(() => adoption.cutOverAt(END.checkpointLsn), Error, "Nothing has opened");
+    const { message } = await assertRejects(() => adoption.cutOverAt(END.checkpointLsn), Error);
+    assertMatch(message, ADOPT.notPromoted);
     assertEquals(calls.at(-1), `${step} a`);
   }
 });
@@ -257,31 +270,34 @@ Deno.test("a move is not called off while its source is down, so its copies can 
   assert(!calls.includes("decide a"), calls.join());
 });
 
-Deno.test("a second cut-over leaves the files of a cluster that was opened alone", async () => {
+Deno.test("a second cut-over leaves the files of a cluster that was opened alone", async (t) => {
   const calls: string[] = [];
   const drafted = await draft({ source: "remote" });
   const members = fakeMembers({ source: "remote" }, calls);
   const ask: RunMemberStep = async (member, step, input) =>
     step === "decide" ? v.parse(STEP_MESSAGES[step].output, END) : await members(member, step, input);
   const ports = { ask, warmUp: () => {}, say: () => Promise.resolve(), signal: new AbortController().signal };
-  await assertRejects(() => new Adoption(ports, drafted.plan).cutOver(drafted), Error, "No copy is waiting");
+  await assertWording(
+    t,
+    (await assertRejects(() => new Adoption(ports, drafted.plan).cutOver(drafted), Error)).message,
+  );
   assertEquals(calls, []);
 });
 
-Deno.test("a plan carries Patroni's tags over", async () => {
+Deno.test("a plan carries Patroni's tags over", async (t) => {
   const surveys = {
     a: { tags: { failover_priority: "2", nosync: "false", rack: "7" } },
     c: { tags: { failover_priority: "0", replicatefrom: "a" } },
   };
   const { plan, nodes } = await draft({ surveys });
   assertEquals(plan.tags, [["1", "failover_priority=101"], ["3", "nofailover=true", "cascade_from=1"]]);
-  assertEquals(nodes.flatMap(({ config }) => config.notes), ["tags.rack: pgraft has no equal"]);
+  await assertWording(t, nodes.flatMap(({ config }) => config.notes));
 });
 
 Deno.test("an attempt that cannot write its files only removes them, since another may be at work", async () => {
   const { calls, error } = await attempt(failing("prepare b"));
   assertEquals(calls.join(), "prepare b,clear b,clear a,clear c,forget a,forget c,forget b");
-  assert(error.endsWith("has not touched the source"), error);
+  assert(error.endsWith(ADOPT.sourceUntouched), error);
 });
 
 for (const source of ["local", "patroni", "remote"] as const) {
@@ -289,8 +305,8 @@ for (const source of ["local", "patroni", "remote"] as const) {
     const server = { parameters: SNAKEOIL, hba: "host shop app 10.1.0.5/32 md5" };
     const drafted = await draft({ source, surveys: { a: { server }, b: { server }, c: { server } } });
     const printed = formatDraft(drafted).join("\n");
-    assertMatch(printed, /certificate: \S+snakeoil.pem -> pgraft's, .* \/var\/lib\/pgraft\/tls\/ca.crt/);
-    assertMatch(printed, /Ports .*:7400 .*:8008 .*:7432 .*:7433 /);
+    assertMatch(printed, ADOPT.plannedCertificate);
+    assertMatch(printed, ADOPT.plannedPorts);
     assertMatch(printed, /hba add \S+ 'host shop app 10.0.0.1\/32 md5'/);
     const names = Object.keys(drafted.nodes[0]?.config.settings ?? {});
     assertEquals(names.filter((name) => /\.(hba|ssl)/.test(name)), ["postgresql.hba.rule1"]);

@@ -1,4 +1,4 @@
-import { assert, assertEquals, assertMatch } from "@std/assert";
+import { assert, assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
 import { join } from "node:path";
 import { messageOf, pathExists, present } from "../../base/mod.ts";
 import {
@@ -29,12 +29,17 @@ import {
   sampleWalKey,
 } from "../../tests/kits/pg/archive/archive_kit.ts";
 import { openAsWriter } from "../../tests/kits/server/backup/writer_kit.ts";
+import { wordingOf } from "../../tests/wording/mod.ts";
+import { REPOSITORY } from "../../tests/wording/patterns/repository.ts";
+import { RESTORE_PLAN } from "../../tests/wording/patterns/restore_plan.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { findRestorePlan } from "./repository/find_plan.ts";
 import { generateBackupKey } from "./key_files.ts";
 import { describeState } from "./restore/restore.ts";
 import { writeEndNotice } from "./repository/marker.ts";
 import { accessRepository, type BackupRepository, createRepositoryMarker } from "./repository/repository.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 const SEGMENT = 4096;
 const KEYS = [generateBackupKey()];
@@ -100,14 +105,14 @@ const LOSSES: readonly (readonly [string, RegExp, boolean])[] = [
   ["a/catalog/2", WHOLE, true],
   ["a/base/1/manifest", WHOLE, true],
   ["a/base/2/manifest.copy", WHOLE, true],
-  ["a/history/00000003", /WAL of timeline 3 .*history.00000003.*--allow-short to restore only up to 2027-01-10/, true],
-  ["a/base/1/00000000", /does not have the latest state[^]*a.base.1.00000000 is missing/, false],
+  ["a/history/00000003", RESTORE_PLAN.historyMissing, true],
+  ["a/base/1/00000000", RESTORE_PLAN.backupPartMissing, false],
   ["a/base/2/00000000", /^1 on 3 to 12378$/, false],
   // The restore itself warns that the key-value store is missing.
   ["a/base/2/kv", WHOLE, false],
-  [walFile(0), /does not have the latest state/, false],
-  [walFile(1), /lacks the WAL from 0.1000 to 0.2000.*--allow-short/, false],
-  [walFile(4), /lacks the WAL from 0.3000 to 0.3032.*--allow-short/, false],
+  [walFile(0), RESTORE_PLAN.latestUnavailable, false],
+  [walFile(1), RESTORE_PLAN.secondSegmentMissing, false],
+  [walFile(4), RESTORE_PLAN.newTimelineWalMissing, false],
   // Nothing in the target refers to the newest object. The restore prints its time.
   [walFile(5), /^2 on 3 to 12338$/, false],
 ];
@@ -199,7 +204,7 @@ Deno.test("a restore needs no marker, and ends before a hole only on request", (
     await Deno.remove(join(root, "pgraft-target.json"));
     assertMatch(await find(LATEST), WHOLE);
     await Deno.remove(join(root, walFile(5)));
-    assertMatch(await find(LATEST, { known: { archive: "a", ...ARCHIVE.position } }), /has archived WAL up to 0.305A/);
+    assertMatch(await find(LATEST, { known: { archive: "a", ...ARCHIVE.position } }), RESTORE_PLAN.clusterArchivedMore);
     await Deno.remove(join(root, walFile(1)));
     assertEquals(await find(LATEST, { allowShort: true }), "2 on 3 to 4096");
   }));
@@ -212,12 +217,12 @@ Deno.test("the latest state is refused if anything in the target shows that ther
     const lsn = 3 * SEGMENT;
     await addSampleBackup(store, ARCHIVE, sampleBackup(10, { timeline: 3, startLsn: lsn, endLsn: lsn + 60 }));
     await remove(root, 4, 5);
-    assertMatch(await find(LATEST), /although backup 10 had it.*--allow-short/);
+    assertMatch(await find(LATEST), RESTORE_PLAN.backupShowsMoreWal);
   });
   await withArchive(async ({ root, find }) => {
     using access = await accessRepository(root, {} as NodeConfig["backup"], new AbortController().signal);
     await writeEndNotice(access, "a", "s3://new");
-    assertMatch(await find(LATEST), /left this archive .* in s3:..new.*--allow-short/);
+    assertMatch(await find(LATEST), RESTORE_PLAN.archiveMoved);
     assertMatch(await find(LATEST, { allowShort: true }), WHOLE);
   });
 });
@@ -228,7 +233,7 @@ Deno.test("a plan needs the key of the newest WAL, and passes over a backup that
     const rotated = (await openAsWriter(root, [...KEYS, generateBackupKey()])).archive("a");
     const newest = { timeline: 3, startLsn: 12378, endLsn: 12379, atMs: backupDay(12) } as const;
     await addSampleWal(rotated, newest);
-    assertMatch(await find(LATEST), /unknown key/);
+    assertMatch(await find(LATEST), REPOSITORY.unknownKey);
   }));
 
 Deno.test("a time means the timeline that was the primary's then", () =>
@@ -238,7 +243,7 @@ Deno.test("a time means the timeline that was the primary's then", () =>
     assertEquals(await find(at(7.5)), "2 on 2 to 9092");
     assertMatch(await find(at(8)), WHOLE);
     assertEquals(await find(LATEST, { timeline: 2 }), "2 on 2 to 9092");
-    assertMatch(await find(at(12)), /It has\n.*\n.*the abandoned timeline 2 up to 2027-01-10/);
+    assertMatch(await find(at(12)), RESTORE_PLAN.offersAbandonedTimeline);
     const known = { archive: "a", lsn: ARCHIVE.position.lsn, atMs: backupDay(13) };
     assertMatch(await find(at(12), { known }), WHOLE);
   }));
@@ -251,7 +256,7 @@ Deno.test("a damaged object ends the WAL there, and what is before it can be rea
       ARCHIVE.position.lsn,
     );
     assertEquals([endLsn, atMs], [3 * SEGMENT + 50, backupDay(10)]);
-    assertMatch(messageOf(damage), /is damaged or forged/);
+    assertMatch(messageOf(damage), REPOSITORY.damagedOrForged);
   }));
 
 Deno.test("a scheduled test restores a second after an incremental backup of the oldest chain", () =>
@@ -277,24 +282,23 @@ Deno.test("several archives require --archive, even if one has no backup", () =>
     await createArchiveMetadata(store, rehearsal);
     assertMatch(
       await find(LATEST),
-      /--archive:\n {2}archive a: 2027-01-04\S+ to 2027-01-14[^]*archive b: no finished backup/,
+      RESTORE_PLAN.offersArchiveWithoutBackup,
     );
     assertMatch(await find(LATEST, { archive: "a" }), WHOLE);
     await addSampleBackup(store, rehearsal, backup);
     const wal = { timeline: 3, startLsn: 0, endLsn: SEGMENT, atMs: backupDay(14) } as const;
     await addSampleWal(store, wal);
-    const asks = /Choose one with --archive:[^]*archive b: 2027-01-15/;
-    assertMatch(await find(LATEST), asks);
-    assertMatch(await find({ kind: "time", atMs: backupDay(10) }), asks);
-    assertMatch(await find({ kind: "time", atMs: backupDay(13) }), asks);
+    assertMatch(await find(LATEST), RESTORE_PLAN.offersArchives);
+    assertMatch(await find({ kind: "time", atMs: backupDay(10) }), RESTORE_PLAN.offersArchives);
+    assertMatch(await find({ kind: "time", atMs: backupDay(13) }), RESTORE_PLAN.offersArchives);
     await Deno.remove(join(root, walFile(0)));
-    assertMatch(await find(LATEST), asks);
+    assertMatch(await find(LATEST), RESTORE_PLAN.offersArchives);
     for (const id of ["1", "2"]) await removeBackupObjects(target.archive("a"), id);
-    assertMatch(await find(LATEST), asks);
+    assertMatch(await find(LATEST), RESTORE_PLAN.offersArchives);
     assertEquals(await find(LATEST, { archive: "b" }), "12 on 3 to 4096");
   }));
 
-Deno.test("a restore that replays no commit still says up to which time it has restored", () =>
+Deno.test("a restore that replays no commit still says up to which time it has restored", (t) =>
   withArchive(async ({ store }) => {
     const content = present(await readArchiveContent(store), "an archive");
     const cases: [RestoreTarget, number][] = [
@@ -303,10 +307,9 @@ Deno.test("a restore that replays no commit still says up to which time it has r
       [{ kind: "name", name: "2" }, 2],
     ];
     for (const [to, day] of cases) {
-      assertEquals(
-        describeState({ lsn: 16, atMs: null }, present(await planRestore(content, to), "a plan")),
-        `Restored to 0/10, with all commits up to ${new Date(backupDay(day)).toISOString()}`,
-      );
+      const text = describeState({ lsn: 16, atMs: null }, present(await planRestore(content, to), "a plan"));
+      assertStringIncludes(text, new Date(backupDay(day)).toISOString());
+      await assertWording(t, text);
     }
   }));
 
@@ -329,7 +332,7 @@ Deno.test("the latest state is in no archive that an upgrade or a rollback has l
     };
     const before = await find(LATEST);
     const backUpNew = await begin("b", ["a"], 12);
-    assertMatch(await find(LATEST), /needs --archive/);
+    assertMatch(await find(LATEST), RESTORE_PLAN.needsArchiveFlag);
     assertEquals(await find(LATEST, { archive: "a" }), before);
     await backUpNew();
     assertMatch(await find(LATEST), /^12 /);
@@ -339,9 +342,9 @@ Deno.test("the latest state is in no archive that an upgrade or a rollback has l
     }
     for (const to of [LATEST, { kind: "time", atMs: backupDay(12.2) } as const]) assertMatch(await find(to), /^12 /);
     const backUpOld = await begin("c", ["a", "b"], 13);
-    assertMatch(await find(LATEST), /needs --archive/);
+    assertMatch(await find(LATEST), RESTORE_PLAN.needsArchiveFlag);
     await backUpOld();
     assertMatch(await find(LATEST), /^13 /);
     await begin("d", ["a", "b", "c"], 13.2);
-    assertMatch(await find(LATEST), /several archives/);
+    assertMatch(await find(LATEST), RESTORE_PLAN.severalArchives);
   }));

@@ -1,5 +1,8 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { type ApiTestNode, type TestJson, withNode } from "../../tests/kits/server/api/api_kit.ts";
+import { wordingOf } from "../../tests/wording/mod.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 const [ONE, TWO] = ["MQ==", "Mg=="];
 const FIRST = { key: "YQ==", create_revision: "1", mod_revision: "1", version: "1", value: ONE };
@@ -54,25 +57,28 @@ Deno.test("etcd's status has etcd's fields", () =>
     assertEquals([body.version, body.leader], ["1.2.3", "1"]);
   }));
 
-Deno.test("etcd's routes refuse what etcd does, and what they can't do", () =>
+Deno.test("etcd's routes refuse what etcd does, and what they can't do", (t) =>
   withNode(async ({ ask }) => {
     const cases: [route: string, request: unknown, detail: RegExp][] = [
-      ["put", { value: ONE }, /^key: a key must not be empty/],
-      ["put", "", /^key: a key must not be empty/],
-      ["put", { key: "*" }, /^key: this is not base64/],
-      ["put", { key: 1 }, /^key: send base64/],
-      ["put", "{", /not JSON/],
+      ["put", { value: ONE }, /^key: /],
+      ["put", "", /^key: /],
+      ["put", { key: "*" }, /^key: /],
+      ["put", { key: 1 }, /^key: /],
+      ["put", "{", /JSON/],
       ["put", { key: "YQ==", prev_kv: "yes" }, /^prev_kv: /],
-      ["put", { key: "YQ==", lease: "7" }, /^lease: this option is not supported/],
+      ["put", { key: "YQ==", lease: "7" }, /^lease: /],
       ["put", { key: "YQ==", ignore_value: true }, /^ignore_value: /],
-      ["compaction", { revision: "x" }, /^revision: send a whole number/],
-      ["compaction", { revision: "-1" }, /^revision: .* not negative/],
+      ["compaction", { revision: "x" }, /^revision: /],
+      ["compaction", { revision: "-1" }, /^revision: /],
     ];
+    const messages: Record<string, string> = {};
     for (const [route, request, detail] of cases) {
       const answer = await ask("POST", `/v3/kv/${route}`, request);
       assertEquals([answer.status, answer.body.code], [400, "bad_request"]);
       assertMatch(String(answer.body.detail), detail);
+      messages[`${route} ${JSON.stringify(request)}`] = String(answer.body.detail);
     }
+    await assertWording(t, messages);
     await assertUntyped({ ask });
   }));
 

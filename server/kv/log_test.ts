@@ -1,7 +1,11 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { withNode } from "../../tests/kits/server/api/api_kit.ts";
+import { wordingOf } from "../../tests/wording/mod.ts";
+import { HTTP_API } from "../../tests/wording/patterns/http_api.ts";
 
-Deno.test("entries are appended at dense positions and read one by one and in ranges", () =>
+const assertWording = wordingOf(import.meta.url);
+
+Deno.test("entries are appended at dense positions and read one by one and in ranges", (t) =>
   withNode(async ({ ask }) => {
     const bytes = btoa("\xff\0");
     const first = await ask("POST", "/v1/log", { data: "büß" });
@@ -23,7 +27,7 @@ Deno.test("entries are appended at dense positions and read one by one and in ra
     assertEquals((await ask("GET", "/v1/log?from=4&stale=true")).body, { entries: [], ...bounds });
     const missing = await ask("GET", "/v1/log/4");
     assertEquals(missing.status, 404);
-    assertEquals(missing.body.detail, "Entry 4 does not exist yet; the newest is 3");
+    await assertWording(t, missing.body.detail);
     assertEquals([missing.body.first_index, missing.body.last_index], [1, 3]);
   }));
 
@@ -53,9 +57,9 @@ Deno.test("a wait ends when the entry is there, or says that it did not come", (
 Deno.test("malformed requests of the log are refused, and name their field", () =>
   withNode(async ({ ask }) => {
     const cases: [method: string, path: string, body: unknown, detail: RegExp][] = [
-      ["POST", "/v1/log", {}, /^data: send data or data_base64/],
+      ["POST", "/v1/log", {}, HTTP_API.logDataMissing],
       ["POST", "/v1/log", { data: 1 }, /^data: /],
-      ["POST", "/v1/log", { data: "", data_base64: "" }, /exclude each other/],
+      ["POST", "/v1/log", { data: "", data_base64: "" }, HTTP_API.mutuallyExclusive],
       ["POST", "/v1/log", { data: "", more: 1 }, /more/],
       ["GET", "/v1/log/0", undefined, /^index: /],
       ["GET", "/v1/log/x", undefined, /^index: /],

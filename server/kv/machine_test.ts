@@ -1,5 +1,6 @@
-import { assert, assertEquals } from "@std/assert";
+import { assert, assertEquals, assertThrows } from "@std/assert";
 import { type Random, randomBelow, seededRandom } from "../../base/mod.ts";
+import { wordingOf } from "../../tests/wording/mod.ts";
 import { createKvMachine, type KvMachine } from "./machine.ts";
 import {
   decodeKvResult,
@@ -9,6 +10,8 @@ import {
   type KvRecord,
   type KvResult,
 } from "./operation.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 /** A minimal reference model of the key-value store. */
 interface ReferenceKv {
@@ -115,15 +118,6 @@ function restore(pieces: Iterable<Uint8Array>, index: number): KvMachine {
   return machine;
 }
 
-function throwsMessage(run: () => void): string {
-  try {
-    run();
-  } catch (error) {
-    return error instanceof Error ? error.message : "not an error";
-  }
-  return "nothing was thrown";
-}
-
 Deno.test("createKvMachine() answers and holds what a plain model does", () => {
   for (let seed = 1; seed <= 20; seed++) {
     const random = seededRandom(seed);
@@ -221,32 +215,33 @@ Deno.test("a snapshot stays what it was when another one is restored meanwhile",
   assertEquals(old, ["a"]);
 });
 
-Deno.test("restoreFromSnapshot() refuses damaged snapshots and leaves the state as it was", () => {
+Deno.test("restoreFromSnapshot() refuses damaged snapshots and leaves the state as it was", async (t) => {
   const origin = createKvMachine();
   for (let i = 0; i < 100; i++) put(origin, `key${i}`, "x".repeat(1000));
   const pieces = [...origin.createSnapshot(100)];
   const [first, second] = pieces;
   assert(first && second);
-  const cases: [string, Uint8Array[], string][] = [
-    ["nothing", [], "ends after 0"],
-    ["the last piece is missing", pieces.slice(0, -1), "ends after"],
-    ["a piece twice", [first, first], "out of order"],
-    ["swapped pieces", [second, first], "out of order"],
-    ["a cut piece", [first.slice(0, -1)], "damaged"],
-    ["another version", [Uint8Array.of(9, ...first.subarray(1))], "another version"],
+  const cases: [string, Uint8Array[]][] = [
+    ["nothing", []],
+    ["the last piece is missing", pieces.slice(0, -1)],
+    ["a piece twice", [first, first]],
+    ["swapped pieces", [second, first]],
+    ["a cut piece", [first.slice(0, -1)]],
+    ["another version", [Uint8Array.of(9, ...first.subarray(1))]],
   ];
-  for (const [name, damaged, message] of cases) {
+  const messages: Record<string, string> = {};
+  for (const [name, damaged] of cases) {
     const machine = createKvMachine();
     put(machine, "old", "1");
     const restored = machine.restoreFromSnapshot(9);
-    const thrown = throwsMessage(() => {
+    messages[name] = assertThrows(() => {
       for (const piece of damaged) restored.piece(piece);
       restored.done();
-    });
-    assert(thrown.includes(message), `${name}: ${thrown}`);
+    }, Error).message;
     assertEquals(machine.get("old")?.value, "1");
     assertEquals(machine.getLastAppliedIndex(), 1);
   }
+  await assertWording(t, messages);
 });
 
 Deno.test("applyOperation() answers nonsense with a refusal and changes nothing", () => {

@@ -1,6 +1,9 @@
 import { assertEquals, assertThrows } from "@std/assert";
 import { randomBelow, seededRandom } from "../../base/mod.ts";
+import { wordingOf } from "../../tests/wording/mod.ts";
 import { type LogEntry, ReplicatedLog } from "./replicated_log.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 function logOf(retainEntries = 1e9, retainBytes = 1e9): ReplicatedLog {
   return new ReplicatedLog(retainEntries, () => retainBytes);
@@ -80,10 +83,10 @@ Deno.test("read() and readRange() give what is there, within their limits", () =
   assertEquals(positions(log.readRange(5)), []);
 });
 
-Deno.test("a snapshot that ends early leaves the log as it was", () => {
+Deno.test("a snapshot that ends early leaves the log as it was", async (t) => {
   const [origin, log] = [logOf(), logOf()];
   for (let i = 0; i < 5; i++) origin.append("x".repeat(40_000), 1);
   log.append("old", 1);
-  assertThrows(() => restore(log, [...origin.snapshot()].slice(0, -1)), RangeError, "ends after 4 items");
+  await assertWording(t, assertThrows(() => restore(log, [...origin.snapshot()].slice(0, -1)), RangeError).message);
   assertEquals(everything(log), [{ position: 1, term: 1, data: "old" }]);
 });

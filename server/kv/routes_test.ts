@@ -1,5 +1,6 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { type ApiTestNode, withNode } from "../../tests/kits/server/api/api_kit.ts";
+import { HTTP_API } from "../../tests/wording/patterns/http_api.ts";
 
 const BYTES = btoa("\xff\0\x80");
 
@@ -88,16 +89,16 @@ Deno.test("malformed requests of the store are refused, and name their field", (
   withNode(async ({ ask }) => {
     const puts: [body: unknown, detail: RegExp][] = [
       ["", /value/],
-      ["{", /not JSON/],
-      ["[]", /not a JSON object/],
-      [{}, /^value: send value or value_base64/],
+      ["{", HTTP_API.notJson],
+      ["[]", HTTP_API.notJsonObject],
+      [{}, HTTP_API.valueMissing],
       [{ value: 1 }, /^value: /],
-      [{ value: "1", value_base64: "MQ==" }, /^value and value_base64 exclude/],
-      [{ value_base64: "*" }, /^value_base64: this is not base64|^value: this is not base64/],
+      [{ value: "1", value_base64: "MQ==" }, HTTP_API.valueGivenTwice],
+      [{ value_base64: "*" }, HTTP_API.valueNotBase64],
       [{ value: "1", if_revision: -1 }, /^if_revision: /],
       [{ value: "1", if_revision: 1.5 }, /^if_revision: /],
       [{ value: "1", if_revision: "1" }, /^if_revision: /],
-      [{ value: "1", if_revision: 1, if_value: "1" }, /exclude each other/],
+      [{ value: "1", if_revision: 1, if_value: "1" }, HTTP_API.mutuallyExclusive],
       [{ value: "1", ifRevision: 1 }, /ifRevision/],
     ];
     for (const [body, detail] of puts) {
@@ -107,7 +108,7 @@ Deno.test("malformed requests of the store are refused, and name their field", (
     }
     const others: [method: string, path: string, detail: RegExp][] = [
       ["GET", "/v1/kv?limit=x", /^limit: /],
-      ["GET", "/v1/kv?limit=10001", /^limit: .* to 10000/],
+      ["GET", "/v1/kv?limit=10001", HTTP_API.limitTooHigh],
       ["GET", "/v1/kv?stale=yes", /^stale: /],
       ["GET", "/v1/kv/k?stale=1", /^stale: /],
       ["DELETE", "/v1/kv/k?if_revision=0", /^if_revision: /],

@@ -1,5 +1,6 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { type ApiTestNode, type TestJson, withNode } from "../../tests/kits/server/api/api_kit.ts";
+import { HTTP_API } from "../../tests/wording/patterns/http_api.ts";
 
 /** An event of a stream. */
 interface Event {
@@ -165,7 +166,7 @@ Deno.test("malformed watches are refused, and name their field", () =>
       ["?from=0", /^from: /],
       ["?from=x", /^from: /],
       ["?previous=1", /^previous: /],
-      ["?prefix=a&key=b", /exclude each other/],
+      ["?prefix=a&key=b", HTTP_API.mutuallyExclusive],
       ["", /^Last-Event-ID: /, { "last-event-id": "x" }],
     ];
     for (const [query, detail, headers] of cases) {

@@ -1,9 +1,13 @@
-import { assertEquals, assertMatch, assertRejects, assertThrows } from "@std/assert";
+import { assertMatch, assertRejects, assertThrows } from "@std/assert";
 import { freePort } from "../../tests/kits/base/ports.ts";
+import { wordingOf } from "../../tests/wording/mod.ts";
+import { SERVE } from "../../tests/wording/patterns/serve.ts";
 import { Node } from "../node.ts";
 import { loadConfiguration } from "../platform/config/load.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { checkPortsAvailable } from "./local/ports.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 async function configOf(others: Readonly<Record<string, string>>): Promise<NodeConfig> {
   const place = (): string => `127.0.0.1:${freePort()}`;
@@ -26,18 +30,14 @@ async function configOf(others: Readonly<Record<string, string>>): Promise<NodeC
   return loaded.config;
 }
 
-Deno.test("a port that is taken is named with its setting", async () => {
+Deno.test("a port that is taken is named with its setting", async (t) => {
   const listener = Deno.listen({ hostname: "127.0.0.1", port: 0 });
   const place = `127.0.0.1:${listener.addr.port}`;
-  const cases = [["api-listen", "listen in [api]"], ["router-read-only", "read_only in [router]"]] as const;
   try {
-    for (const [flag, setting] of cases) {
+    for (const flag of ["api-listen", "router-read-only"]) {
       const config = await configOf({ [flag]: place });
       const { message } = assertThrows(() => checkPortsAvailable(config), Error);
-      assertEquals(
-        message,
-        `Port ${place} is taken by another process: stop that one, or set ${setting} to 127.0.0.1:PORT`,
-      );
+      await assertWording(t, message.replace(place, "ADDRESS"));
     }
   } finally {
     listener.close();
@@ -50,8 +50,8 @@ Deno.test("a directory that can't be created is named with its setting", async (
   try {
     const config = await configOf({ "node-data-dir": file, "postgresql-managed": "false" });
     const { message } = await assertRejects(() => Node.start(config, "1"), Error);
-    assertMatch(message, /^".*pgraft-place-.*can't be this node's directory/);
-    assertMatch(message, /set data_dir in \[node\] to one/);
+    assertMatch(message, SERVE.dataDirUnusable);
+    assertMatch(message, SERVE.dataDirHint);
   } finally {
     await Deno.remove(file);
   }
@@ -60,5 +60,5 @@ Deno.test("a directory that can't be created is named with its setting", async (
 Deno.test("a host for PostgreSQL that this machine lacks is refused before a running server is touched", async () => {
   const config = await configOf({});
   const postgresql = { ...config.postgresql, listen: { host: "192.0.2.77", port: 5432 } };
-  assertThrows(() => checkPortsAvailable({ ...config, postgresql }), Error, "correct listen in [postgresql]");
+  assertThrows(() => checkPortsAvailable({ ...config, postgresql }), Error, SERVE.postgresListenHint);
 });

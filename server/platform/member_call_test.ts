@@ -1,26 +1,30 @@
 import { assertEquals, assertRejects } from "@std/assert";
 import type { RaftStatus } from "../../raft/mod.ts";
 import { callPeersBy, idleNode, runOn } from "../../tests/kits/server/node_kit.ts";
+import { wordingOf } from "../../tests/wording/mod.ts";
 import { Problem } from "./http/problem.ts";
 import type { LocalNode } from "./local_node.ts";
 import { MemberCall, PeriodicMemberCall } from "./member_call.ts";
 
-Deno.test("a signal to a starting member is refused, and one to a silent member has an unknown outcome", async () => {
+const assertWording = wordingOf(import.meta.url);
+
+Deno.test("a signal to a starting member is refused, and one to a silent member has an unknown outcome", async (t) => {
   const refusal = (code: string): Uint8Array =>
     new TextEncoder().encode(JSON.stringify({ ok: false, code, detail: "" }));
   for (
-    const [call, code, text] of [
-      [() => Promise.resolve(refusal("forbidden")), "conflict", "may be starting"],
-      [() => Promise.resolve(refusal("of_a_later_version")), "outcome_unknown", "node2"],
-      [() => Promise.reject(new Error("timeout")), "outcome_unknown", "node2 does not answer at b:7"],
+    const [call, code] of [
+      [() => Promise.resolve(refusal("forbidden")), "conflict"],
+      [() => Promise.resolve(refusal("of_a_later_version")), "outcome_unknown"],
+      [() => Promise.reject(new Error("timeout")), "outcome_unknown"],
     ] as const
   ) {
     const status = { members: [{ id: 2, address: "b:7" }] } as unknown as RaftStatus;
     const { node } = runOn(await idleNode(), { status: () => status });
     callPeersBy(node, call);
     const signal = new MemberCall(node, "signal", (_input: null) => null, { isChange: true });
-    const problem = await assertRejects(() => signal.ask(2, null), Problem, text);
+    const problem = await assertRejects(() => signal.ask(2, null), Problem);
     assertEquals(problem.code, code);
+    await assertWording(t, problem.message);
   }
 });
 

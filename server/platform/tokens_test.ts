@@ -1,4 +1,5 @@
-import { assertEquals, assertStringIncludes } from "@std/assert";
+import { assert, assertEquals } from "@std/assert";
+import { wordingOf } from "../../tests/wording/mod.ts";
 import { NodeMachine } from "./state/machine.ts";
 import {
   findToken,
@@ -11,6 +12,8 @@ import {
   TOKENS,
   type TokenTable,
 } from "./tokens.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 function tokenOf(name: string, own: Partial<NamedToken> = {}): NamedToken {
   return { name, right: "read", prefix: "", hash: `hash of ${name}`, createdAtMs: 100, expiresAtMs: null, ...own };
@@ -64,13 +67,14 @@ for (const [what, commands, kinds, names] of CASES) {
   });
 }
 
-Deno.test("applyTokens() bounds the number of tokens, and evicts an expired one", () => {
+Deno.test("applyTokens() bounds the number of tokens, and evicts an expired one", async (t) => {
   const full =
     run(Array.from({ length: MAX_TOKENS }, (_, n) => create(`t${n}`, n === 7 ? { expiresAtMs: 1000 } : {}))).table;
   const early = run([create("new", { createdAtMs: 999 })], full);
   const [refused] = early.results;
   assertEquals(early.table, full);
-  assertStringIncludes(refused?.kind === "refused" ? refused.why : "", "revoke one first");
+  assert(refused?.kind === "refused");
+  await assertWording(t, refused.why);
   const late = run([create("new", { createdAtMs: 1000 })], full);
   assertEquals(late.table.size, MAX_TOKENS);
   assertEquals(late.table.has("hash of t7"), false);

@@ -18,6 +18,7 @@ import {
   routedPrimaryReport,
   routedStandbyReport,
 } from "../../tests/kits/server/router/routes_kit.ts";
+import { ROUTER } from "../../tests/wording/patterns/router.ts";
 
 const READY = protocolMessage("Z", "I");
 const QUERY = protocolMessage("Q", "insert\0");
@@ -81,7 +82,7 @@ Deno.test("a held statement runs once, and only after the next epoch has opened 
     grant: { winner: 2, epoch: 2, startLsn: FORK_LSN },
     seen: reportsByMember([2, routedPrimaryReport(2, 2)]),
   });
-  await scene.until(({ why_waiting: why }) => !!why?.includes("about to open"));
+  await scene.until(({ why_waiting: why }) => !!why?.includes(ROUTER.waitingForNewPrimary));
   assertEquals(fakeServerOf(scene, 2).count(), 0);
   openNext(scene);
   const next = await fakeServerOf(scene, 2).session();
@@ -97,7 +98,7 @@ Deno.test("a held session ends if the next primary may lack one of its commits (
   const { client } = await holdOne(scene, FORK_LSN + 1);
   scene.know({ phase: SEALING });
   openNext(scene);
-  assertStringIncludes(await client.rest(), "may lack some of its commits");
+  assertStringIncludes(await client.rest(), ROUTER.commitsMayBeLost);
   assertEquals(fakeServerOf(scene, 2).count(), 0);
 });
 
@@ -158,7 +159,7 @@ for (
     const { client, server } = await cancelHeld(scene, messages);
     scene.know({ phase: openPhase(1) });
     assertEquals(await server.rest(), "");
-    assertStringIncludes(await client.rest(), "None of it has run");
+    assertStringIncludes(await client.rest(), ROUTER.nothingExecuted);
   });
 }
 

@@ -14,6 +14,7 @@ import {
   TEST_ROUTER_SETTINGS,
 } from "../../tests/kits/server/router/router_kit.ts";
 import { routedMember, routedState } from "../../tests/kits/server/router/routes_kit.ts";
+import { ROUTER } from "../../tests/wording/patterns/router.ts";
 import type { Router } from "./router.ts";
 
 const OFFER_WITHOUT_BINDING = protocolMessage("R", "\0\0\0\x0aSCRAM-SHA-256\0\0");
@@ -70,7 +71,7 @@ function failedLogin({ names, phase = () => HEALTHY_CLUSTER.phase, beforeTls }: 
 for (
   const [what, names, refusal] of [
     ["has a certificate of the authority for another name", "DNS:unrelated.example", "certificate verify failed"],
-    ["leaves channel binding out of its offer", "IP:127.0.0.1", "offers no channel binding"],
+    ["leaves channel binding out of its offer", "IP:127.0.0.1", ROUTER.noChannelBinding],
   ] as const
 ) {
   Deno.test(`the router refuses a server that ${what}`, async () => {
@@ -86,5 +87,5 @@ Deno.test("a client that is still being connected when a switchover holds all se
     await until(() => router.report()?.stop && router.report()?.stage === "held" || null, { what: "the hold" });
   };
   const why = await failedLogin({ names: "IP:127.0.0.1", phase: () => phase, beforeTls });
-  assertStringIncludes(why, "no primary takes sessions");
+  assertStringIncludes(why, ROUTER.noPrimary);
 });

@@ -1,9 +1,12 @@
-import { assertEquals, assertMatch } from "@std/assert";
+import { assertEquals } from "@std/assert";
 import { withNode } from "../../tests/kits/server/api/api_kit.ts";
+import { wordingOf } from "../../tests/wording/mod.ts";
 
-Deno.test("a witness has no server to install the extension for", () =>
+const assertWording = wordingOf(import.meta.url);
+
+Deno.test("a witness has no server to install the extension for", (t) =>
   withNode(async ({ ask }) => {
     const answer = await ask("POST", "/v1/functions", {});
     assertEquals(answer.status, 409);
-    assertMatch(String(answer.body.detail), /no PostgreSQL/);
+    await assertWording(t, String(answer.body.detail));
   }));

@@ -2,6 +2,7 @@ import { assert, assertEquals, assertMatch } from "@std/assert";
 import { type ApiTestResponse, withNode } from "../../tests/kits/server/api/api_kit.ts";
 import { factsWith } from "../../tests/kits/server/facts_kit.ts";
 import { idleNode } from "../../tests/kits/server/node_kit.ts";
+import { WEB_UI } from "../../tests/wording/patterns/web_ui.ts";
 import { AGENT_UNREACHABLE_TEXT } from "../ha/schemas.ts";
 import { Findings } from "../health/findings/findings.ts";
 import { redirectToHttps } from "../platform/http/listener.ts";
@@ -48,7 +49,7 @@ Deno.test("a link signs in once, also if two race or the first has signed out", 
     );
     assertEquals((await ask("DELETE", "/v1/page/session", undefined, bearer(token))).body, { revoked: true });
     assertEquals((await ask("GET", "/v1/overview", undefined, bearer(token))).status, 401);
-    assertMatch(String((await redeem()).body.detail), /used already/);
+    assertMatch(String((await redeem()).body.detail), WEB_UI.linkUsed);
     assertEquals((await ask("DELETE", "/v1/page/session")).body, { revoked: false });
     const audit = JSON.stringify((await ask("GET", "/v1/audit")).body);
     assertMatch(audit, /token ann-\w{8}[^}]*POST \/v1\/page\/session/);
@@ -68,7 +69,7 @@ Deno.test("a link ends with the token that made it, also if another takes its na
     assertEquals((await ask("POST", "/v1/page/session", undefined, first)).status, 201);
     await ask("DELETE", "/v1/tokens/eve");
     await create();
-    assertMatch(String((await ask("POST", "/v1/page/session", undefined, second)).body.detail), /revoked/);
+    assertMatch(String((await ask("POST", "/v1/page/session", undefined, second)).body.detail), WEB_UI.linkRevoked);
   }));
 
 Deno.test("only a browser is redirected to HTTPS, so that no health check passes by a redirect", () => {

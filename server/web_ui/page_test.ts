@@ -2,6 +2,7 @@ import { assert, assertEquals } from "@std/assert";
 import { readdirSync } from "node:fs";
 import { present } from "../../base/mod.ts";
 import { sampleOf } from "../../tests/kits/server/api/sample_kit.ts";
+import { wordingOf } from "../../tests/wording/mod.ts";
 import { AUDIT_RESPONSE, SESSIONS_RESPONSE } from "../health/schemas.ts";
 import { browserOrigins, isMemberOrigin } from "../platform/http/access.ts";
 import { settingAction } from "./browser/settings.js";
@@ -10,6 +11,8 @@ import { auditEntryText } from "./browser/history.js";
 import { sessionTree } from "./browser/activity.js";
 import { PAGE_FILES } from "./files.ts";
 import { pageDocument } from "./routes.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 const MAX_PAGE_BYTES = 150_000;
 
@@ -76,20 +79,14 @@ for (const [name, blockers, tree] of TREES) {
   });
 }
 
-Deno.test("auditEntryText() says in a sentence who did what", () => {
+Deno.test("auditEntryText() says in a sentence who did what", async (t) => {
   const [entry] = sampleOf(AUDIT_RESPONSE, { calls: [{ caller: "token ann-0123abcd", outcome: "done" }] }).calls;
   const text = (fields: object): string => auditEntryText({ ...present(entry, "a call"), ...fields });
-  assertEquals(
-    text({ call: "POST /v1/switchover", request: "target=2 role=null" }),
-    "ann asked to switch over (to node 2).",
-  );
-  assertEquals(
-    text({ call: "POST /v1/nodes/3/restart", outcome: "no_quorum" }),
-    "ann asked to restart node 3. The answer was: no quorum.",
-  );
-  assertEquals(
+  await assertWording(t, text({ call: "POST /v1/switchover", request: "target=2 role=null" }));
+  await assertWording(t, text({ call: "POST /v1/nodes/3/restart", outcome: "no_quorum" }));
+  await assertWording(
+    t,
     text({ call: "POST /v1/config", request: "parameters=(work_mem) comment expected_version=3" }),
-    "ann asked to change the configuration (parameters work_mem).",
   );
 });
 

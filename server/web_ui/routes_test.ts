@@ -2,10 +2,13 @@ import { assertEquals, assertMatch, assertStringIncludes, assertThrows } from "@
 import * as v from "valibot";
 import { present } from "../../base/mod.ts";
 import { withNode } from "../../tests/kits/server/api/api_kit.ts";
+import { wordingOf } from "../../tests/wording/mod.ts";
 import { MAX_OVERVIEW_STREAMS, OverviewStreams } from "../health/service/overview_streams.ts";
 import { AUDIT_RESPONSE } from "../health/schemas.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { EventJournal } from "../platform/observe/event_journal.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 const HTML = { accept: "text/html,*/*" };
 
@@ -40,7 +43,7 @@ Deno.test("only the page of a member may call from another origin, and only with
     assertEquals(await allowed("GET", foreign), [200, null]);
   }));
 
-Deno.test("the streams of overviews share one rendering, are bounded, and end with the node", async () => {
+Deno.test("the streams of overviews share one rendering, are bounded, and end with the node", async (t) => {
   const journal = new EventJournal();
   const stopping = new AbortController();
   let renderings = 0;
@@ -48,7 +51,7 @@ Deno.test("the streams of overviews share one rendering, are bounded, and end wi
   const open = (): ReadableStreamDefaultReader<Uint8Array> =>
     present(streams.follow("read", new AbortController().signal).stream, "a stream").getReader();
   const readers = Array.from({ length: MAX_OVERVIEW_STREAMS }, open);
-  assertThrows(open, Problem, "ask another node");
+  await assertWording(t, assertThrows(open, Problem).message);
   const nextLines = async (): Promise<string[]> => [
     ...new Set(await Promise.all(readers.map(async (one) => new TextDecoder().decode((await one.read()).value)))),
   ];

@@ -1,4 +1,5 @@
 import { assertEquals, assertThrows } from "@std/assert";
+import { InvariantError } from "../../../base/errors.ts";
 import {
   failedJobsIn,
   INITIAL_REJOIN_STATE,
@@ -60,7 +61,7 @@ Deno.test("rejoining ends a fetch from the archive, but not a job", () => {
 
 Deno.test("an event that is impossible in the current state is rejected", () => {
   for (const events of [[CLONE, REWIND], [CLONE, FETCHED], [FINISHED]]) {
-    assertThrows(() => after(...events), Error, "Invariant");
+    assertThrows(() => after(...events), InvariantError);
   }
 });
 

@@ -1,4 +1,5 @@
-import { assertEquals, assertMatch } from "@std/assert";
+import { assertEquals } from "@std/assert";
+import { present } from "../../../base/errors.ts";
 import {
   backupDay,
   sampleArchive,
@@ -6,8 +7,11 @@ import {
   sampleBackupJob,
   usableTarget,
 } from "../../../tests/kits/pg/archive/archive_kit.ts";
+import { wordingOf } from "../../../tests/wording/mod.ts";
 import { type BackupHealth, backupHealthOf } from "./health.ts";
 import { type ArchiveState, NO_ARCHIVE, type WalArchive } from "./types.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 function healthOf(
   archive: WalArchive | null,
@@ -17,82 +21,89 @@ function healthOf(
 }
 
 function textsOf(health: BackupHealth | null): string {
-  return String(health?.problems.map(({ text }) => text));
+  return present(health, "the health").problems.map(({ code, text }) => `${code}: ${text}`).join("\n");
 }
 
-Deno.test("backupHealthOf() says how far a restore reaches", () => {
-  assertEquals(healthOf(sampleArchive())?.text, "Restorable to 1 s ago, tested 24 h ago but not with these backups");
+Deno.test("backupHealthOf() says how far a restore reaches", async (t) => {
   const backups = sampleArchive().backups.map((one) => ({ ...one, isTested: true }));
-  assertEquals(healthOf(sampleArchive({ backups })), {
-    text: "Restorable to 1 s ago, tested 24 h ago",
-    claim: "Restorable to 1 s ago",
-    problems: [],
+  const tested = healthOf(sampleArchive({ backups }));
+  assertEquals(tested?.problems, []);
+  await assertWording(t, {
+    tested,
+    untested: healthOf(sampleArchive())?.text,
+    noBackup: healthOf(sampleArchive({ backups: [] }))?.text,
+    oldAudit: healthOf(sampleArchive({ auditedAtMs: backupDay(-9) }))?.text,
+    noArchive: healthOf(null)?.text,
   });
-  assertEquals(healthOf(sampleArchive({ backups: [] }))?.text, "The present can't be restored");
-  assertMatch(String(healthOf(sampleArchive({ auditedAtMs: backupDay(-9) }))?.text), /^Not known to be restorable/);
-  assertEquals(healthOf(null)?.text, "Nothing is archived");
   assertEquals(healthOf(null, {}), null);
 });
 
-Deno.test("backupHealthOf() names each problem of the archive", () => {
+Deno.test("backupHealthOf() names each problem of the archive", async (t) => {
   const gaps = [{ fromLsn: 48, toLsn: 64, afterMs: 0, why: "lost" }];
   const lostPart = { kind: "backup", id: "0", why: "Gone" } as const;
-  const cases: [Partial<WalArchive>, RegExp][] = [
-    [{ trouble: "Away", backups: [sampleBackup(0, { isKept: true }), sampleBackup(1)] }, /enlarge it/],
-    [{ trouble: "Away" }, /^WAL is not archived. Away. If the repository is full, enlarge it/],
-    [{
+  const cases: [name: string, archive: Partial<WalArchive>, hasProblem: boolean][] = [
+    ["upload fails, old backup is kept", {
+      trouble: "Away",
+      backups: [sampleBackup(0, { isKept: true }), sampleBackup(1)],
+    }, true],
+    ["upload fails", { trouble: "Away" }, true],
+    ["upload fails, a backup can be deleted", {
       trouble: "Full",
       gaps: [{ fromLsn: 300, toLsn: 400, afterMs: 0, why: "" }],
       backups: [sampleBackup(0), sampleBackup(1)],
-    }, /If the repository is full, .* backup delete 0/],
-    [{ origin: { id: "z", closedBy: "lost_claim" } }, /^This cluster lost its claim on archive z/],
-    [{ origin: { id: "z", closedBy: "recovery" } }, /^$/],
-    [{ closedBy: "recovery" }, /has not begun to archive/],
-    [{ position: { timeline: 2, folder: "", lsn: 99, atMs: backupDay(0.5) } }, /ends 12 h/],
-    [{ gaps }, /gap from 0.30 to 0.40: lost/],
-    [{ gaps, backups: [sampleBackup(1)] }, /^$/],
-    [{ backups: [sampleBackup(0, { isAbandoned: true })] }, /no base backup/],
-    [{ backups: [sampleBackup(-2)] }, /last backup ended 3 days ago/],
-    [{ jobs: [sampleBackupJob("test", 1)] }, /says nothing about the backups: No room/],
-    [{ jobs: [{ ...sampleBackupJob("test", 1), hasFailedRestore: true }] }, /^A test restore has failed/],
-    [{ missing: [lostPart] }, /^The present can't be restored until the next backup. Gone/],
-    [{ missing: [lostPart], backups: [sampleBackup(0), sampleBackup(1, { parent: "0" })] }, /^The present can't/],
-    [{ missing: [lostPart], backups: [sampleBackup(0), sampleBackup(1)] }, /^Some of the past.* since backup 1 can/],
-    [{ missing: [lostPart], backups: [sampleBackup(1)] }, /^$/],
-    [{ damaged: [{ kind: "wal", fromLsn: 50, toLsn: 60, why: "Rot" }] }, /^The present can't.*Rot/],
-    [{ damaged: [{ kind: "copy", why: "Rot" }] }, /^No restore needs it yet. Rot/],
-    [{ auditedAtMs: backupDay(0) }, /can't be listed/],
-    [{ backups: [sampleBackup(0, { member: 2, badPage: "Block 7" })] }, /^node 2: Block 7.*Check the disk/],
-    [{ backups: [sampleBackup(0, { badPage: "Block 7" }), sampleBackup(1)] }, /^$/],
-    [{ tested: null }, /^$/],
-    [{ tested: null, beganAtMs: backupDay(-14) }, /overdue/],
+    }, true],
+    ["claim lost", { origin: { id: "z", closedBy: "lost_claim" } }, true],
+    ["follows a recovery", { origin: { id: "z", closedBy: "recovery" } }, false],
+    ["closed by a recovery", { closedBy: "recovery" }, true],
+    ["archive is behind", { position: { timeline: 2, folder: "", lsn: 99, atMs: backupDay(0.5) } }, true],
+    ["missing WAL", { gaps }, true],
+    ["missing WAL before the backup", { gaps, backups: [sampleBackup(1)] }, false],
+    ["abandoned backup", { backups: [sampleBackup(0, { isAbandoned: true })] }, true],
+    ["old backup", { backups: [sampleBackup(-2)] }, true],
+    ["test could not run", { jobs: [sampleBackupJob("test", 1)] }, true],
+    ["test restore failed", { jobs: [{ ...sampleBackupJob("test", 1), hasFailedRestore: true }] }, true],
+    ["only backup is incomplete", { missing: [lostPart] }, true],
+    ["parent backup is incomplete", {
+      missing: [lostPart],
+      backups: [sampleBackup(0), sampleBackup(1, { parent: "0" })],
+    }, true],
+    ["older backup is incomplete", { missing: [lostPart], backups: [sampleBackup(0), sampleBackup(1)] }, true],
+    ["deleted backup was incomplete", { missing: [lostPart], backups: [sampleBackup(1)] }, false],
+    ["damaged WAL", { damaged: [{ kind: "wal", fromLsn: 50, toLsn: 60, why: "Rot" }] }, true],
+    ["damaged duplicate", { damaged: [{ kind: "copy", why: "Rot" }] }, true],
+    ["old audit", { auditedAtMs: backupDay(0) }, true],
+    ["bad page", { backups: [sampleBackup(0, { member: 2, badPage: "Block 7" })] }, true],
+    ["bad page in an older backup", { backups: [sampleBackup(0, { badPage: "Block 7" }), sampleBackup(1)] }, false],
+    ["new and untested", { tested: null }, false],
+    ["old and untested", { tested: null, beganAtMs: backupDay(-14) }, true],
   ];
-  for (const [archive, want] of cases) {
-    assertMatch(textsOf(healthOf(sampleArchive(archive))), want);
+  const messages: Record<string, string> = {};
+  for (const [name, archive, hasProblem] of cases) {
+    messages[name] = textsOf(healthOf(sampleArchive(archive)));
+    assertEquals(messages[name] !== "", hasProblem, name);
   }
+  await assertWording(t, messages);
 });
 
-Deno.test("backupHealthOf() says why no archive begins", () => {
+Deno.test("backupHealthOf() says why no archive begins", async (t) => {
   const own = usableTarget();
-  const cases: [ArchiveState["targets"], RegExp][] = [
-    [{}, /node 2 has reported no/],
-    [{ 2: usableTarget("other") }, /different backup targets/],
-    [{ 2: { ...own, kind: "unusable", why: "Away" } }, /^node 2: Away$/],
-    [{ 2: own, 3: usableTarget("has left") }, /has not begun/],
+  const cases: [string, ArchiveState["targets"]][] = [
+    ["no report", {}],
+    ["different repositories", { 2: usableTarget("other") }],
+    ["unusable repository", { 2: { ...own, kind: "unusable", why: "Away" } }],
+    ["only a removed node differs", { 2: own, 3: usableTarget("has left") }],
   ];
-  for (const [others, want] of cases) {
-    assertMatch(textsOf(healthOf(null, { 1: own, ...others })), want);
-  }
+  const messages: Record<string, string> = {};
+  for (const [name, others] of cases) messages[name] = textsOf(healthOf(null, { 1: own, ...others }));
+  await assertWording(t, messages);
 });
 
-Deno.test("a problem has a code and a title that do not depend on the target's words", () => {
+Deno.test("a problem has a code and a title that do not depend on the target's words", async (t) => {
   const [{ code, title } = {}] = healthOf(sampleArchive({ trouble: "node 2: away" }))?.problems ?? [];
-  assertEquals([code, title], ["backup_upload", "WAL is not archived"]);
+  assertEquals(code, "backup_upload");
+  await assertWording(t, title);
 });
 
-Deno.test("backupHealthOf() does not call an archive restorable whose target can't be written", () => {
-  assertEquals(
-    healthOf(sampleArchive({ trouble: "The target is empty" }))?.text,
-    "Not known to be restorable: archiving fails, and the archive ends 1 s ago",
-  );
+Deno.test("backupHealthOf() does not call an archive restorable whose target can't be written", async (t) => {
+  await assertWording(t, healthOf(sampleArchive({ trouble: "The target is empty" }))?.text);
 });

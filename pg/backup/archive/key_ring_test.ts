@@ -1,4 +1,4 @@
-import { assertEquals, assertMatch } from "@std/assert";
+import { assert, assertEquals, assertMatch } from "@std/assert";
 import { present } from "../../../base/mod.ts";
 import {
   backupDay,
@@ -7,11 +7,14 @@ import {
   sampleBackupJob,
   usableTarget,
 } from "../../../tests/kits/pg/archive/archive_kit.ts";
+import { wordingOf } from "../../../tests/wording/mod.ts";
 import { dueBackupTask } from "./schedule.ts";
 import { backupHealthOf } from "./health.ts";
 import { withKeys } from "./key_ring.ts";
 import { applyArchiveCommand } from "./reducer.ts";
 import { type ArchiveCommand, type ArchiveState, type BackupKey, NO_ARCHIVE } from "./types.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 const ENTRY = { index: 1, openEpoch: 2 };
 const STATE: ArchiveState = {
@@ -48,7 +51,7 @@ Deno.test("withKeys() drops no key, and never goes back to an old one", () => {
   }
 });
 
-Deno.test("a new key ends the job, and a full backup is made before any test", () => {
+Deno.test("a new key ends the job, and a full backup is made before any test", async (t) => {
   const busy = sampleArchive({ jobs: [sampleBackupJob("full")] });
   assertEquals(after({ ...STATE, archive: busy }, ROTATE).archive?.garbage, ["j"]);
   const state = after(STATE, ROTATE);
@@ -56,12 +59,11 @@ Deno.test("a new key ends the job, and a full backup is made before any test", (
     kind: "full",
     name: null,
   });
-  assertMatch(problemsOf(state), /no base backup with the new key/);
+  await assertWording(t, problemsOf(state));
   const task = { kind: "test", backup: "0" } as const;
-  assertMatch(
-    JSON.stringify(applyArchiveCommand(state, { type: "request", task, atMs: 1 }, ENTRY).result),
-    /has a replaced key/,
-  );
+  const { result } = applyArchiveCommand(state, { type: "request", task, atMs: 1 }, ENTRY);
+  assert(result.kind === "refused");
+  await assertWording(t, result.why);
 });
 
 Deno.test("health warns of encryption until a copy of all keys is confirmed", () => {

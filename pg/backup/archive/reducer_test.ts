@@ -1,11 +1,14 @@
-import { assert, assertEquals, assertStringIncludes } from "@std/assert";
+import { assert, assertEquals } from "@std/assert";
 import { present } from "../../../base/mod.ts";
 import { sampleArchive, sampleBackup, sampleBackupJob } from "../../../tests/kits/pg/archive/archive_kit.ts";
+import { wordingOf } from "../../../tests/wording/mod.ts";
 import { parentForIncremental } from "./catalog.ts";
 import { applyArchiveCommand } from "./reducer.ts";
 import { type ArchiveCommand, type ArchiveState, NO_ARCHIVE, type WalArchive } from "./types.ts";
 
-Deno.test("a refused archive command says why, and changes nothing", () => {
+const assertWording = wordingOf(import.meta.url);
+
+Deno.test("a refused archive command says why, and changes nothing", async (t) => {
   const to = { timeline: 2, folder: "", lsn: 5000, atMs: 1 };
   const advance = { type: "advance", epoch: 2, archive: "a", to } as const;
   const finish = (day: number): ArchiveCommand => ({
@@ -22,38 +25,41 @@ Deno.test("a refused archive command says why, and changes nothing", () => {
   const jobs = [job];
   const gaps = [{ fromLsn: 112, toLsn: 114, afterMs: 0, why: "" }];
   const backups = [sampleBackup(0), sampleBackup(2, { parent: "0" })];
-  const cases: [Partial<WalArchive> | null, ArchiveCommand, string][] = [
-    [null, advance, "no archive"],
-    [{}, { ...advance, epoch: 1 }, "Epoch 1 has ended"],
-    [{}, { type: "end", epoch: 1 }, "Epoch 1 has ended"],
-    [{}, { ...advance, to: { ...to, lsn: 3999 } }, "moved on"],
-    [{}, { ...advance, archive: "b" }, "is closed"],
-    [{ closedBy: "lost_claim" }, advance, "is closed"],
-    [{ closedBy: "recovery" }, { type: "resume", epoch: 2, history: [] }, "is closed"],
-    [{}, { type: "claim", epoch: 2, archive: "a", claim: { number: 4, nonce: "" } }, "outdated"],
-    [{}, { type: "claim_lost", epoch: 2, archive: "a", number: 1 }, "outdated"],
-    [{}, { type: "claim_lost", epoch: 1, archive: "a", number: 2 }, "Epoch 1 has ended"],
-    [{ jobs }, create, "under way"],
-    [{}, create, "named 0 already"],
-    [{ garbage: Array(1999).fill("x") }, create, "2000 backups"],
-    [{}, { ...create, task: { kind: "test", backup: "x" } }, "no such backup"],
-    [{ jobs }, assign, "does not wait"],
-    [{}, finish(1), "Job j has ended"],
-    [{ jobs: [{ ...job, epoch: 1 }] }, finish(1), "primary has changed"],
-    [{ jobs }, finish(40), "lacks WAL"],
-    [{ jobs, gaps }, finish(1), "lacks WAL"],
-    [{ jobs, backups }, finish(1), "lacks WAL"],
-    [{ jobs, backups }, remove("2"), "may need it"],
-    [{}, remove("9"), "deleted already"],
-    [{ backups }, remove("0"), "2 builds on it"],
-    [{ backups, gaps }, remove("2"), "newest restorable backup"],
+  const cases: [string, Partial<WalArchive> | null, ArchiveCommand][] = [
+    ["no archive", null, advance],
+    ["advance in an old epoch", {}, { ...advance, epoch: 1 }],
+    ["end in an old epoch", {}, { type: "end", epoch: 1 }],
+    ["advance backwards", {}, { ...advance, to: { ...to, lsn: 3999 } }],
+    ["advance another archive", {}, { ...advance, archive: "b" }],
+    ["advance a closed archive", { closedBy: "lost_claim" }, advance],
+    ["resume a closed archive", { closedBy: "recovery" }, { type: "resume", epoch: 2, history: [] }],
+    ["outdated claim", {}, { type: "claim", epoch: 2, archive: "a", claim: { number: 4, nonce: "" } }],
+    ["loss of an outdated claim", {}, { type: "claim_lost", epoch: 2, archive: "a", number: 1 }],
+    ["loss of a claim in an old epoch", {}, { type: "claim_lost", epoch: 1, archive: "a", number: 2 }],
+    ["second job", { jobs }, create],
+    ["duplicate name", {}, create],
+    ["too many backups", { garbage: Array(1999).fill("x") }, create],
+    ["test of an unknown backup", {}, { ...create, task: { kind: "test", backup: "x" } }],
+    ["assign a running job", { jobs }, assign],
+    ["finish an unknown job", {}, finish(1)],
+    ["finish after a failover", { jobs: [{ ...job, epoch: 1 }] }, finish(1)],
+    ["finish beyond the archived WAL", { jobs }, finish(40)],
+    ["finish across missing WAL", { jobs, gaps }, finish(1)],
+    ["finish before the newest backup", { jobs, backups }, finish(1)],
+    ["delete during a job", { jobs, backups }, remove("2")],
+    ["delete an unknown backup", {}, remove("9")],
+    ["delete a parent", { backups }, remove("0")],
+    ["delete the newest restorable backup", { backups, gaps }, remove("2")],
   ];
-  for (const [archive, command, want] of cases) {
+  const messages: Record<string, string> = {};
+  for (const [name, archive, command] of cases) {
     const before = { ...NO_ARCHIVE, archive: archive && sampleArchive(archive) };
     const { state, result } = applyArchiveCommand(before, command, { index: 9, openEpoch: 2 });
-    assertStringIncludes(result.kind === "refused" ? result.why : "", want);
-    assert(state === before, want);
+    assert(result.kind === "refused", name);
+    assert(state === before, name);
+    messages[name] = result.why;
   }
+  await assertWording(t, messages);
 });
 
 function applied(archive: Partial<WalArchive>, command: ArchiveCommand): WalArchive {

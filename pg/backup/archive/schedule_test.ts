@@ -7,9 +7,12 @@ import {
   sampleBackupJob,
   usableTarget,
 } from "../../../tests/kits/pg/archive/archive_kit.ts";
+import { wordingOf } from "../../../tests/wording/mod.ts";
 import { parentForIncremental, whyNotDelete } from "./catalog.ts";
 import { commonBackupPolicy, dueBackupTask, dueExpiry, dueFormerArchive } from "./schedule.ts";
 import { type BackupPolicy, type BaseBackup, NO_ARCHIVE, type WalArchive } from "./types.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 Deno.test("dueBackupTask() follows the calendar, and waits after a failure", () => {
   const gaps = [{ fromLsn: 50, toLsn: 60, afterMs: 0, why: "" }];
@@ -133,15 +136,12 @@ Deno.test("dueFormerArchive() waits until the new archive serves the whole polic
   }
 });
 
-Deno.test("after a WAL gap, all but the newest restorable and the newest tested backup can be deleted or expire", () => {
+Deno.test("after a WAL gap, all but the newest restorable and the newest tested backup can be deleted or expire", async (t) => {
   const backups = [0, 1, 2, 3].map((day) => sampleBackup(day, { isTested: day < 2 }));
   const archive = sampleArchive({ backups, gaps: [{ fromLsn: 500, toLsn: 600, afterMs: 0, why: "" }] });
-  assertEquals(backups.map(({ id }) => whyNotDelete(archive, [id])?.split(";")[0] ?? null), [
-    null,
-    "It is the newest tested backup",
-    null,
-    "It is the newest restorable backup",
-  ]);
+  const reasons = backups.map(({ id }) => whyNotDelete(archive, [id]));
+  assertEquals(reasons.map((reason) => reason === null), [true, false, true, false]);
+  await assertWording(t, reasons);
   assertEquals(dueExpiry(archive, { ...POLICY, keepFull: 1 }, backupDay(30)), { type: "delete", ids: ["0", "2"] });
 });
 

@@ -2,6 +2,7 @@ import { assertEquals, assertRejects } from "@std/assert";
 import { present } from "../../../base/mod.ts";
 import { addSampleBackup, sampleArchive, sampleBackup } from "../../../tests/kits/pg/archive/archive_kit.ts";
 import { createMemoryStore } from "../../../tests/kits/pg/archive/memory_store.ts";
+import { wordingOf } from "../../../tests/wording/mod.ts";
 import { auditArchive } from "./audit.ts";
 import { listKeys } from "./layout.ts";
 import { ArchiveDamage } from "./object_store.ts";
@@ -10,6 +11,8 @@ import type { WalArchive } from "./types.ts";
 import { openArchivedWal } from "./wal.ts";
 import { listWalFolders, WAL_INDEX } from "./wal_index.ts";
 import { type ReadWalRange, WalWriter } from "./wal_writer.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 const SEGMENT = 4096;
 const EMPTY = sampleArchive({ position: { timeline: 0, folder: "", lsn: 0, atMs: 0 } });
@@ -69,13 +72,13 @@ Deno.test("an audit reports a folder without index entries, or restores them for
   }
 });
 
-Deno.test("a lost object in a summarised folder fails the read, and a full audit finds it", async () => {
+Deno.test("a lost object in a summarised folder fails the read, and a full audit finds it", async (t) => {
   const { store, archive } = await archiveWith(20, [3]);
   const read = async () => await (await openArchivedWal(store, EMPTY.history, SEGMENT)).readSegment(3, 4 * SEGMENT);
-  await assertRejects(read, ArchiveDamage, "lost WAL after 0/3000");
+  await assertWording(t, (await assertRejects(read, ArchiveDamage)).message);
   assertEquals((await auditArchive(store, archive, readNothing, "quick")).missing, []);
   const { missing } = await auditArchive(store, archive, readNothing, "full");
-  assertEquals(missing.map(({ why }) => why), ["The WAL from 0/3000 to 0/4000 is missing"]);
+  await assertWording(t, missing.map(({ why }) => why));
   const known = { ...archive, missing };
   assertEquals((await auditArchive(store, known, readNothing, "quick")).missing, missing);
   assertEquals((await auditArchive(store, known, readWal, "quick")).missing, []);

@@ -1,6 +1,9 @@
 import { assertEquals, assertRejects } from "@std/assert";
+import { wordingOf } from "../../../tests/wording/mod.ts";
 import type { ObjectStore } from "../archive/mod.ts";
 import { type BackupManifest, createManifest, readManifest } from "./manifest.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 const MANIFEST: BackupManifest = {
   directories: ["base"],
@@ -16,7 +19,7 @@ const MANIFEST: BackupManifest = {
   parts: 1,
 };
 
-Deno.test("a manifest or its copy must be the catalog's, and have the right shape", async () => {
+Deno.test("a manifest or its copy must be the catalog's, and have the right shape", async (t) => {
   const stored = new Map<string, Uint8Array<ArrayBuffer>>();
   const store: ObjectStore = {
     create(key, bytes): Promise<"created"> {
@@ -35,6 +38,6 @@ Deno.test("a manifest or its copy must be the catalog's, and have the right shap
   stored.delete("base/1/manifest");
   assertEquals(await read(good), MANIFEST);
   const other = await createManifest(store, "1", { ...MANIFEST, parts: -1 });
-  await assertRejects(() => read(good), Error, "base/1/manifest is not the one in the catalog");
-  await assertRejects(() => read(other), Error, "is no manifest");
+  await assertWording(t, (await assertRejects(() => read(good), Error)).message);
+  await assertWording(t, (await assertRejects(() => read(other), Error)).message);
 });

@@ -1,6 +1,9 @@
 import { assertEquals } from "@std/assert";
 import { join } from "node:path";
+import { wordingOf } from "../../../tests/wording/mod.ts";
 import { DATA_PAGE_BYTES, findBadPage, pageChecksum } from "./pages.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 const START_LSN = 1000;
 const PATH = "base/5/16384.1";
@@ -15,7 +18,7 @@ function pageAt(lsn: number): Uint8Array {
   return page;
 }
 
-Deno.test("a page is bad only if it stays so, and the WAL will not replace it", async () => {
+Deno.test("a page is bad only if it stays so, and the WAL will not replace it", async (t) => {
   const dataDir = await Deno.makeTempDir();
   await using stack = new AsyncDisposableStack();
   stack.defer(() => Deno.remove(dataDir, { recursive: true }));
@@ -33,10 +36,8 @@ Deno.test("a page is bad only if it stays so, and the WAL will not replace it", 
   ];
   for (const [name, read, onDisk, isBad] of cases) {
     await Deno.writeFile(join(dataDir, PATH), onDisk);
-    assertEquals(
-      await findBadPage(dataDir, { path: PATH, offset: 0, data: read.slice() }, START_LSN),
-      isBad ? `Block ${FIRST_BLOCK} of ${PATH} has a wrong checksum` : null,
-      name,
-    );
+    const found = await findBadPage(dataDir, { path: PATH, offset: 0, data: read.slice() }, START_LSN);
+    assertEquals(found !== null, isBad, name);
+    if (isBad) await assertWording(t, found);
   }
 });

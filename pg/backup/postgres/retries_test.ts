@@ -1,9 +1,12 @@
 import { assertEquals, assertRejects } from "@std/assert";
 import type { Clock, Timer } from "../../../base/mod.ts";
+import { wordingOf } from "../../../tests/wording/mod.ts";
 import { ArchiveDamage, type ObjectStore, RepositoryUnavailable } from "../archive/mod.ts";
 import { withRetries } from "./retries.ts";
 
-Deno.test("a call waits for a target that is away, but not for ever, and not for a refusal", async () => {
+const assertWording = wordingOf(import.meta.url);
+
+Deno.test("a call waits for a target that is away, but not for ever, and not for a refusal", async (t) => {
   let nowMs = 0;
   const clock: Clock = {
     nowMs: () => nowMs,
@@ -25,10 +28,9 @@ Deno.test("a call waits for a target that is away, but not for ever, and not for
     return withRetries(store, { signal: new AbortController().signal, onProgress: () => {} }, clock).list("");
   };
   assertEquals(await list(new RepositoryUnavailable("No answer"), 600_000), ["a"]);
-  await assertRejects(
-    () => list(new RepositoryUnavailable("No answer"), Infinity),
-    RepositoryUnavailable,
-    "15 minutes. No answer",
+  await assertWording(
+    t,
+    (await assertRejects(() => list(new RepositoryUnavailable("No answer"), Infinity), RepositoryUnavailable)).message,
   );
   await assertRejects(() => list(new ArchiveDamage("Damaged"), 1), ArchiveDamage);
   await assertRejects(() => list(new Error("Wrong secret"), 1), Error, "Wrong secret");

@@ -1,7 +1,11 @@
 import { assertThrows } from "@std/assert";
+import { InvariantError } from "../../../base/errors.ts";
 import { grantedState, openState } from "../../../tests/kits/pg/cluster/state_kit.ts";
 import { cutStandby, primaryTestView, testView } from "../../../tests/kits/pg/policy/policy_kit.ts";
+import { wordingOf } from "../../../tests/wording/mod.ts";
 import { assertStepIsSafe } from "./invariants.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 const CLONE = { kind: "clone", epoch: 1, source: 1, lost: null } as const;
 const REWIND = { ...CLONE, kind: "rewind", lost: { sinceLsn: 1, mayBeAcknowledged: false } } as const;
@@ -29,7 +33,7 @@ for (
     }],
   ] as const
 ) {
-  Deno.test(`an invariant prevents ${violation}`, () => {
-    assertThrows(() => assertStepIsSafe(state, view, step), Error, violation);
+  Deno.test(`an invariant prevents ${violation}`, async (t) => {
+    await assertWording(t, assertThrows(() => assertStepIsSafe(state, view, step), InvariantError).message);
   });
 }

@@ -1,10 +1,13 @@
-import { assert, assertEquals, assertMatch } from "@std/assert";
+import { assert, assertEquals } from "@std/assert";
 import { Buffer } from "node:buffer";
 import { ArchiveDamage, type Bytes, type ObjectStore } from "../../../pg/backup/archive/mod.ts";
 import type { ConfigVersion } from "../../../pg/cluster/mod.ts";
+import { wordingOf } from "../../../tests/wording/mod.ts";
 import type { NamedToken } from "../../platform/tokens.ts";
 import { readClusterPast, updateClusterRecords } from "./cluster_records.ts";
 import { formatNote, restoredClusterOf } from "../restore/restored_cluster.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 const SETTINGS = { synchronousMode: "quorum", maximumLagBytes: 1, failoverTimeoutMs: 1, kvQuotaBytes: 1 } as const;
 const OPEN = { name: "open", rule: "host all all all trust" };
@@ -69,19 +72,19 @@ async function restoredAt(objects: Map<string, Bytes>, atMs: number, flags: stri
   return restoredClusterOf({ past, ofBackup: CONFIGS[0] ?? null, local, encrypts: false, backupTexts: {}, flags });
 }
 
-Deno.test("a restored cluster has the rules, the mode and the tokens of its time, not those of its file", async () => {
+Deno.test("a restored cluster has the rules, the mode and the tokens of its time, not those of its file", async (t) => {
   const objects = await recordedLife();
   for (
-    const [atMs, rules, mode, tokens, said] of [
-      [110, 1, "quorum", 0, /removed or changed later, and are back: open/],
-      [150, 1, "quorum", 1, /revoked later.*: ci/],
-      [250, 0, "strict", 1, /overrides .*: work_mem, hba.open/],
-      [Infinity, 0, "quorum", 0, /version 3/],
+    const [atMs, rules, mode, tokens] of [
+      [110, 1, "quorum", 0],
+      [150, 1, "quorum", 1],
+      [250, 0, "strict", 1],
+      [Infinity, 0, "quorum", 0],
     ] as const
   ) {
     const { cluster, notes } = await restoredAt(objects, atMs);
     assertEquals([cluster.hba.length, cluster.cluster.synchronousMode, cluster.tokens.length], [rules, mode, tokens]);
-    assertMatch(notes.map(formatNote).join("\n"), said);
+    await assertWording(t, { restoredAt: String(atMs), notes: notes.map(formatNote) });
   }
   const { cluster } = await restoredAt(objects, 350, ["postgresql.parameters.work_mem", "postgresql.hba.open"]);
   assertEquals([cluster.parameters, cluster.hba], [{ archive_mode: "off", work_mem: "1MB" }, [OPEN]]);
@@ -103,25 +106,22 @@ Deno.test("no single lost or damaged record changes a restore, and a lost one is
   }
 });
 
-Deno.test("a restore warns if both copies of a record are lost or damaged", async () => {
+Deno.test("a restore warns if both copies of a record are lost or damaged", async (t) => {
   for (const harm of ["lose one", "damage one", "lose all"]) {
     const objects = await recordedLife();
     for (const key of [...objects.keys()].filter((key) => harm === "lose all" || key.includes("-200."))) {
       if (harm === "damage one") objects.set(key, new Uint8Array());
       else objects.delete(key);
     }
-    assertMatch(
-      (await restoredAt(objects, 250)).notes.map(formatNote).join("\n"),
-      /^Warning: [^]*Check these pg_hba rules.*: open/,
-    );
+    await assertWording(t, (await restoredAt(objects, 250)).notes.map(formatNote).join("\n"));
   }
 });
 
-Deno.test("records are written anew if they can't be read, and expire with the backups", async () => {
+Deno.test("records are written anew if they can't be read, and expire with the backups", async (t) => {
   const objects = await recordedLife();
   await update(objects, 500, 250);
   assertEquals([objects.size, (await restoredAt(objects, 250)).cluster.cluster.synchronousMode], [6, "strict"]);
   for (const key of objects.keys()) objects.set(key, new Uint8Array());
   await update(objects, 600, 250);
-  assertMatch((await restoredAt(objects, Infinity)).notes.map(formatNote).join(), /^Restored version 3/);
+  await assertWording(t, (await restoredAt(objects, Infinity)).notes.map(formatNote).join());
 });

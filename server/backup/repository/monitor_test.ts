@@ -15,6 +15,7 @@ import {
 import { sampleArchive } from "../../../tests/kits/pg/archive/archive_kit.ts";
 import { openAsWriter } from "../../../tests/kits/server/backup/writer_kit.ts";
 import { idleNode } from "../../../tests/kits/server/node_kit.ts";
+import { REPOSITORY } from "../../../tests/wording/patterns/repository.ts";
 import type { LocalPostgres } from "../../ha/postgres/local_postgres.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { generateBackupKey } from "../key_files.ts";
@@ -66,7 +67,7 @@ Deno.test("a lost marker is written again only if an object proves that the arch
       await createJsonObject(writer.store, keyOf(id), {});
       await Deno.remove(`${target}/pgraft-target.json`);
       await check.run();
-      assertMatch(problems(), isGenuine ? /^$/ : /no longer holds/);
+      assertMatch(problems(), isGenuine ? /^$/ : REPOSITORY.markerLost);
       assertEquals((await readTextFileIfExists(`${target}/pgraft-target.json`))?.includes(marker) ?? false, isGenuine);
     });
   }
@@ -80,7 +81,7 @@ Deno.test("a target that takes no object is reported, and can still be emptied",
     await Deno.remove(`${archive.target}/.drafts`);
     await Deno.writeTextFile(`${archive.target}/.drafts`, "");
     await check.run();
-    assertMatch(problems(), /can't be used/);
+    assertMatch(problems(), REPOSITORY.unusable);
     const target = await check.require(archive);
     await assertRejects(() => createJsonObject(target.store, "old/other", {}));
     await target.store.remove("old/part");
@@ -95,12 +96,12 @@ Deno.test("neither an object nor the marker gets into a directory that has just 
     for (const name of await listNames(target)) await Deno.remove(`${target}/${name}`, { recursive: true });
     // An upload that was under way would leave what passes for the archive.
     for (const key of [IDENTITY_KEY, historyKey(2)]) {
-      await assertRejects(() => createJsonObject(store, key, {}), Error, "mount it");
+      await assertRejects(() => createJsonObject(store, key, {}), Error, REPOSITORY.notMounted);
     }
     await check.run();
-    assertMatch(problems(), /no longer holds/);
+    assertMatch(problems(), REPOSITORY.markerLost);
     // A member that has seen the archive a moment ago.
     using access = await accessRepository(target, {} as NodeConfig["backup"], new AbortController().signal);
-    await assertRejects(() => createRepositoryMarker(access, "shop", archive), Error, "mount it");
+    await assertRejects(() => createRepositoryMarker(access, "shop", archive), Error, REPOSITORY.notMounted);
     assertEquals((await listNames(target)).filter((name) => name !== ".drafts"), []);
   }));

@@ -25,6 +25,8 @@ import {
 import { openAsWriter } from "../../../tests/kits/server/backup/writer_kit.ts";
 import { configFrom, MINIMAL_ARGS } from "../../../tests/kits/server/config/config_kit.ts";
 import { idleNode } from "../../../tests/kits/server/node_kit.ts";
+import { REPOSITORY } from "../../../tests/wording/patterns/repository.ts";
+import { RESTORE_PLAN } from "../../../tests/wording/patterns/restore_plan.ts";
 import type { LocalPostgres } from "../../ha/postgres/local_postgres.ts";
 import { CLUSTER } from "../../ha/state.ts";
 import type { NodeMachine, StatePart } from "../../platform/state/machine.ts";
@@ -97,11 +99,11 @@ testTarget(
     const cases: [Partial<Setup>, Partial<Setup>, RegExp][] = [
       [{}, {}, /^$/],
       [key, key, /^$/],
-      [{}, { target: name }, /^The members see different/],
-      [{}, { cluster: "blog" }, /^node 2: .* belongs to the cluster shop/],
+      [{}, { target: name }, REPOSITORY.differsBetweenNodes],
+      [{}, { cluster: "blog" }, REPOSITORY.ownedByOtherCluster],
       [key, {}, /^$/],
-      [key, await keyOf("1", "sixteen letters or more"), /^node 2: .* 32 random bytes/],
-      [key, await keyOf("2", "ab".repeat(32)), /^node 2: .* 32 random bytes/],
+      [key, await keyOf("1", "sixteen letters or more"), REPOSITORY.weakKey],
+      [key, await keyOf("2", "ab".repeat(32)), REPOSITORY.weakKey],
       [{ keyFile: `${name}/absent` }, key, /^node 1: (?!.*node 2).*absent/],
     ];
     for (const [first, second, want] of cases) {
@@ -117,12 +119,12 @@ testTarget("a target that has lost its marker is refused, and gets no new one", 
   const { marker, confirm } = await openAsWriter(name, KEYS);
   await confirm();
   await raw.remove("pgraft-target.json");
-  await assertRejects(confirm, Error, "no longer holds");
+  assertMatch((await assertRejects(confirm, Error)).message, REPOSITORY.markerLost);
   const archive = sampleArchive({ target: name, marker });
-  assertMatch(await problemsOf([{ target: name }], { ...NO_ARCHIVE, archive }), /no longer holds/);
+  assertMatch(await problemsOf([{ target: name }], { ...NO_ARCHIVE, archive }), REPOSITORY.markerLost);
   assertEquals(await raw.read("pgraft-target.json"), null);
   await createJsonObject(raw, "pgraft-target.json", { format: 2 });
-  await assertRejects(() => openAsWriter(name, KEYS), Error, "is damaged");
+  await assertRejects(() => openAsWriter(name, KEYS), Error, REPOSITORY.markerDamaged);
 });
 
 testTarget("a recovery does not judge a target of a newer format", async ({ name, raw }) => {
@@ -132,7 +134,7 @@ testTarget("a recovery does not judge a target of a newer format", async ({ name
   const state = { ...machine.get(CLUSTER), systemId: "1" };
   const survivor = { get: (part: StatePart) => part === CLUSTER ? state : machine.get(part) } as NodeMachine;
   const reach = await readArchiveReach({ ...config, backup: { ...config.backup, target: name } }, survivor);
-  assertMatch(JSON.stringify(reach), /need pgraft 0\.7\.0 or later/);
+  assertMatch(JSON.stringify(reach), REPOSITORY.formatTooNew);
 });
 
 testTarget("storage without create-if-absent is recognized, and storage that forgets is refused", async (access) => {
@@ -142,8 +144,8 @@ testTarget("storage without create-if-absent is recognized, and storage that for
   assertEquals(await probeRepository({ ...access, raw: { ...raw, create } }), false);
   assertEquals(await probeRepository({ ...access, name: "rclone:remote:path" }), false);
   const cases: [Partial<ObjectStore>, string][] = [
-    [{ read: () => Promise.resolve(null) }, "does not return and list"],
-    [{ list: () => Promise.resolve([]) }, "does not return and list"],
+    [{ read: () => Promise.resolve(null) }, REPOSITORY.probeLost],
+    [{ list: () => Promise.resolve([]) }, REPOSITORY.probeLost],
   ];
   for (const [flaw, want] of cases) {
     await assertRejects(() => probeRepository({ ...access, raw: { ...raw, ...flaw } }), Error, want);
@@ -175,37 +177,36 @@ testTarget("findRestorePlan() takes the newest backup that fits, or says what wo
       messageOf,
     );
   const latest = { kind: "latest" } as const;
-  assertMatch(await find(latest), /holds no archive/);
+  assertMatch(await find(latest), RESTORE_PLAN.noArchive);
   await createRepositoryMarker(access, "shop");
-  assertMatch(await find(latest), /holds no archive/);
+  assertMatch(await find(latest), RESTORE_PLAN.noArchive);
   const target = await openAsWriter(access.name, KEYS);
   await addArchive(target, "a", [1, 3]);
-  const offer = /It has\n {2}archive a: 2027-01-04T02:01\S+ to 2027-01-08T02:00/;
   const cases: [RestoreTarget, RegExp][] = [
-    [latest, /^Backup 3 .* lacks the WAL from 0\/1000/],
-    [{ kind: "time", atMs: backupDay(1) }, offer],
-    [{ kind: "time", atMs: backupDay(3) }, /^Backup 1 /],
-    [{ kind: "time", atMs: backupDay(5) }, /^Backup 3 /],
-    [{ kind: "time", atMs: backupDay(5) + 1 }, offer],
-    [{ kind: "lsn", lsn: 319 }, /^Backup 1 /],
-    [{ kind: "lsn", lsn: 9000 }, offer],
-    [{ kind: "name", name: "1" }, /^Backup 1 /],
-    [{ kind: "name", name: "unknown" }, offer],
+    [latest, RESTORE_PLAN.endsAtMissingWal],
+    [{ kind: "time", atMs: backupDay(1) }, RESTORE_PLAN.offersRange],
+    [{ kind: "time", atMs: backupDay(3) }, RESTORE_PLAN.usesBackup(1)],
+    [{ kind: "time", atMs: backupDay(5) }, RESTORE_PLAN.usesBackup(3)],
+    [{ kind: "time", atMs: backupDay(5) + 1 }, RESTORE_PLAN.offersRange],
+    [{ kind: "lsn", lsn: 319 }, RESTORE_PLAN.usesBackup(1)],
+    [{ kind: "lsn", lsn: 9000 }, RESTORE_PLAN.offersRange],
+    [{ kind: "name", name: "1" }, RESTORE_PLAN.usesBackup(1)],
+    [{ kind: "name", name: "unknown" }, RESTORE_PLAN.offersRange],
   ];
   for (const [to, want] of cases) assertMatch(await find(to), want);
   await addSampleBackup(target.archive("a"), sampleArchive({ id: "a" }), sampleBackup(2, { timeline: 7 }));
-  assertMatch(await find(latest), /--from 1 begins with an older one/, "backup 2 is not on this history");
+  assertMatch(await find(latest), RESTORE_PLAN.offersOlderBackup, "backup 2 is not on this history");
   await addArchive(target, "b", [4]);
-  assertMatch(await find(latest), /several archives.*\n {2}archive a[^]*\n {2}archive b/);
-  assertMatch(await find(latest, "a"), /newer archive b is not used/);
-  assertMatch(await find(latest, "c"), /no archive c, but: a, b/);
+  assertMatch(await find(latest), RESTORE_PLAN.listsBothArchives);
+  assertMatch(await find(latest, "a"), RESTORE_PLAN.newerArchiveUnused);
+  assertMatch(await find(latest, "c"), RESTORE_PLAN.unknownArchive);
   const forger = await openAsWriter(access.name, [generateBackupKey()]);
   await createJsonObject(forger.archive("b"), "catalog/5", sampleBackup(5));
-  assertMatch(await find(latest, "b"), /^Backup 4 .*catalog.5 has the unknown key/);
+  assertMatch(await find(latest, "b"), RESTORE_PLAN.skipsForgedBackup);
   for (const name of ["b", "b.4"]) await access.raw.remove(`${ARCHIVES_FOLDER}/${name}`);
   await addArchive(forger, "c", [4]);
-  assertMatch(await find(latest), /several archives.*\n {2}archive a[^]*\n {2}archive c: .*unknown key/);
-  assertMatch(await find(latest, "a"), /^Backup 3 /);
+  assertMatch(await find(latest), RESTORE_PLAN.listsForgedArchive);
+  assertMatch(await find(latest, "a"), RESTORE_PLAN.usesBackup(3));
 });
 
 testTarget("a repository of format 1 is rejected and left untouched, with or without its marker", async (access) => {
@@ -222,8 +223,11 @@ testTarget("a repository of format 1 is rejected and left untouched, with or wit
     await raw.remove("pgraft-target.json");
     if (hasMarker) await createJsonObject(raw, "pgraft-target.json", { format: 1, id: "m", cluster: "shop" });
     const before = await listFiles();
-    await assertRejects(() => findRestorePlan(access, KEYS, choice), Error, "has backup format 1");
-    assertMatch(await problemsOf([{ target: name }]), /has backup format 1/);
+    assertMatch(
+      (await assertRejects(() => findRestorePlan(access, KEYS, choice), Error)).message,
+      REPOSITORY.formatTooOld,
+    );
+    assertMatch(await problemsOf([{ target: name }]), REPOSITORY.formatTooOld);
     assertEquals(await listFiles(), before);
   }
 });

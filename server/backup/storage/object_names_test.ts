@@ -2,6 +2,7 @@ import { assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { ArchiveDamage } from "../../../pg/backup/archive/mod.ts";
 import { removeBackupObjects } from "../../../pg/backup/archive/cleanup.ts";
+import { REPOSITORY } from "../../../tests/wording/patterns/repository.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { maxBytesOf } from "./object_names.ts";
 import { accessRepository, type RepositoryAccess } from "../repository/repository.ts";
@@ -41,7 +42,7 @@ Deno.test("a key outside pgraft's alphabet reaches no target", () =>
 Deno.test("an object that has grown is damaged, and is not read", () =>
   withTarget(async ({ raw }, root) => {
     await Deno.truncate(join(root, "pgraft-target.json"), 600 * MB);
-    await assertRejects(() => raw.read("pgraft-target.json"), ArchiveDamage, "too large");
+    await assertRejects(() => raw.read("pgraft-target.json"), ArchiveDamage, REPOSITORY.objectTooLarge);
   }));
 
 Deno.test("WAL may be as large as its key says", () => {
@@ -54,7 +55,7 @@ Deno.test("no read waits for a pipe that takes an object's place", () =>
     const swap = "mkfifo pipe; echo a >file; while :; do for one in pipe file; do ln $one next; mv next 0; done; done";
     await using swapping = new Deno.Command("sh", { args: ["-c", swap], cwd: root, stderr: "null" }).spawn();
     for (let reads = 0; reads < 3000; reads++) {
-      await raw.read("0").catch((error) => assertMatch(error.message, /no regular file/));
+      await raw.read("0").catch((error) => assertMatch(error.message, REPOSITORY.notRegularFile));
     }
     swapping.kill();
   }));

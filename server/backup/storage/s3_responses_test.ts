@@ -5,6 +5,7 @@ import { pollUntil, systemClock } from "../../../base/mod.ts";
 import { allocatePorts } from "../../../tests/kits/base/ports.ts";
 import { makeAuthority, withCertificates } from "../../../tests/kits/certificates/mod.ts";
 import { createSkippingClock } from "../../../tests/kits/server/store/mod.ts";
+import { REPOSITORY } from "../../../tests/wording/patterns/repository.ts";
 import { MAX_TRANSFER_BYTES } from "./object_names.ts";
 import { createS3Store, type S3StoreOptions } from "./s3.ts";
 
@@ -41,20 +42,20 @@ function open(
 Deno.test("a strange answer is a failure, and only a passing one is retried", async () => {
   for (
     const [call, status, body, expected, tries] of [
-      ["create", 409, "", "answers 409", 5],
-      ["create", 429, "", "answers 429", 5],
+      ["create", 409, "", REPOSITORY.httpStatus(409), 5],
+      ["create", 429, "", REPOSITORY.httpStatus(429), 5],
       ["create", 503, "<Code>SlowDown</Code>", "503 SlowDown", 5],
       ["create", 400, "<Code>RequestTimeout</Code>", "RequestTimeout", 5],
       ["create", 501, "<Code>NotImplemented</Code>", "If-None-Match", 1],
-      ["create", 400, "<Code>KMS.DisabledException</Code>", "check s3_kms_key", 1],
-      ["read", 403, "<Code>InvalidObjectState</Code>", "archive class", 1],
-      ["create", 200, "<html>", "as S3 does", 1],
-      ["read", 307, "", "redirects", 1],
-      ["read", 404, "<html>", "answers 404", 1],
-      ["read", 200, "x".repeat(MAX_TRANSFER_BYTES + 1), "too large", 1],
-      ["remove", 404, "<html>", "answers 404", 1],
-      ["list", 200, "<IsTruncated>false</IsTruncated>", "as S3 does", 1],
-      ["list", 200, "<IsTruncated>true</IsTruncated></ListBucketResult>", "as S3 does", 1],
+      ["create", 400, "<Code>KMS.DisabledException</Code>", REPOSITORY.wrongKmsKey, 1],
+      ["read", 403, "<Code>InvalidObjectState</Code>", REPOSITORY.coldStorageClass, 1],
+      ["create", 200, "<html>", REPOSITORY.notS3, 1],
+      ["read", 307, "", REPOSITORY.redirected, 1],
+      ["read", 404, "<html>", REPOSITORY.httpStatus(404), 1],
+      ["read", 200, "x".repeat(MAX_TRANSFER_BYTES + 1), REPOSITORY.objectTooLarge, 1],
+      ["remove", 404, "<html>", REPOSITORY.httpStatus(404), 1],
+      ["list", 200, "<IsTruncated>false</IsTruncated>", REPOSITORY.notS3, 1],
+      ["list", 200, "<IsTruncated>true</IsTruncated></ListBucketResult>", REPOSITORY.notS3, 1],
     ] as const
   ) {
     let requests = 0;
@@ -79,7 +80,7 @@ Deno.test("a silent server fails a small call while a large upload goes on", asy
   });
   using store = open(server, {}, clock);
   const large = store.create("large", new Uint8Array(4_000_000));
-  const small = assertRejects(() => store.create("small", new Uint8Array(1)), Error, "does not answer in time");
+  const small = assertRejects(() => store.create("small", new Uint8Array(1)), Error, REPOSITORY.timedOut);
   for (const count of [2, 3]) {
     await pollUntil(() => requests >= count || null, POLLING);
     clock.expire(60_000);
@@ -102,7 +103,7 @@ Deno.test("a closed port is named as unreachable", async () => {
   const server = serve(() => new Response(""));
   await server.shutdown();
   using store = open(server);
-  await assertRejects(() => store.read("a"), Error, "unreachable");
+  await assertRejects(() => store.read("a"), Error, REPOSITORY.unreachable);
 });
 
 Deno.test("an S3 server is trusted only with its CA", () =>
@@ -115,7 +116,7 @@ Deno.test("an S3 server is trusted only with its CA", () =>
     });
     const endpoint = `https://127.0.0.1:${server.addr.port}`;
     using wary = open(server, { endpoint });
-    await assertRejects(() => wary.read("a"), Error, "is not trusted");
+    await assertRejects(() => wary.read("a"), Error, REPOSITORY.untrustedCertificate);
     using store = open(server, { endpoint, caCerts: [await Deno.readTextFile(authority.ca)] });
     assertEquals((await store.read("a"))?.length, 1);
   }));

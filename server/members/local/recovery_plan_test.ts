@@ -1,4 +1,4 @@
-import { assertEquals, assertMatch, assertThrows } from "@std/assert";
+import { assertEquals, assertThrows } from "@std/assert";
 import {
   applyCommand,
   type ClusterPhase,
@@ -7,6 +7,7 @@ import {
   NEW_MEMBER,
   requiredStandbyCount,
 } from "../../../pg/cluster/mod.ts";
+import { wordingOf } from "../../../tests/wording/mod.ts";
 import {
   describeRecovery,
   findMemberIds,
@@ -16,6 +17,8 @@ import {
   whyNotRecover,
 } from "./recovery_plan.ts";
 import type { RecoveryReport, SiteFacts } from "../site_recovery.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 /** Three data members; node 1 is the primary in epoch 1, and needs one of the others. */
 function stateIn(phase: ClusterPhase): ClusterState {
@@ -59,23 +62,23 @@ function withOwn(change: Partial<typeof NEW_MEMBER>): ClusterState {
   return { ...OPEN, members };
 }
 
-const CASES: [string, Partial<RecoveryFacts>, RegExp | null][] = [
-  ["nobody else answers", {}, null],
-  ["it was the primary", { id: 1 }, null],
-  ["another answers", { answering: [3] }, /answers for node 3 at n3:7400/],
-  ["it is alone already", { members: survey().members.slice(1, 2) }, /only member/],
-  ["it has no copy", { state: withOwn({ incarnation: null }) }, /no copy/],
-  ["it is a witness", { id: 4 }, /no copy/],
-  ["it was leaving", { state: withOwn({ leaving: true }) }, /being removed/],
-  ["there is no database yet", { state: stateIn({ kind: "unformed" }) }, /no database yet/],
-  ["the cluster has no PostgreSQL", { state: EMPTY_STATE }, null],
+const CASES: [name: string, change: Partial<RecoveryFacts>, isAllowed: boolean][] = [
+  ["nobody else answers", {}, true],
+  ["it was the primary", { id: 1 }, true],
+  ["another answers", { answering: [3] }, false],
+  ["it is alone already", { members: survey().members.slice(1, 2) }, false],
+  ["it has no copy", { state: withOwn({ incarnation: null }) }, false],
+  ["it is a witness", { id: 4 }, false],
+  ["it was leaving", { state: withOwn({ leaving: true }) }, false],
+  ["there is no database yet", { state: stateIn({ kind: "unformed" }) }, false],
+  ["the cluster has no PostgreSQL", { state: EMPTY_STATE }, true],
 ];
 
-for (const [run, change, want] of CASES) {
-  Deno.test(`whyNotRecover() where ${run}`, () => {
+for (const [run, change, isAllowed] of CASES) {
+  Deno.test(`whyNotRecover() where ${run}`, async (t) => {
     const why = whyNotRecover(survey(change));
-    if (want === null) assertEquals(why, null);
-    else assertMatch(why ?? "", want);
+    assertEquals(why === null, isAllowed);
+    if (!isAllowed) await assertWording(t, why);
   });
 }
 
@@ -86,19 +89,15 @@ Deno.test("all others must be named, and nobody else", () => {
   }
 });
 
-Deno.test("a lost node is given by its name or its ID, and digits are always an ID", () => {
+Deno.test("a lost node is given by its name or its ID, and digits are always an ID", async (t) => {
   const find = (...words: string[]): number[] =>
     findMemberIds(words, survey().members, (id) => ["3", "db2", "db3"][id - 1] ?? "");
   assertEquals(find("db2", "3", "1"), [2, 3, 1]);
-  assertThrows(() => find("db4"), Error, "There is no db4 among the members 3, db2, db3");
+  await assertWording(t, assertThrows(() => find("db4"), Error).message);
 });
 
-Deno.test("the possible loss is described before anything is done", () => {
-  const standby = describeRecovery(survey()).join("\n");
-  assertMatch(standby, /may be missing here: node 1 needs 1 of node 2, node 3/);
-  assertMatch(standby, /writes that node 1, node 3 committed without node/);
-  const primary = describeRecovery(survey({ id: 1 })).join("\n");
-  assertMatch(primary, /it has every commit/);
+Deno.test("the possible loss is described before anything is done", async (t) => {
+  await assertWording(t, { standby: describeRecovery(survey()), primary: describeRecovery(survey({ id: 1 })) });
 });
 
 const STATES: [string, ClusterState][] = [
@@ -149,29 +148,35 @@ function siteSurvey(
   });
 }
 
-Deno.test("a site is recovered only by one member, and only if the other site can't go on (R48)", () => {
-  const cases: [RecoveryFacts, RegExp][] = [
-    [siteSurvey({}), /^allowed/],
-    [siteSurvey({ 1: { lastIndex: 99 } }), /^allowed/],
-    [{ ...siteSurvey({}), id: 3 }, /on node 2/],
-    [siteSurvey({ 3: { lastIndex: 51 } }), /on node 3/],
-    [siteSurvey({ 3: { lastTerm: 3, lastIndex: 40 } }), /on node 3/],
-    [siteSurvey({ 2: { walEnd: null } }), /on node 3/],
-    [siteSurvey({ 3: { isLeader: true } }), /node 3 is its leader/],
-    [siteSurvey({ 1: { isOpenPrimary: true } }), /node 1 may be an open primary/],
-    [siteSurvey({ 4: {}, 5: {} }), /majority of the voters/],
-    [siteSurvey({}, { serving: [1] }), /listens for node 1/],
-    [{ ...siteSurvey({}), answering: [4] }, /listens for node 4/],
-    [siteSurvey({}, { siteMembers: [2], kept: [2] }), /its own site/],
-    [siteSurvey({ 3: null }), /No answer from node 3/],
-    [siteSurvey({}, { kept: [2] }), /not lost/],
-    [siteSurvey({ 3: null }, { kept: [2], serving: [] }), /No majority of site b/],
-    [siteSurvey({}, { siteMembers: [2, 3, 4] }), /^allowed/],
-    [siteSurvey({}, { siteMembers: [], kept: [] }), /no survivor in site b/],
-    [siteSurvey({}, { siteMembers: [1, 2, 3, 4, 5] }), /in site b already/],
-    [siteSurvey({ 2: { walEnd: null }, 3: { walEnd: null } }), /has a copy/],
+Deno.test("a site is recovered only by one member, and only if the other site can't go on (R48)", async (t) => {
+  const cases: [name: string, given: RecoveryFacts, isAllowed: boolean][] = [
+    ["best survivor", siteSurvey({}), true],
+    ["longer log in the lost site", siteSurvey({ 1: { lastIndex: 99 } }), true],
+    ["not the first of equals", { ...siteSurvey({}), id: 3 }, false],
+    ["longer log on node 3", siteSurvey({ 3: { lastIndex: 51 } }), false],
+    ["higher term on node 3", siteSurvey({ 3: { lastTerm: 3, lastIndex: 40 } }), false],
+    ["no data on this node", siteSurvey({ 2: { walEnd: null } }), false],
+    ["leader exists", siteSurvey({ 3: { isLeader: true } }), false],
+    ["primary may be running", siteSurvey({ 1: { isOpenPrimary: true } }), false],
+    ["quorum is reachable", siteSurvey({ 4: {}, 5: {} }), false],
+    ["lost PostgreSQL listens", siteSurvey({}, { serving: [1] }), false],
+    ["lost node listens", { ...siteSurvey({}), answering: [4] }, false],
+    ["alone in its site", siteSurvey({}, { siteMembers: [2], kept: [2] }), false],
+    ["survivor unreachable", siteSurvey({ 3: null }), false],
+    ["reachable node left out", siteSurvey({}, { kept: [2] }), false],
+    ["no quorum of the site", siteSurvey({ 3: null }, { kept: [2], serving: [] }), false],
+    ["quorum of the site", siteSurvey({}, { siteMembers: [2, 3, 4] }), true],
+    ["no survivor", siteSurvey({}, { siteMembers: [], kept: [] }), false],
+    ["all nodes in the site", siteSurvey({}, { siteMembers: [1, 2, 3, 4, 5] }), false],
+    ["no data in the site", siteSurvey({ 2: { walEnd: null }, 3: { walEnd: null } }), false],
   ];
-  for (const [given, expected] of cases) assertMatch(whyNotRecover(given) ?? "allowed", expected);
+  const messages: Record<string, string> = {};
+  for (const [name, given, isAllowed] of cases) {
+    const why = whyNotRecover(given);
+    assertEquals(why === null, isAllowed, name);
+    if (why !== null) messages[name] = why;
+  }
+  await assertWording(t, messages);
 });
 
 Deno.test("a site's recovery waits for its best copy, and only the lost members leave (R48)", () => {

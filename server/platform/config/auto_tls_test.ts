@@ -1,5 +1,9 @@
-import { assert, assertEquals, assertMatch } from "@std/assert";
+import { assert, assertEquals } from "@std/assert";
+import { present } from "../../../base/errors.ts";
+import { wordingOf } from "../../../tests/wording/mod.ts";
 import { loadSettingTexts, type SettingTexts } from "./report.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 const OWN = "/var/lib/pgraft/tls/node.crt";
 const NODE = { "node.id": "1", "cluster.members": "1@10.0.0.1:7400" };
@@ -22,8 +26,8 @@ Deno.test("peers and PostgreSQL have TLS unless the node is on loopback, or the 
   }
 });
 
-Deno.test("auto_tls of the API is refused while there is no certificate to use", async () => {
+Deno.test("auto_tls of the API is refused while there is no certificate to use", async (t) => {
   const loaded = await loadSettingTexts({ ...NODE, "raft.auto_tls": "false", "api.auto_tls": "true" });
   assert(!loaded.ok);
-  assertMatch(loaded.errors[0]?.message ?? "", /set raft.auto_tls too/);
+  await assertWording(t, present(loaded.errors[0]?.message, "the message"));
 });

@@ -1,5 +1,8 @@
 import { assertEquals } from "@std/assert";
+import { wordingOf } from "../../../tests/wording/mod.ts";
 import { parseIni, quoteIniValue } from "./ini.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 const VALUES: readonly (readonly [string, string])[] = [
   ["plain", "plain"],
@@ -63,34 +66,32 @@ Deno.test("parseIni() keeps line numbers and order, and merges sections of one n
   });
 });
 
-Deno.test("parseIni() names both lines of a repeated key, also across merged sections", () => {
+Deno.test("parseIni() names both lines of a repeated key, also across merged sections", async (t) => {
   const file = parseIni("[a]\nk = 1\n[b]\nk = 2\n[a]\nk = 3\n[]\n");
-  assertEquals(file.errors, [
-    { line: 6, message: "k in [a] is already set in line 2; keep one of them" },
-    { line: 7, message: "A section is written as [name] on a line of its own" },
-  ]);
+  assertEquals(file.errors.map(({ line }) => line), [6, 7]);
+  await assertWording(t, file.errors);
   assertEquals(file.entries.map((entry) => entry.value), ["1", "2"]);
 });
 
-Deno.test("parseIni() reports every line that it cannot read and reads the others", () => {
-  const table: readonly (readonly [string, string])[] = [
-    ["no equals", "A line is a [section], a key = value or a comment"],
-    ["[open", "A section is written as [name] on a line of its own"],
-    ["[a] b", "A section is written as [name] on a line of its own"],
-    ["= 1", "A key is one word without quotes, brackets, ; and #"],
-    ["two words = 1", "A key is one word without quotes, brackets, ; and #"],
-    ['k = "open', 'The quote " is never closed'],
-    ["k = a 'open ; b", "The quote ' is never closed"],
-    [
-      'k = "C:\\new"',
-      'Only \\" and \\\\ are escapes between double quotes; write \\\\ for a backslash, or use single quotes',
-    ],
+Deno.test("parseIni() reports every line that it cannot read and reads the others", async (t) => {
+  const lines = [
+    "no equals",
+    "[open",
+    "[a] b",
+    "= 1",
+    "two words = 1",
+    'k = "open',
+    "k = a 'open ; b",
+    'k = "C:\\new"',
   ];
-  for (const [line, message] of table) {
+  const messages: Record<string, readonly string[]> = {};
+  for (const line of lines) {
     const file = parseIni(`[s]\n${line}\nlast = 1`);
-    assertEquals(file.errors, [{ line: 2, message }], line);
+    assertEquals(file.errors.map((error) => error.line), [2], line);
     assertEquals(file.entries.at(-1)?.key, "last", line);
+    messages[line] = file.errors.map(({ message }) => message);
   }
+  await assertWording(t, messages);
 });
 
 Deno.test("quoteIniValue() writes what parseIni() reads back", () => {

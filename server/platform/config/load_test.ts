@@ -7,8 +7,11 @@ import {
   problemsFrom,
   TEST_FILE,
 } from "../../../tests/kits/server/config/config_kit.ts";
+import { wordingOf } from "../../../tests/wording/mod.ts";
 import { loadConfiguration } from "./load.ts";
 import { formatOrigin } from "./sources.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 const SAMPLE = `
 [node]
@@ -138,7 +141,7 @@ Deno.test("loadConfiguration() takes a default secret that it may not read for o
   assertEquals(result.ok && result.config.cluster.secretFile, "/etc/pgraft/secret");
 });
 
-Deno.test("loadConfiguration() reads the flat files and names of the programs it replaces", async () => {
+Deno.test("loadConfiguration() reads the flat files and names of the programs it replaces", async (t) => {
   const flat = [
     "raft_node_id = 2",
     "raft_cluster_id = old_cluster",
@@ -174,10 +177,7 @@ Deno.test("loadConfiguration() reads the flat files and names of the programs it
   assertEquals([...postgresql.parameters], [["max_wal_senders", "10"], ["wal_level", "replica"]]);
   assertEquals(log.level, "info");
   const { warnings } = await problemsFrom({ files: { [TEST_FILE]: flat } });
-  assertEquals(warnings, [
-    `${TEST_FILE}:9: postgresql_shmem_key has no meaning here: pgraft uses no shared memory of PostgreSQL`,
-    `${TEST_FILE}:13: cluster.replica_ports has no meaning here: the members are those of cluster.members, later those of the Raft log`,
-  ]);
+  await assertWording(t, warnings);
 });
 
 Deno.test("loadConfiguration() overlays a part of an address from a stronger source on a weaker whole", async () => {
@@ -231,7 +231,7 @@ Deno.test("loadConfiguration() has the router listen where PostgreSQL does, neve
   );
 });
 
-Deno.test("loadConfiguration() turns the router off without PostgreSQL and says what it ignores", async () => {
+Deno.test("loadConfiguration() turns the router off without PostgreSQL and says what it ignores", async (t) => {
   const files = {
     [TEST_FILE]: "[postgresql]\nmanaged = false\nlisten = 127.0.0.1:7400\n[postgresql.hba]\na = local all all peer\n",
   };
@@ -239,10 +239,7 @@ Deno.test("loadConfiguration() turns the router off without PostgreSQL and says 
   assert(result.ok);
   assertEquals([result.config.router.readWrite, result.config.router.readOnly], [null, null]);
   const { warnings } = await problemsFrom({ files, args: MINIMAL_ARGS });
-  assertEquals(warnings, [
-    `${TEST_FILE}:2: postgresql.managed is false, so PostgreSQL, router and SQL bridge are off; ignored: ` +
-    `postgresql.listen (${TEST_FILE}:3), postgresql.hba.a (${TEST_FILE}:5)`,
-  ]);
+  await assertWording(t, warnings);
   const quiet = await problemsFrom({ args: [...MINIMAL_ARGS, "--postgresql-managed=false"] });
   assertEquals(quiet, { errors: [], warnings: [] });
 });

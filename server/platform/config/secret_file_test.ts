@@ -1,6 +1,10 @@
-import { assertEquals } from "@std/assert";
+import { assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { messageOf } from "../../../base/mod.ts";
+import { wordingOf } from "../../../tests/wording/mod.ts";
+import { SERVE } from "../../../tests/wording/patterns/serve.ts";
 import { readConfigFileIfExists, readPasswordFile, readSecretFile } from "./secret_file.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 async function withDirectory(run: (directory: string) => Promise<void>): Promise<void> {
   const directory = await Deno.makeTempDir();
@@ -11,53 +15,46 @@ async function withDirectory(run: (directory: string) => Promise<void>): Promise
   }
 }
 
-async function outcomeOf(path: string): Promise<string> {
-  try {
-    return await readSecretFile(path);
-  } catch (error) {
-    return messageOf(error).replaceAll(path, "FILE");
-  }
+/** Asserts that `read` rejects the file, and returns the message without the temporary path. */
+async function rejectionOf(read: (path: string) => Promise<string>, path: string): Promise<string> {
+  return messageOf(await assertRejects(() => read(path))).replaceAll(path, "FILE");
 }
 
 const SECRET = "0123456789abcdef";
 
-const CONTENTS: readonly (readonly [string, number, string])[] = [
+const CONTENTS: readonly (readonly [content: string, mode: number, outcome: string | null])[] = [
   [SECRET, 0o600, SECRET],
   [`\n  ${SECRET} \r\n`, 0o400, SECRET],
   ["x".repeat(4096), 0o600, "x".repeat(4096)],
-  ["x".repeat(4097), 0o600, "The secret FILE is larger than 4096 bytes"],
-  ["", 0o600, "The secret FILE is empty"],
-  [" \n ", 0o600, "The secret FILE is empty"],
-  [
-    "0123456789abcde \n\n",
-    0o600,
-    "The secret FILE is shorter than 16 characters; make one with openssl rand -hex 32",
-  ],
-  [SECRET, 0o640, "The secret FILE has mode 640, so others than its owner can use it; run chmod 600 FILE"],
-  [SECRET, 0o604, "The secret FILE has mode 604, so others than its owner can use it; run chmod 600 FILE"],
-  [SECRET, 0o620, "The secret FILE has mode 620, so others than its owner can use it; run chmod 600 FILE"],
+  ["x".repeat(4097), 0o600, null],
+  ["", 0o600, null],
+  [" \n ", 0o600, null],
+  ["0123456789abcde \n\n", 0o600, null],
+  [SECRET, 0o640, null],
+  [SECRET, 0o604, null],
+  [SECRET, 0o620, null],
 ];
 
 Deno.test({
   name: "readSecretFile() trims a good secret, and refuses a bad one or one that others can read",
   ignore: Deno.build.os === "windows",
-  fn: () =>
+  fn: (t) =>
     withDirectory(async (directory) => {
       for (const [index, [content, mode, outcome]] of CONTENTS.entries()) {
         const path = `${directory}/${index}`;
         await Deno.writeTextFile(path, content);
         await Deno.chmod(path, mode);
-        assertEquals(await outcomeOf(path), outcome, `row ${index}`);
+        if (outcome === null) await assertWording(t, await rejectionOf(readSecretFile, path));
+        else assertEquals(await readSecretFile(path), outcome, `row ${index}`);
       }
     }),
 });
 
-Deno.test("readSecretFile() refuses a directory and a file that is not there", () =>
+Deno.test("readSecretFile() refuses a directory and a file that is not there", (t) =>
   withDirectory(async (directory) => {
     await Deno.mkdir(`${directory}/d`, { mode: 0o700 });
-    assertEquals(await outcomeOf(`${directory}/d`), "The secret FILE is no regular file");
-    const missing = await outcomeOf(`${directory}/missing`);
-    assertEquals(missing.startsWith("The secret FILE cannot be read: No such file"), true, missing);
+    await assertWording(t, await rejectionOf(readSecretFile, `${directory}/d`));
+    assertMatch(await rejectionOf(readSecretFile, `${directory}/missing`), SERVE.secretMissing);
   }));
 
 Deno.test("readConfigFileIfExists() tells a missing file from one that cannot be read", () =>
@@ -69,20 +66,20 @@ Deno.test("readConfigFileIfExists() tells a missing file from one that cannot be
     assertEquals(failed, true);
   }));
 
-Deno.test("readPasswordFile() reads one line verbatim, and no file that others can read", () =>
+Deno.test("readPasswordFile() reads one line verbatim, and no file that others can read", (t) =>
   withDirectory(async (directory) => {
     const path = `${directory}/password`;
-    const cases: readonly (readonly [string, number, string])[] = [
+    const cases: readonly (readonly [content: string, mode: number, outcome: string | null])[] = [
       ["pw\n", 0o600, "pw"],
       [" p w \r\n", 0o600, " p w "],
-      ["\n", 0o600, "The secret FILE is empty"],
-      ["a\nb\n", 0o600, "The secret FILE has more than one line"],
-      ["pw", 0o644, "The secret FILE has mode 644, so others than its owner can use it; run chmod 600 FILE"],
+      ["\n", 0o600, null],
+      ["a\nb\n", 0o600, null],
+      ["pw", 0o644, null],
     ];
     for (const [content, mode, outcome] of cases) {
       await Deno.writeTextFile(path, content);
       await Deno.chmod(path, mode);
-      const said = await readPasswordFile(path).catch((error) => messageOf(error).replaceAll(path, "FILE"));
-      assertEquals(said, outcome);
+      if (outcome === null) await assertWording(t, await rejectionOf(readPasswordFile, path));
+      else assertEquals(await readPasswordFile(path), outcome);
     }
   }));

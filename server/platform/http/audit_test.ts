@@ -1,7 +1,10 @@
 import { assertEquals } from "@std/assert";
+import { wordingOf } from "../../../tests/wording/mod.ts";
 import { type AuditedCall, type AuditMode, AuditTrail } from "./audit.ts";
 import { summarizeRequest } from "./audit_summary.ts";
 import { configureLogging } from "../observe/logging.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 const CALL: AuditedCall = {
   kind: "control",
@@ -43,10 +46,8 @@ async function linesOf(mode: AuditMode, ...calls: Partial<AuditedCall>[]): Promi
   );
 }
 
-Deno.test("a mutating call is one line with caller, address, call and outcome", async () => {
-  assertEquals(await linesOf("control", {}), [
-    'INFO node1 audit: A changing call was answered caller="token token_file" from=10.0.0.9 call="POST /v1/switchover" request="target=2" outcome=done ms=12.346 requestId=c0ffee',
-  ]);
+Deno.test("a mutating call is one line with caller, address, call and outcome", async (t) => {
+  await assertWording(t, await linesOf("control", {}));
 });
 
 const DATA = { kind: "data" } as const;

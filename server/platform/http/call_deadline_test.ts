@@ -1,4 +1,6 @@
-import { assertEquals, assertThrows } from "@std/assert";
+import { assertEquals, assertMatch, assertThrows } from "@std/assert";
+import { HTTP_API } from "../../../tests/wording/patterns/http_api.ts";
+import { SERVE } from "../../../tests/wording/patterns/serve.ts";
 import {
   type CallDeadline,
   clientTimeoutOf,
@@ -35,7 +37,7 @@ Deno.test("no step of a call starts once its caller has hung up", () => {
   const { caller, deadline } = createBench();
   caller.abort();
 
-  assertThrows(() => requireTimeLeft(deadline), Problem, "nothing happened");
+  assertMatch(assertThrows(() => requireTimeLeft(deadline), Problem).message, SERVE.requestHadNoEffect);
 });
 
 Deno.test("the steps after a committed one run without the caller", () => {
@@ -54,6 +56,6 @@ Deno.test("clientTimeoutOf() takes whole milliseconds, and refuses what is none"
 
   assertEquals([asked(), asked("0"), asked("4750")], [Infinity, 0, 4750]);
   for (const value of ["", "-1", "1.5", "5s", "1e3", "9999999999"]) {
-    assertThrows(() => asked(value), Problem, "whole number");
+    assertThrows(() => asked(value), Problem, HTTP_API.invalidTimeout);
   }
 });

@@ -3,6 +3,7 @@ import { systemClock, writeAll } from "../../../base/mod.ts";
 import { waitFor } from "../../../tests/kits/base/wait.ts";
 import { manualClock } from "../../../tests/kits/raft/http/clock_kit.ts";
 import { connect, HOST, readAll, withHttpListener } from "../../../tests/kits/server/http/listener_kit.ts";
+import { HTTP_API } from "../../../tests/wording/patterns/http_api.ts";
 import { HTTP_LISTENER_LIMITS } from "./connection_table.ts";
 import { listenHttp1 } from "./http1.ts";
 
@@ -197,7 +198,7 @@ Deno.test("a listener says which port is taken", () =>
           clock: systemClock(),
         }),
       Error,
-      `Can't listen at ${HOST}:${port}`,
+      HTTP_API.cannotListen(`${HOST}:${port}`),
     );
   }));
 

@@ -1,11 +1,15 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { RaftError, type RaftErrorCode } from "../../../raft/mod.ts";
+import { wordingOf } from "../../../tests/wording/mod.ts";
+import { SERVE } from "../../../tests/wording/patterns/serve.ts";
 import { type AuditedCall, AuditTrail } from "./audit.ts";
 import type { AccessRules, RequestSource } from "./access.ts";
 import { COPIES, MAX_CALLER_BYTES, MAX_CALLER_REQUESTS } from "./caller_load.ts";
 import { Problem } from "./problem.ts";
 import { RequestHandler, type RequestHandlerOptions } from "./request_handler.ts";
 import { jsonResponse, type Route } from "./route.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 type Handle = Route["handle"];
 type Handler = (request: Request) => Promise<Response>;
@@ -177,7 +181,7 @@ Deno.test("a body over the limit never reaches its handler", async () => {
   assertEquals((await response.json()).code, "too_large");
 });
 
-Deno.test("a caller with too many requests is refused as busy, and neither others nor health checks are", async () => {
+Deno.test("a caller with too many requests is refused as busy, and neither others nor health checks are", async (t) => {
   const held = Promise.withResolvers<void>();
   const handle: Handle = async ({ identity }) => {
     if (identity.right === "read") await held.promise;
@@ -191,7 +195,7 @@ Deno.test("a caller with too many requests is refused as busy, and neither other
 
   const refused = await ask(READER);
   assertEquals([refused.status, refused.headers.get("retry-after")], [429, "1"]);
-  assertMatch((await refused.json()).detail, /256 requests of token reader/);
+  await assertWording(t, (await refused.json()).detail);
   assertEquals([(await ask(ADMIN)).status, (await handler(get("/open"))).status], [200, 200]);
   held.resolve();
 
@@ -317,11 +321,11 @@ Deno.test("a change whose caller's time is over does not reach its handler; a re
   const body = await (await handler(late)).json();
   await handler(get("/a", headers));
 
-  assertMatch(body.detail, /nothing happened/);
+  assertMatch(body.detail, SERVE.requestHadNoEffect);
   assertEquals([body.code, asked], ["no_quorum", ["GET"]]);
 });
 
-Deno.test("a change whose first step is committed is not reported as without effect when the next fails", async () => {
+Deno.test("a change whose first step is committed is not reported as without effect when the next fails", async (t) => {
   const handler = handlerOf(({ deadline }) => {
     deadline.markCommitted();
     return Promise.reject(new RaftError("no_quorum", "Nothing happened"));
@@ -329,5 +333,5 @@ Deno.test("a change whose first step is committed is not reported as without eff
   const { code, detail } = await (await handler(post("{}"))).json();
 
   assertEquals(code, "outcome_unknown");
-  assertMatch(detail, /^Only the first step/);
+  await assertWording(t, detail);
 });

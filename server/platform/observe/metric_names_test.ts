@@ -1,5 +1,9 @@
-import { assertEquals, assertMatch } from "@std/assert";
+import { assertEquals } from "@std/assert";
+import { present } from "../../../base/errors.ts";
+import { wordingOf } from "../../../tests/wording/mod.ts";
 import { validateLabelName, validateMetricName } from "./metrics.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 Deno.test("validateMetricName() takes names in base units only", () => {
   for (
@@ -16,28 +20,28 @@ Deno.test("validateMetricName() takes names in base units only", () => {
   }
 });
 
-Deno.test("validateMetricName() names each fault", () => {
+Deno.test("validateMetricName() names each fault", async (t) => {
   const table = [
-    ["counter", "pgraft_proposals", /end in _total/],
-    ["gauge", "pgraft_proposals_total", /is no counter/],
-    ["gauge", "elections", /after pgraft_/],
-    ["gauge", "pgraft_Term", /lower case/],
-    ["gauge", "pgraft__term", /lower case/],
-    ["gauge", "pgraft_term\n", /lower case/],
-    ["gauge", "pgraft_lag_ms", /base units/],
-    ["counter", "pgraft_apply_milliseconds_total", /base units/],
-    ["gauge", "pgraft_log_kb", /base units/],
-    ["gauge", "pgraft_log_count", /part of a histogram/],
-    ["histogram", "pgraft_commit_duration", /unit/],
+    ["counter", "pgraft_proposals"],
+    ["gauge", "pgraft_proposals_total"],
+    ["gauge", "elections"],
+    ["gauge", "pgraft_Term"],
+    ["gauge", "pgraft__term"],
+    ["gauge", "pgraft_term\n"],
+    ["gauge", "pgraft_lag_ms"],
+    ["counter", "pgraft_apply_milliseconds_total"],
+    ["gauge", "pgraft_log_kb"],
+    ["gauge", "pgraft_log_count"],
+    ["histogram", "pgraft_commit_duration"],
   ] as const;
-  for (const [type, name, fault] of table) {
-    assertMatch(validateMetricName(type, name) ?? "", fault, name);
-  }
+  const messages: Record<string, string> = {};
+  for (const [type, name] of table) messages[name] = present(validateMetricName(type, name), `the fault of ${name}`);
+  await assertWording(t, messages);
 });
 
-Deno.test("validateLabelName() refuses what the format uses itself", () => {
+Deno.test("validateLabelName() refuses what the format uses itself", async (t) => {
   assertEquals(validateLabelName("peer"), null);
-  assertMatch(validateLabelName("le") ?? "", /reserved/);
-  assertMatch(validateLabelName("__name__") ?? "", /lower case/);
-  assertMatch(validateLabelName('a"') ?? "", /lower case/);
+  await assertWording(t, present(validateLabelName("le"), "the message"));
+  await assertWording(t, present(validateLabelName("__name__"), "the message"));
+  await assertWording(t, present(validateLabelName('a"'), "the message"));
 });

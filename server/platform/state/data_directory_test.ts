@@ -1,5 +1,6 @@
 import { assertEquals, assertRejects } from "@std/assert";
 import { dirname, join } from "node:path";
+import { SERVE } from "../../../tests/wording/patterns/serve.ts";
 import { NEWEST_LEVEL } from "./level.ts";
 import { markDirectory, refuseOtherFormat } from "./data_directory.ts";
 
@@ -19,10 +20,10 @@ async function withFiles(files: Files, run: (directory: string) => Promise<void>
 }
 
 const REFUSED: readonly [what: string, files: Files, says: string][] = [
-  ["a log without a format", { "raft/1.log": "" }, "is missing or damaged"],
-  ["an agent without a format", { "ha/agent.json": "{}" }, "is missing or damaged"],
-  ["a damaged format", { format: "" }, "is missing or damaged"],
-  ["a higher level", { format: "level 1000 since 7.1.0\n" }, "needs pgraft 7.1.0 or later"],
+  ["a log without a format", { "raft/1.log": "" }, SERVE.formatFileDamaged],
+  ["an agent without a format", { "ha/agent.json": "{}" }, SERVE.formatFileDamaged],
+  ["a damaged format", { format: "" }, SERVE.formatFileDamaged],
+  ["a higher level", { format: "level 1000 since 7.1.0\n" }, SERVE.formatTooNew],
 ];
 
 for (const [what, files, says] of REFUSED) {

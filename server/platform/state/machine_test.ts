@@ -4,6 +4,7 @@ import { type ArchiveCommand, NO_ARCHIVE } from "../../../pg/backup/archive/mod.
 import type { ClusterCommand } from "../../../pg/cluster/mod.ts";
 import { textToByteString } from "../../../raft/node/mod.ts";
 import { usableTarget } from "../../../tests/kits/pg/archive/archive_kit.ts";
+import { wordingOf } from "../../../tests/wording/mod.ts";
 import { ARCHIVE } from "../../backup/member.ts";
 import { CLUSTER } from "../../ha/state.ts";
 import { encodeKvOperation } from "../../kv/operation.ts";
@@ -15,6 +16,8 @@ import { IDEMPOTENCY_KEY_REUSED, IDEMPOTENCY_OK, type IdempotencyKey } from "./i
 import { NodeMachine } from "./machine.ts";
 import { CLUSTER_SECRET } from "../../members/credentials/secret_state.ts";
 import { MEMBER_TABLE, type MemberInfo } from "./member_table.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 const INFO: MemberInfo = { id: 2, name: "node2", api: "10.0.0.2:8008", kind: "witness", version: "1.2.3", maxLevel: 1 };
 
@@ -192,9 +195,9 @@ Deno.test("a snapshot without tokens restores to none", () => {
   assertEquals(target.get(TOKENS).size, 0);
 });
 
-Deno.test("a snapshot of a later version is refused by its section", () => {
+Deno.test("a snapshot of a later version is refused by its section", async (t) => {
   const restore = new NodeMachine(STATE_PARTS).restoreFromSnapshot(1);
-  assertThrows(() => restore.piece(Uint8Array.of(99)), RangeError, "Part 99 of the replicated state is unknown");
+  await assertWording(t, assertThrows(() => restore.piece(Uint8Array.of(99)), RangeError).message);
 });
 
 Deno.test("a snapshot carries the archive", () => {

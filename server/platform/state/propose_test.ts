@@ -1,4 +1,6 @@
-import { assertEquals, assertRejects } from "@std/assert";
+import { assertEquals, assertMatch, assertRejects } from "@std/assert";
+import { wordingOf } from "../../../tests/wording/mod.ts";
+import { SERVE } from "../../../tests/wording/patterns/serve.ts";
 import { CLUSTER } from "../../ha/state.ts";
 import { encodeKvOperation } from "../../kv/operation.ts";
 import { KV } from "../../kv/state.ts";
@@ -10,6 +12,8 @@ import { encodePartOperation, type PartOperation } from "./envelope.ts";
 import { IDEMPOTENCY_OK } from "./idempotency.ts";
 import { NodeMachine, type StatePart } from "./machine.ts";
 import { Proposer } from "./propose.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 const ID = "change 1";
 const KEY = shortDigestOf(ID);
@@ -100,7 +104,7 @@ Deno.test("nothing of a call is committed once it was cancelled", async () => {
     () => new Proposer(group.propose).beginCall(callOf(ID)),
   ];
   for (const step of steps) {
-    await assertRejects(step, Problem, "nothing happened");
+    assertMatch((await assertRejects(step, Problem)).message, SERVE.requestHadNoEffect);
   }
   assertEquals(group.machine.get(KV).revision(), 0);
 });
@@ -120,16 +124,17 @@ Deno.test("only the first step of a call carries its key, and each attempt takes
   assertEquals(await new Proposer(propose).cancel(KEY, NO_CALL_DEADLINE), false);
 });
 
-Deno.test("a change that the state refused has changed nothing, and says why", async () => {
+Deno.test("a change that the state refused has changed nothing, and says why", async (t) => {
   const refused = [
-    [KV, Uint8Array.of(255), /no key-value operation/],
-    [CLUSTER, { type: "configure", after: 0 }, /no database yet/],
+    [KV, Uint8Array.of(255)],
+    [CLUSTER, { type: "configure", after: 0 }],
   ] as const;
-  for (const [part, command, why] of refused) {
+  for (const [part, command] of refused) {
     const { machine, propose } = createGroup();
     await new Proposer(propose).proposeStep(part as StatePart, command, callOf(ID));
     const change = machine.change(KEY);
-    assertEquals([change.kind, why.test(JSON.stringify(change))], ["refused", true]);
+    assertEquals(change.kind, "refused");
+    await assertWording(t, change);
   }
 });
 

@@ -1,13 +1,17 @@
 import { assertEquals, assertMatch } from "@std/assert";
+import { present } from "../../../base/errors.ts";
 import type { Scope } from "../../../base/mod.ts";
 import type { SyncMode } from "../../../pg/cluster/mod.ts";
 import { type ManualClock, manualClock } from "../../../tests/kits/raft/http/clock_kit.ts";
 import { idleNode } from "../../../tests/kits/server/node_kit.ts";
+import { wordingOf } from "../../../tests/wording/mod.ts";
 import { Ha } from "../../ha/ha.ts";
 import type { LocalPostgres } from "../../ha/postgres/local_postgres.ts";
 import { CLUSTER } from "../../ha/state.ts";
 import type { StatePart } from "../../platform/state/machine.ts";
 import { COPIED_AT_QUERY, GucService } from "./guc_service.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 type Texts = Record<string, string | null>;
 
@@ -147,14 +151,14 @@ Deno.test("the lines that a clone or a rewind brings or takes change nothing", a
   await one.scope.close();
 });
 
-Deno.test("an invalid value is refused with what is allowed, and the old one stays", async () => {
+Deno.test("an invalid value is refused with what is allowed, and the old one stays", async (t) => {
   const one = await bench();
   await one.reload();
   one.files.set("batch_size", "many");
   await one.reload();
   const { setting, state, reason } = viewOf(one, "batch_size");
   assertEquals([setting, state], ["4096", "refused"]);
-  assertMatch(reason ?? "", /"many" is refused: allowed: a whole number/);
+  await assertWording(t, present(reason, "the message"));
   one.files.set("batch_size", "50");
   await one.reload();
   assertEquals(viewOf(one, "batch_size"), { setting: "50", state: "applied", reason: null });
@@ -174,13 +178,13 @@ Deno.test("timeouts are proposed to the group once, and taken from it", async ()
   await one.scope.close();
 });
 
-Deno.test("timeouts that were in the files before the start are not proposed", async () => {
+Deno.test("timeouts that were in the files before the start are not proposed", async (t) => {
   const one = await bench();
   one.files.set("heartbeat_interval", "250");
   await one.reload();
   assertEquals(one.proposed, []);
   assertEquals(viewOf(one, "heartbeat_interval").setting, "100");
-  assertMatch(viewOf(one, "heartbeat_interval").reason ?? "", /all nodes have 100/);
+  await assertWording(t, present(viewOf(one, "heartbeat_interval").reason, "the message"));
   await one.scope.close();
 });
 
@@ -222,15 +226,15 @@ Deno.test("a default from before a promotion is not taken for a request", async 
   await one.scope.close();
 });
 
-Deno.test("a setting that needs a restart, is read-only or is ignored is refused with the reason", async () => {
+Deno.test("a setting that needs a restart, is read-only or is ignored is refused with the reason", async (t) => {
   const one = await bench();
   await one.reload();
   for (const name of ["node_id", "cluster_size", "worker_interval"]) {
     one.files.set(name, "9");
   }
   await one.reload();
-  assertMatch(viewOf(one, "node_id").reason ?? "", /needs a restart/);
+  await assertWording(t, present(viewOf(one, "node_id").reason, "the message"));
   assertMatch(viewOf(one, "cluster_size").reason ?? "", /pgraft_add_node/);
-  assertMatch(viewOf(one, "worker_interval").reason ?? "", /no worker/);
+  await assertWording(t, present(viewOf(one, "worker_interval").reason, "the message"));
   await one.scope.close();
 });

@@ -36,6 +36,7 @@ export const BACKUP = {
   restorable: /Restorable/,
   retentionFromCluster: /^keep_for +30d +the cluster's configuration$/m,
   setUp: /Backups go to/,
+  setupFileDamaged: "is damaged",
   signedWithReplacedKey: (backup: string): RegExp => new RegExp(`${backup} has the replaced key .* forged`),
   signedWithUnknownKey: (backup: string): RegExp => new RegExp(`${backup} has the unknown key`),
   templateChanged: /template, and then changed or dropped/,

@@ -1,5 +1,6 @@
 /** Output of restores, exports and `pgraft ctl rescue`. */
 export const RESTORE = {
+  changedSinceInterruption: "was changed since the earlier restore",
   copying: /Copying/,
   createsTablespace: /makes a tablespace in/,
   damagedWal: /is damaged.*--allow-short/,

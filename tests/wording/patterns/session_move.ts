@@ -27,6 +27,8 @@ export const SESSION_MOVE = {
   searchPathDefault: /other defaults.*search_path/,
   temporaryObject: /temporary object/,
   temporaryTable: /temporary table/,
+  tooManySettings: "too many settings",
+  tooManyStatements: "too many statements at once",
   tooMuchState: /more settings or prepared/,
   unloggedChild: /unlogged relation.*public.child/,
   unloggedSequence: /unlogged relation.*public.ids/,

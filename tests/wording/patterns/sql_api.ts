@@ -5,4 +5,6 @@ export const SQL_API = {
   invalidLogLevel: /loud.*allowed: debug/,
   logLevelKept: /pgraft\.log_level = "loud" is refused.*it stays info/,
   needsRestart: /needs a restart/,
+  removedFunctionBody: (name: string): RegExp =>
+    new RegExp(`RAISE EXCEPTION .*${name} was removed.*HINT = .*on the primary`),
 };

@@ -32,6 +32,7 @@ export const WEB_UI = {
   lagHeadline: /^Writable, but the standby node\d lags\.$/,
   linkAudited: /asked to make a link to this page \(name bob, right read\)/,
   linkExpired: "expired, or was revoked",
+  linkRevoked: /revoked/,
   linkUsed: /used already/,
   loaded: /^(?![^]*Reading…)/,
   lockDetails: /since [^]*2 sessions wait[^]*idle in transaction[^]*pgraft ctl session terminate node\d \d+/,

@@ -1,4 +1,5 @@
 import { assert, assertEquals } from "@std/assert";
+import { wordingOf } from "../../../../tests/wording/mod.ts";
 import { INITDB_OPTIONS_TYPE } from "./postgresql.ts";
 import {
   ADDRESS_TYPE,
@@ -15,6 +16,8 @@ import {
   type SettingType,
   USER_TYPE,
 } from "./value_types.ts";
+
+const assertWording = wordingOf(import.meta.url);
 
 interface Row {
   readonly type: SettingType<unknown>;
@@ -135,13 +138,10 @@ for (const [name, { type, allowed, refused }] of Object.entries(ROWS)) {
   });
 }
 
-Deno.test("the members type says which member is wrong", () => {
-  const table: readonly (readonly [string, string])[] = [
-    ["1@a:1, 2@", '"2@" is no member'],
-    ["1@a:1, 1@b:1", "id 1 is listed twice"],
-    ["1@a:1, 2@a:1", "a:1 is listed twice"],
-  ];
-  for (const [text, reason] of table) {
-    assertEquals(MEMBERS_TYPE.parse(text), { ok: false, reason });
+Deno.test("the members type says which member is wrong", async (t) => {
+  for (const text of ["1@a:1, 2@", "1@a:1, 1@b:1", "1@a:1, 2@a:1"]) {
+    const result = MEMBERS_TYPE.parse(text);
+    assert(!result.ok, text);
+    await assertWording(t, { [text]: result.reason });
   }
 });
