@@ -28,7 +28,7 @@ const COPIES = {
 /** The guides and the files that they link to. They keep their paths, so that the links work. */
 const DOCUMENTS = [
   "docs/**/*.*",
-  "{CHANGELOG,SECURITY}.md",
+  "{CHANGELOG,CONTRIBUTING,SECURITY}.md",
   "compose.yaml",
   "deploy/{grafana,kubernetes,prometheus,systemd}/**/*.{json,service,yaml,yml}",
 ];

@@ -17,7 +17,7 @@ export interface TestJob {
 }
 
 /** Each process loads most of the program, so small test files share a few processes. */
-const SHARDS = { unit: 3, postgres: 2 };
+const SHARDS = { unit: 6, postgres: 2 };
 
 /** Lists the files below a folder of the repository whose names have this suffix. */
 export async function listFiles(folder: string, suffix: string): Promise<string[]> {

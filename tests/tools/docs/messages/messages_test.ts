@@ -20,11 +20,11 @@ const PASSED_ON: ReadonlySet<string> = new Set([
   "logLine",
   "message",
   "messageOf(error)",
-  "objection",
+  "conflict",
   "problem",
-  "this.fault",
+  "this.#fault",
   "trouble.text",
-  "unrenewed",
+  "renewalFailure",
 ]);
 
 /** An entry is a list item that begins with quotes in backticks and a colon. */

@@ -65,7 +65,7 @@ function propertiesOf(node: Deno.lint.ObjectExpression): Map<string, Node> {
 }
 
 function codesOf(node: Node | null): string[] {
-  if (node?.type === "TSAsExpression") return codesOf(node.expression);
+  if (node?.type === "TSAsExpression" || node?.type === "TSSatisfiesExpression") return codesOf(node.expression);
   if (node?.type === "ArrayExpression") return node.elements.flatMap(textsOf);
   if (node?.type === "ObjectExpression") return [...propertiesOf(node).keys()];
   throw new Error("A table of codes must be an array or an object");
