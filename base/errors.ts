@@ -29,9 +29,10 @@ export function nullIfClosed(error: unknown): null {
 
 /**
  * Whether an error comes from a failed system call. Deno sets `code` only for common errors such as `EACCES` and `EIO`.
- * For others, such as `ESRCH`, only its message shows the errno.
+ * For others, such as `ESRCH`, only its message shows the errno. `InvalidData` is a path that is not UTF-8.
  */
 export function isOsError(error: unknown): boolean {
+  if (error instanceof Deno.errors.InvalidData) return true;
   return error instanceof Error && ("code" in error || /\(os error \d+\)/.test(error.message));
 }
 

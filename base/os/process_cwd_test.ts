@@ -1,0 +1,11 @@
+import { assertEquals } from "@std/assert";
+import { withTempDirectory } from "../../tests/kits/base/directory.ts";
+import { cwdOf } from "./processes.ts";
+
+Deno.test("cwdOf() returns null for a working directory whose name is not UTF-8", () =>
+  withTempDirectory(async (cwd) => {
+    const script = String.raw`name=$(printf '\377'); mkdir "$name"; cd "$name"; exec sleep 600 >&-`;
+    await using child = new Deno.Command("sh", { args: ["-c", script], cwd, stdout: "piped" }).spawn();
+    await child.stdout.pipeTo(new WritableStream());
+    assertEquals(cwdOf(child.pid), null);
+  }));
