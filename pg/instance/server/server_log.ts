@@ -56,7 +56,9 @@ export class ServerLog {
   /** Prepares the file for a server start: rotates or creates it, and marks its end. */
   async open(): Promise<void> {
     await this.rotate();
-    await Deno.writeTextFile(this.path, "", { append: true, mode: 0o600 });
+    // Unlike writeTextFile(), this keeps the mode of an existing file, which a log collector may depend on.
+    const file = await Deno.open(this.path, { append: true, create: true, mode: 0o600 });
+    file.close();
     await this.markEnd();
   }
 
