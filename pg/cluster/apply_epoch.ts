@@ -23,10 +23,10 @@ import type {
 import type { Draft } from "./draft.ts";
 import { type AttemptKind, type Grant, type GrantProof, MAX_GRANTS, type ProposedRule } from "./epoch.ts";
 import type { HistoryRecord } from "./history.ts";
-import { type Copy, isSameCopy } from "./identifiers.ts";
+import { type DataDirId, isSameDataDir } from "./identifiers.ts";
 import { isBelowFlushed, mayContinueTimeline } from "./lineage.ts";
 import { nameOf } from "./names.ts";
-import { siteOf, withActiveSite } from "./places.ts";
+import { siteOf, withActiveSite } from "./failure_domains.ts";
 import { bindingRules, newestRule, requiredStandbyCount, uncoveredRules } from "./rules.ts";
 import {
   amendRecord,
@@ -62,7 +62,7 @@ export function applyBootstrap(state: ClusterState, command: BootstrapDatabaseCo
 
   const member = state.members.get(bootstrapNode);
   if (!member) return "The bootstrap node is no member";
-  const winner: Copy = { id: bootstrapNode, incarnation };
+  const winner: DataDirId = { id: bootstrapNode, incarnation };
   // All members registered before the first opening count, so no commit is ever on one disk only.
   const members = new Map([...state.members].map(([id, other]) => [id, { ...other, counted: true }]));
   members.set(bootstrapNode, { ...member, incarnation, counted: true });
@@ -239,7 +239,7 @@ function recordGrant(state: ClusterState, command: GrantCommand): ClusterState {
 function proofOf(state: ClusterState, { coverage, parent, sealed }: GrantCommand): GrantProof {
   if (coverage !== "covered") return "none";
   const primary = grantOf(state, parent)?.winner ?? null;
-  const isSealed = sealed.some((seal) => isSameCopy(seal, primary) && seal.position?.epoch === parent);
+  const isSealed = sealed.some((seal) => isSameDataDir(seal, primary) && seal.position?.epoch === parent);
   return isSealed ? "primary" : "standbys";
 }
 
@@ -276,7 +276,7 @@ function refuseUncovered(state: ClusterState, { coverage, sealed, parent, startL
 export function recordPromotion(state: ClusterState, command: PromotedCommand): Transition {
   const { epoch, winner, switchLsn, atMs } = command;
   if (state.phase.kind !== "granted" || state.phase.epoch !== epoch) return "That epoch is over, or open already";
-  if (!isSameCopy(currentPrimary(state), winner)) return "That epoch was granted to another";
+  if (!isSameDataDir(currentPrimary(state), winner)) return "That epoch was granted to another";
 
   const grants = state.grants.map((grant) =>
     grant.epoch === epoch ? { ...grant, startLsn: switchLsn, promoted: true } : grant
@@ -289,7 +289,7 @@ export function openEpoch(state: ClusterState, command: OpenedCommand): Transiti
   const { epoch, winner } = command;
   const granted = grantOf(state, epoch);
   if (state.phase.kind !== "granted" || state.phase.epoch !== epoch) return "That epoch is over, or open already";
-  if (!granted?.promoted || !isSameCopy(granted.winner, winner)) {
+  if (!granted?.promoted || !isSameDataDir(granted.winner, winner)) {
     return "That epoch was granted to another, or has not promoted";
   }
 

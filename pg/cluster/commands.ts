@@ -11,12 +11,12 @@ import type { Lsn } from "../../base/mod.ts";
 import type { ClusterSettings, ConfigVersion, NamedHbaRule, SyncMode } from "./config.ts";
 import type { ArchiveFinding, AttemptKind, CatchUp, FlushedPosition, ProposedRule, SealedAt } from "./epoch.ts";
 import type { DiscardedWal, EpochEndDetail, EpochEndReason, HistoryRecord } from "./history.ts";
-import type { Copy, DataIncarnation, Epoch, MemberId, Timeline } from "./identifiers.ts";
-import type { Place, Tags, TaskKind, TaskOutcome } from "./members.ts";
+import type { DataDirId, DataIncarnation, Epoch, MemberId, Timeline } from "./identifiers.ts";
+import type { Locality, Tags, TaskKind, TaskOutcome } from "./members.ts";
 import type { CleanEnd, UpgradeFailure, UpgradeRequest } from "./upgrade_state.ts";
 
 /** An agent registers its member, or updates the member's data. */
-export interface RegisterCommand extends Place {
+export interface RegisterCommand extends Locality {
   readonly type: "register";
   readonly id: MemberId;
   readonly name?: string;
@@ -73,7 +73,7 @@ export type UpgradeCommand =
       readonly notes: readonly string[];
     }
     | { readonly step: "stopped"; readonly end: CleanEnd }
-    | { readonly step: "linked"; readonly copy: Copy; readonly systemId: string }
+    | { readonly step: "linked"; readonly copy: DataDirId; readonly systemId: string }
     | { readonly step: "left_out" | "removal_failed" | "analysis_failed"; readonly id: MemberId; readonly why: string }
     | { readonly step: "fail"; readonly why: UpgradeFailure }
     | { readonly step: "analyzed"; readonly notes: readonly string[] }
@@ -121,7 +121,7 @@ export type Coverage =
 export interface GrantCommand extends ProposedRule, Pick<HistoryRecord, "why" | "gaveUp" | "possibleLoss" | "damage"> {
   readonly type: "grant";
   readonly epoch: Epoch;
-  readonly winner: Copy;
+  readonly winner: DataDirId;
   readonly timeline: Timeline;
   readonly parent: Epoch;
   readonly startLsn: Lsn;
@@ -134,7 +134,7 @@ export interface GrantCommand extends ProposedRule, Pick<HistoryRecord, "why" | 
 export interface PromotedCommand {
   readonly type: "promoted";
   readonly epoch: Epoch;
-  readonly winner: Copy;
+  readonly winner: DataDirId;
   readonly switchLsn: Lsn;
   readonly atMs: number;
 }
@@ -143,7 +143,7 @@ export interface PromotedCommand {
 export interface OpenedCommand {
   readonly type: "opened";
   readonly epoch: Epoch;
-  readonly winner: Copy;
+  readonly winner: DataDirId;
   /** The number of the sync rule that the barrier passed under. */
   readonly rule: number;
   readonly barrierAtMs: number;
@@ -163,7 +163,7 @@ export interface ProposeRuleCommand extends ProposedRule {
 export interface RetireRulesCommand {
   readonly type: "retire_rules";
   readonly epoch: Epoch;
-  readonly primary: Copy;
+  readonly primary: DataDirId;
   /** The rule that stays. */
   readonly rule: number;
 }

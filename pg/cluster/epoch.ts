@@ -8,7 +8,7 @@
  * @module
  */
 import type { Lsn } from "../../base/mod.ts";
-import type { Copy, DataIncarnation, Epoch, MemberId, MemberPosition, Position, Timeline } from "./identifiers.ts";
+import type { DataDirId, DataIncarnation, Epoch, MemberId, MemberPosition, Position, Timeline } from "./identifiers.ts";
 
 /** How many rules of one epoch may be in effect before no more are proposed. */
 export const MAX_RULES = 32;
@@ -71,8 +71,8 @@ export type AttemptKind =
 
 /** A standby copies missing WAL from another member before it can win (R16). */
 export interface CatchUp {
-  readonly source: Copy;
-  readonly target: Copy;
+  readonly source: DataDirId;
+  readonly target: DataDirId;
   /** The epoch of the source's last WAL record. The target follows it from now on (R14). */
   readonly epoch: Epoch;
   readonly lsn: Lsn;
@@ -96,8 +96,8 @@ export interface SealedAt {
 export interface SyncRule {
   readonly number: number;
   readonly epoch: Epoch;
-  readonly primary: Copy;
-  readonly standbys: readonly Copy[];
+  readonly primary: DataDirId;
+  readonly standbys: readonly DataDirId[];
   readonly required: number;
 }
 
@@ -107,7 +107,7 @@ export type ProposedRule = Pick<SyncRule, "standbys" | "required">;
 /** Gives an epoch to one data directory (R17). */
 export interface Grant {
   readonly epoch: Epoch;
-  readonly winner: Copy;
+  readonly winner: DataDirId;
   readonly timeline: Timeline;
   /** The epoch whose WAL this epoch continues; 0 for the first. */
   readonly parent: Epoch;

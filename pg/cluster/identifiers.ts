@@ -21,7 +21,7 @@ export type Timeline = number;
  * Identifies one data directory. The protocol counts these instead of nodes, because a node that is cloned again may no
  * longer have the commits that it confirmed before (R3).
  */
-export interface Copy {
+export interface DataDirId {
   readonly id: MemberId;
   readonly incarnation: DataIncarnation;
 }
@@ -39,12 +39,12 @@ export interface MemberPosition {
 }
 
 /** Whether both identify the same data directory. False if either is missing. */
-export function isSameCopy(a?: Copy | null, b?: Copy | null): boolean {
+export function isSameDataDir(a?: DataDirId | null, b?: DataDirId | null): boolean {
   if (!a || !b) return false;
   return a.id === b.id && a.incarnation === b.incarnation;
 }
 
 /** Whether `copy` is among `copies`. */
-export function hasCopy(copies: readonly Copy[], copy: Copy): boolean {
-  return copies.some((candidate) => isSameCopy(candidate, copy));
+export function hasDataDir(copies: readonly DataDirId[], copy: DataDirId): boolean {
+  return copies.some((candidate) => isSameDataDir(candidate, copy));
 }

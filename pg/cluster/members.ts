@@ -35,14 +35,14 @@ export const NO_TAGS: Tags = {
 export const DEFAULT_SITE = "main";
 
 /** Where a node runs. Zones are near each other and fail separately. Sites are far apart. */
-export interface Place {
+export interface Locality {
   readonly zone?: string | undefined;
   /** Absent for the default site. */
   readonly site?: string | undefined;
 }
 
 /** A database node: a Raft member that runs PostgreSQL, unlike a witness. */
-export interface DatabaseNode extends Place {
+export interface DatabaseNode extends Locality {
   readonly id: MemberId;
   /** The display name. The protocol uses only the ID. */
   readonly name?: string;

@@ -21,7 +21,7 @@ export * from "./identifiers.ts";
 export * from "./lineage.ts";
 export * from "./members.ts";
 export * from "./names.ts";
-export * from "./places.ts";
+export * from "./failure_domains.ts";
 export * from "./reducer.ts";
 export * from "./rules.ts";
 export * from "./slots.ts";

@@ -5,7 +5,7 @@
  */
 import { nodeArgument, present } from "../../base/mod.ts";
 import type { SyncRule } from "./epoch.ts";
-import type { Copy, Epoch, MemberId } from "./identifiers.ts";
+import type { DataDirId, Epoch, MemberId } from "./identifiers.ts";
 import type { ClusterState } from "./state.ts";
 
 /** A node's name for messages. */
@@ -46,18 +46,18 @@ export function synchronousStandbyNames(rule: Pick<SyncRule, "standbys" | "requi
  * includes the epoch, because an old conninfo still reaches a host that has become primary again. A standby that has
  * not recorded the new epoch must not confirm its commits: it would report a position in another epoch (R15).
  */
-export function applicationName({ id, incarnation }: Copy, epoch: Epoch): string {
+export function applicationName({ id, incarnation }: DataDirId, epoch: Epoch): string {
   return `pgraft_${id}_${incarnation.toString(36)}_${epoch}`;
 }
 
 /** A data directory and the epoch for which it was configured to stream. */
-interface NamedCopy {
-  readonly copy: Copy;
+interface ParsedApplicationName {
+  readonly copy: DataDirId;
   readonly epoch: Epoch;
 }
 
 /** Parses a name made by {@linkcode applicationName}; null for other names. */
-export function parseApplicationName(name: string): NamedCopy | null {
+export function parseApplicationName(name: string): ParsedApplicationName | null {
   const match = /^pgraft_(\d+)_([0-9a-z]+)_(\d+)$/.exec(name);
   if (!match) return null;
   const incarnation = parseInt(present(match[2], "an incarnation"), 36);

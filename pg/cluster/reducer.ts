@@ -27,9 +27,9 @@ import type {
   RetireRulesCommand,
 } from "./commands.ts";
 import { MAX_RULES } from "./epoch.ts";
-import { isSameCopy } from "./identifiers.ts";
+import { isSameDataDir } from "./identifiers.ts";
 import { comparePositions } from "./lineage.ts";
-import { activeSite, withActiveSite } from "./places.ts";
+import { activeSite, withActiveSite } from "./failure_domains.ts";
 import { newestRule } from "./rules.ts";
 import { activeEpoch, type ClusterState, currentPrimary, type Transition } from "./state.ts";
 import { applyUpgrade, followPhase } from "./upgrade.ts";
@@ -133,7 +133,7 @@ function applyRetireRules(state: ClusterState, command: RetireRulesCommand): Tra
   const { phase } = state;
   const { epoch, primary, rule } = command;
   if (phase.kind !== "open" || phase.epoch !== epoch) return "That epoch is over, or not open yet";
-  if (!isSameCopy(currentPrimary(state), primary)) return "Another member is the primary";
+  if (!isSameDataDir(currentPrimary(state), primary)) return "Another member is the primary";
   if (newestRule(state)?.number !== rule) return "The rule has changed again";
   return { ...state, rules: state.rules.slice(-1) };
 }

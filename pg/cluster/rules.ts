@@ -8,7 +8,7 @@
  * @module
  */
 import type { Grant, ProposedRule, SealedAt, SyncRule } from "./epoch.ts";
-import { type Copy, hasCopy, isSameCopy } from "./identifiers.ts";
+import { type DataDirId, hasDataDir, isSameDataDir } from "./identifiers.ts";
 import type { DatabaseNode } from "./members.ts";
 import type { ClusterState } from "./state.ts";
 
@@ -18,9 +18,9 @@ import type { ClusterState } from "./state.ts";
  */
 export function isCovered(rule: SyncRule, sealed: readonly SealedAt[]): boolean {
   const withData = sealed.filter(({ position }) => position !== null);
-  if (hasCopy(withData, rule.primary)) return true;
+  if (hasDataDir(withData, rule.primary)) return true;
   const safe = [...withData, ...sealed.filter((seal) => neverFollowedEpoch(seal, rule))];
-  const unsealed = rule.standbys.filter((copy) => !hasCopy(safe, copy));
+  const unsealed = rule.standbys.filter((copy) => !hasDataDir(safe, copy));
   return unsealed.length < rule.required;
 }
 
@@ -40,7 +40,7 @@ function neverFollowedEpoch({ position, followed }: SealedAt, { epoch }: SyncRul
  */
 function isSuperseded({ grants }: ClusterState, rule: SyncRule, sealed: readonly SealedAt[]): boolean {
   const descendsFrom = (seal: SealedAt, { epoch, winner }: Grant): boolean =>
-    seal.position !== null && (seal.position.epoch === epoch || isSameCopy(seal, winner));
+    seal.position !== null && (seal.position.epoch === epoch || isSameDataDir(seal, winner));
   return grants.some((grant) => grant.epoch > rule.epoch && sealed.some((seal) => descendsFrom(seal, grant)));
 }
 
@@ -75,9 +75,9 @@ export function transitionalRules(rules: readonly SyncRule[]): SyncRule[] {
 }
 
 function weakestCombination(newest: SyncRule, changing: readonly SyncRule[]): SyncRule {
-  const standbys: Copy[] = [];
+  const standbys: DataDirId[] = [];
   for (const copy of changing.flatMap((rule) => rule.standbys)) {
-    if (!hasCopy(standbys, copy)) standbys.push(copy);
+    if (!hasDataDir(standbys, copy)) standbys.push(copy);
   }
   const required = Math.min(...changing.map((rule) => rule.required));
   return { ...newest, standbys, required };
@@ -87,11 +87,11 @@ function weakestCombination(newest: SyncRule, changing: readonly SyncRule[]): Sy
  * Whether a standby must reconnect before a barrier can prove a sync rule (R18). Its walsender may not have reloaded
  * yet and may release commits by the previous list. That matters for removed standbys, and for all if k grows.
  */
-export function mustReconnect({ rules }: ClusterState, rule: SyncRule, copy: Copy): boolean {
+export function mustReconnect({ rules }: ClusterState, rule: SyncRule, copy: DataDirId): boolean {
   if (rule.required === 0) return false;
   const before = rules.filter(({ epoch, number }) => epoch === rule.epoch && number < rule.number);
   const grows = before.some(({ required }) => required > 0 && required < rule.required);
-  const hasLeft = !hasCopy(rule.standbys, copy) && before.some(({ standbys }) => hasCopy(standbys, copy));
+  const hasLeft = !hasDataDir(rule.standbys, copy) && before.some(({ standbys }) => hasDataDir(standbys, copy));
   return grows || hasLeft;
 }
 
@@ -130,12 +130,12 @@ export function isSameRule(
   b: ProposedRule,
 ): boolean {
   return a.required === b.required && a.standbys.length === b.standbys.length &&
-    a.standbys.every((copy) => hasCopy(b.standbys, copy));
+    a.standbys.every((copy) => hasDataDir(b.standbys, copy));
 }
 
 /** Whether a rule in effect names a data directory. */
-export function isNamedInRules({ rules }: ClusterState, copy: Copy): boolean {
-  return rules.some(({ primary, standbys }) => isSameCopy(primary, copy) || hasCopy(standbys, copy));
+export function isNamedInRules({ rules }: ClusterState, copy: DataDirId): boolean {
+  return rules.some(({ primary, standbys }) => isSameDataDir(primary, copy) || hasDataDir(standbys, copy));
 }
 
 /** Whether a member is leaving and no sync rule names its data directory. It must receive no more data (R18). */

@@ -9,7 +9,7 @@ import {
   rule,
 } from "../../tests/kits/pg/cluster/state_kit.ts";
 import type { SealedAt } from "./epoch.ts";
-import type { Copy } from "./identifiers.ts";
+import type { DataDirId } from "./identifiers.ts";
 import { applicationName, parseApplicationName, PLACEHOLDER_LIST, synchronousStandbyNames } from "./names.ts";
 import {
   bindingRules,
@@ -24,7 +24,7 @@ import {
 } from "./rules.ts";
 import type { ClusterState } from "./state.ts";
 
-function sealed(one: Copy): SealedAt {
+function sealed(one: DataDirId): SealedAt {
   return { ...one, position: { epoch: 1, lsn: 1 } };
 }
 
@@ -57,7 +57,7 @@ Deno.test("another incarnation covers nothing (R3)", () => {
 
 Deno.test("a sealed copy without a position covers the epochs that it was never told to follow (R2, R3)", () => {
   const second = rule([2, 3], 1, { number: 2, epoch: 2 });
-  const blank = (one: Copy, followed?: number): SealedAt =>
+  const blank = (one: DataDirId, followed?: number): SealedAt =>
     followed === undefined ? { ...one, position: null } : { ...one, position: null, followed };
   const three = sealed(copy(3));
   assert(isCovered(second, [three, blank(copy(2), 1)]));
@@ -188,7 +188,7 @@ Deno.test("the rules of an epoch that never opened bind no successor (R1, R21)",
 Deno.test("a rule is superseded for a copy that descends from a later grant, which covered it (R1, R2)", () => {
   // Node 2 won epoch 2 with all that rule 1 let through; node 3 was cloned since, and node 1 is dead.
   const state = openState({ grants: [grantAt(1), grantAt(2, { winner: copy(2) })], rules: [rule([2, 3], 1)] });
-  const left = (one: Copy, epoch: number): number =>
+  const left = (one: DataDirId, epoch: number): number =>
     uncoveredRules(state, [{ ...one, position: { epoch, lsn: 1 } }]).length;
   assertEquals(left(copy(2), 1), 0);
   assertEquals(left(copy(3, 31), 2), 0);

@@ -7,7 +7,7 @@
 import type { ConfigVersion, SyncMode } from "./config.ts";
 import type { ClusterPhase, FlushedPosition, Grant, SyncRule } from "./epoch.ts";
 import { type HistoryRecord, MAX_HISTORY } from "./history.ts";
-import type { Copy, Epoch, MemberId } from "./identifiers.ts";
+import type { DataDirId, Epoch, MemberId } from "./identifiers.ts";
 import type { DatabaseNode } from "./members.ts";
 import type { Programs, Upgrade } from "./upgrade_state.ts";
 
@@ -139,7 +139,7 @@ export function grantOf({ grants }: ClusterState, epoch: Epoch): Grant | null {
 }
 
 /** The data directory that is or is becoming the primary; null if there is none. */
-export function currentPrimary(state: ClusterState): Copy | null {
+export function currentPrimary(state: ClusterState): DataDirId | null {
   return grantOf(state, activeEpoch(state))?.winner ?? null;
 }
 
@@ -149,7 +149,7 @@ export function primaryId(state: ClusterState): MemberId {
 }
 
 /** A member's data directory; null while it has none. */
-export function copyOf({ members }: ClusterState, id: MemberId): Copy | null {
+export function dataDirIdOf({ members }: ClusterState, id: MemberId): DataDirId | null {
   const incarnation = members.get(id)?.incarnation ?? null;
   return incarnation === null ? null : { id, incarnation };
 }

@@ -7,14 +7,14 @@ import { prepareSwitchover } from "./apply_epoch.ts";
 import type { UpgradeCommand } from "./commands.ts";
 import type { AttemptKind, Grant } from "./epoch.ts";
 import type { HistoryRecord } from "./history.ts";
-import { type Copy, hasCopy, isSameCopy } from "./identifiers.ts";
+import { type DataDirId, hasDataDir, isSameDataDir } from "./identifiers.ts";
 import { countedMembers, countsForQuorum, requiredStandbyCount } from "./rules.ts";
 import {
   amendRecord,
   beginRecord,
   type ClusterState,
-  copyOf,
   currentPrimary,
+  dataDirIdOf,
   newestEpoch,
   patchMember,
   primaryId,
@@ -54,7 +54,7 @@ export function standbysNeeded(state: ClusterState, { keepsOld }: UpgradeRequest
 }
 
 /** The linked standbys that can confirm commits. */
-export function linkedStandbys({ members }: ClusterState, { linked, primary }: Upgrade): Copy[] {
+export function linkedStandbys({ members }: ClusterState, { linked, primary }: Upgrade): DataDirId[] {
   return linked.filter(({ id }) => {
     const member = members.get(id);
     return id !== primary.id && member !== undefined && countsForQuorum(member);
@@ -255,9 +255,9 @@ function recordFailedRemoval(state: ClusterState, { id, why }: { id: number; why
 
 /** Records that a node has the new data directory on disk. */
 function recordLinked(state: ClusterState, upgrade: Upgrade, { copy, systemId, atMs }: Step<"linked">): Transition {
-  const isPrimary = isSameCopy(copy, upgrade.primary);
-  if (upgrade.end === null || hasCopy(upgrade.linked, copy)) return "That copy is not awaited";
-  if (!isSameCopy(copyOf(state, copy.id), copy)) return "That copy is not registered";
+  const isPrimary = isSameDataDir(copy, upgrade.primary);
+  if (upgrade.end === null || hasDataDir(upgrade.linked, copy)) return "That copy is not awaited";
+  if (!isSameDataDir(dataDirIdOf(state, copy.id), copy)) return "That copy is not registered";
   if (!isPrimary && systemId !== upgrade.systemId) return "That is another database";
   const linked = [...upgrade.linked, copy];
   return withStep(state, upgrade, { kind: "linked", member: copy.id }, atMs, { systemId, linked });
@@ -291,8 +291,8 @@ function commit(state: ClusterState, upgrade: Upgrade, atMs: number): Transition
   // A standby that the barrier does not need stays on the old version, for a rollback.
   const kept = standbys.length > requiredStandbyCount(state) ? standbys.at(-1) ?? null : null;
   const members = new Map([...state.members].map(([id, member]) => {
-    const copy = copyOf(state, id);
-    const isUpgraded = copy !== null && hasCopy(linked, copy) && !isSameCopy(copy, kept);
+    const copy = dataDirIdOf(state, id);
+    const isUpgraded = copy !== null && hasDataDir(linked, copy) && !isSameDataDir(copy, kept);
     return [id, isUpgraded ? member : { ...member, incarnation: null }];
   }));
   const first: Grant = {

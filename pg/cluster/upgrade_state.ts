@@ -5,7 +5,7 @@
  */
 import type { Lsn } from "../../base/mod.ts";
 import type { Grant } from "./epoch.ts";
-import type { Copy, Epoch, MemberId, Timeline } from "./identifiers.ts";
+import type { DataDirId, Epoch, MemberId, Timeline } from "./identifiers.ts";
 
 /** Selects PostgreSQL's binaries: those in `binDir`, or else those of a major version in the standard locations. */
 export interface Programs {
@@ -58,7 +58,7 @@ export interface Upgrade extends UpgradeRequest {
   readonly stage: UpgradeStage;
   /** The open epoch in which it began, and that epoch's primary. */
   readonly epoch: Epoch;
-  readonly primary: Copy;
+  readonly primary: DataDirId;
   readonly formerMajor: number;
   readonly prepared: readonly MemberId[];
   /** How long the rehearsal's pg_upgrade took. */
@@ -74,11 +74,11 @@ export interface Upgrade extends UpgradeRequest {
   /** The new system identifier, once the primary has the new directory. */
   readonly systemId: string | null;
   /** The data directories that hold the new directory durably. */
-  readonly linked: readonly Copy[];
+  readonly linked: readonly DataDirId[];
   /** The standbys that can't, and are cloned afterwards. */
   readonly leftOut: readonly MemberId[];
   /** The linked data directory that stays on the old version, for a rollback. */
-  readonly kept: Copy | null;
+  readonly kept: DataDirId | null;
   /** What a rollback brings back. */
   readonly former: { readonly systemId: string | null; readonly grants: readonly Grant[] } | null;
   readonly isAnalyzed: boolean;
@@ -94,7 +94,7 @@ export type UpgradeEvent =
   | { readonly kind: "linked" | "released"; readonly member: MemberId }
   | { readonly kind: "left_out"; readonly member: MemberId; readonly text: string }
   | { readonly kind: "analysis_failed"; readonly count: number; readonly text: string }
-  | { readonly kind: "committed"; readonly kept: Copy | null }
+  | { readonly kind: "committed"; readonly kept: DataDirId | null }
   | { readonly kind: "failed"; readonly why: UpgradeFailure };
 
 /** Why a major upgrade was given up. */

@@ -23,7 +23,7 @@ import {
 import { wordingOf } from "../../tests/wording/mod.ts";
 import type { ClusterCommand } from "./commands.ts";
 import type { ClusterPhase } from "./epoch.ts";
-import { type ClusterState, copyOf } from "./state.ts";
+import { type ClusterState, dataDirIdOf } from "./state.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
@@ -105,7 +105,7 @@ Deno.test("after the commit only linked copies count, and after a rollback only 
   ];
   for (const [before, step, systemId, ids] of table) {
     const state = applyAccepted(before, upgradeStep({ step }));
-    assertEquals([state.systemId, [1, 2, 3].filter((id) => copyOf(state, id))], [systemId, ids]);
+    assertEquals([state.systemId, [1, 2, 3].filter((id) => dataDirIdOf(state, id))], [systemId, ids]);
   }
 });
 

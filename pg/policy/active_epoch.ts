@@ -8,7 +8,7 @@ import {
   type AttemptCommand,
   type ClusterCommand,
   type ClusterState,
-  copyOf,
+  dataDirIdOf,
   isNamedInRules,
   type MemberId,
   primaryId,
@@ -112,7 +112,7 @@ function decideRemoval(state: ClusterState, { raftMembers }: PolicyInput): Clust
   for (const { id, leaving, leftGroup } of state.members.values()) {
     // A wiped machine is back under its ID within moments. It registers again once the old member is forgotten.
     if (raftMembers.includes(id) && !leftGroup) continue;
-    const copy = copyOf(state, id);
+    const copy = dataDirIdOf(state, id);
     if (!copy || !isNamedInRules(state, copy)) return { type: "forget", id };
     if (!leaving) return { type: "leave", id, leftGroup: true };
   }

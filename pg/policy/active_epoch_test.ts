@@ -4,7 +4,7 @@ import { alive, policyInput, primaryReport, report, unheard } from "../../tests/
 import {
   type ClusterCommand,
   type ClusterState,
-  type Copy,
+  type DataDirId,
   isCovered,
   type SyncMode,
   type SyncRule,
@@ -30,7 +30,7 @@ function proposed(
   state: ClusterState,
   primary: Partial<PrimaryReport> = {},
   others: Others = {},
-): readonly [number, readonly Copy[]] | null {
+): readonly [number, readonly DataDirId[]] | null {
   const command = commandOf(state, primary, others);
   if (command === null) return null;
   assert(command.type === "propose_rule", command.type);
@@ -39,7 +39,7 @@ function proposed(
   return [command.required, command.standbys];
 }
 
-function streaming(...copies: readonly (number | Copy)[]): PrimaryReport["standbys"] {
+function streaming(...copies: readonly (number | DataDirId)[]): PrimaryReport["standbys"] {
   return copies.map((one) => ({ copy: typeof one === "number" ? copy(one) : one, streaming: true, flushLsn: 100 }));
 }
 

@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { type ClusterState, comparePositions, isSameCopy, type SealingPhase, SWITCHOVER } from "../cluster/mod.ts";
+import { type ClusterState, comparePositions, isSameDataDir, type SealingPhase, SWITCHOVER } from "../cluster/mod.ts";
 import { canCatchUp, chooseWinner, mostAdvanced, type SealedMember, targetOf } from "./choose_winner.ts";
 import { type Decision, isAgentUnreachable, type PolicyFinding, type PolicyInput, wait } from "./decision.ts";
 
@@ -30,10 +30,10 @@ export function decideRequiredCatchUp(
   }
 
   const finding: PolicyFinding = { kind: "catching_up", member: target.member.id, source: best.member.id };
-  if (catchUp && isSameCopy(catchUp.source, best.copy)) {
+  if (catchUp && isSameDataDir(catchUp.source, best.copy)) {
     // A target is not sealed while it catches up. Switching to another target would let neither finish.
     const isTargetAlive = observations.get(catchUp.target.id)?.agent === "alive";
-    if (isTargetAlive || isSameCopy(catchUp.target, target.copy)) return wait(finding);
+    if (isTargetAlive || isSameDataDir(catchUp.target, target.copy)) return wait(finding);
   }
   return {
     command: { type: "catch_up", epoch, catchUp: { source: best.copy, target: target.copy, ...best.position } },

@@ -8,14 +8,14 @@ import type { Lsn } from "../../base/mod.ts";
 import {
   type ClusterState,
   comparePositions,
-  type Copy,
-  copyOf,
   type Coverage,
   type DatabaseNode,
+  type DataDirId,
+  dataDirIdOf,
   type EpochEndReason,
   type HistoryRecord,
   isBelowFlushed,
-  isSameCopy,
+  isSameDataDir,
   type MemberId,
   type MemberPosition,
   nearness,
@@ -37,7 +37,7 @@ const READY_BYTES = 1 << 24;
 /** A member that is sealed for the current attempt. */
 export interface SealedMember {
   readonly member: DatabaseNode;
-  readonly copy: Copy;
+  readonly copy: DataDirId;
   readonly position: Position;
   readonly replayLsn: Lsn;
   readonly isAlive: boolean;
@@ -157,7 +157,7 @@ export function mostAdvanced(sealed: readonly SealedMember[]): SealedMember | nu
  * directory may win only a forced failover, where no other may be left (R31).
  */
 export function mayWin(state: ClusterState, { member, copy, isAlive }: SealedMember, coverage: Coverage): boolean {
-  const isRegistered = isSameCopy(copyOf(state, member.id), copy);
+  const isRegistered = isSameDataDir(dataDirIdOf(state, member.id), copy);
   return isAlive && isEligibleNow(state, member) && (isRegistered || coverage === "forced");
 }
 
@@ -185,7 +185,7 @@ interface Preference {
 function preferences(state: ClusterState, phase: SealingPhase): Preference[] {
   const formerPrimary = newestGrant(state)?.winner;
   const preferredZone = newestConfig(state)?.cluster.preferredZone ?? null;
-  const wasPrimary = ({ copy }: SealedMember): boolean => isSameCopy(copy, formerPrimary);
+  const wasPrimary = ({ copy }: SealedMember): boolean => isSameDataDir(copy, formerPrimary);
   return [
     { lacks: "not_target", score: ({ member }) => member.id === targetOf(phase) },
     { lacks: "just_failed", score: ({ member }) => member.id !== failedPrimaryOf(state, phase) },
@@ -233,7 +233,7 @@ export function whyNotChosen(
   if (!isEligibleNow(state, candidate.member)) {
     return candidate.member.isRemote ? "remote" : "ineligible";
   }
-  if (!isSameCopy(copyOf(state, candidate.member.id), candidate.copy)) return "unregistered";
+  if (!isSameDataDir(dataDirIdOf(state, candidate.member.id), candidate.copy)) return "unregistered";
   if (!isReady(candidate)) return "needs_recovery";
   const decisive = preferences(state, phase).find(({ score }) => score(candidate) < score(winner));
   return decisive?.lacks ?? "no_candidate";

@@ -7,10 +7,10 @@
 import {
   type ClusterState,
   comparePositions,
-  type Copy,
   type Damage,
   type DatabaseNode,
-  isSameCopy,
+  type DataDirId,
+  isSameDataDir,
   type MemberId,
   type Position,
   type SealedAt,
@@ -32,7 +32,7 @@ export function findDamage(state: ClusterState, sealed: readonly SealedMember[])
   if (flushed) known.push(flushed);
   known.sort((a, b) => comparePositions(b, a));
   return sealed.flatMap(({ copy, position }) => {
-    const rulesAsPrimary = rules.filter((rule) => isSameCopy(rule.primary, copy));
+    const rulesAsPrimary = rules.filter((rule) => isSameDataDir(rule.primary, copy));
     const sent = known.find((candidate) => rulesAsPrimary.some(({ epoch }) => epoch === candidate.epoch));
     if (!sent || comparePositions(position, sent) >= 0) return [];
     return { id: copy.id, position, sent, wasAlone: rulesAsPrimary.some(({ required }) => required === 0) };
@@ -50,7 +50,7 @@ export function awaitedEvidence(
   others: readonly SealedAt[],
   { observations, settings, phaseMs }: PolicyInput,
 ): MemberId[] {
-  const wasPrimary = (copy: Copy): boolean => state.rules.some(({ primary }) => isSameCopy(primary, copy));
+  const wasPrimary = (copy: DataDirId): boolean => state.rules.some(({ primary }) => isSameDataDir(primary, copy));
   const trusted = sealed.filter(({ copy, isShutDown }) =>
     !wasPrimary(copy) || (isShutDown && attempt.kind === "planned")
   );

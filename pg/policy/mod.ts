@@ -36,5 +36,5 @@ export * from "./report.ts";
 export * from "./service.ts";
 export * from "./sites.ts";
 export * from "./survival.ts";
-export * from "./trouble.ts";
+export * from "./node_condition.ts";
 export * from "./upgrade.ts";

@@ -11,12 +11,12 @@ import {
   activeEpoch,
   bindingRules,
   type ClusterState,
-  type Copy,
-  copyOf,
   currentPrimary,
   type DatabaseNode,
+  type DataDirId,
+  dataDirIdOf,
   type EpochEndReason,
-  isSameCopy,
+  isSameDataDir,
   type MemberId,
   newestGrant,
   newestRule,
@@ -64,7 +64,7 @@ export function downtimeMs(observations: Observations): number {
 /** The primary's agent is alive, so its report decides (R7 a). */
 function assessAlive(
   state: ClusterState,
-  primary: Copy,
+  primary: DataDirId,
   { report }: Observation,
   input: PolicyInput,
 ): PrimaryAssessment {
@@ -104,7 +104,7 @@ function assessAlive(
 }
 
 /** Whether a winner waits in vain for the standbys of its site, while the former site could continue (R47). */
-function isSwitchStuck(state: ClusterState, winner: Copy, input: PolicyInput): boolean {
+function isSwitchStuck(state: ClusterState, winner: DataDirId, input: PolicyInput): boolean {
   if (state.phase.kind !== "granted" || input.phaseMs < input.settings.siteSwitchMs) return false;
   const former = state.members.get(bindingRules(state).at(-1)?.primary.id ?? 0);
   const rule = newestRule(state);
@@ -114,7 +114,7 @@ function isSwitchStuck(state: ClusterState, winner: Copy, input: PolicyInput): b
 }
 
 /** The standbys that could be promoted now. */
-function successorsOf(state: ClusterState, primary: Copy, { observations }: PolicyInput): DatabaseNode[] {
+function successorsOf(state: ClusterState, primary: DataDirId, { observations }: PolicyInput): DatabaseNode[] {
   return [...state.members.values()].filter((member) => {
     const report = currentReport(observations, member.id);
     if (member.id === primary.id || !isEligible(member) || report?.role !== "standby") return false;
@@ -125,7 +125,7 @@ function successorsOf(state: ClusterState, primary: Copy, { observations }: Poli
 /** Returns `loss`, unless the primary is alive and no other node could do better (R39). */
 function unlessIrreplaceable(
   state: ClusterState,
-  primary: Copy,
+  primary: DataDirId,
   input: PolicyInput,
   loss: Extract<PrimaryAssessment, { kind: "lost" }>,
 ): PrimaryAssessment {
@@ -154,7 +154,7 @@ function unlessIrreplaceable(
  */
 function isFailoverFutile(
   state: ClusterState,
-  primary: Copy,
+  primary: DataDirId,
   successors: readonly DatabaseNode[],
   { observations }: PolicyInput,
   failure: PrimaryFailure,
@@ -182,7 +182,7 @@ function isFailoverFutile(
  * How long the standbys that try to stream have been unable to, if commits wait for that reason; else 0. Their own
  * reports decide, because the primary may be unable to tell (R40).
  */
-function unreachedMs(state: ClusterState, primary: Copy, { observations }: PolicyInput): number {
+function unreachedMs(state: ClusterState, primary: DataDirId, { observations }: PolicyInput): number {
   const rule = newestRule(state);
   if (!rule?.required || !newestGrant(state)?.promoted) return 0;
   const times = rule.standbys.flatMap(({ id }) => {
@@ -199,7 +199,7 @@ function unreachedMs(state: ClusterState, primary: Copy, { observations }: Polic
  */
 function assessUnreachable(
   state: ClusterState,
-  primary: Copy,
+  primary: DataDirId,
   observation: Observation | null,
   input: PolicyInput,
 ): PrimaryAssessment {
@@ -252,7 +252,7 @@ type StreamState =
   /** No reachable standby is configured to follow it. */
   | { readonly kind: "unseen" };
 
-function streamState(state: ClusterState, primary: Copy, { observations, settings }: PolicyInput): StreamState {
+function streamState(state: ClusterState, primary: DataDirId, { observations, settings }: PolicyInput): StreamState {
   const streams = [...observations].flatMap(([id, observation]) => {
     const following = state.members.has(id) ? currentReport(observations, id)?.following : null;
     if (following?.upstream !== primary.id || following.epoch !== activeEpoch(state)) return [];
@@ -274,12 +274,12 @@ function streamState(state: ClusterState, primary: Copy, { observations, setting
  * Whether the live members could cover every sync rule without the primary. If they cannot, as with k = 0, an attempt
  * would stop writes and produce no new primary (R6).
  */
-function couldCoverWithout(state: ClusterState, primary: Copy, observations: Observations): boolean {
+function couldCoverWithout(state: ClusterState, primary: DataDirId, observations: Observations): boolean {
   const copies: SealedAt[] = [];
   for (const { id } of state.members.values()) {
     const report = currentReport(observations, id);
-    const copy = copyOf(state, id);
-    if (!copy || isSameCopy(copy, primary) || report?.incarnation !== copy.incarnation) continue;
+    const copy = dataDirIdOf(state, id);
+    if (!copy || isSameDataDir(copy, primary) || report?.incarnation !== copy.incarnation) continue;
     const { position, followed } = report;
     if (position !== null) copies.push({ ...copy, position });
     else if (followed !== undefined) copies.push({ ...copy, position, followed });

@@ -8,19 +8,19 @@
  */
 import type { Lsn } from "../../base/mod.ts";
 import {
-  type Copy,
+  type DataDirId,
   type DataIncarnation,
   type Draft,
   type Epoch,
   type EpochEndDetail,
   type EpochEndReason,
-  hasCopy,
+  hasDataDir,
   type MemberId,
   type Position,
   type ProposedRule,
   type Timeline,
 } from "../cluster/mod.ts";
-import type { Trouble } from "./trouble.ts";
+import type { NodeCondition } from "./node_condition.ts";
 
 /** The state of a member's PostgreSQL, as the API shows it. */
 export type InstanceState =
@@ -35,7 +35,7 @@ export type InstanceState =
 
 /** One standby as seen by the primary. */
 export interface StandbyView {
-  readonly copy: Copy;
+  readonly copy: DataDirId;
   /** False also if it is connected, and has flushed none of the WAL that it lacks for an election timeout. */
   readonly streaming: boolean;
   readonly flushLsn: Lsn;
@@ -194,7 +194,7 @@ interface HealthReport {
   /** Set if the member has failed as a primary. */
   readonly failure?: PrimaryFailure & { readonly epoch: Epoch };
   /** Why the node is not serving; null if it is healthy. */
-  readonly trouble: Trouble | null;
+  readonly trouble: NodeCondition | null;
   /** Set while PostgreSQL runs and does not answer. */
   readonly isUnanswered?: true;
   /** Whether the node has a local system error; absent until its PostgreSQL has been checked (R9). */
@@ -289,5 +289,5 @@ export type ReportPart = Draft<Partial<UnnumberedReport>>;
 
 /** Whether enough standbys stream for commits to continue under a rule. */
 export function isMet(rule: ProposedRule, standbys: readonly StandbyView[]): boolean {
-  return standbys.filter(({ copy, streaming }) => streaming && hasCopy(rule.standbys, copy)).length >= rule.required;
+  return standbys.filter(({ copy, streaming }) => streaming && hasDataDir(rule.standbys, copy)).length >= rule.required;
 }

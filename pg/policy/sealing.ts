@@ -9,17 +9,17 @@
 import {
   type ClusterState,
   comparePositions,
-  type Copy,
-  copyOf,
   type Coverage,
   type Damage,
   type DatabaseNode,
+  type DataDirId,
+  dataDirIdOf,
   type Epoch,
-  hasCopy,
+  hasDataDir,
   holdsLostWal,
   isBelowFlushed,
   isRollingBack,
-  isSameCopy,
+  isSameDataDir,
   newestGrant,
   recordOf,
   type SealedAt,
@@ -96,7 +96,7 @@ function collectSeals(state: ClusterState, phase: SealingPhase, input: PolicyInp
   let reports = sealReports(state, phase.epoch, input);
   if (isRollingBack(state) && !isForced) {
     // A node that has begun to upgrade may be ahead of the kept one, but not by anything that a client wrote (R44).
-    reports = reports.filter(({ copy }) => isSameCopy(copyOf(state, copy.id), copy));
+    reports = reports.filter(({ copy }) => isSameDataDir(dataDirIdOf(state, copy.id), copy));
   }
 
   // A forced failover may lose data, so it ignores members that died after their report (R31).
@@ -197,7 +197,7 @@ function withoutLaggards(
 /** The report of a member that is sealed for an attempt. */
 interface SealReport {
   readonly member: DatabaseNode;
-  readonly copy: Copy;
+  readonly copy: DataDirId;
   readonly isAlive: boolean;
   readonly report: AgentReport;
 }
@@ -275,7 +275,7 @@ function awaitsSuccessor(
 ): boolean {
   const stepsDown = attempt.kind === "planned" || recordOf(state, epoch)?.reason === "open_failed";
   if (!stepsDown || phaseMs >= SWITCHOVER.successorMs) return false;
-  if (!isSameCopy(winner.copy, newestGrant(state)?.winner)) return false;
+  if (!isSameDataDir(winner.copy, newestGrant(state)?.winner)) return false;
 
   const awaited = attempt.kind === "automatic" || attempt.target === null
     ? [...state.members.keys()]
@@ -295,7 +295,7 @@ function waitForCoverage(
 ): Decision {
   const sealed = [...others, ...all.map(({ copy }) => copy)];
   const missing = [...members.keys()].filter((id) =>
-    !hasCopy(sealed, { id, incarnation: members.get(id)?.incarnation ?? 0 })
+    !hasDataDir(sealed, { id, incarnation: members.get(id)?.incarnation ?? 0 })
   );
   return uncovered.length > 0 && damage.length === 0
     ? wait({ kind: "uncovered", missing, rules: uncovered })

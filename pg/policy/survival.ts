@@ -13,10 +13,10 @@ import {
   countedMembers,
   failoverDeadlines,
   isInOtherZone,
+  type Locality,
   type MemberId,
   newestGrant,
   newestRule,
-  type Place,
   primaryId,
   zonesOf,
 } from "../cluster/mod.ts";
@@ -44,13 +44,13 @@ const LOST_NODE: Observation = {
 };
 
 /** A member of the Raft group, with or without PostgreSQL. */
-export interface PlacedNode extends Place, Voter {
+export interface PlacedNode extends Locality, Voter {
   readonly name?: string;
   readonly isVoter: boolean;
 }
 
 /** Why a loss would stop writes. `unknown` says only that evidence about a successor is missing or old. */
-export type Obstacle =
+export type FailoverBlocker =
   | { readonly kind: "no_majority" | "paused" | "no_successor" | "uncovered" | "commits_wait" }
   | { readonly kind: "unknown" | "unreachable" | "logins_refused" | "disk_full"; readonly member: MemberId }
   | { readonly kind: "cut_off"; readonly member: MemberId; readonly from: readonly MemberId[] }
@@ -59,7 +59,7 @@ export type Obstacle =
 /** How many nodes may be lost in any combination, and what prevents losing one more. */
 export interface Survival {
   readonly spareNodes: number;
-  readonly obstacle: Obstacle | null;
+  readonly obstacle: FailoverBlocker | null;
 }
 
 /** Tries the loss of each node, then of each two, and so on. The cluster must be writable. */
@@ -81,7 +81,7 @@ export function assessFaultTolerance(
 }
 
 /** The blocker to report. A certain one takes precedence over a lack of evidence. */
-function mostCertain(obstacles: readonly Obstacle[]): Obstacle | null {
+function mostCertain(obstacles: readonly FailoverBlocker[]): FailoverBlocker | null {
   return obstacles.find(({ kind }) => kind !== "unknown") ?? obstacles[0] ?? null;
 }
 
@@ -101,7 +101,7 @@ export function whyLossStops(
   observations: Observations,
   voters: readonly Voter[],
   lost: readonly MemberId[],
-): Obstacle | null {
+): FailoverBlocker | null {
   if (!hasVoterQuorum(voters, lost)) return { kind: "no_majority" };
   const full = voters.filter(({ isDiskFull }) => isDiskFull).map(({ id }) => id);
   const voteless = [...lost, ...full];
@@ -111,7 +111,7 @@ export function whyLossStops(
   const survivors = [...state.members.keys()].filter((id) =>
     !lost.includes(id) && (id === primary || isStreaming(observations, id))
   );
-  const whyCutOff = (member: MemberId): Obstacle | null => {
+  const whyCutOff = (member: MemberId): FailoverBlocker | null => {
     const from = currentReport(observations, member)?.unreachedNodes ?? [];
     return hasVoterQuorum(voters, [...voteless, ...from]) ? null : { kind: "cut_off", member, from };
   };
@@ -124,7 +124,7 @@ export function whyLossStops(
   if (detail) return { kind: "agent_refused", detail };
   if (survivors.length === 0) return { kind: "no_successor" };
 
-  const whyFailoverFails = (ahead: MemberId): Obstacle | null => {
+  const whyFailoverFails = (ahead: MemberId): FailoverBlocker | null => {
     const after = rehearse(state, observations, survivors, ahead);
     if (after.phase.kind !== "granted") return { kind: after.phase.kind === "open" ? "uncovered" : "no_successor" };
     if (after.history.at(-1)?.possibleLoss) return { kind: "uncovered" };
@@ -142,7 +142,7 @@ function whyCatchUpFails(
   after: ClusterState,
   observations: Observations,
   ahead: MemberId,
-): Obstacle | null {
+): FailoverBlocker | null {
   const { winner, startLsn } = present(newestGrant(after), "the rehearsed grant");
   const hasCaughtUp = winner.id !== ahead && startLsn > (before.flushed?.lsn ?? 0);
   // Members check the ports of their own site only.
@@ -155,7 +155,7 @@ export function whyZoneLossStops(
   state: ClusterState,
   observations: Observations,
   voters: readonly PlacedNode[],
-): { readonly zone: string; readonly obstacle: Obstacle } | null {
+): { readonly zone: string; readonly obstacle: FailoverBlocker } | null {
   const nodes = [...voters, ...state.members.values().filter(({ isRemote }) => !isRemote)];
   for (const zone of zonesOf([...voters, ...countedMembers(state)])) {
     const lost = nodes.filter((node) => !isInOtherZone({ zone }, node)).map(({ id }) => id);
@@ -166,7 +166,7 @@ export function whyZoneLossStops(
 }
 
 /** Checks that enough synchronous standbys survive. */
-function whyCommitsWait(state: ClusterState, survivors: readonly MemberId[]): Obstacle | null {
+function whyCommitsWait(state: ClusterState, survivors: readonly MemberId[]): FailoverBlocker | null {
   const { standbys = [], required = 0 } = newestRule(state) ?? {};
   return standbys.filter(({ id }) => survivors.includes(id)).length < required ? { kind: "commits_wait" } : null;
 }
@@ -176,7 +176,7 @@ function whyWinnerFails(
   state: ClusterState,
   observations: Observations,
   survivors: readonly MemberId[],
-): Obstacle | null {
+): FailoverBlocker | null {
   const member = primaryId(state);
   if (currentReport(observations, member)?.loginsRefused !== undefined) return { kind: "logins_refused", member };
   if (cutOffFrom(observations, member).length > 0) return { kind: "unreachable", member };

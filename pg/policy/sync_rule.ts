@@ -10,15 +10,15 @@ import {
   type ActivePhase,
   type ClusterCommand,
   type ClusterState,
-  type Copy,
-  copyOf,
   countedMembers,
   countsForQuorum,
   currentPrimary,
   type DatabaseNode,
-  hasCopy,
+  type DataDirId,
+  dataDirIdOf,
+  hasDataDir,
   isRuleChanging,
-  isSameCopy,
+  isSameDataDir,
   isSameRule,
   newestRule,
   primaryId,
@@ -47,22 +47,23 @@ const NO_STANDBYS: ProposedRule = { standbys: [], required: 0 };
  * winner may commit alone (R6). If that rule would not survive a zone, it needs any one reachable standby in another
  * zone (R45).
  */
-export function firstRuleOf(state: ClusterState, winner: Copy, input: PolicyInput): ProposedRule {
+export function firstRuleOf(state: ClusterState, winner: DataDirId, input: PolicyInput): ProposedRule {
   const required = requiredStandbyCount(state);
   if (required === 0) return NO_STANDBYS;
   const isReached = ({ id }: DatabaseNode): boolean => !isAgentUnreachable(id, input);
-  const copiesOf = (members: readonly DatabaseNode[]): Copy[] => members.flatMap(({ id }) => copyOf(state, id) ?? []);
+  const dataDirIdsOf = (members: readonly DatabaseNode[]): DataDirId[] =>
+    members.flatMap(({ id }) => dataDirIdOf(state, id) ?? []);
   const counted = countedMembers(state);
   const others = counted.filter(({ id }) => id !== winner.id);
   const sides = zoneSidesOf(state, winner.id);
   const mayDegrade = state.mode === "quorum";
   const isAlone = !others.some(isReached) && (sides ? sides.inside.length === 0 : counted.length === 2);
   if (isAlone && mayDegrade) return NO_STANDBYS;
-  if (!sides) return { standbys: copiesOf(others), required };
+  if (!sides) return { standbys: dataDirIdsOf(others), required };
 
   let reachable = sides.outside.filter(isReached);
   if (reachable.length === 0 && mayDegrade) reachable = sides.inside.filter(isReached);
-  return { standbys: copiesOf(reachable.length > 0 ? reachable : sides.outside), required: 1 };
+  return { standbys: dataDirIdsOf(reachable.length > 0 ? reachable : sides.outside), required: 1 };
 }
 
 /** Adjusts the sync rule to the membership, one change at a time (R18). A degraded rule is added to `findings`. */
@@ -90,21 +91,21 @@ export function decideRuleChange(
 }
 
 /** A member that has caught up, and does not count for the quorum yet. */
-function newcomerOf(state: ClusterState, primary: PrimaryReport): Copy | null {
+function newcomerOf(state: ClusterState, primary: PrimaryReport): DataDirId | null {
   for (const member of state.members.values()) {
     const { id, counted } = member;
-    const copy = copyOf(state, id);
+    const copy = dataDirIdOf(state, id);
     if (counted || !countsForQuorum({ ...member, counted: true }) || !copy) continue;
     // The primary has no lag, and does not appear in its own list of standbys.
-    const isPrimary = isSameCopy(copy, currentPrimary(state));
+    const isPrimary = isSameDataDir(copy, currentPrimary(state));
     if (isPrimary || isCaughtUp(primary, copy)) return copy;
   }
   return null;
 }
 
-function isCaughtUp(primary: PrimaryReport, copy: Copy): boolean {
+function isCaughtUp(primary: PrimaryReport, copy: DataDirId): boolean {
   if (primary.isUnresponsive) return false;
-  const streams = primary.standbys.filter((standby) => standby.streaming && isSameCopy(standby.copy, copy));
+  const streams = primary.standbys.filter((standby) => standby.streaming && isSameDataDir(standby.copy, copy));
   return streams.some(({ flushLsn }) => primary.flushLsn - flushLsn <= CAUGHT_UP_BYTES);
 }
 
@@ -124,7 +125,7 @@ function wantedRule(
   const others = countedMembers(state).filter(({ id }) => id !== primaryId(state));
   // The current standbys stay, and those that have caught up join them.
   const standbys = keptCopies(state, others, input).filter((copy) =>
-    hasCopy(rule.standbys, copy) || isCaughtUp(primary, copy)
+    hasDataDir(rule.standbys, copy) || isCaughtUp(primary, copy)
   );
   const [other] = others;
   if (state.mode !== "quorum" || !other || others.length > 1) return { standbys, required };
@@ -152,8 +153,8 @@ function wantedZoneRule(
   primary: PrimaryReport,
   input: PolicyInput,
 ): ProposedRule {
-  const confirms = (copy: Copy): boolean => {
-    if (hasCopy(rule.standbys, copy)) return !isLost(copy, primary, input);
+  const confirms = (copy: DataDirId): boolean => {
+    if (hasDataDir(rule.standbys, copy)) return !isLost(copy, primary, input);
     if (isAgentUnreachable(copy.id, input, input.settings.staleMs)) return false;
     return primary.isUnresponsive
       ? input.observations.get(copy.id)?.report?.following?.streaming === true
@@ -164,25 +165,25 @@ function wantedZoneRule(
   const awaitsClones = rule.standbys.length < rule.required && outside.some(({ id }) => !isAgentUnreachable(id, input));
   const mayDegrade = state.mode === "quorum" && !awaitsClones;
   const choices = (mayDegrade ? [outside, inside] : [outside]).map((side) => keptCopies(state, side, input));
-  const firstChoiceWith = (qualifies: (copy: Copy) => boolean): Copy[] | undefined =>
+  const firstChoiceWith = (qualifies: (copy: DataDirId) => boolean): DataDirId[] | undefined =>
     choices.map((copies) => copies.filter(qualifies)).find((copies) => copies.length > 0);
 
   const standbys = firstChoiceWith(confirms);
   if (standbys) return { standbys, required: 1 };
   if (mayDegrade && inside.length === 0) return NO_STANDBYS;
   // No standby can confirm, so commits wait for one to return.
-  const named = firstChoiceWith((copy) => hasCopy(rule.standbys, copy));
+  const named = firstChoiceWith((copy) => hasDataDir(rule.standbys, copy));
   return { standbys: named ?? keptCopies(state, outside, input), required: 1 };
 }
 
 /** The members' data directories, except those that are given up for a clone (R4). */
-function keptCopies(state: ClusterState, members: readonly DatabaseNode[], { observations }: PolicyInput): Copy[] {
+function keptCopies(state: ClusterState, members: readonly DatabaseNode[], { observations }: PolicyInput): DataDirId[] {
   const kept = members.filter(({ id }) => !observations.get(id)?.report?.needsClone);
-  return kept.flatMap(({ id }) => copyOf(state, id) ?? []);
+  return kept.flatMap(({ id }) => dataDirIdOf(state, id) ?? []);
 }
 
 /** Whether a standby has failed long enough, or certainly enough, to leave the sync rule (R6). */
-function isLost(copy: Copy, primary: PrimaryReport, input: PolicyInput): boolean {
+function isLost(copy: DataDirId, primary: PrimaryReport, input: PolicyInput): boolean {
   const { observations, settings } = input;
   // A primary that hangs cuts off its standby. Under a rule without it, that standby could not take over (R6).
   if (primary.isStalled && observations.get(copy.id)?.agent === "alive") return false;
@@ -194,7 +195,7 @@ function isLost(copy: Copy, primary: PrimaryReport, input: PolicyInput): boolean
 
   const absent = primary.absent.find(({ id }) => id === copy.id);
   if (!absent) return false;
-  const isConnected = primary.standbys.some((standby) => isSameCopy(standby.copy, copy));
+  const isConnected = primary.standbys.some((standby) => isSameDataDir(standby.copy, copy));
   // A quick restart of the standby does not lower durability.
   const staysStopped = absent.ms >= settings.staleMs && isStopped(currentReport(observations, copy.id));
   const isDown = !isConnected && (isAgentUnreachable(copy.id, input) || staysStopped);

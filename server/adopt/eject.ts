@@ -22,8 +22,8 @@ import { loadDurableState } from "../../pg/agent/mod.ts";
 import {
   type ClusterState,
   comparePositions,
-  copyOf,
-  isSameCopy,
+  dataDirIdOf,
+  isSameDataDir,
   newestConfig,
   newestGrant,
   positionOf,
@@ -244,7 +244,7 @@ async function describeMissingCommits(
   if (position && flushed && comparePositions(position, flushed) < 0) {
     return [...lines, `It lacks commits: they were acknowledged at least up to ${formatPosition(flushed)}`];
   }
-  if (isSameCopy(winner, copyOf(state, node.id))) {
+  if (isSameDataDir(winner, dataDirIdOf(state, node.id))) {
     return [
       ...lines,
       "It is the last primary that it knows of. If another node took over later, it lacks all commits since",

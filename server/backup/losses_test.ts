@@ -179,7 +179,7 @@ Deno.test("the shared WAL of an abandoned timeline counts, even if only its succ
   }));
 
 Deno.test("reading every object finds any damaged one, and says what it costs", async () => {
-  for (const [file, , hasCopy] of LOSSES) {
+  for (const [file, , hasDataDir] of LOSSES) {
     await withArchive(async ({ root, target, store }) => {
       await Deno.writeTextFile(join(root, file), "rot");
       const found = await takeInventory(store, ARCHIVE, "full");
@@ -194,7 +194,7 @@ Deno.test("reading every object finds any damaged one, and says what it costs", 
         new Map([...damage].map(([key, { message }]) => [key, message])),
       );
       assert(defect?.why.includes(file) && more.length === 0, file);
-      assertEquals(defect?.kind === "copy", hasCopy && !file.includes("history"), file);
+      assertEquals(defect?.kind === "copy", hasDataDir && !file.includes("history"), file);
     });
   }
 });

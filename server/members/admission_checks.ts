@@ -5,7 +5,7 @@
  * @module
  */
 import { formatDuration, isBlockedPort, parseHostPort } from "../../base/mod.ts";
-import type { Place } from "../../pg/cluster/mod.ts";
+import type { Locality } from "../../pg/cluster/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { type LevelRange, LEVELS, whyUnfit } from "../platform/state/level.ts";
 import { LEVEL, type NodeMachine } from "../platform/state/machine.ts";
@@ -39,7 +39,7 @@ export function checkNodeLevel(levels: LevelRange | undefined, machine: NodeMach
  * The failure domains in a node's settings. Unlike `LocalNode.place`, it keeps a default site that was set
  * explicitly.
  */
-export function namedPlace({ node }: NodeConfig): Place {
+export function namedPlace({ node }: NodeConfig): Locality {
   return toPlace(node);
 }
 

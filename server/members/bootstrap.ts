@@ -10,7 +10,7 @@
 import { createHash } from "node:crypto";
 import { dirname, join } from "node:path";
 import { listNames, pathExists, readTextFileIfExists, syncPath, writePrivateFile } from "../../base/mod.ts";
-import type { Place } from "../../pg/cluster/mod.ts";
+import type { Locality } from "../../pg/cluster/mod.ts";
 import type { Incarnation, NodeId } from "../../raft/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import type { NodeIntroduction } from "./admission_checks.ts";
@@ -43,7 +43,7 @@ export interface BootstrapResponse extends NodeIntroduction {
   readonly bootstrapId: string;
   /** The initial members; null while the member's directory is empty. */
   readonly bootstrapped: readonly InitialMember[] | null;
-  readonly place?: Place;
+  readonly place?: Locality;
 }
 
 /** What a node with an empty directory does next. */

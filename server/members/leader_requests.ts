@@ -5,7 +5,7 @@
  * @module
  */
 import { destroy, type Expendable } from "../../base/mod.ts";
-import type { Place } from "../../pg/cluster/mod.ts";
+import type { Locality } from "../../pg/cluster/mod.ts";
 import type { RaftServer } from "../../raft/mod.ts";
 import { type CallingNode, isPublicKey } from "../../raft/transport/mod.ts";
 import { type CallDeadline, requireTimeLeft } from "../platform/http/call_deadline.ts";
@@ -30,7 +30,7 @@ const MEMBERSHIP_TIMEOUT_MS = 10_000;
 /** A node's request to join the cluster. */
 export interface JoinRequest extends InitialMember {
   readonly kind: "join";
-  readonly place?: Place;
+  readonly place?: Locality;
   /** Set by the leader for a node of another site. */
   readonly role?: "voter" | "learner";
 }

@@ -20,7 +20,7 @@ import {
 import { loadDurableState } from "../../pg/agent/mod.ts";
 import {
   type ClusterState,
-  copyOf,
+  dataDirIdOf,
   type MemberPosition,
   type Position,
   positionOf,
@@ -177,8 +177,8 @@ export async function openSiteInspection(
 export function survivorsOf(state: ClusterState, { kept, reports }: SiteFacts): MemberPosition[] {
   return kept.flatMap((id) => {
     const end = reports.get(id)?.walEnd;
-    const hasCopy = end && copyOf(state, id) !== null && !state.members.get(id)?.leaving;
-    return hasCopy ? [{ id, position: positionOf(state, end.epoch, end.lsn) }] : [];
+    const hasDataDir = end && dataDirIdOf(state, id) !== null && !state.members.get(id)?.leaving;
+    return hasDataDir ? [{ id, position: positionOf(state, end.epoch, end.lsn) }] : [];
   });
 }
 

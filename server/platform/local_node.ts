@@ -6,7 +6,7 @@
  */
 import { createHash } from "node:crypto";
 import { formatHostPort, messageOf, nullIf, pause, Scope, systemClock, waitForChange } from "../../base/mod.ts";
-import { DEFAULT_SITE, type Place } from "../../pg/cluster/mod.ts";
+import { DEFAULT_SITE, type Locality } from "../../pg/cluster/mod.ts";
 import {
   createRaftServer,
   type DriverObserver,
@@ -296,7 +296,7 @@ export class LocalNode {
   }
 
   /** This node's failure domains. The default site is left out. */
-  get place(): Place {
+  get place(): Locality {
     const { zone, site } = this.config.node;
     return toPlace({ zone, site: site === DEFAULT_SITE ? null : site });
   }

@@ -5,7 +5,7 @@
  * @module
  */
 import { formatHostPort, type HostPort, quoteShellWord } from "../../base/mod.ts";
-import type { Place } from "../../pg/cluster/mod.ts";
+import type { Locality } from "../../pg/cluster/mod.ts";
 
 export const DSN_FORMATS = ["libpq", "url", "jdbc", "env"] as const;
 /** How long a client waits for one router before it tries the next. */
@@ -48,7 +48,7 @@ function quoteForLibpq(value: string): string {
  * Orders nodes by alternating sites, and zones within each, so that a client does not try a failed domain's routers in
  * a row.
  */
-export function alternateFailureDomains<T extends Place>(nodes: readonly T[]): T[] {
+export function alternateFailureDomains<T extends Locality>(nodes: readonly T[]): T[] {
   const sites = [...Map.groupBy(nodes, ({ site }) => site).values()];
   return interleave(sites.map((siteNodes) => interleave([...Map.groupBy(siteNodes, ({ zone }) => zone).values()])));
 }

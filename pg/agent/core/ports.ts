@@ -13,9 +13,9 @@ import type {
   CommandResult,
   ConfigVersion,
   Epoch,
+  Locality,
   MemberId,
   NamedHbaRule,
-  Place,
   SyncMode,
   Timeline,
 } from "../../cluster/mod.ts";
@@ -178,7 +178,7 @@ export interface AgentOptions {
   readonly ports: AgentPorts;
   /** Where other nodes reach this PostgreSQL. */
   readonly address: HostPort;
-  readonly place?: Place;
+  readonly place?: Locality;
   readonly version: string;
   readonly canRewind: boolean;
   /** The mode from the node's file; used only at bootstrap. */

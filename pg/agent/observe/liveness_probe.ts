@@ -8,7 +8,7 @@
  * @module
  */
 import { delayToNextTick, type Lsn } from "../../../base/mod.ts";
-import { type Copy, isSameCopy, newestRule, starvedMs } from "../../cluster/mod.ts";
+import { type DataDirId, isSameDataDir, newestRule, starvedMs } from "../../cluster/mod.ts";
 import type { PrimaryServer, StandbyView } from "../../policy/mod.ts";
 import type { Context } from "../core/context.ts";
 import type { ProbeTotals } from "../core/ports.ts";
@@ -177,8 +177,8 @@ export class LivenessProbe {
     const rule = newestRule(this.ctx.state);
     // An agent that restarts without a quorum may know no rule. Any standby then shows that it is not isolated.
     const { standbys: named, required } = rule ?? { standbys: standbys.map(({ copy }) => copy), required: 1 };
-    const hasFlushed = (copy: Copy, lsn: Lsn): boolean =>
-      standbys.some((standby) => isSameCopy(standby.copy, copy) && standby.flushLsn >= lsn);
+    const hasFlushed = (copy: DataDirId, lsn: Lsn): boolean =>
+      standbys.some((standby) => isSameDataDir(standby.copy, copy) && standby.flushLsn >= lsn);
     const isConfirmed = (lsn: Lsn): boolean => named.filter((copy) => hasFlushed(copy, lsn)).length >= required;
 
     const newest = this.#unconfirmed.findLast(({ lsn }) => isConfirmed(lsn));

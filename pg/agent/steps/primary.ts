@@ -16,7 +16,7 @@ import {
   continuesTimeline,
   type Epoch,
   grantOf,
-  hasCopy,
+  hasDataDir,
   isRuleChanging,
   mustReconnect,
   nameOf,
@@ -357,7 +357,7 @@ export class Primary {
     for (const { name, flushLsn } of replication) {
       const named = parseApplicationName(name);
       if (named?.epoch !== rule.epoch || (flushLsn ?? 0) < lsn) continue;
-      if (hasCopy(rule.standbys, named.copy)) holders.add(name);
+      if (hasDataDir(rule.standbys, named.copy)) holders.add(name);
     }
     return holders.size;
   }

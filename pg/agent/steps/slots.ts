@@ -9,7 +9,7 @@ import {
   type ClusterState,
   currentPrimary,
   type Epoch,
-  hasCopy,
+  hasDataDir,
   newestRule,
   NO_SLOT_SETTINGS,
   slotName,
@@ -123,7 +123,7 @@ function neededBytes({ server, state }: Context): number {
   const rule = newestRule(state);
   if (server?.kind !== "primary" || !rule?.required) return 0;
   const lags = server.standbys
-    .filter(({ copy, flushLsn }) => flushLsn > 0 && hasCopy(rule.standbys, copy))
+    .filter(({ copy, flushLsn }) => flushLsn > 0 && hasDataDir(rule.standbys, copy))
     .map(({ flushLsn }) => server.flushLsn - flushLsn)
     .toSorted((a, b) => a - b);
   return lags.slice(0, rule.required).at(-1) ?? 0;

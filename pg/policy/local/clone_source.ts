@@ -3,7 +3,7 @@
  *
  * @module
  */
-import { type DatabaseNode, type Place, siteOf } from "../../cluster/mod.ts";
+import { type DatabaseNode, type Locality, siteOf } from "../../cluster/mod.ts";
 
 /**
  * Chooses where to clone from. After a failure it is the next source, because the fault may be the source's, like a
@@ -14,7 +14,7 @@ import { type DatabaseNode, type Place, siteOf } from "../../cluster/mod.ts";
  * @param failures How many clones in a row have failed.
  */
 export function chooseCloneSource(
-  destination: Place | undefined,
+  destination: Locality | undefined,
   primary: DatabaseNode,
   standbys: readonly DatabaseNode[],
   failures: number,

@@ -8,12 +8,12 @@ import type { Lsn } from "../../../base/mod.ts";
 import {
   type ActivePhase,
   type ClusterState,
-  type Copy,
-  copyOf,
+  type DataDirId,
+  dataDirIdOf,
   type Epoch,
   type Grant,
   grantOf,
-  isSameCopy,
+  isSameDataDir,
   type Position,
   positionOf,
   relationTo,
@@ -38,12 +38,12 @@ export function localEpoch(state: ClusterState, view: LocalView): ActiveEpoch | 
   const { phase } = state;
   if (phase.kind !== "granted" && phase.kind !== "open") return null;
   const grant = grantOf(state, phase.epoch);
-  if (!grant || !isSameCopy(grant.winner, localCopy(view))) return null;
+  if (!grant || !isSameDataDir(grant.winner, localDataDirId(view))) return null;
   return { phase, grant };
 }
 
 /** The data directory that this node has; null for none. */
-export function localCopy({ id, saved: { incarnation } }: LocalView): Copy | null {
+export function localDataDirId({ id, saved: { incarnation } }: LocalView): DataDirId | null {
   return incarnation === null ? null : { id, incarnation };
 }
 
@@ -54,15 +54,15 @@ export function hasData(state: ClusterState, view: LocalView): boolean {
 }
 
 /** Whether the local data directory is the one registered in the replicated state. */
-export function isRegisteredCopy(state: ClusterState, view: LocalView): boolean {
-  return isSameCopy(copyOf(state, view.id), localCopy(view));
+export function isRegisteredDataDir(state: ClusterState, view: LocalView): boolean {
+  return isSameDataDir(dataDirIdOf(state, view.id), localDataDirId(view));
 }
 
 /** The step that marks a primary's data as ungranted, unless a grant made it primary (R33). */
 export function markDataUngranted(state: ClusterState, view: LocalView, timeline: Timeline): AgentStep | null {
   const { epoch } = view.saved;
   const grant = grantOf(state, epoch);
-  const wasGranted = isSameCopy(grant?.winner, localCopy(view)) && grant?.timeline === timeline;
+  const wasGranted = isSameDataDir(grant?.winner, localDataDirId(view)) && grant?.timeline === timeline;
   return wasGranted || epoch === UNGRANTED ? null : { kind: "own", epoch: UNGRANTED };
 }
 

@@ -9,7 +9,7 @@ import {
   type ClusterState,
   currentPrimary,
   type FailoverSlot,
-  hasCopy,
+  hasDataDir,
   type MemberId,
   newestRule,
   NO_SLOT_SETTINGS,
@@ -79,7 +79,7 @@ function awaitedStandbySlots(
   const rule = newestRule(state);
   if (!rule || rendered.hba === "closed") return null;
   const names = standbys.filter(({ copy, streaming }) =>
-    streaming && (rule.required === 0 || hasCopy(rule.standbys, copy))
+    streaming && (rule.required === 0 || hasDataDir(rule.standbys, copy))
   ).map(({ copy }) => slotName(copy.id));
   const slots = [...new Set(names)].toSorted();
   return slots.length >= rule.required ? slots : null;

@@ -11,10 +11,10 @@ import {
   type ClusterState,
   type Epoch,
   grantOf,
-  isSameCopy,
+  isSameDataDir,
   newestGrant,
 } from "../../cluster/mod.ts";
-import { hasData, isShutDown, localCopy } from "./local_data.ts";
+import { hasData, isShutDown, localDataDirId } from "./local_data.ts";
 import { planFollowing } from "./plan_following.ts";
 import { FENCE, isFenced, planPrimary } from "./plan_primary.ts";
 import { planSealing } from "./plan_sealing.ts";
@@ -123,7 +123,7 @@ export function nextStep(state: ClusterState, view: LocalView): AgentStep {
   if (view.saved.pledge > phase.epoch) return idle("pledged_ahead");
   const grant = grantOf(state, phase.epoch);
   if (!grant) return idle("no_grant");
-  return isSameCopy(grant.winner, localCopy(view))
+  return isSameDataDir(grant.winner, localDataDirId(view))
     ? planPrimary(state, { phase, grant }, view)
     : planFollowing(state, { phase, grant }, view);
 }

@@ -24,7 +24,7 @@ import { lacksSpaceForWal } from "./disk_space.ts";
 import {
   type ActiveEpoch,
   hasData,
-  isRegisteredCopy,
+  isRegisteredDataDir,
   isUngrantedTimeline,
   knownPosition,
   markDataUngranted,
@@ -196,7 +196,7 @@ function lacksOwnWal(state: ClusterState, { id, saved }: LocalView, position: Po
 function planStandby(state: ClusterState, active: ActiveEpoch, view: LocalView, server: StandbyServer): AgentStep {
   const { phase: { epoch }, grant } = active;
   const { saved, rendered } = view;
-  const registration = planCopyRegistration(state, active, view);
+  const registration = planDataDirRegistration(state, active, view);
   if (registration) return registration;
   // A standby that streams in this epoch has the primary's history, so it can be the upstream too.
   const upstream = view.peers.cascade ?? grant.winner.id;
@@ -300,13 +300,13 @@ function planReconnecting(state: ClusterState, active: ActiveEpoch, view: LocalV
  * Registers a new data directory, which no sync rule can name until then (R3). Rules that name its predecessor stay as
  * they are, and the new one does not cover them.
  */
-function planCopyRegistration(
+function planDataDirRegistration(
   state: ClusterState,
   { phase: { epoch } }: ActiveEpoch,
   view: LocalView,
 ): AgentStep | null {
   const { id, saved: { incarnation } } = view;
-  if (incarnation === null || isRegisteredCopy(state, view)) return null;
+  if (incarnation === null || isRegisteredDataDir(state, view)) return null;
   const member = state.members.get(id);
   if (!member) return idle("unregistered");
   const replaces = member.incarnation;

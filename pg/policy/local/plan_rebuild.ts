@@ -5,7 +5,7 @@
  *
  * @module
  */
-import { type ClusterState, type Copy, copyOf, hasCopy, newestRule } from "../../cluster/mod.ts";
+import { type ClusterState, type DataDirId, dataDirIdOf, hasDataDir, newestRule } from "../../cluster/mod.ts";
 import { type ActiveEpoch, isHeldByEpoch } from "./local_data.ts";
 import { dueTask, isReinitDue } from "./plan_upkeep.ts";
 import { type AgentStep, awaitJob, type DivergedWal, idle } from "./steps.ts";
@@ -58,12 +58,12 @@ export function planClone(
  */
 function isHeldByRule(state: ClusterState, view: LocalView): boolean {
   const { phase, rules } = state;
-  const held: Copy | null = copyOf(state, view.id);
+  const held: DataDirId | null = dataDirIdOf(state, view.id);
   if (phase.kind !== "open" || !held) return false;
 
   const newest = newestRule(state);
-  const isLeftOut = newest !== null && !hasCopy(newest.standbys, held);
+  const isLeftOut = newest !== null && !hasDataDir(newest.standbys, held);
   if (isLeftOut && newest.standbys.length < newest.required) return false;
   if (isLeftOut && view.elapsed.ruleMs >= view.deadlines.retireMs) return false;
-  return rules.some(({ epoch, standbys }) => epoch === phase.epoch && hasCopy(standbys, held));
+  return rules.some(({ epoch, standbys }) => epoch === phase.epoch && hasDataDir(standbys, held));
 }

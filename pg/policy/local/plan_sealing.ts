@@ -7,7 +7,7 @@
  */
 import {
   type ClusterState,
-  isSameCopy,
+  isSameDataDir,
   newestGrant,
   newestRule,
   recordOf,
@@ -20,7 +20,7 @@ import {
   isShutDown,
   knownEnd,
   knownPosition,
-  localCopy,
+  localDataDirId,
   localEpoch,
   markDataUngranted,
 } from "./local_data.ts";
@@ -49,7 +49,7 @@ export function planSealing(state: ClusterState, phase: SealingPhase, view: Loca
       return markDataUngranted(state, view, server.timeline) ??
         { kind: "stop", mode: isOrderly(phase, view) ? "fast" : "immediate", why: `Epoch ${phase.epoch} begins` };
     case "stopped":
-      if (isSameCopy(phase.catchUp?.target, localCopy(view))) return { kind: "start" };
+      if (isSameDataDir(phase.catchUp?.target, localDataDirId(view))) return { kind: "start" };
       // It seals from its files. A start as a standby would empty its unlogged relations (R42).
       if (isIntentionalStop(state, phase) && isShutDown(view)) {
         if (knownEnd(view)) return idle("sealed_shut_down");
@@ -103,7 +103,7 @@ function sealStandby(state: ClusterState, phase: SealingPhase, view: LocalView, 
 /** The target of a catch-up copies the WAL that it lacks before it may seal (R16). */
 function planCatchUp(state: ClusterState, { epoch, catchUp }: SealingPhase, view: LocalView): AgentStep | null {
   const position = knownPosition(state, view);
-  if (!position || !catchUp || !isSameCopy(catchUp.target, localCopy(view))) return null;
+  if (!position || !catchUp || !isSameDataDir(catchUp.target, localDataDirId(view))) return null;
   const fromLsn = Math.max(position.lsn, view.walFetch.caughtUpLsn);
   const isBehind = fromLsn < catchUp.lsn && relationTo(state, position, catchUp.epoch).kind === "prefix";
   return isBehind ? { kind: "catch_up", epoch, catchUp, fromLsn } : null;

@@ -8,15 +8,15 @@ import {
   activeUpgrade,
   awaitsAnalysis,
   type ClusterState,
-  hasCopy,
-  isSameCopy,
+  hasDataDir,
+  isSameDataDir,
   isUncommitted,
   primaryId,
   type Programs,
   type Upgrade,
   type UpgradeStage,
 } from "../../cluster/mod.ts";
-import { isRegisteredCopy, localCopy } from "./local_data.ts";
+import { isRegisteredDataDir, localDataDirId } from "./local_data.ts";
 import { isServerUp } from "./server_view.ts";
 import { type AgentStep, awaitJob, idle, type UpgradeWork } from "./steps.ts";
 import type { LocalView, UpgradeView } from "./view.ts";
@@ -33,8 +33,8 @@ export function planUpgrade(state: ClusterState, view: LocalView): AgentStep | n
 
   const { programs = programsToClone(state, view), systemId, formerSystemId } = state;
   const { data, server } = view;
-  const isKept = isSameCopy(upgrade?.kept, localCopy(view));
-  const isLinked = local.linked === systemId && isRegisteredCopy(state, view);
+  const isKept = isSameDataDir(upgrade?.kept, localDataDirId(view));
+  const isLinked = local.linked === systemId && isRegisteredDataDir(state, view);
   const isFormer = data.kind === "present" && data.systemId === formerSystemId;
   const hasOtherPrograms = programs !== undefined && programs.major !== local.major;
   const isAffected = isKept || isLinked || isFormer || hasOtherPrograms;
@@ -69,9 +69,9 @@ function programsToClone(state: ClusterState, { data, job }: LocalView): Program
 function planPause(upgrade: Upgrade, local: UpgradeView, view: LocalView): AgentStep {
   const { number, primary, end, systemId, linked, leftOut } = upgrade;
   const { id, server } = view;
-  const copy = localCopy(view);
-  const isPrimary = isSameCopy(primary, copy);
-  const isReported = copy !== null && hasCopy(linked, copy);
+  const copy = localDataDirId(view);
+  const isPrimary = isSameDataDir(primary, copy);
+  const isReported = copy !== null && hasDataDir(linked, copy);
   if (copy && local.linked !== null && !isReported && (isPrimary || local.linked === systemId)) {
     return {
       kind: "propose",

@@ -13,7 +13,7 @@ import {
   positionOf,
 } from "../../cluster/mod.ts";
 import type { FollowReport, InstanceState, PrimaryReport, ReportPart, UnnumberedReport } from "../report.ts";
-import type { Trouble } from "../trouble.ts";
+import type { NodeCondition } from "../node_condition.ts";
 import { lacksSpaceForWal } from "./disk_space.ts";
 import { hasData, isShutDown, isUngrantedTimeline, knownPosition } from "./local_data.ts";
 import { primaryFailureOf } from "./local_failure.ts";
@@ -196,9 +196,9 @@ function followReport(view: LocalView, step: AgentStep): FollowReport | null {
 }
 
 /** The member's problem or what it waits for; null if there is neither. */
-function troubleOf(view: LocalView, step: AgentStep): Trouble | null {
+function troubleOf(view: LocalView, step: AgentStep): NodeCondition | null {
   const { server, data } = view;
-  const error = (text: string | null): Trouble | null => text ? { kind: "error", text } : null;
+  const error = (text: string | null): NodeCondition | null => text ? { kind: "error", text } : null;
   if (view.errors.failedSteps > 0) return error(view.errors.stepError);
   if (server.kind === "primary" && server.failing) return error(server.failing.detail);
   if (step.kind === "idle" && step.why === null) return error(view.health.agentRefused ?? view.errors.upkeepError);

@@ -14,7 +14,7 @@ import type {
   SyncRule,
   Timeline,
 } from "../../cluster/mod.ts";
-import type { Trouble, Wait } from "../trouble.ts";
+import type { NodeCondition, Wait } from "../node_condition.ts";
 import type { PrimaryServer, ServerView, StandbyServer } from "./server_view.ts";
 
 /** The WAL that a data directory has beyond the cluster's history. */
@@ -39,11 +39,11 @@ export interface Job {
  */
 export type AgentStep =
   /** Does nothing. `why` says what the node waits for, and is null if it is healthy. */
-  | { readonly kind: "idle"; readonly why: Trouble | null }
+  | { readonly kind: "idle"; readonly why: NodeCondition | null }
   /** Waits until no sync rule names the data directory that will be discarded (R4). */
   | { readonly kind: "await_leave" }
   /** Keeps a data directory that has WAL which its primary had lost, until an operator decides (R38). */
-  | { readonly kind: "keep"; readonly why: Trouble }
+  | { readonly kind: "keep"; readonly why: NodeCondition }
   /** Waits until the primary reports the checkpoint that a rewind needs (T17). */
   | { readonly kind: "await_checkpoint"; readonly source: MemberId }
   /** Writes the pledge with fsync (R12). */
@@ -183,7 +183,7 @@ export type StepOf<Kind> = Extract<AgentStep, { kind: Kind }>;
 export const HEALTHY_IDLE: AgentStep = { kind: "idle", why: null };
 
 /** The step of a member that must wait, with the reason. */
-export function idle(why: Wait | Trouble): AgentStep {
+export function idle(why: Wait | NodeCondition): AgentStep {
   return { kind: "idle", why: typeof why === "string" ? { kind: why } : why };
 }
 

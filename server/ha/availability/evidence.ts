@@ -5,7 +5,7 @@
  * @module
  */
 import type { NameOf } from "../../../base/mod.ts";
-import { type ClusterState, type MemberId, type Place, siteOf } from "../../../pg/cluster/mod.ts";
+import { type ClusterState, type Locality, type MemberId, siteOf } from "../../../pg/cluster/mod.ts";
 import type { GroupView, Observations, Voter } from "../../../pg/policy/mod.ts";
 import type { MemberStatus, RaftStatus } from "../../../raft/mod.ts";
 import { MEMBER_TABLE } from "../../platform/state/member_table.ts";
@@ -33,7 +33,7 @@ export function voterOf({ node, reports }: Ha, member: MemberStatus): Voter {
 }
 
 /** Returns a node's zone and site; undefined until the node has registered. */
-export function placeOf(ha: Ha, id: MemberId): Place | undefined {
+export function placeOf(ha: Ha, id: MemberId): Locality | undefined {
   const member = ha.state().members.get(id) ?? ha.node.state(MEMBER_TABLE).get(id);
   if (!member) return undefined;
 

@@ -10,10 +10,10 @@ import {
   type ClusterState,
   DEFAULT_SITE,
   isInOneZone,
+  type Locality,
   type MemberId,
   mustSurviveZone,
   newestConfig,
-  type Place,
   siteOf,
   zonesOf,
 } from "../../../pg/cluster/mod.ts";
@@ -61,13 +61,13 @@ export function refuseUnfitRemoval(ha: Ha, id: MemberId): void {
 }
 
 /** Returns the Raft role of a new node: it votes only in the primary's site. */
-export function joiningRole(ha: Ha, place: Place = {}): "voter" | "learner" {
+export function joiningRole(ha: Ha, place: Locality = {}): "voter" | "learner" {
   const primarySite = activeSite(ha.state());
   return primarySite === null || primarySite === siteOf(place) ? "voter" : "learner";
 }
 
 /** Returns why a node may not join with its zone and site; null if it may. `id` is the node that it may replace. */
-export function whyMisplaced(ha: Ha, id: MemberId, place: Place = {}): string | null {
+export function whyMisplaced(ha: Ha, id: MemberId, place: Locality = {}): string | null {
   const member = ha.state().members.get(id);
   if (member && siteOf(member) !== siteOf(place)) {
     return `${ha.node.nameOf(id)} is in site ${siteOf(member)}: ${howToSet("site")}, or remove the member first`;
@@ -84,7 +84,7 @@ export function whyMisplaced(ha: Ha, id: MemberId, place: Place = {}): string | 
   return needsZone ? `The cluster has survive=zone, so this node needs a zone: ${howToSet("zone")}` : null;
 }
 
-function howToSet(key: keyof Place): string {
+function howToSet(key: keyof Locality): string {
   return `give pgraft init --node-${key} NAME, or set ${key} in [node] of a node that is set up and restart it`;
 }
 
@@ -93,7 +93,7 @@ function howToSet(key: keyof Place): string {
  *
  * @throws {Problem} If the node would be refused when it starts, or lacks a zone in a site that has zones.
  */
-export function locateJoiningNode(ha: Ha, replacedId = 0, requested: Place = {}): Place {
+export function locateJoiningNode(ha: Ha, replacedId = 0, requested: Locality = {}): Locality {
   const former = placeOf(ha, replacedId);
   // Each site has zones of its own.
   const inherits = former !== undefined && (requested.site ?? siteOf(former)) === siteOf(former);
@@ -108,7 +108,7 @@ export function locateJoiningNode(ha: Ha, replacedId = 0, requested: Place = {})
   throw new Problem("conflict", `${why}: give --node-zone NAME. The token stays valid`);
 }
 
-function sitesOf(places: readonly Place[]): string[] {
+function sitesOf(places: readonly Locality[]): string[] {
   return [...new Set(places.map(siteOf))].sort();
 }
 

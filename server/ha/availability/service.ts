@@ -11,11 +11,11 @@ import {
   countLocalMembers,
   currentReport,
   cutOffFrom,
+  type FailoverBlocker,
   type GroupView,
   isEligible,
   isStreaming,
   type Observations,
-  type Obstacle,
   type PlacedNode,
   whyZoneLossStops,
   type Writability,
@@ -214,7 +214,7 @@ export function whyUnreachable(
 }
 
 /** Describes why the loss of a node or zone would stop writes. */
-export function describeObstacle(obstacle: Obstacle, evidence: Evidence): string {
+export function describeObstacle(obstacle: FailoverBlocker, evidence: Evidence): string {
   const { nameOf } = evidence;
   switch (obstacle.kind) {
     case "no_majority":

@@ -6,8 +6,8 @@
  */
 import {
   type ClusterState,
-  copyOf,
   type DatabaseNode,
+  dataDirIdOf,
   isUncommitted,
   type MemberId,
   nameOf,
@@ -69,7 +69,7 @@ export function whyIrreplaceable(state: ClusterState, id: MemberId, report: Agen
   if (state.members.get(id)?.leaving) {
     return `${nameOf(state, id)} is being removed: let pgraft ctl nodes remove finish, then try again`;
   }
-  if (copyOf(state, id) === null) return null;
+  if (dataDirIdOf(state, id) === null) return null;
   if (primaryId(state) === id) {
     return `${nameOf(state, id)} is the primary: ` +
       "run pgraft ctl switchover and stop it, or if it is down, wait for the failover";

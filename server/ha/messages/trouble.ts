@@ -6,7 +6,7 @@
  */
 import { formatHostPort } from "../../../base/mod.ts";
 import { argumentFor, type ClusterState, grantOf, type MemberId, nameOf } from "../../../pg/cluster/mod.ts";
-import type { AgentReport, Trouble } from "../../../pg/policy/mod.ts";
+import type { AgentReport, NodeCondition } from "../../../pg/policy/mod.ts";
 import { formatPosition } from "./history.ts";
 
 /** The classes of reason that the API and the health rules distinguish. */
@@ -19,7 +19,7 @@ export type TroubleCode =
   | "unanswered"
   | "fault";
 
-const PROGRESS_KINDS: readonly Trouble["kind"][] = [
+const PROGRESS_KINDS: readonly NodeCondition["kind"][] = [
   "job",
   "starting",
   "replaying",
@@ -40,7 +40,7 @@ export function troubleTextOf(state: ClusterState, { id, trouble }: AgentReport)
   return trouble && describeTrouble(state, id, trouble);
 }
 
-export function describeTrouble(state: ClusterState, id: MemberId, trouble: Trouble): string {
+export function describeTrouble(state: ClusterState, id: MemberId, trouble: NodeCondition): string {
   const other = "member" in trouble ? nameOf(state, trouble.member) : "";
   switch (trouble.kind) {
     case "no_leader":

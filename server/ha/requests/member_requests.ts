@@ -9,7 +9,7 @@
 import {
   applyCommand,
   argumentFor,
-  copyOf,
+  dataDirIdOf,
   isNamedInRules,
   type MemberId,
   newestEpoch,
@@ -128,7 +128,7 @@ export function checkMemberTask(ha: Ha, request: MemberTaskRequest): void {
     checkSwitchover(ha, null);
   }
 
-  const copy = copyOf(state, id);
+  const copy = dataDirIdOf(state, id);
   if (kind === "reinit" && state.paused && copy && isNamedInRules(state, copy)) {
     throw new Problem("conflict", "During a pause, no member can leave the sync rule; run pgraft ctl resume first");
   }

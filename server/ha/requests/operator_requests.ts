@@ -12,8 +12,8 @@ import {
   type ArchiveReach,
   argumentFor,
   type ClusterState,
-  copyOf,
   currentPrimary,
+  dataDirIdOf,
   type Epoch,
   findInArchive,
   type HistoryRecord,
@@ -144,7 +144,7 @@ function whyIneligible(ha: Ha, id: MemberId): string | null {
 
   const observation = ha.reports.observations().get(id);
   if (observation?.agent !== "alive") return `the agent of ${name} does not answer`;
-  return observation.report === null || !copyOf(state, id) ? `${name} has no data yet` : null;
+  return observation.report === null || !dataDirIdOf(state, id) ? `${name} has no data yet` : null;
 }
 
 /** An operator's request for a failover. */
@@ -301,7 +301,7 @@ function refuseLoss(ha: Ha, state: ClusterState): void {
   for (const id of state.members.keys()) {
     const observation = observations.get(id);
     const position = observation?.agent === "alive" ? observation.report?.position : null;
-    const copy = copyOf(state, id);
+    const copy = dataDirIdOf(state, id);
     if (!position) missing.push(id);
     else if (copy) sealable.push({ ...copy, position });
   }

@@ -8,10 +8,10 @@ import {
   argumentFor,
   type ClusterState,
   comparePositions,
-  copyOf,
   currentPrimary,
   type DatabaseNode,
-  isSameCopy,
+  dataDirIdOf,
+  isSameDataDir,
   type MemberId,
   nameOf,
   newestRule,
@@ -32,7 +32,7 @@ function explainMember(state: ClusterState, member: DatabaseNode, input: PolicyI
   const { id } = member;
   const observation = input.observations.get(id) ?? null;
   const primary = currentPrimary(state);
-  if (isSameCopy(primary, copyOf(state, id))) {
+  if (isSameDataDir(primary, dataDirIdOf(state, id))) {
     return state.phase.kind === "open"
       ? explanation(id, "primary", `${nameOf(state, id)} is the primary`)
       : explanation(id, "taking_over", `${nameOf(state, id)} takes over and is not open yet`);

@@ -6,7 +6,7 @@
  */
 import { join } from "node:path";
 import { formatHostPort, isLoopback, parseHostPort } from "../../../base/mod.ts";
-import type { Place } from "../../../pg/cluster/mod.ts";
+import type { Locality } from "../../../pg/cluster/mod.ts";
 import type { SettingTexts } from "../../platform/config/report.ts";
 import { BOOLEAN_TYPE } from "../../platform/config/sections/value_types.ts";
 import { NODE_SETTINGS } from "../../platform/config/settings.ts";
@@ -147,7 +147,7 @@ export function firstNodeSettings(choices: NodeChoices, networks: readonly strin
   });
 }
 
-export function placeSettings({ zone, site }: Place): SettingTexts {
+export function placeSettings({ zone, site }: Locality): SettingTexts {
   const settings: Record<string, string> = {};
   if (zone) settings["node.zone"] = zone;
   if (site) settings["node.site"] = site;

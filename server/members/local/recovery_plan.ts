@@ -9,8 +9,8 @@ import {
   type ArchiveFinding,
   type ClusterCommand,
   comparePositions,
-  copyOf,
   currentPrimary,
+  dataDirIdOf,
   type MemberPosition,
   newestEpoch,
   newestGrant,
@@ -65,7 +65,7 @@ export function whyNotRecover(facts: RecoveryFacts): string | null {
   if (phase.kind === "unformed" || phase.kind === "bootstrapping") {
     return "The cluster has no database yet: found it anew, with empty directories";
   }
-  if (copyOf(state, id) === null) return `${nameOf(id)} has no copy of the database: recover a node that has one`;
+  if (dataDirIdOf(state, id) === null) return `${nameOf(id)} has no copy of the database: recover a node that has one`;
   if (state.members.get(id)?.leaving) {
     return `${nameOf(id)} was being removed, so its copy may be old: recover another node`;
   }
@@ -99,7 +99,7 @@ export function describeRecovery(facts: RecoveryFacts): string[] {
   const voters = members.filter(({ role }) => role !== "learner");
   const lostVoters = voters.filter((member) => member.id !== id).length;
   const lines = [`${nameOf(id)} would go on without ${lost}`];
-  const copy = copyOf(state, id);
+  const copy = dataDirIdOf(state, id);
   if (copy !== null) {
     const primary = currentPrimary(state) ?? newestGrant(state)?.winner;
     lines.push(`It knows epoch ${newestEpoch(state)}; the last primary was ${nameOf(primary?.id ?? 0)}`);
@@ -121,7 +121,7 @@ export function describeRecovery(facts: RecoveryFacts): string[] {
 function describeSiteRecovery(facts: RecoveryFacts, site: SiteFacts): string[] {
   const { state, archive, nameOf } = facts;
   const lost = lostMemberIds(facts);
-  const running = lost.filter((id) => site.reports.get(id) && copyOf(state, id));
+  const running = lost.filter((id) => site.reports.get(id) && dataDirIdOf(state, id));
   const lines = [
     `Site ${site.name} would go on with ${site.kept.map(nameOf).join(", ")}, ` +
     `and without ${lost.map(nameOf).join(", ")}`,

@@ -5,13 +5,13 @@
  * @module
  */
 import type { NameOf } from "../../../base/mod.ts";
-import type { Place } from "../../../pg/cluster/mod.ts";
+import type { Locality } from "../../../pg/cluster/mod.ts";
 import type { NodeId } from "../../../raft/mod.ts";
 import type { RunsAs } from "../http/schemas.ts";
 import { DONE, MAP_CODEC, type NodeMachine, valuePart } from "./machine.ts";
 
 /** The information that a node registers about itself. */
-export interface MemberInfo extends Place {
+export interface MemberInfo extends Locality {
   readonly id: NodeId;
   readonly incarnation?: number;
   readonly name: string;
@@ -47,8 +47,8 @@ export function namesIn(machine: NodeMachine): NameOf {
   return (id) => machine.get(MEMBER_TABLE).get(id)?.name ?? `node${id}`;
 }
 
-/** Builds a `Place` without keys for the failure domains that are not set. */
-export function toPlace({ zone, site }: Record<keyof Place, string | null | undefined>): Place {
+/** Builds a `Locality` without keys for the failure domains that are not set. */
+export function toPlace({ zone, site }: Record<keyof Locality, string | null | undefined>): Locality {
   const place: { zone?: string; site?: string } = {};
   if (zone) place.zone = zone;
   if (site) place.site = site;

@@ -13,10 +13,10 @@ import {
   type Epoch,
   failoverTimeoutMs,
   grantOf,
+  type Locality,
   type MemberId,
   nearness,
   newestConfig,
-  type Place,
 } from "../../../pg/cluster/mod.ts";
 import {
   type AgentReport,
@@ -332,7 +332,7 @@ export function hbaTextsOf({ configs }: ClusterState, versions: MemberHbaVersion
 }
 
 /** Returns the candidates whose failure domain is nearest to `origin`. */
-export function nearestTo<P extends Place>(origin: Place | undefined, candidates: readonly P[]): P[] {
+export function nearestTo<P extends Locality>(origin: Locality | undefined, candidates: readonly P[]): P[] {
   const best = Math.max(...candidates.map((candidate) => nearness(origin, candidate)));
   return candidates.filter((candidate) => nearness(origin, candidate) === best);
 }

@@ -160,8 +160,8 @@ export const PG_SEALING_BUGS: readonly PgBug[] = [
     standsFor: "R6",
     edits: [{
       file: "pg/policy/sync_rule.ts",
-      old: "copiesOf(others), required }",
-      new: "copiesOf(others), required: others.every(isReached) ? required : 0 }",
+      old: "dataDirIdsOf(others), required }",
+      new: "dataDirIdsOf(others), required: others.every(isReached) ? required : 0 }",
     }],
     seeds: 100,
   },

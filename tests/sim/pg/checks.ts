@@ -2,11 +2,11 @@ import {
   type ClusterCommand,
   type ClusterState,
   type CommandResult,
-  type Copy,
   countsForQuorum,
+  type DataDirId,
   grantOf,
   isRollingBack,
-  isSameCopy,
+  isSameDataDir,
   newestEpoch,
   type SyncRule,
   transitionalRules,
@@ -70,7 +70,7 @@ function checkReplicated(sim: PgSim, node: SimPgNode, record: WalRecord, epoch: 
 const UNDER_WAY_MS = 1000;
 
 /** Counts the copies that hold a record, including recently wiped ones whose confirmation may be in flight. */
-function countHolding({ nodes, world }: PgSim, copies: readonly Copy[], record: WalRecord): number {
+function countHolding({ nodes, world }: PgSim, copies: readonly DataDirId[], record: WalRecord): number {
   return copies.filter(({ id }) => {
     const disk = nodes.get(id)?.disk;
     if (!disk) return false;
@@ -248,7 +248,7 @@ function mayRequire(state: ClusterState, required: number): boolean {
 }
 
 /** Checks on the node itself that a member counted as sealed can confirm no more commits. */
-function checkSealed({ nodes }: PgSim, epoch: number, copy: Copy): void {
+function checkSealed({ nodes }: PgSim, epoch: number, copy: DataDirId): void {
   const node = nodes.get(copy.id);
   if (node?.saved.incarnation !== copy.incarnation) return;
   if (node.saved.pledge < epoch) {
@@ -306,7 +306,7 @@ function dropGuarantees(sim: PgSim, winner: SimPgNode, epoch: number): void {
 }
 
 /** Checks whether a copy is the node's current data directory. */
-export function isCopyOf(node: SimPgNode, copy: Copy | null): boolean {
+export function isCopyOf(node: SimPgNode, copy: DataDirId | null): boolean {
   const { incarnation } = node.saved;
-  return incarnation !== null && isSameCopy({ id: node.id, incarnation }, copy);
+  return incarnation !== null && isSameDataDir({ id: node.id, incarnation }, copy);
 }

@@ -3,7 +3,7 @@ import {
   type ClusterCommand,
   type ClusterState,
   type CommandResult,
-  type Place,
+  type Locality,
   roleName,
 } from "../../../pg/cluster/mod.ts";
 import type { GuardOptions } from "../../../pg/instance/mod.ts";
@@ -301,7 +301,7 @@ export interface CrashPoint {
 export interface PgSim {
   readonly failoverTimeoutMs: number;
   /** By ID, from 1. With zones, the cluster has `survive = zone`. */
-  readonly places: readonly Place[];
+  readonly places: readonly Locality[];
   readonly world: World;
   readonly net: PgSimNetwork;
   readonly nodes: Map<number, SimPgNode>;

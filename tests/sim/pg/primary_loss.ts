@@ -1,4 +1,4 @@
-import type { Copy, SyncRule } from "../../../pg/cluster/mod.ts";
+import type { DataDirId, SyncRule } from "../../../pg/cluster/mod.ts";
 import { randomBetween, traceLine, Violation } from "../raft/mod.ts";
 import { isCopyOf } from "./checks.ts";
 import { grantedSimPrimary, killNode } from "./faults.ts";
@@ -51,7 +51,7 @@ function mustSurviveLoss(sim: PgSim, victim: SimPgNode): boolean {
   const newest = Math.max(
     ...others.filter(isIntact).map(({ disk, saved }) => Math.min(disk.wal.records.at(-1)?.epoch ?? 0, saved.epoch)),
   );
-  const isKept = (copy: Copy, { primary, epoch }: SyncRule): boolean =>
+  const isKept = (copy: DataDirId, { primary, epoch }: SyncRule): boolean =>
     copy.id === victim.id ||
     others.some((node) =>
       isCopyOf(node, copy) && (isIntact(node) || (copy !== primary && node.saved.followed < epoch))

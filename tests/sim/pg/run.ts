@@ -2,8 +2,8 @@ import { nextTick } from "node:process";
 import {
   type ClusterCommand,
   countedMembers,
+  type Locality,
   NO_TAGS,
-  type Place,
   requiredStandbyCount,
   zoneSidesOf,
 } from "../../../pg/cluster/mod.ts";
@@ -74,7 +74,7 @@ export interface SimTopology {
   readonly moreWitnesses?: number;
   /** @default {1000} */
   readonly failoverTimeoutMs?: number;
-  readonly places?: readonly Place[];
+  readonly places?: readonly Locality[];
 }
 
 /** Creates empty nodes and starts their agents, which bootstrap the cluster. */

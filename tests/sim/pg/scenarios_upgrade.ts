@@ -1,5 +1,5 @@
 import { present } from "../../../base/mod.ts";
-import { copyOf, type Upgrade, type UpgradeStage } from "../../../pg/cluster/mod.ts";
+import { dataDirIdOf, type Upgrade, type UpgradeStage } from "../../../pg/cluster/mod.ts";
 import { isFullyReplicated } from "./faults.ts";
 import { committedState, FIRST_MAJOR, type PgSim, type SimPgNode } from "./node.ts";
 import type { SimTopology } from "./run.ts";
@@ -187,7 +187,7 @@ export const UPGRADE_SCENARIOS: readonly SimScenario[] = [
       await untilStage(cluster, "rolled_back");
       cluster.revive(late);
       if (moment === "its grant") {
-        await cluster.until("it registers", () => copyOf(committedState(sim), late.id) !== null);
+        await cluster.until("it registers", () => dataDirIdOf(committedState(sim), late.id) !== null);
       }
       cluster.kill(kept);
       await cluster.wait(3000);

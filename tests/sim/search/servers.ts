@@ -1,6 +1,6 @@
 import { present } from "../../../base/mod.ts";
 import {
-  hasCopy,
+  hasDataDir,
   hasLostOwnWal,
   holdsLostWal,
   isSameRule,
@@ -50,7 +50,7 @@ function beginBarrier(world: World, server: Server, primary: Primary): World {
   const { rule, loaded } = primary;
   const wal = server.wal + rule.epoch;
   const stale = loaded.standbys.filter((one) =>
-    !hasCopy(rule.standbys, one) && !mustReconnect(world.cluster, rule, one)
+    !hasDataDir(rule.standbys, one) && !mustReconnect(world.cluster, rule, one)
   );
   return patch(world, server, {
     wal,
@@ -96,7 +96,7 @@ function* ruleChanges(world: World, server: Server, primary: Primary): Generator
     if (!next || isSameRule(wanted, primary.rule)) continue;
     const rule = present(newestRule(next.cluster), "a rule");
     const loaded = {
-      standbys: [...rule.standbys, ...primary.loaded.standbys.filter((one) => !hasCopy(rule.standbys, one))],
+      standbys: [...rule.standbys, ...primary.loaded.standbys.filter((one) => !hasDataDir(rule.standbys, one))],
       required: Math.min(rule.required, primary.loaded.required),
     };
     yield [

@@ -3,9 +3,9 @@ import {
   applyCommand,
   type ClusterCommand,
   type ClusterState,
-  type Copy,
+  type DataDirId,
   type Epoch,
-  hasCopy,
+  hasDataDir,
   newestGrant,
   type ProposedRule,
   type SyncRule,
@@ -36,7 +36,7 @@ export interface Primary {
 }
 
 /** A member's agent, PostgreSQL and disk. */
-export interface Server extends Copy {
+export interface Server extends DataDirId {
   readonly wal: Wal;
   /** The last epoch that it followed or promoted in. It streams in that one unless its pledge is higher. */
   readonly followed: Epoch;
@@ -71,7 +71,7 @@ export function commit(world: World, command: ClusterCommand): World | null {
 }
 
 /** Changes one server. */
-export function patch(world: World, { id }: Copy, change: Partial<Server>): World {
+export function patch(world: World, { id }: DataDirId, change: Partial<Server>): World {
   return { ...world, servers: world.servers.map((one) => one.id === id ? { ...one, ...change } : one) };
 }
 
@@ -81,8 +81,8 @@ export function spend(world: World, what: keyof Budget): World {
 }
 
 /** k = 0, and k = 1 or 2 of every list of the other copies. A list may be one too short, as before a clone (R4). */
-export function everyRule(copies: readonly Copy[], primary: Copy): ProposedRule[] {
-  const lists = copies.filter(({ id }) => id !== primary.id).reduce<Copy[][]>(
+export function everyRule(copies: readonly DataDirId[], primary: DataDirId): ProposedRule[] {
+  const lists = copies.filter(({ id }) => id !== primary.id).reduce<DataDirId[][]>(
     (some, { id, incarnation }) => some.flatMap((list) => [list, [...list, { id, incarnation }]]),
     [[]],
   );
@@ -118,7 +118,7 @@ function confirmedLsn({ servers }: World, primary: Server, { standbys, required 
   if (required === 0) return primary.wal.length;
   const epoch = primary.followed;
   // A confirmation may arrive after its standby has sealed.
-  const named = servers.filter((one) => one.followed === epoch && one.rewound === 0 && hasCopy(standbys, one));
+  const named = servers.filter((one) => one.followed === epoch && one.rewound === 0 && hasDataDir(standbys, one));
   return named.map(({ wal }) => wal.length).sort((a, b) => b - a)[required - 1] ?? 0;
 }
 

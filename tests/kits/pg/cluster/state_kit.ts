@@ -3,8 +3,8 @@ import {
   applyCommand,
   type ClusterCommand,
   type ClusterState,
-  type Copy,
   type DatabaseNode,
+  type DataDirId,
   EMPTY_STATE,
   type Grant,
   type GrantCommand,
@@ -15,7 +15,7 @@ import {
 } from "../../../../pg/cluster/mod.ts";
 
 /** A member's copy. The default incarnation is ten times the member's id. */
-export function copy(id: MemberId, incarnation = id * 10): Copy {
+export function copy(id: MemberId, incarnation = id * 10): DataDirId {
   return { id, incarnation };
 }
 
@@ -49,7 +49,7 @@ export function membersById(...members: readonly DatabaseNode[]): ReadonlyMap<Me
 
 /** Rule 1 of epoch 1: node 1 needs `required` of the standbys. */
 export function rule(
-  standbys: readonly (MemberId | Copy)[],
+  standbys: readonly (MemberId | DataDirId)[],
   required: number,
   patch: Partial<SyncRule> = {},
 ): SyncRule {

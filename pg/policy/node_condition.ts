@@ -36,7 +36,7 @@ export type Wait =
   | "fenced";
 
 /** A member's problem, or what it waits for. A `member` is the other one that it concerns. */
-export type Trouble =
+export type NodeCondition =
   | { readonly kind: Wait }
   | { readonly kind: "error"; readonly text: string }
   | { readonly kind: "job"; readonly job: string }

@@ -7,12 +7,12 @@
 import { newestConfig } from "./apply_config.ts";
 import type { SyncRule } from "./epoch.ts";
 import type { MemberId } from "./identifiers.ts";
-import { type DatabaseNode, DEFAULT_SITE, type Place } from "./members.ts";
+import { type DatabaseNode, DEFAULT_SITE, type Locality } from "./members.ts";
 import { countedMembers, newestRule, requiredStandbyCount } from "./rules.ts";
 import { type ClusterState, newestGrant, patchMember } from "./state.ts";
 
 /** A node's site, or the default site if it names none. */
-export function siteOf(place: Place | undefined): string {
+export function siteOf(place: Locality | undefined): string {
   return place?.site ?? DEFAULT_SITE;
 }
 
@@ -44,18 +44,18 @@ export function withActiveSite(state: ClusterState, site: string | null): Cluste
 }
 
 /** Ranks how close two nodes are: 2 in the same zone, 1 in the same site, and 0 otherwise. */
-export function nearness(a: Place | undefined, b: Place | undefined): number {
+export function nearness(a: Locality | undefined, b: Locality | undefined): number {
   if (siteOf(a) !== siteOf(b)) return 0;
   return a?.zone !== undefined && a.zone === b?.zone ? 2 : 1;
 }
 
 /** The distinct zones of some nodes, sorted. */
-export function zonesOf(places: readonly Place[]): string[] {
+export function zonesOf(places: readonly Locality[]): string[] {
   return [...new Set(places.flatMap(({ zone }) => zone ?? []))].sort();
 }
 
 /** Whether two nodes are known to be in different zones. A node without a zone may be in any. */
-export function isInOtherZone(a: Place | undefined, b: Place | undefined): boolean {
+export function isInOtherZone(a: Locality | undefined, b: Locality | undefined): boolean {
   return a?.zone !== undefined && b?.zone !== undefined && a.zone !== b.zone;
 }
 
