@@ -170,6 +170,7 @@ const SYMPTOM_SCHEMA = v.object({
   check: described(v.string(), "The doctor's check that lists it"),
   member_id: described(v.nullable(UINT), "Null for the whole cluster"),
   member: v.nullable(v.string()),
+  subject: v.optional(described(v.string(), "What it is about, if that can move to another member")),
   since_ms: described(v.number(), "When it began; if that is unknown, when this node first saw it"),
   title: described(v.string(), 'It can follow the words "Writable, but"'),
   text: described(v.string(), "The cause, and what comes of it"),

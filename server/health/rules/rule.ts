@@ -19,6 +19,11 @@ export interface Draft {
    */
   readonly severity: FindingJson["severity"];
   readonly code: FindingCode;
+  /**
+   * Names what the finding is about, if that is not tied to the node that reports it. A subscription, for example, moves
+   * with the primary. The same code and subject on another node are then the same condition.
+   */
+  readonly subject?: string;
   /** A clause that can follow "Writable, but". */
   readonly title: string;
   /** The cause and its effect, without a final period. */

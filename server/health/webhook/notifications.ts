@@ -16,8 +16,6 @@ import { type AnnouncedFinding, findingKey, type WebhookNotification } from "./s
 const UNANNOUNCED_CODES: readonly FindingCode[] = ["failover", "backup_job"];
 /** Findings that expire after a day, whether or not they were resolved. */
 const SHOWN_FOR_A_DAY: readonly FindingCode[] = ["one_copy", "damage"];
-/** Findings about the database. They are attributed to the primary, so a failover moves them to another node. */
-const FOLLOWS_PRIMARY: readonly FindingCode[] = ["wraparound", "archive_command", "subscription", "hidden_warnings"];
 /** For a code, the findings that the rules report in its place when the same condition changes or gets worse. */
 const REPLACED_BY: Partial<Record<FindingCode, readonly FindingCode[]>> = {
   certificate: ["certificate_ends"],
@@ -44,14 +42,14 @@ export function findingsToAnnounce(findings: readonly FindingJson[]): AnnouncedF
     selected.push(...finding.consequences.filter(isWriteOutage));
   }
 
-  return selected.map(({ code, severity, is_work: isPlanned, member, title, text, command }) => ({
-    code,
-    severity: isPlanned ? "notice" : severity,
-    member,
-    title,
-    text,
-    command,
-  }));
+  return selected.map(toAnnounced);
+}
+
+function toAnnounced(symptom: SymptomJson): AnnouncedFinding {
+  const { code, member, subject, title, text, command } = symptom;
+  const severity = symptom.is_work ? "notice" : symptom.severity;
+  const finding = { code, severity, member, title, text, command };
+  return subject === undefined ? finding : { ...finding, subject };
 }
 
 /**
@@ -95,10 +93,11 @@ function ended(finding: AnnouncedFinding): WebhookNotification {
 /** Whether a present symptom is the same condition as an announced finding. */
 function continues(symptom: AnnouncedFinding, announced: AnnouncedFinding): boolean {
   const isSameNode = symptom.member === announced.member;
-  if (symptom.code === announced.code) return isSameNode || FOLLOWS_PRIMARY.includes(symptom.code);
+  const isSameSubject = symptom.subject !== undefined && symptom.subject === announced.subject;
+  if (!isSameNode && !isSameSubject) return false;
 
   const replacements = REPLACED_BY[announced.code] ?? [];
-  return isSameNode && replacements.includes(symptom.code);
+  return symptom.code === announced.code || replacements.includes(symptom.code);
 }
 
 /** Whether a present symptom keeps the rules from detecting an announced finding, whose absence then proves nothing. */

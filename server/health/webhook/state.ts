@@ -19,7 +19,10 @@ export interface WebhookTarget {
 }
 
 /** The part of a finding that a message contains. */
-export type AnnouncedFinding = Pick<SymptomJson, "code" | "severity" | "member" | "title" | "text" | "command">;
+export type AnnouncedFinding = Pick<
+  SymptomJson,
+  "code" | "severity" | "member" | "subject" | "title" | "text" | "command"
+>;
 
 /** The content of a message. docs/guides/alerts.md describes the fields. */
 export type WebhookNotification =

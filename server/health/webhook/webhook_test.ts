@@ -1,9 +1,11 @@
 import { assert, assertEquals } from "@std/assert";
+import { FACTS_MS, type FactsChange, factsWith, measuredWith } from "../../../tests/kits/server/facts_kit.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import type { HistoryRecord } from "../../../pg/cluster/mod.ts";
 import type { FindingCode } from "../../ha/finding_codes.ts";
+import { Findings } from "../findings/findings.ts";
 import { webhookBody } from "./delivery.ts";
-import { findingNotifications, primaryChangeNotifications } from "./notifications.ts";
+import { findingNotifications, findingsToAnnounce, primaryChangeNotifications } from "./notifications.ts";
 import {
   type AnnouncedFinding,
   applyToWebhook,
@@ -71,14 +73,15 @@ Deno.test("a disk that was relieved a little is told again when it fills up agai
 });
 
 Deno.test("a finding is not over while a worse one stands in its place, or keeps it from being seen", () => {
+  const wraparound = { ...finding("wraparound"), subject: "primary" };
   const ofCluster = (code: FindingCode): AnnouncedFinding => ({ ...finding(code), member: null });
   const cases: [told: AnnouncedFinding, now: AnnouncedFinding, isOver: boolean][] = [
     [finding("certificate"), finding("certificate_ends"), false],
     [finding("certificate"), finding("certificate_ends", "problem", "n3"), true],
     [finding("lag"), finding("server"), false],
     [finding("wraparound"), finding("server"), false],
-    [finding("wraparound"), finding("wraparound", "problem", "n3"), false],
-    [finding("wraparound"), { ...finding("wraparound", "problem", "n3"), title: "reworded" }, false],
+    [wraparound, { ...wraparound, member: "n3" }, false],
+    [wraparound, { ...wraparound, member: "n3", title: "reworded" }, false],
     [finding("disk"), finding("disk", "problem", "n3"), true],
     [finding("silent"), finding("server"), true],
     [finding("disk"), finding("server"), true],
@@ -90,6 +93,40 @@ Deno.test("a finding is not over while a worse one stands in its place, or keeps
   ];
   const wrong = cases.filter(([told, now, isOver]) => findingNotifications([told], [], [now]).size !== Number(isOver));
   assertEquals(wrong.map(([told, now]) => `${told.code}, then ${now.code}`), []);
+});
+
+Deno.test("a finding continues on another node only if it has the same subject", () => {
+  const onPrimary = (id: number, change: FactsChange): AnnouncedFinding[] => {
+    const primary = { id, epoch: 1, timeline: 1, lsn: "0/1" };
+    return findingsToAnnounce(
+      new Findings().of(factsWith({ cluster: { primary }, each: { [id]: measuredWith(change) } })),
+    );
+  };
+  const certificate = (server: "router" | "api", hours: number): FactsChange => ({
+    measured: { certificates: [{ server, path: "", expiresAtMs: FACTS_MS + hours * 3_600_000 }] },
+  });
+  const subscription = (name: string): FactsChange => ({
+    measured: { failingSubscriptions: [{ id: 1, name, database: "shop", isReceiving: false, errors: 1 }] },
+  });
+  const hiddenFrom = (role: string): FactsChange => ({ server: { hiddenWarnings: [{ role, database: null }] } });
+  const primaryFaults = { server: { oldestXidAge: 2e9, isArchiveFailing: true } };
+
+  const cases: [before: FactsChange, after: FactsChange, ended: string[]][] = [
+    [certificate("router", 100), certificate("router", 100), []],
+    [certificate("router", 100), certificate("router", 1), []],
+    [certificate("router", 100), certificate("api", 100), ["ended certificate n1"]],
+    [certificate("api", 100), certificate("api", 100), ["ended certificate n1"]],
+    [subscription("a"), subscription("a"), []],
+    [subscription("a"), subscription("b"), ["ended subscription n1"]],
+    [hiddenFrom("a"), hiddenFrom("a"), []],
+    [hiddenFrom("a"), hiddenFrom("b"), ["ended hidden_warnings n1"]],
+    [primaryFaults, primaryFaults, []],
+  ];
+  for (const [before, after, ended] of cases) {
+    const announced = onPrimary(1, before);
+    assert(announced.length > 0);
+    assertEquals([...findingNotifications(announced, [], onPrimary(2, after)).keys()], ended);
+  }
 });
 
 Deno.test("a finding that is shown for a day only is not called over", async (t) => {

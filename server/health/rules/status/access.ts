@@ -6,7 +6,7 @@
  */
 import { quoteShellWord } from "../../../../base/mod.ts";
 import { DAY_MS, type Facts, type MemberFacts } from "../facts.ts";
-import type { Drafts, Rule } from "../rule.ts";
+import type { Draft, Drafts, Rule } from "../rule.ts";
 
 const EXPIRY_WARNING_DAYS = 14;
 
@@ -71,7 +71,7 @@ function* checkCertificates({ name, nowMs = 0, certificates = [] }: MemberFacts)
     if (days > EXPIRY_WARNING_DAYS) continue;
 
     const expires = days > 0 ? "expires" : "expired";
-    yield {
+    const draft: Draft = {
       severity: days > 0 ? "warning" : "problem",
       code: days < 1 ? "certificate_ends" : "certificate",
       title: `a certificate of ${owner} ${describeExpiry(days)}`,
@@ -80,6 +80,8 @@ function* checkCertificates({ name, nowMs = 0, certificates = [] }: MemberFacts)
         `${path} ${expires} at ${new Date(expiresAtMs).toISOString()}`,
       command: `cp NEW_CERTIFICATE ${quoteShellWord(path)}`,
     };
+    // A standalone router's certificate is reported by whichever node the router currently follows.
+    yield server === "router" ? { ...draft, subject: "standalone router" } : draft;
   }
 }
 

@@ -35,6 +35,7 @@ function* checkPrimaryDatabase(member: MemberFacts, { primary }: Facts): Drafts 
     yield {
       severity: "problem",
       code: "wraparound",
+      subject: "primary",
       title: "transaction IDs run out",
       text: `Vacuum does not keep up. The oldest transaction ID has the age ${server.oldestXidAge}; ` +
         `near 2 billion PostgreSQL refuses writes. Run this ${asSuperuser(member)}`,
@@ -45,6 +46,7 @@ function* checkPrimaryDatabase(member: MemberFacts, { primary }: Facts): Drafts 
     yield {
       severity: "problem",
       code: "archive_command",
+      subject: "primary",
       title: "archive_command fails",
       text: "Its archive lacks the newest commits. Archiving fails or hangs, so WAL piles up",
       command: serverLog(member),
@@ -55,6 +57,7 @@ function* checkPrimaryDatabase(member: MemberFacts, { primary }: Facts): Drafts 
     yield {
       severity: "problem",
       code: "subscription",
+      subject: `${database}.${name}`,
       title: `the subscription ${name} fails`,
       text: `The database ${database} falls behind its publisher, where WAL piles up. The server's log says why`,
       command: serverLog(member),
@@ -70,6 +73,7 @@ function* checkHiddenWarnings(member: MemberFacts, { primary }: Facts): Drafts {
   const draftFor = (scope: string, advice: string, command: string): Draft => ({
     severity: "warning",
     code: "hidden_warnings",
+    subject: scope,
     title: `client_min_messages hides warnings from ${scope}`,
     text:
       `A commit whose wait for standbys is cancelled then looks like a safe one, and a failover may lose it. ${advice}`,
