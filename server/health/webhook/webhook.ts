@@ -142,13 +142,15 @@ export class Webhook {
 }
 
 /** Reads the local outbox. If its file is missing or damaged, the target is restored from the replicated state. */
-async function readLocalState(path: string): Promise<WebhookState> {
+export async function readLocalState(path: string): Promise<WebhookState> {
   try {
     return JSON.parse(await Deno.readTextFile(path));
   } catch (error) {
     // No error in this file is a reason to stop the node.
     if (!(error instanceof Deno.errors.NotFound)) {
-      LOG.debug("Ignoring the webhook's file", { reason: messageOf(error) });
+      // A syntax error quotes the text around it, which may be the URL or the signing secret.
+      const reason = error instanceof SyntaxError ? "it is not valid JSON" : messageOf(error);
+      LOG.debug("Ignoring the webhook's file", { reason });
     }
     return NO_WEBHOOK;
   }

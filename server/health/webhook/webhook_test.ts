@@ -3,6 +3,7 @@ import { FACTS_MS, type FactsChange, factsWith, measuredWith } from "../../../te
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import type { HistoryRecord } from "../../../pg/cluster/mod.ts";
 import type { FindingCode } from "../../ha/finding_codes.ts";
+import { configureLogging } from "../../platform/observe/logging.ts";
 import { Findings } from "../findings/findings.ts";
 import { webhookBody } from "./delivery.ts";
 import { findingNotifications, findingsToAnnounce, primaryChangeNotifications } from "./notifications.ts";
@@ -13,6 +14,7 @@ import {
   NO_WEBHOOK,
   type WebhookMessage,
 } from "./state.ts";
+import { readLocalState } from "./webhook.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
@@ -172,4 +174,23 @@ Deno.test("a body calls no channel, fits Discord, and has a card only for Teams"
   assert(text === content && text.length <= 2000 && !/[<@]/.test(text) && type === undefined);
   const { attachments } = JSON.parse(webhookBody(message, "a.westus.logic.azure.com"));
   assertEquals(attachments[0].content.body[0].text, text);
+});
+
+Deno.test("a damaged outbox file is ignored, and the log quotes none of it", async () => {
+  let log = "";
+  const writeSync = (bytes: Uint8Array): number => {
+    log += new TextDecoder().decode(bytes);
+    return bytes.length;
+  };
+  const output = { writeSync, write: (bytes: Uint8Array) => Promise.resolve(writeSync(bytes)) };
+  const path = await Deno.makeTempFile();
+  const logging = configureLogging({ level: "debug", format: "text", node: { id: 1, name: "n1" }, output });
+  try {
+    await Deno.writeTextFile(path, '{"target":{"secret":"whsec_0123456789a2V5","url":?a2V5"}}');
+    assertEquals(await readLocalState(path), NO_WEBHOOK);
+  } finally {
+    await logging.dispose();
+    await Deno.remove(path);
+  }
+  assert(log !== "" && !log.includes("a2V5"), log);
 });
