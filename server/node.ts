@@ -30,7 +30,7 @@ import { SCHEDULE } from "./ha/requests/schedule.ts";
 import type { ServiceJson } from "./ha/schemas.ts";
 import { CLUSTER } from "./ha/state.ts";
 import { roleRoutes } from "./ha/status/role_checks.ts";
-import { defineHaMetrics } from "./ha/status/status.ts";
+import { defineHaMetrics } from "./ha/status/metrics.ts";
 import { RAFT_ROLE_LABELS } from "./health/events/diff.ts";
 import { eventRoutes } from "./health/events/stream.ts";
 import { Health } from "./health/service/health.ts";

@@ -5,7 +5,7 @@
  * @module
  */
 import type { Ha } from "../ha/ha.ts";
-import { requirePrimaryId } from "../ha/status/responses.ts";
+import { requirePrimaryId } from "../ha/status/primary.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { bindRoutes, type Route, type RouteCall } from "../platform/http/route.ts";
 import { MemberCall } from "../platform/member_call.ts";

@@ -4,7 +4,7 @@
  *
  * Start with ha.ts, then policy_loop.ts (the leader's side) and local_agent.ts (each database node's side).
  *
- * May import: base, pg, raft, server/ha/messages, server/ha/postgres, server/platform.
+ * May import: base, pg, raft, server/ha/messages, server/ha/postgres, server/ha/schemas, server/platform.
  *
  * @module
  */

@@ -1,6 +1,11 @@
 import { assertEquals } from "@std/assert";
 import type { ClusterPhase } from "../../pg/cluster/mod.ts";
-import { POLICY_FAST_POLL_MS, POLICY_IDLE_POLL_MS, POLICY_SLOW_POLL_MS, policyPollIntervalMs } from "./policy_loop.ts";
+import {
+  POLICY_FAST_POLL_MS,
+  POLICY_IDLE_POLL_MS,
+  POLICY_SLOW_POLL_MS,
+  policyPollIntervalMs,
+} from "./policy_interval.ts";
 
 const OPEN: ClusterPhase = { kind: "open", epoch: 1, switchover: null };
 const SWITCHOVER: ClusterPhase = { kind: "open", epoch: 1, switchover: { number: 1, target: null } };

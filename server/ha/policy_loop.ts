@@ -7,29 +7,15 @@
  */
 import { messageOf, type NameOf, Waker } from "../../base/mod.ts";
 import type { AgentReports } from "../../pg/agent/mod.ts";
-import {
-  type ClusterCommand,
-  type ClusterPhase,
-  type ClusterState,
-  type DatabaseNode,
-  failoverDeadlines,
-  failoverTimeoutMs,
-  type MemberId,
-} from "../../pg/cluster/mod.ts";
-import {
-  decide,
-  type Decision,
-  isStopPrepared,
-  type Observation,
-  type Observations,
-  type PolicyInput,
-} from "../../pg/policy/mod.ts";
+import { type ClusterCommand, type ClusterState, failoverDeadlines, failoverTimeoutMs } from "../../pg/cluster/mod.ts";
+import { decide, type Decision, isStopPrepared, type Observations, type PolicyInput } from "../../pg/policy/mod.ts";
 import type { Term } from "../../raft/mod.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { MEMBER_TABLE } from "../platform/state/member_table.ts";
 import { describeEpochEnd } from "./messages/history.ts";
 import { explainFinding } from "./messages/policy.ts";
+import { policyPollIntervalMs } from "./policy_interval.ts";
 import { CLUSTER, onClusterChange } from "./state.ts";
 
 /** How long a new leader waits for its first entry to be applied before it retries. */
@@ -38,16 +24,6 @@ const CONFIRM_TIMEOUT_MS = 1000;
 const PROPOSE_TIMEOUT_MS = 2000;
 
 const LOG = logger("ha");
-/** The leader's poll interval in a healthy cluster. Reports wake it earlier. */
-export const POLICY_IDLE_POLL_MS = 500;
-/** The poll interval while an epoch starts or a report is overdue. */
-export const POLICY_FAST_POLL_MS = 25;
-/** The poll interval once that condition has lasted for {@linkcode FAST_POLL_DURATION_MS}. */
-export const POLICY_SLOW_POLL_MS = 100;
-/** Agents report more often than this. */
-const REPORT_OVERDUE_MS = 600;
-/** How long the fastest polling lasts. */
-const FAST_POLL_DURATION_MS = 3000;
 
 /** Runs the failover policy while this node is the Raft leader. */
 export class PolicyLoop {
@@ -179,28 +155,4 @@ function logDecision(command: ClusterCommand, why: string, nameOf: NameOf): void
     default:
       return LOG.debug(`Proposing ${command.type}: ${why}`);
   }
-}
-
-/** The part of the replicated state that determines the poll interval. */
-interface PolicyPollState {
-  readonly phase: ClusterPhase;
-  readonly members: ReadonlyMap<MemberId, Pick<DatabaseNode, "away">>;
-}
-
-/** Returns the leader's next poll interval. Only polling detects silence, and any delay lengthens a failover. */
-export function policyPollIntervalMs(
-  { phase, members }: PolicyPollState,
-  observations: ReadonlyMap<MemberId, Pick<Observation, "silentMs">>,
-  phaseMs: number,
-): number {
-  if (phase.kind !== "open" || phase.switchover) {
-    return phaseMs < FAST_POLL_DURATION_MS ? POLICY_FAST_POLL_MS : POLICY_SLOW_POLL_MS;
-  }
-
-  const overdueMs = [...members]
-    .filter(([, { away }]) => !away)
-    .map(([id]) => observations.get(id)?.silentMs ?? Infinity)
-    .filter((silentMs) => silentMs >= REPORT_OVERDUE_MS);
-  if (overdueMs.length === 0) return POLICY_IDLE_POLL_MS;
-  return Math.min(...overdueMs) < FAST_POLL_DURATION_MS ? POLICY_FAST_POLL_MS : POLICY_SLOW_POLL_MS;
 }

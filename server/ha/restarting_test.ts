@@ -4,7 +4,7 @@ import { alive, policyInput, primaryReport, report, unheard } from "../../tests/
 import { wordingOf } from "../../tests/wording/mod.ts";
 import { type ClusterState, EMPTY_STATE } from "../../pg/cluster/mod.ts";
 import type { Observation } from "../../pg/policy/mod.ts";
-import { whyNotRestart } from "./availability/service.ts";
+import { whyNotRestart } from "./availability/restart_check.ts";
 
 const assertWording = wordingOf(import.meta.url);
 

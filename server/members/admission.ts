@@ -7,7 +7,7 @@
 import * as v from "valibot";
 import { didYouMean, findNearestWord, parseHostPort } from "../../base/mod.ts";
 import { newestConfig } from "../../pg/cluster/mod.ts";
-import { locateJoiningNode } from "../ha/availability/layout.ts";
+import { locateJoiningNode } from "../ha/availability/joining.ts";
 import { postgresCertificatesOf } from "../ha/postgres/options.ts";
 import { findResourceConflict } from "../ha/postgres/tuning.ts";
 import { CLUSTER } from "../ha/state.ts";

@@ -10,7 +10,7 @@ import { messageOf, pollUntil, present } from "../../base/mod.ts";
 import { currentPrimary } from "../../pg/cluster/mod.ts";
 import { type MemberStatus, type NodeId, RaftError, type RaftErrorCode } from "../../raft/mod.ts";
 import type { CallingNode } from "../../raft/transport/mod.ts";
-import { joiningRole, whyMisplaced } from "../ha/availability/layout.ts";
+import { joiningRole, whyMisplaced } from "../ha/availability/joining.ts";
 import { whyIrreplaceable } from "../ha/checks/settled.ts";
 import type { Ha } from "../ha/ha.ts";
 import { checkRemoval, removeFromSyncRules } from "../ha/requests/removal.ts";

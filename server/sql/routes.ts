@@ -4,7 +4,7 @@
  * @module
  */
 import type { Ha } from "../ha/ha.ts";
-import { requirePrimaryId } from "../ha/status/responses.ts";
+import { requirePrimaryId } from "../ha/status/primary.ts";
 import { LOCAL_OPERATOR } from "../platform/http/access.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { bindRoutes, type Route } from "../platform/http/route.ts";

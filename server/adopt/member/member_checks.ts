@@ -15,7 +15,7 @@ import {
   systemClock,
 } from "../../../base/mod.ts";
 import { dataDirParentProblem, findBinaries, PUBLIC_SOCKET_DIR } from "../../../pg/instance/mod.ts";
-import { refuseSyncRace } from "../../ha/postgres/local_postgres.ts";
+import { refuseSyncRace } from "../../ha/postgres/sync_race.ts";
 import { postgresCertificatesOf, validatePostgresSettings } from "../../ha/postgres/options.ts";
 import { checkPortsAvailable } from "../../members/local/ports.ts";
 import { configOfSettings } from "../../members/local/init.ts";

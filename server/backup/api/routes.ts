@@ -16,7 +16,7 @@ import {
   whyNotDelete,
 } from "../../../pg/backup/archive/mod.ts";
 import type { Ha } from "../../ha/ha.ts";
-import type { ReadArchiveReach } from "../../ha/requests/operator_requests.ts";
+import type { ReadArchiveReach } from "../../ha/requests/failover.ts";
 import { hasPermission } from "../../platform/http/permissions.ts";
 import { Problem } from "../../platform/http/problem.ts";
 import { bindRoutes, type Route, type RouteCall } from "../../platform/http/route.ts";

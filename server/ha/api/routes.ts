@@ -26,18 +26,20 @@ import {
   checkArchiveForFailover,
   checkFailover,
   failOver,
-  type PrimaryChangeResult,
   type ReadArchiveReach,
   setPaused,
-  switchOver,
-} from "../requests/operator_requests.ts";
+} from "../requests/failover.ts";
+import type { PrimaryChangeResult } from "../requests/primary_change.ts";
+import { switchOver } from "../requests/switchover.ts";
 import { checkRemoval } from "../requests/removal.ts";
 import { type DRY_RUN_BODY, HA_API, type NewPrimaryJson, type ServiceJson } from "../schemas.ts";
 import { historyRecordToJson, historyToJson } from "../status/history.ts";
-import { explainToJson, tagsToJson } from "../status/responses.ts";
+import { explainToJson } from "../status/explain.ts";
+import { tagsToJson } from "../status/member.ts";
 import { serviceStatusOf } from "../status/status.ts";
 import { formatConfigAuthor } from "./config_routes.ts";
-import { actionOf, checkJob, jobRoutes, primaryIds } from "./job_routes.ts";
+import { checkJob, primaryIds } from "../requests/job_checks.ts";
+import { actionOf, jobRoutes } from "./job_routes.ts";
 
 /** The routes of PostgreSQL's high availability. */
 export function haRoutes(shared: Ha, askReach: ReadArchiveReach, service: () => ServiceJson | null): Route[] {

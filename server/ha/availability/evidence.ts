@@ -69,3 +69,6 @@ export interface Evidence {
   /** This node's site, if another one has votes. */
   readonly secondSite?: string | undefined;
 }
+export function quorumSize(voters: GroupView["voters"]): number {
+  return Math.floor(voters.length / 2) + 1;
+}

@@ -14,9 +14,10 @@ import { type ClusterState, EMPTY_STATE } from "../../../pg/cluster/mod.ts";
 import { decide } from "../../../pg/policy/decide.ts";
 import type { Observation, StandbyView } from "../../../pg/policy/mod.ts";
 import { type GroupView, whyUnconfirmed } from "../../../pg/policy/service.ts";
-import { availabilityHint } from "../../health/rules/availability.ts";
+import { availabilityHint } from "../../health/rules/availability_hint.ts";
 import type { ServiceJson } from "../schemas.ts";
-import { describeService, whyNotRestart } from "./service.ts";
+import { whyNotRestart } from "./restart_check.ts";
+import { describeService } from "./service.ts";
 
 const assertWording = wordingOf(import.meta.url);
 

@@ -15,7 +15,7 @@ import { MEMBER_TABLE } from "../../platform/state/member_table.ts";
 import { refuseUnfitLayout } from "../availability/layout.ts";
 import { wouldModeStopWrites } from "../checks/write_availability.ts";
 import type { Ha } from "../ha.ts";
-import { refuseSyncRaces } from "../postgres/local_postgres.ts";
+import { refuseSyncRaces } from "../postgres/sync_race.ts";
 import { whyUnsafeHbaChange, withNearestMethod } from "../postgres/unsafe_hba.ts";
 import { whyUnsafeValue } from "../postgres/unsafe_parameters.ts";
 import { proposeRequest } from "../requests/propose.ts";

@@ -11,7 +11,8 @@ import { placedNodes } from "../availability/layout.ts";
 import type { Ha } from "../ha.ts";
 import { type JobStep, type JobView, MAX_JOB_DELAY_MS, nextJobStep } from "./job_steps.ts";
 import { requestMemberTask } from "./member_requests.ts";
-import { switchOver, waitForNewPrimary } from "./operator_requests.ts";
+import { waitForNewPrimary } from "./primary_change.ts";
+import { switchOver } from "./switchover.ts";
 import { proposeRequest } from "./propose.ts";
 import { dueJob, isActiveJob, type JobProgress, SCHEDULE, type ScheduledJob } from "./schedule.ts";
 

@@ -26,7 +26,7 @@ import { refuseUnfitLayout } from "../availability/layout.ts";
 import { whyNotSettled } from "../checks/settled.ts";
 import { wouldStopWrites } from "../checks/write_availability.ts";
 import type { Ha } from "../ha.ts";
-import { checkSwitchover, switchOver } from "./operator_requests.ts";
+import { checkSwitchover, switchOver } from "./switchover.ts";
 import { memberOf, proposeRequest } from "./propose.ts";
 
 const ALLOW_DOWNTIME = "allow it with allow_downtime (ctl: --allow-downtime)";

@@ -20,7 +20,7 @@ import { MEMBER_TABLE } from "../../platform/state/member_table.ts";
 import { placedNodes } from "../availability/layout.ts";
 import { whyNotSettled } from "../checks/settled.ts";
 import type { Ha } from "../ha.ts";
-import { checkSwitchover, switchOver } from "./operator_requests.ts";
+import { checkSwitchover, switchOver } from "./switchover.ts";
 import { dueJob, SCHEDULE } from "./schedule.ts";
 
 const POLL_MS = 500;

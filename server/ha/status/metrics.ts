@@ -7,10 +7,14 @@
 import { type ClusterState, newestGrant, primaryId } from "../../../pg/cluster/mod.ts";
 import { type AgentReport, currentReport } from "../../../pg/policy/mod.ts";
 import { type CollectedMetric, gaugeOf } from "../../platform/observe/metrics.ts";
-import { SERVICE_CODES } from "../availability/service.ts";
+import { countFailoverCandidates } from "../availability/fault_tolerance.ts";
+import { layoutToJson } from "../availability/layout.ts";
+import { SERVICE_CODES } from "../availability/outage.ts";
 import type { Ha } from "../ha.ts";
 import type { LayoutJson, ServiceJson } from "../schemas.ts";
-import { acceptsClients, lagOf, replayLagOf, roleChangeToJson, syncToJson } from "./responses.ts";
+import { acceptsClients, lagOf, replayLagOf, roleChangeToJson } from "./member.ts";
+import { syncToJson } from "./primary.ts";
+import { liveReportOf } from "./status.ts";
 
 const ROLES = ["primary", "standby", "none"] as const;
 
@@ -143,3 +147,21 @@ export const CLUSTER_METRICS: readonly CollectedMetric<ClusterAvailability>[] = 
       ),
   ),
 ];
+/** The values for the metrics of the cluster. */
+function availabilityOf(ha: Ha, service: ServiceJson | null): ClusterAvailability | null {
+  return service && {
+    ...service,
+    failoverCandidates: countFailoverCandidates(ha.state(), ha.reports.observations()),
+    layout: layoutToJson(ha, service),
+  };
+}
+
+/** Registers the gauges with the node. */
+export function defineHaMetrics(ha: Ha, service: () => ServiceJson | null): void {
+  const { metrics: { collectors }, id } = ha.node;
+  collectors.read(
+    () => ha.local && ha.reports.isStarted ? { ha, state: ha.state(), report: liveReportOf(ha, id) } : null,
+    POSTGRES_METRICS,
+  );
+  collectors.read(() => ha.node.stage === "running" ? availabilityOf(ha, service()) : null, CLUSTER_METRICS);
+}

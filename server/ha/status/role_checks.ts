@@ -12,7 +12,8 @@ import { ROLE_RESPONSE } from "../../platform/http/schemas.ts";
 import type { LocalNode } from "../../platform/local_node.ts";
 import type { Ha } from "../ha.ts";
 import { CLUSTER } from "../state.ts";
-import { acceptsClients, lagOf, replayLagOf, syncToJson, tagsToJson } from "./responses.ts";
+import { acceptsClients, lagOf, replayLagOf, tagsToJson } from "./member.ts";
+import { syncToJson } from "./primary.ts";
 import { liveReportOf } from "./status.ts";
 
 const STANDBYS = ["sync", "quorum", "async"] as const;

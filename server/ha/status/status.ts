@@ -8,16 +8,21 @@ import { currentPrimary } from "../../../pg/cluster/mod.ts";
 import { type AgentReport, MIN_STALLED_MS, whyUnconfirmed } from "../../../pg/policy/mod.ts";
 import type { RaftStatus } from "../../../raft/mod.ts";
 import { evidenceOf } from "../availability/evidence.ts";
-import { layoutToJson } from "../availability/layout.ts";
-import { countFailoverCandidates, describeService } from "../availability/service.ts";
+import { describeService } from "../availability/service.ts";
 import type { Ha } from "../ha.ts";
 import type { ServiceJson } from "../schemas.ts";
-import { CLUSTER_METRICS, type ClusterAvailability, POSTGRES_METRICS } from "./metrics.ts";
-import { REMOVED_SERVICE } from "./responses.ts";
+
+/** The service status that a removed node reports. */
+export const REMOVED_SERVICE = {
+  code: "no_majority",
+  writable: false,
+  spare_nodes: 0,
+  text: "This node was removed or replaced, and does not know how the cluster is",
+} as const;
 
 /**
- * Describes the service that clients get now, and the operator's next step. Null before the node has joined, and in a
- * cluster without PostgreSQL while there is a leader.
+ * Describes the service that clients get now. Null before the node has joined, and in a cluster without PostgreSQL
+ * while there is a leader.
  */
 export function serviceStatusOf(ha: Ha, raft: RaftStatus): ServiceJson | null {
   // A removed node's stale view looks like a lost quorum. An operator who recovered from it would split the cluster.
@@ -28,15 +33,6 @@ export function serviceStatusOf(ha: Ha, raft: RaftStatus): ServiceJson | null {
   if (!ha.reports.isStarted) return null;
   if (raft.leaderId !== 0 && ha.state().members.size === 0) return null;
   return describeService(evidenceOf(ha, raft));
-}
-
-/** The values for the metrics of the cluster. */
-function availabilityOf(ha: Ha, service: ServiceJson | null): ClusterAvailability | null {
-  return service && {
-    ...service,
-    failoverCandidates: countFailoverCandidates(ha.state(), ha.reports.observations()),
-    layout: layoutToJson(ha, service),
-  };
 }
 
 /** Returns a node's last report; null if its agent is unreachable. A stalled standby is not shown as streaming. */
@@ -65,14 +61,4 @@ export function openPrimaryOf(ha: Ha): number | null {
 /** A time in whole seconds since 1970. */
 export function unixSeconds(atMs: number = Date.now()): number {
   return Math.floor(atMs / 1000);
-}
-
-/** Registers the gauges of metrics.ts with the node. */
-export function defineHaMetrics(ha: Ha, service: () => ServiceJson | null): void {
-  const { metrics: { collectors }, id } = ha.node;
-  collectors.read(
-    () => ha.local && ha.reports.isStarted ? { ha, state: ha.state(), report: liveReportOf(ha, id) } : null,
-    POSTGRES_METRICS,
-  );
-  collectors.read(() => ha.node.stage === "running" ? availabilityOf(ha, service()) : null, CLUSTER_METRICS);
 }

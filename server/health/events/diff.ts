@@ -4,23 +4,13 @@
  *
  * @module
  */
-import { isDeepStrictEqual } from "node:util";
 import type { NameOf } from "../../../base/mod.ts";
-import {
-  type ClusterPhase,
-  type ClusterState,
-  type ConfigVersion,
-  type DatabaseNode,
-  newestGrant,
-  primaryId,
-} from "../../../pg/cluster/mod.ts";
+import type { ClusterState } from "../../../pg/cluster/mod.ts";
 import type { AgentReport } from "../../../pg/policy/mod.ts";
 import type { Leadership, MemberStatus } from "../../../raft/mod.ts";
-import { diffParameters, flattenConfigVersion } from "../../ha/config/versions.ts";
-import { describeEpochEnd } from "../../ha/messages/history.ts";
 import type { TroubleCode } from "../../ha/messages/trouble.ts";
-import { tagsToJson, taskToJson } from "../../ha/status/responses.ts";
 import type { EventDraft } from "../../platform/observe/event_journal.ts";
+import { clusterEvents, event } from "./cluster_diff.ts";
 
 /** How events and log lines name a Raft role. */
 export const RAFT_ROLE_LABELS: Readonly<Record<string, string>> = {
@@ -28,14 +18,6 @@ export const RAFT_ROLE_LABELS: Readonly<Record<string, string>> = {
   pre_candidate: "asking for an election",
   candidate: "a candidate",
   leader: "the leader",
-};
-
-/** Why the nodes seal, for the kinds of attempt that an operator starts. */
-const SEALING_PURPOSES: Readonly<Record<string, string>> = {
-  planned: "for a switchover",
-  upgrade: "for a major upgrade",
-  restart: "for a restart",
-  forced: "for a forced failover",
 };
 
 /** The reported state of a member's PostgreSQL. */
@@ -61,10 +43,6 @@ export interface ObservedState {
 export function isSamePostgres(before: ObservedPostgres | undefined, after: ObservedPostgres): boolean {
   const codeOf = ({ trouble, troubleCode }: ObservedPostgres): unknown => trouble === null ? null : troubleCode;
   return before?.role === after.role && before.state === after.state && codeOf(before) === codeOf(after);
-}
-
-function event(kind: EventDraft["kind"], text: string, fields: EventDraft["fields"]): EventDraft {
-  return { kind, text, fields };
 }
 
 /** The events between two observed states, in reporting order. */
@@ -151,141 +129,4 @@ function* postgresEvents(nameOf: NameOf, before: ObservedState, { postgres }: Ob
     const why = trouble === null ? "" : `: ${trouble}`;
     yield event("postgres", `PostgreSQL of ${nameOf(id)} is ${state}${asRole}${why}`, { id, role, state, trouble });
   }
-}
-
-function* clusterEvents(nameOf: NameOf, before: ClusterState, after: ClusterState): Generator<EventDraft> {
-  if (before === after) return;
-  if (!isDeepStrictEqual(before.phase, after.phase)) yield phaseEvent(nameOf, after.phase);
-
-  const former = openPrimary(before);
-  const primary = openPrimary(after);
-  if (former.id !== primary.id || former.epoch !== primary.epoch) {
-    const { id, epoch } = primary;
-    const timeline = id === 0 ? 0 : newestGrant(after)?.timeline ?? 0;
-    yield event("primary", id === 0 ? "No primary is open" : `${nameOf(id)} is the primary, in epoch ${epoch}`, {
-      id,
-      epoch,
-      timeline,
-    });
-  }
-
-  for (const { epoch, kind, reason, detail, from, to, lostAtMs, openedAtMs } of after.history) {
-    const wasOpen = before.history.some((record) => record.epoch === epoch && record.openedAtMs !== null);
-    if (openedAtMs === null || wasOpen) continue;
-
-    const succession = from === 0 ? nameOf(to) : `${nameOf(to)} after ${nameOf(from)}`;
-    yield event("failover", `The ${kind} to epoch ${epoch} is complete: ${succession}`, {
-      epoch,
-      kind,
-      reason,
-      detail: describeEpochEnd(detail, nameOf),
-      from,
-      to,
-      took_ms: openedAtMs - lostAtMs,
-    });
-  }
-
-  const { paused, mode } = after;
-  if (before.paused !== paused) {
-    yield event("paused", paused ? "Automatic failover is paused" : "Automatic failover is resumed", { paused });
-  }
-  if (before.mode !== mode) yield event("mode", `The synchronous mode is ${mode}`, { mode });
-
-  for (const id of new Set([...before.members.keys(), ...after.members.keys()])) {
-    yield* databaseNodeEvents(nameOf, id, before.members.get(id), after.members.get(id));
-  }
-
-  yield* configEvents(before.configs.at(-1), after.configs.at(-1));
-}
-
-function* configEvents(before?: ConfigVersion, after?: ConfigVersion): Generator<EventDraft> {
-  if (!after || before?.version === after.version) return;
-
-  const differences = diffParameters(before ? flattenConfigVersion(before) : {}, flattenConfigVersion(after));
-  // Report only the names: a parameter's value may be secret.
-  const changed = differences.map(({ name }) => name);
-  const { version, author, comment } = after;
-  yield event("config", `Version ${version} of the configuration: ${changed.join(", ") || "no change"}`, {
-    version,
-    author,
-    comment,
-    changed,
-  });
-}
-
-function phaseEvent(nameOf: NameOf, phase: ClusterPhase): EventDraft {
-  const epoch = "epoch" in phase ? phase.epoch : 0;
-  const toEvent = (text: string, fields = {}): EventDraft =>
-    event("phase", text, { phase: phase.kind, epoch, ...fields });
-  switch (phase.kind) {
-    case "unformed":
-      return toEvent("There is no database yet");
-    case "bootstrapping": {
-      const { bootstrapNode, attempt } = phase;
-      return toEvent(`${nameOf(bootstrapNode)} makes the database, attempt ${attempt}`, { bootstrapNode, attempt });
-    }
-    case "sealing": {
-      const { attempt: { kind }, catchUp } = phase;
-      const purpose = SEALING_PURPOSES[kind] ?? "because the primary is lost";
-      const waits = catchUp ? `; ${nameOf(catchUp.target.id)} catches up from ${nameOf(catchUp.source.id)}` : "";
-      return toEvent(`Every member seals for epoch ${epoch}, ${purpose}${waits}`, { attempt: kind });
-    }
-    case "granted":
-      return toEvent(`Epoch ${epoch} is granted; its primary promotes`);
-    case "open":
-      return toEvent(
-        phase.switchover
-          ? `A switchover from the primary of epoch ${epoch} is prepared`
-          : `The primary of epoch ${epoch} is open for clients`,
-        { switchover: phase.switchover !== null },
-      );
-  }
-}
-
-/** The open primary; 0 while there is none. */
-export function openPrimary(state: ClusterState): { id: number; epoch: number } {
-  const { phase } = state;
-  if (phase.kind !== "open") return { id: 0, epoch: 0 };
-  return { id: primaryId(state), epoch: phase.epoch };
-}
-
-function* databaseNodeEvents(
-  nameOf: NameOf,
-  id: number,
-  before?: DatabaseNode,
-  after?: DatabaseNode,
-): Generator<EventDraft> {
-  if (before === after) return;
-
-  const memberEvent = (change: string, text: string): EventDraft =>
-    event("data_member", `${nameOf(id)} ${text}`, { id, change });
-  if (!after) {
-    yield memberEvent("gone", "is no member any more");
-    return;
-  }
-  if (!before) yield memberEvent("there", "is a member with PostgreSQL");
-  const { away, maintenance, task } = after;
-  if ((before?.away ?? false) !== away) {
-    yield away
-      ? memberEvent("away", "was stopped and left its PostgreSQL running")
-      : memberEvent("back", "manages its PostgreSQL again");
-  }
-  if (!before?.leaving && after.leaving) yield memberEvent("leaving", "is about to leave");
-  const tags = tagsToJson(after.tags);
-  if (before && JSON.stringify(tagsToJson(before.tags)) !== JSON.stringify(tags)) {
-    yield event("tags", `The tags of ${nameOf(id)} changed`, { id, tags });
-  }
-  if ((before?.maintenance ?? false) !== maintenance) {
-    yield event("maintenance", `${nameOf(id)} is ${maintenance ? "under" : "out of"} maintenance`, { id, maintenance });
-  }
-  if (!task || before?.task === task) return;
-
-  const { number, kind, state, why } = taskToJson(task);
-  yield event("task", `The ${kind} of ${nameOf(id)} is ${state}${why && `: ${why}`}`, {
-    id,
-    number,
-    task: kind,
-    state,
-    why,
-  });
 }

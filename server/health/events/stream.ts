@@ -17,7 +17,8 @@ import { followStream } from "../../platform/http/streams.ts";
 import type { LocalNode } from "../../platform/local_node.ts";
 import { EVENT_KINDS, type EventJournal } from "../../platform/observe/event_journal.ts";
 import { HEALTH_API } from "../schemas.ts";
-import { type ObservedState, openPrimary } from "./diff.ts";
+import { openPrimary } from "./cluster_diff.ts";
+import type { ObservedState } from "./diff.ts";
 import type { EventRecorder } from "./recorder.ts";
 
 /** The limit on concurrent streams. Further clients are rejected as busy. */

@@ -1,6 +1,5 @@
 /**
- * Evaluates the health rules. Each result of a rule is a symptom. A symptom that no other explains becomes a finding,
- * and lists the symptoms that follow from it as its consequences.
+ * Evaluates the health rules, for the cluster's status and for the doctor. symptoms.ts groups their results by cause.
  *
  * @module
  */
@@ -9,17 +8,17 @@ import {
   type FindingJson,
   isNodeUnreachable,
   type MemberJson,
-  SEVERITIES,
   type SymptomJson,
 } from "../../ha/schemas.ts";
 import type { Examination } from "../measure/facts.ts";
 import { DOCTOR_RULES } from "../rules/doctor/mod.ts";
 import { type Facts, isServing, type MemberFacts } from "../rules/facts.ts";
-import { type Cause, CHECKS, type Draft, type Rule, WRITES_STOP } from "../rules/rule.ts";
+import { isCausedByWork } from "../rules/planned_work.ts";
+import { type Cause, CHECKS, type Draft, type Rule } from "../rules/rule.ts";
 import { STATUS_RULES } from "../rules/status/mod.ts";
-import { isCausedByWork } from "../rules/work.ts";
 import type { DoctorJson } from "../schemas.ts";
 import type { ClusterView } from "../status.ts";
+import { groupByCause, symptomsOf, worstFirst } from "./symptoms.ts";
 
 /** Keeps the status short if there are, say, a hundred abandoned slots. The doctor lists all findings. */
 const MAX_PER_RULE_AND_MEMBER = 5;
@@ -31,67 +30,6 @@ export function withMeasurements(member: MemberFacts, measured: Partial<Examinat
   if (isNodeUnreachable(member)) return { ...member, failure: measured.failure ?? null };
   if (!isServing(member)) return { ...member, ...measured, server: null, locks: null };
   return { ...member, ...measured };
-}
-
-export function worstFirst(a: Pick<Draft, "severity">, b: Pick<Draft, "severity">): number {
-  return SEVERITIES.indexOf(a.severity) - SEVERITIES.indexOf(b.severity);
-}
-
-/** Arranges the symptoms in trees, each below its first cause that is present. Returns one finding for each tree. */
-function groupByCause(causesOf: ReadonlyMap<SymptomJson, readonly Cause[]>): FindingJson[] {
-  const symptoms = [...causesOf.keys()].sort(worstFirst);
-  const parents = new Map<SymptomJson, SymptomJson>();
-  const rootOf = (symptom: SymptomJson): SymptomJson => {
-    const parent = parents.get(symptom);
-    return parent ? rootOf(parent) : symptom;
-  };
-  const matching = ({ code, memberId }: Cause): SymptomJson[] =>
-    symptoms.filter((symptom) => symptom.code === code && symptom.member_id === (memberId ?? null));
-
-  // Go backwards, so that of two symptoms that explain each other, the first becomes the root.
-  for (const symptom of symptoms.toReversed()) {
-    const candidates = causesOf.get(symptom)?.flatMap(matching) ?? [];
-    // A candidate in the symptom's own tree would close a cycle.
-    const parent = candidates.find((candidate) => rootOf(candidate) !== symptom);
-    if (parent) parents.set(symptom, parent);
-  }
-
-  const roots = symptoms.filter((symptom) => !parents.has(symptom));
-  const consequences = Map.groupBy(symptoms.filter((symptom) => parents.has(symptom)), rootOf);
-  return roots.map((root) => toFinding(root, consequences.get(root) ?? [])).sort(worstFirst);
-}
-
-/** Builds a finding that names its consequences, and has the highest severity among them and itself. */
-function toFinding(root: SymptomJson, consequences: SymptomJson[]): FindingJson {
-  const [worst = root] = [root, ...consequences].sort(worstFirst);
-  const titles = consequences.map((symptom) =>
-    isWriteOutage(symptom) ? `${symptom.title} (see ${symptom.command})` : symptom.title
-  );
-  const text = titles.length === 0 ? root.text : `${root.text}. Consequences: ${titles.join("; ")}`;
-  const { is_work: isWork, ...fields } = root;
-  const finding = { ...fields, severity: worst.severity, text, consequences };
-
-  // A join has no time limit, so it does not excuse a write outage.
-  return isWork && !consequences.some(isUnplannedOutage) ? { ...finding, is_work: true } : finding;
-}
-
-/** The findings and their consequences. */
-export function symptomsOf(findings: readonly FindingJson[]): SymptomJson[] {
-  return findings.flatMap((finding) => [finding, ...finding.consequences]);
-}
-
-/** Whether a symptom means that clients cannot write. */
-export function isWriteOutage({ code }: SymptomJson): boolean {
-  return code === "read_only" || WRITES_STOP.some((cause) => cause.code === code);
-}
-
-function isUnplannedOutage(symptom: SymptomJson): boolean {
-  return isWriteOutage(symptom) && !symptom.is_work;
-}
-
-/** Whether clients cannot write, for a reason other than a planned operation. */
-export function stopsWrites(findings: readonly FindingJson[]): boolean {
-  return symptomsOf(findings).some(isUnplannedOutage);
 }
 
 /**

@@ -14,8 +14,8 @@ import {
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import { COMMAND_LINE } from "../../../tests/wording/patterns/command_line.ts";
 import { ramdConditionOf } from "../../compat/ramd_status.ts";
-import type { FindingCode } from "../../ha/finding_codes.ts";
-import { tagsToJson } from "../../ha/status/responses.ts";
+import type { FindingCode } from "../../ha/schemas/finding_codes.ts";
+import { tagsToJson } from "../../ha/status/member.ts";
 import {
   AGENT_UNREACHABLE_TEXT,
   type ClusterJson,

@@ -5,7 +5,7 @@
  */
 import type { FindingJson } from "../../ha/schemas.ts";
 import type { CollectedMetric, MetricSample } from "../../platform/observe/metrics.ts";
-import { symptomsOf } from "./findings.ts";
+import { symptomsOf } from "./symptoms.ts";
 
 export const FINDINGS_GAUGE: CollectedMetric<readonly FindingJson[]> = {
   name: "pgraft_findings",

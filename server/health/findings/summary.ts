@@ -3,11 +3,11 @@
  *
  * @module
  */
-import { describeSpareNodes } from "../../ha/availability/service.ts";
+import { describeSpareNodes } from "../../ha/availability/fault_tolerance.ts";
 import { ASYNCHRONOUS_SUMMARY } from "../../ha/messages/asynchronous_mode.ts";
 import { type ClusterJson, describeLayout } from "../../ha/schemas.ts";
 import type { OverviewJson } from "../schemas.ts";
-import { isWriteOutage, stopsWrites, symptomsOf } from "./findings.ts";
+import { isWriteOutage, stopsWrites, symptomsOf } from "./symptoms.ts";
 
 /** Summarizes the cluster in a level, a headline and a line of detail. */
 export function summarizeCluster(cluster: ClusterJson): OverviewJson["summary"] {

@@ -9,7 +9,7 @@ import type { FindingJson, ServiceJson } from "../../ha/schemas.ts";
 import { Findings } from "./findings.ts";
 import { FINDINGS_GAUGE } from "./metrics.ts";
 import { findingsToAnnounce } from "../webhook/notifications.ts";
-import { workOf } from "../rules/work.ts";
+import { workOf } from "../rules/planned_work.ts";
 
 /** A cluster whose last change of primary began at time 0. */
 function after(kind: HistoryRecord["kind"], openedAtMs: number | null): ClusterState {

@@ -1,7 +1,7 @@
 import { assertEquals, assertRejects } from "@std/assert";
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import { Problem } from "../../platform/http/problem.ts";
-import { watchForCancelledWait } from "./sessions.ts";
+import { watchForCancelledWait } from "./signals.ts";
 
 const assertWording = wordingOf(import.meta.url);
 

@@ -15,7 +15,7 @@ import type { ExpiringToken } from "../../platform/tokens.ts";
 import type { MoveRisks } from "../../router/queries.ts";
 import type { Examination } from "../measure/facts.ts";
 import type { ClusterView } from "../status.ts";
-import type { Work } from "./work.ts";
+import type { Work } from "./planned_work.ts";
 
 export const DAY_MS = 86_400_000;
 export const MB = 1024 ** 2;

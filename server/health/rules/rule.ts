@@ -6,7 +6,7 @@
  *
  * @module
  */
-import type { FindingCode } from "../../ha/finding_codes.ts";
+import type { FindingCode } from "../../ha/schemas/finding_codes.ts";
 import type { FindingJson } from "../../ha/schemas.ts";
 import type { Facts, MemberFacts } from "./facts.ts";
 
@@ -34,7 +34,7 @@ export interface Draft {
   readonly causes?: readonly Cause[];
   /** When it began. The default is when this node first saw it. */
   readonly since_ms?: number;
-  /** Set if it is expected and transient. work.ts decides this for most findings. */
+  /** Set if it is expected and transient. planned_work.ts decides this for most findings. */
   readonly is_work?: true;
 }
 

@@ -7,7 +7,7 @@
 import { nullIf } from "../../../base/mod.ts";
 import { serverLogOf } from "../../ha/ha.ts";
 import { historyToJson } from "../../ha/status/history.ts";
-import { explainToJson } from "../../ha/status/responses.ts";
+import { explainToJson } from "../../ha/status/explain.ts";
 import type { JsonOf } from "../../platform/http/contract.ts";
 import { Problem } from "../../platform/http/problem.ts";
 import { bindRoutes, type Route } from "../../platform/http/route.ts";

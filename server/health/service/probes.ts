@@ -7,7 +7,7 @@
 import { isPostgresRunning } from "../../../pg/agent/mod.ts";
 import type { AgentReport } from "../../../pg/policy/mod.ts";
 import type { Ha } from "../../ha/ha.ts";
-import { whyPrimaryRefusesLogins } from "../../ha/status/responses.ts";
+import { whyPrimaryRefusesLogins } from "../../ha/status/primary.ts";
 import type { JsonOf } from "../../platform/http/contract.ts";
 import type { READY_RESPONSE } from "../../platform/http/schemas.ts";
 import type { LocalNode } from "../../platform/local_node.ts";

@@ -1,6 +1,6 @@
 /**
  * The routes that list the sessions of all nodes, and that cancel a statement or terminate a session. Each is a remote
- * call to the node concerned, which runs a function of inspect/sessions.ts.
+ * call to the node concerned, which runs a function in inspect/.
  *
  * @module
  */
@@ -13,13 +13,8 @@ import { bindRoutes, type Route, type RouteCall } from "../../platform/http/rout
 import { MemberCall, type MemberResponses } from "../../platform/member_call.ts";
 import { backendKeysOf } from "../../router/data_path/loop/messages.ts";
 import type { Routing } from "../../router/service.ts";
-import {
-  type LocalSessions,
-  querySessions,
-  signalSession,
-  type SignalTarget,
-  watchForCancelledWait,
-} from "../inspect/sessions.ts";
+import { type LocalSessions, querySessions } from "../inspect/sessions.ts";
+import { signalSession, type SignalTarget, watchForCancelledWait } from "../inspect/signals.ts";
 import { HEALTH_API, type SESSIONS_RESPONSE, type SignalJson } from "../schemas.ts";
 import type { Health } from "./health.ts";
 import { chosenMembers } from "./inspect_routes.ts";

@@ -6,7 +6,7 @@
 import { shareResult } from "../../../base/mod.ts";
 import type { Ha } from "../../ha/ha.ts";
 import type { InspectQuery } from "../../ha/postgres/inspect.ts";
-import { primaryToJson } from "../../ha/status/responses.ts";
+import { primaryToJson } from "../../ha/status/primary.ts";
 import { hasPermission } from "../../platform/http/permissions.ts";
 import { Problem } from "../../platform/http/problem.ts";
 import { bindRoutes, type Route } from "../../platform/http/route.ts";

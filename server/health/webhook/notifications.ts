@@ -6,10 +6,10 @@
  */
 import type { NameOf } from "../../../base/mod.ts";
 import type { HistoryRecord } from "../../../pg/cluster/mod.ts";
-import type { FindingCode } from "../../ha/finding_codes.ts";
+import type { FindingCode } from "../../ha/schemas/finding_codes.ts";
 import { describeEpochEnd, describeLoss } from "../../ha/messages/history.ts";
 import type { FindingJson, SymptomJson } from "../../ha/schemas.ts";
-import { isWriteOutage, worstFirst } from "../findings/findings.ts";
+import { isWriteOutage, worstFirst } from "../findings/symptoms.ts";
 import { type AnnouncedFinding, findingKey, type WebhookNotification } from "./state.ts";
 
 /** Findings that get no message: a change of primary has its own, and a backup runs every night. */

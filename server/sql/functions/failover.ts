@@ -6,8 +6,10 @@
 import { formatLsn, isoTime, type NameOf } from "../../../base/mod.ts";
 import type { HistoryRecord } from "../../../pg/cluster/mod.ts";
 import { describeEpochEnd, describeWinner } from "../../ha/messages/history.ts";
-import { switchOver } from "../../ha/requests/operator_requests.ts";
-import { explainToJson, memberPostgresToJson, syncToJson } from "../../ha/status/responses.ts";
+import { switchOver } from "../../ha/requests/switchover.ts";
+import { explainToJson } from "../../ha/status/explain.ts";
+import { memberPostgresToJson } from "../../ha/status/member.ts";
+import { syncToJson } from "../../ha/status/primary.ts";
 import { namesIn } from "../../platform/state/member_table.ts";
 import { requireNumberArgument } from "./call.ts";
 import type { BridgeOperation } from "./context.ts";

@@ -6,7 +6,7 @@
  */
 import { delayToNextTick, isoTime, pause } from "../../../base/mod.ts";
 import type { ClusterJson, FindingJson } from "../../ha/schemas.ts";
-import { stopsWrites, symptomsOf } from "../../health/findings/findings.ts";
+import { stopsWrites, symptomsOf } from "../../health/findings/symptoms.ts";
 import type { Health } from "../../health/service/health.ts";
 import { isServing } from "../../health/rules/facts.ts";
 import { logAtDebug } from "../../platform/observe/logger.ts";

@@ -1,7 +1,7 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { readProcessStat } from "../../../base/mod.ts";
 import type { ClusterJson } from "../../../server/ha/schemas.ts";
-import { symptomsOf } from "../../../server/health/findings/findings.ts";
+import { symptomsOf } from "../../../server/health/findings/symptoms.ts";
 import { okValue, until } from "../../kits/nodes/mod.ts";
 import { checkLedger, startLedger, withPgCluster } from "../../kits/postgres/mod.ts";
 import { assertSound } from "../../kits/postgres/scenario_kit.ts";

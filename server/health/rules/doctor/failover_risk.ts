@@ -5,7 +5,7 @@
  * @module
  */
 import { formatRoundedBytes, quoteShellWord } from "../../../../base/mod.ts";
-import { asSuperuser, clientOptions, KEEP_SIZE, queryOn, quoteRoleDefault, serverLog } from "../commands.ts";
+import { asSuperuser, clientOptions, KEEP_SIZE, queryOn, quoteRoleDefault, serverLog } from "../suggested_commands.ts";
 import { type Facts, type MemberFacts, memberOf } from "../facts.ts";
 import type { Drafts, Rule } from "../rule.ts";
 

@@ -1,121 +1,25 @@
 /**
- * The doctor's rules for the machines: their number, network, software versions, clocks and limits.
+ * The doctor's rules for each node's machine: its disks, its clock and its limits.
  *
  * @module
  */
-import { nodeArgument, quoteShellWord, splitHostPort } from "../../../../base/mod.ts";
-import { endOfLifeWarning, syncRaceFixedIn } from "../../../../pg/instance/mod.ts";
+import { quoteShellWord } from "../../../../base/mod.ts";
 import type { LinkFacts } from "../../measure/facts.ts";
-import { commandsFor, doubleParameter, EXPLAIN } from "../commands.ts";
-import { areAllNodesHealthy, BUSY_SHARE, type Facts, isUpgradePause, type MemberFacts, memberOf } from "../facts.ts";
+import { commandsFor } from "../deployment_commands.ts";
+import { BUSY_SHARE, type Facts, type MemberFacts, memberOf } from "../facts.ts";
 import type { Drafts, Rule } from "../rule.ts";
+import { doubleParameter } from "../suggested_commands.ts";
 
-const MIN_VOTERS = 3;
 const MAX_CLOCK_OFFSET_MS = 1000;
 const MIN_OPEN_FILES = 4096;
 /** A routed session has two sockets, and the router has two ports. */
 const FILES_PER_CONNECTION = 4;
 
 export const HOST_RULES: readonly Rule[] = [
-  { check: "members", cluster: checkRedundancy },
-  { check: "reachability", member: checkReachability },
-  { check: "versions", member: checkVersions, cluster: checkEndOfLife },
   { check: "disks", member: checkDisksMeasured },
   { check: "clocks", member: checkClocks },
   { check: "limits", member: checkLimits },
 ];
-
-function* checkRedundancy({ members, service, sync, paused, candidates }: Facts): Drafts {
-  if (service?.writable === false || sync?.degraded) return;
-  // The other causes have findings of their own.
-  const isLayoutAtFault = service?.code !== "protection_unknown" && !paused && candidates !== 0;
-  if (members.filter(({ raft }) => raft !== "learner").length < MIN_VOTERS) {
-    yield {
-      severity: "warning",
-      code: "few_voters",
-      title: "writes may stop if a node is lost",
-      text: "There are fewer than three voters. Add a node or a witness",
-      command: commandsFor(...members).addNode,
-    };
-  } else if (service?.spare_nodes === 0 && isLayoutAtFault && areAllNodesHealthy(members)) {
-    yield {
-      severity: "warning",
-      code: "no_spare",
-      title: "writes may stop if a node is lost",
-      text: service.text,
-      command: EXPLAIN,
-    };
-  }
-}
-
-function* checkReachability({ name, links = [] }: MemberFacts, facts: Facts): Drafts {
-  const allLinks = facts.members.flatMap((member) => member.links ?? []);
-  for (const { to, port, address, error } of links) {
-    const other = memberOf(facts, to);
-    // A member or a PostgreSQL that is down has its own finding.
-    const respondsItself = port === "Raft" ? other?.links : other?.server;
-    const isReachedByOthers = allLinks.some((link) => link.to === to && link.port === port && link.error === null);
-    if (error === null || !(respondsItself || isReachedByOthers)) continue;
-
-    const { host = "HOST", port: number = "PORT" } = splitHostPort(address) ?? {};
-    yield {
-      severity: "problem",
-      code: "unreachable",
-      title: `${name} can't reach ${port} on ${other?.name}`,
-      text:
-        `At ${address}: ${error}. Correct the firewall, or listen and advertise in [${port.toLowerCase()}] there, until this succeeds`,
-      command: `nc -zv ${quoteShellWord(host)} ${number}`,
-    };
-  }
-}
-
-function* checkVersions({ id, name, runs, version, postgresql_version: server }: MemberFacts, facts: Facts): Drafts {
-  const newestAgent = newestOf(facts, "version");
-  if (version && version !== newestAgent) {
-    yield {
-      severity: "warning",
-      code: "old_pgraft",
-      title: `pgraft on ${name} is behind`,
-      text: `It runs pgraft ${version}, and another member ${newestAgent}. Install that, then:`,
-      command: commandsFor({ name, runs }).restart,
-    };
-  }
-  if (!server || isUpgradePause(facts) || id === facts.upgrade?.kept?.id) return;
-
-  const newest = newestOf(facts, "postgresql_version");
-  const fixedIn = syncRaceFixedIn(server);
-  if (fixedIn !== null) {
-    yield {
-      severity: "problem",
-      code: "unsafe_postgresql",
-      title: `PostgreSQL on ${name} has a known defect`,
-      text: `PostgreSQL ${server} can lose acknowledged commits at its start. Install ${fixedIn} or later, then:`,
-      command: `pgraft ctl restart ${nodeArgument(id, name)}`,
-    };
-  } else if (server !== newest) {
-    yield {
-      severity: "warning",
-      code: "old_postgresql",
-      title: `PostgreSQL on ${name} is behind`,
-      text: `It runs PostgreSQL ${server}, and another member ${newest}. Install that, then:`,
-      command: `pgraft ctl restart ${nodeArgument(id, name)}`,
-    };
-  }
-}
-
-function* checkEndOfLife(facts: Facts): Drafts {
-  const newest = newestOf(facts, "postgresql_version");
-  const text = newest && endOfLifeWarning(parseInt(newest, 10));
-  if (text) {
-    yield {
-      severity: "warning",
-      code: "end_of_life",
-      title: "PostgreSQL needs an upgrade",
-      text,
-      command: "pgraft ctl upgrade --help",
-    };
-  }
-}
 
 function* checkDisksMeasured({ name, state, disks = [] }: MemberFacts): Drafts {
   for (const { directory, path, usage } of disks) {
@@ -177,9 +81,4 @@ function* checkLimits({ name, runs, maxOpenFiles, server }: MemberFacts): Drafts
 /** Whether two clocks differ by more than the network's delay explains. */
 function isClockOff({ clock }: LinkFacts): boolean {
   return clock !== undefined && Math.abs(clock.aheadMs) - clock.roundTripMs / 2 > MAX_CLOCK_OFFSET_MS;
-}
-
-function newestOf({ members }: Facts, field: "version" | "postgresql_version"): string | undefined {
-  const versions = members.flatMap((member) => member[field] ?? []);
-  return versions.sort((a, b) => b.localeCompare(a, "en", { numeric: true }))[0];
 }

@@ -5,9 +5,10 @@
  * @module
  */
 import { nodeArgument } from "../../../../base/mod.ts";
-import { recoveryCommand } from "../../../ha/availability/service.ts";
+import { recoveryCommand } from "../../../ha/availability/outage.ts";
 import { isNodeUnreachable } from "../../../ha/schemas.ts";
-import { commandsFor, EXPLAIN } from "../commands.ts";
+import { commandsFor } from "../deployment_commands.ts";
+import { EXPLAIN } from "../suggested_commands.ts";
 import { areAllNodesHealthy, type Facts, isUpgradePause, lacksQuorum, type MemberFacts, memberOf } from "../facts.ts";
 import type { Cause, Drafts, Rule } from "../rule.ts";
 import { outageOf } from "./causes.ts";

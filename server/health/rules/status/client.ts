@@ -6,7 +6,7 @@
 import { formatRoundedBytes, nodeArgument } from "../../../../base/mod.ts";
 import { senderTo } from "../../measure/server_facts.ts";
 import { bytesBehind } from "../../status.ts";
-import { commandsFor } from "../commands.ts";
+import { commandsFor } from "../deployment_commands.ts";
 import { type Facts, MB, type MemberFacts, memberOf } from "../facts.ts";
 import type { Drafts, Rule } from "../rule.ts";
 import { outageOf, outageOrLagOf } from "./causes.ts";

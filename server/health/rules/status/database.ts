@@ -5,7 +5,7 @@
  * @module
  */
 import { quoteShellWord } from "../../../../base/mod.ts";
-import { asSuperuser, clientOptions, queryOn, quoteRoleDefault, serverLog } from "../commands.ts";
+import { asSuperuser, clientOptions, queryOn, quoteRoleDefault, serverLog } from "../suggested_commands.ts";
 import type { Facts, MemberFacts } from "../facts.ts";
 import type { Draft, Drafts, Rule } from "../rule.ts";
 

@@ -5,7 +5,7 @@
  */
 import { formatRoundedBytes, nodeArgument } from "../../../../base/mod.ts";
 import { isNodeUnreachable } from "../../../ha/schemas.ts";
-import { doubleParameter } from "../commands.ts";
+import { doubleParameter } from "../suggested_commands.ts";
 import { BUSY_SHARE, type Facts, type MemberFacts } from "../facts.ts";
 import type { Drafts, Rule } from "../rule.ts";
 

@@ -9,14 +9,18 @@
 import type { Rule } from "../rule.ts";
 import { ACCESS_RULES } from "./access.ts";
 import { AVAILABILITY_RULES } from "./availability.ts";
+import { BACKUP_RULES } from "./backup.ts";
 import { CLIENT_RULES } from "./client.ts";
 import { DATABASE_RULES } from "./database.ts";
 import { DISK_RULES } from "./disk.ts";
+import { FAILOVER_RULES } from "./failover.ts";
+import { JOB_RULES } from "./job.ts";
 import { LIMIT_RULES } from "./limit.ts";
-import { NODE_RULES } from "./node.ts";
-import { OPERATION_RULES } from "./operation.ts";
+import { NODE_SETUP_RULES } from "./node_setup.ts";
+import { NODE_STATE_RULES } from "./node_state.ts";
 import { SETTING_RULES } from "./setting.ts";
 import { SLOT_RULES } from "./slot.ts";
+import { UPGRADE_RULES } from "./upgrade.ts";
 
 /** The order matters: findings of equal severity are listed in the order of their rules. */
 export const STATUS_RULES: readonly Rule[] = [
@@ -26,8 +30,12 @@ export const STATUS_RULES: readonly Rule[] = [
   ...LIMIT_RULES,
   ...SLOT_RULES,
   ...ACCESS_RULES,
-  ...NODE_RULES,
+  ...NODE_STATE_RULES,
+  ...NODE_SETUP_RULES,
   ...CLIENT_RULES,
-  ...OPERATION_RULES,
+  ...BACKUP_RULES,
+  ...FAILOVER_RULES,
+  ...JOB_RULES,
+  ...UPGRADE_RULES,
   ...SETTING_RULES,
 ];

@@ -5,7 +5,7 @@
  * @module
  */
 import { slotName } from "../../../../pg/cluster/mod.ts";
-import { asSuperuser, KEEP_SIZE, queryOn } from "../commands.ts";
+import { asSuperuser, KEEP_SIZE, queryOn } from "../suggested_commands.ts";
 import { type Facts, megabytes, type MemberFacts } from "../facts.ts";
 import type { Drafts, Rule } from "../rule.ts";
 import { outageOf, outageOrLagOf } from "./causes.ts";

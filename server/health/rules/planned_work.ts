@@ -5,7 +5,7 @@
  * @module
  */
 import { type ClusterState, countsForQuorum, type DatabaseNode, type MemberId } from "../../../pg/cluster/mod.ts";
-import type { FindingCode } from "../../ha/finding_codes.ts";
+import type { FindingCode } from "../../ha/schemas/finding_codes.ts";
 import type { MemberJson } from "../../ha/schemas.ts";
 
 /** How long each operation may take before its side effects count as faults. */

@@ -6,7 +6,7 @@
  */
 import { assessFaultTolerance, assessWritability, type Writability } from "../../../pg/policy/mod.ts";
 import type { Evidence } from "../../ha/availability/evidence.ts";
-import { describeObstacle } from "../../ha/availability/service.ts";
+import { describeObstacle } from "../../ha/availability/fault_tolerance.ts";
 
 const RESTORE_A_STANDBY = "Bring a standby back, or see synchronous_mode in docs/guides/failover.md";
 

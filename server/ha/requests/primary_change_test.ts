@@ -2,7 +2,7 @@ import { assertThrows } from "@std/assert";
 import { applyAccepted, grantCommand, openState } from "../../../tests/kits/pg/cluster/state_kit.ts";
 import { attemptCommand } from "../../../tests/kits/pg/cluster/command_kit.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
-import { refuseSamePrimary } from "./operator_requests.ts";
+import { refuseSamePrimary } from "./primary_change.ts";
 
 const assertWording = wordingOf(import.meta.url);
 

@@ -3,7 +3,7 @@ import type { Observation } from "../../../pg/policy/mod.ts";
 import { openState, rule } from "../../../tests/kits/pg/cluster/state_kit.ts";
 import { alive, policyInput, primaryReport, report, unheard } from "../../../tests/kits/pg/policy/policy_kit.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
-import { whyLagIsTooHigh } from "./asynchronous_mode.ts";
+import { whyLagIsTooHigh } from "./failover_lag.ts";
 
 const assertWording = wordingOf(import.meta.url);
 

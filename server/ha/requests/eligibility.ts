@@ -1,0 +1,109 @@
+/**
+ * Whether a node can become the primary at an operator's request. Each function returns the reason why not, or null.
+ * These checks only refuse a request early, before the old primary stops; the policy makes the actual choice.
+ *
+ * @module
+ */
+import {
+  type ClusterState,
+  currentPrimary,
+  dataDirIdOf,
+  type MemberId,
+  nameOf,
+  primaryId,
+  relationTo,
+  siteOf,
+} from "../../../pg/cluster/mod.ts";
+import { whyUnconfirmed } from "../../../pg/policy/mod.ts";
+import { whyUnreachable } from "../availability/fault_tolerance.ts";
+import type { Ha } from "../ha.ts";
+
+/** The maximum lag of a switchover target. The target receives the remaining WAL before the grant. */
+const MAX_TARGET_LAG_BYTES = 16 << 20;
+
+/** Why the operator's own settings keep a member from becoming primary; null if they do not. */
+function whyExcludedByOperator(state: ClusterState, id: MemberId): string | null {
+  const name = nameOf(state, id);
+  const member = state.members.get(id);
+  if (!member) return `${name} is no member with PostgreSQL`;
+  if (member.tags.nofailover) return `${name} has the tag nofailover`;
+  if (member.maintenance) return `${name} is in maintenance`;
+  return member.leaving ? `${name} is leaving` : null;
+}
+
+/** Why a member cannot become primary, regardless of its WAL position; null if it can. */
+export function whyIneligible(ha: Ha, id: MemberId): string | null {
+  const state = ha.state();
+  const name = ha.node.nameOf(id);
+  if (primaryId(state) === id) return `${name} is the primary`;
+
+  const member = state.members.get(id);
+  if (member?.isRemote) {
+    return `${name} is in another site: pgraft ctl site switch ${siteOf(member)} moves the primary there`;
+  }
+
+  const exclusion = whyExcludedByOperator(state, id);
+  if (exclusion !== null) return exclusion;
+
+  const observation = ha.reports.observations().get(id);
+  if (observation?.agent !== "alive") return `the agent of ${name} does not answer`;
+  return observation.report === null || !dataDirIdOf(state, id) ? `${name} has no data yet` : null;
+}
+
+/** Why a member can't be switched over to; null when it can. */
+export function whyNoSwitchoverTo(ha: Ha, id: MemberId): string | null {
+  const state = ha.state();
+  const why = whyIneligible(ha, id);
+  if (why !== null) return why;
+
+  const name = ha.node.nameOf(id);
+  // It streams until its clone begins, and would then miss the last WAL.
+  const task = state.members.get(id)?.task;
+  if (task?.kind === "reinit" && task.outcome === null) return `${name} is being reinitialized`;
+
+  const report = ha.reports.report(id);
+  if (!report?.following?.streaming || whyUnconfirmed(ha.reports.observations(), id) === "stalled") {
+    return `${name} does not stream`;
+  }
+
+  const primary = currentPrimary(state);
+  const { primary: primaryStatus, agentRefused } = ha.reports.report(primary?.id ?? 0) ?? {};
+  if (agentRefused) return agentRefused;
+
+  // The standby's report may be older than the primary's, which under load would look like lag. So also use the
+  // position that the primary has recorded for it.
+  const confirmed = primaryStatus?.standbys.find(({ copy }) => copy.id === id);
+  const standbyLsn = Math.max(confirmed?.flushLsn ?? 0, report.position?.lsn ?? 0);
+  const lagBytes = (primaryStatus?.flushLsn ?? 0) - standbyLsn;
+  if (lagBytes > MAX_TARGET_LAG_BYTES) return `${name} is ${lagBytes} bytes behind`;
+
+  return whyUnreachable({ observations: ha.reports.observations(), nameOf: ha.node.nameOf }, id);
+}
+
+/** Returns why a failover could not promote the node that the operator has named; null if it could. */
+export function whyNoFailoverTo(
+  ha: Ha,
+  id: MemberId,
+  { allowDataLoss }: { readonly allowDataLoss: boolean },
+): string | null {
+  const state = ha.state();
+  const observation = ha.reports.observations().get(id);
+  const report = observation?.agent === "alive" ? observation.report : null;
+  if (!report?.position) return "its agent does not answer, or it has no valid data";
+
+  const exclusion = whyExcludedByOperator(state, id);
+  if (exclusion !== null) return exclusion;
+
+  // The node may have the only copy of commits that the current primary lacks, so it was not rewound.
+  if (report.isKept) {
+    return allowDataLoss
+      ? null
+      : "that would give up all commits since its WAL ends. Allow it with allow_data_loss (ctl: --allow-data-loss)";
+  }
+
+  // Before an epoch opens, nothing in it was acknowledged, so a node whose WAL has diverged may still be the best.
+  const { phase } = state;
+  return phase.kind === "open" && relationTo(state, report.position, phase.epoch).kind !== "prefix"
+    ? "its WAL has diverged from the primary's; wait until it streams"
+    : null;
+}

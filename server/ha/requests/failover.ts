@@ -1,0 +1,179 @@
+/**
+ * An operator's control over failover: starting one, forcing one that may lose commits, and pausing automatic ones.
+ *
+ * A request only checks its preconditions, commits one command and waits. The policy and the agents then change the
+ * primary as in an automatic failover.
+ *
+ * @module
+ */
+import { invariant, pause, type Result } from "../../../base/mod.ts";
+import {
+  type ArchiveFinding,
+  type ArchiveReach,
+  argumentFor,
+  type ClusterState,
+  dataDirIdOf,
+  findInArchive,
+  type MemberId,
+  type MemberPosition,
+  nameOf,
+  newestEpoch,
+  uncoveredRules,
+} from "../../../pg/cluster/mod.ts";
+import { downtimeMs } from "../../../pg/policy/mod.ts";
+import { Problem, refuseIf } from "../../platform/http/problem.ts";
+import { whyLagIsTooHigh } from "../checks/failover_lag.ts";
+import type { Ha } from "../ha.ts";
+import { describeArchive, describeRule } from "../messages/history.ts";
+import { whyIneligible, whyNoFailoverTo } from "./eligibility.ts";
+import { type PrimaryChangeResult, refuseSamePrimary, waitForNewPrimary } from "./primary_change.ts";
+import { memberOf, proposeRequest } from "./propose.ts";
+
+/** An operator's request for a failover. */
+interface FailoverRequest {
+  readonly target: MemberId | null;
+  /** Permission to discard commits that no reachable member has (R31). */
+  readonly allowDataLoss: boolean;
+  /** Permission to exceed `maximum_lag_on_failover` (R30). */
+  readonly ignoreLag?: boolean;
+  /** From {@linkcode checkArchiveForFailover}. */
+  readonly archive?: ArchiveFinding | undefined;
+}
+
+/**
+ * Fails over to another member without the primary's cooperation.
+ *
+ * @throws {Problem} If commits could be lost without permission. The error names what would be discarded.
+ */
+export async function failOver(
+  ha: Ha,
+  { target, allowDataLoss, ignoreLag = false, archive }: FailoverRequest,
+): Promise<PrimaryChangeResult> {
+  await ha.confirm();
+  const state = ha.state();
+  const { phase } = state;
+  checkFailover(ha, { target, allowDataLoss, ignoreLag });
+  invariant("epoch" in phase, "there is a database");
+  const kind = allowDataLoss ? "forced" : "planned";
+  const choice = archive ? { target, archive } : { target };
+
+  if (phase.kind === "sealing") {
+    // An attempt is waiting already, for nodes that may have more WAL. Let it proceed without them (R31).
+    invariant(allowDataLoss, "only a forced failover may override a running attempt");
+    const { epoch } = phase;
+    await proposeRequest(ha, { type: "force", epoch, ...choice, atMs: Date.now() });
+    return await waitForNewPrimary(ha, epoch - 1, target);
+  }
+
+  // Start a new epoch. `expected` makes the reducer refuse if the phase has changed since the checks.
+  const epoch = newestEpoch(state);
+  await proposeRequest(ha, {
+    type: "attempt",
+    epoch: epoch + 1,
+    expected: { kind: phase.kind, epoch: phase.epoch },
+    attempt: { kind, ...choice },
+    // The history says "forced" only where commits may be lost.
+    reason: allowDataLoss ? "forced" : "requested",
+    detail: { kind: "failover_requested" },
+    lostAtMs: Math.round(Date.now() - downtimeMs(ha.reports.observations())),
+    atMs: Date.now(),
+  });
+  const result = await waitForNewPrimary(ha, epoch, target);
+  if (!allowDataLoss) refuseSamePrimary(ha.state(), epoch, result);
+  return result;
+}
+
+/** Throws what {@linkcode failOver} would refuse now. */
+export function checkFailover(ha: Ha, { target, allowDataLoss, ignoreLag }: FailoverRequest): void {
+  const state = ha.state();
+  const { phase } = state;
+  if (phase.kind === "unformed" || phase.kind === "bootstrapping") {
+    throw new Problem("conflict", "There is no database yet");
+  }
+
+  // A target that cannot win is refused before anything stops (R32).
+  if (target !== null) {
+    memberOf(ha, target);
+    const why = whyNoFailoverTo(ha, target, { allowDataLoss });
+    if (why !== null) throw new Problem("conflict", `${ha.node.nameOf(target)} can't take over: ${why}`);
+  }
+
+  if (allowDataLoss) {
+    if (!ignoreLag) refuseIf(whyLagIsTooHigh(state, ha.reports.observations()));
+    return;
+  }
+  refuseCommitLoss(ha, state);
+  // The primary must not stop while no other member can take over.
+  const candidates = target === null ? [...state.members.keys()] : [target];
+  const reasons = candidates.map((id) => whyIneligible(ha, id));
+  if (!reasons.includes(null)) throw new Problem("conflict", `Nobody can take over: ${reasons.join("; ")}`);
+  if (phase.kind !== "sealing") return;
+
+  const advice = state.paused ? "after pgraft ctl resume, any node may win it" : "see /v1/explain";
+  throw new Problem("conflict", `An attempt is under way; ${advice}`);
+}
+
+/** Refuses a failover that could lose commits. Names the missing members and the uncovered sync rules (R31). */
+function refuseCommitLoss(ha: Ha, state: ClusterState): void {
+  const observations = ha.reports.observations();
+  // Only a reachable node with valid data can be sealed.
+  const sealable = [];
+  const missing: MemberId[] = [];
+  for (const id of state.members.keys()) {
+    const observation = observations.get(id);
+    const position = observation?.agent === "alive" ? observation.report?.position : null;
+    const copy = dataDirIdOf(state, id);
+    if (!position) missing.push(id);
+    else if (copy) sealable.push({ ...copy, position });
+  }
+
+  // A rule is uncovered if a commit could have been acknowledged without reaching any of those nodes.
+  const rules = uncoveredRules(state, sealable).map((rule) => describeRule(rule, (id) => nameOf(state, id)));
+  if (rules.length === 0) return;
+
+  const hints = missing.filter((id) => state.members.get(id)?.stopped).map((id) =>
+    `An operator has stopped ${ha.node.nameOf(id)}: try pgraft ctl nodes start ${argumentFor(state, id)} first. `
+  );
+  throw new Problem(
+    "conflict",
+    `Acknowledged commits could be lost: ${missing.map(ha.node.nameOf).join(", ")} can't be sealed, ` +
+      `and what is left does not cover: ${rules.join("; ")}. ${hints.join("")}` +
+      "Allow it with allow_data_loss (ctl: --allow-data-loss)",
+    { extra: { missing, rules } },
+  );
+}
+
+/** Has a node read where the archived WAL ends. Resolves with null if the cluster has no archive. */
+export type ReadArchiveReach = (id: MemberId) => Promise<Result<ArchiveReach> | null>;
+
+/**
+ * Compares the archive with the members that can be reached, for a forced failover (R43).
+ *
+ * @throws {Problem} If it may have commits that they lack, and the operator has not accepted that loss.
+ */
+export async function checkArchiveForFailover(
+  ha: Ha,
+  readArchiveReach: ReadArchiveReach,
+  request: { readonly target: MemberId | null; readonly skipArchive: boolean },
+): Promise<ArchiveFinding | undefined> {
+  await ha.confirm();
+  checkFailover(ha, { target: request.target, allowDataLoss: true, ignoreLag: true });
+  const survivors = (): MemberPosition[] =>
+    [...ha.reports.observations()].flatMap(([id, { agent, report }]) =>
+      agent === "alive" && report?.position ? [{ id, position: report.position }] : []
+    );
+  const reach = await readArchiveReach(request.target ?? survivors()[0]?.id ?? ha.node.id);
+  if (reach === null) return;
+
+  // Wait for fresh reports. If the primary is still archiving, reports from before the read would make the nodes seem
+  // to lack archived WAL.
+  await pause(ha.node.clock, ha.node.config.raft.electionTimeoutMs, ha.node.signal);
+  const comparison = findInArchive(ha.state(), reach, survivors(), request.skipArchive);
+  if (comparison.outcome === "refused") throw new Problem("conflict", describeArchive(comparison, ha.node.nameOf));
+  return comparison;
+}
+
+/** Pauses or resumes the policy's automatic actions (R33). */
+export async function setPaused(ha: Ha, paused: boolean): Promise<void> {
+  await proposeRequest(ha, { type: "pause", paused });
+}

@@ -1,0 +1,89 @@
+/**
+ * The responses about failover: what the policy is waiting for now, and the history of primary changes.
+ *
+ * @module
+ */
+import * as v from "valibot";
+import type { JsonOf } from "../../platform/http/contract.ts";
+import { described, responseSchema, UINT } from "../../platform/http/schemas.ts";
+import { SERVICE_SCHEMA, SYNC_MODE_SCHEMA } from "./cluster.ts";
+
+/** The time or duration of a step; null until it has happened. Clocks differ, so a duration can be negative. */
+const STEP_MS = v.nullable(v.number());
+
+const EXPLANATION = v.object({
+  member: described(v.nullable(UINT), "Null for the whole cluster"),
+  code: v.string(),
+  text: v.string(),
+});
+/** A finding of the failover policy. */
+export type ExplanationJson = JsonOf<typeof EXPLANATION>;
+
+export const EXPLAIN_RESPONSE = responseSchema("An explanation of the cluster state", {
+  service: SERVICE_SCHEMA,
+  phase: v.picklist(["unformed", "bootstrapping", "sealing", "granted", "open"]),
+  epoch: UINT,
+  paused: v.boolean(),
+  mode: SYNC_MODE_SCHEMA,
+  rules: described(v.array(v.string()), "The sync rules in force"),
+  flushed: described(
+    v.nullable(v.object({ epoch: UINT, lsn: v.string() })),
+    "WAL that enough standbys had a few seconds ago. No node with less becomes the primary unless it is forced",
+  ),
+  next: described(v.nullable(v.string()), "The command that this node would propose as the leader"),
+  findings: v.array(EXPLANATION),
+  members: v.array(EXPLANATION),
+});
+/** An explanation of the cluster state. */
+export type ExplainJson = JsonOf<typeof EXPLAIN_RESPONSE>;
+
+/** One change of primary. */
+export const HISTORY_RECORD_SCHEMA = v.object({
+  epoch: UINT,
+  kind: described(
+    v.picklist(["bootstrap", "failover", "switchover", "forced", "restart"]),
+    "After a restart the old primary is the primary again",
+  ),
+  reason: v.string(),
+  detail: v.string(),
+  from: described(UINT, "The old primary; 0 for none"),
+  to: described(UINT, "The new primary; 0 until it is chosen"),
+  timeline: UINT,
+  start_lsn: v.string(),
+  why: described(v.string(), "Why the new primary was chosen"),
+  gave_up: described(v.array(v.string()), "The sync rules that a forced failover abandoned"),
+  possible_loss: described(v.nullable(v.string()), "Why acknowledged commits may be missing; null if none is"),
+  damage: described(v.nullable(v.string()), "Which old primary's disk had lost WAL; null for none"),
+  sealed: described(
+    v.array(v.object({ id: UINT, epoch: UINT, lsn: v.nullable(v.string()) })),
+    "Where each member's WAL ended",
+  ),
+  lost_at_ms: described(v.number(), "Each time is by the clock of the node that proposed the step"),
+  detected_at_ms: v.number(),
+  granted_at_ms: STEP_MS,
+  promoted_at_ms: STEP_MS,
+  barrier_at_ms: STEP_MS,
+  opened_at_ms: STEP_MS,
+  phases_ms: v.object({ detect: v.number(), seal: STEP_MS, promote: STEP_MS, barrier: STEP_MS, open: STEP_MS }),
+  gap_ms: described(v.nullable(v.number()), "The downtime, from the last evidence that a commit could succeed"),
+  given_up: described(
+    v.array(
+      v.object({ id: UINT, bytes: v.nullable(UINT), commits: v.nullable(UINT), may_be_acknowledged: v.boolean() }),
+    ),
+    "The WAL that members discarded; null where it was not counted",
+  ),
+});
+/** One change of primary. */
+export type HistoryRecordJson = JsonOf<typeof HISTORY_RECORD_SCHEMA>;
+
+export const HISTORY_RESPONSE = responseSchema("The last 100 changes of primary, newest first", {
+  history: v.array(HISTORY_RECORD_SCHEMA),
+});
+
+export const NEW_PRIMARY_RESPONSE = responseSchema("The new primary, once it is open", {
+  primary: UINT,
+  epoch: UINT,
+  record: v.nullable(HISTORY_RECORD_SCHEMA),
+});
+/** The result of a switchover or failover. */
+export type NewPrimaryJson = JsonOf<typeof NEW_PRIMARY_RESPONSE>;

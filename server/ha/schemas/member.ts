@@ -1,0 +1,140 @@
+/**
+ * The API's two descriptions of a node: with its PostgreSQL in `/v1/cluster`, and as a Raft member in `/v1/nodes`.
+ *
+ * @module
+ */
+import * as v from "valibot";
+import type { JsonOf } from "../../platform/http/contract.ts";
+import { described, responseSchema, UINT } from "../../platform/http/schemas.ts";
+
+export const TASK_KIND = v.picklist(["restart", "reload", "reinit", "password"]);
+
+export const TAGS = v.object({
+  nofailover: v.boolean(),
+  noloadbalance: v.boolean(),
+  nosync: v.boolean(),
+  clonefrom: v.boolean(),
+  failover_priority: UINT,
+  cascade_from: v.nullable(UINT),
+});
+
+/** A member's tags. */
+export type TagsJson = JsonOf<typeof TAGS>;
+
+/** How far a member has applied the configuration. */
+export const MEMBER_CONFIG_SCHEMA = v.object({
+  version: described(UINT, "The version that the member has applied"),
+  pending_restart: described(v.array(v.string()), "Parameters that need a restart"),
+  pending_primary: described(v.array(v.string()), "Limits that the primary must lower first"),
+  fault: described(v.nullable(v.string()), "Why PostgreSQL refused the configuration"),
+});
+
+/** How far a member has applied the configuration. */
+export type MemberConfigJson = JsonOf<typeof MEMBER_CONFIG_SCHEMA>;
+
+const MEMBER_POSTGRES = v.object({
+  host: described(v.string(), "PostgreSQL's address. The optional fields are absent for a member without PostgreSQL"),
+  port: UINT,
+  postgresql_version: described(v.string(), "The version of PostgreSQL that runs"),
+  timeline: described(UINT, "The highest timeline in the data directory; 0 for none"),
+  lsn: described(v.nullable(v.string()), "The end of the member's WAL"),
+  lag_bytes: described(v.nullable(UINT), "The distance to the primary"),
+  replay_lag_bytes: described(v.nullable(UINT), "WAL that a standby has received but not replayed"),
+  upstream_id: described(v.nullable(UINT), "The member from which a standby streams"),
+  open: described(v.boolean(), "Whether the member is the primary and clients can log in"),
+  sync_waiters: described(UINT, "Commits that wait for standbys"),
+  trouble: described(v.nullable(v.string()), "What is wrong, or what the member waits for"),
+  trouble_code: described(
+    v.nullable(v.picklist(["work", "kept_stopped", "unanswered", "silent", "fault"])),
+    "The kind of trouble: work that is no fault, stopped by an operator, a server or an agent that does not answer, or another",
+  ),
+  copy: described(
+    v.nullable(v.object({ source: v.string(), done_bytes: UINT, total_bytes: UINT, left_ms: v.nullable(UINT) })),
+    "The progress of a running clone, or of WAL from the archive",
+  ),
+  maintenance: v.boolean(),
+  leaving: described(v.boolean(), "Whether the member is being removed"),
+  order: described(
+    v.nullable(v.object({
+      number: UINT,
+      kind: TASK_KIND,
+      at_ms: v.number(),
+      state: v.picklist(["under way", "done", "refused"]),
+      why: v.string(),
+    })),
+    "The member's latest task",
+  ),
+  config: MEMBER_CONFIG_SCHEMA,
+  role_change: described(
+    v.nullable(v.object({
+      role: v.string(),
+      state: v.picklist(["running", "done", "timed_out", "not_started"]),
+      exit_code: v.nullable(v.number()),
+      at_ms: v.number(),
+      took_ms: v.number(),
+      said: described(v.string(), "The beginning of the command's standard error"),
+      trouble: v.nullable(v.string()),
+    })),
+    "The latest run of on_role_change",
+  ),
+});
+/** The fields that only a member with PostgreSQL has. */
+export type MemberPostgresJson = JsonOf<typeof MEMBER_POSTGRES>;
+export const MEMBER = v.object({
+  id: UINT,
+  name: v.string(),
+  kind: v.picklist(["data", "witness"]),
+  role: v.picklist(["primary", "standby", "none"]),
+  state: described(
+    v.picklist(["running", "streaming", "starting", "stopped", "rewinding", "cloning", "failed", "sealed"]),
+    "A member whose agent does not respond counts as stopped",
+  ),
+  raft: described(
+    v.picklist(["leader", "follower", "learner", "unavailable"]),
+    "A voter that does not respond is unavailable",
+  ),
+  raft_address: v.string(),
+  api: v.string(),
+  last_contact_ms: v.nullable(UINT),
+  zone: v.optional(v.string()),
+  site: described(v.optional(v.string()), "Absent for the site main"),
+  tags: v.partial(TAGS),
+  ...v.partial(MEMBER_POSTGRES).entries,
+});
+/** A member in `/v1/cluster`. */
+export type MemberJson = JsonOf<typeof MEMBER>;
+
+/** A member's `trouble` while it sends no reports. */
+export const AGENT_UNREACHABLE_TEXT = "Its agent does not answer";
+
+/**
+ * Whether a node's pgraft is unreachable, as opposed to its PostgreSQL being stopped. A witness has no trouble code.
+ */
+export function isNodeUnreachable({ state, trouble_code: code }: MemberJson): boolean {
+  return code === undefined ? state === "stopped" : code === "silent";
+}
+
+export const NODE_RESPONSE = responseSchema("The member", {
+  id: UINT,
+  incarnation: UINT,
+  name: v.string(),
+  role: v.picklist(["voter", "witness", "learner"]),
+  raft_address: v.string(),
+  api: v.string(),
+  version: v.string(),
+  max_level: described(v.nullable(UINT), "The highest feature level of that version; null until the node has said so"),
+  leader: v.boolean(),
+  match_index: v.nullable(UINT),
+  last_contact_ms: v.nullable(UINT),
+  active: v.boolean(),
+});
+/** A member of the Raft group. */
+export type NodeJson = JsonOf<typeof NODE_RESPONSE>;
+
+export const NODES_RESPONSE = responseSchema("The members", {
+  level: described(UINT, "The cluster's feature level"),
+  nodes: v.array(v.object(NODE_RESPONSE.entries)),
+  configuration_index: UINT,
+});
+
+export const MAINTENANCE_RESPONSE = responseSchema("The new value", { id: UINT, maintenance: v.boolean() });

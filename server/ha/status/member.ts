@@ -1,0 +1,138 @@
+/**
+ * Describes a node's PostgreSQL for `/v1/cluster`. The replicated state says what the node should be, and its agent's
+ * last report says what it is. The role and state in the report of an unreachable agent are ignored.
+ *
+ * @module
+ */
+import { formatLsn } from "../../../base/mod.ts";
+import {
+  type ClusterState,
+  currentPrimary,
+  type DatabaseNode,
+  type MemberTask,
+  primaryId,
+  type Tags,
+} from "../../../pg/cluster/mod.ts";
+import { type AgentReport, type RoleChange, type TransferProgress, whyUnconfirmed } from "../../../pg/policy/mod.ts";
+import type { Ha } from "../ha.ts";
+import { memberConfigToJson } from "../member_settings.ts";
+import { describeHookFailure } from "../postgres/role_hook.ts";
+import type { MemberJson, MemberPostgresJson, TagsJson } from "../schemas.ts";
+import { troubleOf } from "./member_trouble.ts";
+
+/** A member's PostgreSQL for `/v1/cluster`; null for a member without PostgreSQL. */
+export function memberPostgresToJson(
+  ha: Ha,
+  id: number,
+): MemberPostgresJson & Pick<MemberJson, "role" | "state" | "tags"> | null {
+  const state = ha.state();
+  const member = state.members.get(id);
+  if (!member) return null;
+
+  const observation = ha.reports.observations().get(id);
+  const report = observation?.report ?? null;
+  const isAlive = observation?.agent === "alive";
+  const unconfirmed = whyUnconfirmed(ha.reports.observations(), id);
+  const trouble = troubleOf(ha, id);
+  return {
+    role: isAlive ? roleOf(state, member, report) : "none",
+    state: serverStateOf(ha, id),
+    host: member.host,
+    port: member.port,
+    postgresql_version: report?.version ?? member.version,
+    timeline: report?.timeline ?? 0,
+    lsn: report?.position ? formatLsn(report.position.lsn) : null,
+    lag_bytes: lagOf(ha, report),
+    replay_lag_bytes: replayLagOf(report),
+    upstream_id: isAlive && !unconfirmed && report?.following?.streaming ? report.following.upstream : null,
+    open: acceptsClients(report),
+    sync_waiters: report?.primary?.syncWaiters ?? 0,
+    trouble: trouble?.text ?? null,
+    trouble_code: trouble?.code ?? null,
+    copy: cloneProgressToJson(ha, report?.copy),
+    maintenance: member.maintenance,
+    leaving: member.leaving,
+    order: member.task ? taskToJson(member.task) : null,
+    config: memberConfigToJson(report?.config),
+    role_change: roleChangeToJson(report?.roleChange),
+    tags: tagsToJson(member.tags),
+  };
+}
+
+function serverStateOf({ node, reports }: Ha, id: number): MemberJson["state"] {
+  const observations = reports.observations();
+  const observation = observations.get(id);
+  if (observation?.agent !== "alive") {
+    // This node is evidently up, so its agent has just not reported yet.
+    return id === node.id && node.stage !== "removed" ? "starting" : "stopped";
+  }
+
+  // A standby counts as streaming only while the primary receives its confirmations.
+  if (whyUnconfirmed(observations, id)) return "running";
+  return observation.report?.state ?? "starting";
+}
+
+/** Whether a primary is open and clients can log in there. */
+export function acceptsClients(report: AgentReport | null): boolean {
+  return report?.primary?.open === true && report.loginsRefused === undefined;
+}
+
+/** The progress of a member's clone; null if none is running. */
+function cloneProgressToJson({ node }: Ha, copy: TransferProgress | undefined): MemberPostgresJson["copy"] {
+  if (!copy) return null;
+
+  const { source, doneBytes, totalBytes, leftMs } = copy;
+  return {
+    source: source.kind === "archive" ? "the archive" : node.nameOf(source.id),
+    done_bytes: doneBytes,
+    total_bytes: totalBytes,
+    left_ms: leftMs,
+  };
+}
+
+export function taskToJson({ number, kind, atMs, outcome }: MemberTask): NonNullable<MemberPostgresJson["order"]> {
+  const task = { number, kind, at_ms: atMs };
+  if (outcome === null) return { ...task, state: "under way", why: "" };
+  return { ...task, state: outcome.done ? "done" : "refused", why: outcome.why ?? "" };
+}
+
+export function roleChangeToJson(change: RoleChange | undefined): MemberPostgresJson["role_change"] {
+  if (change === undefined) return null;
+  const { role, state, exitCode, atMs, tookMs, said } = change;
+  const isGood = state === "running" || (state === "done" && exitCode === 0);
+  return {
+    role,
+    state,
+    exit_code: exitCode,
+    at_ms: atMs,
+    took_ms: tookMs,
+    said,
+    trouble: isGood ? null : describeHookFailure(change),
+  };
+}
+
+export function tagsToJson({ failoverPriority, cascadeFrom, ...flags }: Tags): TagsJson {
+  return { ...flags, failover_priority: failoverPriority, cascade_from: cascadeFrom };
+}
+
+/** A server counts as primary only if it runs as one and the replicated state names it. */
+function roleOf(state: ClusterState, { id }: DatabaseNode, report: AgentReport | null): MemberJson["role"] {
+  if (!report) return "none";
+
+  const isGranted = primaryId(state) === id;
+  if (report.role === "primary") return isGranted ? "primary" : "none";
+  return report.role;
+}
+
+/** How far a member is behind the primary, in bytes. */
+export function lagOf(ha: Ha, report: AgentReport | null): number | null {
+  const primary = currentPrimary(ha.state());
+  const flushLsn = ha.reports.report(primary?.id ?? 0)?.primary?.flushLsn;
+  if (flushLsn === undefined || !report?.position) return null;
+  return Math.max(0, flushLsn - report.position.lsn);
+}
+
+/** How much WAL a standby has received but not replayed, in bytes; null for other nodes. */
+export function replayLagOf(report: AgentReport | null): number | null {
+  return report?.role === "standby" && report.position ? Math.max(0, report.position.lsn - report.replayLsn) : null;
+}

@@ -1,0 +1,58 @@
+/**
+ * Chooses the one reason that the API shows for a database node that is out of service or at risk.
+ *
+ * @module
+ */
+import { quoteIdentifier, quoteShellWord } from "../../../base/mod.ts";
+import type { ClusterState } from "../../../pg/cluster/mod.ts";
+import { type AgentReport, whyUnconfirmed } from "../../../pg/policy/mod.ts";
+import { whyUnreachable } from "../availability/fault_tolerance.ts";
+import type { Ha } from "../ha.ts";
+import { describeTrouble, troubleCodeOf } from "../messages/trouble.ts";
+import { AGENT_UNREACHABLE_TEXT, type MemberPostgresJson } from "../schemas.ts";
+
+const STALLED_TEXT =
+  "The primary gets no confirmations from it: its WAL receiver, its disk or the network stands still";
+
+interface MemberTrouble {
+  readonly code: NonNullable<MemberPostgresJson["trouble_code"]>;
+  readonly text: string;
+}
+
+/** Returns the most important thing that is wrong with a node; null if nothing is. */
+export function troubleOf(ha: Ha, id: number): MemberTrouble | null {
+  const observations = ha.reports.observations();
+  const observation = observations.get(id);
+  if (observation?.agent !== "alive") {
+    if (id === ha.node.id) return { code: "fault", text: "It has just started, and waits for a majority" };
+    return { code: "silent", text: AGENT_UNREACHABLE_TEXT };
+  }
+
+  const { report } = observation;
+  if (report?.trouble) return { code: troubleCodeOf(report), text: describeTrouble(ha.state(), id, report.trouble) };
+
+  // The node's own agent sees no fault, but the other nodes may.
+  if (whyUnconfirmed(observations, id) === "stalled") return { code: "fault", text: STALLED_TEXT };
+  const unreachable = whyUnreachable({ observations, nameOf: ha.node.nameOf }, id);
+  if (unreachable !== null) return { code: "fault", text: unreachable };
+
+  const unsafeSubscriptions = subscriptionTrouble(ha.state(), report);
+  return unsafeSubscriptions === null ? null : { code: "fault", text: unsafeSubscriptions };
+}
+
+/**
+ * Names the subscriptions of one database that could lose rows in a failover, and the command that fixes them (T40).
+ */
+function subscriptionTrouble({ members }: ClusterState, report: AgentReport | null): string | null {
+  const unsafe = report?.unsafeSubscriptions ?? [];
+  const database = unsafe[0]?.database;
+  if (database === undefined || members.size < 2) return null;
+
+  const names = unsafe.filter((subscription) => subscription.database === database).map(({ name }) =>
+    quoteIdentifier(name)
+  );
+  const sql = names.map((name) => `alter subscription ${name} set (synchronous_commit = on)`).join("; ");
+  return `The subscription ${names.join(", ")} confirms rows to its publisher before a standby has them, ` +
+    "so a failover would lose rows without an error. " +
+    `Run on this node: pgraft ctl query -d ${quoteShellWord(database)} ${quoteShellWord(sql)}`;
+}

@@ -1,0 +1,70 @@
+/**
+ * Groups symptoms into findings. Each result of a rule is a symptom. One that no other explains becomes a finding, and
+ * lists the symptoms that follow from it as its consequences.
+ *
+ * @module
+ */
+import { type FindingJson, SEVERITIES, type SymptomJson } from "../../ha/schemas.ts";
+import { type Cause, type Draft, WRITES_STOP } from "../rules/rule.ts";
+
+export function worstFirst(a: Pick<Draft, "severity">, b: Pick<Draft, "severity">): number {
+  return SEVERITIES.indexOf(a.severity) - SEVERITIES.indexOf(b.severity);
+}
+
+/** Arranges the symptoms in trees, each below its first cause that is present. Returns one finding for each tree. */
+export function groupByCause(causesOf: ReadonlyMap<SymptomJson, readonly Cause[]>): FindingJson[] {
+  const symptoms = [...causesOf.keys()].sort(worstFirst);
+  const parents = new Map<SymptomJson, SymptomJson>();
+  const rootOf = (symptom: SymptomJson): SymptomJson => {
+    const parent = parents.get(symptom);
+    return parent ? rootOf(parent) : symptom;
+  };
+  const matching = ({ code, memberId }: Cause): SymptomJson[] =>
+    symptoms.filter((symptom) => symptom.code === code && symptom.member_id === (memberId ?? null));
+
+  // Go backwards, so that of two symptoms that explain each other, the first becomes the root.
+  for (const symptom of symptoms.toReversed()) {
+    const candidates = causesOf.get(symptom)?.flatMap(matching) ?? [];
+    // A candidate in the symptom's own tree would close a cycle.
+    const parent = candidates.find((candidate) => rootOf(candidate) !== symptom);
+    if (parent) parents.set(symptom, parent);
+  }
+
+  const roots = symptoms.filter((symptom) => !parents.has(symptom));
+  const consequences = Map.groupBy(symptoms.filter((symptom) => parents.has(symptom)), rootOf);
+  return roots.map((root) => toFinding(root, consequences.get(root) ?? [])).sort(worstFirst);
+}
+
+/** Builds a finding that names its consequences, and has the highest severity among them and itself. */
+function toFinding(root: SymptomJson, consequences: SymptomJson[]): FindingJson {
+  const [worst = root] = [root, ...consequences].sort(worstFirst);
+  const titles = consequences.map((symptom) =>
+    isWriteOutage(symptom) ? `${symptom.title} (see ${symptom.command})` : symptom.title
+  );
+  const text = titles.length === 0 ? root.text : `${root.text}. Consequences: ${titles.join("; ")}`;
+  const { is_work: isWork, ...fields } = root;
+  const finding = { ...fields, severity: worst.severity, text, consequences };
+
+  // Planned work that causes an unplanned write outage counts as a fault. A join has no time limit, so the outage
+  // could otherwise be shown as expected indefinitely.
+  return isWork && !consequences.some(isUnplannedOutage) ? { ...finding, is_work: true } : finding;
+}
+
+/** The findings and their consequences. */
+export function symptomsOf(findings: readonly FindingJson[]): SymptomJson[] {
+  return findings.flatMap((finding) => [finding, ...finding.consequences]);
+}
+
+/** Whether a symptom means that clients cannot write. */
+export function isWriteOutage({ code }: SymptomJson): boolean {
+  return code === "read_only" || WRITES_STOP.some((cause) => cause.code === code);
+}
+
+function isUnplannedOutage(symptom: SymptomJson): boolean {
+  return isWriteOutage(symptom) && !symptom.is_work;
+}
+
+/** Whether clients cannot write, for a reason other than a planned operation. */
+export function stopsWrites(findings: readonly FindingJson[]): boolean {
+  return symptomsOf(findings).some(isUnplannedOutage);
+}

@@ -1,0 +1,121 @@
+/**
+ * Cancels a statement or terminates a session of the local PostgreSQL.
+ *
+ * Cancelling needs care under synchronous replication: a commit whose wait for standbys is cancelled returns success,
+ * although a failover could lose it. See `CANCEL`.
+ *
+ * @module
+ */
+import { type Clock, messageOf, pollUntil } from "../../../base/mod.ts";
+import type { InspectQuery } from "../../ha/postgres/inspect.ts";
+import { Problem } from "../../platform/http/problem.ts";
+import { logAtDebug } from "../../platform/observe/logger.ts";
+import { MAX_LOG_PAGE_LINES, type SignalJson } from "../schemas.ts";
+import { readServerLogPage } from "./logs.ts";
+import { CLIENT_ACTIVITY } from "./sessions.ts";
+
+/**
+ * A younger statement or transaction is not cancelled, since it is likely to commit between the check and the signal.
+ */
+const MIN_CANCEL_AGE_MS = 1000;
+/** How long a cancel waits until the statement is old enough, and is not writing WAL. */
+const CANCEL_WAIT = { timeoutMs: MIN_CANCEL_AGE_MS + 500, everyMs: 20 };
+const CANCELLED_WAIT = "WARNING:  canceling wait for synchronous replication";
+/** How long to watch for the effect of a signal. */
+const END_WAIT = { timeoutMs: 2000, everyMs: 20 };
+
+/** Identifies the session or statement that an operator saw. A PID alone may have been reused since. */
+export interface SignalTarget {
+  readonly pid: number;
+  /** The `statement_start` for a cancel, the `session_start` for a terminate. */
+  readonly start: string;
+}
+
+/**
+ * A cancel ends a commit's wait for standbys, and the client reads that as success (T1). A cancel that arrives while
+ * the commit is flushed stays pending, and does the same. So one statement rules both out and signals. PostgreSQL
+ * offers nothing atomic: docs/reference/guarantees.md names what remains.
+ */
+const CANCEL = `
+select case when waits_for_standbys then 'waits_for_standbys'
+  when state is distinct from 'active' then 'idle'
+  when wait_event ~* '^(wal|xact|commit|twophase|slru)'
+    or xact_start is null
+    or pg_catalog.now() - greatest(query_start, xact_start) < '${MIN_CANCEL_AGE_MS} ms' then 'may_commit'
+  when pg_catalog.pg_cancel_backend(pid) then 'sent' else 'gone' end as verdict, waits_for_standbys
+from ${CLIENT_ACTIVITY} where statement_start = $2`;
+
+/** A terminated session acknowledges nothing, so this is safe at any moment (T2). */
+const TERMINATE = `
+select case when pg_catalog.pg_terminate_backend(pid) then 'sent' else 'gone' end as verdict, waits_for_standbys
+from ${CLIENT_ACTIVITY} where session_start = $2`;
+
+/** For each signal, the query that sends it, and the condition under which its target still exists. */
+const SIGNALS = {
+  cancel: { send: CANCEL, stillExists: "statement_start = $2 and state = 'active'" },
+  terminate: { send: TERMINATE, stillExists: "session_start = $2" },
+};
+
+const REFUSALS = {
+  waits_for_standbys:
+    "waits for its standbys: a cancel would report a commit that no standby holds. Bring a standby back, or terminate the session",
+  idle: "runs no statement: terminate it to end its transaction",
+  may_commit: "may be about to commit: try again, or terminate the session",
+  gone: "has ended or moved on since it was listed; nothing was done",
+};
+
+interface Attempt {
+  readonly verdict: keyof typeof REFUSALS | "sent";
+  readonly waits_for_standbys?: boolean;
+}
+
+/**
+ * Cancels a statement or terminates a session, and watches it end.
+ *
+ * @throws {Problem} If that is unsafe, or the target is gone.
+ */
+export async function signalSession(
+  query: InspectQuery,
+  clock: Clock,
+  kind: "cancel" | "terminate",
+  { pid, start }: SignalTarget,
+): Promise<SignalJson> {
+  const { send, stillExists } = SIGNALS[kind];
+  const trySignal = async (): Promise<Attempt | null> => {
+    const [row] = await query<Attempt>(send, [pid, start]).catch((cause) => {
+      throw new Problem("outcome_unknown", `Session ${pid} may have got the signal: ${messageOf(cause)}`);
+    });
+    if (!row) return { verdict: "gone" };
+    return row.verdict === "may_commit" ? null : row;
+  };
+  const attempt = await pollUntil(trySignal, { clock, ...CANCEL_WAIT }) ?? { verdict: "may_commit" };
+  if (attempt.verdict !== "sent") {
+    const detail = `Session ${pid} ${REFUSALS[attempt.verdict]}`;
+    throw new Problem("conflict", detail);
+  }
+
+  const hasEnded = async (): Promise<true | null> => {
+    const rows = await query(`select pid from ${CLIENT_ACTIVITY} where ${stillExists}`, [pid, start]);
+    return rows.length === 0 ? true : null;
+  };
+  // The signal has been sent, so no error from here on may fail the request.
+  const ended = await pollUntil(hasEnded, { clock, ...END_WAIT }).catch(logAtDebug("Could not watch a session end"));
+  return { pid, ended: ended === true, waited_for_standbys: attempt.waits_for_standbys === true };
+}
+
+/**
+ * Runs a cancel, and looks in PostgreSQL's log whether it hit a commit after all.
+ *
+ * @throws {Problem} If a wait for standbys was cancelled meanwhile.
+ */
+export async function watchForCancelledWait(serverLog: string, cancel: () => Promise<SignalJson>): Promise<SignalJson> {
+  const { cursor } = await readServerLogPage(serverLog, { lines: 0, after: "" });
+  const result = await cancel();
+  const { lines } = await readServerLogPage(serverLog, { lines: MAX_LOG_PAGE_LINES, after: cursor });
+  if (!lines.some((line) => line.includes(CANCELLED_WAIT))) return result;
+  throw new Problem(
+    "outcome_unknown",
+    `The cancel seems to have reached session ${result.pid} in its commit. Its client then got a success with a warning, ` +
+      "and the commit is safe only once the standbys have it: see pgraft ctl replication status",
+  );
+}

@@ -1,0 +1,55 @@
+/**
+ * The suggested commands that depend on how a node is deployed: by systemd, by hand, in a container or on Kubernetes.
+ *
+ * @module
+ */
+import { quoteShellWord } from "../../../base/mod.ts";
+import type { MemberFacts } from "./facts.ts";
+
+const JOIN_TOKEN = "pgraft ctl join-token";
+const SERVE = "pgraft serve --config FILE";
+
+interface DeploymentCommands {
+  readonly start: string;
+  readonly restart: string;
+  readonly raiseFileLimit: string;
+  readonly addNode: string;
+}
+
+/** Returns the commands for the way that some nodes are deployed. All are assumed to be deployed like the first. */
+export function commandsFor(...members: readonly Pick<MemberFacts, "name" | "runs">[]): DeploymentCommands {
+  const names = members.map(({ name }) => quoteShellWord(name)).join(" ");
+  const onHosts = (command: string): string => `${command}  # on ${names.replaceAll(" ", ", ")}`;
+
+  switch (members[0]?.runs ?? "systemd") {
+    case "systemd": {
+      const restart = onHosts("sudo systemctl restart pgraft");
+      return {
+        start: onHosts("sudo systemctl start pgraft"),
+        restart,
+        raiseFileLimit: `sudo systemctl edit pgraft && ${restart}`,
+        addNode: JOIN_TOKEN,
+      };
+    }
+    case "hand": {
+      const restart = onHosts(`pgraft stop --config FILE && ${SERVE}`);
+      return { start: onHosts(SERVE), restart, raiseFileLimit: `ulimit -n NUMBER && ${restart}`, addNode: JOIN_TOKEN };
+    }
+    case "container": {
+      const up = `docker compose up -d ${names}`;
+      return {
+        start: up,
+        restart: `${up} --force-recreate`,
+        raiseFileLimit: up,
+        addNode: "docker compose -f compose.yaml up -d",
+      };
+    }
+    case "kubernetes":
+      return {
+        start: `kubectl describe pod ${names}`,
+        restart: `kubectl delete pod ${names}`,
+        raiseFileLimit: `kubectl delete pod ${names}`,
+        addNode: "helm upgrade RELEASE CHART --reuse-values --set replicas=3",
+      };
+  }
+}

@@ -1,0 +1,61 @@
+/**
+ * The doctor's rules for whether there are enough nodes, and whether they can all connect to each other.
+ *
+ * @module
+ */
+import { quoteShellWord, splitHostPort } from "../../../../base/mod.ts";
+import { commandsFor } from "../deployment_commands.ts";
+import { areAllNodesHealthy, type Facts, type MemberFacts, memberOf } from "../facts.ts";
+import type { Drafts, Rule } from "../rule.ts";
+import { EXPLAIN } from "../suggested_commands.ts";
+
+const MIN_VOTERS = 3;
+
+export const TOPOLOGY_RULES: readonly Rule[] = [
+  { check: "members", cluster: checkRedundancy },
+  { check: "reachability", member: checkReachability },
+];
+
+function* checkRedundancy({ members, service, sync, paused, candidates }: Facts): Drafts {
+  if (service?.writable === false || sync?.degraded) return;
+  // Missing evidence, a pause and a lack of candidates also leave no spare node, but are reported elsewhere.
+  const isLayoutAtFault = service?.code !== "protection_unknown" && !paused && candidates !== 0;
+  if (members.filter(({ raft }) => raft !== "learner").length < MIN_VOTERS) {
+    yield {
+      severity: "warning",
+      code: "few_voters",
+      title: "writes may stop if a node is lost",
+      text: "There are fewer than three voters. Add a node or a witness",
+      command: commandsFor(...members).addNode,
+    };
+  } else if (service?.spare_nodes === 0 && isLayoutAtFault && areAllNodesHealthy(members)) {
+    yield {
+      severity: "warning",
+      code: "no_spare",
+      title: "writes may stop if a node is lost",
+      text: service.text,
+      command: EXPLAIN,
+    };
+  }
+}
+
+function* checkReachability({ name, links = [] }: MemberFacts, facts: Facts): Drafts {
+  const allLinks = facts.members.flatMap((member) => member.links ?? []);
+  for (const { to, port, address, error } of links) {
+    const other = memberOf(facts, to);
+    // A member or a PostgreSQL that is down has its own finding.
+    const respondsItself = port === "Raft" ? other?.links : other?.server;
+    const isReachedByOthers = allLinks.some((link) => link.to === to && link.port === port && link.error === null);
+    if (error === null || !(respondsItself || isReachedByOthers)) continue;
+
+    const { host = "HOST", port: number = "PORT" } = splitHostPort(address) ?? {};
+    yield {
+      severity: "problem",
+      code: "unreachable",
+      title: `${name} can't reach ${port} on ${other?.name}`,
+      text:
+        `At ${address}: ${error}. Correct the firewall, or listen and advertise in [${port.toLowerCase()}] there, until this succeeds`,
+      command: `nc -zv ${quoteShellWord(host)} ${number}`,
+    };
+  }
+}

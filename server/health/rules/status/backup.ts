@@ -1,0 +1,49 @@
+/**
+ * Health rules for backups. pg/backup detects the problems; these rules add the advice and the causes.
+ *
+ * @module
+ */
+import type { BackupProblem } from "../../../../pg/backup/archive/mod.ts";
+import type { Facts } from "../facts.ts";
+import { type Draft, type Drafts, type Rule, WRITES_STOP } from "../rule.ts";
+
+const BACKUP_LIST = "pgraft ctl backup list";
+
+export const BACKUP_RULES: readonly Rule[] = [
+  { check: "backups", cluster: checkBackupProblems },
+  { check: "backups", cluster: checkBackupJob },
+];
+
+function* checkBackupProblems(facts: Facts): Drafts {
+  for (const problem of facts.backupProblems) yield problemDraft(problem, facts);
+}
+
+function problemDraft({ severity, code, title, text }: BackupProblem, { primary, nameOf }: Facts): Draft {
+  const draft = { severity, code, title, text, command: BACKUP_LIST };
+  switch (code) {
+    case "backup_target":
+      return { ...draft, command: "pgraft ctl backup setup TARGET" };
+    case "backup_behind":
+      // The archive cannot advance while the cluster accepts no writes.
+      return { ...draft, causes: WRITES_STOP };
+    case "backup_upload":
+      if (!primary) return draft;
+      return {
+        ...draft,
+        text: `${text}. ${nameOf(primary.id)} uploads it, and the members keep it on their disks meanwhile`,
+      };
+    default:
+      return draft;
+  }
+}
+
+function* checkBackupJob({ backupJob }: Facts): Drafts {
+  if (backupJob === null) return;
+  yield {
+    severity: "notice",
+    code: "backup_job",
+    title: backupJob.kind === "test" ? "a test restore is under way" : "a backup is under way",
+    text: backupJob.text || "It waits for a member",
+    command: BACKUP_LIST,
+  };
+}

@@ -1,0 +1,115 @@
+/**
+ * Health rules for the aftermath of a failover. They read the history, and report an event for one day.
+ *
+ * @module
+ */
+import type { NameOf } from "../../../../base/mod.ts";
+import type { HistoryRecord } from "../../../../pg/cluster/mod.ts";
+import { describeDamage, describeEpochEnd, describeLoss } from "../../../ha/messages/history.ts";
+import { DAY_MS, type Facts, memberOf } from "../facts.ts";
+import type { Drafts, Rule } from "../rule.ts";
+
+/** How long a past failover is reported, so that one in the night is still seen the next day. */
+const FAILOVER_SHOWN_MS = DAY_MS;
+const PLANNED_REASONS: readonly HistoryRecord["reason"][] = [
+  "bootstrap",
+  "switchover",
+  "requested",
+  "restart",
+  "upgrade",
+];
+const HISTORY = "pgraft ctl history";
+
+export const FAILOVER_RULES: readonly Rule[] = [
+  { check: "changes", cluster: checkSingleSurvivor },
+  { check: "changes", cluster: checkRecentFailover },
+  { check: "changes", cluster: checkDamage },
+];
+
+/** Chooses the one recent change of primary to report, if any was unplanned or may have lost commits. */
+function findRecentFailover({ history, nowMs }: Facts): HistoryRecord | undefined {
+  const recent = history.filter(({ grantedAtMs }) => grantedAtMs !== null && nowMs - grantedAtMs < FAILOVER_SHOWN_MS);
+
+  // A later change that lost nothing must not hide one that may have.
+  const lossy = recent.findLast(({ possibleLoss }) => possibleLoss);
+  if (lossy) return lossy;
+
+  return recent.findLast(({ reason, openedAtMs }) => openedAtMs !== null && !PLANNED_REASONS.includes(reason));
+}
+
+/**
+ * Warns that a forced failover has left one database node. The warning expires with the failover's own finding. After
+ * that the cluster is treated like any other with a single node, whose lack of redundancy the doctor reports.
+ */
+function* checkSingleSurvivor(facts: Facts): Drafts {
+  const databaseNodes = facts.members.filter(({ kind }) => kind === "data");
+  if (databaseNodes.length !== 1 || findRecentFailover(facts)?.kind !== "forced") return;
+
+  yield {
+    severity: "warning",
+    code: "one_copy",
+    title: "the data exists only once",
+    text: "Bring each lost node back: make a token, and run pgraft init --join TOKEN --replace NAME on its machine",
+    command: "pgraft ctl join-token",
+  };
+}
+
+function* checkRecentFailover(facts: Facts): Drafts {
+  const record = findRecentFailover(facts);
+  if (!record) return;
+
+  const { nameOf } = facts;
+  const { from, to, possibleLoss, lostAtMs } = record;
+  const finding = { code: "failover", command: HISTORY, since_ms: lostAtMs } as const;
+  const summary = summarizeFailover(record, facts);
+  if (possibleLoss === null) {
+    yield {
+      ...finding,
+      severity: "notice",
+      title: losslessTitle(record, nameOf),
+      text: `${summary} No acknowledged commit was lost`,
+    };
+  } else {
+    yield {
+      ...finding,
+      severity: "warning",
+      title: `the failover to ${nameOf(to)} may have lost commits`,
+      text: `${summary} The last commits of ${nameOf(from)} may be missing, because ${describeLoss(possibleLoss)}`,
+    };
+  }
+}
+
+function losslessTitle({ from, to, kind }: HistoryRecord, nameOf: NameOf): string {
+  if (from !== to) return `there was a failover from ${nameOf(from)} to ${nameOf(to)}`;
+  if (kind === "forced") return `the primary ${nameOf(to)} goes on alone`;
+  return `the primary ${nameOf(to)} was restarted after a failure`;
+}
+
+/** Describes the cause, the downtime, and whether the old primary has rejoined. */
+function summarizeFailover({ from, detail, gapMs: downtime, kind }: HistoryRecord, facts: Facts): string {
+  const parts = [`${describeEpochEnd(detail, facts.nameOf)}.`];
+
+  // The recorded downtime of a forced failover may omit the time until the operator acted.
+  if (downtime !== null && kind !== "forced") {
+    const seconds = Math.ceil(downtime / 100) / 10;
+    parts.push(`Writes paused for about ${seconds} s.`);
+  }
+  if (memberOf(facts, from)?.state === "streaming") parts.push(`By now ${facts.nameOf(from)} is back as a standby.`);
+  return parts.join(" ");
+}
+
+/** Reports a former primary that came back with less WAL than it had already sent to its standbys. */
+function* checkDamage({ history, nowMs, nameOf }: Facts): Drafts {
+  const damaged = history.findLast(({ damage, lostAtMs }) => damage.length > 0 && nowMs - lostAtMs < FAILOVER_SHOWN_MS);
+  if (damaged) {
+    yield {
+      severity: "warning",
+      code: "damage",
+      title: "a disk has lost writes",
+      text: `${describeDamage(damaged.damage, nameOf)}. That copy is replaced by a clone. ` +
+        "Check the disk before you trust it again",
+      command: HISTORY,
+      since_ms: damaged.lostAtMs,
+    };
+  }
+}

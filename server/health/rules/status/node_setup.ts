@@ -1,0 +1,119 @@
+/**
+ * Health rules for how a node is set up: its installed packages, its configuration, and what operators have set on it.
+ *
+ * @module
+ */
+import { nodeArgument, quoteShellWord } from "../../../../base/mod.ts";
+import type { Facts, MemberFacts } from "../facts.ts";
+import type { Drafts, Rule } from "../rule.ts";
+import { asSuperuser, queryOn, serverLog } from "../suggested_commands.ts";
+
+export const NODE_SETUP_RULES: readonly Rule[] = [
+  { check: "settings", member: checkNodeSetup },
+];
+
+function* checkNodeSetup(member: MemberFacts, facts: Facts): Drafts {
+  yield* checkInstallation(member);
+  yield* checkConfiguration(member, facts);
+  yield* checkOperatorFlags(member);
+}
+
+/** Reports missing packages and locales. Replication works without them, so they would surface only in a failover. */
+function* checkInstallation(member: MemberFacts): Drafts {
+  const { id, name, lackingExtensions = [] } = member;
+  for (const [database, lacking] of Map.groupBy(lackingExtensions, (extension) => extension.database)) {
+    yield {
+      severity: "problem",
+      code: "extension",
+      title: `${name} lacks the files of ${lacking.map((extension) => extension.name).join(", ")}`,
+      text:
+        `In the database ${database}, statements that need them fail on ${name}, also as the primary. Install the same packages on every member`,
+      command: `pgraft ctl extension list --database ${quoteShellWord(database)}`,
+    };
+  }
+
+  for (const { name: database, error } of member.failedDatabases ?? []) {
+    yield {
+      severity: "problem",
+      code: "database_unavailable",
+      title: `the database ${database} cannot be opened on ${name}`,
+      text: `PostgreSQL reports: ${error}. Failover does not take this into account. The server log has the details`,
+      command: serverLog(member),
+    };
+  }
+
+  const mismatches = member.server?.otherCollations ?? [];
+  const [first] = mismatches;
+  if (first) {
+    const databases = mismatches.map(({ database }) => database).join(", ");
+    yield {
+      severity: "problem",
+      code: "collation",
+      title: `${name} may sort text in another order than the indexes have`,
+      text: `The collation of ${databases} has version ${first.recorded}, ` +
+        `and ${name} has ${first.here}. Queries there can give wrong answers. Give all members the same release of ` +
+        "the operating system. If they have it, REINDEX each database, and ALTER DATABASE … REFRESH COLLATION VERSION",
+      command: `pgraft ctl nodes tags ${nodeArgument(id, name)} nofailover=true`,
+    };
+  }
+}
+
+function* checkConfiguration(member: MemberFacts, { members }: Facts): Drafts {
+  const { id, name, config, role_change: hook } = member;
+  for (const parameter of member.server?.disabled ?? []) {
+    yield {
+      severity: "warning",
+      code: "alter_system_disabled",
+      title: `PostgreSQL on ${name} could not use a value of ALTER SYSTEM`,
+      text: `So pgraft has made the line of ${parameter} a comment in postgresql.auto.conf; ` +
+        `pgraft ctl logs ${nodeArgument(id, name)} says why. Set a right value with pgraft ctl config set. ` +
+        `To remove the comment, run this ${asSuperuser(member)}`,
+      command: `${queryOn(member)} "alter system reset ${parameter}"`,
+    };
+  }
+  if (config?.fault) {
+    // Nodes with the same error name each other as causes, which merges their findings.
+    const affected = members.filter((other) => other.config?.fault === config.fault);
+    yield {
+      severity: "problem",
+      code: "config",
+      title: `the server of ${name} refuses the configuration`,
+      text: config.fault,
+      command: "pgraft ctl config rollback VERSION",
+      causes: affected.map((other) => ({ code: "config", memberId: other.id })),
+    };
+  }
+  if (hook?.trouble) {
+    yield {
+      severity: "problem",
+      code: "role_hook",
+      title: `the role hook of ${name} has failed`,
+      text: `on_role_change for ${hook.role} ${hook.trouble}`,
+      command: `pgraft ctl logs ${nodeArgument(id, name)}`,
+    };
+  }
+}
+
+function* checkOperatorFlags({ id, name, leaving, maintenance, isKeptStopped }: MemberFacts): Drafts {
+  if (leaving) {
+    yield {
+      severity: "warning",
+      code: "leaving",
+      title: `${name} is being removed`,
+      text: "It leaves the sync rule, and then gets no more WAL. If the command was interrupted, run it again",
+      command: `pgraft ctl nodes remove ${nodeArgument(id, name)}`,
+    };
+  }
+  if (maintenance) {
+    yield {
+      severity: "notice",
+      code: "maintenance",
+      title: `maintenance is on for ${name}`,
+      text: "It gets no clients, and is never promoted",
+      command: isKeptStopped
+        ? `pgraft ctl nodes start ${nodeArgument(id, name)}`
+        : `pgraft ctl nodes maintenance ${nodeArgument(id, name)} off`,
+      causes: isKeptStopped ? [{ code: "server", memberId: id }] : [],
+    };
+  }
+}
