@@ -11,14 +11,11 @@ const MAX_BACKUPS = 4;
 /** The bytes of a base backup that is sent to a peer. */
 type BackupStream = ReadableStream<Uint8Array<ArrayBuffer>>;
 
-/**
- * Returns a function that opens a base backup of the instance, or returns null on a witness or at the concurrency
- * limit.
- */
-export function createBackupSource(instance: Instance | null): () => BackupStream | null {
+/** Returns a function that opens a base backup of the instance, or returns null at the concurrency limit. */
+export function createBackupSource(instance: Instance): () => BackupStream | null {
   let running = 0;
   return () => {
-    if (instance === null || running >= MAX_BACKUPS) return null;
+    if (running >= MAX_BACKUPS) return null;
 
     const backup = withEndCallback(instance.backup(), () => {
       running -= 1;

@@ -30,10 +30,10 @@ export type RaiseLevel = (
  * that is downgraded between its response and the commit stops at that entry, and says which version it needs.
  */
 export function defineLevelRaise(node: LocalNode, routers: () => readonly RouterLevel[]): RaiseLevel {
-  const question = new MemberCall(node, "level", (_input: null) => ({ newest: NEWEST_LEVEL, routers: routers() }));
+  const levelCall = new MemberCall(node, "level", (_input: null) => ({ newest: NEWEST_LEVEL, routers: routers() }));
   return async (deadline, { isDryRun }) => {
     const current = await node.read(() => node.state(LEVEL));
-    const { answers, missing } = await question.callEach(node.members(), null);
+    const { answers, missing } = await levelCall.callEach(node.members(), null);
     const next = answers.reduce<Level>(
       (best, { answer }) => answer.newest.level > best.level ? answer.newest : best,
       current,

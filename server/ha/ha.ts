@@ -118,9 +118,11 @@ export class Ha {
 
   /** The local PostgreSQL while it is open or streams. Measurements must not disturb a start, a stop or a takeover. */
   servingInstance(): Instance | null {
+    if (!this.local || this.node.signal.aborted || this.state().phase.kind !== "open") return null;
+
     const report = this.reports.report(this.node.id);
-    const isServing = this.state().phase.kind === "open" && (report?.primary?.open || report?.state === "streaming");
-    return isServing && !this.node.signal.aborted ? this.local?.instance ?? null : null;
+    const isInService = report?.primary?.open || report?.state === "streaming";
+    return isInService ? this.local.instance : null;
   }
 
   requireInstance(): Instance {

@@ -74,14 +74,7 @@ export class LocalAgent {
     private readonly reports: AgentReports,
     readonly databases: DatabaseCheck,
   ) {
-    const openBackup = createBackupSource(local?.instance ?? null);
-    node.peers.downloads.push((name) =>
-      Promise.resolve(name === BACKUP_DOWNLOAD && reports.isStarted ? openBackup() : null)
-    );
-    node.peers.downloads.push((name) =>
-      Promise.resolve(name === UPGRADE_DOWNLOAD ? local?.upgrade.send() ?? null : null)
-    );
-    node.peers.downloads.push((name) => local ? serveWalFile(local.instance, name) : Promise.resolve(null));
+    registerDownloads(node, local, reports);
     this.#sendReport = node.peers.defineNote(
       "report",
       (report) => reports.record(report),
@@ -93,14 +86,15 @@ export class LocalAgent {
   }
 
   /** Starts the agent, once the node is a member. Does nothing on a witness. */
-  async start({ routerReport, ...services }: AgentServices): Promise<void> {
+  async start(services: AgentServices): Promise<void> {
     const { node, local, reports, databases } = this;
     if (!local) return;
 
-    // This node may lead before its own agent has reported, and must wait for that report as for any other (R38).
+    // Mark this node's agent as connected. If the node becomes the leader before the agent's first report, the policy
+    // then waits for that report, as it does for a peer's (R38).
     reports.presence(node.id, true);
-    const { id, raft, clock, config: { cluster, postgresql, node: { dataDir } } } = node;
-    const state = (): ClusterState => node.state(CLUSTER);
+    const { id, clock, config: { cluster, postgresql, node: { dataDir } } } = node;
+
     const log: InstanceLog = (level, message, fields) => LOG[level](message, fields);
     node.scope.spawn(() => keepMembersResolved(node));
     const hook = new RoleHook(node, log);
@@ -139,24 +133,7 @@ export class LocalAgent {
       clock,
       random: systemRandom(),
       log,
-      ports: {
-        ...services,
-        ...peerAgentPorts(reports, state),
-        state,
-        onChange: (listener) => onClusterChange(node, listener),
-        confirm: () => raft.read(() => {}, { timeoutMs: CONFIRM_TIMEOUT_MS }),
-        propose: (command) => node.internal.propose(CLUSTER, command),
-        broadcast: (report) => {
-          hook.observe(report);
-          this.#broadcast(this.#completeReport(report, hook.last, routerReport()));
-        },
-        hasLeader: () => raft.leadership().leaderId !== 0,
-        isRemoved: () => node.stage === "removed",
-        openBackup: (from, signal) => node.download(from, BACKUP_DOWNLOAD, signal),
-        openUpgrade: (from, signal) => node.download(from, UPGRADE_DOWNLOAD, signal),
-        readMemberWal: (catchUp, fromLsn) => readMemberWal(node, local.instance, catchUp, fromLsn),
-        wallMs: () => Date.now(),
-      },
+      ports: this.#createPorts(local, services, hook),
     });
     this.#running = { agent, hook };
     node.scope.spawn((signal) => databases.run(clock, signal));
@@ -186,6 +163,31 @@ export class LocalAgent {
     if (onStop === "stop") await hook?.serverStopped();
   }
 
+  /** Implements the agent's access to the cluster, with Raft and the peer connections. */
+  #createPorts({ instance }: LocalPostgres, { routerReport, ...services }: AgentServices, hook: RoleHook): AgentPorts {
+    const { node, reports } = this;
+    const { raft } = node;
+    const state = (): ClusterState => node.state(CLUSTER);
+    return {
+      ...services,
+      ...peerAgentPorts(reports, state),
+      state,
+      onChange: (listener) => onClusterChange(node, listener),
+      confirm: () => raft.read(() => {}, { timeoutMs: CONFIRM_TIMEOUT_MS }),
+      propose: (command) => node.internal.propose(CLUSTER, command),
+      broadcast: (report) => {
+        hook.observe(report);
+        this.#broadcast(this.#completeReport(report, hook.last, routerReport()));
+      },
+      hasLeader: () => raft.leadership().leaderId !== 0,
+      isRemoved: () => node.stage === "removed",
+      openBackup: (from, signal) => node.download(from, BACKUP_DOWNLOAD, signal),
+      openUpgrade: (from, signal) => node.download(from, UPGRADE_DOWNLOAD, signal),
+      readMemberWal: (catchUp, fromLsn) => readMemberWal(node, instance, catchUp, fromLsn),
+      wallMs: () => Date.now(),
+    };
+  }
+
   /** Adds what the node knows and the agent does not. A field is absent while there is nothing to report. */
   #completeReport(agentReport: AgentReport, roleChange: RoleChange | null, router: RouterReport | null): AgentReport {
     const { node } = this;
@@ -207,6 +209,18 @@ export class LocalAgent {
     this.#reportSentAtMs = nowMs;
     this.#sendReport(this.node.otherMembers(), report);
   }
+}
+
+/** Serves what other agents fetch from this node. A handler returns null for a download that it does not provide. */
+function registerDownloads({ peers }: LocalNode, local: LocalPostgres | null, reports: AgentReports): void {
+  if (!local) return;
+
+  const openBackup = createBackupSource(local.instance);
+  peers.downloads.push(
+    (name) => Promise.resolve(name === BACKUP_DOWNLOAD && reports.isStarted ? openBackup() : null),
+    (name) => Promise.resolve(name === UPGRADE_DOWNLOAD ? local.upgrade.send() : null),
+    (name) => serveWalFile(local.instance, name),
+  );
 }
 
 /** Keeps the DNS cache filled. Any node may become the upstream, so its address must be known before DNS fails. */

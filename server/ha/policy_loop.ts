@@ -58,7 +58,7 @@ export class PolicyLoop {
     unsubscribe();
   }
 
-  /** Evaluates the policy on this node's view, without proposing anything. */
+  /** Evaluates the policy on this node's view, without proposing anything. Restarts the timer if the phase is new. */
   evaluate(): { readonly input: PolicyInput; readonly decision: Decision } {
     const { raft, clock, config: { cluster }, electionTimeoutMs } = this.node;
     const state = this.node.state(CLUSTER);
@@ -143,7 +143,7 @@ function phaseKey(state: ClusterState, observations: Observations): string {
 function logDecision(command: ClusterCommand, why: string, nameOf: NameOf): void {
   switch (command.type) {
     case "attempt":
-      return ["switchover", "upgrade"].includes(command.reason)
+      return command.reason === "switchover" || command.reason === "upgrade"
         ? LOG.info(`Changing the primary: ${describeEpochEnd(command.detail, nameOf)}`)
         : LOG.warning(`Changing the primary: ${why}`);
     case "grant":

@@ -208,7 +208,7 @@ export class Members {
     await ha.confirm().catch((cause) => {
       throw new Problem("no_quorum", "No leader has confirmed the members in time; nothing happened", { cause });
     });
-    checkRemoval(ha, id, force);
+    checkRemoval(ha, id, { force });
     try {
       // Remove the member from the sync rule and drop its walsender and slot before it leaves Raft (R18).
       if (!force) await removeFromSyncRules(ha, id);

@@ -5,21 +5,24 @@
  * @module
  */
 import type * as v from "valibot";
-import { type ConfigVersion, currentPrimary } from "../../../pg/cluster/mod.ts";
+import type { NameOf } from "../../../base/mod.ts";
+import { type ConfigVersion, primaryId } from "../../../pg/cluster/mod.ts";
 import { ownedReason } from "../../../pg/instance/mod.ts";
 import { protectsBackups, SHARED_SETTINGS } from "../../platform/config/shared_settings.ts";
 import type { JsonOf } from "../../platform/http/contract.ts";
 import { type CallerIdentity, hasPermission } from "../../platform/http/permissions.ts";
 import { Problem } from "../../platform/http/problem.ts";
 import { bindRoutes, type Route, type RouteCall } from "../../platform/http/route.ts";
+import type { MemberResponses } from "../../platform/member_call.ts";
 import { logAtDebug } from "../../platform/observe/logger.ts";
 import { checkConfigChange, type CheckedConfigChange, type ConfigChange, NO_CHANGE } from "../config/cluster_config.ts";
 import type { HbaChange } from "../config/hba_changes.ts";
 import type { ParameterChanges } from "../config/parameter_changes.ts";
 import { currentClusterConfig, formatClusterSettings, getConfigVersion } from "../config/versions.ts";
 import type { Ha } from "../ha.ts";
+import type { ParameterValues } from "../local_settings.ts";
 import { type CONFIG_CHANGED_RESPONSE, HA_API, type PARAMETER_VALUES, type ROLLBACK_BODY } from "../schemas.ts";
-import { configToJson, configVersionsToJson } from "../status/config.ts";
+import { configToJson, configVersionsToJson, hideChangedValues, hideConfigValues } from "../status/config.ts";
 
 const NEEDS_RESTART = `
 select name from pg_catalog.pg_settings
@@ -49,25 +52,15 @@ type CommitConfig = (call: RouteCall, change: CheckedConfigChange, isDryRun: boo
 /** The routes of the configuration, which is the same for all members. */
 export function configRoutes(ha: Ha, commit: CommitConfig): Route[] {
   return bindRoutes(HA_API, {
-    // A value may hold a password or a key, which only administrators see; others see the names.
     "GET /v1/config": ({ version }, { identity }) => {
       const state = ha.joined().state();
       const config = version === null ? currentClusterConfig(state) : getConfigVersion(state, version);
       const json = configToJson(ha, config);
-      if (hasPermission(identity, "administer")) return json;
-      const names = Object.keys(config.parameters);
-      const parameters = Object.fromEntries(names.map((name) => [name, null]));
-      const hba = config.hba.map(({ name }) => ({ name, rule: null }));
-      return { ...json, parameters, hba };
+      return hasPermission(identity, "administer") ? json : hideConfigValues(json);
     },
     "GET /v1/config/history": (_input, { identity }) => {
       const json = configVersionsToJson(ha.joined());
-      if (hasPermission(identity, "administer")) return json;
-      const versions = json.versions.map(({ changes, ...head }) => ({
-        ...head,
-        changes: changes && changes.map(({ name }) => ({ name })),
-      }));
-      return { versions };
+      return hasPermission(identity, "administer") ? json : hideChangedValues(json);
     },
     "POST /v1/config": ({ body }, call) => {
       const parameters = parameterChangesOf(body.parameters);
@@ -79,52 +72,65 @@ export function configRoutes(ha: Ha, commit: CommitConfig): Route[] {
     },
     "POST /v1/config/rollback": async ({ body }, call) => {
       const confirmed = await ha.confirmedFor(call);
-      const { parameters, cluster: former, hba: rules } = getConfigVersion(confirmed.state(), body.version);
-      // Unset the settings that were added since. Those that protect the backups are never rolled back.
-      const unset = Object.fromEntries([...SHARED_SETTINGS.keys()].map((name) => [name, null]));
-      const settings = Object.entries({ ...unset, preferred_zone: null, ...formatClusterSettings(former) });
-      const cluster = Object.fromEntries(settings.filter(([name]) => !protectsBackups(name)));
-      const hba: HbaChange = { kind: "replace", rules };
+      const edit = rollbackTo(getConfigVersion(confirmed.state(), body.version));
       const comment = body.comment || `Back to version ${body.version}`;
-      return await applyChange(confirmed, commit, call, { parameters, replaces: true, cluster, hba }, {
-        ...body,
-        comment,
-      });
+      return await applyChange(confirmed, commit, call, edit, { ...body, comment });
     },
     "POST /v1/config/adopt": async ({ body }, call) => {
       const confirmed = await ha.confirmedFor(call);
-      const primary = currentPrimary(confirmed.state())?.id;
-      const { answers } = await ha.settings.altered();
-      // Where members differ, the primary's value is the one that clients have had.
-      const primaryLast = answers.toSorted((a, b) => Number(a.member_id === primary) - Number(b.member_id === primary));
-      const altered = Object.fromEntries(primaryLast.flatMap(({ answer }) => Object.entries(answer)));
-      const adopted = Object.entries(altered).filter(([name]) => !body.discard && ownedReason(name) === null);
-      const request = { ...NO_CHANGE, parameters: Object.fromEntries(adopted) };
-      const comment = body.comment || "Taken over from ALTER SYSTEM";
+      const primary = primaryId(confirmed.state());
+      const responses = await ha.settings.altered();
+      const altered = mergeAltered(responses, primary);
+      const adopted = body.discard ? [] : Object.entries(altered).filter(([name]) => ownedReason(name) === null);
+
+      const edit = { ...NO_CHANGE, parameters: Object.fromEntries(adopted) };
+      const options = { ...body, comment: body.comment || "Taken over from ALTER SYSTEM" };
       try {
-        const response = await applyChange(
-          confirmed,
-          commit,
-          call,
-          request,
-          { ...body, comment },
-          Object.keys(altered),
-        );
+        const response = await applyChange(confirmed, commit, call, edit, options, Object.keys(altered));
         return { ...response, altered };
       } catch (error) {
-        if (!(error instanceof Problem) || error.code !== "bad_request" || adopted.length === 0) throw error;
-        // The operator did not type the invalid value in this request, so say where it comes from.
-        const origins = answers.flatMap(({ member_id: id, answer }) =>
-          Object.keys(answer).length > 0 ? `${Object.keys(answer).join(", ")} on ${ha.node.nameOf(id)}` : []
-        );
-        throw new Problem(
-          error.code,
-          `ALTER SYSTEM has set ${origins.join("; ")}. Undo the wrong value there with ALTER SYSTEM RESET, ` +
-            `or all with pgraft ctl config adopt --discard. ${error.message}`,
-        );
+        const isInvalidValue = error instanceof Problem && error.code === "bad_request" && adopted.length > 0;
+        throw isInvalidValue ? withAlteredOrigins(error, responses, ha.node.nameOf) : error;
       }
     },
   });
+}
+
+/** The content of a change, without its author and its precondition. */
+type ConfigEdit = Pick<ConfigChange, "parameters" | "replaces" | "cluster" | "hba">;
+
+/** Returns the edit that restores a version. The settings that protect the backups are never rolled back. */
+function rollbackTo({ parameters, cluster, hba }: ConfigVersion): ConfigEdit {
+  // Start with every optional setting unset, which removes those that were added since.
+  const unset = Object.fromEntries([...SHARED_SETTINGS.keys()].map((name) => [name, null]));
+  const settings = Object.entries({ ...unset, preferred_zone: null, ...formatClusterSettings(cluster) });
+  return {
+    parameters,
+    replaces: true,
+    cluster: Object.fromEntries(settings.filter(([name]) => !protectsBackups(name))),
+    hba: { kind: "replace", rules: hba },
+  };
+}
+
+/** Merges the nodes' `ALTER SYSTEM` values. The primary's take precedence, since clients have been using those. */
+function mergeAltered({ answers }: MemberResponses<ParameterValues>, primary: number): ParameterValues {
+  const fromStandbys = answers.filter(({ member_id: id }) => id !== primary);
+  const fromPrimary = answers.filter(({ member_id: id }) => id === primary);
+  return Object.fromEntries([...fromStandbys, ...fromPrimary].flatMap(({ answer }) => Object.entries(answer)));
+}
+
+/** Adds to an error where the values come from, since the operator did not type them in this request. */
+function withAlteredOrigins(error: Problem, { answers }: MemberResponses<ParameterValues>, nameOf: NameOf): Problem {
+  const origins: string[] = [];
+  for (const { member_id: id, answer } of answers) {
+    const names = Object.keys(answer);
+    if (names.length > 0) origins.push(`${names.join(", ")} on ${nameOf(id)}`);
+  }
+  return new Problem(
+    error.code,
+    `ALTER SYSTEM has set ${origins.join("; ")}. Undo the wrong value there with ALTER SYSTEM RESET, ` +
+      `or all with pgraft ctl config adopt --discard. ${error.message}`,
+  );
 }
 
 /**
@@ -135,7 +141,7 @@ async function applyChange(
   ha: Ha,
   commit: CommitConfig,
   call: RouteCall,
-  request: Pick<ConfigChange, "parameters" | "replaces" | "cluster" | "hba">,
+  request: ConfigEdit,
   body: Omit<v.InferOutput<typeof ROLLBACK_BODY>, "version">,
   resetNames = Object.keys(request.parameters).map((name) => name.toLowerCase()),
 ): Promise<JsonOf<typeof CONFIG_CHANGED_RESPONSE>> {

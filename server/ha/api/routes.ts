@@ -5,7 +5,7 @@
  * @module
  */
 import type * as v from "valibot";
-import { countsForQuorum, type TaskKind } from "../../../pg/cluster/mod.ts";
+import { countsForQuorum, type Tags, type TaskKind } from "../../../pg/cluster/mod.ts";
 import type { ResponseOf } from "../../platform/http/contract.ts";
 import { requirePermission } from "../../platform/http/permissions.ts";
 import { Problem } from "../../platform/http/problem.ts";
@@ -13,6 +13,14 @@ import { bindRoutes, type Route, type RouteCall } from "../../platform/http/rout
 import { setSynchronousMode } from "../config/cluster_config.ts";
 import type { Ha } from "../ha.ts";
 import { describeArchive } from "../messages/history.ts";
+import {
+  checkArchiveForFailover,
+  checkFailover,
+  failOver,
+  type ReadArchiveReach,
+  setPaused,
+} from "../requests/failover.ts";
+import { checkJob, primaryIds } from "../requests/job_checks.ts";
 import {
   checkMemberStop,
   checkMemberTask,
@@ -22,27 +30,19 @@ import {
   setTags,
   stopMember,
 } from "../requests/member_requests.ts";
-import {
-  checkArchiveForFailover,
-  checkFailover,
-  failOver,
-  type ReadArchiveReach,
-  setPaused,
-} from "../requests/failover.ts";
 import type { PrimaryChangeResult } from "../requests/primary_change.ts";
-import { switchOver } from "../requests/switchover.ts";
 import { checkRemoval } from "../requests/removal.ts";
+import { switchOver } from "../requests/switchover.ts";
 import { type DRY_RUN_BODY, HA_API, type NewPrimaryJson, type ServiceJson } from "../schemas.ts";
-import { historyRecordToJson, historyToJson } from "../status/history.ts";
 import { explainToJson } from "../status/explain.ts";
+import { historyRecordToJson, historyToJson } from "../status/history.ts";
 import { tagsToJson } from "../status/member.ts";
 import { serviceStatusOf } from "../status/status.ts";
 import { formatConfigAuthor } from "./config_routes.ts";
-import { checkJob, primaryIds } from "../requests/job_checks.ts";
 import { actionOf, jobRoutes } from "./job_routes.ts";
 
 /** The routes of PostgreSQL's high availability. */
-export function haRoutes(shared: Ha, askReach: ReadArchiveReach, service: () => ServiceJson | null): Route[] {
+export function haRoutes(shared: Ha, readArchiveReach: ReadArchiveReach, service: () => ServiceJson | null): Route[] {
   const { node } = shared;
   async function pause(call: RouteCall, paused: boolean): Promise<{ paused: boolean }> {
     await setPaused(shared.forCall(call), paused);
@@ -70,7 +70,9 @@ export function haRoutes(shared: Ha, askReach: ReadArchiveReach, service: () => 
       const { target = null, allow_data_loss: allowDataLoss, ignore_lag: ignoreLag, skip_archive: skipArchive } = body;
       const ha = shared.forCall(call);
       requireRaftQuorum(ha);
-      const archive = allowDataLoss ? await checkArchiveForFailover(ha, askReach, { target, skipArchive }) : undefined;
+      const archive = allowDataLoss
+        ? await checkArchiveForFailover(ha, readArchiveReach, { target, skipArchive })
+        : undefined;
       return newPrimaryToJson(ha, await failOver(ha, { target, allowDataLoss, ignoreLag, archive }));
     },
     "POST /v1/pause": (_input, call) => pause(call, true),
@@ -86,16 +88,7 @@ export function haRoutes(shared: Ha, askReach: ReadArchiveReach, service: () => 
       if (body.nosync || body.cascade_from) {
         requirePermission(call.identity, "administer", "A tag that keeps a standby from confirming commits");
       }
-      const {
-        failover_priority: failoverPriority,
-        cascade_from: cascadeFrom,
-        allow_downtime: allowDowntime,
-        ...flags
-      } = body;
-      const changes = Object.entries({ ...flags, failoverPriority, cascadeFrom }).filter(([, value]) =>
-        value !== undefined
-      );
-      const tags = await setTags(shared.forCall(call), id, Object.fromEntries(changes), { allowDowntime });
+      const tags = await setTags(shared.forCall(call), id, tagChangesOf(body), { allowDowntime: body.allow_downtime });
       return { id, tags: tagsToJson(tags) };
     },
     "PUT /v1/nodes/:id/maintenance": async ({ id, body: { maintenance } }, call) => {
@@ -110,7 +103,7 @@ export function haRoutes(shared: Ha, askReach: ReadArchiveReach, service: () => 
       const ha = await shared.confirmedFor(call);
       const nodes = dryRun(ha, body);
       if (body.kind !== "failover" || !body.allow_data_loss) return { nodes };
-      const archive = await checkArchiveForFailover(ha, askReach, {
+      const archive = await checkArchiveForFailover(ha, readArchiveReach, {
         target: body.target,
         skipArchive: body.skip_archive,
       });
@@ -153,7 +146,7 @@ function dryRun(ha: Ha, body: v.InferOutput<typeof DRY_RUN_BODY>): number[] {
       checkMemberStop(ha, body.node);
       return [body.node];
     case "remove":
-      checkRemoval(ha, body.node, body.force);
+      checkRemoval(ha, body.node, { force: body.force });
       return [body.node];
     case "task":
       checkMemberTask(ha, taskOf(body.node, body.task, body));
@@ -164,6 +157,13 @@ function dryRun(ha: Ha, body: v.InferOutput<typeof DRY_RUN_BODY>): number[] {
     default:
       return checkJob(ha, actionOf(body), body.at_ms);
   }
+}
+
+/** Returns only the tags that a request sets. An undefined entry would overwrite the node's current value. */
+function tagChangesOf(body: v.InferOutput<typeof HA_API["PUT /v1/nodes/:id/tags"]["body"]>): Partial<Tags> {
+  const { failover_priority: failoverPriority, cascade_from: cascadeFrom, allow_downtime: _, ...flags } = body;
+  const entries = Object.entries({ ...flags, failoverPriority, cascadeFrom });
+  return Object.fromEntries(entries.filter(([, value]) => value !== undefined));
 }
 
 function taskOf(

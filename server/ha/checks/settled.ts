@@ -49,7 +49,10 @@ function whyNotServing(state: ClusterState, { id, away }: DatabaseNode, observat
   if (report === null) return `${nameOf(state, id)} has not reported yet`;
 
   const { primary, state: server } = report;
-  if (primary !== null) return primary.open ? report.agentRefused ?? null : `${nameOf(state, id)} is closed to clients`;
+  if (primary !== null) {
+    if (!primary.open) return `${nameOf(state, id)} is closed to clients`;
+    return report.agentRefused ?? null;
+  }
   if (isStreaming(observations, id)) return null;
   if (server === "streaming") return `PostgreSQL on ${nameOf(state, id)} does not keep up with the primary`;
   if (server === "running") return `PostgreSQL on ${nameOf(state, id)} does not stream yet`;
@@ -79,7 +82,10 @@ export function whyIrreplaceable(state: ClusterState, id: MemberId, report: Agen
     "pgraft ctl explain says what to do first";
 }
 
-/** Whether the winner is promoted and too few standbys stream for its barrier. It would never open first (R21). */
+/**
+ * Whether a newly promoted primary has too few streaming standbys to commit its barrier (R21). It cannot open without
+ * another standby, so a replacement must not wait for it to open.
+ */
 function awaitsStandby(state: ClusterState, report: AgentReport | null): boolean {
   const { phase } = state;
   if (phase.kind !== "granted" || report?.primary?.epoch !== phase.epoch || report.failure) return false;

@@ -8,18 +8,15 @@
  */
 import { didYouMean, findNearestWord } from "../../../base/mod.ts";
 import { addConfig, type ConfigVersion, newestConfig, type SyncMode, zonesOf } from "../../../pg/cluster/mod.ts";
-import { librariesOf } from "../../../pg/instance/mod.ts";
 import { Problem } from "../../platform/http/problem.ts";
-import type { LocalNode } from "../../platform/local_node.ts";
-import { MEMBER_TABLE } from "../../platform/state/member_table.ts";
 import { refuseUnfitLayout } from "../availability/layout.ts";
 import { wouldModeStopWrites } from "../checks/write_availability.ts";
 import type { Ha } from "../ha.ts";
 import { refuseSyncRaces } from "../postgres/sync_race.ts";
-import { whyUnsafeHbaChange, withNearestMethod } from "../postgres/unsafe_hba.ts";
 import { whyUnsafeValue } from "../postgres/unsafe_parameters.ts";
 import { proposeRequest } from "../requests/propose.ts";
 import { changeHbaRules, type HbaChange } from "./hba_changes.ts";
+import { validateOnNodes } from "./node_validation.ts";
 import { changeParameters, type ParameterChanges } from "./parameter_changes.ts";
 import { changeClusterSettings } from "./setting_changes.ts";
 import {
@@ -143,30 +140,14 @@ export async function setSynchronousMode(
   await proposeRequest(ha, { type: "mode", mode });
 }
 
-/** Whether PostgreSQL uses TLS. A witness has no PostgreSQL, and infers it from its own Raft certificate. */
-function hasCertificates({ kind, config }: LocalNode): boolean {
-  return (kind === "data" ? config.postgresql : config.raft).tlsCert !== null;
-}
-
-/** Returns PostgreSQL's error for changed pg_hba rules, or null. Throws for rules that are valid but unsafe. */
-async function checkRules({ node, settings }: Ha, current: ConfigValues, next: ConfigValues): Promise<string | null> {
-  if (next.hba === current.hba) return null;
-
-  const { fault, catalog } = await settings.checkRules(next.hba);
-  if (fault !== null) return withNearestMethod(fault);
-
-  const mistake = whyUnsafeHbaChange(current.hba, next.hba, {
-    catalog,
-    hasTls: hasCertificates(node),
-    routers: node.members().flatMap(({ id }) => node.state(MEMBER_TABLE).get(id)?.router?.host ?? []),
-  });
-  if (mistake !== null) throw new Problem("bad_request", mistake);
-  return null;
-}
-
 function refuseUnsafeValues(changes: readonly ParameterDifference[]): void {
-  const faults = changes.flatMap(({ name, to }) => (to === null ? null : whyUnsafeValue(name, to)) ?? []);
-  if (faults.length > 0) throw new Problem("bad_request", faults.join("; "));
+  const reasons: string[] = [];
+  for (const { name, to: value } of changes) {
+    if (value === null) continue;
+    const reason = whyUnsafeValue(name, value);
+    if (reason !== null) reasons.push(reason);
+  }
+  if (reasons.length > 0) throw new Problem("bad_request", reasons.join("; "));
 }
 
 function refuseZoneSettings(ha: Ha, current: ConfigVersion, { cluster }: ConfigValues): void {
@@ -175,39 +156,4 @@ function refuseZoneSettings(ha: Ha, current: ConfigVersion, { cluster }: ConfigV
   const zones = zonesOf([...ha.state().members.values()]);
   if (!zone || zone === current.cluster.preferredZone || zones.includes(zone)) return;
   throw new Problem("bad_request", `No data member is in zone ${zone}${didYouMean(findNearestWord(zone, zones))}`);
-}
-
-/** Has every reachable database node validate the change with its PostgreSQL. */
-async function validateOnNodes(ha: Ha, current: ConfigVersion, next: ConfigValues): Promise<void> {
-  const hasNewParameters = diffParameters(current.parameters, next.parameters).length > 0;
-  const [{ answers, missing }, rulesError] = await Promise.all([
-    hasNewParameters ? ha.settings.checkParameters(next.parameters) : { answers: [], missing: [] },
-    checkRules(ha, current, next),
-  ]);
-
-  const errors: string[] = [];
-  for (const [error, nodes] of Map.groupBy(answers, ({ answer }) => answer)) {
-    if (error === null) continue;
-
-    const names = nodes.map(({ member }) => member).join(" and ");
-    errors.push(nodes.length === answers.length ? error : `on ${names}, ${error}`);
-  }
-  if (rulesError !== null) errors.push(rulesError);
-  if (errors.length > 0) throw new Problem("bad_request", `PostgreSQL refuses this: ${errors.join("; ")}`);
-
-  // One node's approval is enough, except for a new library: a node that lacks it would fail.
-  const [unreachable] = missing;
-  if (!unreachable) return;
-  const [newLibrary] = libraryNames(next).difference(libraryNames(current));
-  if (newLibrary === undefined && answers.length > 0) return;
-
-  const subject = newLibrary ?? "The change";
-  throw new Problem(
-    "conflict",
-    `${subject} can't be checked on ${unreachable.member}. ${unreachable.why}. Start it, or remove it from the cluster`,
-  );
-}
-
-function libraryNames({ parameters }: ConfigValues): Set<string> {
-  return new Set(Object.values(librariesOf(parameters)).flat());
 }

@@ -26,8 +26,11 @@ export interface UnroutableRule {
   readonly commands: readonly string[];
 }
 
+/** Why a router rejects a login. */
+type Rejection = NonNullable<ReturnType<typeof findHbaBypass>>["kind"];
+
 /** Applies the router's own check to a sample client of a rule, for each database and user that the rule names. */
-function rejectionsOf(rule: ParsedHbaRule, rules: readonly ParsedHbaRule[], seen: HbaOrigin): string[] {
+function rejectionsOf(rule: ParsedHbaRule, rules: readonly ParsedHbaRule[], router: HbaOrigin): Rejection[] {
   const { address, type, databases, users } = rule;
   const client: HbaOrigin = {
     address: address.kind === "network" ? address.address : ANY_ADDRESS,
@@ -36,14 +39,14 @@ function rejectionsOf(rule: ParsedHbaRule, rules: readonly ParsedHbaRule[], seen
   };
   // There may be hundreds of rules, most of them for other addresses.
   const relevant = rules.filter((other) =>
-    [client, seen].some((from) => matchHbaAddress(other.address, from) !== "no")
+    [client, router].some((from) => matchHbaAddress(other.address, from) !== "no")
   );
   const encryption = type === "hostnossl" ? "none" : "tls";
   return databases.flatMap((database) =>
     users.flatMap((user) => {
       const name = database.text === "sameuser" ? user.text : database.text;
       const login = { user: user.text, database: name, isPhysical: false };
-      const proxied = { client, seen, encryption, login, guarded: [] } as const;
+      const proxied = { client, seen: router, encryption, login, guarded: [] } as const;
       if (!possibleMatches(relevant, proxied, client).includes(rule)) return [];
       return findHbaBypass(relevant, proxied)?.kind ?? [];
     })

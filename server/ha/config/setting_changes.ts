@@ -21,8 +21,10 @@ import type { LocalNode } from "../../platform/local_node.ts";
 import { requireLevel } from "../../platform/state/propose.ts";
 import type { ParameterChanges } from "./parameter_changes.ts";
 
+const HEARTBEAT_INTERVAL = "raft.heartbeat_interval";
+const ELECTION_TIMEOUT = "raft.election_timeout";
 /** Raft's timing settings, which are valid only in relation to each other. */
-export const TIMING_SETTINGS = ["raft.heartbeat_interval", "raft.election_timeout"];
+export const TIMING_SETTINGS = [HEARTBEAT_INTERVAL, ELECTION_TIMEOUT];
 
 function parseSetting(name: string, type: SettingType<unknown>, text: string | null): unknown {
   if (text === null) throw new Problem("bad_request", `${name} always has a value: give it another one`);
@@ -54,16 +56,22 @@ export function changeClusterSettings(
       // Of these properties, only the preferred zone can be unset.
       const isUnset = property === "preferredZone" && text === null;
       Reflect.set(next, property, isUnset ? null : parseSetting(name, type, text));
-    } else {
-      changeSharedSetting(node, shared, name, text);
+      continue;
     }
+
+    const value = normalizeSharedSetting(node, name, text);
+    if (value === null) shared.delete(name);
+    else shared.set(name, value);
   }
 
-  if (TIMING_SETTINGS.some((name) => shared.has(name))) completeTimingSettings(node, shared);
+  if (TIMING_SETTINGS.some((name) => shared.has(name))) {
+    for (const [name, value] of Object.entries(resolveTimingSettings(node, shared))) shared.set(name, value);
+  }
   return { ...next, shared: Object.fromEntries([...shared].toSorted(([a], [b]) => a < b ? -1 : 1)) };
 }
 
-function changeSharedSetting(node: LocalNode, shared: Map<string, string>, name: string, text: string | null): void {
+/** Validates a shared setting, and returns its canonical text; null if it is to be unset. */
+function normalizeSharedSetting(node: LocalNode, name: string, text: string | null): string | null {
   const setting = SHARED_SETTINGS.get(name);
   if (!setting) {
     const unknown = `${JSON.stringify(name)} is no setting of the cluster${didYouMean(findNearestSetting(name))}`;
@@ -72,12 +80,15 @@ function changeSharedSetting(node: LocalNode, shared: Map<string, string>, name:
 
   const { type, level } = setting.row;
   if (text !== null) requireLevel(node, name, level);
-  if (text === null && !alwaysHasValue(name)) shared.delete(name);
-  else shared.set(name, type.format(parseSetting(name, type, text)));
+  if (text === null && !alwaysHasValue(name)) return null;
+  return type.format(parseSetting(name, type, text));
 }
 
-/** Validates the timing settings, and shares both. With only one shared, the pair could be invalid on another node. */
-function completeTimingSettings(node: LocalNode, shared: Map<string, string>): void {
+/**
+ * Validates the two timing settings, and returns both. If only one were shared, it could conflict with the other's
+ * value in some node's own file.
+ */
+function resolveTimingSettings(node: LocalNode, shared: ReadonlyMap<string, string>): Record<string, string> {
   const { raft } = withSharedSettings(node.settings.own, Object.fromEntries(shared));
   const { heartbeatIntervalMs, electionTimeoutMs } = raft;
   if (heartbeatIntervalMs * MIN_HEARTBEATS > electionTimeoutMs) {
@@ -88,6 +99,5 @@ function completeTimingSettings(node: LocalNode, shared: Map<string, string>): v
   }
 
   const { format } = RAFT_SETTINGS.electionTimeoutMs.type;
-  shared.set("raft.heartbeat_interval", format(heartbeatIntervalMs));
-  shared.set("raft.election_timeout", format(electionTimeoutMs));
+  return { [HEARTBEAT_INTERVAL]: format(heartbeatIntervalMs), [ELECTION_TIMEOUT]: format(electionTimeoutMs) };
 }

@@ -174,15 +174,24 @@ export function findResourceConflict({ memoryBytes, hasStatements }: Machine, pa
     };
   }
 
-  const text = parameters["shared_buffers"] ?? "";
-  // A value without a unit counts blocks.
-  const buffers = Number(text) * BLOCK_BYTES || (parseByteSize(text) ?? DEFAULT_BUFFERS_BYTES);
-  const isFatal = buffers > memoryBytes / 4 && SHARED_MEMORY_FACTOR * buffers + RESERVE_BYTES > memoryBytes;
-  if (!isFatal && buffers <= Math.max(DEFAULT_BUFFERS_BYTES, MAX_BUFFERS_SHARE * memoryBytes)) return null;
+  const buffers = parseSharedBuffers(parameters["shared_buffers"]);
+  // A quarter is what tuning itself proposes, so it is never fatal, however small the machine is.
+  const neededBytes = SHARED_MEMORY_FACTOR * buffers + RESERVE_BYTES;
+  const isFatal = buffers > memoryBytes / 4 && neededBytes > memoryBytes;
+  const isOversized = buffers > Math.max(DEFAULT_BUFFERS_BYTES, MAX_BUFFERS_SHARE * memoryBytes);
+  if (!isFatal && !isOversized) return null;
+
   return {
     isFatal,
     text: `shared_buffers takes ${formatRoundedBytes(buffers)} of the ${formatRoundedBytes(memoryBytes)} of memory, ` +
       `so PostgreSQL ${isFatal ? "would not start, or be killed" : "may run short under load"}`,
     setting: `shared_buffers=${roundedSize(memoryBytes / 4, 16 * MB)}`,
   };
+}
+
+/** Converts `shared_buffers` to bytes. A value without a unit counts blocks. */
+function parseSharedBuffers(text = ""): number {
+  const blocks = Number(text);
+  if (blocks) return blocks * BLOCK_BYTES;
+  return parseByteSize(text) ?? DEFAULT_BUFFERS_BYTES;
 }

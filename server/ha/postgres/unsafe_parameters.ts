@@ -21,23 +21,43 @@ const MIN_WAITING = 10;
 
 /** Says why a new value of a parameter or setting is refused; null if it is not. */
 export function whyUnsafeValue(name: string, value: string): string | null {
+  for (const check of [checkTimeout, checkRouterQueue, checkLogin, checkTransactionMode, checkMinimum]) {
+    const reason = check(name, value);
+    if (reason !== null) return reason;
+  }
+  return null;
+}
+
+function checkTimeout(name: string, value: string): string | null {
+  // Only a value in milliseconds, which is the default unit, or in microseconds is suspect.
   const [, number = "0", unit] = /^\s*([\d.]+)\s*(ms|us)?\s*$/.exec(value) ?? [];
   const ms = Number(number) / (unit === "us" ? 1000 : 1);
   if (TIMEOUT.test(name) && ms > 0 && ms < MIN_TIMEOUT_MS) {
     return `${name} = ${value} is less than ${MIN_TIMEOUT_MS} ms, and would cut every client off: give a unit, as in ${number}s`;
   }
-  if (/^(?:pre|post)_auth_delay$/.test(name) && value !== "0") {
-    return `${name} is for debuggers, and holds up every login`;
-  }
+  return null;
+}
 
+function checkRouterQueue(name: string, value: string): string | null {
   const isQueueTooShort = name === "router.max_waiting" && Number(value) < MIN_WAITING;
   const isWaitTooShort = name === "router.wait_timeout" && /^\d\d?ms$/.test(value);
   if (isQueueTooShort || isWaitTooShort) {
     return `${name} = ${value} would turn clients away while all is well: allow ${MIN_WAITING} sessions and ${MIN_TIMEOUT_MS} ms at least`;
   }
+  return null;
+}
+
+function checkLogin(name: string, value: string): string | null {
+  if (/^(?:pre|post)_auth_delay$/.test(name) && value !== "0") {
+    return `${name} is for debuggers, and holds up every login`;
+  }
   if (USUAL_TLS[name]?.test(value) === false) {
     return `${name} = ${value} has nothing that usual clients offer, so none could connect`;
   }
+  return null;
+}
+
+function checkTransactionMode(name: string, value: string): string | null {
   if (name === "default_transaction_isolation" && /serializable/i.test(value)) {
     return `${name} = ${value} makes every statement on a standby fail: set it for the application with ALTER ROLE`;
   }
@@ -45,7 +65,11 @@ export function whyUnsafeValue(name: string, value: string): string | null {
     return `${name} would do nothing${didYouMean(`default_${name}`)}`;
   }
 
-  // pgraft raises some parameters to the minimum that replication needs, so a lower value would be ignored.
+  return null;
+}
+
+/** pgraft raises some parameters to the minimum that replication needs, so a lower value would be ignored. */
+function checkMinimum(name: string, value: string): string | null {
   const fixed = fixedSettings({ parameters: new Map([[name, value]]), least: new Map(), major: 0 }).get(name) ?? value;
   return fixed === value ? null : `${name} would stay ${fixed}, which pgraft needs at least`;
 }

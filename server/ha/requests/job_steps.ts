@@ -61,15 +61,16 @@ export function membersToRestart({ nodes, role, pending }: RestartAction, { stat
     if (role !== null && isPrimary(id) !== (role === "primary")) return false;
     return !pending || Boolean(observations.get(id)?.report?.config.pendingRestart.length);
   };
-  return [...state.members.keys()].filter(isSelected).sort((a, b) =>
-    Number(isPrimary(a)) - Number(isPrimary(b)) || a - b
-  );
+  const selected = [...state.members.keys()].filter(isSelected).sort((a, b) => a - b);
+  const standbys = selected.filter((id) => !isPrimary(id));
+  return [...standbys, ...selected.filter(isPrimary)];
 }
 
 function finish(state: "done" | "failed", text: string): JobStep {
   return { kind: "update", progress: { state, text } };
 }
 
+/** Returns the step that saves a running job's progress, and begins the next node's turn. */
 function advance(progress: Partial<JobProgress>, { state }: JobView): JobStep {
   return { kind: "update", progress: { ...progress, state: "running", afterTask: state.lastTask } };
 }
@@ -110,7 +111,8 @@ function continueSwitchover(
   // A new epoch has opened, through this job or otherwise. Judge by the result, and do not switch again.
   const primary = primaryId(state);
   const former = history.find(({ epoch }) => epoch === job.epoch)?.to;
-  return primary !== former && primary === (action.target ?? primary)
+  const isRequestedNode = action.target === null || action.target === primary;
+  return primary !== former && isRequestedNode
     ? finish("done", `${nameOf(state, primary)} is the primary in epoch ${phase.epoch}`)
     : finish("failed", `The target did not take over; ${nameOf(state, primary)} is the primary`);
 }

@@ -20,8 +20,8 @@ import { MEMBER_TABLE } from "../../platform/state/member_table.ts";
 import { placedNodes } from "../availability/layout.ts";
 import { whyNotSettled } from "../checks/settled.ts";
 import type { Ha } from "../ha.ts";
-import { checkSwitchover, switchOver } from "./switchover.ts";
 import { dueJob, SCHEDULE } from "./schedule.ts";
+import { checkSwitchover, switchOver } from "./switchover.ts";
 
 const POLL_MS = 500;
 const IDLE_MS = 600_000;
@@ -52,7 +52,7 @@ export class Placement {
       if (!await node.waitFor(hasWork, IDLE_MS)) continue;
       try {
         if (await this.#moveVote()) continue;
-        await this.#returnPrimary();
+        await this.#switchToPreferredZone();
       } catch (error) {
         // Each round starts from the current state, so any error is safe to retry.
         LOG.debug("A move of the votes or of the primary is tried again", { error: messageOf(error) });
@@ -78,9 +78,9 @@ export class Placement {
   }
 
   /** Switches over to the preferred zone, if it has been ready for long enough. */
-  async #returnPrimary(): Promise<void> {
+  async #switchToPreferredZone(): Promise<void> {
     const ha = this.ha;
-    const target = this.#returnTarget();
+    const target = this.#chooseTarget();
     if (target === null) {
       this.#readySinceMs = null;
       return;
@@ -90,8 +90,10 @@ export class Placement {
     this.#readySinceMs ??= nowMs;
     if (nowMs - this.#readySinceMs < this.#delayMs) return;
 
-    // A refusal disturbs no client, so it does not count as a failure. After it, back off in advance.
+    // This throws if the switchover would be refused. That disturbs no client, so the delay stays as it is.
     checkSwitchover(ha, target);
+
+    // Double the delay now, in case the switchover fails. A success resets it.
     this.#readySinceMs = null;
     this.#delayMs = Math.min(2 * this.#delayMs, RETURN_DELAY.maxMs);
     LOG.info(`Switching over to ${ha.node.nameOf(target)}, which is in the preferred zone`);
@@ -100,14 +102,14 @@ export class Placement {
   }
 
   /** Returns the standby to switch over to; null if there is none, or the primary's site is not settled. */
-  #returnTarget(): MemberId | null {
+  #chooseTarget(): MemberId | null {
     const ha = this.ha;
     const state = ha.state();
     const observations = ha.reports.observations();
     const members = new Map([...state.members].filter(([, { isRemote }]) => !isRemote));
-    const isBusy = dueJob(ha.node.state(SCHEDULE), Date.now()) ||
-      whyNotSettled({ ...state, members }, observations, null);
-    return isBusy ? null : preferredSuccessors(state, observations)[0] ?? null;
+    if (dueJob(ha.node.state(SCHEDULE), Date.now()) !== null) return null;
+    if (whyNotSettled({ ...state, members }, observations, null) !== null) return null;
+    return preferredSuccessors(state, observations)[0] ?? null;
   }
 }
 

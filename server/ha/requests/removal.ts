@@ -12,7 +12,7 @@ import { refuseWriteStop } from "./member_requests.ts";
 import { CHANGE_TIMEOUT_MS, proposeRequest, waitForClusterState } from "./propose.ts";
 
 /** Throws if a node cannot be removed now. With `force`, it only has to exist, and another voter has to remain. */
-export function checkRemoval(ha: Ha, id: MemberId, force: boolean): void {
+export function checkRemoval(ha: Ha, id: MemberId, { force }: { readonly force: boolean }): void {
   const { node } = ha;
   const state = ha.state();
   const { members } = node.status();
@@ -68,7 +68,10 @@ function whyNotRemovable(state: ClusterState, id: MemberId): string | null {
   const member = state.members.get(id);
   if (!member) return null;
   if (!hasLeftRules(state, member)) return `${nameOf(state, id)} is still part of a sync rule; see /v1/explain`;
-  return member.excluded || state.systemId === null
-    ? null
-    : `The primary has not cut off replication to ${nameOf(state, id)} yet; see /v1/explain, or remove it with force`;
+
+  // Before the bootstrap there is no replication to cut off.
+  const hasDatabase = state.systemId !== null;
+  if (member.excluded || !hasDatabase) return null;
+  const name = nameOf(state, id);
+  return `The primary has not cut off replication to ${name} yet; see /v1/explain, or remove it with force`;
 }

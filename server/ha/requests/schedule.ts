@@ -26,23 +26,44 @@ export interface RestartAction {
   readonly inPlace: boolean;
 }
 
-/** A job's progress. It is replicated, so that the next leader resumes from there. */
-export interface JobProgress {
+/** The progress that every kind of job has. */
+interface CommonProgress {
   readonly state: "waiting" | "running" | "done" | "failed" | "cancelled";
   /** What the job does now, or how it ended. */
   readonly text: string;
-  /** When the current step began, or the job ended. */
+  /** When a waiting job is due, a running job's current step began, or a job ended. */
   readonly sinceMs: number;
-  /** The epoch at the job's start. */
+}
+
+/** The progress of a switchover or a site switch. */
+interface SwitchoverProgress {
+  /** The epoch in which the job started. A later epoch shows that the switchover has been attempted. */
   readonly epoch: number;
-  /** The members that are left to restart, in order. */
+}
+
+/** The progress of a rolling restart. */
+interface RestartProgress {
+  /** The nodes that are left to restart. The first is the current one. */
   readonly queue: readonly number[];
-  /** The cluster's last task number before the turn of the first member in the queue. */
+  /**
+   * The cluster's last task number when the current node's turn began. If that node has a task with a higher number,
+   * its restart has been assigned, and a new leader must not assign it again.
+   */
   readonly afterTask: number;
+  /** The nodes restarted so far. The second pass may list one again. */
   readonly restarted: readonly number[];
-  /** Whether to look for pending restarts again at the end, when the primary may have lowered a limit. */
+  /**
+   * Whether to refill the queue once it is empty. A standby can lower a limit such as `max_connections` only after
+   * the primary has, and the primary restarts last.
+   */
   readonly hasSecondPass: boolean;
 }
+
+/**
+ * A job's progress. It is replicated, so that the next leader resumes from there. It is stored as one flat record, of
+ * which each kind of job reads only its own part.
+ */
+export type JobProgress = CommonProgress & SwitchoverProgress & RestartProgress;
 
 /** An operator's request for a job. */
 interface JobRequest {
@@ -161,6 +182,10 @@ export const SCHEDULE = valuePart<readonly ScheduledJob[], ScheduleCommand, Sche
 
 /** Returns the job to work on. Only one runs at a time. */
 export function dueJob(jobs: readonly ScheduledJob[], nowMs: number): ScheduledJob | null {
+  const running = jobs.find(({ state }) => state === "running");
+  if (running) return running;
+
   const due = jobs.filter(({ state, atMs }) => state === "waiting" && (atMs ?? 0) <= nowMs);
-  return jobs.find(({ state }) => state === "running") ?? due.toSorted((a, b) => a.sinceMs - b.sinceMs)[0] ?? null;
+  const [oldest = null] = due.sort((a, b) => a.sinceMs - b.sinceMs);
+  return oldest;
 }

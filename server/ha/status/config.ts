@@ -1,6 +1,6 @@
 /**
- * Converts versions of the cluster configuration to API responses. They contain every value; the routes hide the values
- * from callers who are not administrators.
+ * Converts versions of the cluster configuration to API responses. A value may contain a password or a key, so callers
+ * who are not administrators must get a response through one of the `hide` functions.
  *
  * @module
  */
@@ -8,7 +8,7 @@ import type { ConfigVersion } from "../../../pg/cluster/mod.ts";
 import type { JsonOf } from "../../platform/http/contract.ts";
 import { diffParameters, flattenConfigVersion, formatClusterSettings } from "../config/versions.ts";
 import type { Ha } from "../ha.ts";
-import { memberConfigToJson } from "../member_settings.ts";
+import { memberConfigToJson } from "../local_settings.ts";
 import type { CONFIG_VERSIONS_RESPONSE, ConfigHeadJson, ConfigJson } from "../schemas.ts";
 
 /** A configuration version, and each member's progress in applying the current one (`/v1/config`). */
@@ -39,4 +39,22 @@ export function configVersionsToJson(ha: Ha): JsonOf<typeof CONFIG_VERSIONS_RESP
       : diffParameters(values[index - 1] ?? {}, flattenConfigVersion(config)),
   }));
   return { versions: versions.toReversed() };
+}
+
+/** Keeps only the names of the parameters and pg_hba rules. */
+export function hideConfigValues(config: ConfigJson): ConfigJson {
+  const parameters = Object.fromEntries(Object.keys(config.parameters).map((name) => [name, null]));
+  const hba = config.hba.map(({ name }) => ({ name, rule: null }));
+  return { ...config, parameters, hba };
+}
+
+/** Keeps only the names of what each version has changed. */
+export function hideChangedValues(
+  history: JsonOf<typeof CONFIG_VERSIONS_RESPONSE>,
+): JsonOf<typeof CONFIG_VERSIONS_RESPONSE> {
+  const versions = history.versions.map(({ changes, ...head }) => ({
+    ...head,
+    changes: changes && changes.map(({ name }) => ({ name })),
+  }));
+  return { versions };
 }

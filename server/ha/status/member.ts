@@ -15,7 +15,7 @@ import {
 } from "../../../pg/cluster/mod.ts";
 import { type AgentReport, type RoleChange, type TransferProgress, whyUnconfirmed } from "../../../pg/policy/mod.ts";
 import type { Ha } from "../ha.ts";
-import { memberConfigToJson } from "../member_settings.ts";
+import { memberConfigToJson } from "../local_settings.ts";
 import { describeHookFailure } from "../postgres/role_hook.ts";
 import type { MemberJson, MemberPostgresJson, TagsJson } from "../schemas.ts";
 import { troubleOf } from "./member_trouble.ts";
