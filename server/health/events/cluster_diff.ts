@@ -35,18 +35,30 @@ export function* clusterEvents(nameOf: NameOf, before: ClusterState, after: Clus
   if (before === after) return;
   if (!isDeepStrictEqual(before.phase, after.phase)) yield phaseEvent(nameOf, after.phase);
 
-  const former = openPrimary(before);
-  const primary = openPrimary(after);
-  if (former.id !== primary.id || former.epoch !== primary.epoch) {
-    const { id, epoch } = primary;
-    const timeline = id === 0 ? 0 : newestGrant(after)?.timeline ?? 0;
-    yield event("primary", id === 0 ? "No primary is open" : `${nameOf(id)} is the primary, in epoch ${epoch}`, {
-      id,
-      epoch,
-      timeline,
-    });
+  yield* primaryEvents(nameOf, before, after);
+  yield* failoverEvents(nameOf, before, after);
+  yield* modeEvents(before, after);
+  for (const id of new Set([...before.members.keys(), ...after.members.keys()])) {
+    yield* databaseNodeEvents(nameOf, id, before.members.get(id), after.members.get(id));
   }
+  yield* configEvents(before.configs.at(-1), after.configs.at(-1));
+}
 
+function* primaryEvents(nameOf: NameOf, before: ClusterState, after: ClusterState): Generator<EventDraft> {
+  const former = openPrimary(before);
+  const { id, epoch } = openPrimary(after);
+  if (former.id === id && former.epoch === epoch) return;
+
+  if (id === 0) {
+    yield event("primary", "No primary is open", { id, epoch, timeline: 0 });
+  } else {
+    const timeline = newestGrant(after)?.timeline ?? 0;
+    yield event("primary", `${nameOf(id)} is the primary, in epoch ${epoch}`, { id, epoch, timeline });
+  }
+}
+
+/** Yields an event for each change of primary that has just completed. */
+function* failoverEvents(nameOf: NameOf, before: ClusterState, after: ClusterState): Generator<EventDraft> {
   for (const { epoch, kind, reason, detail, from, to, lostAtMs, openedAtMs } of after.history) {
     const wasOpen = before.history.some((record) => record.epoch === epoch && record.openedAtMs !== null);
     if (openedAtMs === null || wasOpen) continue;
@@ -62,18 +74,14 @@ export function* clusterEvents(nameOf: NameOf, before: ClusterState, after: Clus
       took_ms: openedAtMs - lostAtMs,
     });
   }
+}
 
+function* modeEvents(before: ClusterState, after: ClusterState): Generator<EventDraft> {
   const { paused, mode } = after;
   if (before.paused !== paused) {
     yield event("paused", paused ? "Automatic failover is paused" : "Automatic failover is resumed", { paused });
   }
   if (before.mode !== mode) yield event("mode", `The synchronous mode is ${mode}`, { mode });
-
-  for (const id of new Set([...before.members.keys(), ...after.members.keys()])) {
-    yield* databaseNodeEvents(nameOf, id, before.members.get(id), after.members.get(id));
-  }
-
-  yield* configEvents(before.configs.at(-1), after.configs.at(-1));
 }
 
 function* configEvents(before?: ConfigVersion, after?: ConfigVersion): Generator<EventDraft> {

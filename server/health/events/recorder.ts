@@ -55,7 +55,6 @@ export class EventRecorder {
     }
   }
 
-  /** Also checks the agents' reports. */
   /** Like `observe`, and also checks the agents' reports. */
   observeAll(): void {
     this.observe();

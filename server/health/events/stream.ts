@@ -1,7 +1,5 @@
 /**
- * `GET /v1/events`: streams the node's event journal as server-sent events.
- *
- * An event's ID is `BOOT-NUMBER`, where BOOT identifies this run of the process. A client that reconnects with
+ * `GET /v1/events`: streams the node's event journal as server-sent events. A client that reconnects with
  * `Last-Event-ID` resumes where it stopped, or gets a `lost` event if the journal no longer has that position.
  *
  * @module
@@ -15,9 +13,10 @@ import { bindRoutes, type Route } from "../../platform/http/route.ts";
 import type { NOW_EVENT } from "../../platform/http/schemas.ts";
 import { followStream } from "../../platform/http/streams.ts";
 import type { LocalNode } from "../../platform/local_node.ts";
-import { EVENT_KINDS, type EventJournal } from "../../platform/observe/event_journal.ts";
+import { EVENT_KINDS } from "../../platform/observe/event_journal.ts";
 import { HEALTH_API } from "../schemas.ts";
 import { openPrimary } from "./cluster_diff.ts";
+import { JournalCursor, type JournalGap } from "./cursor.ts";
 import type { ObservedState } from "./diff.ts";
 import type { EventRecorder } from "./recorder.ts";
 
@@ -60,21 +59,14 @@ export class EventStreams {
   ): ReadableStream<ServerSentEventMessage> {
     const { id, journal, signal: stopSignal } = this.node;
     const wanted = parseKinds(kinds);
-    const lastEventId = headers.get("last-event-id");
-    const position = lastEventId === null
-      ? Math.max(journal.oldest() - 1, journal.last() - last)
-      : positionOf(journal, lastEventId);
-
+    const cursor = new JournalCursor(journal, { lastEventId: headers.get("last-event-id"), pastEvents: last });
     if (this.#count >= MAX_EVENT_SUBSCRIBERS) {
       throw busyProblem(`${MAX_EVENT_SUBSCRIBERS} clients follow this node's events; end some, or ask another node`);
     }
 
-    // The client's ID is from another journal if there is no position. It then gets all retained events.
-    let isForeign = position === null;
-    let cursor = position ?? journal.oldest() - 1;
     const message = (event: string, body: object): ServerSentEventMessage => ({
       event,
-      id: `${journal.boot}-${cursor}`,
+      id: cursor.eventId,
       data: JSON.stringify({ node: id, ...body }),
     });
 
@@ -83,23 +75,12 @@ export class EventStreams {
       first: { ...message("now", this.now()), retry: RETRY_MS },
       keepAlive: () => ({ comment: "nothing new" }),
       next: (end) => {
-        // The journal is bounded, so it may have dropped events that a slow client has not read. Null: unknown.
-        const lost = isForeign ? null : journal.oldest() - 1 - cursor;
-        if (lost === null || lost > 0) {
-          isForeign = false;
-          cursor = journal.oldest() - 1;
-          const detail = lost === null
-            ? "Last-Event-ID is from another node or from an earlier start of this one, so events may be missing"
-            : `${lost} events are not remembered any more`;
-          return [message("lost", { lost, detail })];
-        }
-        while (cursor < journal.last()) {
-          cursor += 1;
-          const entry = journal.at(cursor);
-          if (entry && wanted.includes(entry.kind)) {
-            return [message(entry.kind, { at_ms: entry.atMs, text: entry.text, ...entry.fields })];
-          }
-        }
+        const gap = cursor.skipGap();
+        if (gap) return [message("lost", gapToJson(gap))];
+
+        const entry = cursor.next(wanted);
+        if (entry) return [message(entry.kind, { at_ms: entry.atMs, text: entry.text, ...entry.fields })];
+
         if (stopSignal.aborted) {
           end({
             event: "end",
@@ -124,23 +105,20 @@ export class EventStreams {
   }
 }
 
+function gapToJson(gap: JournalGap): { lost: number | null; detail: string } {
+  if (gap.kind === "dropped") return { lost: gap.count, detail: `${gap.count} events are not remembered any more` };
+  return {
+    lost: null,
+    detail: "Last-Event-ID is from another node or from an earlier start of this one, so events may be missing",
+  };
+}
+
 function parseKinds(text: string): readonly string[] {
   const known: readonly string[] = EVENT_KINDS;
   const kinds = text === "" ? known : splitCommaList(text);
   const unknown = kinds.find((kind) => !known.includes(kind));
   if (unknown === undefined) return kinds;
   throw new Problem("bad_request", `kinds: there is no kind "${unknown}", but ${known.join(", ")}`);
-}
-
-/** Where a reconnecting client resumes. Null for an ID from another node, or from an earlier run of this one. */
-function positionOf(journal: EventJournal, id: string): number | null {
-  const [, boot, number] = /^([0-9a-f]{8})-(\d{1,15})$/.exec(id) ?? [];
-  if (boot === undefined) {
-    throw new Problem("bad_request", `Last-Event-ID "${id}" is not an event ID; leave it out to start over`);
-  }
-
-  const after = Number(number);
-  return boot === journal.boot && after <= journal.last() ? after : null;
 }
 
 /** The current state, sent at the start of a stream. */

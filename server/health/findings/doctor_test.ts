@@ -15,8 +15,12 @@ const GB = 1024 ** 3;
 const DAY_MS = 86_400_000;
 const SYNC = { mode: "quorum", standbys: [], required: 1, degraded: false } as const;
 
+function doctorFactsWith(change: FactsChange = {}): Facts {
+  return factsWith({ ...change, isDoctor: true });
+}
+
 function diagnose(facts: Facts): DoctorJson {
-  return new Findings().byCheck({ ...facts, isDoctor: true });
+  return new Findings().byCheck(facts);
 }
 
 function disk(free: number, size: number): FactsChange {
@@ -127,7 +131,7 @@ const CASES: readonly (readonly [change: FactsChange, code: FindingCode | null, 
 Deno.test("the doctor gives one finding for each fault, and none without", async (t) => {
   const lines: string[] = [];
   for (const [change, code, pattern] of CASES) {
-    const findings = diagnose(factsWith(change)).checks.flatMap(({ name, status, findings }) =>
+    const findings = diagnose(doctorFactsWith(change)).checks.flatMap(({ name, status, findings }) =>
       findings.map((finding) => ({ ...finding, name, status }))
     );
     assertEquals(findings.map((finding) => finding.code), code ? [code] : [], JSON.stringify(change));
@@ -141,14 +145,14 @@ Deno.test("the doctor gives one finding for each fault, and none without", async
 });
 
 Deno.test("the doctor names each standby that lacks a failover slot", async (t) => {
-  const { checks } = diagnose(factsWith(logical({})));
+  const { checks } = diagnose(doctorFactsWith(logical({})));
   const findings = checks.flatMap((one) => one.findings);
   assertEquals(findings.map(({ member }) => member), ["n2", "n3"]);
   await assertWording(t, findings[0]?.text);
 });
 
 Deno.test("the doctor names a dead member once, and calls nothing ok that it could not check", () => {
-  const facts = factsWith({
+  const facts = doctorFactsWith({
     ...link({ error: "refused" }),
     cluster: { service: { code: "unprotected", writable: true, spare_nodes: 0, text: "" } },
     member: { state: "stopped", trouble: AGENT_UNREACHABLE_TEXT, trouble_code: "silent", lag_bytes: GB },

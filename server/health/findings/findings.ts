@@ -55,8 +55,8 @@ export class Findings {
       if (Math.abs(facts.nowMs - lastMs) > SAME_FINDING_MS) this.#seen.delete(key);
     }
 
-    const rules = facts.isDoctor ? [...STATUS_RULES, ...DOCTOR_RULES] : STATUS_RULES;
-    const maxPerMember = facts.isDoctor ? Infinity : MAX_PER_RULE_AND_MEMBER;
+    const rules = facts.doctor ? [...STATUS_RULES, ...DOCTOR_RULES] : STATUS_RULES;
+    const maxPerMember = facts.doctor ? Infinity : MAX_PER_RULE_AND_MEMBER;
     const causesOf = new Map<SymptomJson, readonly Cause[]>();
     for (const rule of rules) {
       for (const { causes = [], ...draft } of rule.cluster?.(facts) ?? []) {
@@ -74,7 +74,8 @@ export class Findings {
 
   /** Groups the findings by the doctor's checks. A check is "ok" only if all the input that it needs was collected. */
   byCheck(facts: Facts): DoctorJson {
-    const { members, risks } = facts;
+    const { members } = facts;
+    const risks = facts.doctor?.risks;
     const allResponded = members.every(({ links }) => links);
     const isComplete = {
       state: facts.has_quorum,
@@ -105,6 +106,6 @@ export class Findings {
     this.#seen.set(key, { firstMs, lastMs: nowMs });
 
     const symptom = { since_ms: firstMs, ...draft, check, member_id: memberId, member: member?.name ?? null };
-    return work && isCausedByWork(work, members, draft.code, member) ? { ...symptom, is_work: true } : symptom;
+    return isCausedByWork(work, members, draft.code, member) ? { ...symptom, is_work: true } : symptom;
   }
 }

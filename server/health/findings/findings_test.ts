@@ -382,7 +382,11 @@ for (const [name, change, level, code, advice] of CASES) {
 
 const DEAD = { role: "none", state: "stopped", trouble: AGENT_UNREACHABLE_TEXT, trouble_code: "silent" } as const;
 const HUNG = { trouble: "PostgreSQL did not answer", trouble_code: "unanswered" } as const;
-const CUT_OFF = { state: "running", trouble: "It does not reach PostgreSQL on node 1", unreached: 1 } as const;
+const CUT_OFF = {
+  state: "running",
+  trouble: "It does not reach PostgreSQL on node 1",
+  unreachableUpstream: 1,
+} as const;
 const SEALED = { state: "sealed", trouble: "Sealed" } as const;
 const BEHIND = [{ severity: "problem", code: "backup_behind", title: "the archive ends 5 min ago", text: "" }] as const;
 const SLOT_OF_N2 = { ...SLOT, name: "pgraft_2", managed: true, safe_bytes: MB };
@@ -673,7 +677,7 @@ Deno.test("ctl, the page, SQL, ramd, the metrics and the doctor agree on every c
       name,
     );
 
-    const doctor = new Findings().byCheck({ ...factsWith(change), isDoctor: true }).checks.flatMap((one) =>
+    const doctor = new Findings().byCheck(factsWith({ ...change, isDoctor: true })).checks.flatMap((one) =>
       one.findings
     );
     for (const { code, member } of findings) {

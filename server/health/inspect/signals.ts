@@ -81,18 +81,8 @@ export async function signalSession(
   { pid, start }: SignalTarget,
 ): Promise<SignalJson> {
   const { send, stillExists } = SIGNALS[kind];
-  const trySignal = async (): Promise<Attempt | null> => {
-    const [row] = await query<Attempt>(send, [pid, start]).catch((cause) => {
-      throw new Problem("outcome_unknown", `Session ${pid} may have got the signal: ${messageOf(cause)}`);
-    });
-    if (!row) return { verdict: "gone" };
-    return row.verdict === "may_commit" ? null : row;
-  };
-  const attempt = await pollUntil(trySignal, { clock, ...CANCEL_WAIT }) ?? { verdict: "may_commit" };
-  if (attempt.verdict !== "sent") {
-    const detail = `Session ${pid} ${REFUSALS[attempt.verdict]}`;
-    throw new Problem("conflict", detail);
-  }
+  const attempt = await sendWhenSafe(query, clock, send, { pid, start });
+  if (attempt.verdict !== "sent") throw new Problem("conflict", `Session ${pid} ${REFUSALS[attempt.verdict]}`);
 
   const hasEnded = async (): Promise<true | null> => {
     const rows = await query(`select pid from ${CLIENT_ACTIVITY} where ${stillExists}`, [pid, start]);
@@ -101,6 +91,23 @@ export async function signalSession(
   // The signal has been sent, so no error from here on may fail the request.
   const ended = await pollUntil(hasEnded, { clock, ...END_WAIT }).catch(logAtDebug("Could not watch a session end"));
   return { pid, ended: ended === true, waited_for_standbys: attempt.waits_for_standbys === true };
+}
+
+/** Runs the query that sends a signal. While the session may be about to commit, it retries for a short time. */
+async function sendWhenSafe(
+  query: InspectQuery,
+  clock: Clock,
+  sql: string,
+  { pid, start }: SignalTarget,
+): Promise<Attempt> {
+  const conclusive = await pollUntil(async (): Promise<Attempt | null> => {
+    const [attempt] = await query<Attempt>(sql, [pid, start]).catch((cause) => {
+      throw new Problem("outcome_unknown", `Session ${pid} may have got the signal: ${messageOf(cause)}`);
+    });
+    if (!attempt) return { verdict: "gone" };
+    return attempt.verdict === "may_commit" ? null : attempt;
+  }, { clock, ...CANCEL_WAIT });
+  return conclusive ?? { verdict: "may_commit" };
 }
 
 /**

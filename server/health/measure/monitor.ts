@@ -5,8 +5,8 @@
  * @module
  */
 import { messageOf } from "../../../base/mod.ts";
-import { logAtDebug } from "../../platform/observe/logger.ts";
 import type { MemberCall } from "../../platform/member_call.ts";
+import { logAtDebug } from "../../platform/observe/logger.ts";
 import type { ChartSampleJson } from "../schemas.ts";
 import { bytesBehind, type ClusterView } from "../status.ts";
 import type { Measured, Vitals } from "./facts.ts";
@@ -85,10 +85,16 @@ export class Monitor {
    */
   #withGrace(id: number, latest: Partial<Vitals>, nowMs: number): Partial<Vitals> {
     const previous = this.#vitals.get(id);
-    if (!latest.failure || !previous) this.#measuredAtMs.set(id, nowMs);
+    if (!latest.failure) {
+      this.#measuredAtMs.set(id, nowMs);
+      return latest;
+    }
+
+    // A node that has just become reachable gets a grace period too, although there is nothing to substitute.
+    if (!previous) this.#measuredAtMs.set(id, nowMs);
 
     const ageMs = nowMs - (this.#measuredAtMs.get(id) ?? 0);
-    if (!latest.failure || ageMs > GRACE_MS) return latest;
+    if (ageMs > GRACE_MS) return latest;
     const substitute = previous ?? latest;
     return { ...substitute, failure: null };
   }

@@ -4,7 +4,7 @@
  * @module
  */
 import { present } from "../../../base/mod.ts";
-import { ALTERED_SETTINGS } from "../../ha/member_settings.ts";
+import { ALTERED_SETTINGS } from "../../ha/local_settings.ts";
 import type { DatabaseFailure } from "../../ha/postgres/database_check.ts";
 import type { InspectQuery } from "../../ha/postgres/inspect.ts";
 import { CLIENT_ACTIVITY, millisecondsSince } from "../inspect/sessions.ts";

@@ -1,6 +1,5 @@
 /**
- * The input of the health rules, and predicates that several rules share. service/health.ts assembles it from the
- * replicated state, the agents' reports and the nodes' measurements.
+ * The input of the health rules, and predicates that several rules share. service/fact_collector.ts assembles it.
  *
  * @module
  */
@@ -25,7 +24,7 @@ export const BUSY_SHARE = 0.8;
 /** A member's current state, and whatever has been measured of it. */
 export type MemberFacts = MemberJson & Partial<Examination> & {
   /** The upstream to which an otherwise healthy standby cannot connect. */
-  readonly unreached?: number | null;
+  readonly unreachableUpstream?: number | null;
   /** Whether `ctl nodes stop` keeps its PostgreSQL stopped. */
   readonly isKeptStopped?: boolean;
   /** How long its agent or its postmaster has recently waited for a CPU. */
@@ -33,19 +32,11 @@ export type MemberFacts = MemberJson & Partial<Examination> & {
   readonly runs?: RunsAs | undefined;
 };
 
-/** All that the rules read. */
-export interface Facts extends ClusterView {
-  readonly members: readonly MemberFacts[];
-  readonly nowMs: number;
-  /** Also resolves the names of removed nodes. */
-  readonly nameOf: NameOf;
+/** The operations that are running, scheduled or past. */
+interface OperationFacts {
   /** The changes of primary, oldest first. */
   readonly history: readonly HistoryRecord[];
-  /** How many standbys may be promoted; null with fewer than two database nodes. */
-  readonly candidates: number | null;
-  readonly work?: Work;
-  /** From `availabilityHint`. */
-  readonly serviceHint?: string | null;
+  readonly work: Work;
   readonly jobs: readonly JobJson[];
   /** The major upgrade that has not ended. */
   readonly upgrade:
@@ -56,24 +47,50 @@ export interface Facts extends ClusterView {
     | null;
   readonly backupJob: BackupJobJson | null;
   readonly backupProblems: readonly BackupProblem[];
-  readonly keys: { readonly bytes: number; readonly quotaBytes: number };
+}
+
+/** The state of credentials and access rules. */
+interface AccessFacts {
   /** Whether a former member may know the cluster secret, which is still valid. */
-  readonly isSecretExposed?: boolean;
-  readonly expiringTokens?: readonly ExpiringToken[];
-  readonly webhookFailure?: string | null;
-  /** Whether this node was removed with a lost site, and may have commits that the cluster lacks. */
-  readonly hasUnsavedCommits?: boolean;
-  /** Whether the node that evaluates the rules has been removed from the cluster. */
-  readonly isRemoved?: boolean;
-  /** This node's site, if another one has votes. */
-  readonly secondSite?: string | undefined;
-  readonly unroutable?: readonly UnroutableRule[];
-  /** Whether the doctor is running. The fields below are collected only then. */
-  readonly isDoctor?: boolean;
-  /** Absent while the cluster's configuration has no rules of its own. */
-  readonly hba?: readonly NamedHbaRule[] | undefined;
-  /** Absent if the primary did not answer. */
-  readonly risks?: MoveRisks | undefined;
+  readonly isSecretExposed: boolean;
+  readonly expiringTokens: readonly ExpiringToken[];
+  /** The pg_hba rules whose clients cannot log in through a router. */
+  readonly unroutable: readonly UnroutableRule[];
+}
+
+/** The situation of the node that evaluates the rules. It determines the advice when there is no quorum. */
+interface LocalNodeFacts {
+  readonly isRemoved: boolean;
+  /** Whether it was removed with a lost site, and may have commits that the cluster lacks. */
+  readonly hasUnsavedCommits: boolean;
+  /** Its site, if another site has voters. */
+  readonly secondSite: string | undefined;
+}
+
+/** What is collected only for `pgraft ctl doctor`. */
+interface DoctorFacts {
+  /** The cluster's pg_hba rules; undefined before the bootstrap. */
+  readonly hba: readonly NamedHbaRule[] | undefined;
+  /** What would keep sessions from surviving a switchover; undefined if the primary did not respond. */
+  readonly risks: MoveRisks | undefined;
+}
+
+/** All that the rules read. */
+export interface Facts extends ClusterView, OperationFacts, AccessFacts, LocalNodeFacts {
+  readonly members: readonly MemberFacts[];
+  readonly nowMs: number;
+  /** Also resolves the names of removed nodes. */
+  readonly nameOf: NameOf;
+  /** How many standbys may be promoted; null with fewer than two database nodes. */
+  readonly candidates: number | null;
+  /** What to do about an outage or a lack of fault tolerance, if there is specific advice. */
+  readonly serviceHint: string | null;
+  /** The size of the key-value store. */
+  readonly keys: { readonly bytes: number; readonly quotaBytes: number };
+  /** Why the webhook's last delivery failed; null if it did not. */
+  readonly webhookFailure: string | null;
+  /** Null unless the doctor is running. */
+  readonly doctor: DoctorFacts | null;
 }
 
 /** Whether an upgrade has stopped the servers on purpose. */

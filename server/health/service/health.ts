@@ -1,40 +1,21 @@
 /**
- * Runs health monitoring on a node: polls all nodes for their vitals, assembles the input of the rules, and provides
+ * Runs health monitoring on a node: polls all nodes for their vitals, evaluates the rules, and provides
  * the findings to the routes, the metrics and the webhook.
  *
  * @module
  */
-import {
-  delayToNextTick,
-  ipBytes,
-  messageOf,
-  nullIf,
-  pause,
-  PEER_ADDRESSES,
-  shareResult,
-  withTimeout,
-} from "../../../base/mod.ts";
-import { activeBackupJob } from "../../../pg/backup/archive/mod.ts";
-import { activeUpgrade, newestConfig } from "../../../pg/cluster/mod.ts";
-import { backupJobToJson, currentBackupHealth } from "../../backup/api/status.ts";
-import { ARCHIVE } from "../../backup/member.ts";
-import { jobToJson } from "../../ha/status/jobs.ts";
-import { evidenceOf, secondSiteOf } from "../../ha/availability/evidence.ts";
-import { countFailoverCandidates } from "../../ha/availability/fault_tolerance.ts";
-import { findUnroutableRules, type UnroutableRule } from "../../ha/config/router_rules.ts";
+import { delayToNextTick, messageOf, nullIf, pause, shareResult, withTimeout } from "../../../base/mod.ts";
+import { newestConfig } from "../../../pg/cluster/mod.ts";
 import type { Ha } from "../../ha/ha.ts";
-import { SCHEDULE } from "../../ha/requests/schedule.ts";
-import type { ClusterJson, MemberJson } from "../../ha/schemas.ts";
+import type { ClusterJson } from "../../ha/schemas.ts";
 import type { Members } from "../../members/members.ts";
 import { Problem } from "../../platform/http/problem.ts";
 import type { LocalNode } from "../../platform/local_node.ts";
+import { MemberCall, type MemberResponses, PeriodicMemberCall } from "../../platform/member_call.ts";
 import { logAtDebug, logger } from "../../platform/observe/logger.ts";
 import { gaugeOf, type MetricRegistry } from "../../platform/observe/metrics.ts";
-import { MemberCall, type MemberResponses, PeriodicMemberCall } from "../../platform/member_call.ts";
-import { MEMBER_TABLE } from "../../platform/state/member_table.ts";
 import { type ExpiringToken, listExpiringTokens, TOKENS } from "../../platform/tokens.ts";
 import type { MoveRisks } from "../../router/queries.ts";
-import { routersToJson } from "../../router/routes.ts";
 import type { Routing } from "../../router/service.ts";
 import { EventRecorder } from "../events/recorder.ts";
 import { Findings, withFindings, withMeasurements } from "../findings/findings.ts";
@@ -43,12 +24,11 @@ import { type Examination, hasExpiredCertificate } from "../measure/facts.ts";
 import { MEASURE_TIMEOUT_MS } from "../measure/measurement.ts";
 import { Meter } from "../measure/meter.ts";
 import { CHART_INTERVAL_MS, Monitor } from "../measure/monitor.ts";
-import { availabilityHint } from "../rules/availability_hint.ts";
 import { type Facts, lacksMeasurement, type MemberFacts } from "../rules/facts.ts";
-import { workOf } from "../rules/planned_work.ts";
 import type { DoctorJson } from "../schemas.ts";
 import { clusterToJson, type ClusterView } from "../status.ts";
 import { Webhook } from "../webhook/webhook.ts";
+import { FactCollector } from "./fact_collector.ts";
 
 /** The poll interval during startup, when nothing signals a change of the node's stage. */
 const STARTING_POLL_MS = 500;
@@ -69,13 +49,13 @@ export class Health {
   readonly recorder: EventRecorder;
   readonly webhook: Webhook;
   readonly monitor = new Monitor(() => Date.now());
-  readonly #questions;
+  readonly #calls;
   readonly #findings = new Findings();
   /** Concurrent callers share one round of calls. Nothing is cached after it. */
   readonly #measureMissing = shareResult(() => this.#fetchMissing(), { nowMs: () => 0, forMs: 0 });
-  #unroutable: { key: string; rules: UnroutableRule[] } | null = null;
+  readonly #facts: FactCollector;
 
-  constructor(readonly members: Members, readonly routing: Routing, private readonly keys: () => Facts["keys"]) {
+  constructor(readonly members: Members, readonly routing: Routing, keys: () => Facts["keys"]) {
     const { ha } = members;
     const { node } = ha;
     const meter = new Meter(members, routing);
@@ -84,13 +64,14 @@ export class Health {
     this.meter = meter;
     this.recorder = new EventRecorder(node, ha.reports);
     this.webhook = new Webhook(node, () => this.cluster());
-    ha.reports.listeners.push((isNews) => {
-      if (isNews) this.recorder.observeAll();
+    this.#facts = new FactCollector(members, this.webhook, keys);
+    ha.reports.listeners.push((hasChanged) => {
+      if (hasChanged) this.recorder.observeAll();
     });
     node.metrics.collectors.read(() => node.stage === "running" ? this.cluster().findings : null, [FINDINGS_GAUGE]);
     node.metrics.collectors.read(() => listExpiringTokens(node.state(TOKENS), Date.now())[0] ?? null, [TOKEN_GAUGE]);
     node.hasExpiredCertificate = (id) => hasExpiredCertificate(this.monitor.vitals.get(id) ?? {});
-    this.#questions = {
+    this.#calls = {
       vitals: new PeriodicMemberCall(node, "vitals", meter.vitals, CHART_INTERVAL_MS),
       measure: new MemberCall(node, "measure", (_input: null) => meter.measure()),
       samples: new MemberCall(node, "samples", (_input: null) => this.monitor.samples),
@@ -100,7 +81,7 @@ export class Health {
   /** Returns the cluster and its findings, from the current state and the last vitals. It does no I/O. */
   cluster(): ClusterJson {
     const view = clusterToJson(this.ha);
-    return withFindings(view, this.#findings.of(this.#facts(view, this.monitor.vitals)));
+    return withFindings(view, this.#findings.of(this.#facts.collect(view, this.monitor.vitals)));
   }
 
   /**
@@ -120,10 +101,8 @@ export class Health {
     for (const { member_id, answer } of answers) measured.set(member_id, answer);
     for (const { member_id, why } of missing) measured.set(member_id, { failure: why });
     return this.#findings.byCheck({
-      ...this.#facts(clusterToJson(this.ha), measured),
-      isDoctor: true,
-      hba: newestConfig(this.ha.state())?.hba,
-      risks,
+      ...this.#facts.collect(clusterToJson(this.ha), measured),
+      doctor: { hba: newestConfig(this.ha.state())?.hba, risks },
     });
   }
 
@@ -160,7 +139,7 @@ export class Health {
   async #poll(): Promise<void> {
     const { node, ha, monitor } = this;
     const reachable = node.status().members.filter((member) => node.isReachable(member));
-    await monitor.measure(this.#questions, reachable.map(({ id }) => id), () => clusterToJson(ha));
+    await monitor.measure(this.#calls, reachable.map(({ id }) => id), () => clusterToJson(ha));
     ha.reports.fullRaftDisks = [...monitor.vitals].filter(([, vitals]) => vitals.isRaftDiskFull).map(([id]) => id);
 
     // Evaluating the rules records when each finding was first seen.
@@ -181,64 +160,10 @@ export class Health {
   async #fetchMissing(): Promise<void> {
     await Promise.all(
       this.#unmeasured(clusterToJson(this.ha)).map(async ({ id }) => {
-        const measured = await this.#questions.measure.ask(id, null).catch(nullIf(Problem));
+        const measured = await this.#calls.measure.ask(id, null).catch(nullIf(Problem));
         if (measured === null || measured.failure) return;
         this.monitor.update(id, measured);
       }),
     );
-  }
-
-  /** Lists the pg_hba rules that exclude the routers. Cached, because the check is quadratic in the rules. */
-  #unroutableRules(): UnroutableRule[] {
-    const { node, ha } = this;
-    const { version, hba = [] } = newestConfig(ha.state()) ?? {};
-    const hosts = routersToJson(node).routers.map(({ host }) => host);
-    const addresses = hosts.flatMap((host) => ipBytes(host) ? host : PEER_ADDRESSES.lastKnown(host).slice(0, 1));
-    const key = JSON.stringify([version, addresses, node.config.router]);
-    if (this.#unroutable?.key !== key) {
-      this.#unroutable = { key, rules: findUnroutableRules(hba, addresses, node.config.router) };
-    }
-    return this.#unroutable.rules;
-  }
-
-  #memberFacts(member: MemberJson): MemberFacts {
-    const { following, cpuWaitMs = 0 } = this.ha.reports.report(member.id) ?? {};
-    const { upstream = null, unreachedMs = 0 } = following ?? {};
-    return {
-      ...member,
-      unreached: unreachedMs > 0 ? upstream : null,
-      isKeptStopped: this.ha.state().members.get(member.id)?.stopped ?? false,
-      cpuWaitMs,
-      runs: this.node.state(MEMBER_TABLE).get(member.id)?.runs,
-    };
-  }
-
-  /** Assembles the input of the rules. */
-  #facts(view: ClusterView, measured: ReadonlyMap<number, Partial<Examination>>): Facts {
-    const { ha, node } = this;
-    const { archive } = node.state(ARCHIVE);
-    const backupJob = archive && activeBackupJob(archive);
-    return {
-      ...view,
-      members: view.members.map((member) => withMeasurements(this.#memberFacts(member), measured.get(member.id))),
-      nowMs: Date.now(),
-      nameOf: (id) => node.knownName(id) ?? node.nameOf(id),
-      history: ha.state().history,
-      serviceHint: view.service?.code === "writable" ? null : availabilityHint(evidenceOf(ha)),
-      work: workOf(ha.state(), Date.now(), node.uptimeMs),
-      candidates: countFailoverCandidates(ha.state(), ha.reports.observations()),
-      upgrade: activeUpgrade(ha.state()),
-      jobs: node.state(SCHEDULE).map(jobToJson),
-      backupJob: backupJob ? backupJobToJson(backupJob) : null,
-      backupProblems: currentBackupHealth(node)?.problems ?? [],
-      unroutable: this.#unroutableRules(),
-      keys: this.keys(),
-      isSecretExposed: this.members.isSecretExposed(),
-      expiringTokens: listExpiringTokens(node.state(TOKENS), Date.now()),
-      webhookFailure: this.webhook.failure,
-      hasUnsavedCommits: Boolean(node.leftBehind),
-      isRemoved: node.stage === "removed",
-      secondSite: secondSiteOf(ha, node.status().members),
-    };
   }
 }

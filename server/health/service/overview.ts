@@ -40,18 +40,23 @@ export function overviewRoutes(health: Health): Route[] {
 function vitalsToJson(
   { disks = [], server, router }: Partial<Vitals> = {},
 ): Omit<MemberVitalsJson, "id" | "version" | "runs" | "answers"> {
-  const sessions = Map.groupBy(router?.sessions ?? [], ({ port }) => port);
   return {
     sessions: server?.sessions ?? null,
     connection_limit: server?.connectionLimit ?? null,
     disks: disks.flatMap(({ path, usage }) =>
       usage ? [{ path, free_bytes: usage.freeBytes, size_bytes: usage.sizeBytes }] : []
     ),
-    router: !router ? null : {
-      waiting: router.waiting,
-      read_write: (sessions.get("read_write") ?? []).reduce((sum, { count }) => sum + count, 0),
-      read_only: (sessions.get("read_only") ?? []).map(({ node, count }) => ({ node, count })),
-    },
+    router: router ? routerSessionsToJson(router) : null,
+  };
+}
+
+function routerSessionsToJson({ sessions, waiting }: NonNullable<Vitals["router"]>): MemberVitalsJson["router"] {
+  const readWrite = sessions.filter(({ port }) => port === "read_write");
+  const readOnly = sessions.filter(({ port }) => port === "read_only");
+  return {
+    waiting,
+    read_write: readWrite.reduce((sum, { count }) => sum + count, 0),
+    read_only: readOnly.map(({ node, count }) => ({ node, count })),
   };
 }
 

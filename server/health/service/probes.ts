@@ -20,11 +20,17 @@ const NO_LOGINS = "No client can log in to PostgreSQL; pgraft ctl status says wh
 
 /** The response of `/readyz`: both the node and its PostgreSQL must be usable. */
 export function readiness({ node, ha, routing }: Health): JsonOf<typeof READY_RESPONSE> {
-  // A load balancer would otherwise send no readers to the standby that this node offers them.
+  // While the router offers a standby as a last resort for reads, load balancers must keep sending clients here.
   const offersStandby = !node.signal.aborted && routing.attached?.source.routes().table.lastResort;
-  const report = node.kind === "witness" ? null : ha.reports.report(node.id) ?? "not started";
-  const reason = offersStandby ? null : notReadyReason(node) ?? postgresNotReadyReason(report);
+  if (offersStandby) return { ready: true };
+
+  const reason = notReadyReason(node) ?? localPostgresNotReadyReason(ha);
   return reason === null ? { ready: true } : { ready: false, reason };
+}
+
+function localPostgresNotReadyReason({ node, reports }: Ha): string | null {
+  if (node.kind === "witness") return null;
+  return postgresNotReadyReason(reports.report(node.id) ?? "not started");
 }
 
 /** Returns why the node cannot serve requests; null if it can. */
@@ -75,9 +81,16 @@ export function unhealthyReason(ha: Ha, exclude = ""): string | null {
 }
 
 /** The line of `systemctl status`. Every local user can read it, so it gives only the reasons that `/readyz` gives. */
-export function serviceStatus({ node, reports }: Ha): string {
-  const report = reports.report(node.id);
-  const role = report?.primary ? "Primary, open" : "Standby, streaming";
-  const postgres = node.kind === "witness" ? "Witness" : postgresNotReadyReason(report ?? "not started") ?? role;
-  return notReadyReason(node) ?? `${postgres}; the Raft leader is ${node.nameOf(node.raft.leadership().leaderId)}`;
+export function serviceStatus(ha: Ha): string {
+  const { node } = ha;
+  const nodeProblem = notReadyReason(node);
+  if (nodeProblem !== null) return nodeProblem;
+
+  const postgres = localPostgresNotReadyReason(ha) ?? describeRole(ha);
+  return `${postgres}; the Raft leader is ${node.nameOf(node.raft.leadership().leaderId)}`;
+}
+
+function describeRole({ node, reports }: Ha): string {
+  if (node.kind === "witness") return "Witness";
+  return reports.report(node.id)?.primary ? "Primary, open" : "Standby, streaming";
 }

@@ -10,8 +10,8 @@ import { primaryToJson } from "../../ha/status/primary.ts";
 import { hasPermission } from "../../platform/http/permissions.ts";
 import { Problem } from "../../platform/http/problem.ts";
 import { bindRoutes, type Route } from "../../platform/http/route.ts";
-import { logAtDebug } from "../../platform/observe/logger.ts";
 import { MemberCall } from "../../platform/member_call.ts";
+import { logAtDebug } from "../../platform/observe/logger.ts";
 import { HEALTH_API, type StatisticsJson } from "../schemas.ts";
 
 const MAX_STATEMENTS = 10;
@@ -49,12 +49,12 @@ export function statisticsRoutes(ha: Ha): Route[] {
     nowMs: () => node.clock.nowMs(),
     forMs: CACHE_MS,
   });
-  const question = new MemberCall(node, "statistics", (_input: null) => queryCached());
+  const statisticsCall = new MemberCall(node, "statistics", (_input: null) => queryCached());
   return bindRoutes(HEALTH_API, {
     "GET /v1/statistics": async (_input, { identity }) => {
       const primary = primaryToJson(ha);
       if (!primary) throw new Problem("conflict", "No primary is open; pgraft ctl explain says why");
-      const statistics = await question.ask(primary.id, null);
+      const statistics = await statisticsCall.ask(primary.id, null);
       if (hasPermission(identity, "administer")) return statistics;
       // A statement may contain user data.
       return { ...statistics, statements: statistics.statements?.map((row) => ({ ...row, statement: null })) ?? null };

@@ -10,8 +10,8 @@ import { measureMachine } from "../../ha/postgres/resources.ts";
 import { describeMachine, type Machine, PRELOAD, smallestOf, tuneFor, wasTuned } from "../../ha/postgres/tuning.ts";
 import { Problem } from "../../platform/http/problem.ts";
 import { bindRoutes, type Route } from "../../platform/http/route.ts";
-import { logAtDebug } from "../../platform/observe/logger.ts";
 import { MemberCall, type MemberResponses } from "../../platform/member_call.ts";
+import { logAtDebug } from "../../platform/observe/logger.ts";
 import { HEALTH_API } from "../schemas.ts";
 
 /**
@@ -37,14 +37,14 @@ interface TuningInput {
 
 export function tuningRoutes(ha: Ha): Route[] {
   const { node } = ha;
-  const question = new MemberCall(node, "machine", (_input: null) => measureForTuning(ha));
+  const machineCall = new MemberCall(node, "machine", (_input: null) => measureForTuning(ha));
 
   return bindRoutes(HEALTH_API, {
     "GET /v1/tuning": async (_input, call) => {
       const state = (await ha.confirmedFor(call)).state();
       const { version, parameters } = currentClusterConfig(state);
       const databaseNodes = node.members().filter(({ kind }) => kind === "data");
-      const inputs = requireComplete(await question.callEach(databaseNodes, null));
+      const inputs = requireComplete(await machineCall.callEach(databaseNodes, null));
 
       const external = inputs.flatMap(({ rows }) => rows ?? []).map(({ name, value }) => [name, value]);
       const altered: Record<string, string> = {};

@@ -29,12 +29,15 @@ export function webhookBody(message: WebhookMessage, hostname: string): string {
   return JSON.stringify({ ...body, ...card });
 }
 
-/** Sends a message once, signed as Standard Webhooks describes. Returns why that failed, without the URL, or null. */
+/** The outcome of one attempt. A reason never contains the URL. */
+export type DeliveryResult = { readonly kind: "delivered" } | { readonly kind: "failed"; readonly reason: string };
+
+/** Sends a message once, signed as Standard Webhooks describes. */
 export async function deliverMessage(
   { clock, signal: stop }: Pick<LocalNode, "clock" | "signal">,
   { url, secret }: WebhookTarget,
   message: WebhookMessage,
-): Promise<string | null> {
+): Promise<DeliveryResult> {
   const body = webhookBody(message, new URL(url).hostname);
   const seconds = String(Math.floor(Date.now() / 1000));
   const key = Buffer.from(secret.slice(WEBHOOK_SECRET_PREFIX.length), "base64");
@@ -45,14 +48,17 @@ export async function deliverMessage(
     "webhook-timestamp": seconds,
     "webhook-signature": `v1,${signature}`,
   };
-  return await withDeadline(clock, RESPONSE_TIMEOUT_MS, stop, async (signal) => {
+  return await withDeadline(clock, RESPONSE_TIMEOUT_MS, stop, async (signal): Promise<DeliveryResult> => {
     try {
       const response = await fetch(url, { method: "POST", headers, body, signal, redirect: "manual" });
       await response.body?.cancel();
-      return response.ok ? null : `it answers with the status ${response.status}`;
+      if (response.ok) return { kind: "delivered" };
+      return { kind: "failed", reason: `it answers with the status ${response.status}` };
     } catch (error) {
-      if (signal.aborted) return `it does not answer within ${RESPONSE_TIMEOUT_MS / 1000} s`;
-      return `the connection fails (${describeConnectionError(error)})`;
+      if (signal.aborted) {
+        return { kind: "failed", reason: `it does not answer within ${RESPONSE_TIMEOUT_MS / 1000} s` };
+      }
+      return { kind: "failed", reason: `the connection fails (${describeConnectionError(error)})` };
     }
   });
 }

@@ -7,7 +7,7 @@ import { backoffMs } from "../../../base/mod.ts";
 import type { LocalNode } from "../../platform/local_node.ts";
 import { logger } from "../../platform/observe/logger.ts";
 import { CHART_INTERVAL_MS } from "../measure/monitor.ts";
-import { deliverMessage } from "./delivery.ts";
+import { deliverMessage, type DeliveryResult } from "./delivery.ts";
 import { findingNotifications } from "./notifications.ts";
 import type {
   AnnouncedFinding,
@@ -39,7 +39,7 @@ export class Outbox {
   /** When each pending notification was first seen, by its key. */
   #sinceMs = new Map<string, number>();
   /** The last message delivered. It is not sent again if its removal cannot be stored, as on a full disk. */
-  #deliveredId = "";
+  #deliveredId: string | null = null;
   /** The backoff after a failed delivery; null after a success. */
   #retry: { target: WebhookTarget; failures: number; atMs: number } | null = null;
 
@@ -55,7 +55,10 @@ export class Outbox {
   }
 
   /** Queues a message for each finding that began or ended at least `SETTLE_MS` ago. */
-  async compare(current: readonly AnnouncedFinding[], symptoms: readonly AnnouncedFinding[] = []): Promise<void> {
+  async queueFindingChanges(
+    current: readonly AnnouncedFinding[],
+    symptoms: readonly AnnouncedFinding[] = [],
+  ): Promise<void> {
     const nowMs = this.node.clock.nowMs();
     const state = this.state();
     const pending = findingNotifications(state.open, current, symptoms);
@@ -71,34 +74,45 @@ export class Outbox {
   }
 
   /** Discards the timers, for example when this node loses the leadership. */
-  forget(): void {
+  resetTimers(): void {
     this.#sinceMs.clear();
     this.#retry = null;
   }
 
   /** Sends the oldest message, if it is due. */
-  async send(): Promise<void> {
+  async sendNext(): Promise<void> {
     const { node } = this;
     const { target, waiting: [message], failure: recordedFailure } = this.state();
     if (!target || !message) return;
 
-    // Setting the target again ends the backoff.
-    const retry = this.#retry?.target === target && recordedFailure !== null ? this.#retry : null;
+    // Setting the target, even to the same URL, clears the recorded failure and so ends the backoff.
+    const isBackingOff = this.#retry?.target === target && recordedFailure !== null;
+    const retry = isBackingOff ? this.#retry : null;
     if (retry && node.clock.nowMs() < retry.atMs) return;
 
-    const failure = message.id === this.#deliveredId ? null : await deliverMessage(node, target, message);
+    const result = await this.#deliverOnce(target, message);
     if (node.signal.aborted) return;
-
-    if (failure === null) {
-      this.#deliveredId = message.id;
+    if (result.kind === "delivered") {
       this.#retry = null;
-    } else {
-      const failures = (retry?.failures ?? 0) + 1;
-      this.#retry = { target, failures, atMs: node.clock.nowMs() + backoffMs(failures, RETRY) };
-      // A failure that repeats is logged and stored only once.
-      if (failure === recordedFailure) return;
-      LOG.warning("The webhook fails, and the message is sent again later", { reason: failure });
+      await this.change({ type: "tried", id: message.id, failure: null });
+      return;
     }
-    await this.change({ type: "tried", id: message.id, failure });
+
+    const failures = (retry?.failures ?? 0) + 1;
+    this.#retry = { target, failures, atMs: node.clock.nowMs() + backoffMs(failures, RETRY) };
+
+    // A failure that repeats is logged and stored only once.
+    if (result.reason === recordedFailure) return;
+    LOG.warning("The webhook fails, and the message is sent again later", { reason: result.reason });
+    await this.change({ type: "tried", id: message.id, failure: result.reason });
+  }
+
+  /** Delivers a message, unless this outbox has just done so. */
+  async #deliverOnce(target: WebhookTarget, message: WebhookMessage): Promise<DeliveryResult> {
+    if (message.id === this.#deliveredId) return { kind: "delivered" };
+
+    const result = await deliverMessage(this.node, target, message);
+    if (result.kind === "delivered") this.#deliveredId = message.id;
+    return result;
   }
 }

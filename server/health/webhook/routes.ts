@@ -23,13 +23,13 @@ export function webhookRoutes(ha: Ha): Route[] {
   };
   const sendTest = async (target: WebhookTarget, advice: string): Promise<void> => {
     const text = `this is a test from ${node.name}. Changes of primary and findings will appear here.`;
-    const failure = await deliverMessage(
+    const result = await deliverMessage(
       node,
       target,
       createMessage(node, { event: "test", severity: "notice", text }),
     );
-    if (failure !== null) {
-      throw new Problem("conflict", `${node.name} can't deliver a test message: ${failure}. ${advice}`);
+    if (result.kind === "failed") {
+      throw new Problem("conflict", `${node.name} can't deliver a test message: ${result.reason}. ${advice}`);
     }
   };
   const setTarget = (target: WebhookTarget | null, call: RouteCall): Promise<unknown> => {

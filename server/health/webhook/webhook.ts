@@ -11,8 +11,8 @@ import { join } from "node:path";
 import { isDeepStrictEqual } from "node:util";
 import { delayToNextTick, messageOf, Waker, writePrivateFile } from "../../../base/mod.ts";
 import type { HistoryRecord } from "../../../pg/cluster/mod.ts";
-import type { FindingCode } from "../../ha/schemas/finding_codes.ts";
 import type { ClusterJson } from "../../ha/schemas.ts";
+import type { FindingCode } from "../../ha/schemas/finding_codes.ts";
 import { CLUSTER } from "../../ha/state.ts";
 import { WEBHOOK_FILE } from "../../members/membership.ts";
 import type { LocalNode } from "../../platform/local_node.ts";
@@ -106,14 +106,14 @@ export class Webhook {
     }
     if (isDiskFull) addFault("raft_disk", `${member} can't write its Raft log`, "Its disk is full");
 
-    await this.#localOutbox.compare(faults);
-    await this.#localOutbox.send();
+    await this.#localOutbox.queueFindingChanges(faults);
+    await this.#localOutbox.sendNext();
   }
 
   async #announceClusterChanges(): Promise<void> {
     const { node } = this;
     const outbox = this.#clusterOutbox;
-    if (node.raft.leadership().role !== "leader" || node.state(WEBHOOK).target === null) return outbox.forget();
+    if (node.raft.leadership().role !== "leader" || node.state(WEBHOOK).target === null) return outbox.resetTimers();
 
     // A new leader may not have applied what the former one has delivered.
     const { epoch, count } = await node.read(() => node.state(WEBHOOK));
@@ -127,8 +127,8 @@ export class Webhook {
     }
 
     const { findings } = this.cluster();
-    await outbox.compare(findingsToAnnounce(findings), symptomsOf(findings));
-    await outbox.send();
+    await outbox.queueFindingChanges(findingsToAnnounce(findings), symptomsOf(findings));
+    await outbox.sendNext();
   }
 
   async #changeLocalState(command: WebhookCommand): Promise<void> {

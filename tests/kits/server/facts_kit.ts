@@ -67,13 +67,13 @@ export interface FactsChange extends
       | "upgrade"
       | "backupProblems"
       | "keys"
-      | "isDoctor"
       | "secondSite"
       | "expiringTokens"
       | "isSecretExposed"
     >
   > {
   readonly cluster?: Partial<ClusterView>;
+  readonly isDoctor?: boolean;
   readonly ids?: readonly number[];
   readonly postgres?: string;
   readonly hba?: readonly string[];
@@ -138,6 +138,7 @@ export function factsWith(change: FactsChange = {}): Facts {
     each,
     measured,
     server,
+    isDoctor,
     ...rest
   } = change;
   const standby = { role: "standby", state: "streaming", upstream_id: 1, lag_bytes: 0 };
@@ -176,7 +177,16 @@ export function factsWith(change: FactsChange = {}): Facts {
     backupJob: null,
     backupProblems: [],
     keys: { bytes: 0, quotaBytes: 100 },
-    hba: hba.map((rule, at) => ({ name: `r${at}`, rule })),
+    work: { isForAll: false, joining: [] },
+    serviceHint: null,
+    isSecretExposed: false,
+    expiringTokens: [],
+    unroutable: [],
+    webhookFailure: null,
+    isRemoved: false,
+    hasUnsavedCommits: false,
+    secondSite: undefined,
+    doctor: isDoctor ? { hba: hba.map((rule, at) => ({ name: `r${at}`, rule })), risks: undefined } : null,
     ...rest,
   };
 }

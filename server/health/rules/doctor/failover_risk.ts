@@ -5,9 +5,10 @@
  * @module
  */
 import { formatRoundedBytes, quoteShellWord } from "../../../../base/mod.ts";
-import { asSuperuser, clientOptions, KEEP_SIZE, queryOn, quoteRoleDefault, serverLog } from "../suggested_commands.ts";
+import type { SlotFacts } from "../../measure/server_facts.ts";
 import { type Facts, type MemberFacts, memberOf } from "../facts.ts";
 import type { Drafts, Rule } from "../rule.ts";
+import { asSuperuser, clientOptions, KEEP_SIZE, queryOn, quoteRoleDefault, serverLog } from "../suggested_commands.ts";
 
 export const FAILOVER_RISK_RULES: readonly Rule[] = [
   { check: "slots", member: checkLogicalSlots, cluster: checkSlotWalLimit },
@@ -25,6 +26,7 @@ function* checkLogicalSlots(member: MemberFacts, facts: Facts): Drafts {
     if (!slot.isUsable || slot.type !== "logical") continue;
 
     const title = `the logical slot ${slot.name} is at risk on ${name}`;
+    const versionLacksFailoverSlots = slot.isFailover === null;
     if (slot.isFailover) {
       if (server.slots.some((local) => local.name === slot.name && local.isUsable && local.isFailover)) continue;
       yield {
@@ -35,7 +37,7 @@ function* checkLogicalSlots(member: MemberFacts, facts: Facts): Drafts {
           `The logical slot ${slot.name} has no usable copy here, and is lost if this node takes over. A new copy needs a reader that goes on reading`,
         command: serverLog(member),
       };
-    } else if (member === primary && slot.isFailover === null) {
+    } else if (member === primary && versionLacksFailoverSlots) {
       yield {
         severity: "warning",
         code: "slot_failover",
@@ -44,19 +46,23 @@ function* checkLogicalSlots(member: MemberFacts, facts: Facts): Drafts {
         command: "pgraft ctl upgrade --help",
       };
     } else if (member === primary) {
-      const database = slot.database?.replaceAll(/['\\]/g, "\\$&");
-      const enableFailover = `ALTER_REPLICATION_SLOT "${slot.name}" (FAILOVER true)`;
-      const target = quoteShellWord(`dbname='${database}' replication=database`);
       yield {
         severity: "warning",
         code: "slot_failover",
         title,
         text: `The logical slot ${slot.name} lacks failover = true, so a change of primary loses it. ` +
           `Set that option of its subscription, or stop its reader and run this ${asSuperuser(member)}`,
-        command: `psql ${clientOptions(member)} -d ${target} -c '${enableFailover}'`,
+        command: enableFailoverCommand(member, slot),
       };
     }
   }
+}
+
+/** Builds the command that makes a slot a failover slot. That needs a replication connection to the slot's database. */
+function enableFailoverCommand(member: MemberFacts, slot: SlotFacts): string {
+  const escapedDatabase = slot.database?.replaceAll(/['\\]/g, "\\$&");
+  const conninfo = quoteShellWord(`dbname='${escapedDatabase}' replication=database`);
+  return `psql ${clientOptions(member)} -d ${conninfo} -c 'ALTER_REPLICATION_SLOT "${slot.name}" (FAILOVER true)'`;
 }
 
 function* checkSlotWalLimit({ members }: Facts): Drafts {
@@ -84,7 +90,8 @@ function* checkSynchronousCommit(member: MemberFacts, { primary }: Facts): Draft
 }
 
 /** Reports what keeps the routers from moving sessions to the new primary in a switchover. */
-function* checkSessionMoves({ risks }: Facts): Drafts {
+function* checkSessionMoves({ doctor }: Facts): Drafts {
+  const risks = doctor?.risks;
   if (!risks) return;
 
   for (const { database, reason, text } of risks.obstacles) {

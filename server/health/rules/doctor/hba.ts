@@ -5,8 +5,9 @@
  * @module
  */
 import { quoteShellWord } from "../../../../base/mod.ts";
+import type { NamedHbaRule } from "../../../../pg/cluster/mod.ts";
 import { EVERYBODY_MAP } from "../../../../pg/instance/mod.ts";
-import { type HbaAddress, hidesRule, parseNamedHba } from "../../../../pg/protocol/mod.ts";
+import { type HbaAddress, hidesRule, type ParsedHbaRule, parseNamedHba } from "../../../../pg/protocol/mod.ts";
 import type { Facts } from "../facts.ts";
 import type { Drafts, Rule } from "../rule.ts";
 
@@ -16,8 +17,16 @@ export const HBA_RULES: readonly Rule[] = [
   { check: "hba", cluster: checkHbaRules },
 ];
 
-function* checkHbaRules({ hba }: Facts): Drafts {
-  if (!hba) return;
+function* checkHbaRules({ doctor }: Facts): Drafts {
+  if (!doctor?.hba) return;
+  yield* checkIdentMaps(doctor.hba);
+
+  const rules = parseNamedHba(doctor.hba);
+  yield* checkAnyClientAdmitted(rules);
+  yield* checkEachRule(rules);
+}
+
+function* checkIdentMaps(hba: readonly NamedHbaRule[]): Drafts {
   for (const { name } of hba.filter(({ rule }) => rule.startsWith(EVERYBODY_MAP))) {
     yield {
       severity: "warning",
@@ -27,8 +36,9 @@ function* checkHbaRules({ hba }: Facts): Drafts {
       command: `pgraft ctl hba remove ${quoteShellWord(name)}`,
     };
   }
+}
 
-  const rules = parseNamedHba(hba);
+function* checkAnyClientAdmitted(rules: readonly ParsedHbaRule[]): Drafts {
   if (rules.every(({ method }) => method === "reject")) {
     yield {
       severity: "warning",
@@ -38,7 +48,10 @@ function* checkHbaRules({ hba }: Facts): Drafts {
       command: `pgraft ctl hba add NAME ${RULE_TEMPLATE}`,
     };
   }
+}
 
+/** Reports rules that an earlier one shadows, and among the others those with an unsafe authentication method. */
+function* checkEachRule(rules: ReturnType<typeof parseNamedHba>): Drafts {
   for (const [index, rule] of rules.entries()) {
     const { name, type, address, method } = rule;
     const earlier = rules.slice(0, index).find((other) => hidesRule(other, rule));

@@ -16,7 +16,7 @@ export const ACCESS_RULES: readonly Rule[] = [
   { check: "certificates", cluster: checkTokens, member: checkCertificates },
 ];
 
-function* checkRouterAccess({ unroutable = [] }: Facts): Drafts {
+function* checkRouterAccess({ unroutable }: Facts): Drafts {
   // Report one rule at a time, preferably one that a command can fix.
   const rule = unroutable.find(({ commands }) => commands.length > 0) ?? unroutable[0];
   if (!rule) return;
@@ -43,7 +43,7 @@ function* checkClusterSecret({ isSecretExposed }: Facts): Drafts {
   };
 }
 
-function* checkTokens({ nowMs, expiringTokens = [] }: Facts): Drafts {
+function* checkTokens({ nowMs, expiringTokens }: Facts): Drafts {
   const due = expiringTokens.flatMap(({ name, expiresAtMs }) => {
     const days = (expiresAtMs - nowMs) / DAY_MS;
     return days > EXPIRY_WARNING_DAYS ? [] : `${name} ${describeExpiry(days)}`;

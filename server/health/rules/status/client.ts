@@ -4,7 +4,7 @@
  * @module
  */
 import { formatRoundedBytes, nodeArgument } from "../../../../base/mod.ts";
-import { senderTo } from "../../measure/server_facts.ts";
+import { type LockWaits, senderTo } from "../../measure/server_facts.ts";
 import { bytesBehind } from "../../status.ts";
 import { commandsFor } from "../deployment_commands.ts";
 import { type Facts, MB, type MemberFacts, memberOf } from "../facts.ts";
@@ -45,22 +45,28 @@ function* checkRouter(member: MemberFacts): Drafts {
 
 function* checkLocks({ id, name, locks, nowMs = 0 }: MemberFacts): Drafts {
   if (!locks) return;
-  const { sessions, longestMs, database, holder, holderState } = locks;
-  const activity = holderState ?? "running";
-  const blocker = holder
-    ? `Session ${holder} holds the lock, and is ${activity}. Terminating it rolls its transaction back`
-    : "A prepared transaction or the replay holds the lock";
-  const waits = sessions === 1 ? "One session waits" : `${sessions} sessions wait`;
+
+  const { holder: holderPid, longestMs } = locks;
+  const node = nodeArgument(id, name);
   yield {
     severity: "warning",
     code: "locks",
     title: `statements on ${name} are blocked by a lock`,
-    text: `${waits}${database ? ` in the database ${database}` : ""}. ${blocker}`,
-    command: holder
-      ? `pgraft ctl session terminate ${nodeArgument(id, name)} ${holder}`
-      : `pgraft ctl session list ${nodeArgument(id, name)}`,
+    text: `${describeWaiters(locks)}. ${describeHolder(locks)}`,
+    command: holderPid ? `pgraft ctl session terminate ${node} ${holderPid}` : `pgraft ctl session list ${node}`,
     since_ms: nowMs - longestMs,
   };
+}
+
+function describeWaiters({ sessions, database }: LockWaits): string {
+  const waiters = sessions === 1 ? "One session waits" : `${sessions} sessions wait`;
+  return database ? `${waiters} in the database ${database}` : waiters;
+}
+
+function describeHolder({ holder, holderState }: LockWaits): string {
+  if (!holder) return "A prepared transaction or the replay holds the lock";
+  const activity = holderState ?? "running";
+  return `Session ${holder} holds the lock, and is ${activity}. Terminating it rolls its transaction back`;
 }
 
 function* checkReplicationLag(member: MemberFacts, facts: Facts): Drafts {

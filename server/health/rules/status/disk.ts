@@ -4,6 +4,7 @@
  * @module
  */
 import { nodeArgument, quoteShellWord } from "../../../../base/mod.ts";
+import type { Disk } from "../../measure/facts.ts";
 import { type Facts, megabytes, type MemberFacts } from "../facts.ts";
 import type { Drafts, Rule } from "../rule.ts";
 import { FULL_DISK_BYTES, isDiskFull } from "./causes.ts";
@@ -16,54 +17,80 @@ export const DISK_RULES: readonly Rule[] = [
   { check: "disks", member: checkDiskSpace },
 ];
 
-function* checkDiskSpace(member: MemberFacts, { primary }: Facts): Drafts {
-  const { id, name, disks = [], server } = member;
-  // A standby that a full disk has stopped never replays the record that would free the space.
-  const isStoppedStandby = primary !== null && primary.id !== id && !["cloning", "streaming"].includes(member.state);
-  const isStuck = isStoppedStandby && disks.some((disk) => disk.directory !== "node" && isDiskFull(member, disk));
+type DiskUsage = NonNullable<Disk["usage"]>;
 
+/** How short of space a disk is, from worst to mildest. `quota`: writes fail although there is free space. */
+type Shortage = "full" | "quota" | "critical" | "low" | "below_max_wal_size";
+
+function* checkDiskSpace(member: MemberFacts, facts: Facts): Drafts {
   // Directories with equal figures are taken to be on one disk, and get one finding.
   const reported = new Set<string>();
-  for (const disk of disks) {
-    const { path, usage } = disk;
-    if (usage === null) continue;
+  for (const disk of member.disks ?? []) {
+    if (disk.usage === null) continue;
 
-    const { freeBytes, sizeBytes } = usage;
-    const free = `${megabytes(freeBytes)} of ${megabytes(sizeBytes)} free`;
-    if (reported.has(free)) continue;
+    const figures = `${megabytes(disk.usage.freeBytes)} of ${megabytes(disk.usage.sizeBytes)} free`;
+    const shortage = classifyShortage(member, disk, disk.usage);
+    if (shortage === null || reported.has(figures)) continue;
+    reported.add(figures);
 
-    const isFull = isDiskFull(member, disk);
-    const title = `a disk of ${name} ${isFull ? "is full" : "runs out of space"}`;
-    const text = `A full disk stops the node. Never delete files in pg_wal. ${path} has ${free}`;
-    if (isStuck && isFull) {
-      reported.add(free);
-      yield {
-        severity: "problem",
-        code: "disk",
-        title,
-        text: `${text}. Enlarge the disk. Or, if the primary's data fits on it, delete this copy and clone it anew`,
-        command: `pgraft ctl nodes reinit ${nodeArgument(id, name)} --discard`,
-      };
-    } else if (isFull || freeBytes < LOW_DISK_SHARE * sizeBytes) {
-      reported.add(free);
-      const advice = isFull && freeBytes >= FULL_DISK_BYTES
-        ? "It refuses writes all the same: check its quota and its inodes"
-        : "Enlarge the disk";
-      yield {
-        severity: isFull || freeBytes < CRITICAL_DISK_SHARE * sizeBytes ? "problem" : "warning",
-        code: "disk",
-        title,
-        text: `${text}. ${advice}, or see what fills it`,
-        command: `du -xh --max-depth=2 ${quoteShellWord(`${path}/`)}`,
-      };
-    } else if (path.endsWith("/pg_wal") && freeBytes < (server?.maxWalBytes ?? 0)) {
-      yield {
-        severity: "warning",
-        code: "disk",
-        title,
-        text: `${text}, which is less than max_wal_size. Enlarge the disk, or lower that`,
+    const isFull = shortage === "full" || shortage === "quota";
+    const { advice, command } = isFull && isStuckStandby(member, facts)
+      ? recloneRemedy(member)
+      : remedyFor(shortage, disk);
+    yield {
+      severity: isFull || shortage === "critical" ? "problem" : "warning",
+      code: "disk",
+      title: isFull ? `a disk of ${member.name} is full` : `a disk of ${member.name} runs out of space`,
+      text: `A full disk stops the node. Never delete files in pg_wal. ${disk.path} has ${figures}${advice}`,
+      command,
+    };
+  }
+}
+
+/** Returns null if the disk has enough space. */
+function classifyShortage(member: MemberFacts, disk: Disk, { freeBytes, sizeBytes }: DiskUsage): Shortage | null {
+  if (isDiskFull(member, disk)) return freeBytes < FULL_DISK_BYTES ? "full" : "quota";
+  if (freeBytes < CRITICAL_DISK_SHARE * sizeBytes) return "critical";
+  if (freeBytes < LOW_DISK_SHARE * sizeBytes) return "low";
+
+  const maxWalBytes = member.server?.maxWalBytes ?? 0;
+  return disk.path.endsWith("/pg_wal") && freeBytes < maxWalBytes ? "below_max_wal_size" : null;
+}
+
+/** Whether a full disk has stopped a standby. Freeing space on the primary cannot help it, since it replays nothing. */
+function isStuckStandby(member: MemberFacts, { primary }: Facts): boolean {
+  const { id, state, disks = [] } = member;
+  if (primary === null || primary.id === id || state === "cloning" || state === "streaming") return false;
+  return disks.some((disk) => disk.directory !== "node" && isDiskFull(member, disk));
+}
+
+interface Remedy {
+  /** Follows the disk's figures in the finding's text. */
+  readonly advice: string;
+  readonly command: string;
+}
+
+function recloneRemedy({ id, name }: MemberFacts): Remedy {
+  return {
+    advice: ". Enlarge the disk. Or, if the primary's data fits on it, delete this copy and clone it anew",
+    command: `pgraft ctl nodes reinit ${nodeArgument(id, name)} --discard`,
+  };
+}
+
+function remedyFor(shortage: Shortage, { path }: Disk): Remedy {
+  const showUsage = `du -xh --max-depth=2 ${quoteShellWord(`${path}/`)}`;
+  switch (shortage) {
+    case "below_max_wal_size":
+      return {
+        advice: ", which is less than max_wal_size. Enlarge the disk, or lower that",
         command: "pgraft ctl config set max_wal_size=SIZE",
       };
-    }
+    case "quota":
+      return {
+        advice: ". It refuses writes all the same: check its quota and its inodes, or see what fills it",
+        command: showUsage,
+      };
+    default:
+      return { advice: ". Enlarge the disk, or see what fills it", command: showUsage };
   }
 }

@@ -30,6 +30,8 @@ export const NODE_STATE_RULES: readonly Rule[] = [
 function* checkNodeState(member: MemberFacts, facts: Facts): Drafts {
   const { id, name, kind, role, state, trouble, failure } = member;
   const isDisconnectedStandby = kind === "data" && role !== "primary" && state !== "streaming";
+  const isKeptForRollback = id === facts.upgrade?.kept?.id;
+
   if (isNodeUnreachable(member)) {
     // Without a quorum, one finding names all missing nodes.
     if (lacksQuorum(facts)) return;
@@ -44,7 +46,7 @@ function* checkNodeState(member: MemberFacts, facts: Facts): Drafts {
   } else if (isUpgradePause(facts) && state !== "failed") {
     // The upgrade has stopped PostgreSQL on purpose.
     return;
-  } else if (id === facts.upgrade?.kept?.id && state !== "failed") {
+  } else if (facts.upgrade && isKeptForRollback && state !== "failed") {
     yield {
       severity: "warning",
       code: "upgrade_kept",
@@ -88,13 +90,13 @@ function explainServerState(member: MemberFacts): string {
 
 /** Lists the findings that would explain why a node's PostgreSQL is out of service. */
 function whyNotServing(member: MemberFacts, facts: Facts): Cause[] {
-  const { role, state, open, trouble, unreached } = member;
-  const causes = [...fullDiskOf(member), ...outageOf(memberOf(facts, unreached))];
+  const { role, state, open, trouble, unreachableUpstream } = member;
+  const causes = [...fullDiskOf(member), ...outageOf(memberOf(facts, unreachableUpstream))];
 
   // A cluster-wide outage explains a node that merely waits, but not one that has an error of its own.
   const isClusterDown = facts.primary === null || lacksQuorum(facts);
   const isClosedPrimary = role === "primary" && state === "running" && !open;
-  const isWaiting = unreached || !trouble || state === "sealed" || isClosedPrimary;
+  const isWaiting = unreachableUpstream || !trouble || state === "sealed" || isClosedPrimary;
   if (isClusterDown && isWaiting) causes.push(...WRITES_STOP);
 
   if (member.trouble_code === "unanswered") causes.push({ code: "cpu", memberId: member.id });
@@ -120,6 +122,7 @@ function unmeasuredDraft(member: MemberFacts, { primary }: Facts): Draft {
     command: `pgraft ctl session list ${nodeArgument(id, name)}`,
     causes,
   };
+  // If nothing has failed, the first measurement is just not there yet, which is expected after a start.
   const isPending = !failure && disks.every(({ usage }) => usage);
   return isPending ? { ...draft, is_work: true } : draft;
 }

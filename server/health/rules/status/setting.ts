@@ -14,10 +14,10 @@ export const SETTING_RULES: readonly Rule[] = [
   { check: "settings", cluster: checkPendingRestart },
 ];
 
-function* checkClusterSettings({ paused, sync, webhookFailure, isDoctor }: Facts): Drafts {
+function* checkClusterSettings({ paused, sync, webhookFailure, doctor }: Facts): Drafts {
   if (sync?.mode === "off") {
     yield {
-      severity: isDoctor ? "warning" : "notice",
+      severity: doctor ? "warning" : "notice",
       code: "asynchronous",
       title: "replication is asynchronous",
       text: ASYNCHRONOUS_DETAIL,

@@ -1,0 +1,102 @@
+/**
+ * Assembles the input of the health rules from the replicated state, the agents' reports and the nodes' measurements.
+ * It does no I/O.
+ *
+ * @module
+ */
+import { ipBytes, PEER_ADDRESSES } from "../../../base/mod.ts";
+import { activeBackupJob } from "../../../pg/backup/archive/mod.ts";
+import { activeUpgrade, newestConfig } from "../../../pg/cluster/mod.ts";
+import { backupJobToJson, currentBackupHealth } from "../../backup/api/status.ts";
+import { ARCHIVE } from "../../backup/member.ts";
+import { evidenceOf, secondSiteOf } from "../../ha/availability/evidence.ts";
+import { countFailoverCandidates } from "../../ha/availability/fault_tolerance.ts";
+import { findUnroutableRules, type UnroutableRule } from "../../ha/config/router_rules.ts";
+import type { Ha } from "../../ha/ha.ts";
+import { SCHEDULE } from "../../ha/requests/schedule.ts";
+import type { MemberJson } from "../../ha/schemas.ts";
+import { jobToJson } from "../../ha/status/jobs.ts";
+import type { Members } from "../../members/members.ts";
+import type { LocalNode } from "../../platform/local_node.ts";
+import { MEMBER_TABLE } from "../../platform/state/member_table.ts";
+import { listExpiringTokens, TOKENS } from "../../platform/tokens.ts";
+import { routersToJson } from "../../router/routes.ts";
+import { withMeasurements } from "../findings/findings.ts";
+import type { Examination } from "../measure/facts.ts";
+import { availabilityHint } from "../rules/availability_hint.ts";
+import type { Facts, MemberFacts } from "../rules/facts.ts";
+import { workOf } from "../rules/planned_work.ts";
+import type { ClusterView } from "../status.ts";
+import type { Webhook } from "../webhook/webhook.ts";
+
+/** Reads the components that the health rules depend on. */
+export class FactCollector {
+  private readonly ha: Ha;
+  private readonly node: LocalNode;
+  /** The last result of `#unroutableRules`, keyed by its input. */
+  #unroutable: { key: string; rules: UnroutableRule[] } | null = null;
+
+  constructor(
+    private readonly members: Members,
+    private readonly webhook: Pick<Webhook, "failure">,
+    private readonly keys: () => Facts["keys"],
+  ) {
+    this.ha = members.ha;
+    this.node = members.ha.node;
+  }
+
+  /** Returns the facts for the status rules. `measured` has the nodes' measurements by ID. */
+  collect(view: ClusterView, measured: ReadonlyMap<number, Partial<Examination>>): Facts {
+    const { ha, node } = this;
+    const { archive } = node.state(ARCHIVE);
+    const backupJob = archive && activeBackupJob(archive);
+    return {
+      ...view,
+      members: view.members.map((member) => withMeasurements(this.#memberFacts(member), measured.get(member.id))),
+      nowMs: Date.now(),
+      nameOf: (id) => node.knownName(id) ?? node.nameOf(id),
+      history: ha.state().history,
+      serviceHint: view.service?.code === "writable" ? null : availabilityHint(evidenceOf(ha)),
+      work: workOf(ha.state(), Date.now(), node.uptimeMs),
+      candidates: countFailoverCandidates(ha.state(), ha.reports.observations()),
+      upgrade: activeUpgrade(ha.state()),
+      jobs: node.state(SCHEDULE).map(jobToJson),
+      backupJob: backupJob ? backupJobToJson(backupJob) : null,
+      backupProblems: currentBackupHealth(node)?.problems ?? [],
+      unroutable: this.#unroutableRules(),
+      keys: this.keys(),
+      isSecretExposed: this.members.isSecretExposed(),
+      expiringTokens: listExpiringTokens(node.state(TOKENS), Date.now()),
+      webhookFailure: this.webhook.failure,
+      doctor: null,
+      hasUnsavedCommits: Boolean(node.leftBehind),
+      isRemoved: node.stage === "removed",
+      secondSite: secondSiteOf(ha, node.status().members),
+    };
+  }
+
+  #memberFacts(member: MemberJson): MemberFacts {
+    const { following, cpuWaitMs = 0 } = this.ha.reports.report(member.id) ?? {};
+    const { upstream = null, unreachedMs = 0 } = following ?? {};
+    return {
+      ...member,
+      unreachableUpstream: unreachedMs > 0 ? upstream : null,
+      isKeptStopped: this.ha.state().members.get(member.id)?.stopped ?? false,
+      cpuWaitMs,
+      runs: this.node.state(MEMBER_TABLE).get(member.id)?.runs,
+    };
+  }
+
+  /** Lists the pg_hba rules that exclude the routers. Cached, because the check is quadratic in the rules. */
+  #unroutableRules(): UnroutableRule[] {
+    const { node, ha } = this;
+    const { version, hba = [] } = newestConfig(ha.state()) ?? {};
+    const hosts = routersToJson(node).routers.map(({ host }) => host);
+    const addresses = hosts.flatMap((host) => ipBytes(host) ? host : PEER_ADDRESSES.lastKnown(host).slice(0, 1));
+    const key = JSON.stringify([version, addresses, node.config.router]);
+    if (this.#unroutable?.key !== key) {
+      this.#unroutable = { key, rules: findUnroutableRules(hba, addresses, node.config.router) };
+    }
+    return this.#unroutable.rules;
+  }
+}
