@@ -55,7 +55,8 @@ export function wrapText(text: string, width: number): string[] {
 
 /** Quotes user input so that it is safe to print on a terminal. */
 export function quoteInput(text: string): string {
-  return JSON.stringify(text);
+  // JSON escapes only the C0 controls.
+  return escapeLine(JSON.stringify(text));
 }
 
 /** Joins lines for a terminal: escaped, and with a final line feed. */

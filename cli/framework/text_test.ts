@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { createPaint, escapeLine, escapeLines, wrapText } from "./text.ts";
+import { createPaint, escapeLine, escapeLines, quoteInput, wrapText } from "./text.ts";
 
 Deno.test("wrapText() leaves what fits as it is", () => {
   assertEquals(wrapText("  3    ok", 20), ["  3    ok"]);
@@ -25,4 +25,8 @@ Deno.test("escapeLines() leaves line feeds and tabs", () => {
 Deno.test("createPaint() colours whatever the stream is, or never", () => {
   assertEquals(createPaint(true)("red", "x"), "\x1b[31mx\x1b[39m");
   assertEquals(createPaint(false)("red", "x"), "x");
+});
+
+Deno.test("quoteInput() escapes C1 controls and bidirectional overrides too", () => {
+  assertEquals(quoteInput('a"\n\x7f\x9b\u202eé'), '"a\\"\\n\\u007f\\u009b\\u202eé"');
 });
