@@ -1,10 +1,9 @@
 /**
- * The actions of the interactive demo: how the user enters them, and what they do to the cluster.
+ * The actions of the interactive demo, and what they do to the cluster.
  *
  * @module
  */
 import { readProblem } from "../ctl/api_failure.ts";
-import type { Io } from "../framework/io.ts";
 import type { LocalNode } from "../lab/node.ts";
 
 /** A switchover answers within a minute. */
@@ -70,32 +69,7 @@ function describeAction(nodes: readonly LocalNode[], participle: string): string
 
 async function requestSwitchover(node: LocalNode): Promise<void> {
   const signal = AbortSignal.timeout(SWITCHOVER_TIMEOUT_MS);
-  const response = await node.ask("/v1/switchover", { ...jsonRequest("POST", {}), signal });
+  const response = await node.fetchApi("/v1/switchover", { ...jsonRequest("POST", {}), signal });
   const body = await response.json();
   if (!response.ok) throw new Error(`There was no switchover: ${readProblem(response.status, body).detail}`);
-}
-
-/** Reads the user's actions: single keys from a terminal, otherwise one word per line. */
-export async function* readActions(
-  { inIsTerminal, readLine, err }: Io,
-  signal: AbortSignal,
-): AsyncGenerator<DemoAction> {
-  if (signal.aborted) return;
-  if (inIsTerminal) {
-    // Control keys still send signals.
-    Deno.stdin.setRaw(true, { cbreak: true });
-    // A pending read cannot be cancelled, so restore the terminal mode here.
-    signal.addEventListener("abort", () => Deno.stdin.setRaw(false));
-  }
-
-  for (let text = await readLine(); text !== null; text = await readLine()) {
-    const inputs = text.toLowerCase().split(inIsTerminal ? "" : "\n").map((input) => input.trim());
-    for (const input of inputs) {
-      const action = DEMO_ACTIONS.find(({ key, word }) => key === input || word === input);
-      if (action) yield action.word;
-      else if (input && !inIsTerminal) {
-        await err(`pgraft: commands are ${DEMO_ACTIONS.map(({ word }) => word).join(", ")}\n`);
-      }
-    }
-  }
 }

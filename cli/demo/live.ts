@@ -4,26 +4,19 @@
  *
  * @module
  */
-import * as v from "valibot";
 import { messageOf, nullIf, nullIfSystemError, pause, systemClock } from "../../base/mod.ts";
 import type { ClusterJson } from "../../server/ha/schemas.ts";
-import { KV_GET_RESPONSE } from "../../server/kv/schemas.ts";
 import { CommandFailure } from "../framework/failure.ts";
 import { untilInterrupted } from "../framework/interrupt.ts";
 import type { Io } from "../framework/io.ts";
 import { createPaint, escapeLine } from "../framework/text.ts";
-import type { LocalNode } from "../lab/node.ts";
-import { type ClusterAction, jsonRequest, performAction, readActions } from "./actions.ts";
+import { ActionHistory } from "./action_history.ts";
+import { type ClusterAction, performAction } from "./actions.ts";
 import { openInBrowser } from "./browser.ts";
 import type { Demo } from "./demo.ts";
-import {
-  clientReport,
-  type DemoScreen,
-  eventLine,
-  fitToTerminal,
-  renderDemoScreen,
-  type ScreenEvent,
-} from "./screen.ts";
+import { clientReport, type DemoScreen, eventLine, renderDemoScreen } from "./screen.ts";
+import { enterFullScreen, leaveFullScreen, readActions, redrawScreen } from "./terminal.ts";
+import { fetchWebUiRequest, publishStatus } from "./web_ui_bridge.ts";
 
 const FRAME_MS = 200;
 /** How often the web UI's requests are polled, and after how many polls it gets a report. */
@@ -31,51 +24,33 @@ const WEB_UI_POLL_MS = 100;
 const POLLS_PER_REPORT = 10;
 const VERIFY_EVERY_MS = 3_000;
 const CONNECT_TIMEOUT_MS = 500;
-/** An event's downtime is final once this many rows were acknowledged after it. */
-const ROWS_UNTIL_RECOVERED = 30;
-
-/** ANSI escape sequences. */
-const ANSI = {
-  hideCursor: "\x1b[?25l",
-  showCursor: "\x1b[?25h",
-  home: "\x1b[H",
-  clearScreen: "\x1b[2J",
-  clearToLineEnd: "\x1b[K",
-  clearBelow: "\x1b[J",
-} as const;
-
-/** The web UI may call only members, so it communicates with the demo through their key-value store. */
-const REQUEST_PATH = "/v1/kv/demo/request?stale=true";
-const STATUS_PATH = "/v1/kv/demo/status";
-const REQUEST_TIMEOUT_MS = 500;
 
 /** Runs the interactive mode on a started {@linkcode Demo}. */
 export class LiveDemo {
   readonly #quitting = new AbortController();
   readonly #signal: AbortSignal;
-  readonly #events: ScreenEvent[] = [];
-  /** The event whose downtime is still being measured. */
-  #measured: ScreenEvent | null = null;
-  /** The primary's epoch at the start of the last event. */
-  #epochBeforeAction: number | undefined;
+  readonly #history: ActionHistory;
+  /** The cluster's state at the last frame; null if no node responded. */
   #view: ClusterJson | null = null;
   /** The number of lost rows at the last check; null before the first. */
-  #lost: number | null = null;
-  #note = "";
+  #lostRows: number | null = null;
+  /** Why the last action failed; empty if it did not. */
+  #actionError = "";
   #isBrowserOpen = false;
-  /** The user's running action. */
   #runningAction: Promise<void> | null = null;
 
   constructor(private readonly demo: Demo, private readonly io: Io) {
-    this.#signal = AbortSignal.any([demo.signal, this.#quitting.signal]);
+    this.#signal = AbortSignal.any([demo.cluster.signal, this.#quitting.signal]);
+    this.#history = new ActionHistory(demo.client);
   }
 
   /** Runs until the user quits or interrupts. */
   async run(): Promise<void> {
     const io = this.io;
-    this.#view = await this.demo.view();
+    this.#view = await this.demo.cluster.view();
     try {
-      await io.out(io.outIsTerminal ? ANSI.hideCursor + ANSI.clearScreen : `${this.#render().join("\n")}\n`);
+      if (io.outIsTerminal) await enterFullScreen(io);
+      else await io.out(`${this.#render().join("\n")}\n`);
       const background = Promise.all([
         this.#repeat(FRAME_MS, () => this.#refresh()),
         this.#repeat(VERIFY_EVERY_MS, () => this.#verifyRows()),
@@ -86,7 +61,7 @@ export class LiveDemo {
     } finally {
       this.#quitting.abort();
       await this.#runningAction;
-      if (io.outIsTerminal) await io.out(`${ANSI.showCursor}\n`);
+      if (io.outIsTerminal) await leaveFullScreen(io);
     }
   }
 
@@ -102,19 +77,19 @@ export class LiveDemo {
   }
 
   #screen(): DemoScreen {
-    const { postgres, root, password, webUiUrl, nodes, writer, sinceLastRowMs } = this.demo;
+    const { cluster, client, webUiUrl } = this.demo;
     return {
-      programs: postgres.description,
-      root,
-      password,
-      nodes,
-      sinceLastRowMs,
-      page: { url: webUiUrl, isOpen: this.#isBrowserOpen },
-      acknowledged: writer.acknowledged,
+      postgresVersion: cluster.postgres.description,
+      root: cluster.root,
+      nodes: cluster.nodes,
+      password: client.password,
+      sinceLastRowMs: client.sinceLastRowMs,
+      acknowledged: client.writer.acknowledged,
+      webUi: { url: webUiUrl, isOpen: this.#isBrowserOpen },
       view: this.#view,
-      lost: this.#lost,
-      events: this.#events,
-      note: this.#note,
+      lost: this.#lostRows,
+      events: this.#history.events,
+      note: this.#actionError,
     };
   }
 
@@ -122,40 +97,22 @@ export class LiveDemo {
     return renderDemoScreen(this.#screen(), createPaint(this.io.color));
   }
 
-  /** Updates the last event's downtime. Returns the event when its measurement ends. */
-  #measure(): ScreenEvent | null {
-    const event = this.#measured;
-    if (event === null) return null;
-    event.downtimeMs = this.demo.downtimeMs;
-
-    const primary = this.#view?.primary;
-    if (!primary || this.demo.rowsSinceMark < ROWS_UNTIL_RECOVERED) return null;
-
-    const { id, epoch } = primary;
-    const suffix = epoch === this.#epochBeforeAction ? " as before" : `, in epoch ${epoch}`;
-    event.outcome = `node${id} is the primary${suffix}`;
-    this.#measured = null;
-    return event;
-  }
-
+  /** Draws a frame. Without a terminal, prints only a line for each completed action. */
   async #refresh(): Promise<void> {
-    this.#view = await this.demo.view();
-    const finished = this.#measure();
-    if (this.io.outIsTerminal) {
-      // Redraw in place, to avoid flicker.
-      const lines = fitToTerminal(this.#render(), Deno.consoleSize());
-      const lineEnd = `${ANSI.clearToLineEnd}\r\n`;
-      await this.io.out(ANSI.home + lines.join(lineEnd) + lineEnd + ANSI.clearBelow);
-    } else if (finished) await this.io.out(`${eventLine(finished)}\n`);
+    this.#view = await this.demo.cluster.view();
+    const completed = this.#history.update(this.#view);
+    if (this.io.outIsTerminal) await redrawScreen(this.io, this.#render());
+    else if (completed) await this.io.out(`${eventLine(completed)}\n`);
   }
 
   /** Verifies that the primary has every row that was acknowledged before the session began. */
   async #verifyRows(): Promise<void> {
-    const { last, doubtful, acknowledged } = this.demo.writer;
+    const { client } = this.demo;
+    const { last, indeterminate, acknowledged } = client.writer;
     try {
-      using session = await this.demo.connectToPrimary(CONNECT_TIMEOUT_MS);
-      const { lost } = await this.demo.verify(session, { last, doubtful, acknowledged });
-      this.#lost = lost;
+      using session = await client.connectToPrimary(CONNECT_TIMEOUT_MS);
+      const { lost } = await client.verify(session, { last, indeterminate, acknowledged });
+      this.#lostRows = lost;
     } catch {
       // The user can kill or freeze the primary at any point of the check. The previous result then stays on screen.
     }
@@ -163,23 +120,17 @@ export class LiveDemo {
 
   /** Performs the actions that the web UI requests, and reports to it what the client sees. */
   #serveWebUi(): Promise<void> {
-    const { nodes } = this.demo;
-    let doneRevision = 0;
+    const { nodes } = this.demo.cluster;
+    let handledRevision = 0;
     return this.#repeat(WEB_UI_POLL_MS, async (polls) => {
-      if (polls % POLLS_PER_REPORT === 0) {
-        await callRunningNode(nodes, STATUS_PATH, jsonRequest("PUT", { value: clientReport(this.#screen()) }));
-      }
+      if (polls % POLLS_PER_REPORT === 0) await publishStatus(nodes, clientReport(this.#screen()));
 
-      const { success, output } = v.safeParse(KV_GET_RESPONSE, await callRunningNode(nodes, REQUEST_PATH));
-      if (!success || output.mod_revision <= doneRevision || this.#runningAction || this.#signal.aborted) return;
-      doneRevision = output.mod_revision;
-
-      const { value } = output;
-      if (value === "kill" || value === "freeze") this.#perform(value);
-      if (value === "mend") {
-        const isAnyFrozen = nodes.some(({ condition }) => condition === "frozen");
-        this.#perform(isAnyFrozen ? "thaw" : "back");
-      }
+      const request = await fetchWebUiRequest(nodes);
+      if (request === null || request.revision <= handledRevision) return;
+      // A click during an action stays in the store, and is handled by a later poll.
+      if (this.#runningAction || this.#signal.aborted) return;
+      handledRevision = request.revision;
+      this.#startAction(request.action);
     });
   }
 
@@ -188,48 +139,29 @@ export class LiveDemo {
       if (action === "quit") return;
       // Ignore keys during an action: the user pressed them with an outdated screen.
       if (this.#runningAction) continue;
-      this.#perform(action);
+      this.#startAction(action);
+      // A script sends its lines without waiting, and none of them may be ignored.
       if (!this.io.inIsTerminal) await this.#runningAction;
     }
     // The input has ended, so wait for a signal.
     await untilInterrupted(this.#signal).catch(nullIf(CommandFailure));
   }
 
-  /** Ends the previous measurement, and starts an action in the background. */
-  #perform(action: ClusterAction): void {
-    this.#note = "";
-    this.#measure();
-    this.#measured = null;
-    const primary = this.#view?.primary;
-    this.#epochBeforeAction = primary?.epoch;
-    this.demo.mark();
-    this.#runningAction = this.#runAndRecord(action, primary?.id).finally(() => {
+  /** Starts an action in the background. */
+  #startAction(action: ClusterAction): void {
+    this.#runningAction = this.#runAction(action).finally(() => {
       this.#runningAction = null;
     });
   }
 
-  async #runAndRecord(action: ClusterAction, primaryId: number | undefined): Promise<void> {
+  async #runAction(action: ClusterAction): Promise<void> {
+    const view = this.#view;
+    this.#actionError = "";
     try {
-      const what = await performAction(action, this.demo.nodes, primaryId);
-      this.#measured = { what, downtimeMs: 0, outcome: "" };
-      this.#events.push(this.#measured);
+      await this.#history.record(view, () => performAction(action, this.demo.cluster.nodes, view?.primary?.id));
     } catch (error) {
-      this.#note = escapeLine(messageOf(error));
-      if (!this.io.outIsTerminal) await this.io.out(`${this.#note}\n`).catch(nullIfSystemError);
+      this.#actionError = escapeLine(messageOf(error));
+      if (!this.io.outIsTerminal) await this.io.out(`${this.#actionError}\n`).catch(nullIfSystemError);
     }
-  }
-}
-
-/** Calls the API of any running node. Returns null if it does not respond, as during a failover. */
-async function callRunningNode(nodes: readonly LocalNode[], path: string, init?: RequestInit): Promise<unknown> {
-  const node = nodes.find(({ condition }) => condition === "running");
-  if (!node) return null;
-
-  try {
-    const response = await node.ask(path, { ...init, signal: AbortSignal.timeout(REQUEST_TIMEOUT_MS) });
-    return await response.json();
-  } catch {
-    // The user can kill or freeze the node at any point of the request, and the caller polls again shortly.
-    return null;
   }
 }

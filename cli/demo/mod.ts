@@ -1,7 +1,8 @@
 /**
  * `pgraft demo`: a temporary three-node cluster with a client that writes while the primary fails.
  *
- * Start with `run.ts`. `demo.ts` is the cluster, `live.ts` the interactive mode, and `check.ts` the unattended one.
+ * Start with `run.ts`. `demo.ts` starts the cluster and its client, `live.ts` is the interactive mode, and
+ * `check.ts` the unattended one.
  *
  * May import: base, cli/ctl, cli/framework, cli/lab, server.
  *

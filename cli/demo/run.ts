@@ -14,38 +14,42 @@ import { findLabPostgres, formatStopwatch, type LabOptions } from "../lab/cluste
 import { createLabDirectory, removeLabDirectory, removeStaleDirectories } from "../lab/directory.ts";
 import { processesUsing, signalAll } from "../lab/processes.ts";
 import { StopListener } from "../lab/stop_listener.ts";
-import { checkDemo, printReport } from "./check.ts";
-import { Demo } from "./demo.ts";
+import { checkDemo } from "./check.ts";
+import { printReport } from "./check_report.ts";
+import { DemoCluster } from "./cluster.ts";
+import { type Demo, startDemo } from "./demo.ts";
 import { LiveDemo } from "./live.ts";
 
 /** With a longer temporary directory, the paths of the nodes' sockets would exceed the kernel's limit. */
 const MAX_TMPDIR_BYTES = 47;
 const CLEANED_UP = "Everything is stopped, and nothing is left behind";
 
+async function shortTempDirectory(): Promise<string> {
+  const pathBytes = new TextEncoder().encode(await Deno.realPath(tmpdir())).length;
+  return pathBytes <= MAX_TMPDIR_BYTES ? tmpdir() : "/tmp";
+}
+
 /** Starts a demo, calls `run`, and always cleans up afterwards. */
 async function withDemo<T>(
   options: LabOptions,
-  { signal, hurry }: StopListener,
+  { signal, forceSignal }: StopListener,
   run: (demo: Demo) => Promise<T>,
 ): Promise<T> {
-  const { say } = options;
+  const { printLine } = options;
   using portReservations = new DisposableStack();
   await using stack = new AsyncDisposableStack();
 
-  const fits = new TextEncoder().encode(await Deno.realPath(tmpdir())).length <= MAX_TMPDIR_BYTES;
-  const root = await createLabDirectory("pgraft-demo-", fits ? tmpdir() : "/tmp");
-  stack.defer(() => removeLabDirectory(root).catch((error) => say(messageOf(error))));
-  hurry.addEventListener("abort", () => signalAll(() => processesUsing(root), "SIGKILL"));
+  const root = await createLabDirectory("pgraft-demo-", await shortTempDirectory());
+  stack.defer(() => removeLabDirectory(root).catch((error) => printLine(messageOf(error))));
+  forceSignal.addEventListener("abort", () => signalAll(() => processesUsing(root), "SIGKILL"));
 
   for (const stale of await removeStaleDirectories(root)) {
-    await say(`Cleared away ${stale}, left by a demo that was killed`);
+    await printLine(`Cleared away ${stale}, left by a demo that was killed`);
   }
 
-  const demo = new Demo(root, await findLabPostgres(root, options), signal, portReservations);
+  const cluster = new DemoCluster(root, await findLabPostgres(root, options), signal, portReservations);
   signal.throwIfAborted();
-  stack.defer(() => demo.stop(say));
-  await demo.start(say);
-  return await run(demo);
+  return await run(await startDemo(cluster, stack, printLine));
 }
 
 /** Runs `pgraft demo`, and returns the exit code. */
@@ -57,23 +61,24 @@ export async function runDemo(
   using stop = new StopListener();
   // Progress goes to standard error, the report to standard output. Write errors are ignored, so that the demo still
   // cleans up after its terminal was closed.
-  const say = async (line: string): Promise<void> => {
+  const printLine = async (line: string): Promise<void> => {
     await io.err(formatLines(`${formatStopwatch(startedMs)}  ${line}`)).catch(nullIfSystemError);
   };
 
   try {
-    const report = await withDemo(
-      { major, say },
-      stop,
-      async (demo) => check ? await checkDemo(demo, startedMs, say) : await new LiveDemo(demo, io).run(),
-    );
-    if (!report) await say(CLEANED_UP);
+    if (check) {
+      const report = await withDemo({ major, printLine }, stop, (demo) => checkDemo(demo, startedMs, printLine));
+      if (stop.failure) throw stop.failure;
+      return await printReport(report, { json }, io);
+    }
+
+    await withDemo({ major, printLine }, stop, (demo) => new LiveDemo(demo, io).run());
+    await printLine(CLEANED_UP);
     if (stop.failure) throw stop.failure;
-    if (report) return await printReport(report, { json }, io);
     return stop.signal.aborted ? EXIT.interrupted : EXIT.ok;
   } catch (error) {
     if (stop.isInterrupted) {
-      await say(CLEANED_UP);
+      await printLine(CLEANED_UP);
       return EXIT.interrupted;
     }
     if (json) await io.out(await formatData("json", { ok: false, problems: [messageOf(stop.failure ?? error)] }));

@@ -31,10 +31,10 @@ export interface ScreenEvent {
 /** The data on the demo's screen. */
 export interface DemoScreen {
   /** The version and origin of PostgreSQL. */
-  readonly programs: string;
+  readonly postgresVersion: string;
   readonly root: string;
   readonly password: string;
-  readonly page: { readonly url: string; readonly isOpen: boolean };
+  readonly webUi: { readonly url: string; readonly isOpen: boolean };
   readonly nodes: readonly ScreenNode[];
   readonly view: ClusterJson | null;
   readonly acknowledged: number;
@@ -110,18 +110,21 @@ export function eventLine({ what, downtimeMs, outcome }: ScreenEvent): string {
 
 /** Summarizes what the client has seen, for the web UI. */
 export function clientReport(screen: DemoScreen): string {
-  const last = screen.events.at(-1);
-  const event = last ? eventLine(last).replace(/^./, (letter) => letter.toUpperCase()) : "";
-  return `${clientLine(screen, createPaint(false))}.${event && ` ${event}.`}`;
+  const summary = clientLine(screen, createPaint(false));
+  const lastEvent = screen.events.at(-1);
+  if (!lastEvent) return `${summary}.`;
+
+  const sentence = eventLine(lastEvent).replace(/^./, (letter) => letter.toUpperCase());
+  return `${summary}. ${sentence}.`;
 }
 
 export function renderDemoScreen(screen: DemoScreen, paint: Paint): string[] {
-  const { programs, root, nodes, view, events, note, password, page } = screen;
+  const { postgresVersion, root, nodes, view, events, note, password, webUi } = screen;
   const header = ["NODE", "AGENT", "ROLE", "STATE", "RAFT", "TIMELINE", "LAG", "POSTGRESQL"];
   const keys = DEMO_ACTIONS.map(({ key, help }) => `${paint("bold", key)} ${help}`);
   const notes = note === "" ? [] : [paint("yellow", note)];
   return [
-    `pgraft demo: ${nodes.length} nodes with ${programs}`,
+    `pgraft demo: ${nodes.length} nodes with ${postgresVersion}`,
     "",
     ...tableLines(header, nodes.map((node) => nodeRow(node, view)), paint),
     "",
@@ -132,10 +135,10 @@ export function renderDemoScreen(screen: DemoScreen, paint: Paint): string[] {
     "",
     `Keys: ${keys.join(", ")}`,
     "",
-    page.isOpen
+    webUi.isOpen
       ? "The page is open in your browser, with the same buttons:"
       : "Open the page in a browser. It has the same buttons:",
-    `  ${page.url}`,
+    `  ${webUi.url}`,
     "",
     "Try, in another terminal:",
     `  psql '${connectionString(nodes, password)}'`,
@@ -150,12 +153,12 @@ export function fitToTerminal(
   size: { readonly columns: number; readonly rows: number },
 ): string[] {
   let rowsLeft = size.rows - 1;
-  const kept: string[] = [];
+  const visibleLines: string[] = [];
   for (const line of lines) {
     const width = [...stripVTControlCharacters(line)].length;
     rowsLeft -= Math.max(1, Math.ceil(width / size.columns));
     if (rowsLeft < 0) break;
-    kept.push(line);
+    visibleLines.push(line);
   }
-  return kept;
+  return visibleLines;
 }

@@ -21,10 +21,10 @@ const BODY = {
 };
 
 const PICTURE: DemoScreen = {
-  programs: "PostgreSQL 18.4 from npm",
+  postgresVersion: "PostgreSQL 18.4 from npm",
   root: "/tmp/pgraft-demo-1",
   password: "secret",
-  page: { url: "http://127.0.0.1:7401/#demo&token=t", isOpen: true },
+  webUi: { url: "http://127.0.0.1:7401/#demo&token=t", isOpen: true },
   nodes: [1, 2, 3].map((id) => ({ id, condition: id === 1 ? "killed" : "running", ports: { postgres: 5430 + id } })),
   view: v.parse(CLUSTER_RESPONSE, sampleOf(CLUSTER_RESPONSE, BODY)),
   acknowledged: 1234,

@@ -32,7 +32,7 @@ export class ProgressPrinter {
   }
 
   /** Runs work that cleans up after itself, and returns the exit code. An error is printed after `failurePrefix`. */
-  async follow(failurePrefix: string, signal: AbortSignal, work: () => Promise<unknown>): Promise<number> {
+  async run(failurePrefix: string, signal: AbortSignal, work: () => Promise<unknown>): Promise<number> {
     try {
       await work();
       return EXIT.ok;

@@ -16,12 +16,15 @@ const SECRET_BYTES = 32;
 /** Matches the settings that a witness must not have. */
 const DATABASE_NODE_SETTING = /^(?:router\.|postgresql\.(?!managed|os_user))/;
 const LOG_LINES = 12;
+
+/** Prints a line of progress. */
+export type PrintLine = (line: string) => Promise<void>;
+
 /** The options of a local cluster. */
 export interface LabOptions {
   /** PostgreSQL's major version; null for the newest available. */
   readonly major: number | null;
-  /** Prints a line. */
-  readonly say: (line: string) => Promise<void>;
+  readonly printLine: PrintLine;
 }
 
 /** The PostgreSQL that the nodes run. */
@@ -43,20 +46,22 @@ export function nodeAccount(): OsAccount | null {
 }
 
 /** Finds or downloads PostgreSQL, and the user to run it as. */
-export async function findLabPostgres(root: string, { major, say }: LabOptions): Promise<LabPostgres> {
+export async function findLabPostgres(root: string, { major, printLine }: LabOptions): Promise<LabPostgres> {
   const { findSharedPostgres } = await import("../../server/ha/postgres/binaries.ts");
+  // The progress callback is synchronous, so its writes are awaited afterwards.
   const printing: Promise<void>[] = [];
   const { version, isFromNpm, binDir } = await findSharedPostgres({
     major,
     directory: root,
-    onProgress: (line) => printing.push(say(line)),
+    onProgress: (line) => printing.push(printLine(line)),
   });
   await Promise.all(printing);
   const account = nodeAccount();
   if (account && account.name !== USER) {
-    await say(`There is no user ${USER}: PostgreSQL runs as ${account.name}, in ${root}`);
+    await printLine(`There is no user ${USER}: PostgreSQL runs as ${account.name}, in ${root}`);
   }
-  return { binDir, account, description: `PostgreSQL ${version} ${isFromNpm ? "from npm" : `of ${binDir}`}` };
+  const origin = isFromNpm ? "from npm" : `of ${binDir}`;
+  return { binDir, account, description: `PostgreSQL ${version} ${origin}` };
 }
 
 /** Writes a new secret that the nodes can read, and returns it. */
@@ -65,6 +70,13 @@ export async function writeSecret(path: string, { account }: LabPostgres, bytes 
   await Deno.writeTextFile(path, secret, { mode: 0o600 });
   if (account) chownToAccount(path, account);
   return secret;
+}
+
+/** Drops the settings of PostgreSQL and the router if the node is a witness. */
+function applicableSettings(settings: SettingTexts): SettingTexts {
+  const isWitness = settings["postgresql.managed"] === "false";
+  if (!isWitness) return settings;
+  return Object.fromEntries(Object.entries(settings).filter(([name]) => !DATABASE_NODE_SETTING.test(name)));
 }
 
 /** Writes the secret and the configuration of a new cluster, and starts its nodes. `settingsOf` adds to the file. */
@@ -96,9 +108,7 @@ export async function launchCluster(
       "router.read_only": node.address("readOnly"),
       ...settingsOf(node),
     };
-    const isWitness = settings["postgresql.managed"] === "false";
-    const applicable = Object.entries(settings).filter(([name]) => !isWitness || !DATABASE_NODE_SETTING.test(name));
-    await Deno.writeTextFile(node.configFile, formatConfigFile(Object.fromEntries(applicable)));
+    await Deno.writeTextFile(node.configFile, formatConfigFile(applicableSettings(settings)));
   }
   for (const node of nodes) node.start();
 }

@@ -6,7 +6,7 @@
  */
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
-import { listNames, nullIfSystemError } from "../../base/mod.ts";
+import { isOsError, listNames } from "../../base/mod.ts";
 import { killProcesses, processStartTime } from "./processes.ts";
 
 /** Holds the PID and start time of the process that owns the directory. */
@@ -37,7 +37,8 @@ async function isStale(root: string): Promise<boolean> {
     return text !== "" && processStartTime(Number(pid)) !== startTime;
   } catch (error) {
     // The directory is being created or removed.
-    return nullIfSystemError(error) ?? false;
+    if (isOsError(error)) return false;
+    throw error;
   }
 }
 

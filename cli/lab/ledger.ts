@@ -8,17 +8,18 @@ import { pause, Scope, systemClock } from "../../base/mod.ts";
 import type { LabSession } from "./session.ts";
 
 /** A writer stops after this many inserts with an unknown outcome. */
-const MAX_DOUBTFUL = 100_000;
+const MAX_INDETERMINATE = 100_000;
 const VERIFY_TIMEOUT_MS = 30_000;
 
 /** How a writer connects and inserts. */
-interface WriterPlan<Session> {
+interface WriterOptions<Session> {
   /** Throws if no server accepts the connection. */
   connect(): Session | Promise<Session>;
   /** Throws unless the row is acknowledged. */
   insert(session: Session, number: number): Promise<void>;
-  /** The pauses after an acknowledged row, and after anything else. */
+  /** The pause after an acknowledged row. */
   readonly everyMs: number;
+  /** The pause after a failure. */
   readonly retryMs: number;
 }
 
@@ -27,29 +28,29 @@ export class LedgerWriter<Session extends Disposable = LabSession> {
   /** The number of the last insert that has ended. */
   last = 0;
   /** The rows with an unknown outcome: their insert failed or timed out. */
-  readonly doubtful: number[] = [];
-  readonly #plan: WriterPlan<Session>;
+  readonly indeterminate: number[] = [];
+  readonly #options: WriterOptions<Session>;
   readonly #scope = new Scope();
   #session: Session | null = null;
 
-  constructor(plan: WriterPlan<Session>) {
-    this.#plan = plan;
+  constructor(options: WriterOptions<Session>) {
+    this.#options = options;
     this.#scope.spawn((signal) => this.#run(signal));
   }
 
   get acknowledged(): number {
-    return this.last - this.doubtful.length;
+    return this.last - this.indeterminate.length;
   }
 
   async #run(signal: AbortSignal): Promise<void> {
-    while (!signal.aborted && this.doubtful.length < MAX_DOUBTFUL) {
-      let pauseMs = this.#plan.everyMs;
+    while (!signal.aborted && this.indeterminate.length < MAX_INDETERMINATE) {
+      let pauseMs = this.#options.everyMs;
       try {
         await this.#write();
       } catch {
-        // Any error is expected during a fault, and a failed insert is recorded in `doubtful`.
+        // Any error is expected during a fault, and a failed insert is recorded in `indeterminate`.
         this.disconnect();
-        pauseMs = this.#plan.retryMs;
+        pauseMs = this.#options.retryMs;
       }
       if (pauseMs > 0) await pause(systemClock(), pauseMs, signal);
     }
@@ -57,14 +58,15 @@ export class LedgerWriter<Session extends Disposable = LabSession> {
   }
 
   async #write(): Promise<void> {
-    this.#session ??= await this.#plan.connect();
+    this.#session ??= await this.#options.connect();
+    const number = this.last + 1;
     try {
-      await this.#plan.insert(this.#session, this.last + 1);
+      await this.#options.insert(this.#session, number);
     } catch (error) {
-      this.doubtful.push(this.last + 1);
+      this.indeterminate.push(number);
       throw error;
     } finally {
-      this.last++;
+      this.last = number;
     }
   }
 
@@ -80,7 +82,8 @@ export class LedgerWriter<Session extends Disposable = LabSession> {
   }
 }
 
-export type WriterRecord = Pick<LedgerWriter, "last" | "doubtful" | "acknowledged">;
+/** What a writer knows: each row from 1 to `last` is either acknowledged or indeterminate. */
+export type WriterRecord = Pick<LedgerWriter, "last" | "indeterminate" | "acknowledged">;
 
 /** How many acknowledged rows a server lacks, and how many rows it has twice. */
 export interface RowCheck {
@@ -91,15 +94,16 @@ export interface RowCheck {
 /** Compares a writer's record with a server's rows. `rows` is a table or a subquery with the column `number`. */
 export async function verifyRows(
   session: Pick<LabSession, "run">,
-  { last, doubtful, acknowledged }: WriterRecord,
+  { last, indeterminate, acknowledged }: WriterRecord,
   rows: string,
 ): Promise<RowCheck> {
+  // An indeterminate row may or may not exist, so `held` counts only the acknowledged ones.
   const [row] = await session.run(
     `select count(distinct number) filter (where number <> all ($2::bigint[])) as held,
             count(*) - count(distinct number) as twice
        from ${rows} where number <= $1`,
     VERIFY_TIMEOUT_MS,
-    [String(last), `{${doubtful}}`],
+    [String(last), `{${indeterminate.join(",")}}`],
   );
   return { lost: acknowledged - Number(row?.["held"]), twice: Number(row?.["twice"]) };
 }

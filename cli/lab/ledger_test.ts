@@ -1,7 +1,7 @@
 import { assertEquals } from "@std/assert";
 import { LedgerWriter, verifyRows, type WriterRecord } from "./ledger.ts";
 
-const LEDGER: WriterRecord = { acknowledged: 7, last: 9, doubtful: [4, 8] };
+const LEDGER: WriterRecord = { acknowledged: 7, last: 9, indeterminate: [4, 8] };
 
 Deno.test("verifyRows() counts lost and duplicate rows", async () => {
   for (
@@ -45,5 +45,5 @@ Deno.test("a writer tries each number once, and takes a new session after a fail
   await done.promise;
 
   assertEquals(events, ["connect", "insert 1", "insert 2", "close", "connect", "insert 3", "close"]);
-  assertEquals([writer.last, writer.doubtful, writer.acknowledged], [3, [2], 2]);
+  assertEquals([writer.last, writer.indeterminate, writer.acknowledged], [3, [2], 2]);
 });

@@ -35,6 +35,7 @@ export class LocalNode<Ports = NodePorts> {
   readonly ports: Ports;
   readonly directory: string;
   readonly configFile: string;
+  /** Follows the injected faults and the exit of the process. */
   condition: NodeCondition = "ended";
   /** The command line that precedes `serve` at the next start. */
   command: readonly string[] = ownCommand();
@@ -81,6 +82,7 @@ export class LocalNode<Ports = NodePorts> {
     this.#child = child;
     this.condition = "running";
     this.#exited = child.status.then(() => {
+      // The node may have been started again meanwhile.
       if (this.#child !== child) return;
       this.#child = null;
       if (this.condition !== "killed") this.condition = "ended";
@@ -122,11 +124,12 @@ export class LocalNode<Ports = NodePorts> {
   async stop(): Promise<void> {
     this.thaw();
     this.signalAgent("SIGTERM");
-    if (!await withTimeout(this.#exited, { clock: systemClock(), timeoutMs: STOP_TIMEOUT_MS })) await this.kill();
+    const exit = await withTimeout(this.#exited, { clock: systemClock(), timeoutMs: STOP_TIMEOUT_MS });
+    if (exit === null) await this.kill();
   }
 
   /** Calls the node's API over its Unix socket, which needs no token. */
-  ask(path: string, init: RequestInit): Promise<Response> {
+  fetchApi(path: string, init: RequestInit): Promise<Response> {
     this.#http ??= Deno.createHttpClient({ proxy: { transport: "unix", path: join(this.directory, "api.sock") } });
     return fetch(`http://localhost${path}`, { ...init, client: this.#http });
   }
@@ -135,7 +138,7 @@ export class LocalNode<Ports = NodePorts> {
   async view(timeoutMs: number): Promise<ClusterJson | null> {
     if (this.condition !== "running") return null;
     try {
-      const response = await this.ask("/v1/cluster", { signal: AbortSignal.timeout(timeoutMs) });
+      const response = await this.fetchApi("/v1/cluster", { signal: AbortSignal.timeout(timeoutMs) });
       return v.parse(CLUSTER_RESPONSE, await response.json());
     } catch {
       // This is a probe of a node that may be starting, or be killed at any moment. Its log has the cause.

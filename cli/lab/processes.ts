@@ -21,6 +21,7 @@ const LAUNCHER = /(?:^|\/)(?:sh|nice)$/;
 
 const KILL_TIMEOUT_MS = 10_000;
 const POLL_MS = 20;
+
 function isPostgres([program = "", ...args]: readonly string[]): boolean {
   // The postmaster's children replace their command line with a title.
   if (program.startsWith("postgres: ")) return true;
@@ -56,8 +57,9 @@ export function postgresProcessesIn(directory: string): number[] {
 export function processesUsing(directory: string): number[] {
   return listPids().filter((pid) => {
     const words = readCommandLine(pid);
-    const isNamed = words.some((word) => isWithin(word, directory));
-    return isPostgres(words) ? isNamed || isWithin(cwdOf(pid), directory) : isNamed && isNodeOrGuard(words);
+    const hasPathArgument = words.some((word) => isWithin(word, directory));
+    if (isPostgres(words)) return hasPathArgument || isWithin(cwdOf(pid), directory);
+    return hasPathArgument && isNodeOrGuard(words);
   });
 }
 
@@ -80,7 +82,7 @@ export async function killProcesses(root: string, find = processesUsing, timeout
   await pollUntil(() => {
     remaining = find(root);
     for (const pid of remaining) sendSignal(pid, "SIGKILL");
-    return remaining.length === 0 || null;
+    return remaining.length === 0 ? true : null;
   }, { clock: systemClock(), timeoutMs, everyMs: POLL_MS });
   if (remaining.length > 0) {
     throw new Error(`Processes ${remaining.join(", ")} of "${root}" do not end: kill them, and remove it`);

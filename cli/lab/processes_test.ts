@@ -1,7 +1,7 @@
 import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { freePorts, seededRandom, sendSignal } from "../../base/mod.ts";
-import { reserveDemoPorts } from "../demo/demo.ts";
+import { reserveDemoPorts } from "../demo/ports.ts";
 import { createLabDirectory, removeLabDirectory, removeStaleDirectories } from "./directory.ts";
 import { processesUsing, processStartTime } from "./processes.ts";
 

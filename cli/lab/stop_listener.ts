@@ -21,7 +21,7 @@ export class StopListener implements Disposable {
   /** Requests a clean shutdown. Aborted by the first OS signal or an uncaught error. */
   readonly signal = this.#shutdown.signal;
   /** Requests an immediate stop. Aborted by an OS signal during the clean shutdown. */
-  readonly hurry = this.#forcedStop.signal;
+  readonly forceSignal = this.#forcedStop.signal;
 
   constructor() {
     const onSignal = (): void => {

@@ -19,18 +19,18 @@ async function whenAborted(signal: AbortSignal): Promise<void> {
 
 Deno.test("StopListener stops gracefully with the first signal, and at once with the second", () =>
   withEnding(async (ending) => {
-    const { signal, hurry } = ending;
+    const { signal, forceSignal } = ending;
     Deno.kill(Deno.pid, "SIGHUP");
     await whenAborted(signal);
-    assert(!hurry.aborted);
+    assert(!forceSignal.aborted);
     Deno.kill(Deno.pid, "SIGHUP");
-    await whenAborted(hurry);
+    await whenAborted(forceSignal);
     assertEquals(ending.failure, null);
   }));
 
 Deno.test("StopListener stops gracefully with an error that is not caught, and keeps the first", () =>
   withEnding(async (ending) => {
-    const { signal, hurry } = ending;
+    const { signal, forceSignal } = ending;
     setTimeout(() => {
       throw new Error("thrown by a timer");
     }, 0);
@@ -38,7 +38,7 @@ Deno.test("StopListener stops gracefully with an error that is not caught, and k
     Promise.reject(new Error("of no interest any more"));
     await new Promise((resolve) => setTimeout(resolve, 0));
     assertEquals(ending.failure?.message, "thrown by a timer");
-    assert(!hurry.aborted);
+    assert(!forceSignal.aborted);
   }));
 
 Deno.test("StopListener stops gracefully with a rejection that is not caught", () =>

@@ -33,19 +33,24 @@ export async function startRamdDaemon(config: NodeConfig, args: readonly string[
     stderr: config.log.file === null ? "inherit" : "null",
   }).spawn();
 
+  const state = await waitForStart(child, config);
+  child.unref();
+  if (state === "exited") throw new Error("The node did not start: see its log, or run it with --foreground");
+  if (state === "starting") throw new Error(`The node (process ${child.pid}) is still starting: see its log`);
+}
+
+/** Waits until the node listens, its process exits, or the time is up. */
+async function waitForStart(
+  child: Deno.ChildProcess,
+  config: NodeConfig,
+): Promise<"listening" | "exited" | "starting"> {
   const exited = new AbortController();
   const limits = { clock: systemClock(), timeoutMs: START_TIMEOUT_MS, everyMs: POLL_MS, signal: exited.signal };
-  const isUp = await Promise.race([
-    pollUntil(async () => await isListening(config) || null, limits),
-    child.status.then(() => exited.abort()),
-  ]);
-  child.unref();
-  if (isUp) return;
-  throw new Error(
-    exited.signal.aborted
-      ? "The node did not start: see its log, or run it with --foreground"
-      : `The node (process ${child.pid}) is still starting: see its log`,
-  );
+  const listening = pollUntil(async () => await isListening(config) ? true : null, limits);
+  const exit = child.status.then(() => exited.abort());
+
+  if (await Promise.race([listening, exit])) return "listening";
+  return exited.signal.aborted ? "exited" : "starting";
 }
 
 /** Holds a PID file until the result is disposed of. Call it after dropping root. */

@@ -15,10 +15,11 @@ import { refuseWithoutSudo, usageFailure } from "../framework/failure.ts";
 
 /** Removes the environment variables of other commands, which a node would warn about as unknown. */
 export function nodeEnvironment({ io, root }: CliContext): Environment {
-  const others = new Set(root.list().flatMap(({ options }) => Object.values(options).map(({ env }) => env)));
+  const options = root.list().flatMap((command) => Object.values(command.options));
+  const optionVariables = new Set(options.map(({ env }) => env));
   // Both ctl and the node use this variable.
-  others.delete(CONFIG_FILE_VARIABLE);
-  const entries = Object.entries(io.env).filter(([name]) => !others.has(name));
+  optionVariables.delete(CONFIG_FILE_VARIABLE);
+  const entries = Object.entries(io.env).filter(([name]) => !optionVariables.has(name));
   return Object.fromEntries(entries);
 }
 
@@ -29,8 +30,8 @@ export function createConfigLoader(context: CliContext, args: readonly string[])
 
 interface LoadOptions {
   readonly isRoot: boolean;
-  /** Whether the node is about to run, so that root prepares its directories before it drops privileges. */
-  readonly runs: boolean;
+  /** Whether root creates the node's directories before it drops privileges. */
+  readonly createsDirectories: boolean;
   /** Whether to check the files of secrets too. */
   readonly withSecrets: boolean;
 }
@@ -42,22 +43,22 @@ interface LoadOptions {
  */
 export async function loadConfigAsNodeUser(
   load: () => Promise<LoadConfigResult>,
-  { isRoot, runs, withSecrets }: LoadOptions,
+  { isRoot, createsDirectories, withSecrets }: LoadOptions,
 ): Promise<LoadConfigResult> {
-  const first = await load();
-  if (!first.ok) return first;
+  const initial = await load();
+  if (!initial.ok) return initial;
 
   // Imported lazily, so that other commands start faster.
   const { dropRootPrivileges } = await import("../../server/members/local/privileges.ts");
   const { checkHost } = await import("../../server/members/local/host_checks.ts");
   const { refuseOtherFormat, refuseUnmarkedDirectory } = await import("../../server/platform/state/data_directory.ts");
   if (isRoot) {
-    await refuseUnmarkedDirectory(first.config.node.dataDir);
-    await dropRootPrivileges(first, { runs });
+    await refuseUnmarkedDirectory(initial.config.node.dataDir);
+    await dropRootPrivileges(initial, { runs: createsDirectories });
   }
 
   // Load again as the new user, so that an unreadable file is reported now instead of on first use.
-  const loaded = isRoot ? await load() : first;
+  const loaded = isRoot ? await load() : initial;
   if (!loaded.ok) return loaded;
   await refuseOtherFormat(loaded.config.node.dataDir);
   return await checkHost(loaded, { withSecrets });
@@ -73,7 +74,7 @@ export async function loadLocalConfig(
   await import("../../server/mod.ts");
   const loaded = await loadConfigAsNodeUser(createConfigLoader(context, args), {
     isRoot: context.io.isRoot,
-    runs: createsDirectories,
+    createsDirectories,
     withSecrets: false,
   });
   if (loaded.ok) return await withBackupSetup(loaded.config, loaded.sources);

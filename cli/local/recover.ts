@@ -7,8 +7,9 @@
  * @module
  */
 import { logDestructionTo, messageOf, Scope } from "../../base/mod.ts";
+import type { NodeConfig } from "../../server/platform/config/node_config.ts";
 import { CA_NOT_REPLACED } from "../ctl/secret_notes.ts";
-import { type CliCommand, type CliContext, defineCommand, type Outcome } from "../framework/command.ts";
+import { type CliCommand, defineCommand, type Outcome } from "../framework/command.ts";
 import { EXIT } from "../framework/failure.ts";
 import type { Io } from "../framework/io.ts";
 import { flagOption, listOption, valueOption } from "../framework/options.ts";
@@ -17,20 +18,28 @@ import { textType } from "../framework/value_types.ts";
 import { loadLocalConfig } from "./load_config.ts";
 import { NODE_ARGUMENTS } from "./node_flags.ts";
 
-/** Prompts for the lost nodes. Returns null without a terminal, or for an empty answer. */
-async function promptForLostNodes(io: Io, lost: readonly string[]): Promise<string[] | null> {
-  if (!io.inIsTerminal) return null;
-  await io.err(`Type the names of the nodes that are off for good (${lost.join(", ")}): `);
-  const answer = await io.readLine();
-  const words = (answer ?? "").split(/[\s,]+/).filter((word) => word !== "");
-  return words.length === 0 ? null : words;
-}
+const SPLIT_BRAIN_WARNING = "If they ever start again with their old data, they can open a second primary: " +
+  "docs/disasters/lost-majority.md says how to bar them";
 
 interface RecoverFlags {
   readonly lost: readonly string[];
   readonly site: string | null;
   readonly skipArchive: boolean;
   readonly dryRun: boolean;
+}
+
+type RecoveryResult =
+  | { readonly kind: "dry_run" }
+  | { readonly kind: "no_nodes_named" | "wrong_nodes_named"; readonly lost: readonly string[] }
+  | { readonly kind: "recovered"; readonly wasRunning: boolean };
+
+/** Returns the nodes that the operator declares lost, with `--lost` or at a prompt. */
+async function readLostNodes(io: Io, flags: RecoverFlags, expected: readonly string[]): Promise<readonly string[]> {
+  if (flags.lost.length > 0 || !io.inIsTerminal) return flags.lost;
+
+  await io.err(`Type the names of the nodes that are off for good (${expected.join(", ")}): `);
+  const answer = await io.readLine() ?? "";
+  return answer.split(/[\s,]+/).filter((name) => name !== "");
 }
 
 function describeRecovery(site: string | null, { wasRunning }: { readonly wasRunning: boolean }): string {
@@ -41,54 +50,57 @@ function describeRecovery(site: string | null, { wasRunning }: { readonly wasRun
     `${CA_NOT_REPLACED}.\n`;
 }
 
-async function recover(
-  { lost: declaredLost, site, skipArchive, dryRun }: RecoverFlags,
-  args: readonly string[],
-  context: CliContext,
-): Outcome {
-  const { io } = context;
-  const config = await loadLocalConfig(context, args);
+/** Runs `work`, and prints what it deletes or moves aside. That usually goes to the node's log, which is not open. */
+async function withDeletionsPrinted(io: Io, work: () => Promise<void>): Promise<void> {
+  await using scope = new Scope();
+  logDestructionTo((level, line) => {
+    if (level === "info") scope.spawn(() => io.err(formatLines(line)));
+  });
+  scope.defer(() => logDestructionTo(null));
+  await work();
+}
+
+/** Shows the possible data loss, has the operator name the lost nodes, and then recovers. */
+async function confirmAndRecover(config: NodeConfig, flags: RecoverFlags, io: Io): Promise<RecoveryResult> {
   const { openQuorumRecovery, STATE_PARTS, RECOVERY_ARCHIVE } = await import("../../server/mod.ts");
+  const { site, skipArchive } = flags;
+  const archive = { ...RECOVERY_ARCHIVE, skipArchive, onProgress: (line: string) => io.err(formatLines(line)) };
+  const siteRequest = site === null ? null : { name: site, lost: flags.lost };
+  await using recovery = await openQuorumRecovery(config, STATE_PARTS, archive, siteRequest);
 
-  let summary: string;
+  await io.err(formatLines(...recovery.lines, SPLIT_BRAIN_WARNING));
+  if (flags.dryRun) return { kind: "dry_run" };
+
+  const declared = await readLostNodes(io, flags, recovery.lost);
+  if (declared.length === 0) return { kind: "no_nodes_named", lost: recovery.lost };
+  if (!recovery.isLost(declared)) return { kind: "wrong_nodes_named", lost: recovery.lost };
+
+  await withDeletionsPrinted(io, () => recovery.commit());
+  return { kind: "recovered", wasRunning: recovery.wasRunning };
+}
+
+/** Runs the recovery, prints its result, and returns the exit code. */
+async function recover(config: NodeConfig, flags: RecoverFlags, io: Io): Outcome {
+  let result: RecoveryResult;
   try {
-    const request = site === null ? null : { name: site, lost: declaredLost };
-    await using recovery = await openQuorumRecovery(
-      config,
-      STATE_PARTS,
-      { ...RECOVERY_ARCHIVE, skipArchive, onProgress: (line) => io.err(formatLines(line)) },
-      request,
-    );
-    const { lines, lost } = recovery;
-    await io.err(
-      formatLines(...lines) +
-        "If they ever start again with their old data, they can open a second primary: docs/disasters/lost-majority.md says how to bar them\n",
-    );
-    if (dryRun) {
-      await io.err("Dry run: nothing was changed.\n");
-      return EXIT.ok;
-    }
-
-    const named = declaredLost.length > 0 ? declaredLost : await promptForLostNodes(io, lost);
-    if (named === null || !recovery.isLost(named)) {
-      await io.err(`Nothing was done. To go on, name all nodes that are off for good: --lost ${lost.join()}\n`);
-      return named === null ? EXIT.usage : EXIT.failure;
-    }
-
-    // The node's log is not open, so print what the recovery deletes or moves aside.
-    await using logScope = new Scope();
-    logDestructionTo((level, line) => {
-      if (level === "info") logScope.spawn(() => io.err(formatLines(line)));
-    });
-    logScope.defer(() => logDestructionTo(null));
-    await recovery.commit();
-    summary = describeRecovery(site, recovery);
+    result = await confirmAndRecover(config, flags, io);
   } catch (error) {
     await io.err(`Nothing was done. ${messageOf(error)}\n`);
     return EXIT.failure;
   }
-  await io.out(summary);
-  return EXIT.ok;
+
+  switch (result.kind) {
+    case "dry_run":
+      await io.err("Dry run: nothing was changed.\n");
+      return EXIT.ok;
+    case "no_nodes_named":
+    case "wrong_nodes_named":
+      await io.err(`Nothing was done. To go on, name all nodes that are off for good: --lost ${result.lost.join()}\n`);
+      return result.kind === "no_nodes_named" ? EXIT.usage : EXIT.failure;
+    case "recovered":
+      await io.out(describeRecovery(flags.site, result));
+      return EXIT.ok;
+  }
 }
 
 export const RECOVER_COMMAND: CliCommand = defineCommand({
@@ -114,5 +126,8 @@ export const RECOVER_COMMAND: CliCommand = defineCommand({
     dryRun: flagOption("Say what would happen, and change nothing"),
   },
   ...NODE_ARGUMENTS,
-  run: ({ options, args }, context) => recover(options, args.settings, context),
+  run: async ({ options, args }, context) => {
+    const config = await loadLocalConfig(context, args.settings);
+    return await recover(config, options, context.io);
+  },
 });

@@ -35,7 +35,11 @@ export const SERVE_COMMAND: CliCommand = defineCommand({
     const load = createConfigLoader(context, adopt ? [...settings, "--cluster-adopt=true"] : settings);
     // Import before dropping root: when run from source, the npm packages are in root's cache.
     const { runNode } = await import("../../server/run.ts");
-    const loaded = await loadConfigAsNodeUser(load, { isRoot: io.isRoot, runs: !check, withSecrets: check });
+    const loaded = await loadConfigAsNodeUser(load, {
+      isRoot: io.isRoot,
+      createsDirectories: !check,
+      withSecrets: check,
+    });
 
     if (check) {
       await io.out(formatCheckReport(loaded));

@@ -50,7 +50,7 @@ function touching(stand: Stand, words: readonly string[]): LinkFilter {
   return (from, to) => machines.some(({ id }) => id === from || id === to);
 }
 
-async function printStatistics({ network, say }: Stand): Promise<void> {
+async function printStatistics({ network, printLine }: Stand): Promise<void> {
   const dropped = await network.dropped();
   const rows = network.links.flatMap(({ from, to, isCut, isPortBlocked, lossPercent, delayMs }, at) =>
     isCut || isPortBlocked || lossPercent || delayMs || dropped[at]
@@ -63,7 +63,7 @@ async function printStatistics({ network, say }: Stand): Promise<void> {
       ]]
       : []
   );
-  await say(
+  await printLine(
     rows.length === 0
       ? "All links are whole, and none has dropped a packet"
       : tableLines(["LINK", "STATE", "LOSS", "DELAY", "DROPPED"], rows, createPaint(false)).join("\n"),
@@ -329,7 +329,7 @@ export const FAULT_COMMANDS: readonly StandCommand[] = [
     "ctl",
     "ARGUMENTS",
     "Run pgraft ctl; @primary is an ID",
-    async (stand, words) => stand.say((await runCtl(stand, words)).trimEnd()),
+    async (stand, words) => stand.printLine((await runCtl(stand, words)).trimEnd()),
   ],
   [
     "sql",
@@ -338,7 +338,7 @@ export const FAULT_COMMANDS: readonly StandCommand[] = [
     async (stand, [node = "", ...words]) => {
       for (const machine of stand.named([node])) {
         for (const row of await machine.query(words.join(" "), EXPECT_TIMEOUT_MS)) {
-          await stand.say(Object.values(row).join(" | "));
+          await stand.printLine(Object.values(row).join(" | "));
         }
       }
     },
@@ -350,7 +350,7 @@ export const FAULT_COMMANDS: readonly StandCommand[] = [
   }],
   ["check", "", "Look for lost rows and two primaries", async (stand) => {
     await checkRows(stand);
-    await stand.say("No acknowledged row is lost or there twice, and no two primaries took writes");
+    await stand.printLine("No acknowledged row is lost or there twice, and no two primaries took writes");
   }],
   ["expect healthy", "", "All serve and agree; nothing is lost", expectHealthy],
   [
@@ -406,7 +406,7 @@ export const FAULT_COMMANDS: readonly StandCommand[] = [
     async (stand, words) => {
       const answer = await runCtl(stand, words).catch(messageOf);
       if (!/\((?:conflict|no_quorum)\)/.test(answer)) throw new Error(`It was not refused: ${answer}`);
-      await stand.say(answer);
+      await stand.printLine(answer);
     },
   ],
   [
@@ -415,7 +415,7 @@ export const FAULT_COMMANDS: readonly StandCommand[] = [
     "Print the picture, each second N times",
     async (stand, [count = "1"]) => {
       for (let left = numberArgument(count, "a number", 1, MAX_FRAMES); left > 0 && !stand.signal.aborted; left--) {
-        await stand.say((await stand.draw(createPaint(false))).join("\n"));
+        await stand.printLine((await stand.draw(createPaint(false))).join("\n"));
         if (left > 1) await stand.pause(FRAME_MS);
       }
     },

@@ -41,14 +41,14 @@ export async function isolateStand(options: LabOptions): Promise<void> {
 export async function printStandEvidence(stand: Stand, lines: number): Promise<void> {
   for (const { id, node } of stand.machines) {
     const all = (await node.readLog()).filter((line) => !/refused a client| audit: /.test(line));
-    await stand.say(`Node ${id} logged:\n${all.slice(-lines).join("\n")}`);
+    await stand.printLine(`Node ${id} logged:\n${all.slice(-lines).join("\n")}`);
     const server = await Deno.readTextFile(`${node.directory}/run/server.log`).catch(messageOf);
     const notable = server.split("\n").filter((line) => !/read-only transaction|STATEMENT:|pg_hba.conf/.test(line));
-    await stand.say(`Its PostgreSQL logged:\n${notable.slice(-lines).join("\n")}`);
+    await stand.printLine(`Its PostgreSQL logged:\n${notable.slice(-lines).join("\n")}`);
   }
   await runStandLine(stand, "watch");
   for (const { id, via, outcome } of stand.clients) {
-    await stand.say(`The ${via} client of node ${id}: ${outcome}`);
+    await stand.printLine(`The ${via} client of node ${id}: ${outcome}`);
   }
 }
 
@@ -69,19 +69,19 @@ async function runUnattended(stand: Stand, scripts: readonly string[], io: Io): 
 export async function runStand(request: StandRequest, io: Io): Promise<number> {
   const { nodes, config, postgres: major, scripts } = request;
   // The stand must still clean up after its terminal was closed.
-  const say = (line: string): Promise<void> => io.out(formatLines(line)).catch(() => {});
+  const printLine = (line: string): Promise<void> => io.out(formatLines(line)).catch(() => {});
   const spread = request.layout ? STAND_SPREADS[request.layout] : undefined;
   const layout = parseStandLayout(nodes, config === null ? "" : await readNamedText(io, config), spread);
   for (const path of scripts) await readStandScript(path);
-  await isolateStand({ major, say });
-  if (layout.ignored.length > 0) await say(`Without meaning here: ${layout.ignored.join(", ")}`);
+  await isolateStand({ major, printLine });
+  if (layout.ignored.length > 0) await printLine(`Without meaning here: ${layout.ignored.join(", ")}`);
   using stop = new StopListener();
   try {
     await using stand = new Stand({
       layout,
       major,
       program: [Deno.execPath(), ...RUN_PGRAFT],
-      say,
+      printLine,
       signal: stop.signal,
     });
     await stand.start();
@@ -114,7 +114,7 @@ async function runStandPrompt(stand: Stand, io: Io): Promise<void> {
   // The terminal may close first.
   const drawing = io.outIsTerminal && keepPicture(stand, io, ending.signal).catch(() => {});
   try {
-    await stand.say(
+    await stand.printLine(
       `Try: brainsplit primary, then flush, then check. Type help for more.\nLogs: ${stand.root}/node1.log\nA shell inside: sudo nsenter -t ${Deno.pid} -n -m`,
     );
     for (let goesOn = true; goesOn;) {
@@ -123,7 +123,7 @@ async function runStandPrompt(stand: Stand, io: Io): Promise<void> {
       // An expectation compares with the roles before the fault.
       if (!line?.startsWith("expect")) stand.roles = await stand.leadingView() ?? stand.roles;
       goesOn = await runStandLine(stand, line ?? "exit").catch(async (error) => {
-        await stand.say(messageOf(error));
+        await stand.printLine(messageOf(error));
         return true;
       });
     }
@@ -145,7 +145,7 @@ const COMMANDS: readonly StandCommand[] = [...FAULT_COMMANDS, SCRIPT, [
   "help, h, ?",
   "",
   "Print this",
-  ({ say }) => say(standHelp()),
+  ({ printLine }) => printLine(standHelp()),
 ], EXIT_COMMAND];
 
 const COMMANDS_BY_NAME = new Map(COMMANDS.flatMap((command) => command[0].split(", ").map((name) => [name, command])));
@@ -199,11 +199,11 @@ export async function readStandScript(path: string): Promise<string[]> {
 async function runStandScript(stand: Stand, path: string): Promise<void> {
   const startedMs = performance.now();
   for (const [at, line] of (await readStandScript(path)).entries()) {
-    if (parseStandLine(line)) await stand.say(`${formatStopwatch(startedMs)}  ${line}`);
+    if (parseStandLine(line)) await stand.printLine(`${formatStopwatch(startedMs)}  ${line}`);
     const goesOn = await runStandLine(stand, line).catch((error) => {
       throw new Error(`${path}:${at + 1}: ${line}: ${messageOf(error)}`);
     });
     if (!goesOn) break;
   }
-  await stand.say(`Passed: ${path}`);
+  await stand.printLine(`Passed: ${path}`);
 }

@@ -47,7 +47,7 @@ interface StandOptions extends LabOptions {
 
 /** Disposal removes all of a stand. The process must have a private network. */
 export class Stand implements AsyncDisposable {
-  readonly say: LabOptions["say"];
+  readonly printLine: LabOptions["printLine"];
   readonly signal: AbortSignal;
   readonly network: StandNetwork;
   readonly machines: StandMachine[] = [];
@@ -65,7 +65,7 @@ export class Stand implements AsyncDisposable {
 
   constructor(readonly options: StandOptions) {
     const { raftPorts, network } = options.layout;
-    this.say = options.say;
+    this.printLine = options.printLine;
     this.signal = options.signal;
     this.network = new StandNetwork(raftPorts.map((_, at) => at + 1), network);
   }
@@ -100,13 +100,13 @@ export class Stand implements AsyncDisposable {
 
   /** Starts the cluster and its clients, and waits until it is healthy. */
   async start(): Promise<void> {
-    const { say, network, machines, options: { layout, program, firstProgram, hasBackups } } = this;
+    const { printLine, network, machines, options: { layout, program, firstProgram, hasBackups } } = this;
     const root = this.root = this.#stack.adopt(await createLabDirectory("pgraft-stand-"), removeStandDirectory);
     for (const swept of await removeStaleDirectories(root, removeStandDirectory)) {
-      await say(`Cleared away ${swept}, left by a stand that was killed`);
+      await printLine(`Cleared away ${swept}, left by a stand that was killed`);
     }
     const postgres = await findLabPostgres(root, this.options);
-    await say(`Starting ${layout.raftPorts.length} nodes with ${postgres.description}, in ${root}`);
+    await printLine(`Starting ${layout.raftPorts.length} nodes with ${postgres.description}, in ${root}`);
     await this.#stack.use(network).start();
     const backups = join(root, "backups");
     await Deno.mkdir(backups, { mode: 0o700 });
@@ -287,7 +287,7 @@ export class Stand implements AsyncDisposable {
       } catch (error) {
         this.signal.throwIfAborted();
         if (waits === CATCH_UP.maxWaits || performance.now() - last.movedAtMs > CATCH_UP.movedMs) throw error;
-        await this.options.say(`${last.name} still catches up`);
+        await this.options.printLine(`${last.name} still catches up`);
       }
     }
   }

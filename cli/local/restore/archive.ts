@@ -5,24 +5,19 @@
  * @module
  */
 import { resolve } from "node:path";
-import { formatRoundedBytes, messageOf, pathExists, type ValueType } from "../../../base/mod.ts";
-import type { ArchiveSource, ListedArchive } from "../../../server/backup/restore/archive_commands.ts";
-import { loadBackupSettings } from "../../../server/platform/config/load.ts";
-import { readConfigFileIfExists } from "../../../server/platform/config/secret_file.ts";
-import { formatConfigProblem } from "../../../server/platform/config/sources.ts";
+import type { ValueType } from "../../../base/mod.ts";
 import { formatData } from "../../ctl/output.ts";
-import { formatCell, formatUtc, tableLines } from "../../ctl/table.ts";
-import { type CliCommand, type CliContext, defineCommand, type SettingFlags } from "../../framework/command.ts";
-import { EXIT, usageFailure } from "../../framework/failure.ts";
+import { type CliCommand, defineCommand, type SettingFlags } from "../../framework/command.ts";
+import { EXIT } from "../../framework/failure.ts";
 import { listenForInterrupt, TERMINAL_SIGNALS } from "../../framework/interrupt.ts";
 import { flagOption, listOption, requiredArgument, restArguments, valueOption } from "../../framework/options.ts";
 import { ProgressPrinter } from "../../framework/progress.ts";
-import { createPaint, escapeLine, type Paint } from "../../framework/text.ts";
+import { createPaint } from "../../framework/text.ts";
 import { textType, valueType } from "../../framework/value_types.ts";
-import { createConfigLoader, nodeEnvironment } from "../load_config.ts";
 import { NODE_FLAGS } from "../node_flags.ts";
+import { formatArchives } from "./archive_listing.ts";
+import { loadArchiveSource } from "./archive_source.ts";
 import { RECOVERY_TARGET_TYPE, RESTORE_OPTIONS } from "./options.ts";
-import { resolveSecretFlags, withRepositoryFlag } from "./repository_flags.ts";
 
 /**
  * To PostgreSQL, an exit code of `restore_command` up to 125 means the end of the archive; a higher one is fatal.
@@ -66,66 +61,6 @@ function pathType(placeholder: string): ValueType<string> {
   );
 }
 
-/**
- * Loads the settings of the repository. On a node's machine, root then switches to the node's user: that user can
- * change the settings, the key and rclone's file, so root must not act on them.
- */
-async function loadSource(
-  context: CliContext,
-  settings: readonly string[],
-  target: string | null,
-  signal = new AbortController().signal,
-): Promise<ArchiveSource> {
-  const args = withRepositoryFlag(resolveSecretFlags(settings).settings, target);
-  let hasFile = false;
-  const readFile = async (path: string): Promise<string | null> => {
-    const text = await readConfigFileIfExists(path);
-    hasFile ||= text !== null;
-    return text;
-  };
-  const source = await loadBackupSettings(args, nodeEnvironment(context), readFile).catch((error) => {
-    throw usageFailure(messageOf(error));
-  });
-
-  if (context.io.isRoot && (hasFile || await pathExists(source.dataDir))) {
-    const node = await createConfigLoader(context, args)();
-    if (!node.ok) {
-      const problems = node.errors.map(formatConfigProblem).join("; ");
-      throw usageFailure(
-        `Root obeys this node's files only as the node's user, and its settings are not valid: ${problems}. ` +
-          "Correct them, or run this as that user, such as with sudo -u postgres",
-      );
-    }
-    const { dropRootPrivileges } = await import("../../../server/mod.ts");
-    await dropRootPrivileges(node, { runs: false });
-  }
-  return { ...source, signal };
-}
-
-function archiveLines(
-  { id, cluster, is_readable, restorable, backups, problems }: ListedArchive,
-  paint: Paint,
-): string[] {
-  const rows = backups.map((backup) => [
-    backup.id,
-    backup.parent ? "incr" : "full",
-    formatUtc(backup.ended_at_ms),
-    formatRoundedBytes(backup.stored_bytes),
-    backup.first_wal_file,
-    formatCell(backup.name),
-  ]);
-
-  const title = cluster === null ? `Archive ${id}` : `Archive ${id} of the cluster ${cluster}`;
-  const lines = [paint("bold", escapeLine(title))];
-  if (restorable.length > 0) lines.push("It can restore:", ...restorable.map((range) => escapeLine(`  ${range}`)));
-  else lines.push(is_readable ? "Nothing in it can be restored" : "It can't be read");
-  lines.push(...problems.map(escapeLine));
-  if (rows.length > 0) {
-    lines.push("", ...tableLines(["BACKUP", "TYPE", "ENDED", "STORED", "FIRST WAL FILE", "NAME"], rows, paint));
-  }
-  return lines;
-}
-
 export const ARCHIVE_COMMANDS: readonly CliCommand[] = [
   {
     path: "archive",
@@ -149,9 +84,11 @@ export const ARCHIVE_COMMANDS: readonly CliCommand[] = [
     run: async ({ options, args }, context) => {
       const { io } = context;
       const { listRepository } = await import("../../../server/mod.ts");
-      const archives = await listRepository(await loadSource(context, args.settings, options.target), options);
-      const texts = archives.map((archive) => `${archiveLines(archive, createPaint(io.color)).join("\n")}\n`);
-      await io.out(options.json ? await formatData("json", { archives }) : texts.join("\n"));
+      const source = await loadArchiveSource(context, args.settings, options.target);
+      const archives = await listRepository(source, options);
+
+      if (options.json) await io.out(await formatData("json", { archives }));
+      else await io.out(formatArchives(archives, createPaint(io.color)));
       return archives.every(({ is_readable }) => is_readable) ? EXIT.ok : EXIT.failure;
     },
   }),
@@ -182,9 +119,9 @@ export const ARCHIVE_COMMANDS: readonly CliCommand[] = [
       const { io } = context;
       const { exportFromRepository } = await import("../../../server/mod.ts");
       using signal = listenForInterrupt(io, TERMINAL_SIGNALS);
-      const source = await loadSource(context, args.settings, options.target, signal);
+      const source = await loadArchiveSource(context, args.settings, options.target, signal);
       const progress = new ProgressPrinter(io);
-      return await progress.follow("Nothing was exported", signal, async () => {
+      return await progress.run("Nothing was exported", signal, async () => {
         const lines = await exportFromRepository(source, {
           ...options,
           to: options.to?.(io.now()) ?? null,
@@ -218,7 +155,8 @@ export const ARCHIVE_COMMANDS: readonly CliCommand[] = [
     failureCode: WAL_GET_EXIT.abort,
     run: async ({ options, args: { name, path, settings } }, context) => {
       const { readWalFile } = await import("../../../server/mod.ts");
-      const bytes = await readWalFile(await loadSource(context, settings, options.target), options, name);
+      const source = await loadArchiveSource(context, settings, options.target);
+      const bytes = await readWalFile(source, options, name);
       if (bytes === null) {
         await context.io.err(`pgraft: The archive has no ${name}\n`);
         return WAL_GET_EXIT.noSuchFile;

@@ -5,7 +5,10 @@
  * @module
  */
 import { resetPriority } from "../../../base/mod.ts";
+import type { NamedSecrets } from "../../../server/backup/restore/named_secrets.ts";
 import type { OpenPreview } from "../../../server/backup/restore/preview.ts";
+import type { RestoreOptions } from "../../../server/backup/restore/restore.ts";
+import type { NodeConfig } from "../../../server/platform/config/node_config.ts";
 import { type CliCommand, type CliContext, defineCommand, type Outcome } from "../../framework/command.ts";
 import { listenForInterrupt, TERMINAL_SIGNALS } from "../../framework/interrupt.ts";
 import { flagOption, requiredOption, valueOption, type Values } from "../../framework/options.ts";
@@ -16,7 +19,7 @@ import { NODE_ARGUMENTS } from "../node_flags.ts";
 import { MACHINE_TYPE } from "../setup/questions.ts";
 import { RECOVERY_TARGET_TYPE, type RecoveryTarget, RESTORE_OPTIONS } from "./options.ts";
 import { resolveSecretFlags, withRepositoryFlag } from "./repository_flags.ts";
-import { type NodeRequest, restoreNode } from "./restore_node.ts";
+import type { NodeRequest } from "./restore_node.ts";
 
 const WHEN_OPTION = requiredOption(
   RECOVERY_TARGET_TYPE,
@@ -40,45 +43,51 @@ export function previewText({ text, socketDir, port, superuser }: OpenPreview): 
   ].join("\n");
 }
 
-async function restore(
-  { to, archive, from, timeline, allowShort, oldKeys, unverified, dryRun, preview, here, ...node }: RestoreRequest,
-  context: CliContext,
-): Outcome {
+/** Restores into a temporary instance, and serves it until Ctrl-C. */
+async function servePreview(
+  config: NodeConfig,
+  secrets: NamedSecrets,
+  options: RestoreOptions,
+  progress: ProgressPrinter,
+): Promise<void> {
+  const { previewRestore, withNamedSecrets } = await import("../../../server/mod.ts");
+  const onOpen = (preview: OpenPreview): Promise<void> => progress.printResult(previewText(preview));
+  // A restore must not run at a higher CPU priority than PostgreSQL.
+  resetPriority();
+  await withNamedSecrets(config, secrets, config.node.dataDir, (config) => previewRestore(config, options, onOpen));
+}
+
+async function restore(request: RestoreRequest, context: CliContext): Outcome {
   const { io } = context;
-  const server = await import("../../../server/mod.ts");
+  const { readNamedSecrets } = await import("../../../server/mod.ts");
+  const { restoreNode } = await import("./restore_node.ts");
   using signal = listenForInterrupt(io, TERMINAL_SIGNALS);
   const progress = new ProgressPrinter(io);
-  const options = {
-    to: to(io.now()),
-    archive,
-    from,
-    timeline,
-    allowShort,
-    oldKeys,
-    unverified,
-    isHere: here,
-    isDryRun: dryRun,
+  const options: RestoreOptions = {
+    to: request.to(io.now()),
+    archive: request.archive,
+    from: request.from,
+    timeline: request.timeline,
+    allowShort: request.allowShort,
+    oldKeys: request.oldKeys,
+    unverified: request.unverified,
+    isHere: request.here,
+    isDryRun: request.dryRun,
     signal,
     onProgress: progress.print,
   };
 
-  return await progress.follow("Nothing was restored", signal, async () => {
-    const { settings, paths } = resolveSecretFlags(node.settings);
+  return await progress.run("Nothing was restored", signal, async () => {
+    const { settings, paths } = resolveSecretFlags(request.settings);
     // Read them now, because root may be the only user who can, and loading the configuration drops its privileges.
-    const secrets = await server.readNamedSecrets(paths);
-    if (!preview) {
-      return await progress.printResult(await restoreNode({ ...node, settings }, secrets, options, context));
-    }
+    const secrets = await readNamedSecrets(paths);
 
-    const config = await loadLocalConfig(context, settings, { createsDirectories: true });
-    // A restore must not run at a higher CPU priority than PostgreSQL.
-    resetPriority();
-    await server.withNamedSecrets(
-      config,
-      secrets,
-      config.node.dataDir,
-      (config) => server.previewRestore(config, options, (open) => progress.printResult(previewText(open))),
-    );
+    if (request.preview) {
+      const config = await loadLocalConfig(context, settings, { createsDirectories: true });
+      await servePreview(config, secrets, options, progress);
+    } else {
+      await progress.printResult(await restoreNode({ ...request, settings }, secrets, options, context));
+    }
   });
 }
 

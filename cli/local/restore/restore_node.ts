@@ -1,9 +1,17 @@
 /**
  * Restores a backup into the node of this machine. A configured node keeps its configuration; on an empty machine, a
- * node is set up first.
+ * node is set up first. This module is loaded on demand.
  *
  * @module
  */
+import {
+  firstJoinTokens,
+  isOperatorSupplied,
+  readLocalSecret,
+  restoreLocalNode,
+  setUpForRestore,
+  withNamedSecrets,
+} from "../../../server/mod.ts";
 import { basename, dirname, resolve } from "node:path";
 import { nullIfSystemError, pathExists, resetPriority } from "../../../base/mod.ts";
 import type { NamedSecrets } from "../../../server/backup/restore/named_secrets.ts";
@@ -24,12 +32,12 @@ import { readWrittenFlags, withDataDirectory } from "../node_flags.ts";
 import { formatNextSteps } from "../setup/next_steps.ts";
 import { createPrompt, promptForAddress } from "../setup/questions.ts";
 
-const KEPT_CONFIGURATION = [
+const EXISTING_CONFIG_NOTES = [
   CA_NOT_REPLACED,
   "Backups go to the repository in this node's configuration, or else to this one if the cluster has kept its name: check that with pgraft ctl backup list",
 ];
 
-const COPY_SECRET = "Before you start another node with its previous configuration, " +
+const COPY_SECRET_NOTE = "Before you start another node with its previous configuration, " +
   "run pgraft ctl secret show on the restored node, and write the output to the other node's secret_file";
 
 /** The options that describe the node on which `pgraft restore` bootstraps a cluster. */
@@ -49,7 +57,15 @@ interface NodeLocation {
   readonly configFile: string;
 }
 
-async function locateNode({ dir, settings }: NodeRequest, { env }: Io): Promise<NodeLocation> {
+/** The inputs that all steps of a restore share. */
+interface NodeRestore extends NodeLocation {
+  readonly request: NodeRequest;
+  readonly secrets: NamedSecrets;
+  readonly options: RestoreOptions;
+  readonly context: CliContext;
+}
+
+async function locateNodeConfig({ dir, settings }: NodeRequest, { env }: Io): Promise<NodeLocation> {
   const flags = readFlagLayer(settings);
   if (dir !== null && flags.configFile !== null) {
     throw usageFailure("--dir and --config both name a node: leave one out");
@@ -75,48 +91,66 @@ export async function restoreNode(
   options: RestoreOptions,
   context: CliContext,
 ): Promise<string> {
-  const { io } = context;
-  const { address, ifEmpty, settings } = request;
-  const server = await import("../../../server/mod.ts");
-  const { source, configFile } = await locateNode(request, io);
+  const location = await locateNodeConfig(request, context.io);
+  const restore = { ...location, request, secrets, options, context };
+  const lines = location.source === "none" ? await restoreNewNode(restore) : await restoreConfiguredNode(restore);
+  return lines.join("\n");
+}
 
-  async function restore(config: NodeConfig, notes: readonly string[]): Promise<string> {
-    // A restore must not run at a higher CPU priority than PostgreSQL.
-    resetPriority();
-    const flags = readFlagLayer(settings).assignments.map(({ name }) => name);
-    const { lines, isRestored } = await server.restoreLocalNode(config, { ...options, isIfEmpty: ifEmpty, flags });
-    if (!isRestored) return lines.join("\n");
+async function restoreConfiguredNode(restore: NodeRestore): Promise<readonly string[]> {
+  const { source, configFile, request: { settings }, secrets, context } = restore;
+  const args = source === "file" ? ["--config", configFile, ...settings] : settings;
+  const existing = await loadLocalConfig(context, args, { createsDirectories: true });
+  return await withNamedSecrets(existing, secrets, existing.node.dataDir, (config) => restoreData(config, restore));
+}
 
-    const isInvalidated = !server.isOperatorSupplied(await server.readLocalSecret(config));
-    const secretNotes = [describePreviousSecret(isInvalidated)];
-    if (isInvalidated && source === "file") secretNotes.push(COPY_SECRET);
-
-    // Containers use --if-empty. Their output is a log, which must not contain tokens.
-    const tokens = ifEmpty || config.cluster.members.length > 1 ? [] : await server.firstJoinTokens(config);
-    const nextSteps = tokens.length > 0
-      ? formatNextSteps({ config, configFile, tokens }, io).trimEnd()
-      : `Start ${config.node.name}, and it bootstraps the cluster. Start the others with empty directories, and they join`;
-    return [...lines, ...secretNotes, ...notes, nextSteps].join("\n");
-  }
-
-  if (source !== "none") {
-    const args = source === "file" ? ["--config", configFile, ...settings] : settings;
-    const existing = await loadLocalConfig(context, args, { createsDirectories: true });
-    return await server.withNamedSecrets(
-      existing,
-      secrets,
-      existing.node.dataDir,
-      (config) => restore(config, KEPT_CONFIGURATION),
-    );
-  }
-
+/** Sets a node up as `pgraft init` does, and restores into it. */
+async function restoreNewNode(restore: NodeRestore): Promise<readonly string[]> {
+  const { configFile, request, secrets, options, context } = restore;
   const directory = dirname(configFile);
-  const host = address ?? await promptForAddress(createPrompt(io));
-  const node = { directory, host, settings: withDataDirectory(directory, readWrittenFlags(settings)) };
-  const { config, notes } = await server.setUpForRestore(node, secrets, options);
-  if (config === null) return notes.join("\n");
+  const host = request.address ?? await promptForAddress(createPrompt(context.io));
+  const settings = withDataDirectory(directory, readWrittenFlags(request.settings));
+  const { config, notes } = await setUpForRestore({ directory, host, settings }, secrets, options);
+  // A dry run writes no configuration.
+  if (config === null) return notes;
 
   // Print these now: if the restore fails, the operator must know that the node is set up, and can repeat the command.
   for (const note of notes) options.onProgress(note);
-  return await restore(config, []);
+  return await restoreData(config, restore);
+}
+
+/** Restores the data directory of a node that has its configuration, and returns the lines for the operator. */
+async function restoreData(config: NodeConfig, restore: NodeRestore): Promise<readonly string[]> {
+  const { request: { settings, ifEmpty }, options } = restore;
+  // A restore must not run at a higher CPU priority than PostgreSQL.
+  resetPriority();
+  const flags = readFlagLayer(settings).assignments.map(({ name }) => name);
+  const { lines, isRestored } = await restoreLocalNode(config, { ...options, isIfEmpty: ifEmpty, flags });
+  if (!isRestored) return lines;
+
+  const notes = await readConfigNotes(config, restore);
+  const instructions = await createJoinInstructions(config, restore);
+  return [...lines, ...notes, instructions];
+}
+
+/** Says which of the old cluster's credentials and settings still apply. */
+async function readConfigNotes(config: NodeConfig, { source }: NodeLocation): Promise<string[]> {
+  const isInvalidated = !isOperatorSupplied(await readLocalSecret(config));
+  const notes = [describePreviousSecret(isInvalidated)];
+  if (isInvalidated && source === "file") notes.push(COPY_SECRET_NOTE);
+  if (source !== "none") notes.push(...EXISTING_CONFIG_NOTES);
+  return notes;
+}
+
+/** Explains how the other nodes join, with new join tokens unless the configuration already lists those nodes. */
+async function createJoinInstructions(
+  config: NodeConfig,
+  { request, configFile, context }: NodeRestore,
+): Promise<string> {
+  // Containers use --if-empty. Their output is a log, which must not contain tokens.
+  if (!request.ifEmpty && config.cluster.members.length <= 1) {
+    const tokens = await firstJoinTokens(config);
+    if (tokens.length > 0) return formatNextSteps({ config, configFile, tokens }, context.io).trimEnd();
+  }
+  return `Start ${config.node.name}, and it bootstraps the cluster. Start the others with empty directories, and they join`;
 }

@@ -45,13 +45,13 @@ export const IMPORT_COMMAND: CliCommand = defineCommand({
       ? server.importPatroni(server.parsePatroniFile(text, file))
       : server.importRam(server.parseRamFile(text, file));
     const imported = server.mergeImported(translated, overrides);
-    const gaps = await server.listImportProblems(imported);
-    await io.out(server.formatImported(imported, gaps));
+    const problems = await server.listImportProblems(imported);
+    await io.out(server.formatImported(imported, problems));
 
     const lines = [
       `Settings: ${Object.keys(imported.settings).length}. ` +
       `Not carried over: ${imported.notes.length}, listed at the end.`,
-      ...gaps.map((gap) => `To do: ${gap}`),
+      ...problems.map((problem) => `To do: ${problem}`),
     ];
     await io.err(formatLines(...lines));
   },

@@ -5,22 +5,17 @@
  * @module
  */
 import { resolve } from "node:path";
-import { ipBytes, splitCommaList } from "../../../base/mod.ts";
-import { describeMachine, formatTuned, tuneUnsetParameters } from "../../../server/ha/postgres/tuning.ts";
+import { splitCommaList } from "../../../base/mod.ts";
 import type { InitializedNode } from "../../../server/members/local/init.ts";
-import type { NodeConfig } from "../../../server/platform/config/node_config.ts";
+import type { NodeChoices } from "../../../server/members/local/init_settings.ts";
 import type { SettingTexts } from "../../../server/platform/config/report.ts";
-import { BACKUP_SETTINGS } from "../../../server/platform/config/sections/backup.ts";
-import { POSTGRESQL_SETTINGS } from "../../../server/platform/config/sections/postgresql.ts";
 import { HOSTS_TYPE } from "../../../server/platform/config/sections/value_types.ts";
-import { CLUSTER_SETTINGS } from "../../../server/platform/config/settings.ts";
-import { CA_NOT_REPLACED } from "../../ctl/secret_notes.ts";
 import { type CliCommand, defineCommand } from "../../framework/command.ts";
 import { usageFailure } from "../../framework/failure.ts";
 import type { Io } from "../../framework/io.ts";
 import { flagOption, restArguments, valueOption, type Values } from "../../framework/options.ts";
 import { escapeLine } from "../../framework/text.ts";
-import { DIRECTORY_TYPE, textType, valueType } from "../../framework/value_types.ts";
+import { DIRECTORY_TYPE, textType } from "../../framework/value_types.ts";
 import {
   DEFAULT_CONFIG_DIRECTORY,
   readWrittenFlags,
@@ -28,22 +23,9 @@ import {
   withDataDirectory,
   WRITTEN_FLAGS,
 } from "../node_flags.ts";
-import { formatNextSteps } from "./next_steps.ts";
+import { NETWORKS_TYPE, promptForClusterSettings, promptForNetworks } from "./cluster_questions.ts";
+import { printInitSummary } from "./init_summary.ts";
 import { createPrompt, MACHINE_TYPE, type Prompt, promptForAddress } from "./questions.ts";
-
-/** Whether `text` is a network in CIDR notation, or `all`. */
-function isNetwork(text: string): boolean {
-  const [, host = "", bits] = /^(.+)\/(\d+)$/.exec(text) ?? [];
-  const bytes = ipBytes(host);
-  return bytes ? Number(bits) <= 8 * bytes.length : text === "all";
-}
-
-/** The networks that may log in. */
-const NETWORKS_TYPE = valueType(
-  "NETWORKS",
-  "all, or networks such as 10.0.0.0/24,10.1.0.0/16",
-  (text) => splitCommaList(text).every(isNetwork) ? text : null,
-);
 
 const OPTIONS = {
   join: valueOption(textType("TOKEN"), "Join the cluster that made this token", { env: "PGRAFT_JOIN_TOKEN" }),
@@ -65,59 +47,62 @@ const OPTIONS = {
   yes: flagOption("Take the defaults without a question"),
 };
 
-/** Completes the settings of a new cluster with the operator's answers. */
-async function promptForCluster(prompt: Prompt, flags: SettingTexts): Promise<SettingTexts> {
-  const { name } = CLUSTER_SETTINGS;
-  const { firstUser, firstDatabase, managed } = POSTGRESQL_SETTINGS;
-  const settings = { ...flags };
-  settings["cluster.name"] ??= await prompt("Name of the cluster", name.type, name.default ?? "");
-  const isManaged = managed.type.parse(flags["postgresql.managed"] ?? "true");
-  if (isManaged.ok && !isManaged.value) return settings;
+type InitOptions = Values<typeof OPTIONS>;
 
-  settings["postgresql.first_user"] ??= await prompt("First user", firstUser.type, "app");
-  const user = settings["postgresql.first_user"];
-  settings["postgresql.first_database"] ??= await prompt("First database", firstDatabase.type, user);
-  const target = settings["backup.target"] ??
-    await prompt(
-      "Backup target (a shared directory or s3://BUCKET/PREFIX; empty for later)",
-      BACKUP_SETTINGS.target.type,
-      "",
-    );
-  if (target !== "") settings["backup.target"] = target;
-  return settings;
+/** Returns the join token from the command line or a prompt; null for the first node of a new cluster. */
+async function readJoinToken(options: InitOptions, prompt: Prompt): Promise<string | null> {
+  // An empty --join, as from an unset variable in a script, is passed on so that it fails as an invalid token.
+  if (options.join !== null) return options.join;
+
+  const answer = await prompt("Join token (empty for a new cluster)", textType("TOKEN"), "");
+  if (answer !== "") return answer;
+  if (options.replace === null) return null;
+  throw usageFailure("--replace needs --join TOKEN: pgraft ctl join-token prints one on a member");
 }
 
-/** Sets up the first node of a new cluster, or a joining node if there is a token. */
-async function init(options: Values<typeof OPTIONS>, flags: SettingTexts, io: Io): Promise<InitializedNode> {
-  const { checkInitDirectory, initFirstNode, initJoiningNode } = await import("../../../server/members/local/init.ts");
-  const directory = resolve(options.dir ?? DEFAULT_CONFIG_DIRECTORY);
-  const { replace, rewind } = options;
-  if (rewind && replace === null) throw usageFailure("--rewind needs --replace with this node's name");
-  await checkInitDirectory(directory, replace !== null);
+/** Sets up the first node of a new cluster. */
+async function setUpFirstNode(node: NodeChoices, options: InitOptions, prompt: Prompt): Promise<InitializedNode> {
+  const settings = await promptForClusterSettings(prompt, node.settings);
+  const networks = options.allow ?? await promptForNetworks(prompt);
 
-  const prompt = createPrompt(io, options);
-  // Only an empty answer means a new cluster. An empty --join, as from an unset variable in a script, must fail.
-  const token = options.join ?? (await prompt("Join token (empty for a new cluster)", textType("TOKEN"), "") || null);
-  if (token === null && replace !== null) {
-    throw usageFailure("--replace needs --join TOKEN: pgraft ctl join-token prints one on a member");
-  }
-  const host = options.address ?? await promptForAddress(prompt);
-  const settings = withDataDirectory(directory, flags);
+  const { initFirstNode } = await import("../../../server/members/local/init.ts");
+  return await initFirstNode({ ...node, settings }, splitCommaList(networks), options.domain ?? []);
+}
 
-  if (token === null) {
-    const chosen = await promptForCluster(prompt, settings);
-    const networks = options.allow ?? await prompt("Networks of the clients and the nodes", NETWORKS_TYPE, "all");
-    return await initFirstNode({ directory, host, settings: chosen }, splitCommaList(networks), options.domain ?? []);
-  }
-
+/** Sets up a node that joins an existing cluster, as a new member or as a replacement. */
+async function setUpJoiningNode(
+  node: NodeChoices,
+  token: string,
+  options: InitOptions,
+  io: Io,
+): Promise<InitializedNode> {
   if (options.allow !== null || options.domain !== null) {
     throw usageFailure(
       "A joining node takes the cluster's pg_hba rules and certificate authority: leave --allow and --domain out",
     );
   }
-  const node = { directory, host, settings };
-  const request = replace === null ? node : { ...node, replaces: replace, rewind };
-  return await initJoiningNode(request, token, (text) => io.err(`${escapeLine(text)}\n`));
+
+  const { replace, rewind } = options;
+  const choices = replace === null ? node : { ...node, replaces: replace, rewind };
+  const { initJoiningNode } = await import("../../../server/members/local/init.ts");
+  return await initJoiningNode(choices, token, (note) => io.err(`${escapeLine(note)}\n`));
+}
+
+/** Collects what every node needs, and sets it up as the first node or as a joining one. */
+async function setUpNode(options: InitOptions, flags: SettingTexts, io: Io): Promise<InitializedNode> {
+  // Check the directory first, so that the operator does not answer the questions in vain.
+  const { checkInitDirectory } = await import("../../../server/members/local/init.ts");
+  const directory = resolve(options.dir ?? DEFAULT_CONFIG_DIRECTORY);
+  const isReplacement = options.replace !== null;
+  await checkInitDirectory(directory, isReplacement);
+
+  const prompt = createPrompt(io, options);
+  const token = await readJoinToken(options, prompt);
+  const host = options.address ?? await promptForAddress(prompt);
+  const node = { directory, host, settings: withDataDirectory(directory, flags) };
+
+  if (token === null) return await setUpFirstNode(node, options, prompt);
+  return await setUpJoiningNode(node, token, options, io);
 }
 
 export const INIT_COMMAND: CliCommand = defineCommand({
@@ -140,40 +125,11 @@ export const INIT_COMMAND: CliCommand = defineCommand({
   args: { settings: restArguments("SETTING", "Settings for the file, as flags") },
   settingFlags: WRITTEN_FLAGS,
   run: async ({ options, args }, { io }) => {
-    const node = await init(options, readWrittenFlags(args.settings), io);
-    const { configFile, config: { node: { id, name }, cluster } } = node;
-    await io.out(
-      `Wrote ${configFile}, secrets and certificates for ${name} (ID ${id}) of ${cluster.name}` +
-        `${formatFailureDomain(node.config)}.\n${await formatTuning(node.config)}${formatNextSteps(node, io)}`,
-    );
+    const flags = readWrittenFlags(args.settings);
+    const isReplacement = options.replace !== null;
+    if (options.rewind && !isReplacement) throw usageFailure("--rewind needs --replace with this node's name");
 
-    // A replacement gets no link to the web UI: it would be signed with the secret that the replacement invalidates.
-    if (options.replace !== null) {
-      return await io.out(
-        `\nReplacing a member invalidates the cluster secret, unless you supplied it: start this node before you create another join token.\n${CA_NOT_REPLACED}.\n`,
-      );
-    }
-    const { firstLinkLines } = await import("../../../server/web_ui/links.ts");
-    await io.out(`\n${await firstLinkLines(node.config)}`);
+    const node = await setUpNode(options, flags, io);
+    await printInitSummary(io, node, { isReplacement });
   },
 });
-
-async function formatTuning(config: NodeConfig): Promise<string> {
-  const { tune, parameters, nodesPerMachine: nodes } = config.postgresql;
-  if (!tune || config.cluster.adopt) return "";
-  const { measureMachine } = await import("../../../server/ha/postgres/resources.ts");
-  const machine = await measureMachine(config);
-  return [
-    `\nPostgreSQL will be sized to ${describeMachine(machine)}${nodes > 1 ? `, as one of ${nodes} nodes here` : ""}:`,
-    ...tuneUnsetParameters(machine, parameters).map((parameter) => `  ${formatTuned(parameter)}`),
-    "Your own values in [postgresql.parameters] win. Later, pgraft ctl tune sizes it anew.\n",
-  ].join("\n");
-}
-
-/** Names the node's zone and site, which a replacement may have inherited without the operator's input. */
-function formatFailureDomain({ node: { zone, site } }: NodeConfig): string {
-  const parts: string[] = [];
-  if (zone) parts.push(`zone ${zone}`);
-  if (site) parts.push(`site ${site}`);
-  return parts.length === 0 ? "" : `, in ${parts.join(" of ")}`;
-}

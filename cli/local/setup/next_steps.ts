@@ -3,16 +3,14 @@
  *
  * @module
  */
-import { basename, dirname, join } from "node:path";
 import { quoteShellWord } from "../../../base/mod.ts";
 import type { InitializedNode } from "../../../server/members/local/init.ts";
 import type { NodeConfig } from "../../../server/platform/config/node_config.ts";
 import { DEFAULT_CONFIG_FILE } from "../../../server/platform/config/sources.ts";
 import { formatConnection } from "../../../server/router/dsn.ts";
+import { formatJoinLines } from "./join_commands.ts";
 
-/** The numbers for additional nodes. There are spare ones, because the first node may use some of them. */
-const NODE_NUMBERS = [2, 3, 4, 5];
-
+/** Shows how the first user logs in, if one is configured. */
 function loginLines({ cluster, postgresql, router }: NodeConfig, sudo: string): string[] {
   const { firstUser, firstDatabase, firstUserPasswordFile, advertise, tlsCa } = postgresql;
   if (!firstUser || !firstUserPasswordFile || !tlsCa) return [];
@@ -41,46 +39,6 @@ function backupLines({ backup: { target }, postgresql }: NodeConfig, ctl: string
   ];
 }
 
-/** Other machines cannot reach a loopback address, so all nodes of such a cluster run on this machine. */
-function isSingleMachine(host: string): boolean {
-  return host.startsWith("127.");
-}
-
-/** Returns the flags of `pgraft init` that lay out an additional node like the first one. */
-function locationFlags(host: string, configFile: string, number: number | undefined): string {
-  const name = `node${number}`;
-  const isService = configFile === DEFAULT_CONFIG_FILE;
-  if (!isSingleMachine(host)) return isService ? "" : ` --dir ${name}`;
-
-  const directory = isService ? `/srv/pgraft/${name}` : join(dirname(configFile), "..", name);
-  return ` --dir ${quoteShellWord(directory)} --address 127.0.0.${number}`;
-}
-
-/** Formats the commands with which additional nodes join the first one. `sudo` is the prefix of each. */
-export function formatJoinLines(
-  { host, configFile, tokens }: Omit<InitializedNode, "config"> & { readonly host: string },
-  failureDomain: { readonly zone: string | null | undefined; readonly site: string | null | undefined },
-  sudo: string,
-): string[] {
-  if (tokens.length === 0) return [];
-
-  const where = isSingleMachine(host) ? "these on this" : "one of these on each other";
-  const lines = ["", `Then run ${where} machine. Each works once, within an hour:`];
-  const directoryName = basename(dirname(configFile));
-  const unused = NODE_NUMBERS.filter((number) => host !== `127.0.0.${number}` && directoryName !== `node${number}`);
-  for (const [index, token] of tokens.entries()) {
-    lines.push(`  ${sudo}pgraft init${locationFlags(host, configFile, unused[index])} --join ${quoteShellWord(token)}`);
-  }
-
-  const flags: string[] = [];
-  if (failureDomain.zone) flags.push("--node-zone NAME");
-  if (failureDomain.site) flags.push("--node-site NAME");
-  if (flags.length > 0) lines.push(`Add ${flags.join(" and ")} to each, to say where that machine is.`);
-
-  lines.push("pgraft ctl join-token makes more.");
-  return lines;
-}
-
 /** Tells the operator what to run next. */
 export function formatNextSteps(
   { config, configFile, tokens }: InitializedNode,
@@ -88,16 +46,19 @@ export function formatNextSteps(
 ): string {
   const sudo = isRoot ? "sudo " : "";
   const isService = configFile === DEFAULT_CONFIG_FILE;
-  const flag = isService ? "" : ` --config ${quoteShellWord(configFile)}`;
+  const configFlag = isService ? "" : ` --config ${quoteShellWord(configFile)}`;
+  const start = isService ? "systemctl enable --now pgraft" : `pgraft serve${configFlag}`;
+  const ctl = `${sudo}pgraft ctl${configFlag}`;
+
   const lines = [
     "",
     "Start the node, and see the cluster:",
-    `  ${sudo}${isService ? "systemctl enable --now pgraft" : `pgraft serve${flag}`}`,
-    `  ${sudo}pgraft ctl${flag} status`,
+    `  ${sudo}${start}`,
+    `  ${ctl} status`,
     ...formatJoinLines({ host: config.raft.advertise.host, configFile, tokens }, config.node, sudo),
   ];
   const isFirstNode = tokens.length > 0;
-  if (isFirstNode) lines.push(...backupLines(config, `${sudo}pgraft ctl${flag}`));
+  if (isFirstNode) lines.push(...backupLines(config, ctl));
   lines.push(...loginLines(config, sudo), "");
   return lines.join("\n");
 }

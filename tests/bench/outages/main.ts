@@ -110,13 +110,13 @@ async function main(): Promise<number> {
     print(USAGE);
     return args.help ? 0 : 2;
   }
-  await isolateStand({ major: null, say });
+  await isolateStand({ major: null, printLine: say });
   using stop = new StopListener();
   await using stand = new Stand({
     layout: parseStandLayout(3, ""),
     major: null,
     program: [Deno.execPath(), ...RUN_PGRAFT],
-    say,
+    printLine: say,
     hasOwnClocks: false,
     signal: stop.signal,
   });

@@ -9,7 +9,7 @@ export async function checkChaosArchive(stand: Stand): Promise<void> {
   const { node } = present(stand.machines[0], "a machine");
   const nowMs = Date.now();
   const { gaps } = await stand.expect("the archive has caught up, and no job runs", async () => {
-    const { archive, jobs, health } = v.parse(BACKUPS_RESPONSE, await (await node.ask("/v1/backups", {})).json());
+    const { archive, jobs, health } = v.parse(BACKUPS_RESPONSE, await (await node.fetchApi("/v1/backups", {})).json());
     const isIdle = jobs.every(({ state }) => state === "done" || state === "failed");
     if (isIdle && archive && (archive.archived_at_ms ?? 0) > nowMs) return archive;
     throw new Error(JSON.stringify([health, jobs.at(-1)]));

@@ -111,7 +111,7 @@ async function main(): Promise<number> {
     return given.help ? 0 : 2;
   }
   const major = given.postgres ? Number(given.postgres) : null;
-  await isolateStand({ major, say });
+  await isolateStand({ major, printLine: say });
   const shape = layout ? `--layout ${layout}` : `--nodes ${nodes}`;
   const replay =
     `deno task gate cluster/chaos --debug --minutes ${minutes} ${shape} --megabytes ${megabytes} --seed ${seed}` +
@@ -125,7 +125,7 @@ async function main(): Promise<number> {
     program: [Deno.execPath(), ...RUN_PGRAFT],
     // A new cluster has the feature level of the version that makes it, and an older one could not join that.
     firstProgram: given.other === undefined ? undefined : [await Deno.realPath(given.other)],
-    say,
+    printLine: say,
     signal: stop.signal,
     hasBackups: given.other === undefined,
     onAcknowledged: recorder.acknowledged,

@@ -98,7 +98,7 @@ async function call(
   path: string,
   body?: object,
 ): Promise<Record<string, unknown>> {
-  const response = await anyMachine(stand).node.ask(path, {
+  const response = await anyMachine(stand).node.fetchApi(path, {
     method,
     body: body ? JSON.stringify(body) : null,
     headers: { "content-type": "application/json", "idempotency-key": crypto.randomUUID() },

@@ -2,7 +2,7 @@ import { assertEquals, assertStringIncludes } from "@std/assert";
 import { wordingOf } from "../../tests/wording/mod.ts";
 import { systemIo } from "../framework/io.ts";
 import { createPaint } from "../framework/text.ts";
-import { type DemoCheckReport, printReport, reportLines } from "./check.ts";
+import { type DemoCheckReport, printReport, reportLines } from "./check_report.ts";
 
 const assertWording = wordingOf(import.meta.url);
 

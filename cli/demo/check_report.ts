@@ -1,0 +1,73 @@
+/**
+ * The result of `pgraft demo --check`, as a table or as JSON.
+ *
+ * @module
+ */
+import { formatData } from "../ctl/output.ts";
+import { tableLines } from "../ctl/table.ts";
+import { EXIT } from "../framework/failure.ts";
+import type { Io } from "../framework/io.ts";
+import { createPaint, type Paint } from "../framework/text.ts";
+import { formatSeconds } from "./screen.ts";
+
+/** The result of `--check`, as `--json` prints it. */
+export interface DemoCheckReport {
+  readonly ok: boolean;
+  /** The violated guarantees; empty on success. */
+  readonly problems: readonly string[];
+  readonly postgresql: string;
+  /** From the start of the nodes to the first acknowledged row. */
+  readonly writable_ms: number;
+  /** From the start of the nodes until both standbys streamed. */
+  readonly whole_ms: number;
+  /** The longest time without an acknowledged row around the kill. */
+  readonly write_gap_ms: number;
+  /** From the old primary's restart until it streamed. */
+  readonly back_ms: number;
+  /** The total time, including the search for PostgreSQL. */
+  readonly total_ms: number;
+  /** The IDs of the old and the new primary. */
+  readonly killed: number;
+  readonly primary: number;
+  readonly epoch: number;
+  readonly rows_acknowledged: number;
+  /** Inserts that failed or timed out, and may or may not have committed. */
+  readonly rows_doubtful: number;
+  readonly rows_lost: number;
+  readonly rows_twice: number;
+}
+
+export function reportLines(report: DemoCheckReport, paint: Paint): string[] {
+  const rows = [
+    ["start of three nodes until the first row", formatSeconds(report.writable_ms)],
+    ["start until both standbys streamed", formatSeconds(report.whole_ms)],
+    [`node${report.killed} killed: longest time without writes`, formatSeconds(report.write_gap_ms)],
+    [`node${report.killed} started until it streamed again`, formatSeconds(report.back_ms)],
+    ["total time", formatSeconds(report.total_ms)],
+    ["rows acknowledged", String(report.rows_acknowledged)],
+    ["rows with an unknown outcome", String(report.rows_doubtful)],
+    ["acknowledged rows lost", String(report.rows_lost)],
+    ["duplicate rows", String(report.rows_twice)],
+  ];
+  const verdict = report.ok
+    ? paint("green", `As promised: node${report.primary} is the primary, in epoch ${report.epoch}`)
+    : paint("red", `Not as promised: ${report.problems.join("; ")}`);
+  return [
+    `pgraft demo --check, ${report.postgresql}`,
+    "",
+    ...tableLines(["WHAT", "FIGURE"], rows, paint),
+    "",
+    verdict,
+  ];
+}
+
+/** Prints a report, and returns the exit code. */
+export async function printReport(
+  report: DemoCheckReport,
+  { json }: { readonly json: boolean },
+  io: Io,
+): Promise<number> {
+  if (json) await io.out(await formatData("json", report));
+  else await io.out(`${reportLines(report, createPaint(io.color)).join("\n")}\n`);
+  return report.ok ? EXIT.ok : EXIT.failure;
+}

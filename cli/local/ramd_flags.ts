@@ -1,0 +1,108 @@
+/**
+ * Parses the command line of `ramd`, the daemon that pgraft emulates under that program name.
+ *
+ * @module
+ */
+import { formatArgument, splitArguments } from "../../server/platform/config/arguments.ts";
+import { BOOLEAN_TYPE } from "../../server/platform/config/sections/value_types.ts";
+import { DEFAULT_CONFIG_FILE } from "../../server/platform/config/sources.ts";
+
+export const RAMD_HELP = `Run a node: pgraft serve, with ramd's flags and keys
+
+Usage:
+  ramd [options] [SETTING...]
+
+Options:
+  -c, --config FILE      The configuration file; else ${DEFAULT_CONFIG_FILE}
+  -D, --daemonize        Go to the background, and return when the node listens
+      --foreground       Stay in the foreground, whatever the file says
+  -l, --log-level LEVEL  debug, info, notice, warning, error or fatal
+  -L, --log-file FILE    Append the log to this file
+  -p, --pid-file FILE    Keep the process ID in this file
+      --check            Print the settings, and run nothing
+  -h, --help             Print this help
+  -V, --version          Print the version
+
+pgraft serve --help lists the settings. pgraft import translates the file.
+`;
+
+/** Other names of ramd's own flags. */
+const FLAG_ALIASES: ReadonlyMap<string, string> = new Map([
+  ["-h", "--help"],
+  ["-V", "--version"],
+  ["--validate", "--check"],
+  ["--config-check", "--check"],
+  ["-c", "--config"],
+  ["-p", "--pid-file"],
+  ["-D", "--daemonize"],
+]);
+
+/** ramd's command line. A null field was not given, and falls back to the file or to a default. */
+interface RamdFlags {
+  action: "run" | "check" | "help" | "version";
+  configFile: string | null;
+  pidFile: string | null;
+  daemonize: boolean | null;
+  /** All other arguments, which go to the configuration loader. */
+  readonly settings: string[];
+}
+
+function canonicalFlag(flag: string): string {
+  return FLAG_ALIASES.get(flag) ?? flag;
+}
+
+/** Whether `flag` consumes the word `next`. Without `next`, whether a value may be attached, as in `-cFILE`. */
+function takesValue(flag: string, next?: string): boolean {
+  if (next === undefined) return flag !== "-D";
+  return ["--config", "--pid-file"].includes(canonicalFlag(flag));
+}
+
+function requireFile(flag: string, value: string | null): string {
+  if (!value) throw new Error(`A file is missing after ${flag}`);
+  return value;
+}
+
+/** Separates ramd's own flags from the node's settings. Of conflicting flags, the last one wins. */
+export function parseRamdFlags(args: readonly string[]): RamdFlags {
+  const flags: RamdFlags = { action: "run", configFile: null, pidFile: null, daemonize: null, settings: [] };
+  for (const token of splitArguments(args, takesValue)) {
+    if (token.flag === null) {
+      flags.settings.push(formatArgument(token));
+      continue;
+    }
+
+    const { flag, value } = token;
+    switch (canonicalFlag(flag)) {
+      case "--help":
+        flags.action = "help";
+        break;
+      case "--version":
+        flags.action = "version";
+        break;
+      case "--check":
+        flags.action = "check";
+        break;
+      case "--config":
+        flags.configFile = requireFile(flag, value);
+        break;
+      case "--pid-file":
+        flags.pidFile = requireFile(flag, value);
+        break;
+      case "--foreground":
+        flags.daemonize = false;
+        break;
+      case "--daemonize": {
+        const parsed = BOOLEAN_TYPE.parse(value ?? "true");
+        if (!parsed.ok) throw new Error(`${flag} takes true or false`);
+        flags.daemonize = parsed.value;
+        break;
+      }
+      case "--adopt":
+        flags.settings.push("--cluster-adopt=true");
+        break;
+      default:
+        flags.settings.push(formatArgument(token));
+    }
+  }
+  return flags;
+}

@@ -1,0 +1,106 @@
+/**
+ * The options of `pgraft router`. A standalone router has no configuration file, so the settings of `[router]` are
+ * turned into options and environment variables here.
+ *
+ * @module
+ */
+import { ROUTER_SETTINGS } from "../../server/platform/config/sections/router.ts";
+import type { StandaloneRouterOptions } from "../../server/router/standalone.ts";
+import { usageFailure } from "../framework/failure.ts";
+import {
+  longOptionName,
+  optionKeyOf,
+  parseValue,
+  requiredOption,
+  valueOption,
+  type Values,
+} from "../framework/options.ts";
+import { textType } from "../framework/value_types.ts";
+
+const FILE = textType("FILE");
+
+/** The settings that a standalone router has. The omitted ones are cluster-wide, and come from the nodes. */
+const {
+  maxLagBytes: _maxLagBytes,
+  maxLogins: _maxLogins,
+  readOnlyFallback: _readOnlyFallback,
+  readOnlyWithoutLeader: _readOnlyWithoutLeader,
+  ...LOCAL_SETTINGS
+} = ROUTER_SETTINGS;
+
+const DEFAULT_ADDRESSES: Readonly<Record<string, string>> = {
+  read_write: "127.0.0.1:7432",
+  read_only: "127.0.0.1:7433",
+};
+
+/** Shorter than the 10 s after which `docker stop` sends SIGKILL. */
+const DRAIN_TIMEOUT = "5s";
+
+const OPTIONS = {
+  api: requiredOption(textType("URLS"), "The APIs of some nodes, with commas; the router learns the others", {
+    env: "PGRAFT_ROUTER_API",
+  }),
+  tokenFile: requiredOption(FILE, "A token with the right to route", { env: "PGRAFT_ROUTER_TOKEN_FILE" }),
+  caFile: valueOption(FILE, "The authority of the APIs' certificates", { env: "PGRAFT_ROUTER_CA_FILE" }),
+  tlsCert: valueOption(FILE, "The certificate for clients; without one the router makes its own", {
+    env: "PGRAFT_ROUTER_TLS_CERT",
+  }),
+  tlsKey: valueOption(FILE, "Its key", { env: "PGRAFT_ROUTER_TLS_KEY" }),
+  health: valueOption(textType("HOST:PORT"), "Where /livez, /readyz and /metrics are served, without a token", {
+    env: "PGRAFT_ROUTER_HEALTH",
+  }),
+  drainTimeout: valueOption(textType("TIME"), `How long sessions may go on after SIGTERM (default: ${DRAIN_TIMEOUT})`, {
+    env: "PGRAFT_ROUTER_DRAIN_TIMEOUT",
+  }),
+};
+
+/** An option for each setting. Its value stays text until {@linkcode parseSettings} has applied the default. */
+const SETTING_OPTIONS = Object.fromEntries(
+  Object.values(LOCAL_SETTINGS).map((setting) => {
+    const help = `${setting.help} (default: ${defaultOf(setting) || "none"})`;
+    const env = `PGRAFT_ROUTER_${setting.key.toUpperCase()}`;
+    return [optionKeyOf(setting.key), valueOption(textType("VALUE"), help, { env })];
+  }),
+);
+
+function defaultOf(setting: typeof LOCAL_SETTINGS[keyof typeof LOCAL_SETTINGS]): string {
+  return DEFAULT_ADDRESSES[setting.key] ?? setting.default ?? "";
+}
+
+function parseSettings(options: Readonly<Record<string, string | null>>): StandaloneRouterOptions["settings"] {
+  const entries = Object.entries(LOCAL_SETTINGS).map(([property, setting]) => {
+    const name = optionKeyOf(setting.key);
+    const text = options[name] ?? defaultOf(setting);
+    return [property, parseValue<unknown>(setting.type, text, longOptionName(name))];
+  });
+  return Object.fromEntries(entries);
+}
+
+function parseApiUrl(api: string): string {
+  const url = URL.parse(api.trim());
+  if (url?.protocol === "http:" || url?.protocol === "https:") return url.origin;
+  throw usageFailure(`--api has "${api}"; give URLs such as https://10.0.0.1:8008`);
+}
+
+export const ROUTER_OPTIONS = { ...OPTIONS, ...SETTING_OPTIONS };
+
+/** Turns the options into the router's configuration, or throws a usage failure. */
+export function parseRouterOptions(options: Values<typeof OPTIONS>): Omit<StandaloneRouterOptions, "signal" | "force"> {
+  const { api, tokenFile, caFile, tlsCert: cert, tlsKey: key, health } = options;
+  if ((cert === null) !== (key === null)) throw usageFailure("Give both --tls-cert and --tls-key, or neither");
+
+  // --health and --drain-timeout have no setting, and borrow the syntax of an address and a duration.
+  return {
+    settings: parseSettings(options),
+    apis: api.split(",").map(parseApiUrl),
+    tokenFile,
+    caFile,
+    tls: cert === null || key === null ? null : { cert, key },
+    health: parseValue(ROUTER_SETTINGS.readWrite.type, health ?? "", "--health"),
+    drainTimeoutMs: parseValue(
+      ROUTER_SETTINGS.stallTimeoutMs.type,
+      options.drainTimeout ?? DRAIN_TIMEOUT,
+      "--drain-timeout",
+    ),
+  };
+}

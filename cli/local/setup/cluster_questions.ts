@@ -1,0 +1,56 @@
+/**
+ * The questions that `pgraft init` asks only for the first node of a new cluster.
+ *
+ * @module
+ */
+import { ipBytes, splitCommaList } from "../../../base/mod.ts";
+import type { SettingTexts } from "../../../server/platform/config/report.ts";
+import { BACKUP_SETTINGS } from "../../../server/platform/config/sections/backup.ts";
+import { POSTGRESQL_SETTINGS } from "../../../server/platform/config/sections/postgresql.ts";
+import { CLUSTER_SETTINGS } from "../../../server/platform/config/settings.ts";
+import { valueType } from "../../framework/value_types.ts";
+import type { Prompt } from "./questions.ts";
+
+/** Whether `text` is a network in CIDR notation, or `all`. */
+function isNetwork(text: string): boolean {
+  const [, host = "", bits] = /^(.+)\/(\d+)$/.exec(text) ?? [];
+  const bytes = ipBytes(host);
+  return bytes ? Number(bits) <= 8 * bytes.length : text === "all";
+}
+
+/** The networks that may log in. */
+export const NETWORKS_TYPE = valueType(
+  "NETWORKS",
+  "all, or networks such as 10.0.0.0/24,10.1.0.0/16",
+  (text) => splitCommaList(text).every(isNetwork) ? text : null,
+);
+
+function isWitness(settings: SettingTexts): boolean {
+  const managed = POSTGRESQL_SETTINGS.managed.type.parse(settings["postgresql.managed"] ?? "true");
+  return managed.ok && !managed.value;
+}
+
+/** Prompts for each setting of a new cluster that `flags` lacks, and returns them together. */
+export async function promptForClusterSettings(prompt: Prompt, flags: SettingTexts): Promise<SettingTexts> {
+  const { name } = CLUSTER_SETTINGS;
+  const { firstUser, firstDatabase } = POSTGRESQL_SETTINGS;
+  const settings = { ...flags };
+  settings["cluster.name"] ??= await prompt("Name of the cluster", name.type, name.default ?? "");
+  if (isWitness(settings)) return settings;
+
+  settings["postgresql.first_user"] ??= await prompt("First user", firstUser.type, "app");
+  const user = settings["postgresql.first_user"];
+  settings["postgresql.first_database"] ??= await prompt("First database", firstDatabase.type, user);
+
+  if (settings["backup.target"] === undefined) {
+    const question = "Backup target (a shared directory or s3://BUCKET/PREFIX; empty for later)";
+    const repository = await prompt(question, BACKUP_SETTINGS.target.type, "");
+    if (repository !== "") settings["backup.target"] = repository;
+  }
+  return settings;
+}
+
+/** Prompts for the networks that may log in, as a comma-separated list. */
+export function promptForNetworks(prompt: Prompt): Promise<string> {
+  return prompt("Networks of the clients and the nodes", NETWORKS_TYPE, "all");
+}

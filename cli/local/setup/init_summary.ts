@@ -1,0 +1,59 @@
+/**
+ * What `pgraft init` prints after it has written a node's files.
+ *
+ * @module
+ */
+import { describeMachine, formatTuned, type Machine, tuneUnsetParameters } from "../../../server/ha/postgres/tuning.ts";
+import type { InitializedNode } from "../../../server/members/local/init.ts";
+import type { NodeConfig } from "../../../server/platform/config/node_config.ts";
+import { CA_NOT_REPLACED } from "../../ctl/secret_notes.ts";
+import type { Io } from "../../framework/io.ts";
+import { formatNextSteps } from "./next_steps.ts";
+
+const REPLACEMENT_NOTE = "Replacing a member invalidates the cluster secret, unless you supplied it: " +
+  "start this node before you create another join token";
+
+/** Prints what was written, how PostgreSQL will be tuned for this machine, and the next steps. */
+export async function printInitSummary(
+  io: Io,
+  node: InitializedNode,
+  { isReplacement }: { readonly isReplacement: boolean },
+): Promise<void> {
+  const { config } = node;
+  const sections = [formatWrittenFiles(node)];
+  if (config.postgresql.tune && !config.cluster.adopt) {
+    const { measureMachine } = await import("../../../server/ha/postgres/resources.ts");
+    sections.push(formatTuning(config, await measureMachine(config)));
+  }
+  sections.push(formatNextSteps(node, io));
+  await io.out(sections.join(""));
+
+  // A replacement gets no link to the web UI: it would be signed with the secret that the replacement invalidates.
+  if (isReplacement) return await io.out(`\n${REPLACEMENT_NOTE}.\n${CA_NOT_REPLACED}.\n`);
+  const { firstLinkLines } = await import("../../../server/web_ui/links.ts");
+  await io.out(`\n${await firstLinkLines(config)}`);
+}
+
+function formatWrittenFiles({ config, configFile }: InitializedNode): string {
+  const identity = `${config.node.name} (ID ${config.node.id}) of ${config.cluster.name}`;
+  return `Wrote ${configFile}, secrets and certificates for ${identity}${formatFailureDomain(config)}.\n`;
+}
+
+/** Names the node's zone and site, which a replacement may have inherited without the operator's input. */
+function formatFailureDomain({ node: { zone, site } }: NodeConfig): string {
+  const parts: string[] = [];
+  if (zone) parts.push(`zone ${zone}`);
+  if (site) parts.push(`site ${site}`);
+  return parts.length === 0 ? "" : `, in ${parts.join(" of ")}`;
+}
+
+function formatTuning(config: NodeConfig, machine: Machine): string {
+  const { parameters, nodesPerMachine } = config.postgresql;
+  let resources = describeMachine(machine);
+  if (nodesPerMachine > 1) resources += `, as one of ${nodesPerMachine} nodes here`;
+  return [
+    `\nPostgreSQL will be sized to ${resources}:`,
+    ...tuneUnsetParameters(machine, parameters).map((parameter) => `  ${formatTuned(parameter)}`),
+    "Your own values in [postgresql.parameters] win. Later, pgraft ctl tune sizes it anew.\n",
+  ].join("\n");
+}

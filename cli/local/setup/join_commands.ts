@@ -1,0 +1,59 @@
+/**
+ * Formats the `pgraft init --join` commands that are printed after the first node of a cluster is set up.
+ *
+ * @module
+ */
+import { basename, dirname, join } from "node:path";
+import { quoteShellWord } from "../../../base/mod.ts";
+import type { InitializedNode } from "../../../server/members/local/init.ts";
+import { DEFAULT_CONFIG_FILE } from "../../../server/platform/config/sources.ts";
+
+/** The numbers for additional nodes. There are spare ones, because the first node may use some of them. */
+const NODE_NUMBERS = [2, 3, 4, 5];
+
+/** Other machines cannot reach a loopback address, so all nodes of such a cluster run on this machine. */
+function isSingleMachine(host: string): boolean {
+  return host.startsWith("127.");
+}
+
+/** Returns the flags of `pgraft init` that lay out an additional node like the first one. */
+function locationFlags(host: string, configFile: string, number: number | undefined): string {
+  const name = `node${number}`;
+  const isService = configFile === DEFAULT_CONFIG_FILE;
+  if (!isSingleMachine(host)) return isService ? "" : ` --dir ${name}`;
+
+  const directory = isService ? `/srv/pgraft/${name}` : join(dirname(configFile), "..", name);
+  return ` --dir ${quoteShellWord(directory)} --address 127.0.0.${number}`;
+}
+
+/** Formats the commands with which additional nodes join the first one. `sudo` is the prefix of each. */
+export function formatJoinLines(
+  { host, configFile, tokens }: Omit<InitializedNode, "config"> & { readonly host: string },
+  failureDomain: { readonly zone: string | null | undefined; readonly site: string | null | undefined },
+  sudo: string,
+): string[] {
+  if (tokens.length === 0) return [];
+
+  const instruction = isSingleMachine(host)
+    ? "Then run these on this machine"
+    : "Then run one of these on each other machine";
+  const lines = ["", `${instruction}. Each works once, within an hour:`];
+
+  // A suggested address or directory must not be that of the first node.
+  const directoryName = basename(dirname(configFile));
+  const freeNumbers = NODE_NUMBERS.filter((number) =>
+    host !== `127.0.0.${number}` && directoryName !== `node${number}`
+  );
+  for (const [index, token] of tokens.entries()) {
+    const location = locationFlags(host, configFile, freeNumbers[index]);
+    lines.push(`  ${sudo}pgraft init${location} --join ${quoteShellWord(token)}`);
+  }
+
+  const flags: string[] = [];
+  if (failureDomain.zone) flags.push("--node-zone NAME");
+  if (failureDomain.site) flags.push("--node-site NAME");
+  if (flags.length > 0) lines.push(`Add ${flags.join(" and ")} to each, to say where that machine is.`);
+
+  lines.push("pgraft ctl join-token makes more.");
+  return lines;
+}
