@@ -24,6 +24,7 @@ function requireLinux(command: string): void {
 }
 
 async function dispatch({ program, args }: Invocation, io: Io): Outcome {
+  // A node starts this program again as its backup worker, which is not in the table of commands.
   if (args[0] === "backup-worker") {
     const { runBackupWorker } = await import("../server/backup/repository/worker.ts");
     return await runBackupWorker();
@@ -42,11 +43,11 @@ async function dispatch({ program, args }: Invocation, io: Io): Outcome {
   switch (parsed.kind) {
     case "help":
       return await io.out(helpOf(node, io.color));
-    case "bare":
+    case "group":
       return await io.out(shortHelp(node, io.color));
     case "version":
       return await io.out(versionText());
-    case "wrong":
+    case "usage_error":
       await io.err(usageError(node, escapeLine(parsed.message)));
       return node.definition.failureCode ?? EXIT.usage;
     case "run":

@@ -12,6 +12,10 @@ import { parseCommandLine, type ParsedCommandLine } from "./framework/parse.ts";
 
 /** A launcher runs deno, which hides the launcher's name. So it passes the name on as the first argument. */
 const NAME_FLAG = "--program-name=";
+
+/** Follows `ctl` in the arguments of an {@linkcode Invocation} if ramctrl is emulated. */
+const RAMCTRL_MARKER = "--ramctrl";
+
 /** Global flags of ramctrl that are safe to ignore, unlike `--dry-run`. */
 const COSMETIC_FLAGS = ["-T", "--table", "-v", "--verbose"];
 
@@ -38,12 +42,12 @@ export function resolveInvocation(calledAs: string, words: readonly string[]): I
   const args = isFromLauncher ? rest : words;
 
   if (name === "ramd") return { program: "ramd", args };
-  return { program: "pgraft", args: name === "ramctrl" ? ["ctl", "--ramctrl", ...args] : args };
+  return { program: "pgraft", args: name === "ramctrl" ? ["ctl", RAMCTRL_MARKER, ...args] : args };
 }
 
 /** Whether the program was started under the name ramctrl. */
 export function isRamctrl([command, flag]: readonly string[]): boolean {
-  return command === "ctl" && flag === "--ramctrl";
+  return command === "ctl" && flag === RAMCTRL_MARKER;
 }
 
 /** Returns the exit code that the emulated program uses for an outcome. */
@@ -55,7 +59,7 @@ export function translateExitCode({ args }: Invocation, exitCode: number, kind: 
 /** Parses a command line for which {@linkcode isRamctrl} holds, with ramctrl's variables and global flags. */
 export function parseRamctrlLine(
   root: CommandNode,
-  [, , ...args]: readonly string[],
+  [_ctl, _marker, ...args]: readonly string[],
   env: Io["env"],
 ): ParsedCommandLine {
   const mergedEnv = {
@@ -68,17 +72,17 @@ export function parseRamctrlLine(
   const words = args.map((arg, index) => arg === "-f" && index < commandIndex ? "--force" : arg);
 
   function parseWithout(ignoredFlags: readonly string[]): ParsedCommandLine {
-    const kept = words.filter((word, index) => {
+    const remaining = words.filter((word, index) => {
       const isAfterOptions = words.slice(0, index).includes("--");
       return isAfterOptions || !ignoredFlags.includes(word);
     });
-    return parseCommandLine(root, ["ctl", ...kept], mergedEnv);
+    return parseCommandLine(root, ["ctl", ...remaining], mergedEnv);
   }
 
   // ramctrl accepts its global flags everywhere. Drop them only if the command does not know them.
   for (const ignoredFlags of [[], COSMETIC_FLAGS]) {
     const parsed = parseWithout(ignoredFlags);
-    if (parsed.kind !== "wrong") return parsed;
+    if (parsed.kind !== "usage_error") return parsed;
   }
   return parseWithout([...COSMETIC_FLAGS, "--force"]);
 }

@@ -113,7 +113,7 @@ Deno.test("no word, in any group, leads to the suggestion of a destructive comma
     const misses = [...group.children.keys(), ...group.aliases.keys()].map((name) => `${name}x`);
     for (const word of [...harmless, ...misses]) {
       const parsed = parseCommandLine(root, [...path, word], {});
-      const meant = parsed.kind === "wrong" && suggestionIn(parsed.message)?.split(" ");
+      const meant = parsed.kind === "usage_error" && suggestionIn(parsed.message)?.split(" ");
       // Whoever has left out only "ctl" has typed the command's own name.
       if (!meant || meant.join(" ") === `pgraft ctl ${word}`) continue;
       const target = meant[0] === "pgraft" ? root.find(...meant.slice(1)) : group.find(...meant);
@@ -121,6 +121,6 @@ Deno.test("no word, in any group, leads to the suggestion of a destructive comma
     }
   }
   const slip = parseCommandLine(root, ["ctl", "swichover"], {});
-  assert(slip.kind === "wrong");
+  assert(slip.kind === "usage_error");
   assertEquals(suggestionIn(slip.message), "switchover");
 });

@@ -33,7 +33,7 @@ Deno.test("a removed command or option fails with its replacement", async (t) =>
   const messages: Record<string, string> = {};
   for (const [line, replacement] of Object.entries(REPLACEMENTS)) {
     const parsed = parseCommandLine(root, ["ctl", ...line.split(" ")], {});
-    assert(parsed.kind === "wrong", line);
+    assert(parsed.kind === "usage_error", line);
     assertStringIncludes(parsed.message, replacement);
     messages[line] = parsed.message;
   }

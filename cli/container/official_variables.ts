@@ -37,15 +37,18 @@ export function newDatabaseSettings(env: Environment): Record<string, string> {
   }
 
   const options = splitInitdbArguments(env["POSTGRES_INITDB_ARGS"] ?? "");
-  const locale = options.includes("--no-locale")
-    ? "C"
-    : options.find((option) => option.startsWith("--locale="))?.split("=")[1];
   const database = env["POSTGRES_DB"] || containerSuperuser(env);
   return {
-    "postgresql.initdb_locale": locale || env["LANG"] || DEFAULT_LOCALE,
+    "postgresql.initdb_locale": localeOf(options) || env["LANG"] || DEFAULT_LOCALE,
     "postgresql.initdb_options": options.filter((option) => !NEEDLESS_INITDB_OPTION.test(option)).join(" "),
     "postgresql.first_database": database === "postgres" ? "" : database,
   };
+}
+
+/** Returns the locale that initdb's options select, if any. */
+function localeOf(options: readonly string[]): string | undefined {
+  if (options.includes("--no-locale")) return "C";
+  return options.find((option) => option.startsWith("--locale="))?.split("=")[1];
 }
 
 /** Splits initdb's arguments, and normalizes each to `--name` or `--name=value`. */
@@ -60,34 +63,46 @@ function splitInitdbArguments(text: string): string[] {
 
 /** Translates the arguments of `postgres -c name=value`. */
 export function serverArgumentSettings(args: readonly string[]): Record<string, string> {
-  return Object.fromEntries(
-    args.filter((word) => word !== "-c").map((word) => {
-      const [, name, value = ""] = /^(?:-c\s*|--)?(\w[\w.-]*)=(.*)$/.exec(word) ?? [];
-      if (name === undefined) {
-        refuseContainer(
-          `The image takes only parameters as arguments, and ${word} is none`,
-          "command: postgres -c max_connections=200",
-        );
-      }
-      const parameter = name.replaceAll("-", "_");
-      const reason = ownedReason(parameter);
-      if (reason !== null) throw usageFailure(`The command sets ${parameter}, which pgraft owns: ${reason}; remove it`);
-      return [`postgresql.parameters.${parameter}`, value];
-    }),
-  );
+  const settings: Record<string, string> = {};
+  for (const word of args) {
+    if (word === "-c") continue;
+    // `name=value`, `-c name=value` or `--name=value`.
+    const [, name, value = ""] = /^(?:-c\s*|--)?(\w[\w.-]*)=(.*)$/.exec(word) ?? [];
+    if (name === undefined) {
+      refuseContainer(
+        `The image takes only parameters as arguments, and ${word} is none`,
+        "command: postgres -c max_connections=200",
+      );
+    }
+
+    const parameter = name.replaceAll("-", "_");
+    const reason = ownedReason(parameter);
+    if (reason !== null) throw usageFailure(`The command sets ${parameter}, which pgraft owns: ${reason}; remove it`);
+    settings[`postgresql.parameters.${parameter}`] = value;
+  }
+  return settings;
 }
 
 /** Returns the pg_hba rules of a new cluster: those of an adopted database, or the official image's defaults. */
-export function containerHbaSettings(env: Environment, formerFile: string | null): Record<string, string> {
+export function containerHbaSettings(env: Environment, adoptedHba: string | null): Record<string, string> {
   const method = env["POSTGRES_HOST_AUTH_METHOD"] || "scram-sha-256";
-  const text = formerFile ?? `local all all trust\nhost all all all ${method}`;
-  const lines = text.replaceAll("\\\n", "").split("\n").map((line) => line.trim());
-  const rules = lines.filter((line) => /^[^#]/.test(line)).flatMap((rule) => {
-    const [, method] = /^host\s+all\s+all\s+all\s+(.+)/.exec(rule) ?? [];
-    if (method === undefined) return [rule];
-    // Applications of the official image log in as the superuser, whom the router admits only by name and address.
-    const user = `"${containerSuperuser(env)}"`;
-    return [...PRIVATE_NETWORKS.map((network) => `host all ${user} ${network} ${method}`), rule];
-  });
+  const text = adoptedHba ?? `local all all trust\nhost all all all ${method}`;
+  const rules = splitHbaRules(text).flatMap((rule) => [...superuserRulesFor(rule, containerSuperuser(env)), rule]);
   return Object.fromEntries(rules.map((rule, index) => [`postgresql.hba.image_${index + 1}`, rule]));
+}
+
+/** Splits a pg_hba.conf into its rules, with continuation lines joined. */
+function splitHbaRules(text: string): string[] {
+  const lines = text.replaceAll("\\\n", "").split("\n").map((line) => line.trim());
+  return lines.filter((line) => line !== "" && !line.startsWith("#"));
+}
+
+/**
+ * Returns the rules that must precede a catch-all rule. Applications of the official image log in as the superuser,
+ * whom the router admits only through a rule with an explicit name and address.
+ */
+function superuserRulesFor(rule: string, superuser: string): string[] {
+  const [, method] = /^host\s+all\s+all\s+all\s+(.+)/.exec(rule) ?? [];
+  if (method === undefined) return [];
+  return PRIVATE_NETWORKS.map((network) => `host all "${superuser}" ${network} ${method}`);
 }

@@ -2,7 +2,8 @@ import { assertEquals, assertRejects } from "@std/assert";
 import { wordingOf } from "../../tests/wording/mod.ts";
 import { dirname, join, relative } from "node:path";
 import { listNames } from "../../base/mod.ts";
-import { findVolumeLayout, moveDatabaseDown, type VolumeQuery } from "./volume.ts";
+import { moveDatabaseDown } from "./move_database.ts";
+import { findVolumeLayout, type VolumeQuery } from "./volume.ts";
 
 const assertWording = wordingOf(import.meta.url);
 

@@ -128,7 +128,7 @@ export class CommandNode {
   }
 
   /** The subcommands that help and completions offer. */
-  offered(): [word: string, CommandNode][] {
+  visibleChildren(): [word: string, CommandNode][] {
     return [...this.children].filter(([, { definition }]) => !definition.hidden && !definition.instead);
   }
 

@@ -1,86 +1,17 @@
 /**
  * Generates the completion scripts for bash, zsh and fish.
  *
- * Each script is a state machine. It walks over the words typed so far to find the current command path, and offers
- * the candidates for that path. Completing a word therefore never has to start pgraft.
+ * Each script is a state machine. It walks over the words typed so far to find the current command path (`$at`),
+ * and offers the candidates for that path. Completing a word therefore never has to start pgraft.
  *
  * @module
  */
-import type { ValueCompletion } from "../../base/mod.ts";
+import { quoteShellWord, type ValueCompletion } from "../../base/mod.ts";
 import type { CommandNode } from "./command.ts";
-import { longOptionName } from "./options.ts";
-import { quoteShell } from "./text.ts";
+import { buildCompletionModel, type CompletionModel } from "./completion_model.ts";
 
 /** The shells that have a completion script. */
 export const SHELLS = ["bash", "zsh", "fish"] as const;
-
-/** The shell-independent input of a script. A path is written like `/ctl/kv`; that of the root is empty. */
-interface CompletionModel {
-  /** The words that may follow each command. */
-  readonly commands: readonly { readonly path: string; readonly candidates: readonly Candidate[] }[];
-  /** From a path plus one word to the resulting path. The two differ for an alias. */
-  readonly transitions: readonly { readonly from: string; readonly to: string }[];
-  readonly valueOptions: readonly ValueOption[];
-  /** The names of all options that take a value. The walk skips the word after them. */
-  readonly valueFlags: readonly string[];
-}
-
-interface Candidate {
-  readonly word: string;
-  readonly help: string;
-}
-
-/** An option whose value is the next word. */
-interface ValueOption {
-  /** The command that declares it. Another command may use the same name for other values. */
-  readonly path: string;
-  readonly names: readonly string[];
-  readonly offer: ValueCompletion;
-}
-
-function pathOf({ definition }: CommandNode): string {
-  return definition.path === "" ? "" : `/${definition.path.replaceAll(" ", "/")}`;
-}
-
-function candidatesOf(node: CommandNode): Candidate[] {
-  const candidates = node.offered().map(([word, { definition }]) => ({ word, help: definition.summary }));
-  for (const { type: { offer = [] }, help } of node.args) {
-    if (typeof offer === "string") continue;
-    for (const word of offer) candidates.push({ word, help });
-  }
-  for (const [key, { help }] of Object.entries(node.options)) candidates.push({ word: longOptionName(key), help });
-  for (const word of node.definition.settingFlags?.names ?? []) candidates.push({ word, help: "Setting" });
-
-  candidates.push({ word: "--help", help: "Print this help" });
-  if (node.parent === null) candidates.push({ word: "--version", help: "Print the version" });
-  return candidates;
-}
-
-function valueOptionsOf(node: CommandNode): ValueOption[] {
-  const options: ValueOption[] = [];
-  for (const [key, { type, isValueOptional, short }] of node.ownOptions()) {
-    if (type === null || isValueOptional) continue;
-    const names = [longOptionName(key)];
-    if (short) names.push(`-${short}`);
-    options.push({ path: pathOf(node), names, offer: type.offer ?? "nothing" });
-  }
-  return options;
-}
-
-function transitionsOf(node: CommandNode): CompletionModel["transitions"] {
-  const successors = [...node.children, ...node.aliases];
-  return successors.map(([word, target]) => ({ from: `${pathOf(node)}/${word}`, to: pathOf(target) }));
-}
-
-function buildModel(nodes: readonly CommandNode[]): CompletionModel {
-  const valueOptions = nodes.flatMap(valueOptionsOf);
-  return {
-    commands: nodes.map((node) => ({ path: pathOf(node), candidates: candidatesOf(node) })),
-    transitions: nodes.flatMap(transitionsOf),
-    valueOptions,
-    valueFlags: [...new Set(valueOptions.flatMap(({ names }) => names))],
-  };
-}
 
 function quoteFish(text: string): string {
   return `'${text.replaceAll(/[\\']/g, "\\$&")}'`;
@@ -102,7 +33,7 @@ function walkLines(
     "    if [[ -n $skip ]]; then skip=; continue; fi",
     `    case "$word" in ${valueFlags.join("|")}) skip=1; continue ;; esac`,
     '    case "$at/$word" in',
-    ...transitions.map(({ from, to }) => `      ${quoteShell(from)}) at=${quoteShell(to)} ;;`),
+    ...transitions.map(({ from, to }) => `      '${from}') at='${to}' ;;`),
     "    esac",
     "  done",
     `  case "$at/ ${lastWord}" in`,
@@ -124,12 +55,12 @@ function bashScript(model: CompletionModel): string[] {
       '"${COMP_WORDS[@]:1:COMP_CWORD-1}"',
       "${COMP_WORDS[COMP_CWORD-1]}",
       (offer) => {
-        const source = offer === "files" ? "-f" : `-W ${quoteShell(offeredWords(offer))}`;
+        const source = offer === "files" ? "-f" : `-W ${quoteShellWord(offeredWords(offer))}`;
         return `mapfile -t COMPREPLY < <(compgen ${source} -- "$cur")`;
       },
     ),
     ...model.commands.map(({ path, candidates }) =>
-      `    ${quoteShell(path)}) candidates=${quoteShell(candidates.map(({ word }) => word).join(" "))} ;;`
+      `    '${path}') candidates=${quoteShellWord(candidates.map(({ word }) => word).join(" "))} ;;`
     ),
     "  esac",
     '  mapfile -t COMPREPLY < <(compgen -W "$candidates" -- "$cur")',
@@ -151,8 +82,8 @@ function zshScript(model: CompletionModel): string[] {
       (offer) => offer === "files" ? "_files" : `compadd -- ${offeredWords(offer)}`.trimEnd(),
     ),
     ...model.commands.flatMap(({ path, candidates }) => [
-      `    ${quoteShell(path)}) candidates=(`,
-      ...candidates.map(({ word, help }) => `      ${quoteShell(`${word.replaceAll(":", "\\:")}:${help}`)}`),
+      `    '${path}') candidates=(`,
+      ...candidates.map(({ word, help }) => `      ${quoteShellWord(`${word.replaceAll(":", "\\:")}:${help}`)}`),
       "      ) ;;",
     ]),
     "  esac",
@@ -168,7 +99,6 @@ function fishWord(word: string): string {
 }
 
 function fishScript({ transitions, valueOptions, commands, valueFlags }: CompletionModel): string[] {
-  const complete = (condition: string): string => `complete -c pgraft -n ${quoteFish(condition)}`;
   return [
     "# fish completion for pgraft",
     "function __pgraft_at",
@@ -191,20 +121,29 @@ function fishScript({ transitions, valueOptions, commands, valueFlags }: Complet
     "    echo $at",
     "end",
     "complete -c pgraft -f",
-    ...valueOptions.map(({ path, names, offer }) => {
-      const words = offeredWords(offer);
-      const values = offer === "files" ? "-F" : `-f${words && ` -a ${quoteFish(words)}`}`;
-      return `${complete(`string match -q "${path}/*" (__pgraft_at)/`)} ${names.map(fishWord).join(" ")} -r ${values}`;
-    }),
-    ...commands.flatMap(({ path, candidates }) =>
-      candidates.map(({ word, help }) =>
-        `${complete(`test (__pgraft_at)x = ${path}x`)} ${fishWord(word)} -d ${quoteFish(help)}`
-      )
-    ),
+    ...valueOptions.map(fishValueRule),
+    ...commands.flatMap(fishCandidateRules),
   ];
+}
+
+/** Completes the value of an option, in the command that declares it and in those below. */
+function fishValueRule({ path, names, offer }: CompletionModel["valueOptions"][number]): string {
+  const condition = quoteFish(`string match -q "${path}/*" (__pgraft_at)/`);
+  const rule = `complete -c pgraft -n ${condition} ${names.map(fishWord).join(" ")} -r`;
+  if (offer === "files") return `${rule} -F`;
+  const words = offeredWords(offer);
+  return words === "" ? `${rule} -f` : `${rule} -f -a ${quoteFish(words)}`;
+}
+
+function fishCandidateRules({ path, candidates }: CompletionModel["commands"][number]): string[] {
+  // The suffix keeps the operands from being empty at the root.
+  const condition = quoteFish(`test (__pgraft_at)x = ${path}x`);
+  return candidates.map(({ word, help }) =>
+    `complete -c pgraft -n ${condition} ${fishWord(word)} -d ${quoteFish(help)}`
+  );
 }
 
 export function completionScript(shell: typeof SHELLS[number], root: CommandNode): string {
   const scripts = { bash: bashScript, zsh: zshScript, fish: fishScript };
-  return `${scripts[shell](buildModel(root.list())).join("\n")}\n`;
+  return `${scripts[shell](buildCompletionModel(root.list())).join("\n")}\n`;
 }

@@ -4,87 +4,16 @@
  * @module
  */
 import { present } from "../../base/mod.ts";
-import { type CliCommand, type CliContext, type CommandNode, defineCommand, type Outcome } from "./command.ts";
+import { type CliCommand, type CliContext, defineCommand, type Outcome } from "./command.ts";
 import { completionScript, SHELLS } from "./completions.ts";
 import { EXIT } from "./failure.ts";
-import { fullHelp, helpOf, termLines, usageError } from "./help.ts";
+import { fullHelp, helpOf, usageError } from "./help.ts";
 import { requiredArgument, restArguments } from "./options.ts";
 import { parseCommandLine } from "./parse.ts";
-import { escapeLine, formatLines } from "./text.ts";
+import { ramctrlHelp } from "./ramctrl_help.ts";
+import { escapeLine } from "./text.ts";
 import { choiceType } from "./value_types.ts";
 import { versionText } from "./version.ts";
-
-/** The commands of ramctrl. All of them work after `pgraft ctl`. */
-const RAMCTRL_COMMANDS = [
-  "status",
-  "health",
-  "leader",
-  "watch",
-  "logs",
-  "metrics",
-  "version",
-  "start",
-  "stop",
-  "restart",
-  "promote",
-  "demote",
-  "switchover",
-  "failover",
-  "failover status",
-  "failover history",
-  "add-node",
-  "remove-node",
-  "list-nodes",
-  "enable-maintenance",
-  "disable-maintenance",
-  "replication-status",
-  "show cluster",
-  "show status",
-  "show nodes",
-  "show replication",
-  "show config",
-  "show logs",
-  "node add",
-  "node remove",
-  "node list",
-  "node status",
-  "node maintenance-on",
-  "node maintenance-off",
-  "replication status",
-  "replication set-mode",
-  "replication set-lag",
-  "replication slots",
-  "replica add",
-  "replica remove",
-  "replica list",
-  "replica status",
-  "replica rebuild",
-  "backup create",
-  "backup restore",
-  "backup list",
-  "backup delete",
-  "bootstrap init",
-  "bootstrap run",
-  "bootstrap validate",
-  "cluster create",
-  "cluster status",
-  "cluster failover",
-  "set replication-mode",
-  "set lag-threshold",
-];
-
-function ramctrlHelp(ctl: CommandNode): string {
-  const lines = RAMCTRL_COMMANDS.flatMap((words) => {
-    const { definition } = present(ctl.find(...words.split(" ")), words);
-    return termLines(words, `pgraft ${definition.instead ?? definition.path}`);
-  });
-  return formatLines(
-    "The commands of ramctrl work after pgraft ctl.",
-    "These are pgraft's own names for them:",
-    "",
-    ...lines,
-  );
-}
 
 async function printHelp(words: readonly string[], { io, root }: CliContext): Outcome {
   const ctl = present(root.find("ctl"), "ctl");
@@ -95,7 +24,7 @@ async function printHelp(words: readonly string[], { io, root }: CliContext): Ou
   // The word `ctl` may be omitted: `pgraft help status` works too.
   const start = root.find(words[0] ?? "ctl") ? root : ctl;
   const parsed = parseCommandLine(start, [...words, "--help"], {});
-  if (parsed.kind !== "wrong") return await io.out(helpOf(parsed.node, io.color));
+  if (parsed.kind !== "usage_error") return await io.out(helpOf(parsed.node, io.color));
   await io.err(usageError(parsed.node, escapeLine(parsed.message)));
   return EXIT.usage;
 }

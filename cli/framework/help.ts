@@ -64,12 +64,12 @@ function usageSection({ definition, args }: CommandNode, paint: Paint): string[]
 
 /** Lists commands under their headings. The scope `all` adds the less common commands, and names subcommands. */
 function commandSections(node: CommandNode, paint: Paint, scope: "everyday" | "all"): string[] {
-  const groups = Map.groupBy(node.offered(), ([, { definition }]): string => definition.heading ?? "Commands");
+  const groups = Map.groupBy(node.visibleChildren(), ([, { definition }]): string => definition.heading ?? "Commands");
   const headings = scope === "all" ? HEADINGS : EVERYDAY_HEADINGS;
   return [...headings, "Commands"].flatMap((heading) => {
     const lines: string[] = [];
     for (const [word, child] of groups.get(heading) ?? []) {
-      const subcommands = child.offered().map(([name]) => name);
+      const subcommands = child.visibleChildren().map(([name]) => name);
       let description = child.definition.summary;
       if (scope === "all" && subcommands.length > 0) description += `\n(${subcommands.join(", ")})`;
       lines.push(...termLines(word, description, WORD_WIDTH, SCREEN_WIDTH));

@@ -81,7 +81,7 @@ Deno.test("a group without a command prints short help", async (t) => {
 
 Deno.test("each command of ctl has a heading, and ctl help all lists it", async () => {
   const { out } = await runMain(["ctl", "help", "all"]);
-  for (const [word, { definition }] of ROOT.find("ctl")?.offered() ?? []) {
+  for (const [word, { definition }] of ROOT.find("ctl")?.visibleChildren() ?? []) {
     assert(definition.heading, `Give ${definition.path} a heading; HEADINGS has the choice`);
     assertMatch(out, new RegExp(`^  ${word}\\b`, "m"));
   }

@@ -1,198 +1,25 @@
 /**
- * Parses a command line against the tree of commands.
- *
- * A scan first finds the command, and collects the text of its options and arguments. Their specs then parse the
- * values. The parser also accepts ramctrl's spelling of options.
+ * Parses a command line against the tree of commands. `scan.ts` first finds the command and the text of its options
+ * and arguments, and their specs then parse the values.
  *
  * @module
  */
 import { messageOf } from "../../base/mod.ts";
-import { formatArgument, splitArguments } from "../../server/platform/config/arguments.ts";
 import type { Environment } from "../../server/platform/config/sources.ts";
 import type { CommandNode } from "./command.ts";
 import { CommandFailure, usageFailure } from "./failure.ts";
-import { type ArgumentTable, longOptionName, type OptionSpec, type OptionTable, type Values } from "./options.ts";
-import { unknownCommand, unknownOption } from "./suggestions.ts";
+import { type ArgumentTable, longOptionName, type OptionTable, type Values } from "./options.ts";
+import { CommandScan } from "./scan.ts";
 import { quoteInput } from "./text.ts";
 
-/** Maps options of ramctrl to ours. They apply where a command has no option of that name. */
-const RAMCTRL_OPTIONS: ReadonlyMap<string, string> = new Map([
-  ["-f", "--force"],
-  ["--force", "--yes"],
-  ["-u", "--api"],
-  ["--api-url", "--api"],
-  ["--format", "--output"],
-  ["-v", "--wide"],
-  ["--verbose", "--wide"],
-]);
-
-/** Options of ramctrl that are positional arguments here, with the placeholders that they can fill. */
-const ARGUMENT_OPTIONS: ReadonlyMap<string, readonly string[]> = new Map([
-  ["--node-id", ["ID", "NODE", "TARGET"]],
-  ["--node", ["NODE", "TARGET"]],
-  ["--target-node", ["TARGET"]],
-  ["--address", ["HOST[:PORT]"]],
-  ["--host", ["HOST[:PORT]"]],
-  ["--port", ["PORT"]],
-]);
-
-/** Command flags that may precede the command, as in ramctrl. */
-const EARLY_FLAGS: readonly string[] = ["-n", "--dry-run", "-f", "--force", "-v", "--verbose"];
-
-/** The result of parsing. `bare` is a group without a subcommand, and `wrong` is a usage error. */
+/** The result of parsing. `group` means that a group was named without a subcommand. */
 export type ParsedCommandLine =
   & { readonly node: CommandNode }
   & (
-    | { readonly kind: "help" | "version" | "bare" }
-    | { readonly kind: "wrong"; readonly message: string }
+    | { readonly kind: "help" | "version" | "group" }
+    | { readonly kind: "usage_error"; readonly message: string }
     | { readonly kind: "run"; readonly options: Values<OptionTable>; readonly args: Values<ArgumentTable> }
   );
-
-/** Finds the command of a line, and sorts the rest into its options and arguments. Its methods throw usage failures. */
-export class CommandScan {
-  /** The arguments. */
-  readonly words: string[] = [];
-  /** The texts of each option, by key. */
-  readonly #occurrences = new Map<string, (string | null)[]>();
-  /** Arguments that were given as options, by position. */
-  readonly #namedArguments = new Map<number, string>();
-  /** Flags that preceded their command. */
-  readonly #earlyFlags: string[] = [];
-
-  /** @param node The root. It moves down to the command or group that the line names. */
-  constructor(public node: CommandNode) {}
-
-  /**
-   * Scans a command line, and stops early at `--help` or `--version`. An option may appear anywhere after the command
-   * or group that declares it. Words after `--` are arguments.
-   */
-  read(args: readonly string[]): "help" | "version" | null {
-    const { run, settingFlags } = this.node.definition;
-    for (const token of splitArguments(args, (flag, next) => this.#takesValue(flag, next))) {
-      if (token.flag === "-h" || token.flag === "--help") return "help";
-
-      const isKnownOption = token.flag !== null && this.#findOption(token.flag) !== null;
-      if (settingFlags && !isKnownOption) {
-        this.words.push(formatArgument(token));
-        continue;
-      }
-
-      if (token.flag === "-V" || token.flag === "--version") return "version";
-      if (token.flag !== null) {
-        this.#addFlag(token.flag, token.value);
-        continue;
-      }
-
-      if (token.word === "--") {
-        if (!run) throw unknownOption(this.node, token.word);
-        this.words.push(...token.rest);
-        break;
-      }
-
-      // A runnable command may have subcommands too, as `metrics` has.
-      const isSubcommand = this.words.length === 0 && this.node.find(token.word) !== undefined;
-      if (!run || isSubcommand) {
-        this.#descend(token.word);
-        return this.read(token.rest);
-      }
-      this.words.push(token.word);
-    }
-
-    this.#finish();
-    return null;
-  }
-
-  /** Resolves what had to wait until the command was known. */
-  #finish(): void {
-    // An alias can lead to a command that lacks an option given before it. That option must not be ignored.
-    const unsupported = this.#occurrences.keys().find((key) => !this.node.options[key]);
-    if (unsupported) throw unknownOption(this.node, longOptionName(unsupported));
-
-    for (const flag of this.#earlyFlags) {
-      const option = this.#findOption(flag);
-      if (!option || option.spec.type) throw unknownOption(this.node, flag);
-      this.#occurrences.set(option.key, [null]);
-    }
-
-    const byPosition = [...this.#namedArguments].sort(([a], [b]) => a - b);
-    for (const [position, text] of byPosition) this.words.splice(position, 0, text);
-  }
-
-  /** Parses the positional arguments. This consumes `words`. */
-  parseArguments(): Values<ArgumentTable> {
-    const { words, node } = this;
-    const required = node.args.filter(({ count }) => count === "one").map(({ type }) => type.placeholder);
-    const hint = required.length > 1 && words.length < required.length ? `; give ${required.join(" ")}` : "";
-
-    const values: Record<string, unknown> = {};
-    try {
-      for (const [key, { read }] of Object.entries(node.definition.args ?? {})) values[key] = read(words);
-    } catch (error) {
-      throw usageFailure(messageOf(error) + hint);
-    }
-
-    if (words[0] !== undefined) throw usageFailure(`Nothing more is expected, got ${quoteInput(words[0])}`);
-    return values;
-  }
-
-  /** Parses the options. One that is not on the command line falls back to its environment variable. */
-  parseOptions(variables: Environment): Values<OptionTable> {
-    const values: Record<string, unknown> = {};
-    for (const [key, { env, read }] of Object.entries(this.node.options)) {
-      const occurrences = this.#occurrences.get(key);
-      // An empty variable counts as unset, because a Compose file passes unset variables on as empty.
-      if (!occurrences && env && variables[env]) values[key] = read([variables[env]], env);
-      else values[key] = read(occurrences ?? [], longOptionName(key));
-    }
-    return values;
-  }
-
-  #findOption(flag: string): { key: string; spec: OptionSpec<unknown> } | null {
-    // Search backwards, so that a command's short option shadows that of its group.
-    for (const [key, spec] of Object.entries(this.node.options).reverse()) {
-      const isShortName = spec.short !== undefined && flag === `-${spec.short}`;
-      if (isShortName || flag === longOptionName(key)) return { key, spec };
-    }
-    const equivalent = RAMCTRL_OPTIONS.get(flag);
-    return equivalent ? this.#findOption(equivalent) : null;
-  }
-
-  /** Whether `flag` consumes the word `next`. Without `next`, whether a value may be attached to the flag. */
-  #takesValue(flag: string, next?: string): boolean {
-    const spec = this.#findOption(flag)?.spec;
-    // Pass a setting's flag on unparsed. Its value follows as an ordinary argument.
-    if (!spec) return this.node.definition.settingFlags ? next === undefined : ARGUMENT_OPTIONS.has(flag);
-    return spec.type !== null && (next === undefined || !spec.isValueOptional || spec.type.parse(next).ok);
-  }
-
-  #addFlag(flag: string, value: string | null): void {
-    const option = this.#findOption(flag);
-    if (!option) return this.#addRamctrlFlag(flag, value);
-
-    const { key, spec: { type, isValueOptional } } = option;
-    if (!type && value !== null) throw usageFailure(`${flag} takes no value, got ${quoteInput(value)}`);
-    if (type && value === null && !isValueOptional) throw usageFailure(`${flag} needs a value: ${type.placeholder}`);
-    this.#occurrences.set(key, [...this.#occurrences.get(key) ?? [], value]);
-  }
-
-  /** Handles a flag that the current command does not declare, but that ramctrl accepts in this position. */
-  #addRamctrlFlag(flag: string, value: string | null): void {
-    if (!this.node.definition.run && value === null && EARLY_FLAGS.includes(flag)) {
-      this.#earlyFlags.push(flag);
-      return;
-    }
-    const position = this.node.args.findIndex(({ type }) => ARGUMENT_OPTIONS.get(flag)?.includes(type.placeholder));
-    if (position < 0) throw unknownOption(this.node, flag);
-    if (value === null || this.#namedArguments.has(position)) throw usageFailure(`${flag} needs exactly one value`);
-    this.#namedArguments.set(position, value);
-  }
-
-  #descend(word: string): void {
-    const next = this.node.find(word);
-    if (!next) throw unknownCommand(this.node, word);
-    this.node = next;
-  }
-}
 
 /**
  * Parses a command line. A usage error is returned with the command that was reached, so that its help can be named.
@@ -200,12 +27,47 @@ export class CommandScan {
 export function parseCommandLine(root: CommandNode, line: readonly string[], env: Environment): ParsedCommandLine {
   const scan = new CommandScan(root);
   try {
-    const kind = scan.read(line);
+    const result = scan.read(line);
     const { node } = scan;
-    if (kind || !node.definition.run) return { kind: kind ?? "bare", node };
-    return { kind: "run", node, args: scan.parseArguments(), options: scan.parseOptions(env) };
+    if (result !== "complete") return { kind: result, node };
+    if (!node.definition.run) return { kind: "group", node };
+    return { kind: "run", node, args: parseArguments(scan), options: parseOptions(scan, env) };
   } catch (error) {
     if (!(error instanceof CommandFailure)) throw error;
-    return { kind: "wrong", node: scan.node, message: error.message };
+    return { kind: "usage_error", node: scan.node, message: error.message };
   }
+}
+
+/** Parses the positional arguments. Each spec consumes its words, and none may remain. */
+function parseArguments({ words, node }: CommandScan): Values<ArgumentTable> {
+  const remaining = [...words];
+  const values: Record<string, unknown> = {};
+  try {
+    for (const [key, { read }] of Object.entries(node.definition.args ?? {})) values[key] = read(remaining);
+  } catch (error) {
+    throw usageFailure(messageOf(error) + missingArgumentsHint(node, words.length));
+  }
+
+  const [excess] = remaining;
+  if (excess !== undefined) throw usageFailure(`Nothing more is expected, got ${quoteInput(excess)}`);
+  return values;
+}
+
+/** Names all required arguments if some of several are missing, because it is unclear which were left out. */
+function missingArgumentsHint({ args }: CommandNode, wordCount: number): string {
+  const required = args.filter(({ count }) => count === "one").map(({ type }) => type.placeholder);
+  if (required.length <= 1 || wordCount >= required.length) return "";
+  return `; give ${required.join(" ")}`;
+}
+
+/** Parses the options. One that is not on the command line falls back to its environment variable. */
+function parseOptions(scan: CommandScan, variables: Environment): Values<OptionTable> {
+  const values: Record<string, unknown> = {};
+  for (const [key, { env, read }] of Object.entries(scan.node.options)) {
+    const occurrences = scan.occurrences.get(key);
+    // An empty variable counts as unset, because a Compose file passes unset variables on as empty.
+    if (!occurrences && env && variables[env]) values[key] = read([variables[env]], env);
+    else values[key] = read(occurrences ?? [], longOptionName(key));
+  }
+  return values;
 }

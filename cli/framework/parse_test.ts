@@ -13,10 +13,10 @@ function parsed(line: readonly string[], env = {}): string {
   switch (result.kind) {
     case "run":
       return `run ${result.node.definition.path} ${JSON.stringify(result.args)}`;
-    case "wrong":
+    case "usage_error":
       return `wrong in "${result.node.definition.path}"`;
     case "help":
-    case "bare":
+    case "group":
       return `${result.kind} ${result.node.definition.path}`;
     case "version":
       return "version";
@@ -31,8 +31,8 @@ function optionOf(line: readonly string[], key: string, env = {}): unknown {
 const PUT = ["ctl", "kv", "put"];
 
 const lines: Array<[string, string[], string]> = [
-  ["shows short help of the program", [], "bare "],
-  ["shows short help of a group", ["ctl", "kv"], "bare ctl kv"],
+  ["shows short help of the program", [], "group "],
+  ["shows short help of a group", ["ctl", "kv"], "group ctl kv"],
   ["shows help of the program", ["-h"], "help "],
   ["shows help of a group", ["ctl", "kv", "--help"], "help ctl kv"],
   ["shows help of a command", [...PUT, "--help"], "help ctl kv put"],
@@ -80,7 +80,7 @@ for (const [name, line, want] of lines) {
   Deno.test(`parseCommandLine() ${name}`, async (t) => {
     assertEquals(parsed(line), want);
     const result = parseCommandLine(ROOT, line, {});
-    if (result.kind === "wrong") await assertWording(t, result.message);
+    if (result.kind === "usage_error") await assertWording(t, result.message);
   });
 }
 
@@ -124,7 +124,7 @@ Deno.test("parseCommandLine() takes the environment only where no option is give
 Deno.test("parseCommandLine() names the variable that is wrong", async (t) => {
   const result = parseCommandLine(ROOT, STATUS, { PGRAFT_API: "a:b:c" });
 
-  assert(result.kind === "wrong");
+  assert(result.kind === "usage_error");
   assertStringIncludes(result.message, "PGRAFT_API");
   await assertWording(t, result.message);
 });

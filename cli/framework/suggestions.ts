@@ -108,7 +108,7 @@ function suggestCommand(node: CommandNode, word: string): string | null {
   if (isTopLevel && equivalent) return `pgraft ${equivalent}`;
 
   // People paste a suggestion unread, so a loose guess never names a destructive command.
-  const candidates = [...node.offered(), ...node.aliases]
+  const candidates = [...node.visibleChildren(), ...node.aliases]
     .filter(([name, command]) => !isDestructive(command) || isMisspelling(word, name))
     .map(([name]) => name);
   const nearest = findNearestWord(word, candidates);

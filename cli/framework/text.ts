@@ -68,8 +68,3 @@ export function formatLines(...lines: readonly string[]): string {
 export function compact<T>(items: readonly (T | false | null | undefined)[]): T[] {
   return items.filter((item): item is T => item !== false && item !== null && item !== undefined);
 }
-
-/** Quotes text as a single word for a POSIX shell. */
-export function quoteShell(text: string): string {
-  return `'${text.replaceAll("'", "'\\''")}'`;
-}

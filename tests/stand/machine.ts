@@ -6,12 +6,12 @@ import {
   messageOf,
   pause,
   present,
+  quoteShellWord,
   readCommandLine,
   removeIfExists,
   syncPath,
   systemClock,
 } from "../../base/mod.ts";
-import { quoteShell } from "../../cli/framework/text.ts";
 import type { LocalNode } from "../../cli/lab/node.ts";
 import { LabSession, type Rows } from "../../cli/lab/session.ts";
 import { removeLabDirectory } from "../../cli/lab/directory.ts";
@@ -172,7 +172,7 @@ export class StandClock {
     for (const name of await listNames(programs)) {
       if (name !== "postgres") await Deno.symlink(join(programs, name), join(binDir, name));
     }
-    const line = [...this.prefix, join(programs, "postgres")].map(quoteShell).join(" ");
+    const line = [...this.prefix, join(programs, "postgres")].map(quoteShellWord).join(" ");
     await Deno.writeTextFile(join(binDir, "postgres"), `#!/bin/sh\nexec ${line} "$@"\n`, { mode: 0o755 });
     return binDir;
   }

@@ -1,6 +1,6 @@
 import { messageOf } from "../../../base/mod.ts";
 import { buildCommandTree } from "../../../cli/commands.ts";
-import { CommandScan } from "../../../cli/framework/parse.ts";
+import { CommandScan } from "../../../cli/framework/scan.ts";
 import { COMMAND_LINE } from "../../wording/patterns/command_line.ts";
 
 /**
@@ -12,7 +12,7 @@ import { COMMAND_LINE } from "../../wording/patterns/command_line.ts";
 export function findUnknownUsage(words: readonly string[]): string | null {
   const scanned = new CommandScan(buildCommandTree());
   try {
-    if (scanned.read(words) !== null) return null;
+    if (scanned.read(words) !== "complete") return null;
   } catch (error) {
     const message = messageOf(error);
     return COMMAND_LINE.missingValue.test(message) ? null : message;

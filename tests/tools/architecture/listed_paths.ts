@@ -72,9 +72,13 @@ export const MAY_USE_FILES = [
   "cli/framework/io.ts",
   "cli/lab",
   // The entrypoint starts these as the database user.
+  "cli/container/adopted_parameters.ts",
   "cli/container/adoption.ts",
+  "cli/container/move_database.ts",
   "cli/container/prepare.ts",
+  "cli/container/settings.ts",
   "cli/container/volume.ts",
+  "cli/container/volume_checks.ts",
   // These may run as root, so review each path that they access.
   "server/adopt/member/compatibility.ts",
   "server/adopt/member/local_server.ts",

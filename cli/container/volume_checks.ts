@@ -1,0 +1,64 @@
+/**
+ * The checks that keep a container from starting on an unsuitable volume. Most of them prevent one accident: creating
+ * a new, empty database while the real one is elsewhere.
+ *
+ * @module
+ */
+import { join } from "node:path";
+import { canWriteDirectory, listNames, nullIfSystemError, pathExists } from "../../base/mod.ts";
+import { usageFailure } from "../framework/failure.ts";
+import { compact } from "../framework/text.ts";
+import { refuseContainer } from "./refuse.ts";
+
+/** The engine copies this file from the image into a new volume. */
+const IMAGE_MARK = ".pgraft-image";
+/** How many levels of a volume are searched for a database. */
+const SEARCH_DEPTH = 3;
+
+/** Refuses a directory that the container's user cannot write to. */
+export async function refuseUnwritableDirectory(directory: string): Promise<void> {
+  if (canWriteDirectory(directory) || !await pathExists(directory)) return;
+  const { uid, gid } = await Deno.stat(directory);
+  const problem = `The container runs as user ${Deno.uid()}, who can't write to ${directory}`;
+
+  const canRunAsOwner = uid !== 0 && uid !== Deno.uid();
+  if (canRunAsOwner) refuseContainer(problem, `user: "${uid}:${gid}"`);
+  throw usageFailure(`${problem}; mount it writable, and run on the host:`, `chown ${Deno.uid()} DIRECTORY`);
+}
+
+/** Refuses a volume that contains a mount point or a tablespace. Neither can move into `dataDir`. */
+export async function refuseUnmovable(volume: string, dataDir: string, mounts: readonly string[]): Promise<void> {
+  const links = (await listNames(join(volume, "pg_tblspc"))).map((name) => join(volume, "pg_tblspc", name));
+  // An entry that is not a symlink moves with the database.
+  const tablespaces = await Promise.all(links.map((link) => Deno.readLink(link).catch(nullIfSystemError)));
+  const inside = [...mounts, ...compact(tablespaces)].find((path) => path.startsWith(`${volume}/`));
+  if (inside === undefined) return;
+  throw usageFailure(
+    `The database must move into ${dataDir}, and ${inside} can't move with it: ` +
+      `with your former image, put that mount or tablespace outside of ${volume}`,
+  );
+}
+
+/** Searches for a database in an unexpected directory, which indicates a mistake in PGDATA or the mount point. */
+export async function refuseOtherDatabase(directory: string, depth = SEARCH_DEPTH): Promise<void> {
+  // Skip regular files, and unreadable directories such as lost+found.
+  const names = await listNames(directory).catch(nullIfSystemError) ?? [];
+  if (names.includes("PG_VERSION")) {
+    refuseContainer(`The volume's database is in ${directory}, where the image does not look`, `PGDATA: ${directory}`);
+  }
+  if (depth === 0) return;
+  for (const name of names) await refuseOtherDatabase(join(directory, name), depth - 1);
+}
+
+/**
+ * Refuses a volume whose data was left in an anonymous volume. Up to version 17, the official image mounts one over
+ * `data`, even inside the user's volume.
+ */
+export async function refuseAnonymousVolume(home: string): Promise<void> {
+  const names = await listNames(home);
+  if (!names.includes("data") || names.includes(IMAGE_MARK)) return;
+  refuseContainer(
+    "The former image kept the database in an unnamed volume, which docker volume ls lists",
+    `volumes: ["THAT_VOLUME:${home}/data"]`,
+  );
+}
