@@ -12,7 +12,7 @@ import { BACKUP_COMMANDS } from "./ctl/backup/backups.ts";
 import { BACKUP_KEY_COMMANDS } from "./ctl/backup/keys.ts";
 import { BACKUP_SETUP_COMMANDS } from "./ctl/backup/setup.ts";
 import { CHANGE_COMMAND } from "./ctl/cluster/change_outcome.ts";
-import { DEMOTE_COMMAND, FAILOVER_COMMAND, SWITCHOVER_COMMAND } from "./ctl/cluster/change_primary.ts";
+import { FAILOVER_COMMAND } from "./ctl/cluster/failover.ts";
 import { JOB_COMMANDS } from "./ctl/cluster/jobs.ts";
 import { MAINTENANCE_COMMANDS } from "./ctl/cluster/maintenance.ts";
 import { MEMBER_TASK_COMMANDS } from "./ctl/cluster/member_tasks.ts";
@@ -21,6 +21,7 @@ import { LEADERSHIP_COMMANDS } from "./ctl/cluster/raft.ts";
 import { RESTART_COMMAND } from "./ctl/cluster/restart.ts";
 import { JOIN_TOKEN_COMMAND, SECRET_COMMANDS } from "./ctl/cluster/secret.ts";
 import { SITE_COMMANDS } from "./ctl/cluster/site.ts";
+import { DEMOTE_COMMAND, SWITCHOVER_COMMAND } from "./ctl/cluster/switchover.ts";
 import { TOKEN_COMMANDS } from "./ctl/cluster/tokens.ts";
 import { UPGRADE_COMMANDS } from "./ctl/cluster/upgrade.ts";
 import { CTL_VERSION_COMMAND } from "./ctl/cluster/versions.ts";
@@ -39,7 +40,8 @@ import { USER_COMMANDS } from "./ctl/data/users.ts";
 import { KV_COMMANDS } from "./ctl/kv/keys.ts";
 import { LOG_COMMANDS } from "./ctl/kv/log.ts";
 import { WATCH_KEYS_COMMAND } from "./ctl/kv/watch.ts";
-import { DOCTOR_COMMANDS } from "./ctl/observe/doctor.ts";
+import { BUG_REPORT_COMMAND } from "./ctl/observe/bug_report.ts";
+import { DOCTOR_COMMAND } from "./ctl/observe/doctor.ts";
 import { EVENTS_COMMAND } from "./ctl/observe/events.ts";
 import { EXPLAIN_COMMAND } from "./ctl/observe/explain.ts";
 import { HEALTH_COMMANDS } from "./ctl/observe/health.ts";
@@ -133,7 +135,8 @@ const COMMANDS: readonly CliCommand[] = [
   EVENTS_COMMAND,
   LOGS_COMMAND,
   ...SESSION_COMMANDS,
-  ...DOCTOR_COMMANDS,
+  DOCTOR_COMMAND,
+  BUG_REPORT_COMMAND,
   ...WEBHOOK_COMMANDS,
   SWITCHOVER_COMMAND,
   DEMOTE_COMMAND,

@@ -6,7 +6,6 @@
 import * as v from "valibot";
 import { PROBLEM_RESPONSE } from "../../server/platform/http/schemas.ts";
 import { CommandFailure, EXIT, type FailureKind } from "../framework/failure.ts";
-import { compact } from "../framework/text.ts";
 
 const EXIT_CODES: ReadonlyMap<string, number> = new Map([
   ["not_leader", EXIT.noLeader],
@@ -61,27 +60,34 @@ export function readProblem(status: number, json: unknown): ProblemResponse {
   return { status, code: typeof body.code === "string" ? body.code : "", detail, body };
 }
 
+/** Collects the lines below the error message: details first, then advice, then the node that sent it. */
+function hintsFor({ code, body }: ProblemResponse, address: string, extraHints: readonly string[]): string[] {
+  const hints: string[] = [];
+  if ("current" in body) hints.push(`Current value: ${JSON.stringify(body.current)}`);
+  hints.push(...extraHints);
+  if (body.leader) hints.push(`Node ${body.leader.id} leads; try --api ${body.leader.api}`);
+
+  const advice = ADVICE.get(code);
+  if (advice !== undefined) hints.push(advice);
+  const origin = body.request_id ? `${address}, request ${body.request_id}` : address;
+  return [...hints, `Reported by ${origin}`];
+}
+
 /** Thrown when a node refuses a request. A command that expects the refusal catches it. */
 export class ApiFailure extends CommandFailure {
   readonly #address: string;
   readonly #extraHints: readonly string[];
 
   constructor(readonly problem: ProblemResponse, address: string, extraHints: readonly string[] = []) {
-    const { status, code, detail, body } = problem;
-    const hints = compact([
-      "current" in body && `Current value: ${JSON.stringify(body.current)}`,
-      ...extraHints,
-      body.leader && `Node ${body.leader.id} leads; try --api ${body.leader.api}`,
-      ADVICE.get(code),
-      `Reported by ${address}${body.request_id ? `, request ${body.request_id}` : ""}`,
-    ]);
+    const { status, code, detail } = problem;
+    const hints = hintsFor(problem, address, extraHints);
     super(`${detail} (${code || status})`, EXIT_CODES.get(code) ?? EXIT.failure, hints, FAILURE_KINDS.get(code));
     this.#address = address;
     this.#extraHints = extraHints;
   }
 
   /** Returns the same failure with additional hints. */
-  with(hints: readonly string[]): ApiFailure {
+  withHints(hints: readonly string[]): ApiFailure {
     return new ApiFailure(this.problem, this.#address, [...this.#extraHints, ...hints]);
   }
 }

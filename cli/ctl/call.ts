@@ -8,12 +8,18 @@
  * @module
  */
 import * as v from "valibot";
-import { backoffMs, formatDuration, messageOf, pause, systemClock, withDeadline } from "../../base/mod.ts";
+import { backoffMs, messageOf, pause, systemClock, withDeadline } from "../../base/mod.ts";
 import { NAMES_HEADER } from "../../server/platform/http/contract.ts";
-import { CommandFailure, EXIT } from "../framework/failure.ts";
-import { compact } from "../framework/text.ts";
-import { ApiFailure, SOCKET_ADVICE } from "./api_failure.ts";
-import type { ApiRequest } from "./request.ts";
+import type { CommandFailure } from "../framework/failure.ts";
+import { ApiFailure } from "./api_failure.ts";
+import {
+  attemptLines,
+  interruptedFailure,
+  outcomeLookupHints,
+  summarizeAttempts,
+  unknownOutcomeFailure,
+} from "./call_failure.ts";
+import { type ApiRequest, isChange, type SentRequest } from "./request.ts";
 import {
   type AttemptOutcome,
   classifyFetchError,
@@ -66,11 +72,18 @@ export interface Endpoint {
   readonly http: Deno.HttpClient;
 }
 
+/** A successful response, and the node that sent it. */
+interface CallResult {
+  readonly endpoint: Endpoint;
+  readonly body: unknown;
+}
+
 /** Whether a request may have been applied although the attempt failed. */
 function mayHaveHappened(attempt: FailedAttempt): boolean {
   if (attempt.kind !== "problem") return attempt.kind !== "unreachable";
   const { code, status } = attempt.problem;
-  return code === "" ? status >= 500 : UNCERTAIN_CODES.has(code);
+  const isFromProxy = code === "";
+  return isFromProxy ? status >= 500 : UNCERTAIN_CODES.has(code);
 }
 
 function mayRetry(attempt: FailedAttempt, { isIdempotent = false }: ApiRequest): boolean {
@@ -85,99 +98,108 @@ function responseMarginMs(limitMs: number): number {
 
 /** One request, with all its attempts. */
 export class Call {
-  readonly #isChange: boolean;
+  readonly #request: SentRequest;
   readonly #timeoutMs: number;
   readonly #deadlineMs: number;
-  /** All retries use the same idempotency key, so that a change is applied once. */
-  readonly #idempotencyKey = crypto.randomUUID();
   /** The last failed attempt of each node, by name. */
   readonly #failures = new Map<string, FailedAttempt>();
   /** Whether an attempt of a change may have been applied. */
   #isUncertain = false;
 
-  /** Moves the endpoint that answers to the front of `endpoints`. */
   constructor(
     private readonly options: CallOptions,
-    private readonly endpoints: Endpoint[],
-    private readonly request: ApiRequest,
+    private readonly endpoints: readonly Endpoint[],
+    request: ApiRequest,
   ) {
     const { timeoutMs, shortTimeoutMs } = options;
-    this.#isChange = request.method !== "GET";
+    this.#request = { ...request, idempotencyKey: crypto.randomUUID() };
     this.#timeoutMs = request.isIdempotent && !request.isLong ? Math.min(timeoutMs, shortTimeoutMs) : timeoutMs;
     this.#deadlineMs = performance.now() + this.#timeoutMs;
   }
 
-  /** Tries all nodes in rounds until the deadline, and returns the validated response body. */
-  async run(schema: v.GenericSchema): Promise<unknown> {
+  /** Tries all nodes in rounds until the deadline, and returns the first successful response after validating it. */
+  async run(schema: v.GenericSchema): Promise<CallResult> {
     const { signal, onRetry } = this.options;
     for (let round = 1;; round++) {
-      const success = await this.#tryEachNode();
-      if (success !== null) return this.#validate(schema, success.body);
+      const result = await this.#tryEachNode();
+      if (result !== null) return { ...result, body: this.#validate(schema, result.body) };
 
-      const reached = this.#failures.values().find(({ kind }) => kind !== "unreachable");
-      const leftMs = this.#leftMs();
       // Another round is worthwhile only if some node is up, and may be waiting for an election.
-      if (!reached || leftMs === null) throw this.#failure();
+      const reached = this.#failures.values().find(({ kind }) => kind !== "unreachable");
+      const remainingMs = this.#deadlineMs - performance.now();
+      if (!reached || !this.#allowsAttempt(remainingMs)) throw this.#failure();
+
       if (round === 1) await onRetry(reached.reason);
-      await pause(systemClock(), Math.min(backoffMs(round, RETRY_PAUSE), leftMs), signal);
-      if (signal.aborted) throw this.#interruption();
+      await pause(systemClock(), Math.min(backoffMs(round, RETRY_PAUSE), remainingMs), signal);
+      if (signal.aborted) throw interruptedFailure(this.#request);
     }
   }
 
-  /** Returns the remaining time; null if the response to another attempt would not arrive before the deadline. */
-  #leftMs(): number | null {
-    const leftMs = this.#deadlineMs - performance.now();
-    const marginMs = this.#isChange ? responseMarginMs(this.#timeoutMs) : 0;
-    return leftMs > marginMs ? leftMs : null;
+  /** Whether the response to another attempt could arrive in the remaining time. */
+  #allowsAttempt(remainingMs: number): boolean {
+    const marginMs = isChange(this.#request) ? responseMarginMs(this.#timeoutMs) : 0;
+    return remainingMs > marginMs;
   }
 
-  /** Returns null if no node gave a final result. */
-  async #tryEachNode(): Promise<{ readonly body: unknown } | null> {
-    const request = this.request;
-    const endpoints = [...this.endpoints];
-    for (const [index, endpoint] of endpoints.entries()) {
-      const { name } = endpoint;
-      const leftMs = this.#leftMs();
-      if (leftMs === null) return null;
-      // A long or non-idempotent request gets all the remaining time. Others share it among the remaining nodes.
-      const getsWholeTimeout = request.isLong || !request.isIdempotent;
-      const outcome = await this.#attempt(endpoint, getsWholeTimeout ? leftMs : leftMs / (endpoints.length - index));
+  /** Runs one round. Returns null if no node has succeeded, and throws at a failure that must not be retried. */
+  async #tryEachNode(): Promise<CallResult | null> {
+    // A long or non-idempotent request gets all the remaining time. Others share it among the remaining nodes.
+    const sharesTimeout = this.#request.isIdempotent && !this.#request.isLong;
+    for (const [index, endpoint] of this.endpoints.entries()) {
+      const remainingMs = this.#deadlineMs - performance.now();
+      if (!this.#allowsAttempt(remainingMs)) break;
 
-      if (outcome.kind === "answer") {
-        // Later calls try this node first.
-        this.endpoints.sort((a, b) => Number(b === endpoint) - Number(a === endpoint));
-        return outcome;
-      }
-
-      // For a read, keep the node's earlier error: it is more useful than a timeout of the last attempt.
-      if (this.#isChange || outcome.kind !== "timeout" || !this.#failures.has(name)) this.#failures.set(name, outcome);
-      const wasUncertain = this.#isUncertain;
-      this.#isUncertain ||= this.#isChange && mayHaveHappened(outcome);
-      if (mayRetry(outcome, request)) continue;
-
-      // The state machine checks a precondition after it has looked up the idempotency key, so that refusal covers the
-      // earlier attempts too. Any other refusal can come before the lookup.
-      if (outcome.kind !== "problem") throw this.#failure();
-      if (wasUncertain && outcome.problem.code !== "precondition_failed") throw this.#failure();
-      throw new ApiFailure(outcome.problem, name, mayHaveHappened(outcome) ? this.#changeHints() : []);
+      const limitMs = sharesTimeout ? remainingMs / (this.endpoints.length - index) : remainingMs;
+      const outcome = await this.#attempt(endpoint, limitMs);
+      if (outcome.kind === "success") return { endpoint, body: outcome.body };
+      if (!mayRetry(outcome, this.#request)) this.#failWith(endpoint, outcome);
+      this.#recordFailure(endpoint, outcome);
     }
     return null;
+  }
+
+  #recordFailure({ name }: Endpoint, attempt: FailedAttempt): void {
+    // For a read, keep the node's earlier error: it is more useful than a timeout of the last attempt.
+    if (!isChange(this.#request) && attempt.kind === "timeout" && this.#failures.has(name)) return;
+
+    this.#failures.set(name, attempt);
+    if (isChange(this.#request) && mayHaveHappened(attempt)) this.#isUncertain = true;
+  }
+
+  /** Ends the call after an attempt that must not be retried. */
+  #failWith(endpoint: Endpoint, attempt: FailedAttempt): never {
+    if (attempt.kind === "problem") {
+      // A refusal does not usually prove that an earlier attempt had no effect. A failed precondition does: the state
+      // machine checks it only after it has looked for an applied change with the same idempotency key.
+      const coversAllAttempts = !this.#isUncertain || attempt.problem.code === "precondition_failed";
+      const hints = mayHaveHappened(attempt) ? outcomeLookupHints(this.#request) : [];
+      if (coversAllAttempts) throw new ApiFailure(attempt.problem, endpoint.name, hints);
+    }
+    this.#recordFailure(endpoint, attempt);
+    throw this.#failure();
+  }
+
+  /** The failure that sums up all attempts so far. */
+  #failure(): CommandFailure {
+    if (!this.#isUncertain) return summarizeAttempts(this.#failures, this.#timeoutMs);
+    const message = "No node gave a definite response, so it is not known whether this happened";
+    return unknownOutcomeFailure(this.#request, message, attemptLines(this.#failures));
   }
 
   #headers(limitMs: number): Record<string, string> {
     const { token, clusterName } = this.options;
     const headers: Record<string, string> = {
-      accept: this.request.isStream ? "text/event-stream" : "application/json",
+      accept: this.#request.isStream ? "text/event-stream" : "application/json",
       [NAMES_HEADER]: "1",
-      ...this.request.headers,
+      ...this.#request.headers,
     };
     if (clusterName) headers["x-pgraft-cluster"] = encodeURIComponent(clusterName);
     if (token) headers["authorization"] = `Bearer ${token}`;
-    if (this.#isChange) {
+    if (isChange(this.#request)) {
       headers["content-type"] = "application/json";
-      headers["idempotency-key"] = this.#idempotencyKey;
+      headers["idempotency-key"] = this.#request.idempotencyKey;
       // Identifies the request in the nodes' logs.
-      headers["x-request-id"] = this.#idempotencyKey;
+      headers["x-request-id"] = this.#request.idempotencyKey;
       headers[TIMEOUT_HEADER] = String(Math.floor(limitMs - responseMarginMs(limitMs)));
     }
     return headers;
@@ -186,7 +208,7 @@ export class Call {
   /** Sends the request to one node. Failures are returned as outcomes; only Ctrl-C throws. */
   #attempt({ origin, http }: Endpoint, limitMs: number): Promise<AttemptOutcome> {
     const interrupt = this.options.signal;
-    const { method, path, body = null, isStream } = this.request;
+    const { method, path, body = null, isStream } = this.#request;
     const headers = this.#headers(limitMs);
     return withDeadline(systemClock(), limitMs, interrupt, async (signal) => {
       try {
@@ -200,9 +222,9 @@ export class Call {
         });
         const names = parseJsonBody(response.headers.get(NAMES_HEADER) ?? "");
         if (v.is(NAMES, names)) this.options.onNames?.(new Map(names));
-        return isStream && response.ok ? { kind: "answer", body: response.body } : await readResponse(response);
+        return isStream && response.ok ? { kind: "success", body: response.body } : await readResponse(response);
       } catch (error) {
-        if (interrupt.aborted) throw this.#interruption();
+        if (interrupt.aborted) throw interruptedFailure(this.#request);
         return signal.aborted ? { kind: "timeout", reason: "no answer in time" } : classifyFetchError(error);
       }
     });
@@ -210,70 +232,11 @@ export class Call {
 
   /** Validates a response. If that of a change is unreadable, the change must not be reported as refused. */
   #validate(schema: v.GenericSchema, body: unknown): unknown {
-    const { method, path } = this.request;
+    const { method, path } = this.#request;
     try {
       return validateResponse(schema, body, `The response to ${method} ${path}`);
     } catch (error) {
-      throw this.#isChange ? this.#unknownOutcome(messageOf(error)) : error;
+      throw isChange(this.#request) ? unknownOutcomeFailure(this.#request, messageOf(error)) : error;
     }
-  }
-
-  /** Chooses the error to report. One node's error response is more useful than another node's timeout. */
-  #failure(): CommandFailure {
-    const failures = [...this.#failures];
-    const reasons = failures.map(([name, { reason }]) => `${name}: ${reason}`);
-    if (this.#isUncertain) {
-      return this.#unknownOutcome(
-        "No node gave a definite response, so it is not known whether this happened",
-        ...reasons,
-      );
-    }
-
-    for (const [name, attempt] of failures) {
-      if (attempt.kind === "problem") return new ApiFailure(attempt.problem, name);
-    }
-
-    if (failures.every(([, { kind }]) => kind === "unreachable")) {
-      return new CommandFailure(
-        `No node could be reached at ${failures.map(([name, { reason }]) => `${name} (${reason})`).join(", ")}`,
-        EXIT.failure,
-        failures.some(([name]) => name.startsWith("/"))
-          ? SOCKET_ADVICE
-          : ["Start one with pgraft serve, or name a node's api.advertise with --api HOST:PORT or PGRAFT_API"],
-        "unreachable",
-      );
-    }
-
-    return new CommandFailure(
-      `No node answered within ${formatDuration(this.#timeoutMs)}`,
-      failures.some(([, { kind }]) => kind === "timeout") ? EXIT.unknown : EXIT.failure,
-      [...reasons, "Allow more with --timeout"],
-    );
-  }
-
-  #unknownOutcome(message: string, ...reasons: string[]): CommandFailure {
-    return new CommandFailure(message, EXIT.unknown, [...reasons, this.#checkHint(), ...this.#changeHints()]);
-  }
-
-  #interruption(): CommandFailure {
-    const hints = this.#changeHints();
-    if (this.request.checkCommand) hints.unshift(this.#checkHint());
-    return new CommandFailure(
-      this.#isChange ? "Interrupted; the change may have been applied" : "Interrupted",
-      EXIT.interrupted,
-      hints,
-    );
-  }
-
-  #checkHint(): string {
-    return compact(["Check the result before you retry", this.request.checkCommand]).join(": ");
-  }
-
-  /** How to find out the outcome of a change. Reads and local requests have none. */
-  #changeHints(): string[] {
-    if (!this.#isChange || this.request.isLocal) return [];
-    return [
-      `Whether it happened: pgraft ctl raft change ${this.#idempotencyKey} (--cancel prevents it from happening later)`,
-    ];
   }
 }

@@ -11,7 +11,7 @@ import type { Contract } from "../../server/platform/http/contract.ts";
 import { CommandFailure, commandFailure, EXIT } from "../framework/failure.ts";
 import { SOCKET_ADVICE } from "./api_failure.ts";
 import { Call, type CallOptions, type Endpoint } from "./call.ts";
-import { requestTo } from "./request.ts";
+import { type ApiRequest, requestTo } from "./request.ts";
 
 /** The address of a node's API. */
 export type ApiAddress = { readonly hostPort: string; readonly scheme: string | null } | { readonly socket: string };
@@ -40,7 +40,7 @@ export class CtlClient implements Disposable {
   readonly isLocal: boolean;
   readonly #resources = new DisposableStack();
   /** The node that answered last comes first. */
-  readonly #endpoints: Endpoint[];
+  #endpoints: readonly Endpoint[];
 
   constructor(private readonly options: ClientOptions) {
     const { addresses, timeoutMs } = options;
@@ -70,16 +70,21 @@ export class CtlClient implements Disposable {
     ...[request, checkCommand]: RequestArguments<N, [checkCommand?: string]>
   ): Promise<ResponseFrom<N>> {
     const { response }: Contract = API[name];
-    const call = new Call(this.options, this.#endpoints, { ...requestTo(name, request), checkCommand });
-    return await call.run(response ?? v.unknown()) as ResponseFrom<N>;
+    return await this.#send({ ...requestTo(name, request), checkCommand }, response ?? v.unknown()) as ResponseFrom<N>;
   }
 
   /** Returns the response body as a stream. */
   async stream(path: string, headers = {}): Promise<ReadableStream> {
     const request = { method: "GET", path, headers, isIdempotent: true, isStream: true } as const;
-    const body = await new Call(this.options, this.#endpoints, request).run(v.unknown());
+    const body = await this.#send(request, v.unknown());
     if (body instanceof ReadableStream) return body;
     throw commandFailure("The node answered with no stream");
+  }
+
+  async #send(request: ApiRequest, schema: v.GenericSchema): Promise<unknown> {
+    const { endpoint, body } = await new Call(this.options, this.#endpoints, request).run(schema);
+    this.#endpoints = [endpoint, ...this.#endpoints.filter((other) => other !== endpoint)];
+    return body;
   }
 
   cluster(): Promise<ClusterJson> {

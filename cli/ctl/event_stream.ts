@@ -28,21 +28,26 @@ export async function followEventStream(
   let retryUntilMs = 0;
   let headers = {};
   while (!signal.aborted) {
-    const body = await client.stream(path, headers).catch((error) => {
-      const isFinal = error instanceof ApiFailure || performance.now() >= retryUntilMs;
-      if (isFinal && !signal.aborted) throw error;
-      return null;
-    });
-    if (body !== null) {
-      for await (const event of readUntilDisconnect(body, signal)) {
-        await onEvent(event);
-        if (event.id !== null) headers = { "last-event-id": event.id };
-      }
-      if (once) return;
+    let body: ReadableStream;
+    try {
+      body = await client.stream(path, headers);
+    } catch (error) {
       if (signal.aborted) break;
-      retryUntilMs = performance.now() + timeoutMs;
-      await session.note("The stream ended; opening it again");
+      const isRefused = error instanceof ApiFailure;
+      if (isRefused || performance.now() >= retryUntilMs) throw error;
+      await pause(systemClock(), RECONNECT_PAUSE_MS, signal);
+      continue;
     }
+
+    for await (const event of readUntilDisconnect(body, signal)) {
+      await onEvent(event);
+      if (event.id !== null) headers = { "last-event-id": event.id };
+    }
+    if (once) return;
+    if (signal.aborted) break;
+
+    retryUntilMs = performance.now() + timeoutMs;
+    await session.note("The stream ended; opening it again");
     await pause(systemClock(), RECONNECT_PAUSE_MS, signal);
   }
   return EXIT.interrupted;

@@ -47,17 +47,20 @@ export async function followOperation<T>(session: CtlSession, { name, hint, poll
     return progress.state === "done" ? progress : null;
   }
 
-  const done = await pollUntil(pollAndPrint, { clock, timeoutMs, everyMs: POLL_MS, signal }).catch((error) => {
-    if (signal.aborted) return null;
-    if (!(error instanceof CommandFailure)) throw error;
-    throw new CommandFailure(`${name} may go on, but can't be watched: ${error.message}`, EXIT.unknown, [hint]);
-  });
-  if (done === null) {
-    throw signal.aborted
-      ? new CommandFailure(`Interrupted. ${name} goes on`, EXIT.interrupted, [hint])
-      : new CommandFailure(`${name} has not finished in time; it goes on`, EXIT.unknown, [hint]);
+  try {
+    const done = await pollUntil(pollAndPrint, { clock, timeoutMs, everyMs: POLL_MS, signal });
+    if (done !== null) {
+      await session.note(`Waited ${formatElapsed(clock.nowMs() - startedMs)}`);
+      return done.result;
+    }
+  } catch (error) {
+    // Ctrl-C also fails the poll in progress, and is reported below.
+    if (!signal.aborted) {
+      if (!(error instanceof CommandFailure)) throw error;
+      throw new CommandFailure(`${name} may go on, but can't be watched: ${error.message}`, EXIT.unknown, [hint]);
+    }
   }
 
-  await session.note(`Waited ${formatElapsed(clock.nowMs() - startedMs)}`);
-  return done.result;
+  if (signal.aborted) throw new CommandFailure(`Interrupted. ${name} goes on`, EXIT.interrupted, [hint]);
+  throw new CommandFailure(`${name} has not finished in time; it goes on`, EXIT.unknown, [hint]);
 }

@@ -5,7 +5,7 @@
  */
 import { formatRoundedBytes, formatTimeLeft } from "../../base/mod.ts";
 import { type ClusterJson, isNodeUnreachable, type MemberJson } from "../../server/ha/schemas.ts";
-import { compact, type TextStyle } from "../framework/text.ts";
+import type { TextStyle } from "../framework/text.ts";
 import { formatCell, type TableCell } from "./table.ts";
 
 const STATE_STYLES: ReadonlyMap<string, TextStyle> = new Map([
@@ -31,12 +31,17 @@ export function stateCell(member: MemberJson): TableCell {
  * Formats a member's state, with the progress of a clone or catch-up. A step above 1 % rounds the progress down and
  * omits the remaining time, so that the text changes less often.
  */
-export function formatMemberState({ state, copy }: Pick<MemberJson, "state" | "copy">, stepPercent = 1): string {
-  if (!copy || copy.total_bytes === 0) return state;
-  const share = copy.done_bytes / copy.total_bytes;
+export function formatMemberState(
+  { state, copy: progress }: Pick<MemberJson, "state" | "copy">,
+  stepPercent = 1,
+): string {
+  if (!progress || progress.total_bytes === 0) return state;
+  const share = progress.done_bytes / progress.total_bytes;
   const percent = Math.min(100, Math.floor(share * 100 / stepPercent) * stepPercent);
-  const left = stepPercent === 1 && copy.left_ms !== null ? `, ${formatTimeLeft(copy.left_ms)} left` : "";
-  return `${state === "cloning" ? state : "catching up"} ${percent} % from ${copy.source}${left}`;
+  const activity = state === "cloning" ? state : "catching up";
+  const text = `${activity} ${percent} % from ${progress.source}`;
+  if (stepPercent !== 1 || progress.left_ms === null) return text;
+  return `${text}, ${formatTimeLeft(progress.left_ms)} left`;
 }
 
 function lagText(member: MemberJson): string {
@@ -58,14 +63,15 @@ export function postgresCells(cluster: ClusterJson, member: MemberJson): TableCe
 /** Lists a member's tags, maintenance mode and pending operator actions. */
 export function formatMemberNotes(member: MemberJson): string {
   const { pending_restart: pending = [], fault = null } = member.config ?? {};
-  const tags = Object.entries(member.tags).filter(([name, value]) =>
-    value === true || (name === "cascade_from" && value !== null)
-  );
-  return compact([
-    member.leaving && "being removed",
-    member.maintenance && "maintenance",
-    pending.length > 0 && "restart pending",
-    fault !== null && "settings refused",
-    ...tags.map(([name, value]) => value === true ? name : `${name}=${value}`),
-  ]).join(", ");
+  const notes: string[] = [];
+  if (member.leaving) notes.push("being removed");
+  if (member.maintenance) notes.push("maintenance");
+  if (pending.length > 0) notes.push("restart pending");
+  if (fault !== null) notes.push("settings refused");
+
+  for (const [name, value] of Object.entries(member.tags)) {
+    if (value === true) notes.push(name);
+    else if (name === "cascade_from" && value !== null) notes.push(`${name}=${value}`);
+  }
+  return notes.join(", ");
 }

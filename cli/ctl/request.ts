@@ -22,6 +22,16 @@ export interface ApiRequest extends Pick<Contract, "isIdempotent" | "isLong" | "
   readonly checkCommand?: string | undefined;
 }
 
+/** A request that is being sent. All its attempts use the same idempotency key, so that a change is applied once. */
+export interface SentRequest extends ApiRequest {
+  readonly idempotencyKey: string;
+}
+
+/** Whether a request may modify something, as opposed to a read. */
+export function isChange({ method }: ApiRequest): boolean {
+  return method !== "GET";
+}
+
 /** Builds the request for a route. Parameters that are not in the path go into the query, unless null or false. */
 export function requestTo<N extends RouteName>(name: N, request: RequestTo<N> | undefined): ApiRequest {
   const { body: json = {}, ...params }: Readonly<Record<string, unknown>> = request ?? {};

@@ -31,7 +31,7 @@ export type FailedAttempt =
   /** There is no usable response, but the node may have received the request. */
   | { readonly kind: "broken" | "timeout"; readonly reason: string };
 
-export type AttemptOutcome = FailedAttempt | { readonly kind: "answer"; readonly body: unknown };
+export type AttemptOutcome = FailedAttempt | { readonly kind: "success"; readonly body: unknown };
 
 /** Reads a response's JSON body, up to the size limit. */
 export async function readResponse(response: Response): Promise<AttemptOutcome> {
@@ -44,7 +44,7 @@ export async function readResponse(response: Response): Promise<AttemptOutcome> 
   }
   return body === undefined
     ? { kind: "broken", reason: "the response is not JSON; check that this is pgraft's API" }
-    : { kind: "answer", body };
+    : { kind: "success", body };
 }
 
 /** Classifies an error of `fetch`. Deno gives it no code, so parsing the message is unavoidable. */

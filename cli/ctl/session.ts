@@ -84,16 +84,21 @@ export class CtlSession implements Disposable {
     if (!this.#isQuiet) await this.io.err(formatLines(`pgraft: ${text}`));
   }
 
-  /**
-   * Prompts for confirmation, and throws if the user declines. With `--dry-run`, prints the effects and returns false.
-   */
-  async mayProceed({ yes, dryRun }: Partial<ConfirmFlags>, effects: readonly string[]): Promise<boolean> {
-    if (dryRun) {
-      await this.print({ dry_run: true, effects }, [...effects, "Dry run: nothing was changed."].map(escapeLines));
-      return false;
-    }
+  /** Prints the effects that a command would have without `--dry-run`. */
+  async printDryRun(effects: readonly string[]): Promise<void> {
+    await this.print({ dry_run: true, effects }, [...effects, "Dry run: nothing was changed."].map(escapeLines));
+  }
+
+  /** Prompts for confirmation unless `--yes` is given. Throws if the user declines. */
+  async confirm({ yes }: Pick<ConfirmFlags, "yes">, effects: readonly string[]): Promise<void> {
     if (!yes) await confirmAction(this.io, effects, this.signal);
-    return true;
+  }
+
+  /** Calls `printDryRun` and returns false for a dry run. Otherwise calls `confirm`, and returns true. */
+  async mayProceed(flags: ConfirmFlags, effects: readonly string[]): Promise<boolean> {
+    if (flags.dryRun) await this.printDryRun(effects);
+    else await this.confirm(flags, effects);
+    return !flags.dryRun;
   }
 
   /**

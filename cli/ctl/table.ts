@@ -43,14 +43,18 @@ export function tableLines(header: readonly string[], rows: readonly (readonly T
     rows.reduce((width, row) => Math.max(width, lengthOf(textOf(row[column] ?? ""))), lengthOf(textOf(name)))
   );
   const headerCells = header.map((text): TableCell => ({ text, style: "bold" }));
-  return [headerCells, ...rows].map((row) =>
-    row.map((cell, column) => {
-      const text = textOf(cell);
-      const isLast = column === row.length - 1;
-      const padding = isLast ? "" : " ".repeat((widths[column] ?? 0) - lengthOf(text));
-      return (typeof cell === "string" ? text : paint(cell.style, text)) + padding;
-    }).join(COLUMN_GAP).trimEnd()
-  );
+  return [headerCells, ...rows].map((row) => formatRow(row, widths, paint));
+}
+
+function formatRow(row: readonly TableCell[], widths: readonly number[], paint: Paint): string {
+  const cells = row.map((cell, column) => {
+    const text = textOf(cell);
+    const styled = typeof cell === "string" ? text : paint(cell.style, text);
+    if (column === row.length - 1) return styled;
+    // Measure the plain text, because a style's escape sequences take no space.
+    return styled + " ".repeat((widths[column] ?? 0) - lengthOf(text));
+  });
+  return cells.join(COLUMN_GAP).trimEnd();
 }
 
 /** Like {@linkcode tableLines}, without the columns that `hidden` names. */
@@ -70,12 +74,13 @@ const WIDE_CHARACTER = /[\u1100-\u115f\u2e80-\u{10ffff}\p{Extended_Pictographic}
 /** Escapes untrusted text, and cuts it to a number of columns. */
 export function fitColumns(text: string, columns: number): string {
   const escaped = escapeLine(text);
-  let used = 0;
-  let kept = "";
+  let usedColumns = 0;
+  let truncated = "";
   for (const character of escaped) {
-    used += WIDE_CHARACTER.test(character) ? 2 : 1;
-    if (used > columns) return `${kept}…`;
-    if (used < columns) kept += character;
+    usedColumns += WIDE_CHARACTER.test(character) ? 2 : 1;
+    if (usedColumns > columns) return `${truncated}…`;
+    // The last column is reserved for the ellipsis.
+    if (usedColumns < columns) truncated += character;
   }
   return escaped;
 }

@@ -10,7 +10,7 @@ import type { ConfigJson } from "../../../server/ha/schemas.ts";
 import { HBA_ORDER, HBA_PREFIX } from "../../../server/platform/config/setting_names.ts";
 import { alwaysHasValue, protectsBackups } from "../../../server/platform/config/shared_settings.ts";
 import { usageFailure } from "../../framework/failure.ts";
-import { listSettings } from "../config/changes.ts";
+import { listSettings } from "../config/format.ts";
 
 /**
  * A custom parameter that lists the parameters of the last manifest, so that one which is removed from the manifest

@@ -68,15 +68,19 @@ function marksOf(backup: BackupJson): string {
 
 /** Describes one backup in detail. */
 export function backupLines(session: CtlSession, backup: BackupJson): string[] {
-  const took = formatElapsed(backup.ended_at_ms - backup.started_at_ms);
+  const label = backup.name ? `${backup.id}, ${backup.name}` : backup.id;
+  const type = backup.parent ? `incremental, on ${backup.parent}` : "full";
+  const laterWal = backup.reaches_present ? "whole, up to the present" : "ends before the present";
+  const marks = [marksOf(backup), backup.damage, backup.bad_page].filter(Boolean).join(". ");
+  const duration = formatElapsed(backup.ended_at_ms - backup.started_at_ms);
   return [
-    `Backup:    ${backup.id}${backup.name ? `, ${backup.name}` : ""}`,
-    `Type:      ${backup.parent ? `incremental, on ${backup.parent}` : "full"}`,
-    `Ended:     ${formatUtc(backup.ended_at_ms)} on ${session.nameOf(backup.member_id)}, after ${took}`,
+    `Backup:    ${label}`,
+    `Type:      ${type}`,
+    `Ended:     ${formatUtc(backup.ended_at_ms)} on ${session.nameOf(backup.member_id)}, after ${duration}`,
     `Size:      ${formatRoundedBytes(backup.database_bytes)}, stored in ${formatRoundedBytes(backup.stored_bytes)}`,
     `WAL:       ${backup.start_lsn} to ${backup.end_lsn} on timeline ${backup.timeline}`,
-    `Later WAL: ${backup.reaches_present ? "whole, up to the present" : "ends before the present"}`,
-    `Marks:     ${[marksOf(backup), backup.damage, backup.bad_page].filter(Boolean).join(". ") || "none"}`,
+    `Later WAL: ${laterWal}`,
+    `Marks:     ${marks || "none"}`,
   ].map(escapeLine);
 }
 

@@ -1,27 +1,21 @@
 /**
- * The commands that enable, configure and disable backups for the whole cluster. The options of `ctl backup setup`
- * are generated from the shared settings of `[backup]`.
+ * The commands that enable, configure and disable backups for the whole cluster.
  *
  * @module
  */
-import type { ValueType } from "../../../base/mod.ts";
 import type { ResponseFrom } from "../../../server/api/mod.ts";
 import type { BackupSettingsChange, BackupSettingsJson } from "../../../server/backup/schemas.ts";
-import { REPOSITORY_TYPE } from "../../../server/platform/config/sections/backup.ts";
-import { BOOLEAN_TYPE } from "../../../server/platform/config/sections/value_types.ts";
-import { SHARED_BACKUP_SETTINGS } from "../../../server/platform/config/shared_settings.ts";
 import type { CliCommand, Outcome } from "../../framework/command.ts";
 import { usageFailure } from "../../framework/failure.ts";
-import { readExactText } from "../../framework/input.ts";
-import type { Io } from "../../framework/io.ts";
-import { optionalArgument, optionKeyOf, valueOption } from "../../framework/options.ts";
+import { optionalArgument, valueOption } from "../../framework/options.ts";
 import { escapeLine } from "../../framework/text.ts";
-import { FILE_TYPE, textType, valueType } from "../../framework/value_types.ts";
+import { FILE_TYPE, textType } from "../../framework/value_types.ts";
 import { ctlCommand } from "../command.ts";
 import { CONFIRM_OPTIONS, type ConfirmFlags, waitTimeoutOption } from "../options.ts";
 import type { DraftBody } from "../request.ts";
 import type { CtlSession } from "../session.ts";
 import { formatCell } from "../table.ts";
+import { BACKUP_SETTING_OPTIONS, parseRepository, readS3Credentials, settingsOfOptions } from "./setup_options.ts";
 
 const SETTINGS_LINE = "pgraft ctl backup settings";
 const WAIT_OPTIONS = { timeout: waitTimeoutOption(3) };
@@ -30,38 +24,6 @@ const SOURCE_LABELS = {
   file: "this node's configuration",
   default: "default",
 };
-
-/** Wraps a type so that it validates a value but yields its text, which is what the API takes. */
-function asText({ placeholder, allowed, parse }: ValueType<unknown>): ValueType<string> {
-  return valueType(placeholder, allowed, (text) => parse(text).ok ? text : null);
-}
-
-const SETTINGS = SHARED_BACKUP_SETTINGS.map(({ row }) => row).filter(({ key }) => key !== "target");
-const SETTING_OPTIONS: object = Object.fromEntries(SETTINGS.map(({ key, type, help }) => [
-  optionKeyOf(key),
-  valueOption(asText(type), help, type === BOOLEAN_TYPE ? { alone: "true" } : {}),
-]));
-
-/** Reads S3 credentials from a file, or from the environment if `source` is `env`. */
-async function readCredentials(io: Io, source: string): Promise<NonNullable<BackupSettingsChange["s3_credentials"]>> {
-  const { parseS3Credentials } = await import("../../../server/backup/storage/s3_credentials.ts");
-  const { accessKeyId, secretAccessKey, sessionToken } = source === "env"
-    ? {
-      accessKeyId: io.env["AWS_ACCESS_KEY_ID"],
-      secretAccessKey: io.env["AWS_SECRET_ACCESS_KEY"],
-      sessionToken: io.env["AWS_SESSION_TOKEN"],
-    }
-    : parseS3Credentials(await readExactText(io, source));
-  if (!accessKeyId || !secretAccessKey) {
-    throw usageFailure("AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY are not both set; sudo keeps them only with -E");
-  }
-  if (sessionToken) {
-    throw usageFailure(
-      "These credentials are temporary, so backups would stop when they expire: give lasting ones, or let each node find its own",
-    );
-  }
-  return { access_key_id: accessKeyId, secret_access_key: secretAccessKey };
-}
 
 function repositoryOf({ settings }: BackupSettingsJson): string {
   return settings.find(({ key }) => key === "target")?.value ?? "";
@@ -85,6 +47,7 @@ async function changeBackupSettings(
   const newRepository = body.settings["target"];
   const endsArchive = archive !== null && newRepository !== undefined && newRepository !== archive.target;
   if (flags.dryRun || (endsArchive && !flags.yes)) {
+    // Have the members validate the settings, so that the user does not confirm a change that would be refused.
     await send({ dryRun: true });
     const effect = endsArchive ? describeArchiveEnd(archive.target) : "The settings are changed on all nodes.";
     if (!await session.mayProceed(flags, [effect])) return;
@@ -92,6 +55,16 @@ async function changeBackupSettings(
 
   const response = await send({ dryRun: false });
   const target = newRepository ?? repositoryOf(response);
+  const lines = resultLines(response, target, { hadArchive: archive !== null });
+  await session.printSuccess(response, lines.map(escapeLine));
+}
+
+/** Describes the new state of the backups. An empty `target` means that they are off. */
+function resultLines(
+  response: ResponseFrom<"PATCH /v1/backup-settings">,
+  target: string,
+  { hadArchive }: { readonly hadArchive: boolean },
+): string[] {
   const lines = [
     target === ""
       ? "Backups are off; pgraft ctl backup setup TARGET turns them on"
@@ -99,30 +72,13 @@ async function changeBackupSettings(
     ...response.warnings.map((text) => `Warning: ${text}`),
     ...response.down.map((name) => `${name} is down, and gets the settings when it returns`),
   ];
-  const isFirstSetup = target !== "" && archive === null;
+  const isFirstSetup = target !== "" && !hadArchive;
   if (isFirstSetup) {
     lines.push(
       "Copy the file backup_keys from a member's data directory to a safe place, and have the copy checked with pgraft ctl backup key confirm FILE",
     );
   }
-  await session.printSuccess(response, lines.map(escapeLine));
-}
-
-/** Collects the values of the generated options, by the keys of their settings. */
-function settingsOfOptions(options: object): Record<string, string> {
-  const settings: Record<string, string> = {};
-  for (const { key } of SETTINGS) {
-    const text: unknown = Reflect.get(options, optionKeyOf(key));
-    if (typeof text === "string") settings[key] = text;
-  }
-  return settings;
-}
-
-/** Parses TARGET. Unlike the setting it may not be empty: an unset variable in a script must not disable backups. */
-function parseRepository(text: string): string {
-  const parsed = REPOSITORY_TYPE.parse(text);
-  if (parsed.ok) return parsed.value;
-  throw usageFailure(`TARGET must be ${REPOSITORY_TYPE.allowed}`);
+  return lines;
 }
 
 export const BACKUP_SETUP_COMMANDS: readonly CliCommand[] = [
@@ -139,7 +95,7 @@ export const BACKUP_SETUP_COMMANDS: readonly CliCommand[] = [
       "pgraft ctl backup setup --keep-for 30d": "Change one setting",
     },
     options: {
-      ...SETTING_OPTIONS,
+      ...BACKUP_SETTING_OPTIONS,
       s3Credentials: valueOption(
         FILE_TYPE,
         "A file with aws_access_key_id and aws_secret_access_key; env takes them from the environment; none lets each node find its own",
@@ -160,7 +116,7 @@ export const BACKUP_SETUP_COMMANDS: readonly CliCommand[] = [
 
       const body: DraftBody<"PATCH /v1/backup-settings"> = { settings };
       if (source === "none") body.s3_credentials = null;
-      else if (source !== null) body.s3_credentials = await readCredentials(session.io, source);
+      else if (source !== null) body.s3_credentials = await readS3Credentials(session.io, source);
       return await changeBackupSettings(session, options, body);
     },
   }),

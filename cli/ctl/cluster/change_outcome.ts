@@ -14,6 +14,9 @@ import { ctlCommand } from "../command.ts";
 import type { CtlSession } from "../session.ts";
 import { formatCell } from "../table.ts";
 
+/** The states that do not tell whether the change was applied. */
+const INCONCLUSIVE_STATES: readonly ChangeJson["state"][] = ["unknown", "begun", "over"];
+
 function describeChange(id: string, response: ChangeJson): string {
   switch (response.state) {
     case "committed":
@@ -34,7 +37,7 @@ function describeChange(id: string, response: ChangeJson): string {
 async function printChange(session: CtlSession, id: string, { cancel }: { readonly cancel: boolean }): Outcome {
   const response = await session.client.call(cancel ? "DELETE /v1/changes/:id" : "GET /v1/changes/:id", { id });
   await session.print(response, escapeLine(describeChange(id, response)));
-  const isKnown = !["unknown", "begun", "over"].includes(response.state);
+  const isKnown = !INCONCLUSIVE_STATES.includes(response.state);
   return isKnown ? EXIT.ok : EXIT.unknown;
 }
 

@@ -32,30 +32,43 @@ function hasEnded({ state }: JobJson): boolean {
   return state !== "waiting" && state !== "running";
 }
 
-/** Hands a job to the cluster. Waits for its end if it starts at once, or if `wait` is set. */
+function createJob(session: CtlSession, body: BodyFor<"POST /v1/schedule">): Promise<JobJson> {
+  const request = { body: { ...body, author: currentAuthor(session) } };
+  return session.client.call("POST /v1/schedule", request, "pgraft ctl job list");
+}
+
+function jobHint({ id }: JobJson): string {
+  return `pgraft ctl job list shows it; pgraft ctl job cancel ${id} cancels it`;
+}
+
+/** Submits a job, and prints the result. Waits for its end if it starts at once, or if `wait` is set. */
 export async function submitJob(
   session: CtlSession,
   body: BodyFor<"POST /v1/schedule">,
   { wait }: { readonly wait: boolean },
-  onDone = (job: JobJson): Promise<void> => session.printSuccess(job, escapeLine(job.text)),
 ): Outcome {
-  const job = await session.client.call(
-    "POST /v1/schedule",
-    { body: { ...body, author: currentAuthor(session) } },
-    "pgraft ctl job list",
-  );
-  const name = `Job ${job.id}`;
-  const hint = `pgraft ctl job list shows it; pgraft ctl job cancel ${job.id} cancels it`;
+  const job = await createJob(session, body);
   if (job.at_ms !== null && !wait) {
-    return await session.printSuccess(
-      job,
-      `${name}, ${escapeLine(job.what)}, starts at ${formatUtc(job.at_ms)}\n${hint}`,
-    );
+    const schedule = `Job ${job.id}, ${escapeLine(job.what)}, starts at ${formatUtc(job.at_ms)}`;
+    return await session.printSuccess(job, [schedule, jobHint(job)]);
   }
 
+  const ended = await followJob(session, job);
+  await session.printSuccess(ended, escapeLine(ended.text));
+}
+
+/** Runs a job as one step of a longer command, and reports its end as progress. */
+export async function runJobAsStep(session: CtlSession, body: BodyFor<"POST /v1/schedule">): Promise<void> {
+  const ended = await followJob(session, await createJob(session, body));
+  await session.note(ended.text);
+}
+
+/** Waits for a job's end, and throws unless it has succeeded. */
+async function followJob(session: CtlSession, job: JobJson): Promise<JobJson> {
+  const name = `Job ${job.id}`;
   const ended = await followOperation(session, {
     name,
-    hint,
+    hint: jobHint(job),
     poll: async () => {
       const current = (await fetchJobs(session)).find(({ id }) => id === job.id) ?? job;
       return hasEnded(current) ? { state: "done", result: current } : { state: "running", text: current.text };
@@ -68,7 +81,7 @@ export async function submitJob(
       "pgraft ctl status shows the cluster as it is now",
     );
   }
-  await onDone(ended);
+  return ended;
 }
 
 function jobNote({ id, author, text }: JobJson): string {
@@ -122,8 +135,7 @@ export const JOB_COMMANDS: readonly CliCommand[] = [
     args: { what: requiredArgument(JOB_TYPE, JOB_TYPE.allowed) },
     run: async ({ options: { dryRun }, args: { what } }, session) => {
       const ids = await selectJobs(session, what);
-      const warning = ids.map((id) => `Job ${id} is cancelled unless it has ended.`);
-      if (!await session.mayProceed({ yes: true, dryRun }, warning)) return;
+      if (dryRun) return await session.printDryRun(ids.map((id) => `Job ${id} is cancelled unless it has ended.`));
 
       const jobs: JobJson[] = [];
       for (const id of ids) jobs.push(await session.client.call("DELETE /v1/schedule/:id", { id }));

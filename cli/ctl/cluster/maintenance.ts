@@ -7,7 +7,7 @@ import type { CliCommand, Outcome } from "../../framework/command.ts";
 import { requiredArgument } from "../../framework/options.ts";
 import { choiceType } from "../../framework/value_types.ts";
 import { ctlCommand } from "../command.ts";
-import { fetchDatabaseNode, isMemberServing } from "../members.ts";
+import { fetchDatabaseNode, isMemberServing, isPrimary } from "../members.ts";
 import { NODE_ARGUMENT } from "../node_names.ts";
 import { CONFIRM_OPTIONS, type ConfirmFlags, waitTimeoutOption } from "../options.ts";
 import type { CtlSession } from "../session.ts";
@@ -17,25 +17,30 @@ const OPTIONS = { ...CONFIRM_OPTIONS, timeout: waitTimeoutOption(5) };
 
 const SWITCHES_OVER = "It is the primary: its sessions end, and a standby takes over first.";
 
-async function setMaintenance(
-  session: CtlSession,
-  { yes, dryRun }: ConfirmFlags,
-  node: number,
-  state: "on" | "off",
-): Outcome {
-  const maintenance = state === "on";
-  const { role } = await fetchDatabaseNode(session, node);
-  const needsSwitchover = maintenance && role === "primary";
-  if (dryRun && needsSwitchover) await session.checkAction({ kind: "switchover" });
+async function enterMaintenance(session: CtlSession, flags: ConfirmFlags, node: number): Outcome {
+  const needsSwitchover = isPrimary(await fetchDatabaseNode(session, node));
+  if (flags.dryRun && needsSwitchover) await session.checkAction({ kind: "switchover" });
 
-  const lines = [`${session.nameOf(node)} gets ${maintenance ? "no new clients" : "clients again"}.`];
-  if (needsSwitchover) lines.push(SWITCHES_OVER);
+  const effects = [`${session.nameOf(node)} gets no new clients.`];
+  if (needsSwitchover) effects.push(SWITCHES_OVER);
+  if (flags.dryRun) return await session.printDryRun(effects);
   // Only a switchover interrupts sessions, so nothing else needs a confirmation.
-  if (!await session.mayProceed({ yes: yes || !needsSwitchover, dryRun }, lines)) return;
+  if (needsSwitchover) await session.confirm(flags, effects);
 
-  const response = await session.client.call("PUT /v1/nodes/:id/maintenance", { id: node, body: { maintenance } });
-  if (!maintenance) await followMember(session, node, isMemberServing);
-  await session.printSuccess(response, `${session.nameOf(node)} ${maintenance ? "is in maintenance" : "serves again"}`);
+  const body = { maintenance: true };
+  const response = await session.client.call("PUT /v1/nodes/:id/maintenance", { id: node, body });
+  await session.printSuccess(response, `${session.nameOf(node)} is in maintenance`);
+}
+
+async function leaveMaintenance(session: CtlSession, { dryRun }: ConfirmFlags, node: number): Outcome {
+  // This throws for an unknown node, which a dry run must report too.
+  await fetchDatabaseNode(session, node);
+  if (dryRun) return await session.printDryRun([`${session.nameOf(node)} gets clients again.`]);
+
+  const body = { maintenance: false };
+  const response = await session.client.call("PUT /v1/nodes/:id/maintenance", { id: node, body });
+  await followMember(session, node, isMemberServing);
+  await session.printSuccess(response, `${session.nameOf(node)} serves again`);
 }
 
 export const MAINTENANCE_COMMANDS: readonly CliCommand[] = [
@@ -53,7 +58,8 @@ export const MAINTENANCE_COMMANDS: readonly CliCommand[] = [
     },
     options: OPTIONS,
     args: { node: NODE_ARGUMENT, state: requiredArgument(choiceType("STATE", ["on", "off"]), "on or off") },
-    run: ({ options, args: { node, state } }, session) => setMaintenance(session, options, node, state),
+    run: ({ options, args: { node, state } }, session) =>
+      state === "on" ? enterMaintenance(session, options, node) : leaveMaintenance(session, options, node),
   }),
   ctlCommand({
     path: "ctl nodes maintenance-on",
@@ -63,7 +69,7 @@ export const MAINTENANCE_COMMANDS: readonly CliCommand[] = [
     examples: { "pgraft ctl nodes maintenance-on 2": "Before work on node 2" },
     options: OPTIONS,
     args: { node: NODE_ARGUMENT },
-    run: ({ options, args }, session) => setMaintenance(session, options, args.node, "on"),
+    run: ({ options, args }, session) => enterMaintenance(session, options, args.node),
   }),
   ctlCommand({
     path: "ctl nodes stop",
@@ -100,6 +106,6 @@ export const MAINTENANCE_COMMANDS: readonly CliCommand[] = [
     examples: { "pgraft ctl nodes start 2": "After pgraft ctl nodes stop 2" },
     options: OPTIONS,
     args: { node: NODE_ARGUMENT },
-    run: ({ options, args }, session) => setMaintenance(session, options, args.node, "off"),
+    run: ({ options, args }, session) => leaveMaintenance(session, options, args.node),
   }),
 ];

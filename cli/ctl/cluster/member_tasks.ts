@@ -54,13 +54,12 @@ export function followMember(
 /** Requests a task, and waits until the node has finished it and is back in service. */
 async function runTask(session: CtlSession, node: number, kind: TaskKind, body: TaskBody): Promise<void> {
   const { order } = await session.client.call(`POST /v1/nodes/:id/${kind}`, { id: node, body }, "pgraft ctl status");
-  const member = await followMember(session, node, (current) => {
-    if (orderFailure(session, current, order) !== null) return true;
-    return current.order?.number === order && current.order.state === "done" && isMemberServing(current);
-  });
+  const member = await followMember(session, node, (current) => taskState(current, order) !== "running");
 
-  const failure = orderFailure(session, member, order);
-  if (failure !== null) throw commandFailure(failure);
+  const name = session.nameOf(node);
+  const state = taskState(member, order);
+  if (state === "superseded") throw commandFailure(`${name} was asked for something else meanwhile`);
+  if (state === "refused") throw commandFailure(`${name} refuses: ${formatCell(member.order?.why)}`);
   if (kind === "restart") requireSettingsApplied(session, member);
 }
 
@@ -74,11 +73,13 @@ function requireSettingsApplied(session: CtlSession, member: MemberJson): void {
   );
 }
 
-/** Returns why an order has failed; null if it has succeeded or is still pending. */
-function orderFailure(session: CtlSession, { id, order }: MemberJson, orderNumber: number): string | null {
-  if (!order || order.number < orderNumber) return null;
-  if (order.number > orderNumber) return `${session.nameOf(id)} was asked for something else meanwhile`;
-  return order.state === "refused" ? `${session.nameOf(id)} refuses: ${formatCell(order.why)}` : null;
+/** Derives a task's state from its member, which reports only its latest order. */
+function taskState(member: MemberJson, orderNumber: number): "running" | "done" | "refused" | "superseded" {
+  const { order } = member;
+  if (!order || order.number < orderNumber) return "running";
+  if (order.number > orderNumber) return "superseded";
+  if (order.state === "refused") return "refused";
+  return order.state === "done" && isMemberServing(member) ? "done" : "running";
 }
 
 function standbysFirst(members: readonly MemberJson[]): number[] {

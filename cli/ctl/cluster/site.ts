@@ -34,7 +34,7 @@ export const SITE_COMMANDS: readonly CliCommand[] = [
     args: { site: requiredArgument(textType("SITE"), "The site, as pgraft ctl status names it") },
     run: async ({ options, args: { site } }, session) => {
       const body = { kind: "site", site, at_ms: options.at?.(new Date()) ?? null } as const;
-      await session.client.call("POST /v1/dry-run", { body });
+      await session.checkAction(body);
       const lines = [
         `The primary and the votes move to site ${site}. Sessions that can't move end.`,
         ...startTimeLines(body.at_ms),

@@ -4,10 +4,8 @@
  *
  * @module
  */
-import type { BodyFor, ResponseFrom } from "../../../server/api/mod.ts";
-import type { UpgradeJson } from "../../../server/upgrade/schemas.ts";
 import type { CliCommand, Outcome } from "../../framework/command.ts";
-import { commandFailure, usageFailure } from "../../framework/failure.ts";
+import { usageFailure } from "../../framework/failure.ts";
 import {
   flagOption,
   listOption,
@@ -16,18 +14,15 @@ import {
   valueOption,
   type Values,
 } from "../../framework/options.ts";
-import { compact, escapeLine, escapeLines } from "../../framework/text.ts";
+import { escapeLine } from "../../framework/text.ts";
 import { DAY_MS, secondsType, textType, valueType } from "../../framework/value_types.ts";
 import { ctlCommand } from "../command.ts";
-import { followOperation } from "../follow.ts";
 import { CONFIRM_OPTIONS, waitTimeoutOption } from "../options.ts";
-import { type CtlSession, currentAuthor } from "../session.ts";
+import type { CtlSession } from "../session.ts";
 import { formatElapsed, formatUtc } from "../table.ts";
 import { sessionImpactLines } from "./session_impact.ts";
-import { checkUpgrade } from "./versions.ts";
-
-const STATUS_LINE = "pgraft ctl upgrade status";
-export const RUNNING_UPGRADE_STAGES = ["preparing", "holding", "paused", "committed"];
+import { checkUpgrade } from "./upgrade_check.ts";
+import { printUpgradeStatus, runUpgrade, UPGRADE_STATUS_LINE, upgradeSummaryLines } from "./upgrade_progress.ts";
 
 const SETTING = valueType("NAME=VALUE", "NAME=VALUE", (text) => /^(\w+)=(.*)$/.exec(text)?.slice(1));
 
@@ -52,68 +47,6 @@ const OPTIONS = {
   timeout: waitTimeoutOption(120),
 };
 
-/** Formats each step with the time since the first. */
-function stepLines({ steps }: UpgradeJson): string[] {
-  const startMs = steps[0]?.at_ms ?? 0;
-  return steps.map(({ text, at_ms: atMs }) => `${((atMs - startMs) / 1000).toFixed(1).padStart(6)} s  ${text}`);
-}
-
-/** Describes the outcome of an upgrade, and what the operator can do next. */
-export function upgradeSummaryLines(
-  session: CtlSession,
-  { stage, from, to, kept, pause_ms: pauseMs, notes }: UpgradeJson,
-): string[] {
-  if (stage === "failed") return [`The cluster stays on PostgreSQL ${from}.`, ...notes];
-  if (stage === "rolled_back") return [`The cluster is back on PostgreSQL ${from}.`];
-  if (pauseMs === null) return [...notes];
-  return compact([
-    `The cluster runs PostgreSQL ${to}. Clients waited ${formatElapsed(pauseMs)}.`,
-    ...notes,
-    kept !== null &&
-    `${session.nameOf(kept)} keeps PostgreSQL ${from}, and confirms no commits: ` +
-      "pgraft ctl upgrade rollback returns to it.",
-    stage === "open" && "When you trust the new version, pgraft ctl upgrade finish removes the old files.",
-  ]);
-}
-
-/** Starts an upgrade or its rehearsal, and follows it. */
-export async function runUpgrade(session: CtlSession, body: BodyFor<"POST /v1/upgrade">): Promise<UpgradeJson> {
-  const { client } = session;
-  const started = await client.call(
-    "POST /v1/upgrade",
-    { body: { ...body, author: currentAuthor(session) } },
-    STATUS_LINE,
-  );
-  return await followUpgrade(session, started.upgrade?.number);
-}
-
-/** Prints the steps of the upgrade with this number until its automatic part is over. Throws if it fails. */
-export async function followUpgrade(session: CtlSession, number: number | undefined): Promise<UpgradeJson> {
-  const { client } = session;
-  let printedCount = 0;
-  const ended = await followOperation(session, {
-    name: "The upgrade",
-    hint: `${STATUS_LINE} shows it; pgraft ctl upgrade cancel gives it up`,
-    poll: async () => {
-      const { upgrade } = await client.call("GET /v1/upgrade");
-      // The contacted node may not have applied the start of the upgrade yet.
-      if (!upgrade || upgrade.number !== number) return { state: "running" };
-
-      // The last step of a failed upgrade is its reason, which goes into the error instead.
-      const lines = stepLines(upgrade).slice(printedCount, upgrade.stage === "failed" ? -1 : undefined);
-      for (const line of lines) await session.note(line);
-      printedCount += lines.length;
-
-      const isDone = !upgrade.analyzing && !RUNNING_UPGRADE_STAGES.includes(upgrade.stage);
-      return isDone ? { state: "done", result: upgrade } : { state: "running" };
-    },
-  });
-  if (ended.stage !== "failed") return ended;
-
-  const why = ended.steps.slice(-1).flatMap(({ text }) => text.split("\n"));
-  throw commandFailure("The upgrade did not happen", ...why, ...upgradeSummaryLines(session, ended));
-}
-
 /** Upgrades to another major version. A rehearsal first provides the figures for the prompt or the dry run. */
 async function upgradeMajor(session: CtlSession, options: Values<typeof OPTIONS>, to: string): Outcome {
   const body = {
@@ -125,27 +58,20 @@ async function upgradeMajor(session: CtlSession, options: Values<typeof OPTIONS>
   if (options.dryRun || !options.yes) {
     const rehearsal = await runUpgrade(session, { ...body, dry_run: true });
     const { from, to: major, notes, rehearsal_ms: tookMs, expected_pause_ms: pauseMs } = rehearsal;
-    const lines = compact([
+    const lines = [
       `PostgreSQL ${from} becomes ${major}. ` +
       `pg_upgrade took ${formatElapsed(tookMs)}, so expect clients to wait about ${formatElapsed(pauseMs)}.`,
       ...await sessionImpactLines(session, { keepsUnlogged: true }),
       ...notes,
-      !options.keepOld && "Once the new version takes clients, only a backup leads back; --keep-old keeps a way back.",
-    ]);
+    ];
+    if (!options.keepOld) {
+      lines.push("Once the new version takes clients, only a backup leads back; --keep-old keeps a way back.");
+    }
     if (!await session.mayProceed(options, lines)) return;
   }
 
   const done = await runUpgrade(session, body);
   await session.printSuccess(done, upgradeSummaryLines(session, done).map(escapeLine));
-}
-
-async function printStatus(session: CtlSession, body: ResponseFrom<"GET /v1/upgrade">): Outcome {
-  const { upgrade } = body;
-  if (!upgrade) return await session.print(body, "There was no major upgrade");
-  const to = upgrade.to ?? "a newer version";
-  const what = `${upgrade.dry_run ? "Rehearsal" : "Upgrade"} from ${upgrade.from} to ${to}`;
-  const head = `${what}, begun by ${upgrade.author} at ${formatUtc(upgrade.steps[0]?.at_ms ?? 0)}`;
-  await session.print(body, [head, ...stepLines(upgrade), ...upgradeSummaryLines(session, upgrade)].map(escapeLines));
 }
 
 export const UPGRADE_COMMANDS: readonly CliCommand[] = [
@@ -165,10 +91,10 @@ export const UPGRADE_COMMANDS: readonly CliCommand[] = [
     },
     options: OPTIONS,
     run: ({ options }, session) => {
-      if (options.check === (options.to !== null)) {
-        throw usageFailure("Give --to for a major upgrade, or --check for one node by node");
-      }
-      return options.to === null ? checkUpgrade(session) : upgradeMajor(session, options, options.to);
+      const { check, to } = options;
+      if (check && to === null) return checkUpgrade(session);
+      if (!check && to !== null) return upgradeMajor(session, options, to);
+      throw usageFailure("Give --to for a major upgrade, or --check for one node by node");
     },
   }),
   ctlCommand({
@@ -195,15 +121,15 @@ export const UPGRADE_COMMANDS: readonly CliCommand[] = [
   ctlCommand({
     path: "ctl upgrade status",
     summary: "Show the steps of the latest major upgrade, with their times",
-    examples: { [STATUS_LINE]: "See how far it is" },
-    run: async (_call, session) => await printStatus(session, await session.client.call("GET /v1/upgrade")),
+    examples: { [UPGRADE_STATUS_LINE]: "See how far it is" },
+    run: async (_call, session) => await printUpgradeStatus(session, await session.client.call("GET /v1/upgrade")),
   }),
   ctlCommand({
     path: "ctl upgrade cancel",
     summary: "Give up a major upgrade that is not committed yet",
     examples: { "pgraft ctl upgrade cancel": "Stay on the old version" },
     run: async (_call, session) =>
-      await printStatus(session, await session.client.call("POST /v1/upgrade/cancel", {}, STATUS_LINE)),
+      await printUpgradeStatus(session, await session.client.call("POST /v1/upgrade/cancel", {}, UPGRADE_STATUS_LINE)),
   }),
   ctlCommand({
     path: "ctl upgrade finish",
@@ -213,7 +139,7 @@ export const UPGRADE_COMMANDS: readonly CliCommand[] = [
     run: async ({ options }, session) => {
       const warning = ["All members go over to the new version, and remove the old one's files."];
       if (!await session.mayProceed(options, warning)) return;
-      const response = await session.client.call("POST /v1/upgrade/finish", {}, STATUS_LINE);
+      const response = await session.client.call("POST /v1/upgrade/finish", {}, UPGRADE_STATUS_LINE);
       const isDone = response.upgrade?.stage === "finished";
       await session.printSuccess(
         response,
@@ -241,7 +167,7 @@ export const UPGRADE_COMMANDS: readonly CliCommand[] = [
       ];
       if (!await session.mayProceed(options, lines)) return;
 
-      const response = await session.client.call("POST /v1/upgrade/rollback", { body: {} }, STATUS_LINE);
+      const response = await session.client.call("POST /v1/upgrade/rollback", { body: {} }, UPGRADE_STATUS_LINE);
       // With --yes there was no prompt to show what is discarded.
       const unseenWarnings = options.yes ? lines : [];
       await session.printSuccess(response, [

@@ -1,5 +1,5 @@
 /**
- * Reads, compares and changes the cluster-wide configuration. The configuration is versioned, and each change names
+ * Reads and changes the cluster-wide configuration. The configuration is versioned, and each change names
  * the version that it expects, so that two operators cannot overwrite each other's changes.
  *
  * @module
@@ -7,8 +7,8 @@
 import { splitCommaList } from "../../../base/mod.ts";
 import type { BodyFor, ResponseFrom } from "../../../server/api/mod.ts";
 import { ASYNCHRONOUS_DETAIL } from "../../../server/ha/messages/asynchronous_mode.ts";
-import type { ConfigChangeJson, ConfigJson } from "../../../server/ha/schemas.ts";
-import { HBA_ORDER, HBA_PREFIX, hbaAsSettings } from "../../../server/platform/config/setting_names.ts";
+import type { ConfigJson } from "../../../server/ha/schemas.ts";
+import { HBA_ORDER, HBA_PREFIX } from "../../../server/platform/config/setting_names.ts";
 import { CLUSTER_SETTINGS } from "../../../server/platform/config/settings.ts";
 import { isClusterSetting } from "../../../server/platform/config/shared_settings.ts";
 import type { Outcome } from "../../framework/command.ts";
@@ -16,19 +16,11 @@ import { EXIT } from "../../framework/failure.ts";
 import { escapeLine } from "../../framework/text.ts";
 import { describeArchiveEnd } from "../backup/setup.ts";
 import { type CtlSession, currentAuthor } from "../session.ts";
-
-/** Printed for a value that the node reveals only to administrators. */
-export const HIDDEN_VALUE = "(only administrators see it)";
+import { formatConfigChange } from "./format.ts";
 
 /** Reads a version of the configuration; null for the current one. */
 export function fetchConfig(session: CtlSession, version: number | null): Promise<ConfigJson> {
   return session.client.call("GET /v1/config", { version });
-}
-
-/** Lists the cluster settings, PostgreSQL's parameters and the pg_hba rules as pairs of name and value. */
-export function listSettings(config: Pick<ConfigJson, "cluster" | "parameters" | "hba">): [string, string][] {
-  return [config.cluster, config.parameters, hbaAsSettings(config.hba)].flatMap((section) => Object.entries(section))
-    .map(([name, text]) => [name, text ?? HIDDEN_VALUE]);
 }
 
 interface ChangeOptions {
@@ -59,8 +51,7 @@ export async function submitConfigChange(
   const lines = response.changes.map(formatConfigChange);
   if (dryRun && lines.length > 0) {
     const restarts = (response.needs_restart ?? []).map((name) => `${name} takes effect after a restart.`);
-    await session.mayProceed({ dryRun }, [...lines, ...restarts]);
-    return;
+    return await session.printDryRun([...lines, ...restarts]);
   }
   return await printConfigOutcome(session, response);
 }
@@ -68,35 +59,30 @@ export async function submitConfigChange(
 /** Prints where a new version was applied. Returns a failure code if a member has rejected it. */
 export async function printConfigOutcome(session: CtlSession, response: ResponseFrom<"POST /v1/config">): Outcome {
   const { version, changes, missing = [] } = response;
+  // A member that still has an older version reports nothing about this one.
   const members = response.members.filter((member) => member.version >= version);
-  const refusals = members.flatMap(({ id, fault }) =>
-    fault === null ? [] : `${session.nameOf(id)} refuses it: ${fault}`
+  const refusals = members.filter(({ fault }) => fault !== null).map(({ id, fault }) =>
+    `${session.nameOf(id)} refuses it: ${fault}`
   );
   const pending = new Set(members.flatMap((member) => [...member.pending_restart, ...member.pending_primary]));
-  const waiting = changes.filter(({ name }) => pending.has(name)).map(({ name }) => name);
+  const needRestart = changes.filter(({ name }) => pending.has(name)).map(({ name }) => name);
   const exceptions = [...missing.map(({ member, why }) => `${member} gets it later. ${why}`), ...refusals];
 
   let headline = `Version ${version} is in force`;
   if (changes.length === 0) headline = "Nothing differs from what is in force";
-  else if (waiting.length > 0) headline = `Version ${version} is stored`;
+  else if (needRestart.length > 0) headline = `Version ${version} is stored`;
   else if (exceptions.length > 0) headline += " on the other members";
 
   const lines = [headline, ...changes.map(formatConfigChange), ...exceptions.map(escapeLine)];
-  if (waiting.length > 0) lines.push(`A restart is needed for ${waiting.join(", ")}: run pgraft ctl restart --pending`);
+  if (needRestart.length > 0) {
+    lines.push(`A restart is needed for ${needRestart.join(", ")}: run pgraft ctl restart --pending`);
+  }
   await session.printSuccess(response, lines);
 
   if (changes.some(({ name, to }) => name === CLUSTER_SETTINGS.synchronousMode.key && to === "off")) {
     await session.note(ASYNCHRONOUS_DETAIL);
   }
   return refusals.length > 0 && changes.length > 0 ? EXIT.failure : EXIT.ok;
-}
-
-/** Formats one line of a diff. */
-export function formatConfigChange({ name, from = null, to = null }: ConfigChangeJson): string {
-  if (from === null && to === null) return escapeLine(`~ ${name} ${HIDDEN_VALUE}`);
-  if (to === null) return escapeLine(`- ${name} = ${from}`);
-  if (from === null) return escapeLine(`+ ${name} = ${to}`);
-  return escapeLine(`~ ${name} = ${to} (was ${from})`);
 }
 
 /** Sorts assignments into the fields of `POST /v1/config`. */
@@ -114,19 +100,6 @@ export function configChangeBody(assignments: readonly [string, string | null][]
     else body.parameters[name] = text;
   }
   return body;
-}
-
-/** Lists what differs between two sets of settings. */
-export function diffSettings(
-  before: ReadonlyMap<string, string>,
-  after: ReadonlyMap<string, string>,
-): ConfigChangeJson[] {
-  const names = [...new Set([...before.keys(), ...after.keys()])].toSorted();
-  return names.filter((name) => before.get(name) !== after.get(name)).map((name) => ({
-    name,
-    from: before.get(name) ?? null,
-    to: after.get(name) ?? null,
-  }));
 }
 
 /** Returns a warning if a new value of `backup.target` would end the current archive. */

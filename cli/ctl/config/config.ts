@@ -3,8 +3,6 @@
  *
  * @module
  */
-import type { ResponseFrom } from "../../../server/api/mod.ts";
-import type { ConfigHeadJson, ConfigJson } from "../../../server/ha/schemas.ts";
 import { HBA_PREFIX } from "../../../server/platform/config/setting_names.ts";
 import {
   BACKUP_REPOSITORY_SETTING,
@@ -13,33 +11,23 @@ import {
 } from "../../../server/platform/config/shared_settings.ts";
 import type { CliCommand } from "../../framework/command.ts";
 import { commandFailure, EXIT, usageFailure } from "../../framework/failure.ts";
-import { readNamedText } from "../../framework/input.ts";
-import {
-  flagOption,
-  listOption,
-  optionalArgument,
-  requiredArgument,
-  restArguments,
-  valueOption,
-} from "../../framework/options.ts";
+import { listOption, optionalArgument, requiredArgument, restArguments, valueOption } from "../../framework/options.ts";
 import { escapeLine, quoteInput } from "../../framework/text.ts";
-import { FILE_TYPE, textType, wholeNumberType } from "../../framework/value_types.ts";
+import { textType, wholeNumberType } from "../../framework/value_types.ts";
 import { ctlCommand } from "../command.ts";
 import { CONFIRM_OPTIONS, waitTimeoutOption, YES_OPTION } from "../options.ts";
-import { type CtlSession, currentAuthor } from "../session.ts";
-import { formatCell } from "../table.ts";
+import { CONFIG_ADOPT_COMMAND } from "./alter_system.ts";
+import { archiveWarnings, configChangeBody, fetchConfig, submitConfigChange } from "./changes.ts";
+import { CONFIG_EDIT_COMMAND } from "./edit.ts";
 import {
-  archiveWarnings,
-  configChangeBody,
   diffSettings,
-  fetchConfig,
   formatConfigChange,
+  formatSetting,
+  formatVersionHeader,
   listSettings,
-  printConfigOutcome,
-  submitConfigChange,
-} from "./changes.ts";
-import { editConfig, replaceConfig } from "./edit.ts";
-import { formatConfigSections, parseConfigSections } from "./sections.ts";
+  pendingMemberLines,
+} from "./format.ts";
+import { formatConfigSections } from "./sections.ts";
 
 const VERSION_TYPE = wholeNumberType("VERSION", 1, Number.MAX_SAFE_INTEGER);
 const NAME_TYPE = textType("NAME");
@@ -51,33 +39,6 @@ const CHANGE_OPTIONS = {
   dryRun: CONFIRM_OPTIONS.dryRun,
   timeout: waitTimeoutOption(1),
 };
-
-function formatSetting([name, text]: [string, string]): string {
-  return escapeLine(`${name} = ${text}`);
-}
-
-function formatVersionHeader(config: ConfigHeadJson): string {
-  const { at_ms: atMs, comment } = config;
-  const note = comment === "" ? "" : `: ${comment}`;
-  return escapeLine(
-    `Version ${config.version}, ${new Date(atMs).toISOString()}, by ${formatCell(config.author)}${note}`,
-  );
-}
-
-/** Describes the members that have not fully applied the current version. */
-function memberLines(session: CtlSession, config: ConfigJson): string[] {
-  const lines: string[] = [];
-  for (const { id, fault, version, pending_restart: needRestart, pending_primary: needPrimary } of config.members) {
-    const name = session.nameOf(id);
-    if (version !== config.version) lines.push(`${name} has version ${version} so far`);
-    if (needRestart.length > 0) lines.push(`${name} waits for a restart: ${needRestart.join(", ")}`);
-    if (needPrimary.length > 0) {
-      lines.push(`${name} can lower these only after the primary has lowered them: ${needPrimary.join(", ")}`);
-    }
-    if (fault !== null) lines.push(`${name}: ${fault}`);
-  }
-  return lines.map(escapeLine);
-}
 
 function readAssignment(text: string): [string, string] {
   const separator = text.indexOf("=");
@@ -111,7 +72,7 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
       const config = await fetchConfig(session, version);
       const lines = listSettings(config).map(formatSetting);
       if (lines.length === 0) lines.push("Nothing is set");
-      if (version === null) lines.push(...memberLines(session, config));
+      if (version === null) lines.push(...pendingMemberLines(session, config));
       await session.print(config, [formatVersionHeader(config), ...lines]);
     },
   }),
@@ -162,53 +123,14 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
       ];
       if (assignments.length === 0) throw usageFailure("Nothing is to be set", "Write NAME=VALUE, or --unset NAME");
 
-      const effects = options.dryRun
-        ? []
-        : await archiveWarnings(session, new Map(assignments).get(BACKUP_REPOSITORY_SETTING));
-      if (effects.length > 0) await session.mayProceed(options, effects);
+      if (!options.dryRun) {
+        const warnings = await archiveWarnings(session, new Map(assignments).get(BACKUP_REPOSITORY_SETTING));
+        if (warnings.length > 0) await session.confirm(options, warnings);
+      }
       return await submitConfigChange(session, "POST /v1/config", configChangeBody(assignments), options);
     },
   }),
-  ctlCommand({
-    path: "ctl config adopt",
-    summary: "Take what ALTER SYSTEM has set on any member over for the whole cluster",
-    about: ["Where members differ, the primary's value counts. The lines are then removed from postgresql.auto.conf."],
-    examples: { "pgraft ctl config adopt": "Show the values, ask, and set them for all members" },
-    options: {
-      discard: flagOption("Remove the lines without taking them over"),
-      ...CONFIRM_OPTIONS,
-      timeout: waitTimeoutOption(1),
-    },
-    run: async ({ options }, session) => {
-      const send = ({ isDryRun }: { isDryRun: boolean }): Promise<ResponseFrom<"POST /v1/config/adopt">> =>
-        session.client.call("POST /v1/config/adopt", {
-          body: { discard: options.discard, author: currentAuthor(session), dry_run: isDryRun },
-        }, "pgraft ctl config history");
-
-      const preview = await send({ isDryRun: true });
-      const isAdopted = (name: string): boolean =>
-        options.discard || name in preview.parameters || preview.changes.some((change) => change.name === name);
-      const lines = Object.entries(preview.altered).map(([name, text]) =>
-        formatSetting([name, text]) + (isAdopted(name) ? "" : " (only removed, because pgraft owns it)")
-      );
-      if (lines.length === 0) {
-        return await session.printSuccess(preview, "ALTER SYSTEM has set nothing on the members that are up");
-      }
-
-      const what = options.discard ? "These are undone:" : "These are set for all members:";
-      if (!await session.mayProceed(options, [what, ...lines])) return;
-
-      const response = await send({ isDryRun: false });
-      if (response.changes.length > 0) return await printConfigOutcome(session, response);
-      const failed = (response.missing ?? []).map(({ member, why }) => escapeLine(`Not undone on ${member}. ${why}`));
-      const where = failed.length > 0 ? " on the other members" : "";
-      await session.printSuccess(response, [
-        `The cluster's values count again${where}`,
-        ...failed,
-        ...memberLines(session, response),
-      ]);
-    },
-  }),
+  CONFIG_ADOPT_COMMAND,
   ctlCommand({
     path: "ctl config validate",
     summary: "Check that every member's PostgreSQL has accepted the configuration",
@@ -216,9 +138,12 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
     examples: { "pgraft ctl config validate": "Exit with 1 if a member is behind or refuses it" },
     run: async (_call, session) => {
       const { version, members } = await fetchConfig(session, null);
-      const problems = members.filter((member) => member.fault !== null || member.version !== version).map((member) =>
-        `${session.nameOf(member.id)}: ${member.fault ?? `has version ${member.version}, not ${version}`}`
-      );
+      const problems: string[] = [];
+      for (const member of members) {
+        const name = session.nameOf(member.id);
+        if (member.fault !== null) problems.push(`${name}: ${member.fault}`);
+        else if (member.version !== version) problems.push(`${name}: has version ${member.version}, not ${version}`);
+      }
       await session.print(
         { version, problems },
         problems.map(escapeLine).join("\n") || `All members have accepted version ${version}`,
@@ -226,32 +151,7 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
       return problems.length === 0 ? EXIT.ok : EXIT.failure;
     },
   }),
-  ctlCommand({
-    path: "ctl config edit",
-    summary: "Change the configuration in an editor, or replace it by a file",
-    about: [
-      "It shows what would change, and asks. A parameter or rule whose line is missing is removed. " +
-      "If somebody else changes the configuration meanwhile, the command fails.",
-    ],
-    examples: {
-      "pgraft ctl config edit": "Open it in VISUAL or EDITOR",
-      "pgraft ctl config edit --replace cluster.conf --dry-run": "Compare it with a file from pgraft ctl config export",
-    },
-    options: {
-      replace: valueOption(FILE_TYPE, "Take this file instead of an editor; - for standard input"),
-      dryRun: flagOption("Only show what differs", { short: "n" }),
-      comment: valueOption(textType("TEXT"), "The reason, for the history"),
-      yes: YES_OPTION,
-    },
-    run: async ({ options }, session) => {
-      const { io } = session;
-      const { replace } = options;
-      const config = await fetchConfig(session, null);
-      if (replace === null) return await editConfig(session, config, options);
-      const text = replace === "-" ? new TextDecoder().decode(await io.readInput()) : await readNamedText(io, replace);
-      return await replaceConfig(session, config, parseConfigSections(text), options);
-    },
-  }),
+  CONFIG_EDIT_COMMAND,
   ctlCommand({
     path: "ctl config diff",
     summary: "Show what differs between two versions of the configuration",

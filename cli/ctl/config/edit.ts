@@ -10,11 +10,17 @@ import {
   BACKUP_REPOSITORY_SETTING,
   protectsBackups,
 } from "../../../server/platform/config/shared_settings.ts";
-import type { Outcome } from "../../framework/command.ts";
+import type { CliCommand, Outcome } from "../../framework/command.ts";
 import { commandFailure, usageFailure } from "../../framework/failure.ts";
+import { readNamedText } from "../../framework/input.ts";
 import type { Io } from "../../framework/io.ts";
+import { flagOption, valueOption } from "../../framework/options.ts";
+import { FILE_TYPE, textType } from "../../framework/value_types.ts";
+import { ctlCommand } from "../command.ts";
+import { YES_OPTION } from "../options.ts";
 import type { CtlSession } from "../session.ts";
-import { archiveWarnings, configChangeBody, diffSettings, formatConfigChange, submitConfigChange } from "./changes.ts";
+import { archiveWarnings, configChangeBody, fetchConfig, submitConfigChange } from "./changes.ts";
+import { diffSettings, formatConfigChange } from "./format.ts";
 import { formatConfigSections, parseConfigSections } from "./sections.ts";
 
 interface EditOptions {
@@ -37,7 +43,7 @@ function isRemovable(name: string): boolean {
 }
 
 /** Shows the differences, prompts, and applies them unless somebody else has changed `config` meanwhile. */
-export async function replaceConfig(
+async function replaceConfig(
   session: CtlSession,
   config: ConfigJson,
   after: ReadonlyMap<string, string>,
@@ -50,14 +56,14 @@ export async function replaceConfig(
   if (dryRun || changes.length === 0) return await session.print({ changes }, lines.join("\n") || "Nothing differs");
 
   const target = changes.find(({ name }) => name === BACKUP_REPOSITORY_SETTING)?.to;
-  await session.mayProceed({ yes }, [...lines, ...await archiveWarnings(session, target)]);
+  await session.confirm({ yes }, [...lines, ...await archiveWarnings(session, target)]);
 
   const body = configChangeBody(changes.map(({ name, to = null }) => [name, to]));
   return await submitConfigChange(session, "POST /v1/config", body, { comment, expect: config.version });
 }
 
 /** Opens the configuration in the user's editor. If the result cannot be applied, the edited file is kept. */
-export async function editConfig(session: CtlSession, config: ConfigJson, options: EditOptions): Outcome {
+async function editConfig(session: CtlSession, config: ConfigJson, options: EditOptions): Outcome {
   const { io } = session;
   if (!io.inIsTerminal) {
     throw usageFailure("An editor needs a terminal; give --replace FILE, or use pgraft ctl config set");
@@ -65,16 +71,43 @@ export async function editConfig(session: CtlSession, config: ConfigJson, option
 
   const original = `${formatConfigSections(config)}\n`;
   const path = await Deno.makeTempFile({ prefix: "pgraft-", suffix: ".ini" });
-  let isUnsaved = false;
+  let hasUnappliedEdits = false;
   try {
     await Deno.writeTextFile(path, original);
     await runEditor(io, path);
-    isUnsaved = true;
+    hasUnappliedEdits = true;
     const code = await replaceConfig(session, config, parseConfigSections(await Deno.readTextFile(path)), options);
-    isUnsaved = false;
+    hasUnappliedEdits = false;
     return code;
   } finally {
-    if (isUnsaved) await session.note(`Your text is kept in ${path}, for --replace`);
+    if (hasUnappliedEdits) await session.note(`Your text is kept in ${path}, for --replace`);
     else await Deno.remove(path);
   }
 }
+
+export const CONFIG_EDIT_COMMAND: CliCommand = ctlCommand({
+  path: "ctl config edit",
+  summary: "Change the configuration in an editor, or replace it by a file",
+  about: [
+    "It shows what would change, and asks. A parameter or rule whose line is missing is removed. " +
+    "If somebody else changes the configuration meanwhile, the command fails.",
+  ],
+  examples: {
+    "pgraft ctl config edit": "Open it in VISUAL or EDITOR",
+    "pgraft ctl config edit --replace cluster.conf --dry-run": "Compare it with a file from pgraft ctl config export",
+  },
+  options: {
+    replace: valueOption(FILE_TYPE, "Take this file instead of an editor; - for standard input"),
+    dryRun: flagOption("Only show what differs", { short: "n" }),
+    comment: valueOption(textType("TEXT"), "The reason, for the history"),
+    yes: YES_OPTION,
+  },
+  run: async ({ options }, session) => {
+    const { io } = session;
+    const { replace } = options;
+    const config = await fetchConfig(session, null);
+    if (replace === null) return await editConfig(session, config, options);
+    const text = replace === "-" ? new TextDecoder().decode(await io.readInput()) : await readNamedText(io, replace);
+    return await replaceConfig(session, config, parseConfigSections(text), options);
+  },
+});

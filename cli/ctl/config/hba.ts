@@ -13,7 +13,8 @@ import { quoteInput } from "../../framework/text.ts";
 import { textType } from "../../framework/value_types.ts";
 import { ctlCommand } from "../command.ts";
 import { CONFIRM_OPTIONS } from "../options.ts";
-import { fetchConfig, HIDDEN_VALUE, submitConfigChange } from "./changes.ts";
+import { fetchConfig, submitConfigChange } from "./changes.ts";
+import { HIDDEN_VALUE } from "./format.ts";
 
 const NAME_ARGUMENT = requiredArgument(textType("NAME"), "The rule's name");
 
@@ -26,7 +27,7 @@ function positionOf(rules: ConfigJson["hba"], name: string): number {
   throw commandFailure(`There is no rule ${quoteInput(name)}${hint}; pgraft ctl hba list shows them`);
 }
 
-/** Finds an earlier rule that matches all clients of `text`. PostgreSQL uses the first match, so `text` would be dead. */
+/** Finds an earlier rule that matches all clients of `text`. PostgreSQL uses only the first match. */
 function findShadowingRule(earlier: ConfigJson["hba"], text: string): ConfigJson["hba"][number] | undefined {
   const [added] = parseHba(text);
   if (!added) return undefined;

@@ -10,7 +10,8 @@ import { flagOption } from "../../framework/options.ts";
 import { escapeLine } from "../../framework/text.ts";
 import { ctlCommand } from "../command.ts";
 import { CONFIRM_OPTIONS } from "../options.ts";
-import { formatConfigChange, submitConfigChange } from "./changes.ts";
+import { submitConfigChange } from "./changes.ts";
+import { formatConfigChange } from "./format.ts";
 
 type Proposal = ResponseFrom<"GET /v1/tuning">["parameters"][number];
 
@@ -19,7 +20,7 @@ function describeChanged({ name, value, current, reason, by_operator: isSetByOpe
   return escapeLine(`${formatConfigChange({ name, from: current, to: value })}: ${reason}${warning}`);
 }
 
-function describeKept({ name, value, current }: Proposal): string {
+function describeSkipped({ name, value, current }: Proposal): string {
   return escapeLine(`${name} = ${current} stays, as an operator set it; --all makes it ${value}`);
 }
 
@@ -36,19 +37,19 @@ export const TUNE_COMMAND: CliCommand = ctlCommand({
     const response = await session.client.call("GET /v1/tuning");
     const differing = response.parameters.filter(({ value, current }) => value !== current);
     const changes = differing.filter((proposal) => options.all || !proposal.by_operator);
-    const kept = differing.filter((proposal) => !changes.includes(proposal));
+    const skipped = differing.filter((proposal) => !changes.includes(proposal));
 
     const heading = escapeLine(`The smallest member has ${response.machine}.`);
     const lines = [heading];
     for (const proposal of differing) {
-      lines.push(kept.includes(proposal) ? `  ${describeKept(proposal)}` : describeChanged(proposal));
+      lines.push(skipped.includes(proposal) ? `  ${describeSkipped(proposal)}` : describeChanged(proposal));
     }
     if (changes.length === 0) return await session.print(response, [...lines, "There is nothing to change."]);
     if (!await session.mayProceed(options, lines)) return;
 
     // Without a prompt, the user would see only the changes, which the result lists.
     if (options.yes) {
-      for (const line of [heading, ...kept.map(describeKept)]) await session.note(line);
+      for (const line of [heading, ...skipped.map(describeSkipped)]) await session.note(line);
     }
 
     const parameters = Object.fromEntries(changes.map(({ name, value }) => [name, value]));

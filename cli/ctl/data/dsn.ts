@@ -5,14 +5,24 @@
  */
 import { didYouMean, findNearestWord, nullIf } from "../../../base/mod.ts";
 import { DSN_FORMATS, formatConnection } from "../../../server/router/dsn.ts";
-import type { CliCommand } from "../../framework/command.ts";
+import type { CliCommand, Outcome } from "../../framework/command.ts";
 import { CommandFailure, commandFailure, usageFailure } from "../../framework/failure.ts";
-import { flagOption, valueOption } from "../../framework/options.ts";
+import { flagOption, valueOption, type Values } from "../../framework/options.ts";
 import { escapeLine, escapeLines } from "../../framework/text.ts";
 import { choiceType, textType } from "../../framework/value_types.ts";
 import type { CtlClient } from "../client.ts";
 import { ctlCommand } from "../command.ts";
 import { chooseMember, MEMBER_OPTIONS } from "../members.ts";
+import type { CtlSession } from "../session.ts";
+
+const OPTIONS = {
+  format: valueOption(choiceType("FORM", DSN_FORMATS), "libpq (the default), url, jdbc, or env for a .env file"),
+  user: valueOption(textType("USER"), "By default the only one that is no superuser", { short: "U" }),
+  database: valueOption(textType("NAME"), "By default the only one besides postgres", { short: "d" }),
+  readOnly: flagOption("Name the ports that lead to standbys"),
+  sslrootcert: valueOption(textType("PATH"), "Where the application has its copy of the cluster's CA file"),
+  ...MEMBER_OPTIONS,
+};
 
 /** An existing user or database. `isApplication` is false for superusers and for the database `postgres`. */
 interface Candidate {
@@ -50,6 +60,49 @@ function chooseName(
   throw commandFailure(`There is no ${kind} ${requested}${didYouMean(findNearestWord(requested, names))}`);
 }
 
+/** Prints the direct address of one PostgreSQL server. */
+async function printMemberAddress(session: CtlSession, options: Values<typeof OPTIONS>): Outcome {
+  const { format, readOnly, sslrootcert } = options;
+  if (format || readOnly || sslrootcert || options.user || options.database) {
+    throw usageFailure("--role and --member print only an address; leave them out to get an application's string");
+  }
+  const { host, port } = await chooseMember(session, options);
+  return await session.print({ host, port }, escapeLine(`host=${host} port=${port}`));
+}
+
+/** Prints the connection string that leads through the routers. */
+async function printConnectionString(session: CtlSession, options: Values<typeof OPTIONS>): Outcome {
+  const { client } = session;
+  const { format, readOnly, sslrootcert } = options;
+  const [routing, users, databases] = await Promise.all([
+    client.call("GET /v1/routers"),
+    // The names are a convenience, so the command also works without a primary or the permission to list them.
+    fetchUsers(client).catch(nullIf(CommandFailure)),
+    fetchDatabases(client).catch(nullIf(CommandFailure)),
+  ]);
+  const routers = routing.routers.flatMap(({ host, ...ports }) => {
+    const port = readOnly ? ports.read_only : ports.read_write;
+    return port === null ? [] : { host, port };
+  });
+  if (routers.length === 0) {
+    throw commandFailure("No member has such a port in [router]", "pgraft ctl dsn --role primary names the primary");
+  }
+
+  const user = chooseName("user", options.user, users);
+  const database = chooseName("database", options.database, databases);
+  const caFile = sslrootcert ?? routing.ca_file;
+  const dsn = formatConnection(format ?? "libpq", {
+    routers,
+    user,
+    database,
+    caFile,
+    failoverTimeoutMs: routing.failover_timeout_ms,
+  });
+  await session.print({ dsn, routers, user, database, ca_file: caFile }, escapeLines(dsn));
+  if (user === null || database === null) await session.note("Give --user and --database to have both in it");
+  if (caFile === null) await session.note("The cluster has no TLS, so sessions are not encrypted");
+}
+
 export const DSN_COMMAND: CliCommand = ctlCommand({
   path: "ctl dsn",
   heading: "Use the database",
@@ -65,51 +118,9 @@ export const DSN_COMMAND: CliCommand = ctlCommand({
     "pgraft ctl dsn --format jdbc --read-only": "For reports in Java",
     "pgraft ctl dsn --role standby": "Name a standby that clients may read from",
   },
-  options: {
-    format: valueOption(choiceType("FORM", DSN_FORMATS), "libpq (the default), url, jdbc, or env for a .env file"),
-    user: valueOption(textType("USER"), "By default the only one that is no superuser", { short: "U" }),
-    database: valueOption(textType("NAME"), "By default the only one besides postgres", { short: "d" }),
-    readOnly: flagOption("Name the ports that lead to standbys"),
-    sslrootcert: valueOption(textType("PATH"), "Where the application has its copy of the cluster's CA file"),
-    ...MEMBER_OPTIONS,
-  },
-  run: async ({ options }, session) => {
-    const { client } = session;
-    const { format, readOnly, sslrootcert } = options;
-    if (options.role !== null || options.member !== null) {
-      if (format || readOnly || sslrootcert || options.user || options.database) {
-        throw usageFailure("--role and --member print only an address; leave them out to get an application's string");
-      }
-      const { host, port } = await chooseMember(session, options);
-      return await session.print({ host, port }, escapeLine(`host=${host} port=${port}`));
-    }
-
-    const [routing, users, databases] = await Promise.all([
-      client.call("GET /v1/routers"),
-      // The names are a convenience, so the command also works without a primary or the permission to list them.
-      fetchUsers(client).catch(nullIf(CommandFailure)),
-      fetchDatabases(client).catch(nullIf(CommandFailure)),
-    ]);
-    const routers = routing.routers.flatMap(({ host, ...ports }) => {
-      const port = readOnly ? ports.read_only : ports.read_write;
-      return port === null ? [] : { host, port };
-    });
-    if (routers.length === 0) {
-      throw commandFailure("No member has such a port in [router]", "pgraft ctl dsn --role primary names the primary");
-    }
-
-    const user = chooseName("user", options.user, users);
-    const database = chooseName("database", options.database, databases);
-    const caFile = sslrootcert ?? routing.ca_file;
-    const dsn = formatConnection(format ?? "libpq", {
-      routers,
-      user,
-      database,
-      caFile,
-      failoverTimeoutMs: routing.failover_timeout_ms,
-    });
-    await session.print({ dsn, routers, user, database, ca_file: caFile }, escapeLines(dsn));
-    if (user === null || database === null) await session.note("Give --user and --database to have both in it");
-    if (caFile === null) await session.note("The cluster has no TLS, so sessions are not encrypted");
+  options: OPTIONS,
+  run: ({ options }, session) => {
+    const selectsMember = options.role !== null || options.member !== null;
+    return selectsMember ? printMemberAddress(session, options) : printConnectionString(session, options);
   },
 });

@@ -11,7 +11,7 @@ import { commandFailure } from "../../framework/failure.ts";
 import { flagOption, optionWithDefault, requiredArgument } from "../../framework/options.ts";
 import { escapeLine } from "../../framework/text.ts";
 import { textType } from "../../framework/value_types.ts";
-import { submitJob } from "../cluster/jobs.ts";
+import { runJobAsStep } from "../cluster/jobs.ts";
 import { moveRiskLines } from "../cluster/session_impact.ts";
 import { ctlCommand } from "../command.ts";
 import { fetchConfig } from "../config/changes.ts";
@@ -24,13 +24,13 @@ const LIBRARIES = "shared_preload_libraries";
 const NAME = requiredArgument(textType("NAME"), "The extension's name, as in CREATE EXTENSION");
 const DATABASE = optionWithDefault(textType("NAME"), "postgres", "The database", { short: "d" });
 
-/** Prompts, then preloads an extension's libraries on all members. Returns false after a dry run. */
+/** Prompts, then preloads an extension's libraries on all members. A dry run only prints the effects. */
 async function confirmAndPreload(
   session: CtlSession,
   flags: ConfirmFlags,
   plan: ResponseFrom<"POST /v1/extensions">,
-  lastLine: string,
-): Promise<boolean> {
+  creationEffect: string,
+): Promise<void> {
   const { client } = session;
   const config = await fetchConfig(session, null);
   // The configuration may have libraries that still wait for a restart.
@@ -46,9 +46,9 @@ async function confirmAndPreload(
     `PostgreSQL restarts on ${session.nameNodes(plan.restart)}, one at a time.`,
     "The primary switches over before its restart, and sessions that can't move end.",
     ...await moveRiskLines(session, flags),
-    lastLine,
+    creationEffect,
   ];
-  if (!await session.mayProceed(flags, lines)) return false;
+  if (!await session.mayProceed(flags, lines)) return;
 
   const comment = `For the extension ${plan.name}`;
   const stored = await client.call("POST /v1/config", { body: { ...body, comment } }, "pgraft ctl config history");
@@ -57,8 +57,7 @@ async function confirmAndPreload(
     throw commandFailure(`Not all members have taken ${LIBRARIES}: ${problem}`, "Mend that, and run this again");
   }
 
-  await submitJob(session, job, { wait: true }, ({ text }) => session.note(text));
-  return true;
+  await runJobAsStep(session, job);
 }
 
 /** Creates an extension, after preloading its libraries if necessary. */
@@ -73,10 +72,10 @@ export async function addExtension(
   const effect = plan.created.length === 0
     ? `The database ${database} has ${name} already.`
     : `The database ${database} gets ${plan.created.join(", ")}.`;
-  const mayCreate = plan.restart.length > 0
-    ? await confirmAndPreload(session, options, plan, effect)
-    : await session.mayProceed({ yes: true, dryRun }, [effect]);
-  if (!mayCreate) return;
+
+  if (plan.restart.length > 0) await confirmAndPreload(session, options, plan, effect);
+  else if (dryRun) await session.printDryRun([effect]);
+  if (dryRun) return;
 
   const response = await session.client.call("POST /v1/extensions", { body }, "pgraft ctl extension list");
   await session.printSuccess(response, escapeLine(`The extension ${name} is ready in the database ${database}`));

@@ -14,7 +14,7 @@ import { ctlCommand } from "../command.ts";
 
 const DATABASE_TYPE = valueType("DATABASE", "the name of a database", (text) => text || null);
 
-const ACTIONS: ReadonlyMap<string, string> = new Map([
+const ACTION_DESCRIPTIONS: ReadonlyMap<string, string> = new Map([
   ["created", "was made"],
   ["current", "is there already"],
   ["newer", "is there, of a later version than this node's"],
@@ -27,17 +27,19 @@ function describeInstall(response: ExtensionJson): string {
   const filesLine = files.kind === "not_writable"
     ? `The node may not put its files into ${where}; as root run there: pgraft ctl functions files ${where}`
     : `Its files are in ${where}`;
-  const version = response.version === null ? "" : ` ${response.version}`;
-  const form = response.form === "plain" ? " as plain SQL" : "";
-  const done = ACTIONS.get(action) ?? action;
-  return `The extension pgraft${version} ${done}${form} in the database ${response.database}\n${filesLine}`;
+
+  const words = ["The extension pgraft"];
+  if (response.version !== null) words.push(response.version);
+  words.push(ACTION_DESCRIPTIONS.get(action) ?? action);
+  if (response.form === "plain") words.push("as plain SQL");
+  return `${words.join(" ")} in the database ${response.database}\n${filesLine}`;
 }
 
 /**
  * Keeps root from writing into a directory that other users can change. Its owner could replace a new file with a
  * symlink, and root would then chmod the link's target.
  */
-async function refuseForeignDirectory(directory: string): Promise<void> {
+async function refuseUntrustedDirectory(directory: string): Promise<void> {
   if (Deno.uid() !== 0) return;
   const resolved = await resolveTrustedPath(resolve(directory), ROOT_ONLY);
   if (resolved.kind !== "others") return;
@@ -83,12 +85,14 @@ export const FUNCTIONS_COMMANDS: readonly CliCommand[] = [
     },
     args: { directory: requiredArgument(FILE_TYPE, "Where the server's extensions are") },
     run: async ({ args: { directory } }, { io }) => {
-      await refuseForeignDirectory(directory);
+      await refuseUntrustedDirectory(directory);
       // Imported lazily, so that other commands start faster.
       const { writeExtensionFiles } = await import("../../../server/sql/extension.ts");
-      const done = await writeExtensionFiles(directory);
-      if (done.kind === "not_writable") throw commandFailure(`The files can't be put into ${directory}: ${done.why}`);
-      await io.out(`The files of the extension in ${directory} are of version ${done.version}\n`);
+      const result = await writeExtensionFiles(directory);
+      if (result.kind === "not_writable") {
+        throw commandFailure(`The files can't be put into ${directory}: ${result.why}`);
+      }
+      await io.out(`The files of the extension in ${directory} are of version ${result.version}\n`);
     },
   }),
   defineCommand({

@@ -15,7 +15,8 @@ import { FILE_TYPE, textType } from "../../framework/value_types.ts";
 import { ctlCommand } from "../command.ts";
 import { waitTimeoutOption } from "../options.ts";
 import type { CtlSession } from "../session.ts";
-import { LOGIN_OPTIONS, pgpassPathOf, resolveSqlLogin, type SqlLogin } from "./sql_login.ts";
+import { pgpassPathOf } from "./pgpass.ts";
+import { LOGIN_OPTIONS, resolveSqlLogin, type SqlLogin } from "./sql_login.ts";
 import type { SqlSession } from "./sql_session.ts";
 
 const OPTIONS = { ...LOGIN_OPTIONS, timeout: waitTimeoutOption(60) };
@@ -31,9 +32,8 @@ async function connect(session: CtlSession, login: SqlLogin): Promise<SqlSession
 
 async function runOnce(session: CtlSession, login: SqlLogin, text: string): Outcome {
   await using sql = await connect(session, login);
-  const error = await sql.run(text);
-  if (error === null) return;
-  throw commandFailure(`Failed on ${session.nameOf(login.id)}: ${error}`);
+  const outcome = await sql.run(text);
+  if (!outcome.ok) throw commandFailure(`Failed on ${session.nameOf(login.id)}: ${outcome.reason}`);
 }
 
 /** Runs psql, and returns its exit code. Throws `NotFound` if it is not installed. */
@@ -66,10 +66,14 @@ async function runPrompt(session: CtlSession, login: SqlLogin): Outcome {
     if (line === null || line.trim() === "\\q") return;
 
     text = (text + line).trimStart();
-    if (!text.startsWith("\\") && !endsWithSemicolon(text)) continue;
-    const error = text.startsWith("\\") ? "Commands other than \\q need psql" : await sql.run(text);
-    if (error !== null) await io.err(`ERROR: ${escapeLine(error)}\n`);
-    text = "";
+    if (text.startsWith("\\")) {
+      await io.err("ERROR: Commands other than \\q need psql\n");
+      text = "";
+    } else if (endsWithSemicolon(text)) {
+      const outcome = await sql.run(text);
+      if (!outcome.ok) await io.err(`ERROR: ${escapeLine(outcome.reason)}\n`);
+      text = "";
+    }
   }
 }
 
@@ -90,6 +94,7 @@ const SQL: CliCommand = ctlCommand({
     const code = await nullIfMissing(runPsql(session, login, rest));
     if (code !== null) return code;
 
+    // psql is not installed.
     if (rest.length > 0) throw usageFailure("psql is not installed; leave its arguments out, or use pgraft ctl query");
     if (session.io.inIsTerminal) return await runPrompt(session, login);
     return await runOnce(session, login, await readExactText(session.io, "-"));

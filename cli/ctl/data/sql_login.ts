@@ -10,9 +10,7 @@ import { promptForPassword } from "../../framework/prompt.ts";
 import { textType } from "../../framework/value_types.ts";
 import { chooseMember, MEMBER_OPTIONS } from "../members.ts";
 import type { CtlSession } from "../session.ts";
-
-/** The permission bits of a file's group and of other users. */
-const GROUP_AND_OTHER_BITS = 0o077;
+import { findInPgpass, readPgpass } from "./pgpass.ts";
 
 /** A login to PostgreSQL. As in libpq, a host that begins with a slash is the directory of a socket. */
 export interface SqlLogin extends HostPort {
@@ -50,37 +48,7 @@ export async function resolveSqlLogin(session: CtlSession, options: Values<typeo
   return { ...login, password };
 }
 
-/** Whether this user can reach PostgreSQL's socket. The group of api.socket_group may call the API, but not that. */
+/** Whether this user can reach PostgreSQL's socket. Access to the API, as by api.socket_group, does not imply it. */
 async function canAccessSocket(directory: string, port: number): Promise<boolean> {
   return await Deno.stat(join(directory, `.s.PGSQL.${port}`)).catch(nullIfSystemError) !== null;
-}
-
-/**
- * Returns the path of the password file. Root gets none when it uses the local node: the service's user controls the
- * address that the node reports, and could otherwise collect root's passwords.
- */
-export function pgpassPathOf({ client, io: { env } }: CtlSession): string {
-  if (client.isLocal && Deno.uid() === 0) return "/dev/null/pgpass";
-  return env["PGPASSFILE"] || join(env["HOME"] ?? "/", ".pgpass");
-}
-
-/** Reads the password file. Like libpq, it ignores a file that is missing, or that other users can access. */
-async function readPgpass(session: CtlSession): Promise<string> {
-  const path = pgpassPathOf(session);
-  const info = await Deno.stat(path).catch(nullIfSystemError);
-  if (!info?.isFile) return "";
-  const isPrivate = ((info.mode ?? 0) & GROUP_AND_OTHER_BITS) === 0;
-  return isPrivate ? await Deno.readTextFile(path) : "";
-}
-
-/** Returns the first password in a password file for a host, port, database and user; empty if there is none. */
-export function findInPgpass(text: string, wanted: readonly string[]): string {
-  const unescape = (field = ""): string => field.replaceAll(/\\(.)/g, "$1");
-  for (const line of text.split(/\r?\n/)) {
-    // A line is host:port:database:user:password, in which a backslash escapes the next character.
-    const fields = [...`${line}:`.matchAll(/((?:\\.|[^:\\])*):/g)].map(([, field]) => field);
-    const matches = wanted.every((value, index) => fields[index] === "*" || unescape(fields[index]) === value);
-    if (matches) return unescape(fields[4]);
-  }
-  return "";
 }

@@ -14,6 +14,7 @@ import { untilInterrupted } from "../../framework/interrupt.ts";
 import { formatLines } from "../../framework/text.ts";
 import type { CtlSession } from "../session.ts";
 import type { SqlLogin } from "./sql_login.ts";
+import { printSqlResult } from "./sql_result.ts";
 
 const CONNECT_TIMEOUT_MS = 10_000;
 const CLIENT_CHECK_INTERVAL_MS = 1000;
@@ -23,6 +24,9 @@ const CLIENT_CHECK_INTERVAL_MS = 1000;
  */
 const SYNC_WAIT_ROUTINE = "SyncRepWaitForLSN";
 
+/** Whether statements have succeeded. The session stays usable in either case. */
+type SqlOutcome = { readonly ok: true } | { readonly ok: false; readonly reason: string };
+
 type TlsMode = object | "prefer" | "require" | false;
 
 /** Translates PGSSLMODE and PGSSLROOTCERT into the driver's `ssl` option. */
@@ -30,6 +34,7 @@ async function tlsOf({ io }: CtlSession, { host }: SqlLogin): Promise<TlsMode> {
   const { PGSSLMODE: mode, PGSSLROOTCERT: caFile } = io.env;
   if (host.startsWith("/") || mode === "disable") return false;
   if (!mode || mode === "prefer" || mode === "allow") return "prefer";
+  // Given an object, the driver verifies the server's certificate.
   if (!caFile) return mode === "require" ? mode : { host };
   return { host, ca: await readNamedText(io, caFile) };
 }
@@ -85,28 +90,36 @@ export class SqlSession implements AsyncDisposable {
     return result.value;
   }
 
-  /** Runs statements and prints the last result. Returns PostgreSQL's error if the session is still usable. */
-  async run(text: string): Promise<string | null> {
+  /**
+   * Runs statements, and prints their notices and the last result.
+   *
+   * @throws {CommandFailure} If it is unknown whether they took effect. The session must not be used afterwards.
+   */
+  async run(text: string): Promise<SqlOutcome> {
     const ctl = this.#ctl;
-    if (copiesWithClient(text)) return "COPY from or to the client needs psql";
+    if (copiesWithClient(text)) return { ok: false, reason: "COPY from or to the client needs psql" };
 
     // An error is examined below, after the notices that preceded it are printed.
-    const outcome = await this.#send(text, ctl.timeoutMs).catch((error) => error);
+    const [response] = await Promise.allSettled([this.#send(text, ctl.timeoutMs)]);
     const notices = this.#notices.splice(0);
     for (const { severity, message } of notices) await ctl.io.err(formatLines(`${severity}: ${message}`));
 
     if (notices.some(({ routine }) => routine === SYNC_WAIT_ROUTINE)) {
       throw unknownOutcome(ctl, "No standby has confirmed the commit");
     }
-    if (outcome instanceof postgres.PostgresError && outcome.severity === "ERROR") {
-      return `${outcome.message} (SQLSTATE ${outcome.code})`;
+    if (response.status === "rejected") {
+      const error: unknown = response.reason;
+      // Only an ERROR proves that the statement was aborted. A FATAL or a lost connection can follow a commit.
+      const isAborted = error instanceof postgres.PostgresError && error.severity === "ERROR";
+      if (!isAborted) throw unknownOutcome(ctl, messageOf(error));
+      return { ok: false, reason: `${error.message} (SQLSTATE ${error.code})` };
     }
-    if (outcome instanceof Error) throw unknownOutcome(ctl, outcome.message);
 
-    invariant(Array.isArray(outcome), "the driver returns rows");
+    const result = response.value;
+    invariant(Array.isArray(result), "the driver returns rows");
     // For several statements, the driver returns a list of results.
-    await printRows(ctl, "command" in outcome ? outcome : outcome.at(-1));
-    return null;
+    await printSqlResult(ctl, "command" in result ? result : result.at(-1));
+    return { ok: true };
   }
 
   [Symbol.asyncDispose](): Promise<void> {
@@ -120,25 +133,4 @@ function unknownOutcome({ signal }: CtlSession, why: string): CommandFailure {
     signal.aborted ? EXIT.interrupted : EXIT.unknown,
     ["Check before you run them again"],
   );
-}
-
-interface RawResult extends ReadonlyArray<readonly (Uint8Array | null)[]> {
-  readonly command: string | null;
-  readonly count: number | null;
-  readonly columns?: readonly { readonly name: string }[] | null;
-}
-
-/** Prints a result. Values stay in PostgreSQL's text form, so that no number loses digits. */
-async function printRows(session: CtlSession, result: RawResult): Promise<void> {
-  const { command, count, columns } = result;
-  if (!columns) return await session.print({ command, count }, [command, count].join(" ").trim());
-
-  // Column names become JSON keys, so a repeated name gets its position as a suffix.
-  const names = columns.map(({ name }, index) =>
-    columns.findIndex((column) => column.name === name) < index ? `${name}_${index + 1}` : name
-  );
-  const decoder = new TextDecoder("utf-8", { ignoreBOM: true });
-  const values = Array.from(result, (row) => row.map((value) => value && decoder.decode(value)));
-  const rows = values.map((row) => Object.fromEntries(names.map((name, index) => [name, row[index]])));
-  await session.printTable({ rows }, names, values.map((row) => row.map((value) => value ?? "")));
 }

@@ -5,7 +5,7 @@
  */
 import { formatDuration, pause, systemClock, type ValueType } from "../../../base/mod.ts";
 import type { LogEntryJson } from "../../../server/kv/schemas.ts";
-import type { CliCommand } from "../../framework/command.ts";
+import type { CliCommand, Outcome } from "../../framework/command.ts";
 import { CommandFailure, EXIT } from "../../framework/failure.ts";
 import { flagOption, optionalArgument, optionWithDefault, requiredArgument } from "../../framework/options.ts";
 import { escapeLine } from "../../framework/text.ts";
@@ -60,13 +60,26 @@ async function printFrom(session: CtlSession, from: number, format: PayloadForma
 }
 
 /** Waits for a log entry with one long poll. Returns null if it is not applied yet. */
-function awaitEntry(client: CtlClient, index: number, longestMs: number): Promise<object | null> {
+function pollForEntry(client: CtlClient, index: number, longestMs: number): Promise<object | null> {
   // The node must respond well before the client's timeout, or it would look unreachable.
   const roundMs = Math.min(WAIT_ROUND_MS, longestMs, client.nodeTimeoutMs / 2);
   return client.call("GET /v1/log/wait", { index, timeout_ms: Math.max(1, Math.floor(roundMs)) }).catch((error) => {
     if (error instanceof ApiFailure && error.problem.code === "outcome_unknown") return null;
     throw error;
   });
+}
+
+/** Prints each entry from an index on as soon as it is applied, until Ctrl-C. */
+async function followEntries(session: CtlSession, from: number, format: PayloadFormat): Outcome {
+  const { client, signal, timeoutMs } = session;
+  let next = from;
+  while (!signal.aborted) {
+    if (!await pollForEntry(client, next, timeoutMs)) continue;
+    const after = await printFrom(session, next, format);
+    if (after === next) await pause(systemClock(), UNREAD_PAUSE_MS, signal);
+    next = after;
+  }
+  return EXIT.interrupted;
 }
 
 export const LOG_COMMANDS: readonly CliCommand[] = [
@@ -143,19 +156,12 @@ export const LOG_COMMANDS: readonly CliCommand[] = [
     },
     run: async ({ options }, session) => {
       const { lines, follow } = options;
-      const { client, signal, timeoutMs } = session;
-      const bounds = await client.call("GET /v1/log", { limit: 1 });
+      const bounds = await session.client.call("GET /v1/log", { limit: 1 });
       let next = Math.max(1, bounds.first_index, bounds.last_index - lines + 1);
       if (next <= bounds.last_index) next = await printFrom(session, next, options);
       if (!follow) return EXIT.ok;
 
-      while (!signal.aborted) {
-        if (!await awaitEntry(client, next, timeoutMs)) continue;
-        const after = await printFrom(session, next, options);
-        if (after === next) await pause(systemClock(), UNREAD_PAUSE_MS, signal);
-        next = after;
-      }
-      return EXIT.interrupted;
+      return await followEntries(session, next, options);
     },
   }),
   ctlCommand({
@@ -168,7 +174,7 @@ export const LOG_COMMANDS: readonly CliCommand[] = [
       const { client, timeoutMs } = session;
       const deadlineMs = performance.now() + timeoutMs;
       for (let leftMs = timeoutMs; leftMs > 0; leftMs = deadlineMs - performance.now()) {
-        const response = await awaitEntry(client, args.index, leftMs);
+        const response = await pollForEntry(client, args.index, leftMs);
         if (response) return await session.printSuccess(response, `Entry ${args.index} is applied`);
       }
       throw new CommandFailure(

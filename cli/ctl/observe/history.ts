@@ -32,10 +32,11 @@ function describeDiscardedWal(
 
 /** Describes what a change of primary discarded: first what may have been acknowledged, then the rest. */
 function discardedLines(session: CtlSession, record: HistoryRecordJson): string[] {
-  const possiblyLost = record.gave_up.map((rule) => `rule: ${rule}`);
+  const { gave_up: waivedSyncRules, given_up: discardedWal } = record;
+  const possiblyLost = waivedSyncRules.map((rule) => `rule: ${rule}`);
   if (record.possible_loss) possiblyLost.unshift(`commits, because ${record.possible_loss}`);
   const unacknowledged: string[] = [];
-  for (const wal of record.given_up) {
+  for (const wal of discardedWal) {
     // Skip WAL without commits, such as that of a server's shutdown.
     if (wal.commits === 0) continue;
     const list = wal.may_be_acknowledged ? possiblyLost : unacknowledged;

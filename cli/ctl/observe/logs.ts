@@ -25,27 +25,36 @@ async function printLines(session: CtlSession, lines: readonly string[]): Promis
   for (const line of lines) await session.printItem({ line }, formatLines(line));
 }
 
+/** Whether a failed request may succeed later, as after a restart of the node. */
+function isTransient(error: unknown): error is CommandFailure {
+  if (error instanceof ApiFailure) return !FINAL_STATUSES.includes(error.problem.status);
+  return error instanceof CommandFailure;
+}
+
 /**
  * Prints the lines after the cursor `start` until Ctrl-C. An outage of the node is reported once, and waited out.
  */
 async function followLog(session: CtlSession, start: string, read: (after: string) => Promise<LogPageJson>): Outcome {
   const { signal } = session;
   let cursor = start;
-  let isUnreachable = false;
+  let hasReportedOutage = false;
   while (!signal.aborted) {
-    const page = await read(cursor).catch(async (error) => {
-      const isFinal = error instanceof ApiFailure && FINAL_STATUSES.includes(error.problem.status);
-      if (isFinal || !(error instanceof CommandFailure)) throw error;
-      if (!isUnreachable && !signal.aborted) await session.note(`${error.message}; retrying until Ctrl-C`);
-      return null;
-    });
-    isUnreachable = page === null;
-
-    if (page?.gap) {
-      await session.note("Lines may be missing here: the node restarted, or logged faster than this could read");
+    let lines: readonly string[] = [];
+    try {
+      const page = await read(cursor);
+      hasReportedOutage = false;
+      if (page.gap) {
+        await session.note("Lines may be missing here: the node restarted, or logged faster than this could read");
+      }
+      lines = page.lines;
+      cursor = page.cursor;
+    } catch (error) {
+      if (!isTransient(error)) throw error;
+      if (!hasReportedOutage && !signal.aborted) await session.note(`${error.message}; retrying until Ctrl-C`);
+      hasReportedOutage = true;
     }
-    await printLines(session, page?.lines ?? []);
-    cursor = page?.cursor ?? cursor;
+
+    await printLines(session, lines);
     await pause(systemClock(), FOLLOW_INTERVAL_MS, signal);
   }
   return EXIT.interrupted;

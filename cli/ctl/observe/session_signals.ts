@@ -100,7 +100,7 @@ export function signalCommand(kind: SessionRequest["kind"], summary: string, abo
         await session.print({ dry_run: true, plan, session: request.target }, plan);
         return EXIT.ok;
       }
-      await session.mayProceed(options, plan);
+      await session.confirm(options, plan);
       const { body, lines } = await sendSessionRequest(session, request);
       await session.printSuccess(body, lines);
       return body.ended ? EXIT.ok : EXIT.unknown;

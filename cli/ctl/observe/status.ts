@@ -33,6 +33,13 @@ const COLUMNS = [
 ];
 const WIDE_COLUMNS = ["TIMELINE", "RAFT", "LAST CONTACT"];
 
+const VERDICTS = {
+  healthy: { prefix: "All is well. ", style: "green" },
+  unknown: { prefix: "", style: "green" },
+  in_progress: { prefix: "Work is under way. ", style: "yellow" },
+  degraded: { prefix: "Needs attention. ", style: "yellow" },
+} as const;
+
 function roleCell({ kind, role }: MemberJson): string {
   if (kind === "witness") return kind;
   return role === "none" ? "-" : role;
@@ -54,24 +61,33 @@ function memberRow(cluster: ClusterJson, member: MemberJson): TableCell[] {
   ];
 }
 
-/** Formats the first line: whether the cluster is healthy, and whether clients can write. */
-function verdictLine({ service, findings, has_quorum: hasQuorum }: ClusterJson, paint: Paint): string {
-  // A cluster without PostgreSQL reports no service.
-  const writable = service?.writable ?? hasQuorum;
-  const text = service?.text ?? (hasQuorum ? "The key-value store is writable" : "Not writable: no leader is known");
+/** Whether clients can write. A cluster without PostgreSQL reports no service, and needs only a quorum. */
+function isWritable({ service, has_quorum: hasQuorum }: ClusterJson): boolean {
+  return service?.writable ?? hasQuorum;
+}
 
+/** Sums up the findings, and whether commits are replicated. */
+function assessHealth({ service, findings }: ClusterJson): keyof typeof VERDICTS {
   const important = findings.filter(({ severity }) => severity !== "notice");
-  const isHealthy = service?.code !== "unprotected" && important.length === 0;
-  const isInProgress = important.length > 0 && important.every(({ is_work }) => is_work);
-  const isUnknown = isHealthy && service?.code === "protection_unknown";
+  if (important.length > 0) return important.every(({ is_work }) => is_work) ? "in_progress" : "degraded";
+  if (service?.code === "unprotected") return "degraded";
+  return service?.code === "protection_unknown" ? "unknown" : "healthy";
+}
 
-  let verdict = "";
-  if (isInProgress) verdict = "Work is under way. ";
-  else if (writable && !isUnknown) verdict = isHealthy ? "All is well. " : "Needs attention. ";
+function describeService(cluster: ClusterJson): string {
+  if (cluster.service) return cluster.service.text;
+  return cluster.has_quorum ? "The key-value store is writable" : "Not writable: no leader is known";
+}
 
-  const line = escapeLine(verdict + text);
-  if (!writable) return paint("red", line);
-  return paint(isHealthy ? "green" : "yellow", line);
+/** Formats the first line: whether the cluster is healthy, and whether clients can write. */
+function verdictLine(cluster: ClusterJson, paint: Paint): string {
+  const health = assessHealth(cluster);
+  const { prefix, style } = VERDICTS[health];
+  const service = escapeLine(describeService(cluster));
+  if (isWritable(cluster)) return paint(style, prefix + service);
+
+  // An outage needs no verdict, unless a running operation explains it.
+  return paint("red", health === "in_progress" ? prefix + service : service);
 }
 
 function memberName({ members }: ClusterJson, id: number): string {

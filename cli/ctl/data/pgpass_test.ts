@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { findInPgpass } from "./sql_login.ts";
+import { findInPgpass } from "./pgpass.ts";
 
 Deno.test("the first matching line of a password file counts, with wildcards and escapes", () => {
   const text = "#db:*:*:app:old\ndb:5433:*:app:other\n\\:\\:1:*:*:*:six\ndb:*:*:app:a\\:b\\\\\n*:*:*:app:last";

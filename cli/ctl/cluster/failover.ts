@@ -1,0 +1,87 @@
+/**
+ * `ctl failover`: promotes a standby without the old primary's cooperation. The cluster refuses if acknowledged
+ * commits could be lost, unless the operator accepts that.
+ *
+ * @module
+ */
+import type { ExplainJson } from "../../../server/ha/schemas.ts";
+import type { CliCommand } from "../../framework/command.ts";
+import { usageFailure } from "../../framework/failure.ts";
+import { flagOption } from "../../framework/options.ts";
+import { ctlCommand } from "../command.ts";
+import { CONFIRM_OPTIONS } from "../options.ts";
+import type { DraftBody } from "../request.ts";
+import { changePrimary, NEW_PRIMARY_ARGUMENT, newPrimaryTimeoutOption } from "./change_primary.ts";
+
+const POWER_OFF_WARNING = "If the old primary is unreachable, its machine must be powered off. " +
+  "Otherwise it may keep accepting writes, and those will be lost";
+/** The codes in `/v1/explain` of members that cannot be sealed. */
+const UNSEALABLE: ReadonlySet<string> = new Set(["agent_lost", "no_report", "no_data", "not_entered", "not_sealed"]);
+
+/** The warnings that the operator confirms before a failover. */
+function failoverWarnings(explanation: ExplainJson, { allowDataLoss }: { readonly allowDataLoss: boolean }): string[] {
+  const unsealable = explanation.members.filter(({ code }) => UNSEALABLE.has(code));
+  const lines = [
+    "All sessions of the primary are ended, and another node takes over.",
+    ...unsealable.map(({ text }) => text),
+  ];
+  if (allowDataLoss) {
+    lines.push(
+      "Acknowledged commits may be lost for good. Each sync rule below is given up unless",
+      "the reachable nodes cover it. Copies that followed such a rule cannot rejoin until they are",
+      "rewound or cloned:",
+      ...explanation.rules.map((rule) => `  ${rule}`),
+    );
+  }
+  return lines;
+}
+
+export const FAILOVER_COMMAND: CliCommand = ctlCommand({
+  path: "ctl failover",
+  heading: "Failover",
+  aliases: ["ctl cluster failover"],
+  summary: "Promote another node, even if the primary does not respond",
+  about: [
+    "Use this if the primary is broken but pgraft considers it alive, or if the cluster " +
+    "does not become writable by itself. If acknowledged commits could be lost, the failover is refused, " +
+    "and the nodes and rules are named; --allow-data-loss gives those rules up and records it in " +
+    "the history. It still refuses if the WAL archive is ahead of the reachable nodes. Try pgraft ctl switchover first.",
+  ],
+  examples: {
+    "pgraft ctl failover": "Let the best standby take over",
+    "pgraft ctl failover 2 --yes": "Let node 2 take over, without confirmation",
+    "pgraft ctl failover 3 --allow-data-loss": "Promote node 3, though the others may hold commits that it lacks",
+  },
+  options: {
+    allowDataLoss: flagOption("Accept the loss of commits that no reachable node is known to hold"),
+    ignoreLag: flagOption("With --allow-data-loss in mode off: fail over even beyond maximum_lag_on_failover"),
+    skipArchive: flagOption("With --allow-data-loss: continue without the commits that only the archive has"),
+    ...CONFIRM_OPTIONS,
+    timeout: newPrimaryTimeoutOption("failover"),
+  },
+  args: { target: NEW_PRIMARY_ARGUMENT },
+  run: async ({ options, args }, session) => {
+    const { allowDataLoss, ignoreLag, skipArchive, dryRun, yes } = options;
+    if (ignoreLag && !allowDataLoss) throw usageFailure("--ignore-lag needs --allow-data-loss");
+    if (skipArchive && !allowDataLoss) throw usageFailure("--skip-archive needs --allow-data-loss");
+
+    // This read also finds a responsive node. The failover spends its whole timeout on the node that it tries first.
+    const explanation = await session.client.call("GET /v1/explain");
+
+    const body: DraftBody<"POST /v1/failover"> = {};
+    if (args.target !== null) body.target = args.target;
+    if (allowDataLoss) body.allow_data_loss = true;
+    if (ignoreLag) body.ignore_lag = true;
+    if (skipArchive) body.skip_archive = true;
+
+    const lines = failoverWarnings(explanation, options);
+    if (dryRun || (allowDataLoss && !yes)) {
+      const { archive } = await session.client.call("POST /v1/dry-run", { body: { kind: "failover", ...body } });
+      if (archive) lines.push(`${archive}.`);
+    }
+    // A note, so that it is also printed with --yes.
+    if (allowDataLoss) await session.note(POWER_OFF_WARNING);
+    if (!await session.mayProceed(options, lines)) return;
+    return await changePrimary(session, "POST /v1/failover", body);
+  },
+});

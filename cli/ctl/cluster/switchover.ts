@@ -1,0 +1,101 @@
+/**
+ * `ctl switchover` and `ctl demote`: a planned change of the primary, which loses no commit. With `--at`, it is
+ * submitted as a job.
+ *
+ * @module
+ */
+import type { CliCommand, Outcome } from "../../framework/command.ts";
+import { requiredArgument, valueOption, type Values } from "../../framework/options.ts";
+import { ctlCommand } from "../command.ts";
+import { NODE_TYPE, resolveNodeNames } from "../node_names.ts";
+import type { CtlSession } from "../session.ts";
+import { changePrimary, NEW_PRIMARY_ARGUMENT, newPrimaryTimeoutOption } from "./change_primary.ts";
+import { submitJob } from "./jobs.ts";
+import { moveRiskLines, sessionImpactLines } from "./session_impact.ts";
+import { SCHEDULE_OPTIONS, startTimeLines } from "./start_time.ts";
+
+interface SwitchoverNodes {
+  /** The new primary; null for the best standby. */
+  readonly target: number | null;
+  /** If set, the switchover is refused unless this node is the primary. */
+  readonly expectedPrimary: number | null;
+}
+
+function describeTakeover(session: CtlSession, target: number | null, primaryId: number | undefined): string {
+  const successor = target === null ? "The best standby" : session.nameOf(target);
+  if (primaryId === undefined) return `${successor} takes over.`;
+  return `${successor} takes over from ${session.nameOf(primaryId)}.`;
+}
+
+async function switchOver(
+  session: CtlSession,
+  options: Values<typeof SCHEDULE_OPTIONS>,
+  { target, expectedPrimary }: SwitchoverNodes,
+): Outcome {
+  const atMs = options.at?.(session.io.now()) ?? null;
+  // This read also finds a responsive node, which the client then tries first for the switchover.
+  const { primary } = await session.client.cluster();
+
+  const body: { target?: number; from?: number } = {};
+  if (target !== null) body.target = target;
+  // The primary may change while the prompt is open, or before the scheduled time. Pin the one that the user saw.
+  const isDelayed = !options.yes || atMs !== null;
+  if (expectedPrimary !== null) body.from = expectedPrimary;
+  else if (isDelayed && primary) body.from = primary.id;
+
+  const job = { kind: "switchover", at_ms: atMs, ...body } as const;
+  if (options.dryRun) await session.checkAction(job);
+
+  const lines = [
+    describeTakeover(session, target, primary?.id),
+    "Sessions move along if they come through a router and can; all others end.",
+  ];
+  if (options.dryRun) lines.push(...await sessionImpactLines(session));
+  lines.push(...await moveRiskLines(session, options), ...startTimeLines(atMs));
+  if (!await session.mayProceed(options, lines)) return;
+
+  return atMs === null
+    ? await changePrimary(session, "POST /v1/switchover", body)
+    : await submitJob(session, job, options);
+}
+
+export const SWITCHOVER_COMMAND: CliCommand = ctlCommand({
+  path: "ctl switchover",
+  heading: "Operate",
+  aliases: ["ctl cluster switchover", "ctl promote", "ctl cluster promote"],
+  summary: "Switch to another primary without losing a commit",
+  about: [
+    "The target is checked first: it must stream, be close behind, and not be tagged nofailover. " +
+    "The routers hold their sessions and move them along; --dry-run counts those that would end. " +
+    "The old primary comes back as a standby. Returns once the new " +
+    "primary is open. If the target can't take over, the old primary goes on. Thousands of idle sessions may take minutes.",
+    "A scheduled switchover fails if another node has become the primary by then.",
+  ],
+  examples: {
+    "pgraft ctl switchover": "Let the best standby take over",
+    "pgraft ctl switchover node2": "Let node2 take over",
+    "pgraft ctl switchover node2 --at 03:00": "Do it tonight",
+  },
+  options: {
+    leader: valueOption(NODE_TYPE, "Refuse unless this node is the primary"),
+    ...SCHEDULE_OPTIONS,
+    timeout: newPrimaryTimeoutOption("switchover"),
+  },
+  args: { target: NEW_PRIMARY_ARGUMENT },
+  run: async ({ options, args }, session) => {
+    const { leader } = await resolveNodeNames(session.client, options);
+    return await switchOver(session, options, { target: args.target, expectedPrimary: leader });
+  },
+});
+
+export const DEMOTE_COMMAND: CliCommand = ctlCommand({
+  path: "ctl demote",
+  instead: "ctl switchover",
+  aliases: ["ctl cluster demote"],
+  summary: "Switch over to the best standby, if a node is the primary",
+  about: ["It fails if another node is the primary. So two operators who run it cause one switchover."],
+  examples: { "pgraft ctl demote node1": "Make node1 a standby" },
+  options: { ...SCHEDULE_OPTIONS, timeout: newPrimaryTimeoutOption("switchover") },
+  args: { from: requiredArgument(NODE_TYPE, "The primary's ID or name") },
+  run: ({ options, args: { from } }, session) => switchOver(session, options, { target: null, expectedPrimary: from }),
+});

@@ -1,0 +1,69 @@
+/**
+ * `ctl upgrade --check`, which guides a rolling upgrade of pgraft or of PostgreSQL's minor version. The operator
+ * installs the packages; this command says which node is next, and whether it may be restarted now.
+ *
+ * @module
+ */
+import type { Outcome } from "../../framework/command.ts";
+import { commandFailure, EXIT } from "../../framework/failure.ts";
+import { escapeLine } from "../../framework/text.ts";
+import { ApiFailure } from "../api_failure.ts";
+import type { CtlSession } from "../session.ts";
+import { fetchNodeVersions, type NodeVersions, versionLines } from "./versions.ts";
+
+const HTTP_CONFLICT = 409;
+/** Compares two versions. A pre-release such as `1.0.0-rc.1` is older than its release. */
+function isOlder(version: string | null, other: string | null): boolean {
+  if (version === null || other === null) return false;
+  if (version.startsWith(`${other}-`)) return true;
+  return !other.startsWith(`${version}-`) && version.localeCompare(other, "en", { numeric: true }) < 0;
+}
+
+/**
+ * Lists the nodes that still need the upgrade. Upgrading pgraft leaves PostgreSQL running, so PostgreSQL's version
+ * counts only once all nodes run the same pgraft.
+ */
+function findBehind(nodes: readonly NodeVersions[]): NodeVersions[] {
+  const behind = nodes.filter((node) =>
+    nodes.some((other) => isOlder(node.pgraft, other.pgraft) || (node.max_level ?? 0) < (other.max_level ?? 0))
+  );
+  if (behind.length > 0) return behind;
+  return nodes.filter((node) => nodes.some((other) => isOlder(node.postgresql, other.postgresql)));
+}
+
+/**
+ * Returns why no node may be restarted now, or null. The check covers all nodes instead of the next one, which may be
+ * down because its new version does not start, and still be listed with the old version.
+ */
+async function findRestartBlocker({ client }: CtlSession): Promise<string | null> {
+  try {
+    await client.call("GET /v1/restart", { node: null });
+    return null;
+  } catch (error) {
+    if (error instanceof ApiFailure && error.problem.status === HTTP_CONFLICT) return error.problem.detail;
+    throw error;
+  }
+}
+
+/** Names the next node of a rolling upgrade, the primary last. Fails while the cluster cannot spare a node. */
+export async function checkUpgrade(session: CtlSession): Outcome {
+  const blocker = await findRestartBlocker(session);
+  const nodes = await fetchNodeVersions(session);
+  const primaryLast = nodes.toSorted((a, b) => Number(a.role === "primary") - Number(b.role === "primary"));
+  const behind = findBehind(primaryLast).map(({ id }) => id);
+  const next = behind[0] ?? primaryLast[0]?.id;
+  if (next === undefined) throw commandFailure("The cluster has no members yet");
+
+  const { level } = await session.client.call("GET /v1/nodes");
+  const canRaiseLevel = nodes.every(({ max_level }) => (max_level ?? 0) > level);
+  const lines = [...versionLines(nodes, session), "", `The cluster is at feature level ${level}`];
+  if (canRaiseLevel) lines.push("When you trust this version, run pgraft ctl upgrade level");
+  if (behind.length === 0) {
+    lines.push(`All nodes run the same versions. An upgrade begins with ${session.nameOf(next)}`);
+  } else lines.push(`Still to upgrade: ${behind.join(", ")}. ${session.nameOf(next)} is next`);
+
+  const allowed = blocker === null;
+  lines.push(allowed ? "The cluster may go on" : `Wait: ${escapeLine(blocker)}`);
+  await session.printSuccess({ nodes, level, behind, next, allowed, why: blocker }, lines);
+  return allowed ? EXIT.ok : EXIT.failure;
+}

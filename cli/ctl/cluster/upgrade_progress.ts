@@ -1,0 +1,97 @@
+/**
+ * Starts a major upgrade, and reports its steps and its outcome. The cluster runs it, so `ctl` only polls.
+ *
+ * @module
+ */
+import type { BodyFor, ResponseFrom } from "../../../server/api/mod.ts";
+import type { UpgradeJson } from "../../../server/upgrade/schemas.ts";
+import type { Outcome } from "../../framework/command.ts";
+import { commandFailure } from "../../framework/failure.ts";
+import { escapeLines } from "../../framework/text.ts";
+import { followOperation } from "../follow.ts";
+import { type CtlSession, currentAuthor } from "../session.ts";
+import { formatElapsed, formatUtc } from "../table.ts";
+
+export const UPGRADE_STATUS_LINE = "pgraft ctl upgrade status";
+
+const RUNNING_STAGES: readonly UpgradeJson["stage"][] = ["preparing", "holding", "paused", "committed"];
+
+/** Whether an upgrade is in a stage that the cluster leaves without an operator. */
+export function isUpgradeRunning({ stage }: UpgradeJson): boolean {
+  return RUNNING_STAGES.includes(stage);
+}
+
+/** Starts an upgrade or its rehearsal, and follows it. */
+export async function runUpgrade(session: CtlSession, body: BodyFor<"POST /v1/upgrade">): Promise<UpgradeJson> {
+  const { client } = session;
+  const started = await client.call(
+    "POST /v1/upgrade",
+    { body: { ...body, author: currentAuthor(session) } },
+    UPGRADE_STATUS_LINE,
+  );
+  return await followUpgrade(session, started.upgrade?.number);
+}
+
+/** Prints the steps of the upgrade with this number until its automatic part is over. Throws if it fails. */
+export async function followUpgrade(session: CtlSession, number: number | undefined): Promise<UpgradeJson> {
+  const { client } = session;
+  let printedCount = 0;
+  const ended = await followOperation(session, {
+    name: "The upgrade",
+    hint: `${UPGRADE_STATUS_LINE} shows it; pgraft ctl upgrade cancel gives it up`,
+    poll: async () => {
+      const { upgrade } = await client.call("GET /v1/upgrade");
+      // The contacted node may not have applied the start of the upgrade yet.
+      if (!upgrade || upgrade.number !== number) return { state: "running" };
+
+      // The last step of a failed upgrade is its reason, which goes into the error instead.
+      const lines = stepLines(upgrade).slice(printedCount);
+      if (upgrade.stage === "failed") lines.pop();
+      for (const line of lines) await session.note(line);
+      printedCount += lines.length;
+
+      const isDone = !upgrade.analyzing && !isUpgradeRunning(upgrade);
+      return isDone ? { state: "done", result: upgrade } : { state: "running" };
+    },
+  });
+  if (ended.stage !== "failed") return ended;
+
+  const why = ended.steps.slice(-1).flatMap(({ text }) => text.split("\n"));
+  throw commandFailure("The upgrade did not happen", ...why, ...upgradeSummaryLines(session, ended));
+}
+
+export async function printUpgradeStatus(session: CtlSession, body: ResponseFrom<"GET /v1/upgrade">): Outcome {
+  const { upgrade } = body;
+  if (!upgrade) return await session.print(body, "There was no major upgrade");
+  const to = upgrade.to ?? "a newer version";
+  const what = `${upgrade.dry_run ? "Rehearsal" : "Upgrade"} from ${upgrade.from} to ${to}`;
+  const head = `${what}, begun by ${upgrade.author} at ${formatUtc(upgrade.steps[0]?.at_ms ?? 0)}`;
+  await session.print(body, [head, ...stepLines(upgrade), ...upgradeSummaryLines(session, upgrade)].map(escapeLines));
+}
+
+/** Formats each step with the time since the first. */
+function stepLines({ steps }: UpgradeJson): string[] {
+  const startMs = steps[0]?.at_ms ?? 0;
+  return steps.map(({ text, at_ms: atMs }) => `${((atMs - startMs) / 1000).toFixed(1).padStart(6)} s  ${text}`);
+}
+
+/** Describes the outcome of an upgrade, and what the operator can do next. */
+export function upgradeSummaryLines(
+  session: CtlSession,
+  { stage, from, to, kept: rollbackStandby, pause_ms: pauseMs, notes }: UpgradeJson,
+): string[] {
+  if (stage === "failed") return [`The cluster stays on PostgreSQL ${from}.`, ...notes];
+  if (stage === "rolled_back") return [`The cluster is back on PostgreSQL ${from}.`];
+  if (pauseMs === null) return [...notes];
+
+  const lines = [`The cluster runs PostgreSQL ${to}. Clients waited ${formatElapsed(pauseMs)}.`, ...notes];
+  if (rollbackStandby !== null) {
+    lines.push(
+      `${session.nameOf(rollbackStandby)} keeps PostgreSQL ${from}, and confirms no commits: ` +
+        "pgraft ctl upgrade rollback returns to it.",
+    );
+  }
+  const awaitsFinish = stage === "open";
+  if (awaitsFinish) lines.push("When you trust the new version, pgraft ctl upgrade finish removes the old files.");
+  return lines;
+}

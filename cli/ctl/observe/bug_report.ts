@@ -1,0 +1,54 @@
+/**
+ * `ctl report`: saves the cluster's state for a bug report. The contacted node collects and redacts it.
+ *
+ * @module
+ */
+import { messageOf } from "../../../base/mod.ts";
+import type { CliCommand } from "../../framework/command.ts";
+import { commandFailure } from "../../framework/failure.ts";
+import { flagOption, optionalArgument } from "../../framework/options.ts";
+import { escapeLine } from "../../framework/text.ts";
+import { FILE_TYPE } from "../../framework/value_types.ts";
+import { ctlCommand } from "../command.ts";
+import { formatData } from "../output.ts";
+
+async function writeNewFile(file: string, text: string): Promise<void> {
+  try {
+    await Deno.writeTextFile(file, text, { createNew: true, mode: 0o600 });
+  } catch (error) {
+    throw commandFailure(
+      `The report can't be written: ${messageOf(error)}`,
+      "Name a file that does not exist yet, or - for standard output",
+    );
+  }
+}
+
+export const BUG_REPORT_COMMAND: CliCommand = ctlCommand({
+  path: "ctl report",
+  heading: "Look closer",
+  summary: "Write one file for a bug report, with secrets redacted",
+  about: [
+    "The file is JSON. It holds the cluster's state and history, the doctor's findings, and each member's settings " +
+    "and last log lines. One running node is enough; the file names the members that did not answer.",
+    "Passwords, tokens, statements and shell commands are redacted. Addresses, paths, the names of roles and databases, " +
+    "and what your own functions RAISE are not: read the file before you publish it.",
+  ],
+  examples: { "pgraft ctl report": "Write pgraft-report-TIME.json" },
+  options: { noLogs: flagOption("Leave the logs out") },
+  args: { file: optionalArgument(FILE_TYPE, "A new file, or - for standard output") },
+  run: async ({ options, args }, session) => {
+    const { io, output } = session;
+    const report = await session.client.call("GET /v1/report", { lines: options.noLogs ? 0 : null });
+    const { missing } = report;
+    for (const why of missing) await session.note(`Not in the report: ${why}`);
+    if (args.file === "-") {
+      await io.out(await formatData(output === "table" ? "json" : output, report));
+      return;
+    }
+
+    const time = io.now().toISOString().replaceAll(/[-:]|\.\d+/g, "");
+    const file = args.file ?? `pgraft-report-${time}.json`;
+    await writeNewFile(file, await formatData("json", report));
+    await session.printSuccess({ file, missing }, `Wrote ${escapeLine(file)}; read it before you publish it`);
+  },
+});
