@@ -6,8 +6,8 @@
  *
  * @module
  */
-export * from "./address.ts";
-export * from "./address_cache.ts";
+export * from "./net/address.ts";
+export * from "./net/address_cache.ts";
 export * from "./bytes.ts";
 export * from "./clock.ts";
 export * from "./concurrency.ts";
@@ -25,7 +25,7 @@ export * from "./os/priority.ts";
 export * from "./os/processes.ts";
 export * from "./os/program.ts";
 export * from "./os/subprocess.ts";
-export * from "./ports.ts";
+export * from "./net/ports.ts";
 export * from "./random.ts";
 export * from "./scope.ts";
 export * from "./sequence_map.ts";
@@ -33,7 +33,7 @@ export * from "./streams.ts";
 export * from "./suggestions.ts";
 export * from "./text.ts";
 export * from "./timers.ts";
-export * from "./tls_errors.ts";
+export * from "./net/tls_errors.ts";
 export * from "./units.ts";
 export * from "./value_types.ts";
 export * from "./wait.ts";

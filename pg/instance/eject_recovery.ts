@@ -6,7 +6,7 @@
  */
 import { join } from "node:path";
 import { formatLsn, present, removeIfExists, sendSignal } from "../../base/mod.ts";
-import { runCommand, settingFlags } from "./host/commands.ts";
+import { runCommand, settingFlags } from "./host/subprocess.ts";
 import { writeStandbySignal } from "./host/data_dir.ts";
 import { writeDurably } from "./host/disk.ts";
 import { InstanceError } from "./host/errors.ts";

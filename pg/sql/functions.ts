@@ -5,7 +5,7 @@
  *
  * @module
  */
-import { declareSqlFunction, defineSqlFunctions, type SqlFunction } from "./rows.ts";
+import { declareSqlFunction, defineSqlFunctions, type SqlFunction } from "./definitions.ts";
 
 /** The timeout of a membership change. */
 const MEMBERS_WAIT_MS = 75_000;

@@ -8,6 +8,6 @@
  */
 export { BRIDGE_PORTS, bridgePort } from "./bridge_call.ts";
 export * from "./functions.ts";
-export * from "./rows.ts";
+export * from "./definitions.ts";
 export * from "./script.ts";
 export * from "./views.ts";

@@ -8,7 +8,7 @@ import { quoteIdentifier, quoteLiteral } from "../../base/mod.ts";
 import { callSql, type Create, dblinkSql } from "./bridge_call.ts";
 import { SQL_FUNCTIONS } from "./functions.ts";
 import { OWNERSHIP_CHECK_SQL, REVOKE_DEFAULTS_SQL, ROLES_SQL } from "./privileges.ts";
-import { EXTENSION_VERSION, type SqlField, type SqlFunction, type SqlView } from "./rows.ts";
+import { EXTENSION_VERSION, type SqlField, type SqlFunction, type SqlView } from "./definitions.ts";
 import { SQL_VIEWS } from "./views.ts";
 
 const SAFE_SEARCH_PATH = "SET search_path = pg_catalog, pg_temp";

@@ -1,7 +1,7 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { SQL_API } from "../../tests/wording/patterns/sql_api.ts";
 import { SQL_FUNCTIONS } from "./functions.ts";
-import { EXTENSION_VERSION } from "./rows.ts";
+import { EXTENSION_VERSION } from "./definitions.ts";
 import { extensionFiles, plainSql, signatureOf } from "./script.ts";
 import { SQL_VIEWS } from "./views.ts";
 

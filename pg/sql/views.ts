@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { parseSqlFields, type SqlView } from "./rows.ts";
+import { parseSqlFields, type SqlView } from "./definitions.ts";
 
 /** The short definition of a view. */
 interface ViewRow {

@@ -15,7 +15,7 @@ import {
 import { listAdoptionProblems } from "../../pg/instance/adoption_checks.ts";
 import { InstanceError } from "../../pg/instance/host/errors.ts";
 import { runSingleUserMode } from "../../pg/instance/single_user.ts";
-import { runCommand } from "../../pg/instance/host/commands.ts";
+import { runCommand } from "../../pg/instance/host/subprocess.ts";
 import { runTool } from "../kits/programs.ts";
 import { ADOPT } from "../wording/patterns/adopt.ts";
 

@@ -16,7 +16,7 @@ import {
   writeRow,
 } from "../kits/pg/instance/instance_kit.ts";
 import { decodeBackup, encodeBackup } from "../../pg/instance/clone/frames.ts";
-import { BackupFormatError, readPieces } from "../../pg/instance/clone/copying.ts";
+import { BackupFormatError, readPieces } from "../../pg/instance/clone/file_pieces.ts";
 import { namesToCopy } from "../../pg/instance/clone/listing.ts";
 import type { CloneOptions } from "../../pg/instance/clone/fetch_clone.ts";
 import { walSegmentName } from "../../pg/instance/wal/file_names.ts";

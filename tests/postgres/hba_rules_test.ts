@@ -1,7 +1,7 @@
 import { assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { type InstanceKit, PROGRAMS, STANDALONE, withKit } from "../kits/pg/instance/instance_kit.ts";
 import type { NamedHbaRule } from "../../pg/cluster/mod.ts";
-import { checkPostgresConfig } from "../../pg/instance/config/checks.ts";
+import { checkPostgresConfig } from "../../pg/instance/config/node_config_check.ts";
 import { rulesToOpen, type UserRules } from "../../pg/instance/config/user_rules.ts";
 import { withoutPasswords } from "../../pg/instance/config/hba.ts";
 import { INSTANCE } from "../wording/patterns/instance.ts";

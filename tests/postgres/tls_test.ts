@@ -15,7 +15,7 @@ import {
   withKit,
   writeRow,
 } from "../kits/pg/instance/instance_kit.ts";
-import { checkPostgresConfig } from "../../pg/instance/config/checks.ts";
+import { checkPostgresConfig } from "../../pg/instance/config/node_config_check.ts";
 import { InstanceError } from "../../pg/instance/host/errors.ts";
 import { runTool } from "../kits/programs.ts";
 import { TLS } from "../wording/patterns/tls.ts";

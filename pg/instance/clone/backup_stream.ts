@@ -13,7 +13,7 @@ import { InstanceError } from "../host/errors.ts";
 import { CLOCK, settleWithin } from "../host/polling.ts";
 import type { Connections, DedicatedConnection } from "../server/connection.ts";
 import { HISTORY_FILE_NAME, listWalFiles, segmentOf, walSegmentName } from "../wal/file_names.ts";
-import { readPieces, startBackup, type StartedBackup } from "./copying.ts";
+import { readPieces, startBackup, type StartedBackup } from "./file_pieces.ts";
 import { encodeBackup, MAX_PIECE_BYTES } from "./frames.ts";
 import { listBackup, totalBytesOf } from "./listing.ts";
 

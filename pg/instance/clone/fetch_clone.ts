@@ -8,7 +8,7 @@ import { join } from "node:path";
 import { destroyPath, type HostPort, messageOf, readTextFileIfExists } from "../../../base/mod.ts";
 import type { ConfigFiles, ReplicationLogin } from "../config/files.ts";
 import { conninfo } from "../config/syntax.ts";
-import { commandFailed, type SubprocessResult } from "../host/commands.ts";
+import { commandFailed, type SubprocessResult } from "../host/subprocess.ts";
 import { readControl } from "../host/control_file.ts";
 import type { DataDir } from "../host/data_dir.ts";
 import { dataMajor } from "../host/data_state.ts";

@@ -6,7 +6,7 @@
  */
 import { Buffer } from "node:buffer";
 import { decodeJson, encodeJson } from "../../../base/mod.ts";
-import { BackupFormatError } from "./copying.ts";
+import { BackupFormatError } from "./file_pieces.ts";
 import type { BackupListing } from "./listing.ts";
 
 /** How many bytes of a file a piece holds at most. */

@@ -9,7 +9,7 @@ import type { DataDir } from "../host/data_dir.ts";
 import { asDiskFull, writeDurably } from "../host/disk.ts";
 import { InstanceError } from "../host/errors.ts";
 import { makeLocation, UNFINISHED } from "../host/tablespaces.ts";
-import { BackupFormatError, type FilePieces, makeDirectories, writePieces } from "./copying.ts";
+import { BackupFormatError, type FilePieces, makeDirectories, writePieces } from "./file_pieces.ts";
 import { type BackupFrame, decodeBackup } from "./frames.ts";
 import type { Tablespace } from "./listing.ts";
 

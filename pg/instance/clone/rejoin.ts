@@ -9,7 +9,7 @@ import { join } from "node:path";
 import { invariant, readTextFileIfExists, removeIfExists, syncPath } from "../../../base/mod.ts";
 import type { ConfigFiles } from "../config/files.ts";
 import { mergeAutoConf } from "../config/syntax.ts";
-import { faultLines } from "../host/commands.ts";
+import { faultLines } from "../host/subprocess.ts";
 import type { DataDir } from "../host/data_dir.ts";
 import { type PresentData, rewindMarker } from "../host/data_state.ts";
 import { renameDurably, writeDurably } from "../host/disk.ts";

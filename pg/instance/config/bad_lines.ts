@@ -5,10 +5,10 @@
  * @module
  */
 import { readTextFileIfExists } from "../../../base/mod.ts";
-import { lastLines, runCommand } from "../host/commands.ts";
+import { lastLines, runCommand } from "../host/subprocess.ts";
 import type { DataDir } from "../host/data_dir.ts";
 import { InstanceError } from "../host/errors.ts";
-import { showSetting } from "./checks.ts";
+import { showSetting } from "./node_config_check.ts";
 import { ownedReason } from "./settings.ts";
 import { parseSettingLine } from "./syntax.ts";
 

@@ -9,7 +9,7 @@ import { type NamedHbaRule, SLOT_SYNC_MAJOR } from "../../cluster/mod.ts";
 import type { DataDir } from "../host/data_dir.ts";
 import { createPrivateDir, writeDurably } from "../host/disk.ts";
 import { tlsPaths } from "./certificates.ts";
-import { showSetting } from "./checks.ts";
+import { showSetting } from "./node_config_check.ts";
 import { formatMaps, isMap, LOGIN_CHECK_ROLE, SUPERUSER_MAP } from "./hba.ts";
 import {
   DEFAULT_SETTINGS,

@@ -31,7 +31,7 @@ import { replaceIfChanged, writeDurably, writeIfChanged } from "../host/disk.ts"
 import type { InstanceOptions, TlsFiles } from "../host/options.ts";
 import { type BadLine, commentOut, findFatalAlterations } from "./bad_lines.ts";
 import { readTls, tlsPaths, tlsSettings, writeTlsCopies } from "./certificates.ts";
-import { findParameterFault, findStartFault } from "./checks.ts";
+import { findParameterFault, findStartFault } from "./node_config_check.ts";
 import { type Admission, formatHba, formatIdent, OWNED_FILE_MARK } from "./hba.ts";
 import {
   configuredLimits,

@@ -8,7 +8,7 @@
 import { join } from "node:path";
 import { destroyPath, pathExists } from "../../../base/mod.ts";
 import type { Binaries } from "../host/binaries.ts";
-import { commandFailed, runCommand, settingFlags, type SubprocessResult } from "../host/commands.ts";
+import { commandFailed, runCommand, settingFlags, type SubprocessResult } from "../host/subprocess.ts";
 import { createPrivateDir } from "../host/disk.ts";
 
 /** The timeout of the trial, and of the initdb that it may need. */

@@ -9,7 +9,7 @@ import { readTextFileIfExists } from "../../../base/mod.ts";
 import type { NamedHbaRule } from "../../cluster/mod.ts";
 import type { DataDir } from "../host/data_dir.ts";
 import { writeDurably } from "../host/disk.ts";
-import { checkHbaRules } from "./checks.ts";
+import { checkHbaRules } from "./node_config_check.ts";
 import { isMap, isOneLine } from "./hba.ts";
 import { templateDataDir } from "./trial_start.ts";
 

@@ -11,7 +11,7 @@ import {
   readTextFileIfExists,
   writePrivateFile,
 } from "../../../base/mod.ts";
-import { runCommand } from "./commands.ts";
+import { runCommand } from "./subprocess.ts";
 import { InstanceError } from "./errors.ts";
 
 /** PostgreSQL's binaries, verified to run. */

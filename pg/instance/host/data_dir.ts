@@ -20,7 +20,7 @@ import {
   readTextFileIfExists,
   removeIfExists,
 } from "../../../base/mod.ts";
-import { type CommandOptions, passEnvironment, runCommand, type SubprocessResult } from "./commands.ts";
+import { type CommandOptions, passEnvironment, runCommand, type SubprocessResult } from "./subprocess.ts";
 import { type ControlData, readControl } from "./control_file.ts";
 import { type DataState, inspectDataDir, rewindMarker } from "./data_state.ts";
 import { createPrivateDir, freeBytesAt, renameDurably, writeDurably } from "./disk.ts";

@@ -6,7 +6,7 @@
  */
 import { join } from "node:path";
 import { listNames } from "../../../base/mod.ts";
-import { MAX_OUTPUT_CHARS, runCommand } from "./commands.ts";
+import { MAX_OUTPUT_CHARS, runCommand } from "./subprocess.ts";
 import { versionDirectory } from "./tablespaces.ts";
 
 const LIST_TIMEOUT_MS = 30_000;

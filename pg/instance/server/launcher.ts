@@ -7,7 +7,7 @@
 import { basename, join } from "node:path";
 import { formatHostPort, messageOf, readProcessStat, readTextFileIfExists, removeIfExists } from "../../../base/mod.ts";
 import type { ConfigFiles } from "../config/files.ts";
-import { runCommand, settingFlags } from "../host/commands.ts";
+import { runCommand, settingFlags } from "../host/subprocess.ts";
 import type { DataDir } from "../host/data_dir.ts";
 import { InstanceError } from "../host/errors.ts";
 import { pollFor } from "../host/polling.ts";

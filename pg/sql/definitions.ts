@@ -52,7 +52,7 @@ function isType(text: string): text is SqlType {
  * @example Usage
  * ```ts
  * import { assertEquals } from "@std/assert";
- * import { parseSqlFields } from "./rows.ts";
+ * import { parseSqlFields } from "./definitions.ts";
  *
  * const [id] = parseSqlFields("id integer");
  * assertEquals(id?.type, "integer");

@@ -8,7 +8,7 @@ import { join } from "node:path";
 import { destroyPath, messageOf, nullIfSystemError, splitLibraries } from "../../../base/mod.ts";
 import type { NamedHbaRule } from "../../cluster/mod.ts";
 import type { Binaries } from "../host/binaries.ts";
-import { commandFailed, lastLines, runCommand, type SubprocessResult } from "../host/commands.ts";
+import { commandFailed, lastLines, runCommand, type SubprocessResult } from "../host/subprocess.ts";
 import { writeDurably } from "../host/disk.ts";
 import type { InstanceOptions, TlsFiles } from "../host/options.ts";
 import { readTls } from "./certificates.ts";

@@ -1,6 +1,6 @@
 import { assertEquals } from "@std/assert";
 import { setImmediate } from "node:timers/promises";
-import { manualClock } from "../tests/kits/raft/http/clock_kit.ts";
+import { manualClock } from "../../tests/kits/raft/http/clock_kit.ts";
 import { AddressCache, LOOKUP_INTERVAL_MS, LOOKUP_TIMEOUT_MS } from "./address_cache.ts";
 
 const A = "10.0.0.1";

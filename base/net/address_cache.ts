@@ -6,8 +6,8 @@
  */
 import { lookup } from "node:dns/promises";
 import { isIP } from "node:net";
-import { type Clock, systemClock } from "./clock.ts";
-import { withTimeout } from "./wait.ts";
+import { type Clock, systemClock } from "../clock.ts";
+import { withTimeout } from "../wait.ts";
 
 /** The minimum interval between two lookups of a name. */
 export const LOOKUP_INTERVAL_MS = 1000;

@@ -8,8 +8,8 @@ import { closeSync, openSync } from "node:fs";
 import { basename, dirname } from "node:path";
 import type { HostPort } from "./address.ts";
 import { PEER_ADDRESSES } from "./address_cache.ts";
-import { messageOf } from "./errors.ts";
-import { type Random, randomBelow, systemRandom } from "./random.ts";
+import { messageOf } from "../errors.ts";
+import { type Random, randomBelow, systemRandom } from "../random.ts";
 
 /** The lowest port to allocate. The machine's services use lower ports. */
 export const LOWEST_FREE_PORT = 10_000;

@@ -1,7 +1,7 @@
 import { assert, assertEquals, assertRejects, assertThrows } from "@std/assert";
-import { wordingOf } from "../tests/wording/mod.ts";
+import { wordingOf } from "../../tests/wording/mod.ts";
 import { freePorts, HIGHEST_FREE_PORT, isBlockedPort, LOWEST_FREE_PORT } from "./ports.ts";
-import type { Random } from "./random.ts";
+import type { Random } from "../random.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
