@@ -1,6 +1,6 @@
 /**
- * Byte buffers: a growable writer, cheap allocation of small arrays, and JSON as bytes. Raft calls these for every
- * message, so they avoid allocations and copies.
+ * Byte buffers: a growable writer, and cheap allocation of small arrays. Raft calls these for every message, so they
+ * avoid allocations and copies.
  *
  * @module
  */
@@ -82,21 +82,6 @@ export class Slab {
 export function shortLivedBytes(sizeBytes: number): Uint8Array<ArrayBuffer> {
   const { buffer, byteOffset } = Buffer.allocUnsafe(sizeBytes);
   return new Uint8Array(buffer, byteOffset, sizeBytes);
-}
-
-/** Returns whether a value is a JSON object, and not null or an array. */
-export function isObject(value: unknown): value is Record<string, unknown> {
-  return typeof value === "object" && value !== null && !Array.isArray(value);
-}
-
-/** Encodes a value as JSON in UTF-8. */
-export function encodeJson(value: unknown): Uint8Array<ArrayBuffer> {
-  return new TextEncoder().encode(JSON.stringify(value ?? null));
-}
-
-/** Decodes what {@linkcode encodeJson} made. Nothing is validated, so it is only for what pgraft wrote itself. */
-export function decodeJson<T>(bytes: Uint8Array): T {
-  return JSON.parse(new TextDecoder().decode(bytes));
 }
 
 /**

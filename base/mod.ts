@@ -6,17 +6,25 @@
  *
  * @module
  */
-export * from "./net/address.ts";
-export * from "./net/address_cache.ts";
 export * from "./bytes.ts";
 export * from "./clock.ts";
 export * from "./concurrency.ts";
 export * from "./errors.ts";
 export * from "./event_stream.ts";
 export * from "./formats.ts";
+export * from "./json.ts";
+export * from "./library_lists.ts";
 export * from "./lsn.ts";
+export * from "./member_names.ts";
+export * from "./net/address.ts";
+export * from "./net/address_cache.ts";
+export * from "./net/connect.ts";
+export * from "./net/ports.ts";
+export * from "./net/socket_path.ts";
+export * from "./net/tls_errors.ts";
 export * from "./os/accounts.ts";
 export * from "./os/cgroup.ts";
+export * from "./os/deno_flags.ts";
 export * from "./os/destroy.ts";
 export * from "./os/file_limits.ts";
 export * from "./os/files.ts";
@@ -25,7 +33,7 @@ export * from "./os/priority.ts";
 export * from "./os/processes.ts";
 export * from "./os/program.ts";
 export * from "./os/subprocess.ts";
-export * from "./net/ports.ts";
+export * from "./quoting.ts";
 export * from "./random.ts";
 export * from "./scope.ts";
 export * from "./sequence_map.ts";
@@ -33,7 +41,6 @@ export * from "./streams.ts";
 export * from "./suggestions.ts";
 export * from "./text.ts";
 export * from "./timers.ts";
-export * from "./net/tls_errors.ts";
 export * from "./units.ts";
 export * from "./value_types.ts";
 export * from "./wait.ts";

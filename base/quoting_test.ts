@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { quoteIdentifier, quoteLiteral } from "./text.ts";
+import { quoteIdentifier, quoteLiteral } from "./quoting.ts";
 
 Deno.test("quoteIdentifier() doubles quotes", () => {
   assertEquals(quoteIdentifier('a"; b'), '"a""; b"');

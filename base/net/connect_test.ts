@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { probePort } from "./ports.ts";
+import { probePort } from "./connect.ts";
 
 Deno.test("probePort() distinguishes a refused connection, a listener and no answer", async () => {
   const { signal } = new AbortController();

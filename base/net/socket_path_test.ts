@@ -1,5 +1,5 @@
 import { assert, assertEquals } from "@std/assert";
-import { openSocketPath } from "./ports.ts";
+import { openSocketPath } from "./socket_path.ts";
 
 Deno.test("a socket whose path is too long for the kernel can be listened on and connected to", async () => {
   const root = await Deno.makeTempDir({ prefix: "pgraft-socket-" });

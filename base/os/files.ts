@@ -8,7 +8,7 @@ import { dirname } from "node:path";
 import { nullIf } from "../errors.ts";
 import { endOf } from "../scope.ts";
 
-/** Awaits a file operation. Returns null if its path does not exist. */
+/** Awaits one of Deno's file operations. Returns null if its path does not exist. `node:fs` throws other errors. */
 export async function nullIfMissing<T>(operation: Promise<T>): Promise<T | null> {
   return await operation.catch(nullIf(Deno.errors.NotFound));
 }

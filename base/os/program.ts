@@ -8,6 +8,7 @@
 import { closeSync, openSync } from "node:fs";
 import { fileURLToPath } from "node:url";
 import { isOsError } from "../errors.ts";
+import { BUNDLE_FLAGS, V8_FLAGS } from "./deno_flags.ts";
 import { readCommandLine } from "./processes.ts";
 
 const MODULE_URL = import.meta.url;
@@ -107,40 +108,3 @@ export function backupWorkerCommand(): readonly string[] | null {
 export const SCRIPT_RUNTIMES: readonly (readonly [string, ...string[]])[] = IS_COMPILED
   ? [["deno"], ["npx", "-y", `deno@${Deno.version.deno}`]]
   : [["/proc/self/exe"]];
-
-/**
- * The heap settings of a node. V8 reads flags only from the command line.
- *
- * The young generation is 4 MB instead of 16: most objects of a request are dead by then, and each collection, which
- * delays all requests, is shorter. The old generation is first collected at 48 MB: a start then needs no full
- * collection, and a flood can't pile up much garbage.
- */
-export const V8_FLAGS = "--v8-flags=--max-semi-space-size=4,--initial-old-space-size=48";
-
-/**
- * What the program may do. Deno opens /proc only to a program that has all eight permissions without any limit, and a
- * node needs /proc to find and fence PostgreSQL's processes. So none can be narrowed, and the sandbox is that of the
- * systemd unit or the container.
- */
-const PERMISSION_FLAGS: readonly string[] = [
-  "--allow-read", // The configuration, the data and /proc.
-  "--allow-write", // The data, sockets and logs.
-  "--allow-net", // Peers, the API, the router and PostgreSQL.
-  "--allow-env", // Settings, and the environment of PostgreSQL's programs.
-  "--allow-run", // PostgreSQL's programs, the guard, hooks and signals.
-  "--allow-ffi", // The C library: the router's sockets, and dropping root.
-  "--allow-sys", // The user, network interfaces, free space and priority.
-  "--allow-import", // Only for /proc: the program imports nothing from the network.
-];
-
-/**
- * The flags of `deno run` for the bundle. It loads no other code, and ignores any deno.json or package.json near it.
- */
-export const BUNDLE_FLAGS: readonly string[] = [
-  "--no-config",
-  "--no-remote",
-  "--no-npm",
-  "--unstable-no-legacy-abort",
-  V8_FLAGS,
-  ...PERMISSION_FLAGS,
-];
