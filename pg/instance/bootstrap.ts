@@ -9,7 +9,7 @@ import { destroyPath, formatLsn, nullIf, pathExists, quoteLiteral, removeIfExist
 import { listAdoptionProblems, wasManaged } from "./adoption_checks.ts";
 import { type ConfigFiles, keepOriginal } from "./config/files.ts";
 import { fixedSettings } from "./config/settings.ts";
-import { commandFailed } from "./host/subprocess.ts";
+import { commandFailed } from "./host/command_errors.ts";
 import { readControl, type ShutdownCheckpoint } from "./host/control_file.ts";
 import { type DataDir, writeStandbySignal } from "./host/data_dir.ts";
 import { createPrivateDir, writeDurably } from "./host/disk.ts";

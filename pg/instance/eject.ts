@@ -8,7 +8,6 @@ import { join } from "node:path";
 import { listNames, messageOf, nullIfMissing, removeIfExists, syncPath } from "../../base/mod.ts";
 import type { NamedHbaRule } from "../cluster/mod.ts";
 import {
-  PARAMETERS_FILE,
   plainSocketDir,
   readSetting,
   readWrittenParameters,
@@ -19,6 +18,7 @@ import { type EjectRecoveryOptions, endRecovery, RECOVERY_NAME } from "./eject_r
 import type { DataDir } from "./host/data_dir.ts";
 import { renameDurably, writeDurably } from "./host/disk.ts";
 import { PROBE_FILE } from "./host/disk_probe.ts";
+import { ACTIVE_HBA_FILE, ACTIVE_IDENT_FILE, MARK_FILE, PARAMETERS_FILE } from "./host/layout.ts";
 import { linkTarget } from "./host/wal_disk.ts";
 import type { Instance } from "./instance.ts";
 import { GUARD_TAKEOVER_FILE } from "./server/guard.ts";
@@ -27,9 +27,9 @@ import { SLOT_PREFIX } from "./server/sessions.ts";
 /** pgraft's files in the data directory, which a standalone server does not need. */
 const LEFTOVERS = [
   PARAMETERS_FILE,
-  "pgraft_hba.conf",
-  "pgraft_ident.conf",
-  "pgraft_copy",
+  ACTIVE_HBA_FILE,
+  ACTIVE_IDENT_FILE,
+  MARK_FILE,
   "promote",
   PROBE_FILE,
   `pg_wal/${PROBE_FILE}`,

@@ -6,12 +6,11 @@
  */
 import { join } from "node:path";
 import { formatLsn, pathExists } from "../../base/mod.ts";
-import { CONTROL_FILE } from "./clone/listing.ts";
 import { hasWrittenParameters } from "./config/ejected_files.ts";
 import { RECOVERY_NAME, scanToWalEnd } from "./eject_recovery.ts";
 import type { DataDir } from "./host/data_dir.ts";
-import { rewindMarker } from "./host/data_state.ts";
 import { InstanceError } from "./host/errors.ts";
+import { CONTROL_FILE, rewindMarker, siblingsOf } from "./host/layout.ts";
 import { listTitles } from "./host/processes.ts";
 import type { Instance } from "./instance.ts";
 import type { FoundWalEnd } from "./wal/wal.ts";
@@ -32,21 +31,27 @@ export async function whyUnfinished(path: string): Promise<string | null> {
     return `A rewind of "${path}" did not finish, so its data is part old, part new: ${OTHER_NODE_HINT}`;
   }
 
-  const hasControlFile = await pathExists(join(path, CONTROL_FILE));
-  const isSetAside = !await pathExists(path) && await pathExists(`${path}.pgraft-old`);
-  const rename = isSetAside ? ` and rename "${path}.pgraft-old" to "${path}"` : "";
-  const hint = (staging: string): string =>
-    hasControlFile || isSetAside
-      ? `${OTHER_NODE_HINT}, or remove "${staging}"${rename} to eject the data from before it`
-      : OTHER_NODE_HINT;
-  const clone = `${path}.pgraft-new`;
-  if (await pathExists(clone)) return `A clone into "${path}" did not finish: ${hint(clone)}`;
+  const { staging, upgradeStaging, newVersion, formerVersion } = siblingsOf(path);
+  if (await pathExists(staging)) return `A clone into "${path}" did not finish: ${await recoveryHint(path, staging)}`;
+  if (!await pathExists(upgradeStaging)) return null;
 
   // An upgrade's staging directory is harmless once the new data directory has been swapped in.
-  const upgrade = `${path}.pgraft-upgrade`;
-  if (!await pathExists(upgrade)) return null;
-  const isSwapped = await pathExists(`${path}.pgraft-former`) && !await pathExists(join(upgrade, "new"));
-  return isSwapped ? null : `A major upgrade of "${path}" did not finish: ${hint(upgrade)}`;
+  const isSwapped = await pathExists(formerVersion) && !await pathExists(newVersion);
+  if (isSwapped) return null;
+  return `A major upgrade of "${path}" did not finish: ${await recoveryHint(path, upgradeStaging)}`;
+}
+
+/** What the operator can do about an unfinished staging directory. That depends on where the previous data is. */
+async function recoveryHint(path: string, staging: string): Promise<string> {
+  if (await pathExists(join(path, CONTROL_FILE))) {
+    return `${OTHER_NODE_HINT}, or remove "${staging}" to eject the data from before it`;
+  }
+
+  const { replaced } = siblingsOf(path);
+  if (!await pathExists(path) && await pathExists(replaced)) {
+    return `${OTHER_NODE_HINT}, or remove "${staging}" and rename "${replaced}" to "${path}" to eject the data from before it`;
+  }
+  return OTHER_NODE_HINT;
 }
 
 /**
@@ -62,7 +67,6 @@ export async function checkEjection(
 ): Promise<EjectableDataDir> {
   const { data } = instance;
   const { path } = data;
-  const refusal = (why: string): InstanceError => new InstanceError("unreadable_data", why);
   const state = await data.inspect();
   if (state.kind === "empty") throw refusal(`"${path}" holds no database: ${OTHER_NODE_HINT}`);
   if (state.kind === "unusable") throw refusal(state.reason);
@@ -71,7 +75,8 @@ export async function checkEjection(
   }
 
   const running = listTitles(path);
-  if (running.length > 0 && !running.some(({ title }) => title.includes(RECOVERY_NAME))) {
+  const isEarlierEjection = running.some(({ title }) => title.includes(RECOVERY_NAME));
+  if (running.length > 0 && !isEarlierEjection) {
     throw new InstanceError(
       "not_stopped",
       `PostgreSQL or another program still runs in "${path}", as process ${running[0]?.pid}: ` +
@@ -82,20 +87,28 @@ export async function checkEjection(
   const unmounted = await data.whyNotMounted();
   if (unmounted !== null) throw refusal(unmounted);
   const end = await scanToWalEnd(instance);
-  if (!isResuming && await isRecoveringBackup(data)) {
-    const oldDataHint = await pathExists(`${path}.pgraft-old`)
-      ? `, or put the data from before it, "${path}.pgraft-old", in its place`
-      : "";
-    throw refusal(
-      `The copy in "${path}" was cloned or rewound, and is not consistent yet: ${OTHER_NODE_HINT}${oldDataHint}`,
-    );
+  if (!isResuming) await requireConsistent(data, end);
+  return { systemId: state.systemId, end, needsRecovery: state.controlState !== "shut down" };
+}
+
+/** Throws unless replaying the local WAL is enough to make the data consistent. */
+async function requireConsistent(data: DataDir, end: FoundWalEnd): Promise<void> {
+  const { path } = data;
+  if (await isRecoveringBackup(data)) {
+    const { replaced } = siblingsOf(path);
+    let hint = OTHER_NODE_HINT;
+    if (await pathExists(replaced)) hint += `, or put the data from before it, "${replaced}", in its place`;
+    throw refusal(`The copy in "${path}" was cloned or rewound, and is not consistent yet: ${hint}`);
   }
-  if (!isResuming && end.isShort) {
+  if (end.isShort) {
     throw refusal(
       `The WAL of "${path}" ends at ${formatLsn(end.lsn)}, where its data is not consistent yet: ${OTHER_NODE_HINT}`,
     );
   }
-  return { systemId: state.systemId, end, needsRecovery: state.controlState !== "shut down" };
+}
+
+function refusal(message: string): InstanceError {
+  return new InstanceError("unreadable_data", message);
 }
 
 /** Whether recovery has yet to reach the end of the base backup or rewind that the directory came from. */

@@ -21,7 +21,8 @@ import {
   Scope,
   sendSignal,
 } from "../../base/mod.ts";
-import { commandFailed, runCommand, settingFlags, type SubprocessResult } from "./host/subprocess.ts";
+import { commandFailed } from "./host/command_errors.ts";
+import { runCommand, settingFlags, type SubprocessResult } from "./host/subprocess.ts";
 import type { DataDir } from "./host/data_dir.ts";
 import { hasCode, InstanceError } from "./host/errors.ts";
 import { CLOCK, settleWithin } from "./host/polling.ts";

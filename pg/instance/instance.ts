@@ -15,7 +15,7 @@ import { findUnparsableLines } from "./config/bad_lines.ts";
 import { ConfigFiles } from "./config/files.ts";
 import { withoutPasswords } from "./config/hba.ts";
 import { fixedSettings } from "./config/settings.ts";
-import { faultLines } from "./host/subprocess.ts";
+import { faultLines } from "./host/command_errors.ts";
 import { DataDir, writeStandbySignal } from "./host/data_dir.ts";
 import { replaceIfChanged, writeDurably } from "./host/disk.ts";
 import { hasCode, InstanceError } from "./host/errors.ts";

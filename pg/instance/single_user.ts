@@ -6,7 +6,8 @@
  */
 import { join } from "node:path";
 import type { Binaries } from "./host/binaries.ts";
-import { commandFailed, runCommand, settingFlags, type SubprocessResult } from "./host/subprocess.ts";
+import { commandFailed } from "./host/command_errors.ts";
+import { runCommand, settingFlags, type SubprocessResult } from "./host/subprocess.ts";
 import { QUIET_SETTINGS } from "./server/logins.ts";
 
 const TIMEOUT_MS = 60_000;

@@ -35,6 +35,7 @@ import {
   killProcessesIn,
   postgresPidsIn,
   renameDurably,
+  siblingsOf,
   tablespaceLocations,
   type Wal,
   writeDurably,
@@ -73,10 +74,11 @@ export class UpgradeDirectories {
   #state: StagedFiles = { isStaged: false, linked: null, hasFormer: false };
 
   constructor(private readonly data: DataDir, private readonly wal: Wal) {
-    this.staging = `${data.path}.pgraft-upgrade`;
-    this.newDir = join(this.staging, "new");
-    this.rehearsalDir = join(this.staging, "copy");
-    this.formerDir = `${data.path}.pgraft-former`;
+    const siblings = siblingsOf(data.path);
+    this.staging = siblings.upgradeStaging;
+    this.newDir = siblings.newVersion;
+    this.rehearsalDir = siblings.rehearsal;
+    this.formerDir = siblings.formerVersion;
     this.#linkedMarker = join(this.staging, "linked");
     this.#runningMarker = join(this.staging, "running");
     this.#savedControl = join(this.staging, "proof");

@@ -8,7 +8,15 @@
 import { join } from "node:path";
 import { messageOf, present, quoteLiteral } from "../../base/mod.ts";
 import { SLOT_SYNC_MAJOR, type UpgradeRequest } from "../cluster/mod.ts";
-import { backupFrames, type Binaries, checkHbaRules, CLOCK, createPrivateDir, writeBackup } from "../instance/mod.ts";
+import {
+  ACTIVE_HBA_FILE,
+  backupFrames,
+  type Binaries,
+  checkHbaRules,
+  CLOCK,
+  createPrivateDir,
+  writeBackup,
+} from "../instance/mod.ts";
 import { type Inventory, isUserRelationFile, LOGICAL_SLOTS, queryCatalog } from "./catalog.ts";
 import { readUpgradeWarnings, runPgUpgrade, type UpgradeContext } from "./pg_upgrade.ts";
 import { asFlags, pathSettings, runUpgradeProgram, SCRATCH_SETTINGS } from "./programs.ts";
@@ -89,7 +97,7 @@ function requireExtensionSql(extension: string): string {
  * directory an `@file`, and then no client could log in.
  */
 export async function tryHbaRules({ data, directories: { newDir }, newBinaries }: UpgradeContext): Promise<void> {
-  const text = await Deno.readTextFile(data.file("pgraft_hba.conf"));
+  const text = await Deno.readTextFile(data.file(ACTIVE_HBA_FILE));
   const rules = text.replaceAll(`@${data.path}/`, "@")
     .split("\n")
     .map((rule, index) => ({ name: `line ${index + 1}`, rule }))

@@ -10,6 +10,7 @@ import {
   BLOCK_FLAGS,
   BLOCK_HEADER,
   BLOCK_NUMBER_BYTES,
+  CONTROL_FILE,
   dataMajor,
   FILE_LOCATOR,
   imageHeaderBytes,
@@ -71,7 +72,7 @@ function relationKeyOf(path: string): string {
 /** The relations that a stopped server's WAL modifies after a checkpoint, each as `DATABASE_OID/FILENODE`. */
 export async function readChangedRelations(dataDir: string, fromLsn: Lsn): Promise<Set<string>> {
   // A successful pg_upgrade --link renames pg_control.
-  const name = await pathExists(join(dataDir, "global/pg_control")) ? "pg_control" : "pg_control.old";
+  const name = await pathExists(join(dataDir, CONTROL_FILE)) ? "pg_control" : "pg_control.old";
   const control = await readControl(dataDir, name);
   if (!control.ok) throw new Error(`The old pg_control cannot be used, ${control.reason}`);
 

@@ -6,14 +6,16 @@
  */
 import { join } from "node:path";
 import { destroyPath, type HostPort, messageOf, readTextFileIfExists } from "../../../base/mod.ts";
+import { slotName } from "../../cluster/mod.ts";
 import type { ConfigFiles, ReplicationLogin } from "../config/files.ts";
 import { conninfo } from "../config/syntax.ts";
-import { commandFailed, type SubprocessResult } from "../host/subprocess.ts";
+import { commandFailed } from "../host/command_errors.ts";
 import { readControl } from "../host/control_file.ts";
 import type { DataDir } from "../host/data_dir.ts";
 import { dataMajor } from "../host/data_state.ts";
 import { createPrivateDir } from "../host/disk.ts";
 import { InstanceError } from "../host/errors.ts";
+import type { SubprocessResult } from "../host/subprocess.ts";
 import { findDamagedDatabase } from "../wal/database_copies.ts";
 import { backupLabelStartLsn } from "../wal/wal.ts";
 import { noSpaceForClone, writeBackup } from "./receive_backup.ts";
@@ -127,7 +129,7 @@ async function runBaseBackup(
       directory: data.staging,
       timeoutMs: CLONE_TIMEOUT_MS,
       signal: signal ? AbortSignal.any([diskTooSmall.signal, signal]) : diskTooSmall.signal,
-      onError: readProgress,
+      onStderr: readProgress,
     });
   } catch (error) {
     diskTooSmall.signal.throwIfAborted();

@@ -10,7 +10,8 @@ import { parseControl } from "../host/control_file.ts";
 import { createPrivateDir } from "../host/disk.ts";
 import type { DedicatedConnection } from "../server/connection.ts";
 import { requireLsn } from "../server/query_errors.ts";
-import { type BackupListing, CONTROL_FILE, type Tablespace } from "./listing.ts";
+import type { BackupListing, Tablespace } from "./listing.ts";
+import { CONTROL_FILE } from "../host/layout.ts";
 
 const MAX_CONTROL_READS = 3;
 const MAX_OPEN_FILES = 8;

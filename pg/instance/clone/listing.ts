@@ -7,9 +7,8 @@
 import { join } from "node:path";
 import { nullIfMissing } from "../../../base/mod.ts";
 import { dataMajor } from "../host/data_state.ts";
+import { CONTROL_FILE } from "../host/layout.ts";
 
-/** pg_control is copied last, after all files that it may refer to. */
-export const CONTROL_FILE = "global/pg_control";
 const TEMPORARY = /^pgsql_tmp|\.pgraft-new$|^pg_internal\.init/;
 /** A temporary relation. */
 const TEMPORARY_RELATION = /^t\d+_\d+(?:_\w+)?(?:\.\d+)?$/;
@@ -114,7 +113,7 @@ export async function listBackup(dataDir: string): Promise<BackupListing> {
   }
 
   await addDirectory("");
-  // Move pg_control to the end.
+  // pg_control is copied last, after all files that it may refer to.
   files.sort((a, b) => Number(a.path === CONTROL_FILE) - Number(b.path === CONTROL_FILE));
   return { directories, tablespaces, files };
 }

@@ -19,10 +19,9 @@ import {
 import type { ConfigFiles, ReplicationLogin } from "../config/files.ts";
 import { conninfo } from "../config/syntax.ts";
 import type { DataDir } from "../host/data_dir.ts";
-import { rewindMarker } from "../host/data_state.ts";
 import { writeDurably } from "../host/disk.ts";
+import { CONTROL_FILE, rewindMarker } from "../host/layout.ts";
 import { listWalFiles, segmentOf, segmentOfName, timelineOfName, walSegmentName } from "../wal/file_names.ts";
-import { CONTROL_FILE } from "./listing.ts";
 
 /** The limit on retries of a dry run. Each one restores twice as many segments as the previous one. */
 const MAX_DRY_RUNS = 16;
@@ -98,7 +97,7 @@ async function runPgRewind(
       directory: data.path,
       timeoutMs,
       signal: signal ? AbortSignal.any([planned.signal, signal]) : planned.signal,
-      onError: (text) => {
+      onStderr: (text) => {
         output += text;
         onProgress?.();
         if (mode === "dry" && PLAN_COMPLETE.test(output)) planned.abort();

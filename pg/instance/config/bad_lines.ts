@@ -5,7 +5,8 @@
  * @module
  */
 import { readTextFileIfExists } from "../../../base/mod.ts";
-import { lastLines, runCommand } from "../host/subprocess.ts";
+import { lastLines } from "../host/command_errors.ts";
+import { runCommand } from "../host/subprocess.ts";
 import type { DataDir } from "../host/data_dir.ts";
 import { InstanceError } from "../host/errors.ts";
 import { showSetting } from "./node_config_check.ts";

@@ -8,9 +8,10 @@ import { currentUserAndGroup, pathExists, readTextFileIfExists } from "../../../
 import { type NamedHbaRule, SLOT_SYNC_MAJOR } from "../../cluster/mod.ts";
 import type { DataDir } from "../host/data_dir.ts";
 import { createPrivateDir, writeDurably } from "../host/disk.ts";
+import { PARAMETERS_FILE } from "../host/layout.ts";
 import { tlsPaths } from "./certificates.ts";
-import { showSetting } from "./node_config_check.ts";
 import { formatMaps, isMap, LOGIN_CHECK_ROLE, SUPERUSER_MAP } from "./hba.ts";
+import { showSetting } from "./node_config_check.ts";
 import {
   DEFAULT_SETTINGS,
   fixedSettings,
@@ -22,7 +23,6 @@ import {
 } from "./settings.ts";
 import { AUTO_CONF_MARK, formatSettings, parameterNameOf, parseSettingLine } from "./syntax.ts";
 
-export const PARAMETERS_FILE = "pgraft_parameters.conf";
 /** Starts the block in postgresql.conf that replaces `PARAMETERS_FILE`. */
 const BLOCK_MARK = "# The settings that this server had in its cluster, written by pgraft eject:\n";
 const END_MARK = "# The end of what pgraft eject has written. Lines after it override those before.\n";

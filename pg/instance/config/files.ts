@@ -20,19 +20,23 @@ import {
   readTextFileIfExists,
 } from "../../../base/mod.ts";
 import {
+  applicationName,
+  failoverTimeoutMs,
   type NamedHbaRule,
   NO_SLOT_SETTINGS,
   SLOT_SYNC_MAJOR,
   type SlotSettings,
   streamTimeoutMs,
+  synchronousStandbyNames,
 } from "../../cluster/mod.ts";
 import { type DataDir, writeStandbySignal } from "../host/data_dir.ts";
 import { replaceIfChanged, writeDurably, writeIfChanged } from "../host/disk.ts";
+import { ACTIVE_HBA_FILE, ACTIVE_IDENT_FILE, PARAMETERS_FILE } from "../host/layout.ts";
 import type { InstanceOptions, TlsFiles } from "../host/options.ts";
 import { type BadLine, commentOut, findFatalAlterations } from "./bad_lines.ts";
 import { readTls, tlsPaths, tlsSettings, writeTlsCopies } from "./certificates.ts";
-import { findParameterFault, findStartFault } from "./node_config_check.ts";
 import { type Admission, formatHba, formatIdent, OWNED_FILE_MARK } from "./hba.ts";
+import { findParameterFault, findStartFault } from "./node_config_check.ts";
 import {
   configuredLimits,
   DEFAULT_SETTINGS,
@@ -113,8 +117,8 @@ export class ConfigFiles {
     const { options } = data;
     this.#options = options;
     this.#passFile = join(data.runDir, "passfile");
-    this.hbaFile = data.file("pgraft_hba.conf");
-    this.identFile = data.file("pgraft_ident.conf");
+    this.hbaFile = data.file(ACTIVE_HBA_FILE);
+    this.identFile = data.file(ACTIVE_IDENT_FILE);
     this.#parameters = options.parameters;
     this.#rules = new UserRuleStore(data);
     this.#retention = new SlotRetention(data);
@@ -312,7 +316,7 @@ export class ConfigFiles {
       ...Object.entries(tls),
     ]);
     const wrote = await writeIfChanged(
-      join(directory, "pgraft_parameters.conf"),
+      join(directory, PARAMETERS_FILE),
       `${OWNED_FILE_MARK}\n${formatSettings(settings)}`,
     );
     const addedInclude = await includeParameters(directory);

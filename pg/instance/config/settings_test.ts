@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { endOfLifeWarning, syncRaceFixedIn } from "../host/binaries.ts";
+import { endOfLifeWarning, syncRaceFixedIn } from "../host/versions.ts";
 import { crc32c } from "../host/crc32c.ts";
 import { configuredLimits, fixedSettings, ownedReason, userSettings } from "./settings.ts";
 import { conninfo, mergeAutoConf, quoteSetting } from "./syntax.ts";

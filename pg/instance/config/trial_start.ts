@@ -8,8 +8,10 @@
 import { join } from "node:path";
 import { destroyPath, pathExists } from "../../../base/mod.ts";
 import type { Binaries } from "../host/binaries.ts";
-import { commandFailed, runCommand, settingFlags, type SubprocessResult } from "../host/subprocess.ts";
+import { commandFailed } from "../host/command_errors.ts";
 import { createPrivateDir } from "../host/disk.ts";
+import { CONTROL_FILE } from "../host/layout.ts";
+import { runCommand, settingFlags, type SubprocessResult } from "../host/subprocess.ts";
 
 /** The timeout of the trial, and of the initdb that it may need. */
 const TRIAL_TIMEOUT_MS = 30_000;
@@ -48,7 +50,7 @@ export function runTrial(
   return inScratchDir(runDir, async (directory) => {
     const template = model ?? await createTemplate(binaries, join(directory, "model"));
     for (const name of DIRECTORIES) await createPrivateDir(join(directory, name));
-    for (const name of ["PG_VERSION", "global/pg_control"]) {
+    for (const name of ["PG_VERSION", CONTROL_FILE]) {
       await Deno.copyFile(join(template, name), join(directory, name));
     }
 
@@ -78,7 +80,7 @@ export async function inScratchDir<T>(runDir: string, use: (directory: string) =
 
 /** Returns `dataDir` if it has a pg_control of this major version; otherwise null. */
 export async function templateDataDir(dataDir: string, { major }: Binaries): Promise<string | null> {
-  const hasControlFile = await pathExists(join(dataDir, "global/pg_control"));
+  const hasControlFile = await pathExists(join(dataDir, CONTROL_FILE));
   if (!hasControlFile) return null;
   const version = await Deno.readTextFile(join(dataDir, "PG_VERSION"));
   return parseInt(version, 10) === major ? dataDir : null;

@@ -7,6 +7,7 @@
 import { join } from "node:path";
 import { dataViewOf, type Lsn, type Result } from "../../../base/mod.ts";
 import { crc32c } from "./crc32c.ts";
+import { CONTROL_FILE } from "./layout.ts";
 
 /** The offsets of fields that are the same in all supported versions. */
 const OFFSETS = {
@@ -134,7 +135,7 @@ export function parseControl(bytes: Uint8Array): Result<ControlData> {
 
 /** Reads the catalog version, which is part of the name of the server's directory in each tablespace. */
 export async function readCatalogVersion(dataDir: string): Promise<number> {
-  const { buffer, byteOffset } = await Deno.readFile(join(dataDir, "global/pg_control"));
+  const { buffer, byteOffset } = await Deno.readFile(join(dataDir, CONTROL_FILE));
   return new DataView(buffer, byteOffset).getUint32(OFFSETS.catalogVersion, true);
 }
 

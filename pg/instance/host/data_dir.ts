@@ -20,25 +20,25 @@ import {
   readTextFileIfExists,
   removeIfExists,
 } from "../../../base/mod.ts";
-import { type CommandOptions, passEnvironment, runCommand, type SubprocessResult } from "./subprocess.ts";
 import { type ControlData, readControl } from "./control_file.ts";
-import { type DataState, inspectDataDir, rewindMarker } from "./data_state.ts";
+import { type DataState, inspectDataDir } from "./data_state.ts";
 import { createPrivateDir, freeBytesAt, renameDurably, writeDurably } from "./disk.ts";
 import { writeToEachDisk } from "./disk_probe.ts";
+import { passEnvironment } from "./environment.ts";
 import { InstanceError } from "./errors.ts";
+import { MARK_FILE, rewindMarker, type SiblingDirectories, siblingsOf } from "./layout.ts";
 import type { InstanceOptions } from "./options.ts";
 import { settleWithin } from "./polling.ts";
 import { killProcessesIn, postgresPidsIn } from "./processes.ts";
 import { clientEnvironment } from "./session_settings.ts";
 import { chooseSocketDir, PUBLIC_SOCKET_DIR } from "./sockets.ts";
+import { type CommandOptions, runCommand, type SubprocessResult } from "./subprocess.ts";
 import { removeWithTablespaces, tablespaceLocations, versionDirectory } from "./tablespaces.ts";
 import { listNonEmptyUnlogged } from "./unlogged.ts";
 import { linkTarget, WalDisk } from "./wal_disk.ts";
 
 /** statfs blocks on a hung disk. */
 const STATFS_TIMEOUT_MS = 2_000;
-/** Holds the data's identity. It is inside the data directory, so that clones and rewinds copy it with the data. */
-const MARK_FILE = "pgraft_copy";
 
 /** The settings that stop recovery before the end of WAL. */
 export const RECOVERY_TARGET_SETTINGS: readonly string[] = [
@@ -56,6 +56,7 @@ export class DataDir {
   /** Where new data is built before it is renamed to `path`. */
   readonly staging: string;
   readonly walDisk: WalDisk;
+  readonly #siblings: SiblingDirectories;
   /** The write of `probeDisks` that is in flight. */
   #probing: Promise<string | null> | null = null;
 
@@ -70,7 +71,8 @@ export class DataDir {
     this.socketDirs = options.hasPublicSocket && canWriteDirectory(PUBLIC_SOCKET_DIR)
       ? [socketDir, PUBLIC_SOCKET_DIR]
       : [socketDir];
-    this.staging = `${path}.pgraft-new`;
+    this.#siblings = siblingsOf(path);
+    this.staging = this.#siblings.staging;
     this.walDisk = new WalDisk(path, options.walDir ?? null, options.log);
   }
 
@@ -202,16 +204,15 @@ export class DataDir {
    */
   async install<T>(fill: (staging: string) => Promise<T>, isResumable?: () => Promise<boolean>): Promise<T> {
     const state = await this.inspect();
-    if (state.kind !== "empty") {
+    if (state.kind === "unusable") throw new InstanceError("foreign_data", state.reason);
+    if (state.kind === "present") {
       throw new InstanceError(
         "foreign_data",
-        state.kind === "unusable"
-          ? state.reason
-          : `"${this.path}" holds the data of cluster ${state.systemId}: adopt it, or choose an empty directory`,
+        `"${this.path}" holds the data of cluster ${state.systemId}: adopt it, or choose an empty directory`,
       );
     }
 
-    // The first start moves the WAL there.
+    // Check `wal_dir` before the slow work, although only the first start moves the WAL to it.
     await this.walDisk.requireUsable();
     if (!await isResumable?.()) await this.clearStaging();
     try {
@@ -233,8 +234,8 @@ export class DataDir {
   async removeCopy(directory: string, reason: Expendable): Promise<void> {
     if (!await pathExists(directory)) return;
     await this.walDisk.remove(directory, reason);
-    const kept = directory === this.path ? [] : await tablespaceLocations(this.path);
-    await removeWithTablespaces(directory, reason, kept, (message) => this.options.log("warning", message));
+    const locationsInUse = directory === this.path ? [] : await tablespaceLocations(this.path);
+    await removeWithTablespaces(directory, reason, locationsInUse, (message) => this.options.log("warning", message));
   }
 
   /**
@@ -243,27 +244,27 @@ export class DataDir {
    */
   async setAside(reason: Expendable): Promise<void> {
     const { path } = this;
-    if (await pathExists(`${path}.pgraft-old`)) await this.vacate(reason);
-    else if (await pathExists(path)) await renameDurably(path, `${path}.pgraft-old`);
+    if (await pathExists(this.#siblings.replaced)) await this.vacate(reason);
+    else if (await pathExists(path)) await renameDurably(path, this.#siblings.replaced);
   }
 
   /** Deletes the data directory or a sibling. It is renamed first, so that a crash leaves no partial directory. */
   async vacate(reason: Expendable, directory = this.path): Promise<void> {
     await this.clearDropped();
     if (!await pathExists(directory)) return;
-    await destroy(`Deleting "${directory}"`, reason, () => renameDurably(directory, `${this.path}.pgraft-dropped`));
+    await destroy(`Deleting "${directory}"`, reason, () => renameDurably(directory, this.#siblings.dropped));
     await this.clearDropped();
   }
 
   /** Deletes the directory that `vacate()` has renamed, which a crash may have left. */
   async clearDropped(): Promise<void> {
-    await this.removeCopy(`${this.path}.pgraft-dropped`, { kind: "given_up" });
+    await this.removeCopy(this.#siblings.dropped, { kind: "given_up" });
   }
 
   /** Removes the data that `setAside()` kept. Once the standby streams, any unfinished clone is removed too. */
   async dropOld(reason: Expendable): Promise<void> {
     if (reason.kind === "clone_streams") await this.clearStaging();
-    await this.vacate(reason, `${this.path}.pgraft-old`);
+    await this.vacate(reason, this.#siblings.replaced);
     await this.walDisk.reportOrphans();
   }
 
@@ -272,10 +273,10 @@ export class DataDir {
     this.requireStopped("directory is deleted");
     await this.clearStaging();
     await this.dropOld(reason);
-    for (const suffix of ["upgrade/new", "upgrade/copy", "upgrade", "former"]) {
-      await this.removeCopy(`${this.path}.pgraft-${suffix}`, reason);
+    const { newVersion, rehearsal, upgradeStaging, formerVersion } = this.#siblings;
+    for (const directory of [newVersion, rehearsal, upgradeStaging, formerVersion, this.path]) {
+      await this.removeCopy(directory, reason);
     }
-    await this.removeCopy(this.path, reason);
     await removeIfExists(rewindMarker(this.path));
   }
 

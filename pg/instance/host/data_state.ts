@@ -7,6 +7,7 @@ import { join } from "node:path";
 import { listNames, nullIfMissing, pathExists, readTextFileIfExists } from "../../../base/mod.ts";
 import type { Binaries } from "./binaries.ts";
 import { type ControlData, readControl } from "./control_file.ts";
+import { rewindMarker } from "./layout.ts";
 import { linkTarget } from "./wal_disk.ts";
 
 /** The state of a data directory, read without starting PostgreSQL. */
@@ -44,46 +45,7 @@ export interface PresentData extends Omit<ControlData, "standbyLimits" | "backup
 /** Returns the state of a data directory without starting PostgreSQL. */
 export async function inspectDataDir(dataDir: string, binaries: Binaries): Promise<DataState> {
   try {
-    // A fresh file system has lost+found in its root.
-    if ((await listNames(dataDir)).every((name) => name === "lost+found")) return { kind: "empty" };
-    const version = (await readTextFileIfExists(join(dataDir, "PG_VERSION")))?.trim();
-    if (version === undefined) {
-      return unusable(
-        "invalid",
-        `"${dataDir}" holds files but no PostgreSQL data: choose an empty directory, or move them away`,
-      );
-    }
-    if (await pathExists(rewindMarker(dataDir))) {
-      const reason = `A rewind of "${dataDir}" did not finish, so its data is part old, part new: clone it anew`;
-      return unusable("half_rewound", reason);
-    }
-
-    const major = parseInt(version, 10);
-    if (major !== binaries.major) {
-      return unusable(
-        "other_version",
-        `"${dataDir}" was written by PostgreSQL ${version}, and "${binaries.dir}" is version ${binaries.version}: install PostgreSQL ${version} and write "version = ${version}" in [postgresql], or upgrade the data with pg_upgrade`,
-      );
-    }
-
-    const control = await readControl(dataDir);
-    if (!control.ok) {
-      return unusable(
-        "invalid",
-        `The pg_control of "${dataDir}" cannot be used, ${control.reason}: clone the directory anew, or restore a backup`,
-      );
-    }
-
-    const wal = join(dataDir, "pg_wal");
-    // Check twice, because the first check may fall between the two renames with which `WalDisk` moves the WAL.
-    if (!await nullIfMissing(Deno.stat(wal)) && !await nullIfMissing(Deno.stat(wal))) {
-      const target = await linkTarget(wal) ?? wal;
-      const reason =
-        `The WAL of "${dataDir}" is missing from "${target}": mount the disk that has it. Otherwise this node is cloned once another is the primary`;
-      return unusable("wal_missing", reason);
-    }
-
-    return { kind: "present", major, ...control.value };
+    return await classify(dataDir, binaries);
   } catch (error) {
     if (error instanceof Deno.errors.NotFound) {
       return unusable(
@@ -95,6 +57,54 @@ export async function inspectDataDir(dataDir: string, binaries: Binaries): Promi
     const reason = `"${dataDir}" cannot be read: it must be a directory that this user may enter`;
     return unusable("unreadable", reason);
   }
+}
+
+async function classify(dataDir: string, binaries: Binaries): Promise<DataState> {
+  // A fresh file system has lost+found in its root.
+  if ((await listNames(dataDir)).every((name) => name === "lost+found")) return { kind: "empty" };
+  const version = (await readTextFileIfExists(join(dataDir, "PG_VERSION")))?.trim();
+  if (version === undefined) {
+    return unusable(
+      "invalid",
+      `"${dataDir}" holds files but no PostgreSQL data: choose an empty directory, or move them away`,
+    );
+  }
+  if (await pathExists(rewindMarker(dataDir))) {
+    const reason = `A rewind of "${dataDir}" did not finish, so its data is part old, part new: clone it anew`;
+    return unusable("half_rewound", reason);
+  }
+
+  const major = parseInt(version, 10);
+  if (major !== binaries.major) {
+    return unusable(
+      "other_version",
+      `"${dataDir}" was written by PostgreSQL ${version}, and "${binaries.dir}" is version ${binaries.version}: install PostgreSQL ${version} and write "version = ${version}" in [postgresql], or upgrade the data with pg_upgrade`,
+    );
+  }
+
+  const control = await readControl(dataDir);
+  if (!control.ok) {
+    return unusable(
+      "invalid",
+      `The pg_control of "${dataDir}" cannot be used, ${control.reason}: clone the directory anew, or restore a backup`,
+    );
+  }
+
+  const wal = join(dataDir, "pg_wal");
+  if (await isWalMissing(wal)) {
+    const target = await linkTarget(wal) ?? wal;
+    const reason =
+      `The WAL of "${dataDir}" is missing from "${target}": mount the disk that has it. Otherwise this node is cloned once another is the primary`;
+    return unusable("wal_missing", reason);
+  }
+
+  return { kind: "present", major, ...control.value };
+}
+
+/** Checks twice, because the first check may fall between the two renames with which `WalDisk` moves the WAL. */
+async function isWalMissing(walDir: string): Promise<boolean> {
+  if (await nullIfMissing(Deno.stat(walDir)) !== null) return false;
+  return await nullIfMissing(Deno.stat(walDir)) === null;
 }
 
 function unusable(cause: UnusableCause, reason: string): UnusableData {
@@ -111,9 +121,4 @@ export async function dataMajor(dataDir: string): Promise<number | null> {
     if (error instanceof Deno.errors.PermissionDenied) return null;
     throw error;
   }
-}
-
-/** The marker file that exists next to the data directory during a rewind. It holds the former pg_control (R29). */
-export function rewindMarker(dataDir: string): string {
-  return `${dataDir}.rewinding`;
 }

@@ -1,46 +1,16 @@
 /**
- * Runs external programs with a timeout and a minimal environment, and turns their failures into errors. They run in
- * the C locale, because some outcomes can be told apart only by the text of their messages.
+ * Runs external programs. Each runs in its own session, so that a timeout or an abort can kill it together with its
+ * children.
  *
  * @module
  */
 import { inNewSession, killGroup, messageOf, nullIfClosed } from "../../../base/mod.ts";
+import { childEnvironment } from "./environment.ts";
 import { InstanceError, type InstanceErrorCode } from "./errors.ts";
 import { CLOCK, type Timeout } from "./polling.ts";
 
 /** Only this much of the end of a command's output is kept. */
 export const MAX_OUTPUT_CHARS = 256 * 1024;
-/** How many lines of output an error message quotes. */
-const MAX_LINES = 8;
-/** The environment variables passed to children. None configures libpq or PostgreSQL. */
-const INHERITED_VARIABLES = [
-  "PATH",
-  "TZ",
-  "LD_LIBRARY_PATH",
-  "RES_OPTIONS",
-  "PG_OOM_ADJUST_FILE",
-  "PG_OOM_ADJUST_VALUE",
-];
-/**
- * Further variables that the operator has named. Like the environment itself, they apply to the whole process: a
- * preloaded library needs them in every server, including those of a configuration check, a restore and an upgrade.
- */
-let extraVariables: readonly string[] = [];
-
-/** Sets which further variables of this process's environment its children receive. */
-export function passEnvironment(names: readonly string[]): void {
-  extraVariables = names;
-}
-
-/** The complete default environment of a child process. */
-export function childEnvironment(): Record<string, string> {
-  const env: Record<string, string> = { LC_ALL: "C", HOME: "/" };
-  for (const name of [...INHERITED_VARIABLES, ...extraVariables]) {
-    const value = Deno.env.get(name);
-    if (value !== undefined) env[name] = value;
-  }
-  return env;
-}
 
 export interface CommandOptions extends Timeout {
   readonly stdin?: string;
@@ -49,7 +19,7 @@ export interface CommandOptions extends Timeout {
   readonly env?: Readonly<Record<string, string>>;
   readonly signal?: AbortSignal | undefined;
   /** Receives standard error as it arrives. */
-  readonly onError?: (text: string) => void;
+  readonly onStderr?: (text: string) => void;
 }
 
 /** How a command ended. */
@@ -87,7 +57,7 @@ export async function runCommand(
     const [, stdout, stderr, { code }] = await Promise.all([
       feed(child.stdin.getWriter(), options.stdin ?? ""),
       collectOutput(child.stdout),
-      collectOutput(child.stderr, options.onError),
+      collectOutput(child.stderr, options.onStderr),
       child.status,
     ]);
     if (failure) throw failure;
@@ -144,25 +114,4 @@ export async function feed(writer: WritableStreamDefaultWriter<Uint8Array>, text
 /** Converts settings to `-c name=value` arguments of `postgres`. */
 export function settingFlags(settings: Iterable<readonly [string, string | number]>): string[] {
   return [...settings].flatMap(([name, value]) => ["-c", `${name}=${value}`]);
-}
-
-/** Joins the last lines of a text into one. */
-export function lastLines(text: string): string {
-  const lines = text.trim().split("\n").map((line) => line.trim());
-  return lines.slice(-MAX_LINES).join(" | ");
-}
-
-/** The error lines of a command's output, or else its last lines. */
-export function faultLines(text: string): string {
-  const lines = text.split("\n").filter((line) => /\b(ERROR|FATAL|PANIC|error|DETAIL|HINT): /.test(line));
-  return lastLines(lines.length > 0 ? lines.join("\n") : text);
-}
-
-/** Builds the error for a failed command. The exit code does not reveal a full disk, so the output is searched. */
-export function commandFailed(what: string, result: SubprocessResult, hint: string): InstanceError {
-  const output = faultLines(`${result.stdout}\n${result.stderr}`);
-  if (/No space left on device|Disk quota exceeded/.test(output)) {
-    return new InstanceError("disk_full", `${what} found no space left: free some, or use a larger disk (${output})`);
-  }
-  return new InstanceError("command_failed", `${what} failed: ${output}. ${hint}`);
 }

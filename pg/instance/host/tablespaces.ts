@@ -83,17 +83,17 @@ async function removeUnfinished(path: string, staging: string): Promise<void> {
 }
 
 /**
- * Removes a data directory and the tablespace subdirectories created for it, except those in `kept`. A location that
+ * Removes a data directory and the tablespace subdirectories created for it, except those in `inUse`. A location that
  * pgraft did not create may contain other files, so it stays, with a warning.
  */
 export async function removeWithTablespaces(
   dataDir: string,
   reason: Expendable,
-  kept: readonly string[],
+  inUse: readonly string[],
   warn: (message: string) => void,
 ): Promise<void> {
   for (const location of await tablespaceLocations(dataDir)) {
-    if (kept.includes(location) || !await pathExists(location)) continue;
+    if (inUse.includes(location) || !await pathExists(location)) continue;
     if (MANAGED_NAME.test(basename(location))) {
       // Best effort: leftover files only take disk space.
       await destroyPath(location, reason).catch((error) =>

@@ -7,7 +7,8 @@
  */
 import { join } from "node:path";
 import { inNewSession } from "../../../base/mod.ts";
-import { childEnvironment, feed } from "../host/subprocess.ts";
+import { childEnvironment } from "../host/environment.ts";
+import { feed } from "../host/subprocess.ts";
 import type { DataDir } from "../host/data_dir.ts";
 import { writeDurably } from "../host/disk.ts";
 import { InstanceError } from "../host/errors.ts";

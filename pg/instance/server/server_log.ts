@@ -6,7 +6,7 @@
  */
 import { join } from "node:path";
 import { messageOf, Mutex, nullIfMissing, pathExists, removeIfExists, writeAll } from "../../../base/mod.ts";
-import { lastLines } from "../host/subprocess.ts";
+import { lastLines } from "../host/command_errors.ts";
 import type { DataDir } from "../host/data_dir.ts";
 import type { InstanceOptions } from "../host/options.ts";
 
