@@ -6,7 +6,7 @@
  */
 import { join } from "node:path";
 import { currentUserAndGroup, pathExists, readTextFileIfExists } from "../../base/mod.ts";
-import { showSetting } from "./config/node_config_check.ts";
+import { showSetting } from "./config/parameter_checks.ts";
 import { OWNED_FILE_MARK } from "./config/hba.ts";
 import { lastLines } from "./host/command_errors.ts";
 import { dataDirParentProblem, RECOVERY_TARGET_SETTINGS } from "./host/data_dir.ts";

@@ -62,7 +62,7 @@ export class Bootstrap {
       await initdb(data, firstContent, signal);
       await this.#refuseBadRules(staging);
       // Run with the configured limits. They replace initdb's in pg_control, which would count as a minimum (T30).
-      const limits = this.files.loweredSettings;
+      const limits = this.files.parameters.loweredSettings;
       const result = await runSingleUserMode(
         binaries,
         staging,
@@ -96,7 +96,7 @@ export class Bootstrap {
   /** Throws if the pg_hba rules are invalid, because no client could log in to the new database. */
   async #refuseBadRules(templateDir: string): Promise<void> {
     const fault = await this.files.validateWantedRules(templateDir);
-    if (!fault?.isShut) return;
+    if (!fault?.blocksAllClients) return;
     throw new InstanceError(
       "bad_setting",
       `${fault.why}. Nobody could log in to the database, so it is not made: correct the rule, and start pgraft again`,
@@ -127,7 +127,7 @@ export class Bootstrap {
     for (const name of REPLACED_FILES) await keepOriginal(data.file(name));
 
     // Single-user mode needs the parameters. For example, without track_commit_timestamp it deletes the timestamps.
-    await this.files.writeParameters();
+    await this.files.parameters.write();
     if (!await this.#hasRole(`rolname = ${quoteLiteral(superuser)} and rolsuper and rolcanlogin`)) {
       throw new InstanceError(
         "bad_setting",
@@ -174,7 +174,7 @@ export class Bootstrap {
   async #runSingleUser(statements: readonly string[], database?: string): Promise<string> {
     const { path, options } = this.data;
     // Use pgraft's wal_level: a standby cannot replay WAL written with "minimal".
-    const settings = fixedSettings(await this.files.userParameters());
+    const settings = fixedSettings(await this.files.parameters.withStandbyLimits());
     return singleUserOutput(
       await runSingleUserMode(options.binaries, path, statements, settings, database),
       `Preparing the database in "${path}"`,

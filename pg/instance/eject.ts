@@ -60,12 +60,12 @@ export async function ejectDataDir(instance: Instance, options: EjectionOptions)
   await files.prepare();
   const parameters = await fitToSlots(data, await chooseParameters(instance, options));
   const rules = await chooseRules(instance, options);
-  await writePlainSettings(data, { ...await files.userParameters(), parameters }, { mayArchive: true });
+  await writePlainSettings(data, { ...await files.parameters.withStandbyLimits(), parameters }, { mayArchive: true });
   if ((await data.control())?.controlState !== "shut down") await endRecovery(instance, options);
 
   // Write the settings again, because the replayed WAL may have raised the limits in pg_control (T30).
   const mayArchive = await mayKeepArchiving(data, options);
-  await writePlainSettings(data, { ...await files.userParameters(), parameters }, { mayArchive });
+  await writePlainSettings(data, { ...await files.parameters.withStandbyLimits(), parameters }, { mayArchive });
   await instance.wal.removeFillerHistory();
   await dropOwnSlots(data);
   await writePlainRules(data, rules);
@@ -79,7 +79,7 @@ async function chooseParameters(
   { config, note }: EjectionOptions,
 ): Promise<ReadonlyMap<string, string>> {
   if (config === null) return await readWrittenParameters(data);
-  const fault = await files.checkParameters(config.parameters).catch(messageOf);
+  const fault = await files.parameters.check(config.parameters).catch(messageOf);
   if (fault === null) return config.parameters;
   await note(`The cluster's newest parameters did not pass the check, so the server keeps its last ones: ${fault}`);
   return await readWrittenParameters(data);

@@ -154,7 +154,7 @@ export class Instance {
     for (let repairs = 0;; repairs++) {
       await this.#launcher.prepare();
       await writeStandbySignal(this.data.path);
-      const settings = fixedSettings(await this.files.userParameters());
+      const settings = fixedSettings(await this.files.parameters.withStandbyLimits());
       if (isWarm) settings.set("hot_standby", "off");
       const pid = await this.#launcher.launch(settings);
       try {
@@ -184,12 +184,12 @@ export class Instance {
     await this.#launcher.prepare();
     try {
       await removeIfExists(data.file("standby.signal"));
-      const pid = await this.#launcher.launch(files.loweredSettings);
+      const pid = await this.#launcher.launch(files.parameters.loweredSettings);
       await this.#launcher.waitUntilReady(pid, timeoutMs);
     } finally {
       await writeStandbySignal(data.path);
     }
-    await files.writeParameters();
+    await files.parameters.write();
   }
 
   /** The last errors that the server has logged since it was started. */
@@ -236,16 +236,16 @@ export class Instance {
   async keepClosed(): Promise<void> {
     await this.#launcher.forgetCommandLine();
     // Renewed certificates need a reload.
-    const isRenewed = await this.files.writeTls();
+    const isRenewed = await this.files.certificates.refresh();
     const isChanged = await this.files.writeClosedStandby();
     if (await this.processes.postmaster() && (isRenewed || isChanged)) await this.reload({ settle: false });
   }
 
   /** Adjusts the WAL retention of slots to the disk, and to the lag of the standbys that commits depend on (R41). */
   async fitRetention(neededBytes: number): Promise<void> {
-    const hasNewLimit = await this.files.measureRetention(neededBytes);
+    const hasNewLimit = await this.files.parameters.measureRetention(neededBytes);
     if (!hasNewLimit) return;
-    if (await this.files.writeParameters()) await this.reload({ settle: false });
+    if (await this.files.parameters.write()) await this.reload({ settle: false });
   }
 
   /**
@@ -303,7 +303,9 @@ export class Instance {
     const { data, files, wal, processes } = this;
     await this.stop("fast");
     await this.#launcher.prepare();
-    const baseSettings = lowers ? files.loweredSettings : fixedSettings(await files.userParameters());
+    const baseSettings = lowers
+      ? files.parameters.loweredSettings
+      : fixedSettings(await files.parameters.withStandbyLimits());
     const settings = new Map<string, string | number>([
       ...baseSettings,
       ["hot_standby", "off"],
@@ -324,7 +326,7 @@ export class Instance {
       await writeStandbySignal(data.path);
     }
     await this.#launcher.waitUntilReady(pid, timeoutMs);
-    await files.writeParameters();
+    await files.parameters.write();
   }
 
   /** Commits a transaction, and resolves when the synchronous standbys have confirmed it (R20). */

@@ -102,7 +102,11 @@ export async function tryHbaRules({ data, directories: { newDir }, newBinaries }
     .split("\n")
     .map((rule, index) => ({ name: `line ${index + 1}`, rule }))
     .filter(({ rule }) => /^\s*\w/.test(rule));
-  const [fault] = await checkHbaRules({ binaries: newBinaries, runDir: data.runDir, model: newDir }, rules, newDir);
+  const [fault] = await checkHbaRules(
+    { binaries: newBinaries, runDir: data.runDir, templateDir: newDir },
+    rules,
+    newDir,
+  );
   if (!fault) return;
 
   const rule = fault.name ?? "a line";

@@ -132,11 +132,11 @@ export class LocalSettings {
   /** Has PostgreSQL's binary parse the parameters, and returns its error. This needs no running server. */
   async #checkOffline(current: ParameterValues, next: ParameterValues): Promise<string | null> {
     const { files } = this.#instance();
-    const error = await files.checkParameters(new Map(Object.entries(next)));
+    const error = await files.parameters.check(new Map(Object.entries(next)));
     if (error === null) return null;
 
     // An error that the current parameters have too must not block every other change.
-    const currentError = await files.checkParameters(new Map(Object.entries(current)));
+    const currentError = await files.parameters.check(new Map(Object.entries(current)));
     if (error === currentError) return null;
 
     // A failure to find a suggestion must not replace the actual error.

@@ -17,7 +17,7 @@ Deno.test("checkParameters() passes no value as a process argument, which all us
     );
     const { instance } = await kit.initialized("a", { binaries: { ...PROGRAMS, dir } });
     const check = (name: string, value: string): Promise<string | null> =>
-      instance.files.checkParameters(new Map([[name, value]]));
+      instance.files.parameters.check(new Map([[name, value]]));
     assertEquals(await check("archive_command", "s3 --key='AKIA' \\ %p"), null);
     assertMatch(
       await check("log_statement", "AKIA") ?? "",

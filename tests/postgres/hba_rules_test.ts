@@ -26,7 +26,7 @@ async function rendered(
 
 async function settled(
   { instance }: Awaited<ReturnType<InstanceKit["make"]>>,
-): Promise<{ readonly why: string; readonly isShut: boolean } | null> {
+): Promise<{ readonly why: string; readonly blocksAllClients: boolean } | null> {
   return await instance.files.validateWantedRules();
 }
 
@@ -34,19 +34,19 @@ Deno.test("the last complete rule set that PostgreSQL accepted applies, across r
   withKit(async (kit) => {
     await kit.initialized("a");
     const shut = await rendered(kit, [BAD]);
-    assertEquals([shut.rules, shut.fault?.isShut], [[], true]);
+    assertEquals([shut.rules, shut.fault?.blocksAllClients], [[], true]);
     const good = await rendered(kit, [TLS, GOOD]);
     assertEquals(good, { rules: [GOOD.rule, TLS.rule], fault: null });
     for (let start = 0; start < 2; start++) {
       const { rules, fault } = await rendered(kit, [GOOD, BAD]);
-      assertEquals([rules, fault?.isShut], [[GOOD.rule, TLS.rule], false]);
+      assertEquals([rules, fault?.blocksAllClients], [[GOOD.rule, TLS.rule], false]);
       assertMatch(fault?.why ?? "", SETTINGS.officeRuleInvalid);
     }
     assertEquals((await rendered(kit, [GOOD])).rules, [GOOD.rule]);
   }));
 
 Deno.test("a new primary opens without waiting for PostgreSQL to validate the rules", () => {
-  const fault = { why: "", isShut: true };
+  const fault = { why: "", blocksAllClients: true };
   const of = (rules: Partial<UserRules>): readonly NamedHbaRule[] =>
     rulesToOpen({ wanted: { version: 2, rules: [GOOD] }, accepted: null, fault: null, ...rules });
   assertEquals(of({}), [GOOD]);

@@ -96,7 +96,7 @@ export class ClientRules {
     this.#refused = fault;
     this.#mustReload = true;
     if (!fault) return;
-    const effect = fault.isShut ? "No client can log in" : "The previous rules stay in force";
+    const effect = fault.blocksAllClients ? "No client can log in" : "The previous rules stay in force";
     log("error", `${fault.why}. ${effect}: correct the rule with pgraft ctl config set`);
   }
 
@@ -109,7 +109,7 @@ export class ClientRules {
   /** Why no client can log in on this node, or null. */
   whyLoginsFail(): string | null {
     const { parseError, result } = this.files.loginCheck.status;
-    if (this.#refused?.isShut) return this.#refused.why;
+    if (this.#refused?.blocksAllClients) return this.#refused.why;
     if (this.#applied?.rules.length === 0) return "there is no pg_hba rule";
     if (result.kind === "refused") return this.fault ?? result.why;
     // A standby tries no login, so it cannot tell whether it still has the rules of a closed server.

@@ -7,7 +7,7 @@
 import { join } from "node:path";
 import { destroyPath, type HostPort, messageOf, readTextFileIfExists } from "../../../base/mod.ts";
 import { slotName } from "../../cluster/mod.ts";
-import type { ConfigFiles, ReplicationLogin } from "../config/files.ts";
+import { libpqParameters, type ReplicationLogin, writePassFile } from "../config/replication_login.ts";
 import { conninfo } from "../config/syntax.ts";
 import { commandFailed } from "../host/command_errors.ts";
 import { readControl } from "../host/control_file.ts";
@@ -47,23 +47,23 @@ export interface CloneOptions extends ReplicationLogin {
 }
 
 /** Fills the staging directory with a verified backup. After a failure, the caller must remove that directory. */
-export async function fetchClone(data: DataDir, files: ConfigFiles, options: CloneOptions): Promise<void> {
+export async function fetchClone(data: DataDir, options: CloneOptions): Promise<void> {
   await data.clearStaging();
   await createPrivateDir(data.staging);
-  await files.writePassFile(options, options.source);
+  await writePassFile(data, options, options.source);
 
-  await copyFromSource(data, files, options);
+  await copyFromSource(data, options);
   await checkIdentity(data, options);
   await refuseDamagedDatabase(data, options.signal);
 }
 
-async function copyFromSource(data: DataDir, files: ConfigFiles, options: CloneOptions): Promise<void> {
+async function copyFromSource(data: DataDir, options: CloneOptions): Promise<void> {
   const { openBackup, source, systemId, signal, onProgress } = options;
   const { staging, walDisk, options: { binaries } } = data;
   const from = `${source.host}:${source.port}`;
 
   if (binaries.hasBaseBackup) {
-    const result = await runBaseBackup(data, files, options);
+    const result = await runBaseBackup(data, options);
     if (result.code === 0) return;
 
     // The old data may occupy a tablespace's directory. Only a backup from the agent can relocate it.
@@ -97,13 +97,12 @@ async function copyFromSource(data: DataDir, files: ConfigFiles, options: CloneO
 /** Runs pg_basebackup and reports its progress. It is stopped as soon as it announces more data than fits. */
 async function runBaseBackup(
   data: DataDir,
-  files: ConfigFiles,
-  { source, slotName, signal, onProgress }: CloneOptions,
+  { source, replicationUser: user, slotName, signal, onProgress }: CloneOptions,
 ): Promise<SubprocessResult> {
   const freeBytes = await data.diskFreeBytes({ withWal: false });
   const walDir = await data.walDisk.newDirectory();
   // This application name is never a synchronous standby's, so the clone cannot confirm commits (T10).
-  const server = conninfo(files.conninfo(source, "pgraft_clone"));
+  const server = conninfo(libpqParameters(data, source, { user, applicationName: "pgraft_clone" }));
 
   const args = ["-D", data.staging, "-X", "stream", "--checkpoint=fast", "--no-password", "--progress", "-d", server];
   if (walDir) args.push("--waldir", walDir);

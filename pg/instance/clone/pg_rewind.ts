@@ -16,7 +16,7 @@ import {
   parseLsn,
   syncPath,
 } from "../../../base/mod.ts";
-import type { ConfigFiles, ReplicationLogin } from "../config/files.ts";
+import { libpqParameters, type ReplicationLogin } from "../config/replication_login.ts";
 import { conninfo } from "../config/syntax.ts";
 import type { DataDir } from "../host/data_dir.ts";
 import { writeDurably } from "../host/disk.ts";
@@ -71,21 +71,21 @@ export interface RewindRun {
 }
 
 /** Rewinds the data directory. It first writes the marker that declares it unusable, which the caller must remove. */
-export function markAndRewind(data: DataDir, files: ConfigFiles, options: RewindOptions): Promise<RewindRun> {
+export function markAndRewind(data: DataDir, options: RewindOptions): Promise<RewindRun> {
   return destroy(`Rewinding "${data.path}"`, options.reason, async () => {
     await writeDurably(rewindMarker(data.path), await Deno.readFile(data.file(CONTROL_FILE)));
-    return await runPgRewind(data, files, options, "real");
+    return await runPgRewind(data, options, "real");
   });
 }
 
 /** Runs pg_rewind once. A dry run would fetch all files only to discard them, so it is stopped once it has a plan. */
 async function runPgRewind(
   data: DataDir,
-  files: ConfigFiles,
-  { source, timeoutMs, signal, onProgress }: RewindOptions,
+  { source, replicationUser: user, timeoutMs, signal, onProgress }: RewindOptions,
   mode: "dry" | "real",
 ): Promise<RewindRun> {
-  const server = conninfo({ ...files.conninfo(source, "pgraft_rewind"), dbname: "postgres" });
+  const login = libpqParameters(data, source, { user, applicationName: "pgraft_rewind" });
+  const server = conninfo({ ...login, dbname: "postgres" });
   const args = ["-D", data.path, `--source-server=${server}`, "--progress"];
   if (mode === "dry") args.push("--dry-run");
 
@@ -130,13 +130,12 @@ function parseRun(code: number | null, output: string): RewindRun {
  */
 export async function dryRunPgRewind(
   data: DataDir,
-  files: ConfigFiles,
   options: RewindOptions,
   segmentBytes: number,
 ): Promise<RewindRun> {
   let previousName = "";
   for (let retries = 0;; retries++) {
-    const run = await runPgRewind(data, files, options, "dry");
+    const run = await runPgRewind(data, options, "dry");
     const [, name] = MISSING_SEGMENT.exec(run.output) ?? [];
     // The same name twice means that the archive does not have the segment either.
     if (!name || name === previousName || retries === MAX_DRY_RUNS) return run;

@@ -8,12 +8,13 @@
 import { join } from "node:path";
 import { invariant, readTextFileIfExists, removeIfExists, syncPath } from "../../../base/mod.ts";
 import type { ConfigFiles } from "../config/files.ts";
+import { writePassFile } from "../config/replication_login.ts";
 import { mergeAutoConf } from "../config/syntax.ts";
 import { faultLines } from "../host/command_errors.ts";
 import type { DataDir } from "../host/data_dir.ts";
 import type { PresentData } from "../host/data_state.ts";
-import { rewindMarker } from "../host/layout.ts";
 import { renameDurably, writeDurably } from "../host/disk.ts";
+import { rewindMarker } from "../host/layout.ts";
 import type { Processes } from "../server/postmaster.ts";
 import { type CloneOptions, fetchClone } from "./fetch_clone.ts";
 import {
@@ -59,7 +60,7 @@ export class Rejoin {
     data.requireStopped("clone");
     await data.walDisk.requireUsable();
     try {
-      await fetchClone(data, this.files, options);
+      await fetchClone(data, options);
       // From here on, the copy starts as a closed standby without an upstream, whoever starts it (R25).
       const autoConf = join(staging, "postgresql.auto.conf");
       await writeDurably(autoConf, mergeAutoConf(await readTextFileIfExists(autoConf) ?? "", NOT_INHERITED));
@@ -92,7 +93,7 @@ export class Rejoin {
     if (blocker !== null) return failed(blocker);
 
     await this.processes.removeStaleFiles();
-    await files.writePassFile(options, options.source);
+    await writePassFile(data, options, options.source);
 
     // pg_rewind refuses a directory with a signal file if it must recover it first (T18).
     await removeIfExists(data.file("standby.signal"));
@@ -105,7 +106,7 @@ export class Rejoin {
         });
       }
 
-      const dryRun = await dryRunPgRewind(data, files, options, state.segmentBytes);
+      const dryRun = await dryRunPgRewind(data, options, state.segmentBytes);
       const failure = checkDryRun(dryRun, options);
       if (failure !== null) return failure;
       return await this.#rewindInPlace(options, dryRun, state.segmentBytes);
@@ -132,7 +133,7 @@ export class Rejoin {
   async #rewindInPlace(options: RewindOptions, dryRun: RewindRun, segmentBytes: number): Promise<RewindResult> {
     invariant(dryRun.code === 0, "a rewind follows a successful dry run");
     const { data, files } = this;
-    const run = await markAndRewind(data, files, options);
+    const run = await markAndRewind(data, options);
 
     // The source may have run out of connections since the dry run. Nothing has been modified in that case.
     if (run.code === 1 && dryRun.hasConnected && !run.hasConnected) {

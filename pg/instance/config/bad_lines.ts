@@ -9,7 +9,7 @@ import { lastLines } from "../host/command_errors.ts";
 import { runCommand } from "../host/subprocess.ts";
 import type { DataDir } from "../host/data_dir.ts";
 import { InstanceError } from "../host/errors.ts";
-import { showSetting } from "./node_config_check.ts";
+import { showSetting } from "./parameter_checks.ts";
 import { ownedReason } from "./settings.ts";
 import { parseSettingLine } from "./syntax.ts";
 

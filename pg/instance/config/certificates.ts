@@ -6,7 +6,7 @@
  */
 import { createPrivateKey, X509Certificate } from "node:crypto";
 import { dirname, join } from "node:path";
-import { whyUnreadable } from "../../../base/mod.ts";
+import { messageOf, pathExists, whyUnreadable } from "../../../base/mod.ts";
 import { createPrivateDir, writeIfChanged } from "../host/disk.ts";
 import { InstanceError } from "../host/errors.ts";
 import type { InstanceOptions, TlsFiles } from "../host/options.ts";
@@ -29,8 +29,44 @@ export function tlsSettings(options: Pick<InstanceOptions, "runDir">): Record<st
   };
 }
 
+/** Keeps the copies up to date. PostgreSQL rereads them at a reload. */
+export class CertificateCopies {
+  #fault: string | null = null;
+
+  constructor(private readonly options: InstanceOptions) {}
+
+  /** Why the configured certificates were rejected; null if they are in use. */
+  get fault(): string | null {
+    return this.#fault;
+  }
+
+  /**
+   * Copies the configured files, and returns whether any changed. Invalid ones would prevent the next start, so the
+   * previous copies are kept.
+   *
+   * @throws {InstanceError} If the files are invalid and there are no previous copies.
+   */
+  async refresh(): Promise<boolean> {
+    const { tls, runDir, log } = this.options;
+    if (!tls) return false;
+
+    let texts: TlsFiles;
+    try {
+      texts = await readTls(tls);
+      this.#fault = null;
+    } catch (error) {
+      if (!await pathExists(tlsPaths(this.options).key)) throw error;
+      const fault = messageOf(error);
+      if (fault !== this.#fault) log("error", `${fault}. The ones before stay in use`);
+      this.#fault = fault;
+      return false;
+    }
+    return await writeTlsCopies(runDir, texts);
+  }
+}
+
 /** Writes the copies, and returns whether any changed. */
-export async function writeTlsCopies(runDir: string, texts: TlsFiles): Promise<boolean> {
+async function writeTlsCopies(runDir: string, texts: TlsFiles): Promise<boolean> {
   const paths = tlsPaths({ runDir });
   await createPrivateDir(dirname(paths.key));
   const wroteCert = await writeIfChanged(paths.cert, texts.cert);

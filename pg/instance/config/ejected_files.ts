@@ -11,7 +11,7 @@ import { createPrivateDir, writeDurably } from "../host/disk.ts";
 import { PARAMETERS_FILE } from "../host/layout.ts";
 import { tlsPaths } from "./certificates.ts";
 import { formatMaps, isMap, LOGIN_CHECK_ROLE, SUPERUSER_MAP } from "./hba.ts";
-import { showSetting } from "./node_config_check.ts";
+import { showSetting } from "./parameter_checks.ts";
 import {
   DEFAULT_SETTINGS,
   fixedSettings,

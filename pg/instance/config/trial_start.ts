@@ -38,17 +38,17 @@ export interface TrialSetup {
    * A data directory of the same major version to copy pg_control from. With null, initdb creates one, which takes a
    * second.
    */
-  readonly model: string | null;
+  readonly templateDir: string | null;
 }
 
 /** Runs a trial. `files` maps file names to their content, and `settings` go on the command line. */
 export function runTrial(
-  { runDir, binaries, model }: TrialSetup,
+  { runDir, binaries, templateDir }: TrialSetup,
   files: Readonly<Record<string, string>>,
   settings: Readonly<Record<string, string>>,
 ): Promise<SubprocessResult> {
   return inScratchDir(runDir, async (directory) => {
-    const template = model ?? await createTemplate(binaries, join(directory, "model"));
+    const template = templateDir ?? await createTemplate(binaries, join(directory, "model"));
     for (const name of DIRECTORIES) await createPrivateDir(join(directory, name));
     for (const name of ["PG_VERSION", CONTROL_FILE]) {
       await Deno.copyFile(join(template, name), join(directory, name));

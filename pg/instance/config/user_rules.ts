@@ -9,7 +9,7 @@ import { readTextFileIfExists } from "../../../base/mod.ts";
 import type { NamedHbaRule } from "../../cluster/mod.ts";
 import type { DataDir } from "../host/data_dir.ts";
 import { writeDurably } from "../host/disk.ts";
-import { checkHbaRules } from "./node_config_check.ts";
+import { checkHbaRules } from "./auth_checks.ts";
 import { isMap, isOneLine } from "./hba.ts";
 import { templateDataDir } from "./trial_start.ts";
 
@@ -27,7 +27,7 @@ export interface HbaRuleSet {
 export interface RulesFault {
   readonly why: string;
   /** Whether no client can log in, because there are no earlier rules to fall back to. */
-  readonly isShut: boolean;
+  readonly blocksAllClients: boolean;
 }
 
 /** The validation state of the user's rules. */
@@ -74,7 +74,7 @@ export class UserRuleStore {
     const isUnchanged = JSON.stringify(accepted?.rules) === JSON.stringify(wanted.rules);
     const why = isUnchanged ? null : await this.check(wanted.rules, templateDir);
     if (why !== null) {
-      const fault = { why: `PostgreSQL refuses the pg_hba rules: ${why}`, isShut: accepted === null };
+      const fault = { why: `PostgreSQL refuses the pg_hba rules: ${why}`, blocksAllClients: accepted === null };
       this.#state = { ...this.#state, fault };
       return fault;
     }
@@ -91,8 +91,8 @@ export class UserRuleStore {
   /** Returns why PostgreSQL would reject the rules, or null. An existing data directory as template saves an initdb. */
   async check(rules: readonly NamedHbaRule[], templateDir = this.data.path): Promise<string | null> {
     const { runDir, path, options: { binaries } } = this.data;
-    const model = await templateDataDir(templateDir, binaries);
-    const faults = await checkHbaRules({ binaries, runDir, model }, rules, path);
+    const setup = { binaries, runDir, templateDir: await templateDataDir(templateDir, binaries) };
+    const faults = await checkHbaRules(setup, rules, path);
     if (faults.length === 0) return null;
     return faults.map(({ name, why }) => name === null ? why : `the rule "${name}" is wrong: ${why}`).join("; ");
   }

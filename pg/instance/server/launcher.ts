@@ -7,12 +7,12 @@
 import { basename, join } from "node:path";
 import { formatHostPort, messageOf, readProcessStat, readTextFileIfExists, removeIfExists } from "../../../base/mod.ts";
 import type { ConfigFiles } from "../config/files.ts";
-import { runCommand, settingFlags } from "../host/subprocess.ts";
 import type { DataDir } from "../host/data_dir.ts";
 import { InstanceError } from "../host/errors.ts";
 import { pollFor } from "../host/polling.ts";
 import { postgresPidsIn } from "../host/processes.ts";
 import { socketIn } from "../host/sockets.ts";
+import { runCommand, settingFlags } from "../host/subprocess.ts";
 import type { Wal } from "../wal/wal.ts";
 import type { Connections } from "./connection.ts";
 import type { Processes } from "./postmaster.ts";
@@ -94,7 +94,7 @@ export class Launcher {
   async launch(settings: ReadonlyMap<string, string | number>): Promise<number> {
     const { path, socketDirs, options: { binaries, listen, clusterName } } = this.data;
     // Every kind of start has the same limits, which `settings` may raise to those of the WAL (T30).
-    const withLimits = new Map([...this.files.limits, ...settings]);
+    const withLimits = new Map([...this.files.parameters.limits, ...settings]);
     const managed = {
       ...await this.data.recoverySettings(),
       hba_file: this.files.hbaFile,

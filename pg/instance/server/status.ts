@@ -212,7 +212,7 @@ export class Status {
   async viewConfiguration(limit: Timeout): Promise<ConfigurationView> {
     const pending = await this.#query<{ name: string }>(limit, PENDING_RESTART);
     const faults = await this.#query<{ fault: string }>(limit, REJECTED_PARAMETERS);
-    const { limits } = this.files;
+    const { limits } = this.files.parameters;
     const rows = await this.#query<{ name: string; current: number; standby: boolean }>(
       limit,
       CURRENT_LIMITS,
@@ -233,7 +233,7 @@ export class Status {
     }
 
     const messages = faults.map(({ fault }) => fault);
-    if (this.files.tlsFault !== null) messages.push(this.files.tlsFault);
+    if (this.files.certificates.fault !== null) messages.push(this.files.certificates.fault);
     return {
       pendingRestart: [...needRestart].toSorted(),
       pendingPrimary: needPrimary.toSorted(),

@@ -180,10 +180,10 @@ export class SourceReplica {
     const hbaFile = join(workDir, "pg_hba.conf");
     await writePrivateFile(hbaFile, "local all all trust\n");
     const hasData = await pathExists(data.file("PG_VERSION"));
-    const fixed = hasData ? fixedSettings(await files.userParameters()) : [];
+    const fixed = hasData ? fixedSettings(await files.parameters.withStandbyLimits()) : [];
     const settings = new Map([
       ...userSettings({ parameters: data.options.parameters, least: new Map(), major: data.options.binaries.major }),
-      ...files.loweredSettings,
+      ...files.parameters.loweredSettings,
       ...fixed,
       ...Object.entries({
         primary_conninfo: this.#source.conninfo({ application_name: this.remote.slot }),
@@ -288,7 +288,12 @@ export class SourceReplica {
     const { data, files } = this.node.instance;
     await removeIfExists(data.file("standby.signal"));
 
-    const { code, stderr } = await runSingleUserMode(data.options.binaries, data.path, [], files.loweredSettings);
+    const { code, stderr } = await runSingleUserMode(
+      data.options.binaries,
+      data.path,
+      [],
+      files.parameters.loweredSettings,
+    );
     if (code !== 0) throw new Error(`The copy could not end its recovery: ${lastLines(stderr)}`);
   }
 

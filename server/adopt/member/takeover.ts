@@ -78,7 +78,7 @@ async function replaceSettings({ instance: { data, files }, workDir }: AdoptingN
   }
   for (const name of REPLACED_FILES) await removeIfExists(data.file(name));
   // A replica leaves recovery in single-user mode, which needs the parameters before any agent writes them.
-  await files.writeParameters();
+  await files.parameters.write();
 }
 
 function waitForMembers(

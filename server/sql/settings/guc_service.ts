@@ -87,7 +87,7 @@ export class GucService {
   /** Writes the defaults that PostgreSQL shows. Call it before PostgreSQL's first start. */
   async prepare(): Promise<void> {
     const defaults = this.#defaults();
-    if (await this.ha.local?.instance.files.setPlaceholders(defaults)) this.#needsReload = true;
+    if (await this.ha.local?.instance.files.parameters.setPlaceholders(defaults)) this.#needsReload = true;
     this.#written = defaults;
   }
 

@@ -1,0 +1,102 @@
+/**
+ * Validates pg_hba rules and certificates by having a trial server load them. PostgreSQL reports such errors only in
+ * its log, so the functions here have to parse that text.
+ *
+ * @module
+ */
+import type { NamedHbaRule } from "../../cluster/mod.ts";
+import { commandFailed, lastLines } from "../host/command_errors.ts";
+import type { TlsFiles } from "../host/options.ts";
+import { readTls } from "./certificates.ts";
+import { formatMaps, isMap, isOneLine, withoutPasswords } from "./hba.ts";
+import { hasLoadedFiles, runTrial, type TrialSetup } from "./trial_start.ts";
+
+/** A name in pg_ident.conf that is neither a list nor a file. */
+const IDENT_NAME = String.raw`\s+(?!@)(?:"[^"]+"|[^\s"#,])+`;
+const MAP_RULE = new RegExp(`^map(?:${IDENT_NAME}){3}\\s*$`);
+/** Captures the message and the line number of an error in pg_hba.conf or pg_ident.conf. */
+const RULE_ERROR = / LOG: +(.*)\n(?:.* (?:DETAIL|HINT): .*\n)*.* CONTEXT: +line (\d+) of /g;
+
+/** A rule that PostgreSQL rejects. */
+interface RuleProblem {
+  /** The rule's name; null if the error does not identify one. */
+  readonly name: string | null;
+  readonly why: string;
+}
+
+type AuthTrial = { readonly kind: "accepted" } | { readonly kind: "rejected"; readonly log: string };
+
+/** Returns PostgreSQL's error for the certificates, with their real paths; null if it accepts them. */
+export async function findTlsFault(setup: TrialSetup, tls: TlsFiles): Promise<string | null> {
+  const trial = await tryAuthFiles(setup, { ...await readTls(tls), "pg_hba.conf": "local all all reject\n" }, {
+    ssl: "on",
+    ssl_cert_file: "cert",
+    ssl_key_file: "key",
+    ssl_ca_file: "ca",
+  });
+  if (trial.kind === "accepted") return null;
+  const why = / FATAL: +(.*)/.exec(trial.log)?.[1] ?? trial.log;
+  return why.replace(/"(cert|key|ca)"/, (_, kind: keyof TlsFiles) => tls[kind]);
+}
+
+/**
+ * Returns the rules that PostgreSQL's own parser refuses, with its messages.
+ *
+ * @throws {InstanceError} If the trial could not run.
+ */
+export async function checkHbaRules(
+  setup: TrialSetup,
+  rules: readonly NamedHbaRule[],
+  dataDir: string,
+): Promise<RuleProblem[]> {
+  if (rules.length === 0) return [];
+  const multiline = rules.filter((rule) => !isOneLine(rule));
+  if (multiline.length > 0) {
+    return multiline.map(({ name }) => ({ name, why: "it has more than one line; write one rule for each" }));
+  }
+
+  const malformed = rules.filter((entry) => isMap(entry) && !MAP_RULE.test(entry.rule));
+  if (malformed.length > 0) {
+    return malformed.map(({ name }) => ({ name, why: "write it as map NAME SYSTEM_USER ROLE" }));
+  }
+
+  // Rule n goes on line n of one file, and that line is blank in the other, so an error's line identifies the rule.
+  // References such as `@file` are relative to the real data directory.
+  const lines = rules.map((entry) =>
+    isMap(entry) ? "\n" : `${entry.rule.replaceAll(/(?<=[\s,])@(?=[^\s/"])/g, () => `@${dataDir}/`)}\n`
+  );
+  const trial = await tryAuthFiles(setup, {
+    "pg_hba.conf": `${lines.join("")}local all all reject\n`,
+    "pg_ident.conf": rules.map((entry) => formatMaps([entry]) || "\n").join(""),
+  });
+  if (trial.kind === "accepted") return [];
+
+  const faults: RuleProblem[] = [];
+  for (const [, why = "", line] of trial.log.matchAll(RULE_ERROR)) {
+    // A hostssl rule without TLS is harmless: it never matches.
+    if (why.includes("cannot match because")) continue;
+    faults.push({ name: rules[Number(line) - 1]?.name ?? null, why: withoutPasswords(why) });
+  }
+  return faults.length > 0 ? faults : [{ name: null, why: lastLines(trial.log) }];
+}
+
+/**
+ * Starts a trial server with these certificates or pg_hba rules.
+ *
+ * @throws {InstanceError} If the trial could not run.
+ */
+async function tryAuthFiles(
+  setup: TrialSetup,
+  files: Readonly<Record<string, string>>,
+  settings: Readonly<Record<string, string>> = {},
+): Promise<AuthTrial> {
+  const result = await runTrial(setup, files, { max_connections: "5", ...settings });
+  const log = result.stderr;
+  if (hasLoadedFiles(result)) {
+    // An invalid pg_ident.conf is only logged, and does not prevent the start.
+    const hasInvalidMap = / LOG: +invalid regular expression/.test(log);
+    return hasInvalidMap ? { kind: "rejected", log } : { kind: "accepted" };
+  }
+  if (/ FATAL: +(?:could not load|check of private|private key)/.test(log)) return { kind: "rejected", log };
+  throw commandFailed("Asking PostgreSQL about rules or certificates", result, "Fix the cause; pgraft will retry");
+}
