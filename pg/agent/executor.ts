@@ -73,7 +73,7 @@ export async function executeStep(components: Components, step: AgentStep, view:
     case "open":
       return await server.open();
     case "set_slots":
-      return await pg.sessions.setSlots(step.wanted);
+      return await pg.slots.setSlots(step.wanted);
     case "set_rule":
       return await primary.applyRule(step.rule);
     case "set_logins":
@@ -139,7 +139,7 @@ export async function executeStep(components: Components, step: AgentStep, view:
     case "reload_if_asked":
       if (!ports.takeReloadRequest()) return;
       await pg.keepClosed();
-      await pg.reload({ settle: false });
+      await pg.requestReload();
       return;
     case "rotate_log":
       // In the background, because the disk may be slow.

@@ -22,7 +22,7 @@ import { ACTIVE_HBA_FILE, ACTIVE_IDENT_FILE, MARK_FILE, PARAMETERS_FILE } from "
 import { linkTarget } from "./host/wal_disk.ts";
 import type { Instance } from "./instance.ts";
 import { GUARD_TAKEOVER_FILE } from "./server/guard.ts";
-import { SLOT_PREFIX } from "./server/sessions.ts";
+import { SLOT_PREFIX } from "./server/slots.ts";
 
 /** pgraft's files in the data directory, which a standalone server does not need. */
 const LEFTOVERS = [

@@ -36,6 +36,7 @@ import { reloadAndConfirm } from "./server/reload.ts";
 import { ServerLog } from "./server/server_log.ts";
 import { Sessions } from "./server/sessions.ts";
 import { type ServerStopOptions, shutDownServer } from "./server/shutdown.ts";
+import { ReplicationSlots } from "./server/slots.ts";
 import { Status } from "./server/status.ts";
 import { Wal } from "./wal/wal.ts";
 
@@ -62,13 +63,6 @@ interface QueryOptions extends Partial<Timeout> {
   readonly connection?: ConnectionName;
 }
 
-interface ReloadOptions extends Partial<Timeout> {
-  /** Whether to wait until the reload is confirmed; true by default. */
-  readonly settle?: boolean;
-  /** Set if only the settings matter. An error in the pg_hba rules is then returned instead of thrown. */
-  readonly of?: "settings";
-}
-
 /**
  * Opens one local PostgreSQL instance: creates the run directory and copies the certificates. A postmaster left running
  * by an earlier agent is adopted as it is.
@@ -87,6 +81,7 @@ export class Instance {
   readonly serverLog: ServerLog;
   readonly status: Status;
   readonly sessions: Sessions;
+  readonly slots: ReplicationSlots;
   readonly logins: MemberLogins;
   readonly bootstrap: Bootstrap;
   readonly rejoin: Rejoin;
@@ -110,6 +105,7 @@ export class Instance {
     const { processes, files, connections } = this;
     this.status = new Status(data, processes, files, connections);
     this.sessions = new Sessions(data, processes, connections, this.serverLog);
+    this.slots = new ReplicationSlots(connections);
     this.logins = new MemberLogins(data.options, connections);
     this.bootstrap = new Bootstrap(data, this.wal, processes, files);
     this.rejoin = new Rejoin(data, processes, files);
@@ -204,19 +200,23 @@ export class Instance {
     await this.close();
   }
 
+  /** Signals the server to reload its configuration, and does not wait for that. */
+  async requestReload(): Promise<void> {
+    sendSignal(await this.processes.requirePid(), "SIGHUP");
+  }
+
   /**
    * Reloads the configuration, and resolves when new sessions use it (R22).
    *
    * @throws {InstanceError} At the timeout, or if the pg_hba rules are invalid.
    */
-  async reload(
-    { timeoutMs = DEFAULT_QUERY_TIMEOUT_MS, settle = true, of }: ReloadOptions = {},
-  ): Promise<string | null> {
-    if (!settle) {
-      sendSignal(await this.processes.requirePid(), "SIGHUP");
-      return null;
-    }
+  async reload(limit: Partial<Timeout> = {}): Promise<void> {
+    const rulesFault = await this.reloadSettings(limit);
+    if (rulesFault !== null) throw new InstanceError("bad_setting", rulesFault);
+  }
 
+  /** Like `reload()`, for a caller that needs only the settings. Returns the error in the pg_hba rules, if any. */
+  async reloadSettings({ timeoutMs = DEFAULT_QUERY_TIMEOUT_MS }: Partial<Timeout> = {}): Promise<string | null> {
     const status = await reloadAndConfirm(this, timeoutMs);
     if (status === null) {
       throw new InstanceError(
@@ -226,10 +226,8 @@ export class Instance {
     }
     if (status.fault === null) return null;
 
-    const fault = "PostgreSQL keeps its former pg_hba rules, " +
+    return "PostgreSQL keeps its former pg_hba rules, " +
       `since the new ones are wrong at ${withoutPasswords(status.fault)}: correct the rule`;
-    if (of === "settings") return fault;
-    throw new InstanceError("bad_setting", fault);
   }
 
   /** Restores the closed default files and standby.signal after an outside edit or promotion (R25). */
@@ -238,14 +236,14 @@ export class Instance {
     // Renewed certificates need a reload.
     const isRenewed = await this.files.certificates.refresh();
     const isChanged = await this.files.writeClosedStandby();
-    if (await this.processes.postmaster() && (isRenewed || isChanged)) await this.reload({ settle: false });
+    if (await this.processes.postmaster() && (isRenewed || isChanged)) await this.requestReload();
   }
 
   /** Adjusts the WAL retention of slots to the disk, and to the lag of the standbys that commits depend on (R41). */
   async fitRetention(neededBytes: number): Promise<void> {
     const hasNewLimit = await this.files.parameters.measureRetention(neededBytes);
     if (!hasNewLimit) return;
-    if (await this.files.parameters.write()) await this.reload({ settle: false });
+    if (await this.files.parameters.write()) await this.requestReload();
   }
 
   /**
@@ -315,7 +313,7 @@ export class Instance {
     ]);
     await wal.createFillerHistory(timeline);
     await writeDurably(data.file("recovery.signal"), "");
-    let pid = 0;
+    let pid: number;
     try {
       await removeIfExists(data.file("standby.signal"));
       pid = await this.#launcher.launch(settings);

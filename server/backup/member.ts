@@ -139,7 +139,7 @@ export class BackupMember {
 
   /** Runs a short statement, on a connection that the agent does not wait for. */
   query<T>(text: string, ...params: string[]): Promise<T[]> {
-    return this.local.instance.query(text, params, { connection: "waits" });
+    return this.local.instance.query(text, params, { connection: "auxiliary" });
   }
 
   /** Returns how far WAL is flushed or replayed. Throws if the role has changed, as the LSN may be another epoch's. */

@@ -31,7 +31,7 @@ import { CLUSTER } from "./state.ts";
 
 const APPLY_TIMEOUT_MS = 20_000;
 const POLL_MS = 20;
-const QUERY = { timeoutMs: 5000, connection: "waits" } as const;
+const QUERY = { timeoutMs: 5000, connection: "auxiliary" } as const;
 
 const MANAGED_NAMES = [...OWNED_NAMES, "sync_replication_slots", "synchronized_standby_slots"];
 
@@ -109,7 +109,7 @@ export class LocalSettings {
 
     const instance = this.#instance();
     for (const name of overridden) await instance.query(`alter system reset ${quoteIdentifier(name)}`, [], QUERY);
-    await instance.reload({ of: "settings" });
+    await instance.reloadSettings();
     this.agent.settingsChanged();
     return memberConfigToJson({ version, ...await instance.status.viewConfiguration(QUERY) });
   }

@@ -15,7 +15,7 @@ const RISKS_BUDGET_MS = 1500;
 const MAX_LISTED = 200;
 
 function queryBriefly<T>(instance: Instance, text: string, ...params: string[]): Promise<T[]> {
-  return instance.query<T>(text, params, { timeoutMs: QUERY_TIMEOUT_MS, connection: "waits" });
+  return instance.query<T>(text, params, { timeoutMs: QUERY_TIMEOUT_MS, connection: "auxiliary" });
 }
 
 /** Returns a role's stored password; null if it has none. */
@@ -55,7 +55,7 @@ export async function queryMoveRisks(
   const blockers: MoveRisks["obstacles"][number][] = [];
   const unexamined: MoveRisks["unexamined"][number][] = [];
 
-  const databases = await instance.query<{ name: string }>(DATABASES, [from], { connection: "waits" });
+  const databases = await instance.query<{ name: string }>(DATABASES, [from], { connection: "auxiliary" });
   for (const { name: database } of databases) {
     // Always examine `from`, so that repeated calls make progress.
     if (database !== from && clock.nowMs() > deadlineMs) {

@@ -64,7 +64,7 @@ export class ExtensionInstaller {
         LOG.info("The extension was created", fields);
       }
       await this.instance.query(CREATE_PG_STAT_STATEMENTS, [], {
-        connection: "waits",
+        connection: "auxiliary",
         timeoutMs: STATEMENT_TIMEOUT_MS,
       });
       this.#doneEpoch = epoch;

@@ -61,7 +61,7 @@ Deno.test("clone() takes the data from the source's agent where there is no pg_b
     await writeRow(source, 1);
     await source.instance.query("create unlogged table public.gone (id int)");
     await source.instance.query("insert into public.gone values (1)");
-    await source.instance.sessions.setSlots(["pgraft_b"]);
+    await source.instance.slots.setSlots(["pgraft_b"]);
     await Deno.writeTextFile(join(source.dataDir, "pgsql_tmp1"), "not ours");
     let isWritten = false;
     const copy = await bare(kit, "b");
@@ -103,7 +103,7 @@ Deno.test(
       const primary = await kit.primary("a");
       await writeRow(primary, 1);
       const source = await kit.standby("s", primary);
-      await primary.instance.sessions.setSlots(["pgraft_s", "pgraft_b"]);
+      await primary.instance.slots.setSlots(["pgraft_s", "pgraft_b"]);
       let written = 1;
       const copy = await bare(kit, "b");
       await copy.instance.rejoin.clone(cloneFrom(source, () =>
@@ -217,7 +217,7 @@ Deno.test("an agent killed during a clone leaves a copy that does not count, and
   withKit(async (kit) => {
     const source = await kit.primary("a");
     await writeRow(source, 1);
-    await source.instance.sessions.setSlots(["pgraft_b"]);
+    await source.instance.slots.setSlots(["pgraft_b"]);
     const copy = await bare(kit, "b");
     const part = join(kit.root, "part");
     const pieces = await Array.fromAsync(backupSentBy(source));

@@ -122,7 +122,7 @@ Deno.test("start() leaves out a parameter that PostgreSQL does not know, and say
     await instance.files.render(STANDALONE);
     await instance.start();
     await instance.keepClosed();
-    assertEquals(await instance.reload(), null);
+    assertEquals(await instance.reloadSettings(), null);
     await instance.stop("fast");
     await instance.start();
     const rows = await instance.query<{ work_mem: string }>("show work_mem");
@@ -147,12 +147,12 @@ Deno.test("reload() says that a pg_hba rule can't be read any more, and the form
     await Deno.writeTextFile(bases, "postgres\n");
     await instance.files.render({ ...STANDALONE, hba: "open" });
     await instance.start();
-    assertEquals(await instance.reload(), null);
+    assertEquals(await instance.reloadSettings(), null);
     assertEquals(await instance.status.findRulesFault({ timeoutMs: LIMIT_MS }), null);
     await Deno.remove(bases);
     const why = /bases/;
     await refuses("bad_setting", why, () => instance.reload());
-    assertMatch(await instance.reload({ of: "settings" }) ?? "", why);
+    assertMatch(await instance.reloadSettings() ?? "", why);
     const fault = await instance.status.findRulesFault({ timeoutMs: LIMIT_MS });
     assertMatch(fault ?? "", why);
   }));

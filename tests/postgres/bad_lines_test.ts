@@ -32,7 +32,7 @@ Deno.test("a standby is cut from its upstream whatever the users have put into i
     await append(b, "postgresql.conf", MISTAKES);
     await append(b, "postgresql.auto.conf", ["nonsense"]);
     await b.instance.files.render(STANDALONE);
-    assertEquals(await b.instance.reload({ ...LIMIT, of: "settings" }), null);
+    assertEquals(await b.instance.reloadSettings(LIMIT), null);
     const shown = await b.instance.query<{ conninfo: string; memory: string }>(
       `select current_setting('primary_conninfo') as conninfo,
               current_setting('maintenance_work_mem') as memory`,

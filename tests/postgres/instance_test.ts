@@ -79,7 +79,7 @@ Deno.test("a member that followed a timeline beyond fillers comes back on it aft
     const a = await kit.primary("a");
     const b = await kit.standby("b", a);
     const c = await kit.standby("c", a);
-    await b.instance.sessions.setSlots(["pgraft_c"]);
+    await b.instance.slots.setSlots(["pgraft_c"]);
     await a.instance.stop("fast");
     await b.instance.wal.createFillerHistory(9);
     await b.instance.promote(LIMIT);

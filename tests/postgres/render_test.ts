@@ -189,8 +189,8 @@ Deno.test("setSlots() makes and drops slots on primary and standby (T23)", () =>
     const b = await kit.standby("b", a);
     await a.instance.query("select pg_create_physical_replication_slot('backup_tool')");
     for (const { instance } of [a, b]) {
-      await instance.sessions.setSlots(["pgraft_c", "pgraft_b"]);
-      await instance.sessions.setSlots(["pgraft_d"]);
+      await instance.slots.setSlots(["pgraft_c", "pgraft_b"]);
+      await instance.slots.setSlots(["pgraft_d"]);
     }
     const names = async (text: string, made = a): Promise<string[]> =>
       (await made.instance.query<{ name: string }>(text)).map(({ name }) => name);

@@ -38,7 +38,7 @@ async function diverge(kit: InstanceKit, tail: (old: TestInstance) => Promise<un
     "the walreceiver is gone",
     async () => (await next.instance.status.observe(LIMIT)).receiver === null,
   );
-  await next.instance.sessions.setSlots(["pgraft_a"]);
+  await next.instance.slots.setSlots(["pgraft_a"]);
   await next.instance.wal.createFillerHistory(6);
   await next.instance.promote(LIMIT);
   await writeRow(next, 2);

@@ -27,7 +27,7 @@ async function withSpace(kit: InstanceKit): Promise<{ source: TestInstance; loca
   await source.instance.query(`create tablespace space location '${location}'`);
   await source.instance.query("create table public.t (id int) tablespace space");
   await source.instance.query("insert into public.t values (7)");
-  await source.instance.sessions.setSlots(["pgraft_b"]);
+  await source.instance.slots.setSlots(["pgraft_b"]);
   return { source, location };
 }
 

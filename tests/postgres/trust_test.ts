@@ -156,7 +156,7 @@ Deno.test("a role with REPLICATION does not take the names of members' slots (T2
     await mallory`select pg_create_logical_replication_slot('pgraft_2', 'pgoutput')`;
     await mallory`select pg_create_physical_replication_slot('pgraft_3', true, true)`;
     const names = ["pgraft_2", "pgraft_3"];
-    await a.instance.sessions.setSlots(names);
+    await a.instance.slots.setSlots(names);
     assertEquals((await a.instance.status.observe(LIMIT)).slots.toSorted(), names);
   }));
 

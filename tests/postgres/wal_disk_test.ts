@@ -33,7 +33,7 @@ Deno.test(
     withKit(async (kit) => {
       const walDir = await otherDisk(kit);
       const source = await kit.primary("a");
-      await source.instance.sessions.setSlots(["pgraft_b"]);
+      await source.instance.slots.setSlots(["pgraft_b"]);
       const copy = await kit.make("b", { walDir, binaries: { ...PROGRAMS, hasBaseBackup: false } });
       const { data, rejoin } = copy.instance;
       const clone = (openBackup: () => AsyncIterable<Uint8Array> = () => backupSentBy(source)): Promise<void> =>

@@ -145,7 +145,7 @@ export class ServerFiles {
   /** Rewrites the files and signals a reload, without waiting for it. */
   async apply(change: Partial<WrittenSettings> = {}): Promise<void> {
     await this.write(change);
-    await this.ctx.pg.reload({ settle: false });
+    await this.ctx.pg.requestReload();
   }
 
   /** Lets this process's OS user log in as any role, to fix what keeps a primary from opening (R22). */
@@ -167,7 +167,7 @@ export class ServerFiles {
   async reconcileLogin(): Promise<void> {
     const { isUp, login, pg } = this.ctx;
     if (!isUp || !this.isWritten || this.#password === login.replicationPassword) return;
-    if (await this.write()) await pg.reload({ settle: false });
+    if (await this.write()) await pg.requestReload();
   }
 
   /** If the upstream has registered or resolves to another address, makes the next plan configure it again. */
@@ -183,7 +183,7 @@ export class ServerFiles {
 
   /** Resolves when the settings are reloaded. A pg_hba error is logged once and not thrown. */
   async reloadSettings(): Promise<void> {
-    const fault = await this.ctx.pg.reload({ of: "settings" });
+    const fault = await this.ctx.pg.reloadSettings();
     if (fault !== null && fault !== this.#hbaFault) this.ctx.log("warning", fault);
     this.#hbaFault = fault;
   }

@@ -29,6 +29,7 @@ import type {
   MemberLogins,
   Processes,
   Rejoin,
+  ReplicationSlots,
   ServerLog,
   Sessions,
   Status,
@@ -114,6 +115,7 @@ export interface Postgres extends
     | "files"
     | "status"
     | "sessions"
+    | "slots"
     | "logins"
     | "bootstrap"
     | "rejoin"
@@ -160,6 +162,7 @@ export interface Postgres extends
   >;
   readonly status: Public<Status>;
   readonly sessions: Public<Sessions>;
+  readonly slots: Public<ReplicationSlots>;
   readonly logins: Public<MemberLogins>;
   readonly bootstrap: Pick<Bootstrap, "initialize" | "adopt">;
   readonly rejoin: Public<Rejoin>;

@@ -382,7 +382,7 @@ export class Primary {
     const [result] = await Promise.all([proposed, this.#files.write({ hba: "open" })]);
     if (result.kind === "refused") throw new Error(result.why);
 
-    await pg.reload({ settle: false });
+    await pg.requestReload();
     this.#files.loaded({ hba: "open" });
     log("info", "Accepting clients as primary", { epoch: store.saved.epoch });
   }

@@ -193,19 +193,19 @@ export class ServerControl {
     if (upgrade?.stage === "paused") {
       await pg.stop(mode, {
         timeoutMs: upgrade.maxPauseMs,
-        outsidersMs: PAUSE_WAIT_MS,
+        blockersTimeoutMs: PAUSE_WAIT_MS,
         onBlocked,
         // From 17 on, pg_upgrade migrates a logical slot if its consumer has confirmed all WAL.
-        ends: upgrade.formerMajor < SLOT_SYNC_MAJOR ? consumerPids : [],
+        sendersToTerminate: upgrade.formerMajor < SLOT_SYNC_MAJOR ? consumerPids : [],
       });
     } else {
       const isSwitchover = ports.state().phase.kind === "sealing";
       await pg.stop(mode, {
         // After this time the standbys seal without the shutdown checkpoint, so a longer wait gains nothing (R32).
-        outsidersMs: isSwitchover && mode === "fast" ? SWITCHOVER.shutdownMs : 0,
+        blockersTimeoutMs: isSwitchover && mode === "fast" ? SWITCHOVER.shutdownMs : 0,
         onBlocked,
         skipsArchiver: isSwitchover && ports.keepsUnarchivedWal(),
-        ends: slotReaderPids,
+        sendersToTerminate: slotReaderPids,
         consumers: consumerPids,
       });
     }

@@ -66,7 +66,7 @@ export class Slots {
       // A worker that waits for a frozen primary ignores a reload, and a promotion waits for the worker.
       if (!written.syncs && slotSyncPid !== null) pg.processes.signal(slotSyncPid, "SIGTERM");
       for (const name of supersededSlots(state, view, facts)) {
-        await pg.sessions.dropSlot(name);
+        await pg.slots.dropSlot(name);
         log("info", `Dropped the logical slot ${name} of the former primary`);
       }
       const slots = wantedSlotSettings(state, view, facts);
@@ -110,7 +110,7 @@ export class Slots {
       if (other !== id && isOnHistory && report?.position) positions.set(slotName(other), report.position.lsn);
     }
     try {
-      if (positions.size > 0) await pg.sessions.advanceSlots(positions);
+      if (positions.size > 0) await pg.slots.advanceSlots(positions);
       await pg.fitRetention(neededBytes(this.#ctx));
     } catch (error) {
       log("debug", `Could not adjust the retention of WAL: ${messageOf(error)}`);

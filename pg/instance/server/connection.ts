@@ -6,14 +6,13 @@
  *
  * @module
  */
-import { createConnection } from "node:net";
-import postgres from "postgres";
-import { endOf, type HostPort, messageOf, nullIfClosed, pause, pidsIn, sendSignal } from "../../../base/mod.ts";
-import { InstanceError, nativeCodeOf, sqlStateOf, TOO_MANY_CONNECTIONS } from "../host/errors.ts";
-import type { InstanceLog } from "../host/options.ts";
+import { endOf, messageOf, nullIfClosed } from "../../../base/mod.ts";
+import { InstanceError, nativeCodeOf } from "../host/errors.ts";
 import { CLOCK, settleWithin, type Timeout } from "../host/polling.ts";
-import { isLoginLocked, titleOf } from "../host/processes.ts";
-import { sessionSettings, type Settings, withoutPreloadOverrides } from "../host/session_settings.ts";
+import { isLoginLocked } from "../host/processes.ts";
+import type { Settings } from "../host/session_settings.ts";
+import { type Client, createClient, type LocalServer, type LoginOptions } from "./client.ts";
+import { withFreeSlot } from "./connection_slots.ts";
 import {
   leavesConnectionUsable,
   LOCK_NOT_AVAILABLE,
@@ -25,7 +24,15 @@ import {
 } from "./query_errors.ts";
 
 /** The persistent connections, one per purpose, so that a slow one blocks no other. */
-export type ConnectionName = "control" | "probe" | "work" | "waits";
+export type ConnectionName =
+  /** The agent's status queries and reloads. */
+  | "control"
+  /** The write probe (R9). */
+  | "probe"
+  /** The agent's changes to sessions, slots and roles. */
+  | "work"
+  /** Queries for the router, the API, backups and metrics. Unlike the agent's, they may wait for locks. */
+  | "auxiliary";
 
 /**
  * How long the agent waits for a lock before it gives up on the query (R37). This also keeps its sessions out of the
@@ -41,22 +48,11 @@ const PERSISTENT_SETTINGS: Readonly<Record<ConnectionName, Settings>> = {
   control: SHORT_LOCK_WAIT,
   probe: { ...SHORT_LOCK_WAIT, synchronous_commit: "local" },
   work: SHORT_LOCK_WAIT,
-  // For queries on behalf of router clients and scrapers, so that they never block the agent.
-  waits: {},
+  auxiliary: {},
 };
 
 /** The default statement timeout. */
 export const DEFAULT_QUERY_TIMEOUT_MS = 5_000;
-
-/** A fixed reconnect delay: the library's own backoff grows to seconds. */
-const RECONNECT_PAUSE_S = 0.01;
-
-/** How often to try when the server is full. Other clients may take a freed slot first. */
-const MAX_TRIES = 5;
-/** The process title of a backend that waits for a network client to authenticate. */
-const AUTHENTICATING = /\(\d+\) authentication$/;
-/** How long a terminated backend needs to free its connection slot. */
-const BACKEND_EXIT_MS = 20;
 
 /** A dedicated connection. The caller must close it. */
 export interface DedicatedConnection {
@@ -69,42 +65,11 @@ export interface DedicatedConnection {
 }
 
 /** How to open a dedicated connection. */
-export interface ConnectionOptions extends Timeout {
-  readonly settings?: Settings;
-  /** `postgres` by default. */
-  readonly database?: string;
-  /** The superuser by default. */
-  readonly user?: string;
-  /** By default the login is over the local socket, without a password. */
-  readonly tcp?: HostPort & { readonly password: string };
-  /** Whether the session loads the configured libraries, as a client's does. A missing one then fails the login. */
-  readonly loadsLibraries?: boolean;
-}
-
-/** A connection and its backend PID, which is 0 until the first response. */
-interface Client {
-  readonly sql: postgres.Sql;
-  readonly user: string;
-  readonly database: string;
-  pid: number;
-}
+export interface ConnectionOptions extends LoginOptions, Timeout {}
 
 interface Statement extends Timeout {
   readonly text: string;
   readonly params: readonly unknown[];
-}
-
-/** The server that connections go to. */
-interface Target {
-  readonly socketPath: string;
-  readonly superuser: string;
-  /** A major upgrade changes it. */
-  readonly major: () => number;
-  /**
-   * Its process titles reveal logins that wait for a lock, and unauthenticated clients that fill the connection slots.
-   */
-  readonly dataDir: string;
-  readonly log: InstanceLog;
 }
 
 /**
@@ -116,7 +81,7 @@ export class Connections {
   onLost: () => void = () => {};
   /** Why the agent's last login was refused, and how to fix that; null if it succeeded. */
   loginRefusal: string | null = null;
-  readonly #target: Target;
+  readonly #target: LocalServer;
   /** The agent's open connections. */
   readonly #clients = new Set<Client>();
   readonly #persistent = new Map<ConnectionName, Client>();
@@ -126,7 +91,7 @@ export class Connections {
    */
   readonly #lockedLogins = new Map<string, { readonly client: Client; readonly ended: Promise<void> }>();
 
-  constructor(target: Target) {
+  constructor(target: LocalServer) {
     this.#target = target;
   }
 
@@ -135,12 +100,12 @@ export class Connections {
    * faked.
    */
   ownPids(): number[] {
-    return [...this.#clients].map(({ pid }) => pid).filter((pid) => pid > 0);
+    return [...this.#clients].map(({ pid }) => pid).filter((pid) => pid !== null);
   }
 
   /** Runs one statement on a persistent connection. It must be idempotent: it is retried if the connection breaks. */
   run<T>(name: ConnectionName, text: string, params: readonly unknown[], timeoutMs: number): Promise<T[]> {
-    return this.#withFreeSlot(async () => {
+    return withFreeSlot(this.#target, async () => {
       try {
         return await this.#runWithReconnect<T>(name, { text, params, timeoutMs });
       } catch (error) {
@@ -163,13 +128,13 @@ export class Connections {
   }
 
   async #runPersistent<T>(name: ConnectionName, statement: Statement): Promise<T[]> {
-    const client = this.#persistent.get(name) ?? this.#connect({ settings: PERSISTENT_SETTINGS[name] });
+    const client = this.#persistent.get(name) ?? this.#addClient({ settings: PERSISTENT_SETTINGS[name] });
     this.#persistent.set(name, client);
     try {
       // Prepared, because planning the observation query takes ten times as long as running it.
       return await this.#runOnce<T>(client, statement, { prepare: true });
     } catch (error) {
-      if (client.pid === 0 || !leavesConnectionUsable(translateQueryError(error, this.#target.socketPath))) {
+      if (client.pid === null || !leavesConnectionUsable(translateQueryError(error, this.#target.socketPath))) {
         if (this.#persistent.get(name) === client) this.#persistent.delete(name);
         await this.#end(client);
       }
@@ -181,13 +146,14 @@ export class Connections {
   open(options: ConnectionOptions): Promise<DedicatedConnection> {
     // A TCP login simulates a client, so it must not evict others from their slots.
     if (options.tcp) return this.#openDedicated(options);
-    return this.#withFreeSlot(() => this.#openDedicated(options));
+    return withFreeSlot(this.#target, () => this.#openDedicated(options));
   }
 
   async #openDedicated(options: ConnectionOptions): Promise<DedicatedConnection> {
-    const client = this.#connect(options);
+    const client = this.#addClient(options);
+    let pid: number;
     try {
-      await this.#logIn(client, options.timeoutMs);
+      pid = await this.#logIn(client, options.timeoutMs);
     } catch (error) {
       await this.#end(client);
       throw translateQueryError(error, this.#target.socketPath);
@@ -202,7 +168,7 @@ export class Connections {
         throw translateQueryError(error, this.#target.socketPath);
       }
     };
-    return { pid: client.pid, run, end: () => this.#end(client) };
+    return { pid, run, end: () => this.#end(client) };
   }
 
   /** Runs `use` on a dedicated connection. The timeout applies to each statement. */
@@ -223,47 +189,8 @@ export class Connections {
     await Promise.all(all.map((client) => this.#end(client)));
   }
 
-  /** Creates a client. The library connects at its first statement. */
-  #connect(options: Omit<ConnectionOptions, "timeoutMs">): Client {
-    const { settings, database = "postgres", user = this.#target.superuser, tcp, loadsLibraries } = options;
-    // In a startup packet, a NUL would terminate the name and inject a setting.
-    if (`${user}${database}`.includes("\0")) {
-      throw new InstanceError("query_failed", "No name has a NUL character", "3D000");
-    }
-
-    const major = this.#target.major();
-    const overrides = sessionSettings(major, user === this.#target.superuser ? "superuser" : "member");
-    const defaults = loadsLibraries ? withoutPreloadOverrides(overrides) : overrides;
-    // The library would split an IPv6 address in `host` at its colons, so it gets a socket.
-    const transport = tcp
-      ? { socket: () => createConnection({ host: tcp.host, port: tcp.port }) }
-      : { path: this.#target.socketPath };
-
-    const sql = postgres({
-      ...transport,
-      user,
-      database,
-      pass: tcp?.password ?? "",
-      max: 1,
-      prepare: true,
-      fetch_types: false,
-      idle_timeout: 0,
-      max_lifetime: null,
-      // Each statement has a deadline, which includes its login.
-      connect_timeout: 0,
-      backoff: () => RECONNECT_PAUSE_S,
-      onnotice: () => {},
-      onclose: () => {
-        client.pid = 0;
-        this.onLost();
-      },
-      connection: {
-        application_name: "pgraft",
-        ...defaults,
-        ...settings,
-      },
-    });
-    const client: Client = { sql, user, database, pid: 0 };
+  #addClient(options: LoginOptions): Client {
+    const client = createClient(this.#target, options, () => this.onLost());
     this.#clients.add(client);
     return client;
   }
@@ -277,17 +204,19 @@ export class Connections {
   }
 
   /**
-   * Logs in and reads the backend's PID. `lock_timeout` does not apply yet, so a lock wait is detected by process
+   * Logs in and returns the backend's PID. `lock_timeout` does not apply yet, so a lock wait is detected by process
    * title.
    */
-  async #logIn(client: Client, timeoutMs: number): Promise<void> {
+  async #logIn(client: Client, timeoutMs: number): Promise<number> {
     const { user, database } = client;
     const deadlineMs = CLOCK.nowMs() + timeoutMs;
     const blocked = this.#lockedLogins.get(database);
     if (blocked && !await settleWithin(LOCK_WAIT_MS, blocked.ended)) throw lockedError(null);
 
     const login = this.#sendFirstStatement(client);
-    while (!await settleWithin(Math.min(LOCK_WAIT_MS, deadlineMs - CLOCK.nowMs()), login)) {
+    while (true) {
+      const finished = await settleWithin(Math.min(LOCK_WAIT_MS, deadlineMs - CLOCK.nowMs()), login);
+      if (finished) return finished.value;
       if (isLoginLocked(this.#target.dataDir, user, database)) {
         this.#trackLockedLogin(client, login);
         throw lockedError(null);
@@ -297,19 +226,20 @@ export class Connections {
   }
 
   /** Triggers the login, with a statement that does nothing in a new session and reads no catalog. */
-  async #sendFirstStatement(client: Client): Promise<void> {
+  async #sendFirstStatement(client: Client): Promise<number> {
     const isAgentLogin = client.user === this.#target.superuser && client.database === "postgres";
     try {
       const { state } = await client.sql.unsafe("discard plans");
       client.pid = state.pid;
       if (isAgentLogin) this.loginRefusal = null;
+      return state.pid;
     } catch (error) {
       throw isAgentLogin ? this.#recordLoginRefusal(error) : error;
     }
   }
 
   /** Keeps a database's first blocked login open until it finishes, and then closes it. */
-  #trackLockedLogin(client: Client, login: Promise<void>): void {
+  #trackLockedLogin(client: Client, login: Promise<number>): void {
     const { database } = client;
     if (this.#lockedLogins.has(database)) return;
 
@@ -339,35 +269,13 @@ export class Connections {
     { prepare }: { readonly prepare: boolean },
   ): Promise<T[]> {
     const deadlineMs = CLOCK.nowMs() + timeoutMs;
-    if (client.pid === 0) await this.#logIn(client, timeoutMs);
+    if (client.pid === null) await this.#logIn(client, timeoutMs);
     const result = await settleWithin(
       deadlineMs - CLOCK.nowMs(),
       client.sql.unsafe<T[]>(text, params.map(asParameter), { prepare }),
     );
     if (result) return [...result.value] as T[];
     throw this.#timedOut(timeoutMs);
-  }
-
-  /**
-   * Runs an operation; if the server is full, frees connection slots and retries. Any client holds a slot while it
-   * authenticates, even one reserved for superusers. The affected clients must retry.
-   */
-  async #withFreeSlot<T>(run: () => Promise<T>): Promise<T> {
-    const { dataDir, log } = this.#target;
-    for (let tries = 1;; tries++) {
-      try {
-        return await run();
-      } catch (error) {
-        if (sqlStateOf(error) !== TOO_MANY_CONNECTIONS || tries === MAX_TRIES) throw error;
-        const pids = pidsIn(dataDir).filter((pid) => AUTHENTICATING.test(titleOf(pid)));
-        if (pids.length === 0) throw error;
-        for (const pid of pids) sendSignal(pid, "SIGTERM");
-        log("warning", "PostgreSQL had no free connection slot: unauthenticated connections were terminated", {
-          logins: pids.length,
-        });
-        await pause(CLOCK, BACKEND_EXIT_MS);
-      }
-    }
   }
 
   #timedOut(timeoutMs: number): InstanceError {

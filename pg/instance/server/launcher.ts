@@ -137,24 +137,27 @@ export class Launcher {
     if (outcome === "ready") return await this.forgetCommandLine();
 
     const tail = await serverLog.tail();
-    if (outcome === null) {
-      throw new InstanceError(
-        "timeout",
-        `PostgreSQL in "${data.path}" runs but did not answer within ${timeoutMs} ms: wait, or stop it; its log ends with: ${tail}`,
-      );
-    }
+    if (outcome === "exited") throw await this.#diagnoseExit(tail);
+    throw new InstanceError(
+      "timeout",
+      `PostgreSQL in "${data.path}" runs but did not answer within ${timeoutMs} ms: wait, or stop it; its log ends with: ${tail}`,
+    );
+  }
 
-    // The error's code comes from the port and the disk. The log is only quoted, because clients can inject text into
-    // it.
+  /** Finds out why a start has failed from the port and the disk. The log is only quoted: clients can forge its lines. */
+  async #diagnoseExit(tail: string): Promise<InstanceError> {
+    const { data, serverLog } = this;
     const why = await whyCannotListen(data);
-    if (why !== null) throw new InstanceError("port_taken", `${why}, or let PostgreSQL listen elsewhere`);
-    if ((await data.diskFreeBytes() ?? Infinity) < MIN_FREE_BYTES) {
-      throw new InstanceError(
+    if (why !== null) return new InstanceError("port_taken", `${why}, or let PostgreSQL listen elsewhere`);
+
+    const freeBytes = await data.diskFreeBytes();
+    if (freeBytes !== null && freeBytes < MIN_FREE_BYTES) {
+      return new InstanceError(
         "disk_full",
         `PostgreSQL did not start in "${data.path}", no space is left on the disk: free some`,
       );
     }
-    throw new InstanceError(
+    return new InstanceError(
       "start_failed",
       `PostgreSQL did not start in "${data.path}"; its log "${serverLog.path}" ends with: ${tail}`,
     );

@@ -1,13 +1,11 @@
 /**
- * The status query with which the agent polls its server, and the parsed result. To observe something new, add a key to
- * the query and a field of the same name to {@linkcode ServerObservation}.
+ * What the agent learns each time that it polls its server. To observe something new, add a key in status_query.ts and
+ * a field of the same name to {@linkcode ServerObservation}.
  *
  * @module
  */
 import { type Lsn, parseLsn } from "../../../base/mod.ts";
-import { type FailoverSlot, SLOT_SYNC_MAJOR } from "../../cluster/mod.ts";
-import { impersonatesMemberSql, memberRoleSql, revocableImpersonatorSql, usableVerifierSql } from "./member_roles.ts";
-import { IS_SESSION, WAITS_FOR_SESSIONS } from "./sessions.ts";
+import type { FailoverSlot } from "../../cluster/mod.ts";
 
 /** One observation of a running server. */
 export interface ServerObservation extends SlotObservation {
@@ -109,73 +107,8 @@ export interface Drift {
   readonly actual: string;
 }
 
-/** The part of the query that needs PostgreSQL 17. */
-const FAILOVER_SLOTS = `
-  'failoverSlots', (select coalesce(pg_catalog.json_agg(pg_catalog.json_build_object('name', slot_name, 'isSynced', synced,
-      'isUsable', not temporary and invalidation_reason is null and confirmed_flush_lsn is not null) order by slot_name), '[]')
-    from pg_catalog.pg_replication_slots where failover),
-  'slotReaderPids', (select coalesce(pg_catalog.json_agg(active_pid), '[]')
-    from pg_catalog.pg_replication_slots where failover and active),`;
-
+/** The values of the keys that the query omits before PostgreSQL 17. */
 const NO_FAILOVER_SLOTS = { failoverSlots: [], slotReaderPids: [] };
-
-/**
- * The status query. A single statement gives one point in time and one round trip. Its parameters are the agent's
- * backend PIDs, the names of the settings to read, and the members' group role.
- *
- * A connection that impersonates a member is not trusted, so it is listed as a user and not as a standby.
- */
-export const observeSql = (major: number): string => `
-select pg_catalog.json_build_object(${major < SLOT_SYNC_MAJOR ? "" : FAILOVER_SLOTS}
-  'inRecovery', pg_catalog.pg_is_in_recovery(),
-  'timeline', case when pg_catalog.pg_is_in_recovery() then greatest(
-      (select timeline_id from pg_catalog.pg_control_checkpoint()),
-      (select min_recovery_end_timeline from pg_catalog.pg_control_recovery()),
-      (select received_tli from pg_catalog.pg_stat_wal_receiver))
-    else ('x' || pg_catalog.substr(pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_lsn()), 1, 8))::bit(32)::int end,
-  'receiveLsn', pg_catalog.pg_last_wal_receive_lsn()::pg_catalog.text,
-  'replayLsn', pg_catalog.pg_last_wal_replay_lsn()::pg_catalog.text,
-  'flushLsn', case when pg_catalog.pg_is_in_recovery() then null else pg_catalog.pg_current_wal_flush_lsn()::pg_catalog.text end,
-  'replayPaused', case when pg_catalog.pg_is_in_recovery() then pg_catalog.pg_is_wal_replay_paused() else false end,
-  'receiver', (select pg_catalog.json_build_object(
-      'pid', pid, 'status', status, 'lastMessageAt', nullif(last_msg_receipt_time, last_msg_send_time)::pg_catalog.text,
-      'heardAgoMs', 1000 * extract(epoch from pg_catalog.clock_timestamp() - last_msg_receipt_time), 'receivedTli', received_tli)
-    from pg_catalog.pg_stat_wal_receiver where pid is not null),
-  'replication', (select coalesce(pg_catalog.json_agg(pg_catalog.json_build_object(
-      'name', application_name, 'state', state, 'flushLsn', flush_lsn::pg_catalog.text,
-      'replayLsn', replay_lsn::pg_catalog.text, 'pid', pid)), '[]')
-    from pg_catalog.pg_stat_replication where not (${impersonatesMemberSql("$3")})),
-  'replicationRoles', (select coalesce(pg_catalog.json_object_agg(rolname,
-    coalesce(${usableVerifierSql("$3")}, '')), '{}')
-    from pg_catalog.pg_authid where rolcanlogin and (rolname = $3 or rolname ~ ('^' || $3 || '_[0-9]+$'))),
-  'unsafeSubscriptions', (select coalesce(pg_catalog.json_agg(pg_catalog.json_build_object('name', subname,
-      'database', (select datname from pg_catalog.pg_database where oid = subdbid)) order by subname), '[]')
-    from pg_catalog.pg_subscription where subenabled and subsynccommit !~* '^(on|true|yes|1|remote_apply)$'),
-  'slots', (select coalesce(pg_catalog.json_agg(slot_name), '[]') from pg_catalog.pg_replication_slots
-    where slot_type = 'physical' and not temporary and wal_status <> 'lost'),
-  'consumerPids', (select coalesce(pg_catalog.json_agg(active_pid), '[]')
-    from pg_catalog.pg_replication_slots where slot_type = 'logical' and active),
-  'idleSlots', (select coalesce(pg_catalog.json_agg(slot_name), '[]') from pg_catalog.pg_replication_slots
-    where slot_type = 'physical' and not active and (xmin is not null or catalog_xmin is not null)),
-  'activity', (select pg_catalog.json_build_object(
-      'sessions', pg_catalog.count(*) filter (
-        where ${IS_SESSION} and pid <> pg_catalog.pg_backend_pid()
-          and pid <> all (pg_catalog.string_to_array($1, ',')::int[])),
-      'replicationUsers', coalesce(pg_catalog.json_agg(distinct coalesce(${memberRoleSql("$3")}, usename)) filter (
-        where ${memberRoleSql("$3")} is not null
-          or (not pg_catalog.pg_is_in_recovery() and ${revocableImpersonatorSql("$3")})), '[]'),
-      'syncWaiters', pg_catalog.count(*) filter (where wait_event = 'SyncRep'),
-      'startupPid', pg_catalog.max(pid) filter (where backend_type = 'startup'),
-      'slotSyncPid', pg_catalog.max(pid) filter (where backend_type = 'slotsync worker'),
-      'isReplayBlocked', coalesce(pg_catalog.bool_or(backend_type = 'startup' and ${WAITS_FOR_SESSIONS}), false),
-    'startupWaits', coalesce(pg_catalog.bool_or(backend_type = 'startup'
-        and wait_event in ('RecoveryWalStream', 'RecoveryRetrieveRetryInterval')), false))
-    from pg_catalog.pg_stat_activity),
-  'settings', (select coalesce(pg_catalog.json_object_agg(name, pg_catalog.current_setting(name, true)), '{}')
-    from pg_catalog.unnest(pg_catalog.string_to_array($2, ',')) as name),
-  'systemId', (select system_identifier::pg_catalog.text from pg_catalog.pg_control_system()),
-  'version', pg_catalog.split_part(pg_catalog.current_setting('server_version'), ' ', 1),
- 'loadedAt', pg_catalog.pg_conf_load_time()::pg_catalog.text)::pg_catalog.text as view`;
 
 /** A row as JSON, with LSNs as strings. */
 type TextLsns<T> = { readonly [Key in keyof T]: Key extends `${string}Lsn` ? string | null : T[Key] };
@@ -197,15 +130,6 @@ export function parseObservation(json: string, rendered: ReadonlyMap<string, str
     if (value !== null) settings.set(name, value);
   }
 
-  // Values are rendered as PostgreSQL shows them, so they can be compared as text (R27).
-  const drift: Drift[] = [];
-  for (const [name, expected] of rendered) {
-    // A promotion without hot standby sets this on the command line, and a primary ignores it.
-    if (name === "restore_command" && !raw.inRecovery) continue;
-    const actual = settings.get(name) ?? expected;
-    if (actual !== expected) drift.push({ name, expected, actual });
-  }
-
   return {
     ...NO_FAILOVER_SLOTS,
     ...raw,
@@ -220,8 +144,24 @@ export function parseObservation(json: string, rendered: ReadonlyMap<string, str
       replayLsn: lsnOf(standby.replayLsn),
     })),
     settings,
-    drift,
+    drift: findDrift(rendered, settings, raw),
   };
+}
+
+/** Compares the settings as text, which works because pgraft writes each value as PostgreSQL shows it (R27). */
+function findDrift(
+  rendered: ReadonlyMap<string, string>,
+  settings: ReadonlyMap<string, string>,
+  { inRecovery }: { readonly inRecovery: boolean },
+): Drift[] {
+  const drift: Drift[] = [];
+  for (const [name, expected] of rendered) {
+    // A promotion without hot standby sets this on the command line, and a primary ignores it.
+    if (name === "restore_command" && !inRecovery) continue;
+    const actual = settings.get(name) ?? expected;
+    if (actual !== expected) drift.push({ name, expected, actual });
+  }
+  return drift;
 }
 
 function lsnOf(text: string | null): Lsn | null {

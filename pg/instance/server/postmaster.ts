@@ -4,24 +4,16 @@
  *
  * @module
  */
-import {
-  nullIfClosed,
-  nullIfSystemError,
-  readCpuWaitMs,
-  readProcessStat,
-  readTextFileIfExists,
-  removeIfExists,
-  sendSignal,
-} from "../../../base/mod.ts";
-import { encodeSslRequest } from "../../protocol/mod.ts";
+import { readCpuWaitMs, readProcessStat, readTextFileIfExists, removeIfExists, sendSignal } from "../../../base/mod.ts";
 import type { DataDir } from "../host/data_dir.ts";
 import { InstanceError } from "../host/errors.ts";
-import { holdsWithin, settleWithin } from "../host/polling.ts";
+import { holdsWithin } from "../host/polling.ts";
 import { isPostgresIn, KILL_TIMEOUT_MS, postgresPidsIn, ProcessTracker } from "../host/processes.ts";
 import { socketIn } from "../host/sockets.ts";
 import type { Wal } from "../wal/wal.ts";
 import { watchPostmasterExit } from "./death_watch.ts";
 import { type Guard, type GuardOptions, spawnGuard } from "./guard.ts";
+import { pingPostmaster, type PingResult } from "./ping.ts";
 
 /** The lines of postmaster.pid, counted from 0 (PostgreSQL's pidfile.h). */
 const PID_FILE_LINES = { pid: 0, port: 3, socketDir: 4, host: 5, status: 7 };
@@ -35,14 +27,6 @@ export interface Postmaster {
   readonly isForeign: boolean;
   /** Whether it listens at another host than the configured one, because it kept running while that was changed. */
   readonly hasOldHost?: boolean;
-}
-
-/** How a postmaster handles a new connection. `cannot_fork`: it responds, but with an error. `silent`: no response. */
-export type PingResult = "answered" | "cannot_fork" | "refused" | "silent";
-
-/** Whether the postmaster accepted the connection, which proves that it has handled all earlier signals. */
-export function hasReacted(result: PingResult): boolean {
-  return result === "answered" || result === "cannot_fork";
 }
 
 /** The postmaster of a data directory, its children, and its guard. */
@@ -80,6 +64,7 @@ export class Processes {
     // The PID of a server in single-user mode is negative.
     const pid = parseInt(lines[PID_FILE_LINES.pid] ?? "", 10);
     if (!(pid > 0) || !this.has(pid)) return null;
+    // A server has started since the last call, so what is known about the end of WAL may be outdated.
     this.wal.forgetSearch();
     const stat = readProcessStat(pid);
     if (stat === null) return null;
@@ -123,10 +108,8 @@ export class Processes {
   }
 
   /** Opens a new connection, because an existing session works even if the postmaster is frozen (R9). */
-  async ping(timeoutMs: number): Promise<PingResult> {
-    using cleanup = new DisposableStack();
-    const result = await settleWithin(timeoutMs, sendSslRequest(this.socketPath, cleanup));
-    return result?.value ?? "silent";
+  ping(timeoutMs: number): Promise<PingResult> {
+    return pingPostmaster(this.socketPath, timeoutMs);
   }
 
   /** How long the postmaster has waited for a CPU since its start. */
@@ -197,25 +180,4 @@ export class Processes {
   startGuard(options: GuardOptions): Promise<Guard> {
     return spawnGuard(this.data, options);
   }
-}
-
-/** Sends an SSLRequest, which needs no login, and classifies the response. Disposing of `cleanup` cancels the wait. */
-async function sendSslRequest(socketPath: string, cleanup: DisposableStack): Promise<PingResult> {
-  let connection: Deno.UnixConn;
-  try {
-    connection = await Deno.connect({ transport: "unix", path: socketPath });
-  } catch (error) {
-    // Only these two errors prove that nothing listens. A frozen postmaster's full accept queue gives EAGAIN.
-    const isRefused = error instanceof Deno.errors.ConnectionRefused || error instanceof Deno.errors.NotFound;
-    return isRefused ? "refused" : "silent";
-  }
-  if (cleanup.disposed) connection.close();
-  else cleanup.use(connection);
-
-  // A postmaster that cannot fork sends its error and closes, without reading the request.
-  await connection.write(encodeSslRequest()).catch(nullIfClosed);
-  const response = new Uint8Array(1);
-  const count = await connection.read(response).catch(nullIfClosed).catch(nullIfSystemError);
-  if (count !== 1) return "refused";
-  return /[SN]/.test(String.fromCharCode(...response)) ? "answered" : "cannot_fork";
 }

@@ -9,7 +9,8 @@ import type { BadLine } from "../config/bad_lines.ts";
 import type { ConfigFiles } from "../config/files.ts";
 import { CLOCK, pollFor } from "../host/polling.ts";
 import type { Connections, RunSql } from "./connection.ts";
-import { hasReacted, type Processes } from "./postmaster.ts";
+import { hasReacted } from "./ping.ts";
+import type { Processes } from "./postmaster.ts";
 import { HBA_FAULT } from "./status.ts";
 
 /** If a reload takes longer than this, the files are checked for bad lines. */

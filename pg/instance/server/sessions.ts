@@ -1,26 +1,22 @@
 /**
- * Controls who is attached to a running server: client sessions, WAL streams, and the streams' replication slots.
+ * Controls who is attached to a running server: client sessions and WAL streams.
  *
  * Backends are always terminated with SIGTERM, never cancelled with SIGINT: a commit that is cancelled while it waits
  * for standbys reports success (R26).
  *
  * @module
  */
-import { formatLsn, type Lsn, nullIf, pidsIn, readProcessStat, sendSignal } from "../../../base/mod.ts";
+import { nullIf, pidsIn, readProcessStat, sendSignal } from "../../../base/mod.ts";
 import type { DataDir } from "../host/data_dir.ts";
 import { InstanceError } from "../host/errors.ts";
 import { holdsWithin, type Timeout } from "../host/polling.ts";
 import { auxiliaryProcesses, CLIENT_ADDRESS, clientsOf, listTitles, titleOf } from "../host/processes.ts";
 import type { Connections } from "./connection.ts";
-import { hasReacted, type Processes } from "./postmaster.ts";
+import { hasReacted } from "./ping.ts";
+import type { Processes } from "./postmaster.ts";
 import type { ServerLog } from "./server_log.ts";
 
 const TIMEOUT_MS = 5_000;
-/** The prefix of pgraft's slots. Other slots are never dropped. */
-export const SLOT_PREFIX = "pgraft_";
-
-/** The slot that retains WAL until it is archived. The archiver manages it. */
-export const ARCHIVE_SLOT = "pgraft_archive";
 
 /** Children of the postmaster that pg_stat_activity does not list. */
 const UNLISTED_HELPERS = /^postgres: (?:.*: )?(?:logger|stats collector|archiver.*)\s*$/;
@@ -52,18 +48,10 @@ where pid <> pg_catalog.pg_backend_pid() and backend_type in ('client backend', 
     select held.pid from pg_catalog.pg_locks held join pg_catalog.pg_locks wanted using (database, relation)
     where wanted.pid = startup and not wanted.granted) end`;
 
-interface Slot {
-  readonly name: string;
-  /** Its walsender; null while nobody uses it. */
-  readonly pid: number | null;
-  /** Whether the slot keeps no WAL, or is temporary or logical. */
-  readonly isUnusable: boolean;
-}
-
-/** Terminates a running server's sessions and streams, and maintains its replication slots. */
+/** Terminates a running server's sessions and streams. */
 export class Sessions {
   readonly #dataDir: string;
-  readonly #serverLog: string;
+  readonly #logPath: string;
 
   constructor(
     data: DataDir,
@@ -72,15 +60,11 @@ export class Sessions {
     serverLog: ServerLog,
   ) {
     this.#dataDir = data.path;
-    this.#serverLog = serverLog.path;
+    this.#logPath = serverLog.path;
   }
 
-  #run<T>(text: string, ...params: string[]): Promise<T[]> {
-    return this.connections.run("work", text, params, TIMEOUT_MS);
-  }
-
-  /** Maps each process in `pg_stat_activity` to whether it is a client's session. */
-  async #listActivity(timeoutMs: number): Promise<Map<number, boolean>> {
+  /** Lists the processes in `pg_stat_activity`, and those of them that are sessions of clients other than the agent. */
+  async #listActivity(timeoutMs: number): Promise<{ allPids: Set<number>; clientPids: number[] }> {
     const rows = await this.connections.run<{ pid: number; isSession: boolean }>(
       "work",
       `select pid, ${IS_SESSION} as "isSession" from pg_catalog.pg_stat_activity`,
@@ -88,7 +72,8 @@ export class Sessions {
       timeoutMs,
     );
     const ownPids = this.connections.ownPids();
-    return new Map(rows.map(({ pid, isSession }) => [pid, isSession && !ownPids.includes(pid)]));
+    const clients = rows.filter(({ pid, isSession }) => isSession && !ownPids.includes(pid));
+    return { allPids: new Set(rows.map(({ pid }) => pid)), clientPids: clients.map(({ pid }) => pid) };
   }
 
   async #childrenAmong(pids: readonly number[]): Promise<number[]> {
@@ -104,15 +89,14 @@ export class Sessions {
     // Backends that are still authenticating use the previous pg_hba rules, and are not yet in pg_stat_activity.
     const children = await this.#childrenAmong(pidsIn(this.#dataDir));
     const known = await this.#listActivity(timeoutMs);
-    const connecting = children.filter((pid) => !known.has(pid) && !isUnlistedHelper(titleOf(pid)));
+    const connecting = children.filter((pid) => !known.allPids.has(pid) && !isUnlistedHelper(titleOf(pid)));
     let remaining = 0;
     await holdsWithin(timeoutMs, async () => {
-      const listed = await this.#listActivity(timeoutMs);
+      const { allPids, clientPids } = await this.#listActivity(timeoutMs);
       const stillRunning = await this.#childrenAmong(connecting);
       // A new process that is listed by now may have turned out to be the agent's, a walsender or a worker.
-      const unlisted = stillRunning.filter((pid) => !listed.has(pid));
-      const sessions = listed.keys().filter((pid) => listed.get(pid));
-      const targets = [...sessions, ...unlisted];
+      const unlisted = stillRunning.filter((pid) => !allPids.has(pid));
+      const targets = [...clientPids, ...unlisted];
       for (const pid of targets) sendSignal(pid, "SIGTERM");
       remaining = targets.length;
       return remaining === 0;
@@ -126,7 +110,7 @@ export class Sessions {
     if (hasReacted(await this.processes.ping(timeoutMs))) return;
     throw new InstanceError(
       "timeout",
-      `The postmaster in "${this.#dataDir}" does not answer: see "${this.#serverLog}"`,
+      `The postmaster in "${this.#dataDir}" does not answer: see "${this.#logPath}"`,
     );
   }
 
@@ -166,8 +150,11 @@ export class Sessions {
    */
   async terminateWalSenders(names: readonly string[]): Promise<void> {
     // Never put pg_terminate_backend() in a WHERE: the planner may evaluate it first, for every row.
-    const rows = await this.#run<{ pid: number; name: string }>(
+    const rows = await this.connections.run<{ pid: number; name: string }>(
+      "work",
       "select pid, application_name as name from pg_catalog.pg_stat_replication",
+      [],
+      TIMEOUT_MS,
     );
     const senders = rows.filter(({ name }) => names.includes(name));
     for (const { pid } of senders) sendSignal(pid, "SIGTERM");
@@ -191,74 +178,6 @@ export class Sessions {
     const receivers = auxiliaryProcesses(listTitles(this.#dataDir), "walreceiver");
     for (const { pid } of receivers) sendSignal(pid, "SIGTERM");
     return receivers.length > 0;
-  }
-
-  /**
-   * Creates missing slots, and recreates those that are invalidated or whose name a temporary or logical slot has taken
-   * (T23). A new slot keeps WAL from the last checkpoint on (R41). Drops pgraft's unwanted slots and terminates their
-   * walsenders.
-   */
-  async setSlots(wanted: readonly string[]): Promise<void> {
-    const existing = new Set<string>();
-    for (const { name, isUnusable } of await this.#listSlots(wanted)) {
-      const isOurs = name.startsWith(SLOT_PREFIX) && name !== ARCHIVE_SLOT;
-      if (isOurs && (isUnusable || !wanted.includes(name))) await this.dropSlot(name);
-      else existing.add(name);
-    }
-
-    for (const name of wanted) {
-      if (!existing.has(name)) await this.#run("select pg_catalog.pg_create_physical_replication_slot($1, true)", name);
-    }
-  }
-
-  /**
-   * Advances inactive slots to their members' positions, which releases WAL. No slot moves past this server's last
-   * checkpoint, because a member that is later rewound to this server needs the WAL from there (R41).
-   */
-  async advanceSlots(positions: ReadonlyMap<string, Lsn>): Promise<void> {
-    const lsns = [...positions].map(([name, lsn]) => [name, formatLsn(lsn)]);
-    await this.#run(
-      `select pg_catalog.pg_replication_slot_advance(slot_name, lsn) from (
-       select slot_name, restart_lsn, least(value::pg_catalog.pg_lsn, redo_lsn) as lsn
-       from pg_catalog.pg_replication_slots, pg_catalog.pg_control_checkpoint(), pg_catalog.json_each_text($1::pg_catalog.text::pg_catalog.json)
-       where slot_name = key and slot_type = 'physical' and not active and wal_status <> 'lost' offset 0) as slots
-     where restart_lsn < lsn`,
-      JSON.stringify(Object.fromEntries(lsns)),
-    );
-  }
-
-  /** Lists the persistent physical slots, and any slot with one of the names. */
-  #listSlots(names: readonly string[]): Promise<Slot[]> {
-    return this.#run(
-      `select slot_name as name, active_pid as pid,
-         slot_type <> 'physical' or temporary or coalesce(wal_status, 'lost') = 'lost' as "isUnusable"
-       from pg_catalog.pg_replication_slots
-      where (slot_type = 'physical' and not temporary) or slot_name = any (pg_catalog.string_to_array($1, ','))`,
-      names.join(","),
-    );
-  }
-
-  /** Drops a slot and terminates its reader. It retries, because a standby may reconnect before the slot is dropped. */
-  async dropSlot(name: string): Promise<void> {
-    const isDropped = await holdsWithin(TIMEOUT_MS, async () => {
-      const slot = (await this.#listSlots([name])).find((candidate) => candidate.name === name);
-      if (!slot) return true;
-      if (slot.pid !== null) {
-        sendSignal(slot.pid, "SIGTERM");
-        return false;
-      }
-
-      await this.#run(
-        "select pg_catalog.pg_drop_replication_slot(slot_name) from pg_catalog.pg_replication_slots where slot_name = $1 and not active",
-        name,
-      );
-      return false;
-    });
-    if (isDropped) return;
-    throw new InstanceError(
-      "timeout",
-      `The slot ${name} could not be dropped within ${TIMEOUT_MS} ms: somebody goes on to stream from it`,
-    );
   }
 }
 

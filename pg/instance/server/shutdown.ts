@@ -35,11 +35,11 @@ export interface ServerStopOptions {
   /**
    * Logical walsenders to terminate. A clean shutdown would wait for their consumers, and for standbys that are down.
    */
-  readonly ends?: readonly number[];
+  readonly sendersToTerminate?: readonly number[];
   /** Logical walsenders whose consumers first get a moment to confirm the last WAL. */
   readonly consumers?: readonly number[];
   /** How long the shutdown may wait for `archive_command`, backends and replication clients; 0 for no limit. */
-  readonly outsidersMs?: number;
+  readonly blockersTimeoutMs?: number;
   /** Gets the titles of the processes that have not ended by then. The shutdown then becomes an immediate one. */
   readonly onBlocked?: (titles: readonly string[]) => void;
 }
@@ -51,7 +51,13 @@ export async function shutDownServer(
   mode: "fast" | "immediate",
   options: ServerStopOptions = {},
 ): Promise<void> {
-  const { timeoutMs = STOP_TIMEOUTS_MS[mode], skipsArchiver, ends = [], consumers = [], outsidersMs } = options;
+  const {
+    timeoutMs = STOP_TIMEOUTS_MS[mode],
+    skipsArchiver,
+    sendersToTerminate = [],
+    consumers = [],
+    blockersTimeoutMs,
+  } = options;
   const terminate = (pids: readonly number[]): void => {
     for (const pid of pids) processes.signal(pid, "SIGTERM");
   };
@@ -59,22 +65,23 @@ export async function shutDownServer(
   // An orderly shutdown needs a postmaster that handles signals. A suspended one reacts only to SIGKILL.
   const postmaster = await processes.postmaster();
   if (postmaster === null || isSuspended(postmaster.pid)) {
-    terminate(ends);
+    terminate(sendersToTerminate);
     await processes.killAll();
     return;
   }
   const postmasterHasExited = (): boolean => !processes.has(postmaster.pid);
 
-  let archiver = mode === "fast" && skipsArchiver ? suspendArchiver(data) : null;
+  let suspendedArchiver = mode === "fast" && skipsArchiver ? suspendArchiver(data) : null;
   sendSignal(postmaster.pid, mode === "fast" ? "SIGINT" : "SIGQUIT");
-  terminate(ends);
+  terminate(sendersToTerminate);
 
   const consumersAreDone = await holdsWithin(CONSUMER_GRACE_MS, () => !consumers.some((pid) => processes.has(pid)));
   if (!consumersAreDone) terminate(consumers);
 
   // The postmaster cannot exit while its archiver is suspended, so in that case watch the other processes instead.
-  const isUnblocked = (): boolean => archiver === null ? postmasterHasExited() : listBlockers(data).length === 0;
-  if (outsidersMs && !await holdsWithin(outsidersMs, isUnblocked)) {
+  const isUnblocked = (): boolean =>
+    suspendedArchiver === null ? postmasterHasExited() : listBlockers(data).length === 0;
+  if (blockersTimeoutMs && !await holdsWithin(blockersTimeoutMs, isUnblocked)) {
     await terminateExternalSenders(data);
     const titles = listBlockers(data);
     if (titles.length > 0) {
@@ -85,9 +92,10 @@ export async function shutDownServer(
       options.onBlocked?.(titles);
       return await shutDownServer(data, processes, "immediate");
     }
-    archiver ??= suspendArchiver(data);
+    // No backend or replication client is left, so stop waiting for the backlog of `archive_command` too.
+    suspendedArchiver ??= suspendArchiver(data);
   }
-  if (archiver !== null) await killSuspendedArchiver(data, archiver, timeoutMs);
+  if (suspendedArchiver !== null) await killSuspendedArchiver(data, suspendedArchiver, timeoutMs);
 
   const hasStopped = await holdsWithin(timeoutMs, postmasterHasExited) &&
     await holdsWithin(COMMAND_GRACE_MS, () => !processes.isOccupied());

@@ -173,7 +173,7 @@ async function preview(
 ): Promise<JsonOf<typeof CONFIG_CHANGED_RESPONSE>> {
   const names = changes.map(({ name }) => name).join(" ");
   // A preview is useful without this list, so any failure only makes it unknown.
-  const rows = await ha.local?.instance.query<{ name: string }>(NEEDS_RESTART, [names], { connection: "waits" })
+  const rows = await ha.local?.instance.query<{ name: string }>(NEEDS_RESTART, [names], { connection: "auxiliary" })
     .catch(logAtDebug("Could not check which parameters need a restart"));
   return {
     ...configToJson(ha, current),

@@ -168,7 +168,7 @@ export class Meter {
 
     const server = await queryServer(
       jsonQueryOf((text, params) =>
-        instance.query(text, params, { timeoutMs: MEASURE_TIMEOUT_MS, connection: "waits" })
+        instance.query(text, params, { timeoutMs: MEASURE_TIMEOUT_MS, connection: "auxiliary" })
       ),
       ha.local.binaries.major,
       ha.agent.databases.failures,

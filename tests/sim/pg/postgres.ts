@@ -71,7 +71,9 @@ export function modelPostgres(scheduler: Scheduler): Postgres {
     start: ({ timeoutMs = TIMEOUT_MS, isWarm, isDone } = {}) => server.start(timeoutMs, isWarm, isDone),
     startAsPrimary: () => server.startAsPrimary(),
     stop: (mode) => server.stop(mode),
-    reload: ({ settle = true } = {}) => server.reload(settle),
+    requestReload: () => server.requestReload(),
+    reload: () => server.reload(),
+    reloadSettings: () => server.reload().then(() => null),
     promote: ({ timeoutMs, meanwhile }) => server.promote(timeoutMs, meanwhile),
     async promoteWithoutHotStandby({ timeline, timeoutMs }): Promise<void> {
       await server.stop("fast");
@@ -135,6 +137,11 @@ export function modelPostgres(scheduler: Scheduler): Postgres {
       settingsBelowPrimary: answering([]),
     },
     sessions: modelSessions(scheduler, server),
+    slots: {
+      setSlots: (wanted) => server.run(() => void (node.slots = [...wanted])),
+      advanceSlots: answering(undefined),
+      dropSlot: notModelled,
+    },
     logins: {
       resetLoginCheckRole: answering(""),
       listForIdent: answering([]),
@@ -280,9 +287,6 @@ function modelSessions(scheduler: Scheduler, server: ServerModel): Postgres["ses
       if (receiver) endReceiver(sim, receiver);
       return Boolean(receiver);
     },
-    setSlots: (wanted) => server.run(() => void (node.slots = [...wanted])),
-    advanceSlots: answering(undefined),
-    dropSlot: notModelled,
   };
 }
 
@@ -450,11 +454,13 @@ class ServerModel {
     });
   }
 
-  async reload(settle: boolean): Promise<null> {
+  async requestReload(): Promise<void> {
+    await this.#signal();
+  }
+
+  async reload(): Promise<void> {
     // The signal goes out even if no query can confirm it.
-    if (settle) await this.#connect(TIMEOUT_MS).finally(() => this.signalReload(TIMEOUT_MS));
-    else await this.#signal();
-    return null;
+    await this.#connect(TIMEOUT_MS).finally(() => this.signalReload(TIMEOUT_MS));
   }
 
   async promote(timeoutMs: number, meanwhile?: () => Promise<void>): Promise<void> {

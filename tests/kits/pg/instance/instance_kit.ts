@@ -162,7 +162,7 @@ function kitIn(root: string, undo: (() => Promise<unknown> | void)[]): InstanceK
     standby: async (name, of, more) => {
       const made = await kit.make(name, more);
       const { slots } = await of.instance.status.observe({ timeoutMs: LIMIT_MS });
-      await of.instance.sessions.setSlots([...slots, `pgraft_${name}`]);
+      await of.instance.slots.setSlots([...slots, `pgraft_${name}`]);
       await made.instance.rejoin.clone({
         source: { host: "127.0.0.1", port: of.port },
         ...LOGIN,

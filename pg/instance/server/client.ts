@@ -1,0 +1,94 @@
+/**
+ * Configures postgres.js as a single connection. The library's pooling, timeouts and backoff are turned off, because
+ * connection.ts decides when to give up and when to reconnect.
+ *
+ * @module
+ */
+import { createConnection } from "node:net";
+import postgres from "postgres";
+import type { HostPort } from "../../../base/mod.ts";
+import { InstanceError } from "../host/errors.ts";
+import type { InstanceLog } from "../host/options.ts";
+import { sessionSettings, type Settings, withoutPreloadOverrides } from "../host/session_settings.ts";
+
+/** A fixed reconnect delay: the library's own backoff grows to seconds. */
+const RECONNECT_PAUSE_S = 0.01;
+
+/** Where and as whom to log in. */
+export interface LoginOptions {
+  readonly settings?: Settings;
+  /** `postgres` by default. */
+  readonly database?: string;
+  /** The superuser by default. */
+  readonly user?: string;
+  /** By default the login is over the local socket, without a password. */
+  readonly tcp?: HostPort & { readonly password: string };
+  /** Whether the session loads the configured libraries, as a client's does. A missing one then fails the login. */
+  readonly loadsLibraries?: boolean;
+}
+
+/** One connection to the server. */
+export interface Client {
+  readonly sql: postgres.Sql;
+  readonly user: string;
+  readonly database: string;
+  /** The backend's PID; null before the login, and after the connection has closed. */
+  pid: number | null;
+}
+
+/** The server that connections go to. */
+export interface LocalServer {
+  readonly socketPath: string;
+  readonly superuser: string;
+  /** A major upgrade changes it. */
+  readonly major: () => number;
+  /**
+   * Its process titles reveal logins that wait for a lock, and unauthenticated clients that fill the connection slots.
+   */
+  readonly dataDir: string;
+  readonly log: InstanceLog;
+}
+
+/** Creates a client. The library connects at its first statement. */
+export function createClient(target: LocalServer, options: LoginOptions, onClose: () => void): Client {
+  const { settings, database = "postgres", user = target.superuser, tcp, loadsLibraries } = options;
+  // In a startup packet, a NUL would terminate the name and inject a setting.
+  if (`${user}${database}`.includes("\0")) {
+    throw new InstanceError("query_failed", "No name has a NUL character", "3D000");
+  }
+
+  const major = target.major();
+  const overrides = sessionSettings(major, user === target.superuser ? "superuser" : "member");
+  const defaults = loadsLibraries ? withoutPreloadOverrides(overrides) : overrides;
+  // The library would split an IPv6 address in `host` at its colons, so it gets a socket.
+  const transport = tcp
+    ? { socket: () => createConnection({ host: tcp.host, port: tcp.port }) }
+    : { path: target.socketPath };
+
+  const sql = postgres({
+    ...transport,
+    user,
+    database,
+    pass: tcp?.password ?? "",
+    max: 1,
+    prepare: true,
+    fetch_types: false,
+    idle_timeout: 0,
+    max_lifetime: null,
+    // Each statement has a deadline, which includes its login.
+    connect_timeout: 0,
+    backoff: () => RECONNECT_PAUSE_S,
+    onnotice: () => {},
+    onclose: () => {
+      client.pid = null;
+      onClose();
+    },
+    connection: {
+      application_name: "pgraft",
+      ...defaults,
+      ...settings,
+    },
+  });
+  const client: Client = { sql, user, database, pid: null };
+  return client;
+}
