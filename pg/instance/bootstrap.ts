@@ -5,30 +5,20 @@
  * @module
  */
 import { join } from "node:path";
-import { destroyPath, formatLsn, nullIf, pathExists, quoteLiteral, removeIfExists, syncPath } from "../../base/mod.ts";
+import { removeIfExists, syncPath } from "../../base/mod.ts";
+import { AdoptedDatabase } from "./adopted_database.ts";
 import { listAdoptionProblems, wasManaged } from "./adoption_checks.ts";
+import { findCheckpointMismatch } from "./checkpoint_match.ts";
 import { type ConfigFiles, keepOriginal } from "./config/files.ts";
-import { fixedSettings } from "./config/settings.ts";
-import { commandFailed } from "./host/command_errors.ts";
 import { readControl, type ShutdownCheckpoint } from "./host/control_file.ts";
 import { type DataDir, writeStandbySignal } from "./host/data_dir.ts";
-import { createPrivateDir, writeDurably } from "./host/disk.ts";
 import { InstanceError } from "./host/errors.ts";
-import { postgresPidsIn } from "./host/processes.ts";
+import { initdb } from "./initdb.ts";
 import { type BootstrapContent, createBootstrapContent, NO_CONTENT } from "./initial_content.ts";
 import { groupStatements } from "./server/member_roles.ts";
 import type { Processes } from "./server/postmaster.ts";
 import { runSingleUserMode, singleUserOutput } from "./single_user.ts";
 import type { Wal } from "./wal/wal.ts";
-
-const INITDB_TIMEOUT_MS = 120_000;
-/** These collate the same on every machine and libc version, so that indexes stay valid wherever data is copied. */
-const LOCALES: readonly string[] = ["C.UTF-8", "C"];
-
-/** The limit on databases to check; each needs its own start. */
-const MAX_CHECKED_DATABASES = 20;
-/** A checkpoint record, with the header of a page that it may cross. */
-const MAX_CHECKPOINT_BYTES = 192;
 
 /** The files of a data directory that an adoption replaces. */
 export const REPLACED_FILES: readonly string[] = [
@@ -110,7 +100,6 @@ export class Bootstrap {
   async adopt({ resumes }: { readonly resumes: boolean }): Promise<void> {
     const data = this.data;
     const { path, options } = data;
-    const { superuser, replicationUser } = options;
     const problems = await listAdoptionProblems(options, { resumes });
     if (problems === null) {
       throw new InstanceError(
@@ -128,58 +117,12 @@ export class Bootstrap {
 
     // Single-user mode needs the parameters. For example, without track_commit_timestamp it deletes the timestamps.
     await this.files.parameters.write();
-    if (!await this.#hasRole(`rolname = ${quoteLiteral(superuser)} and rolsuper and rolcanlogin`)) {
-      throw new InstanceError(
-        "bad_setting",
-        `The database in "${path}" has no superuser "${superuser}" that may log in: set superuser in [postgresql] to one that it has`,
-      );
-    }
-
-    const hasGroup = await this.#hasRole(`rolname = ${quoteLiteral(replicationUser)}`);
-    await this.#runSingleUser([...groupStatements(replicationUser, { exists: hasGroup }), "CHECKPOINT"]);
-    await this.#warnOfWritablePublic();
+    const database = new AdoptedDatabase(data, this.files);
+    await database.requireSuperuser();
+    await database.setUpMemberGroup();
+    await database.warnOfWritablePublic();
     await this.files.writeClosedStandby();
     await syncPath(path);
-  }
-
-  /**
-   * Warns of databases where any role may create objects in `public`, the default for those created by PostgreSQL 14 or
-   * older. With the default `search_path` a superuser may then run any user's code.
-   */
-  async #warnOfWritablePublic(): Promise<void> {
-    const listed = await this.#runSingleUser([
-      "SELECT datname FROM pg_catalog.pg_database WHERE datallowconn AND NOT datistemplate ORDER BY oid",
-    ]);
-    for (const [, name] of listed.matchAll(/datname = "(.*)"\t/g).take(MAX_CHECKED_DATABASES)) {
-      // This is only a warning, so a database that cannot be opened is skipped.
-      const output = await this.#runSingleUser([
-        "SELECT pg_catalog.has_schema_privilege('public', oid, 'CREATE') AS open FROM pg_catalog.pg_namespace WHERE nspname = 'public'",
-      ], name).catch(nullIf(InstanceError));
-      if (!output?.includes('open = "t"')) continue;
-      this.data.options.log(
-        "warning",
-        `Everybody may create in the schema public of the database "${name}", and a superuser who is there may run it unawares: REVOKE CREATE ON SCHEMA public FROM PUBLIC`,
-      );
-    }
-  }
-
-  async #hasRole(condition: string): Promise<boolean> {
-    const output = await this.#runSingleUser([
-      `SELECT pg_catalog.count(*) AS found FROM pg_catalog.pg_roles WHERE ${condition}`,
-    ]);
-    return output.includes('found = "1"');
-  }
-
-  /** Returns what single-user mode prints: the rows, each column with its name. */
-  async #runSingleUser(statements: readonly string[], database?: string): Promise<string> {
-    const { path, options } = this.data;
-    // Use pgraft's wal_level: a standby cannot replay WAL written with "minimal".
-    const settings = fixedSettings(await this.files.parameters.withStandbyLimits());
-    return singleUserOutput(
-      await runSingleUserMode(options.binaries, path, statements, settings, database),
-      `Preparing the database in "${path}"`,
-      "Fix the cause; pgraft will retry",
-    );
   }
 
   /**
@@ -188,87 +131,11 @@ export class Bootstrap {
    */
   async adoptStandby(end: ShutdownCheckpoint, { isDryRun }: { readonly isDryRun: boolean }): Promise<void> {
     const data = this.data;
-    const why = await this.findCheckpointMismatch(end);
+    const why = await findCheckpointMismatch(data, this.wal, end);
     if (why !== null) throw new InstanceError("foreign_data", `"${data.path}" cannot be adopted as a standby: ${why}`);
     if (isDryRun) return;
     for (const name of REPLACED_FILES) await keepOriginal(data.file(name));
     await this.files.writeClosed();
     await syncPath(data.path);
-  }
-
-  /**
-   * Checks that the data is a stopped standby that has replayed exactly up to a primary's shutdown checkpoint, which
-   * proves that both have the same rows. Returns the first mismatch, or null.
-   */
-  async findCheckpointMismatch(end: ShutdownCheckpoint): Promise<string | null> {
-    const [pid] = postgresPidsIn(this.data.path);
-    if (pid !== undefined) return `process ${pid} works in it`;
-    const data = await this.data.inspect();
-    if (data.kind === "empty") return "it is empty";
-    if (data.kind === "unusable") return data.reason;
-    if (data.systemId !== end.systemId) return "it holds another database";
-    if (data.controlState !== "shut down in recovery" || !await pathExists(this.data.file("standby.signal"))) {
-      return "it is not a standby that was shut down cleanly";
-    }
-
-    // The first primary takes the next number, so a stray history file could pass for its timeline (T27).
-    const newest = await this.wal.newestTimeline();
-    if (data.timeline !== end.timeline || newest !== end.timeline) {
-      return `it is on timeline ${data.timeline} and knows ${newest}, and the primary is on ${end.timeline}`;
-    }
-    if (data.checkpointLsn !== end.checkpointLsn) {
-      const actual = formatLsn(data.checkpointLsn);
-      return `its last checkpoint is at ${actual}, and the primary's at ${formatLsn(end.checkpointLsn)}`;
-    }
-    if (data.minRecoveryLsn > end.checkpointLsn + MAX_CHECKPOINT_BYTES) {
-      return "it has replayed WAL after the primary's last checkpoint";
-    }
-    return null;
-  }
-}
-
-/** Runs initdb in the staging directory. Without a requested locale, it uses the first default that the host has. */
-async function initdb(
-  data: DataDir,
-  { superuserPassword, locale: requestedLocale, initdbOptions }: BootstrapContent,
-  signal: AbortSignal,
-): Promise<void> {
-  const { staging, options: { superuser } } = data;
-  const passwordFile = join(data.runDir, "initdb.password");
-  const args = [
-    "-D",
-    staging,
-    `--username=${superuser}`,
-    "--encoding=UTF8",
-    "--data-checksums",
-    "--auth-local=peer",
-    "--auth-host=scram-sha-256",
-    ...initdbOptions,
-  ];
-  if (superuserPassword !== null) args.push(`--pwfile=${passwordFile}`);
-  try {
-    if (superuserPassword !== null) await writeDurably(passwordFile, `${superuserPassword}\n`);
-    const locales = requestedLocale === null ? LOCALES : [requestedLocale];
-    for (const locale of locales) {
-      await destroyPath(staging, { kind: "scratch" });
-      await createPrivateDir(staging);
-      const result = await data.run("initdb", [...args, `--locale=${locale}`], {
-        timeoutMs: INITDB_TIMEOUT_MS,
-        signal,
-      });
-      if (result.code === 0) return;
-
-      // initdb has no separate exit code for an unknown locale.
-      const canTryNext = /invalid locale/.test(result.stderr) && locale !== locales.at(-1);
-      if (!canTryNext) {
-        throw commandFailed(
-          `initdb in "${staging}"`,
-          result,
-          "Nothing was left behind; mend that, or initdb_locale and initdb_options in [postgresql]",
-        );
-      }
-    }
-  } finally {
-    await removeIfExists(passwordFile);
   }
 }

@@ -12,10 +12,10 @@ import { messageOf, nullIf, pathExists, present } from "../../base/mod.ts";
 import type { Programs, UpgradeRequest } from "../cluster/mod.ts";
 import {
   type Binaries,
-  type Bootstrap,
   type Connections,
   type DataDir,
   findBinaries,
+  findCheckpointMismatch,
   findRememberedBinaries,
   InstanceError,
   rememberBinaries,
@@ -66,8 +66,7 @@ export class MajorUpgrade {
   constructor(
     private readonly data: DataDir,
     private readonly connections: Connections,
-    private readonly bootstrap: Bootstrap,
-    wal: Wal,
+    private readonly wal: Wal,
   ) {
     this.#directories = new UpgradeDirectories(data, wal);
   }
@@ -169,7 +168,7 @@ export class MajorUpgrade {
     openStream: () => AsyncIterable<Uint8Array>,
     request: UpgradeRequest,
   ): Promise<void> {
-    const mismatch = await this.bootstrap.findCheckpointMismatch(checkpoint);
+    const mismatch = await findCheckpointMismatch(this.data, this.wal, checkpoint);
     if (mismatch !== null) throw new Error(`It can't prove that it has all of the primary's data: ${mismatch}`);
 
     const directories = this.#directories;

@@ -81,7 +81,7 @@ export async function findPostgres(
   if (isNew) await requireDiskSpace(instance, postgresql.dataDir);
   return {
     instance,
-    upgrade: new MajorUpgrade(instance.data, instance.connections, instance.bootstrap, instance.wal),
+    upgrade: new MajorUpgrade(instance.data, instance.connections, instance.wal),
     // A major upgrade replaces the binaries while the node runs.
     get binaries(): Binaries {
       return options.binaries;

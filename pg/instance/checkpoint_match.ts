@@ -1,0 +1,44 @@
+/**
+ * Proves that a stopped standby has the same rows as its stopped primary. An adoption and a major upgrade both rely on
+ * this to keep a standby's files instead of cloning it.
+ *
+ * @module
+ */
+import { formatLsn, pathExists } from "../../base/mod.ts";
+import type { ShutdownCheckpoint } from "./host/control_file.ts";
+import type { DataDir } from "./host/data_dir.ts";
+import { postgresPidsIn } from "./host/processes.ts";
+import type { Wal } from "./wal/wal.ts";
+
+/** A checkpoint record, with the header of a page that it may cross. */
+const MAX_CHECKPOINT_BYTES = 192;
+
+/**
+ * Checks that the data is a stopped standby that has replayed exactly up to a primary's shutdown checkpoint, which
+ * proves that both have the same rows. Returns the first mismatch, or null.
+ */
+export async function findCheckpointMismatch(data: DataDir, wal: Wal, end: ShutdownCheckpoint): Promise<string | null> {
+  const [pid] = postgresPidsIn(data.path);
+  if (pid !== undefined) return `process ${pid} works in it`;
+  const state = await data.inspect();
+  if (state.kind === "empty") return "it is empty";
+  if (state.kind === "unusable") return state.reason;
+  if (state.systemId !== end.systemId) return "it holds another database";
+  if (state.controlState !== "shut down in recovery" || !await pathExists(data.file("standby.signal"))) {
+    return "it is not a standby that was shut down cleanly";
+  }
+
+  // The first primary takes the next number, so a stray history file could pass for its timeline (T27).
+  const newest = await wal.newestTimeline();
+  if (state.timeline !== end.timeline || newest !== end.timeline) {
+    return `it is on timeline ${state.timeline} and knows ${newest}, and the primary is on ${end.timeline}`;
+  }
+  if (state.checkpointLsn !== end.checkpointLsn) {
+    const actual = formatLsn(state.checkpointLsn);
+    return `its last checkpoint is at ${actual}, and the primary's at ${formatLsn(end.checkpointLsn)}`;
+  }
+  if (state.minRecoveryLsn > end.checkpointLsn + MAX_CHECKPOINT_BYTES) {
+    return "it has replayed WAL after the primary's last checkpoint";
+  }
+  return null;
+}
