@@ -73,6 +73,7 @@ export * from "./server/status.ts";
 export * from "./single_user.ts";
 export * from "./wal/database_copies.ts";
 export * from "./wal/file_names.ts";
+export { FILLER_TEXT } from "./wal/history_files.ts";
 export * from "./wal/reader.ts";
 export * from "./wal/record_layout.ts";
 export * from "./wal/wal.ts";

@@ -21,8 +21,8 @@ import type { ControlData } from "../host/control_file.ts";
 import type { DataDir } from "../host/data_dir.ts";
 import { writeDurably } from "../host/disk.ts";
 import { InstanceError } from "../host/errors.ts";
+import { countCommits, type WalCount } from "./commit_count.ts";
 import {
-  HISTORY_FILE_NAME,
   historyFileName,
   listWalFiles,
   SEGMENT_FILE_NAME,
@@ -30,35 +30,20 @@ import {
   segmentOfName,
   timelineOfName,
 } from "./file_names.ts";
+import {
+  type HistoryFiles,
+  historyPath,
+  listHistory,
+  readFork,
+  type TimelineFork,
+  writeFiller,
+} from "./history_files.ts";
 import { hasPageBefore, hasRecordAfter, recordAt, WalReader } from "./reader.ts";
-
-/** The content of a filler: only a comment, which PostgreSQL skips. */
-export const FILLER_TEXT = "# Filler of pgraft: no server ever wrote this timeline.\n";
 
 /** How far a timeline may jump ahead. Each skipped number needs a filler file. */
 const MAX_FILLERS = 10_000;
 /** One call reads this much at most, so that a long backlog does not delay the agent's reports. */
 const MAX_READ_BYTES = 8 << 20;
-/** A report must not hold up a rejoin, so more WAL than this is not counted. */
-const MAX_COUNTED_BYTES = 2 ** 34;
-
-/** RM_XACT_ID and XLOG_XACT_OPMASK. */
-const TRANSACTION = { manager: 1, operationMask: 0x70 };
-
-/** `COMMIT` and `COMMIT PREPARED`. */
-const COMMITS: readonly number[] = [0x00, 0x30];
-
-/** RM_LOGICALMSG_ID. */
-const LOGICAL_MESSAGE_MANAGER = 21;
-
-/** The history files of a directory. */
-interface HistoryFiles {
-  readonly timelines: ReadonlySet<number>;
-  /** The newest timeline with a real history file; 0 for none. */
-  readonly newestReal: number;
-  /** The fillers above `newestReal`, left by a promotion that has not happened. */
-  readonly unusedFillers: readonly number[];
-}
 
 /** The end of the valid records in `pg_wal`. */
 export interface FoundWalEnd {
@@ -74,13 +59,6 @@ interface WalEndSearch {
   readonly run: string;
   /** How far the running server has replayed; null if unknown. */
   readonly replayLsn: Lsn | null;
-}
-
-/** The size and commit count of a WAL range. */
-interface WalCount {
-  /** The length of all records. */
-  bytes: number;
-  commits: number;
 }
 
 /** A complete segment. */
@@ -99,27 +77,14 @@ export class Wal {
     this.#directory = data.file("pg_wal");
   }
 
-  #historyPath(timeline: number): string {
-    return `${this.#directory}/${historyFileName(timeline)}`;
-  }
-
-  /** Lists the history files. Only the newest ones are read, because every failover adds more. */
-  async #listHistory(): Promise<HistoryFiles> {
-    const timelines = (await listWalFiles(this.data.path, HISTORY_FILE_NAME))
-      .map(timelineOfName)
-      .sort((a, b) => b - a);
-    const unusedFillers: number[] = [];
-    for (const timeline of timelines) {
-      const text = await readTextFileIfExists(this.#historyPath(timeline));
-      if (text === null || !FILLER_TEXT.startsWith(text)) break;
-      unusedFillers.push(timeline);
-    }
-    return { timelines: new Set(timelines), newestReal: timelines[unusedFillers.length] ?? 0, unusedFillers };
+  /** Where a timeline branched off; null if its history file is missing or a filler. */
+  history(timeline: number): Promise<TimelineFork | null> {
+    return readFork(this.data.path, timeline);
   }
 
   /** The newest timeline in pg_control or in a real history file, whoever wrote it. */
   async newestTimeline(): Promise<number> {
-    return await this.#newestOf(await this.#listHistory());
+    return await this.#newestOf(await listHistory(this.data.path));
   }
 
   async #newestOf({ newestReal }: HistoryFiles): Promise<number> {
@@ -132,7 +97,7 @@ export class Wal {
    * file, so every number in between gets one. They stay while this server is primary, since its standbys ask for each.
    */
   async createFillerHistory(target: number): Promise<void> {
-    const files = await this.#listHistory();
+    const files = await listHistory(this.data.path);
     const newest = await this.#newestOf(files);
     if (target <= newest || target - newest > MAX_FILLERS) {
       throw new InstanceError(
@@ -142,11 +107,11 @@ export class Wal {
     }
 
     for (const timeline of files.unusedFillers) {
-      if (timeline >= target) await destroyPath(this.#historyPath(timeline), { kind: "no_records" });
+      if (timeline >= target) await destroyPath(historyPath(this.data.path, timeline), { kind: "no_records" });
     }
     const missing = [...numbersBetween(2, target)].filter((timeline) => !files.timelines.has(timeline));
     // Write them concurrently, because this adds to the downtime. A filler truncated by a crash is still a comment.
-    await Promise.all(missing.map((timeline) => writeFiller(this.#historyPath(timeline))));
+    await Promise.all(missing.map((timeline) => writeFiller(historyPath(this.data.path, timeline))));
     if (missing.length > 0) await syncPath(this.#directory);
   }
 
@@ -157,8 +122,10 @@ export class Wal {
    * find the real one, and a member would come up on an older timeline than it had acknowledged commits on.
    */
   async removeFillerHistory(): Promise<void> {
-    const { unusedFillers } = await this.#listHistory();
-    for (const timeline of unusedFillers) await destroyPath(this.#historyPath(timeline), { kind: "no_records" });
+    const { unusedFillers } = await listHistory(this.data.path);
+    for (const timeline of unusedFillers) {
+      await destroyPath(historyPath(this.data.path, timeline), { kind: "no_records" });
+    }
     if (unusedFillers.length > 0) await syncPath(this.#directory);
   }
 
@@ -212,15 +179,6 @@ export class Wal {
     if (!hasPageBefore(olderSegment, segmentBytes, fork.switchLsn)) return;
     await destroyPath(`${this.#directory}/${name}`, { kind: "no_records" });
     await syncPath(this.#directory);
-  }
-
-  /** Where a timeline branched off, from its history file's last line; null when this directory does not know. */
-  async history(timeline: number): Promise<{ readonly parent: number; readonly switchLsn: Lsn } | null> {
-    const text = await readTextFileIfExists(this.#historyPath(timeline)) ?? "";
-    const line = text.split("\n").findLast((entry) => /^\s*\d/.test(entry)) ?? "";
-    const [, parent, lsn = ""] = /^\s*(\d+)\s+([0-9A-Fa-f]+\/[0-9A-Fa-f]+)/.exec(line) ?? [];
-    const switchLsn = parseLsn(lsn);
-    return switchLsn === null ? null : { parent: Number(parent), switchLsn };
   }
 
   /**
@@ -277,6 +235,7 @@ export class Wal {
       reader = new WalReader(data.path, segmentBytes, startLsn);
       this.#search = { run, reader };
     }
+    // Without a reader, no record follows the replayed WAL, so `startLsn` is its end.
     if (reader && !await reader.read(MAX_READ_BYTES)) return "reading";
 
     // A restartpoint during the read may have recycled the segments that were being read.
@@ -300,24 +259,7 @@ export class Wal {
   async countDiscardedWal(fromLsn: Lsn): Promise<WalCount | null> {
     const control = await this.data.control();
     if (!control) return null;
-    const count = { bytes: 0, commits: 0 };
-
-    // pgraft marks its own transactions with a logical message. They do not count as lost commits.
-    const probes = new Set<number>();
-    const reader = new WalReader(
-      this.data.path,
-      control.segmentBytes,
-      fromLsn,
-      ({ bytes, xid, manager, operation, head }) => {
-        count.bytes += bytes;
-        const isProbe = manager === LOGICAL_MESSAGE_MANAGER && String.fromCharCode(...head).endsWith("pgraft\0");
-        if (isProbe) probes.add(xid);
-        const isCommit = manager === TRANSACTION.manager && COMMITS.includes(operation & TRANSACTION.operationMask);
-        if (isCommit && !probes.delete(xid)) count.commits++;
-      },
-    );
-    const reachedEnd = await reader.read(MAX_COUNTED_BYTES);
-    return reachedEnd && count.bytes > 0 ? count : null;
+    return await countCommits(this.data.path, control.segmentBytes, fromLsn);
   }
 
   /** Durably copies all segments and histories into a new directory. */
@@ -347,17 +289,4 @@ export function backupLabelStartLsn(label: string | null): Lsn | null {
 /** The newest timeline that the data files have reached. */
 function reachedTimeline({ timeline, minRecoveryTimeline }: ControlData): number {
   return Math.max(timeline, minRecoveryTimeline);
-}
-
-/**
- * Creates a filler atomically: a server in recovery keeps probing for newer timelines, and exits if it cannot open such
- * a file. Unlike a rename, a link never replaces an existing file.
- */
-async function writeFiller(path: string): Promise<void> {
-  const draft = `${path}.pgraft-new`;
-  await removeIfExists(draft);
-  await Deno.writeTextFile(draft, FILLER_TEXT, { mode: 0o600, createNew: true });
-  await syncPath(draft);
-  await Deno.link(draft, path);
-  await Deno.remove(draft);
 }
