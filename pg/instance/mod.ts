@@ -11,6 +11,7 @@
 export * from "./adoption_checks.ts";
 export * from "./bootstrap.ts";
 export * from "./checkpoint_match.ts";
+export * from "./clone/backup_mode.ts";
 export * from "./clone/backup_stream.ts";
 export type { CloneOptions } from "./clone/fetch_clone.ts";
 export * from "./clone/file_pieces.ts";

@@ -6,7 +6,6 @@
  */
 import { join } from "node:path";
 import { destroyPath, type HostPort, messageOf, readTextFileIfExists } from "../../../base/mod.ts";
-import { slotName } from "../../cluster/mod.ts";
 import { libpqParameters, type ReplicationLogin, writePassFile } from "../config/replication_login.ts";
 import { conninfo } from "../config/syntax.ts";
 import { commandFailed } from "../host/command_errors.ts";
@@ -58,8 +57,8 @@ export async function fetchClone(data: DataDir, options: CloneOptions): Promise<
 }
 
 async function copyFromSource(data: DataDir, options: CloneOptions): Promise<void> {
-  const { openBackup, source, systemId, signal, onProgress } = options;
-  const { staging, walDisk, options: { binaries } } = data;
+  const { openBackup, source } = options;
+  const { staging, options: { binaries } } = data;
   const from = `${source.host}:${source.port}`;
 
   if (binaries.hasBaseBackup) {
@@ -81,6 +80,17 @@ async function copyFromSource(data: DataDir, options: CloneOptions): Promise<voi
     );
   }
 
+  await copyFromAgent(data, openBackup, from, options);
+}
+
+/** Receives the backup from the source's agent. `from` names the source in errors. */
+async function copyFromAgent(
+  data: DataDir,
+  openBackup: NonNullable<CloneOptions["openBackup"]>,
+  from: string,
+  { systemId, signal, onProgress }: CloneOptions,
+): Promise<void> {
+  const { staging, walDisk } = data;
   await walDisk.place(staging);
   try {
     await writeBackup(data, staging, openBackup(signal), { systemId, from, onProgress });

@@ -1,57 +1,20 @@
 /**
- * The steps for copying a running server's data directory: start the backup, read the files in pieces, write them
- * elsewhere, and stop the backup. A clone sends the pieces to another node; a backup stores them in a repository.
+ * Reads the files of a running server in pieces, and writes such pieces into another directory. A clone sends them to
+ * another node; a backup stores them in a repository.
  *
  * @module
  */
 import { isAbsolute, join } from "node:path";
-import { forEachInParallel, type Lsn, nullIfMissing, readFully, writeAll } from "../../../base/mod.ts";
+import { forEachInParallel, nullIfMissing, readFully, writeAll } from "../../../base/mod.ts";
 import { parseControl } from "../host/control_file.ts";
 import { createPrivateDir } from "../host/disk.ts";
-import type { DedicatedConnection } from "../server/connection.ts";
-import { requireLsn } from "../server/query_errors.ts";
-import type { BackupListing, Tablespace } from "./listing.ts";
 import { CONTROL_FILE } from "../host/layout.ts";
+import type { BackupListing, Tablespace } from "./listing.ts";
 
 const MAX_CONTROL_READS = 3;
 const MAX_OPEN_FILES = 8;
 /** A large file is synced after each stretch of this size, so that the disk does not write all of it at the end. */
 const EARLY_SYNC_BYTES = 8 * 1024 * 1024;
-
-/** Selects as `lsn` how far a primary has flushed, or a standby has replayed. */
-export const WAL_END_QUERY = `
-select (case when pg_catalog.pg_is_in_recovery() then pg_catalog.pg_last_wal_replay_lsn()
-  else pg_catalog.pg_current_wal_flush_lsn() end)::pg_catalog.text as lsn`;
-
-/** A backup in progress. PostgreSQL aborts it when the session ends. */
-export interface StartedBackup {
-  readonly startLsn: Lsn;
-  /** How far the server's WAL reaches now. */
-  walEnd(timeoutMs: number): Promise<Lsn>;
-  /** Returns where the copy becomes consistent, and the text of its `backup_label`. */
-  stop(): Promise<{ readonly lsn: Lsn; readonly label: string }>;
-}
-
-/** Starts a backup, which includes a checkpoint. The timeout applies to the start and to the stop. */
-export async function startBackup(
-  session: DedicatedConnection,
-  major: number,
-  name: string,
-  timeoutMs: number,
-): Promise<StartedBackup> {
-  // PostgreSQL 15 renamed both functions. The arguments request a fast checkpoint, and no wait for the archiver.
-  const start = major < 15 ? "pg_start_backup($1, true, false)" : "pg_backup_start($1, true)";
-  const stop = major < 15 ? "pg_stop_backup(false, false)" : "pg_backup_stop(false)";
-  const run = async (text: string, params: string[] = [], limitMs = timeoutMs): ReturnType<StartedBackup["stop"]> => {
-    const [row] = await session.run<{ lsn: string; label?: string }>(text, params, limitMs);
-    return { lsn: requireLsn(row?.lsn), label: row?.label ?? "" };
-  };
-  return {
-    startLsn: (await run(`select pg_catalog.${start}::pg_catalog.text as lsn`, [name])).lsn,
-    walEnd: async (limitMs) => (await run(WAL_END_QUERY, [], limitMs)).lsn,
-    stop: () => run(`select lsn::pg_catalog.text, labelfile as label from pg_catalog.${stop}`),
-  };
-}
 
 /** Bytes of a file of a data directory. */
 export interface Piece {

@@ -1,5 +1,5 @@
 /**
- * Rebuilds a standby's data directory from another server, by a clone or a rewind. Start with rejoin.ts. copying.ts
+ * Rebuilds a standby's data directory from another server, by a clone or a rewind. Start with rejoin.ts. file_pieces.ts
  * holds the file-level steps that clones share with backups and major upgrades.
  *
  * May import: base, pg/instance/config, pg/instance/host, pg/instance/server, pg/instance/wal.

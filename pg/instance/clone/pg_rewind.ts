@@ -1,27 +1,25 @@
 /**
- * Runs pg_rewind, and cleans up the WAL that it leaves behind. The program has a single exit code for all errors, so
- * what happened has to be parsed from its output.
+ * Runs pg_rewind. The program has a single exit code for all errors, so what happened has to be parsed from its output.
  *
  * @module
  */
 import { join } from "node:path";
 import {
   destroy,
-  destroyPath,
   type Expendable,
   type HostPort,
   listNames,
   type Lsn,
   messageOf,
   parseLsn,
-  syncPath,
 } from "../../../base/mod.ts";
 import { libpqParameters, type ReplicationLogin } from "../config/replication_login.ts";
 import { conninfo } from "../config/syntax.ts";
 import type { DataDir } from "../host/data_dir.ts";
 import { writeDurably } from "../host/disk.ts";
 import { CONTROL_FILE, rewindMarker } from "../host/layout.ts";
-import { listWalFiles, segmentOf, segmentOfName, timelineOfName, walSegmentName } from "../wal/file_names.ts";
+import { segmentOfName } from "../wal/file_names.ts";
+import type { Fork } from "./rewound_wal.ts";
 
 /** The limit on retries of a dry run. Each one restores twice as many segments as the previous one. */
 const MAX_DRY_RUNS = 16;
@@ -49,12 +47,6 @@ export interface RewindOptions extends ReplicationLogin {
   readonly onProgress?: () => void;
   /** Copies the archived segment that has an LSN into `pg_wal`. Returns false if there is none. */
   readonly restoreWal?: (lsn: Lsn) => Promise<boolean>;
-}
-
-/** Where the local WAL diverges from the source's. */
-interface Fork {
-  readonly lsn: Lsn;
-  readonly timeline: number;
 }
 
 /** What one run of pg_rewind has reported. */
@@ -148,44 +140,6 @@ export async function dryRunPgRewind(
       if (!isRestored) break;
     }
   }
-}
-
-/**
- * Zeroes the old timeline's WAL after the fork. pg_rewind keeps it, with the records that it has just undone. If the
- * source has removed the new timeline's file of that segment, recovery would fall back on the old one and replay them
- * (T42).
- */
-export async function eraseDivergedWal(
-  dataDir: string,
-  { lsn: forkLsn, timeline }: Fork,
-  segmentBytes: number,
-): Promise<void> {
-  const segment = segmentOf(forkLsn, segmentBytes);
-  const first = walSegmentName(timeline, segment, segmentBytes);
-  const ofTimeline = new RegExp(`^${first.slice(0, 8)}[0-9A-F]{16}$`);
-  for (const name of await listWalFiles(dataDir, ofTimeline)) {
-    if (name < first) continue;
-    const path = join(dataDir, "pg_wal", name);
-    await destroy(`Erasing the rewound records in "${path}"`, { kind: "given_up" }, async () => {
-      await Deno.truncate(path, name === first ? forkLsn % segmentBytes : 0);
-      await Deno.truncate(path, segmentBytes);
-    });
-    await syncPath(path);
-  }
-}
-
-/**
- * Removes the segments of timelines above the source's. pg_rewind keeps those that it has read, and one from a lost
- * site's timeline could be mistaken for the newest WAL (R48).
- */
-export async function removeHigherTimelines(data: DataDir): Promise<void> {
-  const sourceTimeline = (await data.control())?.minRecoveryTimeline || Infinity;
-  for (const name of await listWalFiles(data.path, /^[0-9A-F]{24}/)) {
-    if (timelineOfName(name) > sourceTimeline) {
-      await destroyPath(data.file(`pg_wal/${name}`), { kind: "given_up" });
-    }
-  }
-  await syncPath(data.file("pg_wal"));
 }
 
 /** Finds a tablespace location with other content, such as another version's files, which pg_rewind would delete. */

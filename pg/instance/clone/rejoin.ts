@@ -19,13 +19,12 @@ import type { Processes } from "../server/postmaster.ts";
 import { type CloneOptions, fetchClone } from "./fetch_clone.ts";
 import {
   dryRunPgRewind,
-  eraseDivergedWal,
   findSharedTablespace,
   markAndRewind,
-  removeHigherTimelines,
   type RewindOptions,
   type RewindRun,
 } from "./pg_rewind.ts";
+import { eraseDivergedWal, removeHigherTimelines } from "./rewound_wal.ts";
 
 const CRASH_RECOVERY_TIMEOUT_MS = 3_600_000;
 
