@@ -1,107 +1,12 @@
 /**
- * The types that describe the extension's functions and views, and the expansion of the shorthand in which functions.ts
- * and views.ts list them.
+ * The types that describe the extension's functions and views. The installation script, the agent's checks of a call
+ * and the SQL reference are all derived from them.
  *
  * @module
  */
-import { splitCommaList } from "../../base/mod.ts";
 
-/** The default timeout of a call. It allows for a leader election. */
-const DEFAULT_WAIT_MS = 10_000;
 /** The version that `CREATE EXTENSION pgraft` installs. */
 export const EXTENSION_VERSION = "2.0";
-
-/** The short definition of a SQL function. */
-interface FunctionRow {
-  readonly name: string;
-  /** `name type`, or `name type = default`, with commas. */
-  readonly takes?: string;
-  /** A type, `nothing`, or columns in the form of `takes`. */
-  readonly returns: SqlType | "nothing" | { readonly rows: string };
-  /** @default {"monitor"} */
-  readonly access?: SqlAccess;
-  /** @default {"control" with admin access, else "none"} */
-  readonly audit?: SqlFunction["audit"];
-  /** @default {the name} */
-  readonly operation?: string;
-  /** @default {10 s} */
-  readonly waitMs?: number;
-  readonly doc: string;
-}
-
-const TYPES: ReadonlySet<string> = new Set<SqlType>([
-  "boolean",
-  "integer",
-  "bigint",
-  "double precision",
-  "text",
-  "jsonb",
-  "timestamptz",
-]);
-
-function isType(text: string): text is SqlType {
-  return TYPES.has(text);
-}
-
-/**
- * Parses a list of arguments or columns.
- *
- * @param text Such as `id integer, port integer = 5432`.
- * @throws {TypeError} When a type is unknown.
- *
- * @example Usage
- * ```ts
- * import { assertEquals } from "@std/assert";
- * import { parseSqlFields } from "./definitions.ts";
- *
- * const [id] = parseSqlFields("id integer");
- * assertEquals(id?.type, "integer");
- * ```
- */
-export function parseSqlFields(text: string): SqlField[] {
-  return splitCommaList(text).filter((part) => part !== "").map((part) => {
-    const [declared = "", defaultValue] = part.split("=").map((side) => side.trim());
-    const space = declared.indexOf(" ");
-    const name = declared.slice(0, space);
-    const type = declared.slice(space + 1).trim();
-    if (!isType(type)) throw new TypeError(`"${part}" has no known type`);
-    return defaultValue === undefined ? { name, type } : { name, type, default: defaultValue };
-  });
-}
-
-function returnsOf(returns: FunctionRow["returns"]): SqlReturns {
-  if (typeof returns === "object") return { kind: "rows", columns: parseSqlFields(returns.rows) };
-  return returns === "nothing" ? { kind: "nothing" } : { kind: "value", type: returns };
-}
-
-/** Expands the short definitions of the functions of one topic. */
-export function defineSqlFunctions(topic: SqlTopic, rows: readonly FunctionRow[]): SqlFunction[] {
-  return rows.map((row) => {
-    const declared = declareSqlFunction(topic, row);
-    return {
-      ...declared,
-      implementation: {
-        kind: "call",
-        operation: row.operation ?? row.name,
-        waitMs: row.waitMs ?? DEFAULT_WAIT_MS,
-        changes: declared.audit !== "none",
-      },
-    };
-  });
-}
-
-/** Expands a short definition, without the implementation. */
-export function declareSqlFunction(topic: SqlTopic, row: FunctionRow): Omit<SqlFunction, "implementation"> {
-  return {
-    name: row.name,
-    topic,
-    arguments: parseSqlFields(row.takes ?? ""),
-    returns: returnsOf(row.returns),
-    audit: row.audit ?? (row.access === "admin" ? "control" : "none"),
-    access: row.access ?? "monitor",
-    doc: row.doc,
-  };
-}
 
 /** PostgreSQL's types that functions take and return. */
 export type SqlType = "boolean" | "integer" | "bigint" | "double precision" | "text" | "jsonb" | "timestamptz";
@@ -115,14 +20,14 @@ export interface SqlField {
 }
 
 /** What a function returns. */
-type SqlReturns =
+export type SqlReturns =
   | { readonly kind: "value"; readonly type: SqlType }
   | { readonly kind: "rows"; readonly columns: readonly SqlField[] }
   /** PostgreSQL's `void`. */
   | { readonly kind: "nothing" };
 
 /** The role that may call a function: `pgraft_monitor`, or only `pgraft_admin`. */
-type SqlAccess = "monitor" | "admin";
+export type SqlAccess = "monitor" | "admin";
 
 /** The sections of the function reference. */
 export type SqlTopic =
@@ -134,7 +39,7 @@ export type SqlTopic =
   | "PostgreSQL's failover"
   | "Removed";
 
-/** One row of the table of functions. */
+/** A function of the extension. */
 export interface SqlFunction {
   readonly name: string;
   readonly topic: SqlTopic;
@@ -168,7 +73,7 @@ type SqlImplementation =
     readonly instead: string;
   };
 
-/** One row of the table of views. */
+/** A view of the extension. */
 export interface SqlView {
   readonly schema: "pgraft" | "public";
   readonly name: string;

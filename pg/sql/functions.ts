@@ -5,7 +5,8 @@
  *
  * @module
  */
-import { declareSqlFunction, defineSqlFunctions, type SqlFunction } from "./definitions.ts";
+import { declareSqlFunction, defineSqlFunctions } from "./shorthand.ts";
+import type { SqlFunction } from "./definitions.ts";
 
 /** The timeout of a membership change. */
 const MEMBERS_WAIT_MS = 75_000;

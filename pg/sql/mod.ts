@@ -7,7 +7,8 @@
  * @module
  */
 export { BRIDGE_PORTS, bridgePort } from "./bridge_call.ts";
-export * from "./functions.ts";
 export * from "./definitions.ts";
+export * from "./functions.ts";
 export * from "./script.ts";
+export * from "./shorthand.ts";
 export * from "./views.ts";

@@ -4,7 +4,8 @@
  *
  * @module
  */
-import { parseSqlFields, type SqlView } from "./definitions.ts";
+import { parseSqlFields } from "./shorthand.ts";
+import type { SqlView } from "./definitions.ts";
 
 /** The short definition of a view. */
 interface ViewRow {

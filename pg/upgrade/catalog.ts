@@ -6,7 +6,7 @@
 import { quoteIdentifier } from "../../base/mod.ts";
 import { SLOT_SYNC_MAJOR } from "../cluster/mod.ts";
 import { type Connections, sqlStateOf } from "../instance/mod.ts";
-import { relationOf } from "./stream.ts";
+import { relationOf } from "./relation_links.ts";
 
 export const CATALOG_TIMEOUT = { timeoutMs: 60_000 };
 /** The databases that accept connections. A connection limit of -2 marks an interrupted DROP DATABASE. */

@@ -45,34 +45,14 @@ export interface UpgradeContext {
  * @throws {Error} If pg_upgrade fails, or a linked relation was modified while it ran.
  */
 export async function runPgUpgrade(
-  { data, directories, newBinaries, signal }: UpgradeContext,
+  context: UpgradeContext,
   mode: "rehearsal" | "real",
   relationNames: Inventory["relations"],
 ): Promise<string> {
-  const { binaries: oldBinaries, listen, superuser } = data.options;
+  const { data, directories, newBinaries, signal } = context;
   const { newDir, staging } = directories;
   const oldDir = mode === "rehearsal" ? directories.rehearsalDir : data.path;
-  const oldSettings = mode === "rehearsal" ? SCRATCH_SETTINGS : realServerSettings(oldBinaries);
-  // The port only names a Unix socket, which must differ from that of the node's own server.
-  const port = listen.port === 1 ? 2 : 1;
-
-  const args = ["--link"];
-  // Keep the report files that warnings refer to.
-  if (mode === "rehearsal") args.push("--retain");
-  args.push(
-    "--no-sync",
-    `--old-bindir=${oldBinaries.dir}`,
-    `--new-bindir=${newBinaries.dir}`,
-    `--old-datadir=${oldDir}`,
-    `--new-datadir=${newDir}`,
-    `--old-port=${port}`,
-    `--new-port=${port}`,
-    `--old-options=${serverOptions(oldBinaries, [...oldSettings, ...pathSettings(oldDir), KEEPS_WAL])}`,
-    `--new-options=${serverOptions(newBinaries, [...SCRATCH_SETTINGS, ...pathSettings(newDir)])}`,
-    `--socketdir=${data.socketDir}`,
-    `--username=${superuser}`,
-    `--jobs=${Math.min(navigator.hardwareConcurrency, MAX_JOBS)}`,
-  );
+  const args = upgradeArguments(context, mode, oldDir);
 
   const { checkpointLsn } = present(await data.control(oldDir), "the old pg_control");
   let output: string;
@@ -98,6 +78,36 @@ export async function runPgUpgrade(
     `${relation} was changed during pg_upgrade, so the standbys would differ from the primary. ` +
       "Take the library that does so out of shared_preload_libraries for the upgrade",
   );
+}
+
+function upgradeArguments(
+  { data, directories: { newDir }, newBinaries }: UpgradeContext,
+  mode: "rehearsal" | "real",
+  oldDir: string,
+): string[] {
+  const { binaries: oldBinaries, listen, superuser } = data.options;
+  const oldSettings = mode === "rehearsal" ? SCRATCH_SETTINGS : realServerSettings(oldBinaries);
+  // The port only names a Unix socket, which must differ from that of the node's own server.
+  const port = listen.port === 1 ? 2 : 1;
+
+  const args = ["--link"];
+  // Keep the report files that warnings refer to.
+  if (mode === "rehearsal") args.push("--retain");
+  args.push(
+    "--no-sync",
+    `--old-bindir=${oldBinaries.dir}`,
+    `--new-bindir=${newBinaries.dir}`,
+    `--old-datadir=${oldDir}`,
+    `--new-datadir=${newDir}`,
+    `--old-port=${port}`,
+    `--new-port=${port}`,
+    `--old-options=${serverOptions(oldBinaries, [...oldSettings, ...pathSettings(oldDir), KEEPS_WAL])}`,
+    `--new-options=${serverOptions(newBinaries, [...SCRATCH_SETTINGS, ...pathSettings(newDir)])}`,
+    `--socketdir=${data.socketDir}`,
+    `--username=${superuser}`,
+    `--jobs=${Math.min(navigator.hardwareConcurrency, MAX_JOBS)}`,
+  );
+  return args;
 }
 
 /** The old server's settings in a real run. Without an archive command, it retains WAL and waits for no archiver. */

@@ -6,8 +6,7 @@
  * @module
  */
 import { Buffer } from "node:buffer";
-import { basename, dirname, join } from "node:path";
-import { forEachInParallel, listNames } from "../../base/mod.ts";
+import { join } from "node:path";
 import {
   type BackupFile,
   BackupFormatError,
@@ -22,55 +21,17 @@ import {
   MAX_PIECE_BYTES,
   readControl,
   readPieces,
-  RELATION,
   SEGMENT_FILE_NAME,
   segmentOf,
   totalBytesOf,
   walSegmentName,
   writePieces,
 } from "../instance/mod.ts";
+import { findLinked, linkRelations, MAX_OPEN_FILES, relationOf } from "./relation_links.ts";
 
-const MAX_OPEN_FILES = 16;
 const RELATIONS_PER_FRAME = 10_000;
-/** A tablespace has a directory for each major version. */
-const VERSION_DIRECTORY = /^(pg_tblspc\/\d+)\/PG_[^/]+/;
 /** An upper bound on the size of a checkpoint record. */
 const RECORD_BYTES = 1024;
-
-/** The path of a table's or an index's first file, given any of its files that hold data; null for other files. */
-export function relationOf(path: string): string | null {
-  if (!/^(?:base|pg_tblspc)\//.test(path)) return null;
-  const [, filenode, fork] = RELATION.exec(basename(path)) ?? [];
-  if (filenode === undefined || fork === "init") return null;
-  return join(dirname(path), filenode);
-}
-
-/** Maps a subdirectory of the new data directory to the old one. Only a tablespace's version directory differs. */
-async function formerDirectory(oldDir: string, directory: string): Promise<string> {
-  const [, tablespace] = VERSION_DIRECTORY.exec(directory) ?? [];
-  if (tablespace === undefined) return join(oldDir, directory);
-  const prefix = `PG_${await dataMajor(oldDir)}_`;
-  const oldVersion = (await listNames(join(oldDir, tablespace))).find((name) => name.startsWith(prefix)) ?? prefix;
-  return join(oldDir, directory.replace(VERSION_DIRECTORY, `$1/${oldVersion}`));
-}
-
-/** Returns the relations among `paths` that pg_upgrade has hard-linked from the old directory. */
-export async function findLinked(oldDir: string, newDir: string, paths: readonly string[]): Promise<Set<string>> {
-  const linked = new Set<string>();
-  const relations = paths.filter((path) => relationOf(path) === path);
-  for (const [directory, candidates] of Map.groupBy(relations, dirname)) {
-    const former = await formerDirectory(oldDir, directory);
-    await forEachInParallel(candidates, MAX_OPEN_FILES, async (path) => {
-      const { nlink, ino } = await Deno.stat(join(newDir, path));
-      if (nlink === 1) return;
-      if ((await Deno.stat(join(former, basename(path)))).ino !== ino) {
-        throw new Error(`pg_upgrade has linked another file as ${path}`);
-      }
-      linked.add(path);
-    });
-  }
-  return linked;
-}
 
 /** Streams a directory that pg_upgrade has created. No server may have started in it since. */
 export async function* upgradeFrames(oldDir: string, newDir: string): AsyncGenerator<Uint8Array<ArrayBuffer>> {
@@ -79,18 +40,24 @@ export async function* upgradeFrames(oldDir: string, newDir: string): AsyncGener
 
   const { files, ...layout } = await listBackup(newDir);
   const linked = await findLinked(oldDir, newDir, files.map(({ path }) => path));
-  const sent = files.filter(({ path }) => !linked.has(relationOf(path) ?? ""));
+  const filesToSend = files.filter(({ path }) => {
+    const relation = relationOf(path);
+    return relation === null || !linked.has(relation);
+  });
   yield encodeBackup({
     type: "begin",
     systemId: control.value.systemId,
     major: await dataMajor(newDir) ?? 0,
-    totalBytes: totalBytesOf(sent),
+    totalBytes: totalBytesOf(filesToSend),
     ...layout,
   });
   const relations = [...linked];
   while (relations.length > 0) yield encodeBackup({ type: "links", relations: relations.splice(-RELATIONS_PER_FRAME) });
 
-  const { small = [], large = [] } = Object.groupBy(sent, ({ bytes }) => bytes <= MAX_PIECE_BYTES ? "small" : "large");
+  const { small = [], large = [] } = Object.groupBy(
+    filesToSend,
+    ({ bytes }) => bytes <= MAX_PIECE_BYTES ? "small" : "large",
+  );
   let pieces = small.length;
   // Most files are a few pages. Reading them one by one would take longer than sending them.
   while (small.length > 0) {
@@ -103,12 +70,14 @@ export async function* upgradeFrames(oldDir: string, newDir: string): AsyncGener
   // Large files and WAL are sent piece by piece.
   const buffer = new Uint8Array(MAX_PIECE_BYTES);
   for (const { path, bytes } of [...checkpointSegments(control.value), ...large]) {
-    const before = pieces;
+    const piecesBefore = pieces;
     for await (const { offset, data } of readPieces(newDir, path, buffer, bytes)) {
       pieces += 1;
       yield encodeBackup({ type: "piece", path, offset }, data);
     }
-    if (pieces === before && !path.startsWith("pg_wal/")) throw new Error(`${path} is gone: the upgrade has gone on`);
+    // The segment after the checkpoint's need not exist, but every listed file must.
+    const isMissing = pieces === piecesBefore;
+    if (isMissing && !path.startsWith("pg_wal/")) throw new Error(`${path} is gone: the upgrade has gone on`);
   }
 
   // Check that the directory still exists. It is renamed before its server starts, so this proves that no file was
@@ -175,20 +144,4 @@ export async function receiveUpgrade(
     await Deno.truncate(join(newDir, "pg_wal", name), control.value.segmentBytes);
   }
   await linkRelations(oldDir, newDir, relations);
-}
-
-/**
- * Hard-links every local file of the relations. A standby's free space maps, visibility maps and number of segment
- * files may differ from the primary's.
- */
-async function linkRelations(oldDir: string, newDir: string, relations: readonly string[]): Promise<void> {
-  for (const [directory, wanted] of Map.groupBy(relations, dirname)) {
-    const former = await formerDirectory(oldDir, directory);
-    const filesByRelation = Map.groupBy(await listNames(former), (name) => relationOf(join(directory, name)));
-    await forEachInParallel(wanted, MAX_OPEN_FILES, async (relation) => {
-      const names = filesByRelation.get(relation) ?? [];
-      if (!names.includes(basename(relation))) throw new Error(`It lacks the file ${join(former, basename(relation))}`);
-      for (const name of names) await Deno.link(join(former, name), join(newDir, directory, name));
-    });
-  }
 }

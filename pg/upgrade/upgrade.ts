@@ -237,8 +237,11 @@ export class MajorUpgrade {
 
   /** Searches the directory that `prepare()` used, then the requested one, then the standard locations. */
   async #findPrograms({ major, binDir }: Programs): Promise<Binaries> {
-    return await findRememberedBinaries(this.data.runDir, major) ??
-      await findBinaries(binDir, major).catch(nullIf(InstanceError)) ??
-      await findBinaries(null, major);
+    const remembered = await findRememberedBinaries(this.data.runDir, major);
+    if (remembered !== null) return remembered;
+
+    const requested = await findBinaries(binDir, major).catch(nullIf(InstanceError));
+    if (requested !== null) return requested;
+    return await findBinaries(null, major);
   }
 }

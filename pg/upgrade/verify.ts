@@ -20,7 +20,7 @@ import {
   WalReader,
   type WalRecord,
 } from "../instance/mod.ts";
-import { findLinked, relationOf } from "./stream.ts";
+import { findLinked, relationOf } from "./relation_links.ts";
 
 /** Enough of a record for its header and all of its block headers. */
 const HEAD_BYTES = 1024;
