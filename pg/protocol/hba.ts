@@ -82,6 +82,8 @@ function parseAddress(
   const address = ipBytes(host);
   if (address === null) return { address: { kind: "unknown" }, fields: 1 };
   if (bits !== undefined) {
+    const isValidPrefix = /^\+?\d+$/.test(bits) && Number(bits) <= 8 * address.length;
+    if (!isValidPrefix) return { address: { kind: "unknown" }, fields: 1 };
     const netmask = netmaskOf(address.length, Number(bits));
     return { address: { kind: "network", address, mask: netmask }, fields: 1 };
   }
