@@ -4,6 +4,7 @@
  *
  * - `storage/`: drivers for directories, S3 and rclone
  * - `repository/`: encoding, encryption and workers on top of a driver
+ * - `backlog/`: the WAL that each node retains until it is archived
  * - `archiver/`: the background loops that archive WAL and take backups
  * - `restore/`: restores, temporary instances and exports
  * - `api/`: HTTP routes and metrics

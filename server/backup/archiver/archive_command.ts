@@ -22,7 +22,7 @@ import { type CommandProgress, headOfHistory } from "../../../pg/backup/archive/
 import { historyFileName, segmentOf, segmentOfName } from "../../../pg/instance/mod.ts";
 import { logger } from "../../platform/observe/logger.ts";
 import type { BackupMember, ServingInstance } from "../member.ts";
-import { type WalBacklog, walFileOf, wholeSegmentOf } from "./backlog.ts";
+import { type WalBacklog, walFileOf, wholeSegmentOf } from "../backlog/backlog.ts";
 import { type ArchiverStats, InheritedFile } from "./inherited_file.ts";
 
 const MAX_QUEUED = 16;

@@ -7,7 +7,7 @@ import { type ManualClock, manualClock } from "../../../tests/kits/raft/http/clo
 import { idleNode } from "../../../tests/kits/server/node_kit.ts";
 import type { LocalPostgres } from "../../ha/postgres/local_postgres.ts";
 import { ArchiveCommandFeeder } from "./archive_command.ts";
-import { type WalBacklog, walFileOf } from "./backlog.ts";
+import { type WalBacklog, walFileOf } from "../backlog/backlog.ts";
 import { BackupMember, type ServingInstance } from "../member.ts";
 
 const SEGMENT = 16 * 1024 ** 2;

@@ -25,7 +25,7 @@ import { readWalEnd } from "../../members/site_recovery.ts";
 import { logAtDebug, logger } from "../../platform/observe/logger.ts";
 import { archivingMembers, type BackupMember, type ServingInstance } from "../member.ts";
 import type { RepositoryMonitor } from "../repository/monitor.ts";
-import type { WalBacklog } from "./backlog.ts";
+import type { WalBacklog } from "../backlog/backlog.ts";
 import { declareGap } from "./lifecycle.ts";
 
 /** How long to wait for a segment that no node provides, before declaring a gap. All later WAL waits too. */

@@ -25,9 +25,9 @@ import type { KvSnapshot } from "../repository/kv_snapshot.ts";
 import { RepositoryMonitor } from "../repository/monitor.ts";
 import { temporaryDestinationOf } from "../scratch_directories.ts";
 import { Archiver } from "./archiver.ts";
-import type { WalBacklog } from "./backlog.ts";
+import type { WalBacklog } from "../backlog/backlog.ts";
 import { ClusterRecorder } from "./cluster_recorder.ts";
-import { runAssignedJob } from "./jobs.ts";
+import { runAssignedJob } from "./job_runner.ts";
 import { manageArchive } from "./lifecycle.ts";
 import { Scheduler } from "./scheduler.ts";
 

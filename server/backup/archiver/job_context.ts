@@ -1,5 +1,5 @@
 /**
- * What the two kinds of job, base backups and test restores, have in common with their runner in `jobs.ts`.
+ * What the two kinds of job, base backups and test restores, have in common with their runner in `job_runner.ts`.
  *
  * @module
  */

@@ -11,8 +11,8 @@ import { grantOf } from "../../../pg/cluster/mod.ts";
 import { logger } from "../../platform/observe/logger.ts";
 import { generateBackupKey } from "../key_files.ts";
 import { archivingMembers, type BackupMember, type ServingInstance } from "../member.ts";
-import { walFileOf, wholeSegmentOf } from "./backlog.ts";
-import { ensureArchiveSlot } from "./slot.ts";
+import { walFileOf, wholeSegmentOf } from "../backlog/backlog.ts";
+import { ensureArchiveSlot } from "../backlog/slot.ts";
 
 const LOG = logger("backup");
 

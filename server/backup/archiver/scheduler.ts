@@ -32,7 +32,7 @@ import { archivingMembers, type BackupMember, type ServingInstance } from "../me
 import { listArchives } from "../repository/archives.ts";
 import type { BackupRepository } from "../repository/repository.ts";
 import type { RepositoryMonitor } from "../repository/monitor.ts";
-import type { WalBacklog } from "./backlog.ts";
+import type { WalBacklog } from "../backlog/backlog.ts";
 
 /** A job fails when its node has been unreachable for this long. */
 const MEMBER_WAIT_MS = 15_000;

@@ -16,7 +16,7 @@ import type { KvSnapshot } from "../repository/kv_snapshot.ts";
 import { BACKUP_SETUP } from "../setup_state.ts";
 import { ArchiveCommandFeeder } from "./archive_command.ts";
 import type { Archiving } from "./archiving.ts";
-import { WalBacklog } from "./backlog.ts";
+import { WalBacklog } from "../backlog/backlog.ts";
 
 const INTERVAL_MS = 1000;
 /** Steps fail a few times in every failover, so only a long series of failures is worth a warning. */
