@@ -11,6 +11,8 @@ import {
   type ArchiveCommand,
   type ArchiveResult,
   type ArchiveState,
+  type BackupPolicy,
+  commonBackupPolicy,
   NO_ARCHIVE,
   parseWalHistory,
   repositoryProblems,
@@ -40,10 +42,10 @@ export interface ServingInstance {
 }
 
 /**
- * One iteration of a background loop. It returns false if PostgreSQL was not serving yet. No event announces that
- * change, so the loop must keep polling.
+ * One iteration of a background loop. It returns `not_serving` if it was skipped because PostgreSQL is not serving yet.
+ * No event announces that change, so the loop must keep polling.
  */
-export type Step = () => Promise<void | boolean>;
+export type Step = () => Promise<void | "done" | "not_serving">;
 
 /** Returns the nodes that must be able to use the repository: all database nodes that are not leaving. */
 export function archivingMembers({ members }: ClusterState): number[] {
@@ -72,6 +74,11 @@ export class BackupMember {
 
   state(): ArchiveState {
     return this.node.state(ARCHIVE);
+  }
+
+  /** The schedule and retention of the cluster. Null if no node has a repository. */
+  policy(): BackupPolicy | null {
+    return commonBackupPolicy(this.state(), archivingMembers(this.ha.state()));
   }
 
   /** Commits a command, or throws why it was refused. */
@@ -112,11 +119,11 @@ export class BackupMember {
     const { timeline } = present(grantOf(this.ha.state(), epoch), "the open epoch's grant");
     const control = await readControl(this.node.config.postgresql.dataDir);
     // The first timeline, on which pg_upgrade begins again, has no history file.
-    const history = parseWalHistory(
-      timeline,
-      timeline === 1 ? "" : await Deno.readTextFile(this.walPath(historyFileName(timeline))),
-    );
-    if (!control.ok || (timeline > 1 && history.length < 2)) return null;
+    const hasAncestors = timeline > 1;
+    const historyText = hasAncestors ? await Deno.readTextFile(this.walPath(historyFileName(timeline))) : "";
+    const history = parseWalHistory(timeline, historyText);
+    const isHistoryIncomplete = hasAncestors && history.length < 2;
+    if (!control.ok || isHistoryIncomplete) return null;
 
     const { systemId, segmentBytes } = control.value;
     this.#serving = { role, epoch, history, systemId, segmentBytes };
@@ -127,9 +134,9 @@ export class BackupMember {
   step(role: "primary" | "any", run: (serving: ServingInstance) => Promise<void>): Step {
     return async () => {
       const serving = await this.servingInstance();
-      if (serving === null) return false;
+      if (serving === null) return "not_serving";
       if (role === "any" || role === serving.role) await run(serving);
-      return true;
+      return "done";
     };
   }
 

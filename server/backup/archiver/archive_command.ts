@@ -9,9 +9,7 @@
  */
 import {
   listNames,
-  type Lsn,
   nullIfMissing,
-  numbersBetween,
   pathExists,
   present,
   removeIfExists,
@@ -19,11 +17,13 @@ import {
   writePrivateFile,
 } from "../../../base/mod.ts";
 import { type CommandProgress, headOfHistory } from "../../../pg/backup/archive/mod.ts";
-import { historyFileName, segmentOf, segmentOfName } from "../../../pg/instance/mod.ts";
 import { logger } from "../../platform/observe/logger.ts";
+import type { WalBacklog } from "../backlog/backlog.ts";
+import { wholeSegmentOf } from "../backlog/segment_files.ts";
+import type { WalReader } from "../backlog/wal_reader.ts";
 import type { BackupMember, ServingInstance } from "../member.ts";
-import { type WalBacklog, walFileOf, wholeSegmentOf } from "../backlog/backlog.ts";
-import { type ArchiverStats, InheritedFile } from "./inherited_file.ts";
+import { commandProgressOf, inheritedFiles, timelineOfWalFile } from "./command_progress.ts";
+import type { ArchiverStats, InheritedFile } from "./inherited_file.ts";
 
 const MAX_QUEUED = 16;
 const ARCHIVER_STATS_QUERY = `
@@ -32,38 +32,6 @@ select archived_count::pg_catalog.float8 as archived, failed_count::pg_catalog.f
   (select pid from pg_catalog.pg_stat_activity where backend_type = 'archiver') as pid
 from pg_catalog.pg_stat_archiver`;
 const LOG = logger("backup");
-
-/** Limits the progress to the next fork. WAL that a former primary archived beyond it is not on this history. */
-function cutAtFork({ history, segmentBytes }: ServingInstance, progress: CommandProgress): CommandProgress {
-  const fork = history.find(({ timeline }) => timeline > progress.timeline);
-  const lsn = Math.min(progress.lsn, fork?.beginLsn ?? Infinity);
-  return { ...progress, lsn: lsn - lsn % segmentBytes };
-}
-
-/** Lists the files between the recorded progress and the start of this primary's timeline. */
-function inheritedFiles(serving: ServingInstance, progress: CommandProgress): InheritedFile[] {
-  const { history, segmentBytes } = serving;
-  const { timeline, beginLsn } = headOfHistory(history);
-  const fromLsn = cutAtFork(serving, progress).lsn;
-  // Filler timelines are included, because recovery probes for newer timelines one number at a time (R17).
-  const histories = numbersBetween(progress.timeline + 1, timeline)
-    .map((number) => new InheritedFile(historyFileName(number), null));
-  const segments = numbersBetween(segmentOf(fromLsn, segmentBytes), segmentOf(beginLsn, segmentBytes))
-    .map((segment) => new InheritedFile(walFileOf(serving, wholeSegmentOf(serving, segment)), segment));
-  return [...histories, ...segments];
-}
-
-/** Computes the command's progress from the names of the files that it has not archived yet. */
-function progressOf(serving: ServingInstance, names: readonly string[], flushedLsn: Lsn): CommandProgress {
-  const { systemId, segmentBytes, history } = serving;
-  let { timeline } = headOfHistory(history);
-  let segment = segmentOf(flushedLsn, segmentBytes);
-  for (const name of names) {
-    if (name.endsWith(".history")) timeline = Math.min(timeline, parseInt(name, 16) - 1);
-    else if (/^\w{24}$/.test(name)) segment = Math.min(segment, segmentOfName(name, segmentBytes));
-  }
-  return cutAtFork(serving, { systemId, timeline, lsn: segment * segmentBytes });
-}
 
 /**
  * Feeds inherited files to the primary's `archive_command`, and records its progress. Each round:
@@ -88,64 +56,74 @@ export class ArchiveCommandFeeder {
 
   constructor(
     private readonly member: BackupMember,
-    private readonly backlog: Pick<WalBacklog, "read" | "limitBytes">,
+    private readonly reader: Pick<WalReader, "read">,
+    private readonly backlog: Pick<WalBacklog, "limitBytes">,
   ) {}
 
   async run(serving: ServingInstance): Promise<void> {
     const { member } = this;
     const { epoch } = serving;
-    if (this.#epoch !== epoch) await this.#begin(serving);
+    if (this.#epoch !== epoch) await this.#beginEpoch(serving);
 
     let progress: CommandProgress | null = null;
     if (this.#mode !== "off") {
       // Read the LSN first, so that every segment before it already has its status file.
       const flushedLsn = await member.walEnd(serving);
-      const ready = await this.#queueFiles(serving);
-      progress = progressOf(serving, [...ready, ...this.#inherited.keys()], flushedLsn);
+      const ready = await this.#reconcileStatusFiles(serving);
+      progress = commandProgressOf(serving, [...ready, ...this.#inherited.keys()], flushedLsn);
     }
     if (JSON.stringify(progress) !== JSON.stringify(member.state().command)) {
       await member.propose({ type: "command", epoch, progress });
     }
   }
 
-  async #begin(serving: ServingInstance): Promise<void> {
-    const [row] = await this.member.local.instance.query<{ mode: string }>(
+  async #beginEpoch(serving: ServingInstance): Promise<void> {
+    const [setting] = await this.member.local.instance.query<{ mode: string }>(
       "select pg_catalog.current_setting('archive_mode') as mode",
     );
     const { command } = this.member.state();
     const isResumed = command?.systemId === serving.systemId;
     const inherited = isResumed ? inheritedFiles(serving, command) : [];
     this.#inherited = new Map(inherited.map((file) => [file.name, file]));
-    if (row?.mode !== "on") this.#mode = "off";
+    if (setting?.mode !== "on") this.#mode = "off";
     else this.#mode = isResumed ? "resumed" : "fresh";
     this.#epoch = serving.epoch;
   }
 
   /** Runs steps 1 to 3. Returns the files that are waiting for the archiver, other than the inherited ones. */
-  async #queueFiles(serving: ServingInstance): Promise<string[]> {
-    const ready = (await listNames(this.#statusPath(""))).flatMap((name) => /^(.*)\.ready$/.exec(name)?.[1] ?? []);
+  async #reconcileStatusFiles(serving: ServingInstance): Promise<string[]> {
+    const ready = await this.#listReady();
     const others = ready.filter((name) => !this.#inherited.has(name));
 
     // A ready file of a former timeline that is not inherited is stray: left from an earlier term as primary, copied by
     // a rewind, or marked by a checkpoint. No recovery needs it, and a command that rejects it would be stuck.
     const { timeline } = headOfHistory(serving.history);
-    const isStray = (name: string): boolean => this.#mode === "resumed" && parseInt(name.slice(0, 8), 16) < timeline;
+    const isStray = (name: string): boolean => this.#mode === "resumed" && timelineOfWalFile(name) < timeline;
     const stray = others.filter(isStray);
     if (this.#inherited.size + stray.length === 0) return ready;
 
     const [row] = await this.member.query<ArchiverStats>(ARCHIVER_STATS_QUERY);
     const stats = present(row, "the archiver's statistics");
-    for (const name of stray) {
-      // No later primary archives .partial and .backup files. Let archive_command try once.
-      if (/\.(partial|backup)$/.test(name) && name !== stats.lastFailed) continue;
-      await this.#markDone(name);
-    }
-
+    await this.#dismissStrayFiles(stray, stats);
     await this.#collectResults(serving, new Set(ready), stats);
     await this.#queueDue(serving, stats);
     // The archiver sleeps for a minute unless it is woken.
     if (stats.pid !== null) sendSignal(stats.pid, "SIGUSR1");
     return others.filter((name) => !isStray(name));
+  }
+
+  /** Returns the names of the files that are marked as ready. */
+  async #listReady(): Promise<string[]> {
+    const statusFiles = await listNames(this.#statusPath(""));
+    return statusFiles.filter((name) => name.endsWith(".ready")).map((name) => name.slice(0, -".ready".length));
+  }
+
+  async #dismissStrayFiles(names: readonly string[], stats: ArchiverStats): Promise<void> {
+    for (const name of names) {
+      // No later primary archives .partial and .backup files. Let archive_command try once.
+      if (/\.(partial|backup)$/.test(name) && name !== stats.lastFailed) continue;
+      await this.#markDone(name);
+    }
   }
 
   /** Finds out what the archiver has done with the queued files. */
@@ -203,7 +181,9 @@ export class ArchiveCommandFeeder {
     // Removing the .done file first keeps checkpoints from recycling the segment.
     await removeIfExists(`${status}.done`);
     if (!await pathExists(path)) {
-      const bytes = segment === null ? null : await this.backlog.read(serving, wholeSegmentOf(serving, segment));
+      // The backlog has no history files.
+      if (segment === null) return false;
+      const bytes = await this.reader.read(serving, wholeSegmentOf(serving, segment));
       if (bytes === null) return false;
       await writePrivateFile(path, bytes, `${path}.pgraft-new`);
     }

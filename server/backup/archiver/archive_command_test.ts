@@ -7,7 +7,8 @@ import { type ManualClock, manualClock } from "../../../tests/kits/raft/http/clo
 import { idleNode } from "../../../tests/kits/server/node_kit.ts";
 import type { LocalPostgres } from "../../ha/postgres/local_postgres.ts";
 import { ArchiveCommandFeeder } from "./archive_command.ts";
-import { type WalBacklog, walFileOf } from "../backlog/backlog.ts";
+import type { WalReader } from "../backlog/wal_reader.ts";
+import { walFileOf } from "../backlog/segment_files.ts";
 import { BackupMember, type ServingInstance } from "../member.ts";
 
 const SEGMENT = 16 * 1024 ** 2;
@@ -72,11 +73,11 @@ async function newPrimary(command: World["command"]): Promise<Primary> {
   }
   const stats = { archived: 0, failed: 0, lastFailed: "" };
   const world: World = { command, mode: "on", missing: new Set(), stats, clock: manualClock() };
-  const read: WalBacklog["read"] = (copy, range) => {
+  const read: WalReader["read"] = (copy, range) => {
     const name = walFileOf(copy, range);
     return Promise.resolve(world.missing.has(name) ? null : new TextEncoder().encode(name));
   };
-  const archiveCommand = new ArchiveCommandFeeder(await memberIn(root, world), { read, limitBytes: 20 * SEGMENT });
+  const archiveCommand = new ArchiveCommandFeeder(await memberIn(root, world), { read }, { limitBytes: 20 * SEGMENT });
   return {
     world,
     path,

@@ -88,7 +88,7 @@ export async function takeBackup(
     config: newestConfig(member.ha.state()),
     parent: job.task.kind === "full" ? null : parentForIncremental(archive, incarnation),
   }).finally(() => session.end());
-  const extras = await saveKvSnapshot(store, id, context.exportKeys());
+  const extras = await saveKvSnapshot(store, id, context.takeKvSnapshot());
 
   // Stopping the backup has switched segments. This command wakes the uploader.
   await member.propose({ type: "progress", id, text: "Copied" });

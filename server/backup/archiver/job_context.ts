@@ -16,7 +16,7 @@ export interface JobContext {
   /** The archive's state when the job started. */
   readonly archive: WalArchive;
   readonly repository: BackupRepository;
-  readonly exportKeys: () => KvSnapshot;
+  readonly takeKvSnapshot: () => KvSnapshot;
   readonly signal: AbortSignal;
   readonly onProgress: BackupProgress;
 }

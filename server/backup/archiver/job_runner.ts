@@ -57,24 +57,32 @@ async function supervise(assignment: Omit<JobContext, "signal" | "onProgress">):
 
   // The reason for an abort takes precedence over the error that it caused in the job.
   abort.signal.throwIfAborted();
+  // The job has ended. This releases whatever still listens to its signal.
   abort.abort();
   return await running;
+}
+
+function failJob(member: BackupMember, id: string, error: unknown): Promise<void> {
+  const command = { type: "fail", id, atMs: Date.now(), text: messageOf(error) } as const;
+  return member.propose(error instanceof TestRestoreFailure ? { ...command, fault: error.fault } : command);
+}
+
+/** An error does not prove that a job has failed: its `finish` command may have been committed after a timeout. */
+function isRecordedAsFailed(member: BackupMember, id: string): boolean {
+  const jobs = member.state().archive?.jobs ?? [];
+  return jobs.some((job) => job.id === id && job.state === "failed");
 }
 
 /** Runs the job that is assigned to this node, if there is one. */
 export async function runAssignedJob(
   member: BackupMember,
   monitor: RepositoryMonitor,
-  exportKeys: () => KvSnapshot,
+  takeKvSnapshot: () => KvSnapshot,
 ): Promise<void> {
   const { archive } = member.state();
   const job = archive && activeBackupJob(archive);
   if (!archive || job?.member !== member.node.id) return;
   const { id } = job;
-  const fail = (text: string, error?: unknown): Promise<void> => {
-    const command = { type: "fail", id, atMs: Date.now(), text } as const;
-    return member.propose(error instanceof TestRestoreFailure ? { ...command, fault: error.fault } : command);
-  };
 
   // A job must start only once, or the parts of two runs would mix. So make sure that our state is current.
   await member.ha.confirm();
@@ -82,24 +90,23 @@ export async function runAssignedJob(
   // A job that is already running was interrupted, and is not repeated. Nor is a backup of an earlier epoch: if this
   // machine was started from a snapshot, it would redo, and then delete, a backup that the original has completed.
   if (job.state === "running" || whyAborted(member, job)) {
-    return await fail(`It was interrupted on ${member.node.nameOf(job.member)}`);
+    return await failJob(member, id, new Error(`It was interrupted on ${member.node.nameOf(job.member)}`));
   }
 
   await member.propose({ type: "progress", id, text: "Starting" });
   try {
     const repository = await monitor.require(archive);
-    const outcome = await supervise({ member, job, archive, exportKeys, repository });
+    const outcome = await supervise({ member, job, archive, takeKvSnapshot, repository });
     await member.propose({ type: "finish", id, atMs: Date.now(), ...outcome });
     LOG.info(outcome.text);
   } catch (error) {
     if (member.node.signal.aborted) return;
-    const why = messageOf(error);
-    LOG.warning("A backup job has failed", { job: id, why });
-    await fail(why, error).catch(logAtDebug("The failure of a job was not recorded"));
+    LOG.warning("A backup job has failed", { job: id, why: messageOf(error) });
+    await failJob(member, id, error).catch(logAtDebug("The failure of a job was not recorded"));
+
     // The primary removes a failed job's objects, but may have done so before our last uploads arrived.
-    const hasFailed = member.state().archive?.jobs.some((recorded) =>
-      recorded.id === id && recorded.state === "failed"
-    );
-    if (hasFailed) await removeBackupObjects((await monitor.require(archive)).archive(archive.id), id);
+    if (!isRecordedAsFailed(member, id)) return;
+    const repository = await monitor.require(archive);
+    await removeBackupObjects(repository.archive(archive.id), id);
   }
 }

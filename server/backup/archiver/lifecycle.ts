@@ -9,10 +9,10 @@ import { formatLsn, formatRoundedBytes, type Lsn, pathExists, randomId } from ".
 import { backlogStartLsn, compactTime, type WalArchive, type WalHistory } from "../../../pg/backup/archive/mod.ts";
 import { grantOf } from "../../../pg/cluster/mod.ts";
 import { logger } from "../../platform/observe/logger.ts";
+import { walFileOf, wholeSegmentOf } from "../backlog/segment_files.ts";
+import { ensureArchiveSlot } from "../backlog/slot.ts";
 import { generateBackupKey } from "../key_files.ts";
 import { archivingMembers, type BackupMember, type ServingInstance } from "../member.ts";
-import { walFileOf, wholeSegmentOf } from "../backlog/backlog.ts";
-import { ensureArchiveSlot } from "../backlog/slot.ts";
 
 const LOG = logger("backup");
 
@@ -102,7 +102,7 @@ export async function manageArchive(
   serving: ServingInstance,
   maxBacklogBytes: number,
 ): Promise<void> {
-  const { epoch, segmentBytes } = serving;
+  const { epoch } = serving;
   const { archive, targets } = member.state();
   const members = archivingMembers(member.ha.state());
   // Only a major upgrade and its rollback change a cluster's system identifier.
@@ -112,24 +112,34 @@ export async function manageArchive(
     return await member.propose({ type: "end", epoch, isFollowed: isOtherDatabase });
   }
 
-  const ready = member.readyRepository();
-  if (ready && ready.marker !== archive?.marker) return await beginArchive(member, serving, ready);
+  // Backups were turned on, or moved to another repository.
+  const repository = member.readyRepository();
+  if (repository && repository.marker !== archive?.marker) return await beginArchive(member, serving, repository);
 
   if (!archive) return;
+  // A closed archive is never written to again. Its successor is in the same repository.
   if (archive.closedBy !== null) return await beginArchive(member, serving, archive);
   if (archive.epoch !== epoch) {
     return await member.propose({ type: "resume", epoch, history: timedHistory(member, serving) });
   }
+  await skipDroppedWal(member, serving, archive, maxBacklogBytes);
+}
 
-  // Unarchived WAL must not fill the disk, so beyond the limit the archive gets a gap instead.
+/** Declares a gap for the WAL that was dropped because it exceeded the backlog's limit. */
+async function skipDroppedWal(
+  member: BackupMember,
+  serving: ServingInstance,
+  archive: WalArchive,
+  maxBacklogBytes: number,
+): Promise<void> {
   const reportedLsn = member.ha.reports.report(member.node.id)?.position?.lsn ?? 0;
-  const limitLsn = backlogStartLsn(reportedLsn, maxBacklogBytes, segmentBytes);
-  const keptLsn = await firstPresentLsn(member, serving, archive.position.lsn, limitLsn);
-  if (keptLsn > archive.position.lsn) {
+  const limitLsn = backlogStartLsn(reportedLsn, maxBacklogBytes, serving.segmentBytes);
+  const firstRetainedLsn = await firstPresentLsn(member, serving, archive.position.lsn, limitLsn);
+  if (firstRetainedLsn > archive.position.lsn) {
     await declareGap(
       member,
       archive,
-      keptLsn,
+      firstRetainedLsn,
       `more WAL waited than max_backlog, ${formatRoundedBytes(maxBacklogBytes)}`,
     );
   }

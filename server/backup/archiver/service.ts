@@ -6,17 +6,18 @@
  */
 import { delayToNextTick, messageOf, Scope, Waker, withTimeout } from "../../../base/mod.ts";
 import type { AgentPorts } from "../../../pg/agent/mod.ts";
-import type { ArchiveState } from "../../../pg/backup/archive/mod.ts";
+import type { ArchiveState, WalArchive } from "../../../pg/backup/archive/mod.ts";
 import type { Ha } from "../../ha/ha.ts";
 import type { LocalPostgres } from "../../ha/postgres/local_postgres.ts";
 import { openEpochOf } from "../../ha/state.ts";
+import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { logger } from "../../platform/observe/logger.ts";
+import { WalBacklog } from "../backlog/backlog.ts";
 import { BackupMember, type Step } from "../member.ts";
 import type { KvSnapshot } from "../repository/kv_snapshot.ts";
-import { BACKUP_SETUP } from "../setup_state.ts";
+import { BACKUP_SETUP, type SetupState } from "../setup_state.ts";
 import { ArchiveCommandFeeder } from "./archive_command.ts";
-import type { Archiving } from "./archiving.ts";
-import { WalBacklog } from "../backlog/backlog.ts";
+import type { Archiving, RepositoryStepName } from "./archiving.ts";
 
 const INTERVAL_MS = 1000;
 /** Steps fail a few times in every failover, so only a long series of failures is worth a warning. */
@@ -27,7 +28,25 @@ const STOP_WAIT_MS = 5000;
 const FLUSH_WAIT_MS = 5000;
 const LOG = logger("backup");
 /** The steps that are woken when a job changes, so that it does not wait for their next tick. */
-const JOB_STEPS = ["tend", "schedule", "job", "upload"];
+const JOB_STEPS: readonly string[] = ["tend", "schedule", "job", "upload"] satisfies RepositoryStepName[];
+
+/** What the loops react to. These values are immutable, so a change shows as a new identity. */
+interface LoopInputs {
+  readonly state: ArchiveState;
+  readonly epoch: number;
+  readonly config: NodeConfig;
+  readonly setup: SetupState;
+}
+
+function loopInputsOf(member: BackupMember): LoopInputs {
+  const { machine, config } = member.node;
+  return { state: member.state(), epoch: openEpochOf(machine), config, setup: machine.get(BACKUP_SETUP) };
+}
+
+/** Whether a change of the archive may let a job start or proceed. */
+function concernsJobs(before: WalArchive | null, after: WalArchive | null): boolean {
+  return before?.jobs !== after?.jobs || before?.missing !== after?.missing || before?.epoch !== after?.epoch;
+}
 
 /**
  * Runs the loops until the node stops. While backups are off they have no timer, and run only after a change of the
@@ -36,19 +55,19 @@ const JOB_STEPS = ["tend", "schedule", "job", "upload"];
 export class BackupService {
   readonly #member: BackupMember;
   readonly #backlog: WalBacklog;
-  readonly #exportKeys: () => KvSnapshot;
+  readonly #takeKvSnapshot: () => KvSnapshot;
   readonly #wakers = new Map<string, Waker>();
   readonly #scope: Scope;
   #archiving: Promise<Archiving> | null = null;
 
-  constructor(ha: Ha, local: LocalPostgres, exportKeys: () => KvSnapshot) {
+  constructor(ha: Ha, local: LocalPostgres, takeKvSnapshot: () => KvSnapshot) {
     const member = new BackupMember(ha, local);
     const backlog = new WalBacklog(member);
-    const archiveCommand = new ArchiveCommandFeeder(member, backlog);
+    const archiveCommand = new ArchiveCommandFeeder(member, backlog.reader, backlog);
     const scope = new Scope(ha.node.signal);
     this.#member = member;
     this.#backlog = backlog;
-    this.#exportKeys = exportKeys;
+    this.#takeKvSnapshot = takeKvSnapshot;
     this.#scope = scope;
 
     ha.node.peers.downloads.push(async (name) => {
@@ -56,10 +75,10 @@ export class BackupService {
       return segment && ReadableStream.from([segment]);
     });
     this.#start({
-      backlog: member.step("any", (serving) => backlog.keep(serving)),
+      backlog: member.step("any", (serving) => backlog.reconcile(serving)),
       archive_command: member.step("primary", (serving) => archiveCommand.run(serving)),
       load: async () => {
-        if (this.#hasHadRepository()) await this.#load();
+        if (this.#hasHadRepository()) await this.#startArchiving();
       },
     });
     // This runs alongside the switchover of a stopping primary, and does not delay it.
@@ -70,7 +89,11 @@ export class BackupService {
   /** The operations that the agent calls. */
   readonly ports: Pick<AgentPorts, "readArchivedWal" | "saveUnarchivedWal" | "archiveFinalWal"> = {
     archiveFinalWal: () => this.#flush(),
-    readArchivedWal: async (...args) => this.#hasHadRepository() ? (await this.#load()).readArchivedWal(...args) : [],
+    readArchivedWal: async (epoch, fromLsn, toLsn) => {
+      if (!this.#hasHadRepository()) return [];
+      const { standbyWal } = await this.#startArchiving();
+      return await standbyWal.read(epoch, fromLsn, toLsn);
+    },
     saveUnarchivedWal: () =>
       this.#backlog.saveBeforeClone().catch((error) =>
         LOG.warning("Unarchived WAL could not be saved before the clone", { why: messageOf(error) })
@@ -88,10 +111,15 @@ export class BackupService {
   async #flush(): Promise<void> {
     const archiving = await this.#archiving;
     if (!archiving) return;
-    const flushed = archiving.archiver.flush().then(() => null, messageOf);
-    const result = await withTimeout(flushed, { clock: this.#member.node.clock, timeoutMs: FLUSH_WAIT_MS });
-    const why = result ? result.value : "the repository did not respond in time";
-    if (why !== null) LOG.warning("The last WAL was not archived", { why });
+    try {
+      const finished = await withTimeout(archiving.archiver.flush(), {
+        clock: this.#member.node.clock,
+        timeoutMs: FLUSH_WAIT_MS,
+      });
+      if (!finished) throw new Error("the repository did not respond in time");
+    } catch (error) {
+      LOG.warning("The last WAL was not archived", { why: messageOf(error) });
+    }
   }
 
   #hasHadRepository(): boolean {
@@ -101,9 +129,9 @@ export class BackupService {
   }
 
   /** Loads the repository code and starts its loops, once. */
-  #load(): Promise<Archiving> {
+  #startArchiving(): Promise<Archiving> {
     this.#archiving ??= import("./archiving.ts").then(({ Archiving }) => {
-      const archiving = new Archiving(this.#member, this.#backlog, this.#exportKeys);
+      const archiving = new Archiving(this.#member, this.#backlog, this.#takeKvSnapshot);
       this.#start(archiving.steps);
       return archiving;
     });
@@ -114,7 +142,7 @@ export class BackupService {
     for (const [task, step] of Object.entries(steps)) this.#scope.spawn((signal) => this.#repeat(task, step, signal));
   }
 
-  #isOn({ archive, command }: ArchiveState): boolean {
+  #isArchivingEnabled({ archive, command }: ArchiveState): boolean {
     return this.#member.settings.target !== null || archive !== null || command !== null;
   }
 
@@ -128,9 +156,9 @@ export class BackupService {
 
     let failures = 0;
     while (!signal.aborted) {
-      let isDone = false;
+      let isWaitingForPostgres = false;
       try {
-        isDone = node.stage !== "running" || await step() !== false;
+        if (node.stage === "running") isWaitingForPostgres = await step() === "not_serving";
         failures = 0;
       } catch (error) {
         const fields = { task, why: messageOf(error) };
@@ -138,34 +166,27 @@ export class BackupService {
         if (failures === WARN_AFTER_FAILURES) LOG.warning("A task of the backup service keeps failing", fields);
         else LOG.debug("A task of the backup service is tried again", fields);
       }
-      if (isDone && !this.#isOn(this.#member.state())) await waker.sleep();
-      else await waker.sleep(delayToNextTick(clock.nowMs(), INTERVAL_MS));
+
+      const needsTimer = failures > 0 || isWaitingForPostgres || this.#isArchivingEnabled(this.#member.state());
+      if (needsTimer) await waker.sleep(delayToNextTick(clock.nowMs(), INTERVAL_MS));
+      else await waker.sleep();
     }
   }
 
   /** Wakes the loops that a change of the replicated state concerns. Returns a function that unsubscribes. */
   #wakeOnChange(): () => void {
-    const { node } = this.#member;
-    const { raft, machine } = node;
-    let state = this.#member.state();
-    let epoch = openEpochOf(machine);
-    let config = node.config;
-    let setup = machine.get(BACKUP_SETUP);
-    return raft.onChange(() => {
-      const previous = state;
-      const hasNewEpoch = epoch !== openEpochOf(machine);
-      const hasNewSettings = config !== node.config || setup !== machine.get(BACKUP_SETUP);
-      state = this.#member.state();
-      epoch = openEpochOf(machine);
-      config = node.config;
-      setup = machine.get(BACKUP_SETUP);
-      if (state === previous && !hasNewEpoch && !hasNewSettings) return;
+    let current = loopInputsOf(this.#member);
+    return this.#member.node.raft.onChange(() => {
+      const previous = current;
+      current = loopInputsOf(this.#member);
+      const hasNewSettings = current.config !== previous.config || current.setup !== previous.setup;
+      if (current.state === previous.state && current.epoch === previous.epoch && !hasNewSettings) return;
 
-      const wakesAll = hasNewSettings || !this.#isOn(previous) || !this.#isOn(state);
-      const concernsJobs = state.archive?.jobs !== previous.archive?.jobs ||
-        state.archive?.missing !== previous.archive?.missing || state.archive?.epoch !== previous.archive?.epoch;
+      const wakesAll = hasNewSettings || !this.#isArchivingEnabled(previous.state) ||
+        !this.#isArchivingEnabled(current.state);
+      const wakesJobSteps = concernsJobs(previous.state.archive, current.state.archive);
       for (const [task, waker] of this.#wakers) {
-        if (wakesAll || (concernsJobs && JOB_STEPS.includes(task))) waker.wake();
+        if (wakesAll || (wakesJobSteps && JOB_STEPS.includes(task))) waker.wake();
       }
     });
   }

@@ -14,6 +14,7 @@ import {
   type Defect,
   defectsOfDamage,
   findBackup,
+  type Inventory,
   keysWithReplacedKey,
   newestBackup,
   planRandomRestore,
@@ -42,13 +43,17 @@ import { type JobContext, type JobOutcome, TestRestoreFailure } from "./job_cont
 /** How many objects are read between two progress reports. */
 const KEYS_PER_READ = 64;
 
-/** Reads and authenticates every object, which needs no disk space. Commits and returns the defects that it finds. */
-async function readEveryObject(
-  { member, job, archive, repository, signal, onProgress }: JobContext,
-): Promise<Defect[]> {
-  const store = repository.archive(archive.id);
-  const before = await takeInventory(store, archive, "full");
-  const keys = [...before.keys, ...before.ranges.map(({ key }) => key)];
+type TestTask = Extract<BackupTask, { kind: "test" }>;
+
+function allKeysOf({ keys, ranges }: Inventory): string[] {
+  return [...keys, ...ranges.map(({ key }) => key)];
+}
+
+/** Reads and authenticates objects, which needs no disk space. Returns the errors by key. */
+async function verifyObjects(
+  { archive, repository, signal, onProgress }: JobContext,
+  keys: readonly string[],
+): Promise<Map<string, Error>> {
   const errors = new Map<string, Error>();
   const advance = startProgress("Reading all objects", keys.length, onProgress);
   for (let index = 0; index < keys.length; index += KEYS_PER_READ) {
@@ -57,11 +62,20 @@ async function readEveryObject(
     }
     advance(KEYS_PER_READ);
   }
+  return errors;
+}
+
+/** Verifies every object of the archive, and returns the defects after recording them in the replicated state. */
+async function findAndRecordDefects(context: JobContext): Promise<Defect[]> {
+  const { member, job, archive, repository } = context;
+  const store = repository.archive(archive.id);
+  const before = await takeInventory(store, archive, "full");
+  const errors = await verifyObjects(context, allKeysOf(before));
 
   // Objects may have expired meanwhile, so list again with the current state. Missing objects are left to the audit.
   const current = member.state().archive ?? archive;
   const after = await takeInventory(store, current, "full");
-  const listed = new Set([...after.keys, ...after.ranges.map(({ key }) => key)]);
+  const listed = new Set(allKeysOf(after));
   const mayHaveOldKey = keysWithReplacedKey(current, after);
   const damage = new Map<string, string>();
   for (const [key, error] of errors) {
@@ -78,7 +92,7 @@ async function readEveryObject(
 async function planForTask(
   content: ArchiveContent,
   archive: WalArchive,
-  task: BackupTask & { kind: "test" },
+  task: TestTask,
 ): Promise<RestorePlan | null> {
   if (task.isScheduled) return planRandomRestore(content, archive, Math.random());
   return await planRestore(content, task.backup === null ? { kind: "latest" } : { kind: "name", name: task.backup });
@@ -87,22 +101,27 @@ async function planForTask(
 /** Plans from the repository alone, as after a disaster, and throws if the plan disagrees with the replicated state. */
 async function planTest(
   { member, archive, repository }: JobContext,
-  task: BackupTask & { kind: "test" },
+  task: TestTask,
 ): Promise<RestorePlan> {
   const current = member.state().archive ?? archive;
   const content = await readArchiveContent(repository.archive(archive.id));
   const wanted = task.backup === null ? newestBackup(current) : findBackup(current.backups, task.backup);
   const plan = content && await planForTask(content, current, task);
   if (!plan || (!task.isScheduled && plan.backup.id !== wanted?.id)) {
+    const refusal = content?.refused.findLast(({ id }) => wanted === null || id >= wanted.id);
     throw new ArchiveDamage(
-      content?.refused.findLast(({ id }) => id >= (wanted?.id ?? ""))?.why ??
-        "The target lacks the backup or its WAL. Find out who removes objects, and make a full backup",
+      refusal?.why ?? "The target lacks the backup or its WAL. Find out who removes objects, and make a full backup",
     );
   }
+  requireAgreement(plan, current);
+  return plan;
+}
 
+/** Throws if a plan has other backups, or less WAL, than the replicated state says it should. */
+function requireAgreement(plan: RestorePlan, current: WalArchive): void {
   for (const { id, manifestDigest } of plan.chain) {
     if (findBackup(current.backups, id)?.manifestDigest === manifestDigest) continue;
-    const key = `${archive.id}/${backupKeys(id).entries[0]}`;
+    const key = `${current.id}/${backupKeys(id).entries[0]}`;
     throw new ArchiveDamage(
       `The object ${key} is not in the cluster's catalog, so it may be forged or put back. ` +
         "Find out who writes to the target, and make a full backup",
@@ -114,7 +133,6 @@ async function planTest(
   if (plan.stop.kind === "latest" && endLsn < expectedLsn) {
     throw new ArchiveDamage(`The target lacks the WAL after ${formatLsn(endLsn)}. Make a new backup`);
   }
-  return plan;
 }
 
 /** Verifies the restored pages if that is possible, and describes the result. */
@@ -145,9 +163,9 @@ async function restoreAsTest({ member, signal, onProgress }: JobContext, plan: R
 }
 
 /** Tests one backup, or the whole archive if the task names none. */
-export async function testRestore(context: JobContext, task: BackupTask & { kind: "test" }): Promise<JobOutcome> {
+export async function testRestore(context: JobContext, task: TestTask): Promise<JobOutcome> {
   const isFullTest = task.backup === null;
-  const [defect] = isFullTest ? await readEveryObject(context) : [];
+  const [defect] = isFullTest ? await findAndRecordDefects(context) : [];
   // A scheduled test continues, since health already reports the defect. An operator must not be told that all is well.
   if (defect && !task.isScheduled) throw new Error(defect.why);
 

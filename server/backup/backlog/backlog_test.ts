@@ -49,7 +49,7 @@ async function keptBacklog(
   await Deno.mkdir(member.walPath(), { recursive: true });
   for (const name of names) await Deno.writeFile(member.walPath(name), new Uint8Array(SEGMENT));
   const backlog = new WalBacklog(member);
-  await backlog.keep(COPY);
+  await backlog.reconcile(COPY);
   return { backlog, root, dataDir, names };
 }
 

@@ -1,0 +1,160 @@
+/**
+ * The primary's maintenance of the repository: deleting expired objects, and auditing the rest. One loop does both, so
+ * an audit never races with a deletion.
+ *
+ * Audits run periodically, and before each job, so that no job builds on a missing object.
+ *
+ * @module
+ */
+import { isDeepStrictEqual } from "node:util";
+import { invariant, type Lsn, messageOf } from "../../../base/mod.ts";
+import {
+  activeBackupJob,
+  auditArchive,
+  type AuditDepth,
+  type BackupJob,
+  headOfHistory,
+  oldestNeededLsn,
+  type ReadWalRange,
+  removeBackupObjects,
+  removeExpiredClaims,
+  removeExpiredWal,
+  type WalArchive,
+} from "../../../pg/backup/archive/mod.ts";
+import { logger } from "../../platform/observe/logger.ts";
+import type { ServingInstance } from "../member.ts";
+import { listArchives } from "../repository/archives.ts";
+import type { BackupRepository } from "../repository/repository.ts";
+import type { ArchiverContext } from "./upload_session.ts";
+
+const LOG = logger("backup");
+
+/** Everything that determines which WAL has expired. */
+interface WalRetention {
+  readonly archiveId: string;
+  readonly oldestLsn: Lsn;
+  readonly standaloneBackups: number;
+}
+
+function walRetentionOf(archive: WalArchive): WalRetention {
+  const standaloneBackups = archive.backups.filter(({ isStandalone }) => isStandalone).length;
+  return { archiveId: archive.id, oldestLsn: oldestNeededLsn(archive), standaloneBackups };
+}
+
+function lastFullAuditMs({ auditedAtMs, beganAtMs }: WalArchive): number {
+  return auditedAtMs ?? beganAtMs;
+}
+
+/** Deletions in an unmounted directory appear to succeed, so each result is committed only after `confirm()`. */
+export class RepositoryMaintenance {
+  #auditedJobId: string | null = null;
+  /** The retention at the last complete WAL cleanup, which is repeated only when that changes. */
+  #appliedRetention: WalRetention | null = null;
+
+  constructor(private readonly context: ArchiverContext) {}
+
+  /** Returns the job that can't be assigned until an audit has run, if there is one. */
+  jobAwaitingAudit(archive: WalArchive): BackupJob | null {
+    const job = activeBackupJob(archive);
+    return job?.state === "waiting" && job.id !== this.#auditedJobId ? job : null;
+  }
+
+  async run(serving: ServingInstance): Promise<void> {
+    const { member, monitor } = this.context;
+    const { archive } = member.state();
+    if (archive?.epoch !== serving.epoch) return;
+
+    try {
+      const repository = await monitor.require(archive);
+      // Clean up first: a deletion needs no space, and failing uploads may be waiting for it.
+      await this.#removeDeletedBackups(repository, archive);
+      await this.#removeExpiredWalAndClaims(repository, archive);
+      await this.#auditIfDue(repository, serving);
+    } catch (error) {
+      // A job that waits for this audit fails with its error, instead of waiting forever.
+      const job = this.jobAwaitingAudit(archive);
+      if (job === null) throw error;
+      await member.propose({ type: "fail", id: job.id, atMs: Date.now(), text: messageOf(error) });
+    }
+  }
+
+  async #removeDeletedBackups(repository: BackupRepository, archive: WalArchive): Promise<void> {
+    const { member, ownership } = this.context;
+    for (const id of archive.garbage) {
+      invariant(!archive.backups.some((backup) => backup.id === id), `backup ${id} is both listed and garbage`);
+      await ownership.requireForDeletion(archive);
+      await removeBackupObjects(repository.archive(archive.id), id);
+      await repository.confirm();
+      await member.propose({ type: "removed", id });
+    }
+  }
+
+  async #removeExpiredWalAndClaims(repository: BackupRepository, archive: WalArchive): Promise<void> {
+    const { member, ownership } = this.context;
+    const retention = walRetentionOf(archive);
+    if (isDeepStrictEqual(retention, this.#appliedRetention)) return;
+
+    const store = repository.archive(archive.id);
+    await ownership.requireForDeletion(archive);
+    await removeExpiredWal(store, archive);
+    const lastExpired = await removeExpiredClaims(store, archive);
+    await repository.confirm();
+
+    // Claims expire in batches, so the cleanup is complete only when a round finds none.
+    if (lastExpired === archive.expiredClaims) this.#appliedRetention = retention;
+    else {await member.propose({
+        type: "claims_expired",
+        epoch: archive.epoch,
+        archive: archive.id,
+        number: lastExpired,
+      });}
+  }
+
+  #dueAudit(archive: WalArchive, nowMs: number): AuditDepth | "none" {
+    const intervalMs = this.context.member.policy()?.auditIntervalMs ?? 0;
+    const hasPeriodicAudits = intervalMs > 0;
+    if (hasPeriodicAudits && Math.abs(nowMs - lastFullAuditMs(archive)) >= intervalMs) return "full";
+
+    const job = this.jobAwaitingAudit(archive);
+    if (job === null) return "none";
+    // A quick audit is enough before a backup, as long as full ones run too.
+    return job.task.kind !== "test" && hasPeriodicAudits ? "quick" : "full";
+  }
+
+  async #auditIfDue(repository: BackupRepository, serving: ServingInstance): Promise<void> {
+    const { member, ownership, reader } = this.context;
+    const { epoch } = serving;
+    const { archive } = member.state();
+    if (archive?.epoch !== epoch) return;
+    const nowMs = Date.now();
+    const depth = this.#dueAudit(archive, nowMs);
+    if (depth === "none") return;
+
+    // Until this primary has uploaded, the repository may still describe its predecessor.
+    const hasUploaded = archive.position.timeline === headOfHistory(archive.history).timeline;
+    if (!hasUploaded) {
+      const uploadFailure = archive.trouble;
+      if (uploadFailure !== null) throw new Error(uploadFailure);
+      return;
+    }
+
+    // An audit writes lost objects again. This check also shows that a directory is still mounted.
+    const current = await ownership.requireForUpload(archive);
+    const readWal: ReadWalRange = (range) => reader.read(serving, range);
+    const result = await auditArchive(repository.archive(archive.id), current, readWal, depth);
+    const existingIds = await listArchives(repository);
+    await repository.confirm();
+
+    // A quick audit does not postpone the next full one.
+    const atMs = depth === "quick" ? lastFullAuditMs(archive) : nowMs;
+    await member.propose({ type: "audit", epoch, archive: archive.id, atMs, ...result });
+    // An operator may have deleted a former archive by hand.
+    for (const { id } of member.state().former) {
+      if (!existingIds.includes(id)) await member.propose({ type: "forget", epoch, archive: id });
+    }
+    for (const { why } of result.missing) LOG.error("The backup target has lost an object", { why });
+
+    const job = this.jobAwaitingAudit(archive);
+    if (job) this.#auditedJobId = job.id;
+  }
+}

@@ -1,0 +1,46 @@
+/**
+ * Decides how long to wait for a WAL segment that no node provides. A node that is down may still have it, so the wait
+ * is longer while there is one. Afterwards the segment is skipped, which leaves a gap in the archive.
+ *
+ * @module
+ */
+import { formatLsn, type Lsn } from "../../../base/mod.ts";
+import type { WalArchive } from "../../../pg/backup/archive/mod.ts";
+import { archivingMembers, type BackupMember } from "../member.ts";
+import { declareGap } from "./lifecycle.ts";
+
+/** How long to wait for a segment that no node provides, before declaring a gap. All later WAL waits too. */
+const MISSING_WAIT_MS = { someDown: 300_000, allServing: 20_000 };
+
+/** One primary's wait for missing WAL. */
+export class MissingWalWait {
+  /** Since when WAL has been missing, and since when all nodes have been available to provide it. */
+  #wait: { readonly sinceMs: number; readonly allServingSinceMs: number } | null = null;
+
+  constructor(private readonly member: BackupMember) {}
+
+  /** Ends the wait after a successful upload. A gap does not end it, so consecutive missing segments share one wait. */
+  reset(): void {
+    this.#wait = null;
+  }
+
+  /** Skips the WAL up to `toLsn` if the wait is over. Until then, throws an error with advice for the operator. */
+  async skipOrThrow(archive: WalArchive, toLsn: Lsn): Promise<void> {
+    const { member } = this;
+    const nowMs = member.node.clock.nowMs();
+    const areAllServing = archivingMembers(member.ha.state()).every((id) => member.roleIn(archive.epoch, id) !== null);
+    const sinceMs = this.#wait?.sinceMs ?? nowMs;
+    const allServingSinceMs = this.#wait && areAllServing ? this.#wait.allServingSinceMs : nowMs;
+    this.#wait = { sinceMs, allServingSinceMs };
+
+    const { someDown, allServing } = MISSING_WAIT_MS;
+    if (nowMs - sinceMs >= someDown || nowMs - allServingSinceMs >= allServing) {
+      return await declareGap(member, archive, toLsn, "no member that could be reached had that WAL");
+    }
+    const minutes = someDown / 60_000;
+    throw new Error(
+      `No member gives the WAL after ${formatLsn(archive.position.lsn)}: ` +
+        `start any that is down within ${minutes} minutes`,
+    );
+  }
+}

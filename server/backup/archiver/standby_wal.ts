@@ -1,0 +1,84 @@
+/**
+ * Reads archived segments for a standby whose upstream no longer has them, which spares it a new clone (R41).
+ *
+ * @module
+ */
+import { type Lsn, numbersBetween } from "../../../base/mod.ts";
+import {
+  ArchiveDamage,
+  type ArchivedWal,
+  openArchivedWal,
+  type WalArchive,
+  type WalHistory,
+} from "../../../pg/backup/archive/mod.ts";
+import { segmentFileName } from "../../../pg/backup/postgres/mod.ts";
+import { branchesOf, type ClusterState, continuesTimeline, grantOf } from "../../../pg/cluster/mod.ts";
+import { segmentOf, type WalFile } from "../../../pg/instance/mod.ts";
+import { logger } from "../../platform/observe/logger.ts";
+import { archiveOfDatabase, type BackupMember } from "../member.ts";
+import type { RepositoryMonitor } from "../repository/monitor.ts";
+
+const LOG = logger("backup");
+/** How many segments a standby fetches from the archive per call, in parallel. */
+const MAX_SEGMENTS = 4;
+
+/** Derives an epoch's history from the committed grants. It excludes what a deposed primary archived beyond a fork. */
+function historyOfEpoch(state: ClusterState, epoch: number): WalHistory {
+  const grants = [...branchesOf(state, epoch).keys()]
+    .toReversed()
+    .flatMap((ancestor) => grantOf(state, ancestor) ?? [])
+    .filter((grant) => !continuesTimeline(state, grant));
+  return grants.map(({ timeline, startLsn }, index) => ({ timeline, beginLsn: index === 0 ? 0 : startLsn }));
+}
+
+function readSegmentFiles(
+  wal: ArchivedWal,
+  segments: readonly number[],
+): Promise<WalFile[]> {
+  return Promise.all(segments.map(async (segment) => ({
+    name: segmentFileName(wal, segment),
+    bytes: await wal.readSegment(segment, (segment + 1) * wal.segmentBytes),
+  })));
+}
+
+/** Returns the first few segments between two positions, as far as they are archived completely and without a gap. */
+function availableSegments({ stretches, segmentBytes }: ArchivedWal, fromLsn: Lsn, toLsn: Lsn): number[] {
+  const first = segmentOf(fromLsn, segmentBytes);
+  const stretch = stretches.findLast(({ startLsn }) => startLsn <= first * segmentBytes);
+  if (!stretch) return [];
+
+  const wanted = [...numbersBetween(first, first + MAX_SEGMENTS)].filter((segment) => segment * segmentBytes < toLsn);
+  return wanted.filter((segment) => (segment + 1) * segmentBytes <= stretch.endLsn);
+}
+
+export class StandbyWalSource {
+  /** Listing is slow, so the last result is reused for as long as it has the requested WAL. */
+  #listing: { readonly epoch: number; readonly wal: ArchivedWal } | null = null;
+
+  constructor(private readonly member: BackupMember, private readonly monitor: RepositoryMonitor) {}
+
+  /** Returns the next segments on an epoch's history, or none if the archive lacks them. */
+  async read(epoch: number, fromLsn: Lsn, toLsn: Lsn): Promise<WalFile[]> {
+    const archive = archiveOfDatabase(this.member.node.machine);
+    if (archive === null) return [];
+    if (this.#listing?.epoch !== epoch || availableSegments(this.#listing.wal, fromLsn, toLsn).length === 0) {
+      this.#listing = { epoch, wal: await this.#list(archive, epoch) };
+    }
+
+    const { wal } = this.#listing;
+    try {
+      return await readSegmentFiles(wal, availableSegments(wal, fromLsn, toLsn));
+    } catch (error) {
+      // Damaged WAL counts as absent. Other errors, such as an outage, are worth waiting out.
+      if (!(error instanceof ArchiveDamage)) throw error;
+      LOG.warning("Archived WAL can't be used", { why: error.message });
+      return [];
+    }
+  }
+
+  async #list(archive: WalArchive, epoch: number): Promise<ArchivedWal> {
+    const history = historyOfEpoch(this.member.ha.state(), epoch);
+    const repository = await this.monitor.require(archive);
+    return await openArchivedWal(repository.archive(archive.id), history, archive.segmentBytes);
+  }
+}
