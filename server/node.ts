@@ -10,9 +10,12 @@ import type { OnStop } from "../pg/agent/mod.ts";
 import { type ClusterState, newestConfig } from "../pg/cluster/mod.ts";
 import { createFileLogStore, refuseForeignStore } from "../raft/log/mod.ts";
 import type { Leadership } from "../raft/mod.ts";
-import { backupRoutes, defineReachQuestion } from "./backup/api/routes.ts";
+import { backupRoutes } from "./backup/api/routes.ts";
+import { registerArchiveReachCall } from "./backup/api/reach_call.ts";
 import { BackupSettings } from "./backup/api/setup.ts";
-import { BACKUP_METRICS, backupsToJson, whyArchivingLags } from "./backup/api/status.ts";
+import { backupSetupRoutes } from "./backup/api/setup_routes.ts";
+import { BACKUP_METRICS } from "./backup/api/metrics.ts";
+import { backupsToJson, whyArchivingLags } from "./backup/api/status.ts";
 import { ARCHIVE } from "./backup/member.ts";
 import { BACKUP_SETUP } from "./backup/setup_state.ts";
 import { catalogRoutes } from "./catalog/routes.ts";
@@ -157,7 +160,7 @@ export class Node {
       ...changeRoutes(node),
       ...tokenRoutes(node),
       ...webUiRoutes(members, roleRoutes(ha)),
-      ...haRoutes(ha, defineReachQuestion(node), service),
+      ...haRoutes(ha, registerArchiveReachCall(node), service),
       ...configRoutes(ha, backupSettings.commit),
       ...upgradeRoutes(
         ha,
@@ -166,7 +169,7 @@ export class Node {
       ),
       ...membershipRoutes(members),
       ...backupRoutes(ha),
-      ...backupSettings.routes(),
+      ...backupSetupRoutes(ha, backupSettings),
       ...routerRoutes(routing),
       ...healthRoutes(health),
       ...catalogRoutes(ha),

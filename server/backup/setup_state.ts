@@ -41,7 +41,8 @@ type SetupCommand =
 export function applySetup(state: SetupState, command: SetupCommand): SetupState {
   switch (command.type) {
     case "share":
-      // Only the first offer counts: an existing `fallback`, even null, overrides this one.
+      // Only the first offer counts, and none after an operator has set or removed the credentials.
+      if (state.fallback !== undefined) return state;
       return { fallback: command.credentials, ...state };
     case "prepare":
       return { ...state, credentials: command.former, next: { way: command.way, credentials: command.credentials } };
@@ -64,7 +65,9 @@ export function locationKeyOf(texts: SettingTexts): string {
 
 /** Picks the backup settings from those of a cluster, and adds the credentials that go with them. */
 export function setupOf(state: SetupState, shared: SettingTexts): BackupSetup {
-  const { credentials } = state.next?.way === locationKeyOf(shared) ? state.next : state;
+  const staged = state.next;
+  const isStagedLocation = staged !== null && staged.way === locationKeyOf(shared);
+  const credentials = isStagedLocation ? staged.credentials : state.credentials;
   const texts = Object.fromEntries(Object.entries(shared).filter(([name]) => name.startsWith("backup.")));
   return { texts, credentials };
 }

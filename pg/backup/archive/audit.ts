@@ -13,8 +13,10 @@ import { headOfHistory, timelineEndLsn, timelineOfSegment } from "./history.ts";
 import {
   backupKeys,
   CATALOG_FOLDERS,
+  CLUSTER_RECORDS_FOLDER,
   createCatalogEntry,
   findMissingKey,
+  HISTORY_FOLDER,
   historyKey,
   IDENTITY_KEY,
   listKeys,
@@ -54,7 +56,12 @@ export type AuditDepth = "full" | "quick";
 export async function takeInventory(store: ObjectStore, archive: WalArchive, depth: AuditDepth): Promise<Inventory> {
   const { backups, history } = archive;
   const keys = new Set<string>();
-  const folders = [...CATALOG_FOLDERS, "history", "cluster", ...backups.map(({ id }) => backupKeys(id).folder)];
+  const folders = [
+    ...CATALOG_FOLDERS,
+    HISTORY_FOLDER,
+    CLUSTER_RECORDS_FOLDER,
+    ...backups.map(({ id }) => backupKeys(id).folder),
+  ];
   await forEachInParallel(folders, MAX_LISTINGS, async (folder) => {
     for (const key of await listKeys(store, folder)) keys.add(key);
   });
@@ -265,7 +272,7 @@ export function keysWithReplacedKey({ backups }: WalArchive, { keys, ranges }: I
   const firstLsn = backups.find(({ hasOldKey }) => !hasOldKey)?.startLsn ?? Infinity;
   const old = new Set(backups.filter(({ hasOldKey }) => hasOldKey).map(({ id }) => id));
   return new Set([
-    ...keys.values().filter((key) => key.startsWith("cluster/") || old.has(key.split("/")[1] ?? "")),
+    ...keys.values().filter((key) => key.startsWith(`${CLUSTER_RECORDS_FOLDER}/`) || old.has(key.split("/")[1] ?? "")),
     ...ranges.filter(({ startLsn }) => startLsn < firstLsn).map(({ key }) => key),
   ]);
 }

@@ -7,10 +7,18 @@
 import { destroy, forEachInParallel, numbersBetween } from "../../../base/mod.ts";
 import { oldestNeededLsn, overlaps, walOfBackup } from "./catalog.ts";
 import { headOfHistory } from "./history.ts";
-import { backupKeys, claimKey, listCatalog, listKeys } from "./layout.ts";
+import {
+  backupKeys,
+  claimKey,
+  CLUSTER_RECORDS_FOLDER,
+  HISTORY_FOLDER,
+  INDEX_FOLDER,
+  listCatalog,
+  listKeys,
+} from "./layout.ts";
 import type { ObjectStore } from "./object_store.ts";
 import type { WalArchive } from "./types.ts";
-import { claimOfFolder, listWalFolders, listWalObjects, WAL_INDEX } from "./wal_index.ts";
+import { claimOfFolder, listWalFolders, listWalObjects, WAL_FOLDER, WAL_INDEX } from "./wal_index.ts";
 
 const MAX_REMOVALS = 4;
 /** Claims are deleted one at a time, so a round is bounded to let other work proceed. */
@@ -65,7 +73,9 @@ export async function removeLateBackups(store: ObjectStore, archive: WalArchive)
     if (jobs.some((job) => job.id === id && job.state === "failed")) await removeBackupObjects(store, id);
 
     const { entries, folder, manifest, manifestCopy } = backupKeys(id);
-    if ((await listKeys(store, folder)).some((key) => key !== manifest && key !== manifestCopy)) continue;
+    const keys = await listKeys(store, folder);
+    const hasData = keys.some((key) => key !== manifest && key !== manifestCopy);
+    if (hasData) continue;
     // Delete only the entries. If the listing was wrong, a primary that knows the backup recreates them in its audit.
     await removeKeys(store, entries);
   }
@@ -78,8 +88,8 @@ export async function removeArchive(store: ObjectStore, archive: WalArchive): Pr
     await removeBackupObjects(store, id);
   }
   for (const number of numbersBetween(expiredClaims + 1, claim.number + 1)) await removeKeys(store, [claimKey(number)]);
-  const walFolders = (await listWalFolders(store)).map(({ name }) => `wal/${name}`);
-  for (const folder of [...walFolders, WAL_INDEX, "history", "cluster", "index"]) {
+  const walFolders = (await listWalFolders(store)).map(({ name }) => `${WAL_FOLDER}/${name}`);
+  for (const folder of [...walFolders, WAL_INDEX, HISTORY_FOLDER, CLUSTER_RECORDS_FOLDER, INDEX_FOLDER]) {
     await removeKeys(store, await listKeys(store, folder));
   }
 }

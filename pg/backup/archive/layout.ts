@@ -20,9 +20,14 @@ const MAX_READS = 8;
 
 /** The folder that lists a repository's archives, with a copy of each one's catalog. */
 export const ARCHIVES_FOLDER = "archives";
-export const IDENTITY_KEY = "index/identity";
+export const CATALOG_FOLDER = "catalog";
+export const INDEX_FOLDER = "index";
+export const HISTORY_FOLDER = "history";
+export const CLUSTER_RECORDS_FOLDER = "cluster";
+const IDENTITY_NAME = "identity";
+export const IDENTITY_KEY = `${INDEX_FOLDER}/${IDENTITY_NAME}`;
 /** Each entry is stored in both, so that the loss of one object loses no backup. */
-export const CATALOG_FOLDERS = ["catalog", "index"];
+export const CATALOG_FOLDERS = [CATALOG_FOLDER, INDEX_FOLDER];
 
 /** Formats a time for an ID: `20270131-020000`. */
 export function compactTime(atMs: number): string {
@@ -30,12 +35,14 @@ export function compactTime(atMs: number): string {
 }
 
 export function historyKey(timeline: number): string {
-  return `history/${hex(timeline, 8)}`;
+  return `${HISTORY_FOLDER}/${hex(timeline, 8)}`;
 }
 
 /** The timelines whose primaries have archived, oldest first. */
 export async function listArchivedTimelines(store: ObjectStore): Promise<number[]> {
-  return (await store.list("history")).filter((name) => /^[0-9A-F]{8}$/.test(name)).map((name) => parseInt(name, 16));
+  return (await store.list(HISTORY_FOLDER)).filter((name) => /^[0-9A-F]{8}$/.test(name)).map((name) =>
+    parseInt(name, 16)
+  );
 }
 
 async function readArchivedHistory(store: ObjectStore, timeline: number): Promise<WalHistory> {
@@ -49,7 +56,8 @@ export async function readHistories(
 ): Promise<Map<number, WalHistory>> {
   const available = [...known];
   await forEachInParallel(await listArchivedTimelines(store), MAX_READS, async (timeline) => {
-    available.push(await readArchivedHistory(store, timeline).catch(nullIfDamaged) ?? []);
+    const history = await readArchivedHistory(store, timeline).catch(nullIfDamaged);
+    if (history) available.push(history);
   });
   const histories = new Map<number, WalHistory>();
   for (const history of available) {
@@ -149,7 +157,7 @@ export function storeOfArchive(store: ObjectStore, id: string): ObjectStore {
   const identityPath = `${ARCHIVES_FOLDER}/${id}`;
   const pathOf = (key: string): string => {
     if (key === IDENTITY_KEY) return identityPath;
-    if (key.startsWith("index/")) return key.replace("index/", `${identityPath}.`);
+    if (key.startsWith(`${INDEX_FOLDER}/`)) return key.replace(`${INDEX_FOLDER}/`, `${identityPath}.`);
     return `${id}/${key}`;
   };
   return {
@@ -157,9 +165,13 @@ export function storeOfArchive(store: ObjectStore, id: string): ObjectStore {
     read: (key) => store.read(pathOf(key)),
     remove: (key) => store.remove(pathOf(key)),
     async list(folder): Promise<string[]> {
-      if (folder !== "index") return await store.list(`${id}/${folder}`);
-      return (await store.list(ARCHIVES_FOLDER)).map((name) => name.split(".")).filter(([archive]) => archive === id)
-        .map(([, name = "identity"]) => name);
+      if (folder !== INDEX_FOLDER) return await store.list(`${id}/${folder}`);
+      const names: string[] = [];
+      for (const stored of await store.list(ARCHIVES_FOLDER)) {
+        const [archiveId, name = IDENTITY_NAME] = stored.split(".");
+        if (archiveId === id) names.push(name);
+      }
+      return names;
     },
   };
 }

@@ -10,6 +10,7 @@
 import { forEachInParallel, hex, type Lsn } from "../../../base/mod.ts";
 import type { ObjectStore } from "./object_store.ts";
 
+export const WAL_FOLDER = "wal";
 export const WAL_INDEX = "wal-index";
 const MAX_LISTINGS = 8;
 /** The folder's claim, timeline and start, followed by the letter of a copy, or by a summary's end and time. */
@@ -66,7 +67,7 @@ export function claimOfFolder(folder: string): number {
 /** Returns a WAL object's key. It carries all metadata, so a listing is enough to plan a restore. */
 export function walObjectKey(folder: string, object: Omit<WalObject, "kind" | "key" | "timeline">): string {
   const { startLsn, endLsn, durableLsn, atMs } = object;
-  return `wal/${folder}/${hex(startLsn, 16)}-${hex(endLsn, 16)}-${hex(durableLsn, 16)}-${atMs}`;
+  return `${WAL_FOLDER}/${folder}/${hex(startLsn, 16)}-${hex(endLsn, 16)}-${hex(durableLsn, 16)}-${atMs}`;
 }
 
 /** Returns the keys of a folder's index entries. There are two, as the loss of the newest would go unnoticed. */
@@ -106,11 +107,11 @@ export async function listWalFolders(store: ObjectStore): Promise<WalFolder[]> {
 
 /** Lists all objects of a folder, by their start. */
 export async function listWalObjects(store: ObjectStore, folder: string, timeline: number): Promise<WalObject[]> {
-  return (await store.list(`wal/${folder}`)).flatMap((name) => {
+  return (await store.list(`${WAL_FOLDER}/${folder}`)).flatMap((name) => {
     const match = OBJECT_NAME.exec(name);
     if (match === null) return [];
     const [startLsn = 0, endLsn = 0, durableLsn = 0] = match.slice(1).map((part) => parseInt(part, 16));
-    const key = `wal/${folder}/${name}`;
+    const key = `${WAL_FOLDER}/${folder}/${name}`;
     return { kind: "object", key, timeline, startLsn, endLsn, durableLsn, atMs: Number(match[4]) };
   });
 }

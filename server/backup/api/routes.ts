@@ -1,10 +1,10 @@
 /**
- * The routes for backups, jobs and keys, and the peer request for the archive's reach. The routes only commit commands.
- * The background loops in `../archiver` then do the work.
+ * The routes for backups, jobs and keys. They only commit commands. The background loops in `../archiver`
+ * then do the work.
  *
  * @module
  */
-import { messageOf, present } from "../../../base/mod.ts";
+import { present } from "../../../base/mod.ts";
 import {
   activeBackupJob,
   type BackupChange,
@@ -16,20 +16,14 @@ import {
   whyNotDelete,
 } from "../../../pg/backup/archive/mod.ts";
 import type { Ha } from "../../ha/ha.ts";
-import type { ReadArchiveReach } from "../../ha/requests/failover.ts";
 import { hasPermission } from "../../platform/http/permissions.ts";
 import { Problem } from "../../platform/http/problem.ts";
 import { bindRoutes, type Route, type RouteCall } from "../../platform/http/route.ts";
 import type { LocalNode } from "../../platform/local_node.ts";
-import { MemberCall } from "../../platform/member_call.ts";
 import { generateBackupKey } from "../key_files.ts";
-import { ARCHIVE, REACH_TIMEOUT_MS } from "../member.ts";
+import { ARCHIVE } from "../member.ts";
 import { BACKUP_API, type BackupJobJson, type BackupKeyJson } from "../schemas.ts";
-import { configForBackups } from "../setup_state.ts";
 import { backupHealthToJson, backupJobToJson, backupKeyToJson, backupSerializer, backupsToJson } from "./status.ts";
-
-/** Added to the other node's own timeout, so that its reason for a failure arrives in time. */
-const REPLY_MARGIN_MS = 2000;
 
 /** Returns the up-to-date archive state, or throws a conflict that explains why there is no archive. */
 async function requireArchive(ha: Ha, call: RouteCall): Promise<WalArchive> {
@@ -112,17 +106,4 @@ export function backupRoutes(ha: Ha): Route[] {
       });
     },
   });
-}
-
-/** Returns a function that has a database node read the archive's reach. A witness has no repository. */
-export function defineReachQuestion(node: LocalNode): ReadArchiveReach {
-  const question = new MemberCall(node, "archive_reach", async (_input: null) => {
-    const { readArchiveReach } = await import("../restore/reach.ts");
-    return await readArchiveReach(configForBackups(node), node.machine);
-  }, { timeoutMs: REACH_TIMEOUT_MS + REPLY_MARGIN_MS });
-  return async (id) => {
-    if (node.state(ARCHIVE).archive === null) return null;
-    // Any failure means that the reach is unknown, which the caller must weigh.
-    return await question.ask(id, null).catch((error) => ({ ok: false, reason: messageOf(error) }));
-  };
 }

@@ -9,51 +9,33 @@ import { isDeepStrictEqual } from "node:util";
 import { pathExists, pollUntil } from "../../../base/mod.ts";
 import { BACKUP_KEYS_FILE } from "../../../pg/backup/archive/mod.ts";
 import type { ConfigVersion } from "../../../pg/cluster/mod.ts";
-import {
-  checkConfigChange,
-  type CheckedConfigChange,
-  commitConfigChange,
-  NO_CHANGE,
-} from "../../ha/config/cluster_config.ts";
+import { type CheckedConfigChange, commitConfigChange } from "../../ha/config/cluster_config.ts";
 import type { Ha } from "../../ha/ha.ts";
 import type { BackupSetup } from "../../platform/config/backup_setup.ts";
-import { configValue } from "../../platform/config/node_config.ts";
-import {
-  BACKUP_REPOSITORY_SETTING,
-  changedBackupTexts,
-  isRepositorySetting,
-  SHARED_BACKUP_SETTINGS,
-  withSharedSettings,
-} from "../../platform/config/shared_settings.ts";
+import { BACKUP_REPOSITORY_SETTING, isRepositorySetting } from "../../platform/config/shared_settings.ts";
 import { Problem } from "../../platform/http/problem.ts";
-import { bindRoutes, type Route, type RouteCall } from "../../platform/http/route.ts";
+import type { RouteCall } from "../../platform/http/route.ts";
 import type { LocalNode } from "../../platform/local_node.ts";
 import { logger } from "../../platform/observe/logger.ts";
 import { ARCHIVE } from "../member.ts";
-import { BACKUP_SETUP_API, type BackupSettingsChange, type BackupSettingsJson } from "../schemas.ts";
-import { BACKUP_SETUP, currentSetup, formatCredentials, locationKeyOf, setupOf } from "../setup_state.ts";
+import { BACKUP_SETUP, currentSetup, locationKeyOf, setupOf } from "../setup_state.ts";
 import { RepositoryTrials, setupRefused, type TrialOutcome } from "./trials.ts";
 
+/** The value of the repository setting that turns backups off. */
+const BACKUPS_OFF = "";
 const BEGIN_WAIT_MS = 10_000;
 const KEYS_POLL_MS = 50;
 const LOG = logger("backup");
 
-function settingsToJson(node: LocalNode, { texts, credentials }: BackupSetup): BackupSettingsJson {
-  const local = node.settings.own;
-  const effective = withSharedSettings(local, texts);
-  const inFile = changedBackupTexts(local);
-  const sourceOf = (name: string): "cluster" | "file" | "default" => {
-    if (name in texts) return "cluster";
-    return name in inFile ? "file" : "default";
-  };
-  return {
-    settings: SHARED_BACKUP_SETTINGS.map(({ name, property, row: { key, type } }) => ({
-      key,
-      value: type.format(configValue(effective, "backup", property)),
-      source: sourceOf(name),
-    })),
-    has_s3_credentials: Boolean(credentials ?? node.state(BACKUP_SETUP).fallback),
-  };
+/** What a request does to the cluster's S3 credentials. They are always dropped if the repository is not a bucket. */
+export type CredentialsChange = { readonly kind: "keep" | "remove" } | {
+  readonly kind: "set";
+  readonly credentials: string;
+};
+
+function credentialsAfter(change: CredentialsChange, current: string | null): string | null {
+  if (change.kind === "set") return change.credentials;
+  return change.kind === "keep" ? current : null;
 }
 
 /** A change of the backup settings that the nodes have checked. */
@@ -61,7 +43,7 @@ interface CheckedSetup extends TrialOutcome {
   readonly setup: BackupSetup;
   /** What was in effect when the check began. */
   readonly former: BackupSetup;
-  /** The repository's name, or empty to turn backups off. */
+  /** The repository's name, or {@linkcode BACKUPS_OFF}. */
   readonly repository: string;
   /** Whether the request names a repository, even the current one. */
   readonly setsRepository: boolean;
@@ -80,67 +62,36 @@ export class BackupSettings {
 
   /** Commits any configuration change, after a trial if it affects the repository's location. */
   readonly commit = async (call: RouteCall, change: CheckedConfigChange, isDryRun: boolean): Promise<ConfigVersion> => {
-    const checked = change.changes.some(({ name }) => isRepositorySetting(name)) ? await this.#check(change) : null;
-    if (isDryRun) return change.current;
-    return checked
-      ? await this.#commit(call, change, checked)
-      : await commitConfigChange(this.#ha.forCall(call), change);
+    const affectsRepository = change.changes.some(({ name }) => isRepositorySetting(name));
+    if (!affectsRepository) return isDryRun ? change.current : await commitConfigChange(this.#ha.forCall(call), change);
+
+    const checked = await this.check(change, { kind: "keep" });
+    return isDryRun ? change.current : await this.apply(call, change, checked);
   };
 
-  /** The routes for the backup settings. Unlike the general ones, they show defaults and accept credentials. */
-  routes(): Route[] {
-    const { node } = this.#ha;
-    return bindRoutes(BACKUP_SETUP_API, {
-      "GET /v1/backup-settings": async (_input, call) => {
-        // Without a leader, what this node knows is still of use.
-        if (node.status().leaderId !== 0) await this.#ha.confirmedFor(call);
-        return settingsToJson(node, currentSetup(node));
-      },
-      "PATCH /v1/backup-settings": async ({ body, dry_run: isDryRun }, call) => {
-        const ha = this.#ha.forCall(call);
-        const requested = Object.fromEntries(
-          Object.entries(body.settings).map(([key, text]) => [`backup.${key}`, text]),
-        );
-        // The first shared repository takes this node's other settings with it, such as the endpoint.
-        const isFirst = BACKUP_REPOSITORY_SETTING in requested && !(BACKUP_REPOSITORY_SETTING in node.settings.shared);
-        const cluster = isFirst ? { ...changedBackupTexts(node.config), ...requested } : requested;
-        const change = await checkConfigChange(ha, { ...NO_CHANGE, cluster, author: call.identity.caller });
-        const checked = await this.#check(change, body.s3_credentials);
-        if (!isDryRun) await this.#commit(call, change, checked);
-        const down = checked.down.map((id) => node.nameOf(id));
-        return { ...settingsToJson(node, checked.setup), down, warnings: checked.warnings };
-      },
-    });
-  }
-
-  /**
-   * Works out the setup after a change, and tries it on the nodes if necessary.
-   *
-   * @param keys New credentials, or null to remove them. If omitted, they stay as long as the repository is a bucket.
-   */
-  async #check(
-    { request, next }: CheckedConfigChange,
-    keys?: BackupSettingsChange["s3_credentials"],
-  ): Promise<CheckedSetup> {
+  /** Works out the setup after a change, and tries it on the nodes if necessary. */
+  async check({ request, next }: CheckedConfigChange, credentialsChange: CredentialsChange): Promise<CheckedSetup> {
     const { node } = this.#ha;
     const state = node.state(BACKUP_SETUP);
     const shared = next.cluster.shared ?? {};
     const configured = shared[BACKUP_REPOSITORY_SETTING] ?? node.settings.own.backup.target;
-    const repository = configured ?? node.state(ARCHIVE).archive?.target ?? "";
+    const repository = configured ?? node.state(ARCHIVE).archive?.target ?? BACKUPS_OFF;
     const isBucket = repository.startsWith("s3:");
-    if (keys && !isBucket) throw new Problem("bad_request", "Only an s3:// target takes credentials: leave them out");
+    if (credentialsChange.kind === "set" && !isBucket) {
+      throw new Problem("bad_request", "Only an s3:// target takes credentials: leave them out");
+    }
 
     const former = currentSetup(node);
-    let { credentials } = former;
-    if (keys === null) credentials = null;
-    else if (keys) credentials = formatCredentials(keys.access_key_id, keys.secret_access_key);
-    const setup = { ...setupOf(state, shared), credentials: isBucket ? credentials : null };
+    const credentials = isBucket ? credentialsAfter(credentialsChange, former.credentials) : null;
+    const setup = { ...setupOf(state, shared), credentials };
 
     // The schedule and the retention can be changed while the repository is unavailable or full.
-    const needsTrial = repository !== "" &&
-      (keys !== undefined || Object.keys(request.cluster).some(isRepositorySetting));
+    const changesAccess = credentialsChange.kind !== "keep" || Object.keys(request.cluster).some(isRepositorySetting);
+    const needsTrial = repository !== BACKUPS_OFF && changesAccess;
     const tried = needsTrial ? await this.#trials.run(setup) : { down: this.#trials.downNodes(), warnings: [] };
-    const setsCredentials = keys !== undefined || (!isBucket && Boolean(state.fallback));
+
+    const dropsFallback = !isBucket && Boolean(state.fallback);
+    const setsCredentials = credentialsChange.kind !== "keep" || dropsFallback;
     return {
       setup,
       former,
@@ -151,18 +102,11 @@ export class BackupSettings {
     };
   }
 
-  /**
-   * Commits a checked change, and waits for it to take effect. New credentials are staged before the configuration
-   * changes and committed after it, for the reason given in `setup_state.ts`.
-   */
-  async #commit(
-    call: RouteCall,
-    change: CheckedConfigChange,
-    { setup, former, repository, setsRepository, setsCredentials, down }: CheckedSetup,
-  ): Promise<ConfigVersion> {
+  /** Commits a checked change, waits for it to take effect, and ends the archive that it replaces. */
+  async apply(call: RouteCall, change: CheckedConfigChange, checked: CheckedSetup): Promise<ConfigVersion> {
+    const { former, repository, down } = checked;
     const ha = this.#ha.forCall(call);
     const { node } = ha;
-    const { credentials } = setup;
     // The trial takes long, and credentials have no version number, so compare to detect a concurrent change.
     await ha.confirm();
     if (!isDeepStrictEqual(currentSetup(node), former)) {
@@ -170,32 +114,50 @@ export class BackupSettings {
     }
 
     const { archive } = node.state(ARCHIVE);
-    const movesCredentials = setsCredentials || credentials !== former.credentials ||
-      node.state(BACKUP_SETUP).next !== null;
-    if (movesCredentials) {
-      const way = locationKeyOf(change.next.cluster.shared ?? {});
-      const prepare = { type: "prepare", way, credentials, former: former.credentials } as const;
-      await node.internal.proposeStep(BACKUP_SETUP, prepare, call.deadline);
-    }
-    const version = await commitConfigChange(ha, change);
-    if (movesCredentials) await node.internal.propose(BACKUP_SETUP, { type: "commit", credentials });
+    const version = await commitWithCredentials(ha, call, change, checked);
     LOG.info("The backup settings are changed", { target: repository, keys: change.changes.map(({ name }) => name) });
 
-    if (repository === "") {
+    if (repository === BACKUPS_OFF) {
       // The archive ends when no node reports a repository, and a node that is down can't withdraw its own report.
       for (const member of down) await node.internal.propose(ARCHIVE, { type: "target", member, report: null });
     }
-    if (setsRepository) {
-      await node.waitFor(() => (node.state(ARCHIVE).archive?.target ?? "") === repository, BEGIN_WAIT_MS);
-    }
-    // Wait for the key file, because the operator is told to copy it next.
-    if (repository !== "" && node.kind === "data") {
-      const limits = { clock: node.clock, timeoutMs: BEGIN_WAIT_MS, everyMs: KEYS_POLL_MS };
-      await pollUntil(async () => await pathExists(join(node.config.node.dataDir, BACKUP_KEYS_FILE)) || null, limits);
-    }
+    await waitUntilApplied(node, checked);
     if (archive && node.state(ARCHIVE).archive?.id !== archive.id) {
       await this.#trials.endArchive(former, archive.id, repository);
     }
     return version;
   }
+}
+
+/** Commits the configuration. New credentials are staged before it and committed after it: see `setup_state.ts`. */
+async function commitWithCredentials(
+  ha: Ha,
+  call: RouteCall,
+  change: CheckedConfigChange,
+  { setup: { credentials }, former, setsCredentials }: CheckedSetup,
+): Promise<ConfigVersion> {
+  const { node } = ha;
+  const hasInterruptedChange = node.state(BACKUP_SETUP).next !== null;
+  const changesCredentials = setsCredentials || credentials !== former.credentials;
+  if (!changesCredentials && !hasInterruptedChange) return await commitConfigChange(ha, change);
+
+  const location = locationKeyOf(change.next.cluster.shared ?? {});
+  const prepare = { type: "prepare", way: location, credentials, former: former.credentials } as const;
+  await node.internal.proposeStep(BACKUP_SETUP, prepare, call.deadline);
+  const version = await commitConfigChange(ha, change);
+  await node.internal.propose(BACKUP_SETUP, { type: "commit", credentials });
+  return version;
+}
+
+/** Waits a limited time for the archive to begin or end, and for the key file, which the operator copies next. */
+async function waitUntilApplied(node: LocalNode, { repository, setsRepository }: CheckedSetup): Promise<void> {
+  if (setsRepository) {
+    const currentRepository = (): string => node.state(ARCHIVE).archive?.target ?? BACKUPS_OFF;
+    await node.waitFor(() => currentRepository() === repository, BEGIN_WAIT_MS);
+  }
+  if (repository === BACKUPS_OFF || node.kind !== "data") return;
+
+  const keyFile = join(node.config.node.dataDir, BACKUP_KEYS_FILE);
+  const limits = { clock: node.clock, timeoutMs: BEGIN_WAIT_MS, everyMs: KEYS_POLL_MS };
+  await pollUntil(async () => await pathExists(keyFile) ? keyFile : null, limits);
 }

@@ -1,5 +1,5 @@
 /**
- * Presents the replicated backup state as health, JSON and metrics. Nothing here contacts the repository.
+ * Presents the replicated backup state as health and JSON. Nothing here contacts the repository.
  *
  * @module
  */
@@ -20,7 +20,6 @@ import {
 } from "../../../pg/backup/archive/mod.ts";
 import { CLUSTER } from "../../ha/state.ts";
 import type { LocalNode } from "../../platform/local_node.ts";
-import { type CollectedMetric, gaugeOf } from "../../platform/observe/metrics.ts";
 import { namesIn } from "../../platform/state/member_table.ts";
 import { ARCHIVE, archivingMembers } from "../member.ts";
 import type { BackupJobJson, BackupJson, BackupKeyJson, BackupsJson } from "../schemas.ts";
@@ -136,40 +135,3 @@ export function backupsToJson(node: LocalNode): BackupsJson {
     jobs: archive?.jobs.map(backupJobToJson) ?? [],
   };
 }
-
-function secondsSince(atMs: number | null | undefined): number | null {
-  return atMs ? Math.max(0, Date.now() - atMs) / 1000 : null;
-}
-
-export const BACKUP_METRICS: readonly CollectedMetric<BackupsJson>[] = [
-  gaugeOf(
-    "pgraft_backup_problems",
-    "The problems that pgraft ctl backup list names; absent without a backup target",
-    ({ health }) => health?.problems.length ?? null,
-  ),
-  gaugeOf(
-    "pgraft_backup_archive_lag_seconds",
-    "How far the archive is behind",
-    ({ archive }) => secondsSince(archive?.archived_at_ms),
-  ),
-  gaugeOf(
-    "pgraft_backup_archive_gaps",
-    "Gaps in the WAL since the oldest backup",
-    ({ archive }) => archive?.gaps.length ?? null,
-  ),
-  gaugeOf(
-    "pgraft_backup_age_seconds",
-    "Time since the last base backup ended",
-    ({ backups }) => secondsSince(backups.at(-1)?.ended_at_ms),
-  ),
-  gaugeOf(
-    "pgraft_backup_test_age_seconds",
-    "Time since the last test restore that passed",
-    ({ archive }) => secondsSince(archive?.tested_at_ms),
-  ),
-  gaugeOf(
-    "pgraft_backup_test_duration_seconds",
-    "How long that test restore took",
-    ({ archive }) => archive?.test_took_ms ? archive.test_took_ms / 1000 : null,
-  ),
-];

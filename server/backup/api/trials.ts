@@ -24,9 +24,11 @@ const NO_ATOMIC_CREATE =
 
 const LOG = logger("backup");
 
-/** A node's reply to a step. `why` is set if the step has failed. */
+/** A node's reply to a step. */
 interface TrialReply {
+  /** The result of a successful `check`. Other steps have none. */
   readonly found: TrialResult | null;
+  /** Why the step has failed, or null if it has succeeded. */
   readonly why: string | null;
 }
 
@@ -40,7 +42,7 @@ export interface TrialOutcome {
 }
 
 /** Runs a step on this node. Every failure becomes a reply, so a missing reply always means that the node is down. */
-async function answerTrial(node: LocalNode, trial: Trial): Promise<TrialReply> {
+async function serveTrialStep(node: LocalNode, trial: Trial): Promise<TrialReply> {
   const timeout = AbortSignal.timeout(CHECK_TIMEOUT_MS);
   try {
     const { runTrialStep } = await import("../repository/trial.ts");
@@ -79,11 +81,11 @@ function requireSuccess({ answers, missing }: TrialReplies): void {
 /** Sends trial steps to the database nodes, and serves those that other nodes send. */
 export class RepositoryTrials {
   readonly #ha: Ha;
-  readonly #question: MemberCall<Trial, TrialReply>;
+  readonly #call: MemberCall<Trial, TrialReply>;
 
   constructor(ha: Ha) {
     this.#ha = ha;
-    this.#question = new MemberCall(ha.node, "try_backup_target", (trial: Trial) => answerTrial(ha.node, trial), {
+    this.#call = new MemberCall(ha.node, "try_backup_target", (trial: Trial) => serveTrialStep(ha.node, trial), {
       timeoutMs: REPLY_TIMEOUT_MS,
     });
   }
@@ -98,7 +100,7 @@ export class RepositoryTrials {
     const probe = crypto.randomUUID();
     const send = (ids: readonly number[], step: Trial["step"]): Promise<TrialReplies> => {
       const members = ids.map((id) => ({ id, name: node.nameOf(id) }));
-      return this.#question.callEach(members, { setup, probe, step }, this.#isDown);
+      return this.#call.callEach(members, { setup, probe, step }, this.#isDown);
     };
     const all = archivingMembers(this.#ha.state());
     if (all.length === 0) {
@@ -131,11 +133,12 @@ export class RepositoryTrials {
    */
   async endArchive(setup: BackupSetup, ended: string, next: string): Promise<void> {
     const id = archivingMembers(this.#ha.state()).find((candidate) => !this.#isDown(candidate)) ?? this.#ha.node.id;
-    const why = await this.#question.ask(id, { setup, probe: "", step: { ended, next } }).then(
-      ({ why }) => why,
-      messageOf,
-    );
-    if (why !== null) LOG.warning("The former backup target was not told that its archive has ended", { why });
+    try {
+      const { why } = await this.#call.ask(id, { setup, probe: "", step: { ended, next } });
+      if (why !== null) throw new Error(why);
+    } catch (error) {
+      LOG.warning("The former backup target was not told that its archive has ended", { why: messageOf(error) });
+    }
   }
 
   readonly #isDown = (id: number): boolean => id !== this.#ha.node.id && this.#ha.reports.isLost(id);

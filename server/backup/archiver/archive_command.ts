@@ -17,12 +17,13 @@ import {
   writePrivateFile,
 } from "../../../base/mod.ts";
 import { type CommandProgress, headOfHistory } from "../../../pg/backup/archive/mod.ts";
+import { timelineOfName } from "../../../pg/instance/mod.ts";
 import { logger } from "../../platform/observe/logger.ts";
 import type { WalBacklog } from "../backlog/backlog.ts";
 import { wholeSegmentOf } from "../backlog/segment_files.ts";
 import type { WalReader } from "../backlog/wal_reader.ts";
 import type { BackupMember, ServingInstance } from "../member.ts";
-import { commandProgressOf, inheritedFiles, timelineOfWalFile } from "./command_progress.ts";
+import { commandProgressOf, inheritedFiles } from "./command_progress.ts";
 import type { ArchiverStats, InheritedFile } from "./inherited_file.ts";
 
 const MAX_QUEUED = 16;
@@ -98,7 +99,7 @@ export class ArchiveCommandFeeder {
     // A ready file of a former timeline that is not inherited is stray: left from an earlier term as primary, copied by
     // a rewind, or marked by a checkpoint. No recovery needs it, and a command that rejects it would be stuck.
     const { timeline } = headOfHistory(serving.history);
-    const isStray = (name: string): boolean => this.#mode === "resumed" && timelineOfWalFile(name) < timeline;
+    const isStray = (name: string): boolean => this.#mode === "resumed" && timelineOfName(name) < timeline;
     const stray = others.filter(isStray);
     if (this.#inherited.size + stray.length === 0) return ready;
 

@@ -6,7 +6,7 @@
  */
 import { type Lsn, numbersBetween } from "../../../base/mod.ts";
 import { type CommandProgress, headOfHistory } from "../../../pg/backup/archive/mod.ts";
-import { historyFileName, segmentOf, segmentOfName } from "../../../pg/instance/mod.ts";
+import { historyFileName, segmentOf, segmentOfName, timelineOfName } from "../../../pg/instance/mod.ts";
 import { walFileOf, wholeSegmentOf } from "../backlog/segment_files.ts";
 import type { ServingInstance } from "../member.ts";
 import { InheritedFile } from "./inherited_file.ts";
@@ -43,13 +43,8 @@ export function commandProgressOf(
   let { timeline } = headOfHistory(history);
   let segment = segmentOf(flushedLsn, segmentBytes);
   for (const name of names) {
-    if (name.endsWith(".history")) timeline = Math.min(timeline, timelineOfWalFile(name) - 1);
+    if (name.endsWith(".history")) timeline = Math.min(timeline, timelineOfName(name) - 1);
     else if (SEGMENT_NAME.test(name)) segment = Math.min(segment, segmentOfName(name, segmentBytes));
   }
   return cutAtFork(serving, { systemId, timeline, lsn: segment * segmentBytes });
-}
-
-/** Returns the timeline of any file in `pg_wal`. All their names start with it. */
-export function timelineOfWalFile(name: string): number {
-  return parseInt(name.slice(0, 8), 16);
 }

@@ -11,6 +11,7 @@ import { isDeepStrictEqual } from "node:util";
 import { present } from "../../../base/mod.ts";
 import {
   ArchiveDamage,
+  CLUSTER_RECORDS_FOLDER,
   createJsonObject,
   damageOf,
   nullIfDamaged,
@@ -21,7 +22,6 @@ import {
 import type { ConfigVersion } from "../../../pg/cluster/mod.ts";
 import type { NamedToken } from "../../platform/tokens.ts";
 
-const FOLDER = "cluster";
 const COPIES = ["a", "b"];
 const NUMBER_DIGITS = 10;
 
@@ -57,14 +57,20 @@ interface ListedRecord {
 }
 
 function keysOf({ number, atMs }: Omit<ListedRecord, "keys">): string[] {
-  return COPIES.map((copy) => `${FOLDER}/${String(number).padStart(NUMBER_DIGITS, "0")}-${atMs}.${copy}`);
+  return COPIES.map((copy) =>
+    `${CLUSTER_RECORDS_FOLDER}/${String(number).padStart(NUMBER_DIGITS, "0")}-${atMs}.${copy}`
+  );
 }
 
 async function listRecords(store: ObjectStore): Promise<ListedRecord[]> {
-  const names = (await store.list(FOLDER)).filter((name) => /^\d+-\d+\.\w$/.test(name));
+  const names = (await store.list(CLUSTER_RECORDS_FOLDER)).filter((name) => /^\d+-\d+\.\w$/.test(name));
   return [...Map.groupBy(names, (name) => name.slice(0, name.indexOf(".")))].map(([stem, copies]) => {
     const [number, atMs] = stem.split("-");
-    return { number: Number(number), atMs: Number(atMs), keys: copies.map((name) => `${FOLDER}/${name}`) };
+    return {
+      number: Number(number),
+      atMs: Number(atMs),
+      keys: copies.map((name) => `${CLUSTER_RECORDS_FOLDER}/${name}`),
+    };
   });
 }
 
@@ -127,32 +133,52 @@ export async function updateClusterRecords(
   const listed = await listRecords(store);
   const last = await readIfIntact(store, listed.at(-1));
   const state = await readState();
-  const isNeeded = (index: number, all: readonly { atMs: number }[]): boolean =>
-    (all[index + 1]?.atMs ?? Infinity) > neededFromMs;
 
   // If the last record is unreadable, as after a key rotation, it is unknown which versions are recorded. The history
   // then restarts from the current state.
   const isRestart = last === null && listed.length > 0;
-  const configs = isRestart ? state.configs.slice(-1) : state.configs.filter((_, index, all) => isNeeded(index, all));
-  let { number = 0, atMs = 0 } = listed.at(-1) ?? {};
-  for (const record of recordsAfter(last, { ...state, configs }, nowMs)) {
-    // The times come from the clocks of several nodes, and must not go backwards.
-    atMs = Math.max(atMs, isRestart ? nowMs : record.atMs);
-    number += 1;
-    for (const key of keysOf({ number, atMs })) {
-      await createJsonObject(store, key, { ...record, atMs });
+  const configs = isRestart ? state.configs.slice(-1) : inEffectSince(state.configs, neededFromMs);
+  const records = recordsAfter(last, { ...state, configs }, nowMs);
+  const dated = isRestart ? records.map((record) => ({ ...record, atMs: nowMs })) : records;
+  await appendRecords(store, listed, dated);
+
+  const needed = new Set(inEffectSince(listed, neededFromMs));
+  for (const entry of listed) {
+    if (needed.has(entry)) {
+      await replaceLostCopies(store, entry);
+    } else {
+      for (const key of entry.keys) await store.remove(key);
     }
   }
+}
 
-  for (const [index, entry] of listed.entries()) {
-    if (!isNeeded(index, listed)) {
-      for (const key of entry.keys) await store.remove(key);
-      continue;
-    }
-    for (const key of keysOf(entry).filter((key) => !entry.keys.includes(key))) {
-      const record = await readIfIntact(store, entry);
-      if (record) await createJsonObject(store, key, record);
-    }
+/** Returns the entries of a history that applied at `fromMs` or later. Each applies until the next one begins. */
+function inEffectSince<T extends { readonly atMs: number }>(history: readonly T[], fromMs: number): T[] {
+  return history.filter((_, index) => {
+    const next = history[index + 1];
+    return next === undefined || next.atMs > fromMs;
+  });
+}
+
+async function appendRecords(
+  store: ObjectStore,
+  existing: readonly ListedRecord[],
+  records: readonly ClusterRecord[],
+): Promise<void> {
+  let { number, atMs } = existing.at(-1) ?? { number: 0, atMs: 0 };
+  for (const record of records) {
+    number += 1;
+    // The times come from the clocks of several nodes, and must not go backwards.
+    atMs = Math.max(atMs, record.atMs);
+    for (const key of keysOf({ number, atMs })) await createJsonObject(store, key, { ...record, atMs });
+  }
+}
+
+async function replaceLostCopies(store: ObjectStore, entry: ListedRecord): Promise<void> {
+  const lostKeys = keysOf(entry).filter((key) => !entry.keys.includes(key));
+  for (const key of lostKeys) {
+    const record = await readIfIntact(store, entry);
+    if (record) await createJsonObject(store, key, record);
   }
 }
 

@@ -124,7 +124,10 @@ export class Envelopes {
 
   /** Returns the AES key that is derived from a backup key, and caches it. */
   async #derive({ secret }: BackupKey): Promise<CryptoKey> {
-    const derived = this.#derived.get(secret) ?? await crypto.subtle.deriveKey(
+    const cached = this.#derived.get(secret);
+    if (cached) return cached;
+
+    const derived = await crypto.subtle.deriveKey(
       {
         name: "HKDF",
         hash: "SHA-256",

@@ -36,23 +36,34 @@ const NEWER_MARKER = v.pipe(
   }),
 );
 
-/** Reads the marker's text, if there is one. Throws if the repository has a format that this build does not know. */
-export async function requireKnownFormat({ raw, name }: RawRepository): Promise<string | null> {
+/** Returns null if there is no marker. */
+async function readMarkerText({ raw }: RawRepository): Promise<string | null> {
   const bytes = await raw.read(MARKER_KEY);
-  const text = bytes && new TextDecoder().decode(bytes);
-  const marker = v.safeParse(MARKER, text);
-  if (marker.success && marker.output.format < REPOSITORY_FORMAT) throw oldFormatError(name);
-  const { success, output } = v.safeParse(NEWER_MARKER, text);
-  if (!success) return text;
-  throw new Error(
-    `${name} has backups of format ${output.format}, which need pgraft ${output.since} or later: install that`,
-  );
+  return bytes === null ? null : new TextDecoder().decode(bytes);
+}
+
+function refuseOtherFormat(name: string, markerText: string): void {
+  const known = v.safeParse(MARKER, markerText);
+  if (known.success && known.output.format < REPOSITORY_FORMAT) throw oldFormatError(name);
+
+  const newer = v.safeParse(NEWER_MARKER, markerText);
+  if (!newer.success) return;
+  const { format, since } = newer.output;
+  throw new Error(`${name} has backups of format ${format}, which need pgraft ${since} or later: install that`);
+}
+
+/** Throws if the marker names a format that this build can't read. A missing or damaged marker is accepted. */
+export async function requireKnownFormat(access: RawRepository): Promise<void> {
+  const text = await readMarkerText(access);
+  if (text !== null) refuseOtherFormat(access.name, text);
 }
 
 /** Reads the marker, or returns null if there is none. Throws if it is damaged or has another format. */
 export async function readMarker(access: RawRepository): Promise<v.InferOutput<typeof MARKER> | null> {
-  const text = await requireKnownFormat(access);
+  const text = await readMarkerText(access);
   if (text === null) return null;
+  refuseOtherFormat(access.name, text);
+
   const { success, output } = v.safeParse(MARKER, text);
   if (success) return output;
   throw new Error(`${MARKER_KEY} in ${access.name} is damaged: put a copy of it back`);

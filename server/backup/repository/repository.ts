@@ -25,10 +25,10 @@ import {
 } from "../../../pg/backup/postgres/mod.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { createDirectoryStore } from "../storage/directory.ts";
+import { PROBES_FOLDER, withOwnObjects } from "../storage/object_names.ts";
 import { withEncoding } from "./encoding.ts";
 import { Envelopes, type Protection, type Waivers } from "./envelope.ts";
 import { MARKER_KEY, missingMarkerError, readMarker, REPOSITORY_FORMAT } from "./marker.ts";
-import { withOwnObjects } from "../storage/object_names.ts";
 import { WorkerPool } from "./worker_pool.ts";
 
 /** A connection to a repository's storage, whose contents have not been checked yet. */
@@ -87,7 +87,7 @@ async function openStore(
 ): Promise<ObjectStore> {
   if (name.startsWith("/")) {
     // Objects written to an empty mount point would be lost, so all but the marker and probes require the marker.
-    return createDirectoryStore(name, signal, (top) => [MARKER_KEY, "probes"].includes(top) ? [] : [MARKER_KEY]);
+    return createDirectoryStore(name, signal, (top) => [MARKER_KEY, PROBES_FOLDER].includes(top) ? [] : [MARKER_KEY]);
   }
   if (name.startsWith("s3:")) {
     const { openS3Repository } = await import("../storage/s3.ts");
@@ -153,30 +153,6 @@ function repositoryWith(
     },
     retrying: (retry) => repositoryWith(marker, { ...access, retry }, protection),
   };
-}
-
-/** The storage lacks read-after-write consistency, so it must not be used at all. */
-export class UnsuitableRepository extends Error {
-  override readonly name = "UnsuitableRepository";
-}
-
-/**
- * Tests that this node can write, read, list and delete. Returns whether the storage has an atomic create-if-absent.
- */
-export async function probeRepository({ raw, name }: RepositoryAccess): Promise<boolean> {
-  const key = `probes/${crypto.randomUUID()}`;
-  await raw.create(key, Uint8Array.of(1));
-  await raw.create(key, Uint8Array.of(2));
-  const stored = await raw.read(key);
-  const isListed = (await raw.list("probes")).some((probe) => key === `probes/${probe}`);
-  await raw.remove(key);
-  if (stored?.length !== 1 || !isListed) {
-    throw new UnsuitableRepository(
-      `${name} does not return and list what was just stored there: correct it, or use another target`,
-    );
-  }
-  // rclone passes this test, but only because it checks before it writes.
-  return stored[0] === 1 && !name.startsWith("rclone:");
 }
 
 /**

@@ -38,9 +38,9 @@ import {
   accessRepository,
   type BackupRepository,
   createRepositoryMarker,
-  probeRepository,
   type RepositoryAccess,
 } from "./repository.ts";
+import { probeRepository } from "./probe.ts";
 import { RepositoryMonitor } from "./monitor.ts";
 
 const CONFIG = await configFrom({ args: MINIMAL_ARGS });
@@ -140,9 +140,9 @@ testTarget("a recovery does not judge a target of a newer format", async ({ name
 testTarget("storage without create-if-absent is recognized, and storage that forgets is refused", async (access) => {
   const { raw } = access;
   const create: ObjectStore["create"] = (key, bytes) => raw.remove(key).then(() => raw.create(key, bytes));
-  assertEquals(await probeRepository(access), true);
-  assertEquals(await probeRepository({ ...access, raw: { ...raw, create } }), false);
-  assertEquals(await probeRepository({ ...access, name: "rclone:remote:path" }), false);
+  assertEquals(await probeRepository(access), { hasAtomicCreate: true });
+  assertEquals(await probeRepository({ ...access, raw: { ...raw, create } }), { hasAtomicCreate: false });
+  assertEquals(await probeRepository({ ...access, name: "rclone:remote:path" }), { hasAtomicCreate: false });
   const cases: [Partial<ObjectStore>, string][] = [
     [{ read: () => Promise.resolve(null) }, REPOSITORY.probeLost],
     [{ list: () => Promise.resolve([]) }, REPOSITORY.probeLost],

@@ -17,9 +17,11 @@ import {
 import type { LocalNode } from "../../platform/local_node.ts";
 import { ARCHIVE } from "../member.ts";
 import { localSetup } from "../setup_state.ts";
+import { PROBES_FOLDER } from "../storage/object_names.ts";
+import { verifyMarker } from "./cluster_repository.ts";
 import { writeEndNotice } from "./marker.ts";
-import { accessRepository, probeRepository, type RepositoryAccess } from "./repository.ts";
-import { verifyMarker } from "./monitor.ts";
+import { probeRepository } from "./probe.ts";
+import { accessRepository, type RepositoryAccess } from "./repository.ts";
 
 /**
  * One step of a trial, as it is sent to a node:
@@ -49,20 +51,10 @@ export async function runTrialStep(
   signal: AbortSignal,
 ): Promise<TrialResult | null> {
   const config = withSharedSettings(node.settings.own, setup.texts);
-  const settings = config.backup;
-  const name = present(settings.target, "the target that is tried");
-
-  const { credentials } = localSetup(node, setup);
   await using stack = new AsyncDisposableStack();
-  const temporaryFile = join(node.config.node.dataDir, "run", `credentials-${crypto.randomUUID()}`);
-  if (credentials !== null) {
-    stack.defer(() => removeIfExists(temporaryFile));
-    await writePrivateFile(temporaryFile, credentials);
-  }
-  const s3CredentialsFile = credentials === null ? settings.s3CredentialsFile : temporaryFile;
-  const access = stack.use(await accessRepository(name, { ...settings, s3CredentialsFile }, signal));
+  const access = await connectForTrial(node, setup, config.backup, signal, stack);
 
-  const key = `probes/${probe}`;
+  const key = `${PROBES_FOLDER}/${probe}`;
   switch (step) {
     case "check":
       return await checkRepository(node, config, access);
@@ -83,11 +75,30 @@ export async function runTrialStep(
   }
 }
 
+/** Connects with settings that are not committed yet. `stack` owns the connection and a temporary credentials file. */
+async function connectForTrial(
+  node: LocalNode,
+  setup: BackupSetup,
+  settings: NodeConfig["backup"],
+  signal: AbortSignal,
+  stack: AsyncDisposableStack,
+): Promise<RepositoryAccess> {
+  const name = present(settings.target, "the target that is tried");
+  const { credentials } = localSetup(node, setup);
+  if (credentials === null) return stack.use(await accessRepository(name, settings, signal));
+
+  const s3CredentialsFile = join(node.config.node.dataDir, "run", `credentials-${crypto.randomUUID()}`);
+  stack.defer(() => removeIfExists(s3CredentialsFile));
+  await writePrivateFile(s3CredentialsFile, credentials);
+  return stack.use(await accessRepository(name, { ...settings, s3CredentialsFile }, signal));
+}
+
 async function checkRepository(node: LocalNode, config: NodeConfig, access: RepositoryAccess): Promise<TrialResult> {
   const marker = await verifyMarker(access, node.clusterName, node.state(ARCHIVE));
   const protection = Object.entries(changedBackupTexts(config))
     .filter(([name]) => protectsBackups(name) && !isRepositorySetting(name))
     .map(([name, text]) => `${name}=${text}`)
     .join(" ");
-  return { marker, protection, hasAtomicCreate: await probeRepository(access) };
+  const { hasAtomicCreate } = await probeRepository(access);
+  return { marker, protection, hasAtomicCreate };
 }

@@ -13,6 +13,7 @@ import { accessRepository } from "./repository.ts";
 import {
   performWorkerTask,
   readFrames,
+  RESULT_IN_PAYLOAD,
   sendFrame,
   type TaskRequest,
   WORKER_VERSION,
@@ -52,8 +53,11 @@ export async function runBackupWorker(): Promise<void> {
 
     try {
       const result = await performWorkerTask(store, task, bytes, signal);
-      if (result instanceof Uint8Array) sendFrame(writer, { type: "done", id, result: "bytes", storedBytes }, result);
-      else sendFrame(writer, { type: "done", id, result, storedBytes });
+      if (result instanceof Uint8Array) {
+        sendFrame(writer, { type: "done", id, result: RESULT_IN_PAYLOAD, storedBytes }, result);
+      } else {
+        sendFrame(writer, { type: "done", id, result, storedBytes });
+      }
     } catch (error) {
       sendFrame(writer, {
         type: "failed",

@@ -5,7 +5,7 @@
  * @module
  */
 import { backupWorkerCommand, messageOf, systemClock } from "../../../base/mod.ts";
-import type { Bytes, ObjectStore } from "../../../pg/backup/archive/mod.ts";
+import { type Bytes, type ObjectStore, WAL_FOLDER } from "../../../pg/backup/archive/mod.ts";
 import type { DelegatingStore, RetryOptions } from "../../../pg/backup/postgres/mod.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { logger } from "../../platform/observe/logger.ts";
@@ -37,7 +37,7 @@ interface Delegation {
  * own concurrency. If no worker can be started, tasks run in this process.
  */
 export class WorkerPool {
-  readonly #open: OpenRequest;
+  readonly #openRequest: OpenRequest;
   readonly #signal: AbortSignal;
   readonly #command: readonly string[] | null;
   readonly #clock = systemClock();
@@ -45,7 +45,7 @@ export class WorkerPool {
   #disabledUntilMs = -Infinity;
 
   constructor(name: string, settings: NodeConfig["backup"], signal: AbortSignal, command = backupWorkerCommand()) {
-    this.#open = { type: "open", name, settings };
+    this.#openRequest = { type: "open", name, settings };
     this.#signal = signal;
     this.#command = command;
     signal.addEventListener("abort", this.close);
@@ -64,57 +64,66 @@ export class WorkerPool {
   }
 
   /** Wraps an archive's store so that data tasks, large uploads and WAL reads run in the workers. */
-  storeFor(inProcess: ObjectStore, { archive, protection, retry, onStored }: Delegation): DelegatingStore {
-    const maxWorkers = this.#open.settings.workers;
-    const run = async (
-      task: WorkerTask,
-      bytes: Bytes | null,
-      signal = retry?.signal ?? this.#signal,
-    ): Promise<unknown> => {
-      const worker = this.#choose(retry ? PRIORITIES.low : PRIORITIES.normal, maxWorkers);
-      const request = { type: "run", archive, protection: protection(), shouldRetry: retry !== null, task } as const;
-      const finished = await worker?.run(request, bytes, signal, retry?.onProgress).catch((error) => {
-        signal.throwIfAborted();
-        throw error;
-      });
-      if (finished) {
-        onStored?.(finished.storedBytes);
-        return finished.result;
-      }
-
-      // There is no worker, or it failed to start.
-      if (worker) {
-        worker.kill();
-        this.#disableWorkers(await worker.started);
-      }
-      return await performWorkerTask(inProcess, task, bytes, signal);
-    };
+  storeFor(inProcess: ObjectStore, delegation: Delegation): DelegatingStore {
+    const storeSignal = delegation.retry?.signal ?? this.#signal;
+    const run = (task: WorkerTask, bytes: Bytes | null, signal: AbortSignal): Promise<unknown> =>
+      this.#run(inProcess, delegation, task, bytes, signal);
 
     return {
       ...inProcess,
-      concurrency: TASKS_PER_WORKER * maxWorkers,
+      concurrency: TASKS_PER_WORKER * this.#openRequest.settings.workers,
       delegate: (task, signal) => run(task, null, signal),
-      create: (key, bytes) =>
-        bytes.length < MIN_DELEGATED_BYTES
-          ? inProcess.create(key, bytes)
-          : run({ kind: "create", key }, bytes) as ReturnType<ObjectStore["create"]>,
-      read: (key) =>
-        key.startsWith("wal/") ? run({ kind: "read", key }, null) as Promise<Bytes | null> : inProcess.read(key),
+      create(key, bytes): Promise<"created" | "exists"> {
+        if (bytes.length < MIN_DELEGATED_BYTES) return inProcess.create(key, bytes);
+        return run({ kind: "create", key }, bytes, storeSignal) as Promise<"created" | "exists">;
+      },
+      read(key): Promise<Bytes | null> {
+        if (!key.startsWith(`${WAL_FOLDER}/`)) return inProcess.read(key);
+        return run({ kind: "read", key }, null, storeSignal) as Promise<Bytes | null>;
+      },
     };
+  }
+
+  /** Runs a task in a worker, or on `inProcess` if none can be started. */
+  async #run(
+    inProcess: ObjectStore,
+    { archive, protection, retry, onStored }: Delegation,
+    task: WorkerTask,
+    bytes: Bytes | null,
+    signal: AbortSignal,
+  ): Promise<unknown> {
+    const worker = this.#acquireWorker(retry ? PRIORITIES.low : PRIORITIES.normal);
+    if (worker === null) return await performWorkerTask(inProcess, task, bytes, signal);
+
+    const request = { type: "run", archive, protection: protection(), shouldRetry: retry !== null, task } as const;
+    const outcome = await worker.run(request, bytes, signal, retry?.onProgress).catch((error) => {
+      // The reason for an abort takes precedence over the error that it caused in the worker.
+      signal.throwIfAborted();
+      throw error;
+    });
+    if (outcome.kind === "not_started") {
+      worker.kill();
+      this.#disableWorkers(outcome.why);
+      return await performWorkerTask(inProcess, task, bytes, signal);
+    }
+
+    onStored?.(outcome.storedBytes);
+    return outcome.result;
   }
 
   /**
    * Picks an idle worker, starts a new one, or at the limit picks the least loaded. Null if workers are unavailable.
    */
-  #choose(priority: WorkerPriority, maxWorkers: number): WorkerProcess | null {
+  #acquireWorker(priority: WorkerPriority): WorkerProcess | null {
     if (this.#command === null || this.#signal.aborted || this.#clock.nowMs() < this.#disabledUntilMs) return null;
-    this.#workers = this.#workers.filter((worker) => worker.isOpen);
+    this.#workers = this.#workers.filter((worker) => worker.acceptsTasks);
+    const maxWorkers = this.#openRequest.settings.workers;
     const candidates = this.#workers.filter((worker) => worker.priority === priority);
     const [leastLoaded] = candidates.sort((a, b) => a.load - b.load);
     if (leastLoaded && (leastLoaded.load === 0 || candidates.length >= maxWorkers)) return leastLoaded;
 
     try {
-      const worker = new WorkerProcess(this.#command, this.#open, priority);
+      const worker = new WorkerProcess(this.#command, this.#openRequest, priority);
       this.#workers.push(worker);
       return worker;
     } catch (error) {
@@ -123,7 +132,7 @@ export class WorkerPool {
     }
   }
 
-  #disableWorkers(why: string | null): void {
+  #disableWorkers(why: string): void {
     if (this.#clock.nowMs() < this.#disabledUntilMs) return;
     this.#disabledUntilMs = this.#clock.nowMs() + RESTART_AFTER_MS;
     LOG.warning(

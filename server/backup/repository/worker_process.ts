@@ -10,6 +10,7 @@ import { type BackupProgress, InsufficientSpace } from "../../../pg/backup/postg
 import { logAtDebug } from "../../platform/observe/logger.ts";
 import {
   readFrames,
+  RESULT_IN_PAYLOAD,
   sendFrame,
   type TaskRequest,
   WORKER_COMMAND,
@@ -41,7 +42,19 @@ export interface WorkerPriority {
   readonly idleMs: number;
 }
 
+interface StartFailure {
+  readonly kind: "not_started";
+  readonly why: string;
+}
+
+type StartResult = { readonly kind: "ready" } | StartFailure;
+
+function notStarted(why: string): StartFailure {
+  return { kind: "not_started", why };
+}
+
 interface TaskOutcome {
+  readonly kind: "done";
   readonly result: unknown;
   readonly storedBytes: number;
 }
@@ -53,10 +66,9 @@ interface PendingTask extends PromiseWithResolvers<TaskOutcome> {
 /** One worker process. It exits when its standard input closes, so it never outlives this process. */
 export class WorkerProcess {
   readonly priority: WorkerPriority;
-  /** Resolves with null once it accepts tasks, or with the reason why it failed to start. */
-  readonly started: Promise<string | null>;
   /** Resolves when it has exited, with its exit status and last error output. */
   readonly ended: Promise<string>;
+  readonly #started: Promise<StartResult>;
   readonly #clock = systemClock();
   readonly #child: Deno.ChildProcess;
   readonly #writer: WritableStreamDefaultWriter<Uint8Array>;
@@ -83,14 +95,12 @@ export class WorkerProcess {
     this.#writer = this.#child.stdin.getWriter();
     sendFrame(this.#writer, open);
 
-    const ready = Promise.withResolvers<string | null>();
+    const ready = Promise.withResolvers<StartResult>();
     this.ended = this.#supervise(ready.resolve);
-    const limits = { clock: this.#clock, timeoutMs: START_TIMEOUT_MS };
-    this.started = withTimeout(Promise.race([ready.promise, this.ended]), limits)
-      .then((result) => result ? result.value : "it does not start in time");
+    this.#started = this.#waitForStart(ready.promise);
   }
 
-  get isOpen(): boolean {
+  get acceptsTasks(): boolean {
     return this.#state === "open";
   }
 
@@ -99,15 +109,15 @@ export class WorkerProcess {
   }
 
   /**
-   * Runs a task. Returns null if the process failed to start. After an abort it still waits for the worker's reply or
-   * exit, so that the task no longer writes once the promise has settled.
+   * Runs a task. After an abort it still waits for the worker's reply or exit, so that the task no longer writes
+   * once the promise has settled.
    */
   async run(
     request: Omit<TaskRequest, "id">,
     bytes: Bytes | null,
     signal: AbortSignal,
     onProgress?: BackupProgress,
-  ): Promise<TaskOutcome | null> {
+  ): Promise<TaskOutcome | StartFailure> {
     const id = this.#nextId;
     this.#nextId += 1;
     const kill = (): void => this.kill();
@@ -120,12 +130,14 @@ export class WorkerProcess {
     this.#load += 1;
     this.#idleTimer?.cancel();
     try {
-      if (await this.started !== null) return null;
+      const start = await this.#started;
+      if (start.kind === "not_started") return start;
       signal.throwIfAborted();
       const task = { ...Promise.withResolvers<TaskOutcome>(), onProgress };
       this.#tasks.set(id, task);
       signal.addEventListener("abort", cancel);
       sendFrame(this.#writer, { ...request, id }, bytes);
+      // The supervisor fails only the tasks that were pending at the exit.
       if (this.#state === "exited") this.#failTasks(await this.ended);
       return await task.promise;
     } finally {
@@ -133,14 +145,15 @@ export class WorkerProcess {
       for (const timer of timers) timer.cancel();
       this.#tasks.delete(id);
       this.#load -= 1;
-      if (this.#load === 0 && this.isOpen) {
+      if (this.#load === 0 && this.acceptsTasks) {
         this.#idleTimer = this.#clock.after(this.priority.idleMs, () => this.close());
       }
     }
   }
 
+  /** Asks the worker to exit, by closing its input. */
   close(): void {
-    if (this.isOpen) this.#state = "closing";
+    if (this.acceptsTasks) this.#state = "closing";
     this.#idleTimer?.cancel();
     queueWrite(this.#writer, null);
   }
@@ -155,16 +168,23 @@ export class WorkerProcess {
     }
   }
 
+  async #waitForStart(ready: Promise<StartResult>): Promise<StartResult> {
+    const exited = this.ended.then(notStarted);
+    const result = await withTimeout(Promise.race([ready, exited]), {
+      clock: this.#clock,
+      timeoutMs: START_TIMEOUT_MS,
+    });
+    return result ? result.value : notStarted("it does not start in time");
+  }
+
   /** Reads replies until the process exits, then fails the remaining tasks. Returns why it exited. */
-  async #supervise(onStarted: (why: string | null) => void): Promise<string> {
+  async #supervise(onStarted: (result: StartResult) => void): Promise<string> {
     await using stderr = followText(this.#child.stderr, (text) => text.slice(-MAX_STDERR_CHARACTERS));
     try {
       for await (const { message, bytes } of readFrames<WorkerReply>(this.#child.stdout)) {
-        if (message.type === "ready") {
-          onStarted(message.version === WORKER_VERSION ? null : `the installed pgraft is ${message.version} by now`);
-          continue;
-        }
-        this.#handleReply(message, bytes);
+        if (message.type !== "ready") this.#handleReply(message, bytes);
+        else if (message.version === WORKER_VERSION) onStarted({ kind: "ready" });
+        else onStarted(notStarted(`the installed pgraft is ${message.version} by now`));
       }
     } catch (error) {
       // Whatever broke the stream, no further reply can be read from it.
@@ -190,7 +210,8 @@ export class WorkerProcess {
         return task.onProgress?.(reply.text);
       case "done":
         return task.resolve({
-          result: reply.result === "bytes" ? bytes : reply.result,
+          kind: "done",
+          result: reply.result === RESULT_IN_PAYLOAD ? bytes : reply.result,
           storedBytes: reply.storedBytes,
         });
       case "failed": {

@@ -17,6 +17,8 @@ import manifest from "../../../deno.json" with { type: "json" };
 export const WORKER_COMMAND = "backup-worker";
 /** Parent and worker must have the same version. An upgrade may replace the program under a running node. */
 export const WORKER_VERSION: string = manifest.version;
+/** In a `done` reply, this result stands for the frame's payload. */
+export const RESULT_IN_PAYLOAD = "bytes";
 const PREFIX_BYTES = 8;
 
 /** The work that a worker does. An object's bytes are the payload of a `create` request, or of a `read` reply. */
@@ -42,7 +44,6 @@ export type WorkerRequest =
 export type WorkerReply =
   | { readonly type: "ready"; readonly version: string }
   | { readonly type: "progress"; readonly id: number; readonly text: string }
-  /** The result "bytes" stands for the frame's payload. */
   | { readonly type: "done"; readonly id: number; readonly result: unknown; readonly storedBytes: number }
   | { readonly type: "failed"; readonly id: number; readonly name: string; readonly message: string };
 

@@ -26,9 +26,10 @@ import {
 import { segmentOf, walSegmentName } from "../../../pg/instance/mod.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { readConfiguredKeys, readStoredKeys } from "../key_files.ts";
+import type { RestoreChoice } from "../repository/archive_search.ts";
 import { requireArchives } from "../repository/archives.ts";
 import type { Waivers } from "../repository/envelope.ts";
-import { findRestorePlan, type RestoreChoice } from "../repository/find_plan.ts";
+import { findRestorePlan } from "../repository/find_plan.ts";
 import { accessRepository, openForRestore, type RepositoryAccess } from "../repository/repository.ts";
 
 /** Where the archives and their keys are. */

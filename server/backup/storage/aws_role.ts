@@ -30,7 +30,9 @@ function describe(error: unknown): string {
   const { success, output } = v.safeParse(LIBRARY_ERROR, error);
   if (!success) return "no answer";
   if (output.statusCode !== null) return `the service answers ${output.statusCode}`;
-  return output.code ?? output.name?.replace(/^(Credentials)?ProviderError$/, "no usable answer") ?? "no answer";
+  if (output.code !== null) return output.code;
+  if (output.name === "ProviderError" || output.name === "CredentialsProviderError") return "no usable answer";
+  return output.name ?? "no answer";
 }
 
 /** Picks the credential source from the environment, with the same precedence as AWS's own tools. */
@@ -56,8 +58,9 @@ export class AwsRole {
   async keys(): Promise<RoleKeys> {
     const cached = this.#keys;
     const remainingMs = (): number => (cached?.expiration?.getTime() ?? Infinity) - Date.now();
-    const isPausing = this.clock.nowMs() - this.#attemptedAtMs < RENEW_PAUSE_MS;
-    if (cached && remainingMs() > (isPausing ? 0 : RENEW_BEFORE_MS)) return cached;
+    const hasJustTried = this.clock.nowMs() - this.#attemptedAtMs < RENEW_PAUSE_MS;
+    const marginMs = hasJustTried ? 0 : RENEW_BEFORE_MS;
+    if (cached && remainingMs() > marginMs) return cached;
 
     // Concurrent requests share one renewal.
     this.#renewing ??= this.#renew().finally(() => {

@@ -26,11 +26,10 @@ import {
 import { ArchiveDamage, type Bytes, type ObjectStore, RepositoryUnavailable } from "../../../pg/backup/archive/mod.ts";
 import { logAtDebug } from "../../platform/observe/logger.ts";
 import { directoryError, nullIfNotFound } from "./directory_errors.ts";
-import { isOldDraft, MAX_NAMES, maxBytesOf, newDraftName, oversizedObject } from "./object_names.ts";
+import { DRAFTS_FOLDER, isOldDraft, newDraftName } from "./drafts.ts";
+import { MAX_NAMES, maxBytesOf, oversizedObject } from "./object_names.ts";
 
 const TIMEOUT_MS = 60_000;
-/** Objects are written in this folder, and hard-linked to their keys once they are complete. */
-const DRAFTS = ".drafts";
 
 /** The file system has not completed a call in time. */
 class MountTimeout extends RepositoryUnavailable {
@@ -69,9 +68,17 @@ type MountGuard = (name: string) => readonly string[];
 
 /** Applies the guard to a new path. `folder` is held open, so it can't be unmounted between the check and the write. */
 async function requireMounted(folder: string, path: string, guard: MountGuard): Promise<void> {
-  const names = dirname(path) === "." && path !== DRAFTS ? guard(path) : [];
-  if (names.length === 0) return;
-  await Promise.any(names.map((name) => Deno.lstat(folder + name))).catch(({ errors }) => Promise.reject(errors[0]));
+  const isTopLevel = dirname(path) === ".";
+  if (!isTopLevel || path === DRAFTS_FOLDER) return;
+  const expectedNames = guard(path);
+  if (expectedNames.length === 0) return;
+
+  try {
+    await Promise.any(expectedNames.map((name) => Deno.lstat(folder + name)));
+  } catch (error) {
+    // None exists. The first system error tells the operator more than the aggregate.
+    throw error instanceof AggregateError ? error.errors[0] : error;
+  }
 }
 
 /** Creates a folder and its parents durably. Never creates the root, whose absence may mean that it is not mounted. */
@@ -102,9 +109,9 @@ async function createFile(
   bytes: Uint8Array,
   guard: MountGuard,
 ): Promise<"created" | "exists"> {
-  await ensureFolder(root, DRAFTS, guard);
+  await ensureFolder(root, DRAFTS_FOLDER, guard);
   await ensureFolder(root, dirname(key), guard);
-  return await inFolder(root, DRAFTS, (drafts) =>
+  return await inFolder(root, DRAFTS_FOLDER, (drafts) =>
     inFolder(root, dirname(key), async (folder) => {
       await requireMounted(folder, key, guard);
       const draft = drafts + newDraftName();
@@ -121,7 +128,7 @@ async function createFile(
 
 /** Removes the drafts that crashed nodes have left behind. */
 function removeOldDrafts(root: string): Promise<void> {
-  return inFolder(root, DRAFTS, async (drafts) => {
+  return inFolder(root, DRAFTS_FOLDER, async (drafts) => {
     for (const name of await listNames(drafts)) {
       if (isOldDraft(name)) await removeIfExists(drafts + name);
     }
@@ -203,7 +210,10 @@ export function createDirectoryStore(root: string, signal: AbortSignal, guard: M
         return await createFile(root, key, bytes, guard);
       }),
     read: (key) => call(() => readFile(root, key).catch(nullIfNotFound)),
-    list: (folder) => call(async () => await inFolder(root, folder, listFiles).catch(nullIfNotFound) ?? []),
+    async list(folder): Promise<string[]> {
+      const names = await call(() => inFolder(root, folder, listFiles).catch(nullIfNotFound));
+      return names ?? [];
+    },
     async remove(key): Promise<void> {
       await call(() => removeFile(root, key).catch(nullIfNotFound));
     },

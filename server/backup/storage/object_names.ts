@@ -11,6 +11,8 @@ import { logger } from "../../platform/observe/logger.ts";
 const MB = 1024 ** 2;
 /** The most that a repository may send for one object or listing. */
 export const MAX_TRANSFER_BYTES = 80 * MB;
+/** The folder of the short-lived objects with which nodes test a repository. */
+export const PROBES_FOLDER = "probes";
 /** A listing with more names fails. */
 export const MAX_NAMES = 2_000_000;
 /** What the envelope and a compression that gains nothing may add to an object. */
@@ -18,6 +20,13 @@ const OVERHEAD_BYTES = MB;
 const SLOWEST_BYTES_PER_MS = 64;
 /** The size limits of objects other than WAL, manifests and the key-value store. */
 const MAX_BYTES = { partOrRecord: 16 * MB + OVERHEAD_BYTES, markerOrNotice: MB / 16, metadata: 4 * MB };
+/** The kinds of object, by the keys that `pg/backup/archive/layout.ts` and `../repository/marker.ts` give them. */
+const KEY_PATTERNS = {
+  wal: /(?:^|\/)wal\/[^/]+\/([\dA-F]{16})-([\dA-F]{16})-/,
+  manifestOrKv: /\/base\/[^/]+\/(?:manifest|kv)/,
+  partOrRecord: /\/(?:base|cluster)\//,
+  markerOrNotice: /^(?:pgraft-target|ended)\b/,
+};
 const MAX_SHOWN_CHARS = 80;
 const REPORT_INTERVAL_MS = 3_600_000;
 
@@ -25,9 +34,6 @@ const REPORT_INTERVAL_MS = 3_600_000;
 const KEY = /^\w[\w.-]{0,199}(?:\/\w[\w.-]{0,199}){0,4}$/;
 /** Hexadecimal numbers, times and IDs, perhaps with the letter of a copy; and the few names that are words. */
 const OWN_NAME = /^(?:[\dA-Fa-f][\dA-Fa-f.-]{0,199}(?:\.[a-z])?|manifest(?:\.copy)?|kv[\d-]{0,40})$/;
-/** A draft's name is a time and a random ID. */
-const DRAFT_NAME = /^\d{13}-[\da-f-]{36}$/;
-const DRAFT_LIFETIME_MS = 3_600_000;
 
 const LOG = logger("backup");
 
@@ -38,11 +44,15 @@ export function slowestTransferMs(sizeBytes: number): number {
 
 /** Returns the size limit of an object. That of a WAL object follows from the LSN range in its key. */
 export function maxBytesOf(key: string): number {
-  const [, start, end] = /(?:^|\/)wal\/[^/]+\/([\dA-F]{16})-([\dA-F]{16})-/.exec(key) ?? [];
-  if (start && end) return Math.min(MAX_TRANSFER_BYTES, parseInt(end, 16) - parseInt(start, 16) + OVERHEAD_BYTES);
-  if (/\/base\/[^/]+\/(?:manifest|kv)/.test(key)) return MAX_TRANSFER_BYTES;
-  if (/\/(?:base|cluster)\//.test(key)) return MAX_BYTES.partOrRecord;
-  return /^(?:pgraft-target|ended)\b/.test(key) ? MAX_BYTES.markerOrNotice : MAX_BYTES.metadata;
+  const [, start, end] = KEY_PATTERNS.wal.exec(key) ?? [];
+  if (start && end) {
+    const walBytes = parseInt(end, 16) - parseInt(start, 16);
+    return Math.min(MAX_TRANSFER_BYTES, walBytes + OVERHEAD_BYTES);
+  }
+  if (KEY_PATTERNS.manifestOrKv.test(key)) return MAX_TRANSFER_BYTES;
+  if (KEY_PATTERNS.partOrRecord.test(key)) return MAX_BYTES.partOrRecord;
+  if (KEY_PATTERNS.markerOrNotice.test(key)) return MAX_BYTES.markerOrNotice;
+  return MAX_BYTES.metadata;
 }
 
 /** The error for an object that is larger than {@linkcode maxBytesOf} allows. */
@@ -50,16 +60,6 @@ export function oversizedObject(key: string): ArchiveDamage {
   return new ArchiveDamage(
     `${key} is too large: it can have ${maxBytesOf(key)} bytes at most. Find out who else writes to the backup target`,
   );
-}
-
-/** Returns a unique name for a draft, which is the temporary file of an upload. */
-export function newDraftName(): string {
-  return `${Date.now()}-${crypto.randomUUID()}`;
-}
-
-/** Whether a draft is so old that its writer must have crashed. */
-export function isOldDraft(name: string): boolean {
-  return DRAFT_NAME.test(name) && Date.now() - parseInt(name, 10) > DRAFT_LIFETIME_MS;
 }
 
 /** Wraps a store so that it rejects invalid keys and hides foreign objects. Those are logged, and never deleted. */

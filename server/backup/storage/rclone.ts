@@ -8,13 +8,14 @@ import * as v from "valibot";
 import { basename, join } from "node:path";
 import { type Clock, endOf, messageOf, removeIfExists, systemClock, withDeadline } from "../../../base/mod.ts";
 import { ArchiveDamage, type Bytes, type ObjectStore, RepositoryUnavailable } from "../../../pg/backup/archive/mod.ts";
-import { isOldDraft, MAX_TRANSFER_BYTES, newDraftName, slowestTransferMs } from "./object_names.ts";
-import { parseResponse, RcloneDaemon } from "./rclone_daemon.ts";
+import { DRAFTS_FOLDER, isOldDraft, newDraftName } from "./drafts.ts";
+import { MAX_TRANSFER_BYTES, slowestTransferMs } from "./object_names.ts";
+import { parseResponse, type RcloneDaemon } from "./rclone_daemon.ts";
+import { RclonePool } from "./rclone_pool.ts";
 
 /** The timeout of a call, excluding the time for the transfer. */
 const TIMEOUT_MS = 60_000;
 const MAX_REASON_CHARACTERS = 300;
-const DRAFTS = ".drafts";
 
 const INFO = v.object({ Features: v.object({ BucketBased: v.boolean() }) });
 const STAT = v.object({ item: v.nullable(v.object({})) });
@@ -69,31 +70,37 @@ async function transfer(
   if (response === null) throw new Error("the bucket, the folder or the upload is missing");
 }
 
-/** Returns whether uploads need a draft, and if so removes the drafts that crashed nodes have left behind. */
-async function prepareUploads(call: Call): Promise<boolean> {
-  // In a bucket, an object appears atomically. Elsewhere a partly written file would be visible under its key.
-  if (parseResponse(INFO, await operate(call, "fsinfo", {})).Features.BucketBased) return false;
-  for (const name of await listFolder(call, DRAFTS)) {
-    if (isOldDraft(name)) await removeObject(call, `${DRAFTS}/${name}`);
-  }
-  return true;
+/** In a bucket, an object appears atomically. Elsewhere a partly written file would be visible, so it needs a draft. */
+type UploadMode = "direct" | "draft";
+
+async function detectUploadMode(call: Call): Promise<UploadMode> {
+  const info = parseResponse(INFO, await operate(call, "fsinfo", {}));
+  return info.Features.BucketBased ? "direct" : "draft";
 }
 
-async function upload(call: Call, key: string, bytes: Bytes, needsDraft: boolean): Promise<"created" | "exists"> {
-  if (parseResponse(STAT, await operate(call, "stat", { remote: key, opt: { filesOnly: true } })).item) return "exists";
+/** Removes the drafts that crashed nodes have left behind. */
+async function removeOldDrafts(call: Call): Promise<void> {
+  for (const name of await listFolder(call, DRAFTS_FOLDER)) {
+    if (isOldDraft(name)) await removeObject(call, `${DRAFTS_FOLDER}/${name}`);
+  }
+}
+
+async function upload(call: Call, key: string, bytes: Bytes, mode: UploadMode): Promise<"created" | "exists"> {
+  const stat = await operate(call, "stat", { remote: key, opt: { filesOnly: true } });
+  if (parseResponse(STAT, stat).item !== null) return "exists";
 
   // Upload from a file, because rclone can mistake an interrupted stream for a short object.
   const { folder } = call.daemon;
   const name = newDraftName();
-  const draft = `${DRAFTS}/${name}`;
+  const draft = `${DRAFTS_FOLDER}/${name}`;
   try {
     await Deno.writeFile(join(folder, name), bytes, { createNew: true, mode: 0o600 });
-    await transfer(call, "copyfile", folder, name, needsDraft ? draft : key);
+    await transfer(call, "copyfile", folder, name, mode === "draft" ? draft : key);
   } finally {
     await removeIfExists(join(folder, name));
   }
 
-  if (!needsDraft) return "created";
+  if (mode === "direct") return "created";
   await transfer(call, "movefile", call.fs, draft, key);
   // If the key was taken meanwhile, rclone has left the draft where it was.
   return await removeObject(call, draft) ? "exists" : "created";
@@ -106,15 +113,15 @@ async function upload(call: Call, key: string, bytes: Bytes, needsDraft: boolean
 export class RcloneStore implements ObjectStore, AsyncDisposable {
   readonly #closing = new AbortController();
   readonly #signal: AbortSignal;
-  /** The number of active calls of each daemon: the current one, and retired ones that are finishing theirs. */
-  readonly #activeCalls = new Map<RcloneDaemon, number>();
+  readonly #daemons: RclonePool;
   /** The uploads in progress. Those of one key are serialised, which makes `create` atomic within this process. */
   readonly #creating = new Map<string, Promise<unknown>>();
-  #current: RcloneDaemon | null = null;
-  #needsDrafts: boolean | null = null;
+  /** Detected before the first upload. */
+  #uploadMode: UploadMode | null = null;
 
   /** @param remote Such as `azure:backups/shop`. */
   constructor(private readonly remote: string, signal: AbortSignal, private readonly clock: Clock = systemClock()) {
+    this.#daemons = new RclonePool(clock);
     this.#signal = AbortSignal.any([signal, this.#closing.signal]);
   }
 
@@ -122,8 +129,12 @@ export class RcloneStore implements ObjectStore, AsyncDisposable {
   readonly create = async (key: string, bytes: Bytes): Promise<"created" | "exists"> => {
     while (this.#creating.has(key)) await endOf(this.#creating.get(key));
     const creating = this.#call("store", bytes.length, async (call) => {
-      this.#needsDrafts ??= await prepareUploads(call);
-      return await upload(call, key, bytes, this.#needsDrafts);
+      if (this.#uploadMode === null) {
+        const mode = await detectUploadMode(call);
+        if (mode === "draft") await removeOldDrafts(call);
+        this.#uploadMode = mode;
+      }
+      return await upload(call, key, bytes, this.#uploadMode);
     }).finally(() => this.#creating.delete(key));
     this.#creating.set(key, creating);
     return await creating;
@@ -148,35 +159,14 @@ export class RcloneStore implements ObjectStore, AsyncDisposable {
   /** Ends all calls and processes. Never rejects. */
   async [Symbol.asyncDispose](): Promise<void> {
     this.#closing.abort();
-    const daemons = [...this.#activeCalls.keys()];
-    for (const daemon of daemons) daemon.stop();
-    await Promise.all(daemons.map(({ ended }) => ended));
-  }
-
-  /** Registers a call with the current daemon, which is started if necessary. */
-  #acquire(): RcloneDaemon {
-    if (this.#current === null || this.#current.hasEnded) {
-      for (const daemon of this.#activeCalls.keys()) {
-        if (daemon.hasEnded) this.#activeCalls.delete(daemon);
-      }
-      this.#current = new RcloneDaemon(this.clock);
-    }
-    this.#activeCalls.set(this.#current, (this.#activeCalls.get(this.#current) ?? 0) + 1);
-    return this.#current;
-  }
-
-  /** Ends a call, and stops a retired daemon after its last one. */
-  #release(daemon: RcloneDaemon): void {
-    const calls = (this.#activeCalls.get(daemon) ?? 1) - 1;
-    this.#activeCalls.set(daemon, calls);
-    if (calls === 0 && daemon !== this.#current) daemon.stop();
+    await this.#daemons.stopAll();
   }
 
   /** Runs an operation with a timeout. rclone's errors carry no codes, so all of them count as transient. */
   async #call<T>(verb: string, sizeBytes: number, run: (call: Call) => Promise<T>): Promise<T> {
     this.#signal.throwIfAborted();
     const fs = this.remote;
-    const daemon = this.#acquire();
+    const daemon = this.#daemons.acquire();
     try {
       return await withDeadline(
         this.clock,
@@ -189,15 +179,14 @@ export class RcloneStore implements ObjectStore, AsyncDisposable {
       );
     } catch (error) {
       if (error instanceof ArchiveDamage) throw error;
-      // Retire the daemon, so that the next call gets new connections and rereads a possibly corrected configuration.
-      if (this.#current === daemon) this.#current = null;
+      this.#daemons.retire(daemon);
       this.#signal.throwIfAborted();
       const why = rcloneReason(messageOf(error).replaceAll(basename(daemon.folder), ""));
       throw new RepositoryUnavailable(
         `rclone failed to ${verb} in ${fs} (${why}): make "rclone lsf ${fs}" work for pgraft's user`,
       );
     } finally {
-      this.#release(daemon);
+      this.#daemons.release(daemon);
     }
   }
 }

@@ -8,9 +8,9 @@ import { type Clock, systemClock } from "../../../base/mod.ts";
 import type { Bytes, ObjectStore } from "../../../pg/backup/archive/mod.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { AwsRole } from "./aws_role.ts";
-import { MAX_NAMES, maxBytesOf } from "./object_names.ts";
+import { MAX_NAMES, maxBytesOf, PROBES_FOLDER } from "./object_names.ts";
 import { requestWithRetries, s3Error, type S3Session } from "./s3_client.ts";
-import { readS3Credentials } from "./s3_credentials.ts";
+import { readS3Credentials, type S3Credentials } from "./s3_credentials.ts";
 import { isNoSuchKey, NOT_S3, permanentFailure, xmlTexts } from "./s3_responses.ts";
 
 /** A listing with more pages fails. */
@@ -76,7 +76,7 @@ function putHeaders(
   if (s3KmsKey) headers["x-amz-server-side-encryption-aws-kms-key-id"] = s3KmsKey;
 
   // A probe gets the storage class too, so that a server without it is detected before the first backup.
-  const usesStorageClass = key.startsWith("probes/") || sizeBytes >= MIN_CLASSED_BYTES;
+  const usesStorageClass = key.startsWith(`${PROBES_FOLDER}/`) || sizeBytes >= MIN_CLASSED_BYTES;
   if (s3StorageClass && usesStorageClass) headers["x-amz-storage-class"] = s3StorageClass;
   return headers;
 }
@@ -157,6 +157,10 @@ export async function openS3Repository(
     caCerts,
     signal,
     storage: settings,
-    credentials: async () => await readS3Credentials(s3CredentialsFile) ?? { sessionToken: null, ...await role.keys() },
+    async credentials(): Promise<S3Credentials> {
+      const configured = await readS3Credentials(s3CredentialsFile);
+      if (configured) return configured;
+      return { sessionToken: null, ...await role.keys() };
+    },
   });
 }

@@ -144,15 +144,20 @@ export function s3Error({ bucket, base }: S3Session, { kind, why, advice }: S3Fa
 }
 
 /**
- * Finds out why a large upload broke off. A server that rejects one may close the connection before its response can be
- * read, so this requests one byte of the object and infers that response. Returns null if it can't.
+ * Sends a request once. A server that rejects a large upload may close the connection before its response can be read.
+ * In that case this requests one byte of the object, and infers the lost response from the result.
  */
-async function diagnoseBrokenUpload(session: S3Session, { key }: S3Request): Promise<S3Response | null> {
-  const result = await sendS3Request(session, { method: "GET", key, headers: { range: "bytes=0-0" } });
-  if (result.kind !== "response" || isNoSuchKey(result)) return null;
+async function sendAndDiagnose(session: S3Session, request: S3Request): Promise<S3Response | S3Failure> {
+  const result = await sendS3Request(session, request);
+  const isLarge = (request.body?.length ?? 0) > LARGE_UPLOAD_BYTES;
+  if (result.kind !== "broken" || !isLarge) return result;
+
+  const probe = await sendS3Request(session, { method: "GET", key: request.key, headers: { range: "bytes=0-0" } });
+  if (probe.kind !== "response" || isNoSuchKey(probe)) return result;
   // The object exists, so the conditional upload would have failed its precondition.
-  if (result.status === 206) return { ...result, status: 412 };
-  return [301, 400, 403, 404].includes(result.status) ? result : null;
+  if (probe.status === 206) return { ...probe, status: 412 };
+  // A wrong region, bucket or key would have failed the upload in the same way.
+  return [301, 400, 403, 404].includes(probe.status) ? probe : result;
 }
 
 /** Sends a request until it gets an expected response. `permission` is the IAM action to name if access is denied. */
@@ -162,17 +167,14 @@ export async function requestWithRetries(
   request: S3Request,
   isExpected: (response: S3Response) => boolean,
 ): Promise<S3Response> {
-  const isLarge = (request.body?.length ?? 0) > LARGE_UPLOAD_BYTES;
   let timeouts = 0;
   for (let tries = 1;; tries++) {
-    let result = await sendS3Request(session, request);
-    if (result.kind === "broken" && isLarge) result = await diagnoseBrokenUpload(session, request) ?? result;
-    if (result.kind === "response") {
-      if (isExpected(result)) return result;
-      result = explainS3Response(result, session.region, permission);
-    }
-    if (result.kind === "timeout") timeouts += 1;
-    if (result.kind === "final" || tries === MAX_TRIES || timeouts === MAX_TIMEOUTS) throw s3Error(session, result);
+    const result = await sendAndDiagnose(session, request);
+    if (result.kind === "response" && isExpected(result)) return result;
+
+    const failure = result.kind === "response" ? explainS3Response(result, session.region, permission) : result;
+    if (failure.kind === "timeout") timeouts += 1;
+    if (failure.kind === "final" || tries === MAX_TRIES || timeouts === MAX_TIMEOUTS) throw s3Error(session, failure);
     await pause(session.clock, backoffMs(tries, RETRY_DELAY), session.signal);
   }
 }

@@ -1,0 +1,115 @@
+/**
+ * Establishes that a repository belongs to this cluster, by verifying or writing its marker (`marker.ts`).
+ *
+ * A missing marker is ambiguous: the repository may be new, it may have lost only the marker, or it may be an unmounted
+ * directory. The replicated state and the remaining objects tell these cases apart.
+ *
+ * @module
+ */
+import {
+  ARCHIVES_FOLDER,
+  type ArchiveState,
+  CATALOG_FOLDER,
+  HISTORY_FOLDER,
+  listKeys,
+  nullIfDamaged,
+  oldFormatError,
+} from "../../../pg/backup/archive/mod.ts";
+import { logger } from "../../platform/observe/logger.ts";
+import type { BackupMember } from "../member.ts";
+import { listArchives } from "./archives.ts";
+import type { Protection } from "./envelope.ts";
+import { missingMarkerError, readMarker } from "./marker.ts";
+import { probeRepository } from "./probe.ts";
+import {
+  type BackupRepository,
+  createRepositoryMarker,
+  openForRestore,
+  openRepository,
+  type RepositoryAccess,
+} from "./repository.ts";
+
+const LOG = logger("backup");
+
+/** Whether a repository contains an authentic object of an archive. An unmounted directory has none. */
+async function holdsArchive({ store }: BackupRepository, id: string): Promise<boolean> {
+  const keys = [`${ARCHIVES_FOLDER}/${id}`];
+  for (const folder of [`${id}/${HISTORY_FOLDER}`, `${id}/${CATALOG_FOLDER}`]) {
+    keys.push(...await listKeys(store, folder));
+  }
+  for (const key of keys) {
+    if (await store.read(key).catch(nullIfDamaged) !== null) return true;
+  }
+  return false;
+}
+
+/**
+ * Returns the marker ID that a repository has, or should have because it contains the cluster's archive. Returns null
+ * for a new repository. Changes nothing.
+ *
+ * @throws {Error} If the repository belongs to another cluster, or has lost the archive.
+ */
+export async function verifyMarker(
+  access: RepositoryAccess,
+  cluster: string,
+  { archive, keys }: ArchiveState,
+): Promise<string | null> {
+  const { name } = access;
+  const marker = await readMarker(access);
+  if (marker !== null) {
+    if (marker.cluster !== cluster) {
+      throw new Error(
+        `${name} belongs to the cluster ${marker.cluster}: give this one a directory or prefix of its own`,
+      );
+    }
+    if (archive?.target === name && marker.id !== archive.marker) throw missingMarkerError(name);
+    return marker.id;
+  }
+
+  for (const id of await listArchives({ store: access.raw })) {
+    // Only format 1 has objects directly in this folder.
+    if ((await access.raw.list(`${id}/wal`)).length > 0) throw oldFormatError(name);
+  }
+  if (archive?.target !== name) return null;
+  if (await holdsArchive(openForRestore(access, keys), archive.id)) return archive.marker;
+  throw missingMarkerError(name);
+}
+
+/** Marks a new repository, or restores the marker of one that still contains the cluster's archive. */
+async function writeMarker(member: BackupMember, access: RepositoryAccess): Promise<void> {
+  const { clusterName } = member.node;
+  // With an outdated state, an unmounted directory could be mistaken for a new repository.
+  await member.ha.confirm();
+  const marker = await verifyMarker(access, clusterName, member.state());
+  if (member.settings.target !== access.name) throw new Error("The backup target has just been changed");
+  await probeRepository(access);
+
+  const { archive } = member.state();
+  if (marker === null) {
+    await createRepositoryMarker(access, clusterName);
+  } else if (marker === archive?.marker) {
+    await createRepositoryMarker(access, clusterName, archive);
+    LOG.warning("The backup target had lost its marker, which is written again");
+  }
+}
+
+/** Opens the cluster's repository, after writing its marker if it is new or has lost it. Throws if it is another's. */
+export async function openOrInitRepository(
+  member: BackupMember,
+  access: RepositoryAccess,
+  protection: () => Protection,
+): Promise<BackupRepository> {
+  const { clusterName } = member.node;
+  let repository = await openRepository(access, protection);
+  if (repository === null) {
+    await writeMarker(member, access);
+    repository = await openRepository(access, protection);
+  } else {
+    const isCurrent = repository.cluster === clusterName && repository.marker === member.state().archive?.marker;
+    if (!isCurrent) await verifyMarker(access, clusterName, member.state());
+  }
+
+  // The marker may have changed since it was verified or written.
+  if (repository?.cluster !== clusterName) throw missingMarkerError(access.name);
+  return repository;
+}
