@@ -12,7 +12,9 @@
  */
 
 export { setUpForRestore } from "./backup/restore/empty_host.ts";
-export { exportFromRepository, listRepository, readWalFile } from "./backup/restore/archive_commands.ts";
+export { exportFromRepository } from "./backup/restore/archive_export.ts";
+export { listRepository } from "./backup/restore/archive_list.ts";
+export { readWalFile } from "./backup/restore/archive_wal.ts";
 export { previewRestore } from "./backup/restore/preview.ts";
 export { RECOVERY_ARCHIVE } from "./backup/restore/reach.ts";
 export { restoreLocalNode } from "./backup/restore/restore.ts";

@@ -35,7 +35,7 @@ import { RESTORE_PLAN } from "../../tests/wording/patterns/restore_plan.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { findRestorePlan } from "./repository/find_plan.ts";
 import { generateBackupKey } from "./key_files.ts";
-import { describeState } from "./restore/restore.ts";
+import { describeState } from "./restore/summary.ts";
 import { writeEndNotice } from "./repository/marker.ts";
 import { accessRepository, type BackupRepository, createRepositoryMarker } from "./repository/repository.ts";
 

@@ -4,7 +4,7 @@
  * @module
  */
 import { formatRoundedBytes } from "../../../base/mod.ts";
-import type { ListedArchive } from "../../../server/backup/restore/archive_commands.ts";
+import type { ListedArchive } from "../../../server/backup/restore/archive_list.ts";
 import { formatCell, formatUtc, tableLines } from "../../ctl/table.ts";
 import { escapeLine, type Paint } from "../../framework/text.ts";
 

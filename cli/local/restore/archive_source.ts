@@ -4,7 +4,7 @@
  * @module
  */
 import { messageOf, pathExists } from "../../../base/mod.ts";
-import type { ArchiveSource } from "../../../server/backup/restore/archive_commands.ts";
+import type { ArchiveSource } from "../../../server/backup/restore/archive_source.ts";
 import { loadBackupSettings } from "../../../server/platform/config/load.ts";
 import { readConfigFileIfExists } from "../../../server/platform/config/secret_file.ts";
 import { formatConfigProblem } from "../../../server/platform/config/sources.ts";

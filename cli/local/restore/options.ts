@@ -4,7 +4,7 @@
  * @module
  */
 import { parseDurationMs, parseLsn, parseTimestamp, type ValueType } from "../../../base/mod.ts";
-import type { RestoreOptions } from "../../../server/backup/restore/restore.ts";
+import type { RestoreOptions } from "../../../server/backup/restore/preparation.ts";
 import { timeOfDay } from "../../ctl/cluster/start_time.ts";
 import { CONFIRM_OPTIONS } from "../../ctl/options.ts";
 import { flagOption, valueOption } from "../../framework/options.ts";

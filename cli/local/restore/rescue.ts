@@ -6,7 +6,7 @@
 import { resolve } from "node:path";
 import { resetPriority } from "../../../base/mod.ts";
 import type { RestoreTarget } from "../../../pg/backup/archive/mod.ts";
-import type { TableName } from "../../../server/backup/restore/temporary_instance.ts";
+import type { TableName } from "../../../server/backup/restore/restored_catalog.ts";
 import { CtlClient } from "../../ctl/client.ts";
 import { CTL_OPTIONS } from "../../ctl/options.ts";
 import { type CliCommand, type CliContext, defineCommand, type Outcome } from "../../framework/command.ts";

@@ -7,7 +7,7 @@
 import { resetPriority } from "../../../base/mod.ts";
 import type { NamedSecrets } from "../../../server/backup/restore/named_secrets.ts";
 import type { OpenPreview } from "../../../server/backup/restore/preview.ts";
-import type { RestoreOptions } from "../../../server/backup/restore/restore.ts";
+import type { RestoreOptions } from "../../../server/backup/restore/preparation.ts";
 import type { NodeConfig } from "../../../server/platform/config/node_config.ts";
 import { type CliCommand, type CliContext, defineCommand, type Outcome } from "../../framework/command.ts";
 import { listenForInterrupt, TERMINAL_SIGNALS } from "../../framework/interrupt.ts";

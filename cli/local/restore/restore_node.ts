@@ -15,7 +15,7 @@ import {
 import { basename, dirname, resolve } from "node:path";
 import { nullIfSystemError, pathExists, resetPriority } from "../../../base/mod.ts";
 import type { NamedSecrets } from "../../../server/backup/restore/named_secrets.ts";
-import type { RestoreOptions } from "../../../server/backup/restore/restore.ts";
+import type { RestoreOptions } from "../../../server/backup/restore/preparation.ts";
 import type { NodeConfig } from "../../../server/platform/config/node_config.ts";
 import {
   CONFIG_FILE_VARIABLE,

@@ -4,7 +4,7 @@
  * @module
  */
 import { clipIdentifier, type ValueType } from "../../../base/mod.ts";
-import type { TableName } from "../../../server/backup/restore/temporary_instance.ts";
+import type { TableName } from "../../../server/backup/restore/restored_catalog.ts";
 import { valueType } from "../../framework/value_types.ts";
 
 /** A quoted or an unquoted identifier. */

@@ -5,7 +5,8 @@ import type { ConfigVersion } from "../../../pg/cluster/mod.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import type { NamedToken } from "../../platform/tokens.ts";
 import { readClusterPast, updateClusterRecords } from "./cluster_records.ts";
-import { formatNote, restoredClusterOf } from "../restore/restored_cluster.ts";
+import { formatNote } from "../restore/summary.ts";
+import { restoredClusterOf } from "../restore/restored_cluster.ts";
 
 const assertWording = wordingOf(import.meta.url);
 

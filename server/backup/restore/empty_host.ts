@@ -18,7 +18,7 @@ import { readClusterPast } from "../repository/cluster_records.ts";
 import { findRestorePlan } from "../repository/find_plan.ts";
 import { accessRepository } from "../repository/repository.ts";
 import { type NamedSecrets, withNamedSecrets } from "./named_secrets.ts";
-import type { RestoreOptions } from "./restore.ts";
+import type { RestoreOptions } from "./preparation.ts";
 
 /** A node that was set up for a restore. */
 export interface RestoringNode {
@@ -41,9 +41,27 @@ async function inspectArchive(config: NodeConfig, repository: string, options: R
   using access = await accessRepository(repository, config.backup, options.signal);
   const { plan, notes, identity } = await findRestorePlan(access, keys, options);
   const { superuser } = await readPlannedManifest(plan);
+  const { newest } = await readClusterPast(plan.store, Infinity);
   // If the record is lost, assume encryption, so that encrypted backups never continue unencrypted.
-  const encrypts = (await readClusterPast(plan.store, Infinity)).newest?.encrypts ?? true;
+  const encrypts = newest?.encrypts ?? true;
   return { keys, notes, formerName: identity.cluster, superuser, encrypts };
+}
+
+/** Returns the settings for the node's new file: the operator's, with defaults from the former cluster. */
+function settingsToSave(requested: NodeChoices, former: FormerCluster, clusterName: string): NodeChoices["settings"] {
+  const isRenamed = clusterName !== former.formerName;
+  const saved = Object.entries(requested.settings).filter(([setting]) => {
+    // These files are present only for this restore.
+    if (setting === "backup.key_file" || setting === "backup.s3_credentials_file") return false;
+    // A cluster of another name may not write to this repository.
+    return !(isRenamed && setting.startsWith("backup."));
+  });
+  return {
+    "cluster.name": clusterName,
+    "postgresql.superuser": former.superuser,
+    "backup.encrypt": String(former.encrypts),
+    ...Object.fromEntries(saved),
+  };
 }
 
 /**
@@ -63,7 +81,7 @@ export async function setUpForRestore(
     throw new Error("This machine has no configuration, so no archive is named: give --target");
   }
 
-  const { keys, notes, formerName, superuser, encrypts } = await withNamedSecrets(
+  const former = await withNamedSecrets(
     planned,
     secrets,
     null,
@@ -71,23 +89,12 @@ export async function setUpForRestore(
   );
   if (options.isDryRun) {
     const done = "Dry run: the key fits, and the target has that state. The version and the room were not checked.";
-    return { config: null, notes: [...notes, done] };
+    return { config: null, notes: [...former.notes, done] };
   }
 
+  const { formerName, keys } = former;
   const name = requested.settings["cluster.name"] ?? formerName;
-  // The secret files are present only for this restore, so their paths are not saved. Nor is any backup setting if the
-  // cluster gets another name, because it may not write to this repository.
-  const secretFiles = ["backup.key_file", "backup.s3_credentials_file"];
-  const persisted = Object.entries(requested.settings).filter(([setting]) =>
-    !secretFiles.includes(setting) && (name === formerName || !setting.startsWith("backup."))
-  );
-  const settings = {
-    "cluster.name": name,
-    "postgresql.superuser": superuser,
-    "backup.encrypt": String(encrypts),
-    ...Object.fromEntries(persisted),
-  };
-
+  const settings = settingsToSave(requested, former, name);
   const { config, configFile } = await initFirstNode({ ...choices, settings }, ["all"], []);
   // If the restore fails, starting the node must not bootstrap an empty database.
   await removeBootstrapFile(config);

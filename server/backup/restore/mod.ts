@@ -2,7 +2,7 @@
  * The commands that read from a repository, most of which run without a cluster.
  *
  * Start with `restore.ts`, which restores a node. `temporary_instance.ts` restores beside a running node,
- * `archive_commands.ts` lists and exports, and `reach.ts` tells a forced failover how far the archive reaches.
+ * `archive_*.ts` list and export, and `reach.ts` tells a forced failover how far the archive reaches.
  *
  * May import: base, pg, server/backup, server/backup/repository, server/ha, server/members, server/platform.
  *

@@ -45,9 +45,8 @@ async function findListening(addresses: readonly HostPort[]): Promise<HostPort |
 /** Finds a host on which both pgraft and PostgreSQL run. pgraft alone is not enough: it may be another empty node. */
 async function findRunningDatabase({ cluster, postgresql }: NodeConfig): Promise<string | null> {
   for (const { host, port } of cluster.members.map(({ address }) => address)) {
-    if (await findListening([{ host, port }]) && await findListening([{ host, port: postgresql.advertise.port }])) {
-      return host;
-    }
+    if (!await isListening({ host, port }, PROBE_TIMEOUT_MS)) continue;
+    if (await isListening({ host, port: postgresql.advertise.port }, PROBE_TIMEOUT_MS)) return host;
   }
   return null;
 }
@@ -83,27 +82,38 @@ async function waitForFirstNode(
   throw new Error(`Node ${first.id} has not started: see its log`);
 }
 
-/** Returns why this node restores nothing, or null if it should restore. Throws if a restore would be unsafe. */
-export async function whySkipRestore(config: NodeConfig, options: PreflightOptions): Promise<string | null> {
+export type RestoreDecision = { readonly kind: "restore" } | { readonly kind: "skip"; readonly reason: string };
+
+function skip(reason: string): RestoreDecision {
+  return { kind: "skip", reason };
+}
+
+/**
+ * Decides whether this node restores, and throws if a restore would be unsafe. With `isIfEmpty`, a node that leaves the
+ * restore to the first node also waits until that one runs.
+ */
+export async function runRestorePreflight(config: NodeConfig, options: PreflightOptions): Promise<RestoreDecision> {
   const { node, cluster: { members: [first] }, postgresql } = config;
   const { isHere, isIfEmpty } = options;
-  if (isIfEmpty && await hasData(config)) return `Node ${node.id} has data, so nothing is restored`;
+  if (isIfEmpty && await hasData(config)) return skip(`Node ${node.id} has data, so nothing is restored`);
   await refuseUsedNode(config);
 
   const running = isIfEmpty ? await findRunningDatabase(config) : null;
-  if (running !== null) return `The cluster runs on ${running}, so ${node.name} restores nothing, and joins`;
+  if (running !== null) return skip(`The cluster runs on ${running}, so ${node.name} restores nothing, and joins`);
 
   if (isHere || first?.id === node.id) {
     await refuseRunningMembers(config);
-    return null;
+    return { kind: "restore" };
   }
 
   // The first node may already be running the restored cluster, so only the local PostgreSQL is checked.
   await refuseListening([postgresql.advertise]);
   if (isIfEmpty) {
     await waitForFirstNode(config, options);
-    return `Node ${node.id} restores nothing itself, and joins`;
+    return skip(`Node ${node.id} restores nothing itself, and joins`);
   }
   const firstNode = first ? `node ${first.id}` : "the node that has members in [cluster]";
-  return `Node ${node.id} is ready, and restores nothing itself. Run pgraft restore on ${firstNode}, and follow its output; this node then clones it. If that node is a witness or gone, add --here on one node`;
+  return skip(
+    `Node ${node.id} is ready, and restores nothing itself. Run pgraft restore on ${firstNode}, and follow its output; this node then clones it. If that node is a witness or gone, add --here on one node`,
+  );
 }

@@ -46,8 +46,8 @@ export async function previewRestore(
 ): Promise<void> {
   await using instance = await TemporaryInstance.prepare(config, options);
   const { destination, superuser } = instance;
-  const text = await instance.restore();
-  if (text === null) return;
+  const result = await instance.restore();
+  if (result.kind === "dry_run") return;
 
   // Running it as a standby without an upstream makes it read-only.
   await Deno.writeTextFile(join(destination.dataDir, "standby.signal"), "");
@@ -57,7 +57,7 @@ export async function previewRestore(
     null,
   );
   if (await server.untilReady()) {
-    await onOpen({ socketDir: destination.socketDir, port: destination.port, superuser, text });
+    await onOpen({ socketDir: destination.socketDir, port: destination.port, superuser, text: result.description });
   }
   await keepOpen(server, destination);
 }

@@ -41,8 +41,10 @@ async function findSuccessors(repository: BackupRepository, machine: NodeMachine
     // IDs start with a time. The origin also reveals a successor whose clock was behind.
     const hasLaterId = id > (archive?.id ?? compactTime(bootstrappedAtMs));
     const isLater = hasLaterId || (archive !== null && identity?.origin?.id === archive.id);
-    // An unreadable identity may have a key that this node has missed.
-    if (isLater && (identity === null || identity.bootstrappedAtMs === bootstrappedAtMs)) successors.push(id);
+    // A restored cluster has its own bootstrap time. An unreadable identity may still be ours, signed with a key that
+    // was added while this node was down.
+    const mayBeSameCluster = identity === null || identity.bootstrappedAtMs === bootstrappedAtMs;
+    if (isLater && mayBeSameCluster) successors.push(id);
   }
   return successors;
 }
@@ -80,13 +82,15 @@ export async function readReach(
   const reach = await readOwnArchive(repository, archiveOfDatabase(machine));
 
   // An unmounted directory looks like an empty archive, so an empty result counts only with the right marker.
-  if (reach.timeline === 0) {
+  const isEmpty = reach.timeline === 0;
+  if (isEmpty) {
     const marker = await readMarker(access);
     if (!marker || (archive && archive.marker !== marker.id)) {
       throw new Error(`${access.name} does not hold it; is it mounted?`);
     }
   }
-  return { ...reach, successor: (await findSuccessors(repository, machine)).at(-1) ?? null };
+  const successors = await findSuccessors(repository, machine);
+  return { ...reach, successor: successors.at(-1) ?? null };
 }
 
 /** Reads the reach with a timeout. Any failure is returned as the reason why it is unknown. Null without backups. */

@@ -10,6 +10,7 @@ import { TIMING_SETTINGS } from "../../ha/config/setting_changes.ts";
 import type { RestoredCluster } from "../../members/restored.ts";
 import { CLUSTER_PROPERTIES, CLUSTER_SETTINGS } from "../../platform/config/settings.ts";
 import { type ClusterPast, withoutArchiving } from "../repository/cluster_records.ts";
+import { infoNote, type RestoreNote, warningNote } from "./summary.ts";
 
 const ENCRYPT = "backup.encrypt";
 
@@ -26,24 +27,6 @@ export interface RestoreSources {
   readonly backupTexts: Readonly<Record<string, string>>;
   /** The names of the settings that the command was given as flags. */
   readonly flags: readonly string[];
-}
-
-/** A line in the summary of a restore. A dry run shows only the warnings. */
-export interface RestoreNote {
-  readonly level: "info" | "warning";
-  readonly text: string;
-}
-
-export function infoNote(text: string): RestoreNote {
-  return { level: "info", text };
-}
-
-export function warningNote(text: string): RestoreNote {
-  return { level: "warning", text };
-}
-
-export function formatNote({ level, text }: RestoreNote): string {
-  return level === "warning" ? `Warning: ${text}` : text;
 }
 
 function namesOf(list: readonly { readonly name: string }[]): string {
@@ -104,40 +87,64 @@ function* overrideNotes(local: RestoreSources["local"], { parameters, hba }: Res
   if (unused.length > 0) yield infoNote(`The archive overrides these settings of this node: ${unused.join(", ")}`);
 }
 
+function isFlag({ flags }: RestoreSources, name: string): boolean {
+  return flags.some((flag) => flag.toLowerCase() === name.toLowerCase());
+}
+
+/** Returns the best available record of the former cluster's parameters and pg_hba rules. */
+function formerConfig({ past, ofBackup, local }: RestoreSources): Pick<ConfigVersion, "parameters" | "hba"> {
+  return past.record?.config ?? ofBackup ?? local;
+}
+
+/** The `archive_*` parameters always come from this node, so that the new cluster never writes to the old archive. */
+function mergeParameters(sources: RestoreSources): RestoredCluster["parameters"] {
+  const overrides = Object.entries(sources.local.parameters).filter(([name]) =>
+    name.startsWith("archive_") || isFlag(sources, `postgresql.parameters.${name}`)
+  );
+  const archived = withoutArchiving(formerConfig(sources).parameters);
+  return { archive_mode: "off", ...archived, ...Object.fromEntries(overrides) };
+}
+
+/** A rule from a flag replaces the archived rule of the same name, at its position. */
+function mergeHbaRules(sources: RestoreSources): NamedHbaRule[] {
+  const rules = new Map(formerConfig(sources).hba.map((rule) => [rule.name, rule]));
+  for (const rule of sources.local.hba) {
+    if (isFlag(sources, `postgresql.hba.${rule.name}`)) rules.set(rule.name, rule);
+  }
+  return [...rules.values()];
+}
+
+function mergeClusterSettings(sources: RestoreSources): RestoredCluster["cluster"] {
+  const { past: { record, newest }, local, encrypts, backupTexts } = sources;
+  const archived = (record ?? newest)?.config.cluster ?? local.cluster;
+
+  const shared = { ...backupTexts };
+  for (const [name, text] of Object.entries(archived.shared ?? {})) {
+    // A copy of the cluster must not write to the original's repository, and may run in a slower or faster network.
+    const isRestorable = !name.startsWith("backup.") && !TIMING_SETTINGS.includes(name);
+    if (isRestorable && !isFlag(sources, name)) shared[name] = text;
+  }
+  // Encryption that comes from a flag or the saved settings would be lost at the start, so it becomes shared.
+  const wasShared = Boolean(newest?.config.cluster.shared?.[ENCRYPT]);
+  if (encrypts && (isFlag(sources, ENCRYPT) || wasShared)) shared[ENCRYPT] = "true";
+
+  const overrides = CLUSTER_PROPERTIES
+    .filter((name) => isFlag(sources, `cluster.${CLUSTER_SETTINGS[name].key}`))
+    .map((name) => [name, local.cluster[name]]);
+  return { ...archived, shared, ...Object.fromEntries(overrides) };
+}
+
 /**
  * Merges the sources. Flags take precedence over the archive, and the archive over the node's file. That file still has
  * the settings from the bootstrap, such as a pg_hba rule that has since been removed.
  */
 export function restoredClusterOf(sources: RestoreSources): { cluster: RestoredCluster; notes: RestoreNote[] } {
-  const { past, ofBackup, local, encrypts, backupTexts, flags } = sources;
-  const { record, newest } = past;
-  const isFlag = (name: string): boolean => flags.some((flag) => flag.toLowerCase() === name.toLowerCase());
-
-  const former = record?.config ?? ofBackup ?? local;
-  const parameters = Object.entries(local.parameters).filter(([name]) =>
-    name.startsWith("archive_") || isFlag(`postgresql.parameters.${name}`)
-  );
-  const flagRules = local.hba.filter(({ name }) => isFlag(`postgresql.hba.${name}`));
-  const flagSettings = CLUSTER_PROPERTIES.filter((name) => isFlag(`cluster.${CLUSTER_SETTINGS[name].key}`));
-
-  const archived = (record ?? newest)?.config.cluster ?? local.cluster;
-  // Backup and timing settings are not restored: a copy of the cluster must not write to the original's repository, and
-  // may run in another network.
-  const shared = Object.entries(archived.shared ?? {}).filter(([name]) =>
-    !name.startsWith("backup.") && !TIMING_SETTINGS.includes(name) && !isFlag(name)
-  );
-  // Encryption that comes from a flag or the saved settings would be lost at the start, so it becomes shared.
-  if (encrypts && (isFlag(ENCRYPT) || newest?.config.cluster.shared?.[ENCRYPT])) shared.push([ENCRYPT, "true"]);
-
+  const { past, local } = sources;
   const cluster = {
-    parameters: { archive_mode: "off", ...withoutArchiving(former.parameters), ...Object.fromEntries(parameters) },
-    hba: [...new Map([...former.hba, ...flagRules].map((rule) => [rule.name, rule])).values()],
-    cluster: {
-      ...archived,
-      shared: { ...backupTexts, ...Object.fromEntries(shared) },
-      ...Object.fromEntries(flagSettings.map((name) => [name, local.cluster[name]])),
-    },
-    tokens: record?.tokens ?? [],
+    parameters: mergeParameters(sources),
+    hba: mergeHbaRules(sources),
+    cluster: mergeClusterSettings(sources),
+    tokens: past.record?.tokens ?? [],
   };
   const notes = [...configurationNotes(past, cluster), ...accessNotes(past, cluster), ...overrideNotes(local, cluster)];
   return { cluster, notes };

@@ -4,48 +4,33 @@
  *
  * @module
  */
-import { join } from "node:path";
-import { formatLsn, quoteLiteral } from "../../../base/mod.ts";
+import { formatLsn } from "../../../base/mod.ts";
 import { findTableDrops, type RestoreTarget, type TableDrop } from "../../../pg/backup/archive/mod.ts";
 import {
+  type BackupManifest,
   checkDestination,
   databaseOfMainFork,
   readPlannedManifest,
   removeTemporaryInstance,
   restoreDatabase,
-  startTemporaryServer,
   type TemporaryServerOptions,
 } from "../../../pg/backup/postgres/mod.ts";
-import {
-  type Binaries,
-  DataDir,
-  findBinaries,
-  findRememberedBinaries,
-  hasCode,
-  type RunSql,
-} from "../../../pg/instance/mod.ts";
-import { resolveNodeBinaries } from "../../ha/postgres/binaries.ts";
+import { DataDir } from "../../../pg/instance/mod.ts";
 import { instanceOptions } from "../../ha/postgres/options.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
-import { logAtDebug } from "../../platform/observe/logger.ts";
 import { readRestoreKeys } from "../key_files.ts";
 import type { RestoreChoice } from "../repository/archive_search.ts";
 import { findRestorePlan, type FoundPlan } from "../repository/find_plan.ts";
 import { accessRepository } from "../repository/repository.ts";
 import { lockRestore, requireScratchDirectory, temporaryDestinationOf } from "../scratch_directories.ts";
-import { describeState } from "./restore.ts";
+import { binariesOfMajor } from "./backup_binaries.ts";
+import { findDroppedTable, hideOtherDatabases, type TableName } from "./restored_catalog.ts";
+import { describeState } from "./summary.ts";
 
 /** Limits the search for a dropped table, because each false match costs a complete restore. */
 const MAX_RESTORES = 5;
-const STATEMENT_TIMEOUT_MS = 600_000;
 /** Recovery connects to `postgres`, and replaying CREATE DATABASE may copy a template. */
 const ALWAYS_RESTORED: readonly string[] = ["postgres", "template0", "template1"];
-
-/** A table as an operator names it. Without a schema, it may be in any. */
-export interface TableName {
-  readonly schema: string | null;
-  readonly name: string;
-}
 
 /** What to restore into a temporary instance. */
 export interface TemporaryInstanceOptions extends RestoreChoice {
@@ -60,47 +45,27 @@ export interface TemporaryInstanceOptions extends RestoreChoice {
   readonly onProgress: (text: string) => void;
 }
 
-/** A relation in the restored catalog. */
-interface FoundTable {
-  readonly oid: number;
-  readonly schema: string;
-  readonly name: string;
-  /** The qualified and quoted name. */
-  readonly sql: string;
+export type TemporaryRestoreResult = { readonly kind: "restored"; readonly description: string } | {
+  readonly kind: "dry_run";
+};
+
+function oidOfDatabase({ databaseNames }: BackupManifest, name: string): string | undefined {
+  return Object.keys(databaseNames).find((oid) => databaseNames[oid] === name);
 }
 
-function findTables(query: RunSql, { schema, name }: TableName): Promise<FoundTable[]> {
-  return query(
-    `select c.oid::pg_catalog.int8::pg_catalog.float8, nspname as schema, relname as name,
-       pg_catalog.format('%I.%I', nspname, relname) as sql
-     from pg_catalog.pg_class as c join pg_catalog.pg_namespace as n on n.oid = relnamespace
-     where relname = $1 and $2::pg_catalog.name in ('', nspname) and relpersistence <> 't' order by nspname`,
-    name,
-    schema ?? "",
-  );
+/** Returns the OIDs of the databases whose tables need not be restored if only one database is wanted. */
+function skippableDatabases(manifest: BackupManifest, wanted: string): string[] {
+  // A database that is newer than the backup may have any other as its template, so then none is skipped.
+  if (oidOfDatabase(manifest, wanted) === undefined) return [];
+  return Object.entries(manifest.databaseNames)
+    .filter(([, name]) => name !== wanted && !ALWAYS_RESTORED.includes(name))
+    .map(([oid]) => oid);
 }
 
-/** Finds the binaries of a backup's major version. After a major upgrade they are not those in `bin_dir`. */
-async function binariesOfMajor(config: NodeConfig, major: number): Promise<Binaries> {
-  const { postgresql, node } = config;
-  if (postgresql.binDir !== null) {
-    // Whatever is wrong with bin_dir, the other locations may still have the right version.
-    const configured = await findBinaries(postgresql.binDir).catch(logAtDebug("bin_dir has no usable PostgreSQL"));
-    if (configured && configured.major === major) return configured;
-  }
-
-  const remembered = await findRememberedBinaries(join(node.dataDir, "run"), major);
-  if (remembered) return remembered;
-  return await resolveNodeBinaries(
-    { ...config, postgresql: { ...postgresql, binDir: null, version: major } },
-    () => Deno.mkdir(node.dataDir, { recursive: true, mode: 0o700 }),
-  ).catch((cause) => {
-    if (!hasCode(cause, "no_binaries")) throw cause;
-    throw new Error(
-      `The backup is of PostgreSQL ${major}, whose programs were not found: install them, or add their directory to PATH`,
-      { cause },
-    );
-  });
+/** Whether a drop is known to be in another database. That requires both databases to be in the backup. */
+function isInOtherDatabase(manifest: BackupManifest, { databaseOid }: TableDrop, wanted: string): boolean {
+  const droppedIn = manifest.databaseNames[databaseOid];
+  return droppedIn !== undefined && droppedIn !== wanted && oidOfDatabase(manifest, wanted) !== undefined;
 }
 
 /** A temporary data directory, with the repository connection and the lock that it needs. Disposal removes it. */
@@ -147,27 +112,24 @@ export class TemporaryInstance implements AsyncDisposable {
     await removeTemporaryInstance(this.destination.dataDir);
   }
 
-  /** Restores the instance and leaves it shut down. Returns a description of its state, or null after a dry run. */
-  async restore(): Promise<string | null> {
+  /** Restores the instance and leaves it shut down. */
+  async restore(): Promise<TemporaryRestoreResult> {
     const { beforeDrop } = this.options;
-    return beforeDrop ? await this.#restoreBeforeDrop(beforeDrop) : await this.#restore(this.initial);
+    return beforeDrop ? await this.#restoreBeforeDrop(beforeDrop) : await this.#restorePlan(this.initial);
   }
 
   /** Restores to just before each candidate commit, newest first, until the catalog confirms the drop. */
-  async #restoreBeforeDrop(beforeDrop: TableName): Promise<string | null> {
-    const { database, signal, onProgress } = this.options;
-    const { major, databaseNames } = await readPlannedManifest(this.initial.plan);
-    const names = Object.values(databaseNames);
-    const drops = findTableDrops(this.initial.plan.wal, major, beforeDrop.name, () => {
+  async #restoreBeforeDrop(beforeDrop: TableName): Promise<TemporaryRestoreResult> {
+    const { database = null, signal, onProgress } = this.options;
+    const manifest = await readPlannedManifest(this.initial.plan);
+    const drops = findTableDrops(this.initial.plan.wal, manifest.major, beforeDrop.name, () => {
       signal.throwIfAborted();
       onProgress(`Searching the WAL for the drop of ${beforeDrop.name}`);
     });
 
     let restores = 0;
     for await (const drop of drops) {
-      // A database that is not in the backup can't be ruled out by its OID.
-      const droppedIn = databaseNames[drop.databaseOid];
-      if (database && names.includes(database) && droppedIn !== undefined && droppedIn !== database) continue;
+      if (database && isInOtherDatabase(manifest, drop, database)) continue;
 
       const when = `${new Date(drop.atMs).toISOString()} (${formatLsn(drop.lsn)})`;
       if (restores === MAX_RESTORES) {
@@ -177,10 +139,14 @@ export class TemporaryInstance implements AsyncDisposable {
 
       onProgress(`A commit at ${when} has dropped tables, and probably ${beforeDrop.name}`);
       const plan = await this.findPlan({ kind: "lsn", lsn: drop.lsn });
-      if (await this.#restore(plan) === null) return null;
-      const dropped = await this.#findDropped(drop, beforeDrop);
+      const result = await this.#restorePlan(plan);
+      if (result.kind === "dry_run") return result;
+
+      const dropped = await findDroppedTable(this, drop, beforeDrop, database);
       if (dropped) {
-        return `Restored to just before the commit at ${when}, which dropped ${dropped.table.sql} in ${dropped.database}`;
+        const description =
+          `Restored to just before the commit at ${when}, which dropped ${dropped.table.sql} in ${dropped.database}`;
+        return { kind: "restored", description };
       }
       onProgress("That was another table");
     }
@@ -191,84 +157,35 @@ export class TemporaryInstance implements AsyncDisposable {
     );
   }
 
-  /** Starts a writable server on the instance, calls `run`, and shuts the server down. */
-  async #withServer<T>(run: (queryIn: (database: string) => RunSql) => Promise<T>): Promise<T> {
-    await using server = await startTemporaryServer(this.destination, { session_replication_role: "replica" }, null);
-    if (!await server.untilReady()) throw new Error(`The restored copy does not start: ${await server.ended}`);
-    const result = await run((database) => async <R>(text: string, ...params: string[]) => {
-      const session = await server.connect(this.superuser, database);
-      return await session.run<R>(text, params, STATEMENT_TIMEOUT_MS).finally(() => session.end());
-    });
-    await server.stop();
-    return result;
-  }
-
-  /** Checks in the restored catalog whether a commit is about to drop the wanted table. */
-  #findDropped(drop: TableDrop, wanted: TableName): Promise<{ table: FoundTable; database: string } | null> {
-    return this.#withServer(async (queryIn) => {
-      const [row] = await queryIn("postgres")<{ database: string }>(
-        `select datname as database from pg_catalog.pg_database where oid = ${drop.databaseOid}`,
-      );
-      if (!row || row.database !== (this.options.database ?? row.database)) return null;
-      const query = queryIn(row.database);
-      await rollBackPrepared(query);
-      const table = (await findTables(query, wanted)).find(({ oid }) => drop.oids.includes(oid));
-      return table ? { table, database: row.database } : null;
-    });
-  }
-
-  /** Restores one plan. Returns a description of the state, or null after a dry run. */
-  async #restore({ plan, notes }: FoundPlan): Promise<string | null> {
+  /** Replaces the instance's data with the result of a plan. */
+  async #restorePlan({ plan, notes }: FoundPlan): Promise<TemporaryRestoreResult> {
     const { database, isDryRun, onProgress } = this.options;
     for (const note of notes) onProgress(note);
     const manifest = await readPlannedManifest(plan);
-    const databases = Object.entries(manifest.databaseNames);
-    const [oid] = databases.find(([, name]) => name === database) ?? [];
-    // A database that is newer than the backup may have any other as its template, so then none is skipped.
-    const others = databases
-      .filter(([otherOid, name]) => oid !== undefined && otherOid !== oid && !ALWAYS_RESTORED.includes(name))
-      .map(([otherOid]) => otherOid);
-    const isNeeded = ({ path }: { readonly path: string }): boolean => !others.includes(databaseOfMainFork(path) ?? "");
-    const needed = { ...manifest, files: manifest.files.filter(isNeeded) };
+    const skippedOids = database ? skippableDatabases(manifest, database) : [];
+    const { needed = [], skipped = [] } = Object.groupBy(manifest.files, ({ path }) => {
+      const oid = databaseOfMainFork(path);
+      return oid !== null && skippedOids.includes(oid) ? "skipped" : "needed";
+    });
+    const reduced = { ...manifest, files: needed };
 
     await removeTemporaryInstance(this.destination.dataDir);
-    await checkDestination(needed, this.destination);
+    await checkDestination(reduced, this.destination);
     if (isDryRun) {
       onProgress("Dry run: this can be restored here.");
-      return null;
+      return { kind: "dry_run" };
     }
-    const skippedFiles = manifest.files.filter((file) => !isNeeded(file));
-    const text = describeState(await restoreDatabase(plan, needed, this.destination, skippedFiles), plan);
 
-    if (!database) return text;
-    const restoredOid = await this.#withServer((queryIn) => removeOtherDatabases(queryIn("postgres"), database));
-    if (others.length === 0 || restoredOid === oid) return text;
-    onProgress(`${database} was made or renamed after the backup, so all databases are needed`);
-    await removeTemporaryInstance(this.destination.dataDir);
-    return describeState(await restoreDatabase(plan, manifest, this.destination), plan);
+    let state = await restoreDatabase(plan, reduced, this.destination, skipped);
+    if (database) {
+      const restoredOid = await hideOtherDatabases(this, database);
+      // If the name now belongs to another database, its files may be among those that were skipped.
+      if (skippedOids.length > 0 && restoredOid !== oidOfDatabase(manifest, database)) {
+        onProgress(`${database} was made or renamed after the backup, so all databases are needed`);
+        await removeTemporaryInstance(this.destination.dataDir);
+        state = await restoreDatabase(plan, manifest, this.destination);
+      }
+    }
+    return { kind: "restored", description: describeState(state, plan) };
   }
-}
-
-/**
- * Hides the other databases, since a login to one without files would crash the server. Returns the wanted one's OID.
- */
-async function removeOtherDatabases(query: RunSql, wanted: string): Promise<string> {
-  const rows = await query<{ oid: string; name: string }>(
-    "select oid::pg_catalog.text, datname as name from pg_catalog.pg_database",
-  );
-  const database = rows.find(({ name }) => name === wanted);
-  if (!database) {
-    throw new Error(`There was no database ${wanted} at that time, but: ${rows.map(({ name }) => name).join(", ")}`);
-  }
-  // DROP DATABASE would refuse one with a subscription or a prepared transaction.
-  await query("delete from pg_catalog.pg_database where datname not in ('postgres', $1::pg_catalog.name)", wanted);
-  return database.oid;
-}
-
-/** Rolls back prepared transactions. They were uncommitted at the restored time, and would hold their locks forever. */
-async function rollBackPrepared(query: RunSql): Promise<void> {
-  const prepared = await query<{ gid: string }>(
-    "select gid from pg_catalog.pg_prepared_xacts where database = pg_catalog.current_database()",
-  );
-  for (const { gid } of prepared) await query(`rollback prepared ${quoteLiteral(gid)}`);
 }

@@ -1,0 +1,97 @@
+/**
+ * The first phase of `pgraft restore`: connects to the repository, plans the restore, and readies this machine for it.
+ * No data is unpacked yet.
+ *
+ * @module
+ */
+import type { BackupKey, RestorePlan } from "../../../pg/backup/archive/mod.ts";
+import {
+  type BackupManifest,
+  type BackupProgress,
+  readPlannedManifest,
+  removeTemporaryInstance,
+  type TemporaryServerOptions,
+} from "../../../pg/backup/postgres/mod.ts";
+import { type Binaries, createInstance, type Instance, rememberBinaries } from "../../../pg/instance/mod.ts";
+import { resolveNodeBinaries } from "../../ha/postgres/binaries.ts";
+import { instanceOptions } from "../../ha/postgres/options.ts";
+import { tryToRenewCertificate } from "../../members/credentials/node_certificate.ts";
+import type { NodeConfig } from "../../platform/config/node_config.ts";
+import { readRestoreKeys } from "../key_files.ts";
+import type { RestoreChoice } from "../repository/archive_search.ts";
+import { findRestorePlan } from "../repository/find_plan.ts";
+import { accessRepository } from "../repository/repository.ts";
+import { lockRestore, temporaryDestinationOf } from "../scratch_directories.ts";
+
+/** Options for the restore of a node. */
+export interface RestoreOptions extends RestoreChoice {
+  /** Whether this node bootstraps the cluster, whatever its ID. */
+  readonly isHere: boolean;
+  readonly isDryRun: boolean;
+  readonly signal: AbortSignal;
+  readonly onProgress: (text: string) => void;
+}
+
+export interface PreparedRestore {
+  readonly keys: readonly BackupKey[];
+  /** A cluster of another name is a rehearsal, which does not write to the repository. */
+  readonly isSameCluster: boolean;
+  readonly plan: RestorePlan;
+  readonly manifest: BackupManifest;
+  readonly instance: Instance;
+  readonly destination: TemporaryServerOptions;
+}
+
+/** Provides what PostgreSQL needs on this node: binaries, a certificate and the instance's own files. */
+async function setUpInstance(
+  config: NodeConfig,
+  backupMajor: number,
+  onProgress: BackupProgress,
+): Promise<{ readonly instance: Instance; readonly binaries: Binaries }> {
+  const { postgresql, node } = config;
+  const version = postgresql.binDir === null ? backupMajor : null;
+  const binaries = await resolveNodeBinaries(
+    { ...config, postgresql: { ...postgresql, version } },
+    () => Deno.mkdir(node.dataDir, { recursive: true, mode: 0o700 }),
+  );
+
+  // After pgraft init the certificate is in the data directory, which the operator has just moved away.
+  const renewalProblem = await tryToRenewCertificate(config);
+  if (renewalProblem !== null) onProgress(renewalProblem);
+
+  const options = instanceOptions(config, { binaries, log: (_level, message) => onProgress(message) });
+  return { instance: await createInstance(options), binaries };
+}
+
+/** `stack` takes ownership of the connection to the repository, and of the lock that excludes other restores. */
+export async function prepareRestore(
+  config: NodeConfig,
+  { signal, onProgress, ...choice }: RestoreOptions,
+  stack: DisposableStack,
+): Promise<PreparedRestore> {
+  const { backup, postgresql } = config;
+  if (!postgresql.managed) throw new Error("This node is a witness: restore on one with PostgreSQL");
+  if (backup.target === null) throw new Error("No archive is named: give --target, or set target in [backup]");
+
+  const keys = await readRestoreKeys(config);
+  const { plan, notes, identity } = await findRestorePlan(
+    stack.use(await accessRepository(backup.target, backup, signal, onProgress)),
+    keys,
+    choice,
+  );
+  for (const note of notes) onProgress(note);
+  const manifest = await readPlannedManifest(plan);
+
+  const { instance, binaries } = await setUpInstance(config, manifest.major, onProgress);
+  const destination = {
+    ...await temporaryDestinationOf(config, { instance, binaries }, "preview"),
+    signal,
+    onProgress,
+  };
+  await lockRestore(destination, stack);
+  await removeTemporaryInstance(destination.dataDir);
+  // The container image configures a version for an empty volume, before the backup's version is known.
+  const overridesVersion = postgresql.version !== null && postgresql.version !== binaries.major;
+  if (overridesVersion) await rememberBinaries(instance.data.runDir, binaries);
+  return { keys, isSameCluster: identity.cluster === config.cluster.name, plan, manifest, instance, destination };
+}
