@@ -14,6 +14,8 @@ import type { ArchiveCommand, Claim, WalArchive } from "./types.ts";
 
 /** How often the primary renews its claim. A snapshot older than this always loses to a running original. */
 export const CLAIM_INTERVAL_MS = 60_000;
+/** Equals no real nonce. */
+const UNREADABLE_NONCE = "";
 
 /**
  * Reads a claim's nonce, or null if the claim does not exist. An unreadable claim may have been written by a copy of
@@ -21,7 +23,7 @@ export const CLAIM_INTERVAL_MS = 60_000;
  */
 async function readNonce(store: ObjectStore, number: number): Promise<string | null> {
   const bytes = await store.read(claimKey(number)).catch(damageOf);
-  if (bytes instanceof ArchiveDamage) return "";
+  if (bytes instanceof ArchiveDamage) return UNREADABLE_NONCE;
   return bytes && new TextDecoder().decode(bytes);
 }
 

@@ -31,6 +31,11 @@ export interface TimedAbandonedTimeline extends AbandonedTimeline {
   readonly untilMs: number;
 }
 
+interface RefusedBackup {
+  readonly id: string;
+  readonly why: string;
+}
+
 /** What an archive holds. It is read from the repository alone. */
 export interface ArchiveContent extends ListedWal {
   readonly store: ObjectStore;
@@ -42,7 +47,7 @@ export interface ArchiveContent extends ListedWal {
   /** The WAL that is not on that history, oldest first. */
   readonly abandoned: readonly TimedAbandonedTimeline[];
   /** The backups that are not trusted, can't be read or lack an object, oldest first. */
-  readonly refused: readonly { readonly id: string; readonly why: string }[];
+  readonly refused: readonly RefusedBackup[];
 }
 
 async function readCatalogEntry(store: ObjectStore, id: string): Promise<CatalogEntry> {
@@ -50,6 +55,37 @@ async function readCatalogEntry(store: ObjectStore, id: string): Promise<Catalog
   // The repository's marker has the format too, but a restore works without it.
   if (entry.walFolder === undefined) throw oldFormatError(`Archive ${entry.identity.id}`);
   return entry;
+}
+
+/** Reads catalog entries, oldest first. A damaged one is reported, and does not hide the others. */
+async function readCatalog(
+  store: ObjectStore,
+  ids: readonly string[],
+): Promise<{ entries: CatalogEntry[]; unreadable: RefusedBackup[] }> {
+  const entries: CatalogEntry[] = [];
+  const unreadable: RefusedBackup[] = [];
+  await forEachInParallel(ids, MAX_READS, async (id) => {
+    const entry = await readCatalogEntry(store, id).catch(damageOf);
+    if (entry instanceof ArchiveDamage) unreadable.push({ id, why: entry.message });
+    else entries.push(entry);
+  });
+  entries.sort((a, b) => a.timeline - b.timeline || a.endLsn - b.endLsn);
+  return { entries, unreadable };
+}
+
+/** Lists the objects of backups, and returns those backups that lack one. */
+async function findIncomplete(
+  store: ObjectStore,
+  identity: StoredIdentity,
+  backups: readonly BaseBackup[],
+): Promise<RefusedBackup[]> {
+  const incomplete: RefusedBackup[] = [];
+  await forEachInParallel(backups, MAX_READS, async (backup) => {
+    const { id } = backup;
+    const key = findMissingKey(backup, new Set(await listKeys(store, backupKeys(id).folder)));
+    if (key) incomplete.push({ id, why: `Backup ${id} can't be used: the object ${identity.id}/${key} is missing` });
+  });
+  return incomplete;
 }
 
 /** Finds the timelines that have archived WAL beyond the point where the newest history forked from them. */
@@ -79,27 +115,14 @@ export async function readArchiveContent(
   store: ObjectStore,
   select?: (backups: readonly BaseBackup[]) => BaseBackup | null,
 ): Promise<ArchiveContent | null> {
-  const entries: CatalogEntry[] = [];
   const ids = await listCatalog(store);
-  const refused: { id: string; why: string }[] = [];
-  // One damaged backup must not hide the others.
-  await forEachInParallel(ids, MAX_READS, async (id) => {
-    const entry = await readCatalogEntry(store, id).catch(damageOf);
-    if (entry instanceof ArchiveDamage) refused.push({ id, why: entry.message });
-    else entries.push(entry);
-  });
-  entries.sort((a, b) => a.timeline - b.timeline || a.endLsn - b.endLsn);
+  const { entries, unreadable } = await readCatalog(store, ids);
   const identity = entries[0]?.identity;
 
-  // A backup is usable only if all of its objects exist.
   const selected = select?.(entries);
-  const chain = selected ? backupChain(entries, selected) : [];
-  await forEachInParallel(select ? chain : entries, MAX_READS, async (backup) => {
-    const { id } = backup;
-    const key = findMissingKey(backup, new Set(await listKeys(store, backupKeys(id).folder)));
-    if (key) refused.push({ id, why: `Backup ${id} can't be used: the object ${identity?.id}/${key} is missing` });
-  });
-  refused.sort((a, b) => ids.indexOf(a.id) - ids.indexOf(b.id));
+  const selectedChain = selected ? backupChain(entries, selected) : [];
+  const incomplete = identity ? await findIncomplete(store, identity, select ? selectedChain : entries) : [];
+  const refused = [...unreadable, ...incomplete].sort((a, b) => ids.indexOf(a.id) - ids.indexOf(b.id));
 
   const backups = entries.filter(({ id }) => !refused.some((refusal) => refusal.id === id));
   if (backups.length === 0 && refused.length > 0) throw new ArchiveDamage(refused.at(-1)?.why);

@@ -12,7 +12,7 @@
  */
 import { clipIdentifier, type Lsn } from "../../../base/mod.ts";
 import type { ArchivedWal } from "./wal.ts";
-import { type CommitRecord, createWalScanner } from "./wal_records.ts";
+import { type CommitRecord, WalScanner } from "./wal_records.ts";
 
 /** The `XACT_XINFO_HAS_*` flags, which say which sections a commit record has. */
 const COMMIT_HAS = { database: 1, subtransactions: 2, files: 4, invalidations: 8, drops: 256 };
@@ -72,7 +72,7 @@ async function commitsIn(wal: SearchedWal, segment: number, endLsn: Lsn): Promis
   const { segmentBytes } = wal;
   const nextSegmentLsn = (segment + 1) * segmentBytes;
   const commits: CommitRecord[] = [];
-  const scanner = createWalScanner((commit) => commits.push(commit));
+  const scanner = new WalScanner((commit) => commits.push(commit));
   for (let current = segment; current * segmentBytes < endLsn; current++) {
     scanner.scan(await wal.readSegment(current, endLsn), current * segmentBytes, endLsn);
     if (!scanner.mayBeInCommit() || scanner.lastRecordLsn() >= nextSegmentLsn) break;

@@ -117,10 +117,14 @@ function hintIfFull(archive: WalArchive): string {
 }
 
 function* walProblems(archive: WalArchive, policy: BackupPolicy, nowMs: number): Generator<BackupProblem> {
-  const { position, beganAtMs, auditedAtMs, trouble } = archive;
+  const { position, beganAtMs, auditedAtMs, trouble: uploadFailure } = archive;
   const lagMs = nowMs - (position.atMs || beganAtMs);
-  if (trouble !== null) {
-    yield problem("backup_upload", "WAL is not archived", `WAL is not archived. ${trouble}. ${hintIfFull(archive)}`);
+  if (uploadFailure !== null) {
+    yield problem(
+      "backup_upload",
+      "WAL is not archived",
+      `WAL is not archived. ${uploadFailure}. ${hintIfFull(archive)}`,
+    );
   } else if (lagMs > policy.uploadIntervalMs + MAX_LAG_MS) {
     yield problem(
       "backup_behind",
@@ -136,37 +140,47 @@ function* walProblems(archive: WalArchive, policy: BackupPolicy, nowMs: number):
   }
 }
 
-/** Reports damaged, missing and overdue backups. Damage is only a warning while the latest state can be restored. */
-function* baseBackupProblems(archive: WalArchive, policy: BackupPolicy, nowMs: number): Generator<BackupProblem> {
-  const current = currentBackups(archive);
-  const newest = current.at(-1);
-  const gap = archive.gaps.at(-1);
+/** Reports missing and damaged objects. That is only a warning while the latest state can be restored. */
+function* defectProblems(archive: WalArchive): Generator<BackupProblem> {
   const defects = defectsOf(archive);
+  if (defects.length === 0) return;
+
   const losses = defects.filter(({ kind }) => kind !== "copy");
-  const more = losses.length > 1 ? `. There are ${losses.length - 1} more defects` : "";
-  if (losses.length > 0) {
-    const detail = `${losses.at(-1)?.why}${more}`;
-    yield newest
-      ? warning(
-        "backup_past_damaged",
-        "some of the past can't be restored",
-        `Some of the past can't be restored, though all since backup ${current[0]?.id} can. ${detail}. ` +
-          "This ends when the objects are back and pgraft ctl backup verify passes, or the older backups are deleted",
-      )
-      : problem(
-        "backup_damaged",
-        "the archive is damaged",
-        `The present can't be restored until the next backup. ${detail}. Find out who changes the target`,
-      );
-  } else if (defects.length > 0) {
+  const lastLoss = losses.at(-1);
+  if (!lastLoss) {
     yield warning(
       "backup_copy_damaged",
       "an object in the backup target is damaged",
       `No restore needs it yet. ${defects[0]?.why}. Remove it, and pgraft ctl backup verify writes it again`,
     );
+    return;
   }
 
-  if (!newest && losses.length > 0) return;
+  let detail = lastLoss.why;
+  if (losses.length > 1) detail += `. There are ${losses.length - 1} more defects`;
+  const [oldestCurrent] = currentBackups(archive);
+  if (oldestCurrent) {
+    yield warning(
+      "backup_past_damaged",
+      "some of the past can't be restored",
+      `Some of the past can't be restored, though all since backup ${oldestCurrent.id} can. ${detail}. ` +
+        "This ends when the objects are back and pgraft ctl backup verify passes, or the older backups are deleted",
+    );
+  } else {
+    yield problem(
+      "backup_damaged",
+      "the archive is damaged",
+      `The present can't be restored until the next backup. ${detail}. Find out who changes the target`,
+    );
+  }
+}
+
+/** Reports that no recent backup reaches the latest state, unless {@linkcode defectProblems} already explains that. */
+function* baseBackupProblems(archive: WalArchive, policy: BackupPolicy, nowMs: number): Generator<BackupProblem> {
+  const newest = currentBackups(archive).at(-1);
+  if (!newest && defectsOf(archive).some(({ kind }) => kind !== "copy")) return;
+
+  const gap = archive.gaps.at(-1);
   if (!newest && gap) {
     yield problem(
       "backup_gap",
@@ -317,6 +331,7 @@ export function backupHealthOf(
     problems: [
       ...ownershipProblems(archive, nowMs),
       ...walProblems(archive, policy, nowMs),
+      ...defectProblems(archive),
       ...baseBackupProblems(archive, policy, nowMs),
       ...jobProblems(archive, policy, nowMs),
       ...badPageProblems(archive, nameOf),

@@ -4,15 +4,15 @@
  *
  * @module
  */
-import { formatLsn, type Lsn } from "../../../base/mod.ts";
+import type { Lsn } from "../../../base/mod.ts";
 import { backupChain, findBackup, hasGapWithin, intactBackups } from "./catalog.ts";
 import { type ArchiveContent, contentOnTimeline } from "./content.ts";
 import { headOfHistory, timelineEndLsn } from "./history.ts";
 import { historyKey } from "./layout.ts";
 import { ArchiveDamage, type ObjectStore } from "./object_store.ts";
-import type { AbandonedTimeline, BaseBackup, WalArchive } from "./types.ts";
+import type { BaseBackup, WalArchive } from "./types.ts";
 import type { ArchivedWal, WalStretch } from "./wal.ts";
-import { createWalScanner } from "./wal_records.ts";
+import { WalScanner } from "./wal_records.ts";
 
 /** Where recovery stops: after the last commit up to a time, or before a position. */
 export type RecoveryStop =
@@ -66,8 +66,14 @@ export function plansOf(
 }
 
 function reachesStop({ backup, stretch, stop }: RestorePlan): boolean {
-  if (stop.kind === "time") return backup.endedAtMs <= stop.atMs && stop.atMs <= stretch.atMs;
-  return stop.kind === "latest" || backup.endLsn <= stop.lsn && stop.lsn <= stretch.endLsn;
+  switch (stop.kind) {
+    case "latest":
+      return true;
+    case "time":
+      return backup.endedAtMs <= stop.atMs && stop.atMs <= stretch.atMs;
+    case "lsn":
+      return backup.endLsn <= stop.lsn && stop.lsn <= stretch.endLsn;
+  }
 }
 
 /** Chooses the newest backup from which a recovery target can be reached. Returns null if there is none. */
@@ -100,34 +106,9 @@ function planTime(content: ArchiveContent, stop: RecoveryStop & { kind: "time" }
     );
   }
   // For a time between the end of the timeline's WAL and the next promotion, the end of that WAL is the best state.
-  return plansOf(onTimeline, stop).findLast((plan) =>
-    reachesStop(plan) || plan.backup.endedAtMs <= stop.atMs && plan.stretch === onTimeline.wal.stretches.at(-1)
-  ) ?? null;
-}
-
-/** Explains why a plan for the latest state ends before the archive does. Returns null if nothing indicates that. */
-export function whyShort(
-  { wal, abandoned, identity, backups }: ArchiveContent,
-  { stretch }: RestorePlan,
-): string | null {
-  const orphaned = abandoned.findLast(({ timeline }) => timeline > headOfHistory(wal.history).timeline);
-  if (orphaned) {
-    return `The archive has WAL of timeline ${orphaned.timeline} up to ${new Date(orphaned.atMs).toISOString()}, ` +
-      `but the object ${identity.id}/${historyKey(orphaned.timeline)}, which places it, is missing or damaged`;
-  }
-
-  const lacks = `The archive lacks the WAL from ${formatLsn(stretch.endLsn)}`;
-  const next = wal.stretches.find(({ startLsn }) => startLsn > stretch.endLsn);
-  if (next) {
-    const last = new Date(wal.stretches.at(-1)?.atMs ?? 0).toISOString();
-    return `${lacks} to ${formatLsn(next.startLsn)}, so its WAL up to ${last} can't be used`;
-  }
-
-  const later = backups.findLast(({ endLsn, timeline }) =>
-    endLsn > stretch.endLsn && endLsn <= timelineEndLsn(wal.history, timeline)
-  );
-  if (later) return `${lacks} on, although backup ${later.id} had it up to ${new Date(later.endedAtMs).toISOString()}`;
-  return null;
+  const reachesTimelineEnd = ({ backup, stretch }: RestorePlan): boolean =>
+    backup.endedAtMs <= stop.atMs && stretch === onTimeline.wal.stretches.at(-1);
+  return plansOf(onTimeline, stop).findLast((plan) => reachesStop(plan) || reachesTimelineEnd(plan)) ?? null;
 }
 
 /**
@@ -169,7 +150,7 @@ async function planRestorePoint(content: ArchiveContent, name: string): Promise<
   let searchedLsn = Infinity;
   for (const plan of plansOf(content, { kind: "latest" }).toReversed()) {
     const { backup, stretch: { endLsn } } = plan;
-    const scanner = createWalScanner();
+    const scanner = new WalScanner();
     let lsn = 0;
     const searchEndLsn = Math.min(endLsn, searchedLsn);
     for (let segment = Math.floor(backup.endLsn / segmentBytes); segment * segmentBytes < searchEndLsn; segment++) {
@@ -180,28 +161,4 @@ async function planRestorePoint(content: ArchiveContent, name: string): Promise<
     searchedLsn = backup.endLsn;
   }
   return null;
-}
-
-/** Says which times and positions can be restored: one line for each stretch of WAL, and each abandoned timeline. */
-export function describeRestorable(content: ArchiveContent): string[] {
-  const firstOfEachStretch = plansOf(content, { kind: "latest" }).filter((plan, index, plans) =>
-    plan.stretch !== plans[index - 1]?.stretch
-  );
-  return [
-    ...firstOfEachStretch.map(({ backup, stretch }) => {
-      const times = [backup.endedAtMs, stretch.atMs].map((atMs) => new Date(atMs).toISOString());
-      const range = stretch.atMs < backup.endedAtMs ? `backup ${backup.id}` : times.join(" to ");
-      return `${range} (${formatLsn(backup.endLsn)} to ${formatLsn(stretch.endLsn)})`;
-    }),
-    ...content.abandoned.map((abandoned) =>
-      abandoned.history
-        ? describeAbandoned(abandoned)
-        : `timeline ${abandoned.timeline} has WAL, but its history is lost`
-    ),
-  ];
-}
-
-export function describeAbandoned({ timeline, forkLsn, endLsn, atMs }: AbandonedTimeline): string {
-  return `the abandoned timeline ${timeline} up to ${new Date(atMs).toISOString()} ` +
-    `(${formatLsn(forkLsn)} to ${formatLsn(endLsn)})`;
 }

@@ -1,6 +1,5 @@
 /**
- * The backup schedule and the retention policy. These pure functions tell the primary which job is due, and which
- * backups and former archives have expired.
+ * The backup schedule. These pure functions tell the primary which job is due.
  *
  * @module
  */
@@ -8,23 +7,12 @@ import { backoffMs } from "../../../base/mod.ts";
 import {
   activeBackupJob,
   backupChain,
-  currentBackups,
   failedBackupJobs,
   intactBackups,
   newestBackup,
   trustedBackup,
-  whyNotDelete,
 } from "./catalog.ts";
-import type {
-  ArchiveState,
-  BackupChange,
-  BackupJob,
-  BackupPolicy,
-  BackupTask,
-  BaseBackup,
-  FormerArchive,
-  WalArchive,
-} from "./types.ts";
+import type { ArchiveState, BackupJob, BackupPolicy, BackupTask, WalArchive } from "./types.ts";
 
 /** After this many consecutive failures the next backup is a full one, in case the parent backup is the cause. */
 export const REPEATED_FAILURES = 3;
@@ -64,7 +52,8 @@ export function commonBackupPolicy({ targets }: ArchiveState, members: readonly 
  * take precedence over tests.
  */
 export function dueBackupTask(archive: WalArchive, policy: BackupPolicy, nowMs: number): BackupTask | null {
-  if (activeBackupJob(archive) !== null || archive.trouble !== null) return null;
+  const isArchivingFailing = archive.trouble !== null;
+  if (activeBackupJob(archive) !== null || isArchivingFailing) return null;
 
   const isDue = (lastMs: number | undefined, intervalMs: number): boolean => {
     if (intervalMs <= 0) return false;
@@ -103,71 +92,4 @@ function hasBackedOff(failed: readonly BackupJob[], retry: typeof TEST_RETRY, no
 
 function periodOf(atMs: number, intervalMs: number, { startTimeMs }: BackupPolicy): number {
   return Math.floor((atMs - FIRST_SUNDAY_MS - startTimeMs) / intervalMs);
-}
-
-/** Returns the backups that outlive `keep_for`: those marked to keep, the monthly ones, and the newest tested one. */
-function longTermBackups(archive: WalArchive, { keepMonthly }: BackupPolicy, nowMs: number): BaseBackup[] {
-  const intact = intactBackups(archive).filter(({ isAbandoned }) => !isAbandoned);
-  const monthOf = (atMs: number): number => 12 * new Date(atMs).getUTCFullYear() + new Date(atMs).getUTCMonth();
-  const byMonth = Map.groupBy(intact.filter(({ parent }) => parent === null), ({ endedAtMs }) => monthOf(endedAtMs));
-  return [
-    ...archive.backups.filter(({ isKept }) => isKept),
-    ...[...byMonth].flatMap(([month, fulls]) => monthOf(nowMs) - month < keepMonthly ? fulls.slice(0, 1) : []),
-    ...intact.filter(({ isTested }) => isTested).slice(-1),
-  ];
-}
-
-/**
- * Returns the next retention step, or null if there is none. A backup that neither `keep_for` nor `keep_full` requires
- * is deleted. If it is a long-term backup, it is trimmed instead: it stays, but the WAL after it may expire.
- */
-export function dueExpiry(archive: WalArchive, policy: BackupPolicy, nowMs: number): BackupChange | null {
-  const { backups } = archive;
-  const usable = intactBackups(archive).filter(({ isAbandoned, isStandalone }) => !isAbandoned && !isStandalone);
-
-  const byAge = usable.findLast(({ endedAtMs }) => endedAtMs <= nowMs - policy.keepForMs);
-  const fulls = usable.filter(({ parent }) => parent === null);
-  // With too few intact backups all are retained, except standalone ones, which have already left the window.
-  const byNumber = fulls.at(-policy.keepFull);
-  const firstRetained = byAge && byNumber ? Math.min(backups.indexOf(byAge), backups.indexOf(byNumber)) : 0;
-
-  const withParents = (children: readonly BaseBackup[]): Set<string> => {
-    const needed = new Set(children.map(({ id }) => id));
-    for (const { id, parent } of backups.toReversed()) {
-      if (needed.has(id) && parent !== null) needed.add(parent);
-    }
-    return needed;
-  };
-  const recent = withParents(backups.slice(firstRetained).filter(({ isStandalone }) => !isStandalone));
-  const longTerm = withParents(longTermBackups(archive, policy, nowMs));
-  const old = backups.filter(({ id }) => !recent.has(id));
-
-  const expired = old.filter(({ id }) => !longTerm.has(id)).map(({ id }) => id);
-  if (expired.length > 0) return whyNotDelete(archive, expired) === null ? { type: "delete", ids: expired } : null;
-
-  const trimmed = old.filter(({ isStandalone }) => !isStandalone).map(({ id }) => id);
-  return trimmed.length > 0 && usable.some(({ id }) => recent.has(id)) ? { type: "trim", ids: trimmed } : null;
-}
-
-/**
- * Returns an archive from before a major upgrade that may expire, because the current archive alone satisfies the
- * retention policy. The caller must ensure that the upgrade can no longer be rolled back.
- */
-export function dueFormerArchive(
-  { archive, former }: ArchiveState,
-  policy: BackupPolicy,
-  nowMs: number,
-): FormerArchive | null {
-  const current = archive ? currentBackups(archive) : [];
-  const sinceMs = nowMs - policy.keepForMs;
-  const fulls = current.filter(({ parent }) => parent === null);
-  if (!archive || fulls.length < policy.keepFull || !current.some(({ endedAtMs }) => endedAtMs <= sinceMs)) return null;
-
-  // The former archive's tested backup is retained only until the current archive has one.
-  const isAnyTested = intactBackups(archive).some(({ isTested }) => isTested);
-  return former.find((old) => {
-    const backups = old.backups.map((backup) => isAnyTested ? { ...backup, isTested: false } : backup);
-    return old.major < archive.major && old.position.atMs <= sinceMs &&
-      longTermBackups({ ...old, backups }, policy, nowMs).length === 0;
-  }) ?? null;
 }

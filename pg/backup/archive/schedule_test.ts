@@ -9,7 +9,8 @@ import {
 } from "../../../tests/kits/pg/archive/archive_kit.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import { parentForIncremental, whyNotDelete } from "./catalog.ts";
-import { commonBackupPolicy, dueBackupTask, dueExpiry, dueFormerArchive } from "./schedule.ts";
+import { commonBackupPolicy, dueBackupTask } from "./schedule.ts";
+import { dueExpiry, dueFormerArchive } from "./retention.ts";
 import { type BackupPolicy, type BaseBackup, NO_ARCHIVE, type WalArchive } from "./types.ts";
 
 const assertWording = wordingOf(import.meta.url);

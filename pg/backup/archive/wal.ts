@@ -103,39 +103,53 @@ export function stretchesOf(pieces: readonly Piece[], knownLsn: Lsn): WalStretch
   return stretches;
 }
 
-/**
- * Fills a buffer with the WAL from `startLsn` on, and returns how far it got.
- *
- * @param failed Collects the keys of unusable objects, each with its error, or with null if it is missing.
- */
-async function assemble(
-  store: ObjectStore,
-  pieces: readonly Piece[],
-  startLsn: Lsn,
-  into: Uint8Array,
-  failed: Map<string, ArchiveDamage | null>,
-): Promise<Pick<SegmentRead, "endLsn" | "atMs">> {
-  const endLsn = startLsn + into.length;
+/** Chooses pieces that cover the WAL between two positions, as far as it is contiguous. */
+function coveringPieces(pieces: readonly Piece[], startLsn: Lsn, endLsn: Lsn): Piece[] {
+  const chosen: Piece[] = [];
   let lsn = startLsn;
-  const needed: Piece[] = [];
   for (const piece of pieces) {
     if (lsn >= endLsn) break;
-    if (piece.startLsn > lsn || piece.endLsn <= lsn || failed.has(piece.key)) continue;
-    needed.push(piece);
+    if (piece.startLsn > lsn || piece.endLsn <= lsn) continue;
+    chosen.push(piece);
     lsn = piece.endLsn;
   }
+  return chosen;
+}
 
-  const failuresBefore = failed.size;
-  await forEachInParallel(needed, MAX_DOWNLOADS, async ({ key, ...piece }) => {
-    const bytes = await store.read(key).catch(damageOf);
-    if (bytes instanceof ArchiveDamage) failed.set(key, bytes);
-    else if (bytes?.length !== piece.storedEndLsn - piece.startLsn) failed.set(key, null);
-    else into.set(bytes.subarray(0, Math.min(piece.endLsn, endLsn) - piece.startLsn), piece.startLsn - startLsn);
-  });
+/** Downloads a segment up to `wantedLsn`. An unusable object is replaced by overlapping ones, or else ends the WAL. */
+async function assembleSegment(
+  store: ObjectStore,
+  pieces: readonly Piece[],
+  { startLsn, wantedLsn, segmentBytes }: { startLsn: Lsn; wantedLsn: Lsn; segmentBytes: number },
+): Promise<SegmentRead> {
+  const bytes = new Uint8Array(segmentBytes);
+  const unusableKeys = new Set<string>();
+  const errors: ArchiveDamage[] = [];
 
-  // Try again without the failed objects, since overlapping ones may hold the same WAL.
-  if (failed.size > failuresBefore) return await assemble(store, pieces, startLsn, into, failed);
-  return { endLsn: Math.min(lsn, endLsn), atMs: needed.at(-1)?.atMs ?? 0 };
+  async function download(piece: Piece): Promise<void> {
+    const content = await store.read(piece.key).catch(damageOf);
+    if (content instanceof ArchiveDamage) {
+      errors.push(content);
+      unusableKeys.add(piece.key);
+    } else if (content?.length !== piece.storedEndLsn - piece.startLsn) {
+      unusableKeys.add(piece.key);
+    } else {
+      const usedBytes = Math.min(piece.endLsn, wantedLsn) - piece.startLsn;
+      bytes.set(content.subarray(0, usedBytes), piece.startLsn - startLsn);
+    }
+  }
+
+  let chosen: Piece[];
+  do {
+    chosen = coveringPieces(pieces.filter(({ key }) => !unusableKeys.has(key)), startLsn, wantedLsn);
+    await forEachInParallel(chosen, MAX_DOWNLOADS, download);
+  } while (chosen.some(({ key }) => unusableKeys.has(key)));
+
+  const { endLsn, atMs } = chosen.at(-1) ?? { endLsn: startLsn, atMs: 0 };
+  if (endLsn >= wantedLsn) return { bytes, endLsn: wantedLsn, atMs, damage: null };
+  const damage = errors[0] ??
+    new ArchiveDamage(`The archive has lost WAL after ${formatLsn(endLsn)}; it may have just expired`);
+  return { bytes: bytes.fill(0, endLsn - startLsn), endLsn, atMs, damage };
 }
 
 /** Reads the WAL of a history. What a former primary archived after the fork is left out. */
@@ -160,21 +174,18 @@ export function archivedWalOf(
     return objects;
   }
 
-  async function readUpToDamage(segment: number, wantedLsn: Lsn): Promise<SegmentRead> {
+  async function readUpToDamage(segment: number, endLsn: Lsn): Promise<SegmentRead> {
     const startLsn = segment * segmentBytes;
-    const bytes = new Uint8Array(segmentBytes);
-    const into = bytes.subarray(0, wantedLsn - startLsn);
+    const wantedLsn = Math.min(endLsn, startLsn + segmentBytes);
     const ranges: WalObject[] = [];
     for (const range of listed.ranges) {
-      if (range.startLsn < startLsn + into.length && range.endLsn > startLsn) ranges.push(...await objectsOf(range));
+      if (range.startLsn < wantedLsn && range.endLsn > startLsn) ranges.push(...await objectsOf(range));
     }
-
-    const failed = new Map<string, ArchiveDamage | null>();
-    const { endLsn, atMs } = await assemble(store, piecesOf({ ...listed, ranges }, history), startLsn, into, failed);
-    if (endLsn === startLsn + into.length) return { bytes, endLsn, atMs, damage: null };
-    const damage = failed.values().find((error) => error !== null) ??
-      new ArchiveDamage(`The archive has lost WAL after ${formatLsn(endLsn)}; it may have just expired`);
-    return { bytes: bytes.fill(0, endLsn - startLsn), endLsn, atMs, damage };
+    return await assembleSegment(store, piecesOf({ ...listed, ranges }, history), {
+      startLsn,
+      wantedLsn,
+      segmentBytes,
+    });
   }
 
   return {

@@ -38,7 +38,7 @@ const HAS_INFO = 0x80;
 const TIMESTAMP_BYTES = 8;
 
 /** The notable operations, each with the offset of its text in the main data. */
-const KINDS: ReadonlyMap<number, Pick<NotableWalRecord, "kind" | "textAt">> = new Map([
+const NOTABLE_OPERATIONS: ReadonlyMap<number, Pick<NotableWalRecord, "kind" | "textAt">> = new Map([
   [RESTORE_POINT, { kind: "restore_point", textAt: TIMESTAMP_BYTES }],
   [CREATE_TABLESPACE, { kind: "create_tablespace", textAt: 4 }],
 ]);
@@ -61,39 +61,21 @@ export interface CommitRecord {
   readonly details: Uint8Array;
 }
 
-/** Finds the records in consecutive segments. PostgreSQL checks their content when it replays them. */
-interface WalScanner {
-  /** Returns the notable records that end in a segment, up to `endLsn`. */
-  scan(segment: Uint8Array, startLsn: Lsn, endLsn: Lsn): NotableWalRecord[];
-  /** Where the last whole record begins. */
-  lastRecordLsn(): Lsn;
-  /** Whether a notable record continues in the next segment. */
-  isInNotableRecord(): boolean;
-  /** Whether a commit may continue in the next segment. */
-  mayBeInCommit(): boolean;
-}
-
-/** The record that is being read. It may span pages and segments. */
-interface Cursor {
+/** A record as far as it has been read. It may span pages and segments. */
+interface RawRecord {
   lsn: Lsn;
   seenBytes: number;
   operation: number;
-  /** What follows the header of a notable record. */
-  body: number[];
-  lastRecordLsn: Lsn;
-  readonly onCommit: ((commit: CommitRecord) => void) | undefined;
+  /** What follows the header. It is collected only for the records that will be decoded. */
+  readonly body: number[];
 }
 
 function alignedLength(recordBytes: number): number {
   return Math.ceil(recordBytes / RECORD_ALIGNMENT) * RECORD_ALIGNMENT;
 }
 
-function isWantedCommit({ operation, onCommit }: Cursor): boolean {
-  return onCommit !== undefined && [COMMIT, COMMIT_PREPARED].includes(operation & ~HAS_INFO);
-}
-
-/** Returns the main data of the record that was just read. */
-function dataOf({ body }: Cursor): Uint8Array {
+/** Returns a complete record's main data. */
+function dataOf({ body }: RawRecord): Uint8Array {
   let offset = 0;
   while (offset < body.length) {
     const id = body[offset] ?? 0;
@@ -104,84 +86,114 @@ function dataOf({ body }: Cursor): Uint8Array {
 }
 
 /** A commit's data begins with its time, in microseconds since 2000. */
-function commitOf(cursor: Cursor): CommitRecord {
-  const data = dataOf(cursor);
+function commitOf(record: RawRecord): CommitRecord {
+  const data = dataOf(record);
   const atMs = Date.UTC(2000, 0) + Number(new DataView(data.buffer).getBigInt64(0, true)) / 1000;
-  return { lsn: cursor.lsn, atMs, details: data.subarray(TIMESTAMP_BYTES) };
+  return { lsn: record.lsn, atMs, details: data.subarray(TIMESTAMP_BYTES) };
 }
 
-function notableRecordOf(cursor: Cursor): NotableWalRecord | null {
-  const { operation, lsn, seenBytes: length } = cursor;
-  const known = KINDS.get(operation);
+function notableRecordOf(record: RawRecord): NotableWalRecord | null {
+  const { operation, lsn, seenBytes: length } = record;
+  const known = NOTABLE_OPERATIONS.get(operation);
   if (!known) return null;
-  const rest = dataOf(cursor).subarray(known.textAt);
+  const rest = dataOf(record).subarray(known.textAt);
   const [text = ""] = new TextDecoder().decode(rest).split("\0");
   return { kind: known.kind, lsn, text, length, textAt: length - rest.length };
 }
 
-/** Advances the cursor over one page, and appends the notable records that end on it. */
-function scanPage(cursor: Cursor, page: Uint8Array, pageLsn: Lsn, records: NotableWalRecord[]): void {
-  if (page.length < PAGE_HEADER_BYTES.short) return;
-  const view = new DataView(page.buffer, page.byteOffset);
-  const flags = view.getUint16(PAGE_OFFSETS.flags, true);
-  let remainingBytes = flags & PAGE_FLAGS.continuesRecord ? view.getUint32(PAGE_OFFSETS.remainingBytes, true) : 0;
-  let offset = flags & PAGE_FLAGS.longHeader ? PAGE_HEADER_BYTES.long : PAGE_HEADER_BYTES.short;
-  while (offset < page.length) {
-    if (remainingBytes === 0) {
-      // A new record starts with its total length. Zero means that the rest of the page is unused.
-      remainingBytes = view.getUint32(offset, true);
-      if (remainingBytes === 0) return;
-      cursor.lsn = pageLsn + offset;
-      cursor.seenBytes = 0;
-      cursor.body.length = 0;
-      cursor.operation = UNKNOWN_OPERATION;
-    }
+/** Finds the records in consecutive segments. It skips the rest of a record that began before its first segment. */
+export class WalScanner {
+  /** Reused for every record, since a segment may have hundreds of thousands. */
+  readonly #record: RawRecord = { lsn: 0, seenBytes: Infinity, operation: UNKNOWN_OPERATION, body: [] };
+  #lastRecordLsn: Lsn = 0;
 
-    const { seenBytes } = cursor;
-    const count = Math.min(remainingBytes, page.length - offset);
+  /** @param onCommit Receives each commit. Without it, commits are not decoded. */
+  constructor(private readonly onCommit?: (commit: CommitRecord) => void) {}
+
+  /** Returns the notable records that end in a segment, up to `endLsn`. */
+  scan(segment: Uint8Array, startLsn: Lsn, endLsn: Lsn): NotableWalRecord[] {
+    const bytes = segment.subarray(0, endLsn - startLsn);
+    const records: NotableWalRecord[] = [];
+    for (let offset = 0; offset + PAGE_HEADER_BYTES.short <= bytes.length; offset += PAGE_BYTES) {
+      records.push(...this.#scanPage(bytes.subarray(offset, offset + PAGE_BYTES), startLsn + offset));
+    }
+    return records;
+  }
+
+  /** Where the last complete record begins. */
+  lastRecordLsn(): Lsn {
+    return this.#lastRecordLsn;
+  }
+
+  /** Whether a notable record continues in the next segment. */
+  isInNotableRecord(): boolean {
+    return this.#isInRecord() && NOTABLE_OPERATIONS.has(this.#record.operation);
+  }
+
+  /** Whether a commit may continue in the next segment. */
+  mayBeInCommit(): boolean {
+    return this.#isInRecord() && (this.#record.operation === UNKNOWN_OPERATION || this.#isWantedCommit());
+  }
+
+  /** Returns the notable records that end on a page. */
+  #scanPage(page: Uint8Array, pageLsn: Lsn): NotableWalRecord[] {
+    const view = new DataView(page.buffer, page.byteOffset);
+    const flags = view.getUint16(PAGE_OFFSETS.flags, true);
+    let remainingBytes = flags & PAGE_FLAGS.continuesRecord ? view.getUint32(PAGE_OFFSETS.remainingBytes, true) : 0;
+    let offset = flags & PAGE_FLAGS.longHeader ? PAGE_HEADER_BYTES.long : PAGE_HEADER_BYTES.short;
+
+    const records: NotableWalRecord[] = [];
+    while (offset < page.length) {
+      if (remainingBytes === 0) {
+        // A new record starts with its total length. Zero means that the rest of the page is unused.
+        remainingBytes = view.getUint32(offset, true);
+        if (remainingBytes === 0) break;
+        this.#beginRecord(pageLsn + offset);
+      }
+
+      const count = Math.min(remainingBytes, page.length - offset);
+      this.#appendToRecord(page, view, offset, count);
+      remainingBytes -= count;
+      if (remainingBytes > 0) break;
+
+      this.#lastRecordLsn = this.#record.lsn;
+      const notable = notableRecordOf(this.#record);
+      if (notable) records.push(notable);
+      if (this.#isWantedCommit()) this.onCommit?.(commitOf(this.#record));
+      offset += alignedLength(count);
+    }
+    return records;
+  }
+
+  #beginRecord(lsn: Lsn): void {
+    const record = this.#record;
+    record.lsn = lsn;
+    record.seenBytes = 0;
+    record.operation = UNKNOWN_OPERATION;
+    record.body.length = 0;
+  }
+
+  #appendToRecord(page: Uint8Array, view: DataView, offset: number, count: number): void {
+    const record = this.#record;
+    const { seenBytes } = record;
     // Even the header may be split between two pages.
     if (seenBytes <= INFO_OFFSET && seenBytes + count > INFO_OFFSET) {
-      cursor.operation = view.getUint16(offset + INFO_OFFSET - seenBytes, true) & OPERATION_MASK;
+      record.operation = view.getUint16(offset + INFO_OFFSET - seenBytes, true) & OPERATION_MASK;
     }
-    if (KINDS.has(cursor.operation) || isWantedCommit(cursor)) {
-      cursor.body.push(...page.subarray(offset + Math.max(0, RECORD_HEADER_BYTES - seenBytes), offset + count));
+    if (NOTABLE_OPERATIONS.has(record.operation) || this.#isWantedCommit()) {
+      const headerBytes = Math.max(0, RECORD_HEADER_BYTES - seenBytes);
+      record.body.push(...page.subarray(offset + headerBytes, offset + count));
     }
-    cursor.seenBytes += count;
-    remainingBytes -= count;
-    if (remainingBytes > 0) return;
-
-    cursor.lastRecordLsn = cursor.lsn;
-    const record = notableRecordOf(cursor);
-    if (record) records.push(record);
-    if (isWantedCommit(cursor)) cursor.onCommit?.(commitOf(cursor));
-    offset += alignedLength(count);
+    record.seenBytes += count;
   }
-}
 
-/** Creates a scanner. It skips the rest of a record that began before its first segment. */
-export function createWalScanner(onCommit?: Cursor["onCommit"]): WalScanner {
-  const cursor: Cursor = {
-    lsn: 0,
-    seenBytes: Infinity,
-    operation: UNKNOWN_OPERATION,
-    body: [],
-    lastRecordLsn: 0,
-    onCommit,
-  };
-  const isInRecord = (): boolean => cursor.lsn > cursor.lastRecordLsn;
-  return {
-    scan(segment, startLsn, endLsn): NotableWalRecord[] {
-      const bytes = segment.subarray(0, endLsn - startLsn);
-      const records: NotableWalRecord[] = [];
-      for (let offset = 0; offset < bytes.length; offset += PAGE_BYTES) {
-        scanPage(cursor, bytes.subarray(offset, offset + PAGE_BYTES), startLsn + offset, records);
-      }
-      return records;
-    },
-    lastRecordLsn: () => cursor.lastRecordLsn,
-    isInNotableRecord: () => isInRecord() && KINDS.has(cursor.operation),
-    mayBeInCommit: () => isInRecord() && (cursor.operation === UNKNOWN_OPERATION || isWantedCommit(cursor)),
-  };
+  #isInRecord(): boolean {
+    return this.#record.lsn > this.#lastRecordLsn;
+  }
+
+  #isWantedCommit(): boolean {
+    return this.onCommit !== undefined && [COMMIT, COMMIT_PREPARED].includes(this.#record.operation & ~HAS_INFO);
+  }
 }
 
 /** Returns the LSN of the byte at an offset within a record, skipping page headers. */

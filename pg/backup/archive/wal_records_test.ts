@@ -2,7 +2,7 @@ import { assertEquals } from "@std/assert";
 import { Buffer } from "node:buffer";
 import { flipsToInPlace, withFlips } from "../postgres/in_place.ts";
 import { crc32c } from "../../instance/mod.ts";
-import { createWalScanner, hasOnlyProbes, hasOwnWalPages } from "./wal_records.ts";
+import { hasOnlyProbes, hasOwnWalPages, WalScanner } from "./wal_records.ts";
 
 const PAGE = 8192;
 const SEGMENT = 2 * PAGE;
@@ -44,7 +44,7 @@ function walOf(...records: Uint8Array[]): { bytes: Uint8Array; lsns: number[] } 
 }
 
 function scan(bytes: Uint8Array, starts: number[], endLsn = Infinity): unknown {
-  const scanner = createWalScanner();
+  const scanner = new WalScanner();
   const found = starts.flatMap((lsn) => scanner.scan(bytes.subarray(lsn, lsn + SEGMENT), lsn, endLsn));
   return [found.map(({ kind, text, lsn }) => ({ kind, text, lsn })), scanner.lastRecordLsn()];
 }
@@ -79,7 +79,7 @@ Deno.test("a tablespace is moved into the data directory wherever a page or a se
   for (const room of [PAGE - 40, SEGMENT - 64]) {
     for (let left = 0; left <= 48; left += 8) {
       const { bytes } = walOf(filler(room - left), creation("/disk"), filler(30));
-      const scanner = createWalScanner();
+      const scanner = new WalScanner();
       const first = scanner.scan(bytes.subarray(0, SEGMENT), 0, Infinity);
       // Only a segment that has the checksum must wait for the next.
       assertEquals(scanner.isInNotableRecord(), room > PAGE && left > 20 && first.length === 0);

@@ -44,6 +44,21 @@ function nextRanges({ history, segmentBytes }: WalArchive, fromLsn: Lsn, toLsn: 
   return ranges;
 }
 
+/** The folder that receives uploads. */
+interface OpenFolder {
+  readonly name: string;
+  readonly startLsn: Lsn;
+  objects: number;
+}
+
+/** Stores what readers need in order to find and interpret a new folder: the metadata, and its index entries. */
+async function beginFolder(store: ObjectStore, archive: WalArchive, startLsn: Lsn): Promise<OpenFolder> {
+  const name = walFolderName(archive.claim.number, headOfHistory(archive.history).timeline, startLsn);
+  await createArchiveMetadata(store, archive);
+  await createFolderEntries(store, name);
+  return { name, startLsn, objects: 0 };
+}
+
 /**
  * Appends WAL to an archive, for one process and epoch. Its position may be ahead of the committed one, so that uploads
  * continue without a quorum.
@@ -51,7 +66,7 @@ function nextRanges({ history, segmentBytes }: WalArchive, fromLsn: Lsn, toLsn: 
 export class WalWriter {
   #position: ArchivedPosition;
   /** Null until the first upload, and after a gap. */
-  #folder: { readonly name: string; readonly startLsn: Lsn; objects: number } | null = null;
+  #folder: OpenFolder | null = null;
 
   constructor(archive: WalArchive, private readonly maxFolderObjects = MAX_FOLDER_OBJECTS) {
     this.#position = archive.position;
@@ -96,12 +111,7 @@ export class WalWriter {
       const isPartlyExpired = full.startLsn < oldestNeededLsn(archive);
       if (!isPartlyExpired) await createFolderSummary(store, full.name, from.lsn, from.atMs);
     }
-    if (this.#folder === null) {
-      const name = walFolderName(archive.claim.number, timeline, startLsn);
-      await createArchiveMetadata(store, archive);
-      await createFolderEntries(store, name);
-      this.#folder = { name, startLsn, objects: 0 };
-    }
+    if (this.#folder === null) this.#folder = await beginFolder(store, archive, startLsn);
 
     const folder = this.#folder.name;
     await forEachInParallel(objects, MAX_UPLOADS, (object) => store.create(walObjectKey(folder, object), object.bytes));

@@ -21,7 +21,8 @@ import { backupKeys, type BaseBackup, type ObjectStore } from "../archive/mod.ts
 import { type BackupManifest, createManifest, readManifest } from "./manifest.ts";
 import { DATA_PAGE_BYTES, databaseOfMainFork } from "./pages.ts";
 import { type BackupProgress, startProgress } from "./progress.ts";
-import { concurrencyOf, type FileRange, MAX_PIECES, PART_BYTES, runDataTask } from "./tasks.ts";
+import { type FileRange, MAX_PIECES, PART_BYTES } from "./store_part.ts";
+import { concurrencyOf, runDataTask } from "./tasks.ts";
 
 /** A task stores few pages of a file that the parent has, so it is given this many times as much to read. */
 const INCREMENTAL_FACTOR = 16;
@@ -72,6 +73,7 @@ function* planTasks(
   let expectedBytes = 0;
   for (const { path, bytes } of files) {
     const knownBytes = parentSizes.get(path) ?? 0;
+    // An empty file gets one range too.
     for (let offset = 0; offset === 0 || offset < bytes; offset += PART_BYTES) {
       const end = Math.min(bytes, offset + PART_BYTES);
       const added = (end - offset) / (end <= knownBytes ? factor : 1);
@@ -89,6 +91,17 @@ function* planTasks(
   yield ranges;
 }
 
+/** Returns a function that concurrent tasks call after each read. It pauses them to keep their total rate in bounds. */
+function createThrottle(maxRate: number, signal: AbortSignal): (readBytes: number) => Promise<void> {
+  let resumeAtMs = CLOCK.nowMs();
+  return async (readBytes) => {
+    if (maxRate === 0) return;
+    const nowMs = CLOCK.nowMs();
+    resumeAtMs = Math.max(resumeAtMs, nowMs - MAX_BURST_MS) + 1000 * readBytes / maxRate;
+    if (resumeAtMs > nowMs) await pause(CLOCK, resumeAtMs - nowMs, signal);
+  };
+}
+
 /**
  * Stores the listed files, and returns their sizes as they were read.
  *
@@ -103,7 +116,7 @@ async function storeParts(
   const sizes = new Map<string, number>();
   const advance = startProgress("Copying", totalBytesOf(listed), onProgress);
   let parts = 0;
-  let dueMs = CLOCK.nowMs();
+  const throttle = createThrottle(maxRate, signal);
   let firstBadPage: string | null = null;
 
   const copy = async (ranges: readonly FileRange[]): Promise<void> => {
@@ -124,9 +137,7 @@ async function storeParts(
       firstBadPage ??= badPage;
       advance(readBytes);
 
-      // All tasks share one rate limit: each pushes back the time at which reading may continue.
-      if (maxRate > 0) dueMs = Math.max(dueMs, CLOCK.nowMs() - MAX_BURST_MS) + 1000 * readBytes / maxRate;
-      if (dueMs > CLOCK.nowMs()) await pause(CLOCK, dueMs - CLOCK.nowMs(), signal);
+      await throttle(readBytes);
       ranges = rest;
     }
   };
@@ -175,19 +186,20 @@ export async function copyBaseBackup(
   const versions = await readDatabaseVersions(session);
 
   const backup = await startBackup(session, major, `pgraft ${id}`, STATEMENT_TIMEOUT_MS);
-  const rows = await session.run<{ oid: string; xmin: string; name: string }>(
+  const databaseRows = await session.run<{ oid: string; xmin: string; name: string }>(
     DATABASES_QUERY,
     [String(DATA_PAGE_BYTES)],
     STATEMENT_TIMEOUT_MS,
   );
-  const databases = Object.fromEntries(rows.map(({ oid, xmin }) => [oid, xmin]));
+  const databases = Object.fromEntries(databaseRows.map(({ oid, xmin }) => [oid, xmin]));
   // Enabling checksums changes all pages without a WAL record.
   const parentSizes = parentManifest?.hasChecksums === hasChecksums
     ? comparableFiles(parentManifest, databases)
     : new Map();
 
   const listing = await listBackup(dataDir);
-  const checkedLsn = hasChecksums && rows.length > 0 ? backup.startLsn : null;
+  const hasStandardPages = databaseRows.length > 0;
+  const checkedLsn = hasChecksums && hasStandardPages ? backup.startLsn : null;
   const { files, parts, badPage } = await storeParts(options, listing.files, parentSizes, checkedLsn);
   if ((await store.list(backupKeys(id).folder)).length < parts) {
     throw new Error("The target lacks parts that it had taken: check its storage");
@@ -207,7 +219,7 @@ export async function copyBaseBackup(
     config,
     hasChecksums,
     databases,
-    databaseNames: Object.fromEntries(rows.map(({ oid, name }) => [oid, name])),
+    databaseNames: Object.fromEntries(databaseRows.map(({ oid, name }) => [oid, name])),
     label,
   };
   return {

@@ -16,6 +16,7 @@ import {
   type ObjectStore,
   readAnyCopy,
   readObject,
+  type RestorePlan,
 } from "../archive/mod.ts";
 
 /** Everything about a backup except its files' contents. An incremental backup lists the unchanged files too. */
@@ -71,6 +72,10 @@ export async function readManifest(
 ): Promise<BackupManifest> {
   const { manifest, manifestCopy } = backupKeys(id);
   return await readAnyCopy([manifest, manifestCopy], (key) => readManifestAt(store, key, manifestDigest));
+}
+
+export function readPlannedManifest({ store, backup }: RestorePlan): Promise<BackupManifest> {
+  return readManifest(store, backup);
 }
 
 async function readManifestAt(store: ObjectStore, key: string, manifestDigest: string): Promise<BackupManifest> {

@@ -7,10 +7,12 @@
 import { join } from "node:path";
 import { type Lsn, nullIfMissing, pause, readFully } from "../../../base/mod.ts";
 import { CLOCK, type Piece } from "../../instance/mod.ts";
+import { ArchiveDamage } from "../archive/mod.ts";
 
 /** The size of a page of a table or index. */
 export const DATA_PAGE_BYTES = 8192;
 const PAGE_WORDS = DATA_PAGE_BYTES / 4;
+const READ_BYTES = 1024 * 1024;
 const PAGES_PER_FILE = 131_072;
 /** The path of a relation file. Captures the database's OID, the fork's suffix and the segment number. */
 const RELATION = /^(?:global|(?:base|pg_tblspc\/\d+\/PG_\w+)\/(\d+))\/\d+(_[a-z]+)?(?:\.(\d+))?$/;
@@ -42,8 +44,9 @@ export function databaseOfMainFork(path: string): string | null {
  * have a torn page. PostgreSQL rebuilds that.
  */
 export function firstCheckedBlock(path: string): number | null {
-  const match = RELATION.exec(path);
-  return !match || match[2] === "_fsm" ? null : Number(match[3] ?? 0) * PAGES_PER_FILE;
+  const [match, , fork, segment = "0"] = RELATION.exec(path) ?? [];
+  if (match === undefined || fork === "_fsm") return null;
+  return Number(segment) * PAGES_PER_FILE;
 }
 
 function lsnOfPage(page: Uint8Array): Lsn {
@@ -131,4 +134,24 @@ export async function findBadPage(
     }
   }
   return null;
+}
+
+/** Verifies a file of a stopped database. Returns the number of pages, or throws at a damaged one. */
+export async function verifyFilePages(dataDir: string, path: string, signal: AbortSignal): Promise<number> {
+  const firstBlock = firstCheckedBlock(path) ?? 0;
+  using file = await Deno.open(join(dataDir, path));
+  const buffer = new Uint8Array(READ_BYTES);
+  let pages = 0;
+  for (let length = READ_BYTES; length === READ_BYTES;) {
+    signal.throwIfAborted();
+    length = await readFully(file, buffer);
+    for (let position = 0; position + DATA_PAGE_BYTES <= length; position += DATA_PAGE_BYTES, pages++) {
+      if (hasValidChecksum(buffer.subarray(position, position + DATA_PAGE_BYTES), firstBlock + pages)) continue;
+      throw new ArchiveDamage(
+        `Block ${firstBlock + pages} of ${path} has a wrong checksum. ` +
+          "Check the disk of the member that made the backup, clone it anew, and make a full backup",
+      );
+    }
+  }
+  return pages;
 }

@@ -5,74 +5,23 @@
  * @module
  */
 import { join, resolve } from "node:path";
-import {
-  formatLsn,
-  listNames,
-  type Lsn,
-  pathExists,
-  readMemoryLimit,
-  readTextFileIfExists,
-  removeIfExists,
-  type Result,
-} from "../../../base/mod.ts";
-import { type Instance, killProcessesIn, readControl, requireLsn, writeDurably } from "../../instance/mod.ts";
-import { formatWalHistory, headOfHistory, type RecoveryStop, type RestorePlan } from "../archive/mod.ts";
+import { listNames, type Lsn, pathExists, readTextFileIfExists, removeIfExists } from "../../../base/mod.ts";
+import { type Instance, killProcessesIn, readControl, runCommand, writeDurably } from "../../instance/mod.ts";
+import { formatWalHistory, type RestorePlan } from "../archive/mod.ts";
 import type { RestoreDestination } from "./destination.ts";
 import { countUnpacked } from "./journal.ts";
 import type { BackupManifest } from "./manifest.ts";
-import { startTemporaryServer, type TemporaryServerOptions } from "./temporary_server.ts";
-import { syncRestoredData, unpackBackup } from "./unpack.ts";
+import { type RecoveredState, runReplay } from "./replay.ts";
+import type { TemporaryServerOptions } from "./temporary_server.ts";
+import { unpackBackup } from "./unpack.ts";
 import { ReplayFailure, WalFeed } from "./wal_feed.ts";
 
-const STATEMENT_TIMEOUT_MS = 60_000;
-/** How often PostgreSQL is started for one replay. See {@linkcode restoreDatabase} for the reasons to restart it. */
+/** How often PostgreSQL is started for one replay. See {@linkcode replayWithRestarts} for the reasons to restart it. */
 const MAX_STARTS = 5;
 /** Holds the identity of a resumable replay. PostgreSQL ignores the content, and removes the file at promotion. */
 const SIGNAL_FILE = "recovery.signal";
+const SYNC_TIMEOUT_MS = 86_400_000;
 const INCLUDE = /^\s*include(?:_dir)?[\s=]*'([^']+)'/i;
-const REPLAY_BUFFERS_MB = { min: 128, max: 8192 };
-
-const REACHED = `
-select pg_catalog.pg_last_wal_replay_lsn()::pg_catalog.text as lsn,
-  pg_catalog.date_part('epoch', pg_catalog.pg_last_xact_replay_timestamp()) * 1000 as "atMs"`;
-
-/** A publisher would silently skip the changes that were confirmed to it after the restored state. */
-const DISABLE_SUBSCRIPTIONS =
-  "update pg_catalog.pg_subscription set subenabled = false where subenabled returning subname as name";
-
-/** Finds invalid databases. Replay stops only at a commit, and DROP DATABASE removes the files before it commits. */
-const HALF_DROPPED = "select datname as name from pg_catalog.pg_database where datconnlimit = -2";
-
-/** The state that a recovery has reached. */
-export interface RecoveredState {
-  readonly lsn: Lsn;
-  /** The time of the last commit; null if none was replayed. */
-  readonly atMs: number | null;
-}
-
-function stopSettings(stop: RecoveryStop): Record<string, string> {
-  switch (stop.kind) {
-    case "latest":
-      return {};
-    case "time":
-      return {
-        recovery_target_time: new Date(stop.atMs).toISOString().replace("Z", "+00"),
-        recovery_target_inclusive: "on",
-      };
-    case "lsn":
-      return { recovery_target_lsn: formatLsn(stop.lsn), recovery_target_inclusive: "off" };
-  }
-}
-
-/**
- * Chooses `shared_buffers` for a node's replay: a quarter of the available memory, since nothing else runs yet. With
- * little WAL it takes less, because few pages change and initialising the buffers takes time.
- */
-async function replayBuffers({ backup, stretch }: RestorePlan): Promise<string> {
-  const memory = Math.min(Deno.systemMemoryInfo().available, await readMemoryLimit());
-  const megabytes = Math.floor(Math.min(memory / 4, 4 * (stretch.endLsn - backup.startLsn)) / 1024 ** 2);
-  return `${Math.max(REPLAY_BUFFERS_MB.min, Math.min(REPLAY_BUFFERS_MB.max, megabytes))}MB`;
-}
 
 /** Identifies a replay. It can't be undone, so it may resume only with the same backup, history and recovery target. */
 function identityOfReplay({ backup, wal, stop }: RestorePlan): string {
@@ -96,75 +45,6 @@ async function redoLsnOf({ backup }: RestorePlan, dataDir: string): Promise<Lsn>
   return control.ok ? control.value.redoLsn : backup.startLsn;
 }
 
-async function replaySettings(
-  plan: RestorePlan,
-  destination: TemporaryServerOptions,
-  stop: RecoveryStop,
-): Promise<Record<string, string>> {
-  const settings = {
-    ...stopSettings(stop),
-    recovery_target_timeline: String(headOfHistory(plan.wal.history).timeline),
-    recovery_target_action: "promote",
-    // A hot standby would stop wherever the primary raised a limit such as max_connections.
-    hot_standby: "off",
-  };
-  if (destination.purpose === "temporary") return settings;
-  return {
-    ...settings,
-    // This makes the result durable, and lets PostgreSQL resume from its last restartpoint after an interruption.
-    fsync: "on",
-    checkpoint_completion_target: "0",
-    shared_buffers: destination.parameters.get("shared_buffers") ?? await replayBuffers(plan),
-  };
-}
-
-/** Runs PostgreSQL once, up to `stop`. If it exits before promotion, the result carries the errors from its log. */
-async function replay(
-  plan: RestorePlan,
-  superuser: string,
-  destination: TemporaryServerOptions,
-  feed: WalFeed,
-  stop: RecoveryStop,
-): Promise<Result<RecoveredState>> {
-  const settings = await replaySettings(plan, destination, stop);
-  await using server = await startTemporaryServer(destination, settings, (name) => feed.provide(name));
-  if (!await server.untilReady()) {
-    const errors = await server.ended;
-    feed.requireNothingWithheld();
-    return { ok: false, reason: errors };
-  }
-
-  // Connect only to `postgres`: the owner of another database can make a login there fail or hang.
-  const query = async <T>(text: string): Promise<T[]> => {
-    const session = await server.connect(superuser, "postgres");
-    return await session.run<T>(text, [], STATEMENT_TIMEOUT_MS).finally(() => session.end());
-  };
-  const [row] = await query<{ lsn: string; atMs: number | null }>(REACHED);
-  const lsn = requireLsn(row?.lsn);
-  if (stop.kind === "latest") {
-    feed.requireNothingWithheld();
-    // PostgreSQL takes a damaged record for the end.
-    if (!feed.isEnd(lsn)) {
-      throw new ReplayFailure(
-        `The archived WAL is damaged after ${formatLsn(lsn)}. Restore to that position, or from a later backup`,
-      );
-    }
-  }
-
-  for (const { name } of await query<{ name: string }>(HALF_DROPPED)) {
-    destination.onProgress(`Warning: DROP DATABASE had begun for ${name}. If you need it, choose an earlier second`);
-  }
-  const disabled = destination.purpose === "node" ? await query<{ name: string }>(DISABLE_SUBSCRIPTIONS) : [];
-  if (disabled.length > 0) {
-    destination.onProgress(
-      "Warning: these subscriptions are disabled, since they would skip the rows that came after this state. " +
-        `Copy their tables anew: ${disabled.map(({ name }) => name).join(", ")}`,
-    );
-  }
-  await server.stop();
-  return { ok: true, value: { lsn, atMs: row?.atMs ?? null } };
-}
-
 /** Comments out includes of files that are not in the backup, without which PostgreSQL would refuse to start. */
 async function disableMissingIncludes({ dataDir, onProgress }: RestoreDestination): Promise<void> {
   const file = join(dataDir, "postgresql.conf");
@@ -176,6 +56,15 @@ async function disableMissingIncludes({ dataDir, onProgress }: RestoreDestinatio
     lines[index] = `# pgraft: ${line}`;
     await Deno.writeTextFile(file, lines.join("\n"));
   }
+}
+
+/** Makes a restored directory durable, with its tablespaces. */
+async function syncRestoredData({ binaries, dataDir, signal }: RestoreDestination): Promise<void> {
+  const { code, stderr } = await runCommand(join(binaries.dir, "initdb"), ["--sync-only", "-D", dataDir], {
+    timeoutMs: SYNC_TIMEOUT_MS,
+    signal,
+  });
+  if (code !== 0) throw new Error(`${dataDir} could not be synced: ${stderr.trim()}. Check the disk`);
 }
 
 /** Unpacks the backup, and prepares the data directory for archive recovery. */
@@ -225,29 +114,39 @@ export async function restoreDatabase(
 
   const redoLsn = await redoLsnOf(plan, destination.dataDir);
   await using feed = new WalFeed(plan, destination, redoLsn);
+  const state = await replayWithRestarts(plan, manifest.superuser, destination, feed);
+
+  // If an earlier run has replayed all commits, the time of the restored state is unknown.
+  const isResumed = redoLsn > plan.backup.endLsn;
+  if (state.atMs === null && isResumed) {
+    destination.onProgress("Warning: this run has replayed no commit, so check the restored configuration and tokens");
+  }
+  return state;
+}
+
+/**
+ * Replays the WAL, and restarts PostgreSQL after the two failures that a restart fixes:
+ *
+ * - No record follows the recovery target. The plan has shown that the WAL covers it, so replaying all WAL is correct.
+ * - The primary raised `max_prepared_transactions`. The next start takes the new value from pg_control.
+ */
+async function replayWithRestarts(
+  plan: RestorePlan,
+  superuser: string,
+  destination: TemporaryServerOptions,
+  feed: WalFeed,
+): Promise<RecoveredState> {
   let { stop } = plan;
   for (let starts = 1;; starts++) {
-    const result = await replay(plan, manifest.superuser, destination, feed, stop);
-    if (result.ok) {
-      if (result.value.atMs === null && redoLsn > plan.backup.endLsn) {
-        destination.onProgress(
-          "Warning: this run has replayed no commit, so check the restored configuration and tokens",
-        );
-      }
-      return result.value;
-    }
+    const result = await runReplay(plan, superuser, destination, feed, stop);
+    if (result.kind === "promoted") return result.state;
 
-    // A restart cures two failures, which PostgreSQL reports only in its log. First, no record follows the recovery
-    // target. The plan has shown that the WAL covers that point, so replaying all of it is correct.
-    const isAtEnd = result.reason.includes("recovery ended before configured recovery target");
-    // Second, the primary raised max_prepared_transactions. The next start takes the new value from pg_control.
-    const isAtLimit = result.reason.includes("maximum number of prepared transactions");
-    if (starts === MAX_STARTS || !(isAtEnd || isAtLimit)) {
-      // The files may be the cause, so the next run starts over.
+    if (result.cause === "other" || starts === MAX_STARTS) {
+      // The files may be the cause, so the next restore starts over.
       await removeIfExists(join(destination.dataDir, SIGNAL_FILE));
-      throw new ReplayFailure(`PostgreSQL could not recover backup ${plan.backup.id}: ${result.reason}`);
+      throw new ReplayFailure(`PostgreSQL could not recover backup ${plan.backup.id}: ${result.errors}`);
     }
-    if (isAtEnd) stop = { kind: "latest" };
+    if (result.cause === "wal_ended_before_target") stop = { kind: "latest" };
   }
 }
 

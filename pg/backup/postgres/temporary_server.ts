@@ -119,6 +119,12 @@ async function readErrors(child: Deno.ChildProcess): Promise<string> {
   return errors.join("; ") || (log.trimEnd().split("\n").at(-1) ?? "");
 }
 
+/** Reads the status line of `postmaster.pid`, as `pg_ctl` does. */
+async function isAcceptingConnections(dataDir: string): Promise<boolean> {
+  const text = await readTextFileIfExists(join(dataDir, "postmaster.pid"));
+  return text !== null && /^ready\s*$/m.test(text);
+}
+
 async function launch(
   { binaries, dataDir, socketDir, port, parameters, purpose }: TemporaryServerOptions,
   settings: Readonly<Record<string, string>>,
@@ -154,15 +160,16 @@ async function launch(
 export async function startTemporaryServer(
   destination: TemporaryServerOptions,
   settings: Readonly<Record<string, string>>,
-  provide: ProvideWalFile | null,
+  provide?: ProvideWalFile,
 ): Promise<TemporaryServer> {
   const { dataDir, socketDir, port, signal } = destination;
   const child = await launch(destination, { ...settings, restore_command: provide ? RESTORE_COMMAND : "" });
   // A failure to provide WAL is thrown by untilReady().
-  const failures: unknown[] = [];
-  const serving = serveWalRequests(child, dataDir, provide ?? (() => Promise.resolve(null))).catch((error) =>
-    failures.push(error)
-  );
+  let walFailure: { readonly error: unknown } | null = null;
+  const provideNothing: ProvideWalFile = () => Promise.resolve(null);
+  const serving = serveWalRequests(child, dataDir, provide ?? provideNothing).catch((error) => {
+    walFailure = { error };
+  });
 
   let isRunning = true;
   const exited = child.status.finally(() => {
@@ -174,12 +181,12 @@ export async function startTemporaryServer(
     ended,
     async untilReady(): Promise<boolean> {
       // Recovery time grows with the amount of WAL, so there is no timeout. Only the signal ends the wait.
-      while (isRunning && failures.length === 0) {
+      while (isRunning && walFailure === null) {
         signal.throwIfAborted();
-        if (/^ready\s*$/m.test(await readTextFileIfExists(join(dataDir, "postmaster.pid")) ?? "")) return true;
+        if (await isAcceptingConnections(dataDir)) return true;
         await pause(CLOCK, POLL_MS, signal);
       }
-      if (failures.length > 0) throw failures[0];
+      if (walFailure !== null) throw walFailure.error;
       return false;
     },
     connect: (superuser, database) =>
@@ -197,9 +204,9 @@ export async function startTemporaryServer(
       if (isRunning) sendSignal(child.pid, "SIGINT");
       const status = await withTimeout(exited, { clock: CLOCK, timeoutMs: STOP_TIMEOUT_MS, signal });
       signal.throwIfAborted();
-      if (!status?.value.success) {
-        throw new Error(`The restored database did not shut down cleanly: ${status ? await ended : "check the disk"}`);
-      }
+      if (status?.value.success) return;
+      const detail = status === null ? "check the disk" : await ended;
+      throw new Error(`The restored database did not shut down cleanly: ${detail}`);
     },
     async [Symbol.asyncDispose](): Promise<void> {
       if (isRunning) sendSignal(child.pid, "SIGQUIT");

@@ -6,37 +6,19 @@
  */
 import { basename, isAbsolute, join } from "node:path";
 import { forEachInParallel, nullIfMissing, nullIfSystemError, numbersBetween, syncPath } from "../../../base/mod.ts";
+import { createPrivateDir, makeDirectories, makeLocation, type Tablespace, writePieces } from "../../instance/mod.ts";
 import {
-  createPrivateDir,
-  listBackup,
-  makeDirectories,
-  makeLocation,
-  runCommand,
-  type Tablespace,
-  totalBytesOf,
-  writePieces,
-} from "../../instance/mod.ts";
-import { ArchiveDamage, backupKeys, RepositoryUnavailable, type RestorePlan } from "../archive/mod.ts";
-import {
-  checkDestination,
-  InsufficientSpace,
-  requireRestoreSpace,
-  type RestoreDestination,
-  type UnpackDestination,
-} from "./destination.ts";
+  ArchiveDamage,
+  backupKeys,
+  type ObjectStore,
+  RepositoryUnavailable,
+  type RestorePlan,
+} from "../archive/mod.ts";
+import { checkDestination, InsufficientSpace, requireRestoreSpace, type UnpackDestination } from "./destination.ts";
 import { countUnpacked, MAX_SYNCS, UnpackJournal } from "./journal.ts";
 import { type BackupManifest, readManifest } from "./manifest.ts";
-import { firstCheckedBlock } from "./pages.ts";
 import { startProgress } from "./progress.ts";
 import { concurrencyOf, runDataTask } from "./tasks.ts";
-
-const SYNC_TIMEOUT_MS = 86_400_000;
-/** During verification, free space is checked before each file that is larger than this. */
-const LARGE_FILE_BYTES = 1024 * 1024;
-
-export function readPlannedManifest({ store, backup }: RestorePlan): Promise<BackupManifest> {
-  return readManifest(store, backup);
-}
 
 /** Creates a tablespace's directory, and returns the path that its link in `pg_tblspc` must point to. */
 async function placeTablespace(
@@ -78,6 +60,33 @@ async function readLayers({ store, chain }: RestorePlan, final: BackupManifest):
   return layers;
 }
 
+/** Unpacks the parts of a chain, except for the first `resumedParts`. Only a durable restore has a journal. */
+async function unpackLayers(
+  store: ObjectStore,
+  layers: readonly Layer[],
+  destination: UnpackDestination,
+  journal: UnpackJournal | null,
+  resumedParts: number,
+): Promise<void> {
+  const { dataDir, signal, onProgress } = destination;
+  const isDurable = journal !== null;
+  const totalParts = layers.reduce((sum, { parts }) => sum + parts, 0);
+  const advance = startProgress("Unpacking", totalParts, onProgress, resumedParts);
+
+  let earlierParts = 0;
+  for (const { id, parts, shrunk } of layers) {
+    const remaining = numbersBetween(Math.max(0, resumedParts - earlierParts), parts);
+    await forEachInParallel(remaining, concurrencyOf(store), async (number) => {
+      await requireRestoreSpace(destination, 0);
+      const key = backupKeys(id).part(number);
+      const paths = await runDataTask(store, { kind: "unpack", key, dataDir, isDurable, shrunk }, signal);
+      advance(1);
+      await journal?.add(earlierParts + number, paths);
+    });
+    earlierParts += parts;
+  }
+}
+
 /**
  * Writes the files of a plan's backup, with its `backup_label`. The directory must be empty, unless
  * {@linkcode countUnpacked} finds parts in it.
@@ -87,7 +96,6 @@ export async function unpackBackup(
   manifest: BackupManifest,
   destination: UnpackDestination,
 ): Promise<void> {
-  const { store } = plan;
   const { dataDir, signal } = destination;
   await checkDestination(manifest, destination);
 
@@ -98,25 +106,9 @@ export async function unpackBackup(
   }
   const journal = isDurable ? new UnpackJournal(plan, dataDir, resumedParts, manifest.directories) : null;
   const layers = await readLayers(plan, manifest);
-  const total = layers.reduce((sum, { parts }) => sum + parts, 0);
 
-  const advance = startProgress("Unpacking", total, destination.onProgress, resumedParts);
-  let firstPart = 0;
   try {
-    for (const { id, parts, shrunk } of layers) {
-      await forEachInParallel(
-        numbersBetween(Math.max(0, resumedParts - firstPart), parts),
-        concurrencyOf(store),
-        async (number) => {
-          await requireRestoreSpace(destination, 0);
-          const key = backupKeys(id).part(number);
-          const paths = await runDataTask(store, { kind: "unpack", key, dataDir, isDurable, shrunk }, signal);
-          advance(1);
-          await journal?.add(firstPart + number, paths);
-        },
-      );
-      firstPart += parts;
-    }
+    await unpackLayers(plan.store, layers, destination, journal, resumedParts);
   } catch (error) {
     // Save the progress only after errors that can't be the disk's. Otherwise the recent writes may be lost.
     const isDiskHealthy = signal.aborted ||
@@ -140,30 +132,4 @@ export async function unpackBackup(
   const unsynced = ["backup_label", ...manifest.directories, ...empty];
   await forEachInParallel(unsynced, MAX_SYNCS, (path) => syncPath(join(dataDir, path)));
   await journal.remove();
-}
-
-/** Makes a restored directory durable, with its tablespaces. */
-export async function syncRestoredData({ binaries, dataDir, signal }: RestoreDestination): Promise<void> {
-  const { code, stderr } = await runCommand(join(binaries.dir, "initdb"), ["--sync-only", "-D", dataDir], {
-    timeoutMs: SYNC_TIMEOUT_MS,
-    signal,
-  });
-  if (code !== 0) throw new Error(`${dataDir} could not be synced: ${stderr.trim()}. Check the disk`);
-}
-
-/** Checks every page of a stopped database that has checksums. Returns their number, or throws at a damaged one. */
-export async function verifyPageChecksums({ store }: RestorePlan, destination: RestoreDestination): Promise<number> {
-  const { dataDir, signal } = destination;
-  const files = (await listBackup(dataDir)).files.filter(({ path, bytes }) =>
-    bytes > 0 && firstCheckedBlock(path) !== null
-  );
-  const advance = startProgress("Checking pages", totalBytesOf(files), destination.onProgress);
-  let pages = 0;
-  await forEachInParallel(files, concurrencyOf(store), async ({ path, bytes }) => {
-    if (bytes > LARGE_FILE_BYTES) await requireRestoreSpace(destination, 0);
-    const checked = await runDataTask(store, { kind: "check_pages", dataDir, path }, signal);
-    pages += checked;
-    advance(bytes);
-  });
-  return pages;
 }

@@ -7,33 +7,22 @@
  *
  * @module
  */
-import {
-  endOf,
-  formatLsn,
-  listNames,
-  type Lsn,
-  messageOf,
-  nullIfSystemError,
-  numbersBetween,
-  present,
-  Scope,
-} from "../../../base/mod.ts";
-import { segmentOf, segmentOfName, tablespaceLocations, walSegmentName } from "../../instance/mod.ts";
+import { formatLsn, listNames, type Lsn, messageOf, nullIfSystemError } from "../../../base/mod.ts";
+import { segmentOf, segmentOfName, tablespaceLocations, timelineOfName, walSegmentName } from "../../instance/mod.ts";
 import {
   type ArchivedWal,
-  createWalScanner,
   encodeWalHistory,
   historyUpTo,
   type NotableWalRecord,
   type RestorePlan,
   type SegmentRead,
   timelineOfSegment,
+  WalScanner,
 } from "../archive/mod.ts";
 import { requireRestoreSpace, type RestoreDestination } from "./destination.ts";
 import { type BitFlip, flipsToInPlace, hasInPlaceTablespaces, withFlips } from "./in_place.ts";
 import { percentOf } from "./progress.ts";
-
-const SEGMENTS_AHEAD = 3;
+import { SegmentPrefetcher } from "./segment_prefetcher.ts";
 
 /** The replay has failed, without evidence that the base backup is damaged. A missing library is one cause. */
 export class ReplayFailure extends Error {
@@ -47,9 +36,9 @@ export function segmentFileName({ history, segmentBytes }: ArchivedWal, segment:
 
 /** Serves the WAL files of one restore plan. */
 export class WalFeed {
-  readonly #scope = new Scope();
-  readonly #downloads = new Map<number, Promise<SegmentRead>>();
-  readonly #scanner = createWalScanner();
+  readonly #segments: SegmentPrefetcher;
+  readonly #scanner = new WalScanner();
+  /** The changes that redirect new tablespaces into the data directory (`in_place.ts`). */
   readonly #flips: BitFlip[] = [];
   /** The number of the first segment that has not been scanned. */
   #nextToScan: number;
@@ -59,18 +48,19 @@ export class WalFeed {
   #damagedRead: SegmentRead | null = null;
 
   constructor(private readonly plan: RestorePlan, private readonly destination: RestoreDestination, redoLsn: Lsn) {
+    this.#segments = new SegmentPrefetcher(plan.wal, plan.stretch.endLsn);
     this.#nextToScan = segmentOf(redoLsn, plan.wal.segmentBytes);
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    await this.#scope.close();
+    await this.#segments[Symbol.asyncDispose]();
   }
 
   /** Returns a file of the archive; null if there is none. */
   async provide(name: string): Promise<Uint8Array | null> {
     const { backup: { startLsn }, stretch: { endLsn }, wal: { history, segmentBytes } } = this.plan;
     if (name.endsWith(".history")) {
-      const wanted = historyUpTo(history, parseInt(name, 16));
+      const wanted = historyUpTo(history, timelineOfName(name));
       return wanted.length > 1 ? encodeWalHistory(wanted) : null;
     }
 
@@ -81,12 +71,13 @@ export class WalFeed {
     if (!isArchived) return null;
 
     await this.#scanThrough(segment);
-    const usableBytes = (this.#withheld?.lsn ?? this.#damagedRead?.endLsn ?? endLsn) - segmentLsn;
+    const usableEndLsn = this.#withheld?.lsn ?? this.#readableEndLsn;
+    const usableBytes = usableEndLsn - segmentLsn;
     if (usableBytes <= 0) return null;
     await requireRestoreSpace(this.destination, 0);
     this.destination.onProgress(`Replaying WAL, ${percentOf(segmentLsn - startLsn, endLsn - startLsn)}`);
 
-    const { bytes } = await this.#read(segment);
+    const { bytes } = await this.#segments.read(segment);
     // PostgreSQL takes the zeros for the end of the WAL.
     return withFlips(bytes, segmentLsn, this.#flips).fill(0, usableBytes);
   }
@@ -100,79 +91,66 @@ export class WalFeed {
       const completesRecord = next === segment + 1 && next * segmentBytes < endLsn && this.#scanner.isInNotableRecord();
       if (next > segment && !completesRecord) return;
 
-      const read = await this.#read(next);
+      const read = await this.#segments.read(next);
       if (read.damage) this.#damagedRead = read;
       for (const record of this.#scanner.scan(read.bytes, next * segmentBytes, read.endLsn)) {
-        if (record.lsn >= startLsn && !await this.#prepareRecord(record)) this.#withheld ??= record;
+        if (record.lsn < startLsn) continue;
+        if (await this.#prepareRecord(record) === "withhold") this.#withheld ??= record;
       }
       this.#nextToScan += 1;
     }
-  }
-
-  /** Returns a segment, and prefetches the next ones. */
-  async #read(segment: number): Promise<SegmentRead> {
-    const { wal, stretch: { endLsn } } = this.plan;
-    const downloads = this.#downloads;
-    const endSegment = Math.ceil(endLsn / wal.segmentBytes);
-    const wanted = [...numbersBetween(segment, Math.min(segment + SEGMENTS_AHEAD, endSegment))];
-    for (const [number, download] of downloads) {
-      if (wanted.includes(number)) continue;
-      await endOf(download);
-      downloads.delete(number);
-    }
-    for (const number of wanted.filter((candidate) => !downloads.has(candidate))) {
-      const download = wal.readUpToDamage(number, endLsn);
-      // A failed prefetch is reported only if recovery asks for that segment.
-      this.#scope.spawn(() => endOf(download));
-      downloads.set(number, download);
-    }
-    return await present(downloads.get(segment), "a download");
   }
 
   /**
    * Prepares for the replay of a record, and returns whether it is safe. Only `CREATE TABLESPACE` needs care: it writes
    * to the original directory, where a running node may have its files.
    */
-  async #prepareRecord(record: NotableWalRecord): Promise<boolean> {
+  async #prepareRecord(record: NotableWalRecord): Promise<"replay" | "withhold"> {
     const { kind, text: location } = record;
-    if (kind !== "create_tablespace" || location === "") return true;
+    if (kind !== "create_tablespace" || location === "") return "replay";
     if (this.destination.purpose === "temporary") {
-      if (!location.startsWith("/") || !hasInPlaceTablespaces(this.destination.binaries)) return false;
+      if (!location.startsWith("/") || !hasInPlaceTablespaces(this.destination.binaries)) return "withhold";
       this.#flips.push(...flipsToInPlace(record, this.plan.wal.segmentBytes));
-      return true;
+      return "replay";
     }
 
-    if ((await tablespaceLocations(this.destination.dataDir)).includes(location)) return true;
-    if ((await listNames(location)).length > 0) return false;
+    if ((await tablespaceLocations(this.destination.dataDir)).includes(location)) return "replay";
+    if ((await listNames(location)).length > 0) return "withhold";
     // If this fails, PostgreSQL reports the missing directory when it reaches the record.
     await Deno.mkdir(location, { recursive: true, mode: 0o700 }).catch(nullIfSystemError);
-    return true;
+    return "replay";
   }
 
   /** Throws if WAL that the plan needs is damaged, or was held back because its replay would do harm. */
   requireNothingWithheld(): void {
-    const { stop, mayEndEarly } = this.plan;
-    if (this.#damagedRead && !this.#withheld) {
-      const { endLsn, atMs, damage } = this.#damagedRead;
-      if (stop.kind === "time" && stop.atMs <= atMs) return;
-      if (stop.kind === "lsn" && stop.lsn <= endLsn) return;
-      const message = `The WAL ends at ${formatLsn(endLsn)}. ${messageOf(damage)}`;
-      if (stop.kind === "latest" && mayEndEarly) return this.destination.onProgress(message);
-      throw new ReplayFailure(`${message}. To restore all before that, use --to latest --allow-short`);
+    if (this.#withheld) {
+      const { lsn, text: location } = this.#withheld;
+      throw new Error(
+        `The WAL at ${formatLsn(lsn)} makes a tablespace in ${location}, where another database may have its files. ` +
+          "Choose a time before that or after the next backup, or restore a node on which that directory is empty",
+      );
     }
+    if (!this.#damagedRead) return;
 
-    if (!this.#withheld) return;
-    const { lsn, text } = this.#withheld;
-    throw new Error(
-      `The WAL at ${formatLsn(lsn)} makes a tablespace in ${text}, where another database may have its files. ` +
-        "Choose a time before that or after the next backup, or restore a node on which that directory is empty",
-    );
+    // Damage after the recovery target does not matter.
+    const { stop, mayEndEarly } = this.plan;
+    const { endLsn, atMs, damage } = this.#damagedRead;
+    if (stop.kind === "time" && stop.atMs <= atMs) return;
+    if (stop.kind === "lsn" && stop.lsn <= endLsn) return;
+
+    const message = `The WAL ends at ${formatLsn(endLsn)}. ${messageOf(damage)}`;
+    const isAccepted = stop.kind === "latest" && mayEndEarly;
+    if (!isAccepted) throw new ReplayFailure(`${message}. To restore all before that, use --to latest --allow-short`);
+    this.destination.onProgress(message);
   }
 
-  /** Whether a recovery that ended here has replayed every record. */
-  isEnd(lsn: Lsn): boolean {
-    const { wal, stretch } = this.plan;
-    return this.#nextToScan * wal.segmentBytes >= (this.#damagedRead?.endLsn ?? stretch.endLsn) &&
-      lsn > this.#scanner.lastRecordLsn();
+  /** Whether a recovery that ended at this position has replayed every readable record. */
+  isFullyReplayedAt(lsn: Lsn): boolean {
+    const scannedLsn = this.#nextToScan * this.plan.wal.segmentBytes;
+    return scannedLsn >= this.#readableEndLsn && lsn > this.#scanner.lastRecordLsn();
+  }
+
+  get #readableEndLsn(): Lsn {
+    return this.#damagedRead?.endLsn ?? this.plan.stretch.endLsn;
   }
 }

@@ -7,7 +7,7 @@
  * @module
  */
 import { formatLsn, type Lsn } from "../../../base/mod.ts";
-import { FILLER_TEXT, segmentOfName } from "../../instance/mod.ts";
+import { FILLER_TEXT, segmentOfName, timelineOfName } from "../../instance/mod.ts";
 import {
   type ArchiveContent,
   ArchiveDamage,
@@ -62,8 +62,8 @@ async function readSegmentFile(content: ArchiveContent, timeline: number, segmen
   }
 
   const firstLsn = segment * wal.segmentBytes;
-  const endLsn = wal.stretches.find((stretch) => stretch.startLsn <= firstLsn && firstLsn < stretch.endLsn)?.endLsn ??
-    firstLsn;
+  const stretch = wal.stretches.find(({ startLsn, endLsn }) => startLsn <= firstLsn && firstLsn < endLsn);
+  const endLsn = stretch?.endLsn ?? firstLsn;
   // A recovery ends at a file that is missing or has zeros, so both must mean that nothing follows.
   if (endLsn < firstLsn + wal.segmentBytes) {
     if (endLsn < knownEndLsn(content, wal)) {
@@ -83,7 +83,7 @@ async function readSegmentFile(content: ArchiveContent, timeline: number, segmen
  * @returns Null only if it is correct for recovery to end without this file.
  */
 export async function readStockWalFile(content: ArchiveContent, name: string): Promise<Uint8Array | null> {
-  const timeline = parseInt(name.slice(0, 8), 16);
+  const timeline = timelineOfName(name);
   return name.endsWith(".history")
     ? historyFileOf(content, timeline)
     : await readSegmentFile(content, timeline, segmentOfName(name, content.wal.segmentBytes));

@@ -54,7 +54,6 @@ export async function previewRestore(
   await using server = await startTemporaryServer(
     destination,
     { hot_standby: "on", wal_retrieve_retry_interval: "1h" },
-    null,
   );
   if (await server.untilReady()) {
     await onOpen({ socketDir: destination.socketDir, port: destination.port, superuser, text: result.description });

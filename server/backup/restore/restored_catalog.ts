@@ -37,7 +37,7 @@ async function withServer<T>(
   { destination, superuser }: StoppedInstance,
   run: (queryIn: (database: string) => RunSql) => Promise<T>,
 ): Promise<T> {
-  await using server = await startTemporaryServer(destination, { session_replication_role: "replica" }, null);
+  await using server = await startTemporaryServer(destination, { session_replication_role: "replica" });
   if (!await server.untilReady()) throw new Error(`The restored copy does not start: ${await server.ended}`);
   const result = await run((database) => async <R>(text: string, ...params: string[]) => {
     const session = await server.connect(superuser, database);

@@ -46,7 +46,7 @@ export const ARCHIVE_BUGS: readonly PlantedBug[] = [
     name: "archive_needed_parent_expires",
     wrong: "A backup expires although a kept one builds on it",
     standsFor: "Only what nothing needs is removed",
-    edits: [{ file: "pg/backup/archive/schedule.ts", old: "needed.add(parent);", new: "continue;" }, {
+    edits: [{ file: "pg/backup/archive/retention.ts", old: "needed.add(parent);", new: "continue;" }, {
       file: "pg/backup/archive/catalog.ts",
       old: "if (child) return",
       new: "if (false) return",
@@ -118,7 +118,7 @@ export const ARCHIVE_BUGS: readonly PlantedBug[] = [
     name: "archive_latest_ignores_hole",
     wrong: "A restore of the latest state ends at a hole without a word",
     standsFor: "No restore is silently short",
-    edits: [{ file: "pg/backup/archive/restore_plan.ts", old: "startLsn > stretch.endLsn", new: "startLsn < 0" }],
+    edits: [{ file: "pg/backup/archive/restorable.ts", old: "startLsn > stretch.endLsn", new: "startLsn < 0" }],
   },
   {
     name: "archive_unfinished_upload_is_loss",

@@ -1,0 +1,59 @@
+/**
+ * Describes for an operator what an archive can restore, and why it can't restore more.
+ *
+ * @module
+ */
+import { formatLsn } from "../../../base/mod.ts";
+import type { ArchiveContent } from "./content.ts";
+import { headOfHistory, timelineEndLsn } from "./history.ts";
+import { historyKey } from "./layout.ts";
+import { plansOf, type RestorePlan } from "./restore_plan.ts";
+import type { AbandonedTimeline } from "./types.ts";
+
+/** Says which times and positions can be restored: one line for each stretch of WAL, and each abandoned timeline. */
+export function describeRestorable(content: ArchiveContent): string[] {
+  const plans = plansOf(content, { kind: "latest" });
+  const firstOfEachStretch = plans.filter((plan, index) => plan.stretch !== plans[index - 1]?.stretch);
+  const lines = firstOfEachStretch.map(describeRange);
+  for (const abandoned of content.abandoned) {
+    if (abandoned.history) lines.push(describeAbandoned(abandoned));
+    else lines.push(`timeline ${abandoned.timeline} has WAL, but its history is lost`);
+  }
+  return lines;
+}
+
+function describeRange({ backup, stretch }: RestorePlan): string {
+  const positions = `(${formatLsn(backup.endLsn)} to ${formatLsn(stretch.endLsn)})`;
+  if (stretch.atMs < backup.endedAtMs) return `backup ${backup.id} ${positions}`;
+  return `${new Date(backup.endedAtMs).toISOString()} to ${new Date(stretch.atMs).toISOString()} ${positions}`;
+}
+
+export function describeAbandoned({ timeline, forkLsn, endLsn, atMs }: AbandonedTimeline): string {
+  return `the abandoned timeline ${timeline} up to ${new Date(atMs).toISOString()} ` +
+    `(${formatLsn(forkLsn)} to ${formatLsn(endLsn)})`;
+}
+
+/** Explains why a plan for the latest state ends before the archive does. Returns null if nothing indicates that. */
+export function whyShort(
+  { wal, abandoned, identity, backups }: ArchiveContent,
+  { stretch }: RestorePlan,
+): string | null {
+  const orphaned = abandoned.findLast(({ timeline }) => timeline > headOfHistory(wal.history).timeline);
+  if (orphaned) {
+    return `The archive has WAL of timeline ${orphaned.timeline} up to ${new Date(orphaned.atMs).toISOString()}, ` +
+      `but the object ${identity.id}/${historyKey(orphaned.timeline)}, which places it, is missing or damaged`;
+  }
+
+  const lacks = `The archive lacks the WAL from ${formatLsn(stretch.endLsn)}`;
+  const next = wal.stretches.find(({ startLsn }) => startLsn > stretch.endLsn);
+  if (next) {
+    const last = new Date(wal.stretches.at(-1)?.atMs ?? 0).toISOString();
+    return `${lacks} to ${formatLsn(next.startLsn)}, so its WAL up to ${last} can't be used`;
+  }
+
+  const later = backups.findLast(({ endLsn, timeline }) =>
+    endLsn > stretch.endLsn && endLsn <= timelineEndLsn(wal.history, timeline)
+  );
+  if (later) return `${lacks} on, although backup ${later.id} had it up to ${new Date(later.endedAtMs).toISOString()}`;
+  return null;
+}

@@ -1,0 +1,149 @@
+/**
+ * Runs PostgreSQL once on an unpacked backup: it replays WAL up to the recovery target, promotes, and is shut down.
+ *
+ * @module
+ */
+import { formatLsn, type Lsn, readMemoryLimit } from "../../../base/mod.ts";
+import { requireLsn } from "../../instance/mod.ts";
+import { headOfHistory, type RecoveryStop, type RestorePlan } from "../archive/mod.ts";
+import type { RestoreDestination } from "./destination.ts";
+import { startTemporaryServer, type TemporaryServerOptions } from "./temporary_server.ts";
+import { ReplayFailure, type WalFeed } from "./wal_feed.ts";
+
+const STATEMENT_TIMEOUT_MS = 60_000;
+const REPLAY_BUFFERS_MB = { min: 128, max: 8192 };
+
+const REACHED_STATE_QUERY = `
+select pg_catalog.pg_last_wal_replay_lsn()::pg_catalog.text as lsn,
+  pg_catalog.date_part('epoch', pg_catalog.pg_last_xact_replay_timestamp()) * 1000 as "atMs"`;
+
+/** A publisher would silently skip the changes that were confirmed to it after the restored state. */
+const DISABLE_SUBSCRIPTIONS =
+  "update pg_catalog.pg_subscription set subenabled = false where subenabled returning subname as name";
+
+/** Finds invalid databases. Replay stops only at a commit, and DROP DATABASE removes the files before it commits. */
+const HALF_DROPPED_QUERY = "select datname as name from pg_catalog.pg_database where datconnlimit = -2";
+
+/** The state that a recovery has reached. */
+export interface RecoveredState {
+  readonly lsn: Lsn;
+  /** The time of the last commit; null if none was replayed. */
+  readonly atMs: number | null;
+}
+
+/** Why PostgreSQL exited before its promotion. */
+type ExitCause = "wal_ended_before_target" | "too_many_prepared_transactions" | "other";
+
+type ReplayResult =
+  | { readonly kind: "promoted"; readonly state: RecoveredState }
+  | { readonly kind: "exited"; readonly cause: ExitCause; readonly errors: string };
+
+type Query = <T>(text: string) => Promise<T[]>;
+
+/** PostgreSQL reports the cause only in its log, so its messages have to be matched. */
+function exitCauseOf(errors: string): ExitCause {
+  if (errors.includes("recovery ended before configured recovery target")) return "wal_ended_before_target";
+  if (errors.includes("maximum number of prepared transactions")) return "too_many_prepared_transactions";
+  return "other";
+}
+
+function stopSettings(stop: RecoveryStop): Record<string, string> {
+  switch (stop.kind) {
+    case "latest":
+      return {};
+    case "time":
+      return {
+        recovery_target_time: new Date(stop.atMs).toISOString().replace("Z", "+00"),
+        recovery_target_inclusive: "on",
+      };
+    case "lsn":
+      return { recovery_target_lsn: formatLsn(stop.lsn), recovery_target_inclusive: "off" };
+  }
+}
+
+/**
+ * Chooses `shared_buffers` for a node's replay: a quarter of the available memory, since nothing else runs yet. With
+ * little WAL it takes less, because few pages change and initialising the buffers takes time.
+ */
+async function replayBuffers({ backup, stretch }: RestorePlan): Promise<string> {
+  const memory = Math.min(Deno.systemMemoryInfo().available, await readMemoryLimit());
+  const megabytes = Math.floor(Math.min(memory / 4, 4 * (stretch.endLsn - backup.startLsn)) / 1024 ** 2);
+  return `${Math.max(REPLAY_BUFFERS_MB.min, Math.min(REPLAY_BUFFERS_MB.max, megabytes))}MB`;
+}
+
+async function replaySettings(
+  plan: RestorePlan,
+  destination: TemporaryServerOptions,
+  stop: RecoveryStop,
+): Promise<Record<string, string>> {
+  const settings = {
+    ...stopSettings(stop),
+    recovery_target_timeline: String(headOfHistory(plan.wal.history).timeline),
+    recovery_target_action: "promote",
+    // A hot standby would stop wherever the primary raised a limit such as max_connections.
+    hot_standby: "off",
+  };
+  if (destination.purpose === "temporary") return settings;
+  return {
+    ...settings,
+    // This makes the result durable, and lets PostgreSQL resume from its last restartpoint after an interruption.
+    fsync: "on",
+    checkpoint_completion_target: "0",
+    shared_buffers: destination.parameters.get("shared_buffers") ?? await replayBuffers(plan),
+  };
+}
+
+/** Runs PostgreSQL once, up to `stop`. Throws if WAL that it needed is damaged or unsafe to replay. */
+export async function runReplay(
+  plan: RestorePlan,
+  superuser: string,
+  destination: TemporaryServerOptions,
+  feed: WalFeed,
+  stop: RecoveryStop,
+): Promise<ReplayResult> {
+  const settings = await replaySettings(plan, destination, stop);
+  await using server = await startTemporaryServer(destination, settings, (name) => feed.provide(name));
+  if (!await server.untilReady()) {
+    const errors = await server.ended;
+    feed.requireNothingWithheld();
+    return { kind: "exited", cause: exitCauseOf(errors), errors };
+  }
+
+  // Connect only to `postgres`: the owner of another database can make a login there fail or hang.
+  const query = async <T>(text: string): Promise<T[]> => {
+    const session = await server.connect(superuser, "postgres");
+    return await session.run<T>(text, [], STATEMENT_TIMEOUT_MS).finally(() => session.end());
+  };
+  const [reached] = await query<{ lsn: string; atMs: number | null }>(REACHED_STATE_QUERY);
+  const lsn = requireLsn(reached?.lsn);
+  if (stop.kind === "latest") {
+    feed.requireNothingWithheld();
+    // PostgreSQL takes a damaged record for the end.
+    if (!feed.isFullyReplayedAt(lsn)) {
+      throw new ReplayFailure(
+        `The archived WAL is damaged after ${formatLsn(lsn)}. Restore to that position, or from a later backup`,
+      );
+    }
+  }
+
+  await warnOfHalfDroppedDatabases(query, destination);
+  if (destination.purpose === "node") await disableSubscriptions(query, destination);
+  await server.stop();
+  return { kind: "promoted", state: { lsn, atMs: reached?.atMs ?? null } };
+}
+
+async function warnOfHalfDroppedDatabases(query: Query, destination: RestoreDestination): Promise<void> {
+  for (const { name } of await query<{ name: string }>(HALF_DROPPED_QUERY)) {
+    destination.onProgress(`Warning: DROP DATABASE had begun for ${name}. If you need it, choose an earlier second`);
+  }
+}
+
+async function disableSubscriptions(query: Query, destination: RestoreDestination): Promise<void> {
+  const disabled = await query<{ name: string }>(DISABLE_SUBSCRIPTIONS);
+  if (disabled.length > 0) {
+    destination.onProgress(
+      "Warning: these subscriptions are disabled, since they would skip the rows that came after this state. " +
+        `Copy their tables anew: ${disabled.map(({ name }) => name).join(", ")}`,
+    );
+  }
+}
