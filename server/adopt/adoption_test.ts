@@ -1,11 +1,14 @@
-import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import * as v from "valibot";
+import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { wordingOf } from "../../tests/wording/mod.ts";
 import { ADOPT } from "../../tests/wording/patterns/adopt.ts";
 import type { SettingTexts } from "../platform/config/report.ts";
-import { Adoption } from "./adoption.ts";
-import { type AdoptionDraft, draftAdoption, formatDraft } from "./plan.ts";
+import { Attempt } from "./coordinator/attempt.ts";
+import { cutOver, cutOverAt } from "./coordinator/cut_over.ts";
+import { PROCEDURES } from "./coordinator/procedures.ts";
+import { formatDraft } from "./draft_text.ts";
 import { type ServerFacts, type SourceReport, STEP_MESSAGES } from "./messages.ts";
+import { type AdoptionDraft, draftAdoption } from "./plan.ts";
 import type { RunMemberStep } from "./transport.ts";
 
 const assertWording = wordingOf(import.meta.url);
@@ -34,7 +37,7 @@ type Overrides = Partial<Omit<SourceReport, "server">> & { readonly server?: Par
 
 interface World {
   readonly source?: keyof typeof SOURCES;
-  /** Sees each call, such as `pause b`, and may throw. */
+  /** Sees each call, such as `pausePatroni b`, and may throw. */
   readonly onCall?: (call: string) => void;
   /** This machine is a. */
   readonly surveys?: Readonly<Record<string, Overrides>>;
@@ -84,8 +87,8 @@ function fakeMembers({ source = "patroni", onCall, surveys }: World, calls: stri
       server: serverFacts({ isPrimary: source !== "patroni" || name === "b", ...surveys?.[name]?.server }),
     };
     const outputs: Record<string, unknown> = {
-      survey,
-      check: {
+      inspectSource: survey,
+      checkMachine: {
         addresses: ["127.0.0.1", "10.0.0.1", "2001:db8::1"],
         routerAddress: "10.0.0.1",
         hasPublicSocket: true,
@@ -95,7 +98,7 @@ function fakeMembers({ source = "patroni", onCall, surveys }: World, calls: stri
       stopServer: END,
       decide: Reflect.get(input ?? {}, "wanted"),
       start: { isService: true },
-      tidy: { tokens: [] },
+      cleanUp: { tokens: [] },
     };
     return v.parse(STEP_MESSAGES[step].output, outputs[step]);
   };
@@ -110,12 +113,12 @@ function draft(world: World): Promise<AdoptionDraft> {
   });
 }
 
-async function begin(world: World, calls: string[]): Promise<[Adoption, AdoptionDraft]> {
+async function begin(world: World, calls: string[]): Promise<[Attempt, AdoptionDraft]> {
   const drafted = await draft({ source: world.source ?? "patroni" });
   const signal = world.signal ?? new AbortController().signal;
   return [
-    new Adoption(
-      { ask: fakeMembers(world, calls), warmUp: () => {}, say: () => Promise.resolve(), signal },
+    new Attempt(
+      { runStep: fakeMembers(world, calls), warmUp: () => {}, say: () => Promise.resolve(), signal },
       drafted.plan,
     ),
     drafted,
@@ -125,7 +128,7 @@ async function begin(world: World, calls: string[]): Promise<[Adoption, Adoption
 async function attempt(world: World): Promise<{ calls: string[]; error: string }> {
   const calls: string[] = [];
   const [adoption, drafted] = await begin(world, calls);
-  return { calls, error: await adoption.run(drafted, null).then(() => "", String) };
+  return { calls, error: await PROCEDURES[drafted.plan.source].adopt(adoption, drafted, null).then(() => "", String) };
 }
 
 function failing(pattern: string): World {
@@ -137,7 +140,7 @@ Deno.test("Patroni is paused and stopped everywhere before any PostgreSQL is tou
   assertEquals(error, "");
   assertEquals(
     calls.slice(3, 14).join(),
-    "pause b,confirmPause b,confirmPause a,confirmPause c,stopPatroni a,stopPatroni c,stopPatroni b," +
+    "pausePatroni b,confirmPause b,confirmPause a,confirmPause c,stopPatroni a,stopPatroni c,stopPatroni b," +
       "stopPrimary b,stopStandby a,stopStandby c,decide b",
   );
 });
@@ -161,8 +164,8 @@ Deno.test("a failure or Ctrl-C rolls back before the decision, and never after i
 Deno.test("a rollback resumes Patroni without a standby, but not without the primary", async () => {
   for (const [lost, resumes] of [["c", true], ["b", false]] as const) {
     const { calls, error } = await attempt(failing(`(stopPatroni|restorePatroni) ${lost}`));
-    assertEquals(calls.includes("resume b"), resumes);
-    assert(!calls.includes("forget b") && error.includes(ADOPT.undoHint("b")), error);
+    assertEquals(calls.includes("resumePatroni b"), resumes);
+    assert(!calls.includes("removeRecord b") && error.includes(ADOPT.undoHint("b")), error);
   }
 });
 
@@ -183,13 +186,13 @@ Deno.test("a plan is refused if the members do not agree", async (t) => {
   };
   const messages: Record<string, readonly string[]> = {};
   for (const [name, surveys] of Object.entries(cases)) {
-    const { obstacles } = await draft({ surveys });
-    assert(obstacles.length > 0, name);
-    messages[name] = obstacles;
+    const { blockers } = await draft({ surveys });
+    assert(blockers.length > 0, name);
+    messages[name] = blockers;
   }
   await assertWording(t, messages);
   assertEquals(
-    (await draft({ surveys: { c: { server } }, given: { "postgresql.parameters.work_mem": "1MB" } })).obstacles,
+    (await draft({ surveys: { c: { server } }, given: { "postgresql.parameters.work_mem": "1MB" } })).blockers,
     [],
   );
 });
@@ -231,9 +234,9 @@ Deno.test("a difference that changes answers or logins is an obstacle until it i
     ["remote", { slots: [{ name: "feed", isLogical: true, isActive: true }] }, ["logical_slots"]],
   ];
   for (const [source = "local", server, names] of cases) {
-    const { obstacles } = await draft({ source, surveys: { a: { server } } });
-    assertEquals(obstacles.map((one) => /--accept (\S+)$/.exec(one)?.[1] ?? one), [...names], JSON.stringify(server));
-    assertEquals((await draft({ source, surveys: { a: { server } }, accepted: names })).obstacles, []);
+    const { blockers } = await draft({ source, surveys: { a: { server } } });
+    assertEquals(blockers.map((one) => /--accept (\S+)$/.exec(one)?.[1] ?? one), [...names], JSON.stringify(server));
+    assertEquals((await draft({ source, surveys: { a: { server } }, accepted: names })).blockers, []);
   }
 });
 
@@ -246,18 +249,22 @@ Deno.test("logical decoding stays on, however the level is spelled", async () =>
 });
 
 Deno.test("a server here is given back if any step before the opening fails", async () => {
-  for (const step of ["stopServer", "keepData", "start", "awaitOpen"]) {
+  for (const step of ["stopServer", "takeOverData", "start", "awaitPrimary"]) {
     const { calls, error } = await attempt({ ...failing(`${step} a`), source: "local" });
-    assertEquals(calls.slice(-5).join(), "requireAlone a,releaseServer a,restoreServer a,clear a,forget a", step);
+    assertEquals(
+      calls.slice(-5).join(),
+      "requireAlone a,releaseServer a,restoreServer a,clearNodeDirectory a,removeRecord a",
+      step,
+    );
     assert(error.includes(ADOPT.sourceRestored), error);
   }
 });
 
 Deno.test("a cut-over decides nothing unless each member has its proof and the source is still down", async () => {
-  for (const step of ["stopCopy", "keepData", "requireSourceDown"]) {
+  for (const step of ["stopReplica", "takeOverData", "requireSourceDown"]) {
     const calls: string[] = [];
     const [adoption] = await begin({ ...failing(`${step} a`), source: "remote" }, calls);
-    const { message } = await assertRejects(() => adoption.cutOverAt(END.checkpointLsn), Error);
+    const { message } = await assertRejects(() => cutOverAt(adoption, END.checkpointLsn), Error);
     assertMatch(message, ADOPT.notPromoted);
     assertEquals(calls.at(-1), `${step} a`);
   }
@@ -265,8 +272,8 @@ Deno.test("a cut-over decides nothing unless each member has its proof and the s
 
 Deno.test("a move is not called off while its source is down, so its copies can still be opened", async () => {
   const calls: string[] = [];
-  const [adoption] = await begin({ ...failing("(requireSource|removeCopy) a"), source: "remote" }, calls);
-  await assertRejects(() => adoption.undo(), Error, "lost");
+  const [adoption] = await begin({ ...failing("(requireSource|removeReplica) a"), source: "remote" }, calls);
+  await assertRejects(() => PROCEDURES.remote.undo(adoption), Error, "lost");
   assert(!calls.includes("decide a"), calls.join());
 });
 
@@ -274,12 +281,12 @@ Deno.test("a second cut-over leaves the files of a cluster that was opened alone
   const calls: string[] = [];
   const drafted = await draft({ source: "remote" });
   const members = fakeMembers({ source: "remote" }, calls);
-  const ask: RunMemberStep = async (member, step, input) =>
+  const runStep: RunMemberStep = async (member, step, input) =>
     step === "decide" ? v.parse(STEP_MESSAGES[step].output, END) : await members(member, step, input);
-  const ports = { ask, warmUp: () => {}, say: () => Promise.resolve(), signal: new AbortController().signal };
+  const ports = { runStep, warmUp: () => {}, say: () => Promise.resolve(), signal: new AbortController().signal };
   await assertWording(
     t,
-    (await assertRejects(() => new Adoption(ports, drafted.plan).cutOver(drafted), Error)).message,
+    (await assertRejects(() => cutOver(new Attempt(ports, drafted.plan), drafted), Error)).message,
   );
   assertEquals(calls, []);
 });
@@ -296,7 +303,10 @@ Deno.test("a plan carries Patroni's tags over", async (t) => {
 
 Deno.test("an attempt that cannot write its files only removes them, since another may be at work", async () => {
   const { calls, error } = await attempt(failing("prepare b"));
-  assertEquals(calls.join(), "prepare b,clear b,clear a,clear c,forget a,forget c,forget b");
+  assertEquals(
+    calls.join(),
+    "prepare b,clearNodeDirectory b,clearNodeDirectory a,clearNodeDirectory c,removeRecord a,removeRecord c,removeRecord b",
+  );
   assert(error.endsWith(ADOPT.sourceUntouched), error);
 });
 

@@ -12,13 +12,31 @@ import type { Source } from "./messages.ts";
 import type { AdoptionRequest, InspectedMember } from "./request.ts";
 
 /** Settings that the operator may not override: they differ between members, or the steps' safety depends on them. */
-const RESERVED_SETTINGS =
-  /^(node\.id|cluster\.(members|join|adopt|\w+_file)|raft\.(auto_tls|tls_(?!names)\w+)|\w+\.advertise|postgresql\.managed)$/;
-const RESERVED_BY_SOURCE: Readonly<Record<Source["kind"], RegExp>> = {
-  patroni: /^(node\.name|postgresql\.(data_dir|os_user|superuser))$/,
-  local: /^postgresql\.(os_user|bin_dir)$/,
-  remote: /^node\.name$/,
+const RESERVED_SETTINGS = [
+  "node.id",
+  "cluster.members",
+  "cluster.join",
+  "cluster.adopt",
+  "raft.auto_tls",
+  "postgresql.managed",
+];
+/** Whole families of such settings. */
+const RESERVED_FAMILIES = {
+  clusterFiles: /^cluster\.\w+_file$/,
+  raftTlsExceptNames: /^raft\.tls_(?!names)\w+$/,
+  advertisedAddresses: /^\w+\.advertise$/,
 };
+/** The settings that the adoption derives from each kind of source. */
+const RESERVED_BY_SOURCE: Readonly<Record<Source["kind"], readonly string[]>> = {
+  patroni: ["node.name", "postgresql.data_dir", "postgresql.os_user", "postgresql.superuser"],
+  local: ["postgresql.os_user", "postgresql.bin_dir"],
+  remote: ["node.name"],
+};
+
+function isReserved(setting: string, source: Source["kind"]): boolean {
+  if (RESERVED_SETTINGS.includes(setting) || RESERVED_BY_SOURCE[source].includes(setting)) return true;
+  return Object.values(RESERVED_FAMILIES).some((family) => family.test(setting));
+}
 
 /** Checks that the standbys can still reach PostgreSQL. A mistake would show only after the point of no return. */
 function listenProblems({ node, host }: InspectedMember, overrides: SettingTexts): string[] {
@@ -65,7 +83,7 @@ export function listBlockers(
 ): string[] {
   const { source: { kind }, server } = primary;
   const blockers = Object.keys(overrides)
-    .filter((name) => RESERVED_SETTINGS.test(name) || RESERVED_BY_SOURCE[kind].test(name))
+    .filter((name) => isReserved(name, kind))
     .map((name) => `pgraft adopt sets ${name} itself: leave that flag out`);
 
   if (kind === "patroni") {

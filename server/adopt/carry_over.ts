@@ -49,8 +49,8 @@ export function carryParameters(source: Source["kind"], server: ServerFacts): Se
   const parameters = { ...server.parameters };
   // PostgreSQL accepts the level in any case, but pgraft only in lower case.
   if (parameters["wal_level"]) parameters["wal_level"] = parameters["wal_level"].toLowerCase();
-  const kept = Object.entries(parameters).filter(([name]) => !isDroppedParameter(source, name));
-  return importParameters(kept).settings;
+  const carried = Object.entries(parameters).filter(([name]) => !isDroppedParameter(source, name));
+  return importParameters(carried).settings;
 }
 
 /** Translates the server's pg_hba and pg_ident rules. Each note names a rule that cannot be carried over. */

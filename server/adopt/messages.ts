@@ -71,8 +71,11 @@ export const ADOPTION_RECORD = v.object({ plan: PLAN, name: v.string(), user: v.
 
 const CHECKPOINT = v.object({ systemId: v.string(), timeline: v.number(), checkpointLsn: v.number() });
 
+/** The decision to roll an attempt back, as it is stored. */
+export const ROLL_BACK = "back";
+
 /** The decision of an attempt: to roll back, or to start pgraft from this shutdown checkpoint. */
-export const ADOPTION_DECISION = v.union([v.literal("back"), CHECKPOINT]);
+export const ADOPTION_DECISION = v.union([v.literal(ROLL_BACK), CHECKPOINT]);
 
 /**
  * A collation that the source uses. With a null version, the locale only has to exist. An empty version is compared
@@ -174,48 +177,50 @@ const DONE = v.void();
 
 /** The input and the output of each step. */
 export const STEP_MESSAGES = {
-  survey: { input: INSPECT_REQUEST, output: SOURCE_REPORT },
-  check: { input: CHECK_REQUEST, output: MACHINE_FACTS },
-  meet: { input: v.object({ id: v.string(), settings: TEXTS }), output: DONE },
+  // Preflight checks and preparation
+  inspectSource: { input: INSPECT_REQUEST, output: SOURCE_REPORT },
+  checkMachine: { input: CHECK_REQUEST, output: MACHINE_FACTS },
+  checkConnectivity: { input: v.object({ id: v.string(), settings: TEXTS }), output: DONE },
   prepare: {
     input: v.object({ record: ADOPTION_RECORD, config: IMPORTED, secret: v.string(), password: PASSWORD }),
     output: DONE,
   },
   // Patroni
-  pause: { input: ATTEMPT, output: DONE },
+  pausePatroni: { input: ATTEMPT, output: DONE },
   confirmPause: { input: ATTEMPT, output: DONE },
   stopPatroni: { input: ATTEMPT, output: DONE },
   stopPrimary: { input: ATTEMPT, output: CHECKPOINT },
   stopStandby: { input: ATTEMPT_AT_CHECKPOINT, output: DONE },
   restorePatroni: { input: ATTEMPT, output: DONE },
-  resume: { input: ATTEMPT, output: DONE },
+  resumePatroni: { input: ATTEMPT, output: DONE },
   // A local server
   stopServer: { input: ATTEMPT, output: CHECKPOINT },
   requireAlone: { input: ATTEMPT, output: DONE },
   releaseServer: { input: ATTEMPT, output: DONE },
   restoreServer: { input: ATTEMPT, output: DONE },
   // A remote server
-  follow: { input: ATTEMPT, output: DONE },
+  startReplica: { input: ATTEMPT, output: DONE },
   progress: { input: ATTEMPT, output: PROGRESS },
-  configure: { input: v.object({ id: v.string(), config: IMPORTED }), output: DONE },
+  replaceConfig: { input: v.object({ id: v.string(), config: IMPORTED }), output: DONE },
   checkpoint: { input: ATTEMPT, output: DONE },
   awaitShutdown: { input: ATTEMPT, output: CHECKPOINT },
-  stopCopy: { input: CUT_OVER_REQUEST, output: DONE },
+  stopReplica: { input: CUT_OVER_REQUEST, output: DONE },
   requireSourceDown: { input: CUT_OVER_REQUEST, output: DONE },
   requireSource: { input: ATTEMPT, output: DONE },
-  removeCopy: { input: ATTEMPT, output: DONE },
+  removeReplica: { input: ATTEMPT, output: DONE },
   // All sources
+  /** Records `wanted` unless there is a decision already, and returns the recorded one. With null, it only reads. */
   decide: {
     input: v.object({ id: v.string(), wanted: v.nullable(ADOPTION_DECISION) }),
     output: v.nullable(ADOPTION_DECISION),
   },
-  keepData: { input: ATTEMPT_AT_CHECKPOINT, output: DONE },
+  takeOverData: { input: ATTEMPT_AT_CHECKPOINT, output: DONE },
   start: { input: ATTEMPT_AT_CHECKPOINT, output: v.object({ isService: v.boolean() }) },
-  awaitOpen: { input: ATTEMPT, output: DONE },
-  tidy: { input: ATTEMPT, output: v.object({ tokens: LINES }) },
-  recall: { input: v.null(), output: v.nullable(ADOPTION_RECORD) },
-  clear: { input: ATTEMPT, output: DONE },
-  forget: { input: ATTEMPT, output: DONE },
+  awaitPrimary: { input: ATTEMPT, output: DONE },
+  cleanUp: { input: ATTEMPT, output: v.object({ tokens: LINES }) },
+  readRecord: { input: v.null(), output: v.nullable(ADOPTION_RECORD) },
+  clearNodeDirectory: { input: ATTEMPT, output: DONE },
+  removeRecord: { input: ATTEMPT, output: DONE },
 } as const;
 
 export type StepName = keyof typeof STEP_MESSAGES;

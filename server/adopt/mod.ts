@@ -2,7 +2,7 @@
  * `pgraft adopt`, which turns a running PostgreSQL server or Patroni cluster into a pgraft cluster, and `pgraft eject`,
  * which turns a node back into a plain server.
  *
- * Start with `plan.ts`, the dry run, and `adoption.ts`, the coordinator. They send the steps of `messages.ts` through
+ * Start with `plan.ts`, the dry run, and `coordinator/`, which runs it. They send the steps of `messages.ts` through
  * `transport.ts` to the code in `member/`.
  *
  * May import: base, pg, raft, server/compat, server/ha, server/members, server/platform.

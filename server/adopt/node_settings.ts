@@ -18,22 +18,31 @@ const FLAG_TAGS = ["nofailover", "noloadbalance", "nosync", "clonefrom"];
 const PRIORITY_OFFSET = 99;
 const MAX_PRIORITY = 1000;
 
-/** Returns the arguments of `pgraft ctl nodes tags`, or null for a tag that has no equivalent. */
-function translateTag(tag: string, value: string, members: readonly InspectedMember[]): string[] | null {
+/** Whether pgraft has an equivalent of one of Patroni's tags. */
+function isSupportedTag(tag: string, value: string): boolean {
+  if (tag === "failover_priority") return /^-?\d+$/.test(value);
+  return tag === "replicatefrom" || FLAG_TAGS.includes(tag);
+}
+
+/** Returns the arguments of `pgraft ctl nodes tags` for a supported tag. A flag that is off needs none. */
+function translateTag(tag: string, value: string, members: readonly InspectedMember[]): string[] {
   if (FLAG_TAGS.includes(tag)) return isPatroniTrue(value) ? [`${tag}=true`] : [];
   if (tag === "replicatefrom") {
     return members.filter(({ name }) => name === value).map(({ id }) => `cascade_from=${id}`);
   }
-  if (tag !== "failover_priority" || !/^-?\d+$/.test(value)) return null;
+
+  // That leaves failover_priority. In Patroni, a member without a positive one is never promoted.
+  if (Number(value) <= 0) return ["nofailover=true"];
   const priority = Math.min(Number(value) + PRIORITY_OFFSET, MAX_PRIORITY);
-  return [Number(value) > 0 ? `failover_priority=${priority}` : "nofailover=true"];
+  return [`failover_priority=${priority}`];
 }
 
 /** Returns the arguments of one `pgraft ctl nodes tags` for each member that has tags. */
 export function tagCommandsOf(members: readonly InspectedMember[]): string[][] {
   const commands: string[][] = [];
   for (const { id, tags } of members) {
-    const args = new Set(Object.entries(tags).flatMap(([tag, value]) => translateTag(tag, value, members) ?? []));
+    const supported = Object.entries(tags).filter(([tag, value]) => isSupportedTag(tag, value));
+    const args = new Set(supported.flatMap(([tag, value]) => translateTag(tag, value, members)));
     if (args.size > 0) commands.push([String(id), ...args]);
   }
   return commands;
@@ -58,7 +67,7 @@ function addressesOf({ source, host, server: { running } }: InspectedMember): Se
 function notesOf({ tags, server }: InspectedMember, members: readonly InspectedMember[]): string[] {
   const notes: string[] = [];
   for (const [tag, value] of Object.entries(tags)) {
-    if (translateTag(tag, value, members) === null) notes.push(`tags.${tag}: pgraft has no equal`);
+    if (!isSupportedTag(tag, value)) notes.push(`tags.${tag}: pgraft has no equal`);
   }
   if (server.parameters["archive_command"]) {
     notes.push("the environment of archive_command: HOME is /, and the command must set its own variables");

@@ -1,36 +1,18 @@
 /**
- * Runs adoption steps on the members, locally or through SSH. Each step is a separate `pgraft adopt-step` process,
- * because it may drop root's privileges. It reads a JSON request from stdin, and prints a JSON response.
+ * Runs adoption steps on the members, locally or through SSH. Each step is a separate process, because it may drop
+ * root's privileges.
  *
  * @module
  */
 import * as v from "valibot";
-import { messageOf, ownCommand, sendSignal } from "../../base/mod.ts";
-import { collectOutput, feed, settleWithin, spawnCommand } from "../../pg/instance/mod.ts";
-import {
-  type AdoptionMember,
-  MEMBER_WAIT_MS,
-  STEP_MESSAGES,
-  type StepInput,
-  type StepName,
-  type StepOutput,
-} from "./messages.ts";
+import { messageOf, ownCommand } from "../../base/mod.ts";
+import { type AdoptionMember, STEP_MESSAGES, type StepInput, type StepName, type StepOutput } from "./messages.ts";
+import { StepProcess } from "./step_process.ts";
 
-const STEP_TIMEOUT_MS = 2 * MEMBER_WAIT_MS;
 const AS_CALLER = "exec pgraft adopt-step";
 const AS_ROOT = `[ "$(id -u)" = 0 ] && ${AS_CALLER}; exec sudo -n pgraft adopt-step`;
 /** SSH must never prompt, and must detect a dead member within seconds. */
 const SSH_OPTIONS = ["BatchMode=yes", "ConnectTimeout=10", "ServerAliveInterval=5"].flatMap((option) => ["-o", option]);
-const STEP_RESPONSE = v.object({ error: v.optional(v.string()), output: v.optional(v.unknown()) });
-
-export const STEP_REQUEST = v.object({
-  version: v.string(),
-  directory: v.string(),
-  step: v.string(),
-  input: v.unknown(),
-});
-/** A step that waits for the operator writes this to standard error when it is ready. */
-export const READY_MARK = "pgraft:ready\n";
 
 /** Runs a step on a member, or on this machine if `member` is null. An error names the member. */
 export type RunMemberStep = <N extends StepName>(
@@ -42,7 +24,7 @@ export type RunMemberStep = <N extends StepName>(
 
 /** The coordinator's transport to the members. */
 export interface MemberSteps {
-  readonly ask: RunMemberStep;
+  readonly runStep: RunMemberStep;
   /** Starts the process of a step ahead of time, so that clients wait neither for SSH nor for the program to load. */
   warmUp(member: AdoptionMember | null, step: StepName): void;
 }
@@ -65,54 +47,6 @@ function commandFor(host: string | null, { ssh, needsRoot }: TransportOptions): 
   return ['exec "$@"', "sh", ...ownCommand(), "adopt-step"];
 }
 
-/** The process of one step. It loads the program and waits for its request, or exits when its stdin is closed. */
-class StepProcess {
-  hasEnded = false;
-  readonly #child: Deno.ChildProcess;
-  readonly #ended: Promise<[stdout: string, stderr: string, Deno.CommandStatus]>;
-  #onReady: (() => void) | undefined;
-
-  constructor(command: readonly string[]) {
-    // Ctrl-C does not reach the child, so a step that has begun runs to its end.
-    this.#child = spawnCommand("sh", ["-c", ...command], { env: Deno.env.toObject(), directory: Deno.cwd() });
-
-    // The mark may be split across chunks, so keep the end of the previous one.
-    let tail = "";
-    const onStderr = (text: string): void => {
-      tail = tail.slice(1 - READY_MARK.length) + text;
-      if (tail.includes(READY_MARK)) this.#onReady?.();
-    };
-    const { stdout, stderr, status } = this.#child;
-    this.#ended = Promise.all([collectOutput(stdout), collectOutput(stderr, onStderr), status]).finally(() => {
-      this.hasEnded = true;
-    });
-  }
-
-  /** Sends the request, and returns the step's output. May be called only once. */
-  async send(request: unknown, onReady?: () => void): Promise<unknown> {
-    this.#onReady = onReady;
-    const exchange = feed(this.#child.stdin.getWriter(), JSON.stringify(request)).then(() => this.#ended);
-    const ended = await settleWithin(STEP_TIMEOUT_MS, exchange);
-    if (ended === null) {
-      sendSignal(-this.#child.pid, "SIGKILL");
-      throw new Error(`A step did not end within ${STEP_TIMEOUT_MS / 1000} s: check the disk and the machine's load`);
-    }
-
-    const [stdout, stderr, { code }] = ended.value;
-    // A login script may print something first.
-    const last = stdout.trim().split("\n").at(-1) ?? "";
-    if (code !== 0 || !last.startsWith("{")) {
-      const why = stderr.trim().replaceAll(/\s+/g, " ") || `exit code ${code}`;
-      throw new Error(
-        `It cannot be asked (${why}). It needs pgraft, and root or sudo without a password, or else --dir`,
-      );
-    }
-    const { error, output } = v.parse(STEP_RESPONSE, JSON.parse(last));
-    if (error !== undefined) throw new Error(error);
-    return output;
-  }
-}
-
 /** Runs steps through SSH, and directly for a member whose address this machine has. */
 export function connectMembers(options: TransportOptions): MemberSteps {
   const { version, directory } = options;
@@ -120,17 +54,19 @@ export function connectMembers(options: TransportOptions): MemberSteps {
   const hostOf = (member: AdoptionMember | null): string | null =>
     member === null || localHosts.has(member.host) ? null : member.host;
   const warmProcesses = new Map<string, StepProcess>();
+  const keyOf = (member: AdoptionMember | null, step: StepName): string => `${hostOf(member)} ${step}`;
+  const spawn = (member: AdoptionMember | null): StepProcess => new StepProcess(commandFor(hostOf(member), options));
+
   return {
     warmUp: (member, step) => {
-      const host = hostOf(member);
-      warmProcesses.set(`${host} ${step}`, new StepProcess(commandFor(host, options)));
+      warmProcesses.set(keyOf(member, step), spawn(member));
     },
-    ask: async (member, step, input, onReady) => {
-      const key = `${hostOf(member)} ${step}`;
+    runStep: async (member, step, input, onReady) => {
+      const key = keyOf(member, step);
       const warm = warmProcesses.get(key);
       warmProcesses.delete(key);
       try {
-        const process = warm?.hasEnded === false ? warm : new StepProcess(commandFor(hostOf(member), options));
+        const process = warm && !warm.hasEnded ? warm : spawn(member);
         const output = await process.send({ version, directory, step, input }, onReady);
         return v.parse(STEP_MESSAGES[step].output, output);
       } catch (cause) {

@@ -165,7 +165,7 @@ const PLAIN_STEPS: Steps = {
     await assertPatroniRuns(site);
   },
   "--finish completes the last step, and --undo is refused": async (site) => {
-    assertMatch(await adoptWithFault(site, "keepData", "exit 255", 1), /adopt --finish/);
+    assertMatch(await adoptWithFault(site, "takeOverData", "exit 255", 1), /adopt --finish/);
     assertMatch(await operate(site, "pgraft adopt --undo", 1), ADOPT.noRollback);
     await operate(site, docBlock("docs/start/from-patroni.md#finish"));
     await assertPgraftRuns(site);

@@ -58,7 +58,7 @@ export const ADOPT_STEP_COMMAND: CliCommand = defineCommand({
   examples: { "pgraft adopt-step": "Read a step from standard input, and print its result" },
   run: async (_call, { io }) => {
     if (io.inIsTerminal) throw usageFailure("This is a part of pgraft adopt: run that");
-    const { handleStepRequest } = await import("../../../server/adopt/member/steps.ts");
+    const { handleStepRequest } = await import("../../../server/adopt/member/step_request.ts");
     const request = new TextDecoder().decode(await io.readInput());
     const loadStateParts = async () => (await import("../../../server/mod.ts")).STATE_PARTS;
     await io.out(`\n${await handleStepRequest(request, VERSION, loadStateParts)}\n`);

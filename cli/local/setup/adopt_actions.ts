@@ -5,8 +5,18 @@
  * @module
  */
 import { messageOf, nullIfSystemError } from "../../../base/mod.ts";
-import { Adoption, type AdoptionOutcome, type AdoptionPorts } from "../../../server/adopt/adoption.ts";
-import { type AdoptionDraft, draftAdoption, formatDraft } from "../../../server/adopt/plan.ts";
+import {
+  type AdoptionOutcome,
+  type AdoptionPorts,
+  Attempt,
+  cutOver,
+  cutOverAt,
+  PROCEDURES,
+  readReplicaStatus,
+  redraft,
+} from "../../../server/adopt/coordinator/mod.ts";
+import { formatDraft } from "../../../server/adopt/draft_text.ts";
+import { type AdoptionDraft, draftAdoption } from "../../../server/adopt/plan.ts";
 import type { AdoptionRequest } from "../../../server/adopt/request.ts";
 import { connectMembers } from "../../../server/adopt/transport.ts";
 import { CommandFailure } from "../../framework/failure.ts";
@@ -32,33 +42,34 @@ export async function runAdoptAction(action: AdoptAction, context: AdoptContext)
 
   const { options, request, io } = context;
   const describe = (outcome: AdoptionOutcome): string => formatAdoptionOutcome(outcome, request.directory, io);
-  const { adoption, record } = await Adoption.recall(ports);
+  const { attempt, record } = await Attempt.load(ports);
+  const procedure = PROCEDURES[attempt.plan.source];
   switch (action) {
     case "undo":
-      return `${await adoption.undo()}.`;
+      return `${await procedure.undo(attempt)}.`;
     case "finish":
-      return describe(await adoption.finish(options.at));
+      return describe(await procedure.finish(attempt, options.at));
     case "status": {
-      const { lines } = await adoption.status();
+      const { lines } = await readReplicaStatus(attempt);
       return formatLines(...lines).trimEnd();
     }
     case "cutOver": {
       // With --at the source is already down, so it cannot be checked again.
-      if (options.at !== null) return describe(await adoption.cutOverAt(options.at));
+      if (options.at !== null) return describe(await cutOverAt(attempt, options.at));
 
-      const draft = await runPreflightChecks(ports, io, () => adoption.redraft(record, request));
+      const draft = await runPreflightChecks(ports, io, () => redraft(attempt, record, request));
       if (options.dryRun) return "Nothing is in the way of the cut-over. Nothing was changed.";
-      return describe(await adoption.cutOver(draft));
+      return describe(await cutOver(attempt, draft));
     }
   }
 }
 
 async function beginAdoption(ports: AdoptionPorts, { options, request, io, signal }: AdoptContext): Promise<string> {
-  const draft = await runPreflightChecks(ports, io, () => draftAdoption(ports.ask, request));
+  const draft = await runPreflightChecks(ports, io, () => draftAdoption(ports.runStep, request));
   if (options.dryRun) return "It can be adopted. Nothing was changed.";
   if (!options.yes) await confirmAction(io, ADOPTION_CONSEQUENCES[draft.plan.source], signal);
 
-  const outcome = await new Adoption(ports, draft.plan).run(draft, request.password);
+  const outcome = await PROCEDURES[draft.plan.source].adopt(new Attempt(ports, draft.plan), draft, request.password);
   return formatAdoptionOutcome(outcome, request.directory, io);
 }
 
@@ -75,7 +86,7 @@ async function runPreflightChecks(
   });
 
   await io.out(formatLines(...formatDraft(draft)));
-  if (draft.obstacles.length > 0) throw new Error([...draft.obstacles, "Nothing was changed"].join("\n"));
+  if (draft.blockers.length > 0) throw new Error([...draft.blockers, "Nothing was changed"].join("\n"));
   return draft;
 }
 

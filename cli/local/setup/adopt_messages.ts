@@ -5,7 +5,7 @@
  */
 import { basename, join } from "node:path";
 import { quoteShellWord } from "../../../base/mod.ts";
-import type { AdoptionOutcome } from "../../../server/adopt/adoption.ts";
+import type { AdoptionOutcome } from "../../../server/adopt/coordinator/mod.ts";
 import { DEFAULT_CONFIG_FILE } from "../../../server/platform/config/sources.ts";
 import type { Io } from "../../framework/io.ts";
 import { DEFAULT_CONFIG_DIRECTORY } from "../node_flags.ts";

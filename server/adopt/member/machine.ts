@@ -1,37 +1,20 @@
 /**
- * The primitives that adoption steps use on their own machine: running programs, waiting, dropping privileges, and
- * querying or stopping a PostgreSQL server that no agent manages.
+ * The primitives that adoption steps use on their own machine: running programs, waiting, and dropping privileges.
  *
  * @module
  */
-import { basename, join } from "node:path";
-import {
-  currentUserAndGroup,
-  formatLsn,
-  messageOf,
-  nullIfSystemError,
-  pollUntil,
-  systemClock,
-} from "../../../base/mod.ts";
-import {
-  clientEnvironment,
-  conninfo,
-  InstanceError,
-  postgresPidsIn,
-  runCommand,
-  type ShutdownCheckpoint,
-} from "../../../pg/instance/mod.ts";
+import { basename } from "node:path";
+import { currentUserAndGroup, messageOf, nullIfSystemError, pollUntil, systemClock } from "../../../base/mod.ts";
+import { InstanceError, runCommand } from "../../../pg/instance/mod.ts";
 import { nodeAccount } from "../../members/local/privileges.ts";
 import { becomeUser } from "../../platform/os/user.ts";
 import { MEMBER_WAIT_MS } from "../messages.ts";
 
 /** The timeout of a wait during the downtime. It is better to abandon the attempt than to keep clients waiting. */
 export const DOWNTIME_WAIT_MS = 30_000;
-const STOP_TIMEOUT_S = 120;
-const CONNECT_TIMEOUT_S = 15;
 const POLL_MS = 50;
 
-type Texts = Readonly<Record<string, string>>;
+export type Texts = Readonly<Record<string, string>>;
 
 /** A program exited with a non-zero code. */
 class ProgramError extends Error {}
@@ -97,58 +80,4 @@ export function continueAs(user: string): void {
   Deno.chdir("/");
   if (Deno.uid() === 0) return becomeUser(nodeAccount(user), { lowPorts: false });
   if (currentUserAndGroup().user !== user) throw new Error(`The database is ${user}'s: run this as ${user} or as root`);
-}
-
-/** Whether a postmaster runs in the data directory. Other processes with that working directory do not count. */
-export function isServerRunning(binDir: string, dataDir: string): Promise<boolean> {
-  return succeeds(runOnMember(join(binDir, "pg_ctl"), ["status", "-D", dataDir]));
-}
-
-/** Shuts the server down, if it runs. Unlike the agent, this never kills it: adoption needs a shutdown checkpoint. */
-export async function shutDown(binDir: string, dataDir: string): Promise<void> {
-  if (await isServerRunning(binDir, dataDir)) {
-    await runOnMember(join(binDir, "pg_ctl"), ["stop", "--mode=fast", `--timeout=${STOP_TIMEOUT_S}`, "-D", dataDir]);
-  }
-  // pg_ctl returns once the PID file is removed, shortly before the last process exits.
-  await waitOnMember(
-    "PostgreSQL's processes to leave the data directory",
-    () => postgresPidsIn(dataDir).length === 0,
-    DOWNTIME_WAIT_MS,
-  );
-}
-
-/** A server that pgraft does not manage. Queries go through psql, so that the operator's libpq options all work. */
-export class ForeignServer {
-  constructor(readonly binDir: string, readonly connection: Texts, readonly password: string | null = null) {}
-
-  /** The connection string, which has no password. */
-  conninfo(keywords: Texts = {}): string {
-    return conninfo({
-      dbname: "postgres",
-      connect_timeout: String(CONNECT_TIMEOUT_S),
-      ...this.connection,
-      ...keywords,
-    });
-  }
-
-  /** Runs a statement with pgraft's own session settings, and returns psql's unaligned output. */
-  query(sql: string, keywords: Texts = {}): Promise<string> {
-    // The server's major version may not be known yet, so pass 0.
-    return this.queryAsClient(sql, keywords, clientEnvironment(0, "superuser"));
-  }
-
-  /** Runs a statement with the server's own settings. It must not depend on `search_path`. */
-  queryAsClient(sql: string, keywords: Texts = {}, env: Texts = {}): Promise<string> {
-    const variables: Record<string, string> = { ...env, PGCLIENTENCODING: "UTF8" };
-    if (this.password !== null) variables["PGPASSWORD"] = this.password;
-    return runOnMember(join(this.binDir, "psql"), ["-XAtwq", "-d", this.conninfo(keywords), "-c", sql], variables);
-  }
-}
-
-/** Waits until a standby has replayed its primary's last record. */
-export function awaitReplay(standby: ForeignServer, end: ShutdownCheckpoint): Promise<void> {
-  const lsn = formatLsn(end.checkpointLsn);
-  const hasReplayed = async (): Promise<boolean> =>
-    await standby.query(`select pg_catalog.pg_last_wal_replay_lsn() > '${lsn}'`) === "t";
-  return waitOnMember(`the standby to replay the primary's last record, at ${lsn}`, hasReplayed, DOWNTIME_WAIT_MS);
 }

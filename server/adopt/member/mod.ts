@@ -2,7 +2,7 @@
  * The side of `pgraft adopt` that runs on each member, one step per process, and possibly as root.
  *
  * Start with `steps.ts`, the table of all steps. `patroni.ts`, `local_server.ts` and `remote_server.ts` each handle one
- * kind of source, and `takeover.ts` has what they share.
+ * kind of source. All kinds end with `takeover.ts`, `node_start.ts` and `cleanup.ts`.
  *
  * May import: base, pg, server/adopt, server/compat, server/ha, server/members, server/platform.
  *

@@ -5,8 +5,8 @@
  */
 import * as v from "valibot";
 import { librariesOf } from "../../../pg/instance/mod.ts";
-import type { ForeignServer } from "./machine.ts";
 import { COLLATION, LINES, type ServerFacts, SLOTS, TABLESPACES, TEXTS } from "../messages.ts";
+import type { ForeignServer } from "./foreign_server.ts";
 
 const OLDEST_MAJOR = 14;
 /** A WAL file's name begins with its timeline in hexadecimal. */

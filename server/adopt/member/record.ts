@@ -26,6 +26,9 @@ const NEXT_CONFIG = `${INIT_FILES.config}.new`;
 /** All files, in the order of removal. The record is last, so that an interrupted rollback can be repeated. */
 const FILES = [INIT_FILES.config, NEXT_CONFIG, INIT_FILES.secret, DECISION, RECORD];
 
+/** The subdirectory of the work directory that holds the server's original configuration files. */
+export const ORIGINALS_DIR = "originals";
+
 type Decision = v.InferOutput<typeof ADOPTION_DECISION>;
 
 /** The node being adopted, as a step sees it after switching to the node's user. */
@@ -39,6 +42,11 @@ export interface AdoptingNode {
 /** Returns the attempt's work directory. Unlike the configuration directory, the node's user can write to it. */
 export function workDirOf({ node }: NodeConfig): string {
   return join(node.dataDir, "adoption");
+}
+
+/** Returns the directory of the agent's durable state. */
+export function agentDirOf({ node }: NodeConfig): string {
+  return join(node.dataDir, "ha");
 }
 
 /** A member's configuration directory. Root owns it, so a step that runs as root can trust its contents. */

@@ -1,98 +1,47 @@
 /**
- * Adoption of a server on another machine. Each member takes a base backup, and runs it as a plain standby until the
- * cut-over. pgraft cannot fence the source, so the cut-over depends on evidence that it has shut down cleanly.
+ * A source on another machine, as a member sees it. pgraft cannot fence it, so the cut-over depends on evidence that it
+ * has shut down cleanly, and a rollback on evidence that it still runs.
  *
  * @module
  */
 import { join } from "node:path";
 import {
-  destroyPath,
+  currentUserAndGroup,
   formatHostPort,
-  formatLsn,
-  listNames,
+  type HostPort,
   type Lsn,
   messageOf,
   pathExists,
-  pidsIn,
   probePort,
   quoteLiteral,
-  readTextFileIfExists,
-  removeIfExists,
   writePrivateFile,
 } from "../../../base/mod.ts";
-import {
-  findBinaries,
-  fixedSettings,
-  formatSettings,
-  hasRecordAfter,
-  killProcessesIn,
-  lastLines,
-  recordAt,
-  REPLACED_FILES,
-  runCommand,
-  runSingleUserMode,
-  type ShutdownCheckpoint,
-  userSettings,
-} from "../../../pg/instance/mod.ts";
+import { findBinaries, runCommand } from "../../../pg/instance/mod.ts";
 import { POSTGRESQL_SETTINGS } from "../../platform/config/sections/postgresql.ts";
-import {
-  awaitReplay,
-  continueAs,
-  DOWNTIME_WAIT_MS,
-  ForeignServer,
-  nullIfProgramFailed,
-  shutDown,
-  startDetached,
-  waitOnMember,
-} from "./machine.ts";
-import {
-  type AdoptionPlan,
-  slotPrefix,
-  type SourceOf,
-  type SourceReport,
-  type StepInput,
-  type StepOutput,
-} from "../messages.ts";
-import { type AdoptingNode, type AdoptionFiles, workDirOf } from "./record.ts";
+import { type AdoptionPlan, slotPrefix, type SourceOf, type SourceReport, type StepInput } from "../messages.ts";
+import { ForeignServer } from "./foreign_server.ts";
+import { continueAs, DOWNTIME_WAIT_MS, waitOnMember } from "./machine.ts";
 import { inspectServer } from "./preflight.ts";
-import { isShutdownCheckpoint, watchForShutdown } from "./shutdown_watch.ts";
+import { type AdoptingNode, type AdoptionFiles, workDirOf } from "./record.ts";
+import { watchForShutdown } from "./shutdown_watch.ts";
 
 const PASS_FILE = "source.pgpass";
-const LOG_FILE = "copy.log";
 const PROBE_TIMEOUT_MS = 2000;
-const LOG_TAIL_BYTES = 4096;
 /** The exit codes of pg_isready. */
 const PING = { accepting: 0, noResponse: 2 };
-/** The standby does not listen on TCP, so its port only names the socket file. */
-const STANDBY_PORT = "1";
-
-/**
- * Takes the base backup unless there is one, and starts it as a standby. It is a shell script so that it can outlive
- * the step. The source's configuration files are removed, because they may contain passwords or paths of its machine.
- */
-const FOLLOW_SCRIPT = `bin=$1 data=$2 staging=$3 source=$4 slot=$5
-if [ ! -f "$data/PG_VERSION" ]; then
-  "$bin/pg_basebackup" -d "$source" -D "$staging" --slot="$slot" --checkpoint=fast --no-manifest --no-password
-  for name in ${REPLACED_FILES.join(" ")}; do rm -f "$staging/$name" "$staging/$name.before-pgraft"; done
-  : >"$staging/standby.signal"
-  chmod 700 "$staging"
-  sync "$staging"
-  mv -T "$staging" "$data"
-fi
-exec "$bin/postgres" -D "$data" -c config_file="$PWD/postgresql.conf"`;
 
 /** Inspects a server on another machine. Changes nothing. The coordinator assigns the name and the slot. */
 export async function inspectRemoteServer(
   files: AdoptionFiles,
-  { connection, given, password, attempt }: Extract<StepInput<"survey">, { kind: "remote" }>,
-  ownUser: string | null,
+  { connection, given: overrides, password, attempt }: Extract<StepInput<"inspectSource">, { kind: "remote" }>,
 ): Promise<SourceReport> {
-  const user = given["postgresql.os_user"] ?? ownUser ?? POSTGRESQL_SETTINGS.osUser.default ?? "";
+  const callingUser = Deno.uid() === 0 ? null : currentUserAndGroup().user;
+  const user = overrides["postgresql.os_user"] ?? callingUser ?? POSTGRESQL_SETTINGS.osUser.default ?? "";
   continueAs(user);
 
   const keywords = { ...connection };
   if (attempt !== null) keywords["passfile"] = join(workDirOf(await files.config()), PASS_FILE);
-  const { dir } = await findBinaries(given["postgresql.bin_dir"] ?? null);
+  const { dir } = await findBinaries(overrides["postgresql.bin_dir"] ?? null);
   const server = await inspectServer(new ForeignServer(dir, keywords, password));
   const tablespaces = server.needs.tablespaces.map(({ location }) => location);
   return {
@@ -117,128 +66,24 @@ export async function storePassword(workDir: string, password: string | null): P
   );
 }
 
-/** This member's replica of the source: a plain standby that accepts no clients, and that no agent manages yet. */
-export class SourceReplica {
-  readonly #source: ForeignServer;
-  readonly #standby: ForeignServer;
-
+/** The source of a prepared attempt. Connections use the password that {@linkcode storePassword} has stored. */
+export class RemoteServer extends ForeignServer {
   constructor(private readonly node: AdoptingNode, private readonly remote: SourceOf<"remote">) {
-    const { workDir, instance: { data: { options, socketDir } } } = node;
-    this.#source = new ForeignServer(options.binaries.dir, {
-      ...remote.connection,
-      passfile: join(workDir, PASS_FILE),
-    });
-    this.#standby = new ForeignServer(options.binaries.dir, {
-      host: socketDir,
-      port: STANDBY_PORT,
-      user: options.superuser,
-    });
+    super(node.instance.data.options.binaries.dir, { ...remote.connection, passfile: join(node.workDir, PASS_FILE) });
   }
 
-  /** The script runs in the work directory until it becomes PostgreSQL, which changes to the data directory. */
-  get #isCopying(): boolean {
-    return pidsIn(this.node.workDir).length > 0;
+  /** Without that file, the attempt was interrupted before replication could start. */
+  hasPasswordFile(): Promise<boolean> {
+    return pathExists(join(this.node.workDir, PASS_FILE));
   }
 
-  get #isRunning(): boolean {
-    return this.node.instance.processes.isOccupied();
-  }
-
-  /** Whether replay has paused, which it does when the source raises a limit that a standby must match (T30). */
-  async #isPaused(): Promise<boolean> {
-    // The query fails until the standby accepts connections, and replay cannot pause before that.
-    const paused = await this.#standby.query("select pg_catalog.pg_is_wal_replay_paused()").catch(nullIfProgramFailed);
-    return paused === "t";
-  }
-
-  /** Starts the base backup, or the standby if the backup is complete. Does nothing while either is making progress. */
-  async follow(): Promise<void> {
-    const { workDir, instance: { data } } = this.node;
-    if (await this.#isPaused()) await shutDown(data.options.binaries.dir, data.path);
-    if (this.#isCopying || this.#isRunning) return;
-
-    const slot = quoteLiteral(this.remote.slot);
-    if (!await pathExists(data.file("PG_VERSION"))) {
-      await this.#removeFiles(data.staging, { kind: "scratch" });
-      await this.#source.query(
-        `select pg_catalog.pg_create_physical_replication_slot(${slot}, true) where ${slot} not in (select slot_name from pg_catalog.pg_replication_slots)`,
-      );
-    }
-
-    await this.#writeSettings();
-    const source = this.#source.conninfo({ application_name: this.remote.slot });
-    const args = [data.options.binaries.dir, data.path, data.staging, source, this.remote.slot];
-    await startDetached(["/bin/sh", "-ec", FOLLOW_SCRIPT, "sh", ...args], {
-      logFile: join(workDir, LOG_FILE),
-      directory: workDir,
-    });
-  }
-
-  /** Configures the standby with the cluster's parameters, no archiving, and only a private socket to listen on. */
-  async #writeSettings(): Promise<void> {
-    const { workDir, instance: { data, files } } = this.node;
-    const hbaFile = join(workDir, "pg_hba.conf");
-    await writePrivateFile(hbaFile, "local all all trust\n");
-    const hasData = await pathExists(data.file("PG_VERSION"));
-    const fixed = hasData ? fixedSettings(await files.parameters.withStandbyLimits()) : [];
-    const settings = new Map([
-      ...userSettings({ parameters: data.options.parameters, least: new Map(), major: data.options.binaries.major }),
-      ...files.parameters.loweredSettings,
-      ...fixed,
-      ...Object.entries({
-        primary_conninfo: this.#source.conninfo({ application_name: this.remote.slot }),
-        primary_slot_name: this.remote.slot,
-        wal_receiver_status_interval: "1s",
-        listen_addresses: "",
-        port: STANDBY_PORT,
-        unix_socket_directories: `"${data.socketDir}"`,
-        hba_file: hbaFile,
-        ident_file: "/dev/null",
-        ssl: "off",
-        archive_mode: "off",
-        archive_cleanup_command: "",
-        logging_collector: "off",
-        log_destination: "stderr",
-      }),
-    ]);
-    await writePrivateFile(join(workDir, "postgresql.conf"), formatSettings(settings));
-  }
-
-  async #logTail(): Promise<string> {
-    const text = await readTextFileIfExists(join(this.node.workDir, LOG_FILE)) ?? "";
-    return lastLines(text.slice(-LOG_TAIL_BYTES).trim().split("\n").slice(-2).join("\n"));
-  }
-
-  /** Reports the replica's progress. Lag is measured on the source, or a disconnected standby would seem caught up. */
-  async progress(): Promise<StepOutput<"progress">> {
-    const name = quoteLiteral(this.remote.slot);
-    if (this.#isCopying) {
-      const [bytes = 0, totalBytes = 0] = (await this.#source.query(
-        `select backup_streamed, backup_total from pg_catalog.pg_stat_progress_basebackup join pg_catalog.pg_stat_replication using (pid) where application_name = ${name}`,
-      )).split("|").map(Number);
-      return { kind: "copying", bytes, totalBytes };
-    }
-    if (!this.#isRunning || await this.#isPaused()) return { kind: "stopped", log: await this.#logTail() };
-
-    const lag = await this.#source.query(
-      `select pg_catalog.max(pg_catalog.pg_current_wal_lsn() - replay_lsn) from pg_catalog.pg_stat_replication where application_name = ${name}`,
-    );
-    if (lag !== "") return { kind: "streaming", lagBytes: Number(lag) };
-
-    // The standby is not connected. It can catch up only while its slot retains the WAL.
-    const slots = await this.#source.query(
-      `select 1 from pg_catalog.pg_replication_slots where slot_name = ${name} and wal_status <> 'lost'`,
-    );
-    if (slots !== "") return { kind: "starting", log: await this.#logTail() };
+  /** Throws unless the source is running with the same database. */
+  async requireRunning({ systemId }: AdoptionPlan): Promise<void> {
+    const output = await this.query("select system_identifier from pg_catalog.pg_control_system()").catch(messageOf);
+    if (output === systemId) return;
     throw new Error(
-      "The source no longer keeps the WAL that this copy needs: run pgraft adopt --undo, and start again",
+      `The copy may be the only one, because the source does not answer with its database: start it. It said: ${output}`,
     );
-  }
-
-  /** Runs a checkpoint on the source and on this standby, to shorten their shutdowns. */
-  async checkpoint(): Promise<void> {
-    await this.#source.query("checkpoint");
-    await this.#standby.query("checkpoint");
   }
 
   /** Waits for the source's shutdown checkpoint, and returns its LSN. See {@linkcode watchForShutdown}. */
@@ -246,101 +91,51 @@ export class SourceReplica {
     const { workDir, instance: { data } } = this.node;
     const segmentBytes = (await data.control())?.segmentBytes ?? 0;
     const applicationName = `${this.remote.slot}_${Deno.pid}`;
-    return await watchForShutdown(this.#source, { workDir, segmentBytes, applicationName, onReady });
-  }
-
-  /** Stops the standby, and verifies that its WAL ends with the source's shutdown checkpoint. */
-  async stopAt(end: ShutdownCheckpoint): Promise<void> {
-    const { data, bootstrap } = this.node.instance;
-    if (this.#isRunning) await awaitReplay(this.#standby, end);
-    await shutDown(data.options.binaries.dir, data.path);
-    await bootstrap.adoptStandby(end, { isDryRun: true });
-    const segmentBytes = (await data.control())?.segmentBytes ?? 0;
-    const last = await recordAt(data.path, segmentBytes, end.checkpointLsn);
-    if (last !== null && isShutdownCheckpoint(last) && !await hasRecordAfter(data.path, segmentBytes, last.endLsn)) {
-      return;
-    }
-    throw new Error(`The source's WAL does not end with a clean shutdown at ${formatLsn(end.checkpointLsn)}`);
+    return await watchForShutdown(this, { workDir, segmentBytes, applicationName, onReady });
   }
 
   /**
    * Throws unless the source is down. A refused connection shows that. A timeout may be a network failure instead, so
    * it counts only if the operator has confirmed the shutdown.
    */
-  async requireSourceDown(isVouched: boolean): Promise<void> {
+  async requireDown({ isVouched }: { readonly isVouched: boolean }): Promise<void> {
     const { host = "", port = "" } = this.remote.connection;
     const address = { host, port: Number(port) };
     let isAccepting = false;
-    await waitOnMember(`${formatHostPort(address)} to refuse connections, as a source that is down does`, async () => {
-      const { kind } = await probePort(address, AbortSignal.timeout(PROBE_TIMEOUT_MS));
-      if (kind !== "listening") return kind === "refused" || isVouched;
-      // The listener may be a server that is about to exit, or a proxy.
-      const program = join(this.#source.binDir, "pg_isready");
-      const { code } = await runCommand(program, ["-d", this.#source.conninfo()], { timeoutMs: DOWNTIME_WAIT_MS });
-      isAccepting = code === PING.accepting;
-      return isAccepting || (code === PING.noResponse && isVouched);
-    }, DOWNTIME_WAIT_MS);
+    const isConclusive = async (): Promise<boolean> => {
+      const state = await this.#probe(address);
+      isAccepting = state === "accepting";
+      return isAccepting || state === "down" || (state === "unreachable" && isVouched);
+    };
+    await waitOnMember(
+      `${formatHostPort(address)} to refuse connections, as a source that is down does`,
+      isConclusive,
+      DOWNTIME_WAIT_MS,
+    );
     if (isAccepting) throw new Error("The source answers again, and pgraft can't fence it");
   }
 
-  /** Turns the stopped standby into a stopped primary on the same timeline, so that the others can follow it. */
-  async leaveRecovery(): Promise<void> {
-    const { data, files } = this.node.instance;
-    await removeIfExists(data.file("standby.signal"));
+  /** Probes the source's port. A server that is starting or shutting down is "rejecting". */
+  async #probe(address: HostPort): Promise<"down" | "unreachable" | "rejecting" | "accepting"> {
+    const { kind } = await probePort(address, AbortSignal.timeout(PROBE_TIMEOUT_MS));
+    if (kind === "refused") return "down";
+    if (kind !== "listening") return "unreachable";
 
-    const { code, stderr } = await runSingleUserMode(
-      data.options.binaries,
-      data.path,
-      [],
-      files.parameters.loweredSettings,
-    );
-    if (code !== 0) throw new Error(`The copy could not end its recovery: ${lastLines(stderr)}`);
+    // The listener may be a server that is about to exit, or a proxy.
+    const program = join(this.binDir, "pg_isready");
+    const { code } = await runCommand(program, ["-d", this.conninfo()], { timeoutMs: DOWNTIME_WAIT_MS });
+    if (code === PING.accepting) return "accepting";
+    return code === PING.noResponse ? "unreachable" : "rejecting";
   }
 
-  /** Throws unless the source is running with the same database. Returns false if replication never started. */
-  async requireSource({ systemId }: AdoptionPlan): Promise<boolean> {
-    if (!await pathExists(join(this.node.workDir, PASS_FILE))) return false;
-    const output = await this.#source.query("select system_identifier from pg_catalog.pg_control_system()").catch(
-      messageOf,
-    );
-    if (output === systemId) return true;
-    throw new Error(
-      `The copy may be the only one, because the source does not answer with its database: start it. It said: ${output}`,
-    );
-  }
-
-  /**
-   * Deletes the replica, but only while the source still has the database. Drops the slots of all members, because a
-   * member that was reinstalled no longer knows its own.
-   */
-  async remove(plan: AdoptionPlan): Promise<void> {
-    const { workDir, instance: { data } } = this.node;
-    if (!await this.requireSource(plan)) return;
-    await killProcessesIn(workDir);
-    await this.node.instance.processes.killAll();
-
+  /** Drops the slots of all members, because a member that was reinstalled no longer knows its own. */
+  async dropSlots(plan: AdoptionPlan): Promise<void> {
     const prefix = quoteLiteral(slotPrefix(plan.id));
     const slots = `pg_catalog.pg_replication_slots where pg_catalog.starts_with(slot_name, ${prefix})`;
     await waitOnMember("the source to drop the slots", async () => {
-      await this.#source.query(`select pg_catalog.pg_terminate_backend(active_pid) from ${slots}`);
-      await this.#source.query(`select pg_catalog.pg_drop_replication_slot(slot_name) from ${slots}`);
+      await this.query(`select pg_catalog.pg_terminate_backend(active_pid) from ${slots}`);
+      await this.query(`select pg_catalog.pg_drop_replication_slot(slot_name) from ${slots}`);
       return true;
     }, DOWNTIME_WAIT_MS);
-
-    for (const path of [data.staging, data.path]) {
-      await this.#removeFiles(path, { kind: "operator", command: "pgraft adopt --undo" });
-    }
-  }
-
-  /** Deletes a data directory and its tablespaces. The preflight checks found the tablespace directories empty. */
-  async #removeFiles(path: string, reason: Parameters<typeof destroyPath>[1]): Promise<void> {
-    for (const location of this.remote.tablespaces) {
-      for (const name of await listNames(location)) {
-        if (name.startsWith(`PG_${this.node.instance.data.options.binaries.major}_`)) {
-          await destroyPath(join(location, name), reason);
-        }
-      }
-    }
-    await destroyPath(path, reason);
   }
 }

@@ -21,9 +21,12 @@ import {
   WalReader,
   type WalRecord,
 } from "../../../pg/instance/mod.ts";
-import { DOWNTIME_WAIT_MS, type ForeignServer, waitOnMember } from "./machine.ts";
 import { MEMBER_WAIT_MS } from "../messages.ts";
+import type { ForeignServer } from "./foreign_server.ts";
+import { DOWNTIME_WAIT_MS, waitOnMember } from "./machine.ts";
 
+/** The scratch directory is laid out like a data directory, as `WalReader` expects. */
+const WAL_DIR = "pg_wal";
 const POLL_MS = 50;
 const READ_BYTES = 64 * 2 ** 20;
 /** Identifies a shutdown checkpoint record. Its redo pointer, which follows the two headers, is its own LSN. */
@@ -47,10 +50,11 @@ interface WatchOptions {
 export async function watchForShutdown(source: ForeignServer, options: WatchOptions): Promise<Lsn> {
   const { workDir, segmentBytes, applicationName, onReady } = options;
   const scratch = await Deno.makeTempDir({ dir: workDir });
-  const walDir = join(scratch, "pg_wal");
+  const walDir = join(scratch, WAL_DIR);
   await createPrivateDir(walDir);
 
   const stop = new AbortController();
+  // Null for as long as pg_receivewal runs.
   let exitReason: string | null = null;
   const receiving = receiveWal(source, applicationName, walDir, stop.signal).then((reason) => {
     exitReason = reason;
@@ -70,23 +74,16 @@ export async function watchForShutdown(source: ForeignServer, options: WatchOpti
 
     let shutdownLsn: Lsn | null = null;
     const reader = new WalReader(scratch, segmentBytes, requireLsn(startLsn), (record) => {
-      const head = new DataView(record.head.buffer, record.head.byteOffset);
-      shutdownLsn = isShutdownCheckpoint(record) ? Number(head.getBigUint64(SHUTDOWN.redoAt, true)) : null;
+      shutdownLsn = isShutdownCheckpoint(record) ? redoLsnOf(record) : null;
     });
     while (exitReason === null) {
       const isAtEnd = await reader.read(READ_BYTES);
       if (isAtEnd) await pause(systemClock(), POLL_MS);
-      // Delete the segments that have been read, so that a busy source cannot fill the disk.
-      for (const file of await listWalFiles(scratch, /^[0-9A-F]{24}$/)) {
-        if (segmentOfName(file, segmentBytes) >= segmentOf(reader.endLsn, segmentBytes)) break;
-        await destroyPath(join(walDir, file), { kind: "scratch" });
-      }
+      await removeSegmentsBefore(scratch, reader.endLsn, segmentBytes);
     }
 
     // The last records are in the segment that pg_receivewal has left incomplete.
-    for (const file of await listWalFiles(scratch, /\.partial$/)) {
-      await Deno.rename(join(walDir, file), join(walDir, file.replace(".partial", "")));
-    }
+    await renamePartialSegments(scratch);
     await reader.read(Infinity);
     if (shutdownLsn !== null) return shutdownLsn;
     throw new Error(`The source has not said that it shut down cleanly: ${exitReason}`);
@@ -94,6 +91,25 @@ export async function watchForShutdown(source: ForeignServer, options: WatchOpti
     stop.abort();
     await receiving;
     await destroyPath(scratch, { kind: "scratch" });
+  }
+}
+
+function redoLsnOf({ head }: WalRecord): Lsn {
+  return Number(new DataView(head.buffer, head.byteOffset).getBigUint64(SHUTDOWN.redoAt, true));
+}
+
+/** Deletes the segments that have been read, so that a busy source cannot fill the disk. */
+async function removeSegmentsBefore(scratch: string, lsn: Lsn, segmentBytes: number): Promise<void> {
+  for (const file of await listWalFiles(scratch, /^[0-9A-F]{24}$/)) {
+    if (segmentOfName(file, segmentBytes) >= segmentOf(lsn, segmentBytes)) break;
+    await destroyPath(join(scratch, WAL_DIR, file), { kind: "scratch" });
+  }
+}
+
+/** Gives incomplete segments their final names, under which the reader looks for them. */
+async function renamePartialSegments(scratch: string): Promise<void> {
+  for (const file of await listWalFiles(scratch, /\.partial$/)) {
+    await Deno.rename(join(scratch, WAL_DIR, file), join(scratch, WAL_DIR, file.replace(".partial", "")));
   }
 }
 

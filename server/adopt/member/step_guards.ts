@@ -8,7 +8,7 @@
  */
 import { pathExists } from "../../../base/mod.ts";
 import type { StatePart } from "../../platform/state/machine.ts";
-import type { AdoptionRecord } from "../messages.ts";
+import { type AdoptionRecord, ROLL_BACK } from "../messages.ts";
 import type { AdoptionFiles } from "./record.ts";
 
 /** The resources of a step on its machine. */
@@ -18,28 +18,28 @@ export interface StepContext {
   readonly loadParts: () => Promise<readonly StatePart[]>;
 }
 
-type Attempt = { readonly id: string };
+type AttemptInput = { readonly id: string };
 export type Step<I, O> = (input: I, context: StepContext) => Promise<O>;
 type Work<I, O> = (record: AdoptionRecord, context: StepContext, input: I) => Promise<O>;
 
 /** Returns this member's record, or null if it has none for this attempt. */
-export async function recordOf({ id }: Attempt, { files }: StepContext): Promise<AdoptionRecord | null> {
+export async function recordOf({ id }: AttemptInput, { files }: StepContext): Promise<AdoptionRecord | null> {
   const record = await files.record();
   return record?.plan.id === id ? record : null;
 }
 
 /** Wraps a step that mainly reads or waits. It takes no lock, so that it cannot block a rollback. */
-export function unlockedStep<I extends Attempt, O>(work: Work<I, O>): Step<I, O> {
+export function unlockedStep<I extends AttemptInput, O>(work: Work<I, O>): Step<I, O> {
   return async (input, context) => {
     const record = await recordOf(input, context);
-    if (record === null || await context.files.decision() === "back") throw new Error("This attempt was undone");
+    if (record === null || await context.files.decision() === ROLL_BACK) throw new Error("This attempt was undone");
     if (await pathExists(context.files.configFile)) return await work(record, context, input);
     throw new Error("The attempt was cut off while it wrote its files: run pgraft adopt --undo, and start again");
   };
 }
 
 /** Wraps a step that advances the adoption. It fails once this member has begun to roll back. */
-export function forwardStep<I extends Attempt, O>(work: Work<I, O>): Step<I, O> {
+export function forwardStep<I extends AttemptInput, O>(work: Work<I, O>): Step<I, O> {
   return async (input, context) => {
     using _lock = await context.files.lock();
     return await unlockedStep(work)(input, context);
@@ -47,7 +47,7 @@ export function forwardStep<I extends Attempt, O>(work: Work<I, O>): Step<I, O> 
 }
 
 /** Wraps a rollback step, and records the decision first. Does nothing on a member that the attempt never reached. */
-export function rollbackStep(work: Work<Attempt, void>): Step<Attempt, void> {
+export function rollbackStep(work: Work<AttemptInput, void>): Step<AttemptInput, void> {
   return async (input, context) => {
     using _lock = await context.files.lock();
     const record = await recordOf(input, context);
@@ -55,8 +55,8 @@ export function rollbackStep(work: Work<Attempt, void>): Step<Attempt, void> {
 
     if (record.source.kind === "local") {
       // A single node can roll back even after it has started. The step `requireAlone` checks that it is still alone.
-      await context.files.overwriteDecision("back");
-    } else if (await context.files.decide("back") !== "back") {
+      await context.files.overwriteDecision(ROLL_BACK);
+    } else if (await context.files.decide(ROLL_BACK) !== ROLL_BACK) {
       throw new Error("The last step has begun, so there is no way back");
     }
     if (await pathExists(context.files.configFile)) await work(record, context, input);

@@ -1,5 +1,5 @@
 /**
- * `pgraft adopt-step`: runs one step of an adoption on this machine, as the coordinator requests.
+ * The table of the steps that a member runs for the coordinator. `../messages.ts` has their inputs and outputs.
  *
  * Each step is a separate process, which may start as root and drop its privileges. Steps are idempotent, so that an
  * interrupted attempt can be resumed. `step_guards.ts` keeps a late step from interfering with a rollback.
@@ -7,45 +7,37 @@
  * @module
  */
 import { join } from "node:path";
-import * as v from "valibot";
-import {
-  currentUserAndGroup,
-  messageOf,
-  pathExists,
-  readTextFileIfExists,
-  writeAll,
-  writePrivateFile,
-} from "../../../base/mod.ts";
+import { pathExists, readTextFileIfExists, writeAll, writePrivateFile } from "../../../base/mod.ts";
 import { createPrivateDir } from "../../../pg/instance/mod.ts";
 import { checkHost } from "../../members/local/host_checks.ts";
-import { checkPortsAvailable } from "../../members/local/ports.ts";
 import { loadConfigFile, prepareDataDirectory, requireValidConfig } from "../../members/local/init.ts";
-import {
-  awaitFormerServer,
-  disableStartFile,
-  inspectLocalServer,
-  ORIGINALS,
-  releaseServer,
-  requireAlone,
-} from "./local_server.ts";
-import { awaitReplay, continueAs, ForeignServer, shutDown } from "./machine.ts";
-import { checkConnectivity, checkMember } from "./member_checks.ts";
+import { checkPortsAvailable } from "../../members/local/ports.ts";
 import {
   type AdoptionRecord,
+  ROLL_BACK,
   type Source,
   type SourceOf,
-  STEP_MESSAGES,
   type StepInput,
   type StepName,
   type StepOutput,
 } from "../messages.ts";
-import { findRunningPatroni, inspectPatroni, LocalPatroni } from "./patroni.ts";
-import { AdoptionFiles, workDirOf } from "./record.ts";
-import { inspectRemoteServer, SourceReplica, storePassword } from "./remote_server.ts";
+import { READY_MARK } from "../step_process.ts";
+import { cleanUp, clearNodeDirectory } from "./cleanup.ts";
+import { checkConnectivity } from "./connectivity.ts";
+import { awaitReplay, ForeignServer, shutDown } from "./foreign_server.ts";
+import { inspectLocalServer } from "./local_inspection.ts";
+import { awaitFormerServer, disableStartFile, releaseServer, requireAlone } from "./local_server.ts";
+import { continueAs } from "./machine.ts";
+import { checkMember } from "./member_checks.ts";
+import { startNode, waitForPrimary } from "./node_start.ts";
+import { LocalPatroni } from "./patroni.ts";
+import { findRunningPatroni, inspectPatroni } from "./patroni_inspection.ts";
+import { type AdoptionFiles, workDirOf } from "./record.ts";
+import { inspectRemoteServer, storePassword } from "./remote_server.ts";
+import { SourceReplica } from "./replica.ts";
 import { disableUnit, enableUnit, PGRAFT_SERVICE, systemctl, usesPgraftService } from "./services.ts";
-import { READY_MARK, STEP_REQUEST } from "../transport.ts";
 import { forwardStep, recordOf, rollbackStep, type Step, type StepContext, unlockedStep } from "./step_guards.ts";
-import { cleanUp, clearNodeDirectory, startNode, stopPrimary, takeOverData, waitForPrimary } from "./takeover.ts";
+import { hasTakeoverBegun, stopPrimary, takeOverData } from "./takeover.ts";
 
 /** A file in the work directory with the LSN at which the replica's WAL was verified to end. */
 const VERIFIED_LSN_FILE = "proven";
@@ -57,9 +49,8 @@ function sourceOf<K extends Source["kind"]>({ source }: AdoptionRecord, kind: K)
   return source as SourceOf<K>;
 }
 
-/** Switches to the node's user. Returns false if the attempt was interrupted before it created its work directory. */
-async function hasWorkDir({ user }: AdoptionRecord, files: AdoptionFiles): Promise<boolean> {
-  continueAs(user);
+/** False if the attempt was interrupted before it created its work directory. Call it as the node's user. */
+async function hasWorkDir(files: AdoptionFiles): Promise<boolean> {
   return await pathExists(workDirOf(await files.config()));
 }
 
@@ -71,20 +62,21 @@ async function openReplica(record: AdoptionRecord, { files }: StepContext): Prom
   return new SourceReplica(await files.enterNode(record.user), sourceOf(record, "remote"));
 }
 
-const MEMBER_STEPS: { readonly [N in StepName]: Step<StepInput<N>, StepOutput<N>> } = {
+/** The implementation of each step. */
+export const MEMBER_STEPS: { readonly [N in StepName]: Step<StepInput<N>, StepOutput<N>> } = {
   // Preflight checks and preparation
-  survey: async (input, { files }) => {
+  inspectSource: async (input, { files }) => {
     if (input.kind === "remote") {
       if (input.attempt === null) await files.requireUnused();
-      return await inspectRemoteServer(files, input, Deno.uid() === 0 ? null : currentUserAndGroup().user);
+      return await inspectRemoteServer(files, input);
     }
     await files.requireUnused();
     let service = input.service;
     if (service === null && await usesPgraftService(files.directory)) service = await findRunningPatroni();
     return service === null ? await inspectLocalServer(input) : await inspectPatroni(service);
   },
-  check: (input, { files }) => checkMember(files, input),
-  meet: checkConnectivity,
+  checkMachine: (input, { files }) => checkMember(files, input),
+  checkConnectivity,
   prepare: async ({ record, config, secret, password }, { files }) => {
     await files.create(record, config, secret);
     using _lock = await files.lock();
@@ -100,10 +92,9 @@ const MEMBER_STEPS: { readonly [N in StepName]: Step<StepInput<N>, StepOutput<N>
   },
 
   // A Patroni cluster
-  pause: forwardStep(async (record) => {
-    // A paused Patroni does not fail over, and leaves PostgreSQL running when it exits.
+  pausePatroni: forwardStep(async (record) => {
     const patroni = await openPatroni(record);
-    await patroni.send("PATCH", "/config", { pause: true });
+    await patroni.pause();
   }),
   confirmPause: forwardStep(async (record) => {
     const patroni = await openPatroni(record);
@@ -131,7 +122,7 @@ const MEMBER_STEPS: { readonly [N in StepName]: Step<StepInput<N>, StepOutput<N>
     const patroni = await openPatroni(record);
     await patroni.restart(record.plan);
   }),
-  resume: rollbackStep(async (record) => {
+  resumePatroni: rollbackStep(async (record) => {
     const patroni = await openPatroni(record);
     await patroni.resume();
   }),
@@ -140,7 +131,7 @@ const MEMBER_STEPS: { readonly [N in StepName]: Step<StepInput<N>, StepOutput<N>
   stopServer: forwardStep(async (record, { files }) => {
     // After the decision, a server in this data directory is pgraft's, and must not be stopped.
     const decided = await files.decision();
-    if (decided !== null && decided !== "back") return decided;
+    if (decided !== null && decided !== ROLL_BACK) return decided;
     const source = sourceOf(record, "local");
     if (source.unit) await disableUnit(source.unit);
     const { instance } = await files.enterNode(record.user);
@@ -150,9 +141,8 @@ const MEMBER_STEPS: { readonly [N in StepName]: Step<StepInput<N>, StepOutput<N>
   }),
   requireAlone: async (input, context) => {
     const record = await recordOf(input, context);
-    if (record === null || !await pathExists(context.files.configFile) || await context.files.decision() === "back") {
-      return;
-    }
+    if (record === null || !await pathExists(context.files.configFile)) return;
+    if (await context.files.decision() === ROLL_BACK) return;
     const parts = await context.loadParts();
     continueAs(record.user);
     await requireAlone(await context.files.config(), record.plan, parts);
@@ -160,7 +150,8 @@ const MEMBER_STEPS: { readonly [N in StepName]: Step<StepInput<N>, StepOutput<N>
   releaseServer: rollbackStep(async (record, { files, loadParts }) => {
     const parts = await loadParts();
     if (await usesPgraftService(files.directory)) await systemctl("disable", "--now", PGRAFT_SERVICE);
-    if (await hasWorkDir(record, files)) {
+    continueAs(record.user);
+    if (await hasWorkDir(files)) {
       await releaseServer(await files.enterNode(record.user), sourceOf(record, "local"), record.plan, parts);
     }
   }),
@@ -172,20 +163,20 @@ const MEMBER_STEPS: { readonly [N in StepName]: Step<StepInput<N>, StepOutput<N>
   }),
 
   // A remote server
-  follow: forwardStep(async (record, { files }) => {
+  startReplica: forwardStep(async (record, { files }) => {
     const node = await files.enterNode(record.user);
-    if (await pathExists(join(node.workDir, ORIGINALS))) {
+    if (await hasTakeoverBegun(node)) {
       throw new Error(
         "A cut-over has taken this copy, so it can't stream again: run pgraft adopt --cut-over --at LSN, or --undo",
       );
     }
-    await new SourceReplica(node, sourceOf(record, "remote")).follow();
+    await new SourceReplica(node, sourceOf(record, "remote")).start();
   }),
   progress: unlockedStep(async (record, context) => {
     const replica = await openReplica(record, context);
     return await replica.progress();
   }),
-  configure: forwardStep(({ user }, { files }, { config }) => files.replaceConfig(user, config)),
+  replaceConfig: forwardStep(({ user }, { files }, { config }) => files.replaceConfig(user, config)),
   checkpoint: unlockedStep(async (record, context) => {
     const replica = await openReplica(record, context);
     await replica.checkpoint();
@@ -193,15 +184,15 @@ const MEMBER_STEPS: { readonly [N in StepName]: Step<StepInput<N>, StepOutput<N>
   awaitShutdown: unlockedStep(async (record, context) => {
     const { systemId, timeline } = record.plan;
     const replica = await openReplica(record, context);
-    const checkpointLsn = await replica.awaitShutdown(() => writeAll(Deno.stderr, READY_MARK));
+    const checkpointLsn = await replica.source.awaitShutdown(() => writeAll(Deno.stderr, READY_MARK));
     return { systemId, timeline, checkpointLsn };
   }),
-  stopCopy: forwardStep(async (record, { files }, { end, isVouched }) => {
+  stopReplica: forwardStep(async (record, { files }, { end, isVouched }) => {
     const node = await files.enterNode(record.user);
     const replica = new SourceReplica(node, sourceOf(record, "remote"));
     const lsnFile = join(node.workDir, VERIFIED_LSN_FILE);
     // After the takeover, the data directory no longer shows where the source's WAL ended. So save that for a retry.
-    if (!await pathExists(join(node.workDir, ORIGINALS))) {
+    if (!await hasTakeoverBegun(node)) {
       await replica.stopAt(end);
       await writePrivateFile(lsnFile, String(end.checkpointLsn));
     } else if (await readTextFileIfExists(lsnFile) !== String(end.checkpointLsn)) {
@@ -209,23 +200,24 @@ const MEMBER_STEPS: { readonly [N in StepName]: Step<StepInput<N>, StepOutput<N>
         "An earlier cut-over has taken this copy at another position: run pgraft adopt --undo, and start again",
       );
     }
-    await replica.requireSourceDown(isVouched);
+    await replica.source.requireDown({ isVouched });
   }),
   requireSourceDown: unlockedStep(async (record, context, { isVouched }) => {
     const replica = await openReplica(record, context);
-    await replica.requireSourceDown(isVouched);
+    await replica.source.requireDown({ isVouched });
   }),
   requireSource: async (input, context) => {
     const record = await recordOf(input, context);
-    if (record === null || !await pathExists(context.files.configFile) || await context.files.decision() !== null) {
-      return;
-    }
-    if (!await hasWorkDir(record, context.files)) return;
+    if (record === null || !await pathExists(context.files.configFile)) return;
+    if (await context.files.decision() !== null) return;
+    continueAs(record.user);
+    if (!await hasWorkDir(context.files)) return;
     const replica = await openReplica(record, context);
-    await replica.requireSource(record.plan);
+    if (await replica.source.hasPasswordFile()) await replica.source.requireRunning(record.plan);
   },
-  removeCopy: rollbackStep(async (record, context) => {
-    if (!await hasWorkDir(record, context.files)) return;
+  removeReplica: rollbackStep(async (record, context) => {
+    continueAs(record.user);
+    if (!await hasWorkDir(context.files)) return;
     const replica = await openReplica(record, context);
     await replica.remove(record.plan);
   }),
@@ -234,47 +226,22 @@ const MEMBER_STEPS: { readonly [N in StepName]: Step<StepInput<N>, StepOutput<N>
   decide: async (input, context) => {
     using _lock = await context.files.lock();
     // The primary's record is written first, and only a rollback removes it.
-    if (await recordOf(input, context) === null) return "back";
+    if (await recordOf(input, context) === null) return ROLL_BACK;
     return input.wanted === null ? await context.files.decision() : await context.files.decide(input.wanted);
   },
-  keepData: forwardStep((record, { files }, { end }) => takeOverData(record, files, end)),
+  takeOverData: forwardStep((record, { files }, { end }) => takeOverData(record, files, end)),
   start: forwardStep(async (_record, { files }, { end }) => {
     await files.decide(end);
     return await startNode(files);
   }),
-  awaitOpen: unlockedStep((record, { files }) => waitForPrimary(record, files)),
-  tidy: unlockedStep((record, { files }) => cleanUp(record, files)),
-  recall: (_input, { files }) => files.record(),
-  clear: rollbackStep((record, { files }) => clearNodeDirectory(record, files)),
-  forget: async (input, context) => {
+  awaitPrimary: unlockedStep((record, { files }) => waitForPrimary(record, files)),
+  cleanUp: unlockedStep((record, { files }) => cleanUp(record, files)),
+  readRecord: (_input, { files }) => files.record(),
+  clearNodeDirectory: rollbackStep((record, { files }) => clearNodeDirectory(record, files)),
+  removeRecord: async (input, context) => {
     // The wrapper skips its work if the configuration file is missing, but the record must be removed even then.
     const recordRollback = rollbackStep(() => Promise.resolve());
     await recordRollback(input, context);
     if (await recordOf(input, context) !== null) await context.files.remove();
   },
 };
-
-function isStepName(name: string): name is StepName {
-  return Object.hasOwn(STEP_MESSAGES, name);
-}
-
-function runStep<N extends StepName>(step: N, input: unknown, context: StepContext): Promise<StepOutput<N>> {
-  return MEMBER_STEPS[step](v.parse(STEP_MESSAGES[step].input, input), context);
-}
-
-/** Runs a request from `connectMembers`, and returns the response as a line of JSON. Errors are returned in it. */
-export async function handleStepRequest(
-  request: string,
-  ownVersion: string,
-  loadParts: StepContext["loadParts"],
-): Promise<string> {
-  try {
-    const { version, directory, step, input } = v.parse(STEP_REQUEST, JSON.parse(request));
-    if (version !== ownVersion || !isStepName(step)) {
-      throw new Error(`It has pgraft ${ownVersion}: install ${version} on all members`);
-    }
-    return JSON.stringify({ output: await runStep(step, input, { files: new AdoptionFiles(directory), loadParts }) });
-  } catch (error) {
-    return JSON.stringify({ error: messageOf(error) });
-  }
-}

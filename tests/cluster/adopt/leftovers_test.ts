@@ -19,7 +19,7 @@ Deno.test("what an operator has left on a server does no harm in its adoption, o
     await server.adopt(`${flags} --dry-run`).finally(() => server.run(`kill ${pid}`));
   });
   await t.step("the way back starts the server although a shell has entered its directory", async () => {
-    await server.adopt(flags, KILLED, { KILL_AT: "keepData" });
+    await server.adopt(flags, KILLED, { KILL_AT: "takeOverData" });
     const pid = await enterDataDir();
     await server.adopt("--undo").finally(() => server.run(`kill ${pid}`));
     assertEquals(await server.query("select 1"), "1");

@@ -136,7 +136,7 @@ Deno.test("an adoption that is killed at any step is undone or finished", async 
       /node1: .*postgresql.advertise/,
     );
   });
-  for (const step of ["stopServer", "keepData", "start", "awaitOpen"]) {
+  for (const step of ["stopServer", "takeOverData", "start", "awaitPrimary"]) {
     await t.step(`before ${step}: undone`, async () => {
       await server.adopt(flagsOf(server), KILLED, { KILL_AT: step });
       await undo();
@@ -153,7 +153,7 @@ Deno.test("an adoption that is killed at any step is undone or finished", async 
   }
   await t.step("the way back is killed at each of its steps", async () => {
     await server.adopt(flagsOf(server));
-    for (const step of ["releaseServer", "restoreServer", "clear", "forget"]) {
+    for (const step of ["releaseServer", "restoreServer", "clearNodeDirectory", "removeRecord"]) {
       await server.adopt("--undo", KILLED, { KILL_AT: step });
     }
     await undo();

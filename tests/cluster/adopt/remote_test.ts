@@ -103,7 +103,7 @@ Deno.test("nothing opens without the proof, and the move is called off without a
     await source.query("drop extension citext; drop table cache");
   });
   await t.step("a move that was killed goes on", async () => {
-    await source.adopt(moveIn(source, 1), KILLED, { KILL_AT: "follow" });
+    await source.adopt(moveIn(source, 1), KILLED, { KILL_AT: "startReplica" });
     await resume();
   });
   await t.step("a source that crashes opens nothing", async () => {
@@ -148,14 +148,14 @@ Deno.test("nothing opens without the proof, and the move is called off without a
   });
   await t.step("a cut-over that is killed at each step is finished with the source's position", async () => {
     await source.adopt(moveIn(source, 1));
-    await cutOver(source, `${PG_CTL} stop`, KILLED, { KILL_AT: "stopCopy" });
+    await cutOver(source, `${PG_CTL} stop`, KILLED, { KILL_AT: "stopReplica" });
     const at = `--at ${await source.run(POSITION)}`;
-    for (const step of ["keepData", "requireSourceDown", "start"]) {
+    for (const step of ["takeOverData", "requireSourceDown", "start"]) {
       await source.adopt(`--cut-over ${at}`, KILLED, { KILL_AT: step });
     }
     assertMatch(await source.adopt("--undo", 1), ADOPT.noRollback);
     assertMatch(await source.adopt("--finish", 1), /--at LSN/);
-    await source.adopt(`--finish ${at}`, KILLED, { KILL_AT: "tidy" });
+    await source.adopt(`--finish ${at}`, KILLED, { KILL_AT: "cleanUp" });
     await source.adopt(`--finish ${at}`);
     await source.assertNothingLost(ledger, `${source.network}.1`);
     await source.run("grep -rlF s3cret node*", 1);

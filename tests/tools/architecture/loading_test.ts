@@ -15,7 +15,7 @@ const GRAPH = v.object({
 /** The work of features that may be off. Their routes, settings and replicated state are always there. */
 const ON_DEMAND = [
   "pg/backup/postgres/mod.ts",
-  "server/adopt/adoption.ts",
+  "server/adopt/coordinator/attempt.ts",
   "server/backup/archiver/archiving.ts",
   "server/backup/storage/directory.ts",
   "server/backup/storage/rclone.ts",

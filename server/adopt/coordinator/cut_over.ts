@@ -1,0 +1,148 @@
+/**
+ * The cut-over from a remote source to its replicas. The operator shuts the source down, and every member verifies that
+ * its WAL ends with that shutdown checkpoint.
+ *
+ * pgraft cannot fence the source. So it either watches the shutdown itself, or the operator vouches for it
+ * (`isVouched`) by reading the checkpoint's LSN from the stopped server.
+ *
+ * @module
+ */
+import { formatLsn, type Lsn } from "../../../base/mod.ts";
+import type { ShutdownCheckpoint } from "../../../pg/instance/mod.ts";
+import type { AdoptionRecord } from "../messages.ts";
+import { type AdoptionDraft, draftAdoption } from "../plan.ts";
+import type { AdoptionRequest } from "../request.ts";
+import { fromAllMembers } from "../transport.ts";
+import { rethrowWithAdvice, withAdvice } from "./advice.ts";
+import type { AdoptionOutcome, Attempt } from "./attempt.ts";
+import { followSource, hasCaughtUp, readReplicaStatus, requirePendingCutOver } from "./remote.ts";
+import { rollForward, startCommitted } from "./start.ts";
+
+const SOURCE_MAY_RESTART = "Nothing has opened, and the source can be started again";
+const HOW_TO_READ_LSN =
+  'pg_controldata on the source must say "shut down", and prints it as "Latest checkpoint location"';
+
+/** Repeats the preflight checks before a cut-over, because the source may have changed since it was copied. */
+export function redraft(
+  attempt: Attempt,
+  { source }: AdoptionRecord,
+  request: AdoptionRequest,
+): Promise<AdoptionDraft> {
+  const { id, primary, standbys, given, accepted } = attempt.plan;
+  if (source.kind !== "remote" || attempt.localName !== primary.name) {
+    throw new Error("A cut-over runs on the machine on which pgraft adopt --from ran");
+  }
+  return draftAdoption(attempt.transport.runStep, {
+    ...request,
+    from: { connection: source.connection, standbys: standbys.map(({ host }) => host) },
+    given,
+    accepted: [...accepted, ...request.accepted],
+    address: () => Promise.resolve(primary.host),
+    attempt: id,
+  });
+}
+
+/** Prompts the operator to shut the remote source down, waits for that, and starts the cluster. */
+export async function cutOver(attempt: Attempt, { plan, nodes }: AdoptionDraft): Promise<AdoptionOutcome> {
+  const { id, systemId, timeline } = attempt.plan;
+  if (plan.systemId !== systemId || plan.timeline !== timeline) {
+    throw new Error(
+      "The source has failed over or was restored since it was copied: run pgraft adopt --undo, and start again",
+    );
+  }
+  await requirePendingCutOver(attempt);
+
+  attempt.warmUp(attempt.members, "stopReplica", "takeOverData", "start");
+  await fromAllMembers(nodes.map(({ member, config }) => attempt.runStep(member, "replaceConfig", { id, config })));
+  await attempt.runStepOnAll(attempt.members, "checkpoint", { id });
+
+  const { replicas, lines } = await readReplicaStatus(attempt);
+  if (!replicas.every(hasCaughtUp)) {
+    throw new Error(
+      [...lines, "Not all copies have caught up, so leave the source running: pgraft adopt --finish waits for them"]
+        .join("\n"),
+    );
+  }
+
+  attempt.warmUp([attempt.plan.primary], "requireSourceDown", "decide");
+  const end = await awaitShutdown(attempt);
+  return await completeCutOver(attempt, end, { isVouched: false });
+}
+
+/** Waits for the source's shutdown checkpoint. Unlike other steps, this one is abandoned at once on an interrupt. */
+async function awaitShutdown(attempt: Attempt): Promise<ShutdownCheckpoint> {
+  const { id, primary } = attempt.plan;
+  const prompts: Promise<void>[] = [];
+  const shutdown = attempt.runStep(primary, "awaitShutdown", { id }, () => {
+    prompts.push(
+      attempt.say(
+        "Now disable the source's service, and shut it down cleanly. pgraft can't fence it: it must never start again",
+      ),
+    );
+  });
+  const interrupted = Promise.withResolvers<never>();
+  const interrupt = (): void => interrupted.reject(attempt.signal.reason);
+  attempt.signal.addEventListener("abort", interrupt);
+  try {
+    if (attempt.signal.aborted) interrupt();
+    return await Promise.race([shutdown, interrupted.promise]);
+  } catch (error) {
+    throw withAdvice(
+      error,
+      `${SOURCE_MAY_RESTART}. If it has shut down cleanly, you can instead give its position as --at LSN. ${HOW_TO_READ_LSN}`,
+    );
+  } finally {
+    attempt.signal.removeEventListener("abort", interrupt);
+    await Promise.all(prompts);
+  }
+}
+
+/** Starts the cluster after a shutdown that no command observed. The operator supplies the checkpoint's LSN. */
+export async function cutOverAt(attempt: Attempt, checkpointLsn: Lsn): Promise<AdoptionOutcome> {
+  const { systemId, timeline, source } = attempt.plan;
+  if (source !== "remote") throw new Error("Only an adoption with --from has a cut-over");
+  if (await attempt.readDecision() !== null) return await finishRemote(attempt, checkpointLsn);
+  return await completeCutOver(attempt, { systemId, timeline, checkpointLsn }, { isVouched: true });
+}
+
+/** Stops every standby at the source's last record, verifies that the source is still down, and starts pgraft. */
+async function completeCutOver(
+  attempt: Attempt,
+  end: ShutdownCheckpoint,
+  { isVouched }: { readonly isVouched: boolean },
+): Promise<AdoptionOutcome> {
+  const { id, primary } = attempt.plan;
+  await attempt.say(
+    `The source has shut down at ${formatLsn(end.checkpointLsn)}. Each member proves that it has that record`,
+  );
+  await attempt.runStepOnAll(attempt.members, "stopReplica", { id, end, isVouched }).catch(
+    rethrowWithAdvice(`${SOURCE_MAY_RESTART}. Then pgraft adopt --finish lets the copies stream again`),
+  );
+  try {
+    await attempt.runStepOnAll(attempt.members, "takeOverData", { id, end });
+    await attempt.runStep(primary, "requireSourceDown", { id, end, isVouched });
+  } catch (error) {
+    throw withAdvice(
+      error,
+      `${SOURCE_MAY_RESTART}. Then run pgraft adopt --undo, because the copies can't stream again`,
+    );
+  }
+  await attempt.commit(end);
+  return await startCommitted(attempt, end);
+}
+
+/** Resumes an interrupted attempt: its cut-over if that was committed, and otherwise only the replication. */
+export async function finishRemote(attempt: Attempt, sourceLsn: Lsn | null): Promise<AdoptionOutcome> {
+  const { id, primary } = attempt.plan;
+  const end = await attempt.readCommittedCheckpoint();
+  if (end === null) return await followSource(attempt);
+
+  // The source may have been restarted, and have accepted commits, since the command was interrupted.
+  if (sourceLsn !== end.checkpointLsn) {
+    throw new Error(
+      `Show that the source has not run since the cut-over: give its position as --at LSN. ${HOW_TO_READ_LSN}`,
+    );
+  }
+  await attempt.runStep(primary, "requireSourceDown", { id, end, isVouched: true });
+  return await rollForward(attempt, end);
+}

@@ -1,0 +1,34 @@
+/**
+ * Formats the result of a dry run for the operator.
+ *
+ * @module
+ */
+import type { AdoptionDraft } from "./plan.ts";
+
+/** Describes a draft, without its blockers. */
+export function formatDraft({ plan, nodes, differences, ports, unroutable }: AdoptionDraft): string[] {
+  const lines = ["Members:"];
+  for (const [index, { member, config: { settings } }] of nodes.entries()) {
+    const role = index === 0 ? "primary" : "standby";
+    const data = plan.source === "remote" ? "copies the source" : `keeps ${settings["postgresql.data_dir"]}`;
+    lines.push(`  node ${settings["node.id"]}: ${member.name} (${member.host}), ${role}, ${data}`);
+  }
+
+  lines.push("Different afterwards:");
+  for (const { name, before, after } of differences) {
+    lines.push(`  ${name}: ${before || "(none)"} -> ${after || "(none)"}`);
+  }
+
+  lines.push(`Ports that will be open: ${ports.join(", ")}`);
+  for (const { name, commands } of unroutable) {
+    lines.push(
+      `The routers will reject the clients of pg_hba ${name}. To admit them after the adoption:`,
+      `  ${commands.join(" && ") || "see docs/guides/router.md"}`,
+    );
+  }
+
+  const notes = new Set(nodes.flatMap(({ config }) => config.notes));
+  if (notes.size > 0) lines.push("Not carried over:");
+  for (const note of notes) lines.push(`  ${note}`);
+  return lines;
+}

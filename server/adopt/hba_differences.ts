@@ -1,0 +1,89 @@
+/**
+ * Lists how an adoption changes who may log in. The source's pg_hba rules are carried over, but pgraft's own come
+ * before them, and some mean something else on another machine. See `differences.ts`.
+ *
+ * @module
+ */
+import { importHba } from "../compat/import.ts";
+import type { SettingTexts } from "../platform/config/report.ts";
+import { carryRules, findSuperuserRule, overridesHba } from "./carry_over.ts";
+import type { Comparison, Difference } from "./differences.ts";
+import type { AdoptionRequest, InspectedMember } from "./request.ts";
+
+const PGRAFT_RULES: Difference = {
+  name: "hba.pgraft",
+  before: "",
+  after: "rules for the roles pgraft_…, which come first",
+  risk: null,
+};
+/** The authentication methods whose effect for the superuser pgraft's own rule preserves. */
+const PRESERVED_METHODS = ["peer", "ident", "trust"];
+
+/** Compares the primary's rules before and after the adoption. */
+export function listRuleDifferences(comparison: Comparison): Difference[] {
+  const { source, server, config, overrides } = comparison;
+  const sourceRules = importHba(server.hba, server.ident).settings;
+  if (overridesHba(overrides)) {
+    const before = Object.values(sourceRules).map(redactRule).join(" | ");
+    const after = config.postgresql.hba.map(({ rule }) => redactRule(rule)).join(" | ");
+    return [PGRAFT_RULES, { name: "hba", before, after, risk: null }];
+  }
+
+  const differences = [PGRAFT_RULES, superuserDifference(comparison)];
+  if (source === "remote") differences.push(...movedRuleDifferences(sourceRules));
+  return differences;
+}
+
+/** Describes how the superuser logs in on the Unix socket, where pgraft's rule shadows the source's. */
+function superuserDifference({ server, config: { postgresql } }: Comparison): Difference {
+  const shadowed = findSuperuserRule(server);
+  const isPreserved = shadowed === null || PRESERVED_METHODS.includes(shadowed.method ?? "");
+  return {
+    name: "hba.superuser",
+    before: redactRule(shadowed?.text ?? ""),
+    after: shadowed?.method === "trust"
+      ? `every user of the machine logs in as ${postgresql.superuser} on the socket, until you remove the rule trusted`
+      : `on the socket, ${postgresql.osUser} and root log in as ${postgresql.superuser} without a password`,
+    risk: isPreserved ? null : `no other user of the machine can log in as ${postgresql.superuser} on the socket`,
+  };
+}
+
+/** Lists the rules of a remote source that will admit other clients on the members. */
+function movedRuleDifferences(sourceRules: SettingTexts): Difference[] {
+  return Object.entries(sourceRules).filter(([, rule]) => dependsOnMachine(rule)).map(([name, rule]) => ({
+    name: name.replace("postgresql.", ""),
+    before: `${redactRule(rule)}, on the source`,
+    after: "the same, on each member",
+    risk: "it admits the users or the networks of other machines",
+  }));
+}
+
+/** Lists the standbys whose pg_hba rules differ from the primary's, which will replace them. */
+export function standbyRuleDifferences(
+  primary: InspectedMember,
+  members: readonly InspectedMember[],
+  { given: overrides }: AdoptionRequest,
+): Difference[] {
+  const rulesOf = ({ server }: InspectedMember): string =>
+    Object.values(carryRules(server, overrides).settings).join(" | ");
+  const others = members.filter((member) => !overridesHba(overrides) && rulesOf(member) !== rulesOf(primary));
+  return others.map(({ name }) => ({
+    name: `hba.${name}`,
+    before: `the rules of ${name}`,
+    after: `those of ${primary.name}`,
+    risk: "other clients may log in there",
+  }));
+}
+
+/** Whether a rule admits different clients on another machine: it uses samehost or samenet, or trusts local users. */
+function dependsOnMachine(rule: string): boolean {
+  if (rule.startsWith("map ")) return false;
+  const namesOwnNetwork = / same(?:host|net) /.test(rule);
+  const trustsLocalUsers = /^(?:local|\w+ \S+ \S+ (?:127\.|::1|localhost)).* trust$/.test(rule);
+  return namesOwnNetwork || trustsLocalUsers;
+}
+
+/** Truncates a pg_hba rule at an LDAP or RADIUS secret. */
+function redactRule(rule: string): string {
+  return rule.replace(/((?:ldapbindpasswd|radiussecrets)"?=).*/i, "$1…");
+}

@@ -1,0 +1,65 @@
+/**
+ * The first phase of a dry run: finds the future members, assigns their node IDs, and collects their reports on the
+ * source.
+ *
+ * @module
+ */
+import { slotPrefix } from "./messages.ts";
+import type { AdoptionRequest, InspectedMember } from "./request.ts";
+import { fromAllMembers, type RunMemberStep } from "./transport.ts";
+
+/** Returns the future members in the order of their node IDs. Throws if the source cannot be inspected. */
+export async function inspectMembers(
+  runStep: RunMemberStep,
+  request: AdoptionRequest,
+  attemptId: string,
+): Promise<InspectedMember[]> {
+  const { from, given, password, patroniService: service } = request;
+  if (from !== null) return await inspectRemoteSource(runStep, request, from, attemptId);
+
+  const local = await runStep(null, "inspectSource", { kind: "here", service, given, password });
+  if (local.source.kind === "local") return [{ ...local, host: await request.address(), id: 1 }];
+
+  // The local Patroni has listed the members. Each inspects its own PostgreSQL.
+  return await fromAllMembers(local.members.map(async (member, index) => {
+    const report = await runStep(member, "inspectSource", { kind: "here", service, given, password: null });
+    if (report.name === member.name && report.source.kind === "patroni") return { ...report, ...member, id: index + 1 };
+    throw new Error(
+      `${member.name}: ${member.host} leads to ${report.name}, and each member needs a machine of its own, with Patroni`,
+    );
+  }));
+}
+
+/** Inspects a remote source once, from this machine. All members share that report, but each gets its own slot. */
+async function inspectRemoteSource(
+  runStep: RunMemberStep,
+  request: AdoptionRequest,
+  from: NonNullable<AdoptionRequest["from"]>,
+  attemptId: string,
+): Promise<InspectedMember[]> {
+  const { given, password, attempt = null } = request;
+  const hosts = [await request.address(), ...from.standbys];
+  if (new Set(hosts).size < hosts.length) {
+    throw new Error("A machine is named twice: --standbys names only the others");
+  }
+  const report = await runStep(null, "inspectSource", {
+    kind: "remote",
+    connection: from.connection,
+    given,
+    password,
+    attempt,
+  });
+  return hosts.map((host, index) => {
+    const source = { ...report.source, slot: `${slotPrefix(attemptId)}${index + 1}` };
+    return { ...report, source, name: `node${index + 1}`, host, id: index + 1 };
+  });
+}
+
+/** Returns Patroni's primary. For any other source, the primary is this machine, which is node 1. */
+export function findPrimary(members: readonly InspectedMember[]): InspectedMember {
+  const [primary, second] = members.filter(({ source, server, id }) =>
+    source.kind === "patroni" ? server.isPrimary : id === 1
+  );
+  if (!primary || second) throw new Error("The cluster must have exactly one primary: see patronictl list");
+  return primary;
+}

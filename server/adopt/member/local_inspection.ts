@@ -1,0 +1,150 @@
+/**
+ * The dry run for a single server on this machine. It finds the running postmaster, and records how it was started, so
+ * that a rollback can start it in the same way.
+ *
+ * @module
+ */
+import { basename, dirname, join } from "node:path";
+import {
+  cwdOf,
+  findAccount,
+  listPids,
+  nullIfSystemError,
+  pathExists,
+  readCommandLine,
+  readTextFileIfExists,
+} from "../../../base/mod.ts";
+import { settingFlags, wasManaged } from "../../../pg/instance/mod.ts";
+import type { ServerFacts, SourceOf, SourceReport, StepInput } from "../messages.ts";
+import { ForeignServer } from "./foreign_server.ts";
+import { continueAs, runOnMember, succeeds } from "./machine.ts";
+import { inspectServer } from "./preflight.ts";
+import { showUnit } from "./services.ts";
+
+/** Inspects the server that runs on this machine. Changes nothing. */
+export async function inspectLocalServer(
+  { given: overrides, password }: StepInput<"inspectSource">,
+): Promise<SourceReport> {
+  const pid = await findPostmaster(overrides["postgresql.data_dir"]);
+  const unit = await findUnit(pid);
+  const user = findAccount((await Deno.stat(`/proc/${pid}`)).uid ?? -1)?.name;
+  if (user === undefined) throw new Error(`The user of PostgreSQL's process ${pid} has no name: add it to /etc/passwd`);
+  continueAs(user);
+
+  const dataDir = cwdOf(pid) ?? "";
+  const binDir = dirname(await Deno.readLink(`/proc/${pid}/exe`));
+  if (await wasManaged(dataDir)) {
+    throw new Error(`pgraft runs the database in ${dataDir} already: see pgraft ctl status`);
+  }
+  const connection = { ...await readAddress(dataDir), user: overrides["postgresql.superuser"] ?? user };
+  const server = await inspectServer(new ForeignServer(binDir, connection, password)).catch((cause) => {
+    throw new Error(`${cause.message}. --postgresql-superuser names another role, and PGPASSWORD gives a password`, {
+      cause,
+    });
+  });
+
+  const valueOf = (name: string): string => server.running[name]?.value ?? "";
+  const startPath = join(dirname(valueOf("config_file")), "start.conf");
+  const startText = await readTextFileIfExists(startPath);
+  const flags = settingFlags(["config_file", "hba_file", "ident_file", "port"].map((name) => [name, valueOf(name)]));
+  const source: SourceOf<"local"> = {
+    kind: "local",
+    unit,
+    startFile: startText === null ? null : { path: startPath, text: startText },
+    args: [...readCommandLine(pid).slice(1, -1), "-D", dataDir, ...flags],
+    logFile: await findLogFile(pid, dataDir),
+    connection,
+  };
+
+  return {
+    name: overrides["node.name"] ?? "node1",
+    user,
+    source,
+    server,
+    node: {
+      settings: { "postgresql.data_dir": dataDir, "postgresql.bin_dir": binDir },
+      notes: listNotes(source, server),
+    },
+    members: [],
+    tags: {},
+    problems: await listProblems(source, server, { user, dataDir }),
+  };
+}
+
+/** Lists what the adoption does not carry over. */
+function listNotes({ unit, startFile }: SourceOf<"local">, server: ServerFacts): string[] {
+  const notes: string[] = [];
+  if (unit === null && startFile === null) {
+    notes.push("whatever starts this server: no service was found, so disable it yourself");
+  }
+  for (const { name } of server.slots) notes.push(`slot ${name}: it stays and follows no failover`);
+  return notes;
+}
+
+/** Lists what prevents an adoption in place. */
+async function listProblems(
+  { startFile }: SourceOf<"local">,
+  server: ServerFacts,
+  { user, dataDir }: { readonly user: string; readonly dataDir: string },
+): Promise<string[]> {
+  const problems: string[] = [];
+  if (!server.isPrimary) problems.push("The server is a standby: adopt its primary");
+  if (startFile !== null && !await succeeds(runOnMember("test", ["-w", startFile.path]))) {
+    problems.push(`The adoption and its way back must write ${startFile.path}: chown ${user} ${startFile.path}`);
+  }
+  if (await pathExists(join(dataDir, "patroni.dynamic.json"))) {
+    problems.push(
+      `Patroni has run this server: start its service, or if it is gone for good, remove ${dataDir}/patroni.dynamic.json`,
+    );
+  }
+  return problems;
+}
+
+/** Returns the PID of the server in `dataDir`, or else of the only server on this machine. */
+async function findPostmaster(dataDir: string | undefined): Promise<number> {
+  const candidates = dataDir === undefined ? listPids() : await readPidFile(dataDir);
+  const [pid, ...others] = candidates.filter(isPostmaster);
+  if (others.length > 0) {
+    throw new Error("Several servers run on this machine: name one with --postgresql-data-dir DIRECTORY");
+  }
+  if (pid !== undefined) return pid;
+  throw new Error(`No PostgreSQL runs ${dataDir ? `in ${dataDir}` : "on this machine"}: start it, or give --from URL`);
+}
+
+/** Returns the PID in postmaster.pid, or none if there is no such file. */
+async function readPidFile(dataDir: string): Promise<number[]> {
+  const text = await readTextFileIfExists(join(dataDir, "postmaster.pid"));
+  return text === null ? [] : [parseInt(text, 10)];
+}
+
+/** Recognizes a postmaster by its command line. Its children overwrite theirs with a process title. */
+function isPostmaster(pid: number): boolean {
+  const [program = "", first] = readCommandLine(pid);
+  return /^post(?:gres|master)$/.test(basename(program)) && first !== "--single";
+}
+
+/**
+ * Finds the systemd unit that runs the postmaster. Its cgroup is not enough: a server that was started by hand is in
+ * the cgroup of whichever service started the shell.
+ */
+async function findUnit(pid: number): Promise<SourceOf<"local">["unit"]> {
+  const [, service] = /\/([^/\n]+\.service)$/m.exec(await Deno.readTextFile(`/proc/${pid}/cgroup`)) ?? [];
+  if (service === undefined || !await pathExists("/run/systemd/system")) return null;
+  const { MainPID, UnitFileState } = await showUnit(service);
+  return MainPID === String(pid) ? { service, isEnabled: UnitFileState === "enabled" } : null;
+}
+
+/** Reads the server's address from postmaster.pid. Prefers the Unix socket. */
+async function readAddress(dataDir: string): Promise<{ host: string; port: string }> {
+  const pidFile = await Deno.readTextFile(join(dataDir, "postmaster.pid"));
+  const [_pid, _dataDir, _startTime, port = "", socketDir, listenAddress = ""] = pidFile.split("\n");
+  if (socketDir === ".") return { host: dataDir, port };
+  return { host: socketDir || listenAddress.replace("*", "localhost"), port };
+}
+
+/** Returns the file that the server's output is redirected to, or a default if that is not a regular file. */
+async function findLogFile(pid: number, dataDir: string): Promise<string> {
+  const output = await Deno.readLink(`/proc/${pid}/fd/1`);
+  const info = await Deno.stat(output).catch(nullIfSystemError);
+  return info?.isFile ? output : join(dataDir, "server.log");
+}

@@ -1,0 +1,75 @@
+/**
+ * Starts the node of an adopted data directory, and waits for the new cluster to form.
+ *
+ * @module
+ */
+import { ownCommand } from "../../../base/mod.ts";
+import type { MemberJson } from "../../ha/schemas.ts";
+import { queryLocalCluster } from "../../members/local/commands.ts";
+import type { NodeConfig } from "../../platform/config/node_config.ts";
+import { isNodeRunning } from "../../platform/os/node_lock.ts";
+import type { AdoptionRecord, StepOutput } from "../messages.ts";
+import { continueAs, startDetached, waitOnMember } from "./machine.ts";
+import type { AdoptionFiles } from "./record.ts";
+import { PGRAFT_SERVICE, systemctl, usesPgraftService } from "./services.ts";
+
+/** The log of a node that systemd does not run, in the configuration directory. */
+const NODE_LOG_FILE = "pgraft.log";
+/** How long a single node may take to accept connections. It waits for no other member, so this is short. */
+const SINGLE_NODE_START_MS = 60_000;
+
+/** Starts the node unless it is running: as a service if possible, and otherwise as a detached process. */
+export async function startNode(files: AdoptionFiles): Promise<StepOutput<"start">> {
+  if (await usesPgraftService(files.directory)) {
+    await systemctl("enable", "--now", PGRAFT_SERVICE);
+    return { isService: true };
+  }
+
+  const config = await files.config();
+  if (!await isNodeRunning(config.node.dataDir)) {
+    // The node must inherit neither PGPASSWORD nor a PGRAFT_ setting that the dry run has not checked.
+    const env = Object.fromEntries(Object.entries(Deno.env.toObject()).filter(([name]) => !name.startsWith("PG")));
+    await startDetached([...ownCommand(), "serve", "--config", files.configFile], {
+      logFile: files.path(NODE_LOG_FILE),
+      env,
+    });
+  }
+  return { isService: false };
+}
+
+/** Waits until the primary has passed its barrier and accepts connections. */
+export async function waitForPrimary({ user, source }: AdoptionRecord, files: AdoptionFiles): Promise<void> {
+  continueAs(user);
+  const timeoutMs = source.kind === "local" ? SINGLE_NODE_START_MS : undefined;
+  await waitForMembers(
+    await files.config(),
+    "the primary to open",
+    (members) => members.some(isOpenPrimary),
+    timeoutMs,
+  );
+}
+
+/** Waits until every standby streams from the new primary. */
+export function waitForStreaming(config: NodeConfig): Promise<void> {
+  return waitForMembers(
+    config,
+    "all standbys to stream",
+    (members) => members.every((member) => isOpenPrimary(member) || member.state === "streaming"),
+  );
+}
+
+function waitForMembers(
+  config: NodeConfig,
+  what: string,
+  condition: (members: readonly MemberJson[]) => boolean,
+  timeoutMs?: number,
+): Promise<void> {
+  return waitOnMember(`${what}; see pgraft ctl explain`, async () => {
+    const cluster = await queryLocalCluster(config);
+    return cluster !== null && condition(cluster.members);
+  }, timeoutMs);
+}
+
+function isOpenPrimary({ role, open }: MemberJson): boolean {
+  return role === "primary" && open === true;
+}
