@@ -11,5 +11,5 @@
 export * from "./errors.ts";
 export * from "./format.ts";
 export * from "./memory_store.ts";
-export { refuseForeignStore } from "./open.ts";
+export { refuseForeignStore } from "./scan.ts";
 export * from "./store.ts";

@@ -1,39 +1,23 @@
 /**
- * Opens a store's directory in two phases. The scan reads and validates everything without changing it, so a corrupt or
- * foreign store is left as it was. The repair then removes the traces of a crash, and resumes the log.
- *
+ * Opens a store's directory: locks it, validates it with `scan.ts`, removes the traces of a crash, and resumes the log.
  * Start with {@linkcode openStore}.
  *
  * @module
  */
-import { listNames, nullIfSystemError, present } from "../../base/mod.ts";
+import { present } from "../../base/mod.ts";
 import type { Entry } from "../core/mod.ts";
 import type { LogIdentity, StoredLog } from "../ports.ts";
-import { type FileLock, type FileSystem, readStoreFile } from "./file_system.ts";
-import { CorruptLogError, ForeignStoreError, StoreLockedError } from "./errors.ts";
+import { StoreLockedError } from "./errors.ts";
+import type { FileLock } from "./file_system.ts";
 import { trailingZerosStart } from "./format.ts";
 import { type LogWriter, resetLog, writeSyncMarkers } from "./log_writer.ts";
+import type { RecoveredLog } from "./recovery.ts";
+import { scanStore, type StoreScan, type StoreSettings } from "./scan.ts";
 import { SegmentAllocator } from "./segment_allocator.ts";
-import {
-  encodeSegmentHeader,
-  inspectSegmentHeader,
-  logSegmentName,
-  SEGMENT_HEADER_BYTES,
-  segmentSequence,
-} from "./segment_header.ts";
-import { type RecoveredLog, recoverSegments, type SegmentBytes } from "./recovery.ts";
-import { findSnapshots, removeTemporarySnapshots, type SnapshotStore } from "./snapshot_store.ts";
-import { type SnapshotFile, snapshotName } from "./snapshot_file.ts";
+import { encodeSegmentHeader, logSegmentName, SEGMENT_HEADER_BYTES } from "./segment_header.ts";
+import { removeTemporarySnapshots, type SnapshotStore } from "./snapshot_store.ts";
 
 const LOCK_NAME = "lock";
-
-/** The location and settings of a store. */
-export interface StoreSettings {
-  readonly directory: string;
-  readonly files: FileSystem;
-  readonly segmentBytes: number;
-  readonly warn: (message: string) => void;
-}
 
 /** An open store. */
 export interface OpenStore {
@@ -42,106 +26,14 @@ export interface OpenStore {
   readonly snapshots: SnapshotStore;
 }
 
-/** The directory's content at startup, before any repair. */
-interface StoreScan {
-  readonly identity: LogIdentity;
-  readonly log: RecoveredLog | null;
-  readonly segments: readonly SegmentBytes[];
-  readonly snapshots: SnapshotStore;
-  /** Whether the log matches the newest snapshot, or must be reset to it. */
-  readonly logAction: "keep" | "reset";
-}
-
-async function readSegments(settings: StoreSettings): Promise<SegmentBytes[]> {
-  const { directory, files } = settings;
-  const segments: SegmentBytes[] = [];
-  for (const name of (await files.list()).sort()) {
-    const sequence = segmentSequence(name);
-    if (sequence === null) continue;
-    const bytes = await readStoreFile(files, name);
-    segments.push({ name: `${directory}/${name}`, sequence, bytes });
-  }
-  return segments;
-}
-
-/**
- * Checks whose log a directory holds, without opening or changing it.
- *
- * @throws {ForeignStoreError} If it is another cluster's or another node's.
- */
-export async function refuseForeignStore(directory: string, expected: Omit<LogIdentity, "incarnation">): Promise<void> {
-  // If the directory is unreadable, opening the store reports that.
-  const names = await listNames(directory).catch(nullIfSystemError);
-  const name = names?.find((candidate) => segmentSequence(candidate) !== null);
-  if (name === undefined) return;
-  using file = await Deno.open(`${directory}/${name}`);
-  const bytes = new Uint8Array(SEGMENT_HEADER_BYTES);
-  await file.read(bytes);
-  const inspection = inspectSegmentHeader(bytes, `${directory}/${name}`);
-  if (inspection.state === "header") requireOwner(directory, inspection.header.identity, expected);
-}
-
-function requireOwner(directory: string, actual: LogIdentity, expected: Omit<LogIdentity, "incarnation">): void {
-  if (actual.clusterId === expected.clusterId && actual.nodeId === expected.nodeId) return;
-  throw new ForeignStoreError(
-    `Directory "${directory}" belongs to node ${actual.nodeId} of cluster ` +
-      `"${actual.clusterId}", not to node ${expected.nodeId} of cluster ` +
-      `"${expected.clusterId}": choose another directory`,
-  );
-}
-
-async function scanStore(settings: StoreSettings, identity: LogIdentity): Promise<StoreScan> {
-  const { directory, files, warn } = settings;
-  const segments = await readSegments(settings);
-  const log = recoverSegments(segments);
-  if (log !== null) requireOwner(directory, log.identity, identity);
-  const snapshots = await findSnapshots(files, directory, identity.clusterId, warn);
-  const snapshot = snapshots.kept[0] ?? null;
-  const damaged = snapshots.damaged[0];
-  if (log === null) {
-    if (snapshot === null && damaged === undefined) return { identity, log, segments, snapshots, logAction: "keep" };
-    const missing = `${directory}/${logSegmentName(1)}`;
-    const what = "there are snapshots, but the log is missing";
-    throw new CorruptLogError(missing, 0, what);
-  }
-  const logAction = reconcileSnapshot(settings, log, snapshot, damaged);
-  return { identity: log.identity, log, segments, snapshots, logAction };
-}
-
-/** Decides whether the log matches the newest snapshot, or must be reset after an interrupted installation. */
-function reconcileSnapshot(
-  settings: StoreSettings,
-  log: RecoveredLog,
-  snapshot: SnapshotFile | null,
-  damaged: CorruptLogError | undefined,
-): "keep" | "reset" {
-  const { base, entries } = log;
-  const { index, term } = snapshot?.meta ?? { index: 0, term: 0 };
-  if (base.index > index) {
-    // The log was compacted beyond the newest usable snapshot, so the entries between them are lost.
-    if (damaged !== undefined) throw damaged;
-    const missing = snapshotName(base.index, base.term);
-    const what = `the log begins after entry ${base.index}, and no snapshot that reaches it is there`;
-    throw new CorruptLogError(`${settings.directory}/${missing}`, 0, what);
-  }
-
-  const termInLog = base.index === index ? base.term : entries[index - base.index - 1]?.term ?? null;
-  if (termInLog === term) return "keep";
-  // An installation commits the snapshot first, and resets the log second. A crash may have come in between.
-  if (log.hardState.commit < index) return "reset";
-  const path = `${settings.directory}/${snapshotName(index, term)}`;
-  const what = `entry ${index} was committed with term ${termInLog} in the log`;
-  throw new CorruptLogError(path, 0, what);
-}
-
 /** Zeroes a torn tail, and rewrites and syncs the records that may be only in the page cache. */
 async function repairTail(settings: StoreSettings, scan: StoreScan, log: RecoveredLog): Promise<LogWriter["file"]> {
   const { tail } = log;
   const name = logSegmentName(tail.sequence);
   const segment = present(scan.segments.find(({ sequence }) => sequence === tail.sequence), "last segment");
-  if (tail.cut !== null) {
+  if (tail.tornReason !== null) {
     settings.warn(
-      `File "${segment.name}" ends in a torn write at byte ${tail.end}: ${tail.cut}; ` +
+      `File "${segment.name}" ends in a torn write at byte ${tail.end}: ${tail.tornReason}; ` +
         `${tail.usedEnd - tail.end} bytes after the last valid record are truncated`,
     );
   }
@@ -204,7 +96,7 @@ async function resumeLog(
     isTailExpendable: tail.isTailExpendable,
   };
   try {
-    const meta = scan.snapshots.kept[0]?.meta;
+    const meta = scan.snapshots.complete[0]?.meta;
     if (scan.logAction === "reset" && meta !== undefined) {
       settings.warn(
         `The log in "${settings.directory}" does not reach the snapshot at index ${meta.index}: ` +
@@ -263,7 +155,7 @@ async function beginLog(
 }
 
 /** Copies the entries' data if it is at most half of the segments: a view keeps its whole segment in memory. */
-function detach(scan: StoreScan, entries: Entry[]): Entry[] {
+function detachFromSegments(scan: StoreScan, entries: Entry[]): Entry[] {
   let segmentBytes = 0;
   for (const segment of scan.segments) segmentBytes += segment.bytes.length;
   let entryBytes = 0;
@@ -289,10 +181,10 @@ async function openLocked(
     const stored: StoredLog = {
       identity: scan.identity,
       hardState: log.hardState,
-      snapshot: scan.snapshots.kept[0]?.meta ?? null,
+      snapshot: scan.snapshots.complete[0]?.meta ?? null,
       baseIndex: log.base.index,
       baseTerm: log.base.term,
-      entries: detach(scan, entries),
+      entries: detachFromSegments(scan, entries),
     };
     return { store: { lock, log, snapshots: scan.snapshots }, stored };
   } catch (error) {

@@ -68,7 +68,7 @@ interface RecoveredTail {
   /** The end of the non-zero bytes. Those beyond `end` are from a torn write. */
   readonly usedEnd: number;
   /** Why the tail was truncated, or null. */
-  readonly cut: string | null;
+  readonly tornReason: string | null;
   /** Whether the last record can be lost without harm. */
   readonly isTailExpendable: boolean;
 }
@@ -100,12 +100,14 @@ interface Replay {
   entries: Entry[];
   last: LogPosition;
   /** Whether the first segment starts mid-log, and no compaction or reset accounts for the earlier entries yet. */
-  needsBase: boolean;
+  lacksEarlierEntries: boolean;
+  /** The highest index of any entry in the current segment. */
   maxIndex: Index;
   /** The segments replayed so far. */
   segments: RecoveredSegment[];
   /** Whether the last record can be lost without harm. */
   isTailExpendable: boolean;
+  /** The offset up to which the last record says that the current segment was synced. */
   durable: number;
 }
 
@@ -124,7 +126,10 @@ export function recoverSegments(segments: readonly SegmentBytes[]): RecoveredLog
   for (let i = active + 1; i < segments.length; i++) {
     requireUnused(segmentAt(segments, i), present(heads[i], "head"));
   }
-  if (active < 0) return requireFresh(segments);
+  if (active < 0) {
+    requireFresh(segments);
+    return null;
+  }
 
   const run = contiguousRun(segments, heads, active);
   const first = present(run[0], "first segment").header;
@@ -133,7 +138,7 @@ export function recoverSegments(segments: readonly SegmentBytes[]): RecoveredLog
     base: first.last,
     entries: [],
     last: first.last,
-    needsBase: first.base.index < first.last.index,
+    lacksEarlierEntries: first.base.index < first.last.index,
     maxIndex: 0,
     segments: [],
     isTailExpendable: true,
@@ -182,9 +187,9 @@ function requireUnused(segment: SegmentBytes, head: SegmentHeaderInspection): vo
 }
 
 /** Throws unless a store without any valid header is new, which it is if its numbering starts at 1. */
-function requireFresh(segments: readonly SegmentBytes[]): null {
+function requireFresh(segments: readonly SegmentBytes[]): void {
   const first = segments[0];
-  if (first === undefined || first.sequence === 1) return null;
+  if (first === undefined || first.sequence === 1) return;
   const missing = siblingPath(first, first.sequence - 1);
   throw new CorruptLogError(missing, 0, "this segment of the log is missing");
 }
@@ -221,7 +226,7 @@ function requireSameStore(first: SegmentHeader, header: SegmentHeader, segment: 
 
 /** Throws if entries are missing at the start of the log, or committed ones at its end. */
 function requireComplete(replay: Replay, first: SegmentWithHeader, tail: RecoveredTail): void {
-  if (replay.needsBase) {
+  if (replay.lacksEarlierEntries) {
     const missing = siblingPath(first.segment, first.segment.sequence - 1);
     throw new CorruptLogError(missing, 0, "this segment of the log is missing");
   }
@@ -237,34 +242,34 @@ function requireComplete(replay: Replay, first: SegmentWithHeader, tail: Recover
 /** Replays a segment other than the last. All of it was durable before the next one was started. */
 function replayClosedSegment(segment: SegmentBytes, end: number, replay: Replay): void {
   const stop = replayRecords(segment, end, replay);
-  if (stop.finding === null && stop.offset === end) return;
-  const what = stop.finding?.what ?? "the next segment says it ends elsewhere";
+  if (stop.inspection === null && stop.offset === end) return;
+  const what = stop.inspection?.what ?? "the next segment says it ends elsewhere";
   throw new CorruptLogError(segment.name, stop.offset, what);
 }
 
 /** Replays the last segment, whose last records may be torn. */
 function replayLastSegment(segment: SegmentBytes, replay: Replay): RecoveredTail {
   const { bytes, name, sequence } = segment;
-  const { offset, finding } = replayRecords(segment, bytes.length, replay);
+  const { offset, inspection } = replayRecords(segment, bytes.length, replay);
   const usedEnd = trailingZerosStart(bytes, offset);
   const tail = {
     sequence,
     end: offset,
     durable: Math.min(replay.durable, offset),
     usedEnd,
-    cut: null,
+    tornReason: null,
     isTailExpendable: replay.isTailExpendable,
   };
-  if (finding === null || usedEnd === offset) return tail;
+  if (inspection === null || usedEnd === offset) return tail;
 
   // There is data after the last valid record. It may be truncated only if it can be a torn write.
-  if (finding.state === "damaged") throw new CorruptLogError(name, offset, finding.what);
+  if (inspection.state === "damaged") throw new CorruptLogError(name, offset, inspection.what);
   const evidenceOffset = findSyncEvidence(segment, offset + RECORD_ALIGNMENT, offset);
   if (evidenceOffset !== null) {
-    const what = `${finding.what}, but a record at byte ${evidenceOffset} was written after it was durable`;
+    const what = `${inspection.what}, but a record at byte ${evidenceOffset} was written after it was durable`;
     throw new CorruptLogError(name, offset, what);
   }
-  return { ...tail, cut: finding.what };
+  return { ...tail, tornReason: inspection.what };
 }
 
 /** Replays records up to `end` or the first invalid one. Returns where it stopped, and what is there. */
@@ -272,19 +277,19 @@ function replayRecords(
   segment: SegmentBytes,
   end: number,
   replay: Replay,
-): { offset: number; finding: Exclude<RecordInspection, { state: "record" }> | null } {
+): { offset: number; inspection: Exclude<RecordInspection, { state: "record" }> | null } {
   const { bytes, sequence } = segment;
   const view = dataViewOf(bytes);
   let offset = SEGMENT_HEADER_BYTES;
   replay.durable = 0;
   while (offset < end) {
-    const finding = inspectRecord(bytes, view, offset, sequence);
-    if (finding.state !== "record") return { offset, finding };
-    replay.durable = finding.header.durable;
-    replayRecord(segment, view, offset, finding.header.kind, replay);
-    offset += finding.header.sizeBytes;
+    const inspection = inspectRecord(bytes, view, offset, sequence);
+    if (inspection.state !== "record") return { offset, inspection };
+    replay.durable = inspection.header.durable;
+    replayRecord(segment, view, offset, inspection.header.kind, replay);
+    offset += inspection.header.sizeBytes;
   }
-  return { offset, finding: null };
+  return { offset, inspection: null };
 }
 
 function replayRecord(segment: SegmentBytes, view: DataView, offset: number, kind: RecordKind, replay: Replay): void {
@@ -292,14 +297,14 @@ function replayRecord(segment: SegmentBytes, view: DataView, offset: number, kin
   const base = decodeBase(view, offset);
   replay.isTailExpendable = false;
   if (kind === "reset") {
-    replay.needsBase = false;
+    replay.lacksEarlierEntries = false;
     replay.entries = [];
     replay.last = base;
     replay.maxIndex = 0;
     replay.segments = replay.segments.map((earlier) => ({ ...earlier, maxIndex: 0 }));
   } else {
     if (base.index < replay.base.index) return;
-    replay.needsBase = false;
+    replay.lacksEarlierEntries = false;
     replay.entries.splice(0, base.index - replay.base.index);
   }
   replay.base = base;
@@ -321,8 +326,8 @@ function replayBatch(segment: SegmentBytes, view: DataView, offset: number, repl
   }
 
   // The batch replaces any entries from its first index on.
-  const kept = first.index - 1 - replay.base.index;
-  if (kept < replay.entries.length) replay.entries.length = Math.max(0, kept);
+  const keepCount = first.index - 1 - replay.base.index;
+  if (keepCount < replay.entries.length) replay.entries.length = Math.max(0, keepCount);
   for (const entry of batch.entries) {
     if (entry.index > replay.base.index) replay.entries.push(entry);
   }

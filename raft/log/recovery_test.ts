@@ -165,7 +165,7 @@ Deno.test("recoverSegments() cuts a torn last record and says where", () => {
     bytes.fill(0, offset + kept);
     const log = present(recoverSegments([{ ...made, bytes }]), "log");
     assertEquals(log.entries.length, 3);
-    assert(log.tail.cut !== null);
+    assert(log.tail.tornReason !== null);
     assertEquals([log.tail.end, log.tail.durable], [offset, 512]);
     assert(log.tail.usedEnd > offset && log.tail.usedEnd <= offset + kept);
   }
@@ -197,7 +197,7 @@ Deno.test("recoverSegments() cuts no more than junk behind the last record", () 
   const log = present(recoverSegments([made]), "log");
   assertEquals(log.entries.length, 1);
   assertEquals(log.tail.usedEnd, made.end + 5001);
-  assert(log.tail.cut !== null);
+  assert(log.tail.tornReason !== null);
 });
 
 Deno.test("recoverSegments() refuses a torn header before records that were durable", () => {

@@ -35,11 +35,11 @@ export interface SnapshotStore {
   readonly clusterId: string;
   readonly warn: (message: string) => void;
   /** Complete snapshots, the newest first. */
-  kept: SnapshotFile[];
+  complete: SnapshotFile[];
   /** The errors of the damaged snapshots that were skipped. */
   readonly damaged: readonly CorruptLogError[];
   /** The names of the snapshots that are being renamed into place. */
-  readonly arriving: Set<string>;
+  readonly committing: Set<string>;
   nextTemporary: number;
 }
 
@@ -57,11 +57,11 @@ export async function findSnapshots(
   warn: (message: string) => void,
 ): Promise<SnapshotStore> {
   const names = (await files.list()).filter(isSnapshotName).sort().reverse();
-  const kept: SnapshotFile[] = [];
+  const complete: SnapshotFile[] = [];
   const damaged: CorruptLogError[] = [];
   for (const name of names) {
     try {
-      kept.push(await withSnapshot({ files, directory }, name, checkSnapshotFile));
+      complete.push(await withSnapshot({ files, directory }, name, checkSnapshotFile));
       break;
     } catch (error) {
       if (!(error instanceof CorruptLogError)) throw error;
@@ -69,13 +69,13 @@ export async function findSnapshots(
       warn(`Skipping a damaged snapshot. ${error.message}`);
     }
   }
-  const owner = kept[0]?.clusterId ?? clusterId;
+  const owner = complete[0]?.clusterId ?? clusterId;
   if (owner !== clusterId) {
     throw new ForeignStoreError(
       `Directory "${directory}" holds a snapshot of cluster "${owner}", not of "${clusterId}": choose another directory`,
     );
   }
-  return { directory, files, clusterId, warn, kept, damaged, arriving: new Set(), nextTemporary: 1 };
+  return { directory, files, clusterId, warn, complete, damaged, committing: new Set(), nextTemporary: 1 };
 }
 
 /** Opens a snapshot's file for the duration of `read`. */
@@ -111,7 +111,7 @@ export async function readStoredSnapshot(
   offset: number,
   maxBytes: number,
 ): Promise<Uint8Array> {
-  const snapshot = snapshots.kept.find((kept) => kept.meta.index === index);
+  const snapshot = snapshots.complete.find((stored) => stored.meta.index === index);
   if (snapshot === undefined) throw new SnapshotGoneError(index);
   return await withSnapshot(snapshots, snapshot.name, (source) => readBlocks(source, snapshot, offset, maxBytes));
 }
@@ -126,7 +126,7 @@ interface SnapshotWriteState {
   contentBytes: number;
   unsyncedBytes: number;
   readonly blockCrcs: number[];
-  open: boolean;
+  isOpen: boolean;
 }
 
 /**
@@ -152,7 +152,7 @@ export async function createSnapshotWriter(
     contentBytes: 0,
     unsyncedBytes: 0,
     blockCrcs: [],
-    open: true,
+    isOpen: true,
   };
   await orAbort(writing, file.write(0, head));
   return {
@@ -173,8 +173,8 @@ async function orAbort<T>(writing: SnapshotWriteState, work: Promise<T>): Promis
 }
 
 async function abortSnapshot(writing: SnapshotWriteState): Promise<void> {
-  if (!writing.open) return;
-  writing.open = false;
+  if (!writing.isOpen) return;
+  writing.isOpen = false;
   const { file, snapshots, temporary: name } = writing;
   try {
     file.close();
@@ -187,7 +187,7 @@ async function abortSnapshot(writing: SnapshotWriteState): Promise<void> {
 
 async function writeContent(writing: SnapshotWriteState, data: Uint8Array): Promise<void> {
   const { index } = writing.meta;
-  invariant(writing.open, `the writer of snapshot ${index} is closed`);
+  invariant(writing.isOpen, `the writer of snapshot ${index} is closed`);
   const position = writing.head.length + writing.contentBytes;
   await writing.file.write(position, data);
   addChecksums(writing, data);
@@ -218,46 +218,46 @@ function addChecksums(writing: SnapshotWriteState, data: Uint8Array): void {
 async function commitSnapshot(writing: SnapshotWriteState): Promise<SnapshotMeta> {
   const { snapshots, file, head, contentBytes, blockCrcs } = writing;
   const { index, term } = writing.meta;
-  invariant(writing.open, `the writer of snapshot ${index} is closed`);
-  const end = encodeSnapshotTrailer(head, contentBytes, blockCrcs);
-  await file.write(head.length + contentBytes, end);
+  invariant(writing.isOpen, `the writer of snapshot ${index} is closed`);
+  const trailer = encodeSnapshotTrailer(head, contentBytes, blockCrcs);
+  await file.write(head.length + contentBytes, trailer);
   await file.syncData();
 
   const name = snapshotName(index, term);
-  snapshots.arriving.add(name);
+  snapshots.committing.add(name);
   try {
     await snapshots.files.rename(writing.temporary, name);
-    writing.open = false;
+    writing.isOpen = false;
     file.close();
     await snapshots.files.syncDirectory();
 
     // Older snapshots may be deleted only now that this one is durable under its final name.
     const meta = { ...writing.meta, sizeBytes: contentBytes };
-    const rest = snapshots.kept.filter((kept) => kept.name !== name);
-    rest.push({
+    const snapshotFiles = snapshots.complete.filter((stored) => stored.name !== name);
+    snapshotFiles.push({
       name,
       meta,
       clusterId: snapshots.clusterId,
       contentAt: head.length,
       blockCrcs: Uint32Array.from(blockCrcs),
     });
-    rest.sort((a, b) => b.meta.index - a.meta.index);
-    snapshots.kept = rest.slice(0, KEPT_SNAPSHOTS);
-    await removeOlder(snapshots);
+    snapshotFiles.sort((a, b) => b.meta.index - a.meta.index);
+    snapshots.complete = snapshotFiles.slice(0, KEPT_SNAPSHOTS);
+    await removeUnretained(snapshots);
     return meta;
   } finally {
-    snapshots.arriving.delete(name);
+    snapshots.committing.delete(name);
   }
 }
 
 /** Whether a snapshot must be kept. Checked per file, because others may be committed concurrently. */
-function isWanted(snapshots: SnapshotStore, name: string): boolean {
-  return snapshots.arriving.has(name) || snapshots.kept.some((kept) => kept.name === name);
+function isRetained(snapshots: SnapshotStore, name: string): boolean {
+  return snapshots.committing.has(name) || snapshots.complete.some((stored) => stored.name === name);
 }
 
-async function removeOlder(snapshots: SnapshotStore): Promise<void> {
+async function removeUnretained(snapshots: SnapshotStore): Promise<void> {
   for (const name of await snapshots.files.list()) {
-    if (!isSnapshotName(name) || isWanted(snapshots, name)) continue;
+    if (!isSnapshotName(name) || isRetained(snapshots, name)) continue;
     try {
       await snapshots.files.remove(name);
     } catch (error) {

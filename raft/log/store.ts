@@ -8,8 +8,9 @@ import type { Index } from "../core/mod.ts";
 import type { RaftLogStore, SnapshotWriter } from "../ports.ts";
 import { denoFileSystem, type FileSystem } from "./file_system.ts";
 import { appendBatch, closeLog, compactSegments, resetLog } from "./log_writer.ts";
+import { type OpenStore, openStore } from "./open.ts";
+import type { StoreSettings } from "./scan.ts";
 import { createSnapshotWriter, readStoredSnapshot, type SnapshotStore } from "./snapshot_store.ts";
-import { type OpenStore, openStore, type StoreSettings } from "./open.ts";
 
 const DEFAULT_SEGMENT_BYTES = 16 * 1024 * 1024;
 const MIN_SEGMENT_BYTES = 8 * 1024;
@@ -117,7 +118,7 @@ export function createFileLogStore(path: string, options: FileLogStoreOptions = 
 
 /** Entries may be discarded only when a durable snapshot covers them. */
 function requireSnapshot(snapshots: SnapshotStore, index: Index): void {
-  const newest = snapshots.kept[0]?.meta.index ?? 0;
+  const newest = snapshots.complete[0]?.meta.index ?? 0;
   invariant(index <= newest, `no snapshot reaches ${index}, only ${newest}`);
 }
 

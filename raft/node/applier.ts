@@ -6,21 +6,17 @@
  *
  * @module
  */
-import { invariant, messageOf } from "../../base/mod.ts";
+import { messageOf } from "../../base/mod.ts";
 import { type Core, type Entry, entryAt, type Index, type SnapshotMeta } from "../core/mod.ts";
 import { RaftError } from "../errors.ts";
-import type { Proposals } from "./proposals.ts";
-import { decodeSessionCommand, Sessions } from "./sessions.ts";
 import type { DriverPorts } from "./driver_ports.ts";
+import type { Proposals } from "./proposals.ts";
+import { decodeSessionCommand } from "./session_command.ts";
+import { Sessions } from "./sessions.ts";
+import { encodeFrame, MACHINE_SECTION, SESSIONS_SECTION, splitFrames } from "./snapshot_frames.ts";
 
 /** The number of entries applied before yielding to the event loop. */
 const APPLY_BATCH_ENTRIES = 512;
-
-/** A snapshot is a series of frames: a length of four bytes, a section, and one piece of that section. */
-const FRAME_HEADER_BYTES = 5;
-const SECTION_OFFSET = 4;
-const SESSIONS_SECTION = 0;
-const MACHINE_SECTION = 1;
 
 /** Turns the state machine's errors into `apply_failed`, to distinguish them from storage errors. */
 export function callStateMachine<T>(what: string, run: () => T): T {
@@ -153,33 +149,4 @@ export class Applier {
       });
     readFrom(0, new Uint8Array());
   }
-}
-
-function encodeFrame(section: number, piece: Uint8Array): Uint8Array {
-  const bytes = new Uint8Array(FRAME_HEADER_BYTES + piece.length);
-  new DataView(bytes.buffer).setUint32(0, piece.length);
-  bytes[SECTION_OFFSET] = section;
-  bytes.set(piece, FRAME_HEADER_BYTES);
-  return bytes;
-}
-
-/** Calls `onFrame` for each complete frame in `partial` and `bytes`, and returns the remainder. */
-function splitFrames(
-  partial: Uint8Array,
-  bytes: Uint8Array,
-  onFrame: (section: number, piece: Uint8Array) => void,
-): Uint8Array {
-  let rest = new Uint8Array(partial.length + bytes.length);
-  rest.set(partial);
-  rest.set(bytes, partial.length);
-  while (rest.length >= FRAME_HEADER_BYTES) {
-    const header = new DataView(rest.buffer, rest.byteOffset);
-    const end = FRAME_HEADER_BYTES + header.getUint32(0);
-    if (rest.length < end) break;
-    const section = header.getUint8(SECTION_OFFSET);
-    invariant(section <= MACHINE_SECTION, `section ${section} is unknown`);
-    onFrame(section, rest.subarray(FRAME_HEADER_BYTES, end));
-    rest = rest.subarray(end);
-  }
-  return rest;
 }

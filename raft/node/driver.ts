@@ -6,7 +6,7 @@
  *
  * @module
  */
-import { messageOf, present, randomBelow } from "../../base/mod.ts";
+import { messageOf, randomBelow } from "../../base/mod.ts";
 import {
   type Configuration,
   type Core,
@@ -15,24 +15,20 @@ import {
   createCore,
   drain,
   type Effects,
-  type Entry,
-  type HardState,
-  type Index,
   latestConfiguration,
   nextDeadlineMs,
-  type PersistBatch,
   type SnapshotCommand,
   step,
-  type Term,
 } from "../core/mod.ts";
 import { RaftError } from "../errors.ts";
-import type { LogBatch, StoredLog } from "../ports.ts";
+import type { StoredLog } from "../ports.ts";
 import { Applier } from "./applier.ts";
-import { type SnapshotPolicy, Snapshots } from "./snapshots.ts";
-import { Operations } from "./requests.ts";
+import type { DriverPorts } from "./driver_ports.ts";
 import { Proposals } from "./proposals.ts";
 import { Reads } from "./reads.ts";
-import type { DriverPorts } from "./driver_ports.ts";
+import { AdminRequests } from "./requests.ts";
+import { type SnapshotPolicy, Snapshots } from "./snapshots.ts";
+import { WriteQueue } from "./write_queue.ts";
 
 /** The maximum number of rounds of feeding and draining the core in one turn. */
 const MAX_ROUNDS_PER_TURN = 4;
@@ -41,30 +37,19 @@ const MAX_ENTRIES_SENT_FIRST = 8;
 /** The exclusive upper bound of the random seed and of the first read request ID. */
 const RANDOM_BOUND = 0x7fffffff;
 
-type DiskWrite =
-  | {
-    readonly kind: "append";
-    /** Batches that become one write. */
-    readonly batches: PersistBatch[];
-    readonly queuedAtMs: number;
-  }
-  | { readonly kind: "compact" | "reset"; readonly index: Index; readonly term: Term; readonly done?: () => void };
-
 /** Runs the pure core and executes its effects. It uses callbacks and no promises, so that the simulator can run it. */
 export class Driver {
   readonly core: Core;
   readonly proposals: Proposals;
   readonly reads: Reads;
-  readonly operations: Operations;
+  readonly requests: AdminRequests;
   readonly applier: Applier;
   readonly snapshots: Snapshots;
   /** The inputs for the next turn. */
   readonly inputs: CoreInput[] = [];
   /** Why the driver stopped; null while it runs. */
   stopped: RaftError | null = null;
-  /** Writes run one at a time, in order. */
-  readonly #writes: DiskWrite[] = [];
-  #isWriting = false;
+  readonly #writes: WriteQueue;
   /** The leader to which proposals were last sent. */
   #lastLeader = { term: 0, leaderId: 0 };
   /** What was last reported through the ports. */
@@ -75,11 +60,13 @@ export class Driver {
   constructor(stored: StoredLog, options: CoreOptions, policy: SnapshotPolicy, private readonly ports: DriverPorts) {
     const { identity: { nodeId: id, incarnation }, ...log } = stored;
     const seed = randomBelow(ports.random, RANDOM_BOUND);
+    // A fatal error in any part must stop the whole driver before it is reported.
     const guarded = { ...ports, fail: (error: Error) => this.fail(error) };
     this.core = createCore({ ...log, id, incarnation, options, seed, nowMs: ports.nowMs() });
     this.proposals = new Proposals(ports);
     this.reads = new Reads(ports, 1 + randomBelow(ports.random, RANDOM_BOUND));
-    this.operations = new Operations(this.core);
+    this.requests = new AdminRequests(this.core);
+    this.#writes = new WriteQueue(guarded, (seq) => this.enqueue({ kind: "persisted", seq }));
     this.applier = new Applier(guarded, this.proposals);
     this.snapshots = new Snapshots(policy, this.core, this.applier, guarded, (input) => this.enqueue(input));
 
@@ -96,7 +83,7 @@ export class Driver {
       nextDeadlineMs(this.core),
       this.proposals.sweepAtMs,
       this.reads.sweepAtMs,
-      this.operations.deadlineMs,
+      this.requests.deadlineMs,
     );
   }
 
@@ -133,7 +120,7 @@ export class Driver {
     this.inputs.length = 0;
     this.proposals.failAll(reason);
     this.reads.failAll(reason);
-    this.operations.failAll(reason);
+    this.requests.failAll(reason);
   }
 
   /** Stops the node after a fatal error, and reports it. */
@@ -167,7 +154,7 @@ export class Driver {
       reads.answer(applier.restoring ? 0 : applier.applied);
     }
 
-    this.operations.settle(nowMs);
+    this.requests.settle(nowMs);
     this.#report();
     if (snapshots.isDue) snapshots.take();
     if (hasMoreToApply) this.ports.wake();
@@ -192,18 +179,12 @@ export class Driver {
   #execute({ persist, messages, reads, refused, changes, transfers, probes, snapshots }: Effects): void {
     const ports = this.ports;
     const isLeader = this.core.role === "leader";
-    if (persist) {
-      // Batches that wait for an earlier write are merged into one write.
-      const last = this.#writes.at(-1);
-      const isLastQueued = this.#writes.length > (this.#isWriting ? 1 : 0);
-      if (last?.kind === "append" && isLastQueued) last.batches.push(persist);
-      else this.#writes.push({ kind: "append", batches: [persist], queuedAtMs: ports.nowMs() });
-    }
+    if (persist) this.#writes.addBatch(persist);
     for (const message of messages) ports.send(message);
     for (const outcome of reads) this.reads.onOutcome(outcome);
     for (const proposal of refused) this.proposals.onRefused(proposal);
-    for (const outcome of changes) this.operations.onChange(outcome);
-    for (const outcome of transfers) this.operations.onTransfer(outcome);
+    for (const outcome of changes) this.requests.onChange(outcome);
+    for (const outcome of transfers) this.requests.onTransfer(outcome);
     for (const peer of probes) ports.probe(peer);
     for (const command of snapshots) this.#executeSnapshot(command);
 
@@ -211,14 +192,14 @@ export class Driver {
     // append is sent first (dissertation §10.2.1). A large batch is better written at once.
     const sendsFirst = isLeader && messages.length > 0 && persist !== null &&
       persist.entries.length <= MAX_ENTRIES_SENT_FIRST;
-    if (sendsFirst) ports.afterSending(() => this.guard(() => this.#writeNext()));
-    else this.#writeNext();
+    if (sendsFirst) ports.afterSending(() => this.guard(() => this.#writes.writeNext()));
+    else this.#writes.writeNext();
   }
 
   #executeSnapshot(command: SnapshotCommand): void {
     switch (command.kind) {
       case "compact":
-        this.#writes.push(command);
+        this.#writes.addBaseChange(command);
         return;
       case "read_chunk":
         return this.snapshots.readChunk(command.to, command.snapshot, command.offset);
@@ -233,34 +214,10 @@ export class Driver {
           const done = (): void => this.enqueue({ kind: "installed", snapshot });
           if (command.keepLog) return done();
           // The core accepts appends again once it hears of the installation, so the old log must be reset before that.
-          this.#writes.push({ kind: "reset", index, term, done });
-          this.#writeNext();
+          this.#writes.addBaseChange({ kind: "reset", index, term, done });
+          this.#writes.writeNext();
         });
     }
-  }
-
-  /** Starts the oldest queued write, unless one is in progress. */
-  #writeNext(): void {
-    const [write] = this.#writes;
-    if (this.#isWriting || !write) return;
-    this.#isWriting = true;
-    const { disk, observer, nowMs } = this.ports;
-    const onWritten = (error: Error | null): void => {
-      this.#isWriting = false;
-      // After a failed write or sync, the disk's content is unknown, and a retry could falsely succeed.
-      if (error) return this.fail(error);
-      this.#writes.shift();
-      if (write.kind === "append") {
-        const count = write.batches.reduce((sum, { entries }) => sum + entries.length, 0);
-        observer.persisted?.(count, nowMs() - write.queuedAtMs);
-        this.enqueue({ kind: "persisted", seq: present(write.batches.at(-1), "the last batch").seq });
-      } else {
-        write.done?.();
-      }
-      this.#writeNext();
-    };
-    if (write.kind === "append") disk.append(mergeBatches(write.batches), onWritten);
-    else disk[write.kind](write.index, write.term, onWritten);
   }
 
   /** Notifies the transport of a new configuration, and the listeners of any visible change. */
@@ -278,20 +235,4 @@ export class Driver {
     this.#reportedState = state;
     this.ports.changed();
   }
-}
-
-/** Merges batches into one write. The last hard state wins, and a later entry replaces those from its index on. */
-function mergeBatches(batches: readonly PersistBatch[]): LogBatch {
-  const [first] = batches;
-  if (first && batches.length === 1) return first;
-  let hardState: HardState | null = null;
-  const entries: Entry[] = [];
-  for (const batch of batches) {
-    hardState = batch.hardState ?? hardState;
-    const from = batch.entries[0]?.index;
-    const start = entries[0]?.index;
-    if (from !== undefined && start !== undefined) entries.length = Math.min(entries.length, Math.max(0, from - start));
-    for (const entry of batch.entries) entries.push(entry);
-  }
-  return { hardState, entries };
 }

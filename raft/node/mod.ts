@@ -7,8 +7,11 @@
  *
  * @module
  */
+export * from "./byte_string.ts";
+export * from "./digest.ts";
 export * from "./driver_ports.ts";
 export * from "./server.ts";
+export * from "./session_command.ts";
 export * from "./sessions.ts";
 export * from "./single_member.ts";
 export * from "./types.ts";

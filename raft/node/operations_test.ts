@@ -1,9 +1,9 @@
 import { assertEquals } from "@std/assert";
 import { type Core, createCore, DEFAULT_CORE_OPTIONS, type Term } from "../core/mod.ts";
-import { Operations } from "./requests.ts";
+import { AdminRequests } from "./requests.ts";
 
-function ask(operations: Operations, ends: string[], name: string): void {
-  operations.addTransfer({ deadlineMs: 1000, done: (error) => ends.push(`${name} ${error?.code ?? "done"}`) });
+function ask(requests: AdminRequests, ends: string[], name: string): void {
+  requests.addTransfer({ deadlineMs: 1000, done: (error) => ends.push(`${name} ${error?.code ?? "done"}`) });
 }
 
 function coreInTerm(term: Term): Core {
@@ -21,44 +21,44 @@ function coreInTerm(term: Term): Core {
   });
 }
 
-Deno.test("Operations.onTransfer() refuses the transfer that was asked for, not an earlier one", () => {
-  const operations = new Operations(coreInTerm(1));
+Deno.test("AdminRequests.onTransfer() refuses the transfer that was asked for, not an earlier one", () => {
+  const requests = new AdminRequests(coreInTerm(1));
   const ends: string[] = [];
-  ask(operations, ends, "first");
-  operations.onTransfer("started");
-  ask(operations, ends, "second");
+  ask(requests, ends, "first");
+  requests.onTransfer("started");
+  ask(requests, ends, "second");
 
-  operations.onTransfer("no_target");
+  requests.onTransfer("no_target");
   assertEquals(ends, ["second membership"]);
 
-  operations.onTransfer("failed");
+  requests.onTransfer("failed");
   assertEquals(ends, ["second membership", "first busy"]);
 });
 
-Deno.test("Operations.settle() does not count a re-election as a transfer", () => {
+Deno.test("AdminRequests.settle() does not count a re-election as a transfer", () => {
   const core = coreInTerm(1);
-  const operations = new Operations(core);
+  const requests = new AdminRequests(core);
   const ends: string[] = [];
-  ask(operations, ends, "first");
-  ask(operations, ends, "second");
+  ask(requests, ends, "first");
+  ask(requests, ends, "second");
 
   core.term = 2;
   core.leaderId = 1;
-  operations.settle(10);
+  requests.settle(10);
   assertEquals(ends, []);
 
   core.leaderId = 2;
-  operations.settle(10);
+  requests.settle(10);
   assertEquals(ends, ["first done", "second done"]);
 });
 
-Deno.test("Operations.settle() ends every transfer that takes too long", () => {
+Deno.test("AdminRequests.settle() ends every transfer that takes too long", () => {
   const core = coreInTerm(1);
-  const operations = new Operations(core);
+  const requests = new AdminRequests(core);
   const ends: string[] = [];
-  ask(operations, ends, "first");
-  ask(operations, ends, "second");
+  ask(requests, ends, "first");
+  ask(requests, ends, "second");
 
-  operations.settle(1000);
+  requests.settle(1000);
   assertEquals(ends, ["first busy", "second busy"]);
 });

@@ -11,9 +11,10 @@ import { randomIdentity, SequenceMap, Slab } from "../../base/mod.ts";
 import type { Index, Proposal, RefusedProposal } from "../core/mod.ts";
 import { RaftError, type RaftErrorCode } from "../errors.ts";
 import type { RaftOperation } from "../ports.ts";
-import { encodeOpenSession, encodeOperation, SESSION_WINDOW, type Sessions } from "./sessions.ts";
-import type { AppliedOperation } from "./types.ts";
 import type { DriverPorts } from "./driver_ports.ts";
+import { encodeOpenSession, encodeOperation } from "./session_command.ts";
+import { SESSION_WINDOW, type Sessions } from "./sessions.ts";
+import type { AppliedOperation } from "./types.ts";
 
 /** The maximum number of pending proposals per node; less than the session window. */
 const MAX_PENDING_PROPOSALS = 8192;

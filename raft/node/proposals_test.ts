@@ -1,8 +1,9 @@
 import { assert, assertEquals } from "@std/assert";
 import { present, seededRandom } from "../../base/mod.ts";
-import { PROPOSAL_SWEEP_MS, Proposals } from "./proposals.ts";
-import { type CommandId, decodeSessionCommand, SESSION_WINDOW, Sessions } from "./sessions.ts";
 import type { DriverPorts } from "./driver_ports.ts";
+import { PROPOSAL_SWEEP_MS, Proposals } from "./proposals.ts";
+import { type CommandId, decodeSessionCommand } from "./session_command.ts";
+import { SESSION_WINDOW, Sessions } from "./sessions.ts";
 
 const TIMEOUT_MS = 60_000;
 const RESULT = new Uint8Array(1);

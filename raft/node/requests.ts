@@ -17,7 +17,7 @@ import {
 import { RaftError } from "../errors.ts";
 
 /** The maximum number of pending changes and transfers together. */
-const MAX_PENDING_OPERATIONS = 64;
+const MAX_PENDING_REQUESTS = 64;
 
 /** Called once, with null on success. */
 export type RequestDone = (error: RaftError | null) => void;
@@ -27,6 +27,7 @@ export interface Waiter {
   readonly deadlineMs: number;
   readonly done: RequestDone;
 }
+
 interface PendingChange extends Waiter {
   /** The position of its entry, once appended. */
   entry?: { readonly index: Index; readonly term: Term };
@@ -62,7 +63,7 @@ const TRANSFER_ERRORS: Readonly<Record<Exclude<TransferOutcome, "started">, () =
 };
 
 /** The pending membership changes and leadership transfers. */
-export class Operations {
+export class AdminRequests {
   readonly #changes = new Map<number, PendingChange>();
   /** In request order. */
   #transfers: PendingTransfer[] = [];
@@ -71,7 +72,7 @@ export class Operations {
   constructor(private readonly core: Core) {}
 
   get isFull(): boolean {
-    return this.#all().length >= MAX_PENDING_OPERATIONS;
+    return this.#all().length >= MAX_PENDING_REQUESTS;
   }
 
   /** The earliest deadline. */
@@ -115,9 +116,14 @@ export class Operations {
     if (outcome !== "started") this.#endTransfers((transfer) => transfer === oldest, outcome);
   }
 
-  /** Completes the operations that have finished or timed out. */
+  /** Completes the requests that have finished or timed out. */
   settle(nowMs: number): void {
-    const { commit, log, leaderId, id, term } = this.core;
+    this.#settleChanges(nowMs);
+    this.#settleTransfers(nowMs);
+  }
+
+  #settleChanges(nowMs: number): void {
+    const { commit, log } = this.core;
     for (const [requestId, { entry, deadlineMs, done }] of this.#changes) {
       const isDecided = entry !== undefined && commit >= entry.index;
       if (!isDecided && nowMs < deadlineMs) continue;
@@ -136,11 +142,14 @@ export class Operations {
         done(null);
       }
     }
+  }
 
-    // No message confirms a transfer. It has succeeded once another node leads a later term.
+  /** No message confirms a transfer. It has succeeded once another node leads a later term. */
+  #settleTransfers(nowMs: number): void {
     if (this.#transfers.length === 0) return;
+    const { leaderId, id, term } = this.core;
     const hasOtherLeader = leaderId !== 0 && leaderId !== id;
-    this.#endTransfers(({ fromTerm }) => hasOtherLeader && term > fromTerm, null);
+    this.#endTransfers(({ fromTerm }) => hasOtherLeader && term > fromTerm, "succeeded");
     this.#endTransfers(({ deadlineMs }) => nowMs >= deadlineMs, "failed");
   }
 
@@ -155,9 +164,12 @@ export class Operations {
     return [...this.#changes.values(), ...this.#transfers];
   }
 
-  #endTransfers(matches: (transfer: PendingTransfer) => boolean, failure: keyof typeof TRANSFER_ERRORS | null): void {
+  #endTransfers(
+    matches: (transfer: PendingTransfer) => boolean,
+    result: "succeeded" | keyof typeof TRANSFER_ERRORS,
+  ): void {
     const ended = this.#transfers.filter(matches);
     this.#transfers = this.#transfers.filter((transfer) => !matches(transfer));
-    for (const { done } of ended) done(failure === null ? null : TRANSFER_ERRORS[failure]());
+    for (const { done } of ended) done(result === "succeeded" ? null : TRANSFER_ERRORS[result]());
   }
 }

@@ -21,14 +21,8 @@ import {
   type Core,
   type CoreInput,
   type CoreOptions,
-  describeConfiguration,
   type Entry,
   type Index,
-  isRecentlyActive,
-  lastIndex,
-  lastTerm,
-  latestConfiguration,
-  type Member,
   memberOf,
   type NodeId,
   type Term,
@@ -36,14 +30,16 @@ import {
 import { RaftError } from "../errors.ts";
 import type { LogIdentity, RaftOperation, StoredLog } from "../ports.ts";
 import { Driver } from "./driver.ts";
-import type { Operations, RequestDone, Waiter } from "./requests.ts";
-import { COMMAND_HEADER_BYTES } from "./sessions.ts";
+import { Loop } from "./loop.ts";
+import type { AdminRequests, RequestDone, Waiter } from "./requests.ts";
+import { COMMAND_HEADER_BYTES } from "./session_command.ts";
+import { leadershipOf, statusOf } from "./status.ts";
+import { adaptStore } from "./store_adapter.ts";
 import type {
   AppliedOperation,
   CallOptions,
   ChangeOptions,
   Leadership,
-  MemberStatus,
   NewMember,
   ProposeOptions,
   RaftServer,
@@ -62,8 +58,6 @@ import {
   coreOptionsOf,
   DEFAULT_SNAPSHOT_DISTANCE,
 } from "./validation.ts";
-import { Loop } from "./loop.ts";
-import { adaptStore } from "./store_adapter.ts";
 
 const DEFAULT_CALL_TIMEOUT_MS = 5000;
 /** The size of one read while a snapshot is restored or copied. */
@@ -254,7 +248,7 @@ class Server implements RaftServer {
     { timeoutMs = DEFAULT_CALL_TIMEOUT_MS, forward = true, isWanted }: ProposeOptions = {},
   ): Promise<AppliedOperation> {
     return new Promise((resolve, reject) => {
-      const { proposals, core } = this.#running();
+      const { proposals, core } = this.#runningDriver();
       checkOperation(operation, this.#coreOptions.maxEntryBytes - COMMAND_HEADER_BYTES);
       if (!forward && core.role !== "leader") {
         throw withLeaderHint(
@@ -273,7 +267,7 @@ class Server implements RaftServer {
 
   read<T>(query: () => T, { timeoutMs = DEFAULT_CALL_TIMEOUT_MS, consistency }: ReadOptions = {}): Promise<T> {
     return new Promise((resolve, reject) => {
-      const { reads } = this.#running();
+      const { reads } = this.#runningDriver();
       // The query runs in the driver's turn, so that no restore can begin before it.
       const onReady: RequestDone = (error) => error ? reject(error) : resolve(Promise.try(query));
       if (consistency === "stale") onReady(null);
@@ -313,14 +307,14 @@ class Server implements RaftServer {
 
   async #change(change: ConfigurationChange, options: ChangeOptions = {}): Promise<void> {
     const { expectedIndex = null, force = false } = options;
-    const { leader, commit } = this.#running().core;
+    const { leader, commit } = this.#runningDriver().core;
     // A new leader changes no members until it has committed an entry of its term. A read waits for just that.
     if (leader !== null && commit < leader.termStartIndex) await this.read(() => {}, options);
-    return await this.#submitOperation(
+    return await this.#submitRequest(
       options,
-      (operations, waiter) => ({
+      (requests, waiter) => ({
         kind: "change",
-        requestId: operations.addChange(waiter),
+        requestId: requests.addChange(waiter),
         change,
         expectedIndex,
         force,
@@ -329,23 +323,23 @@ class Server implements RaftServer {
   }
 
   async transferLeadership(target: NodeId = 0, options: CallOptions = {}): Promise<void> {
-    const { core } = this.#running();
+    const { core } = this.#runningDriver();
     if (core.role === "leader" && target === core.id) return;
-    await this.#submitOperation(options, (operations, waiter) => {
-      operations.addTransfer(waiter);
+    await this.#submitRequest(options, (requests, waiter) => {
+      requests.addTransfer(waiter);
       return { kind: "transfer", target };
     });
   }
 
   /** Waits for a change or a transfer. `add` registers it, and returns the input for the core. */
-  #submitOperation(
+  #submitRequest(
     { timeoutMs = DEFAULT_CALL_TIMEOUT_MS }: CallOptions,
-    add: (operations: Operations, waiter: Waiter) => CoreInput,
+    add: (requests: AdminRequests, waiter: Waiter) => CoreInput,
   ): Promise<void> {
     return new Promise((resolve, reject) => {
-      const driver = this.#running();
-      check(!driver.operations.isFull, "Too many changes of members or leadership are under way; try again", "busy");
-      driver.enqueue(add(driver.operations, {
+      const driver = this.#runningDriver();
+      check(!driver.requests.isFull, "Too many changes of members or leadership are under way; try again", "busy");
+      driver.enqueue(add(driver.requests, {
         deadlineMs: this.#clock.nowMs() + timeoutMs,
         done: (error) => error ? reject(withLeaderHint(driver.core, error)) : resolve(),
       }));
@@ -353,16 +347,16 @@ class Server implements RaftServer {
   }
 
   forceElection(): void {
-    this.#running().enqueue({ kind: "campaign" });
+    this.#runningDriver().enqueue({ kind: "campaign" });
   }
 
   takeSnapshot(): void {
-    const driver = this.#running();
+    const driver = this.#runningDriver();
     driver.guard(() => driver.snapshots.take());
   }
 
   tune(tuning: RaftTuning): void {
-    const driver = this.#running();
+    const driver = this.#runningDriver();
     const { policy } = driver.snapshots;
     const current = this.#coreOptions;
     const {
@@ -382,45 +376,22 @@ class Server implements RaftServer {
   }
 
   readLog(from: Index, limit: number): readonly Entry[] {
-    const { log, commit } = this.#running().core;
+    const { log, commit } = this.#runningDriver().core;
     const start = Math.max(from - log.baseIndex - 1, 0);
     const end = Math.min(start + limit, commit - log.baseIndex);
     return log.entries.slice(start, Math.max(start, end));
   }
 
   status(): RaftStatus {
-    const { core, applier, proposals, reads, queuedWrites } = this.#observed();
-    const { id, incarnation, role, term, leaderId, log } = core;
-    const configuration = configurationOf(core);
-    const leader = leaderId === 0 ? "no leader" : `leader ${leaderId}`;
-    return {
-      id,
-      incarnation,
-      ...this.leadership(),
-      commitIndex: core.commit,
-      appliedIndex: applier.applied,
-      lastIndex: lastIndex(log),
-      lastTerm: lastTerm(log),
-      durableIndex: log.stableIndex,
-      firstIndex: log.baseIndex + 1,
-      snapshotIndex: core.snapshot?.index ?? 0,
-      logSizeBytes: log.sizeBytes,
-      configuration,
-      members: configuration.members.map((member) => memberStatus(core, member)),
-      queuedWrites,
-      pendingProposals: proposals.size,
-      pendingReads: reads.size,
-      summary: `${role} in term ${term}, ${leader}, members ${describeConfiguration(configuration)}`,
-    };
+    return statusOf(this.#lastDriver());
   }
 
   term(): Term {
-    return this.#observed().core.term;
+    return this.#lastDriver().core.term;
   }
 
   leadership(): Leadership {
-    const { role, term, leaderId, removedAt, configurations } = this.#observed().core;
-    return { role, term, leaderId, removedAt, configurationIndex: latestConfiguration(configurations).index };
+    return leadershipOf(this.#lastDriver().core);
   }
 
   /** Bound, because callers pass it on as a subscribe function. */
@@ -430,7 +401,7 @@ class Server implements RaftServer {
   };
 
   /** Returns the driver, or throws if the node is not running. */
-  #running(): Driver {
+  #runningDriver(): Driver {
     const phase = this.#phase;
     if (phase.kind === "stopped") throw phase.reason;
     check(phase.kind === "running", "The node does not run yet; call start first");
@@ -441,9 +412,9 @@ class Server implements RaftServer {
    * Returns the driver even after a stop. A disk failure can stop a node at any time, and its status must stay
    * readable.
    */
-  #observed(): Driver {
+  #lastDriver(): Driver {
     if (this.#phase.kind === "stopped" && this.#phase.driver) return this.#phase.driver;
-    return this.#running();
+    return this.#runningDriver();
   }
 }
 
@@ -464,19 +435,4 @@ function withLeaderHint(core: Core, error: RaftError): RaftError {
   if (error.code !== "not_leader" || core.leaderId === 0) return error;
   const address = memberOf(configurationOf(core), core.leaderId)?.address ?? "";
   return new RaftError(error.code, error.message, { leader: { id: core.leaderId, address }, cause: error });
-}
-
-function memberStatus(core: Core, { id, incarnation, address, role }: Member): MemberStatus {
-  const common = { id, incarnation, address, role, gone: core.gone.has(id) };
-  if (core.leader && id === core.id) {
-    return { ...common, matchIndex: core.log.stableIndex, lastContactMs: 0, active: true };
-  }
-  const progress = core.leader?.progress.get(id);
-  if (!progress) return { ...common, matchIndex: null, lastContactMs: null, active: null };
-  return {
-    ...common,
-    matchIndex: progress.match,
-    lastContactMs: core.nowMs - progress.lastContactMs,
-    active: isRecentlyActive(core, progress),
-  };
 }

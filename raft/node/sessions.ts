@@ -1,15 +1,14 @@
 /**
- * Client sessions, which make a proposal safe to resend (dissertation §6.3), and their encoding in entries and
- * snapshots.
+ * Client sessions, which make a proposal safe to resend (dissertation §6.3), and their encoding in snapshots.
  *
  * A resent command may be committed twice. So each carries its session and a sequence number, and every member caches
  * the result until the proposer acknowledges it. A duplicate gets the cached result, and is not applied.
  *
  * @module
  */
-import { dataViewOf, invariant, present, SequenceMap, type Slab } from "../../base/mod.ts";
+import { dataViewOf, invariant, SequenceMap } from "../../base/mod.ts";
 import type { Index } from "../core/mod.ts";
-import { RAFT_OPERATION_KINDS, type RaftOperation } from "../ports.ts";
+import type { CommandId } from "./session_command.ts";
 
 /** The maximum number of sessions. The least recently used one, by log index, is evicted first. */
 const MAX_SESSIONS = 1024;
@@ -21,15 +20,6 @@ const SESSION_HEADER_BYTES = 28;
 const SESSION = { id: 0, lastUsedIndex: 8, ackedBelow: 16, resultCount: 24 } as const;
 const RESULT_HEADER_BYTES = 12;
 const RESULT = { sequence: 0, length: 8 } as const;
-
-/** The size of a command's header, which precedes the operation's data. */
-export const COMMAND_HEADER_BYTES = 20;
-const COMMAND = { type: 0, session: 1, sequence: 7, ackedBelow: 13, operationKind: 19 } as const;
-const UINT48_BYTES = 6;
-
-// The types of command.
-const OPEN_SESSION = 0;
-const OPERATION = 1;
 
 interface Session {
   lastUsedIndex: Index;
@@ -120,64 +110,4 @@ export class Sessions {
       results,
     });
   }
-}
-
-/** Identifies a command, so that it is applied only once even if it is sent several times. */
-export interface CommandId {
-  readonly session: number;
-  readonly sequence: number;
-  /** The proposer no longer waits for any command with a lower sequence number. */
-  readonly ackedBelow: number;
-}
-
-/** The content of a command entry. */
-type SessionCommand =
-  | { readonly kind: "open_session"; readonly session: number }
-  | { readonly kind: "operation"; readonly id: CommandId; readonly operation: RaftOperation };
-
-export function encodeOpenSession(session: number): Uint8Array {
-  const bytes = new Uint8Array(COMMAND.session + UINT48_BYTES);
-  bytes[COMMAND.type] = OPEN_SESSION;
-  writeUint48(bytes, COMMAND.session, session);
-  return bytes;
-}
-
-/** Encodes an operation and its id into a slab. Entries created together are also freed together. */
-export function encodeOperation(id: CommandId, operation: RaftOperation, slab: Slab): Uint8Array {
-  const bytes = slab.allocate(COMMAND_HEADER_BYTES + operation.data.length);
-  bytes[COMMAND.type] = OPERATION;
-  writeUint48(bytes, COMMAND.session, id.session);
-  writeUint48(bytes, COMMAND.sequence, id.sequence);
-  writeUint48(bytes, COMMAND.ackedBelow, id.ackedBelow);
-  bytes[COMMAND.operationKind] = RAFT_OPERATION_KINDS.indexOf(operation.kind);
-  bytes.set(operation.data, COMMAND_HEADER_BYTES);
-  return bytes;
-}
-
-/** Decodes a command; the operation's data is a view. */
-export function decodeSessionCommand(bytes: Uint8Array): SessionCommand {
-  const session = readUint48(bytes, COMMAND.session);
-  if (bytes[COMMAND.type] === OPEN_SESSION) return { kind: "open_session", session };
-  const code = bytes[COMMAND.operationKind];
-  const kind = present(RAFT_OPERATION_KINDS[code ?? -1], `the operation kind ${code}`);
-  return {
-    kind: "operation",
-    id: { session, sequence: readUint48(bytes, COMMAND.sequence), ackedBelow: readUint48(bytes, COMMAND.ackedBelow) },
-    operation: { kind, data: bytes.subarray(COMMAND_HEADER_BYTES) },
-  };
-}
-
-/** Big-endian. A `Uint8Array` keeps the lowest eight bits of what is assigned. */
-function writeUint48(bytes: Uint8Array, offset: number, value: number): void {
-  let rest = value;
-  for (let i = UINT48_BYTES - 1; i >= 0; i--) {
-    bytes[offset + i] = rest;
-    rest = Math.floor(rest / 256);
-  }
-}
-
-function readUint48(bytes: Uint8Array, offset: number): number {
-  let value = 0;
-  for (let i = 0; i < UINT48_BYTES; i++) value = value * 256 + (bytes[offset + i] ?? 0);
-  return value;
 }

@@ -77,6 +77,7 @@ export async function startSingleMemberCluster(
     await raft.start();
     raft.forceElection();
 
+    const recovery = { raft, draft, store, stored };
     return {
       former,
       formerEnd: { lastIndex: first.index - 1, lastTerm: (stored.entries.at(-1) ?? stored.snapshot)?.term ?? 0 },
@@ -84,12 +85,9 @@ export async function startSingleMemberCluster(
       keep: async (followers) => {
         if (followers) {
           const staying = former.members.filter((member) => member.id !== id && followers.includes(member.id));
-          return await keepAsSnapshot(raft, draft, store, stored, staying);
+          return await keepAsSnapshot(recovery, staying);
         }
-        await raft.stop({ transferLeadership: false });
-        const { hardState, entries } = await draft.open(stored.identity);
-        const newEntries = entries.filter(({ index }) => index >= first.index);
-        await store.append({ hardState, entries: newEntries });
+        await keepAsEntries(recovery, first.index);
       },
       close: async () => {
         await raft.stop({ transferLeadership: false });
@@ -102,15 +100,29 @@ export async function startSingleMemberCluster(
   }
 }
 
+/** A running draft, and the member's store that it was copied from. */
+interface Recovery {
+  readonly raft: RaftServer;
+  readonly draft: RaftLogStore;
+  readonly store: RaftLogStore;
+  /** The content of `store` when it was opened. */
+  readonly stored: StoredLog;
+}
+
+/** Appends the draft's new entries to the member's log, in one atomic write. This is enough if no follower stays. */
+async function keepAsEntries({ raft, draft, store, stored }: Recovery, firstNewIndex: number): Promise<void> {
+  await raft.stop({ transferLeadership: false });
+  const { hardState, entries } = await draft.open(stored.identity);
+  const newEntries = entries.filter(({ index }) => index >= firstNewIndex);
+  await store.append({ hardState, entries: newEntries });
+}
+
 /**
  * Stores the draft as a snapshot far beyond every index and term of the old cluster, which may have kept running. So no
  * follower mistakes an old entry for a new one, and every former member sees the new configuration as newer.
  */
 async function keepAsSnapshot(
-  raft: RaftServer,
-  draft: RaftLogStore,
-  store: RaftLogStore,
-  { identity, hardState }: StoredLog,
+  { raft, draft, store, stored: { identity, hardState } }: Recovery,
   followers: readonly Member[],
 ): Promise<void> {
   const { appliedIndex } = raft.status();

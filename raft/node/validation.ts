@@ -15,7 +15,7 @@ import {
 } from "../core/mod.ts";
 import { RaftError, type RaftErrorCode } from "../errors.ts";
 import { RAFT_OPERATION_KINDS, type RaftOperation } from "../ports.ts";
-import { COMMAND_HEADER_BYTES } from "./sessions.ts";
+import { COMMAND_HEADER_BYTES } from "./session_command.ts";
 import type { NewMember, RaftClusterConfig } from "./types.ts";
 
 const MAX_ID = 1000;

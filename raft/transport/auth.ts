@@ -125,7 +125,8 @@ export class Authenticator {
     const verdict = this.#identify(request, proof);
     if (verdict === "unknown_member") this.#options.keys?.onUnknownPeer();
     if (verdict !== "member" && verdict !== "newcomer") return verdict;
-    return this.#consume(request.challenge) ?? verdict;
+    const challenge = this.#consume(request.challenge);
+    return challenge === "consumed" ? verdict : challenge;
   }
 
   /** Authenticates a response: by signature if the responder is a listed member, and otherwise by the secret. */
@@ -165,8 +166,8 @@ export class Authenticator {
     return keys === null ? "member" : "newcomer";
   }
 
-  /** Marks a challenge as used and returns null, or returns why it cannot be used. */
-  #consume(challenge: string): "stale_challenge" | "busy" | null {
+  /** Marks a challenge as used, or returns why it cannot be used. */
+  #consume(challenge: string): "consumed" | "stale_challenge" | "busy" {
     const { clock, challengeMs, maxUsedChallenges } = this.#options;
     const nowMs = clock.nowMs();
     const [nonce = "", issued = "", tag = ""] = challenge.split(".");
@@ -182,7 +183,7 @@ export class Authenticator {
     if (this.#expiryOfUsed.has(challenge)) return "stale_challenge";
     if (this.#expiryOfUsed.size >= maxUsedChallenges) return "busy";
     this.#expiryOfUsed.set(challenge, nowMs + challengeMs);
-    return null;
+    return "consumed";
   }
 }
 

@@ -4,9 +4,10 @@
  *
  * @module
  */
-import { chunksOf, type HostPort, type Timer, Watchdog } from "../../base/mod.ts";
+import { chunksOf, type Timer, Watchdog } from "../../base/mod.ts";
 import type { NodeId } from "../core/mod.ts";
 import { removedContent, type Responder, type SignedRequest } from "./auth.ts";
+import { createDirectClient, type PeerDialer } from "./dialer.ts";
 import { fallbackProxyFor } from "./dns_fallback.ts";
 import {
   BOOT_HEADER,
@@ -23,7 +24,6 @@ import {
   randomToken,
   readProof,
   REFUSAL_HEADER,
-  type ServePeer,
   signedRequestHeaders,
   STREAM_PATH,
 } from "./protocol.ts";
@@ -33,43 +33,6 @@ import {
  * call.
  */
 const SHARED_CLIENT_MS = 1000;
-const PROXY_VARIABLES = ["HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY", "NO_PROXY"];
-
-/** How a node listens and connects, for example with TLS. */
-export interface PeerDialer {
-  listen(where: HostPort, serve: ServePeer): Promise<PeerListener>;
-  /** Returns the certificates for outgoing connections; null for plaintext. */
-  tlsOptions(): Deno.CreateHttpClientOptions | null;
-  /** Explains an error that means that one end rejected the other's certificate; null for other errors. */
-  describeTlsError(error: unknown): string | null;
-}
-
-export interface PeerListener {
-  readonly address: HostPort;
-  /** Closes the server and all its connections. */
-  close(): Promise<void>;
-}
-
-/** No TLS, and no limits on connections. */
-export const PLAINTEXT_DIALER: PeerDialer = {
-  listen({ host: hostname, port }, serve): Promise<PeerListener> {
-    const abort = new AbortController();
-    const { addr, finished } = Deno.serve(
-      { hostname, port, signal: abort.signal, onListen: () => {} },
-      (request, { remoteAddr }) => serve(request, { host: remoteAddr.hostname }),
-    );
-    return Promise.resolve({
-      address: { host: addr.hostname, port: addr.port },
-      close(): Promise<void> {
-        // Not shutdown(): it waits for streams that never end.
-        abort.abort();
-        return finished;
-      },
-    });
-  },
-  tlsOptions: () => null,
-  describeTlsError: () => null,
-};
 
 /** The target of a call. */
 export interface CalledPeer {
@@ -157,13 +120,15 @@ export class PeerClient {
     body: Uint8Array<ArrayBuffer>,
     signal: AbortSignal,
   ): Promise<{ request: SignedRequest; response: Response }> {
-    const { self, versions, authenticator, keys } = this.#context;
+    const { authenticator } = this.#context;
     const address = parseAddress(peer.address);
     const tls = this.#dialer.tlsOptions();
     const proxy = await fallbackProxyFor(address.host);
     const options: Deno.CreateHttpClientOptions = { ...tls };
     if (proxy) options.proxy = proxy;
     const scheme = tls ? "https" : "http";
+
+    // After close(), nothing would close a shared client, so a late call gets its own too.
     const isStream = path === STREAM_PATH;
     using dedicatedClient = isStream || this.#isClosed
       ? createDirectClient({ ...options, http1: !isStream, http2: isStream })
@@ -183,24 +148,9 @@ export class PeerClient {
     const challenge = await send(CHALLENGE_PATH);
     await challenge.body?.cancel();
     ensureAccepted(challenge, "A request for a challenge");
-    const nodeId = Number(challenge.headers.get(NODE_HEADER));
-    const version = chooseVersion(versions, challenge.headers);
 
     const method = isStream ? "GET" : "POST";
-    const request: SignedRequest = {
-      method,
-      path,
-      clusterId: self.clusterId,
-      from: self.nodeId,
-      incarnation: self.incarnation,
-      bootId: self.bootId,
-      to: peer.id ?? nodeId,
-      nonce: randomToken(),
-      challenge: challenge.headers.get(CHALLENGE_HEADER) ?? "",
-      version,
-      configurationIndex: keys?.ownIndex() ?? 0,
-      body,
-    };
+    const request = this.#answerChallenge(challenge.headers, peer, { method, path, body });
     const headers = signedRequestHeaders(request, authenticator.signRequest(request));
     const response = await send(path, { method, headers, body: isStream ? null : body });
 
@@ -212,6 +162,29 @@ export class PeerClient {
     if (!response.ok) await response.body?.cancel();
     ensureAccepted(response, `${method} ${path} to node ${request.to}`);
     return { request, response };
+  }
+
+  /** Returns the fields to sign. The challenge also tells the protocol versions, and the ID of an unknown peer. */
+  #answerChallenge(
+    challenge: Headers,
+    peer: CalledPeer,
+    { method, path, body }: Pick<SignedRequest, "method" | "path" | "body">,
+  ): SignedRequest {
+    const { self, versions, keys } = this.#context;
+    return {
+      method,
+      path,
+      clusterId: self.clusterId,
+      from: self.nodeId,
+      incarnation: self.incarnation,
+      bootId: self.bootId,
+      to: peer.id ?? Number(challenge.get(NODE_HEADER)),
+      nonce: randomToken(),
+      challenge: challenge.get(CHALLENGE_HEADER) ?? "",
+      version: chooseVersion(versions, challenge),
+      configurationIndex: keys?.ownIndex() ?? 0,
+      body,
+    };
   }
 
   /** Authenticates a response, or throws. `claim` completes the error message. */
@@ -246,23 +219,4 @@ function ensureAccepted({ ok, status, headers }: Response, what: string): void {
   const header = headers.get(REFUSAL_HEADER) ?? "";
   const reason = isHandshakeRefusal(header) ? header : "malformed";
   throw new HandshakeRefusedError(reason, `${what} was refused with ${status}: ${HANDSHAKE_REFUSALS[reason]}`);
-}
-
-/**
- * A client that ignores `HTTP_PROXY` and related variables: through a proxy, a refused connection would prove nothing.
- * Deno has no option for that, and reads the variables when a client is made.
- */
-export function createDirectClient(options: Deno.CreateHttpClientOptions): Deno.HttpClient {
-  if (!PROXY_VARIABLES.some((name) => Deno.env.has(name) || Deno.env.has(name.toLowerCase()))) {
-    return Deno.createHttpClient(options);
-  }
-  const previous = Deno.env.get("NO_PROXY");
-  // In NO_PROXY, `*` matches only host names, not IP addresses. It would also disable an explicit proxy.
-  Deno.env.set("NO_PROXY", options.proxy ? "" : "*,0.0.0.0/0,::/0");
-  try {
-    return Deno.createHttpClient(options);
-  } finally {
-    if (previous === undefined) Deno.env.delete("NO_PROXY");
-    else Deno.env.set("NO_PROXY", previous);
-  }
 }

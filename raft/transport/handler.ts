@@ -16,7 +16,6 @@ import {
   CHALLENGE_PATH,
   DOWNLOAD_PATH,
   HANDSHAKE_REFUSALS,
-  type HandshakeRefusal,
   identityHeaders,
   MESSAGE_PATH,
   NODE_HEADER,
@@ -24,12 +23,12 @@ import {
   type PeerContext,
   PROOF_HEADER,
   readProof,
-  REFUSAL_HEADER,
   type ServePeer,
   signedRequestOf,
   STREAM_PATH,
   VERSION_HEADER,
 } from "./protocol.ts";
+import { refuse, refuseBrowser } from "./refusals.ts";
 
 /** How often a download that nobody reads is checked. */
 const CHECK_INTERVAL_MS = 250;
@@ -234,41 +233,4 @@ export class PeerHandler {
     endOf(piping).then(timer.cancel);
     return readable;
   }
-}
-
-const STATUS: Readonly<Record<HandshakeRefusal, number>> = {
-  malformed: 400,
-  other_protocol: 400,
-  wrong_secret: 401,
-  stale_challenge: 401,
-  unproven: 401,
-  wrong_key: 401,
-  unknown_member: 403,
-  foreign_cluster: 403,
-  removed: 410,
-  wrong_node: 421,
-  wrong_name: 421,
-  untrusted: 421,
-  unavailable: 503,
-};
-
-function refuse(reason: HandshakeRefusal, detail: string, proof: Record<string, string> = {}): Response {
-  const status = STATUS[reason];
-  const headers = { "content-type": "application/problem+json", [REFUSAL_HEADER]: reason, ...proof };
-  return Response.json({ status, title: reason, detail }, { status, headers });
-}
-
-/**
- * Refuses requests from web pages. Peers send no `Origin`, and use an IP address or one of the node's own host names.
- * Refusing other names prevents DNS rebinding.
- */
-function refuseBrowser({ headers, url }: Request, names: readonly string[]): Response | null {
-  if (headers.has("origin")) return refuse("malformed", "Only nodes are served here, no web pages");
-  // On a Unix socket, only the URL of an HTTP/2 request has the host that was asked for.
-  const host = headers.get("host");
-  const hostname = URL.parse(host ? `http://${host}` : url)?.hostname ?? "";
-  const isAddress = /^\[|^\d+(\.\d+){3}$/.test(hostname);
-  const matchesHost = (name: string): boolean => name.toLowerCase() === hostname;
-  if (isAddress || ["localhost", ...names].some(matchesHost)) return null;
-  return refuse("wrong_name", `This node is not called "${hostname}"; use its raft.advertise or IP address`);
 }

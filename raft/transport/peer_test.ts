@@ -1,7 +1,7 @@
 import { assert } from "@std/assert";
 import { seededRandom } from "../../base/mod.ts";
-import { retryDelayMs } from "./peer.ts";
 import { DEFAULT_LIMITS } from "./limits.ts";
+import { retryDelayMs } from "./receiver.ts";
 
 Deno.test("retryDelayMs() grows, and more so once a peer has refused for long", () => {
   const random = seededRandom(1);

@@ -18,17 +18,12 @@ import {
 import type { Incarnation, Message, NodeId } from "../core/mod.ts";
 import type { RaftTransport, TransportEvents } from "../ports.ts";
 import { Authenticator } from "./auth.ts";
-import type { MemberKeys } from "./member_keys.ts";
-import {
-  type CalledPeer,
-  type CallTimeout,
-  PeerClient,
-  type PeerDialer,
-  type PeerListener,
-  PLAINTEXT_DIALER,
-} from "./client.ts";
+import { type CalledPeer, type CallTimeout, PeerClient } from "./client.ts";
 import { isNodeId } from "./codec.ts";
+import { type PeerDialer, type PeerListener, PLAINTEXT_DIALER } from "./dialer.ts";
 import { PeerHandler, type PeerServices } from "./handler.ts";
+import { type HttpTransportLimits, limitsFrom } from "./limits.ts";
+import type { MemberKeys } from "./member_keys.ts";
 import { Peer, type PeerCallbacks, type PeerStats } from "./peer.ts";
 import {
   CALL_PATH,
@@ -39,7 +34,6 @@ import {
   type ServePeer,
   type VersionRange,
 } from "./protocol.ts";
-import { type HttpTransportLimits, limitsFrom } from "./limits.ts";
 
 export interface HttpTransportOptions extends PeerCallbacks, PeerServices {
   readonly nodeId: NodeId;

@@ -30,7 +30,7 @@ export const DRIVER_BUGS: readonly RaftBug[] = [
     name: "failed_sync_ignored",
     wrong: "A sync that failed is taken for done.",
     standsFor: 'fsync failure retried and "succeeds"',
-    edits: [{ file: "raft/node/driver.ts", old: "if (error) return this.fail(error);", new: "" }],
+    edits: [{ file: "raft/node/write_queue.ts", old: "if (error) return this.ports.fail(error);", new: "" }],
   },
   {
     name: "joined_batches_overlap",
@@ -38,7 +38,7 @@ export const DRIVER_BUGS: readonly RaftBug[] = [
     standsFor: "overlapping appends in one write",
     edits: [
       {
-        file: "raft/node/driver.ts",
+        file: "raft/node/write_queue.ts",
         old: `      entries.length = Math.min(entries.length, Math.max(0, from - start));
 `,
         new: "",
@@ -51,7 +51,7 @@ export const DRIVER_BUGS: readonly RaftBug[] = [
     standsFor: "hard state and entries out of step",
     edits: [
       {
-        file: "raft/node/driver.ts",
+        file: "raft/node/write_queue.ts",
         old: "hardState = batch.hardState ?? hardState;",
         new: "hardState = hardState ?? batch.hardState;",
       },

@@ -8,7 +8,7 @@ const ENTRY_POINTS: readonly (readonly [what: string, use: RegExp, files: readon
     // On loopback, and only in the demo.
     "cli/demo/browser.ts",
     // For users of the Raft library; a node passes its own dialer.
-    "raft/transport/client.ts",
+    "raft/transport/dialer.ts",
     // These two serve Unix sockets.
     "server/platform/http/api_socket.ts",
     "server/platform/http/http1.ts",
