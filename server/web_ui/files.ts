@@ -12,11 +12,14 @@ import format from "./browser/core/format.js" with { type: "text" };
 import state from "./browser/core/state.js" with { type: "text" };
 import actions from "./browser/actions.js" with { type: "text" };
 import activity from "./browser/activity.js" with { type: "text" };
+import audit from "./browser/audit.js" with { type: "text" };
 import backups from "./browser/backups.js" with { type: "text" };
 import charts from "./browser/charts.js" with { type: "text" };
 import diagram from "./browser/diagram.js" with { type: "text" };
 import findings from "./browser/findings.js" with { type: "text" };
 import history from "./browser/history.js" with { type: "text" };
+import impact from "./browser/impact.js" with { type: "text" };
+import join from "./browser/join.js" with { type: "text" };
 import layout from "./browser/layout.js" with { type: "text" };
 import main from "./browser/main.js" with { type: "text" };
 import navigation from "./browser/navigation.js" with { type: "text" };
@@ -26,6 +29,7 @@ import replay from "./browser/replay.js" with { type: "text" };
 import scene from "./browser/scene.js" with { type: "text" };
 import session from "./browser/session.js" with { type: "text" };
 import settings from "./browser/settings.js" with { type: "text" };
+import timeline from "./browser/timeline.js" with { type: "text" };
 import upgrade from "./browser/upgrade.js" with { type: "text" };
 import icon from "./browser/icon.svg" with { type: "text" };
 import template from "./browser/index.html" with { type: "text" };
@@ -43,10 +47,14 @@ const MODULES = [
   activity,
   backups,
   diagram,
+  timeline,
   replay,
   settings,
+  audit,
   history,
+  impact,
   actions,
+  join,
   scene,
   node,
   charts,

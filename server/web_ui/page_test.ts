@@ -5,10 +5,10 @@ import { sampleOf } from "../../tests/kits/server/api/sample_kit.ts";
 import { wordingOf } from "../../tests/wording/mod.ts";
 import { AUDIT_RESPONSE, SESSIONS_RESPONSE } from "../health/schemas.ts";
 import { browserOrigins, isMemberOrigin } from "../platform/http/access.ts";
-import { settingAction } from "./browser/settings.js";
 import { state } from "./browser/core/state.js";
-import { auditEntryText } from "./browser/history.js";
 import { sessionTree } from "./browser/activity.js";
+import { auditEntryText } from "./browser/audit.js";
+import { settingAction } from "./browser/settings.js";
 import { PAGE_FILES } from "./files.ts";
 import { pageDocument } from "./routes.ts";
 

@@ -19,20 +19,24 @@ const SESSION_LIFE_MS = { read: 7 * 24 * HOUR_MS, operate: 12 * HOUR_MS, adminis
 
 export function signInRoutes(members: Members): Route[] {
   const { node } = members;
+  // Undefined for a caller without a named token, such as the local operator.
+  const callerToken = ({ caller }: RouteCall["identity"]) =>
+    node.state(TOKENS).values().find(({ name }) => caller === `token ${name}`);
+
   return bindRoutes(WEB_UI_API, {
     "POST /v1/page/links": async ({ body }, { identity }) => {
       node.requireMember();
       if (!isTokenName(body.name)) {
         throw new Problem("bad_request", "name: it must be letters, digits, dots and hyphens");
       }
-      const issuer = node.state(TOKENS).values().find(({ name }) => identity.caller === `token ${name}`);
+      const issuer = callerToken(identity);
       const by = issuer?.hash.slice(0, ISSUER_HASH_DIGITS) ?? "";
       const secret = await members.issueSecret();
       return createPageLink(node.config, secret, { ...body, by, expiresAtMs: Date.now() + LINK_LIFE_MS });
     },
     "POST /v1/page/session": (_input, call) => createSession(members, call),
     "DELETE /v1/page/session": async (_input, { identity }) => {
-      const token = node.state(TOKENS).values().find(({ name }) => identity.caller === `token ${name}`);
+      const token = callerToken(identity);
       if (!token?.isSession) return { revoked: false };
       await node.proposer.propose(TOKENS, { type: "revoke", name: token.name });
       return { revoked: true };
@@ -51,13 +55,13 @@ async function createSession(members: Members, { request, from }: RouteCall): Pr
   };
   // Check locally first, so that an unauthenticated caller cannot make the node contact its leader.
   if (node.hasConfirmed) requireLink();
-  const { name, right, by } = await node.vouch(requireLink);
+  const { name, right, by: issuerHashPrefix } = await node.vouch(requireLink);
 
   // The proposal would refuse a used link too, but whoever finds one must not be able to fill the Raft log.
   const alreadyUsed = new Problem("unauthorized", "This link has been used already");
   const isUsed = (): boolean => node.state(TOKENS).values().some((token) => token.name === name);
   if (isUsed()) throw alreadyUsed;
-  if (by && !isIssuerValid(node, by)) {
+  if (issuerHashPrefix && !isIssuerValid(node, issuerHashPrefix)) {
     throw new Problem("unauthorized", "The token that made this link has expired or was revoked");
   }
 

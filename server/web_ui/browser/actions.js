@@ -1,13 +1,14 @@
 /**
- * The actions on the cluster and its nodes: switchover, restart, reload, pause, maintenance, and adding or replacing a
- * node. Each function returns a `PageAction`, which `core/dialog.js` previews and runs.
+ * The actions on running nodes: switchover, restart, reload, pause and maintenance. Each function returns a
+ * `PageAction`, which `core/dialog.js` previews and runs.
  *
  * @module
  */
 /** @import { BodyFor, ClusterJson, MemberJson, PageAction } from "./core/types.ts" */
 import { call } from "./core/api.js";
-import { byId, countText, durationText, nodeName, shellQuote, sizeText } from "./core/format.js";
+import { byId, nodeName } from "./core/format.js";
 import { state } from "./core/state.js";
+import { describeSwitchoverImpact } from "./impact.js";
 
 const TASK_POLL_MS = 100;
 const TASK_TIMEOUT_MS = 120_000;
@@ -21,49 +22,6 @@ function checkOperation(body) {
   return call("POST /v1/dry-run", { body });
 }
 
-/** Describes which client sessions would survive a change of primary. */
-export async function describeSessionImpact() {
-  const { movable, ending, missing } = await call("POST /v1/router/survey");
-  const count = ending.reduce((sum, group) => sum + group.count, 0);
-  return [
-    `Of the routers' sessions on the primary, ${movable} would move and ${count} would end. Sessions that bypass the routers end.`,
-    ...ending.map((group) => `${group.count} × a session that ${group.text}.`),
-    ...missing.map(({ why }) => `Not counted: ${why}.`),
-  ];
-}
-
-/** Describes the impact of a switchover: the expected downtime, terminated sessions, and lost unlogged tables. */
-async function describeSwitchoverImpact() {
-  const [sessions, risks, { history }] = await Promise.all([
-    describeSessionImpact(),
-    // A failure to examine the databases is shown as a caveat, and does not prevent the switchover.
-    call("GET /v1/router/risks").catch((error) => ({
-      unlogged: [],
-      obstacles: [],
-      unexamined: [{ database: "The primary", why: error.message }],
-      next: null,
-    })),
-    call("GET /v1/failover/history"),
-  ]);
-  const downtimeMs = history.find(({ kind }) => kind === "switchover")?.gap_ms ?? null;
-  const effects = [
-    downtimeMs === null
-      ? "Writes pause briefly, and no commit is lost."
-      : `Writes pause; last time for about ${durationText(downtimeMs)}. No commit is lost.`,
-    ...sessions,
-  ];
-  if (risks.next !== null) {
-    effects.push(`The databases from ${risks.next} on were not examined; see pgraft ctl switchover --dry-run.`);
-  }
-  for (const { database, relation, bytes } of risks.unlogged) {
-    effects.push(`The unlogged relation ${relation} in ${database} is emptied: ${sizeText(bytes)}.`);
-  }
-  for (const { database, why } of risks.unexamined) {
-    effects.push(`${database} was not examined for unlogged relations: ${why}.`);
-  }
-  return effects;
-}
-
 /**
  * Requests a task on a node, and waits until the overview shows its outcome.
  *
@@ -71,11 +29,11 @@ async function describeSwitchoverImpact() {
  * @param {"restart" | "reload"} kind
  */
 async function runTask(id, kind) {
-  const { order: number } = await call(`POST /v1/nodes/:id/${kind}`, { id });
+  const { order: taskNumber } = await call(`POST /v1/nodes/:id/${kind}`, { id });
   for (let waitedMs = 0; waitedMs < TASK_TIMEOUT_MS; waitedMs += TASK_POLL_MS) {
-    const { order } = byId(state.overview?.cluster.members, id) ?? {};
-    if (order?.number === number && order.state === "done") return;
-    if (order?.number === number && order.state === "refused") throw new Error(order.why);
+    const task = byId(state.overview?.cluster.members, id)?.order;
+    if (task?.number === taskNumber && task.state === "done") return;
+    if (task?.number === taskNumber && task.state === "refused") throw new Error(task.why);
     await new Promise((resolve) => setTimeout(resolve, TASK_POLL_MS));
   }
   throw new Error(`The ${kind} has not ended yet; the node's page shows its outcome`);
@@ -96,7 +54,7 @@ function isPrimaryNow(id) {
  *
  * @param {number} id
  */
-async function switchoverFirst(id) {
+async function previewSwitchoverFrom(id) {
   if (!isPrimaryNow(id)) return [];
   await checkOperation({ kind: "switchover" });
   return ["It is the primary, so it switches over first.", ...await describeSwitchoverImpact()];
@@ -111,7 +69,7 @@ function choicesOf(members) {
 }
 
 /** Converts a selected option, which is a node ID or a flag, to an argument of `pgraft ctl`. */
-function namedChoice(choice = "") {
+function choiceArgument(choice = "") {
   return /^\d+$/.test(choice) ? nodeName(Number(choice)) : choice;
 }
 
@@ -132,7 +90,7 @@ export function switchoverAction(cluster, chosen) {
       value: `${chosen ?? ""}`,
       options: [["", "The best standby"], ...choicesOf(standbys)],
     }],
-    command: ({ target }) => `pgraft ctl switchover ${namedChoice(target)}`.trim(),
+    command: ({ target }) => `pgraft ctl switchover ${choiceArgument(target)}`.trim(),
     async plan({ target }) {
       const to = target ? { target: Number(target) } : {};
       const { nodes: [from = 0] } = await checkOperation({ kind: "switchover", ...to });
@@ -151,7 +109,7 @@ export function switchoverAction(cluster, chosen) {
 /** @param {number} id */
 async function planOneRestart(id) {
   const name = nodeName(id);
-  const switching = await switchoverFirst(id);
+  const switching = await previewSwitchoverFrom(id);
   const risk = await call("GET /v1/restart", { node: id }).then(
     () => [],
     (error) => [`Now is a bad time: ${error.message}.`],
@@ -207,7 +165,7 @@ export function restartAction(cluster, chosen = "--all") {
         ...choicesOf(cluster.members),
       ],
     }],
-    command: ({ nodes }) => `pgraft ctl restart ${namedChoice(nodes)}`,
+    command: ({ nodes }) => `pgraft ctl restart ${choiceArgument(nodes)}`,
     async plan({ nodes: selection }) {
       if (Number(selection) > 0) return await planOneRestart(Number(selection));
       return await planRollingRestart({ kind: "restart", pending: selection === "--pending" });
@@ -231,7 +189,7 @@ export function reloadAction(cluster, chosen = "--all") {
       value: chosen,
       options: [["--all", "All nodes"], ...choicesOf(cluster.members)],
     }],
-    command: ({ nodes }) => `pgraft ctl config reload ${namedChoice(nodes)}`,
+    command: ({ nodes }) => `pgraft ctl config reload ${choiceArgument(nodes)}`,
     plan({ nodes }) {
       const members = databaseNodes().filter(({ id }) => nodes === "--all" || `${id}` === nodes);
       const names = members.map(({ name }) => name).join(", ");
@@ -267,115 +225,39 @@ export function pauseAction(subcommand) {
   };
 }
 
+const BEGIN_MAINTENANCE = {
+  verb: "Begin maintenance",
+  argument: "on",
+  effect: "gets no new clients, and is never promoted. It still streams and confirms commits.",
+  outcome: "is in maintenance.",
+};
+const END_MAINTENANCE = {
+  verb: "End maintenance",
+  argument: "off",
+  effect: "gets clients again, and may be promoted.",
+  outcome: "serves again.",
+};
+
 /**
  * @param {MemberJson} member
- * @returns {PageAction}
+ * @returns {PageAction} The action that ends the member's maintenance, or else begins it.
  */
-export function maintenanceAction({ id, name, maintenance: isEnding }) {
+export function maintenanceAction({ id, name, maintenance }) {
+  const { verb, argument, effect, outcome } = maintenance ? END_MAINTENANCE : BEGIN_MAINTENANCE;
   return {
-    title: `${isEnding ? "End" : "Begin"} maintenance of ${name}`,
-    verb: `${isEnding ? "End" : "Begin"} maintenance`,
+    title: `${verb} of ${name}`,
+    verb,
     right: "operate",
-    command: () => `pgraft ctl nodes maintenance ${name} ${isEnding ? "off" : "on"}`,
+    command: () => `pgraft ctl nodes maintenance ${name} ${argument}`,
     async plan() {
-      const switching = isEnding ? [] : await switchoverFirst(id);
+      const switching = maintenance ? [] : await previewSwitchoverFrom(id);
       return {
-        effects: [
-          isEnding
-            ? `${name} gets clients again, and may be promoted.`
-            : `${name} gets no new clients, and is never promoted. It still streams and confirms commits.`,
-          ...switching,
-        ],
+        effects: [`${name} ${effect}`, ...switching],
         async run() {
-          await call("PUT /v1/nodes/:id/maintenance", { id, body: { maintenance: !isEnding } });
-          return `${name} ${isEnding ? "serves again" : "is in maintenance"}.`;
+          await call("PUT /v1/nodes/:id/maintenance", { id, body: { maintenance: !maintenance } });
+          return `${name} ${outcome}`;
         },
       };
     },
-  };
-}
-
-/**
- * @param {ClusterJson} cluster
- * @returns {PageAction}
- */
-export function addNodeAction({ members, layout }) {
-  const voters = members.filter(({ raft }) => raft !== "learner").length + 1;
-  const quorum = Math.floor(voters / 2) + 1;
-  const spare = voters - quorum;
-  return {
-    title: "Add a node",
-    verb: "Make a join token",
-    right: "administer",
-    command: () => "pgraft ctl join-token",
-    plan() {
-      const effects = [
-        "You get a command for the new machine. It works once, for an hour, and its bearer gets a copy of all data.",
-        "The new node clones the database, which reads all of it on a member. Writes go on.",
-        `Of then ${countText(voters, "voter")}, ${spare} may fail.`,
-      ];
-      if (layout) {
-        effects.push("Add --node-zone NAME or --node-site NAME to the command, to say where the new machine is.");
-      }
-      for (const { id, answers } of state.overview?.members ?? []) {
-        if (!answers) effects.push(`${nodeName(id)} does not answer. If it is lost for good, replace it instead.`);
-      }
-      return { effects, run: () => createJoinCommand("") };
-    },
-  };
-}
-
-/**
- * Creates a join token, and returns the command that uses it.
- *
- * @param {string} flags
- */
-async function createJoinCommand(flags) {
-  const { token } = await call("POST /v1/join-tokens");
-  return {
-    text: "Install pgraft on the new machine, and run this there:",
-    command: `sudo pgraft init --join ${token}${flags}`,
-  };
-}
-
-/**
- * Returns the command that deletes a containerized node's volume, or null for another node. A container that starts
- * with an empty volume replaces its former self, and needs no token.
- *
- * @param {number} id
- * @param {string} name Quoted for the shell.
- */
-function volumeResetCommand(id, name) {
-  switch (byId(state.overview?.members, id)?.runs) {
-    case "container":
-      return `docker compose rm -sf ${name} && docker volume rm PROJECT_${name} && docker compose up -d ${name}`;
-    case "kubernetes":
-      return `kubectl delete pvc/data-${name} pod/${name}`;
-    default:
-      return null;
-  }
-}
-
-/**
- * @param {MemberJson} member
- * @returns {PageAction}
- */
-export function replaceAction({ id, name }) {
-  const quotedName = shellQuote(name);
-  const resetCommand = volumeResetCommand(id, quotedName);
-  return {
-    title: `Replace ${name}`,
-    verb: "Make a join token",
-    right: "administer",
-    command: () => resetCommand ?? "pgraft ctl join-token",
-    plan: () => ({
-      effects: [
-        `Do this only if ${name} is lost for good. If it can start again, it catches up by itself.`,
-        resetCommand
-          ? `The command below deletes the volume of ${name}, which then copies the database anew. Writes go on.`
-          : `You get a command for the new machine. It works once, for an hour. That machine takes the name and the place of ${name}, and copies the database. Writes go on.`,
-      ],
-      run: resetCommand ? null : () => createJoinCommand(` --replace ${quotedName}`),
-    }),
   };
 }

@@ -9,7 +9,8 @@ import { actionButton } from "./core/dialog.js";
 import { h, tag } from "./core/dom.js";
 import { ageText, asSentence, byId, capitalized, countText, nodeName, timeText } from "./core/format.js";
 import { nodeNowMs } from "./core/state.js";
-import { maintenanceAction, pauseAction, replaceAction, restartAction } from "./actions.js";
+import { maintenanceAction, pauseAction, restartAction } from "./actions.js";
+import { replaceAction } from "./join.js";
 
 /** @param {OverviewJson} overview */
 export function isInContainers({ members }) {
@@ -26,8 +27,12 @@ const URGENCIES = { problem: "Act now. Seen", warning: "Look soon. Seen", notice
  */
 function whereToRun(overview, { command, member_id: id }) {
   const member = byId(overview.cluster.members, id);
-  if (/^(docker|kubectl)/.test(command)) return "where you manage the containers";
-  if (command.startsWith("pgraft ctl")) return isInContainers(overview) ? "in any node's container" : "on any node";
+  const [program, subcommand] = command.split(" ");
+  if (program === "docker" || program === "kubectl") return "where you manage the containers";
+  if (program === "pgraft" && subcommand === "ctl") {
+    return isInContainers(overview) ? "in any node's container" : "on any node";
+  }
+  // Any other program acts on the machine that it runs on.
   return member ? `on ${member.name} (${member.api.replace(/:\d+$/, "")})` : "on each missing node";
 }
 

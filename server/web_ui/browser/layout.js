@@ -127,18 +127,28 @@ function signedInPage(overview) {
 export function drawPage() {
   const { overview } = state;
   drawInto(ROOT, overview ? signedInPage(overview) : signInForm());
+  showNewDialog();
+  updateTitle();
+  measureDiagram();
+}
 
-  // Show a dialog only once: one that the user has just closed stays in the state until its close event.
+/** Shows a dialog only once: one that the user has just closed stays in the state until its close event. */
+function showNewDialog() {
   const dialog = ROOT.querySelector("dialog");
   if (dialog?.open === false && dialog.dataset.shown === undefined) {
     dialog.dataset.shown = "";
     dialog.showModal();
   }
+}
 
+function updateTitle() {
+  const { overview } = state;
   const headline = overview && headlineOf(overview);
   document.title = headline ? `${TITLE_MARKS[headline.level]}${overview.cluster.name}: ${headline.text}` : "pgraft";
+}
 
-  // The diagram is laid out for its width, which is known only after rendering.
+/** The diagram is laid out for its width, which is known only after rendering. */
+function measureDiagram() {
   const widthPx = ROOT.querySelector(".picture")?.clientWidth;
   if (!widthPx) return;
   const diagramRem = widthPx / parseFloat(getComputedStyle(document.documentElement).fontSize);

@@ -8,11 +8,12 @@ import { drawWith, state, update } from "./core/state.js";
 import { drawPage, ROOT } from "./layout.js";
 import { refreshView } from "./navigation.js";
 import { REPLAY_STEPS } from "./replay.js";
-import { redeemAndStoreLink, signIn } from "./session.js";
+import { redeemAndStoreLink, signIn, storedToken } from "./session.js";
 
 const TICK_MS = 1000;
 /** The number of ticks between two polls of a view, and between two steps of a replay. */
 const SLOW_TICKS = 2;
+
 /** Acts on the URL fragment, which holds a route, a sign-in link or a token. A secret is removed from it at once. */
 async function navigate() {
   const params = new URLSearchParams(location.hash.slice(1));
@@ -20,7 +21,7 @@ async function navigate() {
   const link = params.get("link");
   if (link || params.has("token")) history.replaceState(null, "", location.pathname);
   const signInMessage = link ? await redeemAndStoreLink(link) : null;
-  const token = params.get("token") ?? sessionStorage.getItem("token") ?? localStorage.getItem(HOME);
+  const token = params.get("token") ?? storedToken();
 
   const route = location.hash.split("/").slice(1);
   update({

@@ -19,7 +19,8 @@ import { actionButton } from "./core/dialog.js";
 import { h, tag } from "./core/dom.js";
 import { byId, countText, nodeName, sizeText, timeText } from "./core/format.js";
 import { state } from "./core/state.js";
-import { maintenanceAction, reloadAction, replaceAction, restartAction, switchoverAction } from "./actions.js";
+import { maintenanceAction, reloadAction, restartAction, switchoverAction } from "./actions.js";
+import { replaceAction } from "./join.js";
 import { cloneProgressText, roleText, stateText } from "./scene.js";
 
 const LOG_LINES = 100;

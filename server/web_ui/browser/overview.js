@@ -10,12 +10,13 @@ import { actionButton } from "./core/dialog.js";
 import { h, tag } from "./core/dom.js";
 import { nodeName, sizeText } from "./core/format.js";
 import { state } from "./core/state.js";
-import { addNodeAction, pauseAction, reloadAction, restartAction, switchoverAction } from "./actions.js";
+import { pauseAction, reloadAction, restartAction, switchoverAction } from "./actions.js";
 import { chartsPanel } from "./charts.js";
 import { clusterDiagram } from "./diagram.js";
 import { findingsPanel, isInContainers } from "./findings.js";
-import { changeTimeline } from "./replay.js";
+import { addNodeAction } from "./join.js";
 import { liveScene } from "./scene.js";
+import { changeTimeline } from "./timeline.js";
 
 /**
  * Renders the buttons that inject faults into the demo cluster.

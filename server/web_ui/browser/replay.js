@@ -1,5 +1,5 @@
 /**
- * Shows a change of primary from its history record: as a timeline on the overview, and as a step-by-step replay.
+ * The view at `#/change/EPOCH`, which replays a change of primary step by step from its history record.
  *
  * @module
  */
@@ -10,15 +10,8 @@ import { h, tag } from "./core/dom.js";
 import { asSentence, byId, capitalized, countText, durationText, nodeName, sizeText, timeText } from "./core/format.js";
 import { state, update } from "./core/state.js";
 import { clusterDiagram } from "./diagram.js";
+import { changeTitle, PHASES } from "./timeline.js";
 
-const PHASES = /** @type {const} */ (["detect", "seal", "promote", "barrier", "open"]);
-const PHASE_DESCRIPTIONS = {
-  detect: "the need is seen",
-  seal: "WAL is compared",
-  promote: "one takes over",
-  barrier: "a test commit",
-  open: "clients connect",
-};
 /** The steps of a replay: the time before the change, and then one for each phase. */
 const STEP = { before: 0, detect: 1, seal: 2, promote: 3, barrier: 4, open: 5 };
 export const REPLAY_STEPS = PHASES.length + 1;
@@ -89,13 +82,6 @@ function pastScene(record, step) {
 }
 
 /** @param {HistoryRecordJson} record */
-export function changeTitle({ kind, from, to }) {
-  const what = kind === "forced" ? "Forced failover" : capitalized(kind);
-  if (from === 0 || from === to) return `${what} on ${nodeName(to)}`;
-  return `${what} from ${nodeName(from)}${to ? ` to ${nodeName(to)}` : ""}`;
-}
-
-/** @param {HistoryRecordJson} record */
 function dataLossText({ gave_up: rules, possible_loss: reason }) {
   if (rules.length > 0) return `These sync rules are given up, so commits may be lost: ${rules.join("; ")}.`;
   if (reason) return `Commits may be lost, because ${reason}.`;
@@ -126,51 +112,6 @@ function stepExplanations(record) {
     "It commits once and waits as the sync rule says, so that no client reads what a further failure could take back.",
     `The routers connect their clients to it.${tails.join("")}`,
   ];
-}
-
-/**
- * @param {number | null} ms The duration of a phase; null unless it has completed.
- * @param {boolean} isActive
- */
-function phaseStatus(ms, isActive) {
-  if (ms !== null) return { tone: "ok", label: durationText(ms) };
-  return isActive ? { tone: "warning", label: "now" } : { tone: "ahead", label: "–" };
-}
-
-/**
- * Renders the phases of a change of primary on one time axis. It fills in as the change progresses.
- *
- * @param {HistoryRecordJson} record
- */
-export function changeTimeline(record) {
-  const active = PHASES.findIndex((phase) => record.phases_ms[phase] === null);
-  const isOver = record.opened_at_ms !== null;
-  /** @param {number} count The number of phases to add up. */
-  const endOf = (count) =>
-    PHASES.slice(0, count).reduce((sum, phase) => sum + Math.max(0, record.phases_ms[phase] ?? 0), 0);
-  const totalMs = Math.max(1, endOf(PHASES.length));
-  const steps = PHASES.map((phase, index) => {
-    const isActive = !isOver && index === active;
-    const { tone, label } = phaseStatus(record.phases_ms[phase], isActive);
-    return h(
-      `li.${tone}`,
-      { "aria-current": isActive && "step" },
-      tag("span", capitalized(phase), tag("span.quiet", `: ${PHASE_DESCRIPTIONS[phase]}`)),
-      h("span.span", {
-        style: { "--from": `${endOf(index) / totalMs}`, "--share": `${(endOf(index + 1) - endOf(index)) / totalMs}` },
-      }),
-      tag("small.number", label),
-    );
-  });
-  return tag(
-    "div.stack.change",
-    tag(
-      "div.row.spread",
-      tag("h3", changeTitle(record), tag("span.quiet", ` · ${timeText(record.lost_at_ms)}`)),
-      isOver && h("a", { href: `#/change/${record.epoch}` }, "Replay"),
-    ),
-    tag("ol.phases", steps),
-  );
 }
 
 /**

@@ -15,6 +15,14 @@ import { state, update } from "./core/state.js";
 import { MAX_SAMPLE_GAP_MS, withSample } from "./charts.js";
 import { refreshView } from "./navigation.js";
 
+const PASTED_TOKEN_KEY = "token";
+const RELOADED_FOR_KEY = "reloaded for";
+
+/** Returns this tab's pasted token, or else the shared one from a link; null if there is neither. */
+export function storedToken() {
+  return sessionStorage.getItem(PASTED_TOKEN_KEY) ?? localStorage.getItem(HOME);
+}
+
 /**
  * Adds an overview's sample to the charts. The whole hour is read only if samples are missing.
  *
@@ -38,8 +46,8 @@ function reloadForNewMembers({ origins }) {
   const isHomeNode = state.connection?.origin === HOME;
   if (!isHomeNode || state.dialog || origins.every((origin) => allowedOrigins().includes(origin))) return;
   // Reload at most once for each set of members, to rule out a loop.
-  if (sessionStorage.getItem("reloaded for") === `${origins}`) return;
-  sessionStorage.setItem("reloaded for", `${origins}`);
+  if (sessionStorage.getItem(RELOADED_FOR_KEY) === `${origins}`) return;
+  sessionStorage.setItem(RELOADED_FOR_KEY, `${origins}`);
   location.reload();
 }
 
@@ -75,8 +83,8 @@ export async function signIn(token, signInMessage = null) {
     samples: [],
     dialog: null,
   });
-  if (connection && !isSession) sessionStorage.setItem("token", connection.token);
-  else sessionStorage.removeItem("token");
+  if (connection && !isSession) sessionStorage.setItem(PASTED_TOKEN_KEY, connection.token);
+  else sessionStorage.removeItem(PASTED_TOKEN_KEY);
   if (!connection) return;
   if (await followCluster(connection) !== "refused") return;
 
@@ -112,7 +120,7 @@ export async function redeemAndStoreLink(link) {
   update({ signInMessage: "Signing in…" });
   try {
     localStorage.setItem(HOME, await redeemLink(link));
-    sessionStorage.removeItem("token");
+    sessionStorage.removeItem(PASTED_TOKEN_KEY);
     return null;
   } catch (error) {
     const text = asSentence(errorText(error));

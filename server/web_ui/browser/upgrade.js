@@ -8,7 +8,7 @@ import { call, requestTo } from "./core/api.js";
 import { dataTable, factList, panel, warningText, withResponse } from "./core/components.js";
 import { actionButton } from "./core/dialog.js";
 import { capitalized, durationText, shellQuote, timeText } from "./core/format.js";
-import { describeSessionImpact } from "./actions.js";
+import { describeSessionImpact } from "./impact.js";
 
 /**
  * @param {ResponseFrom<"GET /v1/upgrade">["upgrade"]} last

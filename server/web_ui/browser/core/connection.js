@@ -40,6 +40,7 @@ function candidatesOf({ last }) {
   const members = allowedOrigins().filter((origin) => last?.origins.includes(origin) ?? true);
   return members.length > 0 ? members : [HOME];
 }
+
 /**
  * Queries nodes concurrently. Returns the first that has a quorum, or else any that responds.
  *
@@ -152,6 +153,7 @@ function sleep({ controller: { signal } }, ms) {
  *
  * @param {Connection} connection
  * @param {unknown} failure
+ * @returns {Promise<"connected" | "refused" | "closed">}
  */
 async function reconnect(connection, failure) {
   let origins = candidatesOf(connection).filter((origin) => origin !== connection.origin);
@@ -164,11 +166,12 @@ async function reconnect(connection, failure) {
     try {
       const { origin, overview } = await findNode(connection, origins);
       connection.origin = origin;
-      return deliverOverview(connection, overview);
+      deliverOverview(connection, overview);
+      return "connected";
     } catch (error) {
       if (error instanceof AggregateError) failures.push(...error.errors);
     }
-    if (connection.controller.signal.aborted) return;
+    if (connection.controller.signal.aborted) break;
 
     const responses = failures.filter((error) => error instanceof ApiError);
     if (responses.length > 0 && responses.every(isUnauthorized)) {
@@ -181,12 +184,14 @@ async function reconnect(connection, failure) {
     origins = candidatesOf(connection);
     failures = [];
   }
+  return "closed";
 }
 
 /**
  * Delivers overviews from any reachable member, until the connection is closed or its token is rejected.
  *
  * @param {Connection} connection
+ * @returns {Promise<"refused" | "closed">}
  */
 export async function followCluster(connection) {
   let failedAtMs = -Infinity;
@@ -200,4 +205,5 @@ export async function followCluster(connection) {
       if (await reconnect(connection, failure) === "refused") return "refused";
     }
   }
+  return "closed";
 }

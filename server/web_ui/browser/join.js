@@ -1,0 +1,94 @@
+/**
+ * The actions that add a node or replace a lost one. Each ends with a command to run on the new machine.
+ *
+ * @module
+ */
+/** @import { ClusterJson, MemberJson, PageAction } from "./core/types.ts" */
+import { call } from "./core/api.js";
+import { byId, countText, nodeName, shellQuote } from "./core/format.js";
+import { state } from "./core/state.js";
+
+/**
+ * @param {ClusterJson} cluster
+ * @returns {PageAction}
+ */
+export function addNodeAction({ members, layout }) {
+  const voters = members.filter(({ raft }) => raft !== "learner").length + 1;
+  const quorum = Math.floor(voters / 2) + 1;
+  const spare = voters - quorum;
+  return {
+    title: "Add a node",
+    verb: "Make a join token",
+    right: "administer",
+    command: () => "pgraft ctl join-token",
+    plan() {
+      const effects = [
+        "You get a command for the new machine. It works once, for an hour, and its bearer gets a copy of all data.",
+        "The new node clones the database, which reads all of it on a member. Writes go on.",
+        `Of then ${countText(voters, "voter")}, ${spare} may fail.`,
+      ];
+      if (layout) {
+        effects.push("Add --node-zone NAME or --node-site NAME to the command, to say where the new machine is.");
+      }
+      for (const { id, answers } of state.overview?.members ?? []) {
+        if (!answers) effects.push(`${nodeName(id)} does not answer. If it is lost for good, replace it instead.`);
+      }
+      return { effects, run: () => createJoinCommand("") };
+    },
+  };
+}
+
+/**
+ * Creates a join token, and returns the command that uses it.
+ *
+ * @param {string} flags
+ */
+async function createJoinCommand(flags) {
+  const { token } = await call("POST /v1/join-tokens");
+  return {
+    text: "Install pgraft on the new machine, and run this there:",
+    command: `sudo pgraft init --join ${token}${flags}`,
+  };
+}
+
+/**
+ * Returns the command that deletes a containerized node's volume, or null for another node. A container that starts
+ * with an empty volume replaces its former self, and needs no token.
+ *
+ * @param {number} id
+ * @param {string} name Quoted for the shell.
+ */
+function volumeResetCommand(id, name) {
+  switch (byId(state.overview?.members, id)?.runs) {
+    case "container":
+      return `docker compose rm -sf ${name} && docker volume rm PROJECT_${name} && docker compose up -d ${name}`;
+    case "kubernetes":
+      return `kubectl delete pvc/data-${name} pod/${name}`;
+    default:
+      return null;
+  }
+}
+
+/**
+ * @param {MemberJson} member
+ * @returns {PageAction}
+ */
+export function replaceAction({ id, name }) {
+  const quotedName = shellQuote(name);
+  const resetCommand = volumeResetCommand(id, quotedName);
+  return {
+    title: `Replace ${name}`,
+    verb: "Make a join token",
+    right: "administer",
+    command: () => resetCommand ?? "pgraft ctl join-token",
+    plan: () => ({
+      effects: [
+        `Do this only if ${name} is lost for good. If it can start again, it catches up by itself.`,
+        resetCommand
+          ? `The command below deletes the volume of ${name}, which then copies the database anew. Writes go on.`
+          : `You get a command for the new machine. It works once, for an hour. That machine takes the name and the place of ${name}, and copies the database. Writes go on.`,
+      ],
+      run: resetCommand ? null : () => createJoinCommand(` --replace ${quotedName}`),
+    }),
+  };
+}

@@ -1,0 +1,69 @@
+/**
+ * Shows the phases of a change of primary, and how long each took.
+ *
+ * @module
+ */
+/** @import { HistoryRecordJson } from "./core/types.ts" */
+import { h, tag } from "./core/dom.js";
+import { capitalized, durationText, nodeName, timeText } from "./core/format.js";
+
+export const PHASES = /** @type {const} */ (["detect", "seal", "promote", "barrier", "open"]);
+const PHASE_DESCRIPTIONS = {
+  detect: "the need is seen",
+  seal: "WAL is compared",
+  promote: "one takes over",
+  barrier: "a test commit",
+  open: "clients connect",
+};
+
+/** @param {HistoryRecordJson} record */
+export function changeTitle({ kind, from, to }) {
+  const what = kind === "forced" ? "Forced failover" : capitalized(kind);
+  if (from === 0 || from === to) return `${what} on ${nodeName(to)}`;
+  return `${what} from ${nodeName(from)}${to ? ` to ${nodeName(to)}` : ""}`;
+}
+
+/**
+ * @param {number | null} ms The duration of a phase; null unless it has completed.
+ * @param {boolean} isActive
+ */
+function phaseStatus(ms, isActive) {
+  if (ms !== null) return { tone: "ok", label: durationText(ms) };
+  return isActive ? { tone: "warning", label: "now" } : { tone: "ahead", label: "–" };
+}
+
+/**
+ * Renders the phases of a change of primary on one time axis. It fills in as the change progresses.
+ *
+ * @param {HistoryRecordJson} record
+ */
+export function changeTimeline(record) {
+  const active = PHASES.findIndex((phase) => record.phases_ms[phase] === null);
+  const isOver = record.opened_at_ms !== null;
+  /** @param {number} count The number of phases to add up. */
+  const endOf = (count) =>
+    PHASES.slice(0, count).reduce((sum, phase) => sum + Math.max(0, record.phases_ms[phase] ?? 0), 0);
+  const totalMs = Math.max(1, endOf(PHASES.length));
+  const steps = PHASES.map((phase, index) => {
+    const isActive = !isOver && index === active;
+    const { tone, label } = phaseStatus(record.phases_ms[phase], isActive);
+    return h(
+      `li.${tone}`,
+      { "aria-current": isActive && "step" },
+      tag("span", capitalized(phase), tag("span.quiet", `: ${PHASE_DESCRIPTIONS[phase]}`)),
+      h("span.span", {
+        style: { "--from": `${endOf(index) / totalMs}`, "--share": `${(endOf(index + 1) - endOf(index)) / totalMs}` },
+      }),
+      tag("small.number", label),
+    );
+  });
+  return tag(
+    "div.stack.change",
+    tag(
+      "div.row.spread",
+      tag("h3", changeTitle(record), tag("span.quiet", ` · ${timeText(record.lost_at_ms)}`)),
+      isOver && h("a", { href: `#/change/${record.epoch}` }, "Replay"),
+    ),
+    tag("ol.phases", steps),
+  );
+}
