@@ -4,17 +4,13 @@
  *
  * @module
  */
-import { logger } from "../platform/observe/logger.ts";
-import { messageOf, type NameOf, withLibraries } from "../../base/mod.ts";
-import type { Ha } from "../ha/ha.ts";
+import { type NameOf, withLibraries } from "../../base/mod.ts";
 import type { InspectQuery } from "../ha/postgres/inspect.ts";
 import type { ResponseOf } from "../platform/http/contract.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { MissingMembersJson } from "../platform/http/schemas.ts";
-import { inKnownDatabase, unknownName } from "./catalog.ts";
+import { unknownName } from "./catalog.ts";
 import type { CATALOG_API } from "./schemas.ts";
-
-const LOG = logger("ha");
 
 /** Extensions that work only if their library, of the same name, is loaded at the server's start. */
 const PRELOADED: ReadonlySet<string> = new Set(
@@ -40,16 +36,13 @@ const PRELOADED: ReadonlySet<string> = new Set(
   ],
 );
 
-/** The interval between scans, per database, so that an idle node's load does not grow with their number. */
-const PAUSE_PER_DATABASE_MS = 30_000;
-
 /** Returns an SQL expression for a directory of the PostgreSQL installation. */
 function directorySql(directory: "PKGLIBDIR" | "SHAREDIR"): string {
   return `(select setting from pg_catalog.pg_config where name = '${directory}')`;
 }
 
 /** Returns an SQL condition that searches for a library's file as PostgreSQL does. Loading it would run its code. */
-function hasLibrarySql(name: string): string {
+export function hasLibrarySql(name: string): string {
   return `exists (
     select from pg_catalog.unnest(array['', '.so', '.dylib']) as suffix,
       pg_catalog.unnest(pg_catalog.string_to_array(pg_catalog.current_setting('dynamic_library_path') || ':$libdir', ':')) as directory,
@@ -63,78 +56,6 @@ function hasLibrarySql(name: string): string {
 const MODULE_SQL = `coalesce(pg_catalog.substring(pg_catalog.encode(pg_catalog.pg_read_binary_file(
   ${directorySql("SHAREDIR")} || '/extension/' || e.name || '.control', 0, 65536, true), 'escape'),
   '(?n)^ *module_pathname[ =]+''([^'']+)'), e.name)`;
-
-/** A connection limit of -2 marks a database whose drop was interrupted. */
-const DATABASES_SQL = `
-select datname as name from pg_catalog.pg_database where datallowconn and not datistemplate and datconnlimit <> -2`;
-
-/** The current database's extensions whose control file or libraries are missing. */
-const LACKING_SQL = `
-select extname as name, pg_catalog.current_database() as database from pg_catalog.pg_extension as e
-where extname <> 'pgraft' and (extname not in (select name from pg_catalog.pg_available_extensions) or exists (
-  select from (
-    select distinct probin from pg_catalog.pg_depend join pg_catalog.pg_proc as p on p.oid = objid
-    where refobjid = e.oid and deptype = 'e' and classid = 'pg_catalog.pg_proc'::pg_catalog.regclass and probin <> ''
-  ) as used where not ${hasLibrarySql("probin")}))
-order by 1`;
-
-export interface MissingExtension {
-  readonly name: string;
-  readonly database: string;
-}
-
-/** Periodically scans all databases for extensions whose files this member lacks. It works on standbys too. */
-export class ExtensionWatch {
-  lacking: readonly MissingExtension[] = [];
-  #dueAtMs = -Infinity;
-  #scanning: Promise<void> | null = null;
-
-  constructor(private readonly ha: Ha) {}
-
-  /** Starts a scan in the background if one is due. */
-  tick(): void {
-    if (this.ha.node.clock.nowMs() >= this.#dueAtMs) this.#scanning ??= this.#scan();
-  }
-
-  /** Scans now, or joins the scan in progress. Never rejects. */
-  async refresh(): Promise<void> {
-    this.#scanning ??= this.#scan();
-    await this.#scanning;
-  }
-
-  async #scan(): Promise<void> {
-    const databases = await this.#query<{ name: string }>("postgres", DATABASES_SQL);
-    let pauseMs: number;
-    if (databases === null) {
-      // If PostgreSQL is not serving, scan as soon as it is.
-      pauseMs = this.ha.servingInstance() ? PAUSE_PER_DATABASE_MS : 0;
-    } else {
-      const lacking: MissingExtension[] = [];
-      for (const { name } of databases) {
-        const rows = await this.#query<MissingExtension>(name, LACKING_SQL);
-        const previous = this.lacking.filter(({ database }) => database === name);
-        lacking.push(...rows ?? previous);
-      }
-      this.lacking = lacking;
-      pauseMs = databases.length * PAUSE_PER_DATABASE_MS;
-    }
-    this.#dueAtMs = this.ha.node.clock.nowMs() + pauseMs;
-    this.#scanning = null;
-  }
-
-  /** Returns null if the server cannot be queried, which another finding reports. */
-  async #query<T>(database: string, sql: string): Promise<T[] | null> {
-    const instance = this.ha.node.signal.aborted ? null : this.ha.servingInstance();
-    if (!instance) return null;
-    try {
-      return await inKnownDatabase(instance, database, (query) => query<T>(sql));
-    } catch (error) {
-      // Nothing awaits a background scan, so every failure has to mean "unknown".
-      LOG.debug("Could not check the extensions", { database, error: messageOf(error) });
-      return null;
-    }
-  }
-}
 
 interface AvailableExtension {
   readonly name: string;
@@ -198,25 +119,12 @@ export function planExtension(
   { name, preload: isPreloaded }: { readonly name: string; readonly preload: boolean },
   nameOf: NameOf,
 ): ResponseOf<typeof CATALOG_API["POST /v1/extensions"]> {
-  const { primary: { offered, libraries }, members, missing: [unreachable] } = inventory;
+  const { primary: { libraries }, members, missing: [unreachable] } = inventory;
   const names = new Set([name]);
   const created: string[] = [];
   // Iterating over a set also visits the dependencies that are added along the way.
   for (const current of names) {
-    const extension = offered.find((available) => available.name === current);
-    if (!extension) {
-      const { message } = unknownName("extension", current, offered.map((available) => available.name));
-      throw new Problem("not_found", `${message}. If the name is right, install its package on every member`);
-    }
-    const lacking = membersWithout(inventory, extension);
-    if (lacking.length > 0) {
-      const where = lacking.map(nameOf).join(", ");
-      throw new Problem(
-        "conflict",
-        `The files of ${current} ${extension.version} are missing on ${where}, so it would fail there after a failover: ` +
-          "install the same package on every member",
-      );
-    }
+    const extension = requireOnAllMembers(inventory, current, nameOf);
     if (extension.installed === null) created.unshift(current);
     for (const required of extension.requires ?? []) names.add(required);
   }
@@ -227,4 +135,24 @@ export function planExtension(
   const preload = [...names].filter((library) => PRELOADED.has(library) || (isPreloaded && library === name)).reverse();
   const restart = members.filter(({ answer }) => withLibraries(answer.libraries, preload) !== answer.libraries);
   return { name, created, preload, libraries, restart: restart.map(({ member_id: id }) => id) };
+}
+
+/** Returns an extension as the primary offers it. Throws if a member that has responded lacks its files. */
+function requireOnAllMembers(inventory: ExtensionInventory, name: string, nameOf: NameOf): AvailableExtension {
+  const { offered } = inventory.primary;
+  const extension = offered.find((available) => available.name === name);
+  if (!extension) {
+    const { message } = unknownName("extension", name, offered.map((available) => available.name));
+    throw new Problem("not_found", `${message}. If the name is right, install its package on every member`);
+  }
+  const lacking = membersWithout(inventory, extension);
+  if (lacking.length > 0) {
+    const where = lacking.map(nameOf).join(", ");
+    throw new Problem(
+      "conflict",
+      `The files of ${name} ${extension.version} are missing on ${where}, so it would fail there after a failover: ` +
+        "install the same package on every member",
+    );
+  }
+  return extension;
 }

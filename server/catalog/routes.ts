@@ -32,25 +32,26 @@ export function catalogRoutes(ha: Ha): Route[] {
     (database: string) => inDatabase(ha.requireQueryable(), database, queryExtensions),
     { timeoutMs: QUERY_TIMEOUT_MS },
   );
-  const drops = new MemberCall(
+  const dropPreviews = new MemberCall(
     node,
     "examine_drop",
     (drop: Drop) => inDatabase(ha.requireQueryable(), drop.database, (query) => examineDrop(query, drop)),
     { timeoutMs: QUERY_TIMEOUT_MS },
   );
-  const catalog = new MemberCall(
+  const changes = new MemberCall(
     node,
     "change_catalog",
     (change: CatalogChange) => changeCatalog(ha.requireQueryable(), change),
     { timeoutMs: MAX_CATALOG_CHANGE_MS, isChange: true },
   );
 
-  async function change(call: RouteCall, request: CatalogChange): Promise<{ name: string }> {
+  /** Validates a change, and has the primary execute it. */
+  async function applyOnPrimary(call: RouteCall, request: CatalogChange): Promise<{ name: string }> {
     const why = whyInvalid(request);
     if (why !== null) throw new Problem("bad_request", why);
     const id = await requirePrimaryId(ha, call);
     await node.internal.beginCall(call.deadline);
-    await catalog.ask(id, request);
+    await changes.ask(id, request);
     return { name: request.name };
   }
 
@@ -80,18 +81,18 @@ export function catalogRoutes(ha: Ha): Route[] {
       if (body.alter && body.name === superuser && !body.superuser) {
         throw new Problem("conflict", `pgraft connects as ${superuser}, so it stays a superuser`);
       }
-      return change(call, { kind: "create_user", ...body });
+      return applyOnPrimary(call, { kind: "create_user", ...body });
     },
-    "POST /v1/users/password": ({ body }, call) => change(call, { kind: "set_password", ...body }),
+    "POST /v1/users/password": ({ body }, call) => applyOnPrimary(call, { kind: "set_password", ...body }),
     "POST /v1/databases": ({ body: { name, owner = superuser, alter } }, call) =>
-      change(call, { kind: "create_database", name, owner, alter }),
+      applyOnPrimary(call, { kind: "create_database", name, owner, alter }),
     "GET /v1/extensions": async ({ database }, call) => {
       const inventory = await collectExtensions(call, database || "postgres");
-      const extensions = inventory.primary.offered.map(({ requires: _, hasLibrary: __, ...extension }) => ({
+      const listed = inventory.primary.offered.map(({ requires: _, hasLibrary: __, ...extension }) => ({
         ...extension,
         lacking: membersWithout(inventory, extension),
       }));
-      return { extensions, missing: inventory.missing };
+      return { extensions: listed, missing: inventory.missing };
     },
     "POST /v1/extensions": async ({ body, dry_run: isDryRun }, call) => {
       const plan = planExtension(await collectExtensions(call, body.database), body, ha.node.nameOf);
@@ -104,14 +105,14 @@ export function catalogRoutes(ha: Ha): Route[] {
             "see pgraft ctl config show, and run pgraft ctl extension add again",
         );
       }
-      await change(call, { kind: "create_extension", name: body.name, database: body.database });
+      await applyOnPrimary(call, { kind: "create_extension", name: body.name, database: body.database });
       return plan;
     },
     "POST /v1/drop": async ({ body, dry_run: isDryRun }, call) => {
       const drop = { ...body, database: body.kind === "extension" ? body.database : "postgres" };
       if (isProtected(drop)) throw new Problem("conflict", `pgraft needs the ${drop.kind} ${drop.name}, so it stays`);
-      const effects = await drops.ask(await requirePrimaryId(ha, call), drop);
-      if (!isDryRun) await change(call, { kind: "drop", name: drop.name, database: drop.database, drop });
+      const effects = await dropPreviews.ask(await requirePrimaryId(ha, call), drop);
+      if (!isDryRun) await applyOnPrimary(call, { kind: "drop", name: drop.name, database: drop.database, drop });
       return { name: drop.name, effects };
     },
   });

@@ -6,11 +6,11 @@
 import type { CollectedMetric, MetricSample } from "../platform/observe/metrics.ts";
 
 /** One metric. The name has no prefix. If `read` returns null or undefined, the metric is omitted. */
-export type MetricRow<S> = readonly [
-  name: string,
-  help: string,
-  read: (source: S) => number | boolean | null | undefined | readonly MetricSample[],
-];
+export interface MetricRow<S> {
+  readonly name: string;
+  readonly help: string;
+  readonly read: (source: S) => number | boolean | null | undefined | readonly MetricSample[];
+}
 
 /** Expands rows into metric definitions. Booleans are exported as 0 and 1. */
 export function metricsOfRows<S>(
@@ -18,7 +18,7 @@ export function metricsOfRows<S>(
   type: CollectedMetric<S>["type"],
   rows: readonly MetricRow<S>[],
 ): CollectedMetric<S>[] {
-  return rows.map(([name, help, read]) => ({
+  return rows.map(({ name, help, read }) => ({
     name: `${prefix}_${name}`,
     help,
     type,

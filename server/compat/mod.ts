@@ -2,7 +2,7 @@
  * Compatibility with Patroni and ramd: their HTTP routes, their metric names, and the import of their configuration
  * files. The formats are theirs, so existing clients, dashboards and alerts keep working.
  *
- * Start with `patroni_status.ts` or `ramd_status.ts` for the routes, and with `import.ts` for the files.
+ * Start with `patroni_status.ts` or `ramd_status_routes.ts` for the routes, and with `import.ts` for the files.
  *
  * May import: base, pg, server/ha, server/health, server/members, server/platform.
  *

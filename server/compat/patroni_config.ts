@@ -10,7 +10,7 @@ import type { Ha } from "../ha/ha.ts";
 import type { JsonOf } from "../platform/http/contract.ts";
 import { hasPermission } from "../platform/http/permissions.ts";
 import { defineRoute, type Route, type RouteCall } from "../platform/http/route.ts";
-import { PATRONI_CONFIG_RESPONSE, type Writable } from "./schemas.ts";
+import { PATRONI_CONFIG_RESPONSE, type Writable } from "./patroni_schemas.ts";
 
 /** The route that shows the configuration in Patroni's format. */
 export function patroniConfigRoute(ha: Ha): Route {

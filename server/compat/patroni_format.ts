@@ -6,7 +6,7 @@
 import { type JobAction, SCHEDULE, type ScheduledJob } from "../ha/requests/schedule.ts";
 import type { JsonOf } from "../platform/http/contract.ts";
 import type { LocalNode } from "../platform/local_node.ts";
-import type { PATRONI_CLUSTER_RESPONSE, PATRONI_NODE_RESPONSE, Writable } from "./schemas.ts";
+import type { PATRONI_CLUSTER_RESPONSE, PATRONI_NODE_RESPONSE, Writable } from "./patroni_schemas.ts";
 
 type ScheduledSwitchover = NonNullable<JsonOf<typeof PATRONI_CLUSTER_RESPONSE>["scheduled_switchover"]>;
 type ScheduledRestart = NonNullable<JsonOf<typeof PATRONI_NODE_RESPONSE>["scheduled_restart"]>;

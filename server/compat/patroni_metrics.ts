@@ -29,73 +29,116 @@ const STATE_CODES: Readonly<Record<string, number>> = {
 };
 
 const GAUGES = metricsOfRows<Scrape>("patroni", "gauge", [
-  [
-    "version",
-    "pgraft's version, with two digits for each part",
-    (node) => node.patroni.version.split(".", 3).reduce((sum, standbyRole) => sum * 100 + parseInt(standbyRole), 0),
-  ],
-  ["postgres_running", "Whether PostgreSQL runs", (node) => node.state === "running"],
-  [
-    "postgres_state",
-    "4 cloning, 5 running, 6 starting, 8 failed, 12 stopped, -1 unknown",
-    (node) => STATE_CODES[node.state] ?? -1,
-  ],
-  ["postmaster_start_time", "When PostgreSQL started", ({ facts }) => facts && facts.startedAtMs / 1000],
-  ["postgres_server_version", "PostgreSQL's version", (node) => node.server_version],
-  ["postgres_timeline", "PostgreSQL's timeline", (node) => node.timeline],
-  ["postgres_streaming", "Whether this standby streams", (node) => node.replication_state === "streaming"],
-  ["primary", "Whether this is the open primary", (node) => node.role === "primary"],
-  ["master", "The old name of patroni_primary", (node) => node.role === "primary"],
-  ["replica", "Whether this is a standby that runs", (node) => node.role === "replica" && node.state === "running"],
-  ["sync_standby", "Whether every commit waits for this standby", (node) => node.sync_standby ?? false],
-  [
-    "quorum_standby",
-    "Whether this is one of the standbys that may confirm a commit",
-    (node) => node.quorum_standby ?? false,
-  ],
-  [
-    "xlog_replayed_timestamp",
-    "The time of the last replayed commit; 0 for none",
-    ({ facts, role }) => role === "primary" ? 0 : facts && (facts.replayedAtMs ?? 0) / 1000,
-  ],
-  ["xlog_paused", "Whether replay is paused", (node) => node.facts?.isReplayPaused],
-  [
-    "cluster_unlocked",
-    "Whether this node knows no open primary or no Raft leader",
-    (node) => node.cluster_unlocked ?? false,
-  ],
-  ["dcs_last_seen", "The last scrape at which this node knew a Raft leader", (node) => node.dcs_last_seen],
-  ["pending_restart", "Whether a parameter waits for a restart", (node) => node.pending_restart ?? false],
-  ["is_paused", "Whether failover is paused", (node) => node.pause ?? false],
-  [
-    "failover_priority",
-    "The tag of that name; 0 with nofailover",
-    ({ allTags }) => allTags?.nofailover ? 0 : allTags?.failoverPriority,
-  ],
+  {
+    name: "version",
+    help: "pgraft's version, with two digits for each part",
+    read: (node) => versionNumberOf(node.patroni.version),
+  },
+  { name: "postgres_running", help: "Whether PostgreSQL runs", read: (node) => node.state === "running" },
+  {
+    name: "postgres_state",
+    help: "4 cloning, 5 running, 6 starting, 8 failed, 12 stopped, -1 unknown",
+    read: (node) => STATE_CODES[node.state] ?? -1,
+  },
+  {
+    name: "postmaster_start_time",
+    help: "When PostgreSQL started",
+    read: ({ facts }) => facts && facts.startedAtMs / 1000,
+  },
+  { name: "postgres_server_version", help: "PostgreSQL's version", read: (node) => node.server_version },
+  { name: "postgres_timeline", help: "PostgreSQL's timeline", read: (node) => node.timeline },
+  {
+    name: "postgres_streaming",
+    help: "Whether this standby streams",
+    read: (node) => node.replication_state === "streaming",
+  },
+  { name: "primary", help: "Whether this is the open primary", read: (node) => node.role === "primary" },
+  { name: "master", help: "The old name of patroni_primary", read: (node) => node.role === "primary" },
+  {
+    name: "replica",
+    help: "Whether this is a standby that runs",
+    read: (node) => node.role === "replica" && node.state === "running",
+  },
+  {
+    name: "sync_standby",
+    help: "Whether every commit waits for this standby",
+    read: (node) => node.sync_standby ?? false,
+  },
+  {
+    name: "quorum_standby",
+    help: "Whether this is one of the standbys that may confirm a commit",
+    read: (node) => node.quorum_standby ?? false,
+  },
+  {
+    name: "xlog_replayed_timestamp",
+    help: "The time of the last replayed commit; 0 for none",
+    read: replayedAtSeconds,
+  },
+  { name: "xlog_paused", help: "Whether replay is paused", read: (node) => node.facts?.isReplayPaused },
+  {
+    name: "cluster_unlocked",
+    help: "Whether this node knows no open primary or no Raft leader",
+    read: (node) => node.cluster_unlocked ?? false,
+  },
+  {
+    name: "dcs_last_seen",
+    help: "The last scrape at which this node knew a Raft leader",
+    read: (node) => node.dcs_last_seen,
+  },
+  {
+    name: "pending_restart",
+    help: "Whether a parameter waits for a restart",
+    read: (node) => node.pending_restart ?? false,
+  },
+  { name: "is_paused", help: "Whether failover is paused", read: (node) => node.pause ?? false },
+  {
+    name: "failover_priority",
+    help: "The tag of that name; 0 with nofailover",
+    read: ({ allTags }) => allTags?.nofailover ? 0 : allTags?.failoverPriority,
+  },
   // Alert rules join these with other metrics, and would match nothing without them.
-  ["standby_leader", "Always 0: pgraft has no standby clusters", () => 0],
-  ["failsafe_mode_is_active", NO_FAILSAFE, () => 0],
-  ["failsafe_mode_enabled", NO_FAILSAFE, () => 0],
-  ["failsafe_member", NO_FAILSAFE, () => 0],
+  { name: "standby_leader", help: "Always 0: pgraft has no standby clusters", read: () => 0 },
+  { name: "failsafe_mode_is_active", help: NO_FAILSAFE, read: () => 0 },
+  { name: "failsafe_mode_enabled", help: NO_FAILSAFE, read: () => 0 },
+  { name: "failsafe_member", help: NO_FAILSAFE, read: () => 0 },
 ]);
 
 const COUNTERS = metricsOfRows<Scrape>("patroni", "counter", [
-  ["xlog_location", "The end of a primary's WAL, else 0", (node) => node.xlog?.location ?? 0],
-  ["xlog_received_location", "The end of a standby's WAL, else 0", (node) => node.xlog?.received_location ?? 0],
-  ["xlog_replayed_location", "How far a standby has replayed, else 0", (node) => node.xlog?.replayed_location ?? 0],
+  { name: "xlog_location", help: "The end of a primary's WAL, else 0", read: (node) => node.xlog?.location ?? 0 },
+  {
+    name: "xlog_received_location",
+    help: "The end of a standby's WAL, else 0",
+    read: (node) => node.xlog?.received_location ?? 0,
+  },
+  {
+    name: "xlog_replayed_location",
+    help: "How far a standby has replayed, else 0",
+    read: (node) => node.xlog?.replayed_location ?? 0,
+  },
 ]);
+
+/** Encodes a version as Patroni does: "1.2.3" becomes 10203. */
+function versionNumberOf(version: string): number {
+  return version.split(".", 3).reduce((number, part) => number * 100 + parseInt(part), 0);
+}
+
+function replayedAtSeconds({ facts, role }: Scrape): number | null {
+  if (role === "primary") return 0;
+  if (facts === null) return null;
+  return (facts.replayedAtMs ?? 0) / 1000;
+}
 
 /** Returns a function that renders Patroni's metrics. A witness has none, or it would count as a dead server. */
 export function createPatroniMetrics(ha: Ha): (facts: ServerFacts | null) => string {
-  let lastSeen = 0;
+  let leaderLastSeen = 0;
   return (facts) => {
     const { id, kind, machine, name, clusterName } = ha.node;
     if (kind === "witness") return "";
     const node = patroniNodeOf(ha, facts);
-    lastSeen = node.dcs_last_seen ?? lastSeen;
+    leaderLastSeen = node.dcs_last_seen ?? leaderLastSeen;
     const allTags = machine.get(CLUSTER).members.get(id)?.tags;
     return renderForeignMetrics<Scrape>(
-      { ...node, dcs_last_seen: lastSeen, facts, allTags },
+      { ...node, dcs_last_seen: leaderLastSeen, facts, allTags },
       [...GAUGES, ...COUNTERS],
       [["scope", clusterName], ["name", name]],
     );

@@ -25,7 +25,12 @@ import { defineRoute, type Route } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { MEMBER_TABLE } from "../platform/state/member_table.ts";
 import { formatPatroniTime, scheduledRestartOf, scheduledSwitchoverOf } from "./patroni_format.ts";
-import { PATRONI_CLUSTER_RESPONSE, PATRONI_HISTORY_RESPONSE, PATRONI_NODE_RESPONSE, type Writable } from "./schemas.ts";
+import {
+  PATRONI_CLUSTER_RESPONSE,
+  PATRONI_HISTORY_RESPONSE,
+  PATRONI_NODE_RESPONSE,
+  type Writable,
+} from "./patroni_schemas.ts";
 
 const STANDBY_ROLES = { sync: "sync_standby", quorum: "quorum_standby", async: "replica" } as const;
 
@@ -169,7 +174,7 @@ function memberOf(ha: Ha, { id, host, port }: DatabaseNode): Member {
   const primary = openPrimaryOf(ha);
   const report = liveReportOf(ha, id);
   const api = ha.node.state(MEMBER_TABLE).get(id)?.api;
-  const endLsn = liveReportOf(ha, primary ?? 0)?.primary?.flushLsn;
+  const endLsn = primary === null ? undefined : liveReportOf(ha, primary)?.primary?.flushLsn;
 
   const json: Writable<Omit<Member, "host" | "port">> = {
     name: ha.node.nameOf(id),

@@ -6,6 +6,7 @@
  */
 import { formatHostPort, parseHostPort } from "../../base/mod.ts";
 import { type IniEntry, parseIni } from "../platform/config/ini.ts";
+import type { SettingTexts } from "../platform/config/report.ts";
 import { type KnownSetting, lookUpSettingName } from "../platform/config/setting_names.ts";
 import { RAFT_SETTINGS } from "../platform/config/settings.ts";
 import type { Imported, MutableSettings } from "./import.ts";
@@ -14,8 +15,12 @@ const MEMBER_KEY = /^node_(\d+)_hostname$/;
 
 type AddressParts = Map<KnownSetting, { host?: string; port?: string }>;
 
-/** Old files set host and port separately. A missing half comes from the address that the node listens on. */
-function joinAddresses(settings: MutableSettings, parts: AddressParts): void {
+/**
+ * Returns the settings with the addresses whose host and port an old file sets separately. A missing half comes from
+ * the address that the node listens on, so those addresses are joined first.
+ */
+function withAddresses(original: SettingTexts, parts: AddressParts): MutableSettings {
+  const settings = { ...original };
   const listenersFirst = [...parts].toSorted(([a], [b]) =>
     Number(b.row.key === "listen") - Number(a.row.key === "listen")
   );
@@ -29,14 +34,15 @@ function joinAddresses(settings: MutableSettings, parts: AddressParts): void {
     const bracketed = isBareIpv6 ? `[${hostText}]` : hostText;
     settings[name] = `${bracketed}:${port ?? base?.port}`;
   }
+  return settings;
 }
 
 /** Derives `cluster.members`. ramd's `node_N_port` is PostgreSQL's port, so every peer gets this node's Raft port. */
-function addMembers(settings: MutableSettings, entries: readonly IniEntry[]): void {
+function deriveMembers(settings: SettingTexts, entries: readonly IniEntry[]): string[] {
   const raftAddress = parseHostPort(
     settings["raft.advertise"] ?? settings["raft.listen"] ?? RAFT_SETTINGS.listen.default ?? "",
   );
-  if (raftAddress === null || "cluster.join" in settings) return;
+  if (raftAddress === null || "cluster.join" in settings) return [];
 
   const hosts = new Map<string, string>();
   for (const { key, value } of entries) {
@@ -46,17 +52,15 @@ function addMembers(settings: MutableSettings, entries: readonly IniEntry[]): vo
   const isAlone = entries.some(({ key, value }) => /^(pgraft\.)?cluster_size$/.test(key) && value === "1");
   const id = settings["node.id"];
   if (isAlone && id !== undefined && hosts.size === 0) hosts.set(id, raftAddress.host);
-  if (hosts.size === 0) return;
 
-  const members = [...hosts].map(([id, host]) => `${id}@${formatHostPort({ host, port: raftAddress.port })}`);
-  settings["cluster.members"] ??= members.join(", ");
+  return [...hosts].map(([id, host]) => `${id}@${formatHostPort({ host, port: raftAddress.port })}`);
 }
 
 /** Derives `node.id` as the extension did: from the position of the node's name in `initial_cluster`. */
-function addNodeId(settings: MutableSettings, entries: readonly IniEntry[]): void {
+function deriveNodeId(settings: SettingTexts, entries: readonly IniEntry[]): number | null {
   const list = entries.findLast(({ key }) => key === "pgraft.initial_cluster")?.value ?? "";
   const index = list.split(",").findIndex((item) => item.trim().startsWith(`${settings["node.name"]}=`));
-  if (index >= 0) settings["node.id"] ??= String(index + 1);
+  return index < 0 ? null : index + 1;
 }
 
 /**
@@ -72,6 +76,18 @@ export function parseRamFile(text: string, path: string): readonly IniEntry[] {
 
 /** Translates the settings of ramd or of the old extension. The last of two names for a setting wins. */
 export function importRam(entries: readonly IniEntry[]): Imported {
+  const translated = translateEntries(entries);
+  const settings = withAddresses(translated.settings, translated.parts);
+
+  const nodeId = deriveNodeId(settings, entries);
+  if (nodeId !== null) settings["node.id"] ??= String(nodeId);
+  const members = deriveMembers(settings, entries);
+  if (members.length > 0) settings["cluster.members"] ??= members.join(", ");
+  return { settings, notes: translated.notes };
+}
+
+/** Translates each entry by its name alone. Halves of addresses are collected in `parts`. */
+function translateEntries(entries: readonly IniEntry[]): Imported & { readonly parts: AddressParts } {
   const settings: MutableSettings = {};
   const parts: AddressParts = new Map();
   const notes: string[] = [];
@@ -103,8 +119,5 @@ export function importRam(entries: readonly IniEntry[]): Imported {
     }
   }
 
-  joinAddresses(settings, parts);
-  addNodeId(settings, entries);
-  addMembers(settings, entries);
-  return { settings, notes };
+  return { settings, notes, parts };
 }

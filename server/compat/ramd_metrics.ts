@@ -36,52 +36,61 @@ interface Scrape {
 }
 
 const GAUGES = metricsOfRows<Scrape>("ramd", "gauge", [
-  ["cluster_nodes_total", "Members", (scrape) => scrape.cluster.node_count],
-  ["cluster_nodes_healthy", "Healthy members", (scrape) => scrape.cluster.healthy_nodes],
-  ["cluster_has_quorum", "Whether a Raft leader is known", (scrape) => scrape.cluster.has_quorum],
-  ["cluster_is_leader", "Whether this node leads Raft", (scrape) => scrape.cluster.is_leader],
-  ["cluster_primary_node_id", "The open primary; -1 for none", (scrape) => scrape.cluster.primary_node_id],
-  ["node_healthy", "Whether this node serves in its role", localHealth],
-  ["node_health_score", "The same as ramd_node_healthy", localHealth],
-  [
-    "node_wal_lsn",
-    "The end of this node's WAL",
-    (scrape) => memberSample(scrape, scrape.ha.node.id, liveReportOf(scrape.ha, scrape.ha.node.id)?.position?.lsn),
-  ],
-  [
-    "node_replication_lag_ms",
-    "The replay lag of each member that streams from this node",
-    (scrape) => [...scrape.lagsMs].flatMap(([id, ms]) => memberSample(scrape, id, ms)),
-  ],
-  [
-    "replication_lag_max_ms",
-    "The largest of those lags",
-    ({ lagsMs }) => lagsMs.size > 0 ? Math.max(...lagsMs.values()) : null,
-  ],
-  [
-    "replication_lag_avg_ms",
-    "The mean of those lags",
-    ({ lagsMs }) => lagsMs.size > 0 ? lagsMs.values().reduce((a, b) => a + b) / lagsMs.size : null,
-  ],
-  ["replication_connections_total", "Walsenders", (scrape) => scrape.facts?.senders.length],
-  [
-    "replication_connections_active",
-    "Walsenders that stream",
-    (scrape) => scrape.facts?.senders.filter(({ state }) => state === "streaming").length,
-  ],
-  [
-    "postgresql_connected",
-    "Whether PostgreSQL serves and answers",
-    (scrape) => scrape.ha.node.kind === "witness" ? null : scrape.facts !== null,
-  ],
-  ["raft_leader", "The Raft leader; -1 for none", (scrape) => scrape.ha.node.raft.leadership().leaderId || NO_NODE],
-  ["raft_healthy", "Whether a Raft leader is known", (scrape) => scrape.cluster.has_quorum],
-  ["raft_nodes", "Members", (scrape) => scrape.cluster.node_count],
-  ["daemon_uptime_seconds", "The time since the start", uptimeSeconds],
-  ["uptime_seconds", "The time since the start", uptimeSeconds],
-  ["cpu_usage_percent", "Use of one core since the last scrape", (scrape) => scrape.cpuPercent],
-  ["http_request_duration_seconds", "The mean of all requests", meanSeconds],
-  ["http_request_duration_ms", "The mean of all requests", (scrape) => meanSeconds(scrape) * 1000],
+  { name: "cluster_nodes_total", help: "Members", read: (scrape) => scrape.cluster.node_count },
+  { name: "cluster_nodes_healthy", help: "Healthy members", read: (scrape) => scrape.cluster.healthy_nodes },
+  { name: "cluster_has_quorum", help: "Whether a Raft leader is known", read: (scrape) => scrape.cluster.has_quorum },
+  { name: "cluster_is_leader", help: "Whether this node leads Raft", read: (scrape) => scrape.cluster.is_leader },
+  {
+    name: "cluster_primary_node_id",
+    help: "The open primary; -1 for none",
+    read: (scrape) => scrape.cluster.primary_node_id,
+  },
+  { name: "node_healthy", help: "Whether this node serves in its role", read: localHealth },
+  { name: "node_health_score", help: "The same as ramd_node_healthy", read: localHealth },
+  {
+    name: "node_wal_lsn",
+    help: "The end of this node's WAL",
+    read: (scrape) =>
+      memberSample(scrape, scrape.ha.node.id, liveReportOf(scrape.ha, scrape.ha.node.id)?.position?.lsn),
+  },
+  {
+    name: "node_replication_lag_ms",
+    help: "The replay lag of each member that streams from this node",
+    read: (scrape) => [...scrape.lagsMs].flatMap(([id, ms]) => memberSample(scrape, id, ms)),
+  },
+  {
+    name: "replication_lag_max_ms",
+    help: "The largest of those lags",
+    read: ({ lagsMs }) => lagsMs.size > 0 ? Math.max(...lagsMs.values()) : null,
+  },
+  {
+    name: "replication_lag_avg_ms",
+    help: "The mean of those lags",
+    read: ({ lagsMs }) => lagsMs.size > 0 ? lagsMs.values().reduce((a, b) => a + b) / lagsMs.size : null,
+  },
+  { name: "replication_connections_total", help: "Walsenders", read: (scrape) => scrape.facts?.senders.length },
+  {
+    name: "replication_connections_active",
+    help: "Walsenders that stream",
+    read: (scrape) => scrape.facts?.senders.filter(({ state }) => state === "streaming").length,
+  },
+  {
+    name: "postgresql_connected",
+    help: "Whether PostgreSQL serves and answers",
+    read: (scrape) => scrape.ha.node.kind === "witness" ? null : scrape.facts !== null,
+  },
+  {
+    name: "raft_leader",
+    help: "The Raft leader; -1 for none",
+    read: (scrape) => scrape.ha.node.raft.leadership().leaderId || NO_NODE,
+  },
+  { name: "raft_healthy", help: "Whether a Raft leader is known", read: (scrape) => scrape.cluster.has_quorum },
+  { name: "raft_nodes", help: "Members", read: (scrape) => scrape.cluster.node_count },
+  { name: "daemon_uptime_seconds", help: "The time since the start", read: uptimeSeconds },
+  { name: "uptime_seconds", help: "The time since the start", read: uptimeSeconds },
+  { name: "cpu_usage_percent", help: "Use of one core since the last scrape", read: (scrape) => scrape.cpuPercent },
+  { name: "http_request_duration_seconds", help: "The mean of all requests", read: meanSeconds },
+  { name: "http_request_duration_ms", help: "The mean of all requests", read: (scrape) => meanSeconds(scrape) * 1000 },
   alias("raft_term", "pgraft_term"),
   alias("memory_usage_bytes", "process_resident_memory_bytes"),
   alias("postgresql_connections", "pgraft_postgresql_connections"),
@@ -89,25 +98,43 @@ const GAUGES = metricsOfRows<Scrape>("ramd", "gauge", [
 ]);
 
 const COUNTERS = metricsOfRows<Scrape>("ramd", "counter", [
-  ["health_checks_total", "Reports of all agents on their PostgreSQL", (scrape) => scrape.ha.reports.counts.all],
-  ["health_checks_failed", "Reports of a PostgreSQL that did not run", (scrape) => scrape.ha.reports.counts.down],
-  ["promotions_total", "Changes of primary", (scrape) => scrape.changes.all],
-  ["demotions_total", "Planned changes of primary", (scrape) => scrape.changes.planned],
-  ["failovers_total", "Unplanned changes of primary", ({ changes }) => changes.all - changes.planned],
-  ["http_requests_total", "HTTP requests", (scrape) => sumOf(scrape.samples, REQUESTS)],
-  ...["2xx", "4xx", "5xx"].map((status): MetricRow<Scrape> => [
-    `http_requests_${status}`,
-    `HTTP requests with a status of ${status}`,
-    ({ samples }) => sumOf(samples.filter(({ pairs }) => pairs.some(([, value]) => value === status)), REQUESTS),
-  ]),
+  {
+    name: "health_checks_total",
+    help: "Reports of all agents on their PostgreSQL",
+    read: (scrape) => scrape.ha.reports.counts.all,
+  },
+  {
+    name: "health_checks_failed",
+    help: "Reports of a PostgreSQL that did not run",
+    read: (scrape) => scrape.ha.reports.counts.down,
+  },
+  { name: "promotions_total", help: "Changes of primary", read: (scrape) => scrape.changes.all },
+  { name: "demotions_total", help: "Planned changes of primary", read: (scrape) => scrape.changes.planned },
+  {
+    name: "failovers_total",
+    help: "Unplanned changes of primary",
+    read: ({ changes }) => changes.all - changes.planned,
+  },
+  { name: "http_requests_total", help: "HTTP requests", read: (scrape) => sumOf(scrape.samples, REQUESTS) },
+  ...["2xx", "4xx", "5xx"].map(requestCounter),
 ]);
 
+function requestCounter(status: string): MetricRow<Scrape> {
+  const hasStatus = ({ pairs }: SeriesSample): boolean => pairs.some(([, value]) => value === status);
+  return {
+    name: `http_requests_${status}`,
+    help: `HTTP requests with a status of ${status}`,
+    read: ({ samples }) => sumOf(samples.filter(hasStatus), REQUESTS),
+  };
+}
+
+/** Exports one of pgraft's own metrics under ramd's name. */
 function alias(name: string, original: string): MetricRow<Scrape> {
-  return [
+  return {
     name,
-    `The same as ${original}`,
-    (scrape) => scrape.samples.find((sample) => sample.name === original)?.value,
-  ];
+    help: `The same as ${original}`,
+    read: (scrape) => scrape.samples.find((sample) => sample.name === original)?.value,
+  };
 }
 
 function sumOf(samples: readonly SeriesSample[], name: string): number {
@@ -145,8 +172,9 @@ function lagsOf(facts: ServerFacts | null): Map<number, number> {
   return lagsMs;
 }
 
-/** Adds the completed epochs that `changes` does not include yet. */
-function countChanges(changes: PrimaryChanges, history: readonly HistoryRecord[]): void {
+/** Returns the counts, updated with the completed epochs that they do not include yet. */
+function countChanges(counted: PrimaryChanges, history: readonly HistoryRecord[]): PrimaryChanges {
+  const changes = { ...counted };
   for (const { epoch, kind, from, to, openedAtMs } of history) {
     if (epoch <= changes.epoch || openedAtMs === null) continue;
     changes.epoch = epoch;
@@ -154,19 +182,20 @@ function countChanges(changes: PrimaryChanges, history: readonly HistoryRecord[]
     changes.all += 1;
     if (kind === "switchover") changes.planned += 1;
   }
+  return changes;
 }
 
 /** Returns a function that renders ramd's metrics. A node has none until it has joined. */
 export function createRamdMetrics(ha: Ha): (facts: ServerFacts | null, samples: readonly SeriesSample[]) => string {
-  const changes: PrimaryChanges = { epoch: 0, all: 0, planned: 0 };
-  let last = { atMs: ha.node.startedAtMs, cpuMs: 0 };
+  let changes: PrimaryChanges = { epoch: 0, all: 0, planned: 0 };
+  let lastScrape = { atMs: ha.node.startedAtMs, cpuMs: 0 };
   return (facts, samples) => {
     if (!ha.reports.isStarted) return "";
-    countChanges(changes, ha.state().history);
+    changes = countChanges(changes, ha.state().history);
     const atMs = ha.node.clock.nowMs();
     const cpuMs = sumOf(samples, "process_cpu_seconds_total") * 1000;
-    const cpuPercent = 100 * (cpuMs - last.cpuMs) / (atMs - last.atMs);
-    last = { atMs, cpuMs };
+    const cpuPercent = 100 * (cpuMs - lastScrape.cpuMs) / (atMs - lastScrape.atMs);
+    lastScrape = { atMs, cpuMs };
     return renderForeignMetrics<Scrape>({
       ha,
       cluster: ramdClusterOf(ha),

@@ -5,7 +5,7 @@
  * @module
  */
 import type { ProbeTotals } from "../../../pg/agent/mod.ts";
-import type { MissingExtension } from "../../catalog/extensions.ts";
+import type { MissingExtension } from "../../catalog/extension_watch.ts";
 import type { DatabaseFailure } from "../../ha/postgres/database_check.ts";
 import type { Machine } from "../../ha/postgres/tuning.ts";
 import type { RouterJson } from "../../router/schemas.ts";

@@ -7,7 +7,7 @@
  * @module
  */
 import { isLoopback, messageOf, openFileLimit, shareResult, withTimeout } from "../../../base/mod.ts";
-import { ExtensionWatch } from "../../catalog/extensions.ts";
+import { ExtensionWatch } from "../../catalog/extension_watch.ts";
 import type { Ha } from "../../ha/ha.ts";
 import { jsonQueryOf } from "../../ha/postgres/inspect.ts";
 import { measureMachine } from "../../ha/postgres/resources.ts";

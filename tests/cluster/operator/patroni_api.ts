@@ -5,7 +5,7 @@ import {
   PATRONI_CONFIG_RESPONSE,
   PATRONI_HISTORY_RESPONSE,
   PATRONI_NODE_RESPONSE,
-} from "../../../server/compat/schemas.ts";
+} from "../../../server/compat/patroni_schemas.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { curlNode, healthyPair, untilMetricLines, untilResponse } from "../../kits/postgres/foreign_api_kit.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";

@@ -1,6 +1,6 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
+import { PATRONI_CLUSTER_RESPONSE } from "../../../server/compat/patroni_schemas.ts";
 import {
-  PATRONI_CLUSTER_RESPONSE,
   RAMD_AUDIT_RESPONSE,
   RAMD_CLUSTER_RESPONSE,
   RAMD_NODES_RESPONSE,
