@@ -15,4 +15,4 @@ export * from "./session_command.ts";
 export * from "./sessions.ts";
 export * from "./single_member.ts";
 export * from "./types.ts";
-export * from "./wire.ts";
+export * from "./machine_output.ts";

@@ -6,7 +6,7 @@
 import { messageOf, quoteIdentifier, quoteLiteral } from "../../base/mod.ts";
 import { type Instance, InstanceError, NO_STATEMENT_LOGGING } from "../../pg/instance/mod.ts";
 import { Problem } from "../platform/http/problem.ts";
-import { type Drop, WAIT_TIMEOUT_MS } from "./catalog.ts";
+import { type Drop, WAIT_TIMEOUT_MS } from "./queries.ts";
 import { dropStatement } from "./drop.ts";
 
 const CONNECT_TIMEOUT_MS = 3000;

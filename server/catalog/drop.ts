@@ -6,7 +6,7 @@
 import { quoteIdentifier, quoteLiteral, quoteShellWord } from "../../base/mod.ts";
 import type { InspectQuery } from "../ha/postgres/inspect.ts";
 import { Problem } from "../platform/http/problem.ts";
-import { type Drop, requireOid } from "./catalog.ts";
+import { type Drop, requireOid } from "./queries.ts";
 
 /** How many objects a message lists. */
 const MAX_LISTED = 10;

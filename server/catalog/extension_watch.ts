@@ -7,7 +7,7 @@
 import { messageOf } from "../../base/mod.ts";
 import type { Ha } from "../ha/ha.ts";
 import { logger } from "../platform/observe/logger.ts";
-import { inKnownDatabase } from "./catalog.ts";
+import { inKnownDatabase } from "./queries.ts";
 import { hasLibrarySql } from "./extensions.ts";
 
 const LOG = logger("ha");

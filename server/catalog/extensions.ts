@@ -9,7 +9,7 @@ import type { InspectQuery } from "../ha/postgres/inspect.ts";
 import type { ResponseOf } from "../platform/http/contract.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { MissingMembersJson } from "../platform/http/schemas.ts";
-import { unknownName } from "./catalog.ts";
+import { unknownName } from "./queries.ts";
 import type { CATALOG_API } from "./schemas.ts";
 
 /** Extensions that work only if their library, of the same name, is loaded at the server's start. */

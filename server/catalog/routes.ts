@@ -10,7 +10,7 @@ import { Problem } from "../platform/http/problem.ts";
 import { bindRoutes, type Route, type RouteCall } from "../platform/http/route.ts";
 import { MemberCall } from "../platform/member_call.ts";
 import { type CatalogChange, changeCatalog, MAX_CATALOG_CHANGE_MS } from "./changes.ts";
-import { type Drop, inDatabase, queryDatabases, queryUsers } from "./catalog.ts";
+import { type Drop, inDatabase, queryDatabases, queryUsers } from "./queries.ts";
 import { examineDrop } from "./drop.ts";
 import { type ExtensionInventory, membersWithout, planExtension, queryExtensions } from "./extensions.ts";
 import { CATALOG_API } from "./schemas.ts";

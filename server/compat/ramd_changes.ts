@@ -30,7 +30,7 @@ import {
   RAMD_RELOAD_RESPONSE,
   RAMD_SWITCHOVER_RESPONSE,
   RAMD_SYNC_RESPONSE,
-} from "./schemas.ts";
+} from "./ramd_schemas.ts";
 
 const SYNC_BODY = v.strictObject({
   mode: v.picklist(["off", "local", "remote_write", "on"]),

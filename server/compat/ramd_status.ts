@@ -17,7 +17,7 @@ import type {
   RAMD_MAINTENANCE_RESPONSE,
   RAMD_NODE_RESPONSE,
   RAMD_SYNC_RESPONSE,
-} from "./schemas.ts";
+} from "./ramd_schemas.ts";
 
 /** ramd's node ID for "none". */
 export const NO_NODE = -1;

@@ -21,7 +21,7 @@ import {
   RAMD_NODES_RESPONSE,
   RAMD_SECURITY_RESPONSE,
   RAMD_SYNC_RESPONSE,
-} from "./schemas.ts";
+} from "./ramd_schemas.ts";
 
 const DEFAULT_AUDIT_ENTRIES = 100;
 

@@ -5,7 +5,7 @@ import {
   RAMD_CLUSTER_RESPONSE,
   RAMD_NODES_RESPONSE,
   RAMD_SYNC_RESPONSE,
-} from "../../../server/compat/schemas.ts";
+} from "../../../server/compat/ramd_schemas.ts";
 import { EXPLAIN_RESPONSE } from "../../../server/ha/schemas.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { curlNode, healthyPair, untilMetricLines, untilResponse } from "../../kits/postgres/foreign_api_kit.ts";
