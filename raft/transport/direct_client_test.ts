@@ -9,7 +9,7 @@ const PROGRAM = `
 
 Deno.test("peers are reached directly, whatever proxy the environment names", async () => {
   const { stdout } = await new Deno.Command(Deno.execPath(), {
-    args: ["eval", PROGRAM, import.meta.resolve("./client.ts")],
+    args: ["eval", PROGRAM, import.meta.resolve("./dialer.ts")],
     env: { HTTP_PROXY: "http://127.0.0.1:9", NO_PROXY: "other", no_proxy: "other" },
   }).output();
   assertEquals(new TextDecoder().decode(stdout), "direct other\n");

@@ -4,33 +4,12 @@
  *
  * @module
  */
-import type { NodeConfig } from "../platform/config/node_config.ts";
-import type { SettingTexts } from "../platform/config/report.ts";
+import type { Comparison, Difference } from "./comparison.ts";
 import { listRuleDifferences } from "./hba_differences.ts";
-import type { ServerFacts, Source, StepOutput } from "./messages.ts";
 import { listParameterDifferences } from "./parameter_differences.ts";
 
 /** Debian generates this self-signed certificate at installation. */
 const SNAKEOIL = "/ssl-cert-snakeoil.pem";
-
-/** A parameter, rule or other property that the adoption changes. */
-export interface Difference {
-  readonly name: string;
-  readonly before: string;
-  readonly after: string;
-  /** How it affects query results or logins; null if it is harmless. A risk needs `--accept NAME`. */
-  readonly risk: string | null;
-}
-
-/** The source server, and the node that will replace it. */
-export interface Comparison {
-  readonly source: Source["kind"];
-  readonly server: ServerFacts;
-  readonly config: NodeConfig;
-  readonly machine: Pick<StepOutput<"checkMachine">, "addresses" | "hasPublicSocket">;
-  /** The settings from the command line. */
-  readonly overrides: SettingTexts;
-}
 
 function listContentDifferences({ source, server: { unlogged, slots } }: Comparison): Difference[] {
   const differences: Difference[] = [];

@@ -7,7 +7,7 @@
 import { importHba } from "../compat/import.ts";
 import type { SettingTexts } from "../platform/config/report.ts";
 import { carryRules, findSuperuserRule, overridesHba } from "./carry_over.ts";
-import type { Comparison, Difference } from "./differences.ts";
+import type { Comparison, Difference } from "./comparison.ts";
 import type { AdoptionRequest, InspectedMember } from "./request.ts";
 
 const PGRAFT_RULES: Difference = {

@@ -16,7 +16,7 @@ import {
   userSettings,
 } from "../../pg/instance/mod.ts";
 import { type HbaAddress, parseHba } from "../../pg/protocol/mod.ts";
-import type { Comparison, Difference } from "./differences.ts";
+import type { Comparison, Difference } from "./comparison.ts";
 
 const ENGLISH_LOCALE = /^(?:|C|POSIX|C\..*|en_.*)$/;
 

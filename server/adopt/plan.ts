@@ -10,7 +10,8 @@ import { findUnroutableRules, type UnroutableRule } from "../ha/config/router_ru
 import { configOfSettings } from "../members/local/init.ts";
 import { listenersOf } from "../members/local/ports.ts";
 import { listBlockers } from "./blockers.ts";
-import { type Difference, listDifferences } from "./differences.ts";
+import type { Difference } from "./comparison.ts";
+import { listDifferences } from "./differences.ts";
 import { standbyRuleDifferences } from "./hba_differences.ts";
 import { findPrimary, inspectMembers } from "./inspection.ts";
 import type { AdoptionMember, AdoptionPlan, ServerFacts, Source, StepOutput } from "./messages.ts";
