@@ -20,7 +20,7 @@ export const ROUTER_COMMAND: CliCommand = defineCommand({
   options: ROUTER_OPTIONS,
   run: async ({ options }, { io }) => {
     const config = parseRouterOptions(options);
-    const { runStandaloneRouter } = await import("../../server/router/standalone.ts");
+    const { runStandaloneRouter } = await import("../../server/router/standalone/run.ts");
     const { configureLogging } = await import("../../server/platform/observe/logging.ts");
     const logging = configureLogging({ level: "info", format: "text", node: { id: 0, name: "router" } });
 

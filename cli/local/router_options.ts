@@ -5,7 +5,7 @@
  * @module
  */
 import { ROUTER_SETTINGS } from "../../server/platform/config/sections/router.ts";
-import type { StandaloneRouterOptions } from "../../server/router/standalone.ts";
+import type { StandaloneRouterOptions } from "../../server/router/standalone/run.ts";
 import { usageFailure } from "../framework/failure.ts";
 import {
   longOptionName,

@@ -9,7 +9,7 @@ import { type Clock, withTimeout } from "../../base/mod.ts";
 import type { RouterReport } from "../../pg/policy/mod.ts";
 import type { RouterLevel } from "../ha/feature_level.ts";
 import { Problem } from "../platform/http/problem.ts";
-import type { HbaCheckSettings } from "./data_path/loop/hba_check.ts";
+import type { HbaCheckSettings } from "./data_path/hba_check.ts";
 import { MAX_SURVEY_MS, mergeSessionAnswers, type SessionAnswer, type SessionQuery } from "./data_path/questions.ts";
 import type { RoutingTable } from "./data_path/route_table.ts";
 import type { RouteSource } from "./router.ts";

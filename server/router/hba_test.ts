@@ -2,7 +2,7 @@ import { assertEquals } from "@std/assert";
 import { AUTHENTICATION_CODE } from "../../pg/protocol/mod.ts";
 import { configFrom, MINIMAL_ARGS } from "../../tests/kits/server/config/config_kit.ts";
 import { routerAccessOf } from "../ha/postgres/options.ts";
-import { HbaCheck } from "./data_path/loop/hba_check.ts";
+import { HbaCheck } from "./data_path/hba_check.ts";
 
 Deno.test("behind NAT, pgraft's own rules admit no client to any database", async () => {
   const hba = "host all all 192.0.2.66/32 reject\nhost all all 192.0.2.9/32 scram-sha-256";

@@ -5,7 +5,7 @@
  * Start with router.ts. Inside a node, service.ts connects it to cluster_routes.ts. In `pgraft router`, standalone.ts
  * connects it to remote_routes.ts, which polls each node's attached_routers.ts.
  *
- * May import: base, pg, raft, server/ha, server/members, server/platform, server/router/data_path.
+ * May import: base, pg, server/ha, server/platform, server/router/data_path, server/router/search.
  *
  * @module
  */

@@ -22,14 +22,14 @@ import { InstanceError, readTls } from "../../pg/instance/mod.ts";
 import type { RouterReport } from "../../pg/policy/mod.ts";
 import { logAtDebug, logger } from "../platform/observe/logger.ts";
 import type { RouterCertificates } from "./data_path/io/openssl.ts";
-import type { HbaCheckSettings } from "./data_path/loop/hba_check.ts";
+import type { HbaCheckSettings } from "./data_path/hba_check.ts";
 import type {
   ListeningPorts,
   LoopRequest,
   LoopSettings,
   RouterSettings,
   ThreadEvent,
-} from "./data_path/loop/messages.ts";
+} from "./data_path/ipc/messages.ts";
 import {
   type CancelLookupResult,
   type HeldCancel,

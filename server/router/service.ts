@@ -26,10 +26,10 @@ import {
   type SessionQuery,
 } from "./data_path/questions.ts";
 import { mergeProgress } from "./data_path/stop_progress.ts";
-import { DatabaseSearch } from "./database_search.ts";
+import { DatabaseSearch } from "./search/database_search.ts";
 import { shareFreshCalls, WAITERS_INTERVAL_MS } from "./fresh_calls.ts";
 import { defineRouterMetrics } from "./metrics.ts";
-import { type MoveRisks, queryMoveRisks, queryPasswordVerifier, querySyncWaiters } from "./queries.ts";
+import { type MoveRisks, queryMoveRisks, queryPasswordVerifier, querySyncWaiters } from "./search/move_risks.ts";
 import type { Router } from "./router.ts";
 
 const QUESTION_TIMEOUT_MS = 2000;

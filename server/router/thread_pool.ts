@@ -7,8 +7,8 @@
 import { messageOf, Scope, sideModuleUrl, systemClock, type Timer } from "../../base/mod.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { Libc } from "./data_path/io/libc.ts";
-import type { ListeningPorts, LoopSettings, LoopStart, ThreadCommand, ThreadEvent } from "./data_path/loop/messages.ts";
-import { SharedState } from "./data_path/loop/shared_state.ts";
+import type { ListeningPorts, LoopSettings, LoopStart, ThreadCommand, ThreadEvent } from "./data_path/ipc/messages.ts";
+import { SharedState } from "./data_path/ipc/shared_state.ts";
 
 const LOG = logger("router");
 /** A thread that has not stopped by then is terminated, and its sockets stay open. */

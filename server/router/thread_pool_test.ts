@@ -1,6 +1,6 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
 import { until } from "../../tests/kits/nodes/mod.ts";
-import type { LoopSettings, ThreadCommand } from "./data_path/loop/messages.ts";
+import type { LoopSettings, ThreadCommand } from "./data_path/ipc/messages.ts";
 import { ThreadPool } from "./thread_pool.ts";
 
 const HOST = "127.0.0.1";

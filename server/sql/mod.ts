@@ -3,10 +3,10 @@
  * a little of PostgreSQL's protocol: the bridge.
  *
  * Start with services.ts. A call passes through bridge.ts, session.ts and statement.ts to functions/. extension.ts
- * installs the extension, and tunnel.ts lets the local operator reach another node's PostgreSQL.
+ * installs the extension, and tunnel/ lets the local operator reach another node's PostgreSQL.
  *
  * May import: base, pg, server/ha, server/health, server/kv, server/platform, server/sql/functions,
- * server/sql/settings.
+ * server/sql/settings, server/sql/tunnel.
  *
  * @module
  */

@@ -11,7 +11,7 @@ import type { UnroutableRule } from "../../ha/config/router_rules.ts";
 import type { JobJson, MemberJson } from "../../ha/schemas.ts";
 import type { RunsAs } from "../../platform/http/schemas.ts";
 import type { ExpiringToken } from "../../platform/tokens.ts";
-import type { MoveRisks } from "../../router/queries.ts";
+import type { MoveRisks } from "../../router/search/move_risks.ts";
 import type { Examination } from "../measure/facts.ts";
 import type { ClusterView } from "../status.ts";
 import type { Work } from "./planned_work.ts";

@@ -15,7 +15,7 @@ import { MemberCall, type MemberResponses, PeriodicMemberCall } from "../../plat
 import { logAtDebug, logger } from "../../platform/observe/logger.ts";
 import { gaugeOf, type MetricRegistry } from "../../platform/observe/metrics.ts";
 import { type ExpiringToken, listExpiringTokens, TOKENS } from "../../platform/tokens.ts";
-import type { MoveRisks } from "../../router/queries.ts";
+import type { MoveRisks } from "../../router/search/move_risks.ts";
 import type { Routing } from "../../router/service.ts";
 import { EventRecorder } from "../events/recorder.ts";
 import { Findings, withFindings, withMeasurements } from "../findings/findings.ts";

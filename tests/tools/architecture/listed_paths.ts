@@ -43,7 +43,7 @@ export const MAY_USE_FILES = [
   "server/health",
   "server/router",
   "server/sql/bridge.ts",
-  "server/sql/tunnel.ts",
+  "server/sql/tunnel/client_end.ts",
   "server/node.ts",
   "server/members/bootstrap.ts",
   "server/members/local/ejected.ts",
@@ -139,12 +139,12 @@ export const HARMLESS_DELETIONS: Readonly<Record<string, readonly string[]>> = {
   "server/platform/config/backup_setup.ts": ["path"],
   "server/platform/os/node_lock.ts": ["text.length"],
   "server/platform/os/root_files.ts": ["path"],
-  "server/router/standalone.ts": ["directory"],
+  "server/router/standalone/run.ts": ["directory"],
   // Unix sockets.
   "server/platform/http/api_socket.ts": ["path"],
   "server/platform/peers/dialer.ts": ["trial", "path", "directory"],
   "server/sql/bridge.ts": ["path"],
-  "server/sql/tunnel.ts": ["socketIn(address.directory, address.port)"],
+  "server/sql/tunnel/client_end.ts": ["socketIn(address.directory, address.port)"],
   // Configuration files that an adoption replaces or restores.
   "server/adopt/member/local_server.ts": ["data.file(name)", "data.file(`${name}.before-pgraft`)"],
   "server/adopt/member/record.ts": ["this.path(NEXT_CONFIG)", "this.path(name)"],

@@ -24,8 +24,8 @@ import type { RoutingTarget } from "../route_table.ts";
 import { FrontendParser } from "../wire/frontend_parser.ts";
 import type { CancelRequest } from "../wire/startup.ts";
 import { snapshotOfSession } from "./inspecting.ts";
-import type { ReadableSession } from "./readable_session.ts";
-import type { Loop, PendingCancel, Session } from "./state.ts";
+import type { ReadableSession } from "../state/readable_session.ts";
+import type { Loop, PendingCancel, Session } from "../state/session.ts";
 
 /** The limit of pending cancel requests. More are dropped, which PostgreSQL's protocol allows. */
 const MAX_CANCELS = 1000;

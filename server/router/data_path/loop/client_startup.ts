@@ -14,11 +14,11 @@ import { readProxyHeader } from "../wire/proxy_header.ts";
 import { parseFirstPacket, readLogin } from "../wire/startup.ts";
 import { beginCancel } from "./cancels.ts";
 import { connectClient, forwardStartup } from "./connecting.ts";
-import { ReadableSession } from "./readable_session.ts";
+import { ReadableSession } from "../state/readable_session.ts";
 import { refuseClient } from "./refusals.ts";
 import { onRelayEvents } from "./relay.ts";
-import type { HandedClient } from "./shared_state.ts";
-import { type Loop, NO_BYTES, Session } from "./state.ts";
+import type { HandedClient } from "../ipc/shared_state.ts";
+import { type Loop, NO_BYTES, Session } from "../state/session.ts";
 
 /** How many clients may be in startup, in addition to the session limit. */
 export const MAX_CLIENTS_IN_STARTUP: number = Math.min(

@@ -20,12 +20,12 @@ import type { RoutingTarget } from "../route_table.ts";
 import { NoResponseError, type RouterScript, ServerError } from "../scripts/exchange.ts";
 import { isScramRequest, relayScram } from "../scripts/log_in.ts";
 import { encodeClientRefusal, withStartupParameter } from "../wire/startup.ts";
-import type { HbaVerdict, RelayedConnection } from "./hba_check.ts";
+import type { HbaVerdict, RelayedConnection } from "../hba_check.ts";
 import { parkSession } from "./holding.ts";
-import type { ReadableSession } from "./readable_session.ts";
+import type { ReadableSession } from "../state/readable_session.ts";
 import { refuseClient } from "./refusals.ts";
 import { onRelayEvents, relayText, startRelay } from "./relay.ts";
-import { BYTES_FROM, type Loop, NO_BYTES, type Session } from "./state.ts";
+import { BYTES_FROM, type Loop, NO_BYTES, type Session } from "../state/session.ts";
 
 /** The delay before an unreachable node is tried again. */
 const RETRY_MS = 100;

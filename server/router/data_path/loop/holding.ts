@@ -16,9 +16,9 @@ import type { RouterScript } from "../scripts/exchange.ts";
 import { MoveBlocker } from "../scripts/move_blocker.ts";
 import { inspectionBudgetMs, type StopProgress } from "../stop_progress.ts";
 import { inspectIdleSession, isWorking, knownBlocker, searchFor, snapshotOfSession } from "./inspecting.ts";
-import type { ReadableSession } from "./readable_session.ts";
+import type { ReadableSession } from "../state/readable_session.ts";
 import { resumeRelay } from "./relay.ts";
-import type { InspectionRound, Loop, LoopStop, Search, Session } from "./state.ts";
+import type { InspectionRound, Loop, LoopStop, Search, Session } from "../state/session.ts";
 import { advanceSurvey } from "./survey.ts";
 
 /** A moment is quiet if no transaction has been open for longer than this. */

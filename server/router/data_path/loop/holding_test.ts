@@ -1,6 +1,6 @@
 import { assertEquals } from "@std/assert";
 import { isAwaited, mayInspect } from "./holding.ts";
-import type { InspectionRound, Session } from "./state.ts";
+import type { InspectionRound, Session } from "../state/session.ts";
 
 const START_MS = 60_000;
 

@@ -13,7 +13,7 @@ import { inspectSession, type SessionSnapshot } from "../scripts/inspect_session
 import { MoveBlocker } from "../scripts/move_blocker.ts";
 import { codeOf } from "../wire/framing.ts";
 import { lowerAscii } from "../wire/sql_patterns.ts";
-import type { Search, Session } from "./state.ts";
+import type { Search, Session } from "../state/session.ts";
 
 /** How many searches a loop asks for at a time. */
 const MAX_SEARCHING = 16;

@@ -1,11 +1,11 @@
 /**
- * The event loop of a router thread. Start with state.ts for a session's stages, and worker.ts for the loop.
+ * The event loop of a router thread. Start with ../state/session.ts for a session's stages, and worker.ts for the loop.
  *
  * A client passes through listeners.ts, client_startup.ts, connecting.ts and relay.ts. A planned stop takes it through
  * inspecting.ts, holding.ts and restoring.ts.
  *
- * May import: base, pg, server/platform, server/router/data_path, server/router/data_path/io,
- * server/router/data_path/scripts, server/router/data_path/wire.
+ * May import: base, pg, server/router/data_path, server/router/data_path/io, server/router/data_path/ipc,
+ * server/router/data_path/scripts, server/router/data_path/state, server/router/data_path/wire.
  *
  * @module
  */

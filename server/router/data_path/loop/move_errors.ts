@@ -8,7 +8,7 @@
 import { encodeRawMessage, rawIntegerAt, type RawText, rawTextOf } from "../../../../pg/protocol/mod.ts";
 import { STALE_STATEMENT } from "../scripts/statements.ts";
 import { type ClientRefusal, encodeClientRefusal } from "../wire/startup.ts";
-import type { ReadableSession } from "./readable_session.ts";
+import type { ReadableSession } from "../state/readable_session.ts";
 
 /** The routine field of PostgreSQL's error that `currval` or `lastval` is not defined yet. */
 const NO_SEQUENCE_VALUE = /\0C55000\0[^]*\0R(?:currval_oid|lastval)\0/;

@@ -14,7 +14,7 @@ import { terminateUnmovedSession } from "./holding.ts";
 import { inspectIdleSession, knownBlocker, searchFor } from "./inspecting.ts";
 import { resumeRelay } from "./relay.ts";
 import { isFinalFailure, moveSession } from "./restoring.ts";
-import type { Loop, Search, Session } from "./state.ts";
+import type { Loop, Search, Session } from "../state/session.ts";
 
 /** The delay before rebalancing, because a standby that has just returned may fail again. */
 const SETTLED_MS = 1000;

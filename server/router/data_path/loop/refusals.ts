@@ -8,7 +8,7 @@ import { ENCRYPTION_RESPONSE, POLL_EVENT } from "../io/sockets.ts";
 import type { RouterScript } from "../scripts/exchange.ts";
 import type { ClientRefusalReason } from "../stats.ts";
 import { type ClientRefusal, encodeClientRefusal, parseFirstPacket } from "../wire/startup.ts";
-import type { Session } from "./state.ts";
+import type { Session } from "../state/session.ts";
 
 /** Counts and logs a refusal, sends the error and closes the session. */
 export function refuseClient(session: Session, reason: ClientRefusalReason, detail = ""): void {

@@ -9,8 +9,8 @@ import { SOCKET_ERROR } from "../io/libc.ts";
 import { POLL_EVENT, type Socket } from "../io/sockets.ts";
 import { credentialOf } from "../scripts/log_in.ts";
 import { amendResponse } from "./move_errors.ts";
-import type { ReadableSession } from "./readable_session.ts";
-import { BYTES_FROM, type Session } from "./state.ts";
+import type { ReadableSession } from "../state/readable_session.ts";
+import { BYTES_FROM, type Session } from "../state/session.ts";
 
 /**
  * After authentication a server sends more than this at once: its parameters and ReadyForQuery. Earlier messages are

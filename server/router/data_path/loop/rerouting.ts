@@ -8,7 +8,7 @@ import { MoveBlocker } from "../scripts/move_blocker.ts";
 import { connectAgain } from "./connecting.ts";
 import { parkSession, terminateUnmovedSession } from "./holding.ts";
 import { knownBlocker } from "./inspecting.ts";
-import type { Loop, Session } from "./state.ts";
+import type { Loop, Session } from "../state/session.ts";
 
 /** Ends or reroutes the sessions that the routing table no longer allows. */
 export function terminateOldSessions(loop: Loop): void {

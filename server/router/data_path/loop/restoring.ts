@@ -26,7 +26,7 @@ import { checkClientHba, openServer, READ_ONLY_SETTING, startupPacketFor } from 
 import { parkSession, terminateUnmovedSession } from "./holding.ts";
 import { knownBlocker, snapshotOfSession } from "./inspecting.ts";
 import { resumeRelay } from "./relay.ts";
-import type { Loop, Session } from "./state.ts";
+import type { Loop, Session } from "../state/session.ts";
 
 /** How many sessions a loop restores at a time. */
 const MAX_RESTORING = 32;

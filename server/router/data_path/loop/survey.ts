@@ -8,7 +8,7 @@ import { MAX_SURVEY_MS } from "../questions.ts";
 import { MoveBlocker } from "../scripts/move_blocker.ts";
 import { sumCounts } from "../stats.ts";
 import { isWorking, knownBlocker } from "./inspecting.ts";
-import type { InspectionRound, Loop, Session } from "./state.ts";
+import type { InspectionRound, Loop, Session } from "../state/session.ts";
 
 /** Answers the round's surveys once every affected session has a verdict, or the time is up. */
 export function advanceSurvey(loop: Loop, round: InspectionRound, affected: readonly Session[]): void {

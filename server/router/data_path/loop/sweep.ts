@@ -10,7 +10,7 @@ import { failConnect, retryWaitingSessions } from "./connecting.ts";
 import { terminateUnmovedSession } from "./holding.ts";
 import { balanceReaders } from "./readers.ts";
 import { refuseClient } from "./refusals.ts";
-import type { Loop, Session } from "./state.ts";
+import type { Loop, Session } from "../state/session.ts";
 
 /** A client's half-close is forwarded after this long without traffic, because the client may have disconnected. */
 const HALF_CLOSE_DELAY_MS = 1000;

@@ -9,15 +9,15 @@ import { messageOf, normalNice, setNice } from "../../../../base/mod.ts";
 import { POLL_EVENT } from "../io/sockets.ts";
 import { closeCancelConnections } from "./cancels.ts";
 import { startSession } from "./client_startup.ts";
-import { handleCommand, useSettings } from "./commands.ts";
+import { handleCommand, useSettings } from "./reconfigure.ts";
 import { retryWaitingSessions } from "./connecting.ts";
 import { watchIntervalMs, watchSessions } from "./holding.ts";
 import { Listeners } from "./listeners.ts";
-import type { LoopStart, ThreadCommand, ThreadEvent } from "./messages.ts";
+import type { LoopStart, ThreadCommand, ThreadEvent } from "../ipc/messages.ts";
 import { terminateForShutdown } from "./relay.ts";
 import { restoreParkedSessions } from "./restoring.ts";
-import { SharedState } from "./shared_state.ts";
-import { Loop } from "./state.ts";
+import { SharedState } from "../ipc/shared_state.ts";
+import { Loop } from "../state/session.ts";
 import { sweep } from "./sweep.ts";
 
 /** How often deadlines are checked: while sessions wait or connect, and while all are established. */

@@ -5,7 +5,7 @@
  * @module
  */
 import { Buffer } from "node:buffer";
-import { ipBytes, isLoopback } from "../../../../base/mod.ts";
+import { ipBytes, isLoopback } from "../../../base/mod.ts";
 import {
   findEncryptedHbaBypass,
   findHbaBypass,
@@ -19,7 +19,7 @@ import {
   matchHbaAddress,
   parseHba,
   type ProxiedLogin,
-} from "../../../../pg/protocol/mod.ts";
+} from "../../../pg/protocol/mod.ts";
 
 /** The servers' client authentication rules. */
 export interface HbaCheckSettings {

@@ -4,21 +4,21 @@
  *
  * @module
  */
-import { type Clock, pollUntil } from "../../base/mod.ts";
-import type { Instance, InstanceError } from "../../pg/instance/mod.ts";
-import { encodeRawText } from "../../pg/protocol/mod.ts";
-import { type InspectQuery, jsonQueryOf } from "../ha/postgres/inspect.ts";
-import { logAtDebug } from "../platform/observe/logger.ts";
+import { type Clock, pollUntil } from "../../../base/mod.ts";
+import type { Instance, InstanceError } from "../../../pg/instance/mod.ts";
+import { encodeRawText } from "../../../pg/protocol/mod.ts";
+import { type InspectQuery, jsonQueryOf } from "../../ha/postgres/inspect.ts";
+import { logAtDebug } from "../../platform/observe/logger.ts";
 import {
   type DatabaseMoveFacts,
   isOn,
   MOVE_SETTING,
   type UnloggedRelation,
-} from "./data_path/scripts/database_facts.ts";
-import { LOCK_NOT_AVAILABLE } from "./data_path/scripts/exchange.ts";
-import { MoveBlocker } from "./data_path/scripts/move_blocker.ts";
-import { HiddenState, MAX_SETTINGS } from "./data_path/wire/hidden_state.ts";
-import { lowerAscii } from "./data_path/wire/sql_patterns.ts";
+} from "../data_path/scripts/database_facts.ts";
+import { LOCK_NOT_AVAILABLE } from "../data_path/scripts/exchange.ts";
+import { MoveBlocker } from "../data_path/scripts/move_blocker.ts";
+import { HiddenState, MAX_SETTINGS } from "../data_path/wire/hidden_state.ts";
+import { lowerAscii } from "../data_path/wire/sql_patterns.ts";
 import {
   DATABASE_QUERY,
   DEFINITIONS_QUERY,
@@ -29,7 +29,7 @@ import {
   SOURCE_TEXT_PART,
   UNLOGGED_QUERY,
   UNUSED_SEQUENCES_QUERY,
-} from "./database_search_sql.ts";
+} from "./definitions.ts";
 
 const SEARCH_TIMEOUT_MS = 2000;
 /** A query that waits for a lock keeps those that it has, so it gives up soon and is tried again. */

@@ -3,9 +3,9 @@
  *
  * @module
  */
-import { type Clock, withDeadline } from "../../base/mod.ts";
-import { createDirectClient, fallbackProxyFor } from "../../raft/transport/mod.ts";
-import { logAtDebug } from "../platform/observe/logger.ts";
+import { type Clock, withDeadline } from "../../../base/mod.ts";
+import { createDirectClient, fallbackProxyFor } from "../../../raft/transport/mod.ts";
+import { logAtDebug } from "../../platform/observe/logger.ts";
 
 /** The statuses for a wrong token, and for a version that does not fit the cluster's feature level. */
 const REFUSAL_STATUSES = [401, 403, 412];

@@ -4,16 +4,16 @@
  *
  * @module
  */
-import { messageOf, pause, present, Scope } from "../../base/mod.ts";
-import type { RouterReport } from "../../pg/policy/mod.ts";
-import { logAtDebug, logger } from "../platform/observe/logger.ts";
-import { LEVELS } from "../platform/state/level.ts";
-import { POLL_MS, type RouterMembership, type RouterUpdate, type SentRoutes } from "./attached_routers.ts";
-import type { LoopQuestion, SessionAnswer, SessionQuery } from "./data_path/questions.ts";
-import { EMPTY_ROUTING_TABLE, type Routes } from "./data_path/route_table.ts";
+import { messageOf, pause, present, Scope } from "../../../base/mod.ts";
+import type { RouterReport } from "../../../pg/policy/mod.ts";
+import { logAtDebug, logger } from "../../platform/observe/logger.ts";
+import { LEVELS } from "../../platform/state/level.ts";
+import { POLL_MS, type RouterMembership, type RouterUpdate, type SentRoutes } from "../attached_routers.ts";
+import type { LoopQuestion, SessionAnswer, SessionQuery } from "../data_path/questions.ts";
+import { EMPTY_ROUTING_TABLE, type Routes } from "../data_path/route_table.ts";
 import { NodeClient, type NodeClientOptions } from "./node_client.ts";
-import type { RouteSource } from "./router.ts";
-import type { RouterPoll } from "./schemas.ts";
+import type { RouteSource } from "../router.ts";
+import type { RouterPoll } from "../schemas.ts";
 
 interface RemoteRoutesOptions extends NodeClientOptions {
   /** The URLs of some nodes' APIs. The others are learnt from them. */

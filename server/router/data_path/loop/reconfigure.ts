@@ -14,10 +14,10 @@ import { MAX_CLIENTS_IN_STARTUP } from "./client_startup.ts";
 import { retryWaitingSessions } from "./connecting.ts";
 import { beginRound, followPlannedStop } from "./holding.ts";
 import type { Listeners } from "./listeners.ts";
-import { backendKeysOf, type LoopRequest, type RouterSettings, type ThreadCommand } from "./messages.ts";
+import { backendKeysOf, type LoopRequest, type RouterSettings, type ThreadCommand } from "../ipc/messages.ts";
 import { terminateIfIdle } from "./relay.ts";
 import { terminateOldSessions } from "./rerouting.ts";
-import { BYTES_FROM, type Loop } from "./state.ts";
+import { BYTES_FROM, type Loop } from "../state/session.ts";
 
 /** Runs any command but `stop`, which worker.ts handles. */
 export function handleCommand(loop: Loop, listeners: Listeners, command: ThreadCommand): void {

@@ -5,9 +5,9 @@
  *
  * @module
  */
-import { FUNCTIONS_VERSION } from "./data_path/scripts/database_facts.ts";
-import { MAX_SETTINGS } from "./data_path/wire/hidden_state.ts";
-import { NAME_PATTERNS, patternForServer, SQL_MARKERS } from "./data_path/wire/sql_patterns.ts";
+import { FUNCTIONS_VERSION } from "../data_path/scripts/database_facts.ts";
+import { MAX_SETTINGS } from "../data_path/wire/hidden_state.ts";
+import { NAME_PATTERNS, patternForServer, SQL_MARKERS } from "../data_path/wire/sql_patterns.ts";
 
 const MAX_BLOCKERS = 200;
 export const MAX_UNLOGGED = 2000;

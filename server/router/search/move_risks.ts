@@ -3,11 +3,11 @@
  *
  * @module
  */
-import { type Clock, messageOf } from "../../base/mod.ts";
-import type { Instance } from "../../pg/instance/mod.ts";
-import type { JsonOf } from "../platform/http/contract.ts";
+import { type Clock, messageOf } from "../../../base/mod.ts";
+import type { Instance } from "../../../pg/instance/mod.ts";
+import type { JsonOf } from "../../platform/http/contract.ts";
 import type { DatabaseSearch } from "./database_search.ts";
-import type { MOVE_RISKS_RESPONSE } from "./schemas.ts";
+import type { MOVE_RISKS_RESPONSE } from "../schemas.ts";
 
 const QUERY_TIMEOUT_MS = 500;
 /** After this time no further database is examined. The caller waits four seconds, and can request the rest. */

@@ -12,7 +12,7 @@ import type { HeldCancel, LoopQuestion, SessionAnswer, SessionQuery } from "../q
 import type { Routes } from "../route_table.ts";
 import type { RouterStats } from "../stats.ts";
 import type { StopProgress } from "../stop_progress.ts";
-import type { HbaCheckSettings } from "./hba_check.ts";
+import type { HbaCheckSettings } from "../hba_check.ts";
 import type { PortKind, SharedMemory } from "./shared_state.ts";
 
 /** `[router]`, without the settings that only decide the routing table. */

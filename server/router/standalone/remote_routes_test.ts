@@ -1,8 +1,8 @@
 import { assertEquals } from "@std/assert";
-import { pause, systemClock } from "../../base/mod.ts";
-import { freePort } from "../../tests/kits/base/ports.ts";
-import { until } from "../../tests/kits/nodes/until.ts";
-import type { RouterMembership } from "./attached_routers.ts";
+import { pause, systemClock } from "../../../base/mod.ts";
+import { freePort } from "../../../tests/kits/base/ports.ts";
+import { until } from "../../../tests/kits/nodes/until.ts";
+import type { RouterMembership } from "../attached_routers.ts";
 import { RemoteRoutes } from "./remote_routes.ts";
 
 const RESPONSE_DELAY_MS = 5;

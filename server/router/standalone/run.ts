@@ -13,22 +13,22 @@ import {
   releaseFreedMemory,
   systemClock,
   Waker,
-} from "../../base/mod.ts";
-import { readTls } from "../../pg/instance/mod.ts";
+} from "../../../base/mod.ts";
+import { readTls } from "../../../pg/instance/mod.ts";
 import {
   type ClusterCa,
   generateCa,
   generateTlsKey,
   issueNodeCertificate,
-} from "../members/credentials/certificates.ts";
-import { readSecretFile } from "../platform/config/secret_file.ts";
-import { firstExpiry } from "../platform/tls/verify.ts";
-import { logAtDebug, logger } from "../platform/observe/logger.ts";
-import type { SentRoutes } from "./attached_routers.ts";
-import type { RouterSettings } from "./data_path/loop/messages.ts";
+} from "../../members/credentials/certificates.ts";
+import { readSecretFile } from "../../platform/config/secret_file.ts";
+import { firstExpiry } from "../../platform/tls/verify.ts";
+import { logAtDebug, logger } from "../../platform/observe/logger.ts";
+import type { SentRoutes } from "../attached_routers.ts";
+import type { RouterSettings } from "../data_path/ipc/messages.ts";
 import { RemoteRoutes } from "./remote_routes.ts";
-import { Router } from "./router.ts";
-import { serveHealthChecks } from "./standalone_health.ts";
+import { Router } from "../router.ts";
+import { serveHealthChecks } from "./health.ts";
 
 /** Options of {@linkcode runStandaloneRouter}. Files are given by their paths. */
 export interface StandaloneRouterOptions {

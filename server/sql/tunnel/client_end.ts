@@ -19,11 +19,11 @@ import {
   Scope,
   withTimeout,
   writeAll,
-} from "../../base/mod.ts";
-import { socketIn } from "../../pg/instance/mod.ts";
-import { bytesOfRawText, errorResponse } from "../../pg/protocol/mod.ts";
-import type { LocalNode } from "../platform/local_node.ts";
-import { logAtDebug, logger } from "../platform/observe/logger.ts";
+} from "../../../base/mod.ts";
+import { socketIn } from "../../../pg/instance/mod.ts";
+import { bytesOfRawText, errorResponse } from "../../../pg/protocol/mod.ts";
+import type { LocalNode } from "../../platform/local_node.ts";
+import { logAtDebug, logger } from "../../platform/observe/logger.ts";
 
 /** Each session takes a connection to both peer ports, which Raft needs too. */
 const MAX_SESSIONS = 20;

@@ -25,10 +25,10 @@ import type { MoveBlocker } from "../scripts/move_blocker.ts";
 import { CLIENT_REFUSAL_REASONS, SESSION_END_REASONS, type SessionEndReason } from "../stats.ts";
 import { defaultWaitTimeoutMs } from "../timeouts.ts";
 import { type CancelRequest, type ClientRefusal, encodeClientRefusal } from "../wire/startup.ts";
-import { HbaCheck } from "./hba_check.ts";
-import type { LoopLogLevel, LoopSettings, RouteLease, ThreadEvent } from "./messages.ts";
+import { HbaCheck } from "../hba_check.ts";
+import type { LoopLogLevel, LoopSettings, RouteLease, ThreadEvent } from "../ipc/messages.ts";
 import type { ReadableSession } from "./readable_session.ts";
-import type { HandedClient, PortKind, SharedState } from "./shared_state.ts";
+import type { HandedClient, PortKind, SharedState } from "../ipc/shared_state.ts";
 
 const LOG_LINES_PER_S = 20;
 /** How much one script may read from a server. The results of an inspection are smaller. */
