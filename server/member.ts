@@ -32,10 +32,10 @@ interface Features {
 export async function startMember({ ha, routing, sql, onStop }: Features, scope: Scope): Promise<void> {
   const { node, local } = ha;
   node.raft.onChange(() => {
-    if (!node.signal.aborted) sql.groupChanged();
+    if (!node.signal.aborted) sql.onClusterChange();
   });
-  sql.groupChanged();
-  await sql.settings.prepare();
+  sql.onClusterChange();
+  await sql.settings.writeDefaults();
   if (node.signal.aborted) return;
 
   // The scope stops these in reverse order: the agent first, while the policy and the backups still run.

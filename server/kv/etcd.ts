@@ -9,6 +9,7 @@ import type { MemberStatus } from "../../raft/mod.ts";
 import { defineRoute, type Route } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { MEMBER_TABLE } from "../platform/state/member_table.ts";
+import { commitKvOperation } from "./commit.ts";
 import {
   ETCD_MEMBERS_RESPONSE,
   ETCD_PUT_RESPONSE,
@@ -19,7 +20,6 @@ import {
 } from "./etcd_schemas.ts";
 import { fromBase64 } from "./json.ts";
 import type { KvRecord } from "./operation.ts";
-import { commitKvOperation } from "./routes.ts";
 import { KV_API } from "./schemas.ts";
 import { KV } from "./state.ts";
 

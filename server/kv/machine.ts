@@ -179,7 +179,7 @@ export class KvMachine implements RaftStateMachine {
     const nextRevision = this.revision() + 1;
     switch (operation.type) {
       case "put":
-        return this.#refuseSet(operation) ?? this.#put(operation, nextRevision);
+        return this.#refusalOfWrite(operation) ?? this.#put(operation, nextRevision);
       case "delete": {
         const record = this.get(operation.key);
         return this.#delete(record ? [record] : [], nextRevision);
@@ -187,17 +187,18 @@ export class KvMachine implements RaftStateMachine {
       case "delete_all":
         return this.#delete([...this.capture()], nextRevision);
       case "compare_and_set":
-        return this.#refuseSet(operation) ?? this.#compareAndSet(operation, nextRevision);
+        return this.#refusalOfWrite(operation) ?? this.#compareAndSet(operation, nextRevision);
       case "compact":
         return this.#compact(operation.revision);
       case "load":
         this.#store.load(operation.records, operation.revision);
+        // A load also discards the history, and shares the result of a compaction.
         return { type: "compact", revision: this.revision() };
     }
   }
 
-  /** Refuses an empty key, and a value that would grow the store beyond its limit. */
-  #refuseSet({ key, value }: KvOperationOf<"put" | "compare_and_set">): MachineRefusal | null {
+  /** Returns the refusal of an empty key, or of a value that would exceed the size limit; null for a valid write. */
+  #refusalOfWrite({ key, value }: KvOperationOf<"put" | "compare_and_set">): MachineRefusal | null {
     if (key === "") return refusal("invalid", "A key must not be empty");
     if (value === null) return null;
     const before = this.get(key);
@@ -222,9 +223,11 @@ export class KvMachine implements RaftStateMachine {
     const succeeded = expected.type === "value"
       ? before?.value === expected.value
       : (before?.modRevision ?? 0) === expected.modRevision;
-    if (succeeded && value === null && before) this.#store.delete([before], nextRevision);
-    if (succeeded && value !== null) this.#store.put(key, value, nextRevision, atMs);
-    return { type: "compare_and_set", revision: this.revision(), succeeded, current: succeeded ? null : before };
+    if (!succeeded) return { type: "compare_and_set", revision: this.revision(), succeeded, current: before };
+
+    if (value !== null) this.#store.put(key, value, nextRevision, atMs);
+    else if (before) this.#store.delete([before], nextRevision);
+    return { type: "compare_and_set", revision: this.revision(), succeeded, current: null };
   }
 
   #compact(revision: number): KvResult {

@@ -4,20 +4,16 @@
  *
  * @module
  */
-import { type ByteString, textToByteString } from "../../raft/node/mod.ts";
-import { ASSUMED_BYTES } from "../platform/http/caller_load.ts";
-import type { CallerIdentity } from "../platform/http/permissions.ts";
+import { textToByteString } from "../../raft/node/mod.ts";
 import { Problem } from "../platform/http/problem.ts";
-import { bindRoutes, type Route, type RouteCall } from "../platform/http/route.ts";
+import { bindRoutes, type Route } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
+import { commitKvOperation, requireKeyAccess } from "./commit.ts";
 import { kvRecordToJson, parseBytesField } from "./json.ts";
 import { logRoutes } from "./log_routes.ts";
-import { decodeKvResult, encodeKvOperation, type KvExpectation, type KvOperation, type KvResult } from "./operation.ts";
+import type { KvExpectation, KvOperation } from "./operation.ts";
 import { KV_API, MAX_LIST_BYTES } from "./schemas.ts";
 import { KV } from "./state.ts";
-
-/** The gRPC status with which etcd refuses a revision. */
-const GRPC_OUT_OF_RANGE = 11;
 
 /** The routes of the key-value store. */
 export function kvRoutes(node: LocalNode): Route[] {
@@ -83,50 +79,4 @@ function expectationOf(modRevision: number | undefined, value: string | undefine
   }
   if (modRevision !== undefined) return { type: "mod_revision", modRevision };
   return value === undefined ? null : { type: "value", value };
-}
-
-/** The result of a key-value operation that was not refused. */
-type KvSuccess = Exclude<KvResult, { type: "refused" }>;
-
-/** Commits a key-value operation. Throws a problem if it is refused or its condition fails. */
-export async function commitKvOperation(node: LocalNode, call: RouteCall, operation: KvOperation): Promise<KvSuccess> {
-  if ("key" in operation) requireKeyAccess(call.identity, operation.key);
-  if (returnsRecords(operation)) await call.open?.reserve(ASSUMED_BYTES.read, call.body.length);
-  const data = encodeKvOperation(operation);
-  const result = decodeKvResult(await node.proposer.proposeOnce(KV, data, call));
-  if (result.type === "refused") throw refusalProblem(result);
-  if (result.type !== "compare_and_set" || result.succeeded) return result;
-
-  const { current, revision } = result;
-  const extra = { revision, current: current ? kvRecordToJson(current) : null };
-  throw new Problem(
-    "precondition_failed",
-    current
-      ? "The key does not match the condition; check its current value and retry"
-      : "The key does not exist, so the condition failed",
-    { extra },
-  );
-}
-
-/** Whether the response may contain a stored record, for which memory must be reserved. */
-function returnsRecords(operation: KvOperation): boolean {
-  return operation.type === "compare_and_set" || (operation.type === "put" && operation.returnPrevious);
-}
-
-function refusalProblem({ reason, message }: Extract<KvResult, { type: "refused" }>): Problem {
-  if (reason === "out_of_range") {
-    // Only etcd's compaction is refused for this reason, so the problem also has the fields of etcd's errors.
-    return new Problem("bad_request", message, { extra: { error: message, message, code: GRPC_OUT_OF_RANGE } });
-  }
-  return new Problem(reason === "full" ? "busy" : "bad_request", message);
-}
-
-/**
- * Keeps a token with the permission `keys` within its prefix.
- *
- * @throws {Problem} If a key, or a prefix of keys, does not begin with the caller's prefix.
- */
-export function requireKeyAccess({ prefix, caller }: CallerIdentity, key: ByteString): void {
-  if (!prefix || key.startsWith(textToByteString(prefix))) return;
-  throw new Problem("forbidden", `The ${caller} may use only keys that begin with ${JSON.stringify(prefix)}`);
 }

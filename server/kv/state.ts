@@ -22,7 +22,7 @@ const BYTES: Codec<Uint8Array> = { encode: (bytes) => bytes, decode: (bytes) => 
 
 type Appended = { readonly index: number };
 
-function quotaOf(machine: NodeMachine): number {
+export function kvQuotaOf(machine: NodeMachine): number {
   return newestConfig(machine.get(CLUSTER))?.cluster.kvQuotaBytes ?? DEFAULT_QUOTA_BYTES;
 }
 
@@ -32,7 +32,7 @@ export const KV: StatePart<KvMachine, Uint8Array, Uint8Array> = {
   name: "kv",
   commands: BYTES,
   results: BYTES,
-  create: (machine) => createKvMachine({ maxSizeBytes: () => quotaOf(machine) }),
+  create: (machine) => createKvMachine({ maxSizeBytes: () => kvQuotaOf(machine) }),
   apply: (state, data, { index }) => ({ state, result: state.applyOperation({ kind: "custom", data }, index) }),
   snapshot: (kv, index) => kv.createSnapshot(index),
   restore: (kv, index) => restoringInPlace(kv, kv.restoreFromSnapshot(index)),
@@ -44,7 +44,7 @@ export const REPLICATED_LOG: StatePart<ReplicatedLog, ByteString, Appended> = {
   name: "log",
   commands: { encode: byteStringToBytes, decode: bytesToByteString },
   results: JSON_CODEC,
-  create: (machine) => new ReplicatedLog(MAX_LOG_ENTRIES, () => quotaOf(machine)),
+  create: (machine) => new ReplicatedLog(MAX_LOG_ENTRIES, () => kvQuotaOf(machine)),
   apply: (state, data, { term }) => ({ state, result: { index: state.append(data, term) } }),
   snapshot: (log) => log.snapshot(),
   restore: (log) => restoringInPlace(log, log.restore()),
@@ -67,23 +67,4 @@ export async function appendToLog({ activity }: LocalNode, propose: () => Promis
   const result = await propose();
   activity.committed();
   return result;
-}
-
-/** The store's size and quota, for the health checks. */
-export function keyUsageOf({ machine }: LocalNode): { bytes: number; quotaBytes: number } {
-  return { bytes: machine.get(KV).sizeBytes(), quotaBytes: quotaOf(machine) };
-}
-
-export function defineKvMetrics({ metrics, machine }: LocalNode): void {
-  metrics.collectors.read(() => machine, [{
-    name: "pgraft_kv_bytes",
-    help: "The size of all keys and values",
-    type: "gauge",
-    read: () => machine.get(KV).sizeBytes(),
-  }, {
-    name: "pgraft_kv_quota_bytes",
-    help: "The size beyond which writes of keys are refused",
-    type: "gauge",
-    read: quotaOf,
-  }]);
 }

@@ -1,12 +1,12 @@
 import { assert, assertEquals, assertThrows } from "@std/assert";
 import type { ServerSentEventMessage } from "@std/http/server-sent-event-stream";
-import * as v from "valibot";
 import { Problem } from "../platform/http/problem.ts";
 import type { NodeStage } from "../platform/local_node.ts";
 import { createKvMachine, type KvMachine } from "./machine.ts";
 import { encodeKvOperation } from "./operation.ts";
 import { KV_CHANGE_EVENT } from "./schemas.ts";
-import { MAX_WATCHERS, WatchHub } from "./watch.ts";
+import { MAX_WATCHERS, WatchHub } from "./watch_hub.ts";
+import * as v from "valibot";
 
 /** What a watcher was told, in short. */
 function inShort({ event, id, data = "" }: ServerSentEventMessage): string {

@@ -11,7 +11,8 @@ import { bridgePort } from "../../pg/sql/mod.ts";
 import { logAtDebug, logger } from "../platform/observe/logger.ts";
 import { ClientConnection, ClientProtocolError } from "./client_connection.ts";
 import { MAX_CONNECTIONS } from "./functions/context.ts";
-import { serveSession, type SessionOptions } from "./session.ts";
+import type { SessionOptions } from "./run_query.ts";
+import { serveSession } from "./session.ts";
 
 const LOG = logger("bridge");
 /** How long a stop waits for responses in flight. */

@@ -1,6 +1,7 @@
 /**
  * Installs the extension automatically, in the background. Every node installs the files, because any may become the
- * primary. Failures are logged and retried, and never stop the node.
+ * primary. Each new primary creates the extension and pg_stat_statements in the control database, unless they exist.
+ * Failures are logged and retried, and never stop the node.
  *
  * @module
  */
@@ -10,7 +11,8 @@ import { EXTENSION_VERSION } from "../../pg/sql/mod.ts";
 import { ownOpenEpoch } from "../ha/state.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
-import { installExtension, installFilesForInstance, LOCK_TIMEOUT, STATEMENT_TIMEOUT_MS } from "./extension.ts";
+import { installExtension, LOCK_TIMEOUT, STATEMENT_TIMEOUT_MS } from "./extension.ts";
+import { type ExtensionFilesResult, installFilesForInstance } from "./extension_files.ts";
 import { CONTROL_DATABASE } from "./schemas.ts";
 
 /** The delay after a primary opens, so that clients are served first. */
@@ -30,68 +32,81 @@ do $$ begin
   end if;
 end $$`;
 
-/** Keeps the extension's files in place, and creates the extension in the control database on each new primary. */
+/** Schedules the two installation tasks. They are fields, because the queue recognizes a task by its identity. */
 export class ExtensionInstaller {
   readonly #tasks: TaskQueue;
-  /** The last epoch in which this node, as the primary, has ensured that the extension exists. */
-  #doneEpoch = 0;
-  #failures = 0;
-  #hasFiles = false;
+  /** The last epoch in which this node, as the primary, has ensured that the extensions exist. */
+  #ensuredEpoch = 0;
+  #consecutiveFailures = 0;
+  /** Whether the files were written, or found to be unwritable. Neither needs a retry. */
+  #hasCheckedFiles = false;
 
   constructor(private readonly node: LocalNode, private readonly instance: Instance) {
     this.#tasks = new TaskQueue(node.clock, node.scope);
   }
 
-  /** Called when the primary may have changed. */
-  groupChanged(): void {
-    if (ownOpenEpoch(this.node) > this.#doneEpoch) this.#tasks.after(DELAY_MS, this.#create);
+  /** Schedules the creation of the extensions if this node has become the primary. */
+  onClusterChange(): void {
+    if (ownOpenEpoch(this.node) > this.#ensuredEpoch) this.#tasks.after(DELAY_MS, this.#ensureExtensions);
   }
 
-  /** Called when the server responds, so that the extension's files can be installed. */
-  serverSeen(): void {
-    if (!this.#hasFiles) this.#tasks.after(0, this.#installFiles);
+  /** Schedules the installation of the files. Only a running server can say where they belong. */
+  onServerRunning(): void {
+    if (!this.#hasCheckedFiles) this.#tasks.after(0, this.#ensureFiles);
   }
 
-  readonly #create = async (): Promise<void> => {
+  readonly #ensureExtensions = async (): Promise<void> => {
     const epoch = ownOpenEpoch(this.node);
-    if (epoch <= this.#doneEpoch) return;
+    if (epoch <= this.#ensuredEpoch) return;
     try {
-      const { action, form, version, files } = await installExtension(this.instance, CONTROL_DATABASE);
-      if (action === "standby") throw new Error("The server is still a standby");
-      if (action === "created") {
-        const fields: Record<string, unknown> = { version, form, database: CONTROL_DATABASE };
-        if (files.kind === "not_writable") fields.why = files.why;
-        LOG.info("The extension was created", fields);
-      }
-      await this.instance.query(CREATE_PG_STAT_STATEMENTS, [], {
-        connection: "auxiliary",
-        timeoutMs: STATEMENT_TIMEOUT_MS,
-      });
-      this.#doneEpoch = epoch;
-      this.#failures = 0;
+      await createPgraftExtension(this.instance);
+      await createPgStatStatements(this.instance);
+      this.#ensuredEpoch = epoch;
+      this.#consecutiveFailures = 0;
     } catch (error) {
       LOG.warning("Could not install the extension; retrying", { reason: messageOf(error) });
-      this.#failures += 1;
-      this.#tasks.after(backoffMs(this.#failures, RETRY), this.#create);
+      this.#consecutiveFailures += 1;
+      this.#tasks.after(backoffMs(this.#consecutiveFailures, RETRY), this.#ensureExtensions);
     }
   };
 
-  readonly #installFiles = async (): Promise<void> => {
-    if (this.#hasFiles) return;
+  readonly #ensureFiles = async (): Promise<void> => {
+    if (this.#hasCheckedFiles) return;
     try {
-      const { kind, directory, version } = await installFilesForInstance(this.instance);
-      this.#hasFiles = true;
-      if (kind !== "not_writable") return;
-      const hint = `as root, run pgraft ctl functions files ${directory}`;
-      if (version === null) {
-        LOG.info(`The functions are made as plain SQL: this node may not put the extension's files in place; ${hint}`);
-      } else {
-        LOG.warning(
-          `The extension's files are of version ${version}, and this node may not replace them by those of ${EXTENSION_VERSION}; ${hint}`,
-        );
-      }
+      const files = await installFilesForInstance(this.instance);
+      this.#hasCheckedFiles = true;
+      if (files.kind === "not_writable") logUnwritableFiles(files);
     } catch (error) {
+      // The next call of onServerRunning() retries.
       LOG.debug("Could not install the extension's files yet", { reason: messageOf(error) });
     }
   };
+}
+
+async function createPgraftExtension(instance: Instance): Promise<void> {
+  const { action, form, version, files } = await installExtension(instance, CONTROL_DATABASE);
+  if (action === "standby") throw new Error("The server is still a standby");
+  if (action !== "created") return;
+
+  const fields: Record<string, unknown> = { version, form, database: CONTROL_DATABASE };
+  if (files.kind === "not_writable") fields.why = files.why;
+  LOG.info("The extension was created", fields);
+}
+
+async function createPgStatStatements(instance: Instance): Promise<void> {
+  await instance.query(CREATE_PG_STAT_STATEMENTS, [], {
+    connection: "auxiliary",
+    timeoutMs: STATEMENT_TIMEOUT_MS,
+  });
+}
+
+function logUnwritableFiles({ directory, version }: ExtensionFilesResult): void {
+  const hint = `as root, run pgraft ctl functions files ${directory}`;
+  if (version === null) {
+    LOG.info(`The functions are made as plain SQL: this node may not put the extension's files in place; ${hint}`);
+  } else {
+    LOG.warning(
+      `The extension's files are of version ${version}, and this node may not replace them by those of ${EXTENSION_VERSION}; ${hint}`,
+    );
+  }
 }

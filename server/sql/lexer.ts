@@ -4,7 +4,8 @@
  *
  * @module
  */
-/** White space, comments, quoted texts and names, words, and single characters. */
+
+/** The characters that may begin an identifier. */
 const LETTER = String.raw`A-Za-z_\u0080-\uffff`;
 
 /** Matches one token. The first alternative that matches counts. */

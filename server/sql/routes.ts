@@ -10,7 +10,7 @@ import { Problem } from "../platform/http/problem.ts";
 import { bindRoutes, type Route } from "../platform/http/route.ts";
 import { installExtension } from "./extension.ts";
 import { SQL_API } from "./schemas.ts";
-import { SqlTunnels } from "./tunnel/client_end.ts";
+import { SqlTunnels } from "./tunnel/tunnels.ts";
 
 /** The routes of local logins and of the extension. */
 export function sqlRoutes(ha: Ha): Route[] {

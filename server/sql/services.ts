@@ -9,7 +9,7 @@ import { changeConfig, NO_CHANGE } from "../ha/config/cluster_config.ts";
 import type { Ha } from "../ha/ha.ts";
 import { CLUSTER } from "../ha/state.ts";
 import type { Health } from "../health/service/health.ts";
-import type { WatchHub } from "../kv/watch.ts";
+import type { WatchHub } from "../kv/watch_hub.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { startBridge } from "./bridge.ts";
 import { ExtensionInstaller } from "./extension_installer.ts";
@@ -68,25 +68,25 @@ export class SqlServices {
     );
   }
 
-  /** Call it after every Raft change. That is each batch of puts, so an unchanged cluster state is ignored. */
-  groupChanged(): void {
+  /** Call it after every Raft change. It ignores those that leave the cluster state alone, such as key-value writes. */
+  onClusterChange(): void {
     const state = this.#ha.node.state(CLUSTER);
     if (state === this.#lastState) return;
     this.#lastState = state;
-    this.settings.groupChanged();
-    this.#installer?.groupChanged();
+    this.settings.onClusterChange();
+    this.#installer?.onClusterChange();
   }
 
   /** PostgreSQL has read its configuration files again. */
   configurationLoaded(): void {
     this.settings.configurationLoaded();
-    this.#installer?.serverSeen();
+    this.#installer?.onServerRunning();
   }
 
   #onHealthCheck({ overall_status: status, warnings, errors }: ClusterHealth, hasChanged: boolean): void {
     const { node } = this.#ha;
-    // A change of the members does not show in the state that `groupChanged` compares.
-    if (node.hasJoined) this.settings.groupChanged();
+    // A change of the members does not show in the state that `onClusterChange` compares.
+    if (node.hasJoined) this.settings.onClusterChange();
 
     const why = [...errors, ...warnings].join("; ");
     if (node.config.bridge.healthVerbose || (hasChanged && why !== "")) {

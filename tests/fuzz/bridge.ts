@@ -1,10 +1,11 @@
 import { type Random, randomBelow, Scope } from "../../base/mod.ts";
 import { SQL_FUNCTIONS } from "../../pg/sql/mod.ts";
-import { Problem } from "../../server/platform/http/problem.ts";
 import { AuditTrail } from "../../server/platform/http/audit.ts";
+import { Problem } from "../../server/platform/http/problem.ts";
 import { startBridge } from "../../server/sql/bridge.ts";
 import { ClientConnection, ClientProtocolError } from "../../server/sql/client_connection.ts";
-import { serveSession, type SessionOptions } from "../../server/sql/session.ts";
+import type { SessionOptions } from "../../server/sql/run_query.ts";
+import { serveSession } from "../../server/sql/session.ts";
 import { parseStatement } from "../../server/sql/statement.ts";
 import { protocolMessage, startupPacket } from "../kits/server/router/router_kit.ts";
 import { openMemoryNode } from "./memory_node.ts";

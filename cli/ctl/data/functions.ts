@@ -87,7 +87,7 @@ export const FUNCTIONS_COMMANDS: readonly CliCommand[] = [
     run: async ({ args: { directory } }, { io }) => {
       await refuseUntrustedDirectory(directory);
       // Imported lazily, so that other commands start faster.
-      const { writeExtensionFiles } = await import("../../../server/sql/extension.ts");
+      const { writeExtensionFiles } = await import("../../../server/sql/extension_files.ts");
       const result = await writeExtensionFiles(directory);
       if (result.kind === "not_writable") {
         throw commandFailure(`The files can't be put into ${directory}: ${result.why}`);

@@ -6,7 +6,6 @@
  */
 import { parseHostPort } from "../../../base/mod.ts";
 import { currentPrimary, newestGrant } from "../../../pg/cluster/mod.ts";
-import type { MemberStatus } from "../../../raft/mod.ts";
 import { REPLICATED_LOG } from "../../kv/state.ts";
 import { waitForNewLeader } from "../../members/routes.ts";
 import type { BridgeContext, BridgeOperation } from "./context.ts";
@@ -25,14 +24,6 @@ function workerState({ node }: BridgeContext): string {
     case "removed":
       return "ERROR";
   }
-}
-
-function nodesOf(context: BridgeContext): { id: number; address: string; port: number; isLeader: boolean }[] {
-  const { members, leaderId } = context.node.status();
-  return members.map(({ id, address }) => {
-    const parsed = parseHostPort(address);
-    return { id, address: parsed?.host ?? address, port: parsed?.port ?? 0, isLeader: id === leaderId };
-  });
 }
 
 function clusterStatus(context: BridgeContext): Record<string, unknown> {
@@ -90,12 +81,6 @@ function clusterState(context: BridgeContext): Record<string, unknown> {
   };
 }
 
-function memberState(context: BridgeContext, member: MemberStatus): string {
-  if (member.id === knownLeaderId(context)) return "leader";
-  if (!context.node.isReachable(member)) return "unavailable";
-  return member.role === "learner" ? "learner" : "follower";
-}
-
 /** The operations that report the state of this node and the cluster. */
 export const STATE_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
   pgraft_version: ({ node }) => `pgraft ${node.version}`,
@@ -115,19 +100,6 @@ export const STATE_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
       leader_id: knownLeaderId(context),
       last_log_index: context.node.state(REPLICATED_LOG).lastPosition(),
     }),
-  pgraft_get_nodes: (context) =>
-    nodesOf(context).map(({ id, isLeader, address, port }) => ({ node_id: id, address, port, is_leader: isLeader })),
-  pgraft_get_nodes_json: (context) =>
-    JSON.stringify({ nodes: nodesOf(context).map(({ id, address, port }) => ({ id, address, port })) }),
-  pgraft_get_nodes_from_raft: (context) =>
-    JSON.stringify(
-      context.node.status().members.map((member) => ({
-        id: member.id,
-        name: context.node.nameOf(member.id),
-        address: member.address,
-        active: context.node.isReachable(member),
-      })),
-    ),
   pgraft_get_node_info: (context) => {
     const { node } = context;
     return [{
@@ -154,18 +126,8 @@ export const STATE_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
   },
   pgraft_cluster_state: (context) => [clusterState(context)],
   pgraft_cluster_overview: (context) => [{ ...clusterState(context), worker_state: workerState(context) }],
-  pgraft_worker_status: (
-    context,
-  ) => [{ worker_state: workerState(context), is_running: workerState(context) === "RUNNING" }],
-  pgraft_nodes: (context) => {
-    const { members, term } = context.node.status();
-    return nodesOf(context).map(({ id, address, port, isLeader }, i) => ({
-      node_id: id,
-      address,
-      port,
-      is_leader: isLeader,
-      current_term: term,
-      state: members[i] ? memberState(context, members[i]) : "unavailable",
-    }));
+  pgraft_worker_status: (context) => {
+    const state = workerState(context);
+    return [{ worker_state: state, is_running: state === "RUNNING" }];
   },
 };

@@ -11,7 +11,7 @@ import type { BridgeOperation } from "./context.ts";
 import { knownLeaderId, raftStateName, raftStatusOrNull, termOf } from "./node_state.ts";
 
 /** The views of the cluster and of this node's role in it. */
-export const GROUP_VIEWS: Readonly<Record<string, BridgeOperation>> = {
+export const CLUSTER_VIEWS: Readonly<Record<string, BridgeOperation>> = {
   cluster_formation: (context) => {
     const { node } = context;
     const members = raftStatusOrNull(context)?.members ?? [];

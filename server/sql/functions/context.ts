@@ -5,7 +5,7 @@
  */
 import { budgetFileDescriptors, openFileLimit } from "../../../base/mod.ts";
 import type { Ha } from "../../ha/ha.ts";
-import type { WatchHub } from "../../kv/watch.ts";
+import type { WatchHub } from "../../kv/watch_hub.ts";
 import type { Members } from "../../members/members.ts";
 import type { CallDeadline } from "../../platform/http/call_deadline.ts";
 import type { LocalNode } from "../../platform/local_node.ts";

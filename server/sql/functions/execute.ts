@@ -8,7 +8,7 @@ import { SQL_FUNCTIONS, type SqlFunction } from "../../../pg/sql/mod.ts";
 import type { CallDeadline } from "../../platform/http/call_deadline.ts";
 import type { BridgeCall } from "./call.ts";
 import { STATE_OPERATIONS } from "./cluster.ts";
-import { GROUP_VIEWS } from "./cluster_views.ts";
+import { CLUSTER_VIEWS } from "./cluster_views.ts";
 import type { BridgeContext, BridgeOperation } from "./context.ts";
 import { SqlProblem } from "./errors.ts";
 import { FAILOVER_OPERATIONS } from "./failover.ts";
@@ -17,13 +17,17 @@ import { LOG_OPERATIONS } from "./log.ts";
 import { MEMBER_VIEWS } from "./member_views.ts";
 import { MEMBER_OPERATIONS } from "./members.ts";
 import { HEALTH_OPERATIONS } from "./monitoring.ts";
+import { NODE_LISTS } from "./node_lists.ts";
+import { QUEUE_OPERATIONS } from "./queue_status.ts";
 
 /** All operations by name. */
 export const BRIDGE_OPERATIONS: ReadonlyMap<string, BridgeOperation> = new Map(Object.entries({
   ...STATE_OPERATIONS,
   ...MEMBER_OPERATIONS,
+  ...QUEUE_OPERATIONS,
+  ...NODE_LISTS,
   ...MEMBER_VIEWS,
-  ...GROUP_VIEWS,
+  ...CLUSTER_VIEWS,
   ...LOG_OPERATIONS,
   ...KV_OPERATIONS,
   ...HEALTH_OPERATIONS,

@@ -51,7 +51,7 @@ export function rateCluster({ findings, members }: ClusterJson): ClusterHealth {
 export class HealthMonitor {
   /** `failed_checks` counts those that found a problem. */
   readonly #totals = { failed_checks: 0, last_check: isoTime(null), last_healthy: isoTime(null) };
-  #status = "";
+  #status: ClusterHealth["overall_status"] | null = null;
 
   /** `onCheck` learns whether the status has changed. */
   constructor(
@@ -61,14 +61,7 @@ export class HealthMonitor {
 
   /** Checks now, and adds the totals of earlier checks. */
   async check(): Promise<ClusterHealth> {
-    const { stage, waitingFor } = this.health.node;
-    const health: ClusterHealth = stage === "running" ? rateCluster(await this.health.checked()) : {
-      overall_status: "critical",
-      healthy_nodes: 0,
-      total_nodes: stage === "removed" ? 1 : 0,
-      warnings: [],
-      errors: [waitingFor ?? `The node is ${stage}`],
-    };
+    const health = await this.#rate();
     const totals = this.#totals;
     totals.last_check = isoTime(Date.now());
     if (health.errors.length === 0) totals.last_healthy = totals.last_check;
@@ -76,6 +69,18 @@ export class HealthMonitor {
     this.onCheck(health, health.overall_status !== this.#status);
     this.#status = health.overall_status;
     return { ...health, ...totals };
+  }
+
+  async #rate(): Promise<ClusterHealth> {
+    const { stage, waitingFor } = this.health.node;
+    if (stage === "running") return rateCluster(await this.health.checked());
+    return {
+      overall_status: "critical",
+      healthy_nodes: 0,
+      total_nodes: stage === "removed" ? 1 : 0,
+      warnings: [],
+      errors: [waitingFor ?? `The node is ${stage}`],
+    };
   }
 
   /** Checks until the node stops. The period is read again before each wait. */

@@ -6,10 +6,10 @@
  */
 import { isoTime } from "../../../base/mod.ts";
 import { byteStringToBytes, textToByteString } from "../../../raft/node/mod.ts";
-import { decodeKvResult, encodeKvOperation, type KvOperation, type KvResult } from "../../kv/operation.ts";
+import { type KvSuccess, refusalProblem } from "../../kv/commit.ts";
+import { decodeKvResult, encodeKvOperation, type KvOperation } from "../../kv/operation.ts";
 import { KV } from "../../kv/state.ts";
 import { type CallDeadline, proposeLimitsFor } from "../../platform/http/call_deadline.ts";
-import { Problem } from "../../platform/http/problem.ts";
 import { type BridgeArgument, requireTextArgument } from "./call.ts";
 import type { BridgeContext, BridgeOperation } from "./context.ts";
 import { formatTextOrHex, requireText } from "./text.ts";
@@ -17,15 +17,12 @@ import { formatTextOrHex, requireText } from "./text.ts";
 /** How many keys a list has at most. */
 const MAX_KEYS = 10_000;
 
-type KvSuccess = Exclude<KvResult, { type: "refused" }>;
-
 /** Commits an operation, and throws if the store refuses it. */
 async function commit({ node }: BridgeContext, operation: KvOperation, deadline: CallDeadline): Promise<KvSuccess> {
   const data = encodeKvOperation(operation);
   const result = decodeKvResult(await node.proposer.propose(KV, data, proposeLimitsFor(deadline)));
-  if (result.type !== "refused") return result;
-  const code = result.reason === "full" ? "busy" : "bad_request";
-  throw new Problem(code, result.message);
+  if (result.type === "refused") throw refusalProblem(result);
+  return result;
 }
 
 /** Returns the key argument; null if it is NULL or empty. */

@@ -42,15 +42,15 @@ async function append(context: BridgeContext, text: string, deadline: CallDeadli
 
 async function readEntry({ node }: BridgeContext, index: number): Promise<Entry> {
   const log = node.state(REPLICATED_LOG);
-  const read = await node.read(() => ({
+  const { entry, first, last } = await node.read(() => ({
     entry: log.read(index),
     first: log.firstPosition(),
     last: log.lastPosition(),
   }));
-  if (!read.entry) {
-    throw new SqlProblem("P0002", `invalid log index ${index}: entries ${read.first} to ${read.last} are there`);
+  if (!entry) {
+    throw new SqlProblem("P0002", `invalid log index ${index}: entries ${first} to ${last} are there`);
   }
-  return { index, term: read.entry.term, data: requireText(byteStringToBytes(read.entry.data), `Entry ${index}`) };
+  return { index, term: entry.term, data: requireText(byteStringToBytes(entry.data), `Entry ${index}`) };
 }
 
 /** Returns the newest entries, oldest first. Data that is not valid text becomes null. */

@@ -8,22 +8,11 @@ import { formatHostPort, type HostPort, parseHostPort } from "../../../base/mod.
 import type { BootstrapPeer } from "../../members/bootstrap.ts";
 import { MEMBER_ID_RANGE } from "../../platform/config/sections/value_types.ts";
 import { logAtDebug } from "../../platform/observe/logger.ts";
-import { type BridgeArgument, type BridgeCall, requireNumberArgument, requireTextArgument } from "./call.ts";
+import { type BridgeArgument, requireNumberArgument, requireTextArgument } from "./call.ts";
 import type { BridgeContext, BridgeOperation } from "./context.ts";
 import { SqlProblem } from "./errors.ts";
 
 const PORT_RANGE = { min: 1, max: 65_535 };
-
-/** The values of `command_type` in the queue status. */
-const COMMAND_TYPE = { addNode: 1, removeNode: 2, append: 3, put: 4, delete: 5, other: 6 };
-const COMMAND_TYPES: ReadonlyMap<string, number> = new Map([
-  ["pgraft_add_node", COMMAND_TYPE.addNode],
-  ["pgraft_remove_node", COMMAND_TYPE.removeNode],
-  ["pgraft_append_log", COMMAND_TYPE.append],
-  ["pgraft_log_append", COMMAND_TYPE.append],
-  ["pgraft_kv_put", COMMAND_TYPE.put],
-  ["pgraft_kv_delete", COMMAND_TYPE.delete],
-]);
 
 /** Throws unless the arguments `(node_id, address, port)` describe this node. */
 function requireLocalNode(context: BridgeContext, args: readonly BridgeArgument[]): void {
@@ -82,27 +71,6 @@ function unreachable(why: string): SqlProblem {
   );
 }
 
-/** Describes a change in progress, as a row of `pgraft_get_queue_status()`. */
-function queueRow({ operation, arguments: values }: BridgeCall, index: number): Record<string, unknown> {
-  const type = COMMAND_TYPES.get(operation) ?? COMMAND_TYPE.other;
-  const row = { cmd_position: index + 1, command_type: type, node_id: null, address: null, port: null, log_data: null };
-  switch (type) {
-    case COMMAND_TYPE.addNode:
-    case COMMAND_TYPE.removeNode:
-      // The overloads order their arguments differently.
-      return {
-        ...row,
-        node_id: values.find((value) => typeof value === "number") ?? null,
-        address: values.find((value) => typeof value === "string") ?? null,
-        port: values.length === 3 ? values[2] : null,
-      };
-    case COMMAND_TYPE.other:
-      return row;
-    default:
-      return { ...row, log_data: values.map(String).join(", ") };
-  }
-}
-
 export const MEMBER_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
   pgraft_init: (context, args) => {
     if (args.length > 0) requireLocalNode(context, args);
@@ -138,5 +106,4 @@ export const MEMBER_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
     await context.members.remove(id, deadline);
     return true;
   },
-  pgraft_get_queue_status: ({ pending }) => [...pending].map(queueRow),
 };

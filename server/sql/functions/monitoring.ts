@@ -95,5 +95,5 @@ export const HEALTH_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
       source,
       message,
     })),
-  settings: ({ settings }) => settings.views(),
+  settings: ({ settings }) => settings.rows(),
 };

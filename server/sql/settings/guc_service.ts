@@ -10,7 +10,9 @@ import type { ParameterChanges } from "../../ha/config/parameter_changes.ts";
 import { TIMING_SETTINGS } from "../../ha/config/setting_changes.ts";
 import type { Ha } from "../../ha/ha.ts";
 import { logger } from "../../platform/observe/logger.ts";
+import { type FileSettings, readFileSettings } from "./file_settings.ts";
 import { type Guc, GUCS, isApplied, showGuc, whyRefused } from "./gucs.ts";
+import { type SettingRow, settingRowOf } from "./setting_row.ts";
 
 /** The delay between a reload and reading PostgreSQL's files, so that a failover's own reloads can finish. */
 const READ_DELAY_MS = 200;
@@ -20,22 +22,6 @@ const BUSY_DELAY_MS = 1000;
 const WRITE_DELAY_MS = 500;
 const TRY_AGAIN = "use pgraft ctl config set, or set it to another value and back";
 
-/**
- * The last value of each `pgraft.*` name in PostgreSQL's files, unless that is pgraft's own default, which may be
- * outdated and must not be taken for a request.
- */
-export const USERS_GUC_QUERY = `
-  select name, setting from (
-    select distinct on (1) pg_catalog.lower(name) as name, setting, sourcefile
-      from pg_catalog.pg_file_settings
-     where pg_catalog.lower(name) like 'pgraft.%'
-     order by 1, seqno desc) as last
-   where sourcefile not like '%/pgraft_parameters.conf'`;
-
-/** When the data directory was last cloned or rewound. Either brings the `ALTER SYSTEM` lines of another server. */
-export const COPIED_AT_QUERY =
-  "select pg_catalog.date_part('epoch', modification)::pg_catalog.text as modification from pg_catalog.pg_stat_file('backup_label.old', true)";
-
 const LOG = logger("settings");
 
 /** A change for all nodes. Without a text it is a reset, after which each node's own value applies. */
@@ -44,34 +30,13 @@ interface ChangeRequest {
   readonly text: string | undefined;
 }
 
-/** A row of `pgraft.settings`. */
-interface SettingRow {
-  readonly name: string;
-  /** The applied value. */
-  readonly setting: string;
-  readonly unit: string | null;
-  /** `node`, or `cluster` for a setting that all nodes share. */
-  readonly scope: "node" | "cluster";
-  /** When a change takes effect: `live`; `restart`, for a change in pgraft's own file; `none` if the value is fixed. */
-  readonly change: "live" | "restart" | "none";
-  /** The value in PostgreSQL's configuration files; null if unset. */
-  readonly file_setting: string | null;
-  /** `applied`, `refused`, or `inert` for a legacy name that is ignored. */
-  readonly state: "applied" | "refused" | "inert";
-  /** Why it is refused or inert; null if it isn't. */
-  readonly reason: string | null;
-  readonly description: string;
-}
-
 /** Shows a node's settings in its PostgreSQL, and takes the changes that are made there to the cluster. */
 export class GucService {
   readonly #tasks: TaskQueue;
   /** The users' values last read from PostgreSQL's files; null before the first read. */
-  #files: ReadonlyMap<string, string> | null = null;
-  /** The last result of {@linkcode COPIED_AT_QUERY}. */
-  #copiedAt: string | null = null;
+  #files: FileSettings | null = null;
   /** The defaults last written to PostgreSQL's files. */
-  #written: ReadonlyMap<string, string> = new Map();
+  #writtenDefaults: ReadonlyMap<string, string> = new Map();
   /** Why the value in the files was refused. */
   readonly #refusals = new Map<Guc, string>();
   #needsReload = false;
@@ -85,21 +50,22 @@ export class GucService {
   }
 
   /** Writes the defaults that PostgreSQL shows. Call it before PostgreSQL's first start. */
-  async prepare(): Promise<void> {
+  async writeDefaults(): Promise<void> {
     const defaults = this.#defaults();
-    if (await this.ha.local?.instance.files.parameters.setPlaceholders(defaults)) this.#needsReload = true;
-    this.#written = defaults;
+    const hasChanged = await this.ha.local?.instance.files.parameters.setPlaceholders(defaults);
+    if (hasChanged) this.#needsReload = true;
+    this.#writtenDefaults = defaults;
   }
 
   /** Called after PostgreSQL has reloaded its configuration. */
   configurationLoaded(): void {
-    this.#tasks.after(READ_DELAY_MS, this.#readLater);
+    this.#tasks.after(READ_DELAY_MS, this.#readTask);
   }
 
   /** Called when the configuration, the members or the primary have changed. */
-  groupChanged(): void {
-    if ([...this.#defaults()].some(([name, text]) => this.#written.get(name) !== text)) {
-      this.#tasks.after(WRITE_DELAY_MS, this.#writeLater);
+  onClusterChange(): void {
+    if ([...this.#defaults()].some(([name, text]) => this.#writtenDefaults.get(name) !== text)) {
+      this.#tasks.after(WRITE_DELAY_MS, this.#writeTask);
     }
   }
 
@@ -111,57 +77,47 @@ export class GucService {
   }
 
   /** The rows of `pgraft.settings`. */
-  views(): SettingRow[] {
+  rows(): SettingRow[] {
     return GUCS.map((guc) => {
-      const { name, kind, description } = guc;
-      return {
-        name,
-        setting: showGuc(guc, this.ha.node),
-        unit: kind === "live" && guc.setting.property.endsWith("Ms") ? "ms" : null,
-        scope: kind === "live" || kind === "shown" ? "cluster" : "node",
-        change: kind === "live" || kind === "restart" ? kind : "none",
-        file_setting: this.#files && (this.#files.get(name) ?? this.#written.get(name) ?? null),
-        ...this.#statusOf(guc),
-        description,
+      const entry = this.#files && {
+        userValue: this.#files.values.get(guc.name),
+        defaultValue: this.#writtenDefaults.get(guc.name),
+        refusal: this.#refusals.get(guc),
       };
+      return settingRowOf(guc, this.ha.node, entry);
     });
   }
 
-  readonly #writeLater = (): Promise<void> => this.prepare().catch(this.#retry);
+  // The tasks are fields, because the queue recognizes a task by its identity.
+  readonly #writeTask = (): Promise<void> => this.writeDefaults().catch(this.#logAndReadAgain);
 
-  readonly #readLater = async (): Promise<void> => {
+  readonly #readTask = async (): Promise<void> => {
     if (this.ha.node.stage === "removed") return;
     const { kind } = this.ha.state().phase;
     // PostgreSQL is left alone during a failover.
-    if (kind === "sealing" || kind === "granted") this.#tasks.after(BUSY_DELAY_MS, this.#readLater);
-    else await this.#read().catch(this.#retry);
+    if (kind === "sealing" || kind === "granted") this.#tasks.after(BUSY_DELAY_MS, this.#readTask);
+    else await this.#submitEditedLines().catch(this.#logAndReadAgain);
   };
 
-  readonly #retry = (error: unknown): void => {
+  readonly #logAndReadAgain = (error: unknown): void => {
     const reason = messageOf(error);
     if (reason !== this.#loggedReason) LOG.info("The pgraft.* settings could not be applied yet", { reason });
     this.#loggedReason = reason;
-    this.#tasks.after(BUSY_DELAY_MS, this.#readLater);
+    this.#tasks.after(BUSY_DELAY_MS, this.#readTask);
   };
 
   /** Reads PostgreSQL's files, and submits the lines that have changed since the last read. */
-  async #read(): Promise<void> {
-    const { local } = this.ha;
-    const rows = await local?.instance.query<{ name: string; setting: string | null }>(USERS_GUC_QUERY) ?? [];
-    const [copied] = await local?.instance.query<{ modification: string | null }>(COPIED_AT_QUERY) ?? [];
-    const files = new Map(rows.map(({ name, setting }) => [name, setting?.trim() ?? ""]));
-    const copiedAt = copied?.modification ?? null;
-
-    // A line that was there at startup, or came with a clone or a rewind, may be older than the cluster's value.
+  async #submitEditedLines(): Promise<void> {
+    const files = await readFileSettings(this.ha);
     const previous = this.#files;
-    const mayRequest = previous !== null && copiedAt === this.#copiedAt;
     this.#files = files;
-    this.#copiedAt = copiedAt;
+    // A line that was there at startup, or came with a clone or a rewind, may be older than the cluster's value.
+    const mayRequest = previous !== null && files.copiedAt === previous.copiedAt;
 
     const requests: ChangeRequest[] = [];
     for (const guc of GUCS) {
-      const before = previous?.get(guc.name);
-      const text = files.get(guc.name);
+      const before = previous?.values.get(guc.name);
+      const text = files.values.get(guc.name);
       if (text === before) continue;
       this.#refusals.delete(guc);
       if (!this.#hasEffect(guc, before, text)) continue;
@@ -200,22 +156,6 @@ export class GucService {
     const reason = `${value} is refused: ${why}`;
     this.#refusals.set(guc, reason);
     LOG.warning(`${guc.name} = ${reason}; it stays ${showGuc(guc, this.ha.node) || "empty"}`);
-  }
-
-  #statusOf(guc: Guc): Pick<SettingRow, "state" | "reason"> {
-    const refusal = this.#whyNotApplied(guc);
-    if (refusal !== null) return { state: "refused", reason: refusal };
-    if (guc.kind === "inert") return { state: "inert", reason: guc.why };
-    return { state: "applied", reason: null };
-  }
-
-  #whyNotApplied(guc: Guc): string | null {
-    const { node } = this.ha;
-    const text = this.#files?.get(guc.name);
-    if (text === undefined || isApplied(guc, text, node)) return null;
-    const applied = showGuc(guc, node);
-    return this.#refusals.get(guc) ??
-      `"${text}" is set in this server's files, and all nodes have ${applied}: it was set elsewhere or later`;
   }
 
   #defaults(): Map<string, string> {

@@ -9,7 +9,8 @@ import { Ha } from "../../ha/ha.ts";
 import type { LocalPostgres } from "../../ha/postgres/local_postgres.ts";
 import { CLUSTER } from "../../ha/state.ts";
 import type { StatePart } from "../../platform/state/machine.ts";
-import { COPIED_AT_QUERY, GucService } from "./guc_service.ts";
+import { COPIED_AT_QUERY } from "./file_settings.ts";
+import { GucService } from "./guc_service.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
@@ -39,7 +40,7 @@ async function bench(): Promise<Bench> {
     const all = Object.entries({ ...node.settings.shared, ...change });
     const shared = Object.fromEntries(all.flatMap(([name, text]) => text === null ? [] : [[name, text]]));
     node.settings.readShared = () => shared;
-    settings.groupChanged();
+    settings.onClusterChange();
   };
   const { local: node } = await idleNode();
   Object.assign(node, {
@@ -74,7 +75,7 @@ async function bench(): Promise<Bench> {
     proposed.push(change);
     return Promise.resolve(commit(change));
   });
-  await settings.prepare();
+  await settings.writeDefaults();
   const reload = async (): Promise<void> => {
     settings.takeReloadRequest();
     settings.configurationLoaded();
@@ -98,7 +99,7 @@ function viewOf(
   { settings }: Bench,
   name: string,
 ): { readonly setting: string; readonly state: string; readonly reason: string | null } {
-  const view = settings.views().find((one) => one.name === `pgraft.${name}`);
+  const view = settings.rows().find((one) => one.name === `pgraft.${name}`);
   if (!view) throw new Error(`There is no ${name}`);
   const { setting, state, reason } = view;
   return { setting, state, reason };

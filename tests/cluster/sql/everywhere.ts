@@ -1,6 +1,6 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { SQL_FUNCTIONS, SQL_VIEWS } from "../../../pg/sql/mod.ts";
-import { USERS_GUC_QUERY } from "../../../server/sql/settings/guc_service.ts";
+import { USERS_GUC_QUERY } from "../../../server/sql/settings/file_settings.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import type { PgCluster, PgNode } from "../../kits/postgres/mod.ts";
 import { leaderAndOther, rowsOf, sqlValue, trySql, untilSettingsRead } from "../../kits/postgres/sql_kit.ts";

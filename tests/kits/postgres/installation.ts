@@ -1,7 +1,7 @@
 import { dirname, join } from "node:path";
 import { pathExists } from "../../../base/mod.ts";
 import { findBinaries } from "../../../pg/instance/mod.ts";
-import { writeExtensionFiles } from "../../../server/sql/extension.ts";
+import { writeExtensionFiles } from "../../../server/sql/extension_files.ts";
 import { tryTool } from "../programs.ts";
 
 export interface InstallationOptions {

@@ -44,6 +44,7 @@ export const MAY_USE_FILES = [
   "server/router",
   "server/sql/bridge.ts",
   "server/sql/tunnel/client_end.ts",
+  "server/sql/tunnel/server_end.ts",
   "server/node.ts",
   "server/members/bootstrap.ts",
   "server/members/local/ejected.ts",
@@ -95,7 +96,7 @@ export const MAY_USE_FILES = [
   "server/platform/os/aws_module.ts",
   "server/platform/os/priority.ts",
   "server/platform/os/root_files.ts",
-  "server/sql/extension.ts",
+  "server/sql/extension_files.ts",
 ];
 
 /** Single functions with the same exemption. */
@@ -144,7 +145,7 @@ export const HARMLESS_DELETIONS: Readonly<Record<string, readonly string[]>> = {
   "server/platform/http/api_socket.ts": ["path"],
   "server/platform/peers/dialer.ts": ["trial", "path", "directory"],
   "server/sql/bridge.ts": ["path"],
-  "server/sql/tunnel/client_end.ts": ["socketIn(address.directory, address.port)"],
+  "server/sql/tunnel/client_end.ts": ["socketPath"],
   // Configuration files that an adoption replaces or restores.
   "server/adopt/member/local_server.ts": ["data.file(name)", "data.file(`${name}.before-pgraft`)"],
   "server/adopt/member/record.ts": ["this.path(NEXT_CONFIG)", "this.path(name)"],

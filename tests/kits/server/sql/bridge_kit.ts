@@ -8,7 +8,7 @@ export async function contextBeforeBootstrap(): Promise<BridgeContext> {
   local.waitingFor = "Waiting for node 2 to bootstrap the cluster";
   return {
     ...sql.context,
-    settings: Object.assign(sql.settings, { views: () => [] }),
+    settings: Object.assign(sql.settings, { rows: () => [] }),
     measure: () => Promise.resolve(local.metrics.collectors),
     stopNode: () => {},
   };
