@@ -23,7 +23,7 @@ export async function writeRouteToken(directory: string, caKey: string): Promise
 export async function prepareRouter({ PGRAFT_SECRET: secret }: Environment, directory: string): Promise<void> {
   if (!secret) refuseContainer("The router needs the nodes' secret", "PGRAFT_SECRET: the same as on the nodes");
   const ca = generateCa(deriveCaKey(secret.trim()));
-  const { writeRouterCertificate } = await import("../../server/router/standalone/run.ts");
+  const { writeRouterCertificate } = await import("../../server/router/standalone/certificate.ts");
   await writeRouterCertificate(directory, ca);
   await writeRouteToken(directory, ca.key);
   await writePrivateFile(join(directory, "ca.crt"), ca.certificate.toString());

@@ -4,64 +4,21 @@
  *
  * @module
  */
-import { createHash } from "node:crypto";
 import { type Clock, withTimeout } from "../../base/mod.ts";
 import type { RouterReport } from "../../pg/policy/mod.ts";
 import type { RouterLevel } from "../ha/feature_level.ts";
 import { Problem } from "../platform/http/problem.ts";
-import type { HbaCheckSettings } from "./data_path/hba_check.ts";
 import { MAX_SURVEY_MS, mergeSessionAnswers, type SessionAnswer, type SessionQuery } from "./data_path/questions.ts";
-import type { RoutingTable } from "./data_path/route_table.ts";
 import type { RouteSource } from "./router.ts";
+import {
+  type ClusterDescription,
+  encodeRoutes,
+  type NumberedQuery,
+  POLL_MS,
+  type RouterUpdate,
+} from "./router_update.ts";
 import type { RouterPoll } from "./schemas.ts";
 
-/** The cluster's members, from which a standalone router learns which nodes to poll. */
-export interface RouterMembership {
-  /** The log index of the member list; 0 unless the node knows that it is committed. */
-  readonly index: number;
-  readonly incarnations: readonly number[];
-  /** The API of each database node, as `HOST:PORT`. */
-  readonly apis: readonly string[];
-}
-
-/** What a standalone router must know besides its table. None of it is secret. */
-export interface ClusterDescription {
-  /** The incarnation of the node that responds. */
-  readonly sender: number;
-  readonly membership: RouterMembership;
-  readonly access: HbaCheckSettings;
-  /** The CA of PostgreSQL's certificates, as PEM; null without TLS. */
-  readonly authority: string | null;
-  readonly electionTimeoutMs: number;
-  /** Grows with each phase of each epoch. */
-  readonly progress: number;
-  readonly hasLeader: boolean;
-}
-
-/** The routes in their wire format. */
-export interface SentRoutes extends ClusterDescription {
-  readonly table: RoutingTable;
-  readonly hba: readonly (readonly [number, string])[];
-}
-
-interface NumberedQuery {
-  readonly id: number;
-  readonly query: SessionQuery;
-}
-
-/** The response to a poll. */
-export interface RouterUpdate {
-  /** A hash of the routes. */
-  readonly version: string;
-  /** A random ID of the node's process, and the number of this answer in it. */
-  readonly boot: string;
-  readonly sequence: number;
-  readonly routes: SentRoutes;
-  readonly queries: readonly NumberedQuery[];
-}
-
-/** How long a long poll stays open if nothing changes. */
-export const POLL_MS = 1000;
 /** A router that has sent no request for this long gets no queries. */
 const ABSENT_MS = 2 * POLL_MS;
 /** After this time no planned stop waits for it. The other routers must still have time to hold their sessions then. */
@@ -78,18 +35,8 @@ interface AttachedRouter {
   lastPollMs: number;
   /** The queries to deliver with the next response. */
   readonly queries: NumberedQuery[];
-  /** Ends the open long poll; null if there is none. */
-  wake: (() => void) | null;
-  /** The version of the routes with which that request came. */
-  version: string;
-}
-
-/** Masks the LDAP and RADIUS passwords in pg_hba rules. A router does not need them. */
-function withoutSecrets(rules: string): string {
-  return rules.replaceAll(/(?:"[^"\n]*"|\S)+/g, (word) => {
-    const [option] = /\b(?:ldapbindpasswd|radiussecrets)=/.exec(word.replaceAll('"', "")) ?? [];
-    return option ? `${option}hidden` : word;
-  });
+  /** Its long poll that waits for a change, with the version of the routes that the router has. */
+  openPoll: { readonly version: string; complete(): void } | null;
 }
 
 /** The standalone routers that poll this node. */
@@ -113,55 +60,61 @@ export class AttachedRouters {
   async poll(poll: RouterPoll, caller = ""): Promise<RouterUpdate> {
     const router = this.#record(poll, caller);
     if (poll.confirm) await this.source.confirm();
-    if (poll.version === this.#current().version && router.queries.length === 0) {
-      const { promise, resolve } = Promise.withResolvers<void>();
-      router.wake?.();
-      router.wake = resolve;
-      router.version = poll.version;
-      await withTimeout(promise, { clock: this.node.clock, timeoutMs: POLL_MS });
-      if (router.wake === resolve) router.wake = null;
+    if (poll.version === this.#currentRoutes().version && router.queries.length === 0) {
+      await this.#waitForChange(router, poll.version);
     }
-    return { ...this.#current(), boot: this.#boot, sequence: this.#nextId++, queries: router.queries.splice(0) };
+    return { ...this.#currentRoutes(), boot: this.#boot, sequence: this.#nextId++, queries: router.queries.splice(0) };
   }
 
   /** Completes the long polls whose routes are outdated. Call it when the routes may have changed. */
   refreshRoutes(): void {
-    const waiting = this.#active().filter(({ wake }) => wake);
+    const waiting = this.#seenWithin(ABSENT_MS).filter(({ openPoll }) => openPoll !== null);
     if (waiting.length === 0) return;
-    const { version } = this.#current();
-    for (const router of waiting) {
-      if (router.version !== version) router.wake?.();
+    const { version } = this.#currentRoutes();
+    for (const { openPoll } of waiting) {
+      if (openPoll && openPoll.version !== version) openPoll.complete();
     }
   }
 
   /** Each router's progress towards a planned stop. */
   reports(): RouterReport[] {
-    return this.#active(FORGOTTEN_MS).flatMap(({ poll }) => poll.report ?? []);
+    return this.#seenWithin(FORGOTTEN_MS).flatMap(({ poll }) => poll.report ?? []);
   }
 
   /** The highest feature level that each router supports. */
   levels(): RouterLevel[] {
-    return this.#active(FORGOTTEN_MS).map(({ caller, poll }) => ({ caller, maxLevel: poll.levels.max }));
+    return this.#seenWithin(FORGOTTEN_MS).map(({ caller, poll }) => ({ caller, maxLevel: poll.levels.max }));
   }
 
   /** The first expiry among the certificates of the routers that follow this node; infinite without any. */
   certificateExpiryMs(): number {
-    const followers = this.#active().filter(({ poll }) => poll.follows);
+    const followers = this.#seenWithin(ABSENT_MS).filter(({ poll }) => poll.follows);
     return Math.min(...followers.flatMap(({ poll }) => poll.certificateExpiresAtMs ?? []));
   }
 
   /** Queries the sessions of the routers that follow this node. */
   async query(query: SessionQuery): Promise<SessionAnswer> {
-    const followers = this.#active().filter(({ poll }) => poll.follows && poll.report);
+    const followers = this.#seenWithin(ABSENT_MS).filter(({ poll }) => poll.follows && poll.report);
     return mergeSessionAnswers(await Promise.all(followers.map((router) => this.#ask(router, query))));
   }
 
   /** Ends all long polls. The routers continue with the other nodes. */
   stop(): void {
     this.#isStopped = true;
-    for (const { wake } of this.#routers.values()) wake?.();
+    for (const { openPoll } of this.#routers.values()) openPoll?.complete();
   }
 
+  /** Keeps a poll open for up to {@linkcode POLL_MS}. It replaces the router's previous one. */
+  async #waitForChange(router: AttachedRouter, version: string): Promise<void> {
+    const { promise, resolve } = Promise.withResolvers<void>();
+    const openPoll = { version, complete: resolve };
+    router.openPoll?.complete();
+    router.openPoll = openPoll;
+    await withTimeout(promise, { clock: this.node.clock, timeoutMs: POLL_MS });
+    if (router.openPoll === openPoll) router.openPoll = null;
+  }
+
+  /** Delivers a query in the response to a poll. The router sends the answer with its next request. */
   async #ask(router: AttachedRouter, query: SessionQuery): Promise<SessionAnswer> {
     if (this.#pendingQueries.size >= MAX_QUERIES) {
       throw new Problem("busy", "Too many questions to routers are under way");
@@ -170,7 +123,7 @@ export class AttachedRouters {
     const id = this.#nextId++;
     this.#pendingQueries.set(id, { router, resolve });
     router.queries.push({ id, query });
-    router.wake?.();
+    router.openPoll?.complete();
     const timeoutMs = query.kind === "survey" ? SURVEY_TIMEOUT_MS : QUERY_TIMEOUT_MS;
     const answer = await withTimeout(promise, { clock: this.node.clock, timeoutMs });
     this.#pendingQueries.delete(id);
@@ -179,25 +132,26 @@ export class AttachedRouters {
   }
 
   /** Returns the routers that have polled within `withinMs`, and forgets those that stopped long ago. */
-  #active(withinMs = ABSENT_MS): AttachedRouter[] {
+  #seenWithin(withinMs: number): AttachedRouter[] {
     const nowMs = this.node.clock.nowMs();
     for (const [id, { lastPollMs }] of this.#routers) {
       if (nowMs - lastPollMs > FORGOTTEN_MS) this.#routers.delete(id);
     }
-    return this.#isStopped
-      ? []
-      : [...this.#routers.values()].filter(({ lastPollMs }) => nowMs - lastPollMs <= withinMs);
+    if (this.#isStopped) return [];
+    return [...this.#routers.values()].filter(({ lastPollMs }) => nowMs - lastPollMs <= withinMs);
   }
 
   /** Records a poll's report, and resolves the queries that it answers. */
   #record({ answers, ...poll }: RouterPoll, caller: string): AttachedRouter {
     const key = `${caller} ${poll.router}`;
     const existing = this.#routers.get(key);
-    if (!existing && this.#active(FORGOTTEN_MS).filter((router) => router.caller === caller).length >= MAX_ROUTERS) {
+    if (
+      !existing && this.#seenWithin(FORGOTTEN_MS).filter((router) => router.caller === caller).length >= MAX_ROUTERS
+    ) {
       throw new Problem("busy", `This node serves ${MAX_ROUTERS} routers with this token already`);
     }
 
-    const router = existing ?? { caller, poll, lastPollMs: 0, queries: [], wake: null, version: "" };
+    const router = existing ?? { caller, poll, lastPollMs: 0, queries: [], openPoll: null };
     const isChanged = !existing || JSON.stringify(existing.poll.report) !== JSON.stringify(poll.report);
     // A router's requests run concurrently, so they may arrive out of order.
     if (poll.sequence > router.poll.sequence) router.poll = poll;
@@ -212,15 +166,7 @@ export class AttachedRouters {
     return router;
   }
 
-  #current(): Pick<RouterUpdate, "version" | "routes"> {
-    const { table, hba } = this.source.routes();
-    const description = this.node.describe();
-    const routes: SentRoutes = {
-      ...description,
-      access: { ...description.access, hba: withoutSecrets(description.access.hba) },
-      table,
-      hba: [...hba].map(([version, text]) => [version, withoutSecrets(text)]),
-    };
-    return { version: createHash("sha256").update(JSON.stringify(routes)).digest("base64"), routes };
+  #currentRoutes(): Pick<RouterUpdate, "version" | "routes"> {
+    return encodeRoutes(this.source.routes(), this.node.describe());
   }
 }

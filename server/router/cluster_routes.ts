@@ -9,9 +9,11 @@ import type { ClusterState, MemberId } from "../../pg/cluster/mod.ts";
 import { isStopPrepared, type Observations, plannedStopOf } from "../../pg/policy/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { logAtDebug } from "../platform/observe/logger.ts";
-import type { LoopQuestion } from "./data_path/questions.ts";
-import { computeRoutingTable, EMPTY_ROUTING_TABLE, hbaTextsOf, type Routes } from "./data_path/route_table.ts";
-import { isProofOf } from "./data_path/scripts/log_in.ts";
+import { computeRoutingTable } from "./compute_routes.ts";
+import { type LoopQuestion, PROOF_REJECTED } from "./data_path/questions.ts";
+import { EMPTY_ROUTING_TABLE, type Routes } from "./data_path/route_table.ts";
+import { isProofOf } from "./data_path/scripts/credential.ts";
+import { hbaTextsOf } from "./hba_versions.ts";
 import type { RouteSource } from "./router.ts";
 
 /** What routers ask the members' agents on behalf of their sessions. Each call has its own time limit. */
@@ -19,7 +21,7 @@ export interface AgentQueries {
   /** A role's stored password; null if it has none. */
   verifier(member: MemberId, user: string): Promise<string | null>;
   /** The questions that need no knowledge of the routes. */
-  answer(question: Exclude<LoopQuestion, MemberCall<"verifier">>): Promise<string>;
+  answer(question: Exclude<LoopQuestion, QuestionOf<"verifier">>): Promise<string>;
 }
 
 export interface ClusterRoutesOptions {
@@ -42,7 +44,7 @@ const VERIFIER_TIMEOUT_MS = 2000;
 const VERIFIER_RETRY_MS = 100;
 const MAX_VERIFIERS = 1000;
 
-type MemberCall<K> = Extract<LoopQuestion, { kind: K }>;
+type QuestionOf<K> = Extract<LoopQuestion, { kind: K }>;
 
 /**
  * Turns any failure of a peer or its PostgreSQL into "no answer", because a loop waits for a reply to each question.
@@ -68,8 +70,10 @@ export class ClusterRoutes implements RouteSource {
     const observations = this.node.observations();
     if (observations === null) return { table: EMPTY_ROUTING_TABLE, hba: new Map() };
 
-    const stop = isStopPrepared(state, observations) ? plannedStopOf(state, observations)?.id ?? null : null;
-    if (stop !== this.#prepared.id) this.#prepared = { id: stop, sinceMs: clock.nowMs() };
+    const preparedStop = isStopPrepared(state, observations) ? plannedStopOf(state, observations) : null;
+    const stopId = preparedStop?.id ?? null;
+    if (stopId !== this.#prepared.id) this.#prepared = { id: stopId, sinceMs: clock.nowMs() };
+
     const table = computeRoutingTable(state, observations, {
       ...settings,
       near: id,
@@ -89,14 +93,15 @@ export class ClusterRoutes implements RouteSource {
   }
 
   /**
-   * Returns a role's verifier if the proof matches it, the empty string if not, and null if the server's agent is
+   * Returns a role's verifier if the proof matches it, `PROOF_REJECTED` if not, and null if the server's agent is
    * unreachable. The local PostgreSQL is tried first, but it may be down, or not have replayed a new password yet.
    */
-  async #provenVerifier({ member, user, proof }: MemberCall<"verifier">): Promise<string | null> {
+  async #provenVerifier({ member, user, proof }: QuestionOf<"verifier">): Promise<string | null> {
     const { agents, clock, signal } = this.node;
     const cached = await this.#cachedVerifier(user);
     if (cached !== null && proof.kind === "scram" && isProofOf(proof, cached)) return cached;
 
+    // Only an unreachable agent is retried. A role without a password gets an empty verifier, which no proof matches.
     const queryServer = () => agents.verifier(member, user).then((stored) => stored ?? "", asUnanswered);
     const verifier = await pollUntil(queryServer, {
       clock,
@@ -106,7 +111,7 @@ export class ClusterRoutes implements RouteSource {
     });
     if (verifier === null) return null;
     this.#verifiers.set(user, Promise.resolve(verifier));
-    return isProofOf(proof, verifier) ? verifier : "";
+    return isProofOf(proof, verifier) ? verifier : PROOF_REJECTED;
   }
 
   #cachedVerifier(user: string): Promise<string | null> {

@@ -5,7 +5,7 @@ import {
   routedPrimaryReport,
   routedState,
 } from "../../tests/kits/server/router/routes_kit.ts";
-import { hbaVersionsOf } from "./data_path/route_table.ts";
+import { hbaVersionsOf } from "./hba_versions.ts";
 
 Deno.test("hbaVersionsOf() does not demand rules that the member has refused", () => {
   const configs = [1, 2, 3].map((version) => ({

@@ -2,8 +2,8 @@
  * The router's control plane, which runs on the main thread. It tells the threads of data_path/ where to route, and
  * answers their questions.
  *
- * Start with router.ts. Inside a node, service.ts connects it to cluster_routes.ts. In `pgraft router`, standalone.ts
- * connects it to remote_routes.ts, which polls each node's attached_routers.ts.
+ * Start with router.ts. Inside a node, service.ts connects it to cluster_routes.ts. In `pgraft router`, standalone/
+ * polls each node's attached_routers.ts instead.
  *
  * May import: base, pg, server/ha, server/platform, server/router/data_path, server/router/search.
  *

@@ -11,7 +11,7 @@ import {
   untilCancelsLookedUp,
 } from "../../tests/kits/server/router/router_kit.ts";
 import { openPhase, sealingPhase } from "../../tests/kits/server/router/routes_kit.ts";
-import { MAX_ADDRESS_CANCELS_PER_S } from "./data_path/ipc/shared_state.ts";
+import { MAX_ADDRESS_CANCELS_PER_S } from "./data_path/ipc/address_quotas.ts";
 
 function primaryOf({ servers }: RouterFixture): FakeServer {
   return present(servers[0], "server 1");

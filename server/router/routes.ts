@@ -15,8 +15,9 @@ import { logger } from "../platform/observe/logger.ts";
 import { whyUnfit } from "../platform/state/level.ts";
 import { LEVEL } from "../platform/state/machine.ts";
 import { MEMBER_TABLE } from "../platform/state/member_table.ts";
-import { alternateFailureDomains } from "./dsn.ts";
 import type { AttachedRouters } from "./attached_routers.ts";
+import { PROOF_REJECTED } from "./data_path/questions.ts";
+import { alternateFailureDomains } from "./dsn.ts";
 import type { Router } from "./router.ts";
 import { POLL_BODY, QUESTION_BODY, ROUTER_API, type RouterJson } from "./schemas.ts";
 import type { Routing } from "./service.ts";
@@ -47,9 +48,8 @@ export function routerRoutes(routing: Routing): Route[] {
       summary: "Whether this node's router takes sessions, and has contact with a majority",
       response: READY_RESPONSE,
     }, async () => {
-      return await routing.router?.isReady()
-        ? { ready: true }
-        : { ready: false, reason: "See pgraft ctl router status" };
+      const isReady = await routing.router?.isReady();
+      return isReady ? { ready: true } : { ready: false, reason: "See pgraft ctl router status" };
     }, ({ ready }) => ready),
     defineRoute("POST /v1/routers/poll", {
       access: "route",
@@ -70,7 +70,7 @@ export function routerRoutes(routing: Routing): Route[] {
       answers: FOR_ROUTERS,
     }, async ({ body }, { identity: { caller }, from }) => {
       const answer = await requireAttached(routing).source.answer(body);
-      if (body.kind === "verifier" && answer === "") {
+      if (body.kind === "verifier" && answer === PROOF_REJECTED) {
         AUDIT.warning("A router has shown a wrong proof of a password", { caller, from, role: body.user });
       }
       return jsonResponse({ answer });

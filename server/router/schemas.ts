@@ -12,6 +12,7 @@ import {
   stringParameter,
 } from "../platform/http/contract.ts";
 import { described, MISSING, responseSchema, UINT } from "../platform/http/schemas.ts";
+import { MOVE_RISKS_RESPONSE } from "./search/schemas.ts";
 
 /** The end of the range of `Date`. */
 const MAX_DATE_MS = 8.64e15;
@@ -69,28 +70,6 @@ export const QUESTION_BODY = v.variant("kind", [
   v.object({ kind: v.literal("sync_waiters"), member: MEMBER_ID_FIELD }),
   v.object({ kind: v.literal("cancel"), pid: v.number(), key: TEXT }),
 ]);
-
-export const MOVE_RISKS_RESPONSE = responseSchema(
-  "What a change of primary would empty, and what keeps all sessions of a database from moving",
-  {
-    unlogged: described(
-      v.array(v.object({
-        database: v.string(),
-        relation: v.string(),
-        bytes: UINT,
-        cache: described(v.boolean(), "Whether pgraft.unlogged_caches names it"),
-      })),
-      "The unlogged relations that have content, the largest first",
-    ),
-    obstacles: v.array(v.object({
-      database: v.string(),
-      reason: v.string(),
-      text: described(v.string(), 'It continues the words "a session that"'),
-    })),
-    unexamined: v.array(v.object({ database: v.string(), why: v.string() })),
-    next: described(v.nullable(v.string()), "The first database for which no time was left; ask again with it as from"),
-  },
-);
 
 const ROUTER_RESPONSE = responseSchema("The router of this node", {
   threads: described(v.array(UINT), "The number of clients of each thread"),

@@ -4,23 +4,16 @@
  *
  * @module
  */
-import { messageOf, Scope, sideModuleUrl, systemClock, type Timer } from "../../base/mod.ts";
+import { messageOf, Scope } from "../../base/mod.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { Libc } from "./data_path/io/libc.ts";
 import type { ListeningPorts, LoopSettings, LoopStart, ThreadCommand, ThreadEvent } from "./data_path/ipc/messages.ts";
 import { SharedState } from "./data_path/ipc/shared_state.ts";
+import { RouterThread } from "./router_thread.ts";
 
 const LOG = logger("router");
-/** A thread that has not stopped by then is terminated, and its sockets stay open. */
-const STOP_TIMEOUT_MS = 3000;
-
-/** One of a router's loops in its thread. */
-interface RouterThread {
-  /** The thread blocks in epoll, so this also signals an eventfd to wake it. */
-  send(command: ThreadCommand): void;
-  /** Resolves when the thread has ended: with the reason of a failure, else null. */
-  readonly ended: Promise<string | null>;
-}
+/** The commands that set state which a thread that starts later needs too. */
+const REPLAYED_COMMANDS: readonly ThreadCommand["kind"][] = ["table", "lease", "certificates", "settings"];
 
 /** The router's threads, each with one event loop. The first listens; more start as clients arrive. */
 export class ThreadPool {
@@ -28,8 +21,8 @@ export class ThreadPool {
   readonly #shared = new SharedState();
   readonly #threads: RouterThread[] = [];
   readonly #scope = new Scope();
-  /** The last routing table, lease and certificates, which are replayed to threads that start later. */
-  readonly #lastCommands = new Map<string, ThreadCommand>();
+  /** The last command of each replayed kind. */
+  readonly #lastCommands = new Map<ThreadCommand["kind"], ThreadCommand>();
   readonly #ended = Promise.withResolvers<string | null>();
   /** Resolves when all threads have ended: with the reason of a failure, else null. */
   readonly ended = this.#ended.promise;
@@ -79,7 +72,7 @@ export class ThreadPool {
 
   /** Sends a command to all threads. */
   send(command: ThreadCommand): void {
-    if (["table", "lease", "certificates", "settings"].includes(command.kind)) {
+    if (REPLAYED_COMMANDS.includes(command.kind)) {
       this.#lastCommands.set(command.kind, command);
     }
     for (const thread of this.#threads) thread.send(command);
@@ -129,58 +122,18 @@ export class ThreadPool {
     });
 
     const start: LoopStart = { settings, index, memory: this.#shared.memory, wakeFd, handFd };
-    const worker = new Worker(sideModuleUrl("router.js"), { type: "module", name: "pgraft_router" });
-    const ready = Promise.withResolvers<ListeningPorts>();
-    const ended = Promise.withResolvers<string | null>();
-    let hasEnded = false;
-    let deadline: Timer | undefined;
-    const finish = (why: string | null): void => {
-      hasEnded = true;
-      deadline?.cancel();
-      worker.terminate();
-      // This has no effect on a thread that has already started.
-      ready.reject(
-        new Error(
-          `The router can't start: ${why ?? "The router has stopped"}; see read_write and read_only in [router]`,
-        ),
-      );
-      ended.resolve(why);
-    };
+    const thread = new RouterThread(start, libc, this.#shared, (event) => {
+      if (event.kind === "needs_thread") this.#grow();
+      else this.onEvent(event, index);
+    });
+    const ports = await thread.ready;
 
-    worker.onmessage = ({ data: event }: MessageEvent<ThreadEvent>): void => {
-      switch (event.kind) {
-        case "loaded":
-          return worker.postMessage(start);
-        case "ready":
-          return ready.resolve(event.ports);
-        case "stopped":
-          return finish(event.why);
-        case "needs_thread":
-          return this.#grow();
-        default:
-          return this.onEvent(event, index);
-      }
-    };
-    worker.onerror = (event): void => {
-      event.preventDefault();
-      finish(event.message);
-    };
-
-    const send = (command: ThreadCommand): void => {
-      if (hasEnded) return;
-      if (command.kind === "stop") deadline = systemClock().after(STOP_TIMEOUT_MS, () => finish("It hangs"));
-      this.#shared.setBusy(index, libc.nowMs());
-      worker.postMessage(command);
-      libc.call.eventfd_write(wakeFd, 1n);
-    };
-
-    const ports = await ready.promise;
-    this.#threads.push({ send, ended: ended.promise });
-    this.#lastCommands.forEach(send);
+    this.#threads.push(thread);
+    for (const command of this.#lastCommands.values()) thread.send(command);
     this.#shared.addLoop(handFd);
-    this.#scope.spawn(() => ended.promise);
-    this.#scope.onAbort(() => send({ kind: "stop" }));
-    ended.promise.then((why) => this.stop(why));
+    this.#scope.spawn(() => thread.ended);
+    this.#scope.onAbort(() => thread.stop());
+    thread.ended.then((why) => this.stop(why));
     return ports;
   }
 }

@@ -1,10 +1,11 @@
 import { present, type Random, randomBelow } from "../../base/mod.ts";
 import { MAX_STARTUP_BYTES } from "../../pg/protocol/mod.ts";
-import type { Router } from "../../server/router/router.ts";
 import { BackendParser } from "../../server/router/data_path/wire/backend_parser.ts";
 import { FrontendParser } from "../../server/router/data_path/wire/frontend_parser.ts";
 import { readProxyHeader } from "../../server/router/data_path/wire/proxy_header.ts";
-import { encodeClientRefusal, parseFirstPacket, readLogin } from "../../server/router/data_path/wire/startup.ts";
+import { encodeClientRefusal } from "../../server/router/data_path/wire/refusal.ts";
+import { parseFirstPacket, readLogin } from "../../server/router/data_path/wire/startup.ts";
+import type { Router } from "../../server/router/router.ts";
 import {
   cancelPacket,
   GREETING_BYTES,

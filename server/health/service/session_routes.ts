@@ -11,7 +11,7 @@ import type { JsonOf } from "../../platform/http/contract.ts";
 import { hasPermission } from "../../platform/http/permissions.ts";
 import { bindRoutes, type Route, type RouteCall } from "../../platform/http/route.ts";
 import { MemberCall, type MemberResponses } from "../../platform/member_call.ts";
-import { backendKeysOf } from "../../router/data_path/ipc/messages.ts";
+import { backendKeysOf } from "../../router/data_path/questions.ts";
 import type { Routing } from "../../router/service.ts";
 import { type LocalSessions, querySessions } from "../inspect/sessions.ts";
 import { signalSession, type SignalTarget, watchForCancelledWait } from "../inspect/signals.ts";

@@ -4,22 +4,19 @@
  *
  * @module
  */
-import { Buffer } from "node:buffer";
-import { ipBytes, isLoopback } from "../../../base/mod.ts";
 import {
   findEncryptedHbaBypass,
   findHbaBypass,
   fitsClientRule,
   type HbaBypass,
   type HbaLogin,
-  type HbaMatch,
   type HbaOrigin,
   isIdentRule,
-  isInNetwork,
   matchHbaAddress,
   parseHba,
   type ProxiedLogin,
 } from "../../../pg/protocol/mod.ts";
+import { LocalNetworks } from "./local_networks.ts";
 
 /** The servers' client authentication rules. */
 export interface HbaCheckSettings {
@@ -53,14 +50,6 @@ export type HbaVerdict =
   /** `allowsMethod` checks the code of the server's first authentication request. See {@linkcode fitsClientRule}. */
   | { readonly kind: "admitted"; allowsMethod(request: number): boolean };
 
-/** An address of this machine, and its network. */
-interface NetworkInterface {
-  readonly address: Uint8Array;
-  readonly mask: Uint8Array;
-}
-
-/** How long this machine's addresses are cached. */
-const INTERFACES_MS = 5000;
 /** The size of the cache of results for unreadable logins. */
 const MAX_CACHED_RESULTS = 1000;
 
@@ -68,8 +57,7 @@ const MAX_CACHED_RESULTS = 1000;
 export class HbaCheck {
   readonly #fileCheck: RuleCheck;
   #checks = new Map<number, RuleCheck>();
-  #interfaces: readonly NetworkInterface[] = [];
-  #readAtMs = -Infinity;
+  readonly #networks = new LocalNetworks();
 
   constructor(private readonly settings: HbaCheckSettings) {
     this.#fileCheck = createRuleCheck(settings, settings.hba);
@@ -89,17 +77,16 @@ export class HbaCheck {
    * must not claim a local address.
    */
   mayClaimAddress(proxy: string, client: string, nowMs: number): boolean {
-    const isLocalHost = (host: string): boolean =>
-      isLocalAddress(ipBytes(host) ?? new Uint8Array(), this.#interfacesAt(nowMs));
-    return !isLocalHost(client) || isLocalHost(proxy);
+    this.#networks.refresh(nowMs);
+    return !this.#networks.isLocal(client) || this.#networks.isLocal(proxy);
   }
 
   /** Checks a connection against every version of the rules that its server may apply. Any of them can refuse it. */
   judge(connection: RelayedConnection, nowMs: number): HbaVerdict {
     const { server, encryption, login, hbaVersions } = connection;
-    const interfaces = this.#interfacesAt(nowMs);
-    const client = originOf(connection.client, server, interfaces);
-    const seen = originOf(connection.seen, server, interfaces);
+    this.#networks.refresh(nowMs);
+    const client = this.#networks.originOf(connection.client, server);
+    const seen = this.#networks.originOf(connection.seen, server);
     const refused = (why: string): HbaVerdict => ({ kind: "refused", why });
     if (!client || !seen) {
       return refused(
@@ -107,25 +94,15 @@ export class HbaCheck {
       );
     }
     if (hbaVersions === null) return refused("the pg_hba rules of the server are changing: try again");
+
     // A local client could also connect to the server directly from the router's address.
-    const isLocal = isLocalAddress(client.address, interfaces);
+    const isLocal = this.#networks.isLocal(connection.client);
     const proxied = { client: isLocal ? seen : client, seen, encryption };
     const checks = hbaVersions.map((version) => this.#checks.get(version) ?? this.#fileCheck);
     const results = checks.map((check) => check(proxied, login, isLocal));
     const bypass = results.find((result) => result.bypass)?.bypass;
     if (bypass) return refused(describeBypass(bypass, connection));
     return { kind: "admitted", allowsMethod: (request) => results.some(({ allowsMethod }) => allowsMethod(request)) };
-  }
-
-  #interfacesAt(nowMs: number): readonly NetworkInterface[] {
-    if (nowMs - this.#readAtMs < INTERFACES_MS) return this.#interfaces;
-    this.#readAtMs = nowMs;
-    this.#interfaces = Deno.networkInterfaces().flatMap((info) => {
-      const address = ipBytes(info.address);
-      const mask = ipBytes(info.netmask);
-      return address && mask ? { address, mask } : [];
-    });
-    return this.#interfaces;
   }
 }
 
@@ -160,32 +137,6 @@ function createRuleCheck({ guarded }: HbaCheckSettings, text: string): RuleCheck
       cache.set(key, findEncryptedHbaBypass(rules, proxied));
     }
     return { bypass: cache.get(key) ?? null, allowsMethod: () => true };
-  };
-}
-
-function isLocalAddress(address: Uint8Array, interfaces: readonly NetworkInterface[]): boolean {
-  return interfaces.some((network) => Buffer.compare(network.address, address) === 0);
-}
-
-/**
- * Evaluates samehost and samenet as the server would. Of a remote server only one address is known, and its network
- * only if this node shares it.
- */
-function originOf(host: string, server: string, interfaces: readonly NetworkInterface[]): HbaOrigin | null {
-  const address = ipBytes(host);
-  const serverAddress = ipBytes(server);
-  if (!address || !serverAddress) return null;
-  const matchIf = (isMatch: boolean, otherwise: HbaMatch = "no"): HbaMatch => isMatch ? "yes" : otherwise;
-  const isIn = (networks: readonly NetworkInterface[]): boolean =>
-    networks.some((network) => isInNetwork(address, network.address, network.mask));
-  if (isLocalAddress(serverAddress, interfaces) || isLoopback(server)) {
-    return { address, isSameHost: matchIf(isLocalAddress(address, interfaces)), isSameNet: matchIf(isIn(interfaces)) };
-  }
-  const shared = interfaces.filter((network) => isInNetwork(serverAddress, network.address, network.mask));
-  return {
-    address,
-    isSameHost: matchIf(Buffer.compare(address, serverAddress) === 0),
-    isSameNet: matchIf(isIn(shared), "maybe"),
   };
 }
 

@@ -5,14 +5,15 @@
  *
  * @module
  */
+import { formatHostPort, type HostPort } from "../../../base/mod.ts";
 import type { Epoch, MemberId } from "../../../pg/cluster/mod.ts";
-import type { PasswordProof } from "./scripts/log_in.ts";
+import type { PasswordProof } from "./scripts/credential.ts";
 import { sumCounts } from "./stats.ts";
 import type { CancelRequest } from "./wire/startup.ts";
 
 /** A loop's request to a node, which can reach the agents. The answer is a string, or null if the request failed. */
 export type LoopQuestion =
-  /** Returns the role's password verifier, or the empty string if the proof does not match it. */
+  /** Returns the role's password verifier, or {@linkcode PROOF_REJECTED} if the proof does not match it. */
   | { readonly kind: "verifier"; readonly member: MemberId; readonly user: string; readonly proof: PasswordProof }
   /** Returns, as JSON, the database's `DatabaseMoveFacts` or the reason why the search failed. */
   | { readonly kind: "search"; readonly member: MemberId; readonly database: string }
@@ -20,6 +21,9 @@ export type LoopQuestion =
   | { readonly kind: "sync_waiters"; readonly member: MemberId }
   /** Offers a cancel request to all other loops and routers. Returns a {@linkcode CancelLookupResult} as JSON. */
   | ({ readonly kind: "cancel" } & CancelRequest);
+
+/** The answer to `verifier` if the proof is wrong, or the role has no password. */
+export const PROOF_REJECTED = "";
 
 /** The answer of one or more loops to a {@linkcode SessionQuery}. Only the fields for that query are filled. */
 export interface SessionAnswer {
@@ -41,6 +45,20 @@ export type SessionQuery =
   | { readonly kind: "clients"; readonly backends: readonly string[] }
   /** Cancel the statement of the session that has this key. */
   | ({ readonly kind: "cancel" } & CancelRequest);
+
+export function backendKeyByPid(member: MemberId, pid: number): string {
+  return `${member} ${pid}`;
+}
+
+/** Identifies a backend by the router's end of its connection. With TLS passthrough, the router knows no process ID. */
+export function backendKeyByPeer(member: MemberId, router: HostPort): string {
+  return `${member} ${formatHostPort(router)}`;
+}
+
+/** Returns all keys under which a router may know a backend. */
+export function backendKeysOf(member: MemberId, pid: number, router: HostPort): [byPid: string, byPeer: string] {
+  return [backendKeyByPid(member, pid), backendKeyByPeer(member, router)];
+}
 
 /** The time limit of a survey: long enough to search each database, and shorter than the timeout of `ctl`. */
 export const MAX_SURVEY_MS = 8000;

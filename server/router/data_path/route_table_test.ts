@@ -10,7 +10,8 @@ import {
   routedState,
   sealingPhase,
 } from "../../../tests/kits/server/router/routes_kit.ts";
-import { computeRoutingTable, type RoutingSettings, type RoutingTable } from "./route_table.ts";
+import { computeRoutingTable, type RoutingSettings } from "../compute_routes.ts";
+import type { RoutingTable } from "./route_table.ts";
 
 const RULES: RoutingSettings = {
   maxLagBytes: 100,

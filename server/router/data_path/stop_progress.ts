@@ -6,7 +6,7 @@
  */
 import type { RouterReport } from "../../../pg/policy/mod.ts";
 
-/** The stages of a planned stop, in order. loop/holding.ts describes them. */
+/** The stages of a planned stop, in order. loop/planned_stop.ts describes them. */
 const STAGES = ["waiting", "quiet", "holding", "held"] as const;
 /** The time allowed to inspect one session, and all. It is generous, because all routers share the servers. */
 const INSPECTION = { eachMs: 250, maxMs: 200_000 };

@@ -1,6 +1,6 @@
 /**
  * Searches a database for move blockers, custom settings and unlogged relations. The search runs on a connection of the
- * agent, so no session waits for it. Its SQL is in database_search_sql.ts.
+ * agent, so no session waits for it.
  *
  * @module
  */
@@ -8,28 +8,14 @@ import { type Clock, pollUntil } from "../../../base/mod.ts";
 import type { Instance, InstanceError } from "../../../pg/instance/mod.ts";
 import { encodeRawText } from "../../../pg/protocol/mod.ts";
 import { type InspectQuery, jsonQueryOf } from "../../ha/postgres/inspect.ts";
-import { logAtDebug } from "../../platform/observe/logger.ts";
-import {
-  type DatabaseMoveFacts,
-  isOn,
-  MOVE_SETTING,
-  type UnloggedRelation,
-} from "../data_path/scripts/database_facts.ts";
+import { type DatabaseMoveFacts, isOn, MOVE_SETTING } from "../data_path/scripts/database_facts.ts";
 import { LOCK_NOT_AVAILABLE } from "../data_path/scripts/exchange.ts";
 import { MoveBlocker } from "../data_path/scripts/move_blocker.ts";
 import { HiddenState, MAX_SETTINGS } from "../data_path/wire/hidden_state.ts";
 import { lowerAscii } from "../data_path/wire/sql_patterns.ts";
-import {
-  DATABASE_QUERY,
-  DEFINITIONS_QUERY,
-  EXCEPTION_HANDLER_QUERY,
-  MAX_UNLOGGED,
-  PATTERN_PARAMETERS,
-  PRESETS_QUERY,
-  SOURCE_TEXT_PART,
-  UNLOGGED_QUERY,
-  UNUSED_SEQUENCES_QUERY,
-} from "./definitions.ts";
+import { DATABASE_QUERY, type DefinitionMatch, EXCEPTION_HANDLER_QUERY, searchDefinitions } from "./definitions.ts";
+import { declaredList, type Preset, PRESETS_QUERY, settingNamesOf } from "./presets.ts";
+import { findUnlogged, MAX_UNLOGGED } from "./unlogged.ts";
 
 const SEARCH_TIMEOUT_MS = 2000;
 /** A query that waits for a lock keeps those that it has, so it gives up soon and is tried again. */
@@ -67,37 +53,29 @@ export class DatabaseSearch {
     this.#waiting.delete(database);
     if (!hasTurn) throw new Error("too many databases are being searched");
 
-    await using stack = new AsyncDisposableStack();
-    stack.defer(() => {
+    try {
+      return await this.#connectAndSearch(database);
+    } finally {
       running.delete(database);
-    });
+    }
+  }
+
+  async #connectAndSearch(database: string): Promise<DatabaseMoveFacts> {
     const connection = await this.instance().open({ database, settings: SETTINGS, timeoutMs: SEARCH_TIMEOUT_MS });
-    stack.defer(() => connection.end());
-    return await searchDatabase(jsonQueryOf(async (text, params) => {
+    const queryWithRetry = jsonQueryOf(async (text, params) => {
       const run = () => connection.run<{ json: string }>(text, params, 2 * SEARCH_TIMEOUT_MS);
       const rows = await pollUntil(() => run().catch(nullIfLocked), { clock: this.clock, ...LOCK_WAIT });
-      // The last attempt throws the lock error.
-      return rows ?? run();
-    }));
+      if (rows !== null) return rows;
+      // One last attempt, so that the caller gets the lock error.
+      return await run();
+    });
+    return await searchDatabase(queryWithRetry).finally(() => connection.end());
   }
 }
 
 function nullIfLocked(error: InstanceError): null {
   if (error.sqlState === LOCK_NOT_AVAILABLE) return null;
   throw error;
-}
-
-/** A default of a custom setting. `role` is empty if it applies to all roles, and null if it comes from a file. */
-interface Preset {
-  readonly name: string;
-  readonly value: string;
-  readonly role: string | null;
-}
-
-/** A definition with a marker of some kind, or the name of a custom setting that a definition uses. */
-interface Match {
-  readonly kind: "command" | "computed" | "sequence" | "name";
-  readonly what: string;
 }
 
 async function searchDatabase(query: InspectQuery): Promise<DatabaseMoveFacts> {
@@ -111,7 +89,7 @@ async function searchDatabase(query: InspectQuery): Promise<DatabaseMoveFacts> {
     throw new Error("it has too many unlogged relations or defaults");
   }
 
-  const matchesOf = (wanted: Match["kind"]): string[] =>
+  const matchesOf = (wanted: DefinitionMatch["kind"]): string[] =>
     matches.filter(({ kind }) => kind === wanted).map(({ what }) => what);
   const hidden = new HiddenState();
   for (const name of [...presets.flatMap(settingNamesOf), ...matchesOf("name")]) {
@@ -141,43 +119,4 @@ async function searchDatabase(query: InspectQuery): Promise<DatabaseMoveFacts> {
     catchesErrors: sequenceReader !== null && (await query(EXCEPTION_HANDLER_QUERY)).length > 0,
     unlogged,
   };
-}
-
-/** Returns the items of the operator's comma-separated setting `pgraft.KEY`. */
-function declaredList(presets: readonly Preset[], key: string): string[] {
-  const preset = presets.findLast(({ name, role }) => name === `pgraft.${key}` && !role);
-  return preset?.value.split(",").map((item) => item.trim()) ?? [];
-}
-
-/** Returns the custom settings that a move must carry because of a preset. */
-function settingNamesOf({ name, value }: Preset): string[] {
-  if (name === "pgraft.session_settings") return value.split(",");
-  // pgraft's own settings differ from node to node, and a new declaration must not block the sessions that it is for.
-  return name.startsWith("pgraft.") ? [] : [name];
-}
-
-async function searchDefinitions(query: InspectQuery, parts: number, stateless: readonly string[]): Promise<Match[]> {
-  const matches: Match[] = [];
-  for (let part = SOURCE_TEXT_PART; part < parts; part++) {
-    matches.push(...await query<Match>(DEFINITIONS_QUERY, [...PATTERN_PARAMETERS, stateless.join(), part, parts]));
-  }
-  return matches;
-}
-
-async function findUnlogged(query: InspectQuery, oid: string, caches: readonly string[]): Promise<UnloggedRelation[]> {
-  const relations = await query<Omit<UnloggedRelation, "isCache">>(UNLOGGED_QUERY, [oid]);
-  if (relations.length === 0) return [];
-
-  // Some versions of PostgreSQL can't read an unlogged sequence after a promotion. After any failure, all sequences
-  // count as used, which can only block more moves.
-  const unused = await query<{ file: string }>(UNUSED_SEQUENCES_QUERY, [oid]).catch(
-    logAtDebug("Could not read the unlogged sequences"),
-  );
-  const unusedFiles = new Set((unused ?? []).map(({ file }) => file));
-  const cacheNames = caches.flatMap((name) => [name, `public.${name}`]);
-  return relations.map((relation) => ({
-    ...relation,
-    bytes: relation.files.some((file) => unusedFiles.has(file)) ? 0 : relation.bytes,
-    isCache: cacheNames.includes(relation.name),
-  }));
 }

@@ -7,8 +7,9 @@ import { type Clock, type HostPort, nullIf } from "../../../base/mod.ts";
 import { HTTP_LISTENER_LIMITS } from "../../platform/http/connection_table.ts";
 import { listenHttp1 } from "../../platform/http/http1.ts";
 import { MetricRegistry, METRICS_CONTENT_TYPE } from "../../platform/observe/metrics.ts";
+import { RouterUnavailableError } from "../loop_requests.ts";
 import { defineRouterMetrics } from "../metrics.ts";
-import { type Router, RouterUnavailableError } from "../router.ts";
+import type { Router } from "../router.ts";
 
 /** The listener's limit. Unauthenticated connections, which all of these are, may use half of it. */
 const MAX_HEALTH_CONNECTIONS = 256;

@@ -8,12 +8,19 @@ import { messageOf, pause, present, Scope } from "../../../base/mod.ts";
 import type { RouterReport } from "../../../pg/policy/mod.ts";
 import { logAtDebug, logger } from "../../platform/observe/logger.ts";
 import { LEVELS } from "../../platform/state/level.ts";
-import { POLL_MS, type RouterMembership, type RouterUpdate, type SentRoutes } from "../attached_routers.ts";
 import type { LoopQuestion, SessionAnswer, SessionQuery } from "../data_path/questions.ts";
 import { EMPTY_ROUTING_TABLE, type Routes } from "../data_path/route_table.ts";
-import { NodeClient, type NodeClientOptions } from "./node_client.ts";
 import type { RouteSource } from "../router.ts";
+import {
+  type NumberedQuery,
+  POLL_MS,
+  type RouterMembership,
+  type RouterUpdate,
+  type SentRoutes,
+} from "../router_update.ts";
 import type { RouterPoll } from "../schemas.ts";
+import { NodeClient, type NodeClientOptions } from "./node_client.ts";
+import { NodeDirectory } from "./node_directory.ts";
 
 interface RemoteRoutesOptions extends NodeClientOptions {
   /** The URLs of some nodes' APIs. The others are learnt from them. */
@@ -42,8 +49,8 @@ interface NodeLink {
   readonly client: NodeClient;
   /** The newest response; null while the node is unreachable. */
   update: RouterUpdate | null;
-  /** Why the last poll failed; empty if it succeeded. */
-  lastError: string;
+  /** Why the last poll failed; null if it succeeded. */
+  lastError: string | null;
   /** The incarnation of the first node that responded here. A removed node must not be able to claim another. */
   sender?: number;
 }
@@ -72,25 +79,22 @@ export class RemoteRoutes implements RouteSource {
   #behindSinceMs: number | null = null;
   #nextWarningMs = -Infinity;
   #sequence = 0;
-  /** The newest member list that any node has sent. */
-  #membership: RouterMembership = { index: 0, incarnations: [], apis: [] };
-  /** The URLs of `--api` that are still in use. */
-  #seeds: readonly string[];
+  readonly #directory: NodeDirectory;
 
   constructor(private readonly options: RemoteRoutesOptions) {
-    this.#seeds = options.apis;
+    this.#directory = new NodeDirectory(options.apis, (url) => this.#links.get(url)?.sender);
     for (const url of options.apis) this.#addLink(url);
   }
 
   /** The last routes and what came with them; null before the first, and while the router is refused. */
-  get sent(): SentRoutes | null {
+  get latest(): SentRoutes | null {
     return this.#routes;
   }
 
   routes(): Routes {
-    const table = this.#routes?.table ??
-      { ...EMPTY_ROUTING_TABLE, isRejected: true as const, why: "The cluster refuses this router's token or version" };
-    return { table, hba: new Map(this.#routes?.hba) };
+    if (this.#routes) return { table: this.#routes.table, hba: new Map(this.#routes.hba) };
+    const why = "The cluster refuses this router's token or version";
+    return { table: { ...EMPTY_ROUTING_TABLE, isRejected: true, why }, hba: new Map() };
   }
 
   async confirm(): Promise<void> {
@@ -126,7 +130,7 @@ export class RemoteRoutes implements RouteSource {
     if (this.#links.has(url) || this.#scope.signal.aborted) return;
     const scope = new Scope(this.#scope.signal);
     const client = new NodeClient(url, this.options, scope.signal);
-    const link: NodeLink = { url, scope, client, update: null, lastError: "" };
+    const link: NodeLink = { url, scope, client, update: null, lastError: null };
     this.#links.set(url, link);
     this.#scope.spawn(() => this.#keepPolling(link));
   }
@@ -136,7 +140,7 @@ export class RemoteRoutes implements RouteSource {
     while (!signal.aborted) {
       try {
         await this.#exchange(link, { version: link.update?.version ?? "" });
-        link.lastError = "";
+        link.lastError = null;
       } catch (error) {
         link.update = null;
         if (signal.aborted) break;
@@ -155,10 +159,14 @@ export class RemoteRoutes implements RouteSource {
     if (this.#routes && link.lastError !== why) LOG.warning(`The node at ${link.url} gives no routes: ${why}`);
     link.lastError = why;
 
-    // A router without routes logs one summary instead, once every node has failed.
+    if (!this.#routes) this.#logAllFailures();
+  }
+
+  /** Says why the router has no routes, once every node has failed. */
+  #logAllFailures(): void {
     const links = [...this.#links.values()];
     const nowMs = this.options.clock.nowMs();
-    if (this.#routes || nowMs < this.#nextWarningMs || links.some(({ lastError }) => lastError === "")) return;
+    if (nowMs < this.#nextWarningMs || links.some(({ lastError }) => lastError === null)) return;
     this.#nextWarningMs = nowMs + WARNING_INTERVAL_MS;
     const causes = [...Map.groupBy(links, ({ lastError }) => lastError)].map(([cause, same]) =>
       `${same.map(({ url }) => url).join(", ")}: ${cause}`
@@ -195,14 +203,15 @@ export class RemoteRoutes implements RouteSource {
       link.update = update;
       this.#learnMembers(link, update.routes.membership);
     }
-    for (const { id, query } of update.queries) {
-      this.#scope.spawn(() =>
-        this.options.query(query).then((answer) => this.#send(link, { answers: [{ id, answer }] })).catch(
-          logAtDebug("A node's query got no answer"),
-        )
-      );
+    for (const query of update.queries) {
+      this.#scope.spawn(() => this.#answerQuery(link, query).catch(logAtDebug("A node's query got no answer")));
     }
     this.#chooseNode();
+  }
+
+  async #answerQuery(link: NodeLink, { id, query }: NumberedQuery): Promise<void> {
+    const answer = await this.options.query(query);
+    this.#send(link, { answers: [{ id, answer }] });
   }
 
   /**
@@ -246,33 +255,16 @@ export class RemoteRoutes implements RouteSource {
 
   /** Whether most members refuse the router. Other links do not count: they may be to nodes that were replaced. */
   #isRefused(): boolean {
-    const { apis } = this.#membership;
     const refusing = [...this.#links.values()].filter(({ client }) => client.isRefusing);
-    return apis.filter((api) => refusing.some(({ url }) => url.endsWith(`//${api}`))).length > apis.length / 2;
+    return this.#directory.isMajority(refusing.map(({ url }) => url));
   }
 
-  /**
-   * Links to the members, and to nothing else that may be a removed one. Any node can report a removal, because the
-   * followed node may be the removed one. An older list never undoes it.
-   */
+  /** Adds and removes links according to a node's member list. */
   #learnMembers(from: NodeLink, next: RouterMembership): void {
-    if (next.apis.length === 0) return;
-    const known = this.#membership;
-    const isMember = (incarnation = 0): boolean => next.incarnations.includes(incarnation);
-    // A restored cluster has other members, and its log starts again.
-    const isSameCluster = known.incarnations.some(isMember);
-    const isComparable = isSameCluster && next.index !== known.index;
-    const isNewer = isComparable ? next.index > known.index : from === this.#followed;
-    if (!isNewer) return;
+    if (!this.#directory.isNewer(next, { isFromFollowed: from === this.#followed })) return;
+    this.#directory.update(next);
 
-    this.#membership = next;
-    if (isSameCluster && !known.incarnations.every(isMember)) {
-      // `--api` may have another name for the removed node than the one that it advertised.
-      this.#seeds = this.#seeds.filter((url) => isMember(this.#links.get(url)?.sender));
-    }
-
-    const { protocol } = new URL(from.url);
-    const urls = [...this.#seeds, ...next.apis.map((api) => `${protocol}//${api}`)];
+    const urls = this.#directory.urls(new URL(from.url).protocol);
     for (const url of urls) this.#addLink(url);
     for (const link of this.#links.values()) {
       if (urls.includes(link.url)) continue;

@@ -2,7 +2,7 @@ import { assertEquals } from "@std/assert";
 import { pause, systemClock } from "../../../base/mod.ts";
 import { freePort } from "../../../tests/kits/base/ports.ts";
 import { until } from "../../../tests/kits/nodes/until.ts";
-import type { RouterMembership } from "../attached_routers.ts";
+import type { RouterMembership } from "../router_update.ts";
 import { RemoteRoutes } from "./remote_routes.ts";
 
 const RESPONSE_DELAY_MS = 5;
@@ -65,7 +65,7 @@ for (const host of ["127.0.0.1", "localhost"]) {
     // A node that has missed the removal still lists the member.
     remaining.membership = removed.membership;
     await remaining.untilPolled();
-    assertEquals([source.sent?.sender, removed.tokens.includes("Bearer new")], [remaining.sender, false]);
+    assertEquals([source.latest?.sender, removed.tokens.includes("Bearer new")], [remaining.sender, false]);
 
     // A new member may have the same address.
     removed.sender = 3;

@@ -5,30 +5,17 @@
  * @module
  */
 import { join } from "node:path";
-import {
-  type HostPort,
-  messageOf,
-  nullIfSystemError,
-  present,
-  releaseFreedMemory,
-  systemClock,
-  Waker,
-} from "../../../base/mod.ts";
+import { type HostPort, present, releaseFreedMemory, systemClock, Waker } from "../../../base/mod.ts";
 import { readTls } from "../../../pg/instance/mod.ts";
-import {
-  type ClusterCa,
-  generateCa,
-  generateTlsKey,
-  issueNodeCertificate,
-} from "../../members/credentials/certificates.ts";
-import { readSecretFile } from "../../platform/config/secret_file.ts";
+import { logAtDebug } from "../../platform/observe/logger.ts";
 import { firstExpiry } from "../../platform/tls/verify.ts";
-import { logAtDebug, logger } from "../../platform/observe/logger.ts";
-import type { SentRoutes } from "../attached_routers.ts";
+import type { RouterCertificates } from "../data_path/io/openssl.ts";
 import type { RouterSettings } from "../data_path/ipc/messages.ts";
-import { RemoteRoutes } from "./remote_routes.ts";
 import { Router } from "../router.ts";
+import { ApiCredentials } from "./api_credentials.ts";
+import { writeRouterCertificate } from "./certificate.ts";
 import { serveHealthChecks } from "./health.ts";
+import { RemoteRoutes } from "./remote_routes.ts";
 
 /** Options of {@linkcode runStandaloneRouter}. Files are given by their paths. */
 export interface StandaloneRouterOptions {
@@ -53,24 +40,6 @@ export interface StandaloneRouterOptions {
 const REREAD_MS = 5000;
 /** The last part of a drain, in which sessions are terminated between transactions. */
 const MAX_ENDING_MS = 30_000;
-const LOG = logger("router");
-
-/**
- * Writes a new key and certificate. Even without the cluster's CA, they suffice for `sslmode=require` and channel
- * binding.
- */
-export async function writeRouterCertificate(
-  directory: string,
-  authority: ClusterCa = generateCa(),
-): Promise<{ cert: string; key: string }> {
-  const files = { cert: join(directory, "router.crt"), key: join(directory, "router.key") };
-  const key = generateTlsKey();
-  const node = { name: "pgraft router", hosts: [Deno.hostname(), "localhost", "127.0.0.1"], key };
-  const certificate = issueNodeCertificate(authority, node, Date.now());
-  await Deno.writeTextFile(files.key, key, { mode: 0o600 });
-  await Deno.writeTextFile(files.cert, certificate.toString());
-  return files;
-}
 
 /**
  * Runs a router that is no member of the cluster, until the signal aborts.
@@ -93,19 +62,14 @@ export async function runStandaloneRouter(
     waker.wake();
   });
 
-  let token = await readSecretFile(tokenFile);
-  const readAuthorities = async (): Promise<string[]> => caFile ? [await Deno.readTextFile(caFile)] : [];
-  let authorities = await readAuthorities();
+  const credentials = await ApiCredentials.read(tokenFile, caFile);
   const source = stack.use(
     new RemoteRoutes({
       apis,
       clock,
-      authorities: () => authorities,
-      token: () => token,
-      rereadToken: async () => {
-        token = await readSecretFile(tokenFile);
-        return token;
-      },
+      authorities: () => credentials.caCerts,
+      token: () => credentials.token,
+      rereadToken: () => credentials.readToken(),
       report: () => router?.report() ?? null,
       query: (query) => present(router, "a router that reports").query(query),
       onChange: () => {
@@ -117,51 +81,57 @@ export async function runStandaloneRouter(
 
   const directory = await Deno.makeTempDir({ prefix: "pgraft-router-" });
   stack.defer(() => Deno.remove(directory, { recursive: true }));
-  const keyPair = tls ?? await writeRouterCertificate(directory);
-  const files = { ...keyPair, ca: join(directory, "ca.crt") };
-  // Fail at once if the operator's files are unusable.
-  if (tls) await readTls({ ...tls, ca: tls.cert });
+  const files = await prepareCertificates(directory, tls);
   if (health) stack.use(await serveHealthChecks(health, clock, () => router));
 
-  /** Reads the files that the operator may replace. After a failure the previous values stay in use. */
-  async function reloadFiles(): Promise<void> {
-    token = await readSecretFile(tokenFile).catch((error) => {
-      LOG.warning(`${messageOf(error)}; the token read before stays in use`);
-      return token;
-    });
-    authorities = await readAuthorities().catch(nullIfSystemError) ?? authorities;
-    await Deno.readTextFile(files.cert).then((cert) => {
-      source.certificateExpiresAtMs = firstExpiry({ cert, ca: null })?.expiresAtMs;
-    }).catch(logAtDebug("Could not read the expiry of the router's certificate"));
-  }
-
   let writtenCa: string | null = null;
-  /** Stores the cluster's CA where OpenSSL reads it, and starts the router with the first routes. */
-  async function applyRoutes({ authority, access, electionTimeoutMs }: SentRoutes): Promise<void> {
-    if (authority !== null && authority !== writtenCa) {
-      await Deno.writeTextFile(files.ca, authority);
-      writtenCa = authority;
-    }
-    if (router) return;
+  while (!isStopped) {
+    await credentials.reload();
+    await updateCertificateExpiry(source, files.cert);
 
-    router = stack.use(
-      await Router.start({
+    const routes = source.latest;
+    // OpenSSL reads the cluster's CA from a file.
+    const clusterCa = routes?.authority ?? null;
+    if (clusterCa !== null && clusterCa !== writtenCa) {
+      await Deno.writeTextFile(files.ca, clusterCa);
+      writtenCa = clusterCa;
+    }
+
+    if (routes && !router) {
+      router = await Router.start({
         settings: () => settings,
-        certificates: authority === null ? null : files,
-        access,
-        electionTimeoutMs,
+        certificates: clusterCa === null ? null : files,
+        access: routes.access,
+        electionTimeoutMs: routes.electionTimeoutMs,
         clock,
         source,
         onReport: () => source.sendReport(),
-      }),
-    );
-    releaseFreedMemory();
-    source.sendReport();
-  }
-
-  while (!isStopped) {
-    await reloadFiles();
-    if (source.sent !== null) await applyRoutes(source.sent);
+      });
+      stack.use(router);
+      releaseFreedMemory();
+      source.sendReport();
+    }
     await waker.sleep(REREAD_MS);
+  }
+}
+
+/** Generates a certificate, or checks that the operator's is usable. The CA file comes with the first routes. */
+async function prepareCertificates(
+  directory: string,
+  tls: StandaloneRouterOptions["tls"],
+): Promise<RouterCertificates> {
+  const ca = join(directory, "ca.crt");
+  if (!tls) return { ...await writeRouterCertificate(directory), ca };
+  await readTls({ ...tls, ca: tls.cert });
+  return { ...tls, ca };
+}
+
+/** Lets the nodes warn before the certificate expires. That is only advice, so a failure must not stop the router. */
+async function updateCertificateExpiry(source: RemoteRoutes, certFile: string): Promise<void> {
+  try {
+    const cert = await Deno.readTextFile(certFile);
+    source.certificateExpiresAtMs = firstExpiry({ cert, ca: null })?.expiresAtMs;
+  } catch (error) {
+    logAtDebug("Could not read the expiry of the router's certificate")(error);
   }
 }

@@ -3,7 +3,7 @@ import { join } from "node:path";
 import { pause, systemClock } from "../../../base/mod.ts";
 import { bytesOfRawText, CANCEL_REQUEST, encodeRawMessage, rawInteger } from "../../../pg/protocol/mod.ts";
 import { generateCa } from "../../../server/members/credentials/certificates.ts";
-import { writeRouterCertificate } from "../../../server/router/standalone/run.ts";
+import { writeRouterCertificate } from "../../../server/router/standalone/certificate.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { authorityFileOf, type PgCluster } from "../../kits/postgres/mod.ts";
 import { testOnCluster } from "../../kits/postgres/scenario_kit.ts";

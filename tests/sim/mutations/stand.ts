@@ -35,8 +35,8 @@ export const STAND_BUGS: readonly StandBug[] = [
   ], ["pg/agent/observe/leader_contact.ts", "return this.ctx.nowMs -", "return Date.now() -"]),
   bug("router_keeps_old_sessions", "frozen-node", [
     "server/router/data_path/loop/rerouting.ts",
-    ": target.epoch === epoch;",
-    ": true;",
+    "? target.epoch === epoch :",
+    "? true :",
   ]),
   bug("postgres_does_not_sync", "any-majority", [
     "pg/instance/config/settings.ts",

@@ -4,11 +4,10 @@
  *
  * @module
  */
-import { type HostPort, ipBytes, ipText, present } from "../../../../base/mod.ts";
+import { type HostPort, present } from "../../../../base/mod.ts";
 import { MIN_TCP_TIMEOUT_MS } from "../timeouts.ts";
+import { AF_INET, decodeAddress, encodeAddress, MAX_ADDRESS_BYTES } from "./sockaddr.ts";
 
-const AF_INET = 2;
-const AF_INET6 = 10;
 const SOCK_STREAM = 1;
 const SOCK_NONBLOCK = 0o4000;
 const SOCK_CLOEXEC = 0o2000000;
@@ -30,7 +29,6 @@ const KEEP_ALIVE_TRIES = 3;
 const SWEEP_MARGIN_MS = 2000;
 const MIN_CHECK_MS = 1000;
 const BACKLOG = 4096;
-export const MAX_ADDRESS_BYTES = 28;
 const CLOCK_MONOTONIC = 1;
 const SCHED_BATCH = 3;
 const EVENTFD_FLAGS = SOCK_NONBLOCK | SOCK_CLOEXEC;
@@ -77,31 +75,6 @@ const LIBC_SYMBOLS = {
   sched_setscheduler: cFunction("i32", "i32", "i32", "buffer"),
   __errno_location: cFunction("pointer"),
 } as const;
-
-/** The layouts of `sockaddr_in` and `sockaddr_in6`. Both begin with the family, then the port in network byte order. */
-const SOCKADDR_IN = { family: AF_INET, size: 16, hostOffset: 4, hostBytes: 4 };
-const SOCKADDR_IN6 = { family: AF_INET6, size: MAX_ADDRESS_BYTES, hostOffset: 8, hostBytes: 16 };
-const PORT_OFFSET = 2;
-
-/** Encodes a `sockaddr`; null if the host is not an IP address. */
-export function encodeAddress({ host, port }: HostPort): Uint8Array | null {
-  const ip = ipBytes(host);
-  if (ip === null) return null;
-  const layout = ip.length > SOCKADDR_IN.hostBytes ? SOCKADDR_IN6 : SOCKADDR_IN;
-  const bytes = new Uint8Array(layout.size);
-  const view = new DataView(bytes.buffer);
-  view.setUint16(0, layout.family, true);
-  view.setUint16(PORT_OFFSET, port);
-  bytes.set(ip, layout.hostOffset);
-  return bytes;
-}
-
-/** Decodes a `sockaddr`. */
-export function decodeAddress(bytes: Uint8Array): HostPort {
-  const view = new DataView(bytes.buffer, bytes.byteOffset);
-  const { hostOffset, hostBytes } = view.getUint16(0, true) === AF_INET ? SOCKADDR_IN : SOCKADDR_IN6;
-  return { host: ipText(bytes.subarray(hostOffset, hostOffset + hostBytes)), port: view.getUint16(PORT_OFFSET) };
-}
 
 /**
  * The C library, opened by one thread and used by that thread. It needs Linux with glibc. All its sockets are
@@ -151,8 +124,8 @@ export class Libc {
     const where = `${address.host} port ${address.port}`;
     const bytes = encodeAddress(address);
     if (bytes === null) throw new Error(`${where} is not an IP address`);
-    const fd = this.#open(bytes);
-    this.#set(fd, SOL_SOCKET, SO_REUSEADDR, 1);
+    const fd = this.#openSocket(bytes);
+    this.#setOption(fd, SOL_SOCKET, SO_REUSEADDR, 1);
     if (call.bind(fd, bytes, bytes.length) === 0 && call.listen(fd, BACKLOG) === 0) return fd;
     const errno = this.errno();
     call.close(fd);
@@ -163,12 +136,15 @@ export class Libc {
     );
   }
 
-  /** Accepts a client. Returns null if none is pending, and `full` if file descriptors have run out. */
-  accept(listener: number): { readonly fd: number; readonly from: HostPort } | "full" | null {
+  /** Accepts a pending client, if there is one. */
+  accept(listener: number): { readonly fd: number; readonly from: HostPort } | "no_client" | "out_of_descriptors" {
     this.#size[0] = MAX_ADDRESS_BYTES;
     const fd = this.call.accept4(listener, this.#address, this.#size, SOCK_NONBLOCK | SOCK_CLOEXEC);
-    if (fd < 0) return this.errno() === ERRNO.emfile || this.errno() === ERRNO.enfile ? "full" : null;
-    this.#prepare(fd);
+    if (fd < 0) {
+      const errno = this.errno();
+      return errno === ERRNO.emfile || errno === ERRNO.enfile ? "out_of_descriptors" : "no_client";
+    }
+    this.#setTcpOptions(fd);
     return { fd, from: decodeAddress(this.#address) };
   }
 
@@ -176,9 +152,9 @@ export class Libc {
   connect(address: HostPort): number | null {
     const bytes = encodeAddress(address);
     if (bytes === null) return null;
-    const fd = this.#open(bytes);
+    const fd = this.#openSocket(bytes);
     if (fd < 0) return null;
-    this.#prepare(fd);
+    this.#setTcpOptions(fd);
     if (this.call.connect(fd, bytes, bytes.length) === 0 || this.errno() === ERRNO.einprogress) return fd;
     this.call.close(fd);
     return null;
@@ -206,34 +182,33 @@ export class Libc {
     this.#size[0] = info.byteLength;
     this.call.getsockopt(fd, IPPROTO_TCP, TCP_INFO, info, this.#size);
     const isUnanswered = info.getUint8(INFO.retransmits) > 0 || info.getUint8(INFO.probes) > 1;
-    return Math.max(
-      isUnanswered ? 0 : MIN_CHECK_MS,
-      this.tcpTimeoutMs - SWEEP_MARGIN_MS - info.getUint32(INFO.lastAckMs, true),
-    );
+    const remainingMs = this.tcpTimeoutMs - SWEEP_MARGIN_MS - info.getUint32(INFO.lastAckMs, true);
+    // A peer that has nothing to acknowledge is merely idle.
+    return Math.max(remainingMs, isUnanswered ? 0 : MIN_CHECK_MS);
   }
 
   close(): void {
     this.#library.close();
   }
 
-  #open([family = AF_INET]: Uint8Array): number {
+  #openSocket([family = AF_INET]: Uint8Array): number {
     return this.call.socket(family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
   }
 
-  #prepare(fd: number): void {
-    this.#set(fd, IPPROTO_TCP, TCP_NODELAY, 1);
+  #setTcpOptions(fd: number): void {
+    this.#setOption(fd, IPPROTO_TCP, TCP_NODELAY, 1);
     this.setKeepAlive(fd);
   }
 
   setKeepAlive(fd: number): void {
     const intervalSeconds = Math.ceil(this.tcpTimeoutMs / 1000 / (KEEP_ALIVE_TRIES + 1));
-    this.#set(fd, SOL_SOCKET, SO_KEEPALIVE, 1);
-    this.#set(fd, IPPROTO_TCP, TCP_KEEPIDLE, intervalSeconds);
-    this.#set(fd, IPPROTO_TCP, TCP_KEEPINTVL, intervalSeconds);
-    this.#set(fd, IPPROTO_TCP, TCP_KEEPCNT, KEEP_ALIVE_TRIES);
+    this.#setOption(fd, SOL_SOCKET, SO_KEEPALIVE, 1);
+    this.#setOption(fd, IPPROTO_TCP, TCP_KEEPIDLE, intervalSeconds);
+    this.#setOption(fd, IPPROTO_TCP, TCP_KEEPINTVL, intervalSeconds);
+    this.#setOption(fd, IPPROTO_TCP, TCP_KEEPCNT, KEEP_ALIVE_TRIES);
   }
 
-  #set(fd: number, level: number, name: number, value: number): void {
+  #setOption(fd: number, level: number, name: number, value: number): void {
     this.#option[0] = value;
     this.call.setsockopt(fd, level, name, this.#option, this.#option.byteLength);
   }

@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { decodeAddress, encodeAddress } from "./libc.ts";
+import { decodeAddress, encodeAddress } from "./sockaddr.ts";
 
 const CASES: readonly (readonly [string, string])[] = [
   ["127.0.0.1", "127.0.0.1"],

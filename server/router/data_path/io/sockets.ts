@@ -5,17 +5,12 @@
  * @module
  */
 import type { HostPort } from "../../../../base/mod.ts";
-import {
-  bytesOfRawText,
-  encodeSslRequest,
-  MessageReader,
-  type RawMessage,
-  type RawText,
-} from "../../../../pg/protocol/mod.ts";
-import { NoResponseError, type RouterScript, type ScriptConnection } from "../scripts/exchange.ts";
+import { encodeSslRequest } from "../../../../pg/protocol/mod.ts";
+import { NoResponseError, type RouterScript } from "../scripts/exchange.ts";
 import { codeOf } from "../wire/framing.ts";
 import { ERRNO, type Libc, SOCKET_ERROR, WOULD_BLOCK } from "./libc.ts";
-import { Openssl, type TlsConnection } from "./openssl.ts";
+import { Openssl } from "./openssl.ts";
+import type { TlsConnection } from "./tls_connection.ts";
 
 const MSG_DONTWAIT = 0x40;
 const MSG_NOSIGNAL = 0x4000;
@@ -31,6 +26,9 @@ const MAX_EVENTS = 256;
 const IS_PACKED = Deno.build.arch === "x86_64";
 const EVENT_WORDS = IS_PACKED ? 3 : 4;
 const FD_WORD = IS_PACKED ? 1 : 2;
+
+/** Makes {@linkcode Poller.wait} block until there is an event. */
+export const NO_TIMEOUT = -1;
 
 const BUFFER_BYTES = 64 * 1024;
 /** A server's answers to a request for encryption. */
@@ -104,7 +102,7 @@ export class Poller {
     this.#removed.length = 0;
   }
 
-  /** Waits for events (-1: no timeout), calls `onWake`, then dispatches the events. */
+  /** Waits for events, calls `onWake`, then dispatches the events. */
   wait(timeoutMs: number, onWake: () => void): void {
     const events = this.#events;
     const count = this.libc.call.epoll_wait(this.#epoll, events, MAX_EVENTS, timeoutMs);
@@ -130,7 +128,7 @@ export class Socket {
   lastWriteMs = 0;
   /** Whether the peer has shut down writing. */
   hasEnded = false;
-  #checkMs = 0;
+  #nextPeerCheckMs = 0;
 
   constructor(
     readonly poller: Poller,
@@ -178,14 +176,17 @@ export class Socket {
 
   /** Whether the peer has stopped acknowledging what is sent to it. It asks the kernel only when that may be so. */
   isPeerUnreachable(nowMs: number): boolean {
-    if (nowMs >= this.#checkMs) this.#checkMs = nowMs + this.poller.libc.timeUntilUnreachableMs(this.fd);
-    return nowMs >= this.#checkMs;
+    if (nowMs >= this.#nextPeerCheckMs) {
+      this.#nextPeerCheckMs = nowMs + this.poller.libc.timeUntilUnreachableMs(this.fd);
+    }
+    return nowMs >= this.#nextPeerCheckMs;
   }
 
   endWriting(): void {
     this.poller.libc.call.shutdown(this.fd, SHUT_WR);
   }
 
+  /** Suspends a script until the socket is ready. */
   *until(event: "readable" | "writable"): RouterScript<void> {
     this.watch(POLL_EVENT[event]);
     yield;
@@ -219,53 +220,27 @@ export class Socket {
     if (answer !== ENCRYPTION_RESPONSE.tls) throw new Error("the server declines TLS");
   }
 
-  /** Performs the TLS handshake: with a client whose first bytes were read, or with the server of this name. */
-  *handshake(peer: Uint8Array | string): RouterScript<void> {
-    const tls = this.poller.openssl.open(typeof peer === "string" ? "client" : "server");
-    this.tls = tls;
-    tls.begin(this.fd, peer);
-    for (let event = tls.handshake(); event; event = tls.handshake()) yield* this.until(event);
+  /** Performs the TLS handshake with the server of this name. */
+  *connectTls(serverName: string): RouterScript<void> {
+    this.tls = this.poller.openssl.open("client");
+    this.tls.beginAsClient(this.fd, serverName);
+    yield* this.#finishHandshake(this.tls);
+  }
+
+  /** Performs the TLS handshake with a client, whose first bytes were already read. */
+  *acceptTls(clientHello: Uint8Array): RouterScript<void> {
+    this.tls = this.poller.openssl.open("server");
+    this.tls.beginAsServer(this.fd, clientHello);
+    yield* this.#finishHandshake(this.tls);
+  }
+
+  *#finishHandshake(tls: TlsConnection): RouterScript<void> {
+    for (let state = tls.handshake(); state !== "done"; state = tls.handshake()) yield* this.until(state);
   }
 
   /** After EAGAIN or EINTR a call is retried at the next epoll event. */
   #isBlocked(): boolean {
     const errno = this.poller.libc.errno();
     return errno === ERRNO.eagain || errno === ERRNO.eintr;
-  }
-}
-
-/** A script's connection over a socket. It reads at most `remainingBytes`. */
-export class SocketConnection implements ScriptConnection {
-  readonly asyncMessages: RawMessage[] = [];
-  readonly #reader = new MessageReader();
-
-  constructor(private readonly socket: Socket, private remainingBytes: number) {}
-
-  /** What was read beyond the last message. */
-  get unread(): RawText {
-    return this.#reader.unread;
-  }
-
-  certificateHash(): RawText | null {
-    return this.socket.tls?.certificateHash() ?? null;
-  }
-
-  send(text: RawText): RouterScript<void> {
-    return this.socket.sendAll(bytesOfRawText(text));
-  }
-
-  *receive(): RouterScript<RawMessage> {
-    for (;;) {
-      const message = this.#reader.take((length) => {
-        if (length < 4) throw new Error("a message has a wrong length");
-      });
-      if (message) return message;
-      // The thread's other sessions get their turn between two reads.
-      yield* this.socket.until("readable");
-      const bytes = yield* this.socket.receiveSome();
-      this.remainingBytes -= bytes.length;
-      if (this.remainingBytes < 0) throw new Error("too much data has come");
-      this.#reader.push(bytes);
-    }
   }
 }

@@ -4,15 +4,14 @@
  *
  * @module
  */
-import { formatHostPort, type HostPort } from "../../../../base/mod.ts";
-import type { MemberId } from "../../../../pg/cluster/mod.ts";
+import type { HostPort } from "../../../../base/mod.ts";
 import type { NodeConfig } from "../../../platform/config/node_config.ts";
+import type { HbaCheckSettings } from "../hba_check.ts";
 import type { RouterCertificates } from "../io/openssl.ts";
 import type { HeldCancel, LoopQuestion, SessionAnswer, SessionQuery } from "../questions.ts";
 import type { Routes } from "../route_table.ts";
 import type { RouterStats } from "../stats.ts";
 import type { StopProgress } from "../stop_progress.ts";
-import type { HbaCheckSettings } from "../hba_check.ts";
 import type { PortKind, SharedMemory } from "./shared_state.ts";
 
 /** `[router]`, without the settings that only decide the routing table. */
@@ -26,14 +25,6 @@ export interface LoopSettings extends Omit<RouterSettings, "readWrite" | "readOn
   /** The IP address of each port; null if it is disabled, or this loop does not listen. */
   readonly listen: Readonly<Record<PortKind, HostPort | null>>;
   readonly access: HbaCheckSettings;
-}
-
-/**
- * Identifies a backend by its process ID, and, for sessions where that is encrypted, by the router's end of its
- * connection.
- */
-export function backendKeysOf(member: MemberId, pid: number, router: HostPort): [byPid: string, byPort: string] {
-  return [`${member} ${pid}`, `${member} ${formatHostPort(router)}`];
 }
 
 /** How long the routes may be trusted, by the machine's monotonic clock. */

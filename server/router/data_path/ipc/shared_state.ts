@@ -5,10 +5,10 @@
  * @module
  */
 import { randomInt } from "node:crypto";
-import { type HostPort, ipBytes, present } from "../../../../base/mod.ts";
-import { bytesOfRawText } from "../../../../pg/protocol/mod.ts";
-import type { CancelRequest } from "../wire/startup.ts";
-import { decodeAddress, encodeAddress, MAX_ADDRESS_BYTES } from "../io/libc.ts";
+import { type HostPort, present } from "../../../../base/mod.ts";
+import { decodeAddress, encodeAddress, MAX_ADDRESS_BYTES } from "../io/sockaddr.ts";
+import { AddressQuotas, claimUnit, QUOTA_WORDS } from "./address_quotas.ts";
+import { CancelKeyFilter, KEY_SLOTS } from "./cancel_key_filter.ts";
 
 const MAX_LOOPS = 64;
 
@@ -35,36 +35,11 @@ const HUNG_S = 4;
 const RING_SLOTS = 64;
 const SLOT_WORDS = 2 + MAX_ADDRESS_BYTES / 4;
 
-/** Each has a row of `quotas`: one word for the total, and one for each address slot. */
-const QUOTAS = [
-  /** Clients that have not sent a startup packet yet. */
-  "opening",
-  /** Sessions in the waiting room. */
-  "waiting",
-  /** Sessions that are connected to a server but not yet authenticated. */
-  "logins",
-  /** This second's cancel requests with keys that this router has not seen. */
-  "cancels",
-] as const;
-const QUOTA_SLOTS = 16_384;
-export const MAX_UNKNOWN_CANCELS_PER_S = 200;
-export const MAX_ADDRESS_CANCELS_PER_S = 50;
-/** A client with one IPv6 address can use its whole /64. */
-const NETWORK_BYTES = 8;
-/** In a rate counter the low bits hold the count and the high bits the second. */
-const RATE_BITS = 10;
-const RATE_MASK = (1 << RATE_BITS) - 1;
-const SECOND_MASK = (1 << (31 - RATE_BITS)) - 1;
-
-const KEY_SLOTS = 65_536;
-
 /** Which port a client came through. */
 export type PortKind = "read_write" | "read_only";
 
 /** The port kinds, in reporting order. */
 export const PORT_KINDS: readonly PortKind[] = ["read_write", "read_only"];
-
-type Quota = typeof QUOTAS[number];
 
 /** What a thread needs to share the state. */
 export interface SharedMemory extends Readonly<Record<"counters" | "rings" | "quotas" | "keys", Int32Array>> {
@@ -84,7 +59,7 @@ function allocate(): SharedMemory {
   return {
     counters: words(WAKE_FD + MAX_LOOPS),
     rings: words(MAX_LOOPS * RING_SLOTS * SLOT_WORDS),
-    quotas: words(QUOTAS.length * (1 + QUOTA_SLOTS)),
+    quotas: words(QUOTA_WORDS),
     keys: words(KEY_SLOTS),
     seed: randomInt(2 ** 32),
   };
@@ -92,7 +67,13 @@ function allocate(): SharedMemory {
 
 /** One thread's handle on the shared memory. */
 export class SharedState {
-  constructor(readonly memory: SharedMemory = allocate()) {}
+  readonly quotas: AddressQuotas;
+  readonly cancelKeys: CancelKeyFilter;
+
+  constructor(readonly memory: SharedMemory = allocate()) {
+    this.quotas = new AddressQuotas(memory);
+    this.cancelKeys = new CancelKeyFilter(memory.keys);
+  }
 
   /** The number of loops that serve clients. */
   loops(): number {
@@ -175,54 +156,6 @@ export class SharedState {
     };
   }
 
-  /** Hashes an address to its quota slot. A fixed number of slots bounds the memory; colliding addresses share one. */
-  slotOf(host: string): number {
-    return seededHash(this.memory.seed, ipBytes(host)?.subarray(0, NETWORK_BYTES) ?? []) % QUOTA_SLOTS;
-  }
-
-  /**
-   * Takes one unit of a quota, if this address holds fewer units than are free. So one address gets half of `limit`,
-   * two get a third each, and some are left for the next.
-   */
-  claim(quota: Quota, slot: number, limit: number): boolean {
-    const { quotas } = this.memory;
-    if (!claimUnit(quotas, wordOf(quota, slot), limit - this.count(quota))) return false;
-    if (claimUnit(quotas, wordOf(quota), limit)) return true;
-    Atomics.sub(quotas, wordOf(quota, slot), 1);
-    return false;
-  }
-
-  /** How many units are taken in all. */
-  count(quota: Quota): number {
-    return Atomics.load(this.memory.quotas, wordOf(quota));
-  }
-
-  release(quota: Quota, slot: number): void {
-    Atomics.sub(this.memory.quotas, wordOf(quota, slot), 1);
-    Atomics.sub(this.memory.quotas, wordOf(quota), 1);
-  }
-
-  /** Counts a cancel request with an unknown key. Returns false if a rate limit is reached. */
-  claimCancel(slot: number, nowMs: number): boolean {
-    const { quotas } = this.memory;
-    const second = Math.floor(nowMs / 1000) & SECOND_MASK;
-    return claimRate(quotas, wordOf("cancels", slot), second, MAX_ADDRESS_CANCELS_PER_S) &&
-      claimRate(quotas, wordOf("cancels"), second, MAX_UNKNOWN_CANCELS_PER_S);
-  }
-
-  /** Adds a readable session's cancel key to the counting filter, or removes it. */
-  countKey(request: CancelRequest, change: 1 | -1): void {
-    Atomics.add(this.memory.keys, keySlotOf(request), change);
-  }
-
-  /**
-   * Whether some session may have this cancel key. The filter has rare false positives and no false negatives, so it
-   * saves a search for almost every unknown key.
-   */
-  mayHaveKey(request: CancelRequest): boolean {
-    return Atomics.load(this.memory.keys, keySlotOf(request)) > 0;
-  }
-
   #read(word: number): number {
     return Atomics.load(this.memory.counters, word);
   }
@@ -231,42 +164,9 @@ export class SharedState {
     return Atomics.add(this.memory.counters, word, amount);
   }
 
+  /** Returns the slot of a loop's queue at which its cursor `PUT` or `TAKEN` stands. */
   #slot(loop: number, cursor: number): Int32Array {
     const start = (loop * RING_SLOTS + (this.#read(cursor + loop) >>> 0) % RING_SLOTS) * SLOT_WORDS;
     return this.memory.rings.subarray(start, start + SLOT_WORDS);
   }
-}
-
-/** Returns the index in `quotas` of an address slot's count, or without a slot that of the total. */
-function wordOf(quota: Quota, slot = QUOTA_SLOTS): number {
-  return QUOTAS.indexOf(quota) * (1 + QUOTA_SLOTS) + slot;
-}
-
-function keySlotOf({ pid, key }: CancelRequest): number {
-  return seededHash(pid, bytesOfRawText(key)) % KEY_SLOTS;
-}
-
-function claimUnit(words: Int32Array, word: number, limit: number): boolean {
-  if (Atomics.add(words, word, 1) < limit) return true;
-  Atomics.sub(words, word, 1);
-  return false;
-}
-
-/** Increments this second's count. Returns false if it has reached `limit`. */
-function claimRate(words: Int32Array, word: number, second: number, limit: number): boolean {
-  for (;;) {
-    const old = Atomics.load(words, word);
-    const count = old >>> RATE_BITS === second ? old & RATE_MASK : 0;
-    if (count >= limit) return false;
-    const next = (second << RATE_BITS) | (count + 1);
-    if (Atomics.compareExchange(words, word, old, next) === old) return true;
-  }
-}
-
-/** FNV-1a with a seed. */
-function seededHash(seed: number, bytes: Iterable<number>): number {
-  let value = seed;
-  for (const byte of bytes) value = Math.imul(value ^ byte, 0x01000193);
-  // Mix in the high bits: the low bits of a product depend only on the factors' low bits.
-  return (value ^ (value >>> 15)) >>> 0;
 }

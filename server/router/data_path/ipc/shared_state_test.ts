@@ -1,6 +1,7 @@
 import { assert, assertEquals, assertNotEquals } from "@std/assert";
 import type { HostPort } from "../../../../base/mod.ts";
-import { MAX_ADDRESS_CANCELS_PER_S, MAX_UNKNOWN_CANCELS_PER_S, SharedState } from "./shared_state.ts";
+import { MAX_ADDRESS_CANCELS_PER_S, MAX_UNKNOWN_CANCELS_PER_S } from "./address_quotas.ts";
+import { SharedState } from "./shared_state.ts";
 
 const FROM: HostPort = { host: "10.0.0.9", port: 4321 };
 
@@ -85,31 +86,31 @@ Deno.test("nextRoundRobin() goes round among all loops", () => {
 Deno.test("an address has the same slot in all threads, and a network of 64 bits has one", () => {
   const one = new SharedState();
   const other = new SharedState(one.memory);
-  assertEquals(one.slotOf("10.0.0.1"), other.slotOf("10.0.0.1"));
-  assertEquals(one.slotOf("2001:db8::1"), one.slotOf("2001:db8:0:0:7:8:9:a"));
+  assertEquals(one.quotas.slotOf("10.0.0.1"), other.quotas.slotOf("10.0.0.1"));
+  assertEquals(one.quotas.slotOf("2001:db8::1"), one.quotas.slotOf("2001:db8:0:0:7:8:9:a"));
   const hosts = Array.from({ length: 200 }, (_, at) => `10.0.0.${at}`);
-  const slots = new Set(hosts.map((host) => one.slotOf(host)));
+  const slots = new Set(hosts.map((host) => one.quotas.slotOf(host)));
   assert(slots.size > 150, `${slots.size} slots for 200 addresses`);
-  assertNotEquals(one.slotOf("2001:db8::1"), one.slotOf("2001:db8:0:1::1"));
+  assertNotEquals(one.quotas.slotOf("2001:db8::1"), one.quotas.slotOf("2001:db8:0:1::1"));
 });
 
 Deno.test("claim() gives one address half of what there is, and leaves some for the next", () => {
   const one = new SharedState();
   const other = new SharedState(one.memory);
-  const claims = (slot: number): boolean[] => [one, other, one].map((shared) => shared.claim("logins", slot, 4));
+  const claims = (slot: number): boolean[] => [one, other, one].map((shared) => shared.quotas.claim("logins", slot, 4));
   assertEquals(claims(1), [true, true, false]);
   assertEquals(claims(2), [true, false, false]);
   assertEquals(claims(3), [true, false, false]);
   assertEquals(claims(4), [false, false, false]);
-  one.release("logins", 2);
+  one.quotas.release("logins", 2);
   assertEquals(claims(4), [true, false, false]);
-  assert(one.claim("waiting", 1, 4), "each is counted for itself");
+  assert(one.quotas.claim("waiting", 1, 4), "each is counted for itself");
 });
 
 Deno.test("claimCancel() limits the rate for one address, and for all", () => {
   const addresses = new SharedState();
   const given = (slot: number, nowMs: number): number =>
-    Array.from({ length: 1000 }, () => addresses.claimCancel(slot, nowMs)).filter((isGiven) => isGiven).length;
+    Array.from({ length: 1000 }, () => addresses.quotas.claimCancel(slot, nowMs)).filter((isGiven) => isGiven).length;
   assertEquals(given(1, 5000), MAX_ADDRESS_CANCELS_PER_S);
   const others = [2, 3, 4, 5, 6].map((slot) => given(slot, 5999));
   const left = MAX_UNKNOWN_CANCELS_PER_S - MAX_ADDRESS_CANCELS_PER_S;
@@ -120,9 +121,9 @@ Deno.test("claimCancel() limits the rate for one address, and for all", () => {
 Deno.test("a key is known while a session has it", () => {
   const one = new SharedState();
   const other = new SharedState(one.memory);
-  one.countKey({ pid: 7, key: "00ff" }, 1);
-  assertEquals(other.mayHaveKey({ pid: 7, key: "00ff" }), true);
-  assertEquals(other.mayHaveKey({ pid: 8, key: "00ff" }), false);
-  other.countKey({ pid: 7, key: "00ff" }, -1);
-  assertEquals(one.mayHaveKey({ pid: 7, key: "00ff" }), false);
+  one.cancelKeys.add({ pid: 7, key: "00ff" });
+  assertEquals(other.cancelKeys.mayContain({ pid: 7, key: "00ff" }), true);
+  assertEquals(other.cancelKeys.mayContain({ pid: 8, key: "00ff" }), false);
+  other.cancelKeys.remove({ pid: 7, key: "00ff" });
+  assertEquals(one.cancelKeys.mayContain({ pid: 7, key: "00ff" }), false);
 });

@@ -11,48 +11,44 @@ import {
   bytesOfRawText,
   CANCEL_REQUEST,
   encodeRawMessage,
-  errorResponse,
   rawInteger,
-  type RawText,
   rawTextOf,
-  READY_FOR_QUERY,
 } from "../../../../pg/protocol/mod.ts";
-import { WOULD_BLOCK } from "../io/libc.ts";
 import { POLL_EVENT, type Socket } from "../io/sockets.ts";
-import type { CancelLookupResult } from "../questions.ts";
-import type { RoutingTarget } from "../route_table.ts";
-import { FrontendParser } from "../wire/frontend_parser.ts";
+import type { CancelLookupResult, CancelVerdict, HeldCancel } from "../questions.ts";
+import { isPrimaryTarget, type RoutingTarget } from "../route_table.ts";
+import type { PendingCancel } from "../state/loop_state.ts";
+import type { Loop, Session } from "../state/session.ts";
 import type { CancelRequest } from "../wire/startup.ts";
-import { snapshotOfSession } from "./inspecting.ts";
-import type { ReadableSession } from "../state/readable_session.ts";
-import type { Loop, PendingCancel, Session } from "../state/session.ts";
+import { cancelUnsentRequest } from "./cancel_unsent.ts";
 
 /** The limit of pending cancel requests. More are dropped, which PostgreSQL's protocol allows. */
 const MAX_CANCELS = 1000;
-const CANCELLED = "canceling statement due to user request";
-const BEGINS_TRANSACTION = /(?:begin|start)\b/i;
 
 /**
  * Carries out a client's cancel request. Its session may be in any loop of any router. If none knows the key, it may
  * belong to a TLS passthrough session, so the request goes to the servers that have such sessions.
  */
 export function beginCancel(session: Session, request: CancelRequest): void {
-  const { loop, slot } = session;
+  const { loop, quotas } = session;
   const { cancels, counters, shared } = loop;
   // Requests need no login, so the limits keep floods away from other threads, routers and servers.
-  const isAdmitted = cancels.size < MAX_CANCELS && (shared.mayHaveKey(request) || shared.claimCancel(slot, loop.nowMs));
+  const isAdmitted = cancels.size < MAX_CANCELS &&
+    (shared.cancelKeys.mayContain(request) || shared.quotas.claimCancel(quotas.addressSlot, loop.nowMs));
   if (!isAdmitted) {
     counters.dropped_cancels += 1;
     return session.close();
   }
   session.disconnectServer();
-  session.releaseSessionSlot();
+  session.quotas.releaseSession();
   session.enter("cancelling", Infinity);
   session.client.watch(POLL_EVENT.peerEnded);
   const onDone = (): void => session.close();
-  if (cancelOwnSession(loop, request, onDone)) return;
+  const owner = findSessionByKey(loop, request);
+  if (owner) return cancelStatement(owner, request, onDone);
+
   const cancel = register(loop, request, null, onDone);
-  loop.ask({ kind: "cancel", ...request }, (answer) => {
+  loop.main.ask({ kind: "cancel", ...request }, (answer) => {
     const { isTaken, members }: CancelLookupResult = JSON.parse(present(answer, "the result of a lookup"));
     if (isTaken) return finishIfDone(loop, cancel);
     if (members.length === 0) counters.dropped_cancels += 1;
@@ -68,7 +64,8 @@ export function adoptCancel(
   request: CancelRequest,
   answer: (result: Partial<CancelLookupResult>) => void,
 ): void {
-  if (cancelOwnSession(loop, request, () => answer({ isTaken: true }))) return;
+  const owner = findSessionByKey(loop, request);
+  if (owner) return cancelStatement(owner, request, () => answer({ isTaken: true }));
 
   const members = new Set<MemberId>();
   for (const { stage, readable, target } of loop.sessions) {
@@ -77,23 +74,16 @@ export function adoptCancel(
   answer({ members: [...members] });
 }
 
-/** Handles a request for one of this loop's sessions. Returns false if none has the request's key. */
-function cancelOwnSession(loop: Loop, request: CancelRequest, onDone: () => void): boolean {
-  if (!loop.shared.mayHaveKey(request)) return false;
-  const session = loop.sessions.values().find(({ readable }) =>
+function findSessionByKey(loop: Loop, request: CancelRequest): Session | undefined {
+  if (!loop.shared.cancelKeys.mayContain(request)) return undefined;
+  return loop.sessions.values().find(({ readable }) =>
     readable?.backend.pid === request.pid && readable.backend.key === request.key
   );
-  if (!session?.readable) return false;
-  cancelStatement(session, session.readable, request, onDone);
-  return true;
 }
 
-function cancelStatement(
-  session: Session,
-  readable: ReadableSession,
-  request: CancelRequest,
-  onDone: () => void,
-): void {
+/** Cancels the current statement of one of this loop's sessions. */
+function cancelStatement(session: Session, request: CancelRequest, onDone: () => void): void {
+  const readable = present(session.readable, "the messages of a session with a cancel key");
   const { loop, stage, cancel: previous, target } = session;
   const { readyCount } = readable.backend;
   const isRepeated = previous !== null && loop.cancels.has(previous) && previous.statement?.readyCount === readyCount;
@@ -101,7 +91,7 @@ function cancelStatement(
 
   const isAboutToBeHeld = loop.isHolding && (stage === "inspecting" || session.isIdle);
   if (readable.move || isAboutToBeHeld) {
-    cancelHeldRequest(session);
+    cancelUnsentRequest(session);
     return onDone();
   }
   if (stage !== "open" || !target || isRepeated || loop.cancels.size >= MAX_CANCELS) return onDone();
@@ -111,47 +101,12 @@ function cancelStatement(
   dispatch(loop, session.cancel, [target]);
 }
 
-/**
- * Cancels what the client of a held session has sent, if anything. No server has seen it. If it is one complete request
- * that begins no transaction, the router answers as a server would. Otherwise the session ends, because what follows
- * would run outside its transaction.
- */
-function cancelHeldRequest(session: Session): void {
-  const { loop: { poller: { buffer } }, client } = session;
-  const size = client.receive();
-  if (size <= 0) return;
-  const sent = new FrontendParser();
-  sent.parse(buffer, size);
-  // A new parser has already counted one request, the startup packet.
-  const isOneRequest = sent.requestCount === 2 && !sent.isUnsynced && sent.framing.isBetweenMessages;
-  const request = rawTextOf(buffer, 0, size);
-  const isAlone = isOneRequest && client.receive() === WOULD_BLOCK;
-
-  if (!isAlone || mayBeginTransaction(session, request)) {
-    return session.terminate("not_moved", {
-      code: "57014",
-      message: `pgraft: ${CANCELLED}, while a transaction or a pipeline was held for a planned stop`,
-      hint: "None of it has run. Connect again.",
-    });
-  }
-  const answer = errorResponse({ severity: "ERROR", sqlState: "57014", message: CANCELLED }) + READY_FOR_QUERY;
-  if (!client.sendAtOnce(bytesOfRawText(answer))) session.close();
-}
-
-/** Whether a request, or a prepared statement that it names, may begin a transaction. */
-function mayBeginTransaction(session: Session, request: RawText): boolean {
-  const snapshot = snapshotOfSession(session);
-  if (!snapshot || BEGINS_TRANSACTION.test(request)) return true;
-  const names = new Set(request.split("\0"));
-  return snapshot.statements.some(({ name, text }) => names.has(name) && BEGINS_TRANSACTION.test(text));
-}
-
 function register(
   loop: Loop,
   request: CancelRequest,
-  statement: PendingCancel["statement"],
+  statement: PendingCancel<Session>["statement"],
   onDone: () => void,
-): PendingCancel {
+): PendingCancel<Session> {
   const cancel = { request, statement, heldFor: null, connections: new Map(), onDone };
   loop.cancels.add(cancel);
   return cancel;
@@ -161,33 +116,36 @@ function register(
  * Forwards a request to standbys at once. For a primary it is held while the backend waits for standbys: PostgreSQL
  * would report success for a commit that no standby has (T1).
  */
-function dispatch(loop: Loop, cancel: PendingCancel, targets: readonly RoutingTarget[]): void {
+function dispatch(loop: Loop, cancel: PendingCancel<Session>, targets: readonly RoutingTarget[]): void {
   for (const target of targets) {
-    const { epoch } = target;
-    if (epoch === 0) forward(loop, cancel, target);
-    else {
-      cancel.heldFor = target;
-      loop.ask(
-        { kind: "held_cancel", epoch, pid: cancel.request.pid },
-        (verdict) => applyVerdict(loop, cancel, verdict),
-      );
+    if (!isPrimaryTarget(target)) {
+      forward(loop, cancel, target);
+      continue;
     }
+    cancel.heldFor = target;
+    const question: HeldCancel = { kind: "held_cancel", epoch: target.epoch, pid: cancel.request.pid };
+    loop.main.ask(question, (verdict) => applyVerdict(loop, cancel, verdict as CancelVerdict));
   }
   finishIfDone(loop, cancel);
 }
 
 /** Forwards or drops a held request according to its {@linkcode CancelVerdict}. */
-function applyVerdict(loop: Loop, cancel: PendingCancel, verdict: string | null): void {
-  const { heldFor, statement } = cancel;
+function applyVerdict(loop: Loop, cancel: PendingCancel<Session>, verdict: CancelVerdict): void {
+  const { heldFor } = cancel;
   if (!heldFor) return;
   cancel.heldFor = null;
   if (verdict === "after_wait") loop.counters.held_cancels += 1;
-  // The session's next statement must not be cancelled.
-  const isRunning = statement
-    ? statement.session.stage === "open" && statement.session.readable?.backend.readyCount === statement.readyCount
-    : verdict === "at_once";
-  if (isRunning && verdict !== "over" && heldFor.epoch === loop.table.epoch) forward(loop, cancel, heldFor);
+  const isEpochOpen = verdict !== "over" && heldFor.epoch === loop.table.epoch;
+  if (isEpochOpen && isSameStatementRunning(cancel, verdict)) forward(loop, cancel, heldFor);
   finishIfDone(loop, cancel);
+}
+
+/** Whether a held request would still hit the statement that it was meant for, and not the session's next one. */
+function isSameStatementRunning({ statement }: PendingCancel<Session>, verdict: CancelVerdict): boolean {
+  // The router can't see a passthrough session's statements, so after any wait it assumes a new one.
+  if (statement === null) return verdict === "at_once";
+  const { session, readyCount } = statement;
+  return session.stage === "open" && session.readable?.backend.readyCount === readyCount;
 }
 
 /** Drops held requests whose epoch has ended. */
@@ -198,7 +156,7 @@ export function dropOldCancels(loop: Loop): void {
 }
 
 /** Sends the request on a new connection and waits until the server closes it. */
-function forward(loop: Loop, cancel: PendingCancel, target: RoutingTarget): void {
+function forward(loop: Loop, cancel: PendingCancel<Session>, target: RoutingTarget): void {
   const { pid, key } = cancel.request;
   const packet = encodeRawMessage(
     "",
@@ -223,12 +181,12 @@ export function closeCancelConnections(loop: Loop, untilMs: number): void {
   }
 }
 
-function disconnect(loop: Loop, cancel: PendingCancel, socket: Socket): void {
+function disconnect(loop: Loop, cancel: PendingCancel<Session>, socket: Socket): void {
   cancel.connections.delete(socket);
   loop.poller.remove(socket);
   finishIfDone(loop, cancel);
 }
 
-function finishIfDone(loop: Loop, cancel: PendingCancel): void {
+function finishIfDone(loop: Loop, cancel: PendingCancel<Session>): void {
   if (cancel.heldFor === null && cancel.connections.size === 0 && loop.cancels.delete(cancel)) cancel.onDone();
 }

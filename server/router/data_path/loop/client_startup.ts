@@ -8,17 +8,18 @@ import { Buffer } from "node:buffer";
 import { budgetFileDescriptors, openFileLimit } from "../../../../base/mod.ts";
 import { WOULD_BLOCK } from "../io/libc.ts";
 import { CONNECTION_LOST, ENCRYPTION_RESPONSE, POLL_EVENT } from "../io/sockets.ts";
+import type { HandedClient } from "../ipc/shared_state.ts";
 import type { RouterScript } from "../scripts/exchange.ts";
+import { ReadableSession } from "../state/readable_session.ts";
+import { type Loop, Session } from "../state/session.ts";
 import { readClientHello } from "../wire/client_hello.ts";
 import { readProxyHeader } from "../wire/proxy_header.ts";
 import { parseFirstPacket, readLogin } from "../wire/startup.ts";
 import { beginCancel } from "./cancels.ts";
-import { connectClient, forwardStartup } from "./connecting.ts";
-import { ReadableSession } from "../state/readable_session.ts";
+import { connectClient } from "./connecting.ts";
 import { refuseClient } from "./refusals.ts";
 import { onRelayEvents } from "./relay.ts";
-import type { HandedClient } from "../ipc/shared_state.ts";
-import { type Loop, NO_BYTES, Session } from "../state/session.ts";
+import { forwardStartup } from "./server_startup.ts";
 
 /** How many clients may be in startup, in addition to the session limit. */
 export const MAX_CLIENTS_IN_STARTUP: number = Math.min(
@@ -30,16 +31,16 @@ const ENCRYPTION_REQUEST_BYTES = 8;
 /** Creates the session of a client that was assigned to this loop. */
 export function startSession(loop: Loop, client: HandedClient): void {
   const { settings, shared, counters } = loop;
-  const slot = shared.slotOf(client.from.host);
+  const slot = shared.quotas.slotOf(client.from.host);
   // Allow a burst from one address, but leave capacity for other addresses.
-  if (!shared.claim("opening", slot, settings.maxConnections + MAX_CLIENTS_IN_STARTUP)) {
+  if (!shared.quotas.claim("opening", slot, settings.maxConnections + MAX_CLIENTS_IN_STARTUP)) {
     counters.refused.too_many += 1;
     shared.releaseClient(loop.index);
     loop.libc.call.close(client.fd);
     return;
   }
   counters.accepted += 1;
-  loop.areAllEstablished = false;
+  loop.needsFrequentSweeps = true;
   const session: Session = new Session(loop, client, slot, (events) => {
     if (session.stage === "open") onRelayEvents(session, events, "client");
     else if (session.script) session.onScriptEvents(session.client, events);
@@ -56,7 +57,7 @@ function onClientWithoutRelay(session: Session, events: number): void {
       return receive(session);
     case "refusing": {
       const size = client.receive();
-      if (size > 0) client.send(session.buffered);
+      if (size > 0) client.send(session.pendingRefusal);
       if (size !== WOULD_BLOCK) session.close();
       return;
     }
@@ -86,7 +87,7 @@ function receive(session: Session): void {
 
 /** Takes the client's address from the PROXY header. If that is incomplete or refused, the session still awaits it. */
 function consumeProxyHeader(session: Session): void {
-  const { access, shared, nowMs } = session.loop;
+  const { access, nowMs } = session.loop;
   const header = readProxyHeader(session.buffered);
   if (header.kind === "partial") return;
   if (header.kind === "bad") {
@@ -108,96 +109,104 @@ function consumeProxyHeader(session: Session): void {
   session.awaitsProxyHeader = false;
   if (from === null) return;
   // All clients share the load balancer's address, so release its quota and use the client's.
-  session.releaseOpeningSlot();
+  session.quotas.changeAddress(from.host);
   session.from = from;
-  session.slot = shared.slotOf(from.host);
 }
 
 /**
  * Acts on what a client has sent before its login. It runs after each read until the packet is complete, and again for
  * the packet that follows a request for encryption or a TLS handshake.
- *
- * 1. Refuse what is malformed or out of order: a request for encryption inside TLS, data behind such a request, or
- *    anything but a handshake after the router has agreed to TLS.
- * 2. If the router has certificates, it answers a request for TLS itself. It also completes the handshake, unless that
- *    is to pass through. The session then waits for its next packet.
- * 3. A cancel request goes its own way, and all else goes to a server. Only a startup packet makes the session
- *    readable, which it must be to move. TLS that passes through is relayed unread.
  */
 function handleFirstPacket(session: Session): void {
-  const { loop, buffered, hasTls } = session;
-  const packet = parseFirstPacket(buffered);
-  const { kind } = packet;
+  const packet = parseFirstPacket(session.buffered);
   session.hasEncryptionRequest = false;
-  if (kind === "partial") return;
-  if (kind === "bad") return refuseClient(session, "bad_startup", packet.why);
-  if (hasTls && kind !== "session" && kind !== "cancel") {
-    return refuseClient(session, "bad_startup", "it asks for TLS twice");
-  }
+  if (packet.kind === "partial") return;
+  if (packet.kind === "bad") return refuseClient(session, "bad_startup", packet.why);
+
+  const asksForEncryption = packet.kind === "encryption" || packet.kind === "tls";
+  if (session.hasTls && asksForEncryption) return refuseClient(session, "bad_startup", "it asks for TLS twice");
   // Data after the request would reach the server before the router has checked the login.
-  if (kind === "encryption" && buffered.length > ENCRYPTION_REQUEST_BYTES) {
+  if (packet.kind === "encryption" && session.buffered.length > ENCRYPTION_REQUEST_BYTES) {
     return refuseClient(session, "bad_startup", "data follows its request for encryption");
   }
-  if (kind !== "tls" && session.clientTls === "agreed") return session.close();
+  // Once the router has agreed to TLS, only a handshake may follow.
+  if (session.clientTls === "agreed" && packet.kind !== "tls") return session.close();
 
-  const mustTerminate = loop.settings.tls === "terminate";
-  // The router cannot terminate GSS encryption. Clients that only prefer it ask for TLS next.
-  if (kind === "encryption" && !packet.isTls && mustTerminate) return answerEncryptionRequest(session, "none");
-  if (loop.poller.openssl.hasCertificates) {
-    if (kind === "encryption" && packet.isTls) return answerEncryptionRequest(session, "tls");
-    if (kind === "tls" && routeHandshake(session) !== "passthrough") return;
-  } else if (kind === "tls" && mustTerminate) {
-    return refuseClient(session, "no_certificate");
+  switch (packet.kind) {
+    case "encryption":
+      return onEncryptionRequest(session, packet.isTls ? "tls" : "gss");
+    case "tls":
+      return onClientHello(session);
+    case "session":
+      return onStartupPacket(session);
+    case "cancel":
+      session.quotas.releaseOpening();
+      return beginCancel(session, packet);
   }
+}
 
-  session.releaseOpeningSlot();
-  if (kind === "cancel") return beginCancel(session, packet);
-  session.hasEncryptionRequest = kind === "encryption";
-  if (kind === "session") {
-    const login = readLogin(buffered);
-    if (login === null) return refuseClient(session, "bad_startup", "invalid startup packet");
-    if (login.setsReadAfter) return refuseClient(session, "removed_option");
-    session.readable = new ReadableSession(buffered, login);
-  }
-  // If a server declined encryption, the session is already connected to it.
+function onStartupPacket(session: Session): void {
+  const login = readLogin(session.buffered);
+  if (login === null) return refuseClient(session, "bad_startup", "invalid startup packet");
+  if (login.setsReadAfter) return refuseClient(session, "removed_option");
+  session.readable = new ReadableSession(session.buffered, login);
+  passToServer(session);
+}
+
+/** Sends the buffered packet to a server. If one has declined encryption, the session is already connected to it. */
+function passToServer(session: Session): void {
+  session.quotas.releaseOpening();
   if (session.server) forwardStartup(session, session.server);
   else connectClient(session);
+}
+
+function onEncryptionRequest(session: Session, encryption: "tls" | "gss"): void {
+  const { settings, poller } = session.loop;
+  // The router cannot terminate GSS encryption. Clients that only prefer it ask for TLS next.
+  if (encryption === "gss" && settings.tls === "terminate") return answerEncryptionRequest(session, "none");
+  if (encryption === "tls" && poller.openssl.hasCertificates) return answerEncryptionRequest(session, "tls");
+  session.hasEncryptionRequest = true;
+  passToServer(session);
 }
 
 /** The router answers for the server, so that it can refuse the client inside TLS while there is none. */
 function answerEncryptionRequest(session: Session, answer: "tls" | "none"): void {
   // A server may have declined the other kind of encryption before.
   session.disconnectServer();
-  session.releaseSessionSlot();
-  session.buffered = NO_BYTES;
+  session.quotas.releaseSession();
+  session.clearBuffered();
   session.clientTls = answer === "tls" ? "agreed" : "none";
   if (!session.client.sendAtOnce(Uint8Array.of(ENCRYPTION_RESPONSE[answer]))) session.close();
 }
 
-/** Decides who completes the client's TLS handshake, and starts it if that is the router. */
-function routeHandshake(session: Session): "incomplete" | "closed" | "passthrough" | "terminated" {
-  const hello = readClientHello(session.buffered);
-  if (hello === null) return "incomplete";
-
-  // Like PostgreSQL, require ALPN for TLS without an SSLRequest, against protocol confusion.
-  if (session.clientTls === "none" && !hello.offersPostgres) {
-    session.close();
-    return "closed";
+/** Terminates a client's TLS, or passes it through to a server. */
+function onClientHello(session: Session): void {
+  const { settings, poller } = session.loop;
+  if (!poller.openssl.hasCertificates) {
+    if (settings.tls === "terminate") return refuseClient(session, "no_certificate");
+    return passToServer(session);
   }
 
-  const { tls, passthroughName } = session.loop.settings;
+  const hello = readClientHello(session.buffered);
+  // The rest of the record comes with a later read.
+  if (hello === null) return;
+  // Like PostgreSQL, require ALPN for TLS without an SSLRequest, against protocol confusion.
+  if (session.clientTls === "none" && !hello.offersPostgres) return session.close();
+
   const [firstLabel] = hello.serverName.toLowerCase().split(".");
-  if (tls === "passthrough" || firstLabel === passthroughName) return "passthrough";
-  session.run("negotiating", acceptTls(session));
-  return "terminated";
+  if (settings.tls === "passthrough" || firstLabel === settings.passthroughName) return passToServer(session);
+  session.run("negotiating", terminateTls(session));
 }
 
 /** Completes the TLS handshake that the buffered bytes begin. The client's startup packet comes next. */
-function* acceptTls(session: Session): RouterScript<void> {
+function* terminateTls(session: Session): RouterScript<void> {
   const { client, buffered } = session;
-  session.buffered = NO_BYTES;
+  session.clearBuffered();
   session.clientTls = "terminated";
-  yield* client.handshake(buffered);
-  session.stage = "opening";
+  yield* client.acceptTls(buffered);
+  // The handshake and the startup packet share one timeout.
+  const { deadlineMs } = session;
+  session.enter("opening");
+  session.setDeadline(deadlineMs);
   client.watch(POLL_EVENT.readable);
 }

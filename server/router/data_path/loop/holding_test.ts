@@ -1,6 +1,8 @@
 import { assertEquals } from "@std/assert";
-import { isAwaited, mayInspect } from "./holding.ts";
-import type { InspectionRound, Session } from "../state/session.ts";
+import type { InspectionRound } from "../state/loop_state.ts";
+import type { Session } from "../state/session.ts";
+import { mayInspect } from "./holding.ts";
+import { isAwaited } from "./planned_stop.ts";
 
 const START_MS = 60_000;
 
@@ -29,7 +31,7 @@ for (
 ) {
   Deno.test(`for its inspection, ${name}`, () => {
     const inspecting = new Set(Array.from({ length: 8 }, () => sessionOf(others)));
-    assertEquals(mayInspect(next, { startMs: START_MS, inspecting } as InspectionRound), expected);
+    assertEquals(mayInspect(next, { startMs: START_MS, inspecting } as InspectionRound<Session>), expected);
   });
 }
 
@@ -59,6 +61,6 @@ Deno.test("the reader of a held cursor, which is inspected after each FETCH, doe
 
 Deno.test("the hold waits for a login until hold_timeout", () => {
   const isAwaitedAfter = (heldMs: number): boolean =>
-    isAwaited({ stage: "open", holdsLoginSlot: true, loop: loopAfter(heldMs, 1) } as Session, START_MS);
+    isAwaited({ stage: "open", isLoggingIn: true, loop: loopAfter(heldMs, 1) } as Session, START_MS);
   assertEquals([1999, 2000].map(isAwaitedAfter), [true, false]);
 });

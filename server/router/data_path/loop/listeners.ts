@@ -60,7 +60,7 @@ export class Listeners {
       this.open();
     } catch (error) {
       this.setDrained(true);
-      this.loop.log("warning", "The router can't listen again", { reason: messageOf(error) });
+      this.loop.main.log("warning", "The router can't listen again", { reason: messageOf(error) });
     }
   }
 
@@ -74,12 +74,12 @@ export class Listeners {
     const loop = this.loop;
     for (let left = MAX_ACCEPTS; left > 0; left--) {
       const accepted = loop.libc.accept(listener);
-      if (accepted === null) return;
-      if (accepted === "full") {
+      if (accepted === "no_client") return;
+      if (accepted === "out_of_descriptors") {
         // Without a pause, epoll would report the same pending client again and again.
         this.pausedUntilMs = loop.nowMs + PAUSE_MS;
         for (const socket of this.#sockets) socket.watch(0);
-        return loop.log("warning", "Too many open files: the router pauses accepting clients");
+        return loop.main.log("warning", "Too many open files: the router pauses accepting clients");
       }
       this.#assign({ portKind, ...accepted });
     }
@@ -102,10 +102,15 @@ export class Listeners {
       libc.call.eventfd_write(shared.wakeFd(index), 1n);
     }
 
-    const loops = shared.loops();
-    const needsThread = clients >= loops * CLIENTS_PER_LOOP && loops < settings.threads;
+    this.#requestThreadIfBusy(clients);
+  }
+
+  #requestThreadIfBusy(clients: number): void {
+    const { loop } = this;
+    const loops = loop.shared.loops();
+    const needsThread = clients >= loops * CLIENTS_PER_LOOP && loops < loop.settings.threads;
     if (!needsThread || this.#loopsAtLastRequest === loops) return;
     this.#loopsAtLastRequest = loops;
-    loop.emit({ kind: "needs_thread" });
+    loop.main.emit({ kind: "needs_thread" });
   }
 }

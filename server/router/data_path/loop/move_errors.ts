@@ -7,8 +7,8 @@
  */
 import { encodeRawMessage, rawIntegerAt, type RawText, rawTextOf } from "../../../../pg/protocol/mod.ts";
 import { STALE_STATEMENT } from "../scripts/statements.ts";
-import { type ClientRefusal, encodeClientRefusal } from "../wire/startup.ts";
 import type { ReadableSession } from "../state/readable_session.ts";
+import { type ClientRefusal, encodeClientRefusal } from "../wire/refusal.ts";
 
 /** The routine field of PostgreSQL's error that `currval` or `lastval` is not defined yet. */
 const NO_SEQUENCE_VALUE = /\0C55000\0[^]*\0R(?:currval_oid|lastval)\0/;
@@ -44,7 +44,7 @@ export function amendResponse(
 ): { text: RawText; isFatal: boolean } {
   let text = "";
   let copied = 0;
-  for (const start of backend.suspects?.splice(0) ?? []) {
+  for (const start of backend.moveErrorOffsets?.splice(0) ?? []) {
     const message = response.slice(start, start + 1 + rawIntegerAt(response, start + 1));
     const stale = STALE_STATEMENT.exec(message);
     if (!stale && !NO_SEQUENCE_VALUE.test(message)) continue;

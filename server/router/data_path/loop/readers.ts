@@ -6,15 +6,18 @@
  */
 import { present } from "../../../../base/mod.ts";
 import { bytesOfRawText, encodeRawMessage } from "../../../../pg/protocol/mod.ts";
-import type { RoutingTarget } from "../route_table.ts";
+import type { Socket } from "../io/sockets.ts";
+import { isPrimaryTarget, type RoutingTarget } from "../route_table.ts";
 import { unloggedBlocker } from "../scripts/database_facts.ts";
 import type { RouterScript } from "../scripts/exchange.ts";
+import type { SessionSnapshot } from "../scripts/inspect_session.ts";
 import { MoveBlocker } from "../scripts/move_blocker.ts";
-import { terminateUnmovedSession } from "./holding.ts";
-import { inspectIdleSession, knownBlocker, searchFor } from "./inspecting.ts";
+import type { Search } from "../state/search_cache.ts";
+import type { Loop, Session } from "../state/session.ts";
+import { inspectIdleSession, knownBlocker, pollSearch } from "./inspecting.ts";
+import { isFinalFailure, moveSession } from "./move_session.ts";
+import { terminateUnmovedSession } from "./parking.ts";
 import { resumeRelay } from "./relay.ts";
-import { isFinalFailure, moveSession } from "./restoring.ts";
-import type { Loop, Search, Session } from "../state/session.ts";
 
 /** The delay before rebalancing, because a standby that has just returned may fail again. */
 const SETTLED_MS = 1000;
@@ -34,9 +37,7 @@ const SEARCH_TTL_MS = 30_000;
 /** Begins to evict and to rebalance a few readers. A planned stop or a survey has priority. */
 export function balanceReaders(loop: Loop): void {
   if (loop.table.stop !== null || loop.round !== null) return;
-  for (const [key, { startedMs }] of loop.searches) {
-    if (loop.nowMs - startedMs > SEARCH_TTL_MS) loop.searches.delete(key);
-  }
+  loop.searches.removeStartedBefore(loop.nowMs - SEARCH_TTL_MS);
 
   const readers = [...loop.sessions].filter(({ portKind, target }) => portKind === "read_only" && target !== null);
   const leaving = readers.filter(mustLeave);
@@ -48,47 +49,48 @@ export function balanceReaders(loop: Loop): void {
   };
   // A busy session is idle only for a moment, which a sweep would miss.
   loop.onTraffic = leaving.length > 0 ? evict : null;
-  if (leaving.length > 0) loop.areAllEstablished = false;
+  if (leaving.length > 0) loop.needsFrequentSweeps = true;
   leaving.forEach(evict);
   if (loop.table.standbys.length > 0) rebalance(loop, readers, freeSlots);
 }
 
 function mustLeave({ loop, target, readable }: Session): boolean {
-  return target !== null && readable?.login.isReplication === false && loop.isOverdue(target);
+  return target !== null && readable?.login.isReplication === false && loop.routes.mustEvictFrom(target);
 }
 
 /** Begins to move a reader that must leave, if it is between transactions. Returns whether it did. */
 function evictIfIdle(session: Session): boolean {
   const { loop } = session;
-  if (!mustLeave(session) || !session.isIdle || session.retryMs > loop.nowMs) return false;
-  const fitServer = loop.firstFitServer();
+  if (!mustLeave(session) || !session.isIdle || session.attempts.isBackingOff(loop.nowMs)) return false;
+  const fitServer = loop.routes.firstFitServer();
   if (!fitServer) return false;
-  let search = searchFor(session);
+  let search = pollSearch(session);
   // The standby may be unfit because its agent is down. Another server has the same definitions.
-  if (search?.result.kind === "failed") search = searchFor(session, fitServer.member);
-  if (search) session.run("inspecting", moveReader(session, loop.chooseTarget(session) ?? fitServer, search));
-  return search !== null;
+  if (search?.result.kind === "failed") search = pollSearch(session, fitServer.member);
+  if (!search) return false;
+  session.run("inspecting", moveReader(session, session.chooseTarget() ?? fitServer, search));
+  return true;
 }
 
 /** Begins to move up to `freeSlots` readers that are on the primary, or on a standby with more than its share. */
 function rebalance(loop: Loop, readers: readonly Session[], freeSlots: number): void {
   const { table: { standbys }, nowMs } = loop;
-  const sinceMs = nowMs - loop.standbysSinceMs;
+  const { standbysAgeMs } = loop.routes;
   const load = ({ member }: RoutingTarget): number => readers.filter(({ target }) => target?.member === member).length;
   const loads = new Map(standbys.map((standby) => [standby.member, load(standby)]));
   for (const session of readers) {
     if (!session.target) continue;
-    const { member, epoch } = session.target;
+    const { member } = session.target;
     const minLoad = Math.min(...loads.values());
-    const isOverloaded = sinceMs < REBALANCE_WINDOW_MS && (loads.get(member) ?? 0) > minLoad + 1;
-    const isMisplaced = epoch > 0 || isOverloaded;
-    if (!isMisplaced || session.retryMs > nowMs || knownBlocker(session)) continue;
+    const isOverloaded = standbysAgeMs < REBALANCE_WINDOW_MS && (loads.get(member) ?? 0) > minLoad + 1;
+    const isMisplaced = isPrimaryTarget(session.target) || isOverloaded;
+    if (!isMisplaced || session.attempts.isBackingOff(nowMs) || knownBlocker(session)) continue;
 
     // Keep the sweeps frequent until this session has moved.
-    loop.areAllEstablished = false;
+    loop.needsFrequentSweeps = true;
     const target = standbys.find((standby) => loads.get(standby.member) === minLoad);
-    if (!target || freeSlots <= 0 || sinceMs < SETTLED_MS || !session.isIdle) continue;
-    const search = searchFor(session);
+    if (!target || freeSlots <= 0 || standbysAgeMs < SETTLED_MS || !session.isIdle) continue;
+    const search = pollSearch(session);
     if (!search) continue;
     freeSlots -= 1;
     loads.set(target.member, minLoad + 1);
@@ -97,55 +99,67 @@ function rebalance(loop: Loop, readers: readonly Session[], freeSlots: number): 
   }
 }
 
-/**
- * Moves a read-only session. It keeps its old connection until the new one is ready, so after a transient failure it
- * stays, and is tried again.
- */
+/** Inspects a read-only session, and moves it if nothing prevents that. */
 function* moveReader(session: Session, target: RoutingTarget, search: Search): RouterScript<void> {
-  const { loop } = session;
-  const formerTarget = present(session.target, "an idle session's target");
-  const former = present(session.server, "its server");
-  const stayOrTerminate = (why: MoveBlocker | Error | null, forClient = ""): void => {
-    session.retryMs = loop.nowMs + MOVE_RETRY_MS;
-    if (why && mustLeave(session)) terminateUnmovedSession(session, why);
-    else resumeRelay(session, former, forClient);
-  };
-
-  // An inspection has no result after new DDL or during a lock. A stuck standby may never release that lock, so a
-  // session gets only one retry.
-  const inconclusive = session.retryMs > 0 ? new MoveBlocker("unreadable") : null;
+  const server = present(session.server, "an idle session's server");
   const blocker = knownBlocker(session);
-  if (blocker) return stayOrTerminate(blocker);
+  if (blocker) return giveUpMove(session, server, blocker);
 
-  const { result, forClient } = yield* inspectIdleSession(session, former, search, "move");
-  if (!result || result instanceof MoveBlocker) return stayOrTerminate(result ?? inconclusive, forClient);
-  const needsUnlogged = formerTarget.epoch > 0 && unloggedBlocker(result.facts, null, session.user) !== null;
-  if (forClient !== "" || needsUnlogged) return stayOrTerminate(null, forClient);
+  const { result, forClient } = yield* inspectIdleSession(session, server, search, "move");
+  if (result instanceof MoveBlocker) return giveUpMove(session, server, result, forClient);
+  if (result === "retry") {
+    // A stuck standby may never release the lock that the inspection needs, so a session gets only one retry.
+    if (session.attempts.isRetry) return giveUpMove(session, server, new MoveBlocker("unreadable"), forClient);
+    return postponeMove(session, server, forClient);
+  }
 
-  session.deadlineMs = loop.nowMs + (mustLeave(session) ? EVICTION_TIMEOUT_MS : MOVE_TIMEOUT_MS);
-  session.formerServer = former;
-  session.server = null;
-  let failure: MoveBlocker | Error | null;
+  // A standby can't read unlogged relations.
+  const needsPrimary = isPrimaryTarget(session.target) && unloggedBlocker(result.facts, null, session.user) !== null;
+  if (forClient !== "" || needsPrimary) return postponeMove(session, server, forClient);
+  yield* switchServer(session, server, target, result);
+}
+
+/** Rebuilds a session on the target. It keeps its old connection until then, so that it survives a failure. */
+function* switchServer(
+  session: Session,
+  former: Socket,
+  target: RoutingTarget,
+  snapshot: SessionSnapshot,
+): RouterScript<void> {
+  const timeoutMs = mustLeave(session) ? EVICTION_TIMEOUT_MS : MOVE_TIMEOUT_MS;
+  session.setDeadline(session.loop.nowMs + timeoutMs);
+  session.setServerAside();
+
+  let outcome: "moved" | MoveBlocker | Error;
   try {
-    failure = yield* moveSession(session, target, result);
+    outcome = yield* moveSession(session, target, snapshot);
   } catch (error) {
     if (!(error instanceof Error)) throw error;
     session.log("debug", "A reader could not move", { detail: error.message });
-    failure = error;
+    outcome = error;
   }
+  if (session.stage === "closed") return;
 
-  // The session was closed meanwhile.
-  if (session.formerServer === null) return;
-  session.formerServer = null;
-  if (failure === null) {
-    session.retryMs = 0;
+  if (outcome === "moved") {
+    session.attempts.clearBackoff();
     // Terminate lets the old backend exit cleanly.
     former.send(bytesOfRawText(encodeRawMessage("X")));
-    return loop.poller.remove(former);
+    return session.disconnectFormerServer();
   }
 
-  session.disconnectServer();
-  session.server = former;
-  session.target = formerTarget;
-  stayOrTerminate(failure instanceof MoveBlocker || isFinalFailure(failure) ? failure : null);
+  session.returnToFormerServer();
+  if (outcome instanceof MoveBlocker || isFinalFailure(outcome)) giveUpMove(session, former, outcome);
+  else postponeMove(session, former);
+}
+
+/** Lets a session continue on its server until the next attempt. */
+function postponeMove(session: Session, server: Socket, forClient = ""): void {
+  session.attempts.backOffUntil(session.loop.nowMs + MOVE_RETRY_MS);
+  resumeRelay(session, server, forClient);
+}
+
+/** Handles a session that can't move: it is terminated if it must leave, and otherwise stays. */
+function giveUpMove(session: Session, server: Socket, why: MoveBlocker | Error, forClient = ""): void {
+  if (mustLeave(session)) terminateUnmovedSession(session, why);
+  else postponeMove(session, server, forClient);
 }

@@ -5,10 +5,12 @@
  * @module
  */
 import { ENCRYPTION_RESPONSE, POLL_EVENT } from "../io/sockets.ts";
+import type { PortKind } from "../ipc/shared_state.ts";
 import type { RouterScript } from "../scripts/exchange.ts";
+import type { Loop, Session } from "../state/session.ts";
 import type { ClientRefusalReason } from "../stats.ts";
-import { type ClientRefusal, encodeClientRefusal, parseFirstPacket } from "../wire/startup.ts";
-import type { Session } from "../state/session.ts";
+import { type ClientRefusal, encodeClientRefusal } from "../wire/refusal.ts";
+import { parseFirstPacket } from "../wire/startup.ts";
 
 /** Counts and logs a refusal, sends the error and closes the session. */
 export function refuseClient(session: Session, reason: ClientRefusalReason, detail = ""): void {
@@ -37,13 +39,14 @@ export function refuseClient(session: Session, reason: ClientRefusalReason, deta
 /** Keeps the error until the client has sent its startup packet. */
 function refuseAfterStartup(session: Session, refusal: ClientRefusal): void {
   session.enter("refusing");
-  session.buffered = encodeClientRefusal(refusal);
+  session.clearBuffered();
+  session.pendingRefusal = encodeClientRefusal(refusal);
   session.client.watch(POLL_EVENT.readable);
 }
 
 /** Completes a handshake that was meant for a server, so that the router can send the error. */
 function* refuseInsideTls(session: Session, refusal: ClientRefusal): RouterScript<void> {
-  yield* session.client.handshake(session.buffered);
+  yield* session.client.acceptTls(session.buffered);
   refuseAfterStartup(session, refusal);
 }
 
@@ -51,15 +54,8 @@ function refusalOf({ loop, portKind }: Session, reason: ClientRefusalReason, det
   const { settings, table } = loop;
   const retryHint = "Try again; pgraft ctl status shows the cluster.";
   switch (reason) {
-    case "wait_timeout": {
-      const what = portKind === "read_write" ? "no primary takes sessions" : "no node can be read";
-      const why = loop.hasLease || table.isRejected
-        ? table.why
-        : "this node has no contact with a majority of the cluster";
-      const because = why === "" ? "" : `: ${why}`;
-      const message = `pgraft: ${what}${because}`;
-      return { code: "57P03", message, hint: retryHint };
-    }
+    case "wait_timeout":
+      return { code: "57P03", message: `pgraft: ${describeWait(loop, portKind)}`, hint: retryHint };
     case "waiting_full":
       return {
         code: "53300",
@@ -103,4 +99,14 @@ function refusalOf({ loop, portKind }: Session, reason: ClientRefusalReason, det
     case "startup_timeout":
       return { code: "08P01", message: "pgraft: no startup packet came in time" };
   }
+}
+
+/** Says what a client has waited for, and the cause if it is known. */
+function describeWait({ routes, table }: Loop, portKind: PortKind): string {
+  const symptom = portKind === "read_write" ? "no primary takes sessions" : "no node can be read";
+  // Without a lease, the table's own explanation may be outdated.
+  if (!routes.hasLease && !table.isRejected) {
+    return `${symptom}: this node has no contact with a majority of the cluster`;
+  }
+  return table.why === "" ? symptom : `${symptom}: ${table.why}`;
 }

@@ -7,19 +7,10 @@
 import { bytesOfRawText, type RawText, rawTextOf } from "../../../../pg/protocol/mod.ts";
 import { SOCKET_ERROR } from "../io/libc.ts";
 import { POLL_EVENT, type Socket } from "../io/sockets.ts";
-import { credentialOf } from "../scripts/log_in.ts";
-import { amendResponse } from "./move_errors.ts";
+import { BYTES_FROM } from "../state/loop_state.ts";
 import type { ReadableSession } from "../state/readable_session.ts";
-import { BYTES_FROM, type Session } from "../state/session.ts";
-
-/**
- * After authentication a server sends more than this at once: its parameters and ReadyForQuery. Earlier messages are
- * shorter, except for the TLS certificate. PostgreSQL 15 with a small certificate sends 783 bytes, challenges of 65 and
- * 115, and finally 491.
- */
-const LONG_RESPONSE_BYTES = 300;
-/** The number of long server responses in a TLS login: the certificate, and the one after authentication. */
-const TLS_LONG_RESPONSES = 2;
+import type { Session } from "../state/session.ts";
+import { amendResponse } from "./move_errors.ts";
 
 /** The side of a session that bytes or events come from. */
 type Side = "client" | "server";
@@ -30,8 +21,6 @@ export function startRelay(session: Session, server: Socket): void {
   // The deadline is for the login slot: the end of an encrypted login may go undetected, and a server may never answer.
   session.enter("open");
   session.lastTrafficMs = nowMs;
-  // The client's first packet may have been forwarded already.
-  session.hasSentSinceLongResponse = true;
   client.watch(POLL_EVENT.readable);
   server.watch(POLL_EVENT.readable);
 }
@@ -95,28 +84,34 @@ export function terminateForShutdown(session: Session): void {
   });
 }
 
-/** Forwards bytes, as many as the other side accepts. Nothing may be pending for that side. */
-function relayBytes(session: Session, bytes: Uint8Array, received: number, side: Side): void {
-  const { loop, client, server, readable } = session;
-  if (server === null) return;
+/** Counts forwarded bytes, and restarts the session's idle time. */
+export function recordTraffic(session: Session, side: Side, size: number): void {
+  const { loop } = session;
   session.lastTrafficMs = loop.nowMs;
   const counter = side === "server" ? BYTES_FROM.server : BYTES_FROM.client;
-  loop.bytes[counter] = (loop.bytes[counter] ?? 0) + received;
+  loop.bytes[counter] = (loop.bytes[counter] ?? 0) + size;
+}
+
+/** Forwards bytes, as many as the other side accepts. Nothing may be pending for that side. */
+function relayBytes(session: Session, bytes: Uint8Array, received: number, side: Side): void {
+  const { client, server, readable } = session;
+  if (server === null) return;
+  recordTraffic(session, side, received);
 
   if (side === "client") {
     if (readable) parseClientBytes(session, readable, bytes, received);
-    if (session.holdsLoginSlot) trackLogin(session, side, received);
+    if (session.isLoggingIn) trackLogin(session, side, received);
     return send(session, client, server, bytes, received);
   }
 
-  const size = readable ? parseServerBytes(readable, bytes, received) : received;
-  if (session.holdsLoginSlot) trackLogin(session, side, received);
-  if (readable?.pendingParameterStatus || readable?.backend.suspects?.length) {
+  const size = readable ? readable.parseServerBytes(bytes, received) : received;
+  if (session.isLoggingIn) trackLogin(session, side, received);
+  if (readable?.mustAmendResponse) {
     sendAmended(session, readable, server, rawTextOf(bytes, 0, size));
   } else {
     send(session, server, client, bytes, size);
   }
-  // The rest would report success for a commit that no standby may have.
+  // The parser cuts a response short if the rest would report success for a commit that no standby may have.
   if (size < received && session.stage === "open") session.terminate("cancelled_wait");
 }
 
@@ -124,18 +119,7 @@ function parseClientBytes(session: Session, readable: ReadableSession, bytes: Ui
   const { frontend, backend } = readable;
   const { nowMs, round } = session.loop;
   if (frontend.isIdle(backend) && !round?.cursors.has(session)) session.busySinceMs = nowMs;
-  readable.inspected = null;
-  frontend.parse(bytes, size);
-}
-
-/** Returns how many of the bytes may be forwarded. */
-function parseServerBytes(readable: ReadableSession, bytes: Uint8Array, size: number): number {
-  const { frontend, backend } = readable;
-  const forwardable = backend.parse(bytes, size);
-  frontend.discountCopySyncs(backend);
-  if (backend.hasStyleChanged && frontend.hasPrepared) readable.hasStyleChanged = true;
-  backend.hasStyleChanged = false;
-  return forwardable;
+  readable.parseClientBytes(bytes, size);
 }
 
 /** Sends as many bytes as the other side accepts. */
@@ -170,10 +154,15 @@ function flush(session: Session, to: Socket, from: Socket): void {
 /** Forwards the half-close of `from`, or closes the session if both directions have ended. */
 function endWriting(session: Session, from: Socket, to: Socket): void {
   if (to.hasEnded && from.pending === null) return session.close();
-  // The server gets no TLS alert. It might exit without reading it, which resets the connection and discards results.
-  if (to === session.client) to.tls?.shutdown();
-  // With client_connection_check_interval, a half-close aborts the statement. The sweep forwards it when results stop.
-  else if (session.readable && session.hasUnansweredRequest && !session.holdsLoginSlot) return;
+  if (to === session.client) {
+    // Only the client gets a TLS alert. A server might exit without reading it, which resets the connection and
+    // discards results.
+    to.tls?.shutdown();
+  } else if (session.readable && session.hasUnansweredRequest && !session.isLoggingIn) {
+    // With client_connection_check_interval, a half-close would abort the running statement. sweep.ts forwards it once
+    // no more results arrive.
+    return;
+  }
   to.endWriting();
 }
 
@@ -183,33 +172,23 @@ function trackLogin(session: Session, side: Side, size: number): void {
   session.isClientsTurn = side === "server" || readable?.frontend.framing.isBetweenMessages === false;
   if (!readable) return trackEncryptedLogin(session, side, size);
 
-  const { frontend, backend } = readable;
+  const { backend } = readable;
   if (backend.readyCount === 0 && !backend.framing.isInvalid) return;
-  // The session can be cancelled from now on.
-  session.isCancelKeyRegistered = true;
-  session.loop.shared.countKey(backend, 1);
-  readable.credential ??= credentialOf(backend.challenges ?? [], frontend.responses ?? []);
-  backend.challenges = null;
-  frontend.responses = null;
-  session.releaseLoginSlot();
+  readable.finishLogin();
+  session.quotas.registerCancelKey(backend);
+  session.quotas.releaseLogin();
 }
 
-/** Infers the end of a passthrough login from packet sizes. A response that takes several reads counts once. */
-function trackEncryptedLogin(session: Session, side: Side, size: number): void {
-  if (side === "client") {
-    session.hasSentSinceLongResponse = true;
-  } else if (session.hasSentSinceLongResponse && size >= LONG_RESPONSE_BYTES) {
-    session.hasSentSinceLongResponse = false;
-    session.longResponses += 1;
-    if (session.longResponses === TLS_LONG_RESPONSES) session.releaseLoginSlot();
-  }
+function trackEncryptedLogin({ encryptedLogin, quotas }: Session, side: Side, size: number): void {
+  if (side === "client") encryptedLogin.onClientPacket();
+  else encryptedLogin.onServerPacket(size);
+  if (encryptedLogin.isComplete) quotas.releaseLogin();
 }
 
 /** The slow path for a moved session: sends the parameters that the move has changed, then the amended response. */
 function sendAmended(session: Session, readable: ReadableSession, server: Socket, response: RawText): void {
   const amended = amendResponse(readable, response);
-  const text = readable.pendingParameterStatus + amended.text;
-  readable.pendingParameterStatus = "";
+  const text = readable.takeParameterStatus() + amended.text;
   send(session, server, session.client, bytesOfRawText(text), text.length);
   if (amended.isFatal && session.stage === "open") session.terminate("lost_state");
 }

@@ -4,11 +4,12 @@
  *
  * @module
  */
+import { isPrimaryTarget } from "../route_table.ts";
 import { MoveBlocker } from "../scripts/move_blocker.ts";
-import { connectAgain } from "./connecting.ts";
-import { parkSession, terminateUnmovedSession } from "./holding.ts";
-import { knownBlocker } from "./inspecting.ts";
 import type { Loop, Session } from "../state/session.ts";
+import { connectAgain } from "./connecting.ts";
+import { knownBlocker } from "./inspecting.ts";
+import { parkSession, terminateUnmovedSession } from "./parking.ts";
 
 /** Ends or reroutes the sessions that the routing table no longer allows. */
 export function terminateOldSessions(loop: Loop): void {
@@ -16,7 +17,7 @@ export function terminateOldSessions(loop: Loop): void {
   for (const session of [...loop.sessions]) {
     const { target, stage } = session;
     if (target === null || stage === "cancelling" || stage === "closed") continue;
-    const mayContinue = target.epoch === 0 ? readers.includes(target.member) : target.epoch === epoch;
+    const mayContinue = isPrimaryTarget(target) ? target.epoch === epoch : readers.includes(target.member);
     if (!mayContinue && !isLeftToServer(session)) reroute(session);
   }
 }
@@ -27,7 +28,7 @@ export function terminateOldSessions(loop: Loop): void {
  */
 function isLeftToServer({ loop: { table }, target, stage, readable }: Session): boolean {
   const isPaused = table.upgradeWaitMs > 0 && table.epoch === 0;
-  return isPaused && !!target?.epoch && stage === "open" && (!readable || readable.login.isReplication);
+  return isPaused && isPrimaryTarget(target) && stage === "open" && (!readable || readable.login.isReplication);
 }
 
 /** Routes a session again if it is still connecting, and parks it if it is held. Otherwise terminates it. */
@@ -35,11 +36,11 @@ function reroute(session: Session): void {
   const { loop: { table, isHolding }, readable, stage } = session;
   if (readable?.move) return parkSession(session);
   if (stage === "connecting") return connectAgain(session);
-  if (isHolding && !session.holdsLoginSlot) return terminateUnmovedSession(session, whyNotHeld(session));
+  if (isHolding && !session.isLoggingIn) return terminateUnmovedSession(session, whyNotHeld(session));
 
   const why = table.servers.length === 0 && table.why !== "" ? table.why : "the primary is changing";
   // No statement has run, so a pool may simply try again, and libpq continues with the next host.
-  if (session.holdsLoginSlot) {
+  if (session.isLoggingIn) {
     return session.terminate("epoch_over", { code: "57P03", message: `pgraft: ${why}; connect again` });
   }
   session.terminate("epoch_over", {

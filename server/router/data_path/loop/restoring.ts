@@ -6,27 +6,14 @@
  * @module
  */
 import { messageOf, present } from "../../../../base/mod.ts";
-import { AUTHENTICATION_CODE, encodeRawMessage } from "../../../../pg/protocol/mod.ts";
-import type { Socket } from "../io/sockets.ts";
 import type { RoutingTarget } from "../route_table.ts";
 import { unloggedBlocker } from "../scripts/database_facts.ts";
-import { type RouterScript, ServerError } from "../scripts/exchange.ts";
-import {
-  awaitReplay,
-  rebuildSession,
-  requireSpareConnections,
-  type SessionSnapshot,
-} from "../scripts/inspect_session.ts";
-import { logInAgain } from "../scripts/log_in.ts";
-import { type MoveBlocker, MoveRefusedError } from "../scripts/move_blocker.ts";
-import { splitParameter } from "../wire/backend_parser.ts";
-import { lowerAscii } from "../wire/sql_patterns.ts";
-import { cancelKeyOf } from "../wire/startup.ts";
-import { checkClientHba, openServer, READ_ONLY_SETTING, startupPacketFor } from "./connecting.ts";
-import { parkSession, terminateUnmovedSession } from "./holding.ts";
-import { knownBlocker, snapshotOfSession } from "./inspecting.ts";
-import { resumeRelay } from "./relay.ts";
+import type { RouterScript } from "../scripts/exchange.ts";
+import { MoveRefusedError } from "../scripts/move_blocker.ts";
 import type { Loop, Session } from "../state/session.ts";
+import { knownBlocker, snapshotOfSession } from "./inspecting.ts";
+import { isFinalFailure, moveSession } from "./move_session.ts";
+import { parkSession, terminateUnmovedSession } from "./parking.ts";
 
 /** How many sessions a loop restores at a time. */
 const MAX_RESTORING = 32;
@@ -38,10 +25,6 @@ const RETRY_MS = 50;
  * out, or the next switchover may come.
  */
 const TOLERATED_FAILURES = 3;
-/** Transient errors: the server is starting, stopping or has no free connection, or a table is locked. */
-const TRANSIENT_SQLSTATES: readonly string[] = ["57P01", "57P02", "57P03", "53300", "55P03"];
-/** This error is retried once: a server that has just opened may not have loaded its pg_hba rules yet. */
-const INVALID_AUTHORIZATION = "28000";
 
 /** How long a session waits to learn what its former primary had in its unlogged relations. */
 const UNLOGGED_WAIT_MS = 2000;
@@ -53,25 +36,24 @@ function lostUnloggedFiles({ loop: { table }, readable }: Session): readonly str
   return table.unlogged.find((report) => report.epoch === epoch)?.filled ?? null;
 }
 
+/** Whether the session could use an unlogged relation, and the old primary may yet report that it was empty. */
 function awaitsUnloggedReport(session: Session): boolean {
-  const { nowMs, primarySinceMs } = session.loop;
   const facts = snapshotOfSession(session)?.facts;
-  if (!facts || nowMs - primarySinceMs >= UNLOGGED_WAIT_MS) return false;
+  if (!facts || session.loop.routes.primaryAgeMs >= UNLOGGED_WAIT_MS) return false;
   return lostUnloggedFiles(session) === null && unloggedBlocker(facts, null, session.user) !== null;
 }
 
 /** Begins to restore parked sessions, first those whose clients wait. */
 export function restoreParkedSessions(loop: Loop): void {
   const moving = [...loop.moving];
-  const parked = moving.filter(({ stage, retryMs }) => stage === "parked" && retryMs <= loop.nowMs);
+  const parked = moving.filter(({ stage, attempts }) => stage === "parked" && !attempts.isBackingOff(loop.nowMs));
   parked.sort((a, b) => Number(isClientWaiting(b)) - Number(isClientWaiting(a)));
   let restoring = moving.filter(({ stage }) => stage === "restoring").length;
 
   for (const session of parked) {
-    const target = loop.chooseTarget(session);
+    const target = session.chooseTarget();
     if (target === null) {
-      // Let the next attempt try all servers again.
-      session.failedMembers = [];
+      session.attempts.clearFailures();
       continue;
     }
     if (awaitsUnloggedReport(session)) continue;
@@ -81,8 +63,7 @@ export function restoreParkedSessions(loop: Loop): void {
       session.run("restoring", restore(session, target));
     } else if ((session.readable?.move?.failures ?? 0) <= TOLERATED_FAILURES) {
       // It waits only for its turn, which does not count towards its timeout.
-      session.routingSinceMs = loop.nowMs;
-      session.enter("parked", loop.waitTimeoutMs);
+      session.restartWait();
     }
   }
 }
@@ -96,8 +77,7 @@ function isClientWaiting({ readable }: Session): boolean {
  */
 function concurrencyLimit(session: Session, target: RoutingTarget): number {
   if (isClientWaiting(session)) return MAX_RESTORING;
-  const { stop } = session.loop;
-  const willStop = stop !== null && stop.stage !== "over" && stop.members.includes(target.member);
+  const willStop = session.loop.activeStop?.members.includes(target.member);
   return willStop ? 0 : MAX_RESTORING_IDLE;
 }
 
@@ -107,106 +87,27 @@ function* restore(session: Session, target: RoutingTarget): RouterScript<void> {
   const move = present(readable?.move, "a parked session's move");
   const snapshot = present(snapshotOfSession(session), "its state");
   try {
-    // A lost connection tells a client to check its work. If this session moved, its client would get no such sign
-    // (R36).
-    if (move.epoch > 0 && snapshot.lsn > (loop.table.forks[move.epoch] ?? -1)) {
+    // The new primary has the old epoch's WAL only up to the fork. If the session has seen more, its client must lose
+    // the connection, which is its only sign that it should check its work (R36).
+    const forkLsn = loop.table.forks[move.epoch];
+    if (move.epoch > 0 && (forkLsn === undefined || snapshot.lsn > forkLsn)) {
       throw new MoveRefusedError("the new primary may lack some of its commits");
     }
     const blocker = knownBlocker(session) ??
-      unloggedBlocker(snapshot.facts, lostUnloggedFiles(session), session.user) ??
-      (yield* moveSession(session, target, snapshot));
-    if (blocker) terminateUnmovedSession(session, blocker);
+      unloggedBlocker(snapshot.facts, lostUnloggedFiles(session), session.user);
+    if (blocker) return terminateUnmovedSession(session, blocker);
+
+    const outcome = yield* moveSession(session, target, snapshot);
+    if (outcome !== "moved") terminateUnmovedSession(session, outcome);
   } catch (error) {
     const failure = messageOf(error);
     if (isFinalFailure(error, { isFirstAttempt: move.failures === 0 })) {
       return terminateUnmovedSession(session, new Error(failure));
     }
     move.failures += 1;
-    move.failure = failure;
-    session.failedMembers = [...session.failedMembers, target.member];
-    session.retryMs = loop.nowMs + RETRY_MS;
+    move.lastError = failure;
+    session.attempts.recordFailure(target);
+    session.attempts.backOffUntil(loop.nowMs + RETRY_MS);
     parkSession(session);
   }
-}
-
-/** Whether another attempt to move would fail in the same way. */
-export function isFinalFailure(error: unknown, { isFirstAttempt = false } = {}): boolean {
-  if (!(error instanceof ServerError)) return error instanceof MoveRefusedError;
-  return error.code === INVALID_AUTHORIZATION ? !isFirstAttempt : !TRANSIENT_SQLSTATES.includes(error.code);
-}
-
-function* connectTo(session: Session, target: RoutingTarget): RouterScript<Socket> {
-  const { loop, deadlineMs } = session;
-  const server = openServer(session, target);
-  session.deadlineMs = loop.nowMs + loop.settings.connectTimeoutMs;
-  if (server) yield* server.until("writable");
-  if (!server || !loop.libc.isConnected(server.fd)) throw new Error(`node ${target.member} can't be reached`);
-  // There is no other primary to try, and a busy one would only have to begin its handshakes again.
-  if (target.epoch > 0) session.deadlineMs = deadlineMs;
-  if (session.hasTls) {
-    yield* server.requestTls();
-    yield* server.handshake(target.name);
-  }
-  session.deadlineMs = deadlineMs;
-  return server;
-}
-
-/**
- * Logs in at a target and rebuilds the session there. The session continues if it is equivalent; otherwise this says
- * why not.
- */
-export function* moveSession(
-  session: Session,
-  target: RoutingTarget,
-  snapshot: SessionSnapshot,
-): RouterScript<MoveBlocker | null> {
-  const { loop, portKind } = session;
-  const readable = present(session.readable, "a moving session's messages");
-  const { credential, backend } = readable;
-  const socket = yield* connectTo(session, target);
-  const verdict = checkClientHba(session);
-  if (verdict.kind === "refused") throw new MoveRefusedError(verdict.why);
-  if (credential?.kind === "none" && !verdict.allowsMethod(AUTHENTICATION_CODE.ok)) {
-    throw new MoveRefusedError("pg_hba.conf now asks for a password");
-  }
-
-  const server = session.connectionTo(socket);
-  const keyData = yield* logInAgain(
-    server,
-    startupPacketFor(session, readable),
-    credential ?? { kind: "other" },
-    (proof) => session.findVerifier(proof),
-  );
-  // The session must not see an older state than it has seen.
-  if (target.epoch === 0) yield* awaitReplay(server, snapshot.lsn);
-  else if (session.formerServer) yield* requireSpareConnections(server);
-  const blocker = yield* rebuildSession(
-    server,
-    snapshot,
-    portKind === "read_only" ? READ_ONLY_SETTING : null,
-  );
-  if (blocker) return blocker;
-
-  // The client must learn of each reported parameter that differs on this server.
-  const parameters = new Map(
-    server.asyncMessages.filter(({ type }) => type === "S").map(({ body }) => splitParameter(body)),
-  );
-  for (const [name, value] of parameters) {
-    if (backend.parameters.get(name) === value) continue;
-    backend.parameters.set(name, value);
-    readable.pendingParameterStatus += encodeRawMessage("S", `${name}\0${value}\0`);
-  }
-
-  readable.movedKey = cancelKeyOf(keyData);
-  readable.carriedSettings = snapshot.settings.explicit.map(({ name }) => lowerAscii(name)).filter((name) =>
-    name.includes(".")
-  );
-  readable.move = null;
-  readable.inspected = null;
-  backend.suspects = [];
-  session.failedMembers = [];
-  loop.moving.delete(session);
-  loop.counters.moved += 1;
-  resumeRelay(session, socket, server.unread);
-  return null;
 }

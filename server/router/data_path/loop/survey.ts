@@ -5,17 +5,19 @@
  * @module
  */
 import { MAX_SURVEY_MS } from "../questions.ts";
+import { isPrimaryTarget } from "../route_table.ts";
 import { MoveBlocker } from "../scripts/move_blocker.ts";
+import type { InspectionRound } from "../state/loop_state.ts";
+import type { Loop, Session } from "../state/session.ts";
 import { sumCounts } from "../stats.ts";
 import { isWorking, knownBlocker } from "./inspecting.ts";
-import type { InspectionRound, Loop, Session } from "../state/session.ts";
 
 /** Answers the round's surveys once every affected session has a verdict, or the time is up. */
-export function advanceSurvey(loop: Loop, round: InspectionRound, affected: readonly Session[]): void {
+export function advanceSurvey(loop: Loop, round: InspectionRound<Session>, affected: readonly Session[]): void {
   const hasTimeLeft = loop.nowMs - round.startMs < MAX_SURVEY_MS;
   if (hasTimeLeft && affected.some((session) => verdictOf(session, round) === null)) return;
 
-  const onPrimary = affected.filter(({ holdsLoginSlot, target }) => !holdsLoginSlot && target?.epoch);
+  const onPrimary = affected.filter(({ isLoggingIn, target }) => !isLoggingIn && isPrimaryTarget(target));
   const counts = onPrimary.map((session) => {
     const verdict = verdictOf(session, round) ?? new MoveBlocker("unreadable", "no time was left");
     if (verdict === "movable") return { reason: verdict, text: "", count: 1 };
@@ -25,7 +27,7 @@ export function advanceSurvey(loop: Loop, round: InspectionRound, affected: read
 }
 
 /** Returns whether a session could move; null if that is not known yet. */
-function verdictOf(session: Session, round: InspectionRound): MoveBlocker | "movable" | null {
+function verdictOf(session: Session, round: InspectionRound<Session>): MoveBlocker | "movable" | null {
   const verdict = round.verdicts.get(session);
   if (verdict) return verdict;
   if (!isWorking(session)) return knownBlocker(session);

@@ -5,12 +5,12 @@
  * @module
  */
 import { POLL_EVENT, type Socket } from "../io/sockets.ts";
+import type { Loop, Session } from "../state/session.ts";
 import { closeCancelConnections } from "./cancels.ts";
 import { failConnect, retryWaitingSessions } from "./connecting.ts";
-import { terminateUnmovedSession } from "./holding.ts";
+import { terminateUnmovedSession } from "./parking.ts";
 import { balanceReaders } from "./readers.ts";
 import { refuseClient } from "./refusals.ts";
-import type { Loop, Session } from "../state/session.ts";
 
 /** A client's half-close is forwarded after this long without traffic, because the client may have disconnected. */
 const HALF_CLOSE_DELAY_MS = 1000;
@@ -24,18 +24,19 @@ const MAX_STEP_MS = 200;
 
 /** Enforces all timeouts and retries the waiting sessions. */
 export function sweep(loop: Loop, elapsedMs: number): void {
-  loop.areAllEstablished = loop.cancels.size === 0;
+  loop.needsFrequentSweeps = loop.cancels.size > 0;
   for (const session of [...loop.sessions]) {
-    if (session.holdsLoginSlot || session.stage !== "open") loop.areAllEstablished = false;
-    if (session.holdsLoginSlot && isStalledLogin(session, elapsedMs)) {
+    if (session.isLoggingIn || session.stage !== "open") loop.needsFrequentSweeps = true;
+    if (session.isLoggingIn && awaitsClient(session)) session.clientDelayMs += Math.min(elapsedMs, MAX_STEP_MS);
+
+    if (session.isLoggingIn && mustYieldLoginSlot(session)) {
       loop.counters.refused.startup_timeout += 1;
       session.abandon("its login did not go on while others waited");
     } else if (session.stage === "open") {
       sweepOpen(session);
-    } else if (loop.nowMs < loop.upgradeUntilMs && (session.stage === "parked" || session.stage === "waiting")) {
+    } else if (loop.routes.isUpgradePending && (session.stage === "parked" || session.stage === "waiting")) {
       // Time spent waiting for a major upgrade does not count.
-      session.routingSinceMs = loop.nowMs;
-      session.deadlineMs = loop.nowMs + loop.waitTimeoutMs;
+      session.restartWait();
     } else if (session.deadlineMs <= loop.nowMs) expire(session);
   }
   closeCancelConnections(loop, loop.nowMs);
@@ -43,19 +44,22 @@ export function sweep(loop: Loop, elapsedMs: number): void {
   balanceReaders(loop);
 }
 
-/**
- * Adds up the time that a login has waited for its client, and returns whether it must yield its slot. So must a login
- * that its server has not completed by the deadline, as when the database is locked or a standby's disk hangs.
- */
-function isStalledLogin(session: Session, elapsedMs: number): boolean {
-  const { loop, stage, client, isClientsTurn, readable, deadlineMs } = session;
-  if (stage === "open" && readable && deadlineMs <= loop.nowMs && loop.shared.count("waiting") > 0) return true;
-  const awaitsClient = stage === "open" ? isClientsTurn : client.interest & POLL_EVENT.readable;
-  if (!awaitsClient) return false;
-  session.clientDelayMs += Math.min(elapsedMs, MAX_STEP_MS);
-  const isFull = loop.shared.count("logins") >= loop.table.maxLogins;
+/** Whether a login needs the client's next message. */
+function awaitsClient({ stage, client, isClientsTurn }: Session): boolean {
+  if (stage === "open") return isClientsTurn;
+  return (client.interest & POLL_EVENT.readable) !== 0;
+}
+
+/** Whether a login has stalled while other sessions are queued. */
+function mustYieldLoginSlot(session: Session): boolean {
+  const { loop, stage, readable, deadlineMs } = session;
+  if (loop.shared.quotas.count("waiting") === 0) return false;
+  // A server can stall a login too, as when the database is locked or a standby's disk hangs.
+  if (stage === "open" && readable && deadlineMs <= loop.nowMs) return true;
+
+  const isFull = loop.shared.quotas.count("logins") >= loop.table.maxLogins;
   const limitMs = isFull ? STALLED_LOGIN_MS.noSlotFree : STALLED_LOGIN_MS.slotFree;
-  return session.clientDelayMs > limitMs && loop.shared.count("waiting") > 0;
+  return awaitsClient(session) && session.clientDelayMs > limitMs;
 }
 
 function sweepOpen(session: Session): void {
@@ -63,7 +67,7 @@ function sweepOpen(session: Session): void {
   const hasElapsed = (sinceMs: number, timeoutMs: number): boolean => timeoutMs > 0 && nowMs - sinceMs >= timeoutMs;
 
   // The end of an encrypted login may have gone undetected.
-  if (!session.readable && session.deadlineMs <= nowMs) session.releaseLoginSlot();
+  if (!session.readable && session.deadlineMs <= nowMs) session.quotas.releaseLogin();
   const isFlushed = client.pending === null && server?.pending === null;
   if (client.hasEnded && isFlushed && hasElapsed(session.lastTrafficMs, HALF_CLOSE_DELAY_MS)) server.endWriting();
 
@@ -84,7 +88,7 @@ function expire(session: Session): void {
     case "parked":
       return terminateUnmovedSession(
         session,
-        new Error(loop.table.why || readable?.move?.failure || "no server took sessions in time"),
+        new Error(loop.table.why || readable?.move?.lastError || "no server took sessions in time"),
       );
     case "opening":
       // A client that sent nothing is taken for a load balancer's health check and gets no error.
@@ -92,9 +96,10 @@ function expire(session: Session): void {
       loop.counters.refused.startup_timeout += 1;
       return session.close();
     case "waiting": {
-      if (session.awaitsLoginSlot) return refuseClient(session, "logins_full");
-      const isUnreachable = connectError !== "" && loop.table.why === "" && loop.hasLease;
-      return refuseClient(session, isUnreachable ? "unreachable" : "wait_timeout", connectError);
+      if (session.quotas.awaitsLogin) return refuseClient(session, "logins_full");
+      const isClusterHealthy = loop.table.why === "" && loop.routes.hasLease;
+      if (isClusterHealthy && connectError !== null) return refuseClient(session, "unreachable", connectError);
+      return refuseClient(session, "wait_timeout");
     }
     case "connecting":
       return failConnect(session);

@@ -6,18 +6,21 @@
  */
 import { getPriority } from "node:os";
 import { messageOf, normalNice, setNice } from "../../../../base/mod.ts";
-import { POLL_EVENT } from "../io/sockets.ts";
+import { NO_TIMEOUT, POLL_EVENT } from "../io/sockets.ts";
+import { CommandInbox } from "../ipc/command_inbox.ts";
+import type { LoopStart, ThreadCommand, ThreadEvent } from "../ipc/messages.ts";
+import { SharedState } from "../ipc/shared_state.ts";
+import { LoopState } from "../state/loop_state.ts";
+import type { Loop } from "../state/session.ts";
 import { closeCancelConnections } from "./cancels.ts";
 import { startSession } from "./client_startup.ts";
-import { handleCommand, useSettings } from "./reconfigure.ts";
 import { retryWaitingSessions } from "./connecting.ts";
-import { watchIntervalMs, watchSessions } from "./holding.ts";
 import { Listeners } from "./listeners.ts";
-import type { LoopStart, ThreadCommand, ThreadEvent } from "../ipc/messages.ts";
-import { terminateForShutdown } from "./relay.ts";
+import { watchIntervalMs, watchSessions } from "./planned_stop.ts";
+import { applyCertificates, applyRoutes, applySettings } from "./reconfigure.ts";
+import { terminateForShutdown, terminateIfIdle } from "./relay.ts";
 import { restoreParkedSessions } from "./restoring.ts";
-import { SharedState } from "../ipc/shared_state.ts";
-import { Loop } from "../state/session.ts";
+import { handleRequest } from "./session_queries.ts";
 import { sweep } from "./sweep.ts";
 
 /** How often deadlines are checked: while sessions wait or connect, and while all are established. */
@@ -31,118 +34,146 @@ interface WorkerScope {
   onmessage: ((event: MessageEvent) => void) | null;
 }
 
-/**
- * Runs a thread's event loop until it receives `stop` or fails. Either way it closes all its sessions, and tells the
- * main thread. Each iteration has four parts:
- *
- * 1. Block in epoll, and run the handlers of the sockets that are ready. If that has freed a login slot, retry the
- *    sessions that wait for one.
- * 2. Run the main thread's commands. A blocked thread receives no messages, so the sender also adds 1 to `wakeFd` for
- *    each. The loop reads that count, and yields to the runtime until so many have arrived. That is its only `await`.
- * 3. After commands, and at short intervals during a survey, a planned stop or a move, advance those.
- * 4. At most every `SWEEP_MS`, enforce the deadlines.
- *
- * A removed socket is closed only after all events of its iteration are handled. Otherwise a new connection could get
- * its descriptor, and with it an event that was meant for the old one.
- */
-async function runLoop(scope: WorkerScope, { settings, index, memory, wakeFd, handFd }: LoopStart): Promise<void> {
-  const commands: ThreadCommand[] = [];
-  let onCommand = (): void => {};
-  scope.onmessage = ({ data }): void => {
-    commands.push(data);
-    onCommand();
-  };
-  const emit = (event: ThreadEvent): void => scope.postMessage(event);
+/** Runs the thread until it receives `stop` or fails. Either way it closes all sessions, and tells the main thread. */
+async function runThread(scope: WorkerScope, start: LoopStart): Promise<void> {
+  const inbox = new CommandInbox();
+  scope.onmessage = ({ data }): void => inbox.push(data);
   // Relaying client traffic needs no priority over PostgreSQL.
   setNice(Math.max(normalNice(), getPriority(0)));
-  const loop = new Loop(index, new SharedState(memory), settings, emit);
-  useSettings(loop, settings);
-  const { libc, poller, shared } = loop;
+
+  const { index, memory, settings } = start;
+  const loop: Loop = new LoopState(index, new SharedState(memory), settings, (event) => scope.postMessage(event));
+  applySettings(loop, settings);
+  loop.libc.yieldToWakers();
   const listeners = new Listeners(loop);
-  const readClock = (): void => {
+
+  let failure: string | null = null;
+  try {
+    listeners.open();
+    loop.main.emit({ kind: "ready", ports: listeners.ports });
+    watchEventFds(loop, inbox, start);
+    await runLoop(loop, listeners, inbox);
+  } catch (error) {
+    // The main thread logs the reason, and restarts all loops.
+    failure = messageOf(error);
+  }
+
+  closeSockets(loop, listeners);
+  loop.main.emit({ kind: "stopped", why: failure });
+  loop.libc.close();
+  scope.close();
+}
+
+/** Lets other threads wake this one: the main thread for a command, and the first loop for an accepted client. */
+function watchEventFds(loop: Loop, inbox: CommandInbox, { wakeFd, handFd }: LoopStart): void {
+  const { libc, poller, shared, index } = loop;
+  const count = new BigUint64Array(1);
+  poller.add(wakeFd, POLL_EVENT.readable, () => {
+    libc.call.eventfd_read(wakeFd, count);
+    inbox.announce(Number(count[0]));
+  });
+  poller.add(handFd, POLL_EVENT.readable, () => {
+    libc.call.eventfd_read(handFd, count);
+    for (let client = shared.take(index); client; client = shared.take(index)) startSession(loop, client);
+  });
+}
+
+/**
+ * The event loop. It returns at the command `stop`.
+ *
+ * A removed socket is closed only between two steps. Otherwise a new connection could get its descriptor, and with it
+ * an event that was meant for the old one.
+ */
+async function runLoop(loop: Loop, listeners: Listeners, inbox: CommandInbox): Promise<void> {
+  const { libc, poller, shared, index } = loop;
+  const onWake = (): void => {
     loop.nowMs = libc.nowMs();
     shared.setBusy(index, loop.nowMs);
   };
 
-  libc.yieldToWakers();
-  let why: string | null = null;
-  try {
-    listeners.open();
-    emit({ kind: "ready", ports: listeners.ports });
-    let commandCount = 0;
-    const count = new BigUint64Array(1);
-    poller.add(wakeFd, POLL_EVENT.readable, () => {
-      libc.call.eventfd_read(wakeFd, count);
-      commandCount = Number(count[0]);
-    });
-    poller.add(handFd, POLL_EVENT.readable, () => {
-      libc.call.eventfd_read(handFd, count);
-      for (let client = shared.take(index); client; client = shared.take(index)) startSession(loop, client);
-    });
+  let sweptMs = loop.nowMs;
+  let watchedMs = loop.nowMs;
+  while (true) {
+    // 1. Block in epoll, and run the handlers of the sockets that are ready.
+    shared.setIdle(index);
+    poller.wait(pollTimeoutMs(loop, listeners), onWake);
+    if (loop.wasLoginSlotReleased) {
+      retryWaitingSessions(loop);
+      poller.closeRemoved();
+    }
 
-    let sweptMs = loop.nowMs;
-    let watchedMs = loop.nowMs;
-    while (true) {
-      commandCount = 0;
-      shared.setIdle(index);
-      poller.wait(pollTimeoutMs(loop, listeners), readClock);
-      if (loop.wasLoginSlotReleased) {
-        retryWaitingSessions(loop);
+    // 2. Run the main thread's commands. This is the only await, so ordinary iterations allocate no promise.
+    const { hasCommands } = inbox;
+    if (hasCommands) {
+      const commands = await inbox.take();
+      onWake();
+      for (const command of commands) {
+        if (command.kind === "stop") return;
+        handleCommand(loop, listeners, command);
         poller.closeRemoved();
       }
+    }
 
-      if (commandCount > 0) {
-        while (commands.length < commandCount) {
-          const arrival = Promise.withResolvers<void>();
-          onCommand = arrival.resolve;
-          await arrival.promise;
-        }
-        readClock();
-        for (const command of commands.splice(0, commandCount)) {
-          if (command.kind === "stop") return;
-          handleCommand(loop, listeners, command);
-          poller.closeRemoved();
-        }
-      }
+    // 3. Advance the moves, surveys and planned stop.
+    if (hasCommands || loop.nowMs - watchedMs >= watchIntervalMs(loop)) {
+      watchedMs = loop.nowMs;
+      restoreParkedSessions(loop);
+      watchSessions(loop);
+      poller.closeRemoved();
+    }
 
-      if (commandCount > 0 || loop.nowMs - watchedMs >= watchIntervalMs(loop)) {
-        watchedMs = loop.nowMs;
-        restoreParkedSessions(loop);
-        watchSessions(loop);
-        poller.closeRemoved();
-      }
-
-      if (loop.nowMs - sweptMs < SWEEP_MS) continue;
+    // 4. Enforce the deadlines.
+    if (loop.nowMs - sweptMs >= SWEEP_MS) {
       sweep(loop, loop.nowMs - sweptMs);
       sweptMs = loop.nowMs;
       poller.closeRemoved();
       listeners.resumeIfDue();
     }
-  } catch (error) {
-    // The main thread logs the reason, and restarts all loops.
-    why = messageOf(error);
-  } finally {
-    for (const session of loop.sessions) {
-      if (loop.isShuttingDown) terminateForShutdown(session);
-      else session.close();
-    }
-    closeCancelConnections(loop, Infinity);
-    listeners.close();
-    poller.close();
-    emit({ kind: "stopped", why });
-    libc.close();
-    scope.close();
   }
 }
 
-/** How long the loop may sleep while nothing happens; -1 forever. */
+/** Runs any command but `stop`. */
+function handleCommand(loop: Loop, listeners: Listeners, command: ThreadCommand): void {
+  switch (command.kind) {
+    case "table":
+      return applyRoutes(loop, command);
+    case "lease":
+      loop.routes.setLease(command);
+      return retryWaitingSessions(loop);
+    case "settings":
+      return applySettings(loop, command.settings);
+    case "drain":
+      return listeners.setDrained(command.isDrained);
+    case "end_idle":
+      loop.isShuttingDown = true;
+      return loop.sessions.forEach(terminateIfIdle);
+    case "certificates":
+      return applyCertificates(loop, command.files);
+    case "answer":
+      return loop.main.deliverAnswer(command.id, command.answer);
+    case "request":
+      return handleRequest(loop, listeners, command.id, command.request);
+  }
+}
+
+function closeSockets(loop: Loop, listeners: Listeners): void {
+  for (const session of loop.sessions) {
+    if (loop.isShuttingDown) terminateForShutdown(session);
+    else session.close();
+  }
+  closeCancelConnections(loop, Infinity);
+  listeners.close();
+  loop.poller.close();
+}
+
+/** How long the loop may sleep while nothing happens. */
 function pollTimeoutMs(loop: Loop, { pausedUntilMs }: Listeners): number {
   if (watchIntervalMs(loop) < SWEEP_MS) return watchIntervalMs(loop);
   if (pausedUntilMs > 0) return SWEEP_MS;
-  if (loop.sessions.size + loop.cancels.size === 0) return -1;
-  return loop.areAllEstablished ? SLOW_SWEEP_MS : SWEEP_MS;
+  if (loop.sessions.size + loop.cancels.size === 0) return NO_TIMEOUT;
+  return loop.needsFrequentSweeps ? SWEEP_MS : SLOW_SWEEP_MS;
 }
 
 const scope = self as unknown as WorkerScope;
-scope.onmessage = ({ data }): Promise<void> => runLoop(scope, data);
+scope.onmessage = ({ data }): Promise<void> => runThread(scope, data);
 scope.postMessage({ kind: "loaded" });

@@ -1,5 +1,5 @@
 /**
- * The properties of a database that decide whether its sessions can move. `database_search.ts` finds them.
+ * The properties of a database that decide whether its sessions can move. server/router/search finds them.
  *
  * @module
  */
@@ -80,4 +80,11 @@ export function unloggedBlocker(
 /** The files that had content when the database was inspected. */
 export function filledFilesOf({ unlogged }: DatabaseMoveFacts): string[] {
   return unlogged.flatMap(({ bytes, files }) => bytes > 0 ? files : []);
+}
+
+/** The default of {@linkcode MOVE_SETTING} for a role: its own, or else the one for all roles. */
+export function movePresetOf({ movePresets }: DatabaseMoveFacts, user: string): string | undefined {
+  const forRole = movePresets.findLast(({ role }) => role === user);
+  const forAll = movePresets.findLast(({ role }) => role === "");
+  return (forRole ?? forAll)?.value;
 }

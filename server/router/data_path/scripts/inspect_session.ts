@@ -1,10 +1,10 @@
 /**
- * Takes a snapshot of an idle session's state, and rebuilds it on another server. session_settings.ts handles the
- * settings, and statements.ts the prepared statements.
+ * Takes a snapshot of an idle session's state, from which rebuild_session.ts recreates it on another server.
+ * session_settings.ts reads the settings, and statements.ts the prepared statements.
  *
  * @module
  */
-import { formatLsn, type Lsn, parseLsn } from "../../../../base/mod.ts";
+import { type Lsn, parseLsn } from "../../../../base/mod.ts";
 import { decodeRawText, type RawText } from "../../../../pg/protocol/mod.ts";
 import type { FrontendParser } from "../wire/frontend_parser.ts";
 import { type DatabaseMoveFacts, FUNCTIONS_VERSION, isOn, MOVE_SETTING } from "./database_facts.ts";
@@ -19,23 +19,12 @@ import {
   ServerError,
 } from "./exchange.ts";
 import { MoveBlocker } from "./move_blocker.ts";
-import { differingSettings, encodeSettingsQuery, type SessionSettings, sessionSettingsOf } from "./session_settings.ts";
+import { encodeSettingsQuery, type SessionSettings, sessionSettingsOf } from "./session_settings.ts";
 import { boundedQuery, EQUALS } from "./state_query.ts";
-import { describeSession, restoreStatements, type SessionStatement, SET_TIMEOUTS, statementsOf } from "./statements.ts";
+import { describeSession, type SessionStatement, SET_TIMEOUTS, statementsOf } from "./statements.ts";
 
 /** The SQLSTATE of `lastval()` in a session that has used no sequence. */
 const NOT_YET_DEFINED = "55000";
-
-const SET = "select pg_catalog.set_config($1, $2, false)";
-
-/** Returns a row, after a short pause, while a standby has not replayed up to $1. */
-const IS_BEHIND =
-  "select pg_catalog.pg_sleep(0.01) where pg_catalog.pg_last_wal_replay_lsn() operator(pg_catalog.<) $1";
-
-/** Returns a row while more than half of the connection slots are in use. */
-const IS_HALF_FULL =
-  `select from pg_catalog.pg_stat_database having pg_catalog.sum(numbackends) operator(pg_catalog.*) 2
-  operator(pg_catalog.>) pg_catalog.current_setting('max_connections')::pg_catalog.int4`;
 
 /** Everything that an idle session has set up. */
 export interface SessionSnapshot {
@@ -47,6 +36,9 @@ export interface SessionSnapshot {
   /** The session has written and seen nothing beyond this position. */
   readonly lsn: Lsn;
 }
+
+/** `retry` means that a table is locked, or that the database's functions have changed since it was searched. */
+export type InspectionResult = SessionSnapshot | MoveBlocker | "retry";
 
 /** What {@linkcode inspectSession} needs. */
 interface SessionInspection {
@@ -61,7 +53,7 @@ interface SessionInspection {
   /** A survey leaves out what may wait for a lock, or grows with the catalog. Its snapshot is of no use for a move. */
   readonly isSurvey: boolean;
   /** Whether the session has worked since the search for the facts began, and so may have called a newer function. */
-  readonly mayBeNewer: boolean;
+  readonly wasActiveSinceSearch: boolean;
   /** Whether it had a held cursor. It is inspected after each FETCH, so that must cost little. */
   readonly hadCursor: boolean;
 }
@@ -93,11 +85,11 @@ function isMoveDisabled({ custom }: SessionSettings, movePreset: string | undefi
   return value === resetValue && !!movePreset && !isOn(movePreset);
 }
 
-/** Queries an idle session's state, without changing it. Null if the facts are too old for it, or a table is locked. */
+/** Queries an idle session's state, without changing it. */
 export function* inspectSession(
   server: ScriptConnection,
-  { facts, movePreset, names, hasStyleChanged, frontend, isSurvey, mayBeNewer, hadCursor }: SessionInspection,
-): RouterScript<SessionSnapshot | MoveBlocker | null> {
+  { facts, movePreset, names, hasStyleChanged, frontend, isSurvey, wasActiveSinceSearch, hadCursor }: SessionInspection,
+): RouterScript<InspectionResult> {
   try {
     if (hadCursor) {
       const cursors = yield* sendRequest(server, encodeStatement(HELD_CURSORS));
@@ -105,10 +97,10 @@ export function* inspectSession(
     }
 
     // The settings are read first, so that they do not include the router's own timeouts.
-    const asksVersion = mayBeNewer && !isSurvey;
+    const checksVersion = wasActiveSinceSearch && !isSurvey;
     const rows = yield* queryRows(
       server,
-      encodeSettingsQuery(names) + SET_TIMEOUTS + encodeStatement(SESSION_STATE, [`${asksVersion}`]),
+      encodeSettingsQuery(names) + SET_TIMEOUTS + encodeStatement(SESSION_STATE, [`${checksVersion}`]),
     );
     const settings = sessionSettingsOf(rows);
     if (isMoveDisabled(settings, movePreset)) return new MoveBlocker("disabled");
@@ -120,7 +112,7 @@ export function* inspectSession(
     if (named instanceof MoveBlocker) return named;
 
     const [, version, position = ""] = rows.find(([kind]) => kind === "position") ?? [];
-    if (asksVersion && version !== facts.version) return null;
+    if (checksVersion && version !== facts.version) return "retry";
 
     // After a move currval() fails, which the router detects, unless a function swallows the error.
     if (facts.sequenceReader !== null && facts.catchesErrors) {
@@ -131,43 +123,7 @@ export function* inspectSession(
     return { facts, names, settings, statements, lsn: parseLsn(position) ?? Infinity };
   } catch (error) {
     if (!(error instanceof ServerError)) throw error;
-    return error.code === LOCK_NOT_AVAILABLE ? null : new MoveBlocker("unreadable", decodeRawText(error.message));
+    if (error.code === LOCK_NOT_AVAILABLE) return "retry";
+    return new MoveBlocker("unreadable", decodeRawText(error.message));
   }
-}
-
-/**
- * Sets up a new session like an earlier one, and checks that its settings are the same. It runs no statement of the
- * client: it only prepares them.
- *
- * @returns Why the new session is not like the earlier one; null if it is.
- * @param exempt A setting that the router itself decides on this server, so that it is neither set nor compared.
- * @throws {ServerError} If the server refuses a setting.
- */
-export function* rebuildSession(
-  server: ScriptConnection,
-  { settings, statements, names }: SessionSnapshot,
-  exempt: string | null,
-): RouterScript<MoveBlocker | null> {
-  const assignments = settings.explicit.filter(({ name }) => name !== exempt).map(({ name, value }) =>
-    encodeStatement(SET, [name, value])
-  );
-  const rows = yield* queryRows(server, assignments.join("") + encodeSettingsQuery(names));
-
-  const differing = differingSettings(settings, sessionSettingsOf(rows)).filter((name) => name !== exempt);
-  if (differing.length > 0) return new MoveBlocker("defaults", decodeRawText(differing.join(", ")));
-  return yield* restoreStatements(server, statements);
-}
-
-/** Waits until a standby has replayed up to a position. The script's deadline bounds the wait. */
-export function* awaitReplay(server: ScriptConnection, lsn: Lsn): RouterScript<void> {
-  for (;;) {
-    const rows = yield* queryRows(server, encodeStatement(IS_BEHIND, [formatLsn(lsn)]));
-    if (rows.length === 0) return;
-  }
-}
-
-/** Throws if a primary needs its remaining connection slots for writers. */
-export function* requireSpareConnections(server: ScriptConnection): RouterScript<void> {
-  const { rows } = yield* sendRequest(server, encodeStatement(IS_HALF_FULL));
-  if (rows.length > 0) throw new Error("the primary has too few free connections");
 }

@@ -23,6 +23,8 @@ export const STALE_STATEMENT: RegExp = new RegExp(`${PLACEHOLDER_COLUMN}(?: (.{3
 /** A server reads no more while its answers are not read, so a request describes only this many statements. */
 const BATCH_SIZE = 64;
 const BYTEA_OID = 17;
+/** Fails to parse, so a statement with this text counts as stale after a move. */
+const INVALID_SQL = "no statement";
 /** The classes of errors which say that a statement does not fit the schema, as opposed to a server's failure. */
 const STALE_CLASSES = /^(?:0A|22|3F|42)/;
 /** A constant such as 'now', which was evaluated when the statement was prepared. */
@@ -73,7 +75,7 @@ function canPrepareAgain({ text, isSql }: SessionStatement, hasStyleChanged: boo
 }
 
 /**
- * Returns the statements as a server describes them, each after the messages that `before` gives for it.
+ * Returns the statements as a server describes them, each after the messages that `encodeSetup` gives for it.
  *
  * @throws {ServerError} If that fails for another reason than a stale statement. Most drivers leave an unnamed
  * statement behind that they never use again, so that one counts as stale after any failure.
@@ -81,13 +83,13 @@ function canPrepareAgain({ text, isSql }: SessionStatement, hasStyleChanged: boo
 function* describeStatements(
   server: ScriptConnection,
   statements: readonly SessionStatement[],
-  before: (statement: SessionStatement) => RawText = () => "",
+  encodeSetup: (statement: SessionStatement) => RawText = () => "",
 ): RouterScript<SessionStatement[]> {
   const described: SessionStatement[] = [];
   let size = BATCH_SIZE;
   while (described.length < statements.length) {
     const batch = statements.slice(described.length, described.length + size);
-    const messages = batch.map((statement) => before(statement) + encodeRawMessage("D", `S${statement.name}\0`));
+    const messages = batch.map((statement) => encodeSetup(statement) + encodeRawMessage("D", `S${statement.name}\0`));
     const { types, columns, error } = yield* sendRequest(server, SET_TIMEOUTS + messages.join(""));
 
     // An error skips the rest of the batch. The failed statement is the first without columns.
@@ -95,7 +97,8 @@ function* describeStatements(
     described.push(
       ...reached.map((statement, index) => ({ ...statement, types: types[index], columns: columns[index] })),
     );
-    if (error && described.at(-1)?.name !== "" && !STALE_CLASSES.test(error.code)) throw error;
+    const isUnnamed = described.at(-1)?.name === "";
+    if (error && !isUnnamed && !STALE_CLASSES.test(error.code)) throw error;
     size = error ? 1 : BATCH_SIZE;
   }
   return described;
@@ -107,9 +110,10 @@ export function* describeSession(
   named: readonly SessionStatement[],
   { unnamed: parse, hasFetched }: FrontendParser,
 ): RouterScript<SessionStatement[]> {
-  const [, text = "", rest] = parse.split("\0", 3);
+  const [, text = "", afterText] = parse.split("\0", 3);
+  const isTruncated = afterText === undefined;
   // A part of a statement could be valid, and mean something else.
-  const unnamed = { name: "", text: rest === undefined ? "no statement" : text, isSql: false };
+  const unnamed = { name: "", text: isTruncated ? INVALID_SQL : text, isSql: false };
   if (hasFetched) {
     // Describing a FETCH can crash the server, so the unnamed statement counts as stale.
     const described = yield* describeStatements(server, named);

@@ -11,7 +11,7 @@ import { cancelKeyOf } from "./startup.ts";
 
 // The types of a server's messages.
 const AUTHENTICATION = codeOf("R");
-const COMPLETE = codeOf("C");
+const COMMAND_COMPLETE = codeOf("C");
 const COPY_IN = codeOf("G");
 const ERROR = codeOf("E");
 const KEY_DATA = codeOf("K");
@@ -43,6 +43,11 @@ export function splitParameter(body: RawText): [name: RawText, value: RawText] {
   return [name, value];
 }
 
+/** Whether a message may be one that loop/move_errors.ts must rewrite: an error, or a placeholder's description. */
+function mayResultFromMove(type: number, bodyBytes: number): boolean {
+  return type === ERROR || (type === ROW_DESCRIPTION && bodyBytes === PLACEHOLDER_DESCRIPTION_BYTES);
+}
+
 /** Follows a server's messages, from its response to the startup packet on. */
 export class BackendParser {
   readonly framing = new MessageFraming();
@@ -70,7 +75,7 @@ export class BackendParser {
    * The offsets of the complete messages in the last buffer that a move may have caused; null until the session has
    * moved. The caller empties it.
    */
-  suspects: number[] | null = null;
+  moveErrorOffsets: number[] | null = null;
   /** The buffered body of the current message; null if it is skipped. */
   #body: RawText | null = null;
 
@@ -86,25 +91,20 @@ export class BackendParser {
     let completeStart: number | null = null;
     for (let offset = 0; offset < size && !framing.isInvalid;) {
       if (framing.left === 0) {
-        const isNew = framing.headerSize === 0;
-        if (isNew) start = offset;
+        const startsInBuffer = framing.headerSize === 0;
+        if (startsInBuffer) start = offset;
         offset = framing.readHeader(bytes, offset, size);
         if (framing.headerSize > 0) break;
+
         const { type, left } = framing;
-        const isSuspect = type === ERROR || (type === ROW_DESCRIPTION && left === PLACEHOLDER_DESCRIPTION_BYTES);
-        if (isSuspect && isNew && left <= size - offset) this.suspects?.push(start);
-        if (type === COMPLETE) completeStart ??= start;
+        const isWholeInBuffer = startsInBuffer && left <= size - offset;
+        if (isWholeInBuffer && mayResultFromMove(type, left)) this.moveErrorOffsets?.push(start);
+        if (type === COMMAND_COMPLETE) completeStart ??= start;
         else if (type === READY) completeStart = null;
         this.#beginMessage(type);
       }
 
-      const consumed = Math.min(framing.left, size - offset);
-      if (this.#body !== null) {
-        this.#body += rawTextOf(bytes, offset, offset + Math.min(consumed, MAX_BUFFERED_BYTES - this.#body.length));
-      }
-      if (framing.type === READY && consumed > 0) this.isInTransaction = bytes[offset] !== IDLE;
-      framing.left -= consumed;
-      offset += consumed;
+      offset = this.#readBody(bytes, offset, size);
       if (framing.left > 0 || this.#body === null) continue;
 
       const notice = framing.type === NOTICE ? `\0${this.#body}` : "";
@@ -115,12 +115,24 @@ export class BackendParser {
     return size;
   }
 
+  /** Consumes the part of the current message's body that is in this buffer, and returns the offset after it. */
+  #readBody(bytes: Uint8Array, offset: number, size: number): number {
+    const { framing } = this;
+    const consumed = Math.min(framing.left, size - offset);
+    if (this.#body !== null) {
+      this.#body += rawTextOf(bytes, offset, offset + Math.min(consumed, MAX_BUFFERED_BYTES - this.#body.length));
+    }
+    if (framing.type === READY && consumed > 0) this.isInTransaction = bytes[offset] !== IDLE;
+    framing.left -= consumed;
+    return offset + consumed;
+  }
+
   #beginMessage(type: number): void {
     if (type === READY) this.readyCount += 1;
     if (type === COPY_IN) this.isCopying = true;
-    else if (this.isCopying && (type === COMPLETE || type === ERROR)) {
+    else if (this.isCopying && (type === COMMAND_COMPLETE || type === ERROR)) {
       this.isCopying = false;
-      if (type === COMPLETE) this.copyCount += 1;
+      if (type === COMMAND_COMPLETE) this.copyCount += 1;
     }
     this.#body = this.#needsBody(type) ? "" : null;
   }

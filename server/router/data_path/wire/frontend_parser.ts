@@ -46,7 +46,8 @@ export class FrontendParser {
   /** The body of the last Parse without a name, which PostgreSQL lists nowhere; empty for none. */
   unnamed: RawText = "";
   /**
-   * Whether one such statement may have been a FETCH. After an error the server skips a Parse, and keeps the former.
+   * Whether any unnamed statement so far may have been a FETCH, which the router must not describe. It is never reset:
+   * after an error the server skips a Parse, so it may still have an earlier statement than `unnamed`.
    */
   hasFetched = false;
   /** Whether the client has prepared a statement that it may use again. */
@@ -54,11 +55,11 @@ export class FrontendParser {
   /** The notes on hidden state taken from the statements; null if there are none. */
   notes: HiddenState | null = null;
   /** Whether it has sent more than passwords before the login had succeeded. Nothing of that is read. */
-  hasUnread = false;
+  hasSentDuringLogin = false;
   /** The bodies of the password messages; null after the login. */
   responses: RawText[] | null = [];
   /** The Syncs since the last statement. If that is a COPY, the server ignores those before the end of its data. */
-  #lateSyncs = 0;
+  #syncsSinceStatement = 0;
   /** That number at the end of the last COPY's data. */
   #copySyncs = 0;
   /** The server's `copyCount` that `requestCount` allows for. */
@@ -79,7 +80,7 @@ export class FrontendParser {
       if (framing.left === 0) {
         offset = framing.readHeader(bytes, offset, size);
         if (framing.headerSize > 0) return;
-        this.#count(framing.type);
+        this.#countRequest(framing.type);
       }
       const end = Math.min(offset + framing.left, size);
       if (end > offset) this.#readPiece(bytes, offset, end);
@@ -118,23 +119,23 @@ export class FrontendParser {
       server.framing.isBetweenMessages;
   }
 
-  #count(type: number): void {
+  #countRequest(type: number): void {
     switch (type) {
       case QUERY:
       case FUNCTION_CALL:
         this.requestCount += 1;
-        this.#lateSyncs = 0;
+        this.#syncsSinceStatement = 0;
         if (type === QUERY) this.unnamed = "";
         return;
       case SYNC:
         this.isUnsynced = false;
         this.requestCount += 1;
-        this.#lateSyncs += 1;
+        this.#syncsSinceStatement += 1;
         return;
       case COPY_DONE:
       case COPY_FAIL:
-        this.#copySyncs = this.#lateSyncs;
-        this.isUnsynced ||= this.#lateSyncs > 0;
+        this.#copySyncs = this.#syncsSinceStatement;
+        this.isUnsynced ||= this.#syncsSinceStatement > 0;
         return;
       case COPY_DATA:
       case FLUSH:
@@ -142,7 +143,7 @@ export class FrontendParser {
         return;
       default:
         this.isUnsynced = true;
-        if (type === EXECUTE) this.#lateSyncs = 0;
+        if (type === EXECUTE) this.#syncsSinceStatement = 0;
     }
   }
 
@@ -155,7 +156,7 @@ export class FrontendParser {
     if (this.responses !== null) {
       // Before the login has succeeded, only passwords are read.
       if (type !== PASSWORD) {
-        this.hasUnread = true;
+        this.hasSentDuringLogin = true;
       } else if (this.responses.length <= MAX_LOGIN_MESSAGES) {
         const start = isFirst ? "" : this.responses.pop();
         this.responses.push(length > MAX_RESPONSE_BYTES ? "" : start + rawTextOf(bytes, from, to));

@@ -180,7 +180,7 @@ Deno.test("a statement before the end of the login is not read, and that is note
   const parser = new FrontendParser();
   const bytes = bytesOfRawText(encodeRawMessage("Q", "set app.tenant = 1\0"));
   parser.parse(bytes, bytes.length);
-  assertEquals([parser.notes, parser.hasUnread], [null, true]);
+  assertEquals([parser.notes, parser.hasSentDuringLogin], [null, true]);
 });
 
 Deno.test("a word or a form is noted wherever a long statement is cut", () => {

@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { encodeClientRefusal } from "./startup.ts";
+import { encodeClientRefusal } from "./refusal.ts";
 
 Deno.test("encodeClientRefusal() writes an error as PostgreSQL does", () => {
   const bytes = encodeClientRefusal({ code: "57P03", message: "no", hint: "wait" });

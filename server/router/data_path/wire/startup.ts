@@ -1,6 +1,6 @@
 /**
- * Parses the first packet of a connection, and encodes the error that refuses it. Unlike later messages, that packet
- * has no type byte: its length is followed by a protocol version or a request code.
+ * Parses the first packet of a connection. Unlike later messages, that packet has no type byte: its length is followed
+ * by a protocol version or a request code.
  *
  * @module
  */
@@ -9,7 +9,6 @@ import {
   CANCEL_REQUEST,
   decodeRawText,
   encodeRawMessage,
-  errorResponse,
   GSS_REQUEST,
   type HbaLogin,
   MAX_STARTUP_BYTES,
@@ -135,16 +134,4 @@ export function withStartupParameter(packet: RawText, name: string, value: strin
 
 function bad(why: string): FirstPacket {
   return { kind: "bad", why };
-}
-
-/** The SQLSTATE, message and hint with which a client is refused. */
-export interface ClientRefusal {
-  readonly code: "57014" | "57P01" | "57P03" | "53300" | "22023" | "08006" | "08P01" | "28000";
-  readonly message: string;
-  readonly hint?: string;
-}
-
-/** Encodes a refusal as PostgreSQL would. */
-export function encodeClientRefusal({ code, ...texts }: ClientRefusal): Uint8Array {
-  return bytesOfRawText(errorResponse({ severity: "FATAL", sqlState: code, ...texts }));
 }

@@ -1,0 +1,75 @@
+/**
+ * Describes the cluster to standalone routers. They have no replicated state and no node's configuration, so each
+ * response to their polls also names the members, the pg_hba rules and PostgreSQL's CA.
+ *
+ * @module
+ */
+import { nullIfSystemError, shareResult } from "../../base/mod.ts";
+import { type ClusterState, newestEpoch } from "../../pg/cluster/mod.ts";
+import type { Ha } from "../ha/ha.ts";
+import { postgresCertificatesOf, routerAccessOf } from "../ha/postgres/options.ts";
+import type { LocalNode } from "../platform/local_node.ts";
+import { MEMBER_TABLE } from "../platform/state/member_table.ts";
+import { parseCertificates } from "../platform/tls/files.ts";
+import type { ClusterDescription, RouterMembership } from "./router_update.ts";
+
+/** How long the CA file of PostgreSQL is cached. */
+const CA_CACHE_MS = 5000;
+/** The phases of an epoch, in order. */
+const PHASES: readonly ClusterState["phase"]["kind"][] = ["unformed", "bootstrapping", "sealing", "granted", "open"];
+
+export function knowsLeader({ isRaftRunning, raft }: LocalNode): boolean {
+  return isRaftRunning && raft.leadership().leaderId !== 0;
+}
+
+/** Builds this node's {@linkcode ClusterDescription}. */
+export class ClusterDescriber {
+  /** Reads the CA file, unless that was done recently. Await it before the first description. */
+  readonly refreshCa: () => Promise<void>;
+  /** Null without TLS, and empty if the file is unreadable. */
+  #caPem: string | null = null;
+
+  constructor(private readonly ha: Ha) {
+    const { config, clock } = ha.node;
+    const certificates = postgresCertificatesOf(config.postgresql);
+    this.refreshCa = shareResult(async () => {
+      if (!certificates) return;
+      const pem = await Deno.readTextFile(certificates.ca).catch(nullIfSystemError);
+      this.#caPem = pem ?? "";
+    }, { nowMs: () => clock.nowMs(), forMs: CA_CACHE_MS });
+  }
+
+  describe(): ClusterDescription {
+    const { node, reports } = this.ha;
+    // This method is synchronous, so it refreshes the cached CA for the next call.
+    node.background.spawn(() => this.refreshCa());
+    return {
+      sender: node.incarnation,
+      membership: membershipOf(node),
+      access: routerAccessOf(node.config),
+      authority: this.#caPem && parseCertificates(this.#caPem).join(""),
+      electionTimeoutMs: node.config.raft.electionTimeoutMs,
+      progress: reports.isStarted ? progressOf(this.ha.state()) : 0,
+      hasLeader: knowsLeader(node),
+    };
+  }
+}
+
+/** Combines the epoch and its phase into one number, by which a router finds the node with the newest state. */
+function progressOf(state: ClusterState): number {
+  return PHASES.length * newestEpoch(state) + PHASES.indexOf(state.phase.kind);
+}
+
+function membershipOf(node: LocalNode): RouterMembership {
+  const { membership } = node.peers;
+  const { index, members } = membership.roster();
+  const incarnations = members.map(({ incarnation }) => incarnation);
+  // Until a replacement registers, the table has the address of the machine that it replaces.
+  const databaseNodes = [...node.state(MEMBER_TABLE).values()]
+    .filter(({ kind, incarnation = 0 }) => kind === "data" && incarnations.includes(incarnation));
+  return {
+    index: node.hasConfirmed && membership.isCommitted() ? index : 0,
+    incarnations,
+    apis: databaseNodes.map(({ api }) => api),
+  };
+}

@@ -1,0 +1,107 @@
+/**
+ * One TLS connection on a non-blocking socket. Its reads and writes return the same codes as those of a plain socket.
+ *
+ * @module
+ */
+import { type RawText, rawTextOf } from "../../../../pg/protocol/mod.ts";
+import { SOCKET_ERROR, WOULD_BLOCK } from "./libc.ts";
+import { cString, type Libssl, OPENSSL, takeError } from "./libssl.ts";
+
+const MAX_HASH_BYTES = 64;
+
+/**
+ * TLS on a socket. OpenSSL reads one record at a time, and a receive buffer takes a whole one. So no data waits where
+ * epoll does not see it.
+ */
+export class TlsConnection {
+  readonly #pointer: Deno.PointerValue;
+
+  constructor(private readonly ssl: Libssl, context: Deno.PointerValue) {
+    this.#pointer = ssl.SSL_new(context);
+    if (this.#pointer === null) throw new Error(takeError(ssl));
+  }
+
+  /** Begins the handshake with a server, whose certificate must have this name. */
+  beginAsClient(fd: number, serverName: string): void {
+    const { ssl } = this;
+    ssl.SSL_set_fd(this.#pointer, fd);
+    if (ssl.SSL_set1_host(this.#pointer, cString(serverName)) !== 1) throw new Error(takeError(ssl));
+    ssl.SSL_set_connect_state(this.#pointer);
+  }
+
+  /** Begins the handshake with a client. */
+  beginAsServer(fd: number, clientHello: Uint8Array): void {
+    const { ssl } = this;
+    const connection = this.#pointer;
+    ssl.SSL_set_fd(connection, fd);
+
+    // The ClientHello has already been read, so feed it from memory, and then switch to the socket.
+    ssl.SSL_set_accept_state(connection);
+    const memoryBio = ssl.BIO_new(ssl.BIO_s_mem());
+    ssl.BIO_write(memoryBio, clientHello, clientHello.length);
+    ssl.SSL_set0_rbio(connection, memoryBio);
+    this.handshake();
+    ssl.SSL_set_rfd(connection, fd);
+  }
+
+  /** Continues the handshake, and says what it waits for. Throws if it has failed. */
+  handshake(): "readable" | "writable" | "done" {
+    const result = this.ssl.SSL_do_handshake(this.#pointer);
+    if (result === 1) return "done";
+    const code = this.ssl.SSL_get_error(this.#pointer, result);
+    if (code === OPENSSL.wantRead) return "readable";
+    if (code === OPENSSL.wantWrite) return "writable";
+    throw new Error(`TLS has failed: ${takeError(this.ssl)}`);
+  }
+
+  /** The hash of the TLS server's certificate; empty if its algorithm has none (RFC 5929). */
+  certificateHash(): RawText {
+    const { ssl } = this;
+    const connection = this.#pointer;
+    const certificate = ssl.SSL_is_server(connection) === 1
+      ? ssl.SSL_get_certificate(connection)
+      : ssl.SSL_get0_peer_certificate(connection);
+    const signedWith = new Int32Array(1);
+    ssl.X509_get_signature_info(certificate, signedWith, null, null, null);
+    const [algorithm = 0] = signedWith;
+    const isWeak = algorithm === OPENSSL.md5 || algorithm === OPENSSL.sha1;
+    const digest = ssl.EVP_get_digestbyname(ssl.OBJ_nid2sn(isWeak ? OPENSSL.sha256 : algorithm));
+
+    const size = new Uint32Array(1);
+    const hash = new Uint8Array(MAX_HASH_BYTES);
+    if (digest !== null) ssl.X509_digest(certificate, digest, hash, size);
+    ssl.ERR_clear_error();
+    return rawTextOf(hash, 0, size[0] ?? 0);
+  }
+
+  receive(buffer: Uint8Array): number {
+    const size = this.ssl.SSL_read(this.#pointer, buffer, buffer.length);
+    return size > 0 ? size : this.#failure(size);
+  }
+
+  send(bytes: Uint8Array, size: number): number {
+    for (let sent = 0; sent < size;) {
+      const wrote = this.ssl.SSL_write(this.#pointer, sent === 0 ? bytes : bytes.subarray(sent), size - sent);
+      if (wrote <= 0) return this.#failure(wrote) === WOULD_BLOCK ? sent : SOCKET_ERROR;
+      sent += wrote;
+    }
+    return size;
+  }
+
+  shutdown(): void {
+    this.ssl.SSL_shutdown(this.#pointer);
+    this.ssl.ERR_clear_error();
+  }
+
+  free(): void {
+    this.ssl.SSL_free(this.#pointer);
+  }
+
+  /** Translates the result of a failed read or write to that of a plain socket. */
+  #failure(result: number): number {
+    const code = this.ssl.SSL_get_error(this.#pointer, result);
+    if (code === OPENSSL.wantRead || code === OPENSSL.wantWrite) return WOULD_BLOCK;
+    this.ssl.ERR_clear_error();
+    return code === OPENSSL.zeroReturn ? 0 : SOCKET_ERROR;
+  }
+}

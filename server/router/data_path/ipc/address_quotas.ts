@@ -1,0 +1,97 @@
+/**
+ * Limits what unauthenticated clients can occupy, in total and for each address, so that one address can't lock the
+ * others out. The counters are shared by all loops.
+ *
+ * @module
+ */
+import { ipBytes } from "../../../../base/mod.ts";
+import { seededHash } from "./seeded_hash.ts";
+
+/** Each has a row of `quotas`: one word for the total, and one for each address slot. */
+const QUOTAS = [
+  /** Clients that have not sent a startup packet yet. */
+  "opening",
+  /** Sessions in the waiting room. */
+  "waiting",
+  /** Sessions that are connected to a server but not yet authenticated. */
+  "logins",
+  /** This second's cancel requests with keys that this router has not seen. */
+  "cancels",
+] as const;
+
+type Quota = typeof QUOTAS[number];
+
+const QUOTA_SLOTS = 16_384;
+/** The size of the shared array. */
+export const QUOTA_WORDS = QUOTAS.length * (1 + QUOTA_SLOTS);
+export const MAX_UNKNOWN_CANCELS_PER_S = 200;
+export const MAX_ADDRESS_CANCELS_PER_S = 50;
+/** A client with one IPv6 address can use its whole /64. */
+const NETWORK_BYTES = 8;
+/** In a rate counter the low bits hold the count and the high bits the second. */
+const RATE_BITS = 10;
+const RATE_MASK = (1 << RATE_BITS) - 1;
+const SECOND_MASK = (1 << (31 - RATE_BITS)) - 1;
+
+/** One thread's handle on the quotas. */
+export class AddressQuotas {
+  constructor(private readonly memory: { readonly quotas: Int32Array; readonly seed: number }) {}
+
+  /** Hashes an address to its quota slot. A fixed number of slots bounds the memory; colliding addresses share one. */
+  slotOf(host: string): number {
+    return seededHash(this.memory.seed, ipBytes(host)?.subarray(0, NETWORK_BYTES) ?? []) % QUOTA_SLOTS;
+  }
+
+  /**
+   * Takes one unit of a quota, if this address holds fewer units than are free. So one address gets half of `limit`,
+   * two get a third each, and some are left for the next.
+   */
+  claim(quota: Quota, slot: number, limit: number): boolean {
+    const { quotas } = this.memory;
+    if (!claimUnit(quotas, wordOf(quota, slot), limit - this.count(quota))) return false;
+    if (claimUnit(quotas, wordOf(quota), limit)) return true;
+    Atomics.sub(quotas, wordOf(quota, slot), 1);
+    return false;
+  }
+
+  /** How many units are taken in all. */
+  count(quota: Quota): number {
+    return Atomics.load(this.memory.quotas, wordOf(quota));
+  }
+
+  release(quota: Quota, slot: number): void {
+    Atomics.sub(this.memory.quotas, wordOf(quota, slot), 1);
+    Atomics.sub(this.memory.quotas, wordOf(quota), 1);
+  }
+
+  /** Counts a cancel request with an unknown key. Returns false if a rate limit is reached. */
+  claimCancel(slot: number, nowMs: number): boolean {
+    const { quotas } = this.memory;
+    const second = Math.floor(nowMs / 1000) & SECOND_MASK;
+    return claimRate(quotas, wordOf("cancels", slot), second, MAX_ADDRESS_CANCELS_PER_S) &&
+      claimRate(quotas, wordOf("cancels"), second, MAX_UNKNOWN_CANCELS_PER_S);
+  }
+}
+
+/** Returns the index in `quotas` of an address slot's count, or without a slot that of the total. */
+function wordOf(quota: Quota, slot = QUOTA_SLOTS): number {
+  return QUOTAS.indexOf(quota) * (1 + QUOTA_SLOTS) + slot;
+}
+
+/** Increments a shared counter, unless it has reached `limit`. */
+export function claimUnit(words: Int32Array, word: number, limit: number): boolean {
+  if (Atomics.add(words, word, 1) < limit) return true;
+  Atomics.sub(words, word, 1);
+  return false;
+}
+
+/** Increments this second's count. Returns false if it has reached `limit`. */
+function claimRate(words: Int32Array, word: number, second: number, limit: number): boolean {
+  for (;;) {
+    const old = Atomics.load(words, word);
+    const count = old >>> RATE_BITS === second ? old & RATE_MASK : 0;
+    if (count >= limit) return false;
+    const next = (second << RATE_BITS) | (count + 1);
+    if (Atomics.compareExchange(words, word, old, next) === old) return true;
+  }
+}

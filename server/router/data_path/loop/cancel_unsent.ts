@@ -1,0 +1,55 @@
+/**
+ * Cancels a statement that no server has seen. While a session is held for a planned stop, its client's next request
+ * waits unread in the socket, so the router itself must discard it and respond.
+ *
+ * @module
+ */
+import {
+  bytesOfRawText,
+  errorResponse,
+  type RawText,
+  rawTextOf,
+  READY_FOR_QUERY,
+} from "../../../../pg/protocol/mod.ts";
+import { WOULD_BLOCK } from "../io/libc.ts";
+import type { Session } from "../state/session.ts";
+import { FrontendParser } from "../wire/frontend_parser.ts";
+import { snapshotOfSession } from "./inspecting.ts";
+
+const CANCELLED = "canceling statement due to user request";
+const BEGINS_TRANSACTION = /(?:begin|start)\b/i;
+
+/**
+ * Cancels what the client of a held session has sent, if anything. No server has seen it. If it is one complete request
+ * that begins no transaction, the router answers as a server would. Otherwise the session ends, because what follows
+ * would run outside its transaction.
+ */
+export function cancelUnsentRequest(session: Session): void {
+  const { loop: { poller: { buffer } }, client } = session;
+  const size = client.receive();
+  if (size <= 0) return;
+  const sent = new FrontendParser();
+  sent.parse(buffer, size);
+  // A new parser has already counted one request, the startup packet.
+  const isOneRequest = sent.requestCount === 2 && !sent.isUnsynced && sent.framing.isBetweenMessages;
+  const request = rawTextOf(buffer, 0, size);
+  const isAlone = isOneRequest && client.receive() === WOULD_BLOCK;
+
+  if (!isAlone || mayBeginTransaction(session, request)) {
+    return session.terminate("not_moved", {
+      code: "57014",
+      message: `pgraft: ${CANCELLED}, while a transaction or a pipeline was held for a planned stop`,
+      hint: "None of it has run. Connect again.",
+    });
+  }
+  const answer = errorResponse({ severity: "ERROR", sqlState: "57014", message: CANCELLED }) + READY_FOR_QUERY;
+  if (!client.sendAtOnce(bytesOfRawText(answer))) session.close();
+}
+
+/** Whether a request, or a prepared statement that it names, may begin a transaction. */
+function mayBeginTransaction(session: Session, request: RawText): boolean {
+  const snapshot = snapshotOfSession(session);
+  if (!snapshot || BEGINS_TRANSACTION.test(request)) return true;
+  const names = new Set(request.split("\0"));
+  return snapshot.statements.some(({ name, text }) => names.has(name) && BEGINS_TRANSACTION.test(text));
+}

@@ -1,0 +1,96 @@
+/**
+ * One attempt to move an inspected session to another server: connects, logs in with the client's credential, and
+ * rebuilds the session's state. restoring.ts uses it after a planned stop, and readers.ts for read-only sessions.
+ *
+ * @module
+ */
+import { present } from "../../../../base/mod.ts";
+import { AUTHENTICATION_CODE } from "../../../../pg/protocol/mod.ts";
+import type { Socket } from "../io/sockets.ts";
+import { isPrimaryTarget, type RoutingTarget } from "../route_table.ts";
+import { type RouterScript, ServerError } from "../scripts/exchange.ts";
+import type { SessionSnapshot } from "../scripts/inspect_session.ts";
+import { logInAgain } from "../scripts/log_in.ts";
+import { type MoveBlocker, MoveRefusedError } from "../scripts/move_blocker.ts";
+import { awaitReplay, rebuildSession, requireSpareConnections } from "../scripts/rebuild_session.ts";
+import type { Session } from "../state/session.ts";
+import { openServer } from "./connecting.ts";
+import { resumeRelay } from "./relay.ts";
+import { fetchVerifier, serverConnectionOf } from "./script_io.ts";
+import { checkClientHba, READ_ONLY_SETTING, startupPacketFor } from "./server_startup.ts";
+
+/** Transient errors: the server is starting, stopping or has no free connection, or a table is locked. */
+const TRANSIENT_SQLSTATES: readonly string[] = ["57P01", "57P02", "57P03", "53300", "55P03"];
+/** This error is retried once: a server that has just opened may not have loaded its pg_hba rules yet. */
+const INVALID_AUTHORIZATION = "28000";
+
+/**
+ * Logs in at a target and rebuilds the session there. The session continues if it is equivalent; otherwise this says
+ * why not.
+ */
+export function* moveSession(
+  session: Session,
+  target: RoutingTarget,
+  snapshot: SessionSnapshot,
+): RouterScript<MoveBlocker | "moved"> {
+  const { loop, portKind } = session;
+  const readable = present(session.readable, "a moving session's messages");
+  const { credential } = readable;
+  const socket = yield* connectTo(session, target);
+  const verdict = checkClientHba(session);
+  if (verdict.kind === "refused") throw new MoveRefusedError(verdict.why);
+  if (credential?.kind === "none" && !verdict.allowsMethod(AUTHENTICATION_CODE.ok)) {
+    throw new MoveRefusedError("pg_hba.conf now asks for a password");
+  }
+
+  const server = serverConnectionOf(socket);
+  const keyData = yield* logInAgain(
+    server,
+    startupPacketFor(session, readable),
+    credential ?? { kind: "other" },
+    (proof) => fetchVerifier(session, proof),
+  );
+  if (!isPrimaryTarget(target)) {
+    // The session must not see an older state than it has seen.
+    yield* awaitReplay(server, snapshot.lsn);
+  } else if (session.hasFormerServer) {
+    // A reader that still has its standby must not take a connection that writers need.
+    yield* requireSpareConnections(server);
+  }
+  const blocker = yield* rebuildSession(
+    server,
+    snapshot,
+    portKind === "read_only" ? READ_ONLY_SETTING : null,
+  );
+  if (blocker) return blocker;
+
+  readable.finishMove(snapshot, keyData, server.asyncMessages);
+  session.attempts.clearFailures();
+  loop.moving.delete(session);
+  loop.counters.moved += 1;
+  resumeRelay(session, socket, server.unread);
+  return "moved";
+}
+
+/** Opens the connection within `connect_timeout`, and then restores the deadline of the whole move. */
+function* connectTo(session: Session, target: RoutingTarget): RouterScript<Socket> {
+  const { loop, deadlineMs } = session;
+  const server = openServer(session, target);
+  session.setDeadline(loop.nowMs + loop.settings.connectTimeoutMs);
+  if (server) yield* server.until("writable");
+  if (!server || !loop.libc.isConnected(server.fd)) throw new Error(`node ${target.member} can't be reached`);
+  // There is no other primary to try, and a busy one would only have to begin its handshakes again.
+  if (isPrimaryTarget(target)) session.setDeadline(deadlineMs);
+  if (session.hasTls) {
+    yield* server.requestTls();
+    yield* server.connectTls(target.name);
+  }
+  session.setDeadline(deadlineMs);
+  return server;
+}
+
+/** Whether another attempt to move would fail in the same way. */
+export function isFinalFailure(error: unknown, { isFirstAttempt = false } = {}): boolean {
+  if (!(error instanceof ServerError)) return error instanceof MoveRefusedError;
+  return error.code === INVALID_AUTHORIZATION ? !isFirstAttempt : !TRANSIENT_SQLSTATES.includes(error.code);
+}

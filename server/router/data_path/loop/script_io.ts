@@ -1,0 +1,51 @@
+/**
+ * Connects the scripts of ../scripts/ to a session: gives them its sockets, and its role's password verifier.
+ *
+ * @module
+ */
+import { SocketConnection } from "../io/socket_connection.ts";
+import type { Socket } from "../io/sockets.ts";
+import { type LoopQuestion, PROOF_REJECTED } from "../questions.ts";
+import type { PasswordProof } from "../scripts/credential.ts";
+import { NoResponseError, type RouterScript } from "../scripts/exchange.ts";
+import type { Session } from "../state/session.ts";
+
+/** How much one script may read from a server. The results of an inspection are smaller. */
+const MAX_SERVER_BYTES = 16 * 1024 * 1024;
+/** How much it may read from a client. The limit is low, because that client has not logged in yet. */
+const MAX_CLIENT_BYTES = 64 * 1024;
+
+export function clientConnectionOf({ client }: Session): SocketConnection {
+  return new SocketConnection(client, MAX_CLIENT_BYTES);
+}
+
+export function serverConnectionOf(server: Socket): SocketConnection {
+  return new SocketConnection(server, MAX_SERVER_BYTES);
+}
+
+/**
+ * Fetches the stored password of a session's role from its server's agent. Returns null if the proof does not match.
+ *
+ * @throws {NoResponseError} If the agent is unreachable.
+ */
+export function* fetchVerifier(session: Session, proof: PasswordProof): RouterScript<string | null> {
+  const member = session.target?.member ?? 0;
+  const answer = yield* askMainThread(session, { kind: "verifier", member, user: session.user, proof });
+  if (answer === null) throw new NoResponseError(`the agent of node ${member} does not answer; try again`);
+  return answer === PROOF_REJECTED ? null : answer;
+}
+
+/** Suspends the session's script until the main thread has answered. */
+function* askMainThread(session: Session, question: LoopQuestion): RouterScript<string | null> {
+  const { script } = session;
+  let isAnswered = false;
+  let answer: string | null = null;
+  session.loop.main.ask(question, (received) => {
+    isAnswered = true;
+    answer = received;
+    // The script may have timed out meanwhile, and another may have taken its place.
+    if (session.script === script) session.resume();
+  });
+  while (!isAnswered) yield;
+  return answer;
+}

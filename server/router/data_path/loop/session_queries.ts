@@ -1,0 +1,82 @@
+/**
+ * Replies to the main thread's requests about a loop's sessions: statistics, surveys, and lookups by cancel key or by
+ * backend.
+ *
+ * @module
+ */
+import type { LoopRequest } from "../ipc/messages.ts";
+import { backendKeyByPeer, backendKeyByPid, NO_SESSIONS, type SessionAnswer } from "../questions.ts";
+import { isPrimaryTarget } from "../route_table.ts";
+import { BYTES_FROM } from "../state/loop_state.ts";
+import type { Loop } from "../state/session.ts";
+import { type RouterStats, type SessionCount, sumSessions } from "../stats.ts";
+import { adoptCancel } from "./cancels.ts";
+import { beginRound } from "./holding.ts";
+import type { Listeners } from "./listeners.ts";
+
+/** Sends exactly one reply to a request, at once or when its work is done. */
+export function handleRequest(loop: Loop, listeners: Listeners, id: number, request: LoopRequest): void {
+  const reply = (part: Partial<SessionAnswer>): void =>
+    loop.main.emit({ kind: "reply", id, reply: { ...NO_SESSIONS, ...part } });
+  switch (request.kind) {
+    case "stats":
+      return loop.main.emit({ kind: "reply", id, reply: statsOf(loop, listeners) });
+    case "survey":
+      beginRound(loop).surveys.push((survey) => reply({ survey }));
+      return;
+    case "cancel":
+      return adoptCancel(loop, request, reply);
+    case "clients":
+      return reply({ clients: findClients(loop, request.backends) });
+  }
+}
+
+function statsOf(loop: Loop, { isDrained }: Listeners): RouterStats {
+  const { table, waiting, routes, bytes } = loop;
+  const sessions = [...loop.sessions];
+  const counts = sessions.flatMap(({ portKind: port, target }): SessionCount[] => {
+    if (!target) return [];
+    const role = isPrimaryTarget(target) ? "primary" : "standby";
+    return [{ port, node: target.member, role, epoch: target.epoch, count: 1 }];
+  });
+  const opening = sessions.filter(({ target, stage }) =>
+    !target && stage !== "cancelling" && stage !== "waiting" && stage !== "parked"
+  );
+  const waitsMs = [...waiting].map(({ waitingSinceMs }) => Math.ceil(loop.nowMs - waitingSinceMs));
+
+  return {
+    ...loop.counters,
+    threads: loop.shared.clients(),
+    drained: isDrained,
+    in_contact: routes.hasLease,
+    epoch: table.epoch,
+    why_waiting: whyClientsWait(loop),
+    sessions: sumSessions(counts),
+    opening: opening.length,
+    waiting: waiting.size,
+    cancels: sessions.filter(({ stage }) => stage === "cancelling").length,
+    longest_wait_ms: Math.max(0, ...waitsMs),
+    bytes_from_clients: bytes[BYTES_FROM.client] ?? 0,
+    bytes_from_servers: bytes[BYTES_FROM.server] ?? 0,
+  };
+}
+
+function whyClientsWait({ routes, table }: Loop): string | null {
+  if (!routes.hasLease) return "This node has no contact with a majority of the cluster";
+  return table.why === "" ? null : table.why;
+}
+
+/** Returns the client address of each of these backends that the loop relays. */
+function findClients({ sessions, libc }: Loop, backends: readonly string[]): Record<string, string> {
+  const wanted = new Set(backends);
+  const clients: Record<string, string> = {};
+  for (const { target, server, readable, from } of sessions) {
+    if (!target || !server) continue;
+    const pid = (readable?.movedKey ?? readable?.backend)?.pid ?? 0;
+    const key = pid === 0
+      ? backendKeyByPeer(target.member, libc.localAddress(server.fd))
+      : backendKeyByPid(target.member, pid);
+    if (wanted.has(key)) clients[key] = from.host;
+  }
+  return clients;
+}

@@ -1,0 +1,96 @@
+/**
+ * Tracks what one session counts towards the router's limits. The counters are shared by all threads and never
+ * recomputed, so each unit must be released exactly once. Releasing a unit that is not held does nothing.
+ *
+ * @module
+ */
+import type { CancelRequest } from "../wire/startup.ts";
+import type { LoopState } from "./loop_state.ts";
+
+/** The units that a session holds. */
+export class SessionQuotas {
+  #addressSlot: number;
+  /** Held until the client's first packet is complete. */
+  #holdsOpening = true;
+  /** A unit of max_connections, held from the search for a server on. */
+  #holdsSession = false;
+  /** `held` from the connect until authentication, and `awaited` while none is free. */
+  #login: "none" | "awaited" | "held" = "none";
+  #cancelKey: CancelRequest | null = null;
+
+  /** Takes over a unit of the "opening" quota, which the caller has claimed for `addressSlot`. */
+  constructor(
+    private readonly loop: Pick<LoopState<unknown>, "shared" | "settings" | "table" | "wasLoginSlotReleased">,
+    addressSlot: number,
+  ) {
+    this.#addressSlot = addressSlot;
+  }
+
+  /** Identifies the client's address in the per-address quotas. */
+  get addressSlot(): number {
+    return this.#addressSlot;
+  }
+
+  get holdsLogin(): boolean {
+    return this.#login === "held";
+  }
+
+  get awaitsLogin(): boolean {
+    return this.#login === "awaited";
+  }
+
+  /** Counts later claims against another address. Only the "opening" unit may be held, and it is released. */
+  changeAddress(host: string): void {
+    this.releaseOpening();
+    this.#addressSlot = this.loop.shared.quotas.slotOf(host);
+  }
+
+  releaseOpening(): void {
+    if (this.#holdsOpening) this.loop.shared.quotas.release("opening", this.#addressSlot);
+    this.#holdsOpening = false;
+  }
+
+  /** Counts the session towards max_connections. Returns false if that is reached. */
+  claimSession(): boolean {
+    this.#holdsSession ||= this.loop.shared.claimSession(this.loop.settings.maxConnections);
+    return this.#holdsSession;
+  }
+
+  releaseSession(): void {
+    if (this.#holdsSession) this.loop.shared.releaseSession();
+    this.#holdsSession = false;
+  }
+
+  /**
+   * Takes a login slot; false if none is free. Logins are limited because any client can start one, and each uses one
+   * of PostgreSQL's connection slots.
+   */
+  claimLogin(): boolean {
+    if (this.holdsLogin) return true;
+    const isClaimed = this.loop.shared.quotas.claim("logins", this.#addressSlot, this.loop.table.maxLogins);
+    this.#login = isClaimed ? "held" : "awaited";
+    return isClaimed;
+  }
+
+  /** Frees the login slot. A waiting session may get it in the same iteration. */
+  releaseLogin(): void {
+    if (!this.holdsLogin) return;
+    this.#login = "none";
+    this.loop.shared.quotas.release("logins", this.#addressSlot);
+    this.loop.wasLoginSlotReleased = true;
+  }
+
+  /** Adds the session's key to the shared filter, which exempts its cancel requests from the rate limit. */
+  registerCancelKey(key: CancelRequest): void {
+    this.#cancelKey = key;
+    this.loop.shared.cancelKeys.add(key);
+  }
+
+  releaseAll(): void {
+    this.releaseSession();
+    this.releaseOpening();
+    this.releaseLogin();
+    if (this.#cancelKey) this.loop.shared.cancelKeys.remove(this.#cancelKey);
+    this.#cancelKey = null;
+  }
+}

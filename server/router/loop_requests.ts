@@ -1,0 +1,61 @@
+/**
+ * Sends a request to all of a router's loops, and collects their replies. Each loop knows only its own sessions, so a
+ * result is complete only with all of them.
+ *
+ * @module
+ */
+import { type Clock, withTimeout } from "../../base/mod.ts";
+import type { LoopRequest } from "./data_path/ipc/messages.ts";
+import { MAX_SURVEY_MS } from "./data_path/questions.ts";
+import type { ThreadPool } from "./thread_pool.ts";
+
+const ANSWER_TIMEOUT_MS = 3300;
+const SURVEY_TIMEOUT_MS = MAX_SURVEY_MS + 300;
+/** The maximum number of concurrent requests to the loops. */
+const MAX_REQUESTS = 1000;
+
+/** The loops gave no reply: they are restarting, overloaded or hung. */
+export class RouterUnavailableError extends Error {}
+
+/** The requests in progress. */
+export class LoopRequests {
+  readonly #replyHandlers = new Map<number, (reply: unknown) => void>();
+  #nextId = 1;
+
+  constructor(private readonly clock: Clock, private readonly signal: AbortSignal) {}
+
+  /**
+   * Returns the replies of all loops. `pool` is null while the threads restart.
+   *
+   * @throws {RouterUnavailableError} Unless each has replied in time.
+   */
+  async send<T>(pool: ThreadPool | null, request: LoopRequest): Promise<T[]> {
+    if (!pool || this.#replyHandlers.size >= MAX_REQUESTS) {
+      throw new RouterUnavailableError("The router is restarting or overloaded; try again");
+    }
+
+    const { promise, resolve } = Promise.withResolvers<void>();
+    const id = this.#nextId++;
+    const expected = pool.size;
+    const replies: T[] = [];
+    this.#replyHandlers.set(id, (reply) => {
+      replies.push(reply as T);
+      if (replies.length === expected) resolve();
+    });
+
+    pool.send({ kind: "request", id, request });
+    await withTimeout(promise, {
+      clock: this.clock,
+      timeoutMs: request.kind === "survey" ? SURVEY_TIMEOUT_MS : ANSWER_TIMEOUT_MS,
+      signal: this.signal,
+    });
+    this.#replyHandlers.delete(id);
+    if (replies.length < expected) throw new RouterUnavailableError("The router does not answer");
+    return replies;
+  }
+
+  /** Records one loop's reply. A reply after the timeout is ignored. */
+  deliverReply(id: number, reply: unknown): void {
+    this.#replyHandlers.get(id)?.(reply);
+  }
+}

@@ -1,0 +1,79 @@
+/**
+ * What a node sends to a standalone router in response to its long poll. The request is `POLL_BODY` in schemas.ts.
+ *
+ * @module
+ */
+import { createHash } from "node:crypto";
+import type { HbaCheckSettings } from "./data_path/hba_check.ts";
+import type { SessionQuery } from "./data_path/questions.ts";
+import type { Routes, RoutingTable } from "./data_path/route_table.ts";
+
+/** How long a long poll stays open if nothing changes. */
+export const POLL_MS = 1000;
+
+/** The cluster's members, from which a standalone router learns which nodes to poll. */
+export interface RouterMembership {
+  /** The log index of the member list; 0 unless the node knows that it is committed. */
+  readonly index: number;
+  readonly incarnations: readonly number[];
+  /** The API of each database node, as `HOST:PORT`. */
+  readonly apis: readonly string[];
+}
+
+/** What a standalone router must know besides its table. None of it is secret. */
+export interface ClusterDescription {
+  /** The incarnation of the node that responds. */
+  readonly sender: number;
+  readonly membership: RouterMembership;
+  readonly access: HbaCheckSettings;
+  /** The CA of PostgreSQL's certificates, as PEM; null without TLS. */
+  readonly authority: string | null;
+  readonly electionTimeoutMs: number;
+  /** Grows with each phase of each epoch. */
+  readonly progress: number;
+  readonly hasLeader: boolean;
+}
+
+/** The routes in their wire format. */
+export interface SentRoutes extends ClusterDescription {
+  readonly table: RoutingTable;
+  readonly hba: readonly (readonly [number, string])[];
+}
+
+export interface NumberedQuery {
+  readonly id: number;
+  readonly query: SessionQuery;
+}
+
+/** The response to a poll. */
+export interface RouterUpdate {
+  /** A hash of the routes. */
+  readonly version: string;
+  /** A random ID of the node's process, and the number of this answer in it. */
+  readonly boot: string;
+  readonly sequence: number;
+  readonly routes: SentRoutes;
+  readonly queries: readonly NumberedQuery[];
+}
+
+/** Converts routes to their wire format, and derives their version. */
+export function encodeRoutes(
+  { table, hba }: Routes,
+  description: ClusterDescription,
+): Pick<RouterUpdate, "version" | "routes"> {
+  const routes: SentRoutes = {
+    ...description,
+    access: { ...description.access, hba: withoutSecrets(description.access.hba) },
+    table,
+    hba: [...hba].map(([version, text]) => [version, withoutSecrets(text)]),
+  };
+  return { version: createHash("sha256").update(JSON.stringify(routes)).digest("base64"), routes };
+}
+
+/** Masks the LDAP and RADIUS passwords in pg_hba rules. A router does not need them. */
+function withoutSecrets(rules: string): string {
+  return rules.replaceAll(/(?:"[^"\n]*"|\S)+/g, (word) => {
+    const [option] = /\b(?:ldapbindpasswd|radiussecrets)=/.exec(word.replaceAll('"', "")) ?? [];
+    return option ? `${option}hidden` : word;
+  });
+}

@@ -1,0 +1,44 @@
+/**
+ * Reads the defaults of custom settings, from the configuration files and from `ALTER DATABASE` and `ALTER ROLE`. They
+ * name settings that a move must carry, and hold the operator's `pgraft.*` declarations about a database.
+ *
+ * @module
+ */
+import { MAX_SETTINGS } from "../data_path/wire/hidden_state.ts";
+
+/** Lists the presets of database $1. A later row overrides an earlier one. Only pgraft's own have a value. */
+export const PRESETS_QUERY = `
+select pg_catalog.lower(name) as name, setting as value, null as role, 0 as rank
+  from pg_catalog.pg_file_settings
+  where applied and name ~* '^pgraft[.]'
+union select
+    pg_catalog.lower(pg_catalog.split_part(entry, '=', 1)),
+    pg_catalog.substring(entry, '^pgraft[^=]*=(.*)'),
+    case when setrole = 0 then '' when entry ~ '^pgraft' then pg_catalog.pg_get_userbyid(setrole) end,
+    (setdatabase <> 0)::int + 1
+  from pg_catalog.pg_db_role_setting, pg_catalog.unnest(setconfig) as entry
+  where setdatabase in (0, $1) and entry ~ '^[^=]*[.]|^seed='
+order by rank limit ${MAX_SETTINGS}`;
+
+/** The operator's declarations, which docs/guides/sessions.md describes. */
+type Declaration = "stateless" | "unlogged_caches" | "session_settings_complete";
+
+/** A default of a custom setting. `role` is empty if it applies to all roles, and null if it comes from a file. */
+export interface Preset {
+  readonly name: string;
+  readonly value: string;
+  readonly role: string | null;
+}
+
+/** Returns the items of the operator's comma-separated setting `pgraft.KEY`. */
+export function declaredList(presets: readonly Preset[], key: Declaration): string[] {
+  const preset = presets.findLast(({ name, role }) => name === `pgraft.${key}` && !role);
+  return preset?.value.split(",").map((item) => item.trim()) ?? [];
+}
+
+/** Returns the custom settings that a move must carry because of a preset. */
+export function settingNamesOf({ name, value }: Preset): string[] {
+  if (name === "pgraft.session_settings") return value.split(",");
+  // pgraft's own settings differ from node to node, and a new declaration must not block the sessions that it is for.
+  return name.startsWith("pgraft.") ? [] : [name];
+}

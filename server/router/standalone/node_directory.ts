@@ -1,0 +1,54 @@
+/**
+ * Decides which nodes a standalone router polls. It begins with the URLs of `--api`, and learns the members from their
+ * responses. It must stop polling a removed node, which could otherwise send it routes and collect its token.
+ *
+ * @module
+ */
+import type { RouterMembership } from "../router_update.ts";
+
+/** The newest member list that any node has sent, and the URLs that follow from it. */
+export class NodeDirectory {
+  #membership: RouterMembership = { index: 0, incarnations: [], apis: [] };
+  /** The URLs of `--api` that are still in use. */
+  #seeds: readonly string[];
+
+  /** `incarnationAt` identifies the node that has responded at a URL, if any has. */
+  constructor(seeds: readonly string[], private readonly incarnationAt: (url: string) => number | undefined) {
+    this.#seeds = seeds;
+  }
+
+  /** The URLs to poll. Members advertise only host and port, so they get this protocol, such as `https:`. */
+  urls(protocol: string): string[] {
+    return [...this.#seeds, ...this.#membership.apis.map((api) => `${protocol}//${api}`)];
+  }
+
+  /** Whether these URLs include more than half of the database nodes. */
+  isMajority(urls: readonly string[]): boolean {
+    const { apis } = this.#membership;
+    const included = apis.filter((api) => urls.some((url) => url.endsWith(`//${api}`)));
+    return included.length > apis.length / 2;
+  }
+
+  /**
+   * Whether a member list should replace the current one. Any node can report a removal, because the followed node may
+   * be the removed one. Where the log indexes decide nothing, only the followed node is believed.
+   */
+  isNewer(next: RouterMembership, { isFromFollowed }: { readonly isFromFollowed: boolean }): boolean {
+    if (next.apis.length === 0) return false;
+    if (!this.#isSameCluster(next) || next.index === this.#membership.index) return isFromFollowed;
+    return next.index > this.#membership.index;
+  }
+
+  update(next: RouterMembership): void {
+    const isMember = (incarnation = 0): boolean => next.incarnations.includes(incarnation);
+    const hasRemoval = this.#isSameCluster(next) && !this.#membership.incarnations.every(isMember);
+    // `--api` may have another name for the removed node than the one that it advertised.
+    if (hasRemoval) this.#seeds = this.#seeds.filter((url) => isMember(this.incarnationAt(url)));
+    this.#membership = next;
+  }
+
+  /** A restored cluster shares no member with the old one, and its log starts again. */
+  #isSameCluster({ incarnations }: RouterMembership): boolean {
+    return this.#membership.incarnations.some((incarnation) => incarnations.includes(incarnation));
+  }
+}
