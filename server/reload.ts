@@ -8,7 +8,7 @@ import { messageOf } from "../base/mod.ts";
 import type { EffectiveSettings } from "./platform/config/applied_settings.ts";
 import type { LoadConfigResult } from "./platform/config/load.ts";
 import type { NodeConfig } from "./platform/config/node_config.ts";
-import { changedSettings } from "./platform/config/report.ts";
+import { changedSettings } from "./platform/config/config_entries.ts";
 import { CLUSTER_SETTING_NAMES } from "./platform/config/settings.ts";
 import { formatConfigProblem } from "./platform/config/sources.ts";
 import type { ReloadOutcome } from "./platform/local_node.ts";

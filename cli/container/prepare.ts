@@ -12,7 +12,7 @@ import { deriveCaKey } from "../../server/members/credentials/certificates.ts";
 import { AUTO_TLS_DIRECTORY, AUTO_TLS_FILES } from "../../server/platform/config/derived_defaults.ts";
 import { loadConfiguration } from "../../server/platform/config/load.ts";
 import type { NodeConfig } from "../../server/platform/config/node_config.ts";
-import { formatConfigFile } from "../../server/platform/config/report.ts";
+import { formatConfigFile } from "../../server/platform/config/setting_texts.ts";
 import { type Environment, formatConfigProblem } from "../../server/platform/config/sources.ts";
 import { usageFailure } from "../framework/failure.ts";
 import type { Io } from "../framework/io.ts";

@@ -5,7 +5,7 @@
  */
 import { join } from "node:path";
 import { findAccount, type OsAccount, randomHex } from "../../base/mod.ts";
-import { formatConfigFile, type SettingTexts } from "../../server/platform/config/report.ts";
+import { formatConfigFile, type SettingTexts } from "../../server/platform/config/setting_texts.ts";
 import { chownToAccount } from "../../server/platform/os/root_files.ts";
 import type { LocalNode } from "./node.ts";
 

@@ -6,8 +6,10 @@
  */
 import { dirname, join } from "node:path";
 import { messageOf } from "../../base/mod.ts";
-import { settingsHelp, settingsOfFlags, type SettingTexts } from "../../server/platform/config/report.ts";
-import { DEFAULT_CONFIG_FILE, SETTING_FLAG_NAMES } from "../../server/platform/config/sources.ts";
+import { settingsHelp } from "../../server/platform/config/help.ts";
+import { settingsOfFlags, type SettingTexts } from "../../server/platform/config/setting_texts.ts";
+import { SETTING_FLAG_NAMES } from "../../server/platform/config/flags.ts";
+import { DEFAULT_CONFIG_FILE } from "../../server/platform/config/sources.ts";
 import type { SettingFlags } from "../framework/command.ts";
 import { usageFailure } from "../framework/failure.ts";
 import { flagOption, restArguments } from "../framework/options.ts";

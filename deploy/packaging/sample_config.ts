@@ -1,6 +1,6 @@
 import { wrapText } from "../../cli/mod.ts";
 import { quoteIniValue } from "../../server/platform/config/ini.ts";
-import { describeDefault } from "../../server/platform/config/report.ts";
+import { describeDefault } from "../../server/platform/config/help.ts";
 import { FREE_SECTIONS, KNOWN_SETTINGS, type KnownSetting } from "../../server/platform/config/setting_names.ts";
 
 const COMMENT_WIDTH = 78;
@@ -13,7 +13,7 @@ function comment(text: string): string[] {
 }
 
 function settingLines(setting: KnownSetting): string[] {
-  const { help, key, type, default: value } = setting.row;
+  const { help, key, type, default: value } = setting.definition;
   return [
     "",
     ...comment(`${help}.`),

@@ -15,7 +15,10 @@ async function load(text: string): Promise<NodeConfig> {
 }
 
 Deno.test("the sample configuration has a line for every setting", () => {
-  assertEquals(sampleConfiguration().match(/^#\w+ =/gm), KNOWN_SETTINGS.map(({ row }) => `#${row.key} =`));
+  assertEquals(
+    sampleConfiguration().match(/^#\w+ =/gm),
+    KNOWN_SETTINGS.map(({ definition }) => `#${definition.key} =`),
+  );
 });
 
 Deno.test("uncommenting the values of the sample configuration changes nothing", async () => {

@@ -6,7 +6,7 @@
  */
 import { formatHostPort, isUnspecified, parseHostPort } from "../../base/mod.ts";
 import { listenHostFor } from "../members/local/init_settings.ts";
-import type { SettingTexts } from "../platform/config/report.ts";
+import type { SettingTexts } from "../platform/config/setting_texts.ts";
 import { carryParameters, carryRules } from "./carry_over.ts";
 import type { Source } from "./messages.ts";
 import type { AdoptionRequest, InspectedMember } from "./request.ts";

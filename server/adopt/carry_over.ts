@@ -5,7 +5,7 @@
  */
 import { EVERYBODY_MAP } from "../../pg/instance/mod.ts";
 import { type Imported, importHba, importParameters } from "../compat/import.ts";
-import type { SettingTexts } from "../platform/config/report.ts";
+import type { SettingTexts } from "../platform/config/setting_texts.ts";
 import type { ServerFacts, Source } from "./messages.ts";
 
 const ARCHIVING = /^archive_(?:mode|command|library)$/;

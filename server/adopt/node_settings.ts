@@ -8,7 +8,7 @@ import { formatHostPort, isLoopback, parseHostPort } from "../../base/mod.ts";
 import { type Imported, mergeImported } from "../compat/import.ts";
 import { isPatroniTrue } from "../compat/patroni_file.ts";
 import { INIT_FILES, listenHostFor, PORTS } from "../members/local/init_settings.ts";
-import type { SettingTexts } from "../platform/config/report.ts";
+import type { SettingTexts } from "../platform/config/setting_texts.ts";
 import { NODE_SETTINGS } from "../platform/config/settings.ts";
 import { carryParameters, carryRules } from "./carry_over.ts";
 import type { AdoptionRequest, InspectedMember } from "./request.ts";

@@ -3,7 +3,7 @@
  *
  * @module
  */
-import type { SettingTexts } from "../platform/config/report.ts";
+import type { SettingTexts } from "../platform/config/setting_texts.ts";
 import type { AdoptionMember, SourceReport } from "./messages.ts";
 
 /** The options of `pgraft adopt`. */

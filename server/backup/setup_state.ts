@@ -10,7 +10,7 @@
  */
 import { type BackupSetup, withCachedCredentials } from "../platform/config/backup_setup.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
-import type { SettingTexts } from "../platform/config/report.ts";
+import type { SettingTexts } from "../platform/config/setting_texts.ts";
 import { isRepositorySetting } from "../platform/config/shared_settings.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { valuePart } from "../platform/state/machine.ts";

@@ -5,8 +5,8 @@
  * @module
  */
 import { ownedReason } from "../../pg/instance/mod.ts";
-import { formatConfigFile, loadSettingTexts, type SettingTexts } from "../platform/config/report.ts";
-import { whyInvalidHbaRule } from "../platform/config/setting_names.ts";
+import { formatConfigFile, loadSettingTexts, type SettingTexts } from "../platform/config/setting_texts.ts";
+import { whyInvalidHbaRule } from "../platform/config/sections/hba.ts";
 
 /** Settings by name, while they are being collected. */
 export type MutableSettings = Record<string, string>;

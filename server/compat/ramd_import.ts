@@ -22,12 +22,12 @@ type AddressParts = Map<KnownSetting, { host?: string; port?: string }>;
 function withAddresses(original: SettingTexts, parts: AddressParts): MutableSettings {
   const settings = { ...original };
   const listenersFirst = [...parts].toSorted(([a], [b]) =>
-    Number(b.row.key === "listen") - Number(a.row.key === "listen")
+    Number(b.definition.key === "listen") - Number(a.definition.key === "listen")
   );
   for (const [{ name, section }, { host, port }] of listenersFirst) {
     const listen = `${section}.listen`;
     const target = lookUpSettingName(listen, listen);
-    const defaultAddress = target?.kind === "setting" ? target.setting.row.default : "";
+    const defaultAddress = target?.kind === "setting" ? target.setting.definition.default : "";
     const base = parseHostPort(settings[name] ?? settings[listen] ?? defaultAddress ?? "");
     const hostText = host ?? base?.host ?? "";
     const isBareIpv6 = /^[^[].*:/.test(hostText);

@@ -18,7 +18,7 @@ import type { AgentReports } from "../../pg/agent/mod.ts";
 import { type NamedHbaRule, newestConfig } from "../../pg/cluster/mod.ts";
 import { type Instance, InstanceError, librariesOf, OWNED_NAMES } from "../../pg/instance/mod.ts";
 import type { AgentReport } from "../../pg/policy/mod.ts";
-import { findNearestSetting } from "../platform/config/shared_settings.ts";
+import { findNearestSetting } from "../platform/config/suggestions.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logAtDebug } from "../platform/observe/logger.ts";
 import type { LocalAgent } from "./local_agent.ts";

@@ -4,7 +4,7 @@
  * @module
  */
 import type { ConfigJson } from "../../../server/ha/schemas.ts";
-import { HBA_ORDER } from "../../../server/platform/config/setting_names.ts";
+import { HBA_ORDER } from "../../../server/platform/config/sections/hba.ts";
 import {
   alwaysHasValue,
   BACKUP_REPOSITORY_SETTING,

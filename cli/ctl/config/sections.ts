@@ -5,7 +5,8 @@
  */
 import type { ConfigJson } from "../../../server/ha/schemas.ts";
 import { parseIni, quoteIniValue } from "../../../server/platform/config/ini.ts";
-import { hbaAsSettings, keyOfSetting } from "../../../server/platform/config/setting_names.ts";
+import { hbaAsSettings } from "../../../server/platform/config/sections/hba.ts";
+import { keyOfSetting } from "../../../server/platform/config/setting_names.ts";
 import { isClusterSetting, SHARED_SETTINGS } from "../../../server/platform/config/shared_settings.ts";
 import { commandFailure, usageFailure } from "../../framework/failure.ts";
 

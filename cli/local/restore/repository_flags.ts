@@ -5,7 +5,7 @@
  */
 import { resolve } from "node:path";
 import type { NamedSecrets } from "../../../server/backup/restore/named_secrets.ts";
-import { readFlagLayer } from "../../../server/platform/config/sources.ts";
+import { readFlagLayer } from "../../../server/platform/config/flags.ts";
 
 /** Matches the start of a word that sets the key file or the credentials file, as a flag or through `--set`. */
 const SECRET_FLAG = /^(?:--backup-(?:key|s3-credentials)-file|(?:--set=)?backup\.(?:key|s3_credentials)_file)(?:=|$)/;

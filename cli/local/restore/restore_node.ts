@@ -17,11 +17,11 @@ import { nullIfSystemError, pathExists, resetPriority } from "../../../base/mod.
 import type { NamedSecrets } from "../../../server/backup/restore/named_secrets.ts";
 import type { RestoreOptions } from "../../../server/backup/restore/preparation.ts";
 import type { NodeConfig } from "../../../server/platform/config/node_config.ts";
+import { readFlagLayer } from "../../../server/platform/config/flags.ts";
 import {
   CONFIG_FILE_VARIABLE,
   DEFAULT_CONFIG_FILE,
   readEnvironmentLayer,
-  readFlagLayer,
 } from "../../../server/platform/config/sources.ts";
 import { CA_NOT_REPLACED, describePreviousSecret } from "../../ctl/secret_notes.ts";
 import type { CliContext } from "../../framework/command.ts";

@@ -3,7 +3,7 @@
  *
  * @module
  */
-import type { SettingTexts } from "../../../server/platform/config/report.ts";
+import type { SettingTexts } from "../../../server/platform/config/setting_texts.ts";
 import { usageFailure } from "../../framework/failure.ts";
 
 const UNSUPPORTED_OPTIONS = ["host", "hostaddr", "port", "service", "passfile", "sslpassword", "options"];

@@ -6,7 +6,7 @@
  */
 import { didYouMean, findNearestWord } from "../../../base/mod.ts";
 import type { NamedHbaRule } from "../../../pg/cluster/mod.ts";
-import { whyInvalidHbaRule } from "../../platform/config/setting_names.ts";
+import { whyInvalidHbaRule } from "../../platform/config/sections/hba.ts";
 import { Problem } from "../../platform/http/problem.ts";
 
 const MAX_RULES = 500;

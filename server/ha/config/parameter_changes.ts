@@ -7,8 +7,10 @@
 import { didYouMean, findNearestWord } from "../../../base/mod.ts";
 import type { ConfigVersion } from "../../../pg/cluster/mod.ts";
 import { ownedReason } from "../../../pg/instance/mod.ts";
-import { HBA_PREFIX, whyRemoved } from "../../platform/config/setting_names.ts";
-import { isClusterSetting, whyInvalidParameterName } from "../../platform/config/shared_settings.ts";
+import { HBA_PREFIX } from "../../platform/config/sections/hba.ts";
+import { whyRemoved } from "../../platform/config/setting_names.ts";
+import { isClusterSetting } from "../../platform/config/shared_settings.ts";
+import { whyInvalidParameterName } from "../../platform/config/suggestions.ts";
 import { Problem } from "../../platform/http/problem.ts";
 
 /** How many parameters may be set. */

@@ -11,11 +11,11 @@ import { whyRemoved } from "../../platform/config/setting_names.ts";
 import { CLUSTER_PROPERTIES, CLUSTER_SETTINGS, RAFT_SETTINGS } from "../../platform/config/settings.ts";
 import {
   alwaysHasValue,
-  findNearestSetting,
   isRepositorySetting,
   SHARED_SETTINGS,
   withSharedSettings,
 } from "../../platform/config/shared_settings.ts";
+import { findNearestSetting } from "../../platform/config/suggestions.ts";
 import { Problem } from "../../platform/http/problem.ts";
 import type { LocalNode } from "../../platform/local_node.ts";
 import { requireLevel } from "../../platform/state/propose.ts";
@@ -78,7 +78,7 @@ function normalizeSharedSetting(node: LocalNode, name: string, text: string | nu
     throw new Problem("bad_request", whyRemoved(name) ?? unknown);
   }
 
-  const { type, level } = setting.row;
+  const { type, level } = setting.definition;
   if (text !== null) requireLevel(node, name, level);
   if (text === null && !alwaysHasValue(name)) return null;
   return type.format(parseSetting(name, type, text));

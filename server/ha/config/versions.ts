@@ -6,7 +6,7 @@
  */
 import { type ClusterSettings, type ClusterState, type ConfigVersion, newestConfig } from "../../../pg/cluster/mod.ts";
 import type { SettingType } from "../../platform/config/sections/value_types.ts";
-import { hbaAsSettings } from "../../platform/config/setting_names.ts";
+import { hbaAsSettings } from "../../platform/config/sections/hba.ts";
 import { CLUSTER_PROPERTIES, CLUSTER_SETTINGS } from "../../platform/config/settings.ts";
 import { Problem } from "../../platform/http/problem.ts";
 

@@ -1,6 +1,6 @@
 import { assertEquals } from "@std/assert";
 import { wordingOf } from "../../../tests/wording/mod.ts";
-import { findNearestSetting, whyInvalidParameterName } from "../../platform/config/shared_settings.ts";
+import { findNearestSetting, whyInvalidParameterName } from "../../platform/config/suggestions.ts";
 import { admitsAnyClient } from "./unsafe_hba.ts";
 import { whyUnsafeValue } from "./unsafe_parameters.ts";
 

@@ -187,8 +187,8 @@ export class Meter {
 
 function formatSettings(config: NodeConfig): Record<string, string> {
   const settings: Record<string, string> = {};
-  for (const { name, section, property, row } of KNOWN_SETTINGS) {
-    settings[name] = row.type.format(configValue(config, section, property));
+  for (const { name, section, property, definition } of KNOWN_SETTINGS) {
+    settings[name] = definition.type.format(configValue(config, section, property));
   }
   return settings;
 }

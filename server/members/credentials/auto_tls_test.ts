@@ -1,7 +1,7 @@
 import { assert, assertEquals, assertNotEquals } from "@std/assert";
 import { join } from "node:path";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
-import { loadSettingTexts } from "../../platform/config/report.ts";
+import { loadSettingTexts } from "../../platform/config/setting_texts.ts";
 import { deriveCaKey } from "./certificates.ts";
 import { generateClusterSecret } from "./secret.ts";
 import { generateNextSecret } from "./secret_rotation.ts";

@@ -106,17 +106,17 @@ function userProblems(loaded: ValidConfig): ConfigProblem[] {
 /** Reports the secret files that are unreadable, or accessible to other users. */
 async function secretProblems(loaded: ValidConfig): Promise<ConfigProblem[]> {
   const problems: ConfigProblem[] = [];
-  for (const { name, section, property, row } of KNOWN_SETTINGS) {
+  for (const { name, section, property, definition } of KNOWN_SETTINGS) {
     const path = configValue(loaded.config, section, property);
     // TLS keys are checked with their certificates.
-    const isSecret = row.isSecretPath === true && row.key !== "tls_key";
+    const isSecret = definition.isSecretPath === true && definition.key !== "tls_key";
     if (!isSecret || typeof path !== "string") continue;
     try {
       await checkSecretAccess(path);
     } catch (error) {
       // Password files may be deleted once the database exists.
       const isMissing = error instanceof Error && error.cause instanceof Deno.errors.NotFound;
-      if (isMissing && row.key.endsWith("password_file")) continue;
+      if (isMissing && definition.key.endsWith("password_file")) continue;
       problems.push(problemOf(loaded, name, messageOf(error)));
     }
   }

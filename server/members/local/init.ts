@@ -19,7 +19,7 @@ import {
 import { measureMachine } from "../../ha/postgres/resources.ts";
 import { type LoadConfigResult, loadConfiguration, type ValidConfig } from "../../platform/config/load.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
-import { formatConfigFile, loadSettingTexts, type SettingTexts } from "../../platform/config/report.ts";
+import { formatConfigFile, loadSettingTexts, type SettingTexts } from "../../platform/config/setting_texts.ts";
 import { readConfigFileIfExists } from "../../platform/config/secret_file.ts";
 import { formatConfigProblem } from "../../platform/config/sources.ts";
 import {

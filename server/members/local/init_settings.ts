@@ -7,7 +7,7 @@
 import { join } from "node:path";
 import { formatHostPort, isLoopback, parseHostPort } from "../../../base/mod.ts";
 import type { Locality } from "../../../pg/cluster/mod.ts";
-import type { SettingTexts } from "../../platform/config/report.ts";
+import type { SettingTexts } from "../../platform/config/setting_texts.ts";
 import { BOOLEAN_TYPE } from "../../platform/config/sections/value_types.ts";
 import { NODE_SETTINGS } from "../../platform/config/settings.ts";
 import type { Admission } from "../admission_messages.ts";

@@ -1,5 +1,5 @@
 import { assert, assertEquals } from "@std/assert";
-import { loadSettingTexts } from "../../platform/config/report.ts";
+import { loadSettingTexts } from "../../platform/config/setting_texts.ts";
 import { checkHost } from "./host_checks.ts";
 
 Deno.test("a node without OpenSSL starts only if passthrough is chosen", async () => {

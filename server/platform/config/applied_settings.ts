@@ -7,7 +7,7 @@ import { isDeepStrictEqual } from "node:util";
 import type { RaftServer, RaftTuning } from "../../../raft/mod.ts";
 import type { LogLevelControl } from "../observe/logger.ts";
 import type { NodeConfig } from "./node_config.ts";
-import type { SettingTexts } from "./report.ts";
+import type { SettingTexts } from "./setting_texts.ts";
 import { RAFT_SETTINGS } from "./settings.ts";
 import { withSharedSettings } from "./shared_settings.ts";
 

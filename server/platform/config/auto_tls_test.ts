@@ -1,7 +1,7 @@
 import { assert, assertEquals } from "@std/assert";
 import { present } from "../../../base/errors.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
-import { loadSettingTexts, type SettingTexts } from "./report.ts";
+import { loadSettingTexts, type SettingTexts } from "./setting_texts.ts";
 
 const assertWording = wordingOf(import.meta.url);
 

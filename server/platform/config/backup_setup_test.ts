@@ -24,7 +24,7 @@ Deno.test("the cluster's backup settings win over a node's file, but for its pat
 });
 
 Deno.test("no setting of the cluster leads to a secret", () => {
-  assertEquals([...SHARED_SETTINGS.values()].filter(({ row }) => row.isSecretPath), []);
+  assertEquals([...SHARED_SETTINGS.values()].filter(({ definition }) => definition.isSecretPath), []);
 });
 
 Deno.test("a command finds the cluster's settings in the node's directory, and its flags win", async () => {

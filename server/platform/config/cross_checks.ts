@@ -24,7 +24,7 @@ import type { SettingValues } from "./values.ts";
 /** How to create a valid secret. */
 const SECRET_HINT = "openssl rand -hex 32, in a file of mode 600 that belongs to the user who runs pgraft";
 
-type Row = SettingDefinition<unknown>;
+type AnySetting = SettingDefinition<unknown>;
 
 /** Records an error in `values` for each violated constraint. */
 export function crossCheckSettings(values: SettingValues): void {
@@ -43,15 +43,31 @@ export function crossCheckSettings(values: SettingValues): void {
 }
 
 /** Refuses two settings that contradict each other. The error points to where `culprit` was set. */
-function refusePair(values: SettingValues, first: Row, second: Row, allowed: string, culprit = first): void {
+function refusePair(
+  values: SettingValues,
+  first: AnySetting,
+  second: AnySetting,
+  allowed: string,
+  culprit = first,
+): void {
   values.refuse(culprit, `${values.describe(first)} and ${values.describe(second)}${allowed}`);
 }
 
-/** Refuses `row` if it is set and `needed` is not. Returns whether it did. */
-function refuseWithout(values: SettingValues, row: Row, needed: Row, advice: string): boolean {
-  const isUnmet = Boolean(values.get(row)) && values.get(needed) === null;
-  if (isUnmet) values.refuseValue(row, `, but ${settingName(needed)} is not set${advice}`);
-  return isUnmet;
+/** A setting that works only if another one is set too. */
+interface Dependency {
+  readonly setting: AnySetting;
+  readonly needs: AnySetting;
+  readonly advice: string;
+}
+
+function isUnmet(values: SettingValues, { setting, needs }: Dependency): boolean {
+  return Boolean(values.get(setting)) && values.get(needs) === null;
+}
+
+function checkDependency(values: SettingValues, dependency: Dependency): void {
+  if (!isUnmet(values, dependency)) return;
+  const { setting, needs, advice } = dependency;
+  values.refuseValue(setting, `, but ${settingName(needs)} is not set; ${advice}`);
 }
 
 function checkElectionTimeout(values: SettingValues): void {
@@ -126,17 +142,18 @@ function checkAdvertised(values: SettingValues): void {
         "allowed: the address at which the peers reach the member",
     );
   }
-  for (const { advertise: row } of [RAFT_SETTINGS, API_SETTINGS, POSTGRESQL_SETTINGS]) {
-    const address = values.get(row);
+  for (const { advertise: setting } of [RAFT_SETTINGS, API_SETTINGS, POSTGRESQL_SETTINGS]) {
+    const address = values.get(setting);
     if (!address) continue;
-    const why = whyUnreachable(address, row === POSTGRESQL_SETTINGS.advertise ? "postgres" : "http");
+    const why = whyUnreachable(address, setting === POSTGRESQL_SETTINGS.advertise ? "postgres" : "http");
     if (!why) continue;
 
     // Skip an address that was derived from one which is already reported.
-    const inheritsWildcard = isUnspecified(address.host) && row !== RAFT_SETTINGS.advertise && values.isDefault(row);
+    const inheritsWildcard = isUnspecified(address.host) && setting !== RAFT_SETTINGS.advertise &&
+      values.isDefault(setting);
     const isMemberAddress = members.some((member) => formatHostPort(member.address) === formatHostPort(address));
     if (inheritsWildcard || isMemberAddress) continue;
-    values.refuseValue(row, `, ${why}; set ${settingName(row)} to the address at which others reach this node`);
+    values.refuseValue(setting, `, ${why}; set ${settingName(setting)} to the address at which others reach this node`);
   }
 }
 
@@ -151,7 +168,7 @@ function checkSecret(values: SettingValues): void {
   if (joins === bootstraps) return;
   if (values.get(secretFile) !== null || initialMembers === 1) return;
 
-  let culprit: Row = secretFile;
+  let culprit: AnySetting = secretFile;
   let missing = values.describe(secretFile);
   if (values.isDefault(secretFile)) {
     culprit = joins ? join : members;
@@ -171,15 +188,15 @@ function collide(a?: HostPort | null, b?: HostPort | null): boolean {
 
 /** No two listeners may share a port. */
 function checkPorts(values: SettingValues): void {
-  const rows: SettingDefinition<HostPort | null>[] = [
+  const settings: SettingDefinition<HostPort | null>[] = [
     RAFT_SETTINGS.listen,
     API_SETTINGS.listen,
     POSTGRESQL_SETTINGS.listen,
     ROUTER_SETTINGS.readWrite,
     ROUTER_SETTINGS.readOnly,
   ];
-  for (const [index, later] of rows.entries()) {
-    const earlier = rows.slice(0, index).find((row) => collide(values.get(row), values.get(later)));
+  for (const [index, later] of settings.entries()) {
+    const earlier = settings.slice(0, index).find((setting) => collide(values.get(setting), values.get(later)));
     if (!earlier) continue;
     refusePair(
       values,
@@ -193,13 +210,15 @@ function checkPorts(values: SettingValues): void {
 
 function checkApi(values: SettingValues): void {
   const { tlsCert, tlsKey, tlsCa, tlsVerifyClients, tokenFile, routeTokenFile } = API_SETTINGS;
-  const isIncomplete = refuseWithout(values, tlsCert, tlsKey, "; set both or none") ||
-    refuseWithout(values, tlsKey, tlsCert, "; set both or none");
-  if (!isIncomplete) {
-    for (const needed of [tlsCert, tlsCa]) {
-      if (refuseWithout(values, tlsVerifyClients, needed, "; set it too")) break;
-    }
-  }
+  // These mistakes tend to have one cause, so report only the first.
+  const unmet = [
+    { setting: tlsCert, needs: tlsKey, advice: "set both or none" },
+    { setting: tlsKey, needs: tlsCert, advice: "set both or none" },
+    { setting: tlsVerifyClients, needs: tlsCert, advice: "set it too" },
+    { setting: tlsVerifyClients, needs: tlsCa, advice: "set it too" },
+  ].find((dependency) => isUnmet(values, dependency));
+  if (unmet) checkDependency(values, unmet);
+
   if (values.get(tokenFile) && values.get(tokenFile) === values.get(routeTokenFile)) {
     values.refuseValue(
       routeTokenFile,
@@ -212,16 +231,16 @@ function checkTlsFiles(
   values: SettingValues,
   { tlsCert, tlsKey, tlsCa }: typeof RAFT_SETTINGS | typeof POSTGRESQL_SETTINGS,
 ): void {
-  const rows = [tlsCert, tlsKey, tlsCa];
-  const configured = rows.find((row) => values.get(row));
-  const missing = rows.filter((row) => values.get(row) === null).map(settingName).join(" and ");
+  const settings = [tlsCert, tlsKey, tlsCa];
+  const configured = settings.find((setting) => values.get(setting));
+  const missing = settings.filter((setting) => values.get(setting) === null).map(settingName).join(" and ");
   if (configured && missing) values.refuseValue(configured, `, but ${missing} is not set; set all three or none`);
 }
 
 function checkTls(values: SettingValues): void {
   const raft = RAFT_SETTINGS;
   checkTlsFiles(values, raft);
-  refuseWithout(values, raft.tlsCaKey, raft.tlsCa, "; set both or none");
+  checkDependency(values, { setting: raft.tlsCaKey, needs: raft.tlsCa, advice: "set both or none" });
   checkTlsFiles(values, POSTGRESQL_SETTINGS);
   // Without this, a port that should have TLS would silently have none.
   for (const { autoTls, tlsCert } of [API_SETTINGS, POSTGRESQL_SETTINGS]) {
@@ -233,9 +252,10 @@ function checkTls(values: SettingValues): void {
 
 function checkPostgres(values: SettingValues): void {
   const { dataDir, firstUser, firstUserPasswordFile } = POSTGRESQL_SETTINGS;
-  refuseWithout(values, firstUserPasswordFile, firstUser, "; set it too, or neither");
+  checkDependency(values, { setting: firstUserPasswordFile, needs: firstUser, advice: "set it too, or neither" });
   const node = values.get(NODE_SETTINGS.dataDir);
   const postgres = values.get(dataDir)?.replace(/\/?$/, "/");
+  // A new clone replaces PostgreSQL's directory, which therefore must not contain the Raft log.
   if (node && postgres && `${node}/`.startsWith(postgres)) {
     refusePair(
       values,

@@ -15,6 +15,8 @@ import type { SettingValues } from "./values.ts";
 const READ_WRITE_PORT = 7432;
 const READ_ONLY_PORT = 7433;
 
+/** The default socket of the API, in `data_dir`. */
+export const API_SOCKET_FILE = "api.sock";
 /** The directory in `data_dir` that holds the files of `auto_tls`. */
 export const AUTO_TLS_DIRECTORY = "tls";
 /** The files in it, by their settings. */
@@ -23,9 +25,9 @@ export const AUTO_TLS_FILES = { tlsCert: "node.crt", tlsKey: "node.key", tlsCa: 
 const SHARED_TLS = ["tlsCert", "tlsKey", "tlsCa"] as const;
 
 /** Resolves a setting whose default is a path inside the node's data directory. */
-export function deriveInDataDir(values: SettingValues, row: SettingDefinition<unknown>, name: string): void {
+export function deriveInDataDir(values: SettingValues, definition: SettingDefinition<unknown>, name: string): void {
   const path = values.get(NODE_SETTINGS.dataDir)?.replace(/\/?$/, `/${name}`);
-  values.resolve(row, path, "node.data_dir");
+  values.resolve(definition, path, "node.data_dir");
 }
 
 /** Resolves the settings whose defaults depend on other settings. */
@@ -33,14 +35,17 @@ export function deriveDefaults(values: SettingValues): void {
   const id = values.get(NODE_SETTINGS.id);
   values.resolve(NODE_SETTINGS.name, id === undefined ? undefined : `node${id}`, "node.id");
   deriveInDataDir(values, POSTGRESQL_SETTINGS.dataDir, "pg");
-  deriveInDataDir(values, API_SETTINGS.socket, "api.sock");
+  deriveInDataDir(values, API_SETTINGS.socket, API_SOCKET_FILE);
   deriveAddresses(values);
   deriveTls(values);
 }
 
 function deriveAddresses(values: SettingValues): void {
-  const deriveAddress = (row: SettingDefinition<unknown>, address: HostPort | undefined, from: string): boolean =>
-    values.resolve(row, address && formatHostPort(address), from);
+  const deriveAddress = (
+    definition: SettingDefinition<unknown>,
+    address: HostPort | undefined,
+    from: string,
+  ): boolean => values.resolve(definition, address && formatHostPort(address), from);
 
   const id = values.get(NODE_SETTINGS.id);
   const self = values.get(CLUSTER_SETTINGS.members)?.find((member) => member.id === id);

@@ -137,3 +137,15 @@ export function quoteIniValue(value: string): string {
   }
   return `"${value.replaceAll(/[\\"]/g, "\\$&")}"`;
 }
+
+/** Output that belongs below a section's header. */
+export interface SectionLine {
+  readonly section: string;
+  readonly line: string;
+}
+
+/** Groups lines by section. Returns one block of text for each, with its `[header]`. */
+export function formatSections(output: readonly SectionLine[]): string[] {
+  const sections = Map.groupBy(output, ({ section }) => section);
+  return [...sections].map(([section, lines]) => `[${section}]\n${lines.map(({ line }) => line).join("")}`);
+}

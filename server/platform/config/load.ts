@@ -7,11 +7,12 @@
 import { invariant, nullIf, present } from "../../../base/mod.ts";
 import { withBackupSetup } from "./backup_setup.ts";
 import { crossCheckSettings } from "./cross_checks.ts";
-import { deriveDefaults, deriveInDataDir } from "./derived_defaults.ts";
+import { API_SOCKET_FILE, deriveDefaults, deriveInDataDir } from "./derived_defaults.ts";
+import { readFlagLayer } from "./flags.ts";
 import { buildConfig, type NodeConfig } from "./node_config.ts";
 import { POSTGRESQL_SETTINGS } from "./sections/postgresql.ts";
 import type { SettingDefinition } from "./sections/value_types.ts";
-import { KNOWN_SETTINGS } from "./setting_names.ts";
+import { KNOWN_SETTINGS, settingName } from "./setting_names.ts";
 import { API_SETTINGS, NODE_SETTINGS } from "./settings.ts";
 import {
   CONFIG_FILE_VARIABLE,
@@ -19,20 +20,20 @@ import {
   type ConfigProblem,
   DEFAULT_CONFIG_FILE,
   type Environment,
+  type FileLayerOptions,
   formatConfigProblem,
   formatOrigin,
   readEnvironmentLayer,
   readFileLayer,
-  readFlagLayer,
   type SettingOrigin,
 } from "./sources.ts";
 import { SettingValues } from "./values.ts";
 
 /** The `[postgresql]` settings that also apply to a witness. */
-const WITNESS_SETTINGS = ["postgresql.managed", "postgresql.os_user"];
+const WITNESS_SETTINGS = [POSTGRESQL_SETTINGS.managed, POSTGRESQL_SETTINGS.osUser].map(settingName);
 
 /** Problems are listed by origin, and those of the file by line. */
-const ORIGIN_ORDER = ["file", "environment", "flag", "default"];
+const ORIGIN_ORDER: readonly SettingOrigin["kind"][] = ["file", "environment", "flag", "default"];
 
 /** A valid configuration, or the errors that prevent one. Both may come with warnings. */
 export type LoadConfigResult =
@@ -48,15 +49,11 @@ export type LoadConfigResult =
 /** A configuration without errors. */
 export type ValidConfig = Extract<LoadConfigResult, { readonly ok: true }>;
 
-interface LoadOptions {
+interface LoadOptions extends FileLayerOptions {
   /** The arguments after the command, without flags of the command itself. */
   readonly args: readonly string[];
   readonly env: Environment;
   readonly readFile: ConfigFileReader;
-  /** The file to read, if it exists, when neither a flag nor a variable names one. */
-  readonly defaultFile?: string;
-  /** Whether `readFile` translates another program's file. Errors then omit line numbers, which would not match. */
-  readonly isTranslated?: boolean;
   /** Whether `args` were generated rather than typed. Errors then do not name the flags. */
   readonly hidesFlags?: boolean;
 }
@@ -68,19 +65,22 @@ function compareProblems({ origin: a }: ConfigProblem, { origin: b }: ConfigProb
 
 /** Reads the complete configuration of a node. */
 export async function loadConfiguration(options: LoadOptions): Promise<LoadConfigResult> {
-  const { args, env, readFile, defaultFile, isTranslated, hidesFlags } = options;
+  const { args, env, readFile, hidesFlags = false } = options;
   const flags = readFlagLayer(args);
   const explicitFile = flags.configFile ?? (env[CONFIG_FILE_VARIABLE] || null);
-  const file = await readFileLayer(explicitFile, readFile, defaultFile, isTranslated);
-  const values = new SettingValues([file, readEnvironmentLayer(env), flags], hidesFlags);
+  const file = await readFileLayer(explicitFile, readFile, options);
+  const values = new SettingValues([file, readEnvironmentLayer(env), flags], { hidesFlags });
 
   await resolveIndependentSettings(values, readFile);
   deriveDefaults(values);
 
-  // Build these first: `ignorePostgres()` removes values, to exempt them from the cross-checks.
+  // Build these first, because a witness then drops the values that the cross-checks must skip.
   const config = buildConfig(values);
   const sources = sourcesOf(values);
-  if (config.postgresql.managed === false) ignorePostgres(values, sources);
+  if (config.postgresql.managed === false) {
+    warnOfPostgresSettings(values, sources);
+    dropPostgresSettings(values);
+  }
   crossCheckSettings(values);
 
   const warnings = values.warnings.sort(compareProblems);
@@ -92,31 +92,34 @@ export async function loadConfiguration(options: LoadOptions): Promise<LoadConfi
 
 /** Resolves the settings whose defaults do not depend on other settings, and reports missing required ones. */
 async function resolveIndependentSettings(values: SettingValues, readFile: ConfigFileReader): Promise<void> {
-  for (const { name, section, row, flag, variable } of KNOWN_SETTINGS) {
-    if (row.derived !== undefined) continue;
-    const isSet = values.resolve(row, await defaultOf(row, readFile));
+  for (const { name, section, definition, flag, variable } of KNOWN_SETTINGS) {
+    if (definition.derived !== undefined) continue;
+    const isSet = values.resolve(definition, await defaultOf(definition, readFile));
     if (isSet) continue;
     values.refuse(
       null,
-      `${name} is not set and has no default; set ${row.key} in [${section}], ${flag} or ${variable}; allowed: ${row.type.allowed}`,
+      `${name} is not set and has no default; set ${definition.key} in [${section}], ${flag} or ${variable}; allowed: ${definition.type.allowed}`,
     );
   }
 }
 
 /** Returns a setting's default. A default that names an optional file is empty if that file does not exist. */
-async function defaultOf(row: SettingDefinition<unknown>, readFile: ConfigFileReader): Promise<string | undefined> {
-  if (!row.defaultIfExists || !row.default) return row.default;
+async function defaultOf(
+  definition: SettingDefinition<unknown>,
+  readFile: ConfigFileReader,
+): Promise<string | undefined> {
+  if (!definition.defaultIfExists || !definition.default) return definition.default;
   // A file that fails to read, for any reason, still exists. The code that needs it reports the failure.
-  const [read] = await Promise.allSettled([readFile(row.default)]);
+  const [read] = await Promise.allSettled([readFile(definition.default)]);
   const isMissing = read.status === "fulfilled" && read.value === null;
-  return isMissing ? "" : row.default;
+  return isMissing ? "" : definition.default;
 }
 
 /** Maps each `section.key` to the origin of its value. */
 function sourcesOf(values: SettingValues): Map<string, SettingOrigin> {
   const sources = new Map<string, SettingOrigin>();
-  for (const { name, row } of KNOWN_SETTINGS) {
-    const origin = values.origin(row);
+  for (const { name, definition } of KNOWN_SETTINGS) {
+    const origin = values.origin(definition);
     if (origin) sources.set(name, origin);
   }
   for (const [section, entries] of Object.entries(values.free)) {
@@ -125,8 +128,8 @@ function sourcesOf(values: SettingValues): Map<string, SettingOrigin> {
   return sources;
 }
 
-/** On a witness, warns about settings that need PostgreSQL, and exempts them from the cross-checks. */
-function ignorePostgres(values: SettingValues, sources: ReadonlyMap<string, SettingOrigin>): void {
+/** On a witness, warns about settings that need PostgreSQL. */
+function warnOfPostgresSettings(values: SettingValues, sources: ReadonlyMap<string, SettingOrigin>): void {
   const ignored: string[] = [];
   for (const [name, origin] of sources) {
     const needsPostgres = /^(postgresql|router)\./.test(name) && !WITNESS_SETTINGS.includes(name);
@@ -140,8 +143,11 @@ function ignorePostgres(values: SettingValues, sources: ReadonlyMap<string, Sett
       message: `postgresql.managed is false, so PostgreSQL, router and SQL bridge are off; ignored: ${list}`,
     });
   }
-  for (const { section, row } of KNOWN_SETTINGS) {
-    if (["postgresql", "router", "bridge"].includes(section)) values.forget(row);
+}
+
+function dropPostgresSettings(values: SettingValues): void {
+  for (const { section, definition } of KNOWN_SETTINGS) {
+    if (["postgresql", "router", "bridge"].includes(section)) values.forget(definition);
   }
 }
 
@@ -157,9 +163,11 @@ export async function findApiSocket(
 ): Promise<string> {
   const layer = await readFileLayer(file, readFile);
   const values = new SettingValues([layer, readEnvironmentLayer(env)]);
+
+  // Errors are appended, so those after this index concern the two settings below.
   const unrelatedErrorCount = values.errors.length;
   values.resolve(NODE_SETTINGS.dataDir, NODE_SETTINGS.dataDir.default);
-  deriveInDataDir(values, API_SETTINGS.socket, "api.sock");
+  deriveInDataDir(values, API_SETTINGS.socket, API_SOCKET_FILE);
   const problem = layer.errors?.[0] ?? values.errors[unrelatedErrorCount];
   if (problem) throw new Error(formatConfigProblem(problem));
   return present(values.get(API_SETTINGS.socket), "api.socket");
@@ -173,10 +181,11 @@ export async function loadBackupSettings(
 ): Promise<{ readonly backup: NodeConfig["backup"]; readonly dataDir: string }> {
   const flags = readFlagLayer(args);
   // The image sets the variable, but only a container that runs a node has that file.
-  const file = await readFileLayer(flags.configFile, readFile, env[CONFIG_FILE_VARIABLE] || DEFAULT_CONFIG_FILE);
+  const defaultFile = env[CONFIG_FILE_VARIABLE] || DEFAULT_CONFIG_FILE;
+  const file = await readFileLayer(flags.configFile, readFile, { defaultFile });
   const values = new SettingValues([file, readEnvironmentLayer(env), flags]);
-  for (const { section, row } of KNOWN_SETTINGS) {
-    if (section === "backup" || row === NODE_SETTINGS.dataDir) values.resolve(row, row.default);
+  for (const { section, definition } of KNOWN_SETTINGS) {
+    if (section === "backup" || definition === NODE_SETTINGS.dataDir) values.resolve(definition, definition.default);
   }
 
   const [problem] = values.errors;

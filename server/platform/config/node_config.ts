@@ -12,7 +12,7 @@ import type { SettingValues } from "./values.ts";
 
 type Sections = typeof CONFIG_SECTIONS;
 
-/** The values of all rows of the table of settings, by section and property. */
+/** The values of all settings, by section and property. */
 type TableValues = {
   readonly [S in keyof Sections]: {
     readonly [K in keyof Sections[S]]: Sections[S][K] extends SettingDefinition<infer T> ? T : never;
@@ -37,8 +37,8 @@ export interface NodeConfig extends TableValues {
 /** Builds the configuration from resolved values. */
 export function buildConfig(values: SettingValues): NodeConfig {
   const sections: Record<string, unknown> = {};
-  for (const [section, rows] of Object.entries(CONFIG_SECTIONS)) {
-    const entries = Object.entries(rows).map(([property, row]) => [property, values.get(row)]);
+  for (const [section, definitions] of Object.entries(CONFIG_SECTIONS)) {
+    const entries = Object.entries(definitions).map(([property, definition]) => [property, values.get(definition)]);
     sections[section] = Object.fromEntries(entries);
   }
 

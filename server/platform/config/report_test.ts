@@ -1,7 +1,8 @@
 import { assert, assertEquals, assertStringIncludes } from "@std/assert";
 import { configFrom, loadFrom, MINIMAL_ARGS, TEST_FILE } from "../../../tests/kits/server/config/config_kit.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
-import { formatCheckReport, settingsHelp } from "./report.ts";
+import { settingsHelp } from "./help.ts";
+import { formatCheckReport } from "./report.ts";
 import { KNOWN_SETTINGS } from "./setting_names.ts";
 
 const assertWording = wordingOf(import.meta.url);
@@ -59,8 +60,8 @@ Deno.test("formatCheckReport() lists errors and warnings and counts the errors",
 
 Deno.test("settingsHelp() describes every setting with flag, variable and what is allowed", async (t) => {
   const help = settingsHelp();
-  for (const { flag, variable, row } of KNOWN_SETTINGS) {
-    for (const part of [`  ${flag} `, variable, row.help, row.type.allowed]) {
+  for (const { flag, variable, definition } of KNOWN_SETTINGS) {
+    for (const part of [`  ${flag} `, variable, definition.help, definition.type.allowed]) {
       assert(help.includes(part), `${part} must stand in the help`);
     }
   }

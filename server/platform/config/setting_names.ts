@@ -1,20 +1,16 @@
 /**
- * Resolves the names that users write (keys, flags, environment variables and legacy aliases) to rows of the table of
- * settings, and suggests corrections for unknown ones.
+ * Resolves the names that users write (keys, flags, environment variables and legacy aliases) to settings.
  *
  * @module
  */
-import { editDistance, maxSuggestionDistance, present } from "../../../base/mod.ts";
+import { present } from "../../../base/mod.ts";
 import { IGNORED_KEYS, REMOVED_SETTINGS } from "./obsolete_settings.ts";
+import { whyInvalidHbaRule } from "./sections/hba.ts";
 import type { SettingDefinition } from "./sections/value_types.ts";
 import { CONFIG_SECTIONS } from "./settings.ts";
 
 /** The prefix of the environment variables that are read. */
 export const VARIABLE_PREFIX = "PGRAFT_";
-/** An alias is suggested only if no canonical name is equally close. */
-const ALIAS_PENALTY = 0.5;
-/** Small enough that the distance between full names only breaks ties between equally close keys. */
-const TIE_BREAK_DIVISOR = 1000;
 
 /** The name of a section with fixed keys. */
 export type SectionName = keyof typeof CONFIG_SECTIONS;
@@ -24,7 +20,7 @@ export interface KnownSetting {
   readonly section: SectionName;
   /** The property name in its section of `NodeConfig`. */
   readonly property: string;
-  readonly row: SettingDefinition<unknown>;
+  readonly definition: SettingDefinition<unknown>;
   /** `section.key`. */
   readonly name: string;
   /** `--section-key`. */
@@ -46,6 +42,7 @@ export type NameTarget =
   }
   | { readonly kind: "free"; readonly section: FreeSection; readonly key: string }
   | { readonly kind: "removed"; readonly message: string }
+  /** A key of ramd or the pgraft extension that is accepted, but has no effect. */
   | { readonly kind: "inert"; readonly reason: string };
 
 /** A section with arbitrary keys, and the aliases that map into it. */
@@ -96,19 +93,11 @@ const VARIABLES: ReadonlyMap<string, string> = new Map(
   [...ALL_SETTING_NAMES].reverse().map(([name]) => [variableOf(name), name]),
 );
 
-const HBA_KINDS = ["local", "host", "hostssl", "hostnossl", "hostgssenc", "hostnogssenc", "map"];
-
-/** The prefix of a pg_hba rule's name among the settings of the cluster's configuration. */
-export const HBA_PREFIX = "hba.";
-
-/** The name under which the order of the pg_hba rules is shown and set. */
-export const HBA_ORDER = "hba_order";
-
 function listSettings(): KnownSetting[] {
   return (Object.keys(CONFIG_SECTIONS) as SectionName[]).flatMap((section) =>
-    Object.entries<SettingDefinition<unknown>>(CONFIG_SECTIONS[section]).map(([property, row]) => {
-      const name = `${section}.${row.key}`;
-      return { section, property, row, name, flag: flagOf(name), variable: variableOf(name) };
+    Object.entries<SettingDefinition<unknown>>(CONFIG_SECTIONS[section]).map(([property, definition]) => {
+      const name = `${section}.${definition.key}`;
+      return { section, property, definition, name, flag: flagOf(name), variable: variableOf(name) };
     })
   );
 }
@@ -123,7 +112,7 @@ function variableOf(name: string): string {
 
 function* listTargets(): Generator<[string, NameTarget]> {
   for (const setting of KNOWN_SETTINGS) {
-    const { aliases = [], parts } = setting.row;
+    const { aliases = [], parts } = setting.definition;
     const wholeValue: NameTarget = { kind: "setting", setting, part: "whole", rewrite: (text) => text };
     for (const alias of [setting.name, ...aliases]) {
       yield typeof alias === "string" ? [alias, wholeValue] : [alias.name, { ...wholeValue, rewrite: alias.rewrite }];
@@ -191,50 +180,12 @@ export function nameOfVariable(variable: string): string | null {
   return null;
 }
 
-/**
- * Suggests a known name for a mistyped one. The right key in the wrong section matches; the most similar section wins.
- */
-export function suggestSettingName(name: string): string | null {
-  let best: { suggestion: string; score: number } | null = null;
-  const key = keyOfSetting(name);
-  for (const [known, target] of ALL_SETTING_NAMES) {
-    if (target.kind !== "setting") continue;
-    const nameDistance = editDistance(name, known);
-    const distance = Math.min(nameDistance, editDistance(key, keyOfSetting(known)));
-    if (distance > maxSuggestionDistance(key)) continue;
-    const canonical = target.setting.name;
-    const score = distance + nameDistance / TIE_BREAK_DIVISOR + (known === canonical ? 0 : ALIAS_PENALTY);
-    if (best !== null && best.score <= score) continue;
-    best = { suggestion: known === canonical ? canonical : `${known} (${canonical})`, score };
-  }
-  return best?.suggestion ?? null;
-}
-
 /** The part of a name after its section. */
 export function keyOfSetting(name: string): string {
   return name.slice(name.lastIndexOf(".") + 1);
 }
 
-/** Returns the `section.key` of a row. */
-export function settingName(row: SettingDefinition<unknown>): string {
-  return present(KNOWN_SETTINGS.find((setting) => setting.row === row), `setting ${row.key}`).name;
-}
-
-/** Lists pg_hba rules as settings: each rule, then their order, because the first match decides. */
-export function hbaAsSettings<T>(
-  rules: readonly { readonly name: string; readonly rule: T }[],
-): Record<string, T | string> {
-  const settings: Record<string, T | string> = {};
-  for (const { name, rule } of rules) settings[HBA_PREFIX + name] = rule;
-  if (rules.length > 1) settings[HBA_ORDER] = rules.map(({ name }) => name).join(",");
-  return settings;
-}
-
-/** Returns why a text is not exactly one pg_hba rule, or null. PostgreSQL checks the rest. */
-export function whyInvalidHbaRule(rule: string): string | null {
-  if (/[\0\r\n]|\\$/.test(rule)) return "must be one line, without a backslash at its end";
-  // No more than the first word is shown: a rule may hold a password further on.
-  const firstWord = rule.split(/\s+/, 1)[0] ?? "";
-  if (HBA_KINDS.includes(firstWord)) return null;
-  return `begins with ${JSON.stringify(firstWord)}; allowed: ${HBA_KINDS.join(", ")}`;
+/** Returns the `section.key` of a setting. */
+export function settingName(definition: SettingDefinition<unknown>): string {
+  return present(KNOWN_SETTINGS.find((setting) => setting.definition === definition), `setting ${definition.key}`).name;
 }

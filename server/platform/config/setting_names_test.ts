@@ -1,11 +1,6 @@
 import { assert, assertEquals } from "@std/assert";
-import {
-  ALL_SETTING_NAMES,
-  KNOWN_SETTINGS,
-  lookUpSettingName,
-  nameOfVariable,
-  suggestSettingName,
-} from "./setting_names.ts";
+import { ALL_SETTING_NAMES, KNOWN_SETTINGS, lookUpSettingName, nameOfVariable } from "./setting_names.ts";
+import { suggestSettingName } from "./suggestions.ts";
 
 function targetOf(name: string, key = name): string {
   const target = lookUpSettingName(name, key);
@@ -27,18 +22,18 @@ Deno.test("no two settings share a name, a flag, a variable or an alias", () => 
 });
 
 Deno.test("every default is allowed and read as itself", () => {
-  for (const { name, row } of KNOWN_SETTINGS) {
-    if (row.default === undefined) continue;
-    const parsed = row.type.parse(row.default);
+  for (const { name, definition } of KNOWN_SETTINGS) {
+    if (definition.default === undefined) continue;
+    const parsed = definition.type.parse(definition.default);
     assert(parsed.ok, `the default of ${name} must be allowed`);
-    assertEquals(row.type.format(parsed.value), row.default, name);
+    assertEquals(definition.type.format(parsed.value), definition.default, name);
   }
 });
 
 Deno.test("every setting has a help of one line and either a default or a reason for none", () => {
-  for (const { name, row } of KNOWN_SETTINGS) {
-    assert(row.help.length > 10 && !/\n|\.$/.test(row.help), `help of ${name}`);
-    const isRequired = row.default === undefined && row.derived === undefined;
+  for (const { name, definition } of KNOWN_SETTINGS) {
+    assert(definition.help.length > 10 && !/\n|\.$/.test(definition.help), `help of ${name}`);
+    const isRequired = definition.default === undefined && definition.derived === undefined;
     assertEquals(isRequired, name === "node.id", name);
   }
 });

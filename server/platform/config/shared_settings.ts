@@ -4,14 +4,13 @@
  *
  * @module
  */
-import { didYouMean, editDistance, findNearestWord } from "../../../base/mod.ts";
 import { configValue, type NodeConfig } from "./node_config.ts";
-import { KNOWN_SETTINGS, type KnownSetting, lookUpSettingName } from "./setting_names.ts";
-import { CLUSTER_SETTING_NAMES, CONFIG_SECTIONS } from "./settings.ts";
+import { KNOWN_SETTINGS, type KnownSetting } from "./setting_names.ts";
+import { CLUSTER_SETTING_NAMES } from "./settings.ts";
 
 /** The shared settings, by `section.key`. */
 export const SHARED_SETTINGS: ReadonlyMap<string, KnownSetting> = new Map(
-  KNOWN_SETTINGS.filter(({ row }) => row.isShared).map((setting) => [setting.name, setting]),
+  KNOWN_SETTINGS.filter(({ definition }) => definition.isShared).map((setting) => [setting.name, setting]),
 );
 
 export const SHARED_BACKUP_SETTINGS: readonly KnownSetting[] = [...SHARED_SETTINGS.values()].filter(({ section }) =>
@@ -22,7 +21,7 @@ export const SHARED_BACKUP_SETTINGS: readonly KnownSetting[] = [...SHARED_SETTIN
 export const BACKUP_REPOSITORY_SETTING = "backup.target";
 
 /** The custom PostgreSQL parameters that the routers read. */
-const ROUTER_PARAMETERS = [
+export const ROUTER_PARAMETERS = [
   "move_sessions",
   "session_settings",
   "session_settings_complete",
@@ -64,11 +63,11 @@ export function protectsBackups(name: string): boolean {
 /** The shared backup settings that differ from their defaults. */
 export function changedBackupTexts(config: NodeConfig): Record<string, string> {
   const texts: Record<string, string> = {};
-  for (const { name, property, row } of SHARED_BACKUP_SETTINGS) {
+  for (const { name, property, definition } of SHARED_BACKUP_SETTINGS) {
     const value = configValue(config, "backup", property);
-    const parsedDefault = row.type.parse(row.default ?? "");
+    const parsedDefault = definition.type.parse(definition.default ?? "");
     const isDefault = parsedDefault.ok && parsedDefault.value === value;
-    if (!isDefault) texts[name] = row.type.format(value);
+    if (!isDefault) texts[name] = definition.type.format(value);
   }
   return texts;
 }
@@ -84,48 +83,10 @@ export function initialSharedSettings(local: NodeConfig): Record<string, string>
 /** Overlays a node's local configuration with shared settings. Values that do not parse are skipped. */
 export function withSharedSettings(local: NodeConfig, texts: Readonly<Record<string, string>>): NodeConfig {
   let config = local;
-  for (const { name, section, property, row } of SHARED_SETTINGS.values()) {
+  for (const { name, section, property, definition } of SHARED_SETTINGS.values()) {
     const text = texts[name];
-    const parsed = text === undefined ? null : row.type.parse(text);
+    const parsed = text === undefined ? null : definition.type.parse(text);
     if (parsed?.ok) config = { ...config, [section]: { ...config[section], [property]: parsed.value } };
   }
   return config;
-}
-
-/**
- * Explains why a dotted name must not be set as a PostgreSQL parameter; null for a custom one such as `app.tenant`.
- * PostgreSQL accepts any dotted name, so a mistyped pgraft setting would silently have no effect.
- */
-export function whyInvalidParameterName(name: string): string | null {
-  const [, section = "", key = ""] = /^([^.]+)\.(.+)$/.exec(name) ?? [];
-  if (section === "" || ROUTER_PARAMETERS.includes(name)) return null;
-  if (section !== "pgraft" && !Object.hasOwn(CONFIG_SECTIONS, section)) {
-    const suggestion = SETTABLE_NAMES.find((candidate) =>
-      candidate.endsWith(`.${key}`) && editDistance(candidate, name) <= 1
-    );
-    return suggestion ? `${name} would do nothing${didYouMean(suggestion)}` : null;
-  }
-
-  const target = lookUpSettingName(name, name);
-  if (target?.kind === "removed") return target.message;
-  if (target?.kind === "inert") return `${name} has no meaning here: ${target.reason}`;
-  if (target?.kind === "free") {
-    return `Write ${target.section.name.endsWith("hba") ? "hba." : ""}${target.key} instead of ${name}`;
-  }
-  if (!target) return `${name} is no setting of pgraft${didYouMean(findNearestSetting(name))}`;
-
-  const { setting } = target;
-  const suggestion = SETTABLE_NAMES.find((candidate) => [candidate, `cluster.${candidate}`].includes(setting.name));
-  return suggestion
-    ? `Write ${suggestion} instead of ${name}`
-    : `${name} is each node's own: set ${setting.row.key} in [${setting.section}] of its file, and restart pgraft there`;
-}
-
-/** The nearest of the settable names and of `others`. A name's section may be missing or wrong. */
-export function findNearestSetting(name: string, others: readonly string[] = []): string | null {
-  const keyOf = (candidate: string): string => candidate.slice(candidate.indexOf(".") + 1);
-  const candidates = [...others, ...SETTABLE_NAMES];
-  const key = findNearestWord(keyOf(name), candidates.map(keyOf));
-  const matches = candidates.filter((candidate) => keyOf(candidate) === key);
-  return findNearestWord(name, matches) ?? matches[0] ?? null;
 }

@@ -1,22 +1,12 @@
 /**
- * Reads the three sources of a configuration: the file, the environment and the flags. Each becomes a {@linkcode
- * ConfigLayer} of unparsed assignments that remember their origin. values.ts merges and parses them.
+ * The sources of a configuration. Each becomes a {@linkcode ConfigLayer} of unparsed assignments that remember their
+ * origin. This module reads the file and the environment, flags.ts reads the command line, and values.ts merges them.
  *
  * @module
  */
 import { didYouMean, findNearestWord, whyUnreadable } from "../../../base/mod.ts";
-import { splitArguments } from "./arguments.ts";
 import { parseIni } from "./ini.ts";
-import { BOOLEAN_TYPE } from "./sections/value_types.ts";
-import {
-  keyOfSetting,
-  KNOWN_SETTINGS,
-  lookUpSettingName,
-  nameOfFlag,
-  nameOfVariable,
-  type NameTarget,
-  VARIABLE_PREFIX,
-} from "./setting_names.ts";
+import { KNOWN_SETTINGS, nameOfVariable, VARIABLE_PREFIX } from "./setting_names.ts";
 
 /** Names the configuration file, as the flag `--config` does. */
 export const CONFIG_FILE_VARIABLE = "PGRAFT_CONFIG";
@@ -24,18 +14,6 @@ export const CONFIG_FILE_VARIABLE = "PGRAFT_CONFIG";
 export const DEFAULT_CONFIG_FILE = "/etc/pgraft/pgraft.conf";
 /** A configuration is about a page long. A larger file was named by mistake. */
 const MAX_FILE_LENGTH = 1024 * 1024;
-const UNEXPECTED_ARGUMENT = "No such argument is expected here";
-
-/** Every flag of the configuration, by its own name. */
-export const SETTING_FLAG_NAMES: readonly string[] = ["--config", "--set", ...KNOWN_SETTINGS.map(({ flag }) => flag)];
-
-const SHORT_FLAGS: ReadonlyMap<string, string> = new Map([
-  ["-c", "--config"],
-  ["-l", "--log-level"],
-  ["-L", "--log-file"],
-  ["-p", "--pid-file"],
-  ["-D", "--daemonize"],
-]);
 
 /** Environment variables by name. */
 export type Environment = Readonly<Record<string, string | undefined>>;
@@ -105,18 +83,18 @@ export interface ConfigLayer {
   readonly warnings?: readonly ConfigProblem[];
 }
 
-interface FlagLayer extends ConfigLayer {
-  readonly errors: readonly ConfigProblem[];
-  /** The value of `--config`; null without that flag. */
-  readonly configFile: string | null;
+export interface FileLayerOptions {
+  /** The file to read, if it exists, when the user names none. */
+  readonly defaultFile?: string;
+  /** Whether the reader translates another program's file. Errors then omit line numbers, which would not match. */
+  readonly isTranslated?: boolean;
 }
 
-/** Reads the file that the user named, or else the default file if it exists. A translated one has no line numbers. */
+/** Reads the file that the user named, or else the default file if it exists. */
 export async function readFileLayer(
   explicitPath: string | null,
   readFile: ConfigFileReader,
-  defaultFile = DEFAULT_CONFIG_FILE,
-  isTranslated = false,
+  { defaultFile = DEFAULT_CONFIG_FILE, isTranslated = false }: FileLayerOptions = {},
 ): Promise<ConfigLayer> {
   const path = explicitPath ?? defaultFile;
   const originAt = (line: number): SettingOrigin => ({ kind: "file", path, line: isTranslated ? 0 : line });
@@ -167,70 +145,4 @@ export function readEnvironmentLayer(env: Environment): ConfigLayer {
     warnings.push({ origin, message: `Nothing reads this environment variable${didYouMean(suggestion)}` });
   }
   return { assignments, warnings };
-}
-
-/** The setting or ignored key that a flag stands for. */
-function lookUpFlag(written: string): { flag: string; name: string; target: NameTarget | null } {
-  const flag = SHORT_FLAGS.get(written) ?? written;
-  const name = nameOfFlag(flag) ?? flag.slice(2).replaceAll("-", "_");
-  return { flag, name, target: lookUpSettingName(name, name) };
-}
-
-/**
- * A boolean flag takes only a boolean. An unknown flag consumes the next word, so that its value is not reported as a
- * second mistake.
- */
-function takesValue(flag: string, next?: string): boolean {
-  const { target } = lookUpFlag(flag);
-  return target?.kind !== "setting" || target.setting.row.type !== BOOLEAN_TYPE || BOOLEAN_TYPE.parse(next ?? "").ok;
-}
-
-/** Reads `--section-key VALUE`, `--set section.key=value` and `--config FILE`. A setting's aliases are flags too. */
-export function readFlagLayer(args: readonly string[]): FlagLayer {
-  const assignments: Assignment[] = [];
-  const errors: ConfigProblem[] = [];
-  let configFile: string | null = null;
-
-  function refuse(flag: string, message: string): void {
-    errors.push({ origin: { kind: "flag", flag }, message });
-  }
-
-  function assign(flag: string, name: string, text: string, key = name): void {
-    assignments.push({ name, key, text: text.trim(), origin: { kind: "flag", flag } });
-  }
-
-  function readConfigFlag(path: string | null): void {
-    if (!path) return refuse("--config", "A file is missing after it");
-    configFile ??= path;
-    if (configFile !== path) refuse("--config", `Both ${configFile} and ${path} are given`);
-  }
-
-  function readSetFlag(value: string): void {
-    const equals = value.indexOf("=");
-    if (equals < 1) return refuse("--set", "The flag needs section.key=value");
-    const name = value.slice(0, equals).trim();
-    assign(`--set ${name}`, name, value.slice(equals + 1), keyOfSetting(name));
-  }
-
-  function readFlag(written: string, value: string | null): void {
-    const { flag, name, target } = lookUpFlag(written);
-    if (!flag.startsWith("--")) return refuse(flag + (value ?? ""), UNEXPECTED_ARGUMENT);
-    if (flag === "--config") return readConfigFlag(value);
-    if (flag === "--set") return readSetFlag(value ?? "");
-    if (target === null || target.kind === "free") {
-      return refuse(flag, `There is no such flag${didYouMean(findNearestWord(flag, SETTING_FLAG_NAMES))}`);
-    }
-
-    // An obsolete name needs no value. It is reported when the layers are merged.
-    if (value !== null || target.kind !== "setting") return assign(flag, name, value ?? "");
-    const { type } = target.setting.row;
-    if (type === BOOLEAN_TYPE) return assign(flag, name, "true");
-    refuse(flag, `A value is missing after it; allowed: ${type.allowed}`);
-  }
-
-  for (const argument of splitArguments(args, takesValue)) {
-    if (argument.flag === null) refuse(argument.word, UNEXPECTED_ARGUMENT);
-    else readFlag(argument.flag, argument.value);
-  }
-  return { assignments, errors, configFile };
 }

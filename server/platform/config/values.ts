@@ -11,14 +11,14 @@ import {
   type KnownSetting,
   lookUpSettingName,
   settingName,
-  suggestSettingName,
   type ValuePart,
 } from "./setting_names.ts";
 import { type Assignment, type ConfigLayer, type ConfigProblem, formatOrigin, type SettingOrigin } from "./sources.ts";
+import { suggestSettingName } from "./suggestions.ts";
 
 const MAX_QUOTED_CHARS = 80;
 
-type Row = SettingDefinition<unknown>;
+type AnySetting = SettingDefinition<unknown>;
 
 /** The unparsed value of a setting. */
 interface RawValue extends Assignment {
@@ -38,7 +38,8 @@ function withParts(whole: string | undefined, parts: RawParts): string | undefin
   const host = (parts.host?.text ?? base?.host)?.replace(/^\[(.*)\]$/, "$1");
   const port = parts.port?.text ?? base?.port;
   if (host === undefined || port === undefined) return undefined;
-  return `${host.includes(":") ? `[${host}]` : host}:${port}`;
+  const isIpv6 = host.includes(":");
+  return isIpv6 ? `[${host}]:${port}` : `${host}:${port}`;
 }
 
 /** A node's settings while they are loaded: the raw values of the sources, the parsed ones, and the errors. */
@@ -50,11 +51,14 @@ export class SettingValues {
     "postgresql.parameters": new Map(),
     "postgresql.hba": new Map(),
   };
-  readonly #raw = new Map<Row, RawParts>();
-  readonly #values = new Map<Row, { readonly value: unknown; readonly origin: SettingOrigin }>();
+  /** Whether the flags were generated, so that errors must not name them. */
+  readonly #hidesFlags: boolean;
+  readonly #raw = new Map<AnySetting, RawParts>();
+  readonly #values = new Map<AnySetting, { readonly value: unknown; readonly origin: SettingOrigin }>();
 
   /** @param layers The sources, the weakest first. */
-  constructor(layers: readonly ConfigLayer[], private readonly hidesFlags: boolean = false) {
+  constructor(layers: readonly ConfigLayer[], { hidesFlags = false } = {}) {
+    this.#hidesFlags = hidesFlags;
     for (const { errors = [], warnings = [] } of layers) {
       this.errors.push(...errors);
       this.warnings.push(...warnings);
@@ -83,8 +87,8 @@ export class SettingValues {
   }
 
   /** Within one source, a whole value conflicts with its parts. */
-  #addSetting({ row, name }: KnownSetting, part: ValuePart, raw: RawValue): void {
-    const parts = this.#raw.get(row) ?? {};
+  #addSetting({ definition: setting, name }: KnownSetting, part: ValuePart, raw: RawValue): void {
+    const parts = this.#raw.get(setting) ?? {};
     const overlapping = part === "whole" ? [parts.whole, parts.host, parts.port] : [parts[part], parts.whole];
     for (const other of overlapping) {
       if (other?.rank !== raw.rank) continue;
@@ -93,8 +97,8 @@ export class SettingValues {
     }
 
     // A whole value also overrides the host and port of weaker sources.
-    if (part === "whole") this.#raw.set(row, { whole: raw });
-    else this.#raw.set(row, { ...parts, [part]: raw });
+    if (part === "whole") this.#raw.set(setting, { whole: raw });
+    else this.#raw.set(setting, { ...parts, [part]: raw });
   }
 
   #addFree(section: FreeSection, key: string, raw: RawValue): void {
@@ -122,10 +126,10 @@ export class SettingValues {
    * @param fallback The default, as it would be written.
    * @param from The settings that the default was derived from.
    */
-  resolve(row: Row, fallback: string | undefined, from: string | null = null): boolean {
-    const parts = this.#raw.get(row) ?? {};
+  resolve(setting: AnySetting, fallback: string | undefined, from: string | null = null): boolean {
+    const parts = this.#raw.get(setting) ?? {};
     // An empty derived setting counts as unset, unless empty means "off".
-    const isBlank = parts.whole?.text === "" && row.derived !== undefined && !row.type.parse("").ok;
+    const isBlank = parts.whole?.text === "" && setting.derived !== undefined && !setting.type.parse("").ok;
     const written = isBlank ? undefined : parts.whole;
     const text = withParts(written?.text ?? fallback, parts);
     if (text === undefined) return false;
@@ -134,53 +138,53 @@ export class SettingValues {
     const contributors = [written, parts.host, parts.port].filter((part) => part !== undefined);
     const [source] = contributors.sort((a, b) => b.rank - a.rank);
     const origin = source?.origin ?? { kind: "default", from };
-    const parsed = row.type.parse(text);
+    const parsed = setting.type.parse(text);
     if (parsed.ok) {
-      this.#values.set(row, { value: parsed.value, origin });
+      this.#values.set(setting, { value: parsed.value, origin });
     } else {
-      const shown = quoteInvalidText(row, text);
+      const shown = quoteInvalidText(setting, text);
       const reason = parsed.reason ? `: ${parsed.reason}` : "";
-      const message = `${labelOf(source, settingName(row))} is ${shown}${reason}; allowed: ${row.type.allowed}`;
+      const message = `${labelOf(source, settingName(setting))} is ${shown}${reason}; allowed: ${setting.type.allowed}`;
       this.errors.push({ origin, message });
     }
     return true;
   }
 
   /** Returns a parsed value; undefined if the setting is invalid, not resolved yet, or forgotten. */
-  get<T>(row: SettingDefinition<T>): T | undefined {
-    // A row only stores values that its own type has parsed.
-    return this.#values.get(row)?.value as T | undefined;
+  get<T>(setting: SettingDefinition<T>): T | undefined {
+    // A setting only stores values that its own type has parsed.
+    return this.#values.get(setting)?.value as T | undefined;
   }
 
-  origin(row: Row): SettingOrigin | null {
-    return this.#values.get(row)?.origin ?? null;
+  origin(setting: AnySetting): SettingOrigin | null {
+    return this.#values.get(setting)?.origin ?? null;
   }
 
-  isDefault(row: Row): boolean {
-    return this.origin(row)?.kind === "default";
+  isDefault(setting: AnySetting): boolean {
+    return this.origin(setting)?.kind === "default";
   }
 
   /** Drops a parsed value, so that later checks skip the setting. */
-  forget(row: Row): void {
-    this.#values.delete(row);
+  forget(setting: AnySetting): void {
+    this.#values.delete(setting);
   }
 
   /** Formats `section.key is value (origin)`. */
-  describe(row: Row): string {
-    const resolved = this.#values.get(row);
-    if (!resolved) return settingName(row);
-    const origin = this.hidesFlags && resolved.origin.kind === "flag" ? "" : ` (${formatOrigin(resolved.origin)})`;
-    return `${settingName(row)} is ${row.type.format(resolved.value) || "empty"}${origin}`;
+  describe(setting: AnySetting): string {
+    const resolved = this.#values.get(setting);
+    if (!resolved) return settingName(setting);
+    const origin = this.#hidesFlags && resolved.origin.kind === "flag" ? "" : ` (${formatOrigin(resolved.origin)})`;
+    return `${settingName(setting)} is ${setting.type.format(resolved.value) || "empty"}${origin}`;
   }
 
-  /** Records an error at the place where `row` was set. */
-  refuse(row: Row | null, message: string): void {
-    this.errors.push({ origin: row && this.origin(row), message });
+  /** Records an error at the place where `setting` was set. */
+  refuse(setting: AnySetting | null, message: string): void {
+    this.errors.push({ origin: setting && this.origin(setting), message });
   }
 
   /** Like `refuse`, with a message that begins with the setting and its value. */
-  refuseValue(row: Row, rest: string): void {
-    this.refuse(row, this.describe(row) + rest);
+  refuseValue(setting: AnySetting, rest: string): void {
+    this.refuse(setting, this.describe(setting) + rest);
   }
 }
 
@@ -190,7 +194,7 @@ function labelOf(raw: RawValue | undefined, name: string): string {
 }
 
 /** Quotes a value for an error message, unless it may be a secret that was given in place of its path. */
-function quoteInvalidText(row: Row, text: string): string {
-  if (row.isSecretPath) return "a text that is not shown";
+function quoteInvalidText(setting: AnySetting, text: string): string {
+  if (setting.isSecretPath) return "a text that is not shown";
   return JSON.stringify(text.length > MAX_QUOTED_CHARS ? `${text.slice(0, MAX_QUOTED_CHARS)}…` : text);
 }

@@ -28,11 +28,11 @@ function alias(key: string, part?: (config: NodeConfig) => unknown): Guc {
   const target = lookUpSettingName(name, name);
   invariant(target?.kind === "setting", `${name} stands for a setting`);
   const { setting } = target;
-  const { section, property, row } = setting;
+  const { section, property, definition } = setting;
   const value = ({ config }: LocalNode): unknown => part ? part(config) : configValue(config, section, property);
-  if (row.isShared) return { name, kind: "live", setting, description: row.help, value };
-  const why = `it needs a restart: set ${row.key} in [${section}] of pgraft.conf, and restart pgraft serve`;
-  return { name, kind: "restart", why, description: row.help, value };
+  if (definition.isShared) return { name, kind: "live", setting, description: definition.help, value };
+  const why = `it needs a restart: set ${definition.key} in [${section}] of pgraft.conf, and restart pgraft serve`;
+  return { name, kind: "restart", why, description: definition.help, value };
 }
 
 function readOnly(key: string, why: string, value: Guc["value"], description: string): Guc {
@@ -120,13 +120,13 @@ export function showGuc({ value }: Guc, node: LocalNode): string {
 /** Whether a text from PostgreSQL's files equals the node's current value. */
 export function isApplied(guc: Guc, text: string, node: LocalNode): boolean {
   if (guc.kind !== "live") return text === showGuc(guc, node);
-  const parsed = guc.setting.row.type.parse(text);
+  const parsed = guc.setting.definition.type.parse(text);
   return parsed.ok && parsed.value === guc.value(node);
 }
 
 /** Returns why a text is refused before the cluster is asked; null if it is not. */
 export function whyRefused(guc: Guc, text: string): string | null {
   if (guc.kind !== "live") return guc.why;
-  const { type } = guc.setting.row;
+  const { type } = guc.setting.definition;
   return type.parse(text).ok ? null : `allowed: ${type.allowed}`;
 }

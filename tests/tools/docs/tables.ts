@@ -4,7 +4,7 @@
  * @module
  */
 import { join } from "node:path";
-import { describeDefault } from "../../../server/platform/config/report.ts";
+import { describeDefault } from "../../../server/platform/config/help.ts";
 import { FREE_SECTIONS, KNOWN_SETTINGS } from "../../../server/platform/config/setting_names.ts";
 import { RIGHTS } from "../../../server/platform/http/contract.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
@@ -23,7 +23,7 @@ function rights(): string {
 function settings(): string {
   const sections = [...Map.groupBy(KNOWN_SETTINGS, ({ section }) => section)].map(([name, known]) => {
     const items = known.map((setting) => {
-      const { key, help, type, isShared } = setting.row;
+      const { key, help, type, isShared } = setting.definition;
       return `- \`${key}\`${isShared ? " (shared)" : ""}: ${help}. (${
         describeDefault(setting)
       }; allowed: ${type.allowed})`;

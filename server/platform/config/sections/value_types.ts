@@ -46,7 +46,7 @@ interface RewrittenAlias {
  */
 type SettingAlias = string | RewrittenAlias;
 
-/** One row of the table of settings. The flag, the variable and the help are generated from it. */
+/** One entry of the table of settings. The flag, the variable and the help are generated from it. */
 export interface SettingDefinition<T> {
   /** The key within its section of the file. */
   readonly key: string;
@@ -71,8 +71,8 @@ export interface SettingDefinition<T> {
 }
 
 /** Defines a setting, and infers its value type from `type`. */
-export function defineSetting<T>(row: SettingDefinition<T>): SettingDefinition<T> {
-  return row;
+export function defineSetting<T>(definition: SettingDefinition<T>): SettingDefinition<T> {
+  return definition;
 }
 
 /** A member of the initial cluster. */

@@ -1,0 +1,57 @@
+/**
+ * Generates configuration files. A command such as `pgraft init` collects unparsed settings from its flags, adds its
+ * own, validates the result, and then formats it as a file.
+ *
+ * @module
+ */
+import { readFlagLayer } from "./flags.ts";
+import { formatSections, quoteIniValue } from "./ini.ts";
+import { type LoadConfigResult, loadConfiguration } from "./load.ts";
+import { KNOWN_SETTINGS, lookUpSettingName } from "./setting_names.ts";
+import { formatConfigProblem } from "./sources.ts";
+
+/** The texts of settings, by `section.key`. */
+export type SettingTexts = Readonly<Record<string, string>>;
+
+/**
+ * Reads settings from flags, to write them into a file.
+ *
+ * @throws {Error} If a flag is unknown, or sets only the host or port of an address.
+ */
+export function settingsOfFlags(args: readonly string[]): SettingTexts {
+  const { assignments, errors, configFile } = readFlagLayer(args);
+  if (errors.length > 0) throw new Error(errors.map(formatConfigProblem).join("; "));
+  if (configFile !== null) throw new Error("--config names a file to read: give --dir for the directory to write");
+  return Object.fromEntries(assignments.map(({ name, key, text }) => {
+    const target = lookUpSettingName(name, key);
+    if (/[\r\n]/.test(text)) throw new Error(`${name} has a line break: remove it`);
+    if (target?.kind === "free") return [`${target.section.name}.${target.key}`, text];
+    if (target?.kind === "setting" && target.part === "whole") return [target.setting.name, target.rewrite(text)];
+    throw new Error(`${name} cannot be written: use a name of pgraft serve --help`);
+  }));
+}
+
+/** Validates settings before they are written to a file. It reads no file. */
+export function loadSettingTexts(settings: SettingTexts): Promise<LoadConfigResult> {
+  return loadConfiguration({
+    args: Object.entries(settings).map(([name, text]) => `--set=${name}=${text}`),
+    hidesFlags: true,
+    env: {},
+    readFile: () => Promise.resolve(null),
+  });
+}
+
+/** Formats a configuration file, with the help of each setting as its comment. */
+export function formatConfigFile(settings: SettingTexts): string {
+  const known = KNOWN_SETTINGS.flatMap(({ name, section, definition }) => {
+    const text = settings[name];
+    if (text === undefined) return [];
+    return { section, line: `# ${definition.help}\n${definition.key} = ${quoteIniValue(text)}\n` };
+  });
+  const free = Object.entries(settings).flatMap(([name, text]) => {
+    const target = lookUpSettingName(name, name);
+    if (target?.kind !== "free") return [];
+    return { section: target.section.name, line: `${target.key} = ${quoteIniValue(text)}\n` };
+  });
+  return formatSections([...known, ...free]).join("\n");
+}
