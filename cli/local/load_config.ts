@@ -7,7 +7,7 @@
 import { withBackupSetup } from "../../server/platform/config/backup_setup.ts";
 import { type LoadConfigResult, loadConfiguration } from "../../server/platform/config/load.ts";
 import type { NodeConfig } from "../../server/platform/config/node_config.ts";
-import { formatCheckReport } from "../../server/platform/config/report.ts";
+import { formatCheckReport } from "../../server/platform/config/check_report.ts";
 import { readConfigFileIfExists } from "../../server/platform/config/secret_file.ts";
 import { CONFIG_FILE_VARIABLE, type Environment } from "../../server/platform/config/sources.ts";
 import type { CliContext } from "../framework/command.ts";

@@ -3,7 +3,7 @@
  *
  * @module
  */
-import { formatCheckReport } from "../../server/platform/config/report.ts";
+import { formatCheckReport } from "../../server/platform/config/check_report.ts";
 import { type CliCommand, defineCommand } from "../framework/command.ts";
 import { EXIT } from "../framework/failure.ts";
 import { flagOption, restArguments } from "../framework/options.ts";

@@ -4,7 +4,7 @@
  * @module
  */
 import { present } from "../../../base/mod.ts";
-import { IGNORED_KEYS, REMOVED_SETTINGS } from "./obsolete_settings.ts";
+import { IGNORED_KEYS, REMOVED_SETTINGS } from "./sections/obsolete_settings.ts";
 import { whyInvalidHbaRule } from "./sections/hba.ts";
 import type { SettingDefinition } from "./sections/value_types.ts";
 import { CONFIG_SECTIONS } from "./settings.ts";

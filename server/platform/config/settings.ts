@@ -5,7 +5,7 @@
  *
  * @module
  */
-import { addressFromUrl, membersFromPeers, modeFromBoolean } from "./alias_rewrites.ts";
+import { addressFromUrl, membersFromPeers, modeFromBoolean } from "./sections/alias_rewrites.ts";
 import { BACKUP_SETTINGS } from "./sections/backup.ts";
 import { POSTGRESQL_SETTINGS } from "./sections/postgresql.ts";
 import { ROUTER_SETTINGS } from "./sections/router.ts";

@@ -4,8 +4,8 @@
  *
  * @module
  */
-import { splitCommaList } from "../../../base/mod.ts";
-import { BOOLEAN_TYPE } from "./sections/value_types.ts";
+import { splitCommaList } from "../../../../base/mod.ts";
+import { BOOLEAN_TYPE } from "./value_types.ts";
 
 /** Turns a boolean into a synchronous mode. */
 export function modeFromBoolean(text: string): string {

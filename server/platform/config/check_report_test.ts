@@ -2,7 +2,7 @@ import { assert, assertEquals, assertStringIncludes } from "@std/assert";
 import { configFrom, loadFrom, MINIMAL_ARGS, TEST_FILE } from "../../../tests/kits/server/config/config_kit.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import { settingsHelp } from "./help.ts";
-import { formatCheckReport } from "./report.ts";
+import { formatCheckReport } from "./check_report.ts";
 import { KNOWN_SETTINGS } from "./setting_names.ts";
 
 const assertWording = wordingOf(import.meta.url);
