@@ -10,8 +10,8 @@ import {
   destroyPath,
   logDestructionTo,
   messageOf,
-  nullIfSystemError,
   openSocketPath,
+  pathExists,
   writePrivateFile,
 } from "../../../base/mod.ts";
 import { BACKUP_KEYS_FILE } from "../../../pg/backup/archive/mod.ts";
@@ -25,11 +25,11 @@ import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { AUDIT_FILE } from "../../platform/http/audit.ts";
 import { lockDataDirectory, signalNode } from "../../platform/os/node_lock.ts";
 import { BACKLOG_DIRECTORY } from "../../platform/state/data_directory.ts";
-import { EJECTED_FILE, readEjectionStage, refuseEjectedNode } from "./ejected.ts";
+import { JOIN_SECRET_FILE } from "../credentials/secret.ts";
 import { FORK_FILE } from "../lost_site.ts";
 import { REMOVAL_FILE, WEBHOOK_FILE } from "../membership.ts";
 import { RESTORED_FILE, RESTORED_KEYS_FILE } from "../restored.ts";
-import { JOIN_SECRET_FILE } from "../credentials/secret.ts";
+import { EJECTED_FILE, readEjectionStage, refuseEjectedNode } from "./ejected.ts";
 
 /** How long a command waits for a node that is starting, or for another command. */
 const LOCK_TIMEOUT_MS = 30_000;
@@ -60,8 +60,8 @@ export async function queryLocalNode<S extends v.GenericSchema>(
   });
   if (response === null) return null;
 
-  const body = await response.json();
-  if (response.ok) return v.parse(schema, body);
+  if (response.ok) return v.parse(schema, await response.json());
+  await response.body?.cancel();
   throw new Error(`The node answers ${path} with status ${response.status}: try again`);
 }
 
@@ -128,16 +128,12 @@ export const MEMBER_FILES = [
 
 /** Refuses to start a wiped node. Otherwise a service manager would restart it, and it would ask to join. */
 export async function refuseWipedNode(directory: string): Promise<void> {
-  if (!await hasFile(directory, WIPED_FILE)) return;
+  if (!await pathExists(join(directory, WIPED_FILE))) return;
   throw new Error(`The node in ${directory} was wiped: disable its service, or run pgraft rejoin`);
 }
 
-export async function hasFile(directory: string, name: string): Promise<boolean> {
-  return await Deno.lstat(join(directory, name)).catch(nullIfSystemError) !== null;
-}
-
 export async function wasRemoved(directory: string): Promise<boolean> {
-  return await hasFile(directory, REMOVAL_FILE) || await hasFile(directory, WIPED_FILE);
+  return await pathExists(join(directory, REMOVAL_FILE)) || await pathExists(join(directory, WIPED_FILE));
 }
 
 /**

@@ -5,23 +5,15 @@
  * @module
  */
 import { join } from "node:path";
-import { pollUntil, systemClock, writePrivateFile } from "../../../base/mod.ts";
+import { pathExists, pollUntil, systemClock, writePrivateFile } from "../../../base/mod.ts";
 import { createDurableState } from "../../../pg/agent/mod.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { STATUS_RESPONSE, type StatusJson } from "../../platform/http/schemas.ts";
 import { signalNode } from "../../platform/os/node_lock.ts";
-import { EJECTED_FILE, refuseEjectedDatabase } from "./ejected.ts";
-import {
-  hasFile,
-  lockLocalNode,
-  MEMBER_FILES,
-  queryLocalNode,
-  stopLocalPostgres,
-  wasRemoved,
-  WIPED_FILE,
-} from "./commands.ts";
-import { prepareRewind, requireFork } from "../lost_site.ts";
 import { JOIN_SECRET_FILE } from "../credentials/secret.ts";
+import { prepareRewind, requireFork } from "../lost_site.ts";
+import { lockLocalNode, MEMBER_FILES, queryLocalNode, stopLocalPostgres, wasRemoved, WIPED_FILE } from "./commands.ts";
+import { EJECTED_FILE, refuseEjectedDatabase } from "./ejected.ts";
 
 const JOIN_TIMEOUT_MS = 30_000;
 const JOIN_POLL_MS = 100;
@@ -88,12 +80,12 @@ async function refuseRejoin(config: NodeConfig, { force }: Pick<RejoinOptions, "
       `${name} knows no other node, and would bootstrap a new cluster: replace members in [cluster] by join`,
     );
   }
-  if (await wasRemoved(dataDir) || await hasFile(dataDir, EJECTED_FILE)) return;
+  if (await wasRemoved(dataDir) || await pathExists(join(dataDir, EJECTED_FILE))) return;
 
   const status = await queryStatus(config);
-  const isNew = status === null ? !await hasFile(dataDir, "raft") : isAwaitingMembership(status);
+  const isNew = status === null ? !await pathExists(join(dataDir, "raft")) : isAwaitingMembership(status);
   // A new node may hold a database that waits to be adopted.
-  if (isNew && !await hasFile(config.postgresql.dataDir, "PG_VERSION")) return;
+  if (isNew && !await pathExists(join(config.postgresql.dataDir, "PG_VERSION"))) return;
   if (status?.raft?.leader_id) {
     throw new Error(
       `${name} is a member of a working cluster: pgraft ctl nodes reinit ${id} gives it a new copy of the data`,
@@ -120,7 +112,7 @@ async function moveMemberAside(config: NodeConfig, rewind: boolean): Promise<str
   }
 
   for (const name of MEMBER_FILES) {
-    if (await hasFile(dataDir, name)) await Deno.rename(join(dataDir, name), join(aside, name));
+    if (await pathExists(join(dataDir, name))) await Deno.rename(join(dataDir, name), join(aside, name));
   }
   if (rewindState) await createDurableState(join(dataDir, "ha"), rewindState);
   return [...lines, `The node's former files are kept in ${aside}`];

@@ -1,0 +1,17 @@
+import { assertRejects } from "@std/assert";
+import { join } from "node:path";
+import { configFrom } from "../../../tests/kits/server/config/config_kit.ts";
+import { serveSocket } from "../../platform/http/api_socket.ts";
+import { queryLocalCluster } from "./commands.ts";
+
+Deno.test("a failed query reports its HTTP status, even if the body is not JSON", async () => {
+  await using cleanup = new AsyncDisposableStack();
+  const root = cleanup.adopt(await Deno.makeTempDir(), (path) => Deno.remove(path, { recursive: true }));
+  const config = await configFrom({
+    args: ["--node-id=1", "--cluster-members=1@127.0.0.1:7400", `--api-socket=${join(root, "api.sock")}`],
+  });
+  const server = await serveSocket(config, () => Promise.resolve(new Response("text", { status: 500 })));
+  cleanup.defer(() => server.close());
+
+  await assertRejects(() => queryLocalCluster(config), Error, "500");
+});
