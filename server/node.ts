@@ -71,6 +71,7 @@ import type { Route } from "./platform/http/route.ts";
 import { LocalNode, type LocalNodeOptions, NO_HOST } from "./platform/local_node.ts";
 import { logAtDebug, logger } from "./platform/observe/logger.ts";
 import { processRoutes } from "./platform/observe_routes.ts";
+import { RAFT_DIRECTORY } from "./platform/os/node_directory.ts";
 import { createConfiguredDirectory, markDirectory, refuseOtherFormat } from "./platform/state/data_directory.ts";
 import { NO_LEVEL } from "./platform/state/level.ts";
 import { LEVEL, type StatePart } from "./platform/state/machine.ts";
@@ -200,13 +201,13 @@ export class Node {
     const restored = await configAfterRestore(loaded);
     if (restored === null) await refuseSecondBootstrap(loaded);
     const config = restored ?? loaded;
-    await refuseForeignStore(join(dataDir, "raft"), { clusterId: config.cluster.name, nodeId: config.node.id });
+    await refuseForeignStore(join(dataDir, RAFT_DIRECTORY), { clusterId: config.cluster.name, nodeId: config.node.id });
     const renewalFailure = await tryToRenewCertificate(config);
     if (renewalFailure !== null) LOG.warning(renewalFailure);
     await using opened = new AsyncDisposableStack();
     const credentials = opened.use(await openCredentials(config));
     const postgres = await findPostgres(config, () => createDataDirectory(dataDir));
-    const store = createFileLogStore(join(dataDir, "raft"), { warn: (message) => LOG.warning(message) });
+    const store = createFileLogStore(join(dataDir, RAFT_DIRECTORY), { warn: (message) => LOG.warning(message) });
     const node = new Node({ config, version, credentials, host, store }, postgres);
     node.local.scope.use(opened.move());
     await node.#serve().catch(async (error) => {
@@ -353,6 +354,6 @@ async function persistFeatureLevel(node: LocalNode): Promise<void> {
 async function createDataDirectory(path: string): Promise<void> {
   await createConfiguredDirectory("data_dir in [node]", path, async () => {
     await markDirectory(path);
-    await Deno.mkdir(join(path, "raft"), { recursive: true, mode: 0o700 });
+    await Deno.mkdir(join(path, RAFT_DIRECTORY), { recursive: true, mode: 0o700 });
   });
 }

@@ -7,7 +7,7 @@
  */
 import { messageOf, releaseFreedMemory, systemClock } from "../base/mod.ts";
 import { refuseEjectedNode } from "./members/local/ejected.ts";
-import { refuseWipedNode } from "./members/local/commands.ts";
+import { refuseWipedNode } from "./members/local/wipe.ts";
 import { Node } from "./node.ts";
 import type { LoadConfigResult } from "./platform/config/load.ts";
 import type { NodeConfig } from "./platform/config/node_config.ts";

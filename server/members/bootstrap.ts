@@ -13,10 +13,11 @@ import { listNames, pathExists, readTextFileIfExists, syncPath, writePrivateFile
 import type { Locality } from "../../pg/cluster/mod.ts";
 import type { Incarnation, NodeId } from "../../raft/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
+import { RAFT_DIRECTORY } from "../platform/os/node_directory.ts";
 import type { NodeIntroduction } from "./admission_checks.ts";
 
 /** Lists the initial members. It is kept beside the log for initial members that ask later. */
-const INITIAL_MEMBERS_FILE = "bootstrap.json";
+export const INITIAL_MEMBERS_FILE = "bootstrap.json";
 
 /** An initial member with the identity of its data directory. */
 export interface InitialMember {
@@ -132,7 +133,7 @@ export async function refuseSecondBootstrap({ cluster, node }: NodeConfig): Prom
   if (await pathExists(bootstrapFile)) return;
 
   const hasBootstrapped = await loadInitialMembers(node.dataDir) !== null &&
-    (await listNames(join(node.dataDir, "raft"))).length > 0;
+    (await listNames(join(node.dataDir, RAFT_DIRECTORY))).length > 0;
   if (hasBootstrapped) return;
   throw new Error(
     `${node.dataDir} holds no cluster, and this node would found a second one: mount its disk, ` +

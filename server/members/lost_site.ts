@@ -1,42 +1,22 @@
 /**
- * What happens to the members of a lost site after another site was recovered without them (R48). When they come back,
- * they are told where the two WAL histories fork. They can then report how many commits only they have, and be rewound
- * instead of cloned.
+ * Notifies the members of a lost site that another site was recovered without them (R48). The notice says where the two
+ * WAL histories fork; fork.ts has what a lost member does with that.
  *
  * @module
  */
-import { join } from "node:path";
-import {
-  formatLsn,
-  type Lsn,
-  pathExists,
-  pause,
-  present,
-  readTextFileIfExists,
-  type Result,
-  writePrivateFile,
-} from "../../base/mod.ts";
-import { loadDurableState } from "../../pg/agent/mod.ts";
-import {
-  branchesOf,
-  type ClusterState,
-  type DataIncarnation,
-  type Epoch,
-  grantOf,
-  type Timeline,
-} from "../../pg/cluster/mod.ts";
-import type { Instance } from "../../pg/instance/mod.ts";
-import { type DurableState, UNGRANTED } from "../../pg/policy/mod.ts";
+import { formatLsn, pause } from "../../base/mod.ts";
+import { branchesOf, type ClusterState, type Epoch, grantOf } from "../../pg/cluster/mod.ts";
 import type { Member } from "../../raft/mod.ts";
 import type { Ha } from "../ha/ha.ts";
-import type { NodeConfig } from "../platform/config/node_config.ts";
 import { logAtDebug } from "../platform/observe/logger.ts";
 import type { RemoteCall } from "../platform/peers/peers.ts";
 import { valuePart } from "../platform/state/machine.ts";
-import { REACH_TIMEOUT_MS, readWalEnd } from "./site_recovery.ts";
+import { countCommitsAfterFork, type Fork, readFork, saveFork } from "./fork.ts";
+import { REACH_TIMEOUT_MS } from "./recovery_report.ts";
 
 /** How often, and for how long after the recovery, the lost members are notified. */
 const NOTICE = { everyMs: 5000, forMs: 30 * 86_400_000 };
+/** The timeout of one wait for a site recovery. The wait is then renewed. */
 const IDLE_MS = 600_000;
 
 /** The last recovery of a site: the epoch of its attempt, and the members that it left behind. */
@@ -52,58 +32,6 @@ export const LOST_SITE = valuePart<LostSite | null, LostSite, { readonly kind: "
   empty: null,
   apply: (_former, state) => ({ state, result: { kind: "done" } }),
 });
-
-/** The point at which the cluster's WAL diverges from the lost site's. */
-interface Fork {
-  readonly epoch: Epoch;
-  readonly timeline: Timeline;
-  readonly lsn: Lsn;
-  /** The data directory that was the primary in that epoch. */
-  readonly writer: DataIncarnation;
-}
-
-/** A member of the lost site keeps the fork in this file. */
-export const FORK_FILE = "fork.json";
-
-async function readFork({ node }: NodeConfig): Promise<Fork | null> {
-  return JSON.parse(await readTextFileIfExists(join(node.dataDir, FORK_FILE)) ?? "null");
-}
-
-/** Throws unless the node has been told of the fork. Root calls this too, so it opens no file. */
-export async function requireFork({ node }: NodeConfig): Promise<void> {
-  if (await pathExists(join(node.dataDir, FORK_FILE))) return;
-  throw new Error(
-    "No recovered site has told this node where its history forks. Let it run until pgraft ctl status counts its commits, or leave --rewind out",
-  );
-}
-
-/**
- * Copies the WAL of a stopped server to `aside`, and returns the state with which its next agent rewinds it (R48).
- * Returns a reason instead if the data directory cannot be rewound, and must be preserved.
- */
-export async function prepareRewind(
-  config: NodeConfig,
-  { wal }: Instance,
-  aside: string,
-): Promise<Result<Partial<DurableState>>> {
-  const fork = present(await readFork(config), "the fork");
-  const { incarnation, epoch, rewound } = await loadDurableState(join(config.node.dataDir, "ha"));
-  if (await countCommitsAfterFork(config, wal, fork) === null) {
-    return { ok: false, reason: "its WAL does not reach back to the fork" };
-  }
-
-  const end = await readWalEnd(config);
-  const endsBeforeFork = (end?.lsn ?? 0) < fork.lsn;
-  // Its tables may have changes that its WAL no longer describes (R38).
-  if (endsBeforeFork && fork.writer === incarnation) return { ok: false, reason: "its disk may have lost WAL" };
-
-  await wal.copyTo(aside);
-
-  // Epochs and timelines that the lost site began on its own mean nothing to the cluster, so they give no position.
-  const isOnForkTimeline = epoch >= fork.epoch && rewound === 0 && await wal.newestTimeline() === fork.timeline;
-  const position = isOnForkTimeline ? { epoch: fork.epoch } : { epoch: UNGRANTED, forkLsn: fork.lsn };
-  return { ok: true, value: { incarnation, ...position } };
-}
 
 /** Finds where the current history leaves the last epoch before the recovery; null while there is no open primary. */
 function forkBefore(state: ClusterState, epoch: Epoch): Fork | null {
@@ -126,13 +54,17 @@ export class ForkNotice {
 
   constructor(ha: Ha) {
     this.#ha = ha;
-    this.#sendNotice = ha.node.peers.define("fork", (fork: Fork) => {
-      // A server that still runs could add commits.
-      if (ha.node.stage !== "removed" || !ha.local || ha.local.instance.processes.isOccupied()) return;
-      const path = join(ha.node.config.node.dataDir, FORK_FILE);
-      this.#received ??= writePrivateFile(path, JSON.stringify(fork)).finally(() => this.#reportDivergence(fork));
-      return this.#received;
-    });
+    this.#sendNotice = ha.node.peers.define("fork", (fork: Fork) => this.#receiveNotice(fork));
+  }
+
+  async #receiveNotice(fork: Fork): Promise<void> {
+    const { node, local } = this.#ha;
+    if (node.stage !== "removed" || !local) return;
+    // A running server could add commits after they are counted. The notice is repeated, so wait for a later one.
+    if (local.instance.processes.isOccupied()) return;
+
+    this.#received ??= saveFork(node.config, fork).finally(() => this.#reportDivergence(fork));
+    await this.#received;
   }
 
   /** Runs until the node stops. It does not poll unless a lost member has yet to rejoin. */
@@ -159,6 +91,7 @@ export class ForkNotice {
     await Promise.all(this.#lostMembers().map((member) => this.#sendNotice(member, fork, limits).catch(ignoreFailure)));
   }
 
+  /** The members of the lost site that have not rejoined, and are still to be notified. */
   #lostMembers(): LostSite["members"] {
     const { node } = this.#ha;
     const lost = node.state(LOST_SITE);
@@ -173,25 +106,9 @@ export class ForkNotice {
       await countCommitsAfterFork(node.config, local.instance.wal, fork).catch(
         logAtDebug("Could not count the commits after the fork"),
       );
+    const count = commits ?? "an unknown number of";
+    const noun = commits === 1 ? "commit" : "commits";
     node.leftBehind = `Another site went on from ${formatLsn(fork.lsn)} of timeline ${fork.timeline}. ` +
-      `This node holds ${commits ?? "an unknown number of"} commit${commits === 1 ? "" : "s"} that the cluster lacks`;
+      `This node holds ${count} ${noun} that the cluster lacks`;
   }
-}
-
-/** Counts the local commits after the fork; null if the local WAL does not descend from it, or has been removed. */
-async function countCommitsAfterFork(config: NodeConfig, wal: Instance["wal"], fork: Fork): Promise<number | null> {
-  const end = await readWalEnd(config);
-  if (!end) return null;
-
-  // Walk back through the timelines that the lost site began after the fork.
-  let timeline = await wal.timelineAt(end.lsn) ?? 0;
-  while (timeline !== fork.timeline) {
-    const start = await wal.history(timeline);
-    if (!start || start.switchLsn < fork.lsn || start.parent >= timeline) return null;
-    timeline = start.parent;
-  }
-
-  if (end.lsn <= fork.lsn) return 0;
-  const discarded = await wal.countDiscardedWal(fork.lsn);
-  return discarded?.commits ?? null;
 }

@@ -53,7 +53,7 @@ import {
   recordDeparture,
   UNLISTED_MEMBER,
 } from "./credentials/secret_state.ts";
-import { serveRecoveryReport } from "./site_recovery.ts";
+import { serveRecoveryReport } from "./recovery_report.ts";
 
 /** How long one call to a peer may take. */
 const CALL_TIMEOUT_MS = 12_000;

@@ -25,7 +25,8 @@ import { MEMBER_TABLE, type MemberInfo, toPlace } from "../platform/state/member
 import { checkClockSkew, checkNameConflict, introduce } from "./admission_checks.ts";
 import { removeBootstrapFile } from "./bootstrap.ts";
 import { Bootstrapper, otherInitialMembers } from "./bootstrapper.ts";
-import { confirmCa, tryToRenewCertificate } from "./credentials/node_certificate.ts";
+import { confirmCa } from "./credentials/auto_tls.ts";
+import { tryToRenewCertificate } from "./credentials/node_certificate.ts";
 import type { Members } from "./members.ts";
 
 /** How often a joining node repeats its request. */

@@ -42,7 +42,7 @@ function describeInstall(response: ExtensionJson): string {
 async function refuseUntrustedDirectory(directory: string): Promise<void> {
   if (Deno.uid() !== 0) return;
   const resolved = await resolveTrustedPath(resolve(directory), ROOT_ONLY);
-  if (resolved.kind !== "others") return;
+  if (resolved.kind !== "untrusted") return;
   throw commandFailure(
     `The files can't be put into ${directory}: users other than root can change ${resolved.path}; ` +
       "run this as the directory's owner, or let only root write there",

@@ -4,7 +4,7 @@
  * @module
  */
 import { quoteShellWord } from "../../../base/mod.ts";
-import type { InitializedNode } from "../../../server/members/local/init.ts";
+import type { InitializedNode } from "../../../server/members/local/init_files.ts";
 import type { NodeConfig } from "../../../server/platform/config/node_config.ts";
 import { DEFAULT_CONFIG_FILE } from "../../../server/platform/config/sources.ts";
 import { formatConnection } from "../../../server/router/dsn.ts";

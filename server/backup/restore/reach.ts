@@ -16,7 +16,7 @@ import {
 } from "../../../pg/backup/archive/mod.ts";
 import type { ArchiveReach } from "../../../pg/cluster/mod.ts";
 import { CLUSTER } from "../../ha/state.ts";
-import type { RecoveryArchive } from "../../members/local/recovery.ts";
+import type { RecoveryArchive } from "../../members/local/recovery_checks.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import type { NodeMachine } from "../../platform/state/machine.ts";
 import { readLocalKeys } from "../key_files.ts";

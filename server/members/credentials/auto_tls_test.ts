@@ -5,7 +5,8 @@ import { loadSettingTexts } from "../../platform/config/setting_texts.ts";
 import { deriveCaKey } from "./certificates.ts";
 import { generateClusterSecret } from "./secret.ts";
 import { generateNextSecret } from "./secret_rotation.ts";
-import { confirmCa, ensureNodeCertificate } from "./node_certificate.ts";
+import { confirmCa } from "./auto_tls.ts";
+import { ensureNodeCertificate } from "./node_certificate.ts";
 
 Deno.test("the authority follows the secret until a member has one in its secret_file", async () => {
   await using cleanup = new AsyncDisposableStack();

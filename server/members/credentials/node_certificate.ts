@@ -1,42 +1,24 @@
 /**
  * Maintains a node's own certificate on disk. A node that has the CA's key issues and renews the certificate itself.
- * With `auto_tls`, it also creates its private key, and derives the CA from the cluster secret.
  *
  * @module
  */
 import { createPrivateKey } from "node:crypto";
-import { join } from "node:path";
-import {
-  messageOf,
-  nullIfSystemError,
-  pathExists,
-  present,
-  readTextFileIfExists,
-  writePrivateFile,
-} from "../../../base/mod.ts";
-import { AUTO_TLS_DIRECTORY, AUTO_TLS_FILES } from "../../platform/config/derived_defaults.ts";
+import { messageOf, present, readTextFileIfExists, writePrivateFile } from "../../../base/mod.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { readSecretFile } from "../../platform/config/secret_file.ts";
 import { parseCertificates } from "../../platform/tls/files.ts";
+import { createAutoTlsFiles } from "./auto_tls.ts";
 import {
   checkNameConstraints,
   type ClusterCa,
-  deriveCaKey,
-  generateCa,
-  generateTlsKey,
   isCertificateCurrent,
   issueNodeCertificate,
   KEY_CURVE,
 } from "./certificates.ts";
 import { pinOf } from "./join_token.ts";
-import { readLocalSecret } from "./secret.ts";
 
 const DNS_NAME = /^[a-z][a-z\d]*([.-][a-z\d]+)*$/;
-/**
- * Marks the CA as provisional. Until the node is a member, its secret may be wrong, and a corrected one yields another
- * CA.
- */
-const PROVISIONAL_FILE = "unproven";
 
 /** The CA with which a node issues certificates. */
 export interface LocalCa extends ClusterCa {
@@ -103,65 +85,10 @@ export async function readApiPin({ api }: NodeConfig): Promise<Uint8Array | null
   return current ? pinOf(current.raw) : null;
 }
 
-function autoTlsPath({ node }: NodeConfig, name: string): string {
-  return join(node.dataDir, AUTO_TLS_DIRECTORY, name);
-}
-
-function isAutomatic(config: NodeConfig, setting: keyof typeof AUTO_TLS_FILES): boolean {
-  return config.raft[setting] === autoTlsPath(config, AUTO_TLS_FILES[setting]);
-}
-
-/** Writes the CA that the node's secret yields, unless the node has a confirmed one. */
-async function deriveCa(config: NodeConfig): Promise<void> {
-  const keyFile = autoTlsPath(config, AUTO_TLS_FILES.tlsCaKey);
-  const provisionalMarker = autoTlsPath(config, PROVISIONAL_FILE);
-  const existingKey = await readTextFileIfExists(keyFile);
-  if (existingKey !== null && !await pathExists(provisionalMarker)) return;
-
-  const key = deriveCaKey(await readLocalSecret(config));
-  if (key === existingKey) return;
-  await writePrivateFile(provisionalMarker, "");
-  const { certificate } = generateCa(key);
-  await writePrivateFile(autoTlsPath(config, AUTO_TLS_FILES.tlsCa), certificate.toString());
-  await writePrivateFile(keyFile, key);
-}
-
 /** Creates the files of `auto_tls` that are missing, and issues the node's certificate if one is due. */
 export async function ensureNodeCertificate(config: NodeConfig): Promise<void> {
-  if (isAutomatic(config, "tlsCert")) {
-    await Deno.mkdir(autoTlsPath(config, ""), { recursive: true, mode: 0o700 });
-    const keyFile = autoTlsPath(config, AUTO_TLS_FILES.tlsKey);
-    if (isAutomatic(config, "tlsKey") && !await pathExists(keyFile)) await writePrivateFile(keyFile, generateTlsKey());
-    if (isAutomatic(config, "tlsCaKey")) await deriveCa(config);
-  }
+  await createAutoTlsFiles(config);
   await renewOwnCertificate(config);
-}
-
-/** Confirms the CA once the node is a member, so that later changes of `secret_file` do not replace it. */
-export async function confirmCa(config: NodeConfig): Promise<void> {
-  // A node that generated its own secret may be given another when the cluster grows, and the new nodes derive the CA
-  // from that.
-  if (config.cluster.secretFile === null) return;
-  const path = autoTlsPath(config, PROVISIONAL_FILE);
-  if (await pathExists(path)) await Deno.remove(path);
-}
-
-/** Leaves out the files of `auto_tls` if the first start has yet to create them, so that the rest can be checked. */
-export async function withoutPendingAutoTls(config: NodeConfig): Promise<NodeConfig> {
-  const { raft, api, postgresql } = config;
-  const autoCertificate = autoTlsPath(config, AUTO_TLS_FILES.tlsCert);
-  if (raft.tlsCert !== autoCertificate) return config;
-
-  // An inaccessible file stays in the configuration, so that the check reports it.
-  const mayExist = await pathExists(autoCertificate).catch(nullIfSystemError) ?? true;
-  if (mayExist) return config;
-  const none = { tlsCert: null, tlsKey: null, tlsCa: null };
-  return {
-    ...config,
-    raft: { ...raft, ...none, tlsCaKey: null },
-    api: api.tlsCert === autoCertificate ? { ...api, ...none } : api,
-    postgresql: postgresql.tlsCert === autoCertificate ? { ...postgresql, ...none } : postgresql,
-  };
 }
 
 /** Returns why a due certificate could not be issued, or null. The current one may still be valid. */

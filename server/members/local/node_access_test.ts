@@ -2,7 +2,7 @@ import { assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { configFrom } from "../../../tests/kits/server/config/config_kit.ts";
 import { serveSocket } from "../../platform/http/api_socket.ts";
-import { queryLocalCluster } from "./commands.ts";
+import { queryLocalCluster } from "./node_access.ts";
 
 Deno.test("a failed query reports its HTTP status, even if the body is not JSON", async () => {
   await using cleanup = new AsyncDisposableStack();

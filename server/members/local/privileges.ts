@@ -5,7 +5,7 @@
  * @module
  */
 import { dirname } from "node:path";
-import { findAccount, keepProgramReadable, nullIfSystemError, type OsAccount } from "../../../base/mod.ts";
+import { findAccount, isOsError, keepProgramReadable, type OsAccount } from "../../../base/mod.ts";
 import type { ValidConfig } from "../../platform/config/load.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { logAtDebug } from "../../platform/observe/logger.ts";
@@ -37,7 +37,7 @@ export async function dropRootPrivileges(loaded: ValidConfig, { runs }: {
 }): Promise<void> {
   const { config } = loaded;
   const account = nodeAccount(config.postgresql.osUser);
-  const { name, uid, gid, home } = account;
+  const { uid, gid } = account;
 
   // A user who can write the configuration could choose the account that pgraft runs as.
   const untrusted = await findUntrustedFile(loaded, { uids: [0, uid], gids: [gid] });
@@ -49,13 +49,17 @@ export async function dropRootPrivileges(loaded: ValidConfig, { runs }: {
     if (await isConfigRootOnly(loaded)) await createDirectories(config, account);
   }
 
-  // The next user may be unable to read the program's own files.
+  // `os_user` may be unable to read the program's files, so secure access to them while this process is root.
   await keepAwsModuleLoadable();
   const findProgram = keepProgramReadable();
   becomeUser(account, { lowPorts: privilegedPortSettings(config).length > 0 });
   findProgram();
 
-  // Set the environment as a login does, so that programs use this user's home directory.
+  setLoginEnvironment(account, config);
+}
+
+/** Sets the environment as a login does, so that child processes do not use root's home directory. */
+function setLoginEnvironment({ name, home }: OsAccount, config: NodeConfig): void {
   Deno.env.set("HOME", isDirectory(home) ? home : config.node.dataDir);
   Deno.env.set("USER", name);
   Deno.env.set("LOGNAME", name);
@@ -96,7 +100,8 @@ function isDirectory(path: string): boolean {
   try {
     return Deno.statSync(path).isDirectory;
   } catch (error) {
-    return nullIfSystemError(error) ?? false;
+    if (isOsError(error)) return false;
+    throw error;
   }
 }
 
@@ -118,7 +123,7 @@ export async function findUntrustedFile(
   for (const path of files) {
     const resolved = await resolveTrustedPath(path, trusted).catch(logAtDebug("Could not resolve a configured path"));
     // A path that cannot be resolved cannot be opened either, and is reported then.
-    if (!resolved || resolved.kind !== "others") continue;
+    if (!resolved || resolved.kind !== "untrusted") continue;
     return `${path} says what pgraft runs, and others can change ${resolved.path}: chown root ${resolved.path} && chmod go-w ${resolved.path}`;
   }
   return null;
@@ -127,7 +132,7 @@ export async function findUntrustedFile(
 /** Returns whether only root can change the configuration files. */
 async function isConfigRootOnly({ sources }: ValidConfig): Promise<boolean> {
   const resolutions = configFilesOf(sources).map((path) => resolveTrustedPath(path, ROOT_ONLY));
-  return (await Promise.all(resolutions)).every(({ kind }) => kind === "there");
+  return (await Promise.all(resolutions)).every(({ kind }) => kind === "exists");
 }
 
 function configFilesOf(sources: ValidConfig["sources"]): string[] {

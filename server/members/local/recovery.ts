@@ -2,71 +2,51 @@
  * `pgraft recover`: lets one surviving node, or one site, continue after the quorum is permanently lost.
  *
  * This can lose acknowledged commits, and would create a second primary if the other nodes were only cut off. So it
- * refuses at any sign of life from them, and changes nothing until the operator confirms. This module gathers the facts
- * and commits; recovery_plan.ts decides.
+ * refuses at any sign of life from them, and changes nothing until the operator confirms. recovery_checks.ts gathers
+ * the facts, recovery_plan.ts decides, and this module commits.
  *
  * @module
  */
 import { join } from "node:path";
-import {
-  destroy,
-  type HostPort,
-  type Lsn,
-  type NameOf,
-  nodeArgument,
-  nullIfMissing,
-  parseHostPort,
-  pathExists,
-  pause,
-  type Result,
-  systemClock,
-} from "../../../base/mod.ts";
-import {
-  type ArchiveReach,
-  type ClusterState,
-  findInArchive,
-  type MemberPosition,
-  newestEpoch,
-  positionOf,
-} from "../../../pg/cluster/mod.ts";
+import { destroy, nodeArgument } from "../../../base/mod.ts";
+import { newestEpoch } from "../../../pg/cluster/mod.ts";
 import { createFileLogStore, StoreLockedError } from "../../../raft/log/mod.ts";
-import { type Member, type NodeId, type SingleMemberCluster, startSingleMemberCluster } from "../../../raft/mod.ts";
-import { describeArchive } from "../../ha/messages/history.ts";
+import { type NodeId, type SingleMemberCluster, startSingleMemberCluster } from "../../../raft/mod.ts";
 import { CLUSTER } from "../../ha/state.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
+import { RAFT_DIRECTORY } from "../../platform/os/node_directory.ts";
 import { signalNode } from "../../platform/os/node_lock.ts";
 import { openKeyRing } from "../../platform/peers/key_ring.ts";
 import { NodeMachine, type StatePart } from "../../platform/state/machine.ts";
 import { namesIn } from "../../platform/state/member_table.ts";
 import { type Proposer, proposerOf } from "../../platform/state/propose.ts";
+import { recordDeparture } from "../credentials/secret_state.ts";
+import { LOST_SITE } from "../lost_site.ts";
 import { refuseEjectedNode } from "./ejected.ts";
+import { lockLocalNode } from "./node_access.ts";
 import {
-  describeReachableMembers,
+  type ArchiveUse,
+  checkBeforeCommit,
+  checkBeforePrompt,
+  refuseBeforeSuspending,
+  refuseRemoved,
+  type SiteRequest,
+} from "./recovery_checks.ts";
+import {
   describeRecovery,
   findMemberIds,
   lostMemberIds,
   namesAllLostMembers,
   recoveryCommands,
   type RecoveryFacts,
-  whyNotRecover,
 } from "./recovery_plan.ts";
-import { lockLocalNode, queryLocalCluster } from "./commands.ts";
-import { LOST_SITE } from "../lost_site.ts";
-import { REMOVAL_FILE } from "../membership.ts";
-import { recordDeparture } from "../credentials/secret_state.ts";
-import { filterListening, openSiteInspection, readWalEnd, type SiteFacts, survivorsOf } from "../site_recovery.ts";
+import { SiteInspector } from "./site_inspection.ts";
 
 /** How long reading the whole state may take. */
 export const APPLY_TIMEOUT_MS = 60_000;
-/** How many upload intervals the archive is watched for. A primary that is only cut off uploads in each (R48). */
-const WATCHED_INTERVALS = 3;
-/** The minimum watch in a cluster with sites, because a failover in the other site interrupts its uploads. */
-const MIN_SITE_WATCH_MS = 15_000;
 
 const NEW_ARCHIVE_NOTICE =
   "The cluster will start a new archive with a full backup. The old archive stays until you delete it";
-const STILL_ARCHIVING = "The archive grows, so a primary is still running. Restore the connection to it, and nothing " +
-  "is lost. Otherwise power it off, and try again. For a rehearsal, see docs/guides/backup.md";
 
 /** The recovery of a surviving node after quorum loss. Nothing changes before {@linkcode QuorumRecovery.commit}. */
 interface QuorumRecovery extends AsyncDisposable {
@@ -84,33 +64,6 @@ interface QuorumRecovery extends AsyncDisposable {
   commit(): Promise<void>;
   /** Whether the node was running. It then starts again automatically when this object is disposed of. */
   readonly wasRunning: boolean;
-}
-
-/** What a recovery needs from the backup feature, which is above this one. */
-export interface RecoveryArchive {
-  /** Reads how far the archived WAL extends, or why that is unknown. Null if the cluster has no archive. */
-  readReach(config: NodeConfig, machine: NodeMachine): Promise<Result<ArchiveReach> | null>;
-  /** Makes the next primary start a new archive (R50). */
-  close(proposer: Proposer): Promise<unknown>;
-}
-
-/** How a recovery uses the archive (R43). */
-interface ArchiveUse extends RecoveryArchive {
-  readonly skipArchive: boolean;
-  readonly onProgress: (line: string) => Promise<void>;
-}
-
-/** The site that the operator wants to recover, and the names or IDs of the nodes declared lost so far. */
-interface SiteRequest {
-  readonly name: string;
-  readonly lost: readonly string[];
-}
-
-/** The result of a check that found nothing to forbid the recovery. */
-interface Recoverable {
-  readonly facts: RecoveryFacts;
-  /** The end of the archive; null if it is absent, empty or unreadable. */
-  readonly archivedLsn: Lsn | null;
 }
 
 /**
@@ -145,41 +98,25 @@ export async function openQuorumRecovery(
 
   const idsOf = (named: readonly string[]): NodeId[] =>
     findMemberIds(named, singleNode.former.members, namesIn(machine));
-  const inspectSite = site &&
-    await openSiteInspection(config, singleNode, machine, site.name, idsOf(site.lost), resources);
+  let inspector: SiteInspector | null = null;
+  if (site !== null) {
+    inspector = resources.use(
+      new SiteInspector(config, singleNode, machine, { name: site.name, lostIds: idsOf(site.lost) }),
+    );
+    await inspector.listen();
+  }
   await refuseRemoved(config);
 
-  // A site's recovery usually needs --skip-archive, and a cut link looks just like a lost site (R48).
-  const hasSites = machine.get(CLUSTER).members.values().some(({ isRemote }) => isRemote);
-  const isWatched = hasSites || !archiveUse.skipArchive;
-
-  // Gathers the facts, and throws if they forbid the recovery or the archive has grown since `before`.
-  const check = async (before?: Recoverable): Promise<Recoverable> => {
-    const current = await checkRecoverable(config, singleNode, machine, archiveUse, await inspectSite?.());
-    const hasGrown = before?.archivedLsn && current.archivedLsn && before.archivedLsn !== current.archivedLsn;
-    if (hasGrown && isWatched) throw new Error(STILL_ARCHIVING);
-    return current;
-  };
-
-  let checked = await check();
-  if (checked.archivedLsn !== null && isWatched) {
-    const waitMs = Math.max(WATCHED_INTERVALS * config.backup.uploadIntervalMs, hasSites ? MIN_SITE_WATCH_MS : 0);
-    await archiveUse.onProgress(`Watching the archive for ${waitMs / 1000} s, in case a primary is still running`);
-    await pause(systemClock(), waitMs);
-    checked = await check(checked);
-  }
-
+  const context = { config, singleNode, machine, archiveUse, inspector };
+  const checked = await checkBeforePrompt(context);
   const { facts } = checked;
-  // Only after the whole wait: a growing archive is also ahead, but neither remedy for that would be safe.
-  refuseArchivedLoss(facts);
   const lostMembers = singleNode.former.members.filter(({ id }) => lostMemberIds(facts).includes(id));
   const lines = describeRecovery(facts);
   if (facts.archive) lines.push(NEW_ARCHIVE_NOTICE);
 
   async function commit(): Promise<void> {
     // A member may have come back while the operator was deciding, or have archived more.
-    const { facts: latest } = await check(checked);
-    refuseArchivedLoss(latest);
+    const latest = await checkBeforeCommit(context, checked);
 
     const proposer = proposerOf(singleNode.raft, machine);
     await archiveUse.close(proposer);
@@ -190,7 +127,7 @@ export async function openQuorumRecovery(
     }
 
     const reason = { kind: "operator", command: "pgraft recover" } as const;
-    await destroy("Removing the lost nodes from the cluster", reason, () => singleNode.keep(latest.site?.kept));
+    await destroy("Removing the lost nodes from the cluster", reason, () => singleNode.keep(latest.site?.survivorIds));
   }
 
   const acquired = resources.move();
@@ -204,41 +141,6 @@ export async function openQuorumRecovery(
   };
 }
 
-/** Throws if the archive rules out continuing from the survivor's data (R43). */
-function refuseArchivedLoss({ archive, nameOf }: RecoveryFacts): void {
-  if (archive?.outcome === "refused") throw new Error(describeArchive(archive, nameOf));
-}
-
-/** Throws if the cluster has removed this node, which shows that it continued without it. */
-async function refuseRemoved({ node }: NodeConfig): Promise<void> {
-  const file = join(node.dataDir, REMOVAL_FILE);
-  if (!await pathExists(file)) return;
-  throw new Error(
-    `The cluster has gone on without ${node.name}, so this would open a second primary. Only if all that went on is lost too, stop this node, delete ${file}, and try again`,
-  );
-}
-
-/** Suspending a node could break the quorum, so a running node is first asked whether others are left. */
-async function refuseBeforeSuspending(config: NodeConfig, site: SiteRequest | null): Promise<void> {
-  const cluster = await queryLocalCluster(config);
-  if (cluster === null) return;
-  const nameOf: NameOf = (id) => cluster.members.find((member) => member.id === id)?.name ?? `node ${id}`;
-  if (cluster.leader_id !== 0) {
-    const leader = nameOf(cluster.leader_id);
-    throw new Error(
-      `The cluster has a majority: ${leader} is its leader. If that was lost only seconds ago, try again`,
-    );
-  }
-
-  // The other members of a recovered site are expected to be running.
-  if (site !== null) return;
-  const others = cluster.members
-    .filter(({ id }) => id !== config.node.id)
-    .map(({ id, raft_address: address }) => ({ id, address }));
-  const answering = await filterListening(others, raftAddressOf);
-  if (answering.length > 0) throw new Error(describeReachableMembers(nameOf, answering));
-}
-
 /**
  * Opens a stopped node's Raft log as a cluster of one. Its membership stays unchanged on disk unless `keep()` is
  * called.
@@ -247,7 +149,7 @@ export async function openAsSingleMember(
   { cluster, node, raft }: NodeConfig,
   stateMachine: NodeMachine,
 ): Promise<SingleMemberCluster> {
-  const directory = join(node.dataDir, "raft");
+  const directory = join(node.dataDir, RAFT_DIRECTORY);
   try {
     // Opening the store would create the directory.
     await Deno.stat(directory);
@@ -264,53 +166,6 @@ export async function openAsSingleMember(
       cause: error,
     });
   }
-}
-
-/** Gathers the current facts, and throws if they forbid a recovery. */
-async function checkRecoverable(
-  config: NodeConfig,
-  { former: { members } }: SingleMemberCluster,
-  machine: NodeMachine,
-  { readReach, skipArchive }: ArchiveUse,
-  site: SiteFacts | undefined,
-): Promise<Recoverable> {
-  const { id } = config.node;
-  const others = members.filter((member) => member.id !== id);
-  const answering = await filterListening(others, raftAddressOf);
-  const facts = {
-    id,
-    members,
-    answering: answering.map((member) => member.id),
-    state: machine.get(CLUSTER),
-    nameOf: namesIn(machine),
-    site,
-  };
-
-  const why = whyNotRecover(facts);
-  if (why !== null) throw new Error(why);
-  const survivors = site ? survivorsOf(facts.state, site) : await readLocalPosition(config, facts.state);
-  // The state still names a data directory that is missing or half rewound.
-  if (survivors.length === 0 && facts.state.members.size > 0) {
-    throw new Error(
-      `${facts.nameOf(id)} has no copy of the database in ${config.postgresql.dataDir} that it could go on with: ` +
-        "mount its disk, or recover another node",
-    );
-  }
-
-  const reach = await readReach(config, machine);
-  if (reach === null) return { facts, archivedLsn: null };
-  const archive = findInArchive(facts.state, reach, survivors, skipArchive);
-  const end = reach.ok ? reach.value.stretches.at(-1) : null;
-  return { facts: { ...facts, archive }, archivedLsn: end?.endLsn ?? null };
-}
-
-async function readLocalPosition(config: NodeConfig, state: ClusterState): Promise<MemberPosition[]> {
-  const end = await nullIfMissing(readWalEnd(config));
-  return end ? [{ id: config.node.id, position: positionOf(state, end.epoch, end.lsn) }] : [];
-}
-
-function raftAddressOf({ address }: Pick<Member, "address">): HostPort | null {
-  return parseHostPort(address);
 }
 
 /** Commits the survivor's new key, the departure of the lost members, and the forced failover. */

@@ -1,5 +1,5 @@
 /**
- * The decisions of `pgraft recover`, as pure functions of the facts that recovery.ts gathers: whether the recovery may
+ * The decisions of `pgraft recover`, as pure functions of the facts that recovery_checks.ts gathers: whether it may
  * proceed, what may be lost, and which commands it commits.
  *
  * @module
@@ -18,7 +18,7 @@ import {
 } from "../../../pg/cluster/mod.ts";
 import type { Member, NodeId } from "../../../raft/mod.ts";
 import { describeArchive, describeRule, formatPosition } from "../../ha/messages/history.ts";
-import { type SiteFacts, survivorsOf, type SurvivorView, whyNotRecoverSite } from "../site_recovery.ts";
+import { type SiteFacts, survivorPositions, type SurvivorView, whyNotRecoverSite } from "../site_recovery.ts";
 
 /** The facts from which a recovery after quorum loss is planned. */
 export interface RecoveryFacts extends SurvivorView {
@@ -28,12 +28,12 @@ export interface RecoveryFacts extends SurvivorView {
   readonly site?: SiteFacts | undefined;
 }
 
-function keptMemberIds({ id, site }: RecoveryFacts): readonly NodeId[] {
-  return site?.kept ?? [id];
+function survivorIdsOf({ id, site }: RecoveryFacts): readonly NodeId[] {
+  return site?.survivorIds ?? [id];
 }
 
 export function lostMemberIds(facts: RecoveryFacts): NodeId[] {
-  return facts.members.map(({ id }) => id).filter((id) => !keptMemberIds(facts).includes(id));
+  return facts.members.map(({ id }) => id).filter((id) => !survivorIdsOf(facts).includes(id));
 }
 
 /** Chooses the new primary: the survivor with the most WAL and, among equals, one that is eligible for failover. */
@@ -43,7 +43,7 @@ function successorOf({ id, state, site }: RecoveryFacts): NodeId {
     const member = state.members.get(survivor.id);
     return Number(member?.tags.nofailover || member?.maintenance);
   };
-  const [best] = survivorsOf(state, site).sort((a, b) =>
+  const [best] = survivorPositions(state, site).sort((a, b) =>
     comparePositions(b.position, a.position) || penaltyOf(a) - penaltyOf(b)
   );
   return best?.id ?? id;
@@ -51,12 +51,12 @@ function successorOf({ id, state, site }: RecoveryFacts): NodeId {
 
 /** Returns why the survivor may not continue alone, with advice; null if only the operator's confirmation is needed. */
 export function whyNotRecover(facts: RecoveryFacts): string | null {
-  const { id, answering, state, site, nameOf } = facts;
+  const { id, peerPortOpen, state, site, nameOf } = facts;
   if (site) return whyNotRecoverSite(facts, site);
   const others = lostMemberIds(facts);
   if (others.length === 0) return `${nameOf(id)} is the only member already, so no majority is missing: start it`;
-  if (answering.length > 0) {
-    return describeReachableMembers(nameOf, facts.members.filter((member) => answering.includes(member.id)));
+  if (peerPortOpen.length > 0) {
+    return describeReachableMembers(nameOf, facts.members.filter((member) => peerPortOpen.includes(member.id)));
   }
   // A cluster without PostgreSQL has only its key-value store and its log.
   if (state.members.size === 0) return null;
@@ -93,23 +93,13 @@ export function namesAllLostMembers(facts: RecoveryFacts, named: readonly NodeId
 
 /** Describes the survivor's data and the possible loss, one sentence per line. */
 export function describeRecovery(facts: RecoveryFacts): string[] {
-  const { id, members, state, archive, site, nameOf } = facts;
+  const { id, members, archive, site, nameOf } = facts;
   if (site) return describeSiteRecovery(facts, site);
   const lost = lostMemberIds(facts).map(nameOf).join(", ");
   const voters = members.filter(({ role }) => role !== "learner");
   const lostVoters = voters.filter((member) => member.id !== id).length;
   const lines = [`${nameOf(id)} would go on without ${lost}`];
-  const copy = dataDirIdOf(state, id);
-  if (copy !== null) {
-    const primary = currentPrimary(state) ?? newestGrant(state)?.winner;
-    lines.push(`It knows epoch ${newestEpoch(state)}; the last primary was ${nameOf(primary?.id ?? 0)}`);
-    // Only the survivor can be sealed. A sync rule that it does not cover may have acknowledged commits elsewhere.
-    const sealed = [{ ...copy, position: { epoch: 0, lsn: 0 } }];
-    const missing = uncoveredRules(state, sealed).map((rule) => describeRule(rule, nameOf));
-    if (missing.length > 0) lines.push(`Commits that were acknowledged may be missing here: ${missing.join("; ")}`);
-    else if (!archive?.isAhead) lines.push("As far as it knows, it has every commit that was acknowledged");
-  }
-
+  lines.push(...describeSurvivorData(facts));
   if (archive) lines.push(describeArchive(archive, nameOf));
   // The lost voters were a quorum, so they may have continued without the survivor.
   if (lostVoters > voters.length / 2) {
@@ -118,14 +108,29 @@ export function describeRecovery(facts: RecoveryFacts): string[] {
   return lines;
 }
 
+/** Says how current the survivor's database is. Returns nothing if it has none. */
+function describeSurvivorData({ id, state, archive, nameOf }: RecoveryFacts): string[] {
+  const dataDirectory = dataDirIdOf(state, id);
+  if (dataDirectory === null) return [];
+  const primary = currentPrimary(state) ?? newestGrant(state)?.winner;
+  const lines = [`It knows epoch ${newestEpoch(state)}; the last primary was ${nameOf(primary?.id ?? 0)}`];
+
+  // Only the survivor can be sealed. A sync rule that it does not cover may have acknowledged commits elsewhere.
+  const sealed = [{ ...dataDirectory, position: { epoch: 0, lsn: 0 } }];
+  const missing = uncoveredRules(state, sealed).map((rule) => describeRule(rule, nameOf));
+  if (missing.length > 0) lines.push(`Commits that were acknowledged may be missing here: ${missing.join("; ")}`);
+  else if (!archive?.isAhead) lines.push("As far as it knows, it has every commit that was acknowledged");
+  return lines;
+}
+
 function describeSiteRecovery(facts: RecoveryFacts, site: SiteFacts): string[] {
   const { state, archive, nameOf } = facts;
   const lost = lostMemberIds(facts);
   const running = lost.filter((id) => site.reports.get(id) && dataDirIdOf(state, id));
   const lines = [
-    `Site ${site.name} would go on with ${site.kept.map(nameOf).join(", ")}, ` +
+    `Site ${site.name} would go on with ${site.survivorIds.map(nameOf).join(", ")}, ` +
     `and without ${lost.map(nameOf).join(", ")}`,
-    ...survivorsOf(state, site).map(({ id, position }) => `${nameOf(id)} is at ${formatPosition(position)}`),
+    ...survivorPositions(state, site).map(({ id, position }) => `${nameOf(id)} is at ${formatPosition(position)}`),
   ];
   if (state.flushed) lines.push(`Commits were acknowledged at least up to ${formatPosition(state.flushed)}`);
   lines.push(
@@ -170,7 +175,7 @@ export function recoveryCommands(facts: RecoveryFacts, atMs: number): ClusterCom
   }
 
   for (const other of members.keys()) {
-    if (!keptMemberIds(facts).includes(other)) commands.push({ type: "leave", id: other });
+    if (!survivorIdsOf(facts).includes(other)) commands.push({ type: "leave", id: other });
   }
 
   // The successor may be the only candidate, so it must be eligible.

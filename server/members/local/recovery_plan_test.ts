@@ -16,7 +16,8 @@ import {
   type RecoveryFacts,
   whyNotRecover,
 } from "./recovery_plan.ts";
-import type { RecoveryReport, SiteFacts } from "../site_recovery.ts";
+import type { RecoveryReport } from "../recovery_report.ts";
+import type { SiteFacts } from "../site_recovery.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
@@ -52,7 +53,7 @@ const OPEN = stateIn({ kind: "open", epoch: 1, switchover: null });
 
 function survey(change: Partial<RecoveryFacts> = {}): RecoveryFacts {
   const members = [1, 2, 3].map((id) => ({ id, address: `n${id}:7400`, role: "voter" as const }));
-  return { id: 2, members, answering: [], state: OPEN, nameOf: (id) => `node ${id}`, ...change };
+  return { id: 2, members, peerPortOpen: [], state: OPEN, nameOf: (id) => `node ${id}`, ...change };
 }
 
 function withOwn(change: Partial<typeof NEW_MEMBER>): ClusterState {
@@ -65,7 +66,7 @@ function withOwn(change: Partial<typeof NEW_MEMBER>): ClusterState {
 const CASES: [name: string, change: Partial<RecoveryFacts>, isAllowed: boolean][] = [
   ["nobody else answers", {}, true],
   ["it was the primary", { id: 1 }, true],
-  ["another answers", { answering: [3] }, false],
+  ["another answers", { peerPortOpen: [3] }, false],
   ["it is alone already", { members: survey().members.slice(1, 2) }, false],
   ["it has no copy", { state: withOwn({ incarnation: null }) }, false],
   ["it is a witness", { id: 4 }, false],
@@ -144,7 +145,7 @@ function siteSurvey(
   );
   return survey({
     members: [1, 2, 3, 4, 5].map((id) => ({ id, address: "", role: siteMembers.includes(id) ? "learner" : "voter" })),
-    site: { name: "b", siteMembers, kept: siteMembers, reports, serving: siteMembers, ...site },
+    site: { name: "b", siteMembers, survivorIds: siteMembers, reports, postgresPortOpen: siteMembers, ...site },
   });
 }
 
@@ -159,14 +160,14 @@ Deno.test("a site is recovered only by one member, and only if the other site ca
     ["leader exists", siteSurvey({ 3: { isLeader: true } }), false],
     ["primary may be running", siteSurvey({ 1: { isOpenPrimary: true } }), false],
     ["quorum is reachable", siteSurvey({ 4: {}, 5: {} }), false],
-    ["lost PostgreSQL listens", siteSurvey({}, { serving: [1] }), false],
-    ["lost node listens", { ...siteSurvey({}), answering: [4] }, false],
-    ["alone in its site", siteSurvey({}, { siteMembers: [2], kept: [2] }), false],
+    ["lost PostgreSQL listens", siteSurvey({}, { postgresPortOpen: [1] }), false],
+    ["lost node listens", { ...siteSurvey({}), peerPortOpen: [4] }, false],
+    ["alone in its site", siteSurvey({}, { siteMembers: [2], survivorIds: [2] }), false],
     ["survivor unreachable", siteSurvey({ 3: null }), false],
-    ["reachable node left out", siteSurvey({}, { kept: [2] }), false],
-    ["no quorum of the site", siteSurvey({ 3: null }, { kept: [2], serving: [] }), false],
+    ["reachable node left out", siteSurvey({}, { survivorIds: [2] }), false],
+    ["no quorum of the site", siteSurvey({ 3: null }, { survivorIds: [2], postgresPortOpen: [] }), false],
     ["quorum of the site", siteSurvey({}, { siteMembers: [2, 3, 4] }), true],
-    ["no survivor", siteSurvey({}, { siteMembers: [], kept: [] }), false],
+    ["no survivor", siteSurvey({}, { siteMembers: [], survivorIds: [] }), false],
     ["all nodes in the site", siteSurvey({}, { siteMembers: [1, 2, 3, 4, 5] }), false],
     ["no data in the site", siteSurvey({ 2: { walEnd: null }, 3: { walEnd: null } }), false],
   ];

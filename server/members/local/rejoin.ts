@@ -5,15 +5,19 @@
  * @module
  */
 import { join } from "node:path";
-import { pathExists, pollUntil, systemClock, writePrivateFile } from "../../../base/mod.ts";
+import { pathExists, pause, systemClock, writePrivateFile } from "../../../base/mod.ts";
 import { createDurableState } from "../../../pg/agent/mod.ts";
+import type { DurableState } from "../../../pg/policy/mod.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { STATUS_RESPONSE, type StatusJson } from "../../platform/http/schemas.ts";
+import { AGENT_DIRECTORY, RAFT_DIRECTORY } from "../../platform/os/node_directory.ts";
 import { signalNode } from "../../platform/os/node_lock.ts";
 import { JOIN_SECRET_FILE } from "../credentials/secret.ts";
-import { prepareRewind, requireFork } from "../lost_site.ts";
-import { lockLocalNode, MEMBER_FILES, queryLocalNode, stopLocalPostgres, wasRemoved, WIPED_FILE } from "./commands.ts";
+import { prepareRewind, requireFork } from "../fork.ts";
 import { EJECTED_FILE, refuseEjectedDatabase } from "./ejected.ts";
+import { lockLocalNode, queryLocalNode } from "./node_access.ts";
+import { stopLocalPostgres } from "./stop.ts";
+import { MEMBER_FILES, wasRemoved, WIPED_FILE } from "./wipe.ts";
 
 const JOIN_TIMEOUT_MS = 30_000;
 const JOIN_POLL_MS = 100;
@@ -38,11 +42,11 @@ export async function rejoinLocalNode(config: NodeConfig, options: RejoinOptions
   const { lines, wasRunning } = await resetLocalNode(config, options);
   if (!wasRunning) return [...lines, `Start ${name}, and it joins the cluster`];
 
-  const why = await waitForMembership(config);
-  if (why === null) return [...lines, `${name} has joined: pgraft ctl status shows how far its copy is`];
+  const outcome = await waitForMembership(config);
+  if (outcome.kind === "joined") return [...lines, `${name} has joined: pgraft ctl status shows how far its copy is`];
   throw new Error([
     ...lines,
-    `${name} has not joined yet, and keeps trying: ${why}`,
+    `${name} has not joined yet, and keeps trying: ${outcome.reason}`,
     "If the secret was wrong, run pgraft rejoin again",
   ].join(". "));
 }
@@ -59,21 +63,21 @@ export async function resetLocalNode(
   // If an earlier attempt had a wrong secret, the data directory is already prepared for its rewind.
   const isRetry = rewind && isAwaitingMembership(await queryStatus(config));
   if (!isRetry) {
-    await refuseRejoin(config, { force });
+    await checkMayRejoin(config, { force });
     if (rewind) await requireFork(config);
   }
 
   const wasRunning = await signalNode(dataDir, "suspend");
   // The marker keeps the node from starting if this command is interrupted.
   await writePrivateFile(join(dataDir, WIPED_FILE), "");
-  const lines = isRetry ? [] : await moveMemberAside(config, rewind);
+  const lines = isRetry ? [] : await moveMemberAside(config, { rewind });
   if (secret !== null) await writePrivateFile(join(dataDir, JOIN_SECRET_FILE), `${secret}\n`);
   await Deno.remove(join(dataDir, WIPED_FILE));
   return { lines, wasRunning };
 }
 
 /** Throws if the node has no cluster to join, or if the cluster may still need its data. */
-async function refuseRejoin(config: NodeConfig, { force }: Pick<RejoinOptions, "force">): Promise<void> {
+async function checkMayRejoin(config: NodeConfig, { force }: Pick<RejoinOptions, "force">): Promise<void> {
   const { node: { id, name, dataDir }, cluster } = config;
   if (cluster.join.length === 0 && cluster.members.every((member) => member.id === id)) {
     throw new Error(
@@ -83,7 +87,7 @@ async function refuseRejoin(config: NodeConfig, { force }: Pick<RejoinOptions, "
   if (await wasRemoved(dataDir) || await pathExists(join(dataDir, EJECTED_FILE))) return;
 
   const status = await queryStatus(config);
-  const isNew = status === null ? !await pathExists(join(dataDir, "raft")) : isAwaitingMembership(status);
+  const isNew = status === null ? !await pathExists(join(dataDir, RAFT_DIRECTORY)) : isAwaitingMembership(status);
   // A new node may hold a database that waits to be adopted.
   if (isNew && !await pathExists(join(config.postgresql.dataDir, "PG_VERSION"))) return;
   if (status?.raft?.leader_id) {
@@ -96,37 +100,49 @@ async function refuseRejoin(config: NodeConfig, { force }: Pick<RejoinOptions, "
 }
 
 /** Moves the node's files to a new subdirectory. A database that can be rewound stays in place. */
-async function moveMemberAside(config: NodeConfig, rewind: boolean): Promise<string[]> {
+async function moveMemberAside(config: NodeConfig, { rewind }: Pick<RejoinOptions, "rewind">): Promise<string[]> {
   const { dataDir } = config.node;
   const suffix = `aside-${Date.now()}`;
-  const lines: string[] = [];
-  const instance = await stopLocalPostgres(config, lines);
+  const { instance, messages } = await stopLocalPostgres(config);
   const aside = join(dataDir, suffix);
   await Deno.mkdir(aside, { mode: 0o700 });
-  const prepared = rewind && instance ? await prepareRewind(config, instance, join(aside, "pg_wal")) : null;
-  if (prepared?.ok === false) lines.push(`The database is cloned and not rewound, because ${prepared.reason}`);
-  const rewindState = prepared?.ok ? prepared.value : null;
-  if (rewindState) lines.push(`The database will be rewound. Its WAL is kept in ${join(aside, "pg_wal")}`);
-  else if (instance !== null && (await instance.data.inspect()).kind !== "empty") {
-    lines.push(`The former database is kept in ${await instance.data.moveAside(suffix)}`);
+
+  const lines: string[] = [];
+  let rewindState: Partial<DurableState> | null = null;
+  if (instance !== null && rewind) {
+    const walCopy = join(aside, "pg_wal");
+    const prepared = await prepareRewind(config, instance, walCopy);
+    if (prepared.ok) {
+      rewindState = prepared.value;
+      lines.push(`The database will be rewound. Its WAL is kept in ${walCopy}`);
+    } else {
+      lines.push(`The database is cloned and not rewound, because ${prepared.reason}`);
+    }
+  }
+  if (instance !== null && rewindState === null) {
+    const { kind } = await instance.data.inspect();
+    if (kind !== "empty") lines.push(`The former database is kept in ${await instance.data.moveAside(suffix)}`);
   }
 
   for (const name of MEMBER_FILES) {
     if (await pathExists(join(dataDir, name))) await Deno.rename(join(dataDir, name), join(aside, name));
   }
-  if (rewindState) await createDurableState(join(dataDir, "ha"), rewindState);
-  return [...lines, `The node's former files are kept in ${aside}`];
+  if (rewindState) await createDurableState(join(dataDir, AGENT_DIRECTORY), rewindState);
+  return [...messages, ...lines, `The node's former files are kept in ${aside}`];
 }
 
-/** Returns null once the node is a member, or what it still waits for at the deadline. */
-async function waitForMembership(config: NodeConfig): Promise<string | null> {
-  let waitingFor: string | null = null;
-  const isRunning = await pollUntil(async () => {
+type JoinOutcome = { readonly kind: "joined" } | { readonly kind: "timed_out"; readonly reason: string };
+
+/** Polls the restarted node until it is a member. */
+async function waitForMembership(config: NodeConfig): Promise<JoinOutcome> {
+  const clock = systemClock();
+  const deadlineMs = clock.nowMs() + JOIN_TIMEOUT_MS;
+  while (true) {
     const status = await queryStatus(config);
-    waitingFor = status?.waiting_for ?? null;
-    return status?.state === "running" || null;
-  }, { clock: systemClock(), timeoutMs: JOIN_TIMEOUT_MS, everyMs: JOIN_POLL_MS });
-  return isRunning ? null : waitingFor ?? "see its log";
+    if (status?.state === "running") return { kind: "joined" };
+    if (clock.nowMs() >= deadlineMs) return { kind: "timed_out", reason: status?.waiting_for ?? "see its log" };
+    await pause(clock, JOIN_POLL_MS);
+  }
 }
 
 function queryStatus(config: NodeConfig): Promise<StatusJson | null> {

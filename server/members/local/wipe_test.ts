@@ -1,6 +1,6 @@
 import { assertRejects } from "@std/assert";
 import { join } from "node:path";
-import { refuseWipedNode } from "./commands.ts";
+import { refuseWipedNode } from "./wipe.ts";
 
 Deno.test("a node does not start if it cannot check whether it was wiped", async () => {
   const root = await Deno.makeTempDir();

@@ -10,7 +10,15 @@
 import { lchownSync } from "node:fs";
 import { constants, open } from "node:fs/promises";
 import { isAbsolute, join, resolve } from "node:path";
-import { listNames, nullIfMissing, type OsAccount, syncPath, writeAll } from "../../../base/mod.ts";
+import {
+  isOsError,
+  listNames,
+  nullIfMissing,
+  type OsAccount,
+  pathExists,
+  syncPath,
+  writeAll,
+} from "../../../base/mod.ts";
 
 /** More symlinks in one path count as a loop. */
 const MAX_LINKS = 40;
@@ -21,8 +29,7 @@ export const ROOT_ONLY: TrustedOwners = { uids: [0], gids: [] };
 
 /** The result of resolving a path through components that only trusted users can change. */
 type PathResolution =
-  /** The path exists. */
-  | { readonly kind: "there"; readonly path: string; readonly info: Deno.FileInfo }
+  | { readonly kind: "exists"; readonly path: string; readonly info: Deno.FileInfo }
   | {
     readonly kind: "missing";
     readonly path: string;
@@ -30,7 +37,7 @@ type PathResolution =
     readonly remaining: readonly string[];
   }
   /** An untrusted user can change this component. */
-  | { readonly kind: "others"; readonly path: string };
+  | { readonly kind: "untrusted"; readonly path: string };
 
 /** The users and groups that may change a path. */
 export interface TrustedOwners {
@@ -57,14 +64,14 @@ export async function resolveTrustedPath(path: string, trusted: TrustedOwners): 
   let links = 0;
   while (links <= MAX_LINKS) {
     const info = await Deno.lstat(current);
-    if (isWritableByUntrusted(info, trusted)) return { kind: "others", path: current };
+    if (isWritableByUntrusted(info, trusted)) return { kind: "untrusted", path: current };
     const [name, ...rest] = remaining;
-    if (name === undefined) return { kind: "there", path: current, info };
+    if (name === undefined) return { kind: "exists", path: current, info };
     const next = join(current, name);
     const entry = await nullIfMissing(Deno.lstat(next));
     if (entry === null) return { kind: "missing", path: next, remaining: rest };
     // The owner of an entry can replace it, even in a sticky directory.
-    if (!trusted.uids.includes(entry.uid ?? -1)) return { kind: "others", path: next };
+    if (!trusted.uids.includes(entry.uid ?? -1)) return { kind: "untrusted", path: next };
     if (entry.isSymlink) {
       links += 1;
       const target = await Deno.readLink(next);
@@ -108,7 +115,7 @@ export async function createDirectoryFor(path: string, account: OsAccount): Prom
  */
 export async function chownEmptyDirectory(path: string, account: OsAccount): Promise<void> {
   const resolved = await resolveTrustedPath(path, ROOT_ONLY);
-  if (resolved.kind !== "there" || !resolved.info.isDirectory) return;
+  if (resolved.kind !== "exists" || !resolved.info.isDirectory) return;
   const entries = await Array.fromAsync(Deno.readDir(resolved.path));
   if (entries.some(({ name }) => name !== "lost+found")) return;
   chownToAccount(resolved.path, account);
@@ -139,14 +146,15 @@ export interface NewConfigFile {
 export async function createConfigDirectory(path: string): Promise<void> {
   if (Deno.uid() !== 0) return await Deno.mkdir(path, { recursive: true, mode: 0o755 });
   const resolved = await resolveTrustedPath(path, ROOT_ONLY);
-  if (resolved.kind === "there") return;
-  if (resolved.kind === "others") {
+  if (resolved.kind === "exists") return;
+  if (resolved.kind === "untrusted") {
     throw new Error(
       `Others can change ${resolved.path}, so root writes no secrets below it: choose another --dir, or run pgraft init without root`,
     );
   }
 
   let current = resolved.path;
+  // The empty name stands for the first missing directory itself.
   for (const name of ["", ...resolved.remaining]) {
     current = join(current, name);
     await Deno.mkdir(current, { mode: 0o755 });
@@ -178,6 +186,7 @@ export async function createConfigFiles(
   }
 
   await syncPath(directory);
+  // All files are written, so cancel their removal.
   undo.move();
 }
 
@@ -188,7 +197,7 @@ export async function createConfigFiles(
 export async function readTextAsRoot(path: string): Promise<string> {
   const absolute = resolve(path);
   const resolved = await resolveTrustedPath(absolute, ROOT_ONLY);
-  if (resolved.kind !== "others") return await Deno.readTextFile(absolute);
+  if (resolved.kind !== "untrusted") return await Deno.readTextFile(absolute);
 
   // Throws NotFound for a missing file, as the plain read does.
   await Deno.lstat(absolute);
@@ -215,4 +224,14 @@ export async function moveConfigFilesAside(directory: string, names: readonly st
   await Deno.mkdir(aside, { mode: 0o700 });
   for (const name of existing) await Deno.rename(join(directory, name), join(aside, name));
   return aside;
+}
+
+/** Whether a path exists, or cannot be examined by this user. It opens no file, so root may call it on any path. */
+export async function mayExist(path: string): Promise<boolean> {
+  try {
+    return await pathExists(path);
+  } catch (error) {
+    if (isOsError(error)) return true;
+    throw error;
+  }
 }

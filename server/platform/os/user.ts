@@ -30,13 +30,13 @@ type UserLibcCalls = Deno.DynamicLibrary<typeof SYMBOLS>["symbols"];
  * Switches this process from root to another user permanently, with only that user's groups. This applies to all
  * current and future threads.
  *
- * @param kept Whether the process may still listen on ports below 1024. Child processes do not inherit that.
+ * @param options With `lowPorts`, the process may still listen on ports below 1024. Its children may not.
  * @throws {Error} If the system refuses. The process must then exit.
  */
-export function becomeUser(account: OsAccount, kept: { readonly lowPorts: boolean }): void {
+export function becomeUser(account: OsAccount, { lowPorts }: { readonly lowPorts: boolean }): void {
   const { name, uid, gid } = account;
   withLibc(SYMBOLS, (libc) => {
-    if (kept.lowPorts) libc.prctl(PR_SET_KEEPCAPS, 1n, 0n, 0n, 0n);
+    if (lowPorts) libc.prctl(PR_SET_KEEPCAPS, 1n, 0n, 0n, 0n);
     // setuid comes last: only root may change the groups.
     const hasSwitched = libc.initgroups(new TextEncoder().encode(`${name}\0`), gid) === 0 && libc.setgid(gid) === 0 &&
       libc.setuid(uid) === 0;
@@ -47,7 +47,7 @@ export function becomeUser(account: OsAccount, kept: { readonly lowPorts: boolea
     }
 
     // A container may lack the capability. The port check reports that later.
-    const keepsCapability = kept.lowPorts && setCapabilities(libc, CAP_NET_BIND_SERVICE);
+    const keepsCapability = lowPorts && setCapabilities(libc, CAP_NET_BIND_SERVICE);
     if (!keepsCapability) setCapabilities(libc, 0);
     // Other processes of this user must not read from memory what root has loaded.
     libc.prctl(PR_SET_DUMPABLE, 0n, 0n, 0n, 0n);

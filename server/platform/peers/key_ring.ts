@@ -9,7 +9,7 @@ import { readTextFileIfExists, writePrivateFile } from "../../../base/mod.ts";
 import { createKeyPair, type KeyPair, MAX_KEY_PAIRS } from "../../../raft/transport/mod.ts";
 
 /** The file in the node's directory with the key pairs that authenticate it as a member. */
-const KEY_FILE = "member_keys.json";
+export const MEMBER_KEYS_FILE = "member_keys.json";
 
 export interface KeyRing {
   /** Newest first. Older pairs serve members that were down when `pgraft recover` replaced the key. */
@@ -24,7 +24,7 @@ interface KeyFile {
 
 /** Loads a node's key pairs. Generates one if there is none. */
 export async function openKeyRing(directory: string): Promise<KeyRing> {
-  const path = join(directory, KEY_FILE);
+  const path = join(directory, MEMBER_KEYS_FILE);
   let pairs = await readPairs(path);
 
   // A key is written to disk before it is used, so that the node cannot lose one that the cluster has registered.

@@ -6,18 +6,19 @@
  */
 import { join } from "node:path";
 import { listNames, messageOf, nullIfSystemError, writePrivateFile } from "../../../base/mod.ts";
+import { AGENT_DIRECTORY, RAFT_DIRECTORY } from "../os/node_directory.ts";
 import { type Level, LEVELS, NO_LEVEL, whyUnfit } from "./level.ts";
 
 const FORMAT_FILE = "format";
 /** The folders that hold a node's state. Either may be a disk of its own. */
-const STATE_FOLDERS = ["raft", "ha"];
+const STATE_FOLDERS = [RAFT_DIRECTORY, AGENT_DIRECTORY];
 /** The subdirectory for WAL that is waiting to be archived. */
 export const BACKLOG_DIRECTORY = "wal_backlog";
 
 /**
- * An inaccessible directory counts as unmarked. It is reported, with its remedy, when the node creates or uses it.
+ * False for an inaccessible directory too, which is reported, with its remedy, when the node creates or uses it.
  */
-async function isMarked(directory: string): Promise<boolean> {
+async function hasFormatFile(directory: string): Promise<boolean> {
   return await Deno.lstat(join(directory, FORMAT_FILE)).catch(nullIfSystemError) !== null;
 }
 
@@ -27,7 +28,7 @@ export async function refuseUnmarkedDirectory(directory: string): Promise<void> 
     // If the folder is unreadable, that is reported when the node uses it.
     const names = await listNames(join(directory, folder)).catch(nullIfSystemError) ?? [];
     const hasState = names.some((name) => name !== "lost+found");
-    if (hasState && !await isMarked(directory)) throw unknownFormat(directory);
+    if (hasState && !await hasFormatFile(directory)) throw unknownFormat(directory);
   }
 }
 
@@ -38,7 +39,7 @@ function unknownFormat(directory: string): Error {
 
 /** Refuses a directory that this build can't use, and changes nothing. Returns its level; null if it is new. */
 export async function refuseOtherFormat(directory: string): Promise<number | null> {
-  if (!await isMarked(directory)) {
+  if (!await hasFormatFile(directory)) {
     await refuseUnmarkedDirectory(directory);
     return null;
   }

@@ -48,11 +48,12 @@ export const MAY_USE_FILES = [
   "server/node.ts",
   "server/members/bootstrap.ts",
   "server/members/local/ejected.ts",
+  "server/members/credentials/auto_tls.ts",
   "server/members/credentials/node_certificate.ts",
   "server/members/credentials/secret_rotation.ts",
   "server/members/local/rejoin.ts",
-  "server/members/local/commands.ts",
-  "server/members/lost_site.ts",
+  "server/members/local/wipe.ts",
+  "server/members/fork.ts",
   "server/members/membership.ts",
   "server/members/restored.ts",
   "server/members/credentials/secret.ts",
@@ -107,7 +108,7 @@ export const FUNCTIONS_THAT_USE_FILES: Readonly<Record<string, readonly string[]
   "server/members/local/host_checks.ts": ["portProblems"],
   "server/members/local/ports.ts": ["privilegedPortSettings"],
   // Drops privileges first.
-  "server/members/local/init.ts": ["prepareDataDirectory"],
+  "server/members/local/init_files.ts": ["prepareDataDirectory"],
 };
 
 /** By file, the arguments of deletions that affect neither data nor WAL, and so need no `destroy()`. */
@@ -132,7 +133,7 @@ export const HARMLESS_DELETIONS: Readonly<Record<string, readonly string[]>> = {
   "server/backup/restore/named_secrets.ts": ["folder"],
   "server/members/membership.ts": ["path"],
   "server/members/restored.ts": ["path"],
-  "server/members/credentials/node_certificate.ts": ["path"],
+  "server/members/credentials/auto_tls.ts": ["path"],
   "cli/ctl/config/edit.ts": ["path"],
   "cli/local/daemon.ts": ["path", ""],
   "pg/embedded/download.ts": ["cwd"],

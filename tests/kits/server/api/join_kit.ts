@@ -1,7 +1,7 @@
 import { join } from "node:path";
 import { pollUntil, present, systemClock } from "../../../../base/mod.ts";
 import { generateCa, generateTlsKey } from "../../../../server/members/credentials/certificates.ts";
-import { checkNewNode } from "../../../../server/members/local/init.ts";
+import { checkNewNode } from "../../../../server/members/local/init_checks.ts";
 import { firstNodeSettings, INIT_FILES } from "../../../../server/members/local/init_settings.ts";
 import type { AdmissionRequest } from "../../../../server/members/admission_messages.ts";
 import { encryptJoinMessage, parseJoinToken } from "../../../../server/members/credentials/join_token.ts";

@@ -1,0 +1,96 @@
+/**
+ * After a site is recovered, its WAL history forks from that of the lost site (R48). A member of the lost site saves
+ * the fork when it is notified. It can then count the commits that only it has, and be rewound instead of cloned.
+ *
+ * @module
+ */
+import { join } from "node:path";
+import { type Lsn, pathExists, present, readTextFileIfExists, type Result, writePrivateFile } from "../../base/mod.ts";
+import { loadDurableState } from "../../pg/agent/mod.ts";
+import type { DataIncarnation, Epoch, Timeline } from "../../pg/cluster/mod.ts";
+import type { Instance } from "../../pg/instance/mod.ts";
+import { type DurableState, UNGRANTED } from "../../pg/policy/mod.ts";
+import type { NodeConfig } from "../platform/config/node_config.ts";
+import { AGENT_DIRECTORY } from "../platform/os/node_directory.ts";
+import { readWalEnd } from "./recovery_report.ts";
+
+/** The point at which the cluster's WAL diverges from the lost site's. */
+export interface Fork {
+  readonly epoch: Epoch;
+  readonly timeline: Timeline;
+  readonly lsn: Lsn;
+  /** The data directory that was the primary in that epoch. */
+  readonly writer: DataIncarnation;
+}
+
+/** A member of the lost site keeps the fork in this file. */
+export const FORK_FILE = "fork.json";
+
+export function saveFork({ node }: NodeConfig, fork: Fork): Promise<void> {
+  return writePrivateFile(join(node.dataDir, FORK_FILE), JSON.stringify(fork));
+}
+
+/** Returns null if the node has not been notified of a fork. */
+export async function readFork({ node }: NodeConfig): Promise<Fork | null> {
+  const text = await readTextFileIfExists(join(node.dataDir, FORK_FILE));
+  return text === null ? null : JSON.parse(text);
+}
+
+/** Throws unless the node has been told of the fork. Root calls this too, so it opens no file. */
+export async function requireFork({ node }: NodeConfig): Promise<void> {
+  if (await pathExists(join(node.dataDir, FORK_FILE))) return;
+  throw new Error(
+    "No recovered site has told this node where its history forks. Let it run until pgraft ctl status counts its commits, or leave --rewind out",
+  );
+}
+
+/**
+ * Copies the WAL of a stopped server to `walCopy`, and returns the state with which its next agent rewinds it (R48).
+ * Returns a reason instead if the data directory cannot be rewound, and must be preserved.
+ */
+export async function prepareRewind(
+  config: NodeConfig,
+  { wal }: Instance,
+  walCopy: string,
+): Promise<Result<Partial<DurableState>>> {
+  const fork = present(await readFork(config), "the fork");
+  const { incarnation, epoch, rewound } = await loadDurableState(join(config.node.dataDir, AGENT_DIRECTORY));
+  if (await countCommitsAfterFork(config, wal, fork) === null) {
+    return { ok: false, reason: "its WAL does not reach back to the fork" };
+  }
+
+  const end = await readWalEnd(config);
+  const endsBeforeFork = (end?.lsn ?? 0) < fork.lsn;
+  // The former primary wrote the WAL up to the fork. If it now has less, its tables may have changes that its WAL no
+  // longer describes, and that pg_rewind would therefore miss (R38).
+  if (endsBeforeFork && fork.writer === incarnation) return { ok: false, reason: "its disk may have lost WAL" };
+
+  await wal.copyTo(walCopy);
+
+  // Epochs and timelines that the lost site began on its own mean nothing to the cluster, so they give no position.
+  const isOnForkTimeline = epoch >= fork.epoch && rewound === 0 && await wal.newestTimeline() === fork.timeline;
+  const position = isOnForkTimeline ? { epoch: fork.epoch } : { epoch: UNGRANTED, forkLsn: fork.lsn };
+  return { ok: true, value: { incarnation, ...position } };
+}
+
+/** Counts the local commits after the fork; null if the local WAL does not descend from it, or has been removed. */
+export async function countCommitsAfterFork(
+  config: NodeConfig,
+  wal: Instance["wal"],
+  fork: Fork,
+): Promise<number | null> {
+  const end = await readWalEnd(config);
+  if (!end) return null;
+
+  // Walk back through the timelines that the lost site began after the fork.
+  let timeline = await wal.timelineAt(end.lsn) ?? 0;
+  while (timeline !== fork.timeline) {
+    const start = await wal.history(timeline);
+    if (!start || start.switchLsn < fork.lsn || start.parent >= timeline) return null;
+    timeline = start.parent;
+  }
+
+  if (end.lsn <= fork.lsn) return 0;
+  const discarded = await wal.countDiscardedWal(fork.lsn);
+  return discarded?.commits ?? null;
+}

@@ -1,0 +1,204 @@
+/**
+ * The safety checks of `pgraft recover`. From one node, a network partition looks like the loss of all others. So these
+ * checks search for any sign that the rest of the cluster is alive, or has commits that the survivor lacks.
+ *
+ * @module
+ */
+import { join } from "node:path";
+import {
+  type HostPort,
+  type Lsn,
+  type NameOf,
+  nullIfMissing,
+  parseHostPort,
+  pathExists,
+  pause,
+  type Result,
+  systemClock,
+} from "../../../base/mod.ts";
+import {
+  type ArchiveReach,
+  type ClusterState,
+  findInArchive,
+  type MemberPosition,
+  positionOf,
+} from "../../../pg/cluster/mod.ts";
+import type { Member, SingleMemberCluster } from "../../../raft/mod.ts";
+import { describeArchive } from "../../ha/messages/history.ts";
+import { CLUSTER } from "../../ha/state.ts";
+import type { NodeConfig } from "../../platform/config/node_config.ts";
+import type { NodeMachine } from "../../platform/state/machine.ts";
+import { namesIn } from "../../platform/state/member_table.ts";
+import type { Proposer } from "../../platform/state/propose.ts";
+import { REMOVAL_FILE } from "../membership.ts";
+import { readWalEnd } from "../recovery_report.ts";
+import { survivorPositions } from "../site_recovery.ts";
+import { queryLocalCluster } from "./node_access.ts";
+import { describeReachableMembers, type RecoveryFacts, whyNotRecover } from "./recovery_plan.ts";
+import { filterListening, type SiteInspector } from "./site_inspection.ts";
+
+/** How many upload intervals the archive is watched for. A primary that is only cut off uploads in each (R48). */
+const WATCHED_INTERVALS = 3;
+/** The minimum watch in a cluster with sites, because a failover in the other site interrupts its uploads. */
+const MIN_SITE_WATCH_MS = 15_000;
+
+const STILL_ARCHIVING = "The archive grows, so a primary is still running. Restore the connection to it, and nothing " +
+  "is lost. Otherwise power it off, and try again. For a rehearsal, see docs/guides/backup.md";
+
+/** What a recovery needs from the backup feature, which is above this one. */
+export interface RecoveryArchive {
+  /** Reads how far the archived WAL extends, or why that is unknown. Null if the cluster has no archive. */
+  readReach(config: NodeConfig, machine: NodeMachine): Promise<Result<ArchiveReach> | null>;
+  /** Makes the next primary start a new archive (R50). */
+  close(proposer: Proposer): Promise<unknown>;
+}
+
+/** How a recovery uses the archive (R43). */
+export interface ArchiveUse extends RecoveryArchive {
+  readonly skipArchive: boolean;
+  readonly onProgress: (line: string) => Promise<void>;
+}
+
+/** The site that the operator wants to recover, and the names or IDs of the nodes declared lost so far. */
+export interface SiteRequest {
+  readonly name: string;
+  readonly lost: readonly string[];
+}
+
+/** The result of a check that found nothing to forbid the recovery. */
+interface Recoverable {
+  readonly facts: RecoveryFacts;
+  /** The end of the archive; null if it is absent, empty or unreadable. */
+  readonly archivedLsn: Lsn | null;
+}
+
+/** Suspending a node could break the quorum, so a running node is first asked whether others are left. */
+export async function refuseBeforeSuspending(config: NodeConfig, site: SiteRequest | null): Promise<void> {
+  const cluster = await queryLocalCluster(config);
+  if (cluster === null) return;
+  const nameOf: NameOf = (id) => cluster.members.find((member) => member.id === id)?.name ?? `node ${id}`;
+  if (cluster.leader_id !== 0) {
+    const leader = nameOf(cluster.leader_id);
+    throw new Error(
+      `The cluster has a majority: ${leader} is its leader. If that was lost only seconds ago, try again`,
+    );
+  }
+
+  // The other members of a recovered site are expected to be running.
+  if (site !== null) return;
+  const others = cluster.members
+    .filter(({ id }) => id !== config.node.id)
+    .map(({ id, raft_address: address }) => ({ id, address }));
+  const peerPortOpen = await filterListening(others, raftAddressOf);
+  if (peerPortOpen.length > 0) throw new Error(describeReachableMembers(nameOf, peerPortOpen));
+}
+
+/** Throws if the cluster has removed this node, which shows that it continued without it. */
+export async function refuseRemoved({ node }: NodeConfig): Promise<void> {
+  const file = join(node.dataDir, REMOVAL_FILE);
+  if (!await pathExists(file)) return;
+  throw new Error(
+    `The cluster has gone on without ${node.name}, so this would open a second primary. Only if all that went on is lost too, stop this node, delete ${file}, and try again`,
+  );
+}
+
+/** A suspended survivor, and the sources from which it learns about the others. */
+interface RecoveryContext {
+  readonly config: NodeConfig;
+  readonly singleNode: SingleMemberCluster;
+  readonly machine: NodeMachine;
+  readonly archiveUse: ArchiveUse;
+  /** Null unless a whole site is recovered. */
+  readonly inspector: SiteInspector | null;
+}
+
+/** Runs all checks. If there is an archive, repeats them after a wait, in which a live primary would extend it. */
+export async function checkBeforePrompt(context: RecoveryContext): Promise<Recoverable> {
+  const { config, archiveUse } = context;
+  let checked = await checkRecoverable(context);
+  if (checked.archivedLsn !== null && mustWatchArchive(context)) {
+    const minimumMs = hasSites(context) ? MIN_SITE_WATCH_MS : 0;
+    const waitMs = Math.max(WATCHED_INTERVALS * config.backup.uploadIntervalMs, minimumMs);
+    await archiveUse.onProgress(`Watching the archive for ${waitMs / 1000} s, in case a primary is still running`);
+    await pause(systemClock(), waitMs);
+    checked = await checkAgain(context, checked);
+  }
+
+  // This comes last. A live primary's archive is also ahead of the survivor, and this error's advice would then
+  // create a second primary.
+  refuseArchivedLoss(checked.facts);
+  return checked;
+}
+
+/** Repeats the checks after the operator has confirmed, and returns the current facts. */
+export async function checkBeforeCommit(context: RecoveryContext, confirmed: Recoverable): Promise<RecoveryFacts> {
+  const { facts } = await checkAgain(context, confirmed);
+  refuseArchivedLoss(facts);
+  return facts;
+}
+
+/** Like `checkRecoverable()`, but also throws if the archive has grown since an earlier check. */
+async function checkAgain(context: RecoveryContext, earlier: Recoverable): Promise<Recoverable> {
+  const current = await checkRecoverable(context);
+  const hasGrown = earlier.archivedLsn && current.archivedLsn && earlier.archivedLsn !== current.archivedLsn;
+  if (hasGrown && mustWatchArchive(context)) throw new Error(STILL_ARCHIVING);
+  return current;
+}
+
+/** `--skip-archive` skips the watch, except with sites: their recovery usually needs that flag (R48). */
+function mustWatchArchive(context: RecoveryContext): boolean {
+  return hasSites(context) || !context.archiveUse.skipArchive;
+}
+
+function hasSites({ machine }: RecoveryContext): boolean {
+  return machine.get(CLUSTER).members.values().some(({ isRemote }) => isRemote);
+}
+
+/** Gathers the current facts, and throws if they forbid a recovery. */
+async function checkRecoverable(context: RecoveryContext): Promise<Recoverable> {
+  const { config, singleNode, machine, inspector, archiveUse: { readReach, skipArchive } } = context;
+  const site = await inspector?.inspect();
+  const { members } = singleNode.former;
+  const { id } = config.node;
+  const others = members.filter((member) => member.id !== id);
+  const peerPortOpen = await filterListening(others, raftAddressOf);
+  const facts = {
+    id,
+    members,
+    peerPortOpen: peerPortOpen.map((member) => member.id),
+    state: machine.get(CLUSTER),
+    nameOf: namesIn(machine),
+    site,
+  };
+
+  const why = whyNotRecover(facts);
+  if (why !== null) throw new Error(why);
+  const survivors = site ? survivorPositions(facts.state, site) : await readLocalPosition(config, facts.state);
+  // The state still names a data directory that is missing or half rewound.
+  if (survivors.length === 0 && facts.state.members.size > 0) {
+    throw new Error(
+      `${facts.nameOf(id)} has no copy of the database in ${config.postgresql.dataDir} that it could go on with: ` +
+        "mount its disk, or recover another node",
+    );
+  }
+
+  const reach = await readReach(config, machine);
+  if (reach === null) return { facts, archivedLsn: null };
+  const archive = findInArchive(facts.state, reach, survivors, skipArchive);
+  const end = reach.ok ? reach.value.stretches.at(-1) : null;
+  return { facts: { ...facts, archive }, archivedLsn: end?.endLsn ?? null };
+}
+
+/** Throws if the archive rules out continuing from the survivor's data (R43). */
+function refuseArchivedLoss({ archive, nameOf }: RecoveryFacts): void {
+  if (archive?.outcome === "refused") throw new Error(describeArchive(archive, nameOf));
+}
+
+async function readLocalPosition(config: NodeConfig, state: ClusterState): Promise<MemberPosition[]> {
+  const end = await nullIfMissing(readWalEnd(config));
+  return end ? [{ id: config.node.id, position: positionOf(state, end.epoch, end.lsn) }] : [];
+}
+
+function raftAddressOf({ address }: Pick<Member, "address">): HostPort | null {
+  return parseHostPort(address);
+}

@@ -1,0 +1,55 @@
+/**
+ * `pgraft stop`. PostgreSQL can outlive its node, so the command also works when only PostgreSQL is still running.
+ *
+ * @module
+ */
+import { createInstance, type Instance } from "../../../pg/instance/mod.ts";
+import { findDataBinaries } from "../../ha/postgres/binaries.ts";
+import { instanceOptions } from "../../ha/postgres/options.ts";
+import type { NodeConfig } from "../../platform/config/node_config.ts";
+import { signalNode } from "../../platform/os/node_lock.ts";
+import { readEjectionStage } from "./ejected.ts";
+import { lockLocalNode } from "./node_access.ts";
+
+/**
+ * Stops the node on this machine, waits for it, and returns what was done, one sentence per line. With `postgres`,
+ * PostgreSQL stops whatever `on_stop` says, even if the node is not running.
+ */
+export async function stopLocalNode(
+  config: NodeConfig,
+  { postgres }: { readonly postgres: boolean },
+): Promise<string[]> {
+  const { node: { name, dataDir }, postgresql: { managed, onStop } } = config;
+  using _lock = await lockLocalNode(config);
+  const wasRunning = await signalNode(dataDir, postgres ? "stop_postgres" : "stop");
+  const lines = [wasRunning ? `${name} has stopped` : `${name} was not running`];
+  if (!managed) return lines;
+  if (await readEjectionStage(config) === "done") return [...lines, "PostgreSQL was ejected: stop it with pg_ctl"];
+  if (!postgres && onStop === "keep") return [...lines, "PostgreSQL is left as it is: pgraft stop --postgres stops it"];
+
+  const { messages } = await stopLocalPostgres(config);
+  lines.push(...messages);
+  if (!wasRunning && config.backup.target !== null) {
+    lines.push("If a primary was still running here, its last WAL is archived at the next start");
+  }
+  return [...lines, "PostgreSQL is stopped"];
+}
+
+interface StoppedPostgres {
+  /** Null on a witness. */
+  readonly instance: Instance | null;
+  /** What the instance has logged, for the command to print. */
+  readonly messages: readonly string[];
+}
+
+/** Stops PostgreSQL if it is running. The node must be stopped, or it would start PostgreSQL again. */
+export async function stopLocalPostgres(config: NodeConfig): Promise<StoppedPostgres> {
+  const messages: string[] = [];
+  if (!config.postgresql.managed) return { instance: null, messages };
+
+  const binaries = await findDataBinaries(config, () => Promise.resolve());
+  const options = instanceOptions(config, { binaries, log: (_level, message) => messages.push(message) });
+  const instance = await createInstance(options);
+  if (instance.processes.isOccupied()) await instance.stop("fast");
+  return { instance, messages };
+}
