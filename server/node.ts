@@ -1,11 +1,11 @@
 /**
- * The composition root of a node: creates all features, collects their routes and replicated state, and starts and
- * stops them in order. A new feature is added here.
+ * The composition root of a node: creates all features, collects their replicated state, and starts and
+ * stops them in order. A new feature is added here, and its routes in routes.ts.
  *
  * @module
  */
 import { join } from "node:path";
-import { endOf, messageOf, pause, Scope, withTimeout } from "../base/mod.ts";
+import { endOf, messageOf, Scope, withTimeout } from "../base/mod.ts";
 import type { OnStop } from "../pg/agent/mod.ts";
 import { type ClusterState, newestConfig } from "../pg/cluster/mod.ts";
 import { createFileLogStore, refuseForeignStore } from "../raft/log/mod.ts";
@@ -32,23 +32,13 @@ import { findPostgres, type LocalPostgres } from "./ha/postgres/local_postgres.t
 import { SCHEDULE } from "./ha/requests/schedule.ts";
 import type { ServiceJson } from "./ha/schemas.ts";
 import { CLUSTER } from "./ha/state.ts";
-import { roleRoutes } from "./ha/status/role_checks.ts";
 import { defineHaMetrics } from "./ha/status/metrics.ts";
 import { RAFT_ROLE_LABELS } from "./health/events/diff.ts";
-import { eventRoutes } from "./health/events/stream.ts";
 import { Health } from "./health/service/health.ts";
-import { overviewRoutes } from "./health/service/overview.ts";
 import { serviceStatus } from "./health/service/probes.ts";
-import { healthRoutes } from "./health/service/routes.ts";
-import { statisticsRoutes } from "./health/service/statistics.ts";
-import { clusterRoutes } from "./health/status.ts";
-import { webhookRoutes } from "./health/webhook/routes.ts";
 import { WEBHOOK } from "./health/webhook/state.ts";
-import { etcdRoutes } from "./kv/etcd.ts";
-import { kvRoutes } from "./kv/routes.ts";
 import { KV, REPLICATED_LOG } from "./kv/state.ts";
 import { defineKvMetrics, keyUsageOf } from "./kv/usage.ts";
-import { watchRoutes } from "./kv/watch.ts";
 import { WatchHub } from "./kv/watch_hub.ts";
 import { startMember } from "./member.ts";
 import { refuseSecondBootstrap } from "./members/bootstrap.ts";
@@ -59,32 +49,26 @@ import { checkPortsAvailable } from "./members/local/ports.ts";
 import { ForkNotice, LOST_SITE } from "./members/lost_site.ts";
 import { Members } from "./members/members.ts";
 import { LocalMembership } from "./members/membership.ts";
+import { registerMember } from "./members/registration.ts";
 import { commitRestored, configAfterRestore, forgetRestoreOnceBootstrapped } from "./members/restored.ts";
-import { membershipRoutes } from "./members/routes.ts";
-import { serveApi, withClusterCheck } from "./platform/api_server.ts";
-import { changeRoutes } from "./platform/change_routes.ts";
+import { runUpkeep } from "./members/upkeep.ts";
+import { serveApi } from "./platform/api_server.ts";
 import type { NodeConfig } from "./platform/config/node_config.ts";
 import { AUDIT_FILE } from "./platform/http/audit.ts";
-import { openapiRoute } from "./platform/http/openapi.ts";
-import { Problem } from "./platform/http/problem.ts";
 import type { Route } from "./platform/http/route.ts";
-import { LocalNode, type LocalNodeOptions, NO_HOST } from "./platform/local_node.ts";
+import { persistFeatureLevel } from "./platform/level_marker.ts";
+import { LocalNode, type LocalNodeOptions } from "./platform/local_node.ts";
+import { NO_HOST } from "./platform/node_host.ts";
 import { logAtDebug, logger } from "./platform/observe/logger.ts";
-import { processRoutes } from "./platform/observe_routes.ts";
 import { RAFT_DIRECTORY } from "./platform/os/node_directory.ts";
 import { createConfiguredDirectory, markDirectory, refuseOtherFormat } from "./platform/state/data_directory.ts";
-import { NO_LEVEL } from "./platform/state/level.ts";
-import { LEVEL, type StatePart } from "./platform/state/machine.ts";
+import type { StatePart } from "./platform/state/machine.ts";
 import { MEMBER_TABLE } from "./platform/state/member_table.ts";
 import { openCredentials } from "./platform/tls/credentials.ts";
-import { tokenRoutes } from "./platform/token_routes.ts";
 import { TOKENS } from "./platform/tokens.ts";
-import { routerRoutes } from "./router/routes.ts";
 import { Routing } from "./router/service.ts";
-import { sqlRoutes } from "./sql/routes.ts";
+import { createRoutes } from "./routes.ts";
 import { SqlServices } from "./sql/services.ts";
-import { upgradeRoutes } from "./upgrade/routes.ts";
-import { webUiRoutes } from "./web_ui/routes.ts";
 
 /** How long a stop waits for the leadership transfer. */
 const HAND_OVER_TIMEOUT_MS = 1000;
@@ -92,8 +76,6 @@ const HAND_OVER_TIMEOUT_MS = 1000;
 const DRAIN_TIMEOUT_MS = 5000;
 /** How long the rest of a stop may take. Stopping PostgreSQL includes a switchover and a fast shutdown. */
 const STOP_TIMEOUTS_MS = { keep: 30_000, leave_to_guard: 30_000, stop: 150_000 } as const;
-const MARK_RETRY_MS = 10_000;
-const LEVEL_WAIT_MS = 600_000;
 const LOG = logger("node");
 
 /** The parts of the replicated state. */
@@ -119,6 +101,7 @@ export class Node {
   readonly sql: SqlServices;
   readonly membership: LocalMembership;
   readonly #ha: Ha;
+  readonly #members: Members;
   readonly #routing: Routing;
   readonly #health: Health;
   readonly #forkNotice: ForkNotice;
@@ -141,6 +124,7 @@ export class Node {
 
     this.local = node;
     this.#ha = ha;
+    this.#members = members;
     this.#routing = routing;
     this.#health = health;
     this.sql = new SqlServices(health, hub, () => node.background.spawn(() => this.#drainAndEnd()));
@@ -202,15 +186,17 @@ export class Node {
     if (restored === null) await refuseSecondBootstrap(loaded);
     const config = restored ?? loaded;
     await refuseForeignStore(join(dataDir, RAFT_DIRECTORY), { clusterId: config.cluster.name, nodeId: config.node.id });
+
     const renewalFailure = await tryToRenewCertificate(config);
     if (renewalFailure !== null) LOG.warning(renewalFailure);
     await using opened = new AsyncDisposableStack();
     const credentials = opened.use(await openCredentials(config));
     const postgres = await findPostgres(config, () => createDataDirectory(dataDir));
     const store = createFileLogStore(join(dataDir, RAFT_DIRECTORY), { warn: (message) => LOG.warning(message) });
+
     const node = new Node({ config, version, credentials, host, store }, postgres);
     node.local.scope.use(opened.move());
-    await node.#serve().catch(async (error) => {
+    await node.#startServices().catch(async (error) => {
       await node.stop().catch(logAtDebug("The stop after a failed start has failed too"));
       throw error;
     });
@@ -240,7 +226,7 @@ export class Node {
    * Starts the components in dependency order. The scope stops them in reverse: first the API and the SQL services,
    * then the router, the member's services, Raft, and last the tasks that were waiting for Raft.
    */
-  async #serve(): Promise<void> {
+  async #startServices(): Promise<void> {
     const node = this.local;
     const health = this.#health;
     const { scope, background } = node;
@@ -260,29 +246,31 @@ export class Node {
     await this.#routing.start();
     const { host, port } = await serveApi(node, this.routes);
     LOG.info("Serving the API", { address: `${host}:${port}` });
-    background.spawn(() => this.membership.runUpkeep());
+    background.spawn(() => runUpkeep(this.#members));
     background.spawn(() => health.run());
     background.spawn(() => health.webhook.run());
     background.spawn(() => this.#forkNotice.run());
     background.spawn(() => persistFeatureLevel(node));
+
+    // Bootstrap and join may wait indefinitely for other nodes, so they run while the API already reports the status.
     const started = this.sql.listen().then(() => this.membership.startRaft()).then(() => this.#watchRaft());
 
     // A stop must not interrupt a bootstrap halfway.
     scope.spawn(() => endOf(started));
-    background.spawn(() => started.then(() => this.#join(member)).catch((error) => this.#end(error)));
+    background.spawn(() => started.then(() => this.#joinAndRun(member)).catch((error) => this.#end(error)));
     node.raft.stopped.then((error) => {
-      this.membership.markRaftStopped();
+      node.lifecycle.raftStopped();
       this.#end(error);
     });
   }
 
-  async #join(member: Scope): Promise<void> {
+  async #joinAndRun(member: Scope): Promise<void> {
     const node = this.local;
-    await commitRestored(node, KV, (reason) => this.membership.setWaitingFor(reason));
+    await commitRestored(node, KV);
     if (!await this.membership.join()) return;
     node.background.spawn(() => node.confirmOnce());
     await startMember({ ha: this.#ha, routing: this.#routing, sql: this.sql, onStop: () => this.#onStop }, member);
-    await this.membership.register();
+    await registerMember(this.#members);
     await forgetRestoreOnceBootstrapped(node);
   }
 
@@ -297,7 +285,7 @@ export class Node {
       // This runs for every batch of puts, and a full status() would cost as much as a put.
       const leadership = raft.leadership();
       const { term, leaderId, role } = leadership;
-      metrics.sawLeader(leadership);
+      metrics.observeLeader(leadership);
       if (leaderId !== last.leaderId || role !== last.role) {
         const leader = leaderId === 0 ? "no leader" : `leader ${this.local.nameOf(leaderId)}`;
         LOG.info(
@@ -332,22 +320,6 @@ export class Node {
     if (await withTimeout(scope.close(), { clock, timeoutMs })) return error;
     const cause = error ? `. It began with: ${messageOf(error)}` : "";
     throw new Error(`The stop did not end within ${timeoutMs / 1000} s: check whether a disk hangs${cause}`);
-  }
-}
-
-/** Keeps the directory's level at the state's, so that an older build refuses it before it takes part in anything. */
-async function persistFeatureLevel(node: LocalNode): Promise<void> {
-  let marked = NO_LEVEL;
-  while (!node.signal.aborted) {
-    if (!await node.waitFor(() => node.state(LEVEL) !== marked, LEVEL_WAIT_MS)) continue;
-    const level = node.state(LEVEL);
-    try {
-      await markDirectory(node.config.node.dataDir, level);
-      marked = level;
-    } catch (error) {
-      LOG.debug("Could not write the feature level yet", { reason: messageOf(error) });
-      await pause(node.clock, MARK_RETRY_MS, node.signal);
-    }
   }
 }
 

@@ -11,7 +11,7 @@ import type { NodeConfig } from "./platform/config/node_config.ts";
 import { changedSettings } from "./platform/config/config_entries.ts";
 import { CLUSTER_SETTING_NAMES } from "./platform/config/settings.ts";
 import { formatConfigProblem } from "./platform/config/sources.ts";
-import type { ReloadOutcome } from "./platform/local_node.ts";
+import type { ReloadOutcome } from "./platform/node_host.ts";
 import { logger } from "./platform/observe/logger.ts";
 
 const LOG = logger("node");

@@ -12,7 +12,7 @@ import { Node } from "./node.ts";
 import type { LoadConfigResult } from "./platform/config/load.ts";
 import type { NodeConfig } from "./platform/config/node_config.ts";
 import { formatConfigProblem } from "./platform/config/sources.ts";
-import { NO_HOST, type NodeHost } from "./platform/local_node.ts";
+import { NO_HOST, type NodeHost } from "./platform/node_host.ts";
 import { openLogFile } from "./platform/observe/log_file.ts";
 import { logger } from "./platform/observe/logger.ts";
 import { configureLogging } from "./platform/observe/logging.ts";

@@ -6,7 +6,7 @@
  */
 import { messageOf } from "../../base/mod.ts";
 import type { LoadConfigResult } from "../../server/platform/config/load.ts";
-import { formatCheckReport } from "../../server/platform/config/report.ts";
+import { formatCheckReport } from "../../server/platform/config/check_report.ts";
 import { CONFIG_FILE_VARIABLE, DEFAULT_CONFIG_FILE } from "../../server/platform/config/sources.ts";
 import { runNode } from "../../server/run.ts";
 import type { CliContext, Outcome } from "../framework/command.ts";

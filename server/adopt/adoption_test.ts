@@ -2,7 +2,7 @@ import * as v from "valibot";
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { wordingOf } from "../../tests/wording/mod.ts";
 import { ADOPT } from "../../tests/wording/patterns/adopt.ts";
-import type { SettingTexts } from "../platform/config/report.ts";
+import type { SettingTexts } from "../platform/config/setting_texts.ts";
 import { Attempt } from "./coordinator/attempt.ts";
 import { cutOver, cutOverAt } from "./coordinator/cut_over.ts";
 import { PROCEDURES } from "./coordinator/procedures.ts";

@@ -4,7 +4,7 @@
  * @module
  */
 import type { NodeConfig } from "../platform/config/node_config.ts";
-import type { SettingTexts } from "../platform/config/report.ts";
+import type { SettingTexts } from "../platform/config/setting_texts.ts";
 import type { ServerFacts, Source, StepOutput } from "./messages.ts";
 
 /** The source server, and the node that will replace it. */

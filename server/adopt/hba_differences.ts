@@ -5,7 +5,7 @@
  * @module
  */
 import { importHba } from "../compat/import.ts";
-import type { SettingTexts } from "../platform/config/report.ts";
+import type { SettingTexts } from "../platform/config/setting_texts.ts";
 import { carryRules, findSuperuserRule, overridesHba } from "./carry_over.ts";
 import type { Comparison, Difference } from "./comparison.ts";
 import type { AdoptionRequest, InspectedMember } from "./request.ts";

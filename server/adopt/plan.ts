@@ -7,7 +7,7 @@
 import { formatHostPort, messageOf } from "../../base/mod.ts";
 import type { Imported } from "../compat/import.ts";
 import { findUnroutableRules, type UnroutableRule } from "../ha/config/router_rules.ts";
-import { configOfSettings } from "../members/local/init.ts";
+import { configOfSettings } from "../members/local/require_config.ts";
 import { listenersOf } from "../members/local/ports.ts";
 import { listBlockers } from "./blockers.ts";
 import type { Difference } from "./comparison.ts";

@@ -6,7 +6,7 @@
  */
 import { formatHostPort, parseHostPort } from "../../base/mod.ts";
 import { type IniEntry, parseIni } from "../platform/config/ini.ts";
-import type { SettingTexts } from "../platform/config/report.ts";
+import type { SettingTexts } from "../platform/config/setting_texts.ts";
 import { type KnownSetting, lookUpSettingName } from "../platform/config/setting_names.ts";
 import { RAFT_SETTINGS } from "../platform/config/settings.ts";
 import type { Imported, MutableSettings } from "./import.ts";

@@ -90,7 +90,7 @@ export function ramdStatusRoutes(health: Health): Route[] {
         auth_enabled: true,
         ssl_enabled: ha.node.schemes.api === "https",
         audit_enabled: log.audit !== "off",
-        active_connections: ha.node.apiStats()?.connections ?? 0,
+        active_connections: ha.node.providers.apiStats()?.connections ?? 0,
       };
     }),
     defineRoute("GET /api/v1/security/audit", {

@@ -21,11 +21,11 @@ export function logRoutes(node: LocalNode): Route[] {
     },
     "GET /v1/log": ({ from, limit, stale }) => {
       const log = node.state(REPLICATED_LOG);
-      return node.readAt(stale, () => ({
+      return node.read(() => ({
         entries: log.readRange(from, { limit }).map(entryToJson),
         first_index: log.firstPosition(),
         last_index: log.lastPosition(),
-      }));
+      }), { stale });
     },
     "GET /v1/log/wait": async ({ index, timeout_ms: timeoutMs }, call) => {
       const log = node.state(REPLICATED_LOG);
@@ -39,9 +39,9 @@ export function logRoutes(node: LocalNode): Route[] {
     },
     "GET /v1/log/:index": async ({ index, stale }) => {
       const log = node.state(REPLICATED_LOG);
-      const { entry, first, last } = await node.readAt(
-        stale,
+      const { entry, first, last } = await node.read(
         () => ({ entry: log.read(index), first: log.firstPosition(), last: log.lastPosition() }),
+        { stale },
       );
       if (entry) return entryToJson(entry);
       const detail = index < first

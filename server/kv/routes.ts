@@ -24,9 +24,9 @@ export function kvRoutes(node: LocalNode): Route[] {
         const key = textToByteString(prefix);
         requireKeyAccess(identity, key);
         const kv = node.state(KV);
-        const { listing, revision } = await node.readAt(
-          stale,
+        const { listing, revision } = await node.read(
           () => ({ listing: kv.list(key, { limit, maxBytes: MAX_LIST_BYTES }), revision: kv.revision() }),
+          { stale },
         );
         const { records, count, more } = listing;
         return { kvs: records.map(kvRecordToJson), count, more, revision };
@@ -36,7 +36,9 @@ export function kvRoutes(node: LocalNode): Route[] {
         const kv = node.state(KV);
         const key = textToByteString(name);
         requireKeyAccess(identity, key);
-        const { record, revision } = await node.readAt(stale, () => ({ record: kv.get(key), revision: kv.revision() }));
+        const { record, revision } = await node.read(() => ({ record: kv.get(key), revision: kv.revision() }), {
+          stale,
+        });
         if (record) return { ...kvRecordToJson(record), revision };
         const detail = `The key "${name}" does not exist`;
         throw new Problem("not_found", detail, { extra: { revision } });

@@ -63,8 +63,8 @@ function restoringInPlace<S>(state: S, restore: SnapshotRestore): ReturnType<Sta
 
 /** Appends an entry to the log, and counts it. */
 export async function appendToLog({ activity }: LocalNode, propose: () => Promise<Appended>): Promise<Appended> {
-  activity.appending();
+  activity.countProposal();
   const result = await propose();
-  activity.committed();
+  activity.countCommit();
   return result;
 }

@@ -1,7 +1,7 @@
 import { assert, assertEquals, assertThrows } from "@std/assert";
 import type { ServerSentEventMessage } from "@std/http/server-sent-event-stream";
 import { Problem } from "../platform/http/problem.ts";
-import type { NodeStage } from "../platform/local_node.ts";
+import type { NodeStage } from "../platform/lifecycle.ts";
 import { createKvMachine, type KvMachine } from "./machine.ts";
 import { encodeKvOperation } from "./operation.ts";
 import { KV_CHANGE_EVENT } from "./schemas.ts";

@@ -11,6 +11,7 @@ import { locateJoiningNode } from "../ha/availability/joining.ts";
 import { postgresCertificatesOf } from "../ha/postgres/options.ts";
 import { findResourceConflict } from "../ha/postgres/tuning.ts";
 import { CLUSTER } from "../ha/state.ts";
+import type { NodeConfig } from "../platform/config/node_config.ts";
 import { type CallDeadline, proposeLimitsFor } from "../platform/http/call_deadline.ts";
 import { Problem, refuseIf } from "../platform/http/problem.ts";
 import type { LocalNode } from "../platform/local_node.ts";
@@ -19,18 +20,19 @@ import { MEMBER_TABLE, namesIn } from "../platform/state/member_table.ts";
 import { checkIntroduction } from "./admission_checks.ts";
 import { type Admission, ADMISSION_REQUEST, type AdmissionRequest } from "./admission_messages.ts";
 import { checkNameConstraints } from "./credentials/certificates.ts";
+import { decryptJoinMessage, encryptJoinMessage, joinTokenExpiryMs, joinTokenKey } from "./credentials/join_token.ts";
 import { USED_JOIN_TOKENS, type UseJoinToken } from "./credentials/join_token_state.ts";
 import { type LocalCa, readLocalCa } from "./credentials/node_certificate.ts";
-import { decryptJoinMessage, encryptJoinMessage, joinTokenExpiryMs, joinTokenKey } from "./credentials/join_token.ts";
 import type { Members } from "./members.ts";
+import { checkReplaceable } from "./replacement.ts";
 
 const NEW_TOKEN_HINT = "run pgraft ctl join-token on a member";
 const LOG = logger("audit");
 
 /** Returns the CA that new nodes receive. Throws unless this node can issue and redeem join tokens. */
 export async function requireLocalCa(node: LocalNode): Promise<LocalCa> {
-  const authority = await readLocalCa(node.config);
-  if (authority && node.schemes.api === "https") return authority;
+  const ca = await readLocalCa(node.config);
+  if (ca && node.schemes.api === "https") return ca;
   throw new Problem(
     "conflict",
     "Join tokens need tls_ca_key in [raft] and tls_cert in [api], as pgraft init writes them: join with pgraft ctl secret show instead",
@@ -51,7 +53,7 @@ export async function admit(
   const { node } = members;
 
   // The route is public. A request that decrypts proves that its sender has the token.
-  const secret = members.secret();
+  const secret = members.secret.accepted();
   const key = joinTokenKey(secret, tokenId);
   const request = decryptJoinMessage(key, message);
   if (!v.is(ADMISSION_REQUEST, request)) throw invalidToken();
@@ -60,27 +62,24 @@ export async function admit(
   }
 
   node.requireMember();
-  const authority = await requireLocalCa(node);
+  const ca = await requireLocalCa(node);
   // This node may have been behind a change of the secret, and a revoked token must not use up an ID.
-  if (await node.vouch(() => members.secret()) !== secret) throw invalidToken();
+  if (await node.verifyCredential(() => members.secret.accepted()) !== secret) throw invalidToken();
 
   // Run all checks before the token is used, so that the operator can fix a mistake and try again.
   const replaces = await findReplaced(members, request);
-  checkNewNode(node, request, authority, replaces?.id);
+  checkNewNode(node, request, ca, replaces?.id);
   requireReadyCluster(node);
   const place = locateJoiningNode(members.ha, replaces?.id, request.place);
   const warning = checkMachine(node, request);
   const { attempt, raftAddress } = request;
   const nodeId = await useToken(node, { tokenId, attempt, replaces }, deadline);
   // The secret may have been rotated during that commit.
-  if (members.secret() !== secret) throw invalidToken();
+  if (members.secret.accepted() !== secret) throw invalidToken();
 
   LOG.info("A join token was used", { newNode: nodeId, address: raftAddress });
 
   const { postgresql, raft } = node.config;
-  // A witness has the paths that it was given when it joined.
-  const knowsPostgresTls = postgresql.managed || postgresql.tlsCert !== null;
-  const differsFromDefault = knowsPostgresTls && postgresql.tlsCa !== raft.tlsCa;
   const admission: Admission = {
     attempt,
     nodeId,
@@ -89,13 +88,21 @@ export async function admit(
     superuser: postgresql.superuser,
     place,
     secret,
-    caCertificates: authority.trusted,
-    caKey: authority.key,
+    caCertificates: ca.trusted,
+    caKey: ca.key,
     warning,
     tlsNames: [...raft.tlsNames],
-    postgresTls: differsFromDefault ? postgresCertificatesOf(postgresql) : undefined,
+    postgresTls: inheritedPostgresTls(node.config),
   };
   return encryptJoinMessage(key, admission);
+}
+
+/** The TLS setup that a new node's PostgreSQL must copy. Undefined leaves it at the default, pgraft's certificate. */
+function inheritedPostgresTls({ postgresql, raft }: NodeConfig): Admission["postgresTls"] {
+  // A witness knows the setup only if it was given the paths when it joined.
+  const isKnown = postgresql.managed || postgresql.tlsCert !== null;
+  if (!isKnown || postgresql.tlsCa === raft.tlsCa) return undefined;
+  return postgresCertificatesOf(postgresql);
 }
 
 /** Finds the current or former member that a new node is to replace. It stays a member until that node starts. */
@@ -117,7 +124,7 @@ async function findReplaced(
 
   const { id, kind } = replaced;
   const member = node.status().members.find((candidate) => candidate.id === id);
-  refuseIf(await members.checkReplaceable(id));
+  refuseIf(await checkReplaceable(members.ha, id));
   if (!member) return { id, incarnation: null };
   if (node.isReachable(member)) {
     throw new Problem(
@@ -139,7 +146,7 @@ async function findReplaced(
 function checkNewNode(
   { id, raft, machine }: LocalNode,
   request: AdmissionRequest,
-  authority: LocalCa,
+  ca: LocalCa,
   replacedId?: number,
 ): void {
   const address = parseHostPort(request.raftAddress);
@@ -156,7 +163,7 @@ function checkNewNode(
   refuseIf(checkIntroduction(request, { id, machine, others }));
 
   const { tlsNames = [] } = request;
-  refuseIf(checkNameConstraints(authority, address ? [address.host, ...tlsNames] : tlsNames));
+  refuseIf(checkNameConstraints(ca, address ? [address.host, ...tlsNames] : tlsNames));
 }
 
 /** Refuses a machine on which PostgreSQL can't run, and returns a warning for one that is merely small. */

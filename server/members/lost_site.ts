@@ -108,7 +108,8 @@ export class ForkNotice {
       );
     const count = commits ?? "an unknown number of";
     const noun = commits === 1 ? "commit" : "commits";
-    node.leftBehind = `Another site went on from ${formatLsn(fork.lsn)} of timeline ${fork.timeline}. ` +
+    const description = `Another site went on from ${formatLsn(fork.lsn)} of timeline ${fork.timeline}. ` +
       `This node holds ${count} ${noun} that the cluster lacks`;
+    node.provide({ divergence: () => description });
   }
 }

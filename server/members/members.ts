@@ -6,27 +6,22 @@
  *
  * @module
  */
-import { messageOf, pollUntil, present } from "../../base/mod.ts";
-import { currentPrimary } from "../../pg/cluster/mod.ts";
+import { messageOf, present } from "../../base/mod.ts";
 import { type MemberStatus, type NodeId, RaftError, type RaftErrorCode } from "../../raft/mod.ts";
 import type { CallingNode } from "../../raft/transport/mod.ts";
 import { joiningRole, whyMisplaced } from "../ha/availability/joining.ts";
-import { whyIrreplaceable } from "../ha/checks/settled.ts";
 import type { Ha } from "../ha/ha.ts";
 import { checkRemoval, removeFromSyncRules } from "../ha/requests/removal.ts";
 import {
   type CallDeadline,
   createCallDeadline,
   NO_CALL_DEADLINE,
-  proposeLimitsFor,
   requireTimeLeft,
 } from "../platform/http/call_deadline.ts";
 import { Problem, type ProblemCode, refuseIf } from "../platform/http/problem.ts";
 import type { LocalNode } from "../platform/local_node.ts";
-import { logger } from "../platform/observe/logger.ts";
 import type { MemberList } from "../platform/peers/known_members.ts";
 import type { RemoteCall } from "../platform/peers/peers.ts";
-import { MEMBER_TABLE } from "../platform/state/member_table.ts";
 import {
   checkIntroduction,
   checkNodeLevel,
@@ -36,8 +31,8 @@ import {
   type NodeIntroduction,
 } from "./admission_checks.ts";
 import type { BootstrapPeer, BootstrapResponse } from "./bootstrap.ts";
-import { USED_JOIN_TOKENS } from "./credentials/join_token_state.ts";
-import { generateNextSecret } from "./credentials/secret_rotation.ts";
+import { ClusterSecret } from "./credentials/cluster_secret.ts";
+import { recordDeparture, UNLISTED_MEMBER } from "./credentials/secret_state.ts";
 import {
   authorizeRequest,
   executeMembershipRequest,
@@ -45,15 +40,8 @@ import {
   type LeaderOperation,
   type MembershipRequest,
 } from "./leader_requests.ts";
-import { generateClusterSecret, isOperatorSupplied, readLocalSecret } from "./credentials/secret.ts";
-import {
-  CLUSTER_SECRET,
-  formerHolders,
-  hasCompletedDeparture,
-  recordDeparture,
-  UNLISTED_MEMBER,
-} from "./credentials/secret_state.ts";
 import { serveRecoveryReport } from "./recovery_report.ts";
+import { beginReplacement, setReplaced } from "./replacement.ts";
 
 /** How long one call to a peer may take. */
 const CALL_TIMEOUT_MS = 12_000;
@@ -64,8 +52,8 @@ const QUERY_TIMEOUT_MS = 1000;
 /** How long a request waits for a leader before it fails. */
 const LEADER_WAIT_MS = 5000;
 
-/** How long a replacement waits for the primary's next report. One is due twice a second. */
-const NEXT_REPORT = { timeoutMs: 3000, everyMs: 20 };
+/** As the target of a transfer, lets the leader choose its successor. */
+const ANY_MEMBER = 0;
 
 /** The errors after which a step is known to have changed nothing. */
 const REFUSALS: ReadonlySet<ProblemCode | RaftErrorCode> = new Set([
@@ -76,7 +64,6 @@ const REFUSALS: ReadonlySet<ProblemCode | RaftErrorCode> = new Set([
   "no_quorum",
   "busy",
 ]);
-const LOG = logger("node");
 
 /** A call that may carry the client's deadline. */
 interface WithDeadline {
@@ -92,28 +79,23 @@ interface MembershipCall extends WithDeadline, NodeIntroduction {
 
 type NewMember = BootstrapPeer & Partial<Extract<LeaderOperation, { kind: "add" }>>;
 
-/** Changes the membership, and the secret with which new nodes authenticate. */
+/** Serves membership requests from operators and from joining nodes. */
 export class Members {
   readonly node: LocalNode;
+  readonly secret: ClusterSecret;
   /** This node's response to bootstrap queries. Only `Bootstrapper` writes it. */
   bootstrapState: BootstrapResponse = { incarnation: 0, key: "", bootstrapId: "", bootstrapped: null };
   readonly #queryBootstrap: RemoteCall<null, BootstrapResponse>;
   readonly #request: RemoteCall<MembershipCall, MemberList | null>;
-  /** No node knows this secret, so no node can join with it. */
-  readonly #unmatchableSecret = generateClusterSecret();
-  #fileSecret = "";
 
   constructor(readonly ha: Ha) {
     const { node } = ha;
     this.node = node;
+    this.secret = new ClusterSecret(node);
     const { peers } = node;
-    this.#queryBootstrap = peers.define("bootstrap", (_input: null) => ({
-      ...this.bootstrapState,
-      // A member that joined later knows no initial members, but it knows that the cluster exists (R34).
-      bootstrapped: this.bootstrapState.bootstrapped ?? (node.hasJoined ? [] : null),
-      ...introduce(node.name),
-      place: namedPlace(node.config),
-    }), { allowsNonMembers: true });
+    this.#queryBootstrap = peers.define("bootstrap", (_input: null) => this.#bootstrapResponse(), {
+      allowsNonMembers: true,
+    });
     this.#request = peers.define("membership", (call: MembershipCall, caller) => this.#serveRequest(call, caller), {
       allowsNonMembers: true,
     });
@@ -122,39 +104,21 @@ export class Members {
 
   /** Reads the node's secret, and opens the peer port. */
   async listen(): Promise<void> {
-    const { config, peers, incarnation, credentials } = this.node;
-    this.#fileSecret = await readLocalSecret(config);
-    await peers.listen(incarnation, () => new TextEncoder().encode(this.secret()), credentials.certificates.peers);
+    const { peers, incarnation, credentials } = this.node;
+    await this.secret.load();
+    await peers.listen(
+      incarnation,
+      () => new TextEncoder().encode(this.secret.accepted()),
+      credentials.certificates.peers,
+    );
   }
 
-  /** The secret against which credentials are verified. Nothing matches it while the stored one is invalid. */
-  secret(): string {
-    return this.#isSecretInvalid() ? this.#unmatchableSecret : this.storedSecret();
-  }
-
-  /** The last secret, valid or not. */
-  storedSecret(): string {
-    return (this.node.state(CLUSTER_SECRET).secret ?? this.#fileSecret) || this.#unmatchableSecret;
-  }
-
-  /** The secret to show or to sign with. An invalid one is rotated first. */
-  async issueSecret(): Promise<string> {
-    // This node may not have applied another node's rotation yet.
-    const isInvalid = this.#isSecretInvalid() && await this.node.read(() => this.#isSecretInvalid());
-    if (isInvalid) await this.#commitNextSecret(NO_CALL_DEADLINE);
-    return this.storedSecret();
-  }
-
-  /** Whether a former member knows a secret that is still valid. */
-  isSecretExposed(): boolean {
-    const { machine, peers } = this.node;
-    return !this.#isSecretInvalid() && formerHolders(machine, peers.membership.roster().members).length > 0;
-  }
-
-  #isSecretInvalid(): boolean {
-    const { machine, peers } = this.node;
-    return !isOperatorSupplied(this.storedSecret()) &&
-      hasCompletedDeparture(machine, peers.membership.roster().members);
+  #bootstrapResponse(): BootstrapResponse {
+    const { name, config, hasJoined } = this.node;
+    const response = { ...this.bootstrapState, ...introduce(name), place: namedPlace(config) };
+    // A member that joined later knows no initial members. The empty list still says that the cluster exists (R34).
+    if (hasJoined) response.bootstrapped ??= [];
+    return response;
   }
 
   /** @throws {HandshakeRefusedError} If the peer refuses this node. Any other error means that there was no response. */
@@ -172,6 +136,7 @@ export class Members {
     return present(list, "the members");
   }
 
+  /** Describes this node as the Raft configuration will list it. */
   joinRequest(): JoinRequest {
     const { id, incarnation, raftAddress: address, peers, config } = this.node;
     const place = namedPlace(config);
@@ -182,7 +147,7 @@ export class Members {
   async change(request: LeaderOperation, deadline: CallDeadline): Promise<void> {
     this.node.requireMember();
     await this.node.internal.beginCall(deadline);
-    await this.onLeader(request, deadline);
+    await this.executeOnLeader(request, deadline);
   }
 
   /** Adds a running node. `refusal` builds the error for one that cannot be reached. */
@@ -221,42 +186,7 @@ export class Members {
       if (isRefusal(error) && ha.state().members.get(id)?.leaving) await this.ha.propose({ type: "stay", id });
       throw error;
     }
-    await this.#markReplaced(id, { isReplaced: false });
-  }
-
-  /** Returns why a member cannot be replaced now, or null. It may hold the only copy of the latest commits (R34). */
-  async checkReplaceable(id: number): Promise<string | null> {
-    const { ha, node: { clock } } = this;
-    await ha.confirm();
-    const primaryId = currentPrimary(ha.state())?.id ?? id;
-
-    // The primary may have lost power together with that member, and its last report would still look recent.
-    const last = ha.reports.report(primaryId);
-    const newerReport = (): typeof last => {
-      const report = ha.reports.report(primaryId);
-      return report === last ? null : report;
-    };
-
-    const next = primaryId === id ? null : await pollUntil(newerReport, { clock, ...NEXT_REPORT });
-    return whyIrreplaceable(ha.state(), id, next);
-  }
-
-  /**
-   * Replaces the secret, so that no node can join with the old one. Members authenticate by key, and are unaffected.
-   */
-  async rotateSecret(deadline: CallDeadline): Promise<void> {
-    await this.node.raft.read(() => {}, proposeLimitsFor(deadline));
-    await this.#commitNextSecret(deadline);
-  }
-
-  async #commitNextSecret(deadline: CallDeadline): Promise<void> {
-    const { machine, peers, config, internal } = this.node;
-    const unknownTo = formerHolders(machine, peers.membership.roster().members).map((departure) =>
-      departure.incarnation
-    );
-    const secret = await generateNextSecret(config, this.storedSecret());
-    await internal.proposeStep(CLUSTER_SECRET, { type: "rotate", secret, unknownTo }, deadline);
-    LOG.info("The cluster has a new secret: pgraft ctl secret show prints it");
+    await setReplaced(this.node, id, { isReplaced: false });
   }
 
   /**
@@ -264,12 +194,12 @@ export class Members {
    *
    * @throws {Problem} If the request times out or is refused.
    */
-  async onLeader(request: MembershipRequest, deadline: CallDeadline): Promise<void> {
+  async executeOnLeader(request: MembershipRequest, deadline: CallDeadline): Promise<void> {
     const { raft, id: ownId } = this.node;
     let leaderId = await this.#awaitLeader(deadline);
     if (request.kind === "remove" && request.id === leaderId) {
       // Transfer leadership first: the others accept no message from a removed member.
-      await this.onLeader({ kind: "transfer", target: 0 }, deadline);
+      await this.executeOnLeader({ kind: "transfer", target: ANY_MEMBER }, deadline);
       leaderId = await this.#awaitLeader(deadline, leaderId);
     }
     if (leaderId === ownId) return await executeMembershipRequest(raft, request, deadline);
@@ -302,15 +232,15 @@ export class Members {
     if (!node.hasJoined) throw new Problem("no_quorum", "The node has not joined yet");
 
     // A non-member has authenticated with the secret that this node knew, which may have been rotated since.
-    const acceptedSecret = this.secret();
-    if (!caller.isMember && await node.vouch(() => this.secret()) !== acceptedSecret) {
+    const acceptedSecret = this.secret.accepted();
+    if (!caller.isMember && await node.verifyCredential(() => this.secret.accepted()) !== acceptedSecret) {
       throw new Problem("no_quorum", "The cluster's secret has changed; try again");
     }
 
     const { members, leaderId } = node.raft.status();
     if (request.kind === "join") await this.#prepareJoin(request, call, members);
     if (leaderId === node.id || !mayForward) await executeMembershipRequest(node.raft, request, decodeDeadline(call));
-    else await this.onLeader(request, decodeDeadline(call));
+    else await this.executeOnLeader(request, decodeDeadline(call));
     return request.kind === "join" ? node.peers.committedMembers() : null;
   }
 
@@ -327,48 +257,7 @@ export class Members {
     const others = members.filter((member) => member !== former);
     refuseIf(checkIntroduction(introduction, { id, machine, others }));
     refuseIf(whyMisplaced(this.ha, request.id, request.place));
-    if (former) await this.#beginReplacement(former, request.address);
-  }
-
-  /**
-   * Checks and records the replacement of a member. Every node with a member's ID and a new directory passes here
-   * (R34).
-   */
-  async #beginReplacement({ id, incarnation, address }: MemberStatus, newAddress: string): Promise<void> {
-    const used = await this.node.read(() => this.node.state(USED_JOIN_TOKENS));
-    const claim = used.findLast(({ replaces }) => replaces?.id === id)?.replaces;
-    // Otherwise the loser of two replacements would wait, and take the winner's place at its next restart.
-    if (claim && claim.incarnation !== incarnation && newAddress !== address) {
-      throw new Problem(
-        "conflict",
-        `${this.node.nameOf(id)} has been replaced by the one at ${address}: ` +
-          "stop this one, or run pgraft init --replace with a new token",
-      );
-    }
-
-    const blocker = await this.checkReplaceable(id);
-    if (blocker !== null) {
-      throw new Problem(
-        "conflict",
-        "This node has an empty directory. " +
-          `If the disk of ${this.node.nameOf(id)} still exists, mount it and restart pgraft. ${blocker}`,
-      );
-    }
-
-    // A rejected node repeats its request indefinitely, which must not fill the log.
-    const recorded = this.node.state(CLUSTER_SECRET).departures.find((departure) =>
-      departure.incarnation === incarnation
-    );
-    if (recorded?.cause !== "replacement") {
-      await recordDeparture(this.node.internal, { id, incarnation }, "replacement");
-    }
-    await this.#markReplaced(id, { isReplaced: true });
-  }
-
-  async #markReplaced(id: number, { isReplaced }: { readonly isReplaced: boolean }): Promise<void> {
-    const info = this.node.state(MEMBER_TABLE).get(id);
-    if (!info || (info.isReplaced ?? false) === isReplaced) return;
-    await this.node.internal.propose(MEMBER_TABLE, { ...info, isReplaced });
+    if (former) await beginReplacement(this.ha, former, request.address);
   }
 
   /** Waits until this node knows a leader other than `formerId`, until the deadline at most. */

@@ -30,7 +30,7 @@ Deno.test("the leader is removed, although the successor is slow to commit its f
       await executeMembershipRequest(groupNode(group, present(peer.id, "an ID")).server, request, NO_CALL_DEADLINE);
       return encodeJson({ ok: true });
     });
-    await changes.onLeader({ kind: "remove", id, force: false }, NO_CALL_DEADLINE);
+    await changes.executeOnLeader({ kind: "remove", id, force: false }, NO_CALL_DEADLINE);
     const { members } = (await groupLeader(group)).server.status();
     assertEquals(members.map((one) => one.id), [1, 2, 3].filter((one) => one !== id));
   }));

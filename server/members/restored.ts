@@ -1,5 +1,9 @@
 /**
- * What `pgraft restore` leaves in a node's directory, and how the node bootstraps a cluster from it.
+ * Hands a restored database over from `pgraft restore` to the node's next start.
+ *
+ * The command has no Raft log to write to, so it leaves the backup's settings, tokens and keys in two files. The node
+ * bootstraps a cluster of one with those settings, commits the tokens and keys, and deletes each file once its content
+ * is in the replicated state. After a crash, it repeats the steps whose files remain.
  *
  * @module
  */
@@ -19,8 +23,8 @@ import type { NodeConfig } from "../platform/config/node_config.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import type { StatePart } from "../platform/state/machine.ts";
 import { type NamedToken, TOKENS } from "../platform/tokens.ts";
-import { rotateLocalSecret } from "./credentials/secret_rotation.ts";
 import { isOperatorSupplied, readLocalSecret } from "./credentials/secret.ts";
+import { rotateLocalSecret } from "./credentials/secret_rotation.ts";
 import { recordDeparture, UNLISTED_MEMBER } from "./credentials/secret_state.ts";
 
 /** Marks a node whose database was restored, until it has bootstrapped its cluster. */
@@ -101,20 +105,19 @@ export async function configAfterRestore(config: NodeConfig): Promise<NodeConfig
 export async function commitRestored(
   node: LocalNode,
   kv: StatePart<unknown, Uint8Array>,
-  onWait: (reason: string) => void,
 ): Promise<void> {
   const { dataDir } = node.config.node;
   const path = join(dataDir, RESTORED_KEYS_FILE);
   const restored = await readRestored(node.config);
   if (restored === null || !node.isRaftRunning || !await pathExists(path)) return;
 
-  onWait("The node is loading the restored tokens and keys");
+  node.lifecycle.setWaitingFor("The node is loading the restored tokens and keys");
   await node.waitFor(() => node.raft.leadership().leaderId !== 0, BOOTSTRAP_WAIT_MS);
   const options = { timeoutMs: BOOTSTRAP_WAIT_MS };
 
   // An operator's secret was not rotated by the restore, so the former cluster's machines still know it.
-  const keptSecret = isOperatorSupplied(await readLocalSecret(node.config));
-  if (keptSecret) await recordDeparture(node.internal, UNLISTED_MEMBER, "removal");
+  const isSecretUnchanged = isOperatorSupplied(await readLocalSecret(node.config));
+  if (isSecretUnchanged) await recordDeparture(node.internal, UNLISTED_MEMBER, "removal");
   for (const token of restored.tokens) await node.internal.propose(TOKENS, { type: "create", token }, options);
   for (const command of splitCommands(await Deno.readFile(path))) await node.internal.propose(kv, command, options);
   await Deno.remove(path);

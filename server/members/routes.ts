@@ -11,11 +11,11 @@ import { bindRoutes, type Route } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { MEMBER_TABLE } from "../platform/state/member_table.ts";
 import { admit, requireLocalCa } from "./admission.ts";
-import { readApiPin } from "./credentials/node_certificate.ts";
 import { createJoinToken } from "./credentials/join_token.ts";
+import { readApiPin } from "./credentials/node_certificate.ts";
+import { isOperatorSupplied } from "./credentials/secret.ts";
 import type { Members } from "./members.ts";
 import { MEMBERS_API, type NEW_LEADER_RESPONSE } from "./schemas.ts";
-import { isOperatorSupplied } from "./credentials/secret.ts";
 
 /** How long a requested election may take. */
 const ELECTION_WAIT_MS = 5000;
@@ -37,16 +37,16 @@ export function membershipRoutes(members: Members): Route[] {
       node.requireMember();
       await members.remove(id, deadline, { force });
       const api = node.state(MEMBER_TABLE).get(id)?.api ?? null;
-      return { id, removed: true, api, secret_invalidated: !isOperatorSupplied(members.storedSecret()) };
+      return { id, removed: true, api, secret_invalidated: !isOperatorSupplied(members.secret.stored()) };
     },
     "GET /v1/secret": async () => {
       node.requireMember();
-      return { secret: await members.issueSecret() };
+      return { secret: await members.secret.issue() };
     },
     "POST /v1/secret": async (_input, { deadline }) => {
       node.requireMember();
-      await members.rotateSecret(deadline);
-      return { secret: await members.issueSecret() };
+      await members.secret.rotate(deadline);
+      return { secret: await members.secret.issue() };
     },
     "POST /v1/nodes/:id/promote": async ({ id }, { deadline }) => {
       await members.change({ kind: "promote", id }, deadline);
@@ -74,7 +74,7 @@ export function membershipRoutes(members: Members): Route[] {
       const pin = present(await readApiPin(node.config), "the API's certificate");
       // Catch up first, so that the token is not derived from a secret that has been rotated.
       await node.read(() => {});
-      const secret = await members.issueSecret();
+      const secret = await members.secret.issue();
       const address = present(parseHostPort(node.apiAddress), "the API's address");
       const expiresAtMs = Date.now() + lifetimeMs;
       const token = createJoinToken({ secret, pin, address, expiresAtMs });

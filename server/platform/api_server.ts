@@ -92,7 +92,7 @@ function createHandler(node: LocalNode, routes: readonly Route[]): RequestHandle
     names: () => new Map(node.state(MEMBER_TABLE).keys().map((id) => [id, node.knownName(id)])),
     begin: () => metrics.requestsInFlight.add(1),
     observe: (route, { method }, status, tookMs) => {
-      node.activity.ended(status < 400);
+      node.activity.countRequest({ succeeded: status < 400 });
       metrics.requestsInFlight.add(-1);
       recorders.get(route)?.(method, status, tookMs);
     },
@@ -136,7 +136,7 @@ export async function serveApi(node: LocalNode, routes: readonly Route[]): Promi
     clock,
     tls: source && { source, redirects: true, onFailure: logTlsFailures("the API", clock) },
   });
-  node.apiStats = () => server.stats();
+  node.provide({ apiStats: () => server.stats() });
   const socket = await serveSocket(config, (request) => handler.handle(request, { kind: "socket" })).catch((error) => {
     server.close();
     throw error;

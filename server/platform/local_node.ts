@@ -5,11 +5,10 @@
  * @module
  */
 import { createHash } from "node:crypto";
-import { formatHostPort, messageOf, nullIf, pause, Scope, systemClock, waitForChange } from "../../base/mod.ts";
+import { formatHostPort, nullIf, pause, Scope, systemClock, waitForChange } from "../../base/mod.ts";
 import { DEFAULT_SITE, type Locality } from "../../pg/cluster/mod.ts";
 import {
   createRaftServer,
-  type DriverObserver,
   type MemberStatus,
   type NodeId,
   type ProposeOptions,
@@ -24,11 +23,13 @@ import { browserOrigins } from "./http/access.ts";
 import { AuditTrail } from "./http/audit.ts";
 import type { HttpListenerStats } from "./http/connection_table.ts";
 import { Problem } from "./http/problem.ts";
+import { Lifecycle, type NodeStage } from "./lifecycle.ts";
+import type { NodeHost } from "./node_host.ts";
 import { NodeMetrics, PROPOSAL_OUTCOMES } from "./node_metrics.ts";
 import { ActivityRecorder } from "./observe/activity.ts";
 import { EventJournal } from "./observe/event_journal.ts";
-import { logger, type LogLevel, LogLevelControl } from "./observe/logger.ts";
-import type { RecentLogEvent } from "./observe/logging.ts";
+import { logger, LogLevelControl } from "./observe/logger.ts";
+import { withSnapshotEvents } from "./observe/snapshot_events.ts";
 import { Peers } from "./peers/peers.ts";
 import { NodeMachine, type StatePart } from "./state/machine.ts";
 import { MEMBER_TABLE, type MemberInfo, namesIn, toPlace } from "./state/member_table.ts";
@@ -41,49 +42,22 @@ const CONFIRM_RETRY_MS = 100;
 const NOT_JOINED = "The node has not joined the cluster yet";
 const LOG = logger("node");
 
-/** The stage of a node's life cycle. A node begins in one of the first two, and only moves down this list. */
-export type NodeStage =
-  /**
-   * The Raft log is empty. The node agrees on a new cluster with the other initial members, or finds an existing one.
-   */
-  | "bootstrapping"
-  /** The node is loading an existing Raft log. */
-  | "starting"
-  /** The node is asking an existing cluster to add it. */
-  | "joining"
-  /** The node is a member. */
-  | "running"
-  /** The cluster has removed the node. It still reports its status, but takes no part in Raft. */
-  | "removed";
-
-/** The result of reading the configuration file again. The node's log says why it failed. */
-export type ReloadOutcome =
-  | { readonly kind: "failed" }
-  | { readonly kind: "read"; readonly changed: readonly string[]; readonly applied: readonly string[] };
-
-/** The controls that the process gives to its node. */
-export interface NodeHost {
-  /** The last events that were logged. */
-  recentLogs(): readonly RecentLogEvent[];
-  /** Changes the log level. */
-  setLevel(level: LogLevel): void;
-  /** Reads the configuration file again. */
-  readonly reloadConfig: () => Promise<ReloadOutcome>;
-}
-
-/** A process without a log or a configuration file. */
-export const NO_HOST: NodeHost = {
-  recentLogs: () => [],
-  setLevel: () => {},
-  reloadConfig: () => Promise.resolve({ kind: "failed" }),
-};
-
 export interface LocalNodeOptions {
   readonly config: NodeConfig;
   readonly version: string;
   readonly credentials: Credentials;
   readonly host: NodeHost;
   readonly store: RaftLogStore;
+}
+
+/** Facts that one feature provides for others, which may not import it. */
+interface StatusProviders {
+  /** Describes the commits that only this node has, after another site was recovered (R48). */
+  readonly divergence: () => string | null;
+  /** Whether a member has an expired certificate that a failover needs. */
+  readonly hasExpiredCertificate: (id: NodeId) => boolean;
+  /** The connection statistics of the API's port; null until it is open. */
+  readonly apiStats: () => HttpListenerStats | null;
 }
 
 /** The shared services of one node. It is created before anything is opened, and lives until the node stops. */
@@ -123,27 +97,10 @@ export class LocalNode {
   readonly metrics: NodeMetrics;
   readonly settings: EffectiveSettings;
 
-  // The life cycle. Only `LocalMembership` writes these four fields.
+  readonly lifecycle = new Lifecycle();
 
-  /** Identifies the data directory; 0 until the Raft log is open. */
-  incarnation = 0;
-  stage: NodeStage = "starting";
-  /** Why the node is not running; null while it is. */
-  waitingFor: string | null = null;
-  /** Whether the Raft server has started, and not stopped. */
-  isRaftRunning = false;
-
-  // What higher layers contribute. Each field has one writer.
-
-  /** Describes the commits that only this node has, after another site was recovered (R48). Set by `ForkNotice`. */
-  leftBehind: string | null = null;
-  /** Whether a member has an expired certificate that a failover needs. Set by the health feature. */
-  hasExpiredCertificate: (id: NodeId) => boolean = () => false;
-  /** The connection statistics of the API's port. Set by `serveApi()`. */
-  apiStats: () => HttpListenerStats | null = () => null;
-
-  /** Whether Raft's writes are waiting for disk space. */
-  isDiskFull = false;
+  #providers: StatusProviders = { divergence: () => null, hasExpiredCertificate: () => false, apiStats: () => null };
+  #isDiskFull = false;
   /** Whether a quorum has confirmed the applied state at any time since this process started. */
   #hasConfirmed = false;
 
@@ -182,9 +139,9 @@ export class LocalNode {
       stateMachine: this.machine,
       store,
       transport: this.peers.transport,
-      observer: observerOf(this.metrics, this.journal),
+      observer: withSnapshotEvents(this.metrics.observer, this.journal),
       onDiskFull: (isFull) => {
-        this.isDiskFull = isFull;
+        this.#isDiskFull = isFull;
         if (isFull) LOG.error("The disk is full: writes wait until there is space, reads go on");
         else LOG.info("The disk has space again");
       },
@@ -199,6 +156,36 @@ export class LocalNode {
 
   get electionTimeoutMs(): number {
     return this.config.raft.electionTimeoutMs;
+  }
+
+  get stage(): NodeStage {
+    return this.lifecycle.state.stage;
+  }
+
+  get waitingFor(): string | null {
+    return this.lifecycle.state.waitingFor;
+  }
+
+  get incarnation(): number {
+    return this.lifecycle.state.incarnation;
+  }
+
+  get isRaftRunning(): boolean {
+    return this.lifecycle.state.isRaftRunning;
+  }
+
+  /** Whether Raft's writes are waiting for disk space. */
+  get isDiskFull(): boolean {
+    return this.#isDiskFull;
+  }
+
+  get providers(): StatusProviders {
+    return this.#providers;
+  }
+
+  /** Registers the source of a fact, in place of its default. */
+  provide(providers: Partial<StatusProviders>): void {
+    this.#providers = { ...this.#providers, ...providers };
   }
 
   /** Whether the node is past bootstrap and join, so that its Raft server can be used. */
@@ -231,16 +218,14 @@ export class LocalNode {
     return this.machine.get(part);
   }
 
-  /** Runs a linearizable query: it sees every entry that was committed before the call. */
-  read<T>(query: () => T): Promise<T> {
-    return this.readAt(false, query);
-  }
-
-  /** Like `read`, but a stale read does not wait, and works without a quorum. */
-  async readAt<T>(isStale: boolean, query: () => T): Promise<T> {
-    if (isStale) this.requireJoined();
+  /**
+   * Runs a linearizable query: it sees every entry that was committed before the call. A `stale` query sees what this
+   * node has applied, and needs no quorum.
+   */
+  async read<T>(query: () => T, { stale = false } = {}): Promise<T> {
+    if (stale) this.requireJoined();
     else this.requireMember();
-    return await this.raft.read(query, { consistency: isStale ? "stale" : "linearizable" });
+    return await this.raft.read(query, { consistency: stale ? "stale" : "linearizable" });
   }
 
   /** Whether the state is at least as new as this node's start. Until then it may lack a revocation. */
@@ -255,7 +240,7 @@ export class LocalNode {
    * @param validate Runs once a quorum has confirmed the state.
    * @throws {Problem} Without a quorum.
    */
-  async vouch<T>(validate: () => T, timeoutMs?: number): Promise<T> {
+  async verifyCredential<T>(validate: () => T, timeoutMs?: number): Promise<T> {
     this.requireMember();
     await this.raft.read(() => {}, timeoutMs === undefined ? {} : { timeoutMs }).catch((cause) => {
       throw new Problem(
@@ -271,7 +256,7 @@ export class LocalNode {
   /** Confirms the state for the first time, so that tokens can read the status if the quorum is lost later. */
   async confirmOnce(): Promise<void> {
     while (!this.#hasConfirmed && this.stage === "running" && !this.signal.aborted) {
-      await this.vouch(() => {}).catch(nullIf(Problem));
+      await this.verifyCredential(() => {}).catch(nullIf(Problem));
       if (!this.#hasConfirmed) await pause(this.clock, CONFIRM_RETRY_MS, this.signal);
     }
   }
@@ -336,7 +321,8 @@ export class LocalNode {
 
   /** The leader uses a member's last response. Other nodes use the last data received from it. */
   lastContactMs(member: MemberStatus): number | null {
-    const ms = member.id === this.id ? 0 : member.lastContactMs ?? this.#msSinceLastData(member);
+    if (member.id === this.id) return 0;
+    const ms = member.lastContactMs ?? this.#msSinceLastData(member);
     return ms === null ? null : Math.round(ms);
   }
 
@@ -369,33 +355,4 @@ export class LocalNode {
       throw error;
     }
   }
-}
-
-/** Feeds the Raft driver's events to metrics, and records snapshots in the journal. */
-function observerOf({ observer }: NodeMetrics, journal: EventJournal): DriverObserver {
-  const recordSnapshot = (what: "taken" | "installed", sizeBytes: number): void =>
-    journal.record({
-      kind: "snapshot",
-      text: what === "taken"
-        ? `A snapshot of ${sizeBytes} bytes was taken`
-        : `The leader's snapshot of ${sizeBytes} bytes was installed`,
-      fields: { what, size_bytes: sizeBytes },
-    });
-  return {
-    ...observer,
-    snapshotTaken: (sizeBytes, tookMs) => {
-      observer.snapshotTaken?.(sizeBytes, tookMs);
-      recordSnapshot("taken", sizeBytes);
-    },
-    snapshotUnreadable: (index, error) => {
-      const text = `The snapshot at entry ${index} can't be read for a member that needs it: ` +
-        `${messageOf(error)}; another one is taken in its place. Check this node's disk`;
-      LOG.error(text);
-      journal.record({ kind: "snapshot", text, fields: { what: "unreadable", index } });
-    },
-    snapshotInstalled: (sizeBytes) => {
-      observer.snapshotInstalled?.(sizeBytes);
-      recordSnapshot("installed", sizeBytes);
-    },
-  };
 }

@@ -1,6 +1,6 @@
 import { assertEquals, assertThrows } from "@std/assert";
 import { Problem } from "./http/problem.ts";
-import { MetricsPage } from "./observe_routes.ts";
+import { MetricsPage } from "./metrics_page.ts";
 
 const UNAUTHENTICATED = { from: "10.0.0.9", identity: { caller: "nobody", right: null } } as const;
 

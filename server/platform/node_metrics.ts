@@ -201,7 +201,7 @@ export class NodeMetrics {
   }
 
   /** Call it whenever the leader may have changed. Each new term with a leader counts as one election. */
-  sawLeader({ term, leaderId }: Pick<RaftStatus, "term" | "leaderId">): void {
+  observeLeader({ term, leaderId }: Pick<RaftStatus, "term" | "leaderId">): void {
     if (leaderId === 0 || term <= this.#lastTerm) return;
     this.#lastTerm = term;
     this.#elections.add();

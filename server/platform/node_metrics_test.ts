@@ -173,10 +173,10 @@ Deno.test("a node's observer counts the driver's events", () => {
   ]);
 });
 
-Deno.test("sawLeader() counts each term's leader once, and no term without one", () => {
+Deno.test("observeLeader() counts each term's leader once, and no term without one", () => {
   const metrics = create();
   for (const [term, leaderId] of [[1, 0], [1, 1], [1, 1], [1, 0], [1, 1], [2, 0], [4, 3]] as const) {
-    metrics.sawLeader({ term, leaderId });
+    metrics.observeLeader({ term, leaderId });
   }
   assertLines(render(metrics), ["pgraft_leader_changes_total 2"]);
 });

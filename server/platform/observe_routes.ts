@@ -5,18 +5,13 @@
  * @module
  */
 import type { JsonOf } from "./http/contract.ts";
-import { busyProblem, Problem } from "./http/problem.ts";
-import { bindRoutes, type Route, type RouteCall } from "./http/route.ts";
+import { Problem } from "./http/problem.ts";
+import { bindRoutes, type Route } from "./http/route.ts";
 import { type LOG_LEVEL_RESPONSE, PLATFORM_API } from "./http/schemas.ts";
-import type { LocalNode, ReloadOutcome } from "./local_node.ts";
+import type { LocalNode } from "./local_node.ts";
+import { MetricsPage } from "./metrics_page.ts";
+import type { ReloadOutcome } from "./node_host.ts";
 import { METRICS_CONTENT_TYPE } from "./observe/metrics.ts";
-
-/** How long a rendered page is cached. */
-const CACHE_MS = 1000;
-/** How many unauthenticated requests one address may make per cache period. A scraper polls only every few seconds. */
-const MAX_RESPONSES = 50;
-/** After this many unauthenticated requests in total, each address is limited to one. */
-const BUSY_RESPONSES = 200;
 
 /** The routes of a node's metrics and log level. */
 export function processRoutes(node: LocalNode, renderMetrics: () => Promise<string>): Route[] {
@@ -67,43 +62,4 @@ export async function reloadConfigFile(node: LocalNode): Promise<Extract<ReloadO
     "conflict",
     "The configuration file can't be used, so nothing was changed; the node's log says why",
   );
-}
-
-/**
- * Caches and rate-limits `/metrics`. Rendering blocks the main thread for milliseconds, and the route may be public.
- */
-export class MetricsPage {
-  /** The responses to callers without a token since the page was rendered, by address. */
-  readonly #countByAddress = new Map<string, number>();
-  #total = 0;
-  #text: string | Promise<string> = "";
-  #expiresAtMs = -Infinity;
-
-  constructor(private readonly render: () => string | Promise<string>, private readonly nowMs: () => number) {}
-
-  /** @throws {Problem} If the rate limit is exceeded. */
-  read({ from, identity }: Pick<RouteCall, "from" | "identity">): string | Promise<string> {
-    const nowMs = this.nowMs();
-    if (nowMs >= this.#expiresAtMs) {
-      this.#text = this.render();
-      this.#expiresAtMs = nowMs + CACHE_MS;
-      this.#countByAddress.clear();
-      this.#total = 0;
-    }
-    if (identity.caller !== "nobody") return this.#text;
-
-    const count = this.#countByAddress.get(from) ?? 0;
-    const limit = this.#total < BUSY_RESPONSES ? MAX_RESPONSES : 1;
-    if (count >= limit) {
-      throw busyProblem("Too many requests for /metrics came from this address within a second; send a token");
-    }
-
-    this.#countByAddress.set(from, count + 1);
-    this.#total += 1;
-    return this.#text;
-  }
-
-  invalidate(): void {
-    this.#expiresAtMs = -Infinity;
-  }
 }

@@ -135,13 +135,15 @@ export function identifyNamedToken(node: LocalNode, hash: string): CallerIdentit
   };
 
   const check = async (isStatus: boolean, deadline: CallDeadline): Promise<Right> => {
-    if (!isStatus || !node.hasConfirmed) return await node.vouch(requireValid, proposeLimitsFor(deadline).timeoutMs);
+    if (!isStatus || !node.hasConfirmed) {
+      return await node.verifyCredential(requireValid, proposeLimitsFor(deadline).timeoutMs);
+    }
 
     // The status must stay readable during an outage, so it needs no quorum once the state has been confirmed.
     if (token.right !== "administer") return requireValid();
     // An administrator's status has statements and the values of parameters, which may be secrets.
     const hasQuorum = node.raft.leadership().leaderId !== 0 &&
-      await node.vouch(() => true, node.electionTimeoutMs).catch(nullIf(Problem));
+      await node.verifyCredential(() => true, node.electionTimeoutMs).catch(nullIf(Problem));
     return requireValid(hasQuorum ? token.right : "read");
   };
   return { caller: `token ${token.name}`, right: token.right, prefix: token.prefix, named: { isValid, check } };

@@ -62,7 +62,7 @@ function progressOf(state: ClusterState): number {
 
 function membershipOf(node: LocalNode): RouterMembership {
   const { membership } = node.peers;
-  const { index, members } = membership.roster();
+  const { index, members } = membership.current();
   const incarnations = members.map(({ incarnation }) => incarnation);
   // Until a replacement registers, the table has the address of the machine that it replaces.
   const databaseNodes = [...node.state(MEMBER_TABLE).values()]

@@ -116,7 +116,8 @@ Deno.test("a change whose client has gone before a leader took it is not wanted 
       return proposal.promise;
     },
   } as unknown as RaftServer;
-  Object.assign(context.node, { stage: "running", raft, internal: proposerOn(raft) });
+  context.node.lifecycle.enter("running");
+  Object.assign(context.node, { raft, internal: proposerOn(raft) });
   await withSocket(context, async (path) => {
     const conn = await sendCall(path, "pgraft_kv_reset");
     const isWanted = await asked.promise;

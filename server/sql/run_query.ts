@@ -59,11 +59,11 @@ export async function runQuery(query: QueryContext, body: RawText): Promise<Outc
     const statement = parseStatement(textOfQuery(body));
     if (statement.kind === "call") call = statement;
     const outcome = await runStatement(query, statement, deadline);
-    activity.ended(true);
+    activity.countRequest({ succeeded: true });
     if (call) auditCall(query, call, "done", startedAtMs);
     return outcome;
   } catch (error) {
-    activity.ended(false);
+    activity.countRequest({ succeeded: false });
     const isMutating = call !== null && isMutatingCall(call);
     const problem = problemOfCall(problemOf(error, isMutating), deadline);
     const fields = toSqlError(problem, isMutating);

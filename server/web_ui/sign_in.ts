@@ -31,7 +31,7 @@ export function signInRoutes(members: Members): Route[] {
       }
       const issuer = callerToken(identity);
       const by = issuer?.hash.slice(0, ISSUER_HASH_DIGITS) ?? "";
-      const secret = await members.issueSecret();
+      const secret = await members.secret.issue();
       return createPageLink(node.config, secret, { ...body, by, expiresAtMs: Date.now() + LINK_LIFE_MS });
     },
     "POST /v1/page/session": (_input, call) => createSession(members, call),
@@ -49,7 +49,7 @@ async function createSession(members: Members, { request, from }: RouteCall): Pr
   const { node } = members;
   const credential = request.headers.get("authorization")?.replace("Bearer ", "") ?? "";
   const requireLink = (): PageLink => {
-    const link = verifyPageLink(members.secret(), credential, Date.now());
+    const link = verifyPageLink(members.secret.accepted(), credential, Date.now());
     if (link) return link;
     throw new Problem("unauthorized", "This link has expired, or is not for this cluster");
   };

@@ -26,7 +26,7 @@ export async function openMemoryNode(): Promise<MemoryNode> {
   const { raft, machine } = node;
   await bootstrapServers(new Map([[1, raft]]), new Map([[1, node.raftAddress]]));
   await raft.read(() => {});
-  node.stage = "running";
+  node.lifecycle.enter("running");
   const context = { ...sql.context, stopNode: () => {} };
   // Adding a member that does not exist would cost the cluster its quorum.
   context.members.change = () => Promise.reject(new Problem("conflict", "It stays alone"));

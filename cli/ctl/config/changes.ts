@@ -8,7 +8,7 @@ import { splitCommaList } from "../../../base/mod.ts";
 import type { BodyFor, ResponseFrom } from "../../../server/api/mod.ts";
 import { ASYNCHRONOUS_DETAIL } from "../../../server/ha/messages/asynchronous_mode.ts";
 import type { ConfigJson } from "../../../server/ha/schemas.ts";
-import { HBA_ORDER, HBA_PREFIX } from "../../../server/platform/config/setting_names.ts";
+import { HBA_ORDER, HBA_PREFIX } from "../../../server/platform/config/sections/hba.ts";
 import { CLUSTER_SETTINGS } from "../../../server/platform/config/settings.ts";
 import { isClusterSetting } from "../../../server/platform/config/shared_settings.ts";
 import type { Outcome } from "../../framework/command.ts";

@@ -3,7 +3,7 @@
  *
  * @module
  */
-import { HBA_PREFIX } from "../../../server/platform/config/setting_names.ts";
+import { HBA_PREFIX } from "../../../server/platform/config/sections/hba.ts";
 import {
   BACKUP_REPOSITORY_SETTING,
   isClusterSetting,

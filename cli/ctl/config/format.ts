@@ -4,7 +4,7 @@
  * @module
  */
 import type { ConfigChangeJson, ConfigHeadJson, ConfigJson } from "../../../server/ha/schemas.ts";
-import { hbaAsSettings } from "../../../server/platform/config/setting_names.ts";
+import { hbaAsSettings } from "../../../server/platform/config/sections/hba.ts";
 import { escapeLine } from "../../framework/text.ts";
 import type { CtlSession } from "../session.ts";
 import { formatCell } from "../table.ts";

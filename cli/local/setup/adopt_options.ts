@@ -6,7 +6,7 @@
 import { resolve } from "node:path";
 import { type Lsn, parseHost, parseLsn } from "../../../base/mod.ts";
 import type { AdoptionRequest } from "../../../server/adopt/request.ts";
-import type { SettingTexts } from "../../../server/platform/config/report.ts";
+import type { SettingTexts } from "../../../server/platform/config/setting_texts.ts";
 import { YES_OPTION } from "../../ctl/options.ts";
 import { usageFailure } from "../../framework/failure.ts";
 import type { Io } from "../../framework/io.ts";

@@ -4,7 +4,7 @@
  * @module
  */
 import { ipBytes, splitCommaList } from "../../../base/mod.ts";
-import type { SettingTexts } from "../../../server/platform/config/report.ts";
+import type { SettingTexts } from "../../../server/platform/config/setting_texts.ts";
 import { BACKUP_SETTINGS } from "../../../server/platform/config/sections/backup.ts";
 import { POSTGRESQL_SETTINGS } from "../../../server/platform/config/sections/postgresql.ts";
 import { CLUSTER_SETTINGS } from "../../../server/platform/config/settings.ts";

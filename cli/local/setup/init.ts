@@ -6,9 +6,9 @@
  */
 import { resolve } from "node:path";
 import { splitCommaList } from "../../../base/mod.ts";
-import type { InitializedNode } from "../../../server/members/local/init.ts";
+import type { InitializedNode } from "../../../server/members/local/init_files.ts";
 import type { NodeChoices } from "../../../server/members/local/init_settings.ts";
-import type { SettingTexts } from "../../../server/platform/config/report.ts";
+import type { SettingTexts } from "../../../server/platform/config/setting_texts.ts";
 import { HOSTS_TYPE } from "../../../server/platform/config/sections/value_types.ts";
 import { type CliCommand, defineCommand } from "../../framework/command.ts";
 import { usageFailure } from "../../framework/failure.ts";

@@ -4,7 +4,7 @@
  * @module
  */
 import { describeMachine, formatTuned, type Machine, tuneUnsetParameters } from "../../../server/ha/postgres/tuning.ts";
-import type { InitializedNode } from "../../../server/members/local/init.ts";
+import type { InitializedNode } from "../../../server/members/local/init_files.ts";
 import type { NodeConfig } from "../../../server/platform/config/node_config.ts";
 import { CA_NOT_REPLACED } from "../../ctl/secret_notes.ts";
 import type { Io } from "../../framework/io.ts";

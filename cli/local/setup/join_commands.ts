@@ -5,7 +5,7 @@
  */
 import { basename, dirname, join } from "node:path";
 import { quoteShellWord } from "../../../base/mod.ts";
-import type { InitializedNode } from "../../../server/members/local/init.ts";
+import type { InitializedNode } from "../../../server/members/local/init_files.ts";
 import { DEFAULT_CONFIG_FILE } from "../../../server/platform/config/sources.ts";
 
 /** The numbers for additional nodes. There are spare ones, because the first node may use some of them. */

@@ -4,7 +4,7 @@
  * @module
  */
 import { formatHostPort, systemClock } from "../../../base/mod.ts";
-import { configOfSettings } from "../../members/local/init.ts";
+import { configOfSettings } from "../../members/local/require_config.ts";
 import { HTTP_LISTENER_LIMITS } from "../../platform/http/connection_table.ts";
 import { listenHttp1 } from "../../platform/http/http1.ts";
 import type { StepInput } from "../messages.ts";

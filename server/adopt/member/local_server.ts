@@ -15,7 +15,8 @@ import {
   TLS_DIRECTORY,
   writeDurably,
 } from "../../../pg/instance/mod.ts";
-import { lockLocalNode, queryLocalCluster, stopLocalNode } from "../../members/local/commands.ts";
+import { lockLocalNode, queryLocalCluster } from "../../members/local/node_access.ts";
+import { stopLocalNode } from "../../members/local/stop.ts";
 import { REMOVAL_FILE } from "../../members/membership.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import type { StatePart } from "../../platform/state/machine.ts";

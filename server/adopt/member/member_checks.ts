@@ -9,8 +9,8 @@ import { canWriteDirectory, listNames, messageOf, nullIfSystemError, pathExists 
 import { dataDirParentProblem, findBinaries, PUBLIC_SOCKET_DIR } from "../../../pg/instance/mod.ts";
 import { refuseSyncRace } from "../../ha/postgres/sync_race.ts";
 import { postgresCertificatesOf, validatePostgresSettings } from "../../ha/postgres/options.ts";
-import { withoutPendingAutoTls } from "../../members/credentials/node_certificate.ts";
-import { configOfSettings } from "../../members/local/init.ts";
+import { withoutPendingAutoTls } from "../../members/credentials/auto_tls.ts";
+import { configOfSettings } from "../../members/local/require_config.ts";
 import { checkPortsAvailable } from "../../members/local/ports.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { readTlsFiles } from "../../platform/tls/files.ts";

@@ -5,7 +5,7 @@
  */
 import { ownCommand } from "../../../base/mod.ts";
 import type { MemberJson } from "../../ha/schemas.ts";
-import { queryLocalCluster } from "../../members/local/commands.ts";
+import { queryLocalCluster } from "../../members/local/node_access.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { isNodeRunning } from "../../platform/os/node_lock.ts";
 import type { AdoptionRecord, StepOutput } from "../messages.ts";

@@ -10,7 +10,8 @@ import { join } from "node:path";
 import { pathExists, readTextFileIfExists, writeAll, writePrivateFile } from "../../../base/mod.ts";
 import { createPrivateDir } from "../../../pg/instance/mod.ts";
 import { checkHost } from "../../members/local/host_checks.ts";
-import { loadConfigFile, prepareDataDirectory, requireValidConfig } from "../../members/local/init.ts";
+import { prepareDataDirectory } from "../../members/local/init_files.ts";
+import { loadConfigFile, requireValidConfig } from "../../members/local/require_config.ts";
 import { checkPortsAvailable } from "../../members/local/ports.ts";
 import {
   type AdoptionRecord,

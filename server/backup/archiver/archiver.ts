@@ -10,7 +10,7 @@
 import { type Lsn, messageOf, Mutex } from "../../../base/mod.ts";
 import type { ReadWalRange, WalArchive } from "../../../pg/backup/archive/mod.ts";
 import { newestEpoch } from "../../../pg/cluster/mod.ts";
-import { readWalEnd } from "../../members/site_recovery.ts";
+import { readWalEnd } from "../../members/recovery_report.ts";
 import { logger } from "../../platform/observe/logger.ts";
 import type { BackupMember, ServingInstance } from "../member.ts";
 import { PositionCommitter } from "./position_committer.ts";

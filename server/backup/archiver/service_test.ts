@@ -23,7 +23,8 @@ Deno.test("the backup service has timers only while there is something to archiv
     changed = listener;
     return () => {};
   };
-  Object.assign(node, { clock, stage: "running", raft: { onChange } });
+  node.lifecycle.enter("running");
+  Object.assign(node, { clock, raft: { onChange } });
   const stateOf = node.state.bind(node);
   Object.assign(node, { state: (part: StatePart) => part === ARCHIVE ? state : stateOf(part) });
   const copy = { role: "standby", epoch: 1 };

@@ -9,7 +9,7 @@ import { join } from "node:path";
 import { writePrivateFile } from "../../../base/mod.ts";
 import type { RestorePlan } from "../../../pg/backup/archive/mod.ts";
 import { checkDestination, installRestore, restoreDatabase } from "../../../pg/backup/postgres/mod.ts";
-import { lockLocalNode } from "../../members/local/commands.ts";
+import { lockLocalNode } from "../../members/local/node_access.ts";
 import { markRestored } from "../../members/restored.ts";
 import { BACKUP_CREDENTIALS_FILE } from "../../platform/config/backup_setup.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";

@@ -22,7 +22,7 @@ export function evidenceOf(ha: Ha, { leaderId, members }: RaftStatus = ha.node.s
     observations,
     group,
     nameOf: node.nameOf,
-    expiredMember: voters.find(({ id }) => node.hasExpiredCertificate(id))?.id,
+    expiredMember: voters.find(({ id }) => node.providers.hasExpiredCertificate(id))?.id,
     secondSite: secondSiteOf(ha, members),
   };
 }

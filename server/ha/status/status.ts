@@ -27,8 +27,8 @@ export const REMOVED_SERVICE = {
 export function serviceStatusOf(ha: Ha, raft: RaftStatus): ServiceJson | null {
   // A removed node's stale view looks like a lost quorum. An operator who recovered from it would split the cluster.
   if (ha.node.stage === "removed") {
-    const { leftBehind } = ha.node;
-    return leftBehind ? { ...REMOVED_SERVICE, text: `${REMOVED_SERVICE.text}. ${leftBehind}` } : REMOVED_SERVICE;
+    const divergence = ha.node.providers.divergence();
+    return divergence ? { ...REMOVED_SERVICE, text: `${REMOVED_SERVICE.text}. ${divergence}` } : REMOVED_SERVICE;
   }
   if (!ha.reports.isStarted) return null;
   if (raft.leaderId !== 0 && ha.state().members.size === 0) return null;

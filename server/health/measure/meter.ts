@@ -60,7 +60,7 @@ export class Meter {
       GAUGES,
     );
     defineListenerMetrics(collectors, () => [
-      { name: "api", stats: node.apiStats() },
+      { name: "api", stats: node.providers.apiStats() },
       { name: "peers", stats: node.peers.listenerStats() },
     ]);
     collectors.read(() => this.#host.certificates(), [CERTIFICATE_GAUGE]);

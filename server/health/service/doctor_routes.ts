@@ -44,7 +44,7 @@ export function doctorRoutes(health: Health): Route[] {
       serverLog.callEach(members.filter(({ kind }) => kind === "data"), tail),
     ]);
     const configs = ha?.state().configs.map(redactConfig) ?? [];
-    const secrets = [health.members.storedSecret(), ...configs.flatMap((config) => config.secrets)];
+    const secrets = [health.members.secret.stored(), ...configs.flatMap((config) => config.secrets)];
 
     const missing = new Set<string>();
     if (!cluster) missing.add(node.waitingFor ?? "The node has not joined yet");

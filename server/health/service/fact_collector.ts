@@ -65,11 +65,11 @@ export class FactCollector {
       backupProblems: currentBackupHealth(node)?.problems ?? [],
       unroutable: this.#unroutableRules(),
       keys: this.keys(),
-      isSecretExposed: this.members.isSecretExposed(),
+      isSecretExposed: this.members.secret.isExposed(),
       expiringTokens: listExpiringTokens(node.state(TOKENS), Date.now()),
       webhookFailure: this.webhook.failure,
       doctor: null,
-      hasUnsavedCommits: Boolean(node.leftBehind),
+      hasUnsavedCommits: Boolean(node.providers.divergence()),
       isRemoved: node.stage === "removed",
       secondSite: secondSiteOf(ha, node.status().members),
     };

@@ -70,7 +70,7 @@ export class Health {
     });
     node.metrics.collectors.read(() => node.stage === "running" ? this.cluster().findings : null, [FINDINGS_GAUGE]);
     node.metrics.collectors.read(() => listExpiringTokens(node.state(TOKENS), Date.now())[0] ?? null, [TOKEN_GAUGE]);
-    node.hasExpiredCertificate = (id) => hasExpiredCertificate(this.monitor.vitals.get(id) ?? {});
+    node.provide({ hasExpiredCertificate: (id) => hasExpiredCertificate(this.monitor.vitals.get(id) ?? {}) });
     this.#calls = {
       vitals: new PeriodicMemberCall(node, "vitals", meter.vitals, CHART_INTERVAL_MS),
       measure: new MemberCall(node, "measure", (_input: null) => meter.measure()),

@@ -54,7 +54,7 @@ Deno.test("the validity of the secret follows from the membership, without a fur
     const { members, node: { machine, peers } } = (await idleNode()).sql.context;
     peers.membership.learn({ index: 1, members: [stays] });
     for (const command of [rotate(first), ...commands]) applyTo(machine, CLUSTER_SECRET, command);
-    const accepted = members.secret() === members.storedSecret() ? members.secret() : null;
-    assertEquals([accepted, members.isSecretExposed()], [valid, isExposed], name);
+    const accepted = members.secret.accepted() === members.secret.stored() ? members.secret.accepted() : null;
+    assertEquals([accepted, members.secret.isExposed()], [valid, isExposed], name);
   }
 });

@@ -30,19 +30,19 @@ export class ActivityRecorder {
   constructor(private readonly traffic: () => RaftTraffic) {}
 
   /** Counts a completed request. */
-  ended(succeeded: boolean): void {
+  countRequest({ succeeded }: { readonly succeeded: boolean }): void {
     this.#counts.requests += 1;
     if (!succeeded) this.#counts.failed += 1;
     this.#counts.lastAtMs = Date.now();
   }
 
   /** Counts an entry that was proposed to the replicated log. */
-  appending(): void {
+  countProposal(): void {
     this.#counts.appended += 1;
   }
 
   /** Counts a proposed entry that was committed. */
-  committed(): void {
+  countCommit(): void {
     this.#counts.committed += 1;
   }
 

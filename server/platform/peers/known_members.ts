@@ -58,16 +58,16 @@ export class KnownMembers implements MemberKeys {
   }
 
   /** The newer of the two lists. */
-  roster(): MemberList {
+  current(): MemberList {
     return this.#isLogCurrent() ? this.#fromLog : this.#fromPeer;
   }
 
   memberOf(id: NodeId): KnownMember | null {
-    return this.roster().members.find((member) => member.id === id) ?? null;
+    return this.current().members.find((member) => member.id === id) ?? null;
   }
 
   index(): Index {
-    return this.roster().index;
+    return this.current().index;
   }
 
   /** The index of the list if it includes this node, else 0. */

@@ -242,7 +242,7 @@ export class Peers {
 
   /** Returns only a committed member list: a returning member must not rely on one that may be rolled back. */
   committedMembers(): MemberList {
-    if (this.membership.isCommitted()) return this.membership.roster();
+    if (this.membership.isCommitted()) return this.membership.current();
     throw new Problem("busy", "The members are being changed; ask again");
   }
 
@@ -270,7 +270,7 @@ export class Peers {
    * Stops all Raft traffic permanently. A removed node must not vote for a former member that is unaware of its
    * removal.
    */
-  silence(): void {
+  isolate(): void {
     this.#isIsolated = true;
     this.#http?.setPeers(new Map());
   }
@@ -299,7 +299,7 @@ export class Peers {
   }
 
   #others(): KnownMember[] {
-    return this.membership.roster().members.filter(({ id }) => id !== this.#config.node.id);
+    return this.membership.current().members.filter(({ id }) => id !== this.#config.node.id);
   }
 
   /** Gives the transport the current peer addresses, after dropping overrides that the member list has superseded. */
@@ -326,7 +326,7 @@ export class Peers {
   async #searchMembers(signal: AbortSignal): Promise<void> {
     if (this.#isSearching) return;
     this.#isSearching = true;
-    const { index } = this.membership.roster();
+    const { index } = this.membership.current();
     for (const member of this.#others()) {
       if (signal.aborted) return;
       try {

@@ -43,9 +43,9 @@ async function bench(): Promise<Bench> {
     settings.onClusterChange();
   };
   const { local: node } = await idleNode();
+  node.lifecycle.enter("running");
   Object.assign(node, {
     clock,
-    stage: "running",
     raft: { status: () => ({ members: [] }) },
   });
   const instance = {

@@ -2,7 +2,8 @@ import { createMemoryLogStore, type RaftServer } from "../../../raft/mod.ts";
 import type { HttpTransport } from "../../../raft/transport/mod.ts";
 import { Node } from "../../../server/node.ts";
 import { openCredentials } from "../../../server/platform/tls/credentials.ts";
-import { type LocalNode, NO_HOST } from "../../../server/platform/local_node.ts";
+import type { LocalNode } from "../../../server/platform/local_node.ts";
+import { NO_HOST } from "../../../server/platform/node_host.ts";
 import { encodePartOperation } from "../../../server/platform/state/envelope.ts";
 import { NEWEST_LEVEL } from "../../../server/platform/state/level.ts";
 import { LEVEL, NodeMachine, type StatePart } from "../../../server/platform/state/machine.ts";
@@ -46,7 +47,8 @@ export function callPeersBy({ peers }: LocalNode, call: HttpTransport["call"]): 
 
 /** Makes a node run as a member of a Raft group that the test supplies. Returns its features. */
 export function runOn({ local, sql }: Node, raft: Partial<RaftServer>): BridgeContext {
-  Object.assign(local, { stage: "running", raft, internal: proposerOn(raft) });
+  local.lifecycle.enter("running");
+  Object.assign(local, { raft, internal: proposerOn(raft) });
   return sql.context;
 }
 

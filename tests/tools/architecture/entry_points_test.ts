@@ -14,7 +14,7 @@ const ENTRY_POINTS: readonly (readonly [what: string, use: RegExp, files: readon
     "server/platform/http/http1.ts",
     "server/platform/peers/dialer.ts",
   ]],
-  ["a token is looked up only where LocalNode.vouch() follows", /\bfindToken\(/, [
+  ["a token is looked up only where LocalNode.verifyCredential() follows", /\bfindToken\(/, [
     "server/web_ui/sign_in.ts",
     "server/platform/tokens.ts",
   ]],

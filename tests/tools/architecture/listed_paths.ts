@@ -52,6 +52,7 @@ export const MAY_USE_FILES = [
   "server/members/credentials/node_certificate.ts",
   "server/members/credentials/secret_rotation.ts",
   "server/members/local/rejoin.ts",
+  "server/members/local/node_access.ts",
   "server/members/local/wipe.ts",
   "server/members/fork.ts",
   "server/members/membership.ts",

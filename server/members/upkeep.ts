@@ -1,0 +1,54 @@
+/**
+ * Keeps a running node's credentials usable: renews its certificate, and warns of clock skew, which makes tokens expire
+ * at the wrong time.
+ *
+ * @module
+ */
+import { pause } from "../../base/mod.ts";
+import { logAtDebug, logger } from "../platform/observe/logger.ts";
+import { checkClockSkew } from "./admission_checks.ts";
+import { tryToRenewCertificate } from "./credentials/node_certificate.ts";
+import type { Members } from "./members.ts";
+
+/** The interval of the periodic checks doubles up to a maximum, because peers may be unreachable just after a start. */
+const FIRST_INTERVAL_MS = 1000;
+
+const LONGEST_INTERVAL_MS = 60_000;
+
+const LOG = logger("node");
+
+/** Runs the checks until the node stops. A problem is logged when it appears, and not again while it lasts. */
+export async function runUpkeep(members: Members): Promise<void> {
+  const { config, clock, signal } = members.node;
+  let previousProblems: string[] = [];
+  let intervalMs = FIRST_INTERVAL_MS;
+  while (true) {
+    await pause(clock, intervalMs, signal);
+    if (signal.aborted) return;
+
+    const renewalFailure = await tryToRenewCertificate(config);
+    const problems = await findClockSkews(members);
+    if (renewalFailure !== null) problems.unshift(renewalFailure);
+    for (const problem of problems) {
+      if (!previousProblems.includes(problem)) LOG.warning(problem);
+    }
+
+    previousProblems = problems;
+    intervalMs = Math.min(2 * intervalMs, LONGEST_INTERVAL_MS);
+  }
+}
+
+/** Returns a warning for each reachable member whose clock is far from this node's. */
+async function findClockSkews(members: Members): Promise<string[]> {
+  const { node } = members;
+  if (node.stage !== "running") return [];
+  const warnings = await Promise.all(
+    node.otherMembers().map(async (member) => {
+      // The bootstrap query has no side effects, and its response includes the peer's time.
+      const response = await members.queryBootstrap(member).catch(logAtDebug("Could not read a peer's clock"));
+      if (!response || response.nowMs === undefined) return null;
+      return checkClockSkew(Date.now() - response.nowMs, member.id);
+    }),
+  );
+  return warnings.filter((warning) => warning !== null);
+}

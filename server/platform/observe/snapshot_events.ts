@@ -1,0 +1,34 @@
+/**
+ * Records Raft's snapshots in the event journal, so that they appear in `/v1/events`.
+ *
+ * @module
+ */
+import { messageOf } from "../../../base/mod.ts";
+import type { DriverObserver } from "../../../raft/mod.ts";
+import type { EventJournal } from "./event_journal.ts";
+import { logger } from "./logger.ts";
+
+const LOG = logger("node");
+
+/** Extends an observer of the Raft driver, so that it also writes snapshot events to the journal. */
+export function withSnapshotEvents(observer: DriverObserver, journal: EventJournal): DriverObserver {
+  return {
+    ...observer,
+    snapshotTaken: (sizeBytes, tookMs) => {
+      observer.snapshotTaken?.(sizeBytes, tookMs);
+      const text = `A snapshot of ${sizeBytes} bytes was taken`;
+      journal.record({ kind: "snapshot", text, fields: { what: "taken", size_bytes: sizeBytes } });
+    },
+    snapshotUnreadable: (index, error) => {
+      const text = `The snapshot at entry ${index} can't be read for a member that needs it: ` +
+        `${messageOf(error)}; another one is taken in its place. Check this node's disk`;
+      LOG.error(text);
+      journal.record({ kind: "snapshot", text, fields: { what: "unreadable", index } });
+    },
+    snapshotInstalled: (sizeBytes) => {
+      observer.snapshotInstalled?.(sizeBytes);
+      const text = `The leader's snapshot of ${sizeBytes} bytes was installed`;
+      journal.record({ kind: "snapshot", text, fields: { what: "installed", size_bytes: sizeBytes } });
+    },
+  };
+}

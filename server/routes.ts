@@ -1,0 +1,102 @@
+/**
+ * Collects the routes of all features into a node's API.
+ *
+ * @module
+ */
+import { backupRoutes, defineReachQuestion } from "./backup/api/routes.ts";
+import { BackupSettings } from "./backup/api/setup.ts";
+import { whyArchivingLags } from "./backup/api/status.ts";
+import { catalogRoutes } from "./catalog/routes.ts";
+import { createMetricAliases } from "./compat/metric_aliases.ts";
+import { patroniConfigRoute } from "./compat/patroni_config.ts";
+import { patroniStatusRoutes } from "./compat/patroni_status.ts";
+import { ramdChangeRoutes } from "./compat/ramd_changes.ts";
+import { ramdStatusRoutes } from "./compat/ramd_status_routes.ts";
+import { configRoutes } from "./ha/api/config_routes.ts";
+import { haRoutes } from "./ha/api/routes.ts";
+import { defineLevelRaise } from "./ha/feature_level.ts";
+import type { Ha } from "./ha/ha.ts";
+import type { ServiceJson } from "./ha/schemas.ts";
+import { roleRoutes } from "./ha/status/role_checks.ts";
+import { eventRoutes } from "./health/events/stream.ts";
+import type { Health } from "./health/service/health.ts";
+import { overviewRoutes } from "./health/service/overview.ts";
+import { healthRoutes } from "./health/service/routes.ts";
+import { statisticsRoutes } from "./health/service/statistics.ts";
+import { clusterRoutes } from "./health/status.ts";
+import { webhookRoutes } from "./health/webhook/routes.ts";
+import { etcdRoutes } from "./kv/etcd.ts";
+import { kvRoutes } from "./kv/routes.ts";
+import { watchRoutes } from "./kv/watch.ts";
+import type { WatchHub } from "./kv/watch_hub.ts";
+import type { Members } from "./members/members.ts";
+import { membershipRoutes } from "./members/routes.ts";
+import { withClusterCheck } from "./platform/api_server.ts";
+import { changeRoutes } from "./platform/change_routes.ts";
+import { openapiRoute } from "./platform/http/openapi.ts";
+import { Problem } from "./platform/http/problem.ts";
+import type { Route } from "./platform/http/route.ts";
+import { processRoutes } from "./platform/observe_routes.ts";
+import { tokenRoutes } from "./platform/token_routes.ts";
+import { routerRoutes } from "./router/routes.ts";
+import type { Routing } from "./router/service.ts";
+import { sqlRoutes } from "./sql/routes.ts";
+import { upgradeRoutes } from "./upgrade/routes.ts";
+import { webUiRoutes } from "./web_ui/routes.ts";
+
+interface Features {
+  readonly ha: Ha;
+  readonly members: Members;
+  readonly routing: Routing;
+  readonly health: Health;
+  readonly hub: WatchHub;
+  /** Returns the cluster's current availability. */
+  readonly service: () => ServiceJson | null;
+}
+
+/** Call it once per node: features also register the peer calls that their routes need. */
+export function createRoutes({ ha, members, routing, health, hub, service }: Features): Route[] {
+  const { node } = ha;
+  const aliases = createMetricAliases(health);
+  const backupSettings = new BackupSettings(ha);
+
+  async function renderMetrics(): Promise<string> {
+    if (!node.config.api.metricsEnabled) throw new Problem("not_found", "api.metrics_enabled is off");
+    const [collectors, renderAliases] = await Promise.all([health.measure(), aliases()]);
+    return collectors.render() + renderAliases(collectors);
+  }
+
+  const routes = [
+    ...processRoutes(node, renderMetrics),
+    ...changeRoutes(node),
+    ...tokenRoutes(node),
+    ...webUiRoutes(members, roleRoutes(ha)),
+    ...haRoutes(ha, defineReachQuestion(node), service),
+    ...configRoutes(ha, backupSettings.commit),
+    ...upgradeRoutes(
+      ha,
+      defineLevelRaise(node, () => routing.attached?.levels() ?? []),
+      () => whyArchivingLags(node),
+    ),
+    ...membershipRoutes(members),
+    ...backupRoutes(ha),
+    ...backupSettings.routes(),
+    ...routerRoutes(routing),
+    ...healthRoutes(health),
+    ...catalogRoutes(ha),
+    ...clusterRoutes(ha, () => health.checked()),
+    ...overviewRoutes(health),
+    ...webhookRoutes(ha),
+    ...statisticsRoutes(ha),
+    ...eventRoutes(node, health.recorder),
+    ...kvRoutes(node),
+    ...watchRoutes(node, hub),
+    ...etcdRoutes(node),
+    ...sqlRoutes(ha),
+    ...patroniStatusRoutes(health),
+    patroniConfigRoute(ha),
+    ...ramdStatusRoutes(health),
+    ...ramdChangeRoutes(members),
+  ];
+  return [...routes.map((route) => withClusterCheck(node, route)), openapiRoute(node.version, routes)];
+}
