@@ -10,23 +10,10 @@ import type { OnStop } from "../pg/agent/mod.ts";
 import { type ClusterState, newestConfig } from "../pg/cluster/mod.ts";
 import { createFileLogStore, refuseForeignStore } from "../raft/log/mod.ts";
 import type { Leadership } from "../raft/mod.ts";
-import { backupRoutes } from "./backup/api/routes.ts";
-import { registerArchiveReachCall } from "./backup/api/reach_call.ts";
-import { BackupSettings } from "./backup/api/setup.ts";
-import { backupSetupRoutes } from "./backup/api/setup_routes.ts";
 import { BACKUP_METRICS } from "./backup/api/metrics.ts";
-import { backupsToJson, whyArchivingLags } from "./backup/api/status.ts";
+import { backupsToJson } from "./backup/api/status.ts";
 import { ARCHIVE } from "./backup/member.ts";
 import { BACKUP_SETUP } from "./backup/setup_state.ts";
-import { catalogRoutes } from "./catalog/routes.ts";
-import { createMetricAliases } from "./compat/metric_aliases.ts";
-import { patroniConfigRoute } from "./compat/patroni_config.ts";
-import { patroniStatusRoutes } from "./compat/patroni_status.ts";
-import { ramdChangeRoutes } from "./compat/ramd_changes.ts";
-import { ramdStatusRoutes } from "./compat/ramd_status_routes.ts";
-import { configRoutes } from "./ha/api/config_routes.ts";
-import { haRoutes } from "./ha/api/routes.ts";
-import { defineLevelRaise } from "./ha/feature_level.ts";
 import { Ha } from "./ha/ha.ts";
 import { findPostgres, type LocalPostgres } from "./ha/postgres/local_postgres.ts";
 import { SCHEDULE } from "./ha/requests/schedule.ts";
@@ -136,45 +123,7 @@ export class Node {
     defineHaMetrics(ha, service);
     node.metrics.collectors.read(() => backupsToJson(node), BACKUP_METRICS);
     defineKvMetrics(node);
-    const aliases = createMetricAliases(health);
-    const backupSettings = new BackupSettings(ha);
-    const routes = [
-      ...processRoutes(node, async () => {
-        if (!node.config.api.metricsEnabled) throw new Problem("not_found", "api.metrics_enabled is off");
-        const [collectors, render] = await Promise.all([health.measure(), aliases()]);
-        return collectors.render() + render(collectors);
-      }),
-      ...changeRoutes(node),
-      ...tokenRoutes(node),
-      ...webUiRoutes(members, roleRoutes(ha)),
-      ...haRoutes(ha, registerArchiveReachCall(node), service),
-      ...configRoutes(ha, backupSettings.commit),
-      ...upgradeRoutes(
-        ha,
-        defineLevelRaise(node, () => routing.attached?.levels() ?? []),
-        () => whyArchivingLags(node),
-      ),
-      ...membershipRoutes(members),
-      ...backupRoutes(ha),
-      ...backupSetupRoutes(ha, backupSettings),
-      ...routerRoutes(routing),
-      ...healthRoutes(health),
-      ...catalogRoutes(ha),
-      ...clusterRoutes(ha, () => health.checked()),
-      ...overviewRoutes(health),
-      ...webhookRoutes(ha),
-      ...statisticsRoutes(ha),
-      ...eventRoutes(node, health.recorder),
-      ...kvRoutes(node),
-      ...watchRoutes(node, hub),
-      ...etcdRoutes(node),
-      ...sqlRoutes(ha),
-      ...patroniStatusRoutes(health),
-      patroniConfigRoute(ha),
-      ...ramdStatusRoutes(health),
-      ...ramdChangeRoutes(members),
-    ];
-    this.routes = [...routes.map((route) => withClusterCheck(node, route)), openapiRoute(node.version, routes)];
+    this.routes = createRoutes({ ha, members, routing, health, hub, service });
   }
 
   /** Opens the node's directory and serves its API. It then bootstraps or joins the cluster, and runs as a member. */

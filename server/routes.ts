@@ -3,8 +3,10 @@
  *
  * @module
  */
-import { backupRoutes, defineReachQuestion } from "./backup/api/routes.ts";
+import { registerArchiveReachCall } from "./backup/api/reach_call.ts";
+import { backupRoutes } from "./backup/api/routes.ts";
 import { BackupSettings } from "./backup/api/setup.ts";
+import { backupSetupRoutes } from "./backup/api/setup_routes.ts";
 import { whyArchivingLags } from "./backup/api/status.ts";
 import { catalogRoutes } from "./catalog/routes.ts";
 import { createMetricAliases } from "./compat/metric_aliases.ts";
@@ -71,7 +73,7 @@ export function createRoutes({ ha, members, routing, health, hub, service }: Fea
     ...changeRoutes(node),
     ...tokenRoutes(node),
     ...webUiRoutes(members, roleRoutes(ha)),
-    ...haRoutes(ha, defineReachQuestion(node), service),
+    ...haRoutes(ha, registerArchiveReachCall(node), service),
     ...configRoutes(ha, backupSettings.commit),
     ...upgradeRoutes(
       ha,
@@ -80,7 +82,7 @@ export function createRoutes({ ha, members, routing, health, hub, service }: Fea
     ),
     ...membershipRoutes(members),
     ...backupRoutes(ha),
-    ...backupSettings.routes(),
+    ...backupSetupRoutes(ha, backupSettings),
     ...routerRoutes(routing),
     ...healthRoutes(health),
     ...catalogRoutes(ha),

@@ -8,7 +8,8 @@ import { type HistoryRecord, parseApplicationName } from "../../pg/cluster/mod.t
 import type { Ha } from "../ha/ha.ts";
 import { liveReportOf } from "../ha/status/status.ts";
 import type { ServerFacts } from "../health/measure/server_facts.ts";
-import { type MetricSample, renderForeignMetrics, type SeriesSample } from "../platform/observe/metrics.ts";
+import { type MetricSample, renderForeignMetrics } from "../platform/observe/metrics.ts";
+import type { SeriesSample } from "../platform/observe/metrics_text.ts";
 import { type MetricRow, metricsOfRows } from "./metric_rows.ts";
 import { NO_NODE, type RamdClusterJson, ramdClusterOf, type RamdNodeJson, ramdNodesOf } from "./ramd_status.ts";
 

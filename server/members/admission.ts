@@ -19,7 +19,7 @@ import { logger } from "../platform/observe/logger.ts";
 import { MEMBER_TABLE, namesIn } from "../platform/state/member_table.ts";
 import { checkIntroduction } from "./admission_checks.ts";
 import { type Admission, ADMISSION_REQUEST, type AdmissionRequest } from "./admission_messages.ts";
-import { checkNameConstraints } from "./credentials/certificates.ts";
+import { checkNameConstraints } from "./credentials/name_constraints.ts";
 import { decryptJoinMessage, encryptJoinMessage, joinTokenExpiryMs, joinTokenKey } from "./credentials/join_token.ts";
 import { USED_JOIN_TOKENS, type UseJoinToken } from "./credentials/join_token_state.ts";
 import { type LocalCa, readLocalCa } from "./credentials/node_certificate.ts";

@@ -25,6 +25,8 @@ import type { Members } from "./members.ts";
 
 /** How often an empty node polls the other initial members. */
 const POLL_INTERVAL_MS = 150;
+/** Matches no real ID, so that no peer bootstraps before this node has proposed one. */
+const NO_BOOTSTRAP_ID = "";
 
 /** `must_join`: the cluster exists without this directory. `stopped`: the node stopped before a decision. */
 type BootstrapOutcome = "bootstrapped" | "must_join" | "stopped";
@@ -48,7 +50,7 @@ export class Bootstrapper {
   async open({ clusterId, isEmpty }: { readonly clusterId: string; readonly isEmpty: boolean }): Promise<void> {
     const { cluster, node } = this.members.node.config;
     this.#clusterKey = cluster.adopt ? `${clusterId}, adopting` : clusterId;
-    if (isEmpty) return this.#publish("", null);
+    if (isEmpty) return this.#publish(NO_BOOTSTRAP_ID, null);
     const initialMembers = await loadInitialMembers(node.dataDir) ?? [];
     this.#publish(bootstrapIdOf(clusterId, initialMembers), initialMembers);
   }
@@ -77,7 +79,7 @@ export class Bootstrapper {
       // This node can propose a bootstrap ID only when it knows every incarnation.
       const known = initialMembersOf(self, others, responses);
       const knowsAll = known.length === others.length + 1;
-      this.#publish(knowsAll ? bootstrapIdOf(this.#clusterKey, known) : "", null);
+      this.#publish(knowsAll ? bootstrapIdOf(this.#clusterKey, known) : NO_BOOTSTRAP_ID, null);
       this.onWait(describeWait(decision, refusals));
       await pause(clock, POLL_INTERVAL_MS, signal);
     }
@@ -114,9 +116,7 @@ export function otherInitialMembers({ cluster, node }: NodeConfig): BootstrapPee
     .map(({ id, address }) => ({ id, address: formatHostPort(address) }));
 }
 
-/** Returns why this node must not bootstrap with a peer, or null. Once the peer has bootstrapped, it is too late to
- * object.
- */
+/** Returns why this node must not bootstrap with a peer, or null. A peer that has bootstrapped always passes. */
 function whyIncompatible(
   id: NodeId,
   { bootstrapped, name, nowMs, levels }: BootstrapResponse,

@@ -4,23 +4,20 @@
  *
  * @module
  */
-import { timingSafeEqual } from "node:crypto";
 import { budgetFileDescriptors, type HostPort, messageOf, openFileLimit, withTimeout } from "../../base/mod.ts";
-import { type AccessRules, isMemberOrigin, type RequestSource } from "./http/access.ts";
+import { handleWithCors } from "./cors.ts";
 import { serveSocket } from "./http/api_socket.ts";
 import { HTTP_LISTENER_LIMITS } from "./http/connection_table.ts";
 import { listenHttp1 } from "./http/http1.ts";
-import type { CallerIdentity } from "./http/permissions.ts";
 import { Problem } from "./http/problem.ts";
 import { RequestHandler } from "./http/request_handler.ts";
-import type { Route, RouteRequest } from "./http/route.ts";
+import type { Route } from "./http/route.ts";
 import type { LocalNode } from "./local_node.ts";
 import { logger } from "./observe/logger.ts";
 import { OTHER_LABEL } from "./observe/metrics.ts";
 import { MEMBER_TABLE } from "./state/member_table.ts";
-import { type FileTokens, logTlsFailures } from "./tls/credentials.ts";
-import type { FileWatcher } from "./tls/file_watcher.ts";
-import { hashToken, identifyNamedToken, mayBeUnappliedToken } from "./tokens.ts";
+import { logTlsFailures } from "./tls/handshake_log.ts";
+import { accessRules } from "./token_auth.ts";
 
 /** The overhead of base64 and JSON around the log entry in a request body. */
 const BODY_OVERHEAD_RATIO = 1.5;
@@ -29,55 +26,6 @@ const BODY_OVERHEAD_BYTES = 4096;
 const DRAIN_TIMEOUT_MS = 500;
 
 const LOG = logger("api");
-
-/** How long a browser may cache a CORS preflight. */
-const PREFLIGHT_SECONDS = 600;
-const PREFLIGHT_HEADERS = {
-  "access-control-allow-methods": "GET, POST, PUT, DELETE",
-  "access-control-allow-headers": "authorization, content-type, x-pgraft-cluster, x-pgraft-timeout-ms",
-  "access-control-max-age": String(PREFLIGHT_SECONDS),
-};
-
-const TOKEN_FILES = [
-  { setting: "token_file", field: "admin", right: "administer" },
-  { setting: "route_token_file", field: "route", right: "route" },
-] as const;
-
-/** A token from one of the node's token files. */
-interface FileToken {
-  readonly hash: Uint8Array;
-  readonly identity: CallerIdentity;
-}
-
-function hashFileTokens(tokens: FileWatcher<FileTokens>): FileToken[] {
-  return TOKEN_FILES.flatMap(({ setting, field, right }) => {
-    const token = tokens.current()[field];
-    if (token === null) return [];
-    const isReplaced = (): boolean => tokens.current()[field] !== token;
-    return { hash: hashToken(token), identity: { caller: `token ${setting}`, right, isReplaced } };
-  });
-}
-
-function accessRules(node: LocalNode): AccessRules {
-  const { socket } = node.config.api;
-  const { tokens } = node.credentials;
-  let fileTokens = hashFileTokens(tokens);
-  tokens.onChange(() => {
-    fileTokens = hashFileTokens(tokens);
-  });
-  return {
-    identify: (token) => {
-      const presented = hashToken(token);
-      // Compare the hashes of all file tokens, so that timing reveals nothing about them.
-      const [match] = fileTokens.filter(({ hash }) => timingSafeEqual(presented, hash));
-      return match?.identity ??
-        identifyNamedToken(node, presented.toString("hex"));
-    },
-    mayBeUnapplied: (token) => mayBeUnappliedToken(node, token),
-    authenticationHint:
-      `send Authorization: Bearer and a token. On a node "pgraft ctl token create NAME --right read" makes one: its socket needs none, also with curl --unix-socket ${socket}`,
-  };
-}
 
 function createHandler(node: LocalNode, routes: readonly Route[]): RequestHandler {
   const { config, metrics, audit } = node;
@@ -90,8 +38,8 @@ function createHandler(node: LocalNode, routes: readonly Route[]): RequestHandle
     maxBodyBytes: BODY_OVERHEAD_BYTES + config.raft.maxEntrySizeBytes * BODY_OVERHEAD_RATIO,
     apiOf: (id) => node.state(MEMBER_TABLE).get(id)?.api ?? "",
     names: () => new Map(node.state(MEMBER_TABLE).keys().map((id) => [id, node.knownName(id)])),
-    begin: () => metrics.requestsInFlight.add(1),
-    observe: (route, { method }, status, tookMs) => {
+    onRequest: () => metrics.requestsInFlight.add(1),
+    onResponse: (route, { method }, status, tookMs) => {
       node.activity.countRequest({ succeeded: status < 400 });
       metrics.requestsInFlight.add(-1);
       recorders.get(route)?.(method, status, tookMs);
@@ -100,27 +48,6 @@ function createHandler(node: LocalNode, routes: readonly Route[]): RequestHandle
     onError: (error, requestId) => LOG.error("A request failed", { requestId, reason: messageOf(error) }),
     nowMs: node.clock.nowMs,
   });
-}
-
-/**
- * Allows cross-origin requests from the web UI of other members, so that it keeps working when its own node is down.
- */
-async function handleWithCors(
-  node: LocalNode,
-  handler: RequestHandler,
-  request: RouteRequest,
-  from: RequestSource,
-): Promise<Response> {
-  const origin = request.headers.get("origin");
-  if (origin === null || !isMemberOrigin(origin, node.memberOrigins())) return await handler.handle(request, from);
-
-  const isPreflight = request.method === "OPTIONS" && request.headers.has("access-control-request-method");
-  const response = isPreflight
-    ? new Response(null, { status: 204, headers: PREFLIGHT_HEADERS })
-    : await handler.handle(request, from);
-  response.headers.set("access-control-allow-origin", origin);
-  response.headers.append("vary", "origin");
-  return response;
 }
 
 /** Serves a node's API on its TCP port and its Unix socket. A stop gives the requests in flight a short wait. */

@@ -43,22 +43,33 @@ export class MemberCall<I, O> {
    * @throws {Problem} If the call fails there, or there is no response.
    */
   async ask(id: number, input: I): Promise<O> {
-    const node = this.node;
-    const timeoutMs = this.#timeoutMs;
+    const { node } = this;
+    if (id === node.id) return await this.#callLocally(input);
+
     const peer = node.otherMembers().find((member) => member.id === id);
-    if (!peer && id !== node.id) throw new Problem("not_found", `Node ${id} is not a member`);
+    if (!peer) throw new Problem("not_found", `Node ${id} is not a member`);
     try {
-      if (peer) return await this.#call(peer, input, { timeoutMs });
-      const response = await withTimeout(Promise.resolve(this.serve(input)), { clock: node.clock, timeoutMs });
-      if (response !== null) return response.value;
-      throw new Problem(this.#noResponseCode, "It took too long; its disk may be stuck");
+      return await this.#call(peer, input, { timeoutMs: this.#timeoutMs });
     } catch (error) {
-      if (error instanceof Problem || !peer) throw memberProblem(node.nameOf(id), error);
+      // A problem is the member's response. Any other error means that there was none.
+      if (error instanceof Problem) throw memberProblem(node.nameOf(id), error);
       throw new Problem(
         this.#noResponseCode,
         `${node.nameOf(id)} does not answer at ${peer.address}: ` +
           `start pgraft there, or check the network (${messageOf(error)})`,
       );
+    }
+  }
+
+  /** Runs the procedure in this process, with the timeout and the errors of a remote call. */
+  async #callLocally(input: I): Promise<O> {
+    const { id, clock, nameOf } = this.node;
+    try {
+      const response = await withTimeout(Promise.resolve(this.serve(input)), { clock, timeoutMs: this.#timeoutMs });
+      if (response !== null) return response.value;
+      throw new Problem(this.#noResponseCode, "It took too long; its disk may be stuck");
+    } catch (error) {
+      throw memberProblem(nameOf(id), error);
     }
   }
 
@@ -89,24 +100,24 @@ export class MemberCall<I, O> {
  * member broadcasts its own result over Raft's streams. Only a member that has sent nothing recently is called.
  */
 export class PeriodicMemberCall<O> {
-  readonly #question: MemberCall<null, O>;
-  readonly #send: SendNote<O>;
+  readonly #call: MemberCall<null, O>;
+  readonly #broadcast: SendNote<O>;
   readonly #received = new Map<number, { readonly answer: O; readonly untilMs: number }>();
 
-  constructor(private readonly node: LocalNode, name: string, answer: () => Promise<O>, maxAgeMs: number) {
-    this.#question = new MemberCall(node, name, answer);
-    this.#send = node.peers.defineNote(name, (answer, from) => {
+  constructor(private readonly node: LocalNode, name: string, serve: () => Promise<O>, maxAgeMs: number) {
+    this.#call = new MemberCall(node, name, serve);
+    this.#broadcast = node.peers.defineNote(name, (answer, from) => {
       this.#received.set(from, { answer, untilMs: node.clock.nowMs() + maxAgeMs });
     });
   }
 
-  /** Returns a member's broadcast result, at most once, or else calls the member. */
+  /** Returns a member's broadcast result, at most once, or else calls it. This node's own result is broadcast. */
   async ask(id: number): Promise<O> {
     const received = this.#received.get(id);
     this.#received.delete(id);
     if (received && this.node.clock.nowMs() <= received.untilMs) return received.answer;
-    const answer = await this.#question.ask(id, null);
-    if (id === this.node.id) this.#send(this.node.otherMembers(), answer);
+    const answer = await this.#call.ask(id, null);
+    if (id === this.node.id) this.#broadcast(this.node.otherMembers(), answer);
     return answer;
   }
 }

@@ -3,12 +3,10 @@
  *
  * @module
  */
-import process from "node:process";
 import { delayToNextTick, systemClock, type Timer } from "../../base/mod.ts";
 import type { DriverObserver, RaftErrorCode, RaftStatus } from "../../raft/mod.ts";
 import type { HttpListenerStats } from "./http/connection_table.ts";
 import {
-  type CollectedMetric,
   type Counter,
   counterOf,
   DELAY_BUCKETS_SECONDS,
@@ -21,6 +19,7 @@ import {
   MetricRegistry,
   OTHER_LABEL,
 } from "./observe/metrics.ts";
+import { PROCESS_METRICS } from "./observe/process_metrics.ts";
 import { defineDriverMetrics, PEER_METRICS, type PeersStats, RAFT_METRICS } from "./observe/raft_metrics.ts";
 
 /** The interval between samples of the event loop delay. It is a multiple of the other timers' periods. */
@@ -45,38 +44,6 @@ export const PROPOSAL_OUTCOMES: Readonly<Record<RaftErrorCode, ProposalOutcome>>
   storage_failed: "unknown",
 };
 
-function countOpenFiles(): number | null {
-  try {
-    // Exclude the descriptor of the directory listing itself.
-    return [...Deno.readDirSync("/proc/self/fd")].length - 1;
-  } catch (error) {
-    if (error instanceof Deno.errors.NotFound) return null;
-    throw error;
-  }
-}
-
-/** The names that every exporter uses, so that ready-made dashboards find them. */
-const PROCESS_METRICS: readonly CollectedMetric<Deno.MemoryUsage>[] = [
-  gaugeOf("process_resident_memory_bytes", "Resident memory of the process", ({ rss }) => rss),
-  gaugeOf("pgraft_heap_total_bytes", "Memory that the JavaScript heap has taken", ({ heapTotal }) => heapTotal),
-  gaugeOf("pgraft_heap_used_bytes", "Memory of the JavaScript heap that is in use", ({ heapUsed }) => heapUsed),
-  gaugeOf(
-    "pgraft_external_memory_bytes",
-    "Memory of buffers outside of the JavaScript heap",
-    ({ external }) => external,
-  ),
-  gaugeOf("process_open_fds", "Open file descriptors", countOpenFiles),
-  counterOf("process_cpu_seconds_total", "CPU time that the process has used, user and system", () => {
-    const { user, system } = process.cpuUsage();
-    return (user + system) / 1e6;
-  }),
-  gaugeOf(
-    "process_start_time_seconds",
-    "When the process began, in seconds since 1970",
-    () => performance.timeOrigin / 1000,
-  ),
-];
-
 interface HttpListenerStatus {
   /** `api` or `peers`. */
   readonly name: string;
@@ -97,7 +64,10 @@ export function defineListenerMetrics(collectors: MetricRegistry, servers: () =>
       "Connections that were closed for exceeding a limit",
       (listeners) =>
         listeners.flatMap(({ name, stats }) =>
-          Object.entries(stats?.cuts ?? {}).map(([reason, value]) => ({ labels: { server: name, reason }, value }))
+          Object.entries(stats?.disconnects ?? {}).map(([reason, value]) => ({
+            labels: { server: name, reason },
+            value,
+          }))
         ),
     ),
   ]);

@@ -6,12 +6,7 @@
  */
 import type { Buffer } from "node:buffer";
 import { createHash, randomBytes } from "node:crypto";
-import { nullIf } from "../../base/mod.ts";
-import { type CallDeadline, proposeLimitsFor } from "./http/call_deadline.ts";
 import type { Right } from "./http/contract.ts";
-import { type CallerIdentity, revokedProblem } from "./http/permissions.ts";
-import { Problem } from "./http/problem.ts";
-import type { LocalNode } from "./local_node.ts";
 import { MAP_CODEC, valuePart } from "./state/machine.ts";
 
 export const NO_TOKENS: TokenTable = new Map();
@@ -22,7 +17,7 @@ export const MAX_TOKENS = 1000;
 const SESSION_KEPT_MS = 86_400_000;
 const TOKEN_BYTES = 32;
 /** The prefix makes a leaked token recognizable. */
-const TOKEN_PREFIX = "pgraft_";
+export const TOKEN_PREFIX = "pgraft_";
 
 /** A token for the API over TCP, valid on every node. */
 export interface NamedToken {
@@ -47,16 +42,15 @@ export interface NamedToken {
 export type TokenTable = ReadonlyMap<string, NamedToken>;
 
 /** A command that changes the table. */
-export type TokenCommand = { readonly type: "create"; readonly token: NamedToken } | {
-  readonly type: "revoke";
-  readonly name: string;
-};
+export type TokenCommand =
+  | { readonly type: "create"; readonly token: NamedToken }
+  | { readonly type: "revoke"; readonly name: string };
 
-/** The result of a command. */
-export type TokenResult = { readonly kind: "done" } | { readonly kind: "unknown" } | {
-  readonly kind: "refused";
-  readonly why: string;
-};
+export type TokenResult =
+  | { readonly kind: "done" }
+  /** There is no token to revoke. */
+  | { readonly kind: "unknown" }
+  | { readonly kind: "refused"; readonly why: string };
 
 type Applied = { readonly state: TokenTable; readonly result: TokenResult };
 
@@ -71,7 +65,7 @@ export function isTokenName(name: string): boolean {
 /** Finds a token; null if it is unknown or has expired by the wall-clock time `nowMs`. */
 export function findToken(table: TokenTable, hash: string, nowMs: number): NamedToken | null {
   const token = table.get(hash);
-  // A revoked session must not work again on a node whose clock is behind.
+  // A revoked session has expired at its creation time, which is in the future for a node whose clock is behind.
   return token && !hasExpired(token, Math.max(nowMs, token.createdAtMs)) ? token : null;
 }
 
@@ -117,41 +111,6 @@ function revoke(table: TokenTable, name: string): Applied {
   if (token.isSession) next.set(token.hash, { ...token, expiresAtMs: token.createdAtMs });
   else next.delete(token.hash);
   return { state: next, result: { kind: "done" } };
-}
-
-/**
- * Looks up the bearer of a token in the locally applied state; null if the token is unknown. The state may be stale, so
- * the identity grants nothing until `named.check()` has confirmed it.
- */
-export function identifyNamedToken(node: LocalNode, hash: string): CallerIdentity | null {
-  const find = (): NamedToken | null => findToken(node.state(TOKENS), hash, Date.now());
-  const token = find();
-  if (!token) return null;
-
-  const isValid = (): boolean => find() !== null;
-  const requireValid = (right = token.right): Right => {
-    if (isValid()) return right;
-    throw revokedProblem();
-  };
-
-  const check = async (isStatus: boolean, deadline: CallDeadline): Promise<Right> => {
-    if (!isStatus || !node.hasConfirmed) {
-      return await node.verifyCredential(requireValid, proposeLimitsFor(deadline).timeoutMs);
-    }
-
-    // The status must stay readable during an outage, so it needs no quorum once the state has been confirmed.
-    if (token.right !== "administer") return requireValid();
-    // An administrator's status has statements and the values of parameters, which may be secrets.
-    const hasQuorum = node.raft.leadership().leaderId !== 0 &&
-      await node.verifyCredential(() => true, node.electionTimeoutMs).catch(nullIf(Problem));
-    return requireValid(hasQuorum ? token.right : "read");
-  };
-  return { caller: `token ${token.name}`, right: token.right, prefix: token.prefix, named: { isValid, check } };
-}
-
-/** Whether a text that is not known as a token may be one that this node has not applied yet. */
-export function mayBeUnappliedToken(node: LocalNode, text: string): boolean {
-  return !node.hasConfirmed && text.startsWith(TOKEN_PREFIX);
 }
 
 export function hashToken(token: string): Buffer {

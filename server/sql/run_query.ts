@@ -17,7 +17,7 @@ import {
 } from "../../pg/protocol/mod.ts";
 import type { AuditLog } from "../platform/http/audit.ts";
 import { type CallDeadline, createCallDeadline, problemOfCall } from "../platform/http/call_deadline.ts";
-import { problemOf } from "../platform/http/request_handler.ts";
+import { problemOf } from "../platform/http/error_responses.ts";
 import { logger } from "../platform/observe/logger.ts";
 import type { BridgeCall } from "./functions/call.ts";
 import type { BridgeContext } from "./functions/context.ts";

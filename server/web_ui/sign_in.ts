@@ -55,7 +55,7 @@ async function createSession(members: Members, { request, from }: RouteCall): Pr
   };
   // Check locally first, so that an unauthenticated caller cannot make the node contact its leader.
   if (node.hasConfirmed) requireLink();
-  const { name, right, by: issuerHashPrefix } = await node.vouch(requireLink);
+  const { name, right, by: issuerHashPrefix } = await node.verifyCredential(requireLink);
 
   // The proposal would refuse a used link too, but whoever finds one must not be able to fill the Raft log.
   const alreadyUsed = new Problem("unauthorized", "This link has been used already");

@@ -21,7 +21,7 @@ function asText({ placeholder, allowed, parse }: ValueType<unknown>): ValueType<
 }
 
 /** The repository is left out, because it is the argument of the command. */
-const SETTINGS = SHARED_BACKUP_SETTINGS.map(({ row }) => row).filter(({ key }) => key !== "target");
+const SETTINGS = SHARED_BACKUP_SETTINGS.map(({ definition }) => definition).filter(({ key }) => key !== "target");
 export const BACKUP_SETTING_OPTIONS: object = Object.fromEntries(SETTINGS.map(({ key, type, help }) => [
   optionKeyOf(key),
   valueOption(asText(type), help, type === BOOLEAN_TYPE ? { alone: "true" } : {}),

@@ -91,10 +91,10 @@ async function setUpJoiningNode(
 /** Collects what every node needs, and sets it up as the first node or as a joining one. */
 async function setUpNode(options: InitOptions, flags: SettingTexts, io: Io): Promise<InitializedNode> {
   // Check the directory first, so that the operator does not answer the questions in vain.
-  const { checkInitDirectory } = await import("../../../server/members/local/init.ts");
+  const { checkInitDirectory } = await import("../../../server/members/local/init_checks.ts");
   const directory = resolve(options.dir ?? DEFAULT_CONFIG_DIRECTORY);
   const isReplacement = options.replace !== null;
-  await checkInitDirectory(directory, isReplacement);
+  await checkInitDirectory(directory, { isReplacement });
 
   const prompt = createPrompt(io, options);
   const token = await readJoinToken(options, prompt);

@@ -29,7 +29,7 @@ function settingsToJson(node: LocalNode, { texts, credentials }: BackupSetup): B
     return name in inFile ? "file" : "default";
   };
   return {
-    settings: SHARED_BACKUP_SETTINGS.map(({ name, property, row: { key, type } }) => ({
+    settings: SHARED_BACKUP_SETTINGS.map(({ name, property, definition: { key, type } }) => ({
       key,
       value: type.format(configValue(effective, "backup", property)),
       source: sourceOf(name),

@@ -9,7 +9,7 @@ import { readCpuGroup } from "../../../base/mod.ts";
 import { tlsPaths } from "../../../pg/instance/mod.ts";
 import type { Ha } from "../../ha/ha.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
-import { type CertificateExpiry, firstExpiry } from "../../platform/tls/verify.ts";
+import { type CertificateExpiry, firstExpiry } from "../../platform/tls/chain.ts";
 import type { Routing } from "../../router/service.ts";
 import type { CertificateFacts, Disk, Measured } from "./facts.ts";
 import { Measurement } from "./measurement.ts";

@@ -69,9 +69,9 @@ export class ClusterSecret {
 
   async #commitNextSecret(deadline: CallDeadline): Promise<void> {
     const { machine, peers, config, internal } = this.node;
-    const unknownTo = formerHolders(machine, peers.membership.current().members).map((departure) =>
-      departure.incarnation
-    );
+    // Members that have already left will not replicate the new secret, so the rotation clears their departures.
+    const departures = formerHolders(machine, peers.membership.current().members);
+    const unknownTo = departures.map(({ incarnation }) => incarnation);
     const secret = await generateNextSecret(config, this.stored());
     await internal.proposeStep(CLUSTER_SECRET, { type: "rotate", secret, unknownTo }, deadline);
     LOG.info("The cluster has a new secret: pgraft ctl secret show prints it");

@@ -9,13 +9,8 @@ import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { readSecretFile } from "../../platform/config/secret_file.ts";
 import { parseCertificates } from "../../platform/tls/files.ts";
 import { createAutoTlsFiles } from "./auto_tls.ts";
-import {
-  checkNameConstraints,
-  type ClusterCa,
-  isCertificateCurrent,
-  issueNodeCertificate,
-  KEY_CURVE,
-} from "./certificates.ts";
+import { type ClusterCa, isCertificateCurrent, issueNodeCertificate, KEY_CURVE } from "./certificates.ts";
+import { checkNameConstraints } from "./name_constraints.ts";
 import { pinOf } from "./join_token.ts";
 
 const DNS_NAME = /^[a-z][a-z\d]*([.-][a-z\d]+)*$/;

@@ -11,7 +11,7 @@ import { configValue, type NodeConfig } from "../../platform/config/node_config.
 import { checkSecretAccess } from "../../platform/config/secret_file.ts";
 import { KNOWN_SETTINGS } from "../../platform/config/setting_names.ts";
 import type { ConfigProblem } from "../../platform/config/sources.ts";
-import { certificateProblems } from "../../platform/tls/credentials.ts";
+import { certificateProblems } from "../../platform/tls/config_checks.ts";
 import { withoutPendingAutoTls } from "../credentials/auto_tls.ts";
 import { dueCertificate } from "../credentials/node_certificate.ts";
 import { privilegedPortSettings } from "./ports.ts";

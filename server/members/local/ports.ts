@@ -63,14 +63,14 @@ function tryToListen(setting: string, address: HostPort, { mayBeTaken }: { reado
   try {
     Deno.listen({ hostname: address.host, port: address.port }).close();
   } catch (error) {
-    if (mayBeTaken && error instanceof Deno.errors.AddrInUse) return;
     const where = formatHostPort(address);
+    if (!(error instanceof Deno.errors.AddrInUse)) {
+      throw new Error(`Can't listen at ${where}: ${messageOf(error)}; correct ${setting}`, { cause: error });
+    }
+    if (mayBeTaken) return;
     const otherPort = where.replace(/\d+$/, "PORT");
-    throw new Error(
-      error instanceof Deno.errors.AddrInUse
-        ? `Port ${where} is taken by another process: stop that one, or set ${setting} to ${otherPort}`
-        : `Can't listen at ${where}: ${messageOf(error)}; correct ${setting}`,
-      { cause: error },
-    );
+    throw new Error(`Port ${where} is taken by another process: stop that one, or set ${setting} to ${otherPort}`, {
+      cause: error,
+    });
   }
 }

@@ -38,7 +38,7 @@ export async function stopLocalNode(
 interface StoppedPostgres {
   /** Null on a witness. */
   readonly instance: Instance | null;
-  /** What the instance has logged, for the command to print. */
+  /** The instance's log, for the command to print. Later operations on the instance add to it. */
   readonly messages: readonly string[];
 }
 

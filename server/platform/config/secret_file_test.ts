@@ -45,7 +45,7 @@ Deno.test({
         await Deno.writeTextFile(path, content);
         await Deno.chmod(path, mode);
         if (outcome === null) await assertWording(t, await rejectionOf(readSecretFile, path));
-        else assertEquals(await readSecretFile(path), outcome, `definition ${index}`);
+        else assertEquals(await readSecretFile(path), outcome, `row ${index}`);
       }
     }),
 });

@@ -3,9 +3,9 @@
  *
  * @module
  */
-import { present } from "../../../base/mod.ts";
-import { IGNORED_KEYS, REMOVED_SETTINGS } from "./sections/obsolete_settings.ts";
+import { editDistance, maxSuggestionDistance, present } from "../../../base/mod.ts";
 import { whyInvalidHbaRule } from "./sections/hba.ts";
+import { IGNORED_KEYS, REMOVED_SETTINGS } from "./sections/obsolete_settings.ts";
 import type { SettingDefinition } from "./sections/value_types.ts";
 import { CONFIG_SECTIONS } from "./settings.ts";
 
@@ -188,4 +188,27 @@ export function keyOfSetting(name: string): string {
 /** Returns the `section.key` of a setting. */
 export function settingName(definition: SettingDefinition<unknown>): string {
   return present(KNOWN_SETTINGS.find((setting) => setting.definition === definition), `setting ${definition.key}`).name;
+}
+/** An alias is suggested only if no canonical name is equally close. */
+const ALIAS_PENALTY = 0.5;
+/** Small enough that the distance between full names only breaks ties between equally close keys. */
+const TIE_BREAK_DIVISOR = 1000;
+
+/**
+ * Suggests a known name for a mistyped one. The right key in the wrong section matches; the most similar section wins.
+ */
+export function suggestSettingName(name: string): string | null {
+  let best: { suggestion: string; score: number } | null = null;
+  const key = keyOfSetting(name);
+  for (const [known, target] of ALL_SETTING_NAMES) {
+    if (target.kind !== "setting") continue;
+    const nameDistance = editDistance(name, known);
+    const distance = Math.min(nameDistance, editDistance(key, keyOfSetting(known)));
+    if (distance > maxSuggestionDistance(key)) continue;
+    const canonical = target.setting.name;
+    const score = distance + nameDistance / TIE_BREAK_DIVISOR + (known === canonical ? 0 : ALIAS_PENALTY);
+    if (best !== null && best.score <= score) continue;
+    best = { suggestion: known === canonical ? canonical : `${known} (${canonical})`, score };
+  }
+  return best?.suggestion ?? null;
 }

@@ -1,37 +1,13 @@
 /**
- * Suggests what the operator may have meant by a setting name that is mistyped, or not valid where it was used.
+ * Suggests what the operator may have meant by a name that `ctl config set` cannot accept.
  *
  * @module
  */
-import { didYouMean, editDistance, findNearestWord, maxSuggestionDistance } from "../../../base/mod.ts";
+import { didYouMean, editDistance, findNearestWord } from "../../../base/mod.ts";
 import { HBA_PREFIX } from "./sections/hba.ts";
-import { ALL_SETTING_NAMES, keyOfSetting, lookUpSettingName } from "./setting_names.ts";
+import { lookUpSettingName } from "./setting_names.ts";
 import { CONFIG_SECTIONS } from "./settings.ts";
 import { ROUTER_PARAMETERS, SETTABLE_NAMES } from "./shared_settings.ts";
-
-/** An alias is suggested only if no canonical name is equally close. */
-const ALIAS_PENALTY = 0.5;
-/** Small enough that the distance between full names only breaks ties between equally close keys. */
-const TIE_BREAK_DIVISOR = 1000;
-
-/**
- * Suggests a known name for a mistyped one. The right key in the wrong section matches; the most similar section wins.
- */
-export function suggestSettingName(name: string): string | null {
-  let best: { suggestion: string; score: number } | null = null;
-  const key = keyOfSetting(name);
-  for (const [known, target] of ALL_SETTING_NAMES) {
-    if (target.kind !== "setting") continue;
-    const nameDistance = editDistance(name, known);
-    const distance = Math.min(nameDistance, editDistance(key, keyOfSetting(known)));
-    if (distance > maxSuggestionDistance(key)) continue;
-    const canonical = target.setting.name;
-    const score = distance + nameDistance / TIE_BREAK_DIVISOR + (known === canonical ? 0 : ALIAS_PENALTY);
-    if (best !== null && best.score <= score) continue;
-    best = { suggestion: known === canonical ? canonical : `${known} (${canonical})`, score };
-  }
-  return best?.suggestion ?? null;
-}
 
 /**
  * Explains why a dotted name must not be set as a PostgreSQL parameter; null for a custom one such as `app.tenant`.

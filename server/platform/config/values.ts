@@ -14,7 +14,7 @@ import {
   type ValuePart,
 } from "./setting_names.ts";
 import { type Assignment, type ConfigLayer, type ConfigProblem, formatOrigin, type SettingOrigin } from "./sources.ts";
-import { suggestSettingName } from "./suggestions.ts";
+import { suggestSettingName } from "./setting_names.ts";
 
 const MAX_QUOTED_CHARS = 80;
 

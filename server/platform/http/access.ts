@@ -123,8 +123,3 @@ export function browserOrigins(scheme: "http" | "https", addresses: readonly str
     URL.parse(`${scheme}://${address}`)?.origin ?? []
   );
 }
-
-/** Whether a request's `Origin` is a member. People type `localhost` for a member on loopback. */
-export function isMemberOrigin(origin: string, members: readonly string[]): boolean {
-  return members.includes(origin) || members.includes(origin.replace("//localhost:", "//127.0.0.1:"));
-}

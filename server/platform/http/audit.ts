@@ -9,18 +9,14 @@
 import { messageOf, writePrivateFile } from "../../../base/mod.ts";
 import { logger } from "../observe/logger.ts";
 import { summarizeRequest } from "./audit_summary.ts";
+import { AuditThrottle } from "./audit_throttle.ts";
 import type { AuditCaller } from "./permissions.ts";
 import { MAX_AUDIT_ENTRIES } from "./schemas.ts";
 
 /** The length to which a retained call's path and summary are truncated. */
 const MAX_ENTRY_CHARS = 500;
-/** How many calls without a valid token are logged in a second: anybody can make them. */
-const MAX_ANONYMOUS_PER_S = 10;
 /** How much of such a call's method and path is logged. */
 const MAX_ANONYMOUS_CHARS = 200;
-
-/** A read that is repeated, as when the web UI follows a log, is logged once in this time. */
-const REPEATED_READ_MS = 60_000;
 
 /** The recent changes, in the node's directory. */
 export const AUDIT_FILE = "audit.json";
@@ -106,12 +102,10 @@ export type AuditLog = Pick<AuditTrail, "isEnabled" | "record">;
 export class AuditTrail {
   readonly #recent = new RecentCalls();
   readonly #changes = new RecentCalls();
-  #reads = { seen: new Set<string>(), untilMs: -Infinity };
-  #anonymous = { logged: 0, untilMs: -Infinity };
-  /** The anonymous calls over the rate limit since the last one that was logged. */
-  #skipped = 0;
+  readonly #throttle = new AuditThrottle();
+  /** Null until `persistChangesTo()` has read it. */
   #file: string | null = null;
-  #isSaveDue = false;
+  #isSaveQueued = false;
   #saving = Promise.resolve();
 
   constructor(
@@ -151,12 +145,12 @@ export class AuditTrail {
   }
 
   /** Schedules a write of the file. Changes that arrive before it starts share that write. */
-  #save(): void {
+  #queueSave(): void {
     const file = this.#file;
-    if (file === null || this.#isSaveDue) return;
-    this.#isSaveDue = true;
+    if (file === null || this.#isSaveQueued) return;
+    this.#isSaveQueued = true;
     this.#saving = this.#saving.then(() => {
-      this.#isSaveDue = false;
+      this.#isSaveQueued = false;
       return writePrivateFile(file, JSON.stringify(this.#changes.entries));
     }).catch((error) => LOG.debug("The changes were not saved", { reason: messageOf(error) }));
   }
@@ -166,11 +160,13 @@ export class AuditTrail {
     const { kind, caller, from, call, route, outcome, isDryRun } = entry;
     const isDenied = DENIED_OUTCOMES.has(outcome);
     if (this.mode === "off" || !(this.isEnabled(kind) || isDenied)) return;
-    if (kind === "read" && !isDenied && this.#isRepeated(`${caller} ${from} ${route}`)) return;
+    if (kind === "read" && !isDenied && this.#throttle.isRepeatedRead(`${caller} ${from} ${route}`, this.nowMs())) {
+      return;
+    }
 
     const isAnonymous = caller === "nobody";
-    const notLogged = isAnonymous ? this.#admitAnonymous() : 0;
-    if (notLogged === null) return;
+    if (isAnonymous && !this.#throttle.admitAnonymous(this.nowMs())) return;
+    const notLogged = isAnonymous ? this.#throttle.takeSkippedCount() : 0;
 
     const request = summarizeRequest(entry.request);
     if (kind !== "data") this.#retain(entry, request ?? "");
@@ -209,30 +205,7 @@ export class AuditTrail {
     if (caller === "nobody" || isDryRun) return;
     if (kind === "control" || DENIED_OUTCOMES.has(outcome)) {
       this.#changes.add(group, entry);
-      this.#save();
+      this.#queueSave();
     }
-  }
-
-  #isRepeated(read: string): boolean {
-    const nowMs = this.nowMs();
-    if (nowMs >= this.#reads.untilMs) this.#reads = { seen: new Set(), untilMs: nowMs + REPEATED_READ_MS };
-    if (this.#reads.seen.has(read)) return true;
-    this.#reads.seen.add(read);
-    return false;
-  }
-
-  /** Returns null for a call over the rate limit, else how many were over it since the last line. */
-  #admitAnonymous(): number | null {
-    const nowMs = this.nowMs();
-    if (nowMs >= this.#anonymous.untilMs) this.#anonymous = { logged: 0, untilMs: nowMs + 1000 };
-    if (this.#anonymous.logged >= MAX_ANONYMOUS_PER_S) {
-      this.#skipped += 1;
-      return null;
-    }
-
-    this.#anonymous.logged += 1;
-    const skipped = this.#skipped;
-    this.#skipped = 0;
-    return skipped;
   }
 }

@@ -8,7 +8,7 @@
  */
 import { setImmediate } from "node:timers";
 import { systemClock, withTimeout } from "../../../base/mod.ts";
-import { busyProblem } from "./problem.ts";
+import { busyProblem, type Problem } from "./problem.ts";
 
 /** How many requests one caller may have open, with its streams. */
 export const MAX_CALLER_REQUESTS = 256;
@@ -17,12 +17,12 @@ export const MAX_CALLER_BYTES = 24 << 20;
 /** The memory reserved for a request until its response size is known. A change that returns keys counts as a read. */
 export const ASSUMED_BYTES = { read: 3 << 20, change: 32 << 10 };
 /** A response is held three times: as text, as bytes, and encrypted. */
-export const COPIES = 3;
+export const RESPONSE_COPIES = 3;
 /** A body is also parsed, logged and sent to the peers. */
 const BODY_COPIES = 6;
 /** How long a request waits for its caller's memory. */
 const RESERVE_TIMEOUT_MS = 5000;
-/** A body arrives while its request waits, so one that is larger is refused at once. */
+/** A waiting request's body is buffered outside of the quota, so one with a larger body is refused instead. */
 const MAX_WAITING_BODY_BYTES = 16 << 10;
 
 /** Releases a reservation. A second call does nothing. */
@@ -34,7 +34,7 @@ export class CallerLoad {
   readonly #open = new Map<object, number>();
   #requests = 0;
   #bytes = 0;
-  #isWaking = false;
+  #isWakeScheduled = false;
   /** The reservations that wait for memory, in order of arrival. */
   readonly #waiting = new Set<() => void>();
 
@@ -54,14 +54,15 @@ export class CallerLoad {
       if (this.#requests === 0) this.onIdle();
     };
 
-    const isFull = this.#requests >= MAX_CALLER_REQUESTS;
-    if (isFull || (this.#open.get(route) ?? 0) >= maxOpen) {
-      const what = isFull ? `${MAX_CALLER_REQUESTS} requests` : `${maxOpen} requests for ${path}`;
-      throw busyProblem(`${what} of ${this.caller} are open on this node; end some, or use another token`);
-    }
+    if (this.#requests >= MAX_CALLER_REQUESTS) throw this.#tooManyOpen(`${MAX_CALLER_REQUESTS} requests`);
+    if ((this.#open.get(route) ?? 0) >= maxOpen) throw this.#tooManyOpen(`${maxOpen} requests for ${path}`);
 
     adjustCount(1);
     return new OpenRequest(this, () => adjustCount(-1));
+  }
+
+  #tooManyOpen(requests: string): Problem {
+    return busyProblem(`${requests} of ${this.caller} are open on this node; end some, or use another token`);
   }
 
   /** Counts memory that is in use already. */
@@ -77,28 +78,28 @@ export class CallerLoad {
   /**
    * Reserves memory once the caller is below its quota. The wait is bounded, because stalled connections are closed.
    */
-  take(bytes: number): Promise<Release> {
-    if (!this.isFull) return Promise.resolve(this.hold(bytes));
+  holdWhenAvailable(bytes: number): Promise<Release> {
+    if (!this.mustWait) return Promise.resolve(this.hold(bytes));
     return new Promise((resolve) => this.#waiting.add(() => resolve(this.hold(bytes))));
   }
 
-  get isOverBound(): boolean {
+  get isOverQuota(): boolean {
     return this.#bytes >= MAX_CALLER_BYTES;
   }
 
   /** Whether a new reservation must wait, for memory or behind earlier ones. */
-  get isFull(): boolean {
-    return this.#waiting.size > 0 || this.isOverBound;
+  get mustWait(): boolean {
+    return this.#waiting.size > 0 || this.isOverQuota;
   }
 
   /** Wakes waiters in the next turn of the event loop, when the responses that were just built have been counted. */
   #wakeSoon(): void {
-    if (this.#isWaking) return;
-    this.#isWaking = true;
+    if (this.#isWakeScheduled) return;
+    this.#isWakeScheduled = true;
     setImmediate(() => {
-      this.#isWaking = false;
+      this.#isWakeScheduled = false;
       for (const wake of this.#waiting) {
-        if (this.isOverBound) return;
+        if (this.isOverQuota) return;
         this.#waiting.delete(wake);
         wake();
       }
@@ -122,9 +123,9 @@ export class OpenRequest {
     const bytes = assumedBytes + BODY_COPIES * bodyBytes;
     const { load } = this;
     this.#release();
-    if (!load.isFull) return this.respond(bytes);
+    if (!load.mustWait) return this.resize(bytes);
     if (bodyBytes <= MAX_WAITING_BODY_BYTES) {
-      const pending = load.take(bytes);
+      const pending = load.holdWhenAvailable(bytes);
       const granted = await withTimeout(pending, { clock: systemClock(), timeoutMs: RESERVE_TIMEOUT_MS });
       if (granted) {
         this.#release = granted.value;
@@ -139,7 +140,7 @@ export class OpenRequest {
   }
 
   /** Replaces the request's reservation, without waiting. */
-  respond(bytes: number): void {
+  resize(bytes: number): void {
     this.#release();
     if (!this.#isClosed) this.#release = this.load.hold(bytes);
   }
@@ -150,7 +151,7 @@ export class OpenRequest {
     const cancel = (): Promise<void> => reader.cancel().finally(this.close);
     return new ReadableStream({
       pull: async (controller) => {
-        this.respond(0);
+        this.resize(0);
         const { value } = await reader.read().catch((error) => {
           this.close();
           throw error;
@@ -161,7 +162,7 @@ export class OpenRequest {
           return;
         }
 
-        this.respond(COPIES * value.length);
+        this.resize(RESPONSE_COPIES * value.length);
         controller.enqueue(value);
       },
       cancel,

@@ -47,9 +47,10 @@ const PROTECTED_SHARE = 0.25;
 
 /**
  * The memory of a closed TLS connection or inner server returns only with a full garbage collection. So there is a rate
- * limit on those that never show a credential: a burst and a rate for one address, and for all.
+ * limit on those that never show a credential: a burst and a rate for one address, and `totalFactor` times as much for
+ * all together.
  */
-const UNAUTHENTICATED_TLS_RATE = { burst: 200, perSecond: 40, allFactor: 2 };
+const UNAUTHENTICATED_TLS_RATE = { burst: 200, perSecond: 40, totalFactor: 2 };
 /** The key of the leaky bucket that all addresses share. */
 const ALL_HOSTS = "";
 
@@ -69,7 +70,7 @@ type DisconnectReason =
 /** A listener's current connections and its cumulative disconnects. */
 export interface HttpListenerStats {
   readonly connections: number;
-  readonly cuts: Readonly<Record<DisconnectReason, number>>;
+  readonly disconnects: Readonly<Record<DisconnectReason, number>>;
 }
 
 /** The state needed to enforce the limits on one connection. */
@@ -78,9 +79,9 @@ export interface HttpConnection {
   readonly host: string;
   /** The caller that first authenticated on it; the address until then, and on the peer port. */
   caller: string;
-  readonly sinceMs: number;
+  readonly openedAtMs: number;
   readonly close: () => void;
-  /** Whether it has TLS state or an inner server. */
+  /** Whether it has TLS state or an inner server (see peers/dialer.ts), whose memory outlives the connection. */
   isCostly: boolean;
   /** The number of active requests. */
   active: number;
@@ -126,7 +127,7 @@ class Pool {
   }
 
   /** Picks the oldest connection of the group with the highest rank, preferring an idle or stalled one. */
-  victim(rank: (key: string, weight: number) => number): HttpConnection | undefined {
+  pickVictim(rank: (key: string, weight: number) => number): HttpConnection | undefined {
     let highestRank = -Infinity;
     let members = new Set<HttpConnection>();
     for (const [key, group] of this.#groups) {
@@ -159,7 +160,7 @@ export class ConnectionTable {
   readonly #trusted = new Pool();
   /** The trusted connections, grouped by caller instead of by address. */
   readonly #callers = new Pool(({ caller }) => caller);
-  readonly #cuts = { no_request: 0, idle: 0, stalled: 0, displaced: 0, too_often: 0 };
+  readonly #disconnects = { no_request: 0, idle: 0, stalled: 0, displaced: 0, too_often: 0 };
   /** A leaky bucket for each address, which counts the costly connections that have ended unauthenticated. */
   readonly #buckets = new Map<string, number>();
   #sweptAtMs = 0;
@@ -179,7 +180,7 @@ export class ConnectionTable {
   }
 
   stats(): HttpListenerStats {
-    return { connections: this.#unauthenticated.weights.size + this.#trusted.total, cuts: this.#cuts };
+    return { connections: this.#unauthenticated.weights.size + this.#trusted.total, disconnects: this.#disconnects };
   }
 
   /** Adds an unauthenticated connection, and evicts others if the pool overflows. */
@@ -187,7 +188,7 @@ export class ConnectionTable {
     const connection = {
       host,
       caller: host,
-      sinceMs: nowMs,
+      openedAtMs: nowMs,
       close,
       isCostly: false,
       active: 0,
@@ -214,7 +215,7 @@ export class ConnectionTable {
     this.#trusted.add(connection, 1);
     this.#callers.add(connection, 1);
     if (this.#trusted.total <= this.#maxTrusted && this.#callers.weightOf(caller) <= MAX_CALLER_CONNECTIONS) return;
-    this.#disconnect(this.#callers.victim((_, weight) => weight), "displaced");
+    this.#disconnect(this.#callers.pickVictim((_, weight) => weight), "displaced");
   }
 
   /** Forgets a closed connection. One that was costly and never authenticated counts against its address. */
@@ -236,10 +237,10 @@ export class ConnectionTable {
    */
   admitCostly(connection: HttpConnection): boolean {
     if (connection.isCostly) return true;
-    const { burst, allFactor } = UNAUTHENTICATED_TLS_RATE;
+    const { burst, totalFactor } = UNAUTHENTICATED_TLS_RATE;
     const hostLevel = this.#buckets.get(connection.host) ?? 0;
     const totalLevel = this.#buckets.get(ALL_HOSTS) ?? 0;
-    const isAdmitted = hostLevel === 0 || (hostLevel < burst && totalLevel < allFactor * burst);
+    const isAdmitted = hostLevel === 0 || (hostLevel < burst && totalLevel < totalFactor * burst);
     if (!isAdmitted) this.#disconnect(connection, "too_often");
     connection.isCostly = isAdmitted;
     return isAdmitted;
@@ -255,10 +256,10 @@ export class ConnectionTable {
   }
 
   #drainBuckets(nowMs: number): void {
-    const { perSecond, allFactor } = UNAUTHENTICATED_TLS_RATE;
+    const { perSecond, totalFactor } = UNAUTHENTICATED_TLS_RATE;
     const drained = perSecond * (nowMs - this.#sweptAtMs) / 1000;
     for (const [host, level] of this.#buckets) {
-      const remaining = level - (host === ALL_HOSTS ? allFactor * drained : drained);
+      const remaining = level - (host === ALL_HOSTS ? totalFactor * drained : drained);
       if (remaining > 0) this.#buckets.set(host, remaining);
       else this.#buckets.delete(host);
     }
@@ -267,8 +268,8 @@ export class ConnectionTable {
 
   #expiryReason(connection: HttpConnection, nowMs: number): DisconnectReason | null {
     const { firstRequestMs, idleMs, stallMs, unauthenticatedMs } = this.limits;
-    const { sinceMs, active, idleSinceMs, stalledSinceMs } = connection;
-    const ageMs = nowMs - sinceMs;
+    const { openedAtMs, active, idleSinceMs, stalledSinceMs } = connection;
+    const ageMs = nowMs - openedAtMs;
 
     if (stalledSinceMs !== null && nowMs - stalledSinceMs > stallMs) return "stalled";
     if (this.#unauthenticated.weights.has(connection) && ageMs > unauthenticatedMs) return "no_request";
@@ -282,11 +283,11 @@ export class ConnectionTable {
     const pool = this.#unauthenticated;
     const maxBytes = this.#maxUnauthenticatedBytes;
     while (pool.weightOf(grownHost) > ADDRESS_SHARE * maxBytes) {
-      this.#disconnect(pool.victim((host) => host === grownHost ? 1 : 0), "displaced");
+      this.#disconnect(pool.pickVictim((host) => host === grownHost ? 1 : 0), "displaced");
     }
 
     while (pool.total > maxBytes) {
-      const victim = pool.victim((host, bytes) => {
+      const victim = pool.pickVictim((host, bytes) => {
         // Rank known addresses below all others, so that a flood from many addresses cannot keep a member out.
         const isProtected = this.#trusted.weightOf(host) > 0 && bytes < PROTECTED_SHARE * maxBytes;
         return isProtected ? bytes - maxBytes : bytes;
@@ -297,7 +298,7 @@ export class ConnectionTable {
 
   #disconnect(connection: HttpConnection | undefined, reason: DisconnectReason): void {
     if (!connection) return;
-    this.#cuts[reason] += 1;
+    this.#disconnects[reason] += 1;
     this.delete(connection);
     connection.close();
   }

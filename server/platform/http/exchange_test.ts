@@ -81,7 +81,7 @@ Deno.test("a client that hangs up before a whole request frees its slot at once"
     await waitFor("all are in", () => httpListener.stats().connections === 3);
     for (const conn of conns) conn.close();
     await waitFor("all have left", () => httpListener.stats().connections === 0);
-    assertEquals(httpListener.stats().cuts.no_request, 0);
+    assertEquals(httpListener.stats().disconnects.no_request, 0);
   }));
 
 Deno.test("a request whose caller hangs up before the answer is aborted", () => {

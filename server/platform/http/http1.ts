@@ -12,7 +12,7 @@ import type net from "node:net";
 import { chunksOf, type Clock } from "../../../base/mod.ts";
 import { noteLargeMessage } from "../os/garbage_collection.ts";
 import { limitSocketBuffers } from "../os/socket_buffers.ts";
-import { COPIES } from "./caller_load.ts";
+import { RESPONSE_COPIES } from "./caller_load.ts";
 import type { HttpConnection } from "./connection_table.ts";
 import { HttpListener, type HttpListenerOptions, MAX_HEADER_BYTES, MAX_PIPELINED } from "./listener.ts";
 import type { RouteRequest } from "./route.ts";
@@ -194,7 +194,7 @@ class Exchange {
 
   #holdUnsent(bytes: number): void {
     if (bytes === 0) return;
-    this.#heldBytes = COPIES * bytes;
+    this.#heldBytes = RESPONSE_COPIES * bytes;
     this.#markStalled();
     this.listener.table.hold(this.connection, this.#heldBytes);
   }

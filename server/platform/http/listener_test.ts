@@ -76,7 +76,7 @@ Deno.test("unauthenticated clients that do not read lose their responses, and a 
     };
     const trusted = await ask("/token");
     for (let n = 0; n < 6; n++) await ask("/");
-    await waitFor("unauthenticated clients are displaced", () => httpListener.stats().cuts.displaced >= 5);
+    await waitFor("unauthenticated clients are displaced", () => httpListener.stats().disconnects.displaced >= 5);
     assert((await readAll(trusted)).endsWith(large));
   });
 });
@@ -95,7 +95,7 @@ Deno.test("a header that comes byte by byte is cut, and meanwhile others are ser
     await waitFor("the connection is accepted", () => httpListener.stats().connections === 1);
     await writeAll(conn, "GET / HTTP/1.1\r\nx-drip: ");
     for (let step = 0; step < 4; step++) {
-      assertEquals(httpListener.stats().cuts.no_request, 0);
+      assertEquals(httpListener.stats().disconnects.no_request, 0);
       await writeAll(conn, "a");
       // Not fetch(): its pool may open a spare connection, which would be cut too.
       using other = await connect(httpListener);
@@ -104,7 +104,7 @@ Deno.test("a header that comes byte by byte is cut, and meanwhile others are ser
       clock.pass(50);
     }
     assertEquals(await readAll(conn), "");
-    assertEquals(httpListener.stats().cuts.no_request, 1);
+    assertEquals(httpListener.stats().disconnects.no_request, 1);
   }, clock);
 });
 
@@ -118,7 +118,7 @@ Deno.test("an idle connection is closed, and one with a response in progress is 
       using conn = await connect(httpListener);
       await writeAll(conn, "GET / HTTP/1.1\r\nhost: a\r\n\r\nGET");
       assertMatch(await readAll(conn), /hello/);
-      assertEquals(httpListener.stats().cuts.idle, 1);
+      assertEquals(httpListener.stats().disconnects.idle, 1);
       held.resolve(new Response("late"));
       assertEquals(await answer, "late");
     },
@@ -131,7 +131,7 @@ Deno.test("a client that never reads is disconnected, and no more is buffered fo
     using conn = await connect(httpListener);
     await writeAll(conn, "GET / HTTP/1.1\r\nhost: a\r\n\r\n");
     await waitFor("the stream is cancelled", isCancelled);
-    assertEquals(httpListener.stats().cuts.stalled, 1);
+    assertEquals(httpListener.stats().disconnects.stalled, 1);
     assert(sentBytes() < 64 << 20, `${sentBytes()} bytes were taken`);
   });
 });
@@ -144,7 +144,7 @@ Deno.test("many silent connections keep nobody out", () =>
       using client = Deno.createHttpClient({});
       assertEquals(await receivedText(url, client), "hello");
       assert(httpListener.stats().connections <= 8);
-      assert(httpListener.stats().cuts.displaced >= 32);
+      assert(httpListener.stats().disconnects.displaced >= 32);
     } finally {
       for (const conn of crowd) conn.close();
     }

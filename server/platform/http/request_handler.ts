@@ -4,8 +4,7 @@
  *
  * @module
  */
-import { Deadlines, messageOf, randomId, systemClock } from "../../../base/mod.ts";
-import { RaftError, type RaftErrorCode } from "../../../raft/mod.ts";
+import { Deadlines, randomId, systemClock } from "../../../base/mod.ts";
 import { type AccessRules, authenticate, authorize, isStatusRoute, type RequestSource } from "./access.ts";
 import type { AuditedCall, AuditLog } from "./audit.ts";
 import {
@@ -16,21 +15,14 @@ import {
   problemOfCall,
   requireTimeLeft,
 } from "./call_deadline.ts";
-import { ASSUMED_BYTES, CallerLoad, COPIES, type OpenRequest } from "./caller_load.ts";
+import { ASSUMED_BYTES, CallerLoad, type OpenRequest, RESPONSE_COPIES } from "./caller_load.ts";
 import { NAMES_HEADER } from "./contract.ts";
+import { noRouteProblem, problemOf, problemResponse } from "./error_responses.ts";
 import { type CallerIdentity, hasPermission, revokedProblem } from "./permissions.ts";
-import { Problem, PROBLEM_STATUS, type ProblemCode } from "./problem.ts";
-import { whyRouteRemoved } from "./removed_routes.ts";
+import { Problem, type ProblemCode } from "./problem.ts";
 import { readBodyText } from "./request_body.ts";
-import {
-  isMutatingRoute,
-  jsonResponse,
-  type Route,
-  type RouteCall,
-  type RouteRequest,
-  toHttpResponse,
-} from "./route.ts";
-import { type RouteMatch, RouteTable } from "./route_table.ts";
+import { isMutatingRoute, type Route, type RouteCall, type RouteRequest, toHttpResponse } from "./route.ts";
+import { RouteTable } from "./route_table.ts";
 
 /** The shared empty query. It must not be modified. */
 const NO_QUERY = new URLSearchParams();
@@ -38,19 +30,6 @@ const NO_QUERY = new URLSearchParams();
 const SMALL_RESPONSE_CHARS = 4096;
 /** The time limit for receiving a whole body. */
 const BODY_TIMEOUT_MS = 30_000;
-
-const RAFT_PROBLEMS: Readonly<Record<RaftErrorCode, ProblemCode>> = {
-  not_leader: "not_leader",
-  no_quorum: "no_quorum",
-  busy: "busy",
-  too_large: "too_large",
-  outcome_unknown: "outcome_unknown",
-  stopped: "stopping",
-  membership: "conflict",
-  apply_failed: "stopping",
-  storage_failed: "stopping",
-  bad_call: "no_quorum",
-};
 
 export interface RequestHandlerOptions {
   readonly routes: readonly Route[];
@@ -62,9 +41,9 @@ export interface RequestHandlerOptions {
   /** The names of the present and former members, by ID. */
   readonly names?: () => ReadonlyMap<number, string | undefined>;
   /** Called when a request starts. */
-  readonly begin: () => void;
+  readonly onRequest: () => void;
   /** Called when a request has been answered. */
-  readonly observe: (route: Route | null, request: RouteRequest, status: number, tookMs: number) => void;
+  readonly onResponse: (route: Route | null, request: RouteRequest, status: number, tookMs: number) => void;
   /** Records changes, refusals, and reads that need the permission `administer`. */
   readonly audit: AuditLog;
   /** Called for unexpected errors. */
@@ -90,7 +69,7 @@ interface RequestContext {
   deadline: CallDeadline;
   body: string;
   /** The request's share of its caller's quota; null if it has none. */
-  open: OpenRequest | null;
+  quota: OpenRequest | null;
 }
 
 type Outcome = "done" | ProblemCode;
@@ -115,7 +94,7 @@ export class RequestHandler {
 
   /** Responds to one request. An error of a check or a handler becomes a problem response. */
   async handle(request: RouteRequest, source: RequestSource): Promise<Response> {
-    const { nowMs, begin, observe } = this.#options;
+    const { nowMs, onRequest, onResponse } = this.#options;
     const startedAtMs = nowMs();
     const { method } = request;
     const { path, search } = splitUrl(request.url);
@@ -124,7 +103,7 @@ export class RequestHandler {
     const context: RequestContext = {
       request,
       source,
-      requestId: this.#idOf(request),
+      requestId: this.#requestIdOf(request),
       startedAtMs,
       path,
       query: search === "" ? NO_QUERY : new URLSearchParams(search),
@@ -133,13 +112,13 @@ export class RequestHandler {
       identity: null,
       deadline: NO_CALL_DEADLINE,
       body: "",
-      open: null,
+      quota: null,
     };
 
     let outcome: Outcome = "done";
     let response: Response;
     this.#active += 1;
-    begin();
+    onRequest();
     try {
       if (match.kind !== "route") throw noRouteProblem(match, method, path);
       response = await this.#run(context, match.route, match.params);
@@ -147,7 +126,7 @@ export class RequestHandler {
       const problem = problemOfCall(problemOf(error, context.isChange), context.deadline);
       outcome = problem.code;
       if (outcome === "internal") this.#options.onError(error, context.requestId);
-      response = this.#problemResponse(problem, path, context.requestId);
+      response = problemResponse(problem, context, this.#options.apiOf);
     } finally {
       this.#active -= 1;
       if (this.#active === 0) this.#drained?.resolve();
@@ -156,7 +135,7 @@ export class RequestHandler {
     holdUntilSent(context, response);
     if (!route?.isForKeys) this.#addMemberNames(context, response);
     const tookMs = nowMs() - startedAtMs;
-    observe(route, request, response.status, tookMs);
+    onResponse(route, request, response.status, tookMs);
     if (route) this.#audit(context, route, outcome, tookMs);
 
     if (method === "HEAD" || method === "OPTIONS") return await withoutBody(response, method);
@@ -191,8 +170,8 @@ export class RequestHandler {
     if (!isPublic) {
       const hasBody = route.method !== "GET" && route.method !== "DELETE";
       const bodyBytes = hasBody ? expectedBodyBytes(request, maxBodyBytes) : 0;
-      context.open = this.#loadOf(caller).open(route);
-      await context.open.reserve(expectedResponseBytes(route), bodyBytes);
+      context.quota = this.#loadOf(caller).open(route);
+      await context.quota.reserve(expectedResponseBytes(route), bodyBytes);
       if (hasBody) context.body = await readBodyText(request, maxBodyBytes, this.#bodyDeadlines);
     }
 
@@ -202,9 +181,19 @@ export class RequestHandler {
       context.identity = { ...context.identity, right };
     }
 
-    const { identity, deadline, body, open } = context;
+    const { identity, deadline, body, quota } = context;
     requireTimeLeft(deadline);
-    const result = await route.handle({ request, params, query, body, requestId, identity, from, deadline, open });
+    const result = await route.handle({
+      request,
+      params,
+      query,
+      body,
+      requestId,
+      identity,
+      from,
+      deadline,
+      open: quota,
+    });
 
     // Withhold what a read found if its token was revoked while it waited. A change is exempt, because it may have
     // revoked its own token. A stream is checked before each chunk.
@@ -212,16 +201,24 @@ export class RequestHandler {
     const isPlainRead = !isChange && !result.stream && request.method !== "DELETE";
     if (isPlainRead && !isValid()) throw revokedProblem();
 
-    // The listener limits the memory of unauthenticated connections only, so on others the caller's quota must.
-    const isLargePublic = isPublic && result.text.length > SMALL_RESPONSE_CHARS;
-    const connectionOwner = isLargePublic && source.kind === "tcp" ? source.trusted?.() : null;
-    if (connectionOwner) {
-      context.open = this.#loadOf(connectionOwner).open(route);
-      await context.open.reserve(0, result.text.length);
+    if (isPublic && result.text.length > SMALL_RESPONSE_CHARS) {
+      await this.#chargePublicResponse(context, route, result.text);
     }
 
-    if (!result.stream || !context.open) return toHttpResponse(result, requestId);
-    return toHttpResponse({ ...result, stream: context.open.follow(result.stream, isValid) }, requestId);
+    if (!result.stream || !context.quota) return toHttpResponse(result, requestId);
+    return toHttpResponse({ ...result, stream: context.quota.follow(result.stream, isValid) }, requestId);
+  }
+
+  /**
+   * Charges a public route's response to the caller that has authenticated on its connection, if there is one. The
+   * listener limits the memory of unauthenticated connections only, so nothing else would bound it.
+   */
+  async #chargePublicResponse(context: RequestContext, route: Route, text: string): Promise<void> {
+    const { source } = context;
+    const caller = source.kind === "tcp" ? source.trusted?.() : null;
+    if (!caller) return;
+    context.quota = this.#loadOf(caller).open(route);
+    await context.quota.reserve(0, text.length);
   }
 
   #deadlineOf({ request, startedAtMs }: RequestContext, route: Route, identity: CallerIdentity): CallDeadline {
@@ -271,35 +268,11 @@ export class RequestHandler {
     return load;
   }
 
-  #idOf({ headers }: RouteRequest): string {
+  #requestIdOf({ headers }: RouteRequest): string {
     const clientId = headers.get("x-request-id");
     if (clientId !== null && /^[\w.-]{1,64}$/.test(clientId)) return clientId;
     this.#lastId += 1;
     return `${this.#idPrefix}-${this.#lastId.toString(36)}`;
-  }
-
-  /** Formats a problem as RFC 9457 specifies. */
-  #problemResponse(
-    { code, message, options: { leader, extra, headers } }: Pick<Problem, "code" | "message" | "options">,
-    path: string,
-    requestId: string,
-  ): Response {
-    const [status, title] = PROBLEM_STATUS[code];
-    const body: Record<string, unknown> = {
-      type: "about:blank",
-      title,
-      status,
-      code,
-      detail: message,
-      request_id: requestId,
-    };
-
-    if (leader) body.leader = { id: leader.id, api: this.#options.apiOf(leader.id) };
-    Object.assign(body, extra);
-    // ramd's clients read the text of an error from this field.
-    if (path.startsWith("/api/v1/")) body.error = message;
-    const response = { ...jsonResponse(body, status), contentType: "application/problem+json" };
-    return toHttpResponse(headers ? { ...response, headers } : response, requestId);
   }
 }
 
@@ -315,18 +288,18 @@ function expectedBodyBytes({ headers }: RouteRequest, maxBytes: number): number 
 }
 
 function expectedResponseBytes(route: Route): number {
-  if (route.responseBytes !== undefined) return COPIES * route.responseBytes;
+  if (route.responseBytes !== undefined) return RESPONSE_COPIES * route.responseBytes;
   return isMutatingRoute(route) ? ASSUMED_BYTES.change : ASSUMED_BYTES.read;
 }
 
 /** Counts a response against its caller's quota until it is sent, so that a slow reader delays only itself. */
-function holdUntilSent({ open, source }: RequestContext, response: Response): void {
-  if (open === null) return;
+function holdUntilSent({ quota, source }: RequestContext, response: Response): void {
+  if (quota === null) return;
   const length = response.headers.get("content-length");
-  open.respond(COPIES * Number(length));
-  if (source.kind === "tcp" && source.onSent) return source.onSent(open.close);
+  quota.resize(RESPONSE_COPIES * Number(length));
+  if (source.kind === "tcp" && source.onSent) return source.onSent(quota.close);
   // The Unix socket does not report when a response is sent. A stream closes its request when it ends.
-  if (length !== null) open.close();
+  if (length !== null) quota.close();
 }
 
 async function withoutBody(response: Response, method: "HEAD" | "OPTIONS"): Promise<Response> {
@@ -346,16 +319,6 @@ function splitUrl(url: string): { path: string; search: string } {
     : { path: url.slice(start, queryStart), search: url.slice(queryStart + 1) };
 }
 
-function noRouteProblem(match: RouteMatch, method: string, path: string): Problem {
-  const removed = whyRouteRemoved(method, path);
-  if (removed) return new Problem("not_found", removed);
-  if (match.kind !== "other_methods") return new Problem("not_found", "Endpoint not found; see docs/reference/api.md");
-  const allow = match.allow.join(", ");
-  return new Problem("method_not_allowed", `The route does not support ${method}; allowed: ${allow}`, {
-    headers: { allow },
-  });
-}
-
 function idempotencyKeyOf({ headers }: RouteRequest, { right, caller }: CallerIdentity): string | null {
   const id = headers.get("idempotency-key");
   if (id === null) return null;
@@ -364,16 +327,4 @@ function idempotencyKeyOf({ headers }: RouteRequest, { right, caller }: CallerId
   }
   // Scoped by caller, so that an application can't take the idempotency key of an operator's change.
   return right === "keys" ? `${caller} ${id}` : id;
-}
-
-/** Converts an error to the problem that the client receives. */
-export function problemOf(error: unknown, isChange: boolean): Problem {
-  if (error instanceof Problem) return error;
-  if (!(error instanceof RaftError)) {
-    return new Problem("internal", `The node failed on this request: ${messageOf(error)}`, { cause: error });
-  }
-  const mapped = RAFT_PROBLEMS[error.code];
-  // A change that was in progress when the node ended may have been committed.
-  const code = mapped === "stopping" && isChange ? "outcome_unknown" : mapped;
-  return new Problem(code, error.message, { leader: error.leader, cause: error });
 }

@@ -4,7 +4,7 @@ import { wordingOf } from "../../../tests/wording/mod.ts";
 import { SERVE } from "../../../tests/wording/patterns/serve.ts";
 import { type AuditedCall, AuditTrail } from "./audit.ts";
 import type { AccessRules, RequestSource } from "./access.ts";
-import { COPIES, MAX_CALLER_BYTES, MAX_CALLER_REQUESTS } from "./caller_load.ts";
+import { MAX_CALLER_BYTES, MAX_CALLER_REQUESTS, RESPONSE_COPIES } from "./caller_load.ts";
 import { Problem } from "./problem.ts";
 import { RequestHandler, type RequestHandlerOptions } from "./request_handler.ts";
 import { jsonResponse, type Route } from "./route.ts";
@@ -42,8 +42,8 @@ function handlerOf(
     rules: RULES,
     maxBodyBytes: 10,
     apiOf: (id) => `api-${id}`,
-    begin: () => {},
-    observe: () => {},
+    onRequest: () => {},
+    onResponse: () => {},
     audit: new AuditTrail("off"),
     onError: () => {},
     nowMs: () => 0,
@@ -228,7 +228,7 @@ Deno.test("a caller's large reads begin only as far as their responses will fit"
     await held.promise;
     return jsonResponse({});
   };
-  const responseBytes = MAX_CALLER_BYTES / COPIES / 2;
+  const responseBytes = MAX_CALLER_BYTES / RESPONSE_COPIES / 2;
   const routes = [{ method: "GET", path: "/a", access: "read", summary: "", responseBytes, handle } as const];
   const handler = handlerOf(handle, { routes }, { kind: "tcp", host: "10.0.0.9" });
   const ask = (token: string): Promise<Response> => handler(get("/a", { authorization: `Bearer ${token}` }));
@@ -259,8 +259,8 @@ Deno.test("every request is observed once, with its route, status and time", asy
   let nowMs = 0;
   const handler = handlerOf(() => jsonResponse({}, 201), {
     nowMs: () => nowMs += 5,
-    begin: () => begun += 1,
-    observe: (route, request, status, tookMs) => seen.push([route?.path ?? null, request.method, status, tookMs]),
+    onRequest: () => begun += 1,
+    onResponse: (route, request, status, tookMs) => seen.push([route?.path ?? null, request.method, status, tookMs]),
   });
 
   await handler(get());

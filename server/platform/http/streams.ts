@@ -5,7 +5,7 @@
  * @module
  */
 import { systemClock, Waker } from "../../../base/mod.ts";
-import { type CallerLoad, COPIES, type Release } from "./caller_load.ts";
+import { type CallerLoad, type Release, RESPONSE_COPIES } from "./caller_load.ts";
 
 /** How a source notifies a stream. */
 export interface StreamListener {
@@ -44,6 +44,7 @@ export function followStream<T>(source: StreamSource<T>): ReadableStream<T> {
   }, { highWaterMark: 0 });
 }
 
+/** Copies a source's messages into one stream, one batch for each read of the client. */
 class Follower<T> {
   readonly #waker = new Waker(systemClock());
   readonly #unsubscribe: () => void;
@@ -71,18 +72,18 @@ class Follower<T> {
     while (!this.#isEnded) {
       // A batch's size is unknown until it is read, so nothing can be reserved. Queue up, and check again after waking,
       // because another stream may have been first. No await may come between that check and the read.
-      let mustWait = load?.isFull;
+      let mustWait = load?.mustWait;
       while (load && mustWait) {
-        const release = await load.take(0);
+        const release = await load.holdWhenAvailable(0);
         release();
         if (this.#isEnded) return;
-        mustWait = load.isOverBound;
+        mustWait = load.isOverQuota;
       }
 
       const messages = source.next(this.#end);
       if (load && !this.#isEnded) {
         const bytes = messages.reduce((sum, message) => sum + sizeOf(message), 0);
-        this.#releaseBatch = load.hold(COPIES * bytes);
+        this.#releaseBatch = load.hold(RESPONSE_COPIES * bytes);
       }
       for (const message of messages) controller.enqueue(message);
       if (this.#isEnded || messages.length > 0) return;

@@ -1,7 +1,7 @@
 import { assertEquals } from "@std/assert";
 import { present } from "../../../base/errors.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
-import { validateLabelName, validateMetricName } from "./metrics.ts";
+import { validateLabelName, validateMetricName } from "./metric_names.ts";
 
 const assertWording = wordingOf(import.meta.url);
 

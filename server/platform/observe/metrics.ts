@@ -6,22 +6,22 @@
  * @module
  */
 import { invariant } from "../../../base/mod.ts";
+import { validateLabelName, validateMetricName } from "./metric_names.ts";
+import {
+  formatValue,
+  type LabelPairs,
+  type MetricType,
+  renderMetric,
+  type ScrapedMetric,
+  type SeriesSample,
+} from "./metrics_text.ts";
 
 /** The maximum number of series per metric. Further ones are merged into a series whose labels are all `other`. */
 export const MAX_SERIES = 1000;
 
 /** The label value of the overflow series; see {@linkcode MAX_SERIES}. */
 export const OTHER_LABEL = "other";
-const METRIC_NAME = /^(pgraft|process)_[a-z0-9]+(_[a-z0-9]+)*$/;
-/** Base units only: a dashboard must never have to guess a factor. */
-const NOT_A_BASE_UNIT =
-  /_(ms|us|ns|msec|milliseconds|microseconds|nanoseconds|minutes|hours|days|kb|mb|gb|kilobytes|megabytes|percent)(_|$)/;
-const LABEL_NAME = /^[a-z][a-z0-9_]*$/;
-/** The suffixes that the text format appends to a histogram's name. */
-const RESERVED_SUFFIX = /_(bucket|sum|count)$/;
 
-/** Label names that the text format itself uses. */
-const RESERVED_LABELS: ReadonlySet<string> = new Set(["le", "quantile"]);
 /** The content type of {@linkcode MetricRegistry.render}'s text. */
 export const METRICS_CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8";
 
@@ -50,10 +50,7 @@ export const DISK_BUCKETS_SECONDS: readonly number[] = [
   8,
 ];
 
-export type MetricType = "counter" | "gauge" | "histogram";
 type Labels = Readonly<Record<string, string>>;
-/** Label names with their values, in the order in which they are written. */
-type LabelPairs = readonly (readonly [name: string, value: string])[];
 
 interface Definition {
   /** In base units. */
@@ -87,19 +84,6 @@ export interface CollectedMetric<S> extends Definition {
   readonly type: "counter" | "gauge";
   /** Returns one value, or one per series; null omits the metric. */
   readonly read: (source: S) => number | null | readonly MetricSample[];
-}
-
-/** One line of the Prometheus text. */
-export interface SeriesSample {
-  readonly name: string;
-  readonly pairs: LabelPairs;
-  readonly value: number;
-}
-
-/** A metric with its current samples. */
-interface ScrapedMetric extends Definition {
-  readonly type: MetricType;
-  readonly samples: readonly SeriesSample[];
 }
 
 /** A value that only grows. */
@@ -292,48 +276,6 @@ export function renderForeignMetrics<S>(
   labels?: LabelPairs,
 ): string {
   return collect(source, metrics, labels).map(renderMetric).join("");
-}
-
-function renderMetric({ name, type, help, samples }: ScrapedMetric): string {
-  if (samples.length === 0) return "";
-  return `# HELP ${name} ${escapeText(help)}\n# TYPE ${name} ${type}\n${samples.map(renderSample).join("")}`;
-}
-
-function renderSample({ name, pairs, value }: SeriesSample): string {
-  if (pairs.length === 0) return `${name} ${formatValue(value)}\n`;
-  const labels = pairs.map(([label, text]) => `${label}="${escapeLabelValue(text)}"`);
-  return `${name}{${labels.join(",")}} ${formatValue(value)}\n`;
-}
-
-function escapeLabelValue(text: string): string {
-  return escapeText(text.toWellFormed()).replaceAll('"', '\\"');
-}
-
-function formatValue(value: number): string {
-  if (value === Infinity) return "+Inf";
-  return value === -Infinity ? "-Inf" : String(value);
-}
-
-function escapeText(text: string): string {
-  return text.replaceAll("\\", "\\\\").replaceAll("\n", "\\n");
-}
-
-/** Returns the first violation of the naming conventions, or null. */
-export function validateMetricName(type: MetricType, name: string): string | null {
-  if (!METRIC_NAME.test(name)) return `${name} is not in lower case after pgraft_ or process_`;
-  if (NOT_A_BASE_UNIT.test(name)) return `${name} is not in base units (seconds, bytes, ratio)`;
-  if (RESERVED_SUFFIX.test(name)) return `${name} ends like a part of a histogram`;
-  const endsInTotal = name.endsWith("_total");
-  if (type === "counter" && !endsInTotal) return `The counter ${name} does not end in _total`;
-  if (type !== "counter" && endsInTotal) return `${name} ends in _total and is no counter`;
-  if (type === "histogram" && !/_(seconds|bytes)$/.test(name)) return `The histogram ${name} does not end in its unit`;
-  return null;
-}
-
-/** Returns the violation of the naming conventions, or null. */
-export function validateLabelName(name: string): string | null {
-  if (!LABEL_NAME.test(name)) return `The label ${name} is not in lower case`;
-  return RESERVED_LABELS.has(name) ? `The label ${name} is reserved` : null;
 }
 
 /** Describes a gauge that is read from a source. */

@@ -8,14 +8,7 @@
  * @module
  */
 import { join } from "node:path";
-import {
-  nullIfMissing,
-  nullIfSystemError,
-  pollUntil,
-  readProcessStat,
-  systemClock,
-  writeAll,
-} from "../../../base/mod.ts";
+import { nullIfMissing, nullIfSystemError, pause, readProcessStat, systemClock, writeAll } from "../../../base/mod.ts";
 
 const PID_FILE = "pgraft.pid";
 const LOCK_POLL_MS = 20;
@@ -34,10 +27,13 @@ export const STOP_SIGNALS = {
 /** A key of {@linkcode STOP_SIGNALS}. */
 export type StopRequest = keyof typeof STOP_SIGNALS;
 
+/** Takes an exclusive lock; false if `signal` aborts first. It polls, because a blocking wait cannot be aborted. */
 async function waitForLock(file: Deno.FsFile, signal: AbortSignal): Promise<boolean> {
-  const tryLock = async (): Promise<true | null> => await file.tryLock(true) || null;
-  const limits = { clock: systemClock(), timeoutMs: Infinity, signal };
-  return await pollUntil(tryLock, { ...limits, everyMs: LOCK_POLL_MS }) ?? false;
+  do {
+    if (await file.tryLock(true)) return true;
+    await pause(systemClock(), LOCK_POLL_MS, signal);
+  } while (!signal.aborted);
+  return false;
 }
 
 /**

@@ -6,8 +6,8 @@ const ROOT = new URL("../../../", import.meta.url).pathname;
 
 /** Becomes another user, who can't get to the program any more, and starts a thread. */
 const PROGRAM = `
-import { becomeUser } from "./user.ts";
-import { keepProgramReadable, sideModuleUrl } from "../../../base/mod.ts";
+import { becomeUser } from "./server/platform/os/user.ts";
+import { keepProgramReadable, sideModuleUrl } from "./base/os/program.ts";
 const find = keepProgramReadable();
 becomeUser(JSON.parse(Deno.args[0]), { lowPorts: false });
 find();

@@ -8,14 +8,7 @@
  * @module
  */
 import { decodeJson, encodeJson, messageOf, pause, present, type Scope, systemClock } from "../../../base/mod.ts";
-import {
-  type Index,
-  type Message,
-  type NodeId,
-  RaftError,
-  type RaftTransport,
-  type TransportEvents,
-} from "../../../raft/mod.ts";
+import type { Index, Message, NodeId, RaftTransport, TransportEvents } from "../../../raft/mod.ts";
 import {
   type CalledPeer,
   type CallingNode,
@@ -24,14 +17,16 @@ import {
 } from "../../../raft/transport/mod.ts";
 import type { NodeConfig } from "../config/node_config.ts";
 import type { HttpListenerStats } from "../http/connection_table.ts";
-import { Problem, PROBLEM_STATUS, type ProblemCode } from "../http/problem.ts";
+import { Problem } from "../http/problem.ts";
 import { logger } from "../observe/logger.ts";
 import { LEVELS } from "../state/level.ts";
-import { logTlsFailures } from "../tls/credentials.ts";
+import { logTlsFailures } from "../tls/handshake_log.ts";
 import type { TlsStore } from "../tls/store.ts";
+import { type CallResponse, decodeCallResponse, failureResponse } from "./call_response.ts";
 import { createPeerDialer } from "./dialer.ts";
 import { type KeyRing, openKeyRing } from "./key_ring.ts";
 import { type KnownMember, KnownMembers, type MemberList } from "./known_members.ts";
+import { RaftTraffic } from "./raft_traffic.ts";
 
 /** The minimum interval between two searches for a newer member list, and the timeout of one query. */
 const SEARCH_INTERVAL_MS = 1000;
@@ -53,31 +48,12 @@ export type RemoteCall<I, O> = (
 
 export type SendNote<T> = (members: readonly { readonly id: NodeId }[], value: T) => void;
 
-type CallResponse =
-  | { readonly ok: true; readonly value: unknown }
-  | { readonly ok: false; readonly code: ProblemCode; readonly detail: string };
-
 type Download = (name: string) => Promise<ReadableStream<Uint8Array<ArrayBuffer>> | null>;
-
-/** Counts of Raft's messages, which only grow. */
-interface RaftMessageCounts {
-  messagesReceived: number;
-  heartbeatsSent: number;
-  /** The number of terms in which this node started a vote or pre-vote. */
-  electionsStarted: number;
-  /** The last of these terms. */
-  electionTerm: number;
-}
 
 /** This node's connections to the other members: Raft's messages, calls, notes and downloads. */
 export class Peers {
   readonly membership: KnownMembers;
-  readonly traffic: RaftMessageCounts = {
-    messagesReceived: 0,
-    heartbeatsSent: 0,
-    electionsStarted: 0,
-    electionTerm: 0,
-  };
+  readonly traffic = new RaftTraffic();
   /** Event handlers. Each has one owner, which assigns it. */
   readonly on = {
     /** A peer's process was found to be up or down. */
@@ -98,6 +74,7 @@ export class Peers {
   #http: HttpTransport | null = null;
   /** Null while Raft is not running. Calls are served regardless. */
   #events: TransportEvents | null = null;
+  /** Set by `isolate()`. */
   #isIsolated = false;
   #isSearching = false;
 
@@ -181,7 +158,7 @@ export class Peers {
     });
     await this.#http.start({
       message: (message) => {
-        this.traffic.messagesReceived += 1;
+        this.traffic.countReceived();
         if (!this.#isIsolated) this.#events?.message(message);
       },
       gone: (peer) => {
@@ -210,11 +187,7 @@ export class Peers {
     });
     return async ({ id, address }, input, options) => {
       const bytes = await this.http.call({ id, address }, name, encodeJson(input), options);
-      const response = decodeJson<CallResponse>(bytes);
-      if (response.ok) return response.value as O;
-      // A newer version may have more codes.
-      const code = Object.hasOwn(PROBLEM_STATUS, response.code) ? response.code : "outcome_unknown";
-      throw new Problem(code, response.detail);
+      return decodeCallResponse<O>(bytes);
     };
   }
 
@@ -282,19 +255,13 @@ export class Peers {
       if (serve) return { ok: true, value: await serve(body, caller) };
       return { ok: false, code: "not_found", detail: `There is no call "${name}"` };
     } catch (error) {
-      return { ok: false, code: codeOf(error), detail: messageOf(error) };
+      return failureResponse(error);
     }
   }
 
   #send(message: Message): void {
     if (this.#isIsolated) return;
-    const { kind, term } = message;
-    const { traffic } = this;
-    if (kind === "heartbeat") traffic.heartbeatsSent += 1;
-    if ((kind === "pre_vote" || kind === "vote") && traffic.electionTerm !== term) {
-      traffic.electionTerm = term;
-      traffic.electionsStarted += 1;
-    }
+    this.traffic.countSent(message);
     this.http.send(message);
   }
 
@@ -343,23 +310,8 @@ export class Peers {
       }
     }
 
+    // Keep the flag set for a while, so that repeated connection attempts cause no flood of queries.
     await pause(systemClock(), SEARCH_INTERVAL_MS, signal);
     this.#isSearching = false;
-  }
-}
-
-function codeOf(error: unknown): ProblemCode {
-  if (error instanceof Problem) return error.code;
-  if (!(error instanceof RaftError)) return "internal";
-  switch (error.code) {
-    case "membership":
-      return "conflict";
-    case "not_leader":
-    case "no_quorum":
-    case "busy":
-    case "outcome_unknown":
-      return error.code;
-    default:
-      return "stopping";
   }
 }

@@ -26,6 +26,7 @@ export const CANCELLED_FINGERPRINT: Uint8Array = new Uint8Array(DIGEST_BYTES);
 
 /** The fingerprint of the marker before a membership or leadership change, which bypasses the state machine. */
 export const BEGUN_FINGERPRINT: Uint8Array = new Uint8Array(DIGEST_BYTES).fill(1);
+/** The first byte of a JSON object. */
 const OPENING_BRACE = 0x7b;
 /** The weight of an entry in a snapshot besides its result: key, fingerprint, and an allowance for encoding time. */
 const RESULT_OVERHEAD_BYTES = 128;
@@ -90,9 +91,12 @@ export class IdempotencyTable {
     if (!stored) return { kind: "unknown" };
     if (stored.fingerprint === bytesToByteString(BEGUN_FINGERPRINT)) return { kind: "begun" };
     if (stored.fingerprint === bytesToByteString(CANCELLED_FINGERPRINT)) {
+      // A full table may have evicted the request itself, so that its cancellation found the key free.
       const mayHaveEvicted = this.#results.size >= MAX_IDEMPOTENCY_KEYS;
       return { kind: mayHaveEvicted ? "over" : "cancelled" };
     }
+
+    // Skip the status byte.
     const why = refusalIn(stored.result.subarray(1));
     return why === null ? { kind: "committed" } : { kind: "refused", why };
   }

@@ -24,6 +24,9 @@ export interface Proposal extends PartOperation {
   readonly level: number;
 }
 
+/** `key_taken`: another request has used the idempotency key, so the operation had no effect. */
+type Claim = { readonly kind: "applied"; readonly result: Uint8Array } | { readonly kind: "key_taken" };
+
 /** Changes the replicated state. */
 export class Proposer {
   constructor(readonly commit: (operation: Proposal, options: ProposeOptions) => Promise<Uint8Array>) {}
@@ -42,8 +45,8 @@ export class Proposer {
     const { deadline } = call;
     const key = deadline.key();
     if (key === null) return await this.propose(part, command, proposeLimitsFor(deadline));
-    const result = await this.#claim(operationOf(part, command, { key, fingerprint: fingerprintOf(call) }), deadline);
-    if (result) return part.results.decode(result);
+    const claim = await this.#claim(operationOf(part, command, { key, fingerprint: fingerprintOf(call) }), deadline);
+    if (claim.kind === "applied") return part.results.decode(claim.result);
     throw new Problem(
       "key_reused",
       "The Idempotency-Key was already used, for a different request or for one whose large result is no longer kept; use a new one",
@@ -58,17 +61,19 @@ export class Proposer {
    */
   async proposeStep<S, C, R>(part: StatePart<S, C, R>, command: NoInfer<C>, deadline: CallDeadline): Promise<R> {
     const key = deadline.key();
-    let claimed: Uint8Array | null = null;
+
     if (key !== null) {
       // With a random fingerprint, an attempt never gets the stored result of another, which may have covered less.
       const fingerprint = crypto.getRandomValues(new Uint8Array(key.length));
-      claimed = await this.#claim(operationOf(part, command, { key, fingerprint }), deadline);
+      const claim = await this.#claim(operationOf(part, command, { key, fingerprint }), deadline);
+      if (claim.kind === "applied") {
+        deadline.markCommitted();
+        return part.results.decode(claim.result);
+      }
     }
 
     // If an earlier attempt holds the key, the step is repeated without it.
-    const result = claimed
-      ? part.results.decode(claimed)
-      : await this.propose(part, command, proposeLimitsFor(deadline));
+    const result = await this.propose(part, command, proposeLimitsFor(deadline));
     deadline.markCommitted();
     return result;
   }
@@ -90,15 +95,15 @@ export class Proposer {
     return status === IDEMPOTENCY_OK;
   }
 
-  /** Commits an operation under its idempotency key. Returns null if another request has that key. */
-  async #claim(operation: Proposal, deadline: CallDeadline): Promise<Uint8Array | null> {
+  /** Commits an operation under its idempotency key. Throws if the call was cancelled. */
+  async #claim(operation: Proposal, deadline: CallDeadline): Promise<Claim> {
     const result = await this.commit(operation, proposeLimitsFor(deadline));
-    if (result[0] === IDEMPOTENCY_OK) return result.subarray(1);
+    if (result[0] === IDEMPOTENCY_OK) return { kind: "applied", result: result.subarray(1) };
 
     // The key is taken. Cancelling it now has no effect, but succeeds exactly if a cancellation is what took it.
     const { key } = present(operation.idempotencyKey, "a key");
     const wasCancelled = await this.cancel(key, deadline);
-    if (!wasCancelled) return null;
+    if (!wasCancelled) return { kind: "key_taken" };
     throw new Problem("conflict", "The change was cancelled; nothing happened");
   }
 }

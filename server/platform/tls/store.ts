@@ -8,14 +8,8 @@ import { isDeepStrictEqual } from "node:util";
 import { logger } from "../observe/logger.ts";
 import { FileWatcher } from "./file_watcher.ts";
 import { leafCertificate, readTlsFiles, type TlsFiles, type TlsMaterial } from "./files.ts";
-import {
-  type CertificateExpiry,
-  type CertificateUsage,
-  firstExpiry,
-  subjectOf,
-  ValidityError,
-  verifyTls,
-} from "./verify.ts";
+import { type CertificateExpiry, firstExpiry } from "./chain.ts";
+import { type CertificateUsage, subjectOf, ValidityError, verifyTls } from "./verify.ts";
 
 const LOG = logger("tls");
 

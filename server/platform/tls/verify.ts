@@ -5,20 +5,16 @@
  * @module
  */
 import { createPrivateKey, type X509Certificate } from "node:crypto";
-import { once } from "node:events";
-import { type AddressInfo, isIP } from "node:net";
-import tls from "node:tls";
-import { messageOf, present } from "../../../base/mod.ts";
+import { isIP } from "node:net";
+import { present } from "../../../base/mod.ts";
+import { certificationPath, type PathEntry } from "./chain.ts";
 import { leafCertificate, parseCertificates, TlsError, type TlsFiles, type TlsMaterial } from "./files.ts";
+import { testHandshake } from "./loopback_handshake.ts";
 
 /** DER-encoded object identifiers. Deno does not parse the extendedKeyUsage extension. */
 const PURPOSES_EXTENSION = "0603551d25";
 const SERVER_PURPOSE = "06082b06010505070301";
 const CLIENT_PURPOSE = "06082b06010505070302";
-/** Real chains have two or three certificates. */
-const MAX_CHAIN_LENGTH = 10;
-/** The time limit for the test handshake. A busy machine must not keep a node from starting. */
-const HANDSHAKE_TIMEOUT_MS = 60_000;
 
 /** A certificate is outside its validity period. */
 export class ValidityError extends TlsError {}
@@ -55,11 +51,11 @@ export async function verifyTls(
   checkCertificateName(files, leaf, name);
   checkPurpose(files, leaf, isClientCertificate);
 
-  // After the other static checks, because a start tolerates only this failure.
+  // A node starts despite a `ValidityError`, so check the dates late, or they would hide a fatal error above.
   for (const entry of path) checkDates(files, entry);
   // PostgreSQL's clients use OpenSSL, which unlike Deno accepts a self-signed certificate as its own CA.
   if (material.ca !== null && files.section !== "postgresql") {
-    await testHandshake(files, material, material.ca, isClientCertificate);
+    await testHandshake(files, material, material.ca, { isClientCertificate });
   }
 }
 
@@ -90,55 +86,6 @@ function checkDates(files: TlsFiles, { file, certificate }: PathEntry): void {
     setting,
     `${description} is not valid before ${formatUtc(notBefore)}; correct the clock of this machine, or issue one anew`,
   );
-}
-
-function isIssuedBy(certificate: X509Certificate, issuer: X509Certificate): boolean {
-  return certificate.checkIssued(issuer) && certificate.verify(issuer.publicKey);
-}
-
-/** A certificate of a chain, and the file that it came from. */
-interface PathEntry {
-  readonly file: "cert" | "ca";
-  readonly certificate: X509Certificate;
-}
-
-type Certificates = Pick<TlsMaterial, "cert" | "ca">;
-
-/** Follows the issuers from the first certificate, as far as the files have them. Unused CAs are left out. */
-function certificationPath(material: Certificates): PathEntry[] {
-  const entriesOf = (file: PathEntry["file"]): PathEntry[] =>
-    parseCertificates(material[file] ?? "").map((certificate) => ({ file, certificate }));
-  const [leaf, ...intermediates] = entriesOf("cert");
-
-  // While a CA is renewed with the same key, the file has both certificates. The later one counts.
-  const authorities = entriesOf("ca").sort((a, b) => expiryOf(b) - expiryOf(a));
-  const path: PathEntry[] = [];
-  let next = leaf;
-  while (next && path.length < MAX_CHAIN_LENGTH) {
-    path.push(next);
-    const { certificate, file } = next;
-    const issuers = file === "ca" ? authorities : [...authorities, ...intermediates];
-    next = issuers.find((entry) => isIssuedBy(certificate, entry.certificate));
-    // A root is its own issuer.
-    if (next && path.includes(next)) break;
-  }
-  return path;
-}
-
-function expiryOf({ certificate }: PathEntry): number {
-  return Date.parse(certificate.validTo);
-}
-
-/** When a certificate stops being accepted, and the file that must be renewed by then. */
-export interface CertificateExpiry {
-  readonly file: PathEntry["file"];
-  readonly expiresAtMs: number;
-}
-
-/** Finds the first expiry among a certificate and its issuers; null if the text has no certificate. */
-export function firstExpiry(material: Certificates): CertificateExpiry | null {
-  const [first] = certificationPath(material).sort((a, b) => expiryOf(a) - expiryOf(b));
-  return first ? { file: first.file, expiresAtMs: expiryOf(first) } : null;
 }
 
 /** Checks that the certification path ends at a trusted CA. */
@@ -200,56 +147,4 @@ function checkPurpose({ section, cert }: TlsFiles, leaf: X509Certificate, isClie
     `the certificate in ${cert} may not be used for ${missing.join(" and ")}; ` +
       "issue one whose extendedKeyUsage allows it, or that has none",
   );
-}
-
-/** Runs a real handshake on loopback. It finds problems that the static checks miss, such as a weak signature. */
-async function testHandshake(
-  { section, cert, ca }: TlsFiles,
-  { cert: chain, key }: TlsMaterial,
-  authorities: string,
-  isClientCertificate: boolean,
-): Promise<void> {
-  const server = tls.createServer({
-    cert: chain,
-    key,
-    ca: authorities,
-    requestCert: isClientCertificate,
-    rejectUnauthorized: isClientCertificate,
-  });
-  const accepted = Promise.withResolvers<void>();
-  server.on("secureConnection", (socket) => {
-    socket.on("error", () => {});
-    socket.end();
-    accepted.resolve();
-  });
-  server.on("tlsClientError", accepted.reject);
-  const timer = setTimeout(() => accepted.reject(new Error("the handshake timed out")), HANDSHAKE_TIMEOUT_MS);
-  using cleanup = new DisposableStack();
-  const connect = async (): Promise<void> => {
-    await once(server.listen(0, "127.0.0.1"), "listening");
-    const clientCertificate = isClientCertificate ? { cert: chain, key } : {};
-    const conn = await Deno.connectTls({
-      hostname: "127.0.0.1",
-      port: (server.address() as AddressInfo).port,
-      caCerts: [authorities],
-      // The name was checked already, and the test can only connect to loopback.
-      unsafelyDisableHostnameVerification: true,
-      ...clientCertificate,
-    });
-    cleanup.defer(() => conn.close());
-    await conn.handshake();
-  };
-  try {
-    await Promise.all([connect(), accepted.promise]);
-  } catch (error) {
-    throw new TlsError(
-      `${section}.tls_cert`,
-      `the certificate in ${cert} would not be accepted by a client that trusts ${ca} (${messageOf(error)}); ` +
-        "issue one anew, with a key and a signature that TLS 1.2 takes",
-      { cause: error },
-    );
-  } finally {
-    clearTimeout(timer);
-    server.close();
-  }
 }

@@ -8,7 +8,7 @@ import { join } from "node:path";
 import { type HostPort, present, releaseFreedMemory, systemClock, Waker } from "../../../base/mod.ts";
 import { readTls } from "../../../pg/instance/mod.ts";
 import { logAtDebug } from "../../platform/observe/logger.ts";
-import { firstExpiry } from "../../platform/tls/verify.ts";
+import { firstExpiry } from "../../platform/tls/chain.ts";
 import type { RouterCertificates } from "../data_path/io/openssl.ts";
 import type { RouterSettings } from "../data_path/ipc/messages.ts";
 import { Router } from "../router.ts";

@@ -5,7 +5,7 @@
  */
 import type { ErrorFields } from "../../../pg/protocol/mod.ts";
 import { Problem, type ProblemCode } from "../../platform/http/problem.ts";
-import { problemOf } from "../../platform/http/request_handler.ts";
+import { problemOf } from "../../platform/http/error_responses.ts";
 
 /** The SQLSTATE of each problem code: PostgreSQL's where one fits, else pgraft's own class `RF`. */
 const SQL_STATES: Readonly<Record<ProblemCode, string>> = {

@@ -62,7 +62,7 @@ async function start(
     }),
   });
   stack.defer(() => node.transport.stop());
-  return { ...node, accepted: () => stats()?.connections ?? 0, displaced: () => stats()?.cuts.displaced ?? 0 };
+  return { ...node, accepted: () => stats()?.connections ?? 0, displaced: () => stats()?.disconnects.displaced ?? 0 };
 }
 
 function append(from: number, to: number, index: number, bytes = 10): Message {

@@ -1,5 +1,6 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
-import { firstExpiry, verifyTls } from "../../../server/platform/tls/verify.ts";
+import { firstExpiry } from "../../../server/platform/tls/chain.ts";
+import { verifyTls } from "../../../server/platform/tls/verify.ts";
 import { openTlsStore, type TlsStore } from "../../../server/platform/tls/store.ts";
 import { readTlsFiles, TlsError, type TlsFiles } from "../../../server/platform/tls/files.ts";
 import { configureLogging } from "../../../server/platform/observe/logging.ts";

@@ -16,6 +16,7 @@ const ENTRY_POINTS: readonly (readonly [what: string, use: RegExp, files: readon
   ]],
   ["a token is looked up only where LocalNode.verifyCredential() follows", /\bfindToken\(/, [
     "server/web_ui/sign_in.ts",
+    "server/platform/token_auth.ts",
     "server/platform/tokens.ts",
   ]],
   ["a link or a join token is checked only there too", /\b(?:verifyPageLink|joinTokenKey)\(/, [

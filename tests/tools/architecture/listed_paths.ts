@@ -60,7 +60,6 @@ export const MAY_USE_FILES = [
   "server/members/credentials/secret.ts",
   "server/platform/http",
   "server/platform/observe",
-  "server/platform/node_metrics.ts",
   "server/platform/os/node_lock.ts",
   "server/platform/os/socket_buffers.ts",
   "server/platform/peers",

@@ -1,4 +1,5 @@
-import { type MetricType, validateMetricName } from "../../../../server/platform/observe/metrics.ts";
+import { validateMetricName } from "../../../../server/platform/observe/metric_names.ts";
+import type { MetricType } from "../../../../server/platform/observe/metrics_text.ts";
 
 interface Sample {
   readonly name: string;

@@ -1,0 +1,70 @@
+/**
+ * Turns whatever made a request fail into a {@linkcode Problem}, and that into an HTTP response.
+ *
+ * @module
+ */
+import { messageOf } from "../../../base/mod.ts";
+import { RaftError, type RaftErrorCode } from "../../../raft/mod.ts";
+import { Problem, PROBLEM_STATUS, type ProblemCode } from "./problem.ts";
+import { whyRouteRemoved } from "./removed_routes.ts";
+import { jsonResponse, toHttpResponse } from "./route.ts";
+import type { RouteMatch } from "./route_table.ts";
+
+const RAFT_PROBLEMS: Readonly<Record<RaftErrorCode, ProblemCode>> = {
+  not_leader: "not_leader",
+  no_quorum: "no_quorum",
+  busy: "busy",
+  too_large: "too_large",
+  outcome_unknown: "outcome_unknown",
+  stopped: "stopping",
+  membership: "conflict",
+  apply_failed: "stopping",
+  storage_failed: "stopping",
+  bad_call: "no_quorum",
+};
+
+/** Converts an error to the problem that the client receives. */
+export function problemOf(error: unknown, isChange: boolean): Problem {
+  if (error instanceof Problem) return error;
+  if (!(error instanceof RaftError)) {
+    return new Problem("internal", `The node failed on this request: ${messageOf(error)}`, { cause: error });
+  }
+  const mapped = RAFT_PROBLEMS[error.code];
+  // A change that was in progress when the node ended may have been committed.
+  const code = mapped === "stopping" && isChange ? "outcome_unknown" : mapped;
+  return new Problem(code, error.message, { leader: error.leader, cause: error });
+}
+
+export function noRouteProblem(match: RouteMatch, method: string, path: string): Problem {
+  const removed = whyRouteRemoved(method, path);
+  if (removed) return new Problem("not_found", removed);
+  if (match.kind !== "other_methods") return new Problem("not_found", "Endpoint not found; see docs/reference/api.md");
+  const allow = match.allow.join(", ");
+  return new Problem("method_not_allowed", `The route does not support ${method}; allowed: ${allow}`, {
+    headers: { allow },
+  });
+}
+
+/** Formats a problem as RFC 9457 specifies. */
+export function problemResponse(
+  { code, message, options: { leader, extra, headers } }: Pick<Problem, "code" | "message" | "options">,
+  { path, requestId }: { readonly path: string; readonly requestId: string },
+  apiAddressOf: (memberId: number) => string,
+): Response {
+  const [status, title] = PROBLEM_STATUS[code];
+  const body: Record<string, unknown> = {
+    type: "about:blank",
+    title,
+    status,
+    code,
+    detail: message,
+    request_id: requestId,
+  };
+
+  if (leader) body.leader = { id: leader.id, api: apiAddressOf(leader.id) };
+  Object.assign(body, extra);
+  // ramd's clients read the text of an error from this field.
+  if (path.startsWith("/api/v1/")) body.error = message;
+  const response = { ...jsonResponse(body, status), contentType: "application/problem+json" };
+  return toHttpResponse(headers ? { ...response, headers } : response, requestId);
+}
