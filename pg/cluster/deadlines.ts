@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { newestConfig } from "./apply_config.ts";
+import { newestConfig } from "./apply/config.ts";
 import type { ClusterState } from "./state.ts";
 
 export const DEFAULT_FAILOVER_TIMEOUT_MS = 10_000;

@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { newestConfig } from "./apply_config.ts";
+import { newestConfig } from "./apply/config.ts";
 import type { SyncRule } from "./epoch.ts";
 import type { MemberId } from "./identifiers.ts";
 import { type DatabaseNode, DEFAULT_SITE, type Locality } from "./members.ts";

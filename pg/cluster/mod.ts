@@ -9,7 +9,7 @@
  *
  * @module
  */
-export * from "./apply_config.ts";
+export * from "./apply/config.ts";
 export * from "./archived.ts";
 export * from "./commands.ts";
 export * from "./config.ts";
@@ -22,9 +22,9 @@ export * from "./lineage.ts";
 export * from "./members.ts";
 export * from "./names.ts";
 export * from "./failure_domains.ts";
-export * from "./reducer.ts";
+export * from "./apply/reducer.ts";
 export * from "./rules.ts";
 export * from "./slots.ts";
 export * from "./state.ts";
-export * from "./upgrade.ts";
+export * from "./apply/upgrade.ts";
 export * from "./upgrade_state.ts";

@@ -4,7 +4,7 @@ import { alive, policyInput, report, unheard } from "../../tests/kits/pg/policy/
 import { type ClusterState, EMPTY_STATE } from "../cluster/mod.ts";
 import { decide } from "./decide.ts";
 import type { Observation } from "./decision.ts";
-import type { AgentReport } from "./report.ts";
+import type { AgentReport } from "./report/agent_report.ts";
 
 /** Three members that have registered; an attempt of node 1, where one is asked for. */
 function state(attempt = 0, bootstrapNode = 1): ClusterState {

@@ -17,7 +17,7 @@ import {
   type UpgradeFailure,
   type WinnerReason,
 } from "../cluster/mod.ts";
-import type { AgentReport, PrimaryFailure, PrimaryReport } from "./report.ts";
+import type { AgentReport, PrimaryFailure, PrimaryReport } from "./report/agent_report.ts";
 
 /** The leader's observation of one member. */
 export interface Observation {

@@ -15,9 +15,9 @@ import {
 import { PLACEMENT } from "../../tests/wording/patterns/placement.ts";
 import { addConfig, type ClusterState, isInOneZone, withActiveSite } from "../cluster/mod.ts";
 import type { Observations } from "./decision.ts";
-import type { AgentReport } from "./report.ts";
-import { nextVoteChange, relayFor } from "./sites.ts";
-import { type PlacedNode, whyZoneLossStops } from "./survival.ts";
+import type { AgentReport } from "./report/agent_report.ts";
+import { nextVoteChange, relayFor } from "./site_relay.ts";
+import { type PlacedNode, whyZoneLossStops } from "./availability/fault_tolerance.ts";
 
 /** One letter for each node. A capital is a witness, and a dash a node without a zone. */
 function zoned(

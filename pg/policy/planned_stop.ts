@@ -8,7 +8,7 @@
 import { type ClusterState, type MemberId, primaryId, SWITCHOVER } from "../cluster/mod.ts";
 import { isEligible } from "./choose_winner.ts";
 import { currentReport, type Observations, type PolicyFinding, type PolicyInput } from "./decision.ts";
-import type { AgentReport, RouterReport } from "./report.ts";
+import type { AgentReport, RouterReport } from "./report/agent_report.ts";
 import { areStandbysReady } from "./upgrade.ts";
 
 /** A target may lack this much WAL when a switchover begins. */

@@ -3,7 +3,7 @@ import { applyAccepted, openState } from "../../tests/kits/pg/cluster/state_kit.
 import { alive, policyInput, primaryReport, report, unheard } from "../../tests/kits/pg/policy/policy_kit.ts";
 import { decide } from "./decide.ts";
 import { plannedStopOf } from "./planned_stop.ts";
-import type { AgentReport, RouterReport } from "./report.ts";
+import type { AgentReport, RouterReport } from "./report/agent_report.ts";
 
 const SWITCHOVER = applyAccepted(openState(), { type: "switchover", epoch: 1, target: 3 });
 const HELD: RouterReport = { stop: "switchover 1", stage: "held", patienceMs: 6000 };

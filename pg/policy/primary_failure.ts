@@ -32,8 +32,8 @@ import {
   type PolicyInput,
   type PrimaryAssessment,
 } from "./decision.ts";
-import type { PrimaryFailure } from "./report.ts";
-import { isStreaming } from "./service.ts";
+import type { PrimaryFailure } from "./report/agent_report.ts";
+import { isStreaming } from "./availability/writability.ts";
 
 /** The failures in which the primary's machine and its PostgreSQL are alive. */
 const ALIVE_REASONS: readonly EpochEndReason[] = ["postmaster_hung", "system_error", "unreachable", "disk_full"];

@@ -20,7 +20,7 @@ import type { ClusterState } from "../cluster/mod.ts";
 import { decide } from "./decide.ts";
 import type { Observation } from "./decision.ts";
 import { assessPrimary } from "./primary_failure.ts";
-import type { AgentReport, FollowReport } from "./report.ts";
+import type { AgentReport, FollowReport } from "./report/agent_report.ts";
 
 const FLOWS: FollowReport = { epoch: 1, upstream: 1, streaming: true, silentMs: 10, refused: false, unreachedMs: 0 };
 const SILENT: FollowReport = { ...FLOWS, silentMs: 5000 };

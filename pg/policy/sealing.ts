@@ -43,7 +43,7 @@ import {
 import { type Decision, type PolicyInput, wait } from "./decision.ts";
 import { decideGrant, type GrantEvidence } from "./grant.ts";
 import { awaitedEvidence, damageFindings, findDamage } from "./lost_wal.ts";
-import type { AgentReport } from "./report.ts";
+import type { AgentReport } from "./report/agent_report.ts";
 
 /** The nodes that have sealed for an attempt, by what they can be trusted with. */
 interface Seals {

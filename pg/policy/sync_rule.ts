@@ -34,7 +34,7 @@ import {
   type PolicyInput,
   reportOfPrimary,
 } from "./decision.ts";
-import { type AgentReport, isMet, type PrimaryReport } from "./report.ts";
+import { type AgentReport, isMet, type PrimaryReport } from "./report/agent_report.ts";
 
 /** A standby that lags by at most this much has caught up. The barrier proves the rest. */
 const CAUGHT_UP_BYTES = 1 << 20;

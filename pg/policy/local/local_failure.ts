@@ -5,7 +5,7 @@
  * @module
  */
 import { type ClusterState, type FailoverDeadlines, type Grant, newestRule } from "../../cluster/mod.ts";
-import { isMet, type PrimaryFailure } from "../report.ts";
+import { isMet, type PrimaryFailure } from "../report/agent_report.ts";
 import { isShutDown, localEpoch } from "./local_data.ts";
 import { isPastTakeover } from "./plan_primary.ts";
 import type { ServerView } from "./server_view.ts";

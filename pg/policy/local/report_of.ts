@@ -12,8 +12,14 @@ import {
   type Position,
   positionOf,
 } from "../../cluster/mod.ts";
-import type { FollowReport, InstanceState, PrimaryReport, ReportPart, UnnumberedReport } from "../report.ts";
-import type { NodeCondition } from "../node_condition.ts";
+import type {
+  FollowReport,
+  InstanceState,
+  PrimaryReport,
+  ReportPart,
+  UnnumberedReport,
+} from "../report/agent_report.ts";
+import type { NodeCondition } from "../report/node_condition.ts";
 import { lacksSpaceForWal } from "./disk_space.ts";
 import { hasData, isShutDown, isUngrantedTimeline, knownPosition } from "./local_data.ts";
 import { primaryFailureOf } from "./local_failure.ts";

@@ -18,7 +18,7 @@ import {
   testView,
   type ViewPatch,
 } from "../../../tests/kits/pg/policy/policy_kit.ts";
-import type { AgentReport } from "../report.ts";
+import type { AgentReport } from "../report/agent_report.ts";
 import { type DurableState, EMPTY_DURABLE_STATE, patchDurableState } from "./durable_state.ts";
 import { awaitsStandbys, primaryFailureOf } from "./local_failure.ts";
 import { isFenced } from "./plan_primary.ts";

@@ -14,7 +14,7 @@ import type {
   SyncRule,
   Timeline,
 } from "../../cluster/mod.ts";
-import type { NodeCondition, Wait } from "../node_condition.ts";
+import type { NodeCondition, Wait } from "../report/node_condition.ts";
 import type { PrimaryServer, ServerView, StandbyServer } from "./server_view.ts";
 
 /** The WAL that a data directory has beyond the cluster's history. */

@@ -8,7 +8,7 @@
  */
 import type { Lsn } from "../../../base/mod.ts";
 import type { Epoch, FailoverDeadlines, MemberId } from "../../cluster/mod.ts";
-import type { ConfigReport } from "../report.ts";
+import type { ConfigReport } from "../report/agent_report.ts";
 import type { DurableState, UpstreamMember } from "./durable_state.ts";
 import type { DataView, ServerView } from "./server_view.ts";
 import type { Job, UpgradeWork } from "./steps.ts";

@@ -138,7 +138,7 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
       old: '  if (rendered.hba !== "closed" || server.sessions > 0) {\n    return { kind: "close" };\n  }',
       new: "",
     }, {
-      file: "pg/agent/steps/primary.ts",
+      file: "pg/agent/takeover/promotion.ts",
       old: "this.server.close({ names }),",
       new: "this.#files.apply({ names }),",
     }],
@@ -241,7 +241,7 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
         new: "_${incarnation.toString(36)}_${Math.min(epoch, 1)}`;",
       },
       { file: "pg/agent/observe/standby_progress.ts", old: "named?.epoch !== this.ctx.saved.epoch", new: "!named" },
-      { file: "pg/agent/steps/primary.ts", old: "named?.epoch !== rule.epoch ||", new: "!named ||" },
+      { file: "pg/agent/takeover/promotion.ts", old: "named?.epoch !== rule.epoch ||", new: "!named ||" },
       { file: "tests/sim/pg/scenarios.ts", old: "_${epoch}`;", new: "_${Math.min(epoch, 1)}`;" },
     ],
     seeds: 400,

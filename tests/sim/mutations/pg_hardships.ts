@@ -7,7 +7,7 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     wrong: "A successor counts as reachable for as long as no member has objected.",
     standsFor: "R40",
     edits: [{
-      file: "pg/policy/survival.ts",
+      file: "pg/policy/availability/fault_tolerance.ts",
       old: 'return isKnown ? null : { kind: "unknown", member };',
       new: "return null;",
     }],
@@ -63,7 +63,7 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     wrong: "Without transaction IDs no primary opens.",
     standsFor: "R20",
     edits: [{
-      file: "pg/agent/steps/primary.ts",
+      file: "pg/agent/takeover/promotion.ts",
       old: "if (lacksTransactionIds(error)) return pg.writeRecord({ timeoutMs });",
       new: "",
     }],

@@ -40,7 +40,7 @@ export const PG_UPGRADE_BUGS: readonly PgBug[] = [
     wrong: "A rollback forgets where the old version's WAL ended.",
     standsFor: "R38, R44",
     edits: [{
-      file: "pg/cluster/upgrade.ts",
+      file: "pg/cluster/apply/upgrade.ts",
       old: "flushed: { epoch: upgrade.epoch, lsn: end.checkpointLsn, atMs },",
       new: "flushed: null,",
     }],

@@ -1,6 +1,6 @@
 import { assertEquals } from "@std/assert";
-import { present } from "../../base/mod.ts";
-import { attemptCommand, bootstrapCommand, registeredState } from "../../tests/kits/pg/cluster/command_kit.ts";
+import { present } from "../../../base/mod.ts";
+import { attemptCommand, bootstrapCommand, registeredState } from "../../../tests/kits/pg/cluster/command_kit.ts";
 import {
   applyAccepted,
   applyRefused,
@@ -11,11 +11,11 @@ import {
   openState,
   rule,
   sealingState,
-} from "../../tests/kits/pg/cluster/state_kit.ts";
-import { wordingOf } from "../../tests/wording/mod.ts";
-import type { AttemptCommand, ClusterCommand } from "./commands.ts";
-import { holdsLostWal } from "./lineage.ts";
-import { type ClusterState, currentPrimary, newestEpoch, newestGrant } from "./state.ts";
+} from "../../../tests/kits/pg/cluster/state_kit.ts";
+import { wordingOf } from "../../../tests/wording/mod.ts";
+import type { AttemptCommand, ClusterCommand } from "../commands.ts";
+import { holdsLostWal } from "../lineage.ts";
+import { type ClusterState, currentPrimary, newestEpoch, newestGrant } from "../state.ts";
 
 const assertWording = wordingOf(import.meta.url);
 

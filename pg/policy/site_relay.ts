@@ -5,8 +5,8 @@
  * @module
  */
 import { activeSite, type ClusterState, currentPrimary, type MemberId, siteOf } from "../cluster/mod.ts";
-import type { AgentReport } from "./report.ts";
-import type { PlacedNode } from "./survival.ts";
+import type { AgentReport } from "./report/agent_report.ts";
+import type { PlacedNode } from "./availability/fault_tolerance.ts";
 
 /** The lag above which a remote standby counts as behind. */
 export const MAX_SITE_LAG_BYTES = 16 << 20;

@@ -7,7 +7,7 @@
  *
  * @module
  */
-import { addConfig } from "./apply_config.ts";
+import { addConfig } from "./config.ts";
 import type {
   AppointCommand,
   AttemptCommand,
@@ -19,15 +19,15 @@ import type {
   OpenedCommand,
   PrepareSwitchoverCommand,
   PromotedCommand,
-} from "./commands.ts";
-import type { Draft } from "./draft.ts";
-import { type AttemptKind, type Grant, type GrantProof, MAX_GRANTS, type ProposedRule } from "./epoch.ts";
-import type { HistoryRecord } from "./history.ts";
-import { type DataDirId, isSameDataDir } from "./identifiers.ts";
-import { isBelowFlushed, mayContinueTimeline } from "./lineage.ts";
-import { nameOf } from "./names.ts";
-import { siteOf, withActiveSite } from "./failure_domains.ts";
-import { bindingRules, newestRule, requiredStandbyCount, uncoveredRules } from "./rules.ts";
+} from "../commands.ts";
+import type { Draft } from "../draft.ts";
+import { type AttemptKind, type Grant, type GrantProof, MAX_GRANTS, type ProposedRule } from "../epoch.ts";
+import type { HistoryRecord } from "../history.ts";
+import { type DataDirId, isSameDataDir } from "../identifiers.ts";
+import { isBelowFlushed, mayContinueTimeline } from "../lineage.ts";
+import { nameOf } from "../names.ts";
+import { siteOf, withActiveSite } from "../failure_domains.ts";
+import { bindingRules, newestRule, requiredStandbyCount, uncoveredRules } from "../rules.ts";
 import {
   amendRecord,
   beginRecord,
@@ -39,7 +39,7 @@ import {
   primaryId,
   recordOf,
   type Transition,
-} from "./state.ts";
+} from "../state.ts";
 
 /** Appoints the bootstrap node, the member that creates the database. */
 export function appointBootstrapNode(state: ClusterState, command: AppointCommand): Transition {

@@ -3,7 +3,7 @@
  *
  * @module
  */
-import type { MemberId, Position } from "../cluster/mod.ts";
+import type { MemberId, Position } from "../../cluster/mod.ts";
 
 /** The reasons for waiting that carry no details. */
 export type Wait =

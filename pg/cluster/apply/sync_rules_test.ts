@@ -8,9 +8,9 @@ import {
   openState,
   rule,
   sealingState,
-} from "../../tests/kits/pg/cluster/state_kit.ts";
-import { wordingOf } from "../../tests/wording/mod.ts";
-import { MAX_RULES } from "./epoch.ts";
+} from "../../../tests/kits/pg/cluster/state_kit.ts";
+import { wordingOf } from "../../../tests/wording/mod.ts";
+import { MAX_RULES } from "../epoch.ts";
 
 const assertWording = wordingOf(import.meta.url);
 

@@ -11,9 +11,9 @@ import {
   newestGrant,
   newestRule,
   primaryId,
-} from "../cluster/mod.ts";
-import { currentReport, type Observations } from "./decision.ts";
-import type { AgentReport } from "./report.ts";
+} from "../../cluster/mod.ts";
+import { currentReport, type Observations } from "../decision.ts";
+import type { AgentReport } from "../report/agent_report.ts";
 
 /**
  * How long the primary must miss a standby to contradict it. A shorter absence may only mean that the standby's report

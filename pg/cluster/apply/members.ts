@@ -11,11 +11,11 @@ import type {
   MemberCommand,
   RegisterCommand,
   TagsCommand,
-} from "./commands.ts";
-import type { Draft } from "./draft.ts";
-import { type DatabaseNode, type MemberTask, NEW_MEMBER } from "./members.ts";
-import { nameOf } from "./names.ts";
-import { hasLeftRules, isNamedInRules } from "./rules.ts";
+} from "../commands.ts";
+import type { Draft } from "../draft.ts";
+import { type DatabaseNode, type MemberTask, NEW_MEMBER } from "../members.ts";
+import { nameOf } from "../names.ts";
+import { hasLeftRules, isNamedInRules } from "../rules.ts";
 import {
   activeEpoch,
   amendRecord,
@@ -24,7 +24,7 @@ import {
   primaryId,
   recordOf,
   type Transition,
-} from "./state.ts";
+} from "../state.ts";
 
 /** Adds or updates a member with the data that its agent sent. */
 export function registerMember(

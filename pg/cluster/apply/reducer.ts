@@ -5,7 +5,7 @@
  *
  * @module
  */
-import { applyConfigure } from "./apply_config.ts";
+import { applyConfigure } from "./config.ts";
 import {
   applyAttempt,
   applyBootstrap,
@@ -17,21 +17,21 @@ import {
   openEpoch,
   prepareSwitchover,
   recordPromotion,
-} from "./apply_epoch.ts";
-import { changeMember, recordDiscardedWal, registerMember } from "./apply_members.ts";
+} from "./epoch.ts";
+import { changeMember, recordDiscardedWal, registerMember } from "./members.ts";
 import type {
   ClusterCommand,
   CommandResult,
   FlushedCommand,
   ProposeRuleCommand,
   RetireRulesCommand,
-} from "./commands.ts";
-import { MAX_RULES } from "./epoch.ts";
-import { isSameDataDir } from "./identifiers.ts";
-import { comparePositions } from "./lineage.ts";
-import { activeSite, withActiveSite } from "./failure_domains.ts";
-import { newestRule } from "./rules.ts";
-import { activeEpoch, type ClusterState, currentPrimary, type Transition } from "./state.ts";
+} from "../commands.ts";
+import { MAX_RULES } from "../epoch.ts";
+import { isSameDataDir } from "../identifiers.ts";
+import { comparePositions } from "../lineage.ts";
+import { activeSite, withActiveSite } from "../failure_domains.ts";
+import { newestRule } from "../rules.ts";
+import { activeEpoch, type ClusterState, currentPrimary, type Transition } from "../state.ts";
 import { applyUpgrade, followPhase } from "./upgrade.ts";
 
 /** The state after a command, and the command's result. */

@@ -3,12 +3,12 @@
  *
  * @module
  */
-import { prepareSwitchover } from "./apply_epoch.ts";
-import type { UpgradeCommand } from "./commands.ts";
-import type { AttemptKind, Grant } from "./epoch.ts";
-import type { HistoryRecord } from "./history.ts";
-import { type DataDirId, hasDataDir, isSameDataDir } from "./identifiers.ts";
-import { countedMembers, countsForQuorum, requiredStandbyCount } from "./rules.ts";
+import { prepareSwitchover } from "./epoch.ts";
+import type { UpgradeCommand } from "../commands.ts";
+import type { AttemptKind, Grant } from "../epoch.ts";
+import type { HistoryRecord } from "../history.ts";
+import { type DataDirId, hasDataDir, isSameDataDir } from "../identifiers.ts";
+import { countedMembers, countsForQuorum, requiredStandbyCount } from "../rules.ts";
 import {
   amendRecord,
   beginRecord,
@@ -19,7 +19,7 @@ import {
   patchMember,
   primaryId,
   type Transition,
-} from "./state.ts";
+} from "../state.ts";
 import {
   awaitsAnalysis,
   expectedPauseMs,
@@ -29,7 +29,7 @@ import {
   type UpgradeFailure,
   type UpgradeRequest,
   type UpgradeStage,
-} from "./upgrade_state.ts";
+} from "../upgrade_state.ts";
 
 /** pg_upgrade begins a new history. */
 const FIRST_TIMELINE = 1;

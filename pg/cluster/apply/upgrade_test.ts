@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { attemptCommand } from "../../tests/kits/pg/cluster/command_kit.ts";
+import { attemptCommand } from "../../../tests/kits/pg/cluster/command_kit.ts";
 import {
   applyAccepted,
   applyRefused,
@@ -9,7 +9,7 @@ import {
   membersById,
   openState,
   sealingState,
-} from "../../tests/kits/pg/cluster/state_kit.ts";
+} from "../../../tests/kits/pg/cluster/state_kit.ts";
 import {
   beginUpgrade,
   committedUpgradeState,
@@ -19,11 +19,11 @@ import {
   pausedState,
   preparingState,
   upgradeStep,
-} from "../../tests/kits/pg/cluster/upgrade_kit.ts";
-import { wordingOf } from "../../tests/wording/mod.ts";
-import type { ClusterCommand } from "./commands.ts";
-import type { ClusterPhase } from "./epoch.ts";
-import { type ClusterState, dataDirIdOf } from "./state.ts";
+} from "../../../tests/kits/pg/cluster/upgrade_kit.ts";
+import { wordingOf } from "../../../tests/wording/mod.ts";
+import type { ClusterCommand } from "../commands.ts";
+import type { ClusterPhase } from "../epoch.ts";
+import { type ClusterState, dataDirIdOf } from "../state.ts";
 
 const assertWording = wordingOf(import.meta.url);
 

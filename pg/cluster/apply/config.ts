@@ -4,9 +4,9 @@
  *
  * @module
  */
-import type { ConfigureCommand } from "./commands.ts";
-import { type ConfigVersion, MAX_CONFIGS } from "./config.ts";
-import type { ClusterState, Transition } from "./state.ts";
+import type { ConfigureCommand } from "../commands.ts";
+import { type ConfigVersion, MAX_CONFIGS } from "../config.ts";
+import type { ClusterState, Transition } from "../state.ts";
 
 /** The current configuration; null before bootstrap. */
 export function newestConfig({ configs }: ClusterState): ConfigVersion | null {

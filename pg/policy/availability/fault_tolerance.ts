@@ -6,7 +6,7 @@
  *
  * @module
  */
-import { present } from "../../base/mod.ts";
+import { present } from "../../../base/mod.ts";
 import {
   applyCommand,
   type ClusterState,
@@ -19,11 +19,11 @@ import {
   newestRule,
   primaryId,
   zonesOf,
-} from "../cluster/mod.ts";
-import { decide } from "./decide.ts";
-import { currentReport, type Observation, type Observations } from "./decision.ts";
-import type { AgentReport } from "./report.ts";
-import { cutOffFrom, hasVoterQuorum, isStreaming, type Voter } from "./service.ts";
+} from "../../cluster/mod.ts";
+import { decide } from "../decide.ts";
+import { currentReport, type Observation, type Observations } from "../decision.ts";
+import type { AgentReport } from "../report/agent_report.ts";
+import { cutOffFrom, hasVoterQuorum, isStreaming, type Voter } from "./writability.ts";
 
 /** How long a connection to a standby's port counts as evidence that the next would succeed. */
 export const MAX_CONNECTION_AGE_MS = 4500;

@@ -4,12 +4,12 @@ import {
   bootstrappedState,
   configureCommand,
   registeredState,
-} from "../../tests/kits/pg/cluster/command_kit.ts";
-import { applyAccepted, applyRefused } from "../../tests/kits/pg/cluster/state_kit.ts";
-import { wordingOf } from "../../tests/wording/mod.ts";
-import { newestConfig } from "./apply_config.ts";
-import { MAX_CONFIGS } from "./config.ts";
-import { EMPTY_STATE } from "./state.ts";
+} from "../../../tests/kits/pg/cluster/command_kit.ts";
+import { applyAccepted, applyRefused } from "../../../tests/kits/pg/cluster/state_kit.ts";
+import { wordingOf } from "../../../tests/wording/mod.ts";
+import { newestConfig } from "./config.ts";
+import { MAX_CONFIGS } from "../config.ts";
+import { EMPTY_STATE } from "../state.ts";
 
 const assertWording = wordingOf(import.meta.url);
 

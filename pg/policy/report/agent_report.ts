@@ -6,7 +6,7 @@
  *
  * @module
  */
-import type { Lsn } from "../../base/mod.ts";
+import type { Lsn } from "../../../base/mod.ts";
 import {
   type DataDirId,
   type DataIncarnation,
@@ -19,7 +19,7 @@ import {
   type Position,
   type ProposedRule,
   type Timeline,
-} from "../cluster/mod.ts";
+} from "../../cluster/mod.ts";
 import type { NodeCondition } from "./node_condition.ts";
 
 /** The state of a member's PostgreSQL, as the API shows it. */

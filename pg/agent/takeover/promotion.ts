@@ -42,10 +42,10 @@ import type { ServerFiles } from "../config/server_files.ts";
 import { type Context, SHORT_QUERY } from "../core/context.ts";
 import type { Reports } from "../core/reports.ts";
 import type { Observer } from "../observe/observer.ts";
-import type { GuardKeeper } from "./guard.ts";
-import type { ServerParts } from "./parts.ts";
-import type { ServerControl } from "./server.ts";
-import type { StartHistory } from "./start_history.ts";
+import type { GuardKeeper } from "../steps/guard.ts";
+import type { ServerParts } from "../steps/parts.ts";
+import type { ServerControl } from "../steps/server.ts";
+import type { StartHistory } from "../steps/start_history.ts";
 
 /** If the winner last served this much earlier than the leader thinks, nobody has seen when writes stopped. */
 const UNOBSERVED_DOWNTIME_MS = 10_000;

@@ -1,10 +1,10 @@
 import { assertEquals } from "@std/assert";
-import { decodeState, encodeState } from "../../server/ha/state.ts";
-import { attemptCommand, registerCommand } from "../../tests/kits/pg/cluster/command_kit.ts";
-import { applyAccepted, copy, grantCommand, openState } from "../../tests/kits/pg/cluster/state_kit.ts";
-import { MAX_GRANTS } from "./epoch.ts";
-import { MAX_HISTORY } from "./history.ts";
-import { EMPTY_STATE } from "./state.ts";
+import { decodeState, encodeState } from "../../../server/ha/state.ts";
+import { attemptCommand, registerCommand } from "../../../tests/kits/pg/cluster/command_kit.ts";
+import { applyAccepted, copy, grantCommand, openState } from "../../../tests/kits/pg/cluster/state_kit.ts";
+import { MAX_GRANTS } from "../epoch.ts";
+import { MAX_HISTORY } from "../history.ts";
+import { EMPTY_STATE } from "../state.ts";
 
 Deno.test("history and grants are bounded, and newer ones stay", () => {
   let state = openState();

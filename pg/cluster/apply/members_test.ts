@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { attemptCommand, registerCommand } from "../../tests/kits/pg/cluster/command_kit.ts";
+import { attemptCommand, registerCommand } from "../../../tests/kits/pg/cluster/command_kit.ts";
 import {
   applyAccepted,
   applyRefused,
@@ -7,10 +7,10 @@ import {
   membersById,
   openState,
   rule,
-} from "../../tests/kits/pg/cluster/state_kit.ts";
-import { wordingOf } from "../../tests/wording/mod.ts";
-import type { ClusterCommand } from "./commands.ts";
-import { EMPTY_STATE } from "./state.ts";
+} from "../../../tests/kits/pg/cluster/state_kit.ts";
+import { wordingOf } from "../../../tests/wording/mod.ts";
+import type { ClusterCommand } from "../commands.ts";
+import { EMPTY_STATE } from "../state.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
