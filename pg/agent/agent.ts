@@ -7,14 +7,15 @@
  * @module
  */
 import { backoffMs, delayToNextTick, messageOf, pause, Scope, withTimeout } from "../../base/mod.ts";
-import { type AgentStep, isWaiting, type LocalView, plan } from "../policy/mod.ts";
+import { plan } from "../policy/mod.ts";
 import { type Components, createComponents } from "./components.ts";
 import type { Context } from "./core/context.ts";
 import { localMachine, type Machine } from "./core/machine.ts";
 import type { AgentOptions, ProbeTotals } from "./core/ports.ts";
 import { executeStep } from "./executor.ts";
+import { pingUnattendedUpstream } from "./observe/upstream_ping.ts";
 import { Pacing } from "./pacing.ts";
-import { isJobStep } from "./steps/jobs.ts";
+import { PlanRun } from "./plan_run.ts";
 import { ViewBuilder } from "./view_builder.ts";
 
 /** The interval between reports during a long step. */
@@ -73,13 +74,13 @@ export class Agent {
 
   /** Notifies the agent that another component has changed and reloaded PostgreSQL's settings. */
   settingsChanged(): void {
-    this.#components.parameters.expireStatus();
+    this.#components.parameters.pending.expire();
     this.wake();
   }
 
   /** What the write probe has committed so far. */
   probeTotals(): ProbeTotals {
-    return this.#components.observer.probe.totals;
+    return this.#components.observer.probe.writes.totals;
   }
 
   /** Triggers an observation and a report at once. */
@@ -89,8 +90,8 @@ export class Agent {
 
   /** Tells the other nodes that this one is about to stop. If they stop too, there may be no quorum for that later. */
   async announceStop(onStop: OnStop): Promise<void> {
-    this.#components.reports.agentStops();
-    if (onStop === "keep") await this.#components.membership.leave(onStop);
+    this.#components.reports.announceAgentStop();
+    if (onStop === "keep") await this.#components.membership.prepareShutdown(onStop);
   }
 
   /**
@@ -101,8 +102,8 @@ export class Agent {
     const { clock, scope, pg } = this.#ctx;
     await using cleanup = new AsyncDisposableStack();
     cleanup.defer(() => pg.close());
-    this.#components.reports.agentStops();
-    if (onStop !== "leave_to_guard") await this.#components.membership.leave(onStop);
+    this.#components.reports.announceAgentStop();
+    if (onStop !== "leave_to_guard") await this.#components.membership.prepareShutdown(onStop);
     scope.abort();
     await withTimeout(scope.close(), { clock, timeoutMs: STOP_TIMEOUT_MS });
     if (onStop === "leave_to_guard") return;
@@ -131,7 +132,7 @@ export class Agent {
       } catch (error) {
         if (ctx.scope.signal.aborted) return;
         ctx.failures.record(messageOf(error));
-        this.#components.primary.recordFailure(error);
+        this.#components.takeoverFailures.record(error);
         await ctx.waker.sleep(backoffMs(ctx.failures.count, RETRY));
       }
     }
@@ -144,64 +145,16 @@ export class Agent {
     const { signal } = ctx.scope;
     if (signal.aborted) return;
 
-    const { phase } = ctx.state;
-    const { prerequisites, steps, deferred } = plan(ctx.state, view);
-    // A plan is valid only for the phase in which it was made.
-    const isCurrent = (): boolean => ctx.state.phase === phase && !signal.aborted;
-    const jobBackoffMs = isJobStep(steps[0]) ? this.#components.jobs.retryAtMs - ctx.nowMs : 0;
-    const isBackingOff = jobBackoffMs > 0;
-    const isIdle = isWaiting(steps[0]) || isBackingOff;
+    const run = new PlanRun(this.#components, this.#pacing, view);
+    const outcome = await this.#whileReporting(() => run.execute());
+    if (!signal.aborted) ctx.failures.upkeepEnded(run.upkeepErrors);
 
-    // Upkeep errors are only collected. They must not prevent or delay a step, which may be a fence or a seal.
-    const upkeepErrors: string[] = [];
-    const runUpkeep = (step: AgentStep): Promise<unknown> => {
-      ctx.options.onUpkeep?.(step);
-      return executeStep(this.#components, step, view).catch((error) => upkeepErrors.push(messageOf(error)));
-    };
-
-    const stepErrors: unknown[] = [];
-    await this.#whileReporting(async () => {
-      for (const step of prerequisites) await runUpkeep(step);
-      try {
-        for (const step of steps) {
-          if (isCurrent() && !isBackingOff) await this.#runStep(step, view);
-        }
-        if (!isIdle) return;
-      } catch (error) {
-        stepErrors.push(error);
-      }
-      // These also run after a failure: a server that cannot start is never idle, and needs the operator's task most.
-      for (const step of deferred) {
-        if (isCurrent() && this.#pacing.takeTurn(step)) await runUpkeep(step);
-      }
-    });
-
-    if (!signal.aborted) ctx.failures.upkeepEnded(upkeepErrors);
-    if (stepErrors.length > 0) throw stepErrors[0];
-    if (!isIdle) return;
-    const pollMs = this.#pacing.pollIntervalMs();
-    await ctx.waker.sleep(isBackingOff ? Math.min(pollMs, jobBackoffMs) : pollMs);
-  }
-
-  /** Executes a step, and resets the count of failures if it shows progress. */
-  async #runStep(step: AgentStep, view: LocalView): Promise<void> {
-    const ctx = this.#ctx;
-    const startedAtMs = ctx.nowMs;
-    ctx.options.onStep?.(step);
-    await executeStep(this.#components, step, view);
-
-    if (isWaiting(step)) {
-      // Waiting for a job or for a retry does not show that the last failure is over.
-      if (ctx.job || this.#components.jobs.isBootstrapFailed || view.takeover.openFailure) return;
-    } else {
-      ctx.log("debug", `Did ${step.kind}`, { ms: Math.round(ctx.nowMs - startedAtMs) });
-    }
-    // A job's outcome is known only when it ends.
-    if (!isJobStep(step)) ctx.failures.stepSucceeded();
+    if (outcome.kind === "failed") throw outcome.error;
+    if (outcome.kind === "idle") await ctx.waker.sleep(Math.min(this.#pacing.pollIntervalMs(), outcome.maxSleepMs));
   }
 
   /** Continues observing during work that may wait for PostgreSQL, or this node would look dead (R37). */
-  async #whileReporting(work: () => Promise<void>): Promise<void> {
+  async #whileReporting<T>(work: () => Promise<T>): Promise<T> {
     await using reporting = new Scope();
     reporting.spawn(async (signal) => {
       while (!signal.aborted) {
@@ -215,7 +168,7 @@ export class Agent {
         if (checkpoint) await executeStep(this.#components, checkpoint, view);
       }
     });
-    await work();
+    return await work();
   }
 
   /** Repeats overdue reports. This loop waits neither for PostgreSQL nor for the disk, so it runs on time (R37). */
@@ -226,9 +179,10 @@ export class Agent {
       await this.#ctx.pause(delayToNextTick(this.#ctx.nowMs, staleMs / HEARTBEATS_PER_TIMEOUT));
       if (signal.aborted) return;
       const overdueMs = OVERDUE_FRACTION * staleMs;
-      this.#components.reports.measureCpuWait();
+      this.#components.cpuWait.measureAgent();
       this.#components.reports.repeat(overdueMs);
-      this.#ctx.startOnce("ping", () => this.#components.observer.standby.pingUnattended(overdueMs));
+      const { upstream } = this.#components.observer.standby;
+      this.#ctx.startOnce("ping", () => pingUnattendedUpstream(this.#ctx, upstream, overdueMs));
     }
   }
 

@@ -7,6 +7,7 @@ import { ClientRules } from "./config/client_rules.ts";
 import { ClusterParameters } from "./config/parameters.ts";
 import { ServerFiles } from "./config/server_files.ts";
 import { Context } from "./core/context.ts";
+import { CpuWait } from "./core/cpu_wait.ts";
 import type { Machine } from "./core/machine.ts";
 import type { AgentOptions } from "./core/ports.ts";
 import { Reports } from "./core/reports.ts";
@@ -18,29 +19,38 @@ import { DatabaseBootstrap } from "./steps/bootstrap.ts";
 import { Checkpoints } from "./steps/checkpoints.ts";
 import { GuardKeeper } from "./steps/guard.ts";
 import { Jobs } from "./steps/jobs.ts";
+import { LogicalSlotSync } from "./steps/logical_slots.ts";
 import { Membership } from "./steps/membership.ts";
 import type { ServerParts } from "./steps/parts.ts";
-import { Primary } from "./takeover/promotion.ts";
 import { Rebuild } from "./steps/rebuild.ts";
 import { RejoinTracker } from "./steps/rejoin_state.ts";
 import { ServerControl } from "./steps/server.ts";
-import { Slots } from "./steps/logical_slots.ts";
+import { ServerStarter } from "./steps/server_start.ts";
 import { StartHistory } from "./steps/start_history.ts";
 import { Streaming } from "./steps/streaming.ts";
 import { OperatorTasks } from "./steps/tasks.ts";
 import { Upgrading } from "./steps/upgrading.ts";
 import { WalFetcher } from "./steps/wal_fetcher.ts";
+import { Barrier } from "./takeover/barrier.ts";
+import { TakeoverFailures } from "./takeover/failures.ts";
+import { Promotion } from "./takeover/promotion.ts";
+import { SyncStandbys } from "./takeover/sync_standbys.ts";
 
 /** All components of one agent. */
 export interface Components extends ServerParts {
+  readonly cpuWait: CpuWait;
   readonly leader: LeaderContact;
   readonly rules: ClientRules;
   readonly reachability: Reachability;
   readonly server: ServerControl;
   readonly streaming: Streaming;
-  readonly primary: Primary;
+  readonly starter: ServerStarter;
+  readonly syncStandbys: SyncStandbys;
+  readonly promotion: Promotion;
+  readonly barrier: Barrier;
+  readonly takeoverFailures: TakeoverFailures;
   readonly checkpoints: Checkpoints;
-  readonly slots: Slots;
+  readonly logicalSlots: LogicalSlotSync;
   readonly bootstrap: DatabaseBootstrap;
   readonly walFetcher: WalFetcher;
   readonly rebuild: Rebuild;
@@ -59,12 +69,17 @@ export async function createComponents(options: AgentOptions, machine: Machine):
   await parameters.load();
   await files.load();
 
-  const reports = new Reports(ctx);
-  const observer = new Observer(ctx, files, reports);
+  const cpuWait = new CpuWait(ctx);
+  const reports = new Reports(ctx, cpuWait);
+  const observer = new Observer(ctx, files, cpuWait);
   const starts = new StartHistory(ctx.clock, observer);
   const parts: ServerParts = { ctx, files, parameters, reports, observer, starts, guard: new GuardKeeper(ctx) };
 
   const server = new ServerControl(parts);
+  const syncStandbys = new SyncStandbys(parts, server);
+  const takeoverFailures = new TakeoverFailures(ctx);
+  const barrier = new Barrier(parts, server, syncStandbys, takeoverFailures);
+
   const rejoin = new RejoinTracker(ctx);
   const bootstrap = new DatabaseBootstrap(ctx);
   const walFetcher = new WalFetcher(ctx, server, rejoin);
@@ -73,14 +88,19 @@ export async function createComponents(options: AgentOptions, machine: Machine):
   const membership = new Membership(ctx);
   return {
     ...parts,
+    cpuWait,
     leader: new LeaderContact(ctx),
     rules: new ClientRules(ctx, files),
-    reachability: new Reachability(ctx, observer.probe),
+    reachability: new Reachability(ctx, cpuWait),
     server,
     streaming: new Streaming(parts),
-    primary: new Primary(parts, server),
+    starter: new ServerStarter(parts, server),
+    syncStandbys,
+    promotion: new Promotion(parts, barrier, takeoverFailures),
+    barrier,
+    takeoverFailures,
     checkpoints: new Checkpoints(ctx),
-    slots: new Slots(parts),
+    logicalSlots: new LogicalSlotSync(parts),
     bootstrap,
     walFetcher,
     rebuild,

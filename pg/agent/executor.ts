@@ -6,13 +6,17 @@
 import { type AgentStep, assertStepIsSafe, type LocalView } from "../policy/mod.ts";
 import type { Components } from "./components.ts";
 import { moveDataAside } from "./steps/incarnation.ts";
+import { setReplicationRoles } from "./steps/replication_roles.ts";
+import { retainWal } from "./steps/wal_retention.ts";
+import { announceOpening } from "./takeover/opening.ts";
 
 /**
  * Executes one step, after asserting the preconditions of those that cannot be undone. If it throws, the agent observes
  * again, and then retries or plans another step.
  */
 export async function executeStep(components: Components, step: AgentStep, view: LocalView): Promise<void> {
-  const { ctx, files, server, streaming, primary, checkpoints, jobs, walFetcher, upgrading } = components;
+  const { ctx, files, server, starter, streaming, promotion, barrier, checkpoints, jobs, walFetcher, upgrading } =
+    components;
   const { store, ports, pg, scope } = ctx;
   // An earlier step of the same plan may have changed the files since the observation.
   assertStepIsSafe(ctx.state, { ...view, saved: ctx.saved, rendered: files.rendered }, step);
@@ -52,9 +56,9 @@ export async function executeStep(components: Components, step: AgentStep, view:
     case "stop":
       return await server.stop(step.mode, step.why);
     case "start":
-      return await server.startStandby();
+      return await starter.startStandby();
     case "start_primary":
-      return await server.startPrimary(step.rule);
+      return await starter.startPrimary(step.rule);
     case "cut_upstream":
       return await streaming.cutUpstream(step.pledge);
     case "follow":
@@ -75,17 +79,17 @@ export async function executeStep(components: Components, step: AgentStep, view:
     case "set_slots":
       return await pg.slots.setSlots(step.wanted);
     case "set_rule":
-      return await primary.applyRule(step.rule);
+      return await components.syncStandbys.applyRule(step.rule);
     case "set_logins":
-      return await primary.setLogins(step.members);
+      return await setReplicationRoles(components, step.members);
     case "promote":
-      return await primary.promoteAndAnnounce(step.timeline);
+      return await promotion.promoteAndAnnounce(step.timeline);
     case "announce_promotion":
-      return await primary.announcePromotion(step.epoch, step.timeline);
+      return await promotion.announcePromotion(step.epoch, step.timeline);
     case "barrier":
-      return await primary.commitBarrier(step);
+      return await barrier.commit(step);
     case "announce_opening":
-      return await primary.announceOpening(step.epoch, step.rule);
+      return await announceOpening(components, step, barrier.passedAtMs);
     case "retire_rules":
       await ports.propose({
         type: "retire_rules",
@@ -108,15 +112,15 @@ export async function executeStep(components: Components, step: AgentStep, view:
     case "end_orphans":
       return await pg.processes.killOrphans();
     case "note_started":
-      return await server.noteStarted(step.server);
+      return await starter.noteStarted(step.server);
     case "undo_drift":
       return await files.undoDrift();
     case "tend_logical_slots":
-      return await components.slots.reconcileLogical(view);
+      return await components.logicalSlots.reconcile(view);
     case "resume_replay":
       return await streaming.resumeReplay();
     case "hurry_stream":
-      return components.observer.standby.hurry();
+      return components.observer.standby.wakeStartupProcess();
     case "reconnect_stream":
       pg.sessions.terminateReceiver();
       return;
@@ -127,7 +131,7 @@ export async function executeStep(components: Components, step: AgentStep, view:
     case "drop_old_data":
       return components.rebuild.dropOldData(step.upstream);
     case "retain_wal":
-      return await components.slots.retainWal(step.epoch);
+      return await retainWal(ctx, step.epoch);
     case "renew_login":
       return await files.reconcileLogin();
     case "apply_parameters":

@@ -4,7 +4,8 @@
  * Start with the loop in `agent.ts`. It observes through `view_builder.ts` and acts through `executor.ts`. Numbers such
  * as R12 and T8 refer to docs/internals/rules.md.
  *
- * May import: base, pg/agent/config, pg/agent/core, pg/agent/observe, pg/agent/steps, pg/cluster, pg/policy.
+ * May import: base, pg/agent/config, pg/agent/core, pg/agent/observe, pg/agent/steps, pg/agent/takeover, pg/cluster,
+ * pg/policy.
  *
  * @module
  */
@@ -12,4 +13,5 @@ export * from "./agent.ts";
 export * from "./core/machine.ts";
 export * from "./core/ports.ts";
 export * from "./core/stores.ts";
+export * from "./peer_ports.ts";
 export * from "./peers.ts";

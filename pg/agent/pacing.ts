@@ -38,10 +38,10 @@ export class Pacing {
   readonly #dueAtMs = new Map<AgentStep["kind"], number>();
   readonly #alarm = new Stopwatch();
 
-  constructor(private readonly ctx: Context, private readonly standby: Pick<Standby, "isReading">) {}
+  constructor(private readonly ctx: Context, private readonly standby: Pick<Standby, "isScanningWal">) {}
 
   /** Whether an upkeep step is due. If so, its next interval begins. */
-  takeTurn({ kind }: AgentStep): boolean {
+  claimIfDue({ kind }: AgentStep): boolean {
     const { nowMs } = this.ctx;
     const intervalMs = UPKEEP_INTERVALS_MS[kind] ?? 0;
     // The first turn comes one interval after the step was first planned, which keeps it out of a start.
@@ -55,7 +55,7 @@ export class Pacing {
     const { state, view } = this.ctx;
     if (view?.standing !== "confirmed") return SLOW_POLL_MS;
     // Each observation continues the search for the end of WAL.
-    if (this.standby.isReading) return 0;
+    if (this.standby.isScanningWal) return 0;
 
     const { id, server } = view;
     // pg_upgrade needs the CPU, and its end wakes all members.

@@ -4,28 +4,10 @@
  *
  * @module
  */
-import {
-  type ClusterState,
-  comparePositions,
-  type Draft,
-  type MemberId,
-  type Position,
-  primaryId,
-} from "../cluster/mod.ts";
-import {
-  type AgentReport,
-  areSessionsHeld,
-  type Observation,
-  type Observations,
-  plannedStopOf,
-  type PrimaryReport,
-  type SourceView,
-  verifierFingerprint,
-} from "../policy/mod.ts";
-import type { AgentOptions, AgentPorts } from "./core/ports.ts";
-
-/** How many of the primary's positions are kept. The older they are, the further apart. */
-const MAX_POSITIONS = 256;
+import type { Draft, MemberId } from "../cluster/mod.ts";
+import type { AgentReport, Observation, Observations, PrimaryReport } from "../policy/mod.ts";
+import type { AgentOptions } from "./core/ports.ts";
+import { PositionHistory } from "./position_history.ts";
 
 /** The last report and the liveness of one member's agent. */
 interface AgentRecord {
@@ -61,9 +43,8 @@ export class AgentReports {
    * The members whose process is connected, and has not reported since. It may connect before this node has started.
    */
   readonly #starting = new Set<MemberId>();
+  readonly #primaryPositions = new PositionHistory();
   #startedAtMs: number | null = null;
-  /** Timestamped positions of the open primary, oldest first. */
-  #positions: (Position & { readonly atMs: number })[] = [];
 
   constructor(private readonly node: Pick<AgentOptions, "clock" | "electionTimeoutMs">) {}
 
@@ -82,11 +63,13 @@ export class AgentReports {
   record(report: AgentReport): boolean {
     const agent = this.#agentOf(report.id);
     if (!this.isStarted || isOlder(report, agent.report)) return false;
+
     const fingerprint = fingerprintOf(report);
     const hasChanged = fingerprint !== agent.fingerprint || this.isLost(report.id);
     agent.fingerprint = fingerprint;
     this.counts.all += 1;
     if (!isPostgresRunning(report)) this.counts.down += 1;
+
     this.#recordStreamedWal(report, agent.report);
     agent.report = report;
     agent.heardAtMs = this.node.clock.nowMs();
@@ -96,7 +79,7 @@ export class AgentReports {
     if (primary) agent.asPrimary = primary;
 
     // A primary that responds to no query continues committing, and its report repeats the last position that was seen.
-    if (primary?.open && !primary.isUnresponsive && position) this.#recordPosition(position, agent.heardAtMs);
+    if (primary?.open && !primary.isUnresponsive && position) this.#primaryPositions.record(position, agent.heardAtMs);
     this.#starting.delete(report.id);
     for (const listener of this.listeners) listener(hasChanged);
     return hasChanged;
@@ -114,22 +97,12 @@ export class AgentReports {
     if (wasCommitting) upstream.committedAtMs = this.node.clock.nowMs();
   }
 
-  #recordPosition(position: Position, atMs: number): void {
-    const last = this.#positions.at(-1);
-    // A deposed primary may still report.
-    if (last && position.epoch < last.epoch) return;
-
-    this.#positions.push({ ...position, atMs });
-    if (this.#positions.length <= MAX_POSITIONS) return;
-    // Drop every second sample of the older half.
-    this.#positions = this.#positions.filter((_, index) => index % 2 === 0 || index > MAX_POSITIONS / 2);
-  }
-
   /** How long ago the primary last reported no more WAL than a member has; null if this node never saw that. */
   behindMs(id: MemberId): number | null {
     const position = this.report(id)?.position;
-    const reached = position && this.#positions.findLast((sample) => comparePositions(sample, position) <= 0);
-    return reached ? this.node.clock.nowMs() - reached.atMs : null;
+    if (!position) return null;
+    const reachedAtMs = this.#primaryPositions.lastTimeAt(position);
+    return reachedAtMs === null ? null : this.node.clock.nowMs() - reachedAtMs;
   }
 
   /** Records that a member's process is up or down. */
@@ -194,7 +167,7 @@ function showsCommit({ primary, loginsRefused }: AgentReport, previous: PrimaryR
 
 /**
  * Serializes a report without the fields that always change: times, and the positions of a server that writes or
- * streams.
+ * streams. It relies on the naming convention that such fields end in `Ms` and `Lsn`.
  */
 function fingerprintOf(report: AgentReport): string {
   const volatileKeys = report.primary?.open || report.following?.streaming
@@ -206,43 +179,4 @@ function fingerprintOf(report: AgentReport): string {
 /** Sequence numbers are comparable only within one boot of the agent (R10). */
 function isOlder(report: AgentReport, known: AgentReport | null): boolean {
   return known !== null && known.boot === report.boot && known.sequence >= report.sequence;
-}
-
-type PeerAgentPorts = Pick<
-  AgentPorts,
-  | "silentMsOf"
-  | "reportOf"
-  | "isStreaming"
-  | "sourceOf"
-  | "hasRoom"
-  | "areSessionsHeld"
-  | "isAdmitted"
->;
-
-/** The agent's view of the other agents. The report of a lost agent is ignored. */
-export function peerAgentPorts(reports: AgentReports, state: () => ClusterState): PeerAgentPorts {
-  const report = (id: MemberId): AgentReport | null => reports.isLost(id) ? null : reports.report(id);
-  return {
-    silentMsOf: (id) => reports.observations().get(id)?.silentMs ?? Infinity,
-    reportOf: report,
-    isStreaming(id, epoch): boolean {
-      const following = report(id)?.following;
-      return following?.epoch === epoch && following.streaming;
-    },
-    sourceOf(id, epoch): SourceView {
-      const primary = report(id)?.primary;
-      if (primary?.epoch !== epoch) return "unheard";
-      return primary.hasCheckpoint ? "checkpointed" : "promoted";
-    },
-    isAdmitted(verifier): boolean {
-      const admitted = reports.report(primaryId(state()))?.primary?.admitted ?? [];
-      return admitted.includes(verifierFingerprint(verifier));
-    },
-    hasRoom: (id) => report(id)?.state === "streaming" && report(id)?.hasRoom === true,
-    areSessionsHeld(waitedMs): boolean {
-      const observations = reports.observations();
-      const stop = plannedStopOf(state(), observations);
-      return !stop || areSessionsHeld(observations, stop, waitedMs);
-    },
-  };
 }

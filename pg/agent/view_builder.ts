@@ -87,7 +87,8 @@ export class ViewBuilder {
       ...reachability.report(),
     };
     if (progress) report.copy = progress;
-    if (server.unlogged && view.elapsed.phaseMs < UNLOGGED_REPORT_MS) report.unlogged = server.unlogged;
+    const unlogged = server.unlogged.report;
+    if (unlogged && view.elapsed.phaseMs < UNLOGGED_REPORT_MS) report.unlogged = unlogged;
     reports.send(report);
   }
 
@@ -113,7 +114,7 @@ export class ViewBuilder {
       job: ctx.job,
       startedTask: components.tasks.startedTask,
       starts: components.starts.view(),
-      takeover: components.primary.view(),
+      takeover: { barrier: components.server.barrierRule, openFailure: components.takeoverFailures.view() },
       checkpoints: components.checkpoints.view(),
       rejoin: components.jobs.view(),
       walFetch: components.walFetcher.view(),
@@ -135,7 +136,7 @@ export class ViewBuilder {
       ruleMs: this.#stopwatches.rule.unchangedMs(state.lastRule, nowMs),
       noProgressMs: this.#stopwatches.progress.unchangedMs(progressKey, nowMs),
       sinceLeaderContactMs: leader.sinceContactMs,
-      unacknowledgedMs: nowMs - observer.probe.acknowledgedAtMs,
+      unacknowledgedMs: nowMs - observer.probe.writes.acknowledgedAtMs,
       lostMs: 0,
       stuckMs: 0,
     };

@@ -21,7 +21,7 @@ export interface ArchiveReach {
   readonly stretches: readonly { readonly startLsn: Lsn; readonly endLsn: Lsn; readonly atMs: number }[];
   /** The highest timeline of that history, or of WAL that belongs to no known history. */
   readonly timeline: Timeline;
-  /** The ID of a later archive that the cluster, or a data directory of it, has started. */
+  /** The ID of a later archive that the cluster, or a copy of it, has started. */
   readonly successor: string | null;
 }
 

@@ -72,11 +72,16 @@ export type UpgradeCommand =
       readonly hasChecksums?: boolean;
       readonly notes: readonly string[];
     }
+    /** The primary has shut down cleanly. */
     | { readonly step: "stopped"; readonly end: CleanEnd }
+    /** A node's new data directory is complete and synced to disk. */
     | { readonly step: "linked"; readonly copy: DataDirId; readonly systemId: string }
+    /** A node has failed to link, to delete files or to run ANALYZE. The upgrade continues. */
     | { readonly step: "left_out" | "removal_failed" | "analysis_failed"; readonly id: MemberId; readonly why: string }
+    /** Aborts an upgrade that is not committed. */
     | { readonly step: "fail"; readonly why: UpgradeFailure }
     | { readonly step: "analyzed"; readonly notes: readonly string[] }
+    /** See `apply/upgrade_commit.ts`. */
     | { readonly step: "commit" | "release" | "finish" | "rollback" }
   );
 

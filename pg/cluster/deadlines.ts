@@ -4,8 +4,7 @@
  *
  * @module
  */
-import { newestConfig } from "./apply/config.ts";
-import type { ClusterState } from "./state.ts";
+import { type ClusterState, newestConfig } from "./state.ts";
 
 export const DEFAULT_FAILOVER_TIMEOUT_MS = 10_000;
 
@@ -28,57 +27,74 @@ export function streamTimeoutMs(failoverMs: number): number {
   return Math.max(MIN_STREAM_TIMEOUT_MS, Math.round(failoverMs / 2));
 }
 
-/** Each field is the time for which the described condition may last. */
-export type FailoverDeadlines = Readonly<ReturnType<typeof failoverDeadlines>>;
+/** The timeouts of failure detection and recovery. */
+export interface FailoverDeadlines {
+  /** The age at which a report, or a standby's progress, no longer counts as current. */
+  readonly staleMs: number;
+  /** How long a primary may fail before it is replaced, or a standby before it is dropped (R6, R7, R9, R40). */
+  readonly failoverMs: number;
+  /** How long a primary may have neither a leader nor confirmed commits before it rejects clients (R28). */
+  readonly fenceMs: number;
+  /** How long PostgreSQL may run without its agent, which may be restarting (R7, R8). */
+  readonly agentGraceMs: number;
+  /** How long a standby may accept no connection before it gets no new readers (R9). */
+  readonly standbyPingMs: number;
+  /** How long a standby may hang while the primary is open. Crash recovery would cost more than waiting (R9). */
+  readonly standbyStallMs: number;
+  /** How long a winner in another site may lack standbys before the former site takes over again (R47). */
+  readonly siteSwitchMs: number;
+  /** The timeout of one attempt to promote. */
+  readonly promotionMs: number;
+  /** How long a winner's replay or startup may stall, as on a hung disk, before another is chosen. */
+  readonly takeoverNoProgressMs: number;
+  /** How long the barrier may keep timing out although enough standbys stream. */
+  readonly slowBarrierMs: number;
+  /** How long to wait for the seal of a reachable member before the old primary wins without it (R38). */
+  readonly evidenceMs: number;
+  /** How long a primary's restart may take before a standby takes over instead. */
+  readonly restartMs: number;
+  /** The timeout of one read of WAL from another member or the archive (R16, R41). */
+  readonly walFetchMs: number;
+  /** How long a stopped member delays its start in an attempt. On a shared disk it would slow the takeover. */
+  readonly startDelayMs: number;
+  /** The same after the grant, if the others can confirm the barrier. A busy database takes longer to promote. */
+  readonly rejoinDelayMs: number;
+  /** How long a winner reports that it cannot open before it lets an operator log in for a repair (R22). */
+  readonly repairMs: number;
+  /** How long a standby that reaches its new primary may fail to stream before it is restarted. */
+  readonly stuckMs: number;
+  /** How long a clone waits for older sync rules to be retired, once the newest omits the data directory. */
+  readonly retireMs: number;
+  /** How long a rewound data directory may make no progress towards consistency before it is cloned. */
+  readonly rewoundNoProgressMs: number;
+}
 
 /**
  * Derives all failover timeouts from two settings. Decisions that terminate sessions or lower durability depend on
  * `failover_timeout`. `election_timeout` governs only cheap, reversible ones, and is a lower bound where a Raft
  * election must fit in.
  */
-// deno-lint-ignore explicit-function-return-type explicit-module-boundary-types -- The table is its own type.
-export function failoverDeadlines(electionMs: number, failoverMs: number) {
+export function failoverDeadlines(electionMs: number, failoverMs: number): FailoverDeadlines {
   return {
-    /** A report, or a standby's progress, no longer counts as current for status and for routing new readers. */
     staleMs: Math.min(electionMs, failoverMs),
-    /** A primary that has failed continuously is replaced, or continues without its standby (R6, R7, R9, R40). */
     failoverMs,
-    /**
-     * A primary with neither a leader nor confirmed commits rejects clients. An election must fit in after an outage
-     * (R28).
-     */
+    // An election must fit in after an outage.
     fenceMs: Math.max(failoverMs, electionMs) + 2 * electionMs,
-    /** PostgreSQL runs without its agent, which may be restarting (R7, R8). */
     agentGraceMs: Math.max(3000, 3 * electionMs, failoverMs),
-    /** A standby that accepts no connection gets no new readers (R9). */
     standbyPingMs: Math.min(5000, failoverMs),
-    /** A standby of an open primary does not answer. Its crash recovery would cost more than waiting (R9). */
     standbyStallMs: 2 * failoverMs,
-    /** A winner in another site lacks standbys, and the former site takes over again (R47). */
     siteSwitchMs: Math.max(10_000, failoverMs),
-    /** One try to promote. */
     promotionMs: Math.max(10_000, failoverMs),
-    /** A winner makes no progress in replay or startup, as on a hung disk, and another is chosen. */
     takeoverNoProgressMs: Math.max(15_000, failoverMs),
-    /** The barrier times out although enough standbys stream. */
     slowBarrierMs: Math.max(60_000, failoverMs),
-    /** A member whose agent is up has not sealed, and the old primary wins without it (R38). */
     evidenceMs: Math.max(60_000, failoverMs),
-    /** A primary restarts in its place, and a standby takes over instead. */
     restartMs: Math.max(60_000, failoverMs),
-    /** One read of WAL from another member or the archive (R16, R41). */
     walFetchMs: Math.max(60_000, failoverMs),
-    /** A stopped member delays its start, whose I/O would slow down the seals and the takeover on a shared disk. */
     startDelayMs: 300,
-    /** The same after the grant, if the others can confirm the barrier. A busy database takes longer to promote. */
     rejoinDelayMs: 1000,
-    /** A winner has reported that it can't open, has not been replaced, and admits a repair (R22). */
     repairMs: 1000,
-    /** A standby has reached its new primary and does not stream, and is restarted. */
     stuckMs: 3000,
-    /** A data directory that the newest sync rule omits waits for older rules to be retired, and is then cloned. */
     retireMs: 5000,
-    /** A rewound data directory makes no progress towards consistency, and is cloned. */
     rewoundNoProgressMs: 60_000,
   };
 }

@@ -90,7 +90,7 @@ export interface SealedAt {
 }
 
 /**
- * A sync rule: `primary` acknowledges a commit only when at least `required` of `standbys` have flushed it. In force
+ * A sync rule: `primary` acknowledges a commit only when at least `required` of `standbys` have flushed it. In effect
  * from its log entry until a later entry retires it (R1).
  */
 export interface SyncRule {
@@ -139,7 +139,7 @@ export interface FlushedPosition extends Position {
 /** What the archive had when an operator forced an attempt (R43). */
 export interface ArchiveFinding {
   readonly comparison: ArchiveComparison;
-  /** The ID of a later archive that the cluster, or a data directory of it, has started. */
+  /** The ID of a later archive that the cluster, or a copy of it, has started. */
   readonly successor?: string | null;
   readonly outcome: "passed" | "skipped" | "refused";
   /** Its highest timeline; 0 if it could not be read. */

@@ -4,16 +4,15 @@
  *
  * @module
  */
-import { newestConfig } from "./apply/config.ts";
 import type { SyncRule } from "./epoch.ts";
 import type { MemberId } from "./identifiers.ts";
 import { type DatabaseNode, DEFAULT_SITE, type Locality } from "./members.ts";
 import { countedMembers, newestRule, requiredStandbyCount } from "./rules.ts";
-import { type ClusterState, newestGrant, patchMember } from "./state.ts";
+import { type ClusterState, newestConfig, newestGrant, patchMember } from "./state.ts";
 
 /** A node's site, or the default site if it names none. */
-export function siteOf(place: Locality | undefined): string {
-  return place?.site ?? DEFAULT_SITE;
+export function siteOf(node: Locality | undefined): string {
+  return node?.site ?? DEFAULT_SITE;
 }
 
 /**
@@ -50,8 +49,8 @@ export function nearness(a: Locality | undefined, b: Locality | undefined): numb
 }
 
 /** The distinct zones of some nodes, sorted. */
-export function zonesOf(places: readonly Locality[]): string[] {
-  return [...new Set(places.flatMap(({ zone }) => zone ?? []))].sort();
+export function zonesOf(nodes: readonly Locality[]): string[] {
+  return [...new Set(nodes.flatMap(({ zone }) => zone ?? []))].sort();
 }
 
 /** Whether two nodes are known to be in different zones. A node without a zone may be in any. */

@@ -36,6 +36,7 @@ export interface HistoryRecord {
   /** Null if no acknowledged commit was lost. */
   readonly possibleLoss: PossibleLoss | null;
   readonly damage: readonly Damage[];
+  /** When writes stopped. The times that follow are null until their step has happened. */
   readonly lostAtMs: number;
   readonly detectedAtMs: number;
   readonly grantedAtMs: number | null;
@@ -50,27 +51,34 @@ export interface HistoryRecord {
 
 /** Why an epoch ends. */
 export type EpochEndReason =
+  /** The agent reports that PostgreSQL has exited, or that its data directory is lost. */
   | "postmaster_gone"
   | "postmaster_hung"
   /** An I/O error, a read-only file system, a failed fork, or logins that fail with SQLSTATE class 58. */
   | "system_error"
   | "disk_full"
+  /** The primary's node is known to be down, because it refuses connections. */
   | "node_gone"
+  /** The primary's node has been unreachable for `failover_timeout`. */
   | "node_silent"
+  /** The agent has not returned within its grace period. PostgreSQL may still run. */
   | "agent_gone"
   | "takeover_failed"
   /** The winner runs and continues trying, but its promotion or its barrier fails. */
   | "open_failed"
+  /** Commits wait, because the standbys cannot stream from the primary. */
   | "unreachable"
+  /** PostgreSQL was shut down outside pgraft. */
   | "shut_down"
   | "restart"
+  /** An operator has requested a failover. */
   | "requested"
   | "switchover"
   | "forced"
   | "upgrade"
   | "bootstrap";
 
-/** What has ended an epoch. */
+/** The details of an {@linkcode EpochEndReason}. `ms` is how long the condition had lasted. */
 export type EpochEndDetail =
   | { readonly kind: "no_database" | "failover_requested" | "wal_mismatch" | "shut_down" | "stopped" }
   | { readonly kind: "error"; readonly text: string }
@@ -98,7 +106,7 @@ export type WinnerReason =
     readonly archive?: ArchiveFinding | undefined;
   };
 
-/** What a sealed member lacks, compared with the winner. */
+/** Why a sealed member lost to the winner. `whyNotChosen()` in the policy defines each code. */
 export type Shortcoming =
   | "behind"
   | "unheard"

@@ -44,7 +44,7 @@ export function isSameDataDir(a?: DataDirId | null, b?: DataDirId | null): boole
   return a.id === b.id && a.incarnation === b.incarnation;
 }
 
-/** Whether `copy` is among `copies`. */
-export function hasDataDir(copies: readonly DataDirId[], copy: DataDirId): boolean {
-  return copies.some((candidate) => isSameDataDir(candidate, copy));
+/** Whether `dataDir` is among `dataDirs`. */
+export function hasDataDir(dataDirs: readonly DataDirId[], dataDir: DataDirId): boolean {
+  return dataDirs.some((candidate) => isSameDataDir(candidate, dataDir));
 }

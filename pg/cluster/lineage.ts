@@ -50,9 +50,9 @@ export function continuesTimeline(state: ClusterState, { parent, timeline }: Gra
  * Whether a data directory is the last primary, with WAL of its own epoch at the end. No other may continue the
  * timeline (R42).
  */
-export function mayContinueTimeline(state: ClusterState, copy: DataDirId, parent: Epoch): boolean {
+export function mayContinueTimeline(state: ClusterState, dataDir: DataDirId, parent: Epoch): boolean {
   const last = newestGrant(state);
-  return last?.epoch === parent && last.promoted && isSameDataDir(last.winner, copy);
+  return last?.epoch === parent && last.promoted && isSameDataDir(last.winner, dataDir);
 }
 
 /** Compares positions: the epoch counts first (R14). */
@@ -125,9 +125,9 @@ export function holdsLostWal(state: ClusterState, position: Position, epoch: Epo
  * Whether a data directory was the primary of its position's epoch, and has less of that epoch's WAL than a standby
  * had. Its tables may then have changes that no WAL describes (R38).
  */
-export function hasLostOwnWal(state: ClusterState, copy: DataDirId, position: Position, epoch: Epoch): boolean {
+export function hasLostOwnWal(state: ClusterState, dataDir: DataDirId, position: Position, epoch: Epoch): boolean {
   const forkLsn = branchesOf(state, epoch).get(position.epoch) ?? 0;
-  return isSameDataDir(grantOf(state, position.epoch)?.winner, copy) && position.epoch !== epoch &&
+  return isSameDataDir(grantOf(state, position.epoch)?.winner, dataDir) && position.epoch !== epoch &&
     position.lsn < forkLsn;
 }
 

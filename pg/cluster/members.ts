@@ -1,5 +1,5 @@
 /**
- * What the replicated state records about each database node. `apply_members.ts` changes these records.
+ * What the replicated state records about each database node. `apply/members.ts` changes these records.
  *
  * @module
  */

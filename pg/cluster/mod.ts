@@ -2,29 +2,29 @@
  * The replicated state of the PostgreSQL cluster, and the pure functions that change it: the primary, the sync rules
  * and their history.
  *
- * Start with `epoch.ts` for the protocol's concepts, then `state.ts` and `reducer.ts`. Numbers such as R2 and T8 refer
- * to docs/internals/rules.md.
+ * Start with `epoch.ts` for the protocol's concepts, then `state.ts` and `apply/reducer.ts`. Numbers such as R2 and T8
+ * refer to docs/internals/rules.md.
  *
  * May import: base.
  *
  * @module
  */
 export * from "./apply/config.ts";
+export * from "./apply/reducer.ts";
 export * from "./archived.ts";
 export * from "./commands.ts";
 export * from "./config.ts";
 export * from "./deadlines.ts";
 export * from "./draft.ts";
 export * from "./epoch.ts";
+export * from "./failure_domains.ts";
 export * from "./history.ts";
 export * from "./identifiers.ts";
 export * from "./lineage.ts";
 export * from "./members.ts";
 export * from "./names.ts";
-export * from "./failure_domains.ts";
-export * from "./apply/reducer.ts";
 export * from "./rules.ts";
 export * from "./slots.ts";
 export * from "./state.ts";
-export * from "./apply/upgrade.ts";
+export * from "./upgrade.ts";
 export * from "./upgrade_state.ts";

@@ -36,8 +36,11 @@ const REPLICATION_GROUP = "pgraft_replication";
  */
 export function synchronousStandbyNames(rule: Pick<SyncRule, "standbys" | "required" | "epoch">): string {
   if (rule.required === 0) return "";
-  const names = rule.standbys.map((copy) => `"${applicationName(copy, rule.epoch)}"`);
-  while (names.length < rule.required) names.push(`"${PLACEHOLDER_NAME}${names.length || ""}"`);
+  const names = rule.standbys.map((dataDir) => `"${applicationName(dataDir, rule.epoch)}"`);
+  while (names.length < rule.required) {
+    const suffix = names.length === 0 ? "" : String(names.length);
+    names.push(`"${PLACEHOLDER_NAME}${suffix}"`);
+  }
   return `ANY ${rule.required} (${names.join(", ")})`;
 }
 

@@ -20,7 +20,7 @@ export function isCovered(rule: SyncRule, sealed: readonly SealedAt[]): boolean 
   const withData = sealed.filter(({ position }) => position !== null);
   if (hasDataDir(withData, rule.primary)) return true;
   const safe = [...withData, ...sealed.filter((seal) => neverFollowedEpoch(seal, rule))];
-  const unsealed = rule.standbys.filter((copy) => !hasDataDir(safe, copy));
+  const unsealed = rule.standbys.filter((dataDir) => !hasDataDir(safe, dataDir));
   return unsealed.length < rule.required;
 }
 
@@ -76,8 +76,8 @@ export function transitionalRules(rules: readonly SyncRule[]): SyncRule[] {
 
 function weakestCombination(newest: SyncRule, changing: readonly SyncRule[]): SyncRule {
   const standbys: DataDirId[] = [];
-  for (const copy of changing.flatMap((rule) => rule.standbys)) {
-    if (!hasDataDir(standbys, copy)) standbys.push(copy);
+  for (const dataDir of changing.flatMap((rule) => rule.standbys)) {
+    if (!hasDataDir(standbys, dataDir)) standbys.push(dataDir);
   }
   const required = Math.min(...changing.map((rule) => rule.required));
   return { ...newest, standbys, required };
@@ -87,11 +87,11 @@ function weakestCombination(newest: SyncRule, changing: readonly SyncRule[]): Sy
  * Whether a standby must reconnect before a barrier can prove a sync rule (R18). Its walsender may not have reloaded
  * yet and may release commits by the previous list. That matters for removed standbys, and for all if k grows.
  */
-export function mustReconnect({ rules }: ClusterState, rule: SyncRule, copy: DataDirId): boolean {
+export function mustReconnect({ rules }: ClusterState, rule: SyncRule, dataDir: DataDirId): boolean {
   if (rule.required === 0) return false;
   const before = rules.filter(({ epoch, number }) => epoch === rule.epoch && number < rule.number);
   const grows = before.some(({ required }) => required > 0 && required < rule.required);
-  const hasLeft = !hasDataDir(rule.standbys, copy) && before.some(({ standbys }) => hasDataDir(standbys, copy));
+  const hasLeft = !hasDataDir(rule.standbys, dataDir) && before.some(({ standbys }) => hasDataDir(standbys, dataDir));
   return grows || hasLeft;
 }
 
@@ -130,12 +130,12 @@ export function isSameRule(
   b: ProposedRule,
 ): boolean {
   return a.required === b.required && a.standbys.length === b.standbys.length &&
-    a.standbys.every((copy) => hasDataDir(b.standbys, copy));
+    a.standbys.every((dataDir) => hasDataDir(b.standbys, dataDir));
 }
 
 /** Whether a rule in effect names a data directory. */
-export function isNamedInRules({ rules }: ClusterState, copy: DataDirId): boolean {
-  return rules.some(({ primary, standbys }) => isSameDataDir(primary, copy) || hasDataDir(standbys, copy));
+export function isNamedInRules({ rules }: ClusterState, dataDir: DataDirId): boolean {
+  return rules.some(({ primary, standbys }) => isSameDataDir(primary, dataDir) || hasDataDir(standbys, dataDir));
 }
 
 /** Whether a member is leaving and no sync rule names its data directory. It must receive no more data (R18). */

@@ -153,3 +153,8 @@ export function dataDirIdOf({ members }: ClusterState, id: MemberId): DataDirId 
   const incarnation = members.get(id)?.incarnation ?? null;
   return incarnation === null ? null : { id, incarnation };
 }
+
+/** The current configuration; null before bootstrap. */
+export function newestConfig({ configs }: ClusterState): ConfigVersion | null {
+  return configs.at(-1) ?? null;
+}

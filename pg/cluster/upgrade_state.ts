@@ -1,5 +1,9 @@
 /**
- * The replicated record of an in-place major upgrade (R44). `upgrade.ts` holds its transitions.
+ * The replicated record of an in-place major upgrade (R44). It is a persisted format, which `apply/upgrade.ts` changes.
+ *
+ * The primary stops and runs `pg_upgrade --link`. Each standby then builds the same new data directory, with hard links
+ * to its own table files; a node that has done so is *linked*. Once enough are, the upgrade commits, and the cluster
+ * restarts on the new version.
  *
  * @module
  */
@@ -29,7 +33,9 @@ export type UpgradeStage =
   | "rehearsed"
   /** It was aborted before the commit, and the old version continues. */
   | "failed"
+  /** The operator has accepted the new version. */
   | "finished"
+  /** The operator has returned to the old version after the commit. */
   | "rolled_back";
 
 /** What an operator asks for. */
@@ -38,7 +44,7 @@ export interface UpgradeRequest {
   readonly isDryRun: boolean;
   /** Whether a standby stays on the old version until the operator finishes the upgrade. */
   readonly keepsOld: boolean;
-  /** A longer pause brings the old version back. */
+  /** The longest allowed downtime. If the stage `paused` lasts longer, the upgrade is aborted. */
   readonly maxPauseMs: number;
   /** Parameters that only the new version knows. */
   readonly settings?: Readonly<Record<string, string>>;
@@ -52,39 +58,73 @@ export interface CleanEnd {
   readonly checkpointLsn: Lsn;
 }
 
-/** A major upgrade in place (R44). */
-export interface Upgrade extends UpgradeRequest {
+/** A major upgrade: the request, its stage, and the results of each stage. Those are empty until their stage begins. */
+export interface Upgrade extends UpgradeRequest, PreparationResults, PauseResults, RollbackPoint, FollowUpResults {
+  /** Counts the cluster's upgrades from 1. Commands name it, so that those of an earlier upgrade are refused. */
   readonly number: number;
   readonly stage: UpgradeStage;
-  /** The open epoch in which it began, and that epoch's primary. */
+  /** The open epoch in which the upgrade began. */
   readonly epoch: Epoch;
+  /** That epoch's primary, which runs pg_upgrade. */
   readonly primary: DataDirId;
+  /** The major version before the upgrade. */
   readonly formerMajor: number;
-  readonly prepared: readonly MemberId[];
-  /** How long the rehearsal's pg_upgrade took. */
-  readonly rehearsalMs: number | null;
-  /** Whether the data of the members that are prepared has checksums. */
-  readonly hasChecksums?: boolean;
-  /** What the rehearsal and the analysis have found for the operator. */
+  /** Warnings for the operator, from the rehearsal and from ANALYZE. */
   readonly notes: readonly string[];
-  /** The last error of each member that can't remove what the upgrade has left. */
-  readonly failedRemovals?: Readonly<Record<MemberId, string>>;
-  /** Where the old version's WAL ends. */
+  /** The event log, oldest first. */
+  readonly steps: readonly UpgradeLogEntry[];
+}
+
+/** Collected in the stage `preparing`. */
+interface PreparationResults {
+  /** The members that have checked the new binaries. The stage ends when all have. */
+  readonly prepared: readonly MemberId[];
+  /** How long the rehearsal of pg_upgrade took; null until the primary is prepared. */
+  readonly rehearsalMs: number | null;
+  /** Whether data checksums are enabled. The first prepared member sets it, and the others must match. */
+  readonly hasChecksums?: boolean;
+}
+
+/** Collected in the stage `paused`. `end` is set first, and the primary is linked before any standby. */
+interface PauseResults {
+  /** Where the old version's WAL ends; null until the primary has shut down. */
   readonly end: CleanEnd | null;
-  /** The new system identifier, once the primary has the new directory. */
+  /** The new database's system identifier; null until the primary is linked. */
   readonly systemId: string | null;
-  /** The data directories that hold the new directory durably. */
+  /** The nodes whose new data directory is complete and synced to disk. */
   readonly linked: readonly DataDirId[];
-  /** The standbys that can't, and are cloned afterwards. */
+  /** The standbys that failed to build it. They are cloned after the upgrade. */
   readonly leftOut: readonly MemberId[];
-  /** The linked data directory that stays on the old version, for a rollback. */
+}
+
+/**
+ * What a rollback needs. Both fields are set by the commit if a standby can be spared, and both are cleared by its
+ * release or by the rollback. While they are null, no rollback is possible.
+ */
+interface RollbackPoint {
+  /** The standby that stays on the old version. */
   readonly kept: DataDirId | null;
-  /** What a rollback brings back. */
+  /** The fields of the cluster state that described the old database. */
   readonly former: { readonly systemId: string | null; readonly grants: readonly Grant[] } | null;
+}
+
+/** The results of work that runs while clients are served again. Its failure does not fail the upgrade. */
+interface FollowUpResults {
+  /** Whether the new primary has gathered planner statistics. */
   readonly isAnalyzed: boolean;
+  /** How often that has failed. */
   readonly failedAnalyses: number;
-  /** What has happened, oldest first. The last says why it ended. Times are Unix milliseconds. */
-  readonly steps: readonly { readonly stage: UpgradeStage; readonly event: UpgradeEvent; readonly atMs: number }[];
+  /** The last error of each member that could not delete leftover files. */
+  readonly failedRemovals?: Readonly<Record<MemberId, string>>;
+}
+
+/** One entry of an upgrade's event log. */
+interface UpgradeLogEntry {
+  /** The stage after the event. */
+  readonly stage: UpgradeStage;
+  readonly event: UpgradeEvent;
+  /** Unix milliseconds. */
+  readonly atMs: number;
 }
 
 /** What has happened in a major upgrade. */
@@ -97,31 +137,14 @@ export type UpgradeEvent =
   | { readonly kind: "committed"; readonly kept: DataDirId | null }
   | { readonly kind: "failed"; readonly why: UpgradeFailure };
 
-/** Why a major upgrade was given up. */
+/** Why a major upgrade was aborted. */
 export type UpgradeFailure =
   | { readonly kind: "cancelled" | "not_ready" | "primary_changes" | "too_few_standbys" }
   | { readonly kind: "member_lost" | "primary_lost" | "checksums_on" | "checksums_off"; readonly member: MemberId }
   | { readonly kind: "error"; readonly member: MemberId; readonly text: string }
+  /** The new binaries of two members have different major versions. */
   | { readonly kind: "other_major"; readonly member: MemberId; readonly major: number; readonly expected: number }
+  /** The rehearsal predicts a downtime above `maxPauseMs`. */
   | { readonly kind: "pause_too_long"; readonly expectedMs: number; readonly limitMs: number }
+  /** The actual downtime has reached `maxPauseMs`. */
   | { readonly kind: "pause_over"; readonly limitMs: number };
-
-/** The stop, the standbys' links and the start add about this much to pg_upgrade. */
-const PAUSE_FACTOR = 1.5;
-/** How often the new primary tries to gather the planner's statistics. */
-export const MAX_ANALYSES = 3;
-
-/** Whether any failure still brings the old version back. */
-export function isUncommitted({ stage }: Upgrade): boolean {
-  return stage === "preparing" || stage === "holding" || stage === "paused";
-}
-
-/** How long clients will wait; null before the rehearsal. */
-export function expectedPauseMs({ rehearsalMs }: Upgrade): number | null {
-  return rehearsalMs && Math.round(PAUSE_FACTOR * rehearsalMs);
-}
-
-/** Whether the new primary still has to gather the planner's statistics, and has a try left. */
-export function awaitsAnalysis({ stage, isAnalyzed, failedAnalyses }: Upgrade): boolean {
-  return stage === "open" && !isAnalyzed && failedAnalyses < MAX_ANALYSES;
-}

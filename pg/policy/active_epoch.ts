@@ -14,7 +14,7 @@ import {
   primaryId,
   SWITCHOVER,
 } from "../cluster/mod.ts";
-import { type Decision, type PolicyInput, reportOfPrimary } from "./decision.ts";
+import { type Decision, type PolicyInput, reportOfPrimary, wait } from "./decision.ts";
 import {
   areSessionsHeld,
   findMissingSlots,
@@ -31,13 +31,14 @@ export function decideActiveEpoch(
   phase: ActivePhase,
   input: PolicyInput,
 ): Decision {
-  const findings = findMissingSlots(state, input);
-  let command = decideSwitchover(state, phase, input);
+  const slotFindings = findMissingSlots(state, input);
+  const switchover = decideSwitchover(state, phase, input);
+  if (switchover) return { command: switchover, findings: slotFindings };
+
   // A pause freezes the sync rule (R33).
-  if (!state.paused) command ??= decideRuleChange(state, phase, input, findings);
-  command ??= decideRemoval(state, input);
-  command ??= decideFlushed(state, phase, input);
-  return { command, findings };
+  const ruleChange = state.paused ? wait() : decideRuleChange(state, phase, input);
+  const command = ruleChange.command ?? decideRemoval(state, input) ?? decideFlushed(state, phase, input);
+  return { command, findings: [...slotFindings, ...ruleChange.findings] };
 }
 
 /**
@@ -112,8 +113,8 @@ function decideRemoval(state: ClusterState, { raftMembers }: PolicyInput): Clust
   for (const { id, leaving, leftGroup } of state.members.values()) {
     // A wiped machine is back under its ID within moments. It registers again once the old member is forgotten.
     if (raftMembers.includes(id) && !leftGroup) continue;
-    const copy = dataDirIdOf(state, id);
-    if (!copy || !isNamedInRules(state, copy)) return { type: "forget", id };
+    const dataDir = dataDirIdOf(state, id);
+    if (!dataDir || !isNamedInRules(state, dataDir)) return { type: "forget", id };
     if (!leaving) return { type: "leave", id, leftGroup: true };
   }
   return null;

@@ -11,7 +11,7 @@ import {
 } from "../cluster/mod.ts";
 import { decide } from "./decide.ts";
 import type { Observation } from "./decision.ts";
-import type { PrimaryReport } from "./report/agent_report.ts";
+import type { PrimaryReport } from "./report/replication.ts";
 
 type Others = Readonly<Record<number, Observation>>;
 

@@ -5,7 +5,8 @@
  * @module
  */
 import { type ClusterState, comparePositions, isSameDataDir, type SealingPhase, SWITCHOVER } from "../cluster/mod.ts";
-import { canCatchUp, chooseWinner, mostAdvanced, type SealedMember, targetOf } from "./choose_winner.ts";
+import { canCatchUp, mostAdvanced, type SealedMember, targetOf } from "./candidates.ts";
+import { chooseWinner } from "./choose_winner.ts";
 import { type Decision, isAgentUnreachable, type PolicyFinding, type PolicyInput, wait } from "./decision.ts";
 
 /** No eligible member has the highest position, so the best of them first takes the missing WAL (R16). */

@@ -15,7 +15,7 @@ import {
 } from "../cluster/mod.ts";
 import { decideActiveEpoch } from "./active_epoch.ts";
 import { decideDatabaseBootstrap } from "./bootstrap.ts";
-import { type Decision, type PolicyInput, wait } from "./decision.ts";
+import { type Decision, type PolicyInput, type PrimaryAssessment, wait } from "./decision.ts";
 import { assessPrimary, downtimeMs } from "./primary_failure.ts";
 import { decideSealing } from "./sealing.ts";
 import { decideUpgrade } from "./upgrade.ts";
@@ -52,7 +52,7 @@ export function decide(state: ClusterState, input: PolicyInput): Decision {
 }
 
 /** Whether epochs end as soon as they begin. Retrying at full speed would not help. */
-function isLooping({ history }: ClusterState, { wallMs, phaseMs }: PolicyInput): boolean {
+function isCrashLooping({ history }: ClusterState, { wallMs, phaseMs }: PolicyInput): boolean {
   const recent = history.filter(({ kind, detectedAtMs }) =>
     (kind === "failover" || kind === "restart") && wallMs - detectedAtMs < LOOP_WINDOW_MS
   );
@@ -66,21 +66,33 @@ function decideWithPrimary(
   input: PolicyInput,
 ): Decision {
   const assessment = assessPrimary(state, input);
-  if (assessment.kind !== "lost" || assessment.reason === "unreachable") {
+  if (assessment.kind !== "lost") {
     const { command, findings } = decideActiveEpoch(state, phase, input);
-    // If the primary may continue without the standbys that cannot reach it, that costs no session (R6, R45).
-    if (assessment.kind !== "lost" || command?.type === "propose_rule") {
-      return { command, findings: [assessment, ...findings] };
-    }
+    return { command, findings: [assessment, ...findings] };
   }
 
+  if (assessment.reason === "unreachable") {
+    // If the primary may continue without the standbys that cannot reach it, that costs no session (R6, R45).
+    const { command, findings } = decideActiveEpoch(state, phase, input);
+    if (command?.type === "propose_rule") return { command, findings: [assessment, ...findings] };
+  }
+  return decideAttempt(state, phase, assessment, input);
+}
+
+/** Starts a failover or a restart, unless failover is paused or the cluster is in a crash loop. */
+function decideAttempt(
+  state: ClusterState,
+  phase: ActivePhase,
+  assessment: Extract<PrimaryAssessment, { kind: "lost" }>,
+  input: PolicyInput,
+): Decision {
   const { reason, detail, cause } = assessment;
   const primary = primaryId(state);
   // A plain PostgreSQL restarts after a crash, so a pause does not prevent that (R33).
   const hasItsData = input.observations.get(primary)?.report?.incarnation === currentPrimary(state)?.incarnation;
   const isRestart = reason === "restart" || (state.paused && reason === "postmaster_gone");
   if (state.paused && !(isRestart && hasItsData)) return wait(assessment, { kind: "paused" });
-  if (isLooping(state, input)) return wait(assessment, { kind: "crash_loop" });
+  if (isCrashLooping(state, input)) return wait(assessment, { kind: "crash_loop" });
 
   const command: Draft<AttemptCommand> = {
     type: "attempt",

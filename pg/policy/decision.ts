@@ -17,7 +17,9 @@ import {
   type UpgradeFailure,
   type WinnerReason,
 } from "../cluster/mod.ts";
-import type { AgentReport, PrimaryFailure, PrimaryReport } from "./report/agent_report.ts";
+import type { AgentReport } from "./report/agent_report.ts";
+import type { PrimaryFailure } from "./report/health.ts";
+import type { PrimaryReport } from "./report/replication.ts";
 
 /** The leader's observation of one member. */
 export interface Observation {
@@ -68,13 +70,28 @@ export type PrimaryAssessment =
   /** Its agent is down or unreachable. */
   | {
     readonly kind: "watch";
-    readonly why: "too_early" | "uncovered" | "no_standby" | "away" | "flows" | "unseen";
+    readonly why: FailoverDelay;
     readonly isGone: boolean;
     readonly silentMs: number;
   }
   | PrimaryFailure & { readonly kind: "lost" };
 
-/** One explanation from the policy. */
+/** Why a primary whose agent is unreachable is not replaced yet. */
+type FailoverDelay =
+  /** `failover_timeout` has not passed. */
+  | "too_early"
+  /** The reachable nodes may lack acknowledged commits. */
+  | "uncovered"
+  /** No standby could be promoted. */
+  | "no_standby"
+  /** The agent was stopped on purpose, and left PostgreSQL running (R8). */
+  | "away"
+  /** WAL still arrives, and the agent has time left to restart. */
+  | "flows"
+  /** No reachable standby follows the primary, and the agent has time left to restart. */
+  | "unseen";
+
+/** One reason for a decision. Findings are for display, and the server turns them into messages. */
 export type PolicyFinding =
   | PrimaryAssessment
   | {
@@ -82,11 +99,13 @@ export type PolicyFinding =
       | "paused"
       | "crash_loop"
       | "no_bootstrap_node"
+      /** The bootstrap waits for more nodes to report. */
       | "gathering"
       | "awaits_adoption"
       | "no_data"
       | "awaits_seals"
       | "awaits_target"
+      /** A site recovery waits for the node that has the most WAL (R48). */
       | "best_copy"
       | "restart";
   }
@@ -96,7 +115,9 @@ export type PolicyFinding =
       | "adopting"
       | "awaits_bootstrap_node"
       | "bootstrap_node_lost"
+      /** The primary commits without `member`, its only standby (R6). */
       | "degraded"
+      /** The winner is still in crash recovery. */
       | "recovery"
       | "highest_unreachable";
     readonly member: MemberId;

@@ -14,10 +14,11 @@ import {
 } from "../../tests/kits/pg/policy/policy_kit.ts";
 import { PLACEMENT } from "../../tests/wording/patterns/placement.ts";
 import { addConfig, type ClusterState, isInOneZone, withActiveSite } from "../cluster/mod.ts";
+import { whyZoneLossStops } from "./availability/fault_tolerance.ts";
 import type { Observations } from "./decision.ts";
 import type { AgentReport } from "./report/agent_report.ts";
-import { nextVoteChange, relayFor } from "./site_relay.ts";
-import { type PlacedNode, whyZoneLossStops } from "./availability/fault_tolerance.ts";
+import { relayFor } from "./site_relay.ts";
+import { nextVoteChange, type PlacedNode } from "./voters.ts";
 
 /** One letter for each node. A capital is a witness, and a dash a node without a zone. */
 function zoned(

@@ -23,7 +23,8 @@ import {
   type WinnerReason,
   withActiveSite,
 } from "../cluster/mod.ts";
-import { mostAdvanced, type SealedMember, toSealedAt, whyNotChosen } from "./choose_winner.ts";
+import { mostAdvanced, type SealedMember, toSealedAt } from "./candidates.ts";
+import { whyNotChosen } from "./choose_winner.ts";
 import type { Decision, PolicyInput } from "./decision.ts";
 import { damageFindings } from "./lost_wal.ts";
 import { firstRuleOf } from "./sync_rule.ts";

@@ -17,7 +17,7 @@ import {
   type SealingPhase,
   uncoveredRules,
 } from "../cluster/mod.ts";
-import { type SealedMember, toSealedAt } from "./choose_winner.ts";
+import { type SealedMember, toSealedAt } from "./candidates.ts";
 import { currentReport, type PolicyFinding, type PolicyInput } from "./decision.ts";
 
 /**

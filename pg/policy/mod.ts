@@ -5,10 +5,13 @@
  * Start with `decide.ts`. A failover continues in `primary_failure.ts`, `sealing.ts` and `grant.ts`. Numbers such as R2
  * and T8 refer to docs/internals/rules.md.
  *
- * May import: base, pg/cluster.
+ * May import: base, pg/cluster, pg/policy/report.
  *
  * @module
  */
+export * from "./availability/fault_tolerance.ts";
+export * from "./availability/writability.ts";
+export * from "./candidates.ts";
 export * from "./choose_winner.ts";
 export * from "./decide.ts";
 export * from "./decision.ts";
@@ -22,7 +25,9 @@ export * from "./local/logical_slots.ts";
 export * from "./local/plan.ts";
 export * from "./local/plan_access.ts";
 export * from "./local/plan_primary.ts";
+export * from "./local/plan_restart.ts";
 export * from "./local/plan_sealing.ts";
+export * from "./local/plan_tasks.ts";
 export * from "./local/plan_upgrade.ts";
 export * from "./local/plan_upkeep.ts";
 export * from "./local/redact.ts";
@@ -33,8 +38,12 @@ export * from "./local/view.ts";
 export * from "./planned_stop.ts";
 export * from "./primary_failure.ts";
 export * from "./report/agent_report.ts";
-export * from "./availability/writability.ts";
-export * from "./site_relay.ts";
-export * from "./availability/fault_tolerance.ts";
+export * from "./report/health.ts";
 export * from "./report/node_condition.ts";
+export * from "./report/planned_stop.ts";
+export * from "./report/rejoin.ts";
+export * from "./report/replication.ts";
+export * from "./site_relay.ts";
+export * from "./streaming.ts";
 export * from "./upgrade.ts";
+export * from "./voters.ts";

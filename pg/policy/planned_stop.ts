@@ -6,9 +6,10 @@
  * @module
  */
 import { type ClusterState, type MemberId, primaryId, SWITCHOVER } from "../cluster/mod.ts";
-import { isEligible } from "./choose_winner.ts";
+import { isEligible } from "./candidates.ts";
 import { currentReport, type Observations, type PolicyFinding, type PolicyInput } from "./decision.ts";
-import type { AgentReport, RouterReport } from "./report/agent_report.ts";
+import type { AgentReport } from "./report/agent_report.ts";
+import type { RouterReport } from "./report/planned_stop.ts";
 import { areStandbysReady } from "./upgrade.ts";
 
 /** A target may lack this much WAL when a switchover begins. */
@@ -16,6 +17,7 @@ const TARGET_LAG_BYTES = 64 << 10;
 
 /** A switchover or restart, before which the routers hold the sessions that it would end (R36). */
 export interface PlannedStop {
+  /** An opaque key, equal on all nodes. Routers repeat it to say which stop they are ready for. */
   readonly id: string;
   /** The members whose PostgreSQL may be stopped or promoted. */
   readonly members: readonly MemberId[];
@@ -25,7 +27,10 @@ export interface PlannedStop {
 export function plannedStopOf(state: ClusterState, observations: Observations = new Map()): PlannedStop | null {
   const { phase, members, lastSwitchover } = state;
   const switchover = { id: `switchover ${lastSwitchover}`, members: [...members.keys()] };
-  if (phase.kind === "sealing") return ["planned", "upgrade"].includes(phase.attempt.kind) ? switchover : null;
+  if (phase.kind === "sealing") {
+    const isPlanned = phase.attempt.kind === "planned" || phase.attempt.kind === "upgrade";
+    return isPlanned ? switchover : null;
+  }
   if (phase.kind !== "open") return null;
   if (phase.switchover) {
     const { target } = phase.switchover;

@@ -3,7 +3,8 @@ import { applyAccepted, openState } from "../../tests/kits/pg/cluster/state_kit.
 import { alive, policyInput, primaryReport, report, unheard } from "../../tests/kits/pg/policy/policy_kit.ts";
 import { decide } from "./decide.ts";
 import { plannedStopOf } from "./planned_stop.ts";
-import type { AgentReport, RouterReport } from "./report/agent_report.ts";
+import type { AgentReport } from "./report/agent_report.ts";
+import type { RouterReport } from "./report/planned_stop.ts";
 
 const SWITCHOVER = applyAccepted(openState(), { type: "switchover", epoch: 1, target: 3 });
 const HELD: RouterReport = { stop: "switchover 1", stage: "held", patienceMs: 6000 };

@@ -1,8 +1,8 @@
 /**
  * The leader's failure detector: decides whether the primary is lost (R7).
  *
- * Proof of a failure counts at once, and silence only after `failover_timeout`. A failover terminates every session, so
- * a primary that is still alive is replaced only if another node can do better (R39, R49).
+ * Proof of a failure counts at once, and silence only after `failover_timeout`. `successors.ts` then decides whether
+ * another node could do better.
  *
  * @module
  */
@@ -12,19 +12,11 @@ import {
   bindingRules,
   type ClusterState,
   currentPrimary,
-  type DatabaseNode,
   type DataDirId,
-  dataDirIdOf,
-  type EpochEndReason,
-  isSameDataDir,
-  type MemberId,
   newestGrant,
   newestRule,
-  type SealedAt,
   starvedMs,
-  uncoveredRules,
 } from "../cluster/mod.ts";
-import { failuresSinceOpening, isEligible } from "./choose_winner.ts";
 import {
   currentReport,
   type Observation,
@@ -32,14 +24,8 @@ import {
   type PolicyInput,
   type PrimaryAssessment,
 } from "./decision.ts";
-import type { PrimaryFailure } from "./report/agent_report.ts";
-import { isStreaming } from "./availability/writability.ts";
-
-/** The failures in which the primary's machine and its PostgreSQL are alive. */
-const ALIVE_REASONS: readonly EpochEndReason[] = ["postmaster_hung", "system_error", "unreachable", "disk_full"];
-
-/** How often one node is replaced for the same failure before it stays, whatever the others could do (R49). */
-const MAX_FAILED_TAKEOVERS = 3;
+import { isStreaming } from "./streaming.ts";
+import { assessReplacement, couldCoverWithout, successorsOf } from "./successors.ts";
 
 /** Assesses the data directory that is or is becoming the primary (R7). */
 export function assessPrimary(state: ClusterState, input: PolicyInput): PrimaryAssessment {
@@ -73,7 +59,7 @@ function assessAlive(
   // over.
   if (report?.failure?.epoch === epoch) {
     const { failure } = report;
-    return unlessIrreplaceable(state, primary, input, { ...failure, kind: "lost" });
+    return assessReplacement(state, primary, input, { ...failure, kind: "lost" });
   }
 
   const member = primary.id;
@@ -96,7 +82,7 @@ function assessAlive(
   const { host = "", port = 0 } = state.members.get(member) ?? {};
   // If its own agent gets no answer either, the network is not to blame.
   const isHung = report.primary?.isUnresponsive ?? false;
-  return unlessIrreplaceable(state, primary, input, {
+  return assessReplacement(state, primary, input, {
     kind: "lost",
     reason: isHung ? "postmaster_hung" : "unreachable",
     detail: { kind: isHung ? "hung" : "unreached", member, address: formatHostPort({ host, port }), ms: lostMs },
@@ -113,71 +99,6 @@ function isSwitchStuck(state: ClusterState, winner: DataDirId, input: PolicyInpu
     couldCoverWithout(state, winner, input.observations);
 }
 
-/** The standbys that could be promoted now. */
-function successorsOf(state: ClusterState, primary: DataDirId, { observations }: PolicyInput): DatabaseNode[] {
-  return [...state.members.values()].filter((member) => {
-    const report = currentReport(observations, member.id);
-    if (member.id === primary.id || !isEligible(member) || report?.role !== "standby") return false;
-    return report.position !== null && !report.isKept;
-  });
-}
-
-/** Returns `loss`, unless the primary is alive and no other node could do better (R39). */
-function unlessIrreplaceable(
-  state: ClusterState,
-  primary: DataDirId,
-  input: PolicyInput,
-  loss: Extract<PrimaryAssessment, { kind: "lost" }>,
-): PrimaryAssessment {
-  const successors = successorsOf(state, primary, input).filter(({ id }) => {
-    const hasSystemError = input.observations.get(id)?.report?.hasSystemError;
-    // A standby that has not been checked yet may share the primary's error (R9).
-    return loss.reason === "system_error" ? hasSystemError === false : !hasSystemError;
-  });
-  const hasSuccessor = successors.length > 0;
-  if (isFailoverFutile(state, primary, successors, input, loss)) {
-    return { kind: "watch", why: "others_failed", failure: loss };
-  }
-
-  const stays: PrimaryAssessment = { kind: "watch", why: "no_successor", failure: loss };
-  // Such a winner still seals, and so covers the rules for its successor.
-  if (loss.reason === "open_failed") return hasSuccessor ? loss : stays;
-  if (!ALIVE_REASONS.includes(loss.reason)) return loss;
-  // In mode off the primary's agent, which is alive, covers the rule by sealing (R30).
-  const canCover = state.mode === "off" || couldCoverWithout(state, primary, input.observations);
-  return hasSuccessor && canCover ? loss : stays;
-}
-
-/**
- * Whether the failure follows the data, so that another failover would not help: since the last opening, all possible
- * successors have failed in the same way, or the epoch keeps returning to this node (R49).
- */
-function isFailoverFutile(
-  state: ClusterState,
-  primary: DataDirId,
-  successors: readonly DatabaseNode[],
-  { observations }: PolicyInput,
-  failure: PrimaryFailure,
-): boolean {
-  if (failure.reason !== "open_failed" && failure.reason !== "unreachable") return false;
-  const similar = failuresSinceOpening(state).filter(({ reason, cause }) =>
-    reason === failure.reason && cause === failure.cause
-  );
-  const failuresOf = (id: MemberId): number => similar.filter(({ from }) => from === id).length;
-  const haveAllFailed = successors.length > 0 && successors.every(({ id }) => failuresOf(id) > 0);
-
-  // It may have won again only because the untried nodes could not cover the rules yet, so it yields when they can.
-  // A node in crash recovery does not count: it would seal too late, and use up the attempts.
-  const untried = observations.entries().filter(([id, { report }]) =>
-    report?.role === "standby" && failuresOf(id) === 0
-  );
-
-  // A promoted winner does not yield again, because that would discard an operator's repair.
-  const mayYield = !newestGrant(state)?.promoted && couldCoverWithout(state, primary, new Map(untried));
-  const isExhausted = failuresOf(primary.id) >= (mayYield ? MAX_FAILED_TAKEOVERS : 1);
-  return isExhausted || haveAllFailed;
-}
-
 /**
  * How long the standbys that try to stream have been unable to, if commits wait for that reason; else 0. Their own
  * reports decide, because the primary may be unable to tell (R40).
@@ -185,12 +106,12 @@ function isFailoverFutile(
 function unreachedMs(state: ClusterState, primary: DataDirId, { observations }: PolicyInput): number {
   const rule = newestRule(state);
   if (!rule?.required || !newestGrant(state)?.promoted) return 0;
-  const times = rule.standbys.flatMap(({ id }) => {
+  const waitsMs = rule.standbys.flatMap(({ id }) => {
     const following = currentReport(observations, id)?.following;
     return following?.upstream === primary.id && following.epoch === rule.epoch ? [following.unreachedMs] : [];
   }).toSorted((a, b) => a - b);
   // Commits have waited since the k-th best standby was cut off. One that is down proves nothing about the primary.
-  return times[rule.required - 1] ?? 0;
+  return waitsMs[rule.required - 1] ?? 0;
 }
 
 /**
@@ -268,23 +189,4 @@ function streamState(state: ClusterState, primary: DataDirId, { observations, se
   const isFlowing = streams.some(({ isRefused, silentMs }) => !isRefused && silentMs < settings.staleMs);
   const silentMs = Math.min(...streams.map(({ silentMs }) => silentMs));
   return { kind: isRefused && !isFlowing ? "refused" : "followed", silentMs };
-}
-
-/**
- * Whether the live members could cover every sync rule without the primary. If they cannot, as with k = 0, an attempt
- * would stop writes and produce no new primary (R6).
- */
-function couldCoverWithout(state: ClusterState, primary: DataDirId, observations: Observations): boolean {
-  const copies: SealedAt[] = [];
-  for (const { id } of state.members.values()) {
-    const report = currentReport(observations, id);
-    const copy = dataDirIdOf(state, id);
-    if (!copy || isSameDataDir(copy, primary) || report?.incarnation !== copy.incarnation) continue;
-    const { position, followed } = report;
-    if (position !== null) copies.push({ ...copy, position });
-    else if (followed !== undefined) copies.push({ ...copy, position, followed });
-  }
-  if (copies.every(({ position }) => position === null)) return false;
-  const binding = { ...state, rules: bindingRules(state) };
-  return uncoveredRules(binding, copies).length === 0;
 }

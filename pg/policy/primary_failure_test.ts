@@ -20,7 +20,8 @@ import type { ClusterState } from "../cluster/mod.ts";
 import { decide } from "./decide.ts";
 import type { Observation } from "./decision.ts";
 import { assessPrimary } from "./primary_failure.ts";
-import type { AgentReport, FollowReport } from "./report/agent_report.ts";
+import type { AgentReport } from "./report/agent_report.ts";
+import type { FollowReport } from "./report/replication.ts";
 
 const FLOWS: FollowReport = { epoch: 1, upstream: 1, streaming: true, silentMs: 10, refused: false, unreachedMs: 0 };
 const SILENT: FollowReport = { ...FLOWS, silentMs: 5000 };

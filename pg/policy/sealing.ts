@@ -10,28 +10,19 @@ import {
   type ClusterState,
   comparePositions,
   type Coverage,
-  type Damage,
-  type DatabaseNode,
-  type DataDirId,
-  dataDirIdOf,
-  type Epoch,
   hasDataDir,
   holdsLostWal,
   isBelowFlushed,
-  isRollingBack,
   isSameDataDir,
   newestGrant,
   recordOf,
-  type SealedAt,
   type SealingPhase,
   SWITCHOVER,
   type SyncRule,
   uncoveredRules,
 } from "../cluster/mod.ts";
-import { abandonCatchUp, decideOptionalCatchUp, decideRequiredCatchUp } from "./catch_up.ts";
 import {
   canCatchUp,
-  chooseWinner,
   isReady,
   mayWin,
   mostAdvanced,
@@ -39,23 +30,13 @@ import {
   selectCandidates,
   targetOf,
   toSealedAt,
-} from "./choose_winner.ts";
+} from "./candidates.ts";
+import { abandonCatchUp, decideOptionalCatchUp, decideRequiredCatchUp } from "./catch_up.ts";
+import { chooseWinner } from "./choose_winner.ts";
 import { type Decision, type PolicyInput, wait } from "./decision.ts";
 import { decideGrant, type GrantEvidence } from "./grant.ts";
-import { awaitedEvidence, damageFindings, findDamage } from "./lost_wal.ts";
-import type { AgentReport } from "./report/agent_report.ts";
-
-/** The nodes that have sealed for an attempt, by what they can be trusted with. */
-interface Seals {
-  /** All that know their position. */
-  readonly all: readonly SealedMember[];
-  /** The former primaries among them that have lost WAL (R38). */
-  readonly damage: readonly Damage[];
-  /** The rest of `all`. */
-  readonly intact: readonly SealedMember[];
-  /** Nodes that cannot win, but count towards coverage because they hide no commit. */
-  readonly others: readonly SealedAt[];
-}
+import { awaitedEvidence, damageFindings } from "./lost_wal.ts";
+import { collectSeals, type Seals } from "./seals.ts";
 
 /** Grants the epoch once every sync rule in effect is covered (R2), or explains what is missing. */
 export function decideSealing(state: ClusterState, phase: SealingPhase, input: PolicyInput): Decision {
@@ -85,29 +66,10 @@ export function decideSealing(state: ClusterState, phase: SealingPhase, input: P
   if (awaited.length > 0) return wait({ kind: "evidence", members: awaited });
 
   const evidence = { sealed: usable, others, coverage, uncovered, damage, input };
-  const kept = keptTarget(state, phase, usable);
-  if (kept) return decideGrant(state, phase, kept, { ...evidence, coverage: "forced" });
+  const preserved = targetWithLostWal(state, phase, usable);
+  if (preserved) return decideGrant(state, phase, preserved, { ...evidence, coverage: "forced" });
   if (awaitsRestart(state, phase, usable, input)) return chooseAmong(state, phase, evidence);
   return chooseAmong(state, phase, { ...evidence, sealed: selectCandidates(state, phase, usable, others, coverage) });
-}
-
-function collectSeals(state: ClusterState, phase: SealingPhase, input: PolicyInput): Seals {
-  const isForced = phase.attempt.kind === "forced";
-  let reports = sealReports(state, phase.epoch, input);
-  if (isRollingBack(state) && !isForced) {
-    // A node that has begun to upgrade may be ahead of the kept one, but not by anything that a client wrote (R44).
-    reports = reports.filter(({ copy }) => isSameDataDir(dataDirIdOf(state, copy.id), copy));
-  }
-
-  // A forced failover may lose data, so it ignores members that died after their report (R31).
-  const all = withoutLaggards(phase, sealedMembers(reports).filter(({ isAlive }) => isAlive || !isForced), input);
-  const damage = findDamage(state, all);
-  const damageOf = ({ member }: SealedMember): Damage | undefined => damage.find(({ id }) => id === member.id);
-  const intact = all.filter((candidate) => !damageOf(candidate));
-
-  // With k = 0 no other node can cover the rule, so waiting would recover nothing.
-  const damagedAlone = all.filter((candidate) => damageOf(candidate)?.wasAlone);
-  return { all, damage, intact, others: [...sealsWithoutPosition(reports), ...damagedAlone.map(toSealedAt)] };
 }
 
 /**
@@ -124,7 +86,7 @@ function chooseAmong(state: ClusterState, phase: SealingPhase, evidence: GrantEv
   const { sealed, coverage, input } = evidence;
   const best = mostAdvanced(sealed);
   if (!best) return wait({ kind: "no_data" });
-  if (isTooEarly(state, phase, input)) return wait({ kind: "awaits_seals" });
+  if (awaitsMoreSeals(state, phase, input)) return wait({ kind: "awaits_seals" });
 
   const isRestart = awaitsRestart(state, phase, sealed, input);
   const eligible = sealed.filter((candidate) =>
@@ -169,7 +131,7 @@ function awaitsRestart(
 /**
  * The target of a forced failover, if it is a data directory that was kept for WAL which its primary had lost (R38).
  */
-function keptTarget(
+function targetWithLostWal(
   state: ClusterState,
   { attempt }: SealingPhase,
   sealed: readonly SealedMember[],
@@ -182,71 +144,11 @@ function keptTarget(
 }
 
 /**
- * Drops the nodes that are still in recovery, if the attempt allows it. An operator who allows loss and names a target
- * does not wait for a recovery that may never end.
- */
-function withoutLaggards(
-  { attempt }: SealingPhase,
-  sealed: readonly SealedMember[],
-  { phaseMs }: PolicyInput,
-): readonly SealedMember[] {
-  const hasTimedOut = attempt.kind === "forced" && attempt.target !== null && phaseMs >= SWITCHOVER.successorMs;
-  return hasTimedOut && sealed.some(isReady) ? sealed.filter(isReady) : sealed;
-}
-
-/** The report of a member that is sealed for an attempt. */
-interface SealReport {
-  readonly member: DatabaseNode;
-  readonly copy: DataDirId;
-  readonly isAlive: boolean;
-  readonly report: AgentReport;
-}
-
-/** The reports that are sealed for `epoch`. A seal for an earlier attempt says nothing about this one (R10). */
-function sealReports(state: ClusterState, epoch: Epoch, { observations }: PolicyInput): SealReport[] {
-  return [...state.members.values()].flatMap((member) => {
-    const observation = observations.get(member.id);
-    const report = observation?.report;
-    if (report?.sealed !== epoch || report.incarnation === null) return [];
-
-    const copy = { id: member.id, incarnation: report.incarnation };
-    const isAlive = observation?.agent === "alive" && !report.isStopping;
-    return [{ member, copy, isAlive, report }];
-  });
-}
-
-/** The sealed members whose position is known. */
-function sealedMembers(reports: readonly SealReport[]): SealedMember[] {
-  return reports.flatMap(({ member, copy, isAlive, report }) => {
-    if (report.position === null) return [];
-    return {
-      member,
-      copy,
-      isAlive,
-      position: report.position,
-      replayLsn: report.replayLsn,
-      isRunning: report.role === "standby",
-      isShutDown: report.isShutDown === true,
-      refusesLogins: report.loginsRefused !== undefined,
-      isUnreachable: reports.some((other) => other.report.unreachable?.includes(member.id)),
-      logicalSlots: report.logicalSlots?.length ?? 0,
-    };
-  });
-}
-
-/** The sealed members whose position is unknown. They cover only epochs that they never followed. */
-function sealsWithoutPosition(reports: readonly SealReport[]): SealedAt[] {
-  return reports.flatMap(({ copy, report: { position, followed } }) =>
-    position !== null || followed === undefined ? [] : [{ ...copy, position, followed }]
-  );
-}
-
-/**
  * Whether a requested attempt should wait for more seals. A switchover waits for its target, which seals when the old
  * primary has ended its stream. A forced failover waits for all live members to seal, so that it loses as little as
  * possible (R31).
  */
-function isTooEarly(
+function awaitsMoreSeals(
   state: ClusterState,
   { attempt, epoch }: SealingPhase,
   { phaseMs, observations }: PolicyInput,

@@ -1,12 +1,11 @@
 /**
- * Decisions for a cluster with several sites: how WAL reaches a remote site (R46), and how the Raft votes follow the
- * primary to another one (R47).
+ * Chooses the relay of a remote site: the one standby that streams from the primary, and from which the site's other
+ * standbys cascade (R46).
  *
  * @module
  */
-import { activeSite, type ClusterState, currentPrimary, type MemberId, siteOf } from "../cluster/mod.ts";
+import { type ClusterState, currentPrimary, type MemberId, siteOf } from "../cluster/mod.ts";
 import type { AgentReport } from "./report/agent_report.ts";
-import type { PlacedNode } from "./availability/fault_tolerance.ts";
 
 /** The lag above which a remote standby counts as behind. */
 export const MAX_SITE_LAG_BYTES = 16 << 20;
@@ -42,34 +41,4 @@ export function relayFor(
   if (relays.length === 0) return null;
   const relay = Math.min(...relays);
   return relay === id ? null : relay;
-}
-
-/** One change of the Raft group. */
-export interface VoteChange {
-  readonly kind: "promote" | "transfer" | "demote";
-  readonly id: MemberId;
-}
-
-/**
- * The next step that brings the votes to the primary's site. All of that site vote before any other member loses its
- * vote, and none moves before the primary has opened there (R47).
- */
-export function nextVoteChange(state: ClusterState, nodes: readonly PlacedNode[], leader: MemberId): VoteChange | null {
-  if (state.phase.kind !== "open") return null;
-  const { local = [], remote = [] } = Object.groupBy(
-    nodes,
-    (node) => siteOf(node) === activeSite(state) ? "local" : "remote",
-  );
-  if (remote.length === 0) return null;
-
-  const learners = local.filter(({ isVoter }) => !isVoter);
-  const learner = learners.find(({ isReached }) => isReached) ?? learners[0];
-  if (learner) return { kind: "promote", id: learner.id };
-
-  const successor = local.find(({ isReached }) => isReached);
-  if (successor && remote.some(({ id }) => id === leader)) return { kind: "transfer", id: successor.id };
-
-  const voters = remote.filter(({ isVoter }) => isVoter);
-  const voter = voters.find(({ isReached }) => !isReached) ?? voters[0];
-  return voter ? { kind: "demote", id: voter.id } : null;
 }

@@ -8,7 +8,6 @@
  */
 import {
   type ActivePhase,
-  type ClusterCommand,
   type ClusterState,
   countedMembers,
   countsForQuorum,
@@ -29,15 +28,20 @@ import {
 } from "../cluster/mod.ts";
 import {
   currentReport,
+  type Decision,
   isAgentUnreachable,
   type PolicyFinding,
   type PolicyInput,
   reportOfPrimary,
+  wait,
 } from "./decision.ts";
-import { type AgentReport, isMet, type PrimaryReport } from "./report/agent_report.ts";
+import type { AgentReport, InstanceState } from "./report/agent_report.ts";
+import { isMet, type PrimaryReport } from "./report/replication.ts";
 
 /** A standby that lags by at most this much has caught up. The barrier proves the rest. */
 const CAUGHT_UP_BYTES = 1 << 20;
+
+const STOPPED_STATES: readonly InstanceState[] = ["stopped", "failed", "rewinding", "cloning"];
 
 /** The rule under which the primary commits alone. */
 const NO_STANDBYS: ProposedRule = { standbys: [], required: 0 };
@@ -57,8 +61,10 @@ export function firstRuleOf(state: ClusterState, winner: DataDirId, input: Polic
   const others = counted.filter(({ id }) => id !== winner.id);
   const sides = zoneSidesOf(state, winner.id);
   const mayDegrade = state.mode === "quorum";
-  const isAlone = !others.some(isReached) && (sides ? sides.inside.length === 0 : counted.length === 2);
-  if (isAlone && mayDegrade) return NO_STANDBYS;
+
+  // Only the survivor of two nodes, or the only node of the surviving zone, may commit alone.
+  const mayCommitAlone = sides ? sides.inside.length === 0 : counted.length === 2;
+  if (mayDegrade && mayCommitAlone && !others.some(isReached)) return NO_STANDBYS;
   if (!sides) return { standbys: dataDirIdsOf(others), required };
 
   let reachable = sides.outside.filter(isReached);
@@ -66,80 +72,83 @@ export function firstRuleOf(state: ClusterState, winner: DataDirId, input: Polic
   return { standbys: dataDirIdsOf(reachable.length > 0 ? reachable : sides.outside), required: 1 };
 }
 
-/** Adjusts the sync rule to the membership, one change at a time (R18). A degraded rule is added to `findings`. */
+/** Adjusts the sync rule to the membership, one change at a time (R18). */
 export function decideRuleChange(
   state: ClusterState,
   { epoch }: ActivePhase,
   input: PolicyInput,
-  findings: PolicyFinding[],
-): ClusterCommand | null {
+): Decision {
   const rule = newestRule(state);
   const primary = reportOfPrimary(state, input);
-  if (!rule || rule.epoch !== epoch || !primary) return null;
+  if (!rule || rule.epoch !== epoch || !primary) return wait();
   // One change at a time, unless the running change cannot finish.
-  if (isRuleChanging(state) && !primary.isUnresponsive && isMet(rule, primary.standbys)) return null;
+  if (isRuleChanging(state) && !primary.isUnresponsive && isMet(rule, primary.standbys)) return wait();
 
   const newcomer = newcomerOf(state, primary);
-  if (newcomer) return { type: "count", id: newcomer.id };
-  const wanted = wantedRule(state, rule, primary, input, findings);
-  if (isSameRule(wanted, rule)) return null;
+  if (newcomer) return { command: { type: "count", id: newcomer.id }, findings: [] };
+
+  const { wanted, findings = [] } = chooseRule(state, rule, primary, input);
+  if (isSameRule(wanted, rule)) return wait(...findings);
   // A rule with fewer than k standbys cannot pass a barrier. It is useful only to release a data directory that will be
   // discarded (R4).
   const isShort = wanted.standbys.length < wanted.required;
-  if (isShort && wanted.standbys.length >= rule.standbys.length) return null;
-  return { type: "propose_rule", epoch, replaces: rule.number, ...wanted };
+  if (isShort && wanted.standbys.length >= rule.standbys.length) return wait(...findings);
+  return { command: { type: "propose_rule", epoch, replaces: rule.number, ...wanted }, findings };
 }
 
 /** A member that has caught up, and does not count for the quorum yet. */
 function newcomerOf(state: ClusterState, primary: PrimaryReport): DataDirId | null {
   for (const member of state.members.values()) {
     const { id, counted } = member;
-    const copy = dataDirIdOf(state, id);
-    if (counted || !countsForQuorum({ ...member, counted: true }) || !copy) continue;
+    const dataDir = dataDirIdOf(state, id);
+    if (counted || !countsForQuorum({ ...member, counted: true }) || !dataDir) continue;
     // The primary has no lag, and does not appear in its own list of standbys.
-    const isPrimary = isSameDataDir(copy, currentPrimary(state));
-    if (isPrimary || isCaughtUp(primary, copy)) return copy;
+    const isPrimary = isSameDataDir(dataDir, currentPrimary(state));
+    if (isPrimary || isCaughtUp(primary, dataDir)) return dataDir;
   }
   return null;
 }
 
-function isCaughtUp(primary: PrimaryReport, copy: DataDirId): boolean {
+function isCaughtUp(primary: PrimaryReport, dataDir: DataDirId): boolean {
   if (primary.isUnresponsive) return false;
-  const streams = primary.standbys.filter((standby) => standby.streaming && isSameDataDir(standby.copy, copy));
+  const streams = primary.standbys.filter((standby) => standby.streaming && isSameDataDir(standby.copy, dataDir));
   return streams.some(({ flushLsn }) => primary.flushLsn - flushLsn <= CAUGHT_UP_BYTES);
 }
 
+/** A sync rule, with an explanation if it is weaker than the membership calls for. */
+interface RuleChoice {
+  readonly wanted: ProposedRule;
+  readonly findings?: readonly PolicyFinding[];
+}
+
 /** The rule that should replace `rule`. It is an equal one if nothing needs to change. */
-function wantedRule(
+function chooseRule(
   state: ClusterState,
   rule: ProposedRule,
   primary: PrimaryReport,
   input: PolicyInput,
-  findings: PolicyFinding[],
-): ProposedRule {
+): RuleChoice {
   const required = requiredStandbyCount(state);
-  if (required === 0) return NO_STANDBYS;
+  if (required === 0) return { wanted: NO_STANDBYS };
   const sides = zoneSidesOf(state, primaryId(state));
-  if (sides) return wantedZoneRule(state, sides, rule, primary, input);
+  if (sides) return { wanted: wantedZoneRule(state, sides, rule, primary, input) };
 
   const others = countedMembers(state).filter(({ id }) => id !== primaryId(state));
   // The current standbys stay, and those that have caught up join them.
-  const standbys = keptCopies(state, others, input).filter((copy) =>
-    hasDataDir(rule.standbys, copy) || isCaughtUp(primary, copy)
+  const standbys = retainedDataDirs(state, others, input).filter((dataDir) =>
+    hasDataDir(rule.standbys, dataDir) || isCaughtUp(primary, dataDir)
   );
   const [other] = others;
-  if (state.mode !== "quorum" || !other || others.length > 1) return { standbys, required };
+  if (state.mode !== "quorum" || !other || others.length > 1) return { wanted: { standbys, required } };
 
   // With two database nodes, the survivor may commit alone (R6).
   const isAlone = standbys.length > 0
-    ? standbys.some((copy) => isLost(copy, primary, input))
+    ? standbys.some((dataDir) => isLost(dataDir, primary, input))
     : rule.standbys.some(({ id }) => id === other.id) || isAgentUnreachable(other.id, input);
-  if (isAlone) {
-    findings.push({ kind: "degraded", member: other.id });
-    return NO_STANDBYS;
-  }
+  if (isAlone) return { wanted: NO_STANDBYS, findings: [{ kind: "degraded", member: other.id }] };
   // A degraded rule stays until the other node has caught up.
-  return standbys.length === 0 && rule.required === 0 ? NO_STANDBYS : { standbys, required };
+  if (standbys.length === 0 && rule.required === 0) return { wanted: NO_STANDBYS };
+  return { wanted: { standbys, required } };
 }
 
 /**
@@ -153,56 +162,60 @@ function wantedZoneRule(
   primary: PrimaryReport,
   input: PolicyInput,
 ): ProposedRule {
-  const confirms = (copy: DataDirId): boolean => {
-    if (hasDataDir(rule.standbys, copy)) return !isLost(copy, primary, input);
-    if (isAgentUnreachable(copy.id, input, input.settings.staleMs)) return false;
+  const confirms = (dataDir: DataDirId): boolean => {
+    if (hasDataDir(rule.standbys, dataDir)) return !isLost(dataDir, primary, input);
+    if (isAgentUnreachable(dataDir.id, input, input.settings.staleMs)) return false;
     return primary.isUnresponsive
-      ? input.observations.get(copy.id)?.report?.following?.streaming === true
-      : isCaughtUp(primary, copy);
+      ? input.observations.get(dataDir.id)?.report?.following?.streaming === true
+      : isCaughtUp(primary, dataDir);
   };
 
   // The first rule of a new database names nobody, because the others still clone.
   const awaitsClones = rule.standbys.length < rule.required && outside.some(({ id }) => !isAgentUnreachable(id, input));
   const mayDegrade = state.mode === "quorum" && !awaitsClones;
-  const choices = (mayDegrade ? [outside, inside] : [outside]).map((side) => keptCopies(state, side, input));
-  const firstChoiceWith = (qualifies: (copy: DataDirId) => boolean): DataDirId[] | undefined =>
-    choices.map((copies) => copies.filter(qualifies)).find((copies) => copies.length > 0);
+  const choices = (mayDegrade ? [outside, inside] : [outside]).map((side) => retainedDataDirs(state, side, input));
+  const firstChoiceWith = (qualifies: (dataDir: DataDirId) => boolean): DataDirId[] | undefined =>
+    choices.map((dataDirs) => dataDirs.filter(qualifies)).find((dataDirs) => dataDirs.length > 0);
 
   const standbys = firstChoiceWith(confirms);
   if (standbys) return { standbys, required: 1 };
   if (mayDegrade && inside.length === 0) return NO_STANDBYS;
   // No standby can confirm, so commits wait for one to return.
-  const named = firstChoiceWith((copy) => hasDataDir(rule.standbys, copy));
-  return { standbys: named ?? keptCopies(state, outside, input), required: 1 };
+  const named = firstChoiceWith((dataDir) => hasDataDir(rule.standbys, dataDir));
+  return { standbys: named ?? retainedDataDirs(state, outside, input), required: 1 };
 }
 
 /** The members' data directories, except those that are given up for a clone (R4). */
-function keptCopies(state: ClusterState, members: readonly DatabaseNode[], { observations }: PolicyInput): DataDirId[] {
+function retainedDataDirs(
+  state: ClusterState,
+  members: readonly DatabaseNode[],
+  { observations }: PolicyInput,
+): DataDirId[] {
   const kept = members.filter(({ id }) => !observations.get(id)?.report?.needsClone);
   return kept.flatMap(({ id }) => dataDirIdOf(state, id) ?? []);
 }
 
 /** Whether a standby has failed long enough, or certainly enough, to leave the sync rule (R6). */
-function isLost(copy: DataDirId, primary: PrimaryReport, input: PolicyInput): boolean {
+function isLost(dataDir: DataDirId, primary: PrimaryReport, input: PolicyInput): boolean {
   const { observations, settings } = input;
   // A primary that hangs cuts off its standby. Under a rule without it, that standby could not take over (R6).
-  if (primary.isStalled && observations.get(copy.id)?.agent === "alive") return false;
+  if (primary.isStalled && observations.get(dataDir.id)?.agent === "alive") return false;
 
-  const following = observations.get(copy.id)?.report?.following;
+  const following = observations.get(dataDir.id)?.report?.following;
   const isCutOff = (following?.unreachedMs ?? 0) >= settings.failoverMs;
   // The waiting commit may hold the very lock that blocks the agent's queries on the primary (R37).
-  if (primary.isUnresponsive) return isAgentUnreachable(copy.id, input) || !following || isCutOff;
+  if (primary.isUnresponsive) return isAgentUnreachable(dataDir.id, input) || !following || isCutOff;
 
-  const absent = primary.absent.find(({ id }) => id === copy.id);
+  const absent = primary.absent.find(({ id }) => id === dataDir.id);
   if (!absent) return false;
-  const isConnected = primary.standbys.some((standby) => isSameDataDir(standby.copy, copy));
+  const isConnected = primary.standbys.some((standby) => isSameDataDir(standby.copy, dataDir));
   // A quick restart of the standby does not lower durability.
-  const staysStopped = absent.ms >= settings.staleMs && isStopped(currentReport(observations, copy.id));
-  const isDown = !isConnected && (isAgentUnreachable(copy.id, input) || staysStopped);
+  const staysStopped = absent.ms >= settings.staleMs && isStopped(currentReport(observations, dataDir.id));
+  const isDown = !isConnected && (isAgentUnreachable(dataDir.id, input) || staysStopped);
   return isDown || isCutOff || absent.ms >= settings.failoverMs;
 }
 
 /** Whether a standby's own agent reports that it is stopped or being rebuilt. Unlike silence, that is proof. */
 function isStopped(report: AgentReport | null): boolean {
-  return report !== null && ["stopped", "failed", "rewinding", "cloning"].includes(report.state);
+  return report !== null && STOPPED_STATES.includes(report.state);
 }

@@ -29,7 +29,7 @@ const OPENING_TIMEOUT_MS = 15_000;
 export function decideUpgrade(state: ClusterState, input: PolicyInput): UpgradeCommand | null {
   const upgrade = activeUpgrade(state);
   if (!upgrade) return null;
-  const { number, stage, kept, keepsOld } = upgrade;
+  const { number, stage, kept: rollbackStandby, keepsOld } = upgrade;
   const head = { type: "upgrade", number, atMs: input.wallMs } as const;
   const isLost = (id: MemberId): boolean => isAgentUnreachable(id, input, input.settings.agentGraceMs);
   if (stage === "preparing" || stage === "holding") {
@@ -41,11 +41,12 @@ export function decideUpgrade(state: ClusterState, input: PolicyInput): UpgradeC
     return outcome === null ? null : { ...head, ...outcome };
   }
 
-  // After the commit, the only open question is when the kept standby follows.
+  // After the commit, the only open question is when the rollback standby is upgraded too.
+  if (!rollbackStandby || keepsOld) return null;
   const upgraded = countedMembers(state).filter((node) => node.incarnation !== null);
   const canOpen = upgraded.filter(({ id }) => !isLost(id)).length > requiredStandbyCount(state);
-  const isNeeded = stage === "open" || !canOpen || input.phaseMs >= OPENING_TIMEOUT_MS;
-  return kept && !keepsOld && isNeeded ? { ...head, step: "release" } : null;
+  const mustRelease = stage === "open" || !canOpen || input.phaseMs >= OPENING_TIMEOUT_MS;
+  return mustRelease ? { ...head, step: "release" } : null;
 }
 
 /**

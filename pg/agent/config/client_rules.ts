@@ -18,20 +18,22 @@ const RETRY_MS = 2000;
 /** The interval between checks of refused rules. The operator may have corrected a file that they name. */
 const RECHECK_MS = 5000;
 
+/** PostgreSQL's verdict on the rules of the configuration version that it parsed last. */
+type Validation =
+  | { readonly kind: "unchecked" }
+  | { readonly kind: "accepted"; readonly version: number }
+  | { readonly kind: "refused"; readonly version: number; readonly fault: RulesFault; readonly recheckAtMs: number };
+
 /** The pg_hba rules of the local server, and whether clients can log in under them. */
 export class ClientRules {
   #isChecking = false;
-  /** The configuration version whose rules PostgreSQL parsed last. */
-  #checkedVersion: number | null = null;
+  #validation: Validation = { kind: "unchecked" };
   /** When the rules may be checked again after a check that could not run. */
   #retryAtMs = -Infinity;
-  /** When refused rules are checked again; infinite while none are refused. */
-  #recheckAtMs = Infinity;
   /** The rules by which the server admits clients; null until PostgreSQL has accepted a set. */
   #applied: HbaRuleSet | null;
   /** Whether PostgreSQL must still reload the accepted rules. */
   #mustReload = false;
-  #refused: RulesFault | null = null;
   readonly #unanswered = new Stopwatch();
 
   constructor(private readonly ctx: Context, private readonly files: ServerFiles) {
@@ -51,51 +53,72 @@ export class ClientRules {
       this.#applied = ctx.pg.files.acceptedRules;
     }
 
-    const { nowMs } = ctx;
     const wanted = wantedRules(ctx);
-    const areRulesDue = (wanted.version !== this.#checkedVersion || nowMs >= this.#recheckAtMs) &&
-      nowMs >= this.#retryAtMs;
-    const isLoginDue = this.#isOpen() && ctx.isAnswering && this.files.loginCheck.isDue;
-    if (!areRulesDue && !isLoginDue) return;
-    this.#isChecking = true;
-    ctx.scope.spawn(() => this.#check(areRulesDue ? wanted : null));
+    if (this.#isValidationDue(wanted)) {
+      this.#startCheck(() => this.#validate(wanted));
+    } else if (this.#isOpen() && ctx.isAnswering && this.files.loginCheck.isDue) {
+      this.#startCheck(() => this.#checkLogin());
+    }
+  }
+
+  #isValidationDue(wanted: HbaRuleSet): boolean {
+    const { nowMs } = this.ctx;
+    const last = this.#validation;
+    if (nowMs < this.#retryAtMs) return false;
+    if (last.kind === "unchecked" || last.version !== wanted.version) return true;
+    return last.kind === "refused" && nowMs >= last.recheckAtMs;
+  }
+
+  /** Why PostgreSQL has refused the wanted rules; null if it has not. */
+  get #refusal(): RulesFault | null {
+    return this.#validation.kind === "refused" ? this.#validation.fault : null;
   }
 
   #isOpen(): boolean {
     return this.ctx.isUp && this.files.rendered.hba === "open";
   }
 
-  /**
-   * Validates `wanted`, or checks a login if it is null. It runs in the background, so any error is logged and retried.
-   */
-  async #check(wanted: HbaRuleSet | null): Promise<void> {
-    try {
-      if (wanted) await this.#checkRules(wanted);
-      else if (await this.files.loginCheck.run()) this.#mustReload = true;
-    } catch (error) {
-      this.ctx.warn(error);
-      this.#retryAtMs = this.ctx.nowMs + RETRY_MS;
-    }
-    this.#isChecking = false;
-    if (this.#mustReload) this.ctx.waker.wake();
+  /** Runs a check in the background. Any error is logged, and the check is retried later. */
+  #startCheck(check: () => Promise<void>): void {
+    this.#isChecking = true;
+    this.ctx.scope.spawn(async () => {
+      try {
+        await check();
+      } catch (error) {
+        this.ctx.warn(error);
+        this.#retryAtMs = this.ctx.nowMs + RETRY_MS;
+      }
+      this.#isChecking = false;
+      if (this.#mustReload) this.ctx.waker.wake();
+    });
   }
 
-  async #checkRules(wanted: HbaRuleSet): Promise<void> {
-    const { pg, log, options: { hba } } = this.ctx;
-    // The image writes its first rules into the file at each start.
-    const hasOperatorRules = hba.some(({ name }) => !name.startsWith("image_"));
-    if (this.#checkedVersion === null && hasOperatorRules && JSON.stringify(hba) !== JSON.stringify(wanted.rules)) {
-      log("warning", "[postgresql.hba] differs from the cluster's rules and is ignored: see pgraft ctl config show");
-    }
+  async #checkLogin(): Promise<void> {
+    const { mustReload } = await this.files.loginCheck.run();
+    if (mustReload) this.#mustReload = true;
+  }
+
+  /** Has PostgreSQL parse the rules. A refusal that repeats is neither logged nor reloaded again. */
+  async #validate(wanted: HbaRuleSet): Promise<void> {
+    const { pg, log } = this.ctx;
+    const { version } = wanted;
+    if (this.#validation.kind === "unchecked") warnOfIgnoredRules(this.ctx, wanted);
+
     pg.files.wantRules(wanted);
     const fault = await pg.files.validateWantedRules();
-    this.#checkedVersion = wanted.version;
-    this.#recheckAtMs = fault ? this.ctx.nowMs + RECHECK_MS : Infinity;
-    if (fault && fault.why === this.#refused?.why) return;
+    if (!fault) {
+      this.#validation = { kind: "accepted", version };
+      this.#mustReload = true;
+      return;
+    }
 
-    this.#refused = fault;
+    const previous = this.#refusal;
+    const isRepeated = previous?.why === fault.why;
+    const recheckAtMs = this.ctx.nowMs + RECHECK_MS;
+    this.#validation = { kind: "refused", version, fault: isRepeated ? previous : fault, recheckAtMs };
+    if (isRepeated) return;
+
     this.#mustReload = true;
-    if (!fault) return;
     const effect = fault.blocksAllClients ? "No client can log in" : "The previous rules stay in force";
     log("error", `${fault.why}. ${effect}: correct the rule with pgraft ctl config set`);
   }
@@ -103,13 +126,13 @@ export class ClientRules {
   /** What is wrong with this node's rules, or null. */
   get fault(): string | null {
     const { parseError } = this.files.loginCheck.status;
-    return this.#refused?.why ?? (parseError && `PostgreSQL can't read its pg_hba.conf: ${parseError}`);
+    return this.#refusal?.why ?? (parseError && `PostgreSQL can't read its pg_hba.conf: ${parseError}`);
   }
 
   /** Why no client can log in on this node, or null. */
   whyLoginsFail(): string | null {
     const { parseError, result } = this.files.loginCheck.status;
-    if (this.#refused?.blocksAllClients) return this.#refused.why;
+    if (this.#refusal?.blocksAllClients) return this.#refusal.why;
     if (this.#applied?.rules.length === 0) return "there is no pg_hba rule";
     if (result.kind === "refused") return this.fault ?? result.why;
     // A standby tries no login, so it cannot tell whether it still has the rules of a closed server.
@@ -125,8 +148,17 @@ export class ClientRules {
     const report: ReportPart = {};
     if (this.#unanswered.trueMs(isUnanswered, nowMs) >= MAX_UNANSWERED_MS) report.areLoginsUnknown = true;
     if (this.#applied) report.hbaVersion = this.#applied.version;
-    if (this.#refused) report.hbaRefusedVersion = this.#checkedVersion ?? 0;
+    if (this.#validation.kind === "refused") report.hbaRefusedVersion = this.#validation.version;
     if (login.result.kind === "full") report.isFull = true;
     return report;
+  }
+}
+
+/** Warns if the node's own file has other rules. That file applies only until the cluster has its own. */
+function warnOfIgnoredRules({ log, options: { hba } }: Context, wanted: HbaRuleSet): void {
+  // The container image writes its default rules into the file at each start, with this prefix.
+  const hasOperatorRules = hba.some(({ name }) => !name.startsWith("image_"));
+  if (hasOperatorRules && JSON.stringify(hba) !== JSON.stringify(wanted.rules)) {
+    log("warning", "[postgresql.hba] differs from the cluster's rules and is ignored: see pgraft ctl config show");
   }
 }

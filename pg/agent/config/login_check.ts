@@ -7,9 +7,8 @@
 import { messageOf } from "../../../base/mod.ts";
 import { hasCode, type LoginCheck } from "../../instance/mod.ts";
 import { type Context, SHORT_QUERY } from "../core/context.ts";
+import type { RoleNameCache } from "./role_names.ts";
 
-/** Caches the role names that a repair login needs (R22). */
-export const ROLES_FILE = "roles.json";
 /** The interval between two checks that clients can log in. */
 export const LOGIN_CHECK_INTERVAL_MS = 5000;
 /** The delay of the first check after an opening, when the clients that waited need the CPU. */
@@ -32,9 +31,8 @@ export class LoginChecker {
   #dueAtMs = -Infinity;
   /** The password of the role that checks logins; null until this primary has set one. */
   #password: string | null = null;
-  #savedRoles = "[]";
 
-  constructor(private readonly ctx: Context) {}
+  constructor(private readonly ctx: Context, private readonly roleNames: RoleNameCache) {}
 
   get status(): LoginStatus {
     return this.#status;
@@ -56,17 +54,18 @@ export class LoginChecker {
    * file must be written and loaded again. A failure never causes a failover: the next primary would have the same
    * configuration.
    */
-  async run(): Promise<boolean> {
+  async run(): Promise<{ readonly mustReload: boolean }> {
     const { pg, nowMs, log } = this.ctx;
     const nextAtMs = nowMs + LOGIN_CHECK_INTERVAL_MS;
     this.#dueAtMs = nextAtMs;
     try {
-      await this.#saveRoles();
+      // The cache shares this schedule, which runs only while the server responds.
+      await this.roleNames.refresh();
       const login = await this.#tryLogin();
       this.#status = { ...this.#status, isUnanswered: false };
       const parseError = await pg.status.findRulesFault(SHORT_QUERY);
       const wasReset = this.#dueAtMs !== nextAtMs;
-      if (wasReset) return false;
+      if (wasReset) return { mustReload: false };
 
       const previous = this.#status;
       if (parseError !== null && previous.parseError === null) {
@@ -78,23 +77,14 @@ export class LoginChecker {
       // A file that has just been repaired must be loaded, too.
       const mustReload = login.kind === "refused" || (parseError ?? previous.parseError) !== null;
       this.#status = { result: login, parseError, isUnanswered: false };
-      return mustReload;
+      return { mustReload };
     } catch (error) {
       // A check that could not run says nothing about clients, whatever the cause.
       const isUnanswered = hasCode(error, "locked") || hasCode(error, "timeout");
       this.#status = { ...this.#status, isUnanswered };
       log("debug", `Could not check that clients can log in: ${messageOf(error)}`);
-      return false;
+      return { mustReload: false };
     }
-  }
-
-  /** Caches the role names. By the time a repair needs them, the agent may be unable to query them. */
-  async #saveRoles(): Promise<void> {
-    const { pg, machine } = this.ctx;
-    const roles = await pg.logins.listForIdent(SHORT_QUERY);
-    if (JSON.stringify(roles) === this.#savedRoles) return;
-    await machine.save(ROLES_FILE, roles).catch(this.ctx.warn);
-    this.#savedRoles = JSON.stringify(roles);
   }
 
   /** Logs in to a primary with a dedicated role. After a refusal, resets that role and tries once more. */

@@ -7,7 +7,7 @@
  *
  * @module
  */
-import { formatLsn, type Lsn, nullIf } from "../../../base/mod.ts";
+import { nullIf } from "../../../base/mod.ts";
 import {
   failoverTimeoutMs,
   newestConfig,
@@ -15,14 +15,17 @@ import {
   PLACEHOLDER_LIST,
   type SlotSettings,
 } from "../../cluster/mod.ts";
-import type { Admission, Drift, HbaRuleSet, UpstreamConnection } from "../../instance/mod.ts";
+import type { Admission, HbaRuleSet, UpstreamConnection } from "../../instance/mod.ts";
 import type { RenderedState, SettingsView, StandbyListState } from "../../policy/mod.ts";
-import { type Context, SHORT_QUERY } from "../core/context.ts";
-import { LoginChecker, ROLES_FILE } from "./login_check.ts";
+import type { Context } from "../core/context.ts";
+import { DriftTracker } from "./drift.ts";
+import { LoginChecker } from "./login_check.ts";
+import { RoleNameCache } from "./role_names.ts";
 
 const SERVER_FILES_FILE = "files.json";
-/** How long an owned setting may differ after the files were written; a reload takes a moment. */
-const DRIFT_MS = 1000;
+
+/** Differs from every generated password, so that `reconcileLogin()` rewrites the files. */
+const UNKNOWN_PASSWORD = "";
 
 const NOTHING_LOADED: RenderedState = { hba: null, rule: null, upstream: null };
 
@@ -39,23 +42,22 @@ interface WrittenSettings {
 
 /** The settings that the agent owns in the server's files, and how far the running server follows them. */
 export class ServerFiles {
+  readonly loginCheck: LoginChecker;
+  readonly drift: DriftTracker;
+  readonly #roleNames: RoleNameCache;
   #written: WrittenSettings = { upstream: null, names: PLACEHOLDER_LIST, hba: "closed", slots: NO_SLOT_SETTINGS };
   #rendered = NOTHING_LOADED;
   #standbyList: StandbyListState = "unverified";
-  readonly loginCheck: LoginChecker;
-  #writtenAtMs: number;
+
   /** The replication password in the files; null if no agent has written any. */
   #password: string | null = null;
   /** The last logged pg_hba error. */
   #hbaFault: string | null = null;
-  /** Owned settings that differ from the files (R27), where they were last seen correct, and where wrong. */
-  #drift: readonly Drift[] = [];
-  #driftFromLsn = 0;
-  #driftToLsn = 0;
 
   constructor(private readonly ctx: Context) {
-    this.#writtenAtMs = ctx.nowMs;
-    this.loginCheck = new LoginChecker(ctx);
+    this.drift = new DriftTracker(ctx);
+    this.#roleNames = new RoleNameCache(ctx);
+    this.loginCheck = new LoginChecker(ctx, this.#roleNames);
   }
 
   /** Reads what an earlier agent has written, whose server may still run. */
@@ -66,9 +68,9 @@ export class ServerFiles {
 
     this.#written = previous;
     // That agent may have exited between a change of password and writing the files.
-    this.#password = "";
+    this.#password = UNKNOWN_PASSWORD;
     // It may have exited before the reload, or before all sessions had ended.
-    if (previous.hba !== "open") this.loaded({ hba: "closing" });
+    if (previous.hba !== "open") this.recordLoaded({ hba: "closing" });
   }
 
   /** The settings in the files. */
@@ -84,7 +86,7 @@ export class ServerFiles {
   view(): SettingsView {
     return {
       standbyList: this.#standbyList,
-      hasDrift: this.#drift.length > 0 && this.ctx.nowMs - this.#writtenAtMs >= DRIFT_MS,
+      hasDrift: this.drift.isConfirmed,
       admitsRepair: this.#written.hba === "repair",
     };
   }
@@ -103,7 +105,7 @@ export class ServerFiles {
   forget(): void {
     this.#rendered = NOTHING_LOADED;
     this.distrustStandbyList();
-    this.recordDrift([], 0);
+    this.drift.record([], 0);
   }
 
   /** Whether this agent or an earlier one has written the files. */
@@ -112,7 +114,7 @@ export class ServerFiles {
   }
 
   /** Records what the running server has loaded. */
-  loaded(change: Partial<RenderedState>): void {
+  recordLoaded(change: Partial<RenderedState>): void {
     this.#rendered = { ...this.#rendered, ...change };
   }
 
@@ -134,8 +136,7 @@ export class ServerFiles {
     if (next.hba !== former.hba) this.loginCheck.reset();
     this.#written = next;
     this.#password = login.replicationPassword;
-    this.#writtenAtMs = this.ctx.nowMs;
-    this.#drift = [];
+    this.drift.recordWrite();
 
     // No fsync is needed: after a machine crash the server starts with newly written files.
     await machine.saveUnsynced(SERVER_FILES_FILE, next);
@@ -150,14 +151,8 @@ export class ServerFiles {
 
   /** Lets this process's OS user log in as any role, to fix what keeps a primary from opening (R22). */
   async admitRepair(): Promise<void> {
-    const { pg, machine, log } = this.ctx;
-    // Whatever keeps the primary from opening may also fail this query, so any error falls back to the cache.
-    const roles = await pg.logins.listForIdent(SHORT_QUERY).catch((error) => {
-      this.ctx.debug(error);
-      return machine.load<string[]>(ROLES_FILE);
-    });
-    await this.apply({ hba: "repair", roles: roles ?? [] });
-    log(
+    await this.apply({ hba: "repair", roles: await this.#roleNames.list() });
+    this.ctx.log(
       "warning",
       "This primary stays closed until it can open. pgraft's OS user may log in as any role on its socket",
     );
@@ -178,7 +173,7 @@ export class ServerFiles {
 
     const isSame = member.host === upstream?.host && member.port === upstream.port &&
       this.ctx.machine.addressesOf(member.host).join() === upstream.addresses?.join();
-    if (!isSame) this.loaded({ upstream: null });
+    if (!isSame) this.recordLoaded({ upstream: null });
   }
 
   /** Resolves when the settings are reloaded. A pg_hba error is logged once and not thrown. */
@@ -188,23 +183,10 @@ export class ServerFiles {
     this.#hbaFault = fault;
   }
 
-  /** Records the owned settings that were seen to differ at an LSN. */
-  recordDrift(drift: readonly Drift[], lsn: Lsn): void {
-    this.#drift = drift;
-    this.#driftToLsn = lsn;
-    if (drift.length === 0) this.#driftFromLsn = lsn;
-  }
-
   /** Logs and reverts outside changes to owned settings (R27). */
   async undoDrift(): Promise<void> {
-    const { log } = this.ctx;
-    for (const { name, expected, actual } of this.#drift) {
-      log("warning", `${name} was changed to "${actual}", which pgraft undoes: it is "${expected}"`, {
-        from: formatLsn(this.#driftFromLsn),
-        to: formatLsn(this.#driftToLsn),
-      });
-      if (name === "synchronous_standby_names") this.distrustStandbyList();
-    }
+    this.drift.logChanges();
+    if (this.drift.affects("synchronous_standby_names")) this.distrustStandbyList();
     await this.write();
     await this.reloadSettings();
   }

@@ -3,21 +3,18 @@
  *
  * @module
  */
-import { type Draft, starvedMs } from "../../cluster/mod.ts";
+import type { Draft } from "../../cluster/mod.ts";
 import type { AgentReport, UnnumberedReport } from "../../policy/mod.ts";
 import { type Context, OBSERVE_TIMEOUT_MS } from "./context.ts";
-import { RecentPeak } from "./timing.ts";
+import type { CpuWait } from "./cpu_wait.ts";
 
 /** The longest normal observation, which makes two queries. */
 const MAX_OBSERVATION_MS = 2 * OBSERVE_TIMEOUT_MS;
 
 /** Sends this member's reports to all members. */
 export class Reports {
-  /** The agent's and the postmaster's waits for the CPU. */
-  readonly cpuWait: RecentPeak = new RecentPeak();
   readonly #boot = crypto.randomUUID();
   #sequence = 0;
-  #totalCpuWaitMs = Infinity;
   /** The last report, when it was last sent, and when PostgreSQL was observed for it. */
   #last: { report: UnnumberedReport; sentAtMs: number; observedAtMs: number } | null = null;
   #servedAtMs = -Infinity;
@@ -25,7 +22,7 @@ export class Reports {
   /** The ID of the announced stop of this standby; null for none. */
   #serverStop: string | null = null;
 
-  constructor(private readonly ctx: Context) {}
+  constructor(private readonly ctx: Context, private readonly cpuWait: CpuWait) {}
 
   /** When this node last accepted writes, or streamed, in an open epoch. */
   get servedAtMs(): number {
@@ -56,13 +53,13 @@ export class Reports {
     const last = this.#last;
     if (last === null || nowMs - last.sentAtMs < overdueMs) return;
 
-    const maxAgeMs = MAX_OBSERVATION_MS + starvedMs(this.cpuWait.worstMs);
+    const maxAgeMs = MAX_OBSERVATION_MS + this.cpuWait.extraMs;
     if (nowMs - last.observedAtMs > maxAgeMs) return;
     this.send(last.report, last.observedAtMs);
   }
 
   /** Tells the others that this agent shuts down, so that no primary switches over to it. */
-  agentStops(): void {
+  announceAgentStop(): void {
     this.#isStopping = true;
     this.repeat(0);
   }
@@ -76,13 +73,5 @@ export class Reports {
   /** Withdraws that announcement with the next report. */
   clearServerStop(): void {
     this.#serverStop = null;
-  }
-
-  /** Records how long the agent has waited for a CPU since the last call. */
-  measureCpuWait(): void {
-    const { nowMs } = this.ctx;
-    const totalMs = this.ctx.machine.cpuWaitMs();
-    this.cpuWait.record(nowMs, Math.max(0, totalMs - this.#totalCpuWaitMs));
-    this.#totalCpuWaitMs = totalMs;
   }
 }

@@ -6,87 +6,69 @@
  *
  * @module
  */
-import type { Lsn } from "../../../base/mod.ts";
-import { type Draft, isSlotName, newestGrant, primaryId } from "../../cluster/mod.ts";
-import {
-  InstanceError,
-  type OutsideView,
-  type Postmaster,
-  type ServerObservation,
-  type SlotObservation,
-} from "../../instance/mod.ts";
-import {
-  hasData,
-  type InstanceView,
-  type PrimaryServer,
-  type ReportPart,
-  type ServerView,
-  usableSlotNames,
-  type WalEnd,
-} from "../../policy/mod.ts";
+import { type Draft, newestGrant, primaryId } from "../../cluster/mod.ts";
+import { InstanceError, type OutsideView, type Postmaster, type ServerObservation } from "../../instance/mod.ts";
+import type { InstanceView, ReportPart, ServerView, WalEnd } from "../../policy/mod.ts";
 import type { ServerFiles } from "../config/server_files.ts";
 import { type Context, OBSERVE_TIMEOUT_MS, SHORT_QUERY } from "../core/context.ts";
-import type { Reports } from "../core/reports.ts";
+import type { CpuWait } from "../core/cpu_wait.ts";
 import { DiskMonitor } from "./disk_monitor.ts";
+import { ExitWatch } from "./exit_watch.ts";
 import { LivenessProbe } from "./liveness_probe.ts";
+import { PrimaryObserver } from "./primary.ts";
+import { QueryCache } from "./query_cache.ts";
 import { NO_POSTMASTER, Standby } from "./standby.ts";
-import { StandbyProgress } from "./standby_progress.ts";
 import { SystemCheck } from "./system_check.ts";
 
-/** The interval between checks for the oldest local WAL. */
-const OLDEST_WAL_INTERVAL_MS = 2000;
 /** SQLSTATE cannot_connect_now: the server starts, stops or has crashed. */
 const CANNOT_CONNECT_NOW = "57P03";
 
-/** The maximum number of subscriptions that a report names. */
-const MAX_SUBSCRIPTIONS = 10;
 const WARM_STANDBY = "PostgreSQL admits no sessions: it runs without hot standby, because it has failed with it";
 const SNAPSHOT_PENDING =
   "PostgreSQL admits no sessions yet: it waits for the end of a transaction with more than 64 subtransactions";
 
-type LogicalSlots = Omit<SlotObservation, "slots" | "idleSlots">;
+/** What is known about a server that does not respond. A successful query or a stop resets all of it. */
+interface Symptoms {
+  /** Whether it runs with `hot_standby` off. */
+  isWarm: boolean;
+  /** Since when a standby's queries have timed out; null if the last one did not. */
+  hungSinceMs: number | null;
+  /** Whether the primary was shut down outside pgraft. */
+  isShutDownExternally: boolean;
+}
 
-const NO_LOGICAL_SLOTS: LogicalSlots = { failoverSlots: [], slotReaderPids: [], consumerPids: [], slotSyncPid: null };
+function noSymptoms(): Symptoms {
+  return { isWarm: false, hungSinceMs: null, isShutDownExternally: false };
+}
 
-/** Observes the local server, and remembers the result of the last successful query. */
+/** Classifies the local server, and owns the monitors on which that relies. */
 export class Observer {
   readonly standby: Standby;
   readonly disk: DiskMonitor;
   readonly system: SystemCheck;
   readonly probe: LivenessProbe;
-  readonly #standbyProgress: StandbyProgress;
-  #logical = NO_LOGICAL_SLOTS;
+  readonly cache: QueryCache;
+  readonly #primary: PrimaryObserver;
+  readonly #exit: ExitWatch;
+  #symptoms: Symptoms = noSymptoms();
+  /** Whether `duringRestart()` is running. */
   #isRestarting = false;
-  #isWarm = false;
-  /** The result of the last successful query, which may be from an earlier run of the server. */
-  #lastObservation: ServerObservation | null = null;
-  #slots: readonly string[] = [];
-  /** Since when a standby's queries have timed out; null if the last one did not. */
-  #hungSinceMs: number | null = null;
-  /** Whether somebody else has shut down the primary. */
-  #isShutDownExternally = false;
-  /** The oldest LSN of contiguous local WAL. It only grows, so a cached value never causes a needless clone. */
-  #oldestLsn: Lsn | null = null;
-  #oldestCheckedAtMs = -Infinity;
-  #watchedPid = 0;
+  /** Whether the last postmaster was started with another listen address than the configured one. */
   #hasOldHost = false;
 
-  constructor(private readonly ctx: Context, private readonly files: ServerFiles, reports: Reports) {
+  constructor(private readonly ctx: Context, private readonly files: ServerFiles, private readonly cpuWait: CpuWait) {
     this.standby = new Standby(ctx);
     this.disk = new DiskMonitor(ctx);
     this.system = new SystemCheck(ctx, this.disk);
-    this.probe = new LivenessProbe(ctx, reports, this.system);
-    this.#standbyProgress = new StandbyProgress(ctx);
-  }
-
-  /** The logical slots of the running server, and the processes that use them. */
-  get logical(): LogicalSlots {
-    return this.#logical;
+    this.probe = new LivenessProbe(ctx, cpuWait, this.system);
+    this.cache = new QueryCache(ctx);
+    this.#primary = new PrimaryObserver(ctx, files, this.probe);
+    this.#exit = new ExitWatch(ctx);
   }
 
   /** Whether the server is a warm standby: one with `hot_standby` off. */
   get isWarm(): boolean {
-    return this.#isWarm;
+    return this.#symptoms.isWarm;
   }
 
   /** Runs a promotion that restarts the server. Meanwhile its recovery counts as a start, and not as a standby. */
@@ -101,30 +83,15 @@ export class Observer {
 
   view(): InstanceView {
     return {
-      slots: this.#slots,
-      idleSlots: this.#lastObservation?.idleSlots ?? [],
-      logins: {
-        roles: this.#lastObservation?.replicationRoles ?? new Map(),
-        users: this.#lastObservation?.replicationUsers ?? [],
-      },
-      isShutDownExternally: this.#isShutDownExternally,
+      ...this.cache.view(),
+      isShutDownExternally: this.#symptoms.isShutDownExternally,
       hasOldHost: this.#hasOldHost,
     };
   }
 
   /** The observations that other nodes need, but the local plan does not. */
   report(server: ServerView): ReportPart {
-    const report: ReportPart = {};
-    if (this.#oldestLsn !== null) report.oldestLsn = this.#oldestLsn;
-    if (this.#lastObservation) report.version = this.#lastObservation.version;
-
-    const logicalSlots = usableSlotNames(this.#logical.failoverSlots);
-    if (logicalSlots.length > 0) report.logicalSlots = logicalSlots;
-    const subscriptions = this.#lastObservation?.unsafeSubscriptions ?? [];
-    if (server.kind === "primary" && subscriptions.length > 0) {
-      report.unsafeSubscriptions = subscriptions.slice(0, MAX_SUBSCRIPTIONS);
-    }
-
+    const report = this.cache.report(server);
     const { status } = this.system;
     if (status.kind !== "unchecked") report.hasSystemError = status.kind === "failing";
     if (this.disk.hasSpace) report.hasRoom = true;
@@ -158,13 +125,13 @@ export class Observer {
   /** Classifies a server whose postmaster has exited. It is stopped only when all its processes have, too (R23). */
   async #withoutPostmaster(): Promise<ServerView> {
     const { pg } = this.ctx;
-    this.#hungSinceMs = null;
+    this.#symptoms.hungSinceMs = null;
     if (pg.processes.isOccupied()) return { kind: "leftovers" };
 
     // A quick shutdown may begin and end between two observations.
     if (this.#isOpenPrimary()) {
       const data = await pg.data.inspect();
-      this.#isShutDownExternally = data.kind === "present" && data.controlState === "shut down";
+      this.#symptoms.isShutDownExternally = data.kind === "present" && data.controlState === "shut down";
     }
     const end = await this.#endOfIdleServer(NO_POSTMASTER);
     return end ? { kind: "stopped", end } : { kind: "stopped" };
@@ -173,27 +140,23 @@ export class Observer {
   /** Records the result of a successful query, and classifies the server by it. */
   async #fromQuery(pid: number, observation: ServerObservation): Promise<ServerView> {
     const ctx = this.ctx;
-    this.#hungSinceMs = null;
-    this.#isShutDownExternally = false;
-    this.#isWarm = false;
-    this.#watchExit(pid);
+    this.#symptoms = noSymptoms();
+    this.#exit.watch(pid);
 
     // A reload makes ALTER SYSTEM changes effective.
-    if (observation.loadedAt !== this.#lastObservation?.loadedAt) ctx.ports.configurationLoaded();
-    this.#lastObservation = observation;
-    this.#logical = observation;
-    this.#slots = observation.slots.filter(isSlotName).toSorted();
+    if (this.cache.showsReload(observation)) ctx.ports.configurationLoaded();
+    this.cache.record(observation);
     const lsn = observation.flushLsn ?? observation.replayLsn ?? 0;
-    this.files.recordDrift(observation.drift, lsn);
-    const { nowMs } = ctx;
-    if (nowMs - this.#oldestCheckedAtMs >= OLDEST_WAL_INTERVAL_MS) {
-      this.#oldestLsn = await ctx.pg.wal.oldestWalLsn(lsn);
-      this.#oldestCheckedAtMs = nowMs;
+    this.files.drift.record(observation.drift, lsn);
+    if (this.cache.isOldestWalStale) {
+      const checkedAtMs = ctx.nowMs;
+      const oldestLsn = await ctx.pg.wal.oldestWalLsn(lsn);
+      this.cache.recordOldestWal(oldestLsn, checkedAtMs);
     }
 
-    if (!observation.inRecovery) return this.#primary(observation);
+    if (!observation.inRecovery) return this.#primary.observe(observation);
     const unanswered = this.probe.whyUnreachable();
-    if (unanswered && this.probe.silentMs >= this.#standbyLimitMs()) return { kind: "hung", detail: unanswered };
+    if (unanswered && this.probe.unresponsiveMs >= this.#standbyLimitMs()) return { kind: "hung", detail: unanswered };
     const standby = await this.standby.observe(pid, observation);
     return unanswered ? { ...standby, unanswered } : standby;
   }
@@ -201,7 +164,7 @@ export class Observer {
   /** How long a standby may be unresponsive before it counts as hung (R9). */
   #standbyLimitMs(): number {
     const { state, deadlines } = this.ctx;
-    return (state.phase.kind === "open" ? deadlines.standbyStallMs : deadlines.failoverMs) + this.probe.extraMs;
+    return (state.phase.kind === "open" ? deadlines.standbyStallMs : deadlines.failoverMs) + this.cpuWait.extraMs;
   }
 
   /** Classifies a running server whose query has failed. */
@@ -217,16 +180,16 @@ export class Observer {
 
     const outside = await this.ctx.pg.status.viewFromOutside(pid);
     if (outside && admitsNoSession(outside)) return await this.#withoutSessions(pid, outside);
-    if (outside?.state === "stopping" && this.#isOpenPrimary()) this.#isShutDownExternally = true;
+    if (outside?.state === "stopping" && this.#isOpenPrimary()) this.#symptoms.isShutDownExternally = true;
     // A lost connection proves nothing: somebody may have terminated the session. The probe decides then (R9).
     const isRefused = error.sqlState === CANNOT_CONNECT_NOW;
     if (!outside || outside.state === "stopping" || isRefused) return { kind: "starting" };
-    this.#watchExit(pid);
-    if (outside.state === "primary") return await this.#unresponsivePrimary(error.message);
+    this.#exit.watch(pid);
+    if (outside.state === "primary") return await this.#primary.observeUnresponsive(error.message);
 
-    const silentMs = this.#recordFailedStandbyQuery(error);
-    if (silentMs >= this.#standbyLimitMs()) {
-      return { kind: "hung", detail: `PostgreSQL has not answered for ${silentMs} ms` };
+    const unresponsiveMs = this.#recordFailedStandbyQuery(error);
+    if (unresponsiveMs >= this.#standbyLimitMs()) {
+      return { kind: "hung", detail: `PostgreSQL has not answered for ${unresponsiveMs} ms` };
     }
     return await this.#standbyFromOutside(pid, outside, error.message);
   }
@@ -234,11 +197,11 @@ export class Observer {
   /** Returns how long a standby has been unresponsive. Any error other than a timeout counts as a response. */
   #recordFailedStandbyQuery(error: InstanceError): number {
     const { nowMs } = this.ctx;
-    if (error.code === "timeout") this.#hungSinceMs ??= nowMs - OBSERVE_TIMEOUT_MS;
-    else this.#hungSinceMs = null;
+    if (error.code === "timeout") this.#symptoms.hungSinceMs ??= nowMs - OBSERVE_TIMEOUT_MS;
+    else this.#symptoms.hungSinceMs = null;
 
-    const hungMs = this.#hungSinceMs === null ? 0 : nowMs - this.#hungSinceMs;
-    return Math.round(Math.max(hungMs, this.probe.silentMs));
+    const hungMs = this.#symptoms.hungSinceMs === null ? 0 : nowMs - this.#symptoms.hungSinceMs;
+    return Math.round(Math.max(hungMs, this.probe.unresponsiveMs));
   }
 
   #standbyFromOutside(pid: number, outside: OutsideView, unanswered: string): Promise<ServerView> {
@@ -261,7 +224,7 @@ export class Observer {
     const promoting = this.standby.viewDuringPromotion(pid);
     if (promoting) return promoting;
 
-    this.#isWarm = outside.state === "warm";
+    this.#symptoms.isWarm = outside.state === "warm";
     const mayBeStandby = isInStandbyMode && replaying !== null && !this.#isRestarting;
     if (!mayBeStandby || this.ctx.server?.kind !== "standby") {
       const end = await this.#endOfIdleServer(pid);
@@ -271,9 +234,9 @@ export class Observer {
     }
 
     const detail = this.probe.whyUnreachable();
-    if (detail && this.probe.silentMs >= this.#standbyLimitMs()) return { kind: "hung", detail };
-    this.#watchExit(pid);
-    const why = this.#isWarm ? WARM_STANDBY : SNAPSHOT_PENDING;
+    if (detail && this.probe.unresponsiveMs >= this.#standbyLimitMs()) return { kind: "hung", detail };
+    this.#exit.watch(pid);
+    const why = this.#symptoms.isWarm ? WARM_STANDBY : SNAPSHOT_PENDING;
     return await this.#standbyFromOutside(pid, outside, why);
   }
 
@@ -286,73 +249,12 @@ export class Observer {
     return isWanted ? await this.standby.readWalEnd(postmaster, null) : null;
   }
 
-  /** Repeats the last view of a primary whose query failed. It is alive until its write probe says otherwise (R9). */
-  async #unresponsivePrimary(unanswered: string): Promise<PrimaryServer> {
-    const { server, pg } = this.ctx;
-    const last = server?.kind === "primary" ? server : {
-      flushLsn: 0,
-      timeline: await pg.wal.newestTimeline(),
-      sessions: 0,
-      standbys: [],
-      absent: [],
-      syncWaiters: 0,
-      confirmedLsn: 0,
-      probeLsn: 0,
-    };
-    const sessions = this.files.rendered.hba === "closed" ? 0 : last.sessions;
-    const { failing, isStalled } = this.probe;
-    return { ...last, kind: "primary", sessions, unanswered, failing, isStalled };
-  }
-
-  #primary(observation: ServerObservation): PrimaryServer {
-    const { standbys, absent } = this.#standbyProgress.record(observation);
-    const server: PrimaryServer = {
-      kind: "primary",
-      flushLsn: observation.flushLsn ?? 0,
-      timeline: observation.timeline,
-      sessions: observation.sessions,
-      standbys,
-      absent,
-      syncWaiters: observation.syncWaiters,
-      ...this.probe.confirm(standbys),
-      unanswered: null,
-      failing: this.probe.failing,
-      isStalled: this.probe.isStalled,
-    };
-    return this.probe.lacksIds ? { ...server, lacksIds: true } : server;
-  }
-
-  /**
-   * Wakes the agent when a postmaster exits. Orphaned backends are killed at once: hundreds of them exiting by
-   * themselves would delay everything else.
-   */
-  #watchExit(pid: number): void {
-    const { pg, waker } = this.ctx;
-    if (this.#watchedPid === pid) return;
-    this.#watchedPid = pid;
-    // deno-lint-ignore house/owned-work -- The postmaster may outlive this agent.
-    pg.processes.waitForExit(pid).then(async (hasExited) => {
-      if (!hasExited) return;
-      const { job, view, state } = this.ctx;
-      // During a step, the processes may be ones that the agent has just started.
-      if (waker.isSleeping() && !job && view && hasData(state, view)) {
-        await pg.processes.killOrphans().catch(this.ctx.warn);
-      }
-      waker.wake();
-    });
-  }
-
   /** Forgets the observations of a stopped server. */
   forget(): void {
-    this.#slots = [];
-    this.#logical = NO_LOGICAL_SLOTS;
-    this.#hungSinceMs = null;
-    this.#oldestLsn = null;
-    this.#isShutDownExternally = false;
-    this.#isWarm = false;
-    this.#standbyProgress.forget();
+    this.#symptoms = noSymptoms();
+    this.cache.forget();
+    this.#primary.forget();
     this.system.forget();
-    this.#oldestCheckedAtMs = -Infinity;
     this.probe.forget();
     this.standby.forget();
   }

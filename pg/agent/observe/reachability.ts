@@ -8,6 +8,7 @@ import { delayToNextTick, withDeadline } from "../../../base/mod.ts";
 import { type DatabaseNode, type MemberId, primaryId } from "../../cluster/mod.ts";
 import { type AgentReport, MAX_CONNECTION_AGE_MS } from "../../policy/mod.ts";
 import type { Context } from "../core/context.ts";
+import type { CpuWait } from "../core/cpu_wait.ts";
 
 /** The interval between rounds. A round must end before the last one's connections are too old to be evidence. */
 const INTERVAL_MS = 2500;
@@ -28,8 +29,7 @@ type Link =
 export class Reachability {
   #links = new Map<MemberId, Link>();
 
-  /** @param probe Provides the time that is added to deadlines while this node is starved of CPU. */
-  constructor(private readonly ctx: Context, private readonly probe: { readonly extraMs: number }) {}
+  constructor(private readonly ctx: Context, private readonly cpuWait: Pick<CpuWait, "extraMs">) {}
 
   report(): Partial<AgentReport> {
     const { connected = [], unreachable } = Object.groupBy(this.#links, ([, { state }]) => state);
@@ -74,7 +74,7 @@ export class Reachability {
       const before = this.#links.get(member.id);
       const sinceMs = before && before.state !== "connected" ? before.sinceMs : nowMs;
       // A starved node misses the timeout by its own fault, and must not blame the standby's port.
-      const isPersistent = nowMs - sinceMs >= MIN_FAILING_MS + this.probe.extraMs;
+      const isPersistent = nowMs - sinceMs >= MIN_FAILING_MS + this.cpuWait.extraMs;
       return { state: isPersistent ? "unreachable" : "failing", sinceMs, error };
     }
   }

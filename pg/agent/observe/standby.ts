@@ -6,7 +6,7 @@
  *
  * @module
  */
-import { type Lsn, nullIfMissing, type PortState, withDeadline } from "../../../base/mod.ts";
+import { type Lsn, nullIfMissing, type PortState } from "../../../base/mod.ts";
 import { type Draft, type Epoch, grantOf, type MemberId, newestEpoch } from "../../cluster/mod.ts";
 import type { OutsideView, ServerObservation } from "../../instance/mod.ts";
 import type { StandbyServer, WalEnd } from "../../policy/mod.ts";
@@ -34,9 +34,9 @@ interface StandbyFacts extends
 export class Standby {
   readonly upstream: UpstreamWatch;
   /** Whether the search for the end of WAL is incomplete. Each observation reads only a part. */
-  #isReading = false;
+  #isScanningWal = false;
   /** The startup process, if it waited for WAL. */
-  #waitingPid: number | null = null;
+  #sleepingStartupPid: number | null = null;
   /** The last replay position that a query returned. */
   #replayLsn: Lsn | null = null;
   /** The postmaster that this agent has asked to promote, in which epoch, and the standby that it was then. */
@@ -46,36 +46,37 @@ export class Standby {
     this.upstream = new UpstreamWatch(ctx.nowMs);
   }
 
-  get isReading(): boolean {
-    return this.#isReading;
+  get isScanningWal(): boolean {
+    return this.#isScanningWal;
   }
 
   /** Builds the view of a standby from the result of a query. */
-  async observe(postmaster: number, seen: ServerObservation): Promise<StandbyServer> {
+  async observe(postmaster: number, observation: ServerObservation): Promise<StandbyServer> {
     const { pg, ports, debug, saved: { upstream } } = this.ctx;
-    const { receiver, isReplayBlocked, sessions } = seen;
-    const receiveLsn = seen.receiveLsn ?? 0;
-    const replayLsn = seen.replayLsn ?? 0;
+    const { receiver, isReplayBlocked, sessions } = observation;
+    const receiveLsn = observation.receiveLsn ?? 0;
+    const replayLsn = observation.replayLsn ?? 0;
     // A walreceiver briefly reports "streaming" even if its upstream has removed the WAL that it needs.
-    const oldestLsn = upstream && ports.reportOf(upstream.id)?.oldestLsn;
-    const streaming = receiver?.status === "streaming" && Math.max(receiveLsn, replayLsn) >= (oldestLsn ?? 0);
+    const upstreamReport = upstream ? ports.reportOf(upstream.id) : null;
+    const isWalAvailable = Math.max(receiveLsn, replayLsn) >= (upstreamReport?.oldestLsn ?? 0);
+    const streaming = receiver?.status === "streaming" && isWalAvailable;
 
     // No error of this extra query may fail the observation. The next observation repeats it.
-    const pausedFor = seen.replayPaused ? await pg.status.settingsBelowPrimary(SHORT_QUERY).catch(debug) : null;
-    this.#waitingPid = seen.startupWaits ? seen.startupPid : null;
-    this.#replayLsn = seen.replayLsn;
+    const pausedFor = observation.replayPaused ? await pg.status.settingsBelowPrimary(SHORT_QUERY).catch(debug) : null;
+    this.#sleepingStartupPid = observation.startupWaits ? observation.startupPid : null;
+    this.#replayLsn = observation.replayLsn;
 
     const facts: Draft<StandbyFacts> = {
       activity: receiver?.lastMessageAt
         ? { messageId: `${receiver.lastMessageAt} ${receiveLsn}`, agoMs: receiver.heardAgoMs ?? 0 }
         : null,
-      receiver: receiver !== null || (seen.settings.get("primary_conninfo") ?? "") !== "",
+      receiver: receiver !== null || (observation.settings.get("primary_conninfo") ?? "") !== "",
       streaming,
       pid: streaming ? receiver.pid : null,
       receiveLsn,
       replayLsn,
       doneLsn: replayLsn,
-      timeline: streaming ? receiver.receivedTli : seen.timeline,
+      timeline: streaming ? receiver.receivedTli : observation.timeline,
       isReplayBlocked,
       sessions,
       unanswered: null,
@@ -120,7 +121,7 @@ export class Standby {
 
     const { upstream } = this;
     const { streaming, replayLsn } = facts;
-    this.#isReading = false;
+    this.#isScanningWal = false;
     const [end, port] = await Promise.all([
       streaming ? null : this.readWalEnd(postmaster, this.#replayLsn),
       streaming || !saved.upstream ? "listening" as const : this.#probePort(saved.upstream.id),
@@ -171,7 +172,7 @@ export class Standby {
     const rewound = postmaster === NO_POSTMASTER ? saved.rewound : 0;
     const run = `${postmaster} ${saved.incarnation} ${rewound}`;
     const end = await nullIfMissing(pg.wal.findWalEnd({ run, replayLsn }));
-    this.#isReading = end === "reading";
+    this.#isScanningWal = end === "reading";
     return end === "reading" ? null : end;
   }
 
@@ -204,44 +205,16 @@ export class Standby {
    * `wal_retrieve_retry_interval` before it asks for the new one, and the barrier waits as long. A signal ends that
    * sleep.
    */
-  hurry(): void {
-    if (this.#waitingPid !== null) this.ctx.pg.processes.signal(this.#waitingPid, "SIGHUP");
-    this.#waitingPid = null;
-  }
-
-  /**
-   * Pings an upstream whose agent is unreachable. An idle primary without its agent sends nothing for seconds. If its
-   * postmaster answers, that counts as a message on the stream, so that a dead agent is not taken for a dead primary
-   * (R7).
-   */
-  async pingUnattended(overdueMs: number): Promise<void> {
-    const ctx = this.ctx;
-    const { server, saved: { upstream }, nowMs: sentAtMs } = ctx;
-    const member = ctx.state.members.get(upstream?.id ?? 0);
-    if (server?.kind !== "standby" || !server.streaming) return;
-    if (!member || ctx.ports.silentMsOf(member.id) < overdueMs) return;
-    try {
-      await withDeadline(
-        ctx.clock,
-        ctx.options.electionTimeoutMs,
-        ctx.scope.signal,
-        (signal) => ctx.machine.ping(member, signal),
-      );
-    } catch (error) {
-      // Only a response is evidence, so the cause of a failure does not matter.
-      ctx.debug(error);
-      return;
-    }
-    if (ctx.saved.upstream !== upstream) return;
-    this.upstream.recordPing(sentAtMs);
-    ctx.waker.wake();
+  wakeStartupProcess(): void {
+    if (this.#sleepingStartupPid !== null) this.ctx.pg.processes.signal(this.#sleepingStartupPid, "SIGHUP");
+    this.#sleepingStartupPid = null;
   }
 
   /** Forgets the replay of a stopped server. */
   forget(): void {
-    this.#waitingPid = null;
+    this.#sleepingStartupPid = null;
     this.#replayLsn = null;
     this.#promoting = null;
-    this.#isReading = false;
+    this.#isScanningWal = false;
   }
 }

@@ -32,12 +32,15 @@ interface StreamSample {
 /** The signs of life of a standby's upstream. */
 export class UpstreamWatch {
   #messageAtMs: number;
+  /** Identifies the last message, so that a new one can be recognized. */
   #messageId = "";
+  /** The time of the previous observation. */
   #checkedAtMs = -Infinity;
   /** The start of the wait for WAL, moved on by the time spent on replay. */
   #unreachedSinceMs: number;
   /** The most WAL received so far, and the walreceiver with which the wait for more began. */
   #progress: Pick<StreamSample, "pid" | "endLsn"> = { pid: null, endLsn: 0 };
+  /** The age of the current walreceiver process. */
   readonly #connection = new Stopwatch();
   /** Whether its port has refused a connection, with no sign of life since. */
   #isRefusing = false;
@@ -89,6 +92,9 @@ export class UpstreamWatch {
   /**
    * Measures the wait for WAL across reconnections (R40). Only new WAL ends it, or a stream from an upstream that has
    * nothing to send. A connection does not, because a path that drops large packets accepts every login.
+   *
+   * `blockedMs` makes this standby reconnect. `unreachedMs` is evidence against the primary, so it stays 0 until the
+   * connection on which the wait began has ended.
    */
   recordStream(
     { pid, endLsn, upstreamLsn }: StreamSample,

@@ -27,7 +27,8 @@ export class GuardKeeper {
     const former = this.#guard;
     this.#guard = await pg.processes.startGuard({ postmaster, graceMs });
     await former?.release();
-    // No other member could be granted (R39). The guard was started only to dismiss that of an earlier agent.
+    // A single node needs no guard, because no other can replace it (R39). Starting one was still necessary: that
+    // dismisses the guard which an earlier agent has left.
     if (isAlone) await this.release();
     this.#appliedOptions = options;
   }

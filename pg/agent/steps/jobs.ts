@@ -141,8 +141,8 @@ export class Jobs {
   #recordFailure({ kind }: Job, why: string): void {
     const { failures, options: { id } } = this.ctx;
     const { activity } = this.rejoin.state;
-    const isCostly = activity.kind === "running" && activity.progress !== null;
-    const message = isCostly
+    const hasBegunCopying = activity.kind === "running" && activity.progress !== null;
+    const message = hasBegunCopying
       ? `${why}. The next source is tried after a pause, ` +
         `or at once after pgraft ctl nodes reinit ${argumentFor(this.ctx.state, id)}`
       : why;

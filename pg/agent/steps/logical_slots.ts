@@ -1,19 +1,10 @@
 /**
- * Maintains replication slots: the logical slots that must survive a failover (R35), and the physical slots that retain
- * WAL for the other members (R41). Errors are only logged, because slots must never block a failover.
+ * Maintains the logical replication slots that must survive a failover (R35).
  *
  * @module
  */
-import { type Lsn, messageOf } from "../../../base/mod.ts";
-import {
-  type ClusterState,
-  currentPrimary,
-  type Epoch,
-  hasDataDir,
-  newestRule,
-  NO_SLOT_SETTINGS,
-  slotName,
-} from "../../cluster/mod.ts";
+import { messageOf } from "../../../base/mod.ts";
+import { type ClusterState, NO_SLOT_SETTINGS } from "../../cluster/mod.ts";
 import {
   type LocalView,
   type SlotFacts,
@@ -28,18 +19,18 @@ import type { Observer } from "../observe/observer.ts";
 import type { ServerParts } from "./parts.ts";
 
 /** How long the agent speeds up a slot's synchronization. One that takes longer is waiting for its consumer. */
-const HURRY_MS = 30_000;
+const EXPEDITE_FOR_MS = 30_000;
 /** The shortest interval between two such attempts. */
-const HURRY_INTERVAL_MS = 400;
+const EXPEDITE_INTERVAL_MS = 400;
 
-/** Applies the decisions of `pg/policy/local/logical_slots.ts`, and advances idle physical slots. */
-export class Slots {
+/** Applies the decisions of `pg/policy/local/logical_slots.ts`. */
+export class LogicalSlotSync {
   readonly #ctx: Context;
   readonly #files: ServerFiles;
   readonly #observer: Observer;
   /** Measures the unsettled slots, with the switchover that waits for them. */
   readonly #unsettled = new Stopwatch();
-  #hurriedAtMs = -Infinity;
+  #expeditedAtMs = -Infinity;
   /** The last logged error. */
   #fault: string | null = null;
 
@@ -50,9 +41,9 @@ export class Slots {
   }
 
   /** Keeps failover slots ready for a change of primary. It never throws, because slots must not block a failover. */
-  async reconcileLogical(view: LocalView): Promise<void> {
+  async reconcile(view: LocalView): Promise<void> {
     const { ports, state, pg, log } = this.#ctx;
-    const { failoverSlots, slotSyncPid } = this.#observer.logical;
+    const { failoverSlots, slotSyncPid } = this.#observer.cache.logical;
     const written = this.#files.written.slots ?? NO_SLOT_SETTINGS;
     const facts: SlotFacts = {
       local: failoverSlots,
@@ -73,7 +64,7 @@ export class Slots {
       const isSame = written.syncs === slots.syncs && written.sendsFeedback === slots.sendsFeedback &&
         written.standbySlots === slots.standbySlots;
       if (!isSame) await this.#files.apply({ slots });
-      await this.#hurry(state, view, unsettledSlots(state, view, facts));
+      await this.#expedite(state, view, unsettledSlots(state, view, facts));
       this.#fault = null;
     } catch (error) {
       const fault = messageOf(error);
@@ -87,44 +78,17 @@ export class Slots {
    * snapshot of running transactions. Normally the primary logs one every 15 s, and the standby's worker sleeps for up
    * to 30 s.
    */
-  async #hurry({ phase }: ClusterState, { server }: LocalView, names: readonly string[]): Promise<void> {
+  async #expedite({ phase }: ClusterState, { server }: LocalView, names: readonly string[]): Promise<void> {
     const { nowMs, pg } = this.#ctx;
     const switchover = phase.kind === "open" ? phase.switchover?.number : null;
     const unsettledMs = this.#unsettled.unchangedMs(`${names.join(",")} ${switchover}`, nowMs);
-    if (names.length === 0 || unsettledMs >= HURRY_MS || nowMs - this.#hurriedAtMs < HURRY_INTERVAL_MS) return;
+    if (names.length === 0 || unsettledMs >= EXPEDITE_FOR_MS || nowMs - this.#expeditedAtMs < EXPEDITE_INTERVAL_MS) {
+      return;
+    }
 
-    this.#hurriedAtMs = nowMs;
-    const { slotSyncPid } = this.#observer.logical;
+    this.#expeditedAtMs = nowMs;
+    const { slotSyncPid } = this.#observer.cache.logical;
     if (server.kind === "primary") await pg.query("select pg_catalog.pg_log_standby_snapshot()", [], SHORT_QUERY);
     else if (slotSyncPid !== null) pg.processes.signal(slotSyncPid, "SIGHUP");
   }
-
-  /** Moves the slots of members that stream elsewhere, and fits the limit of all slots to the disk. */
-  async retainWal(epoch: Epoch): Promise<void> {
-    const { options: { id }, pg, ports, state, log } = this.#ctx;
-    const positions = new Map<string, Lsn>();
-    for (const other of state.members.keys()) {
-      const report = ports.reportOf(other);
-      const streamsElsewhere = ports.isStreaming(other, epoch) && report?.following?.upstream !== id;
-      const isOnHistory = other === currentPrimary(state)?.id || streamsElsewhere;
-      if (other !== id && isOnHistory && report?.position) positions.set(slotName(other), report.position.lsn);
-    }
-    try {
-      if (positions.size > 0) await pg.slots.advanceSlots(positions);
-      await pg.fitRetention(neededBytes(this.#ctx));
-    } catch (error) {
-      log("debug", `Could not adjust the retention of WAL: ${messageOf(error)}`);
-    }
-  }
-}
-
-/** How far the k-th best connected standby of the sync rule is behind this primary. */
-function neededBytes({ server, state }: Context): number {
-  const rule = newestRule(state);
-  if (server?.kind !== "primary" || !rule?.required) return 0;
-  const lags = server.standbys
-    .filter(({ copy, flushLsn }) => flushLsn > 0 && hasDataDir(rule.standbys, copy))
-    .map(({ flushLsn }) => server.flushLsn - flushLsn)
-    .toSorted((a, b) => a - b);
-  return lags.slice(0, rule.required).at(-1) ?? 0;
 }

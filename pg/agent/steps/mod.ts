@@ -1,6 +1,6 @@
 /**
- * Implements the steps of a plan. Start with `server.ts` for starts and stops, `primary.ts` for a takeover, and
- * `rebuild.ts` for clones and rewinds.
+ * Implements the steps of a plan. Start with `server_start.ts` and `server.ts` for starts and stops, and
+ * `rebuild.ts` for clones and rewinds. The steps of a new primary are in `../takeover`.
  *
  * May import: base, pg/agent/config, pg/agent/core, pg/agent/observe, pg/cluster, pg/instance, pg/policy.
  *

@@ -45,13 +45,13 @@ export class Rebuild {
   ) {}
 
   /** Replaces the data directory with a clone. The old one is kept until the new one streams (R4, R29). */
-  async clone({ epoch, source, lost, discards }: StepOf<"clone">, signal: AbortSignal): Promise<void> {
+  async clone({ epoch, source: primary, lost, discards }: StepOf<"clone">, signal: AbortSignal): Promise<void> {
     const { pg, ports, state, store, log, options } = this.ctx;
-    const from = this.#chooseSource(epoch, source);
-    const address = this.ctx.addressOf(from);
+    const source = this.#chooseSource(epoch, primary);
+    const address = this.ctx.addressOf(source);
     const requested = this.rejoin.state.request;
     const data = this.ctx.view?.data;
-    const origin = this.ctx.nameOf(from);
+    const sourceName = this.ctx.nameOf(source);
 
     // A pending removal could otherwise delete the data that this clone sets aside.
     await this.#deleting.run(() => pg.data.clearDropped());
@@ -59,15 +59,15 @@ export class Rebuild {
     this.parts.server.forget();
     // There may be no disk space for the clone beside it. The incarnation stays, so the node can still seal (R2).
     if (data?.kind === "unusable" && data.isHalfRewound) await pg.data.vacate({ kind: "half_rewound" });
-    if (discards) await this.#discard(epoch, source);
+    if (discards) await this.#discard(epoch, primary);
     if (lost) await this.#reportDiscardedWal(epoch, lost);
 
     // The old data directory receives no more WAL, but counts until it is replaced (R12).
     await store.update({ upstream: null, ...reinitProgress(requested, { isCloned: false }) });
     await ports.saveUnarchivedWal();
 
-    log("info", `Cloning from ${origin}`);
-    this.rejoin.apply({ kind: "clone_began", standby: from === source ? null : from });
+    log("info", `Cloning from ${sourceName}`);
+    this.rejoin.apply({ kind: "clone_began", standby: source === primary ? null : source });
     await pg.rejoin.clone({
       source: address,
       ...this.ctx.login,
@@ -79,15 +79,15 @@ export class Rebuild {
       onProgress: (doneBytes, totalBytes) =>
         this.rejoin.apply({
           kind: "clone_progressed",
-          sample: { source: { kind: "member", id: from }, doneBytes, totalBytes },
+          sample: { source: { kind: "member", id: source }, doneBytes, totalBytes },
         }),
-      openBackup: (signal) => ports.openBackup(from, signal),
+      openBackup: (signal) => ports.openBackup(source, signal),
     });
 
     const progress = reinitProgress(requested, { isCloned: true });
     await assignIncarnation(this.ctx, { epoch, rewound: 0, bootstrapAttempt: 0, ...progress });
     this.parts.starts.forgetCrashes();
-    log("info", `Cloned from ${origin}`);
+    log("info", `Cloned from ${sourceName}`);
   }
 
   /** The node to clone from. Each failed clone moves on to the next candidate (R29). */

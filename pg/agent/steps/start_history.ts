@@ -22,6 +22,7 @@ const CRASH_LOOP_RETRY = { firstMs: 1000, maxMs: 10_000 };
 
 /** Counts failed starts and crashes. It performs no I/O, and is not durable. */
 export class StartHistory {
+  #isExpectedToRun = false;
   #failedStarts = 0;
   /** The failed starts and unexpected exits since the server last streamed. It may exit late in each replay. */
   #crashes: { readonly count: number; readonly error: string; readonly atMs: number } | null = null;
@@ -63,9 +64,19 @@ export class StartHistory {
     return "warm";
   }
 
-  /** Counts a start with hot standby. It may still crash during replay. */
-  recordHotStart(): void {
-    this.#attempts.hot += 1;
+  /** Whether a standby was started, and is not known to have stopped since. */
+  get isExpectedToRun(): boolean {
+    return this.#isExpectedToRun;
+  }
+
+  /** Records a successful start. One with hot standby is counted, because it may still crash during replay. */
+  recordStandbyStart(mode: "hot" | "warm"): void {
+    this.#isExpectedToRun = true;
+    if (mode === "hot") this.#attempts.hot += 1;
+  }
+
+  recordStopped(): void {
+    this.#isExpectedToRun = false;
   }
 
   /** Counts a start that failed for a reason which the agent could not fix. */

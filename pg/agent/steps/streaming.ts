@@ -40,7 +40,7 @@ export class Streaming {
   async cutUpstream(pledge = 0): Promise<void> {
     const { pg, store } = this.#ctx;
     await this.#files.write({ upstream: null });
-    this.#files.loaded({ upstream: null });
+    this.#files.recordLoaded({ upstream: null });
     await pg.sessions.stopReceiving({ timeoutMs: CUT_TIMEOUT_MS });
     // A partly streamed first segment of a new timeline would hide WAL that this standby has confirmed (T46).
     await pg.wal.removeUnfinishedFork();
@@ -75,7 +75,7 @@ export class Streaming {
         slotName: slotName(id),
       },
     });
-    this.#files.loaded({ upstream });
+    this.#files.recordLoaded({ upstream });
   }
 
   /** Terminates the sessions that replay waits for, and gives it a moment (R13, R40). */

@@ -8,7 +8,7 @@
  */
 import { messageOf } from "../../../base/mod.ts";
 import { type MemberTask, newestEpoch, type TaskOutcome } from "../../cluster/mod.ts";
-import { isHeldByEpoch, MAY_HAVE_OWN_WAL } from "../../policy/mod.ts";
+import { assessDiscard, MAY_HAVE_OWN_WAL } from "../../policy/mod.ts";
 import type { ClusterParameters } from "../config/parameters.ts";
 import type { Context } from "../core/context.ts";
 import { Stopwatch } from "../core/timing.ts";
@@ -24,6 +24,9 @@ const MAX_AGE_MS = 600_000;
 const FIND_END_MS = 30_000;
 /** How long a restart waits for a running standby to accept connections. */
 const ACCEPT_WAIT_MS = 10_000;
+
+/** A task is `pending` while it waits to start, and while it runs. */
+type TaskProgress = TaskOutcome | "pending";
 
 /** The components that tasks use. */
 export interface TaskParts {
@@ -62,53 +65,61 @@ export class OperatorTasks {
       this.#startedTask = 0;
     }
 
-    let outcome: TaskOutcome | null = null;
+    let outcome: TaskProgress = "pending";
     if (this.#startedTask !== number) {
       // Any error is the task's outcome, which the operator is waiting for.
       outcome = await this.#begin(task).catch((error) => ({ done: false, why: messageOf(error) }));
     } else if (this.#isDone(task)) {
       outcome = DONE;
     }
-    if (outcome) await ports.propose({ type: "fulfil", id, number, outcome });
+    if (outcome !== "pending") await ports.propose({ type: "fulfil", id, number, outcome });
   }
 
-  /** Starts a task. Returns the outcome if it is known at once. */
-  async #begin(task: MemberTask): Promise<TaskOutcome | null> {
-    const { pg, ports, log, waker, isUp, nowMs, state, saved, view } = this.ctx;
+  /** Starts a task, once its preconditions hold. */
+  async #begin(task: MemberTask): Promise<TaskProgress> {
+    const { ports, log, isUp, nowMs, state, view } = this.ctx;
     const { number, kind, discards = false } = task;
     const why = whyRefused(this.ctx, task);
     if (why !== null) return { done: false, why };
 
     const waitedMs = this.#pending.unchangedMs(number, nowMs);
     // Before a restart, the routers get time to hold the sessions that they can move (R36).
-    if (kind === "restart" && isUp && !ports.areSessionsHeld(waitedMs)) return null;
+    if (kind === "restart" && isUp && !ports.areSessionsHeld(waitedMs)) return "pending";
     if (discards) {
       // Data is deleted only if the primary is known to have all of its WAL (R4).
-      const isHeld = view && isHeldByEpoch(state, view, newestEpoch(state));
-      if (isHeld === null && waitedMs < FIND_END_MS) return null;
-      if (!isHeld) return { done: false, why: MAY_HAVE_OWN_WAL };
+      const safety = view ? assessDiscard(state, view, newestEpoch(state)) : "unknown";
+      if (safety === "unknown" && waitedMs < FIND_END_MS) return "pending";
+      if (safety !== "safe") return { done: false, why: MAY_HAVE_OWN_WAL };
     }
 
     log("info", `An operator asks for a ${kind}`);
     this.#startedTask = number;
+    return await this.#execute(task);
+  }
+
+  /** Does the task's first action. Except for a reload, later steps of the agent complete it. */
+  async #execute(task: MemberTask): Promise<TaskProgress> {
+    const { pg, waker, saved } = this.ctx;
+    const { number, kind } = task;
     switch (kind) {
       case "reload":
         await pg.reload();
-        await this.parts.parameters.refreshStatus();
+        await this.parts.parameters.pending.refresh();
         return DONE;
       case "restart":
         this.parts.jobs.cancelClone();
         this.parts.starts.forgetCrashes();
         await this.parts.server.stop("fast", "An operator asks for a restart");
         waker.wake();
-        return null;
+        return "pending";
       case "reinit":
+        // The clone may have finished before a restart of the agent.
         if (saved.reinit?.task !== number || !saved.reinit.isCloned) this.parts.jobs.requestClone(task);
         waker.wake();
-        return null;
+        return "pending";
       case "password":
         this.parts.membership.requestNewPassword();
-        return null;
+        return "pending";
     }
   }
 

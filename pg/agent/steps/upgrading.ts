@@ -90,34 +90,22 @@ export class Upgrading {
   }
 
   async #run(work: UpgradeWork, upgrade: Upgrade, signal: AbortSignal): Promise<void> {
-    const { pg, ports, log, options: { id } } = this.ctx;
-    const { to, primary, end, systemId } = upgrade;
+    const { ports, options: { id } } = this.ctx;
+    const { primary, end, systemId } = upgrade;
     switch (work) {
       case "prepare": {
         const preparation = await this.ctx.upgrade.prepare(upgrade, { isPrimary: primary.id === id }, signal);
         return await this.#propose(upgrade, { step: "prepared", id, ...preparation });
       }
-      case "upgrade": {
-        // After a restart of this agent, the first pg_upgrade has written WAL that no standby has.
-        if (end !== null) throw new Error("It was interrupted during pg_upgrade");
-        const data = await pg.data.inspect();
-        this.#refuseBlocked();
-        if (data.kind !== "present" || data.controlState !== "shut down") {
-          throw new Error("It has not shut down cleanly");
-        }
-        const cleanEnd = { systemId: data.systemId, timeline: data.timeline, checkpointLsn: data.checkpointLsn };
-        await this.#propose(upgrade, { step: "stopped", end: cleanEnd });
-        await ports.archiveFinalWal();
-        log("info", `Running pg_upgrade to PostgreSQL ${to.major}`);
-        return await this.ctx.upgrade.run(upgrade, signal);
-      }
+      case "upgrade":
+        return await this.#upgradePrimary(upgrade, signal);
       case "link": {
-        this.#refuseBlocked();
-        const bytes = (): AsyncIterable<Uint8Array> => ports.openUpgrade(primary.id, signal);
+        this.#throwIfShutdownWasBlocked();
+        const openStream = (): AsyncIterable<Uint8Array> => ports.openUpgrade(primary.id, signal);
         return await this.ctx.upgrade.link(
           present(end, "the primary's end"),
           present(systemId, "the new database"),
-          bytes,
+          openStream,
           upgrade,
         );
       }
@@ -133,8 +121,27 @@ export class Upgrading {
     }
   }
 
+  /** Commits where the stopped primary's WAL ends, archives it, and runs pg_upgrade. */
+  async #upgradePrimary(upgrade: Upgrade, signal: AbortSignal): Promise<void> {
+    const { pg, ports, log } = this.ctx;
+    const { to, end } = upgrade;
+    // After a restart of this agent, the first pg_upgrade has written WAL that no standby has.
+    if (end !== null) throw new Error("It was interrupted during pg_upgrade");
+    const data = await pg.data.inspect();
+    this.#throwIfShutdownWasBlocked();
+    if (data.kind !== "present" || data.controlState !== "shut down") {
+      throw new Error("It has not shut down cleanly");
+    }
+
+    const cleanEnd = { systemId: data.systemId, timeline: data.timeline, checkpointLsn: data.checkpointLsn };
+    await this.#propose(upgrade, { step: "stopped", end: cleanEnd });
+    await ports.archiveFinalWal();
+    log("info", `Running pg_upgrade to PostgreSQL ${to.major}`);
+    return await this.ctx.upgrade.run(upgrade, signal);
+  }
+
   /** Throws if a process prevented a clean shutdown. */
-  #refuseBlocked(): void {
+  #throwIfShutdownWasBlocked(): void {
     const [blocker] = this.server.blockers;
     if (blocker === undefined) return;
     throw new Error(

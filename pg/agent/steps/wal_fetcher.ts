@@ -46,9 +46,12 @@ export class WalFetcher {
     if (!last) log("info", "The upstream has removed WAL that this standby needs: taking it from the archive");
     const endLsn = Math.max(toLsn, ports.reportOf(upstream?.id ?? 0)?.position?.lsn ?? 0);
     const isRepeated = last?.lastLsn === fromLsn;
+    // An archive that has made no progress for too long is treated like one that lacks the WAL.
+    const hasStalled = last !== null && last.stalledMs >= MAX_STALLED_FETCH_MS;
+
     let files: WalFile[] = [];
     try {
-      if (!last || last.stalledMs < MAX_STALLED_FETCH_MS) files = await this.#readArchive(epoch, fromLsn, toLsn);
+      if (!hasStalled) files = await this.#readArchive(epoch, fromLsn, toLsn);
     } finally {
       // Only the time of the read counts, because no other source would help a slow replay.
       const tookMs = this.ctx.nowMs - startMs;

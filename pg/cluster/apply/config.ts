@@ -6,12 +6,7 @@
  */
 import type { ConfigureCommand } from "../commands.ts";
 import { type ConfigVersion, MAX_CONFIGS } from "../config.ts";
-import type { ClusterState, Transition } from "../state.ts";
-
-/** The current configuration; null before bootstrap. */
-export function newestConfig({ configs }: ClusterState): ConfigVersion | null {
-  return configs.at(-1) ?? null;
-}
+import { type ClusterState, newestConfig, type Transition } from "../state.ts";
 
 /** Adds a configuration version, unless another change came first. The policy adjusts the sync rule afterwards. */
 export function applyConfigure(

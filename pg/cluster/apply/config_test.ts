@@ -7,9 +7,8 @@ import {
 } from "../../../tests/kits/pg/cluster/command_kit.ts";
 import { applyAccepted, applyRefused } from "../../../tests/kits/pg/cluster/state_kit.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
-import { newestConfig } from "./config.ts";
 import { MAX_CONFIGS } from "../config.ts";
-import { EMPTY_STATE } from "../state.ts";
+import { EMPTY_STATE, newestConfig } from "../state.ts";
 
 const assertWording = wordingOf(import.meta.url);
 

@@ -29,7 +29,7 @@ import {
 /** Adds or updates a member with the data that its agent sent. */
 export function registerMember(
   state: ClusterState,
-  { id, name, host, port, version, mode: seed, verifier, zone, site }: RegisterCommand,
+  { id, name, host, port, version, mode, verifier, zone, site }: RegisterCommand,
 ): Transition {
   const existing = state.members.get(id);
   const fields: Draft<typeof NEW_MEMBER> = { ...NEW_MEMBER, ...existing };
@@ -40,13 +40,15 @@ export function registerMember(
   if (name) fields.name = name;
 
   const next = patchMember(state, id, { ...fields, id, host, port, version, verifier });
-  return state.seeded || state.systemId !== null ? next : { ...next, mode: seed };
+  // The node's own synchronous mode applies only until the cluster has one.
+  const hasClusterMode = state.seeded || state.systemId !== null;
+  return hasClusterMode ? next : { ...next, mode };
 }
 
 /**
  * Applies a command about one registered member. Most set a flag. These make up a member's life:
  *
- * - `enter` registers a new data directory of the data (R4), and `count` includes the member in the quorum once it has
+ * - `enter` registers a new data directory (R4), and `count` includes the member in the quorum once it has
  *   caught up.
  * - A removal has three steps (R18). `leave` asks for a sync rule without the member. `exclude` records that the
  *   primary has taken its access away, and `forget` drops it. Both are refused while a rule names its data directory,
@@ -86,7 +88,7 @@ export function changeMember(state: ClusterState, command: MemberCommand): Trans
     case "away":
       return change({ away: command.away });
     case "tags":
-      return whyNoCascade(state, command) ?? change({ tags: command.tags });
+      return whyCascadeIsInvalid(state, command) ?? change({ tags: command.tags });
     case "maintenance":
       if (command.maintenance && isPrimary) return "It is the primary; switch over first";
       return applyMaintenance(state, member, command);
@@ -110,7 +112,7 @@ function forgetMember(state: ClusterState, { id, incarnation }: DatabaseNode): T
  * Why a `cascade_from` tag is invalid; null if it is valid. Cascading is limited to one level: in a cycle every standby
  * would stream, but none would receive WAL.
  */
-function whyNoCascade({ members }: ClusterState, { id, tags: { cascadeFrom } }: TagsCommand): string | null {
+function whyCascadeIsInvalid({ members }: ClusterState, { id, tags: { cascadeFrom } }: TagsCommand): string | null {
   if (cascadeFrom === null) return null;
   const source = members.get(cascadeFrom);
   if (!source || cascadeFrom === id) return "It can't stream from itself, or from a node that is no member";

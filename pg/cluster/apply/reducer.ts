@@ -5,34 +5,24 @@
  *
  * @module
  */
+import type { ClusterCommand, CommandResult } from "../commands.ts";
+import { activeSite, withActiveSite } from "../failure_domains.ts";
+import type { ClusterState, Transition } from "../state.ts";
+import { applyBootstrap, appointBootstrapNode } from "./bootstrap.ts";
 import { applyConfigure } from "./config.ts";
 import {
   applyAttempt,
-  applyBootstrap,
   applyCatchUp,
-  appointBootstrapNode,
   cancelSwitchover,
   forceAttempt,
-  grantEpoch,
   openEpoch,
   prepareSwitchover,
   recordPromotion,
 } from "./epoch.ts";
+import { grantEpoch } from "./grant.ts";
 import { changeMember, recordDiscardedWal, registerMember } from "./members.ts";
-import type {
-  ClusterCommand,
-  CommandResult,
-  FlushedCommand,
-  ProposeRuleCommand,
-  RetireRulesCommand,
-} from "../commands.ts";
-import { MAX_RULES } from "../epoch.ts";
-import { isSameDataDir } from "../identifiers.ts";
-import { comparePositions } from "../lineage.ts";
-import { activeSite, withActiveSite } from "../failure_domains.ts";
-import { newestRule } from "../rules.ts";
-import { activeEpoch, type ClusterState, currentPrimary, type Transition } from "../state.ts";
-import { applyUpgrade, followPhase } from "./upgrade.ts";
+import { applyRetireRules, proposeRule, recordFlushed } from "./sync_rules.ts";
+import { alignUpgradeWithPhase, applyUpgrade } from "./upgrade.ts";
 
 /** The state after a command, and the command's result. */
 interface AppliedClusterCommand {
@@ -45,12 +35,12 @@ interface AppliedClusterCommand {
  * nothing (R10).
  */
 export function applyCommand(state: ClusterState, command: ClusterCommand): AppliedClusterCommand {
-  const change = changeOf(state, command);
+  const change = dispatch(state, command);
   if (typeof change === "string") return { state, result: { kind: "refused", why: change } };
 
   // The remote nodes and the stage of an upgrade are derived from the rest, so that no command can forget them.
   const withSites = withActiveSite(change, activeSite(change));
-  const next = followPhase(withSites, "atMs" in command ? command.atMs : 0);
+  const next = alignUpgradeWithPhase(withSites, "atMs" in command ? command.atMs : 0);
   return { state: next, result: { kind: "done" } };
 }
 
@@ -61,7 +51,7 @@ export function applyCommand(state: ClusterState, command: ClusterCommand): Appl
  * `catch_up` and `force` help one that can't choose a winner. Within an epoch, the sync rule changes by `propose_rule`
  * and then `retire_rules` (R18).
  */
-function changeOf(state: ClusterState, command: ClusterCommand): Transition {
+function dispatch(state: ClusterState, command: ClusterCommand): Transition {
   switch (command.type) {
     case "register":
       return registerMember(state, command);
@@ -104,45 +94,4 @@ function changeOf(state: ClusterState, command: ClusterCommand): Transition {
     default:
       return changeMember(state, command);
   }
-}
-
-/**
- * The first step of a sync rule change: the old and the new rule are both in effect (R18). If the change cannot finish
- * because its standbys are gone, a further rule replaces it, and all of them are in effect.
- */
-function proposeRule(state: ClusterState, command: ProposeRuleCommand): Transition {
-  const { epoch, replaces, standbys, required } = command;
-  if (activeEpoch(state) !== epoch) return "That epoch is over";
-  const old = newestRule(state);
-  if (old?.number !== replaces) return "The rule has changed meanwhile";
-
-  const rulesOfEpoch = state.rules.filter((rule) => rule.epoch === epoch);
-  if (rulesOfEpoch.length >= MAX_RULES) return "Too many rules are in force";
-  const number = state.lastRule + 1;
-  const { primary } = old;
-  return {
-    ...state,
-    rules: [...state.rules, { number, epoch, primary, standbys, required }],
-    lastRule: number,
-    flushed: required === 0 ? null : state.flushed,
-  };
-}
-
-/** The second step: retires the old rules after PostgreSQL has passed a barrier under the new one (R18). */
-function applyRetireRules(state: ClusterState, command: RetireRulesCommand): Transition {
-  const { phase } = state;
-  const { epoch, primary, rule } = command;
-  if (phase.kind !== "open" || phase.epoch !== epoch) return "That epoch is over, or not open yet";
-  if (!isSameDataDir(currentPrimary(state), primary)) return "Another member is the primary";
-  if (newestRule(state)?.number !== rule) return "The rule has changed again";
-  return { ...state, rules: state.rules.slice(-1) };
-}
-
-/** Raises the position below which no member may win (R38). */
-function recordFlushed(state: ClusterState, { epoch, lsn, atMs }: FlushedCommand): Transition {
-  const { phase, rules, flushed } = state;
-  if (phase.kind !== "open" || phase.epoch !== epoch) return "That epoch is over, or not open yet";
-  if (rules.some(({ required }) => required === 0)) return "Commits may wait for no standby";
-  if (flushed !== null && comparePositions({ epoch, lsn }, flushed) <= 0) return "A higher position is known";
-  return { ...state, flushed: { epoch, lsn, atMs } };
 }

@@ -3,68 +3,22 @@
  *
  * @module
  */
-import { prepareSwitchover } from "./epoch.ts";
 import type { UpgradeCommand } from "../commands.ts";
-import type { AttemptKind, Grant } from "../epoch.ts";
-import type { HistoryRecord } from "../history.ts";
-import { type DataDirId, hasDataDir, isSameDataDir } from "../identifiers.ts";
-import { countedMembers, countsForQuorum, requiredStandbyCount } from "../rules.ts";
-import {
-  amendRecord,
-  beginRecord,
-  type ClusterState,
-  currentPrimary,
-  dataDirIdOf,
-  newestEpoch,
-  patchMember,
-  primaryId,
-  type Transition,
-} from "../state.ts";
-import {
-  awaitsAnalysis,
-  expectedPauseMs,
-  isUncommitted,
-  type Upgrade,
-  type UpgradeEvent,
-  type UpgradeFailure,
-  type UpgradeRequest,
-  type UpgradeStage,
-} from "../upgrade_state.ts";
-
-/** pg_upgrade begins a new history. */
-const FIRST_TIMELINE = 1;
+import { hasDataDir, isSameDataDir } from "../identifiers.ts";
+import { countedMembers } from "../rules.ts";
+import { type ClusterState, currentPrimary, dataDirIdOf, type Transition } from "../state.ts";
+import { activeUpgrade, awaitsAnalysis, expectedPauseMs, isUncommitted, standbysNeeded } from "../upgrade.ts";
+import type { Upgrade, UpgradeEvent, UpgradeFailure } from "../upgrade_state.ts";
+import { prepareSwitchover } from "./epoch.ts";
+import { commitUpgrade, finishUpgrade, releaseRollbackStandby, rollBackUpgrade } from "./upgrade_commit.ts";
+import { enterStage, recordEvent, withNextAttempt } from "./upgrade_progress.ts";
 
 type Step<Name> = Extract<UpgradeCommand, { step: Name }>;
 
-/** The upgrade that has not ended; null for none. */
-export function activeUpgrade({ upgrade }: ClusterState): Upgrade | null {
-  if (!upgrade) return null;
-  const isActive = isUncommitted(upgrade) || upgrade.stage === "committed" || upgrade.stage === "open";
-  return isActive ? upgrade : null;
-}
-
-/** Whether an upgrade was rolled back, and the old version has not opened since. */
-export function isRollingBack({ upgrade, rules, flushed }: ClusterState): boolean {
-  return upgrade?.stage === "rolled_back" && rules.length === 0 && flushed?.epoch === upgrade.epoch;
-}
-
-/** How many standbys must hold the new directory before the commit, so that the new primary can pass its barrier. */
-export function standbysNeeded(state: ClusterState, { keepsOld }: UpgradeRequest): number {
-  return requiredStandbyCount(state) + Number(keepsOld);
-}
-
-/** The linked standbys that can confirm commits. */
-export function linkedStandbys({ members }: ClusterState, { linked, primary }: Upgrade): DataDirId[] {
-  return linked.filter(({ id }) => {
-    const member = members.get(id);
-    return id !== primary.id && member !== undefined && countsForQuorum(member);
-  });
-}
-
 /**
  * Applies one step of a major upgrade (R44), whose stages are `preparing` → `holding` → `paused` → `committed` → `open`
- * → `finished`. The last member's `prepared` begins `holding`, or ends a dry run as `rehearsed`. {@linkcode
- * followPhase} enters `paused` and `open`, because those follow from the phase. In the pause the primary's end is
+ * → `finished`. The last member's `prepared` begins `holding`, or ends a dry run as `rehearsed`.
+ * {@linkcode alignUpgradeWithPhase} enters `paused` and `open`. In the pause the end of the primary's WAL is
  * recorded first, then its new directory, and then those of the standbys.
  *
  * `commit` divides the upgrade in two. Before it, `fail` brings the old version back with all its data. After it the
@@ -80,7 +34,7 @@ export function applyUpgrade(state: ClusterState, command: UpgradeCommand): Tran
   const { stage } = upgrade;
   const { atMs } = command;
   const record = (event: UpgradeEvent, patch: Partial<Upgrade>): ClusterState =>
-    withStep(state, upgrade, event, atMs, patch);
+    recordEvent(state, upgrade, event, atMs, patch);
   switch (command.step) {
     case "prepared":
       return stage === "preparing" ? recordPrepared(state, upgrade, command) : "The preparation is over";
@@ -97,9 +51,9 @@ export function applyUpgrade(state: ClusterState, command: UpgradeCommand): Tran
     case "fail":
       return isUncommitted(upgrade) ? fail(state, upgrade, command.why, atMs) : "The upgrade is committed, and goes on";
     case "commit":
-      return stage === "paused" ? commit(state, upgrade, atMs) : "The pause is over";
+      return stage === "paused" ? commitUpgrade(state, upgrade, atMs) : "The pause is over";
     case "release":
-      return upgrade.kept ? release(state, upgrade, atMs) : "No member is kept on the old version";
+      return upgrade.kept ? releaseRollbackStandby(state, upgrade, atMs) : "No member is kept on the old version";
     case "analyzed":
       if (!awaitsAnalysis(upgrade)) return "No statistics are awaited";
       return record({ kind: "analyzed" }, {
@@ -113,16 +67,16 @@ export function applyUpgrade(state: ClusterState, command: UpgradeCommand): Tran
     }
     case "finish":
       if (isUncommitted(upgrade)) return "The upgrade is not committed yet";
-      return finish(upgrade.kept ? release(state, upgrade, atMs) : state, atMs);
+      return finishUpgrade(upgrade.kept ? releaseRollbackStandby(state, upgrade, atMs) : state, atMs);
     case "rollback":
-      return rollBack(state, upgrade, atMs);
+      return rollBackUpgrade(state, upgrade, atMs);
   }
 }
 
 /**
  * Brings an upgrade in line with the phase after any command. Any other change of primary before the commit ends it.
  */
-export function followPhase(state: ClusterState, atMs: number): ClusterState {
+export function alignUpgradeWithPhase(state: ClusterState, atMs: number): ClusterState {
   const { phase } = state;
   const upgrade = activeUpgrade(state);
   if (!upgrade || upgrade.stage === "open") return state;
@@ -143,40 +97,10 @@ export function followPhase(state: ClusterState, atMs: number): ClusterState {
   const hasSwitchover = phase.kind === "open" && phase.switchover !== null;
   if (isSameEpoch && hasSwitchover === expectsSwitchover) return state;
   const kind = isSameEpoch && stage === "holding" ? "not_ready" : "primary_changes";
-  return withStep(state, upgrade, { kind: "failed", why: { kind } }, time, { stage: "failed", notes: [] });
+  return recordEvent(state, upgrade, { kind: "failed", why: { kind } }, time, { stage: "failed", notes: [] });
 }
 
-/** Updates the upgrade, and appends an event to its log. */
-function withStep(
-  state: ClusterState,
-  upgrade: Upgrade,
-  event: UpgradeEvent,
-  atMs: number,
-  patch: Partial<Upgrade>,
-): ClusterState {
-  const next = { ...upgrade, ...patch };
-  return { ...state, upgrade: { ...next, steps: [...upgrade.steps, { stage: next.stage, event, atMs }] } };
-}
-
-function enterStage(
-  state: ClusterState,
-  upgrade: Upgrade,
-  stage: Exclude<UpgradeStage, "committed" | "failed">,
-  atMs: number,
-): ClusterState {
-  return withStep(state, upgrade, { kind: stage }, atMs, { stage });
-}
-
-/** Moves an attempt to the next epoch, so that no report and no timer from before counts. */
-function withNextAttempt(state: ClusterState, attempt: AttemptKind, patch: Partial<HistoryRecord>): ClusterState {
-  const former = newestEpoch(state);
-  const epoch = former + 1;
-  return amendRecord({ ...state, phase: { kind: "sealing", epoch, attempt, catchUp: null } }, former, {
-    ...patch,
-    epoch,
-  });
-}
-
+/** Starts an upgrade, if the cluster has a stable primary and enough standbys. */
 function begin(state: ClusterState, { number, request, atMs }: Step<"begin">): Transition {
   const { phase, members, upgrade: former } = state;
   const primary = currentPrimary(state);
@@ -260,13 +184,13 @@ function recordLinked(state: ClusterState, upgrade: Upgrade, { copy, systemId, a
   if (!isSameDataDir(dataDirIdOf(state, copy.id), copy)) return "That copy is not registered";
   if (!isPrimary && systemId !== upgrade.systemId) return "That is another database";
   const linked = [...upgrade.linked, copy];
-  return withStep(state, upgrade, { kind: "linked", member: copy.id }, atMs, { systemId, linked });
+  return recordEvent(state, upgrade, { kind: "linked", member: copy.id }, atMs, { systemId, linked });
 }
 
 /** Aborts an uncommitted upgrade. If the primary is already stopped, it restarts on the old version. */
 function fail(state: ClusterState, upgrade: Upgrade, why: UpgradeFailure, atMs: number): ClusterState {
   const { phase } = state;
-  const failed = withStep(state, upgrade, { kind: "failed", why }, atMs, { stage: "failed", notes: [] });
+  const failed = recordEvent(state, upgrade, { kind: "failed", why }, atMs, { stage: "failed", notes: [] });
   if (upgrade.stage === "paused") {
     return withNextAttempt(failed, { kind: "restart", target: upgrade.primary.id }, {
       detail: { kind: "upgrade_failed", why },
@@ -275,107 +199,4 @@ function fail(state: ClusterState, upgrade: Upgrade, why: UpgradeFailure, atMs: 
   return upgrade.stage === "holding" && phase.kind === "open"
     ? { ...failed, phase: { ...phase, switchover: null } }
     : failed;
-}
-
-/**
- * Commits the upgrade. The new database gets a history of its own, whose first epoch ends where pg_upgrade has left it.
- * All linked data directories are equal, and no client has written to them, so no sync rule is in effect. The primary
- * then restarts as usual (R42).
- */
-function commit(state: ClusterState, upgrade: Upgrade, atMs: number): Transition {
-  const { systemId, primary, linked, to } = upgrade;
-  const standbys = linkedStandbys(state, upgrade);
-  if (systemId === null || state.systemId === null) return "The primary does not have the new directory";
-  if (standbys.length < standbysNeeded(state, upgrade)) return "Too few standbys have the new directory";
-
-  // A standby that the barrier does not need stays on the old version, for a rollback.
-  const kept = standbys.length > requiredStandbyCount(state) ? standbys.at(-1) ?? null : null;
-  const members = new Map([...state.members].map(([id, member]) => {
-    const copy = dataDirIdOf(state, id);
-    const isUpgraded = copy !== null && hasDataDir(linked, copy) && !isSameDataDir(copy, kept);
-    return [id, isUpgraded ? member : { ...member, incarnation: null }];
-  }));
-  const first: Grant = {
-    epoch: newestEpoch(state),
-    winner: primary,
-    timeline: FIRST_TIMELINE,
-    parent: 0,
-    startLsn: 0,
-    promoted: true,
-    proof: "none",
-  };
-  const next = {
-    ...state,
-    systemId,
-    formerSystemId: state.systemId,
-    programs: to,
-    members,
-    grants: [first],
-    rules: [],
-    flushed: null,
-  };
-  const former = { systemId: state.systemId, grants: state.grants };
-  return withStep(
-    withNextAttempt(next, { kind: "restart", target: primary.id }, {}),
-    upgrade,
-    { kind: "committed", kept },
-    atMs,
-    { stage: "committed", kept, former: kept && former },
-  );
-}
-
-/** Registers the kept data directory, which then takes its new directory. A rollback is impossible afterwards. */
-function release(state: ClusterState, upgrade: Upgrade, atMs: number): ClusterState {
-  const { id, incarnation } = upgrade.kept ?? upgrade.primary;
-  const member = state.members.get(id);
-  const next = member?.incarnation === null ? patchMember(state, id, { ...member, incarnation }) : state;
-  return withStep(next, upgrade, { kind: "released", member: id }, atMs, {
-    kept: null,
-    former: null,
-  });
-}
-
-/** Ends an open upgrade. One that has not opened stays active, because the routers and the analysis still need it. */
-function finish(state: ClusterState, atMs: number): ClusterState {
-  const { upgrade } = state;
-  return upgrade?.stage === "open" ? enterStage(state, upgrade, "finished", atMs) : state;
-}
-
-/**
- * Restarts the kept data directory in the old database's history. It is not forced: a data directory that was left out
- * of the upgrade may lack commits, so none may win below the old version's end (R38).
- */
-function rollBack(state: ClusterState, upgrade: Upgrade, atMs: number): Transition {
-  const { kept, former, formerMajor, to, end } = upgrade;
-  if (!kept || !former || !end || !state.members.has(kept.id) || state.systemId === null) {
-    return "No member has the old version any more: restore a backup from before the upgrade";
-  }
-
-  const members = new Map(
-    [...state.members].map((
-      [id, member],
-    ) => [id, { ...member, incarnation: id === kept.id ? kept.incarnation : null }]),
-  );
-  const epoch = newestEpoch(state) + 1;
-  const next: ClusterState = {
-    ...state,
-    ...former,
-    formerSystemId: state.systemId,
-    programs: { major: formerMajor, binDir: null },
-    members,
-    rules: [],
-    flushed: { epoch: upgrade.epoch, lsn: end.checkpointLsn, atMs },
-    phase: { kind: "sealing", epoch, attempt: { kind: "restart", target: kept.id }, catchUp: null },
-  };
-  const from = primaryId(state);
-  const begun = beginRecord(next, {
-    epoch,
-    kind: "forced",
-    reason: "forced",
-    detail: { kind: "rollback", oldMajor: formerMajor, newMajor: to.major },
-    from,
-    lostAtMs: atMs,
-    detectedAtMs: atMs,
-  });
-  return enterStage(begun, { ...upgrade, kept: null, former: null }, "rolled_back", atMs);
 }

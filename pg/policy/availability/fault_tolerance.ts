@@ -1,53 +1,30 @@
 /**
- * Predicts whether writes would continue, with every acknowledged commit, after some nodes are lost.
- *
- * There is no second model of a failover that could drift from the real one. The prediction feeds `decide()` the
- * reports that would follow the loss, and applies its commands to a scratch state.
+ * Predicts whether writes would continue, with every acknowledged commit, after some nodes are lost. It rehearses the
+ * loss (`rehearsal.ts`), and checks the outcome against the reports. Each `why…` function returns the first blocker
+ * that it finds, or null if there is none.
  *
  * @module
  */
 import { present } from "../../../base/mod.ts";
 import {
-  applyCommand,
   type ClusterState,
   countedMembers,
-  failoverDeadlines,
   isInOtherZone,
-  type Locality,
   type MemberId,
   newestGrant,
   newestRule,
   primaryId,
   zonesOf,
 } from "../../cluster/mod.ts";
-import { decide } from "../decide.ts";
-import { currentReport, type Observation, type Observations } from "../decision.ts";
-import type { AgentReport } from "../report/agent_report.ts";
-import { cutOffFrom, hasVoterQuorum, isStreaming, type Voter } from "./writability.ts";
+import { currentReport, type Observations } from "../decision.ts";
+import { cutOffFrom, isStreaming } from "../streaming.ts";
+import { hasVoterQuorum, type PlacedNode, type Voter } from "../voters.ts";
+import { rehearse } from "./rehearsal.ts";
 
 /** How long a connection to a standby's port counts as evidence that the next would succeed. */
 export const MAX_CONNECTION_AGE_MS = 4500;
 /** The largest number of simultaneous losses that is tried. The combinations grow quickly. */
 const MAX_SPARE_NODES = 3;
-/** A failover takes two commands. A pending switchover, upgrade or change of the sync rule may come before them. */
-const MAX_COMMANDS = 8;
-/** The rehearsal looks at the moment when every timeout has passed. */
-const LONG_AGO_MS = 86_400_000;
-/** Arbitrary timeouts, all far below `LONG_AGO_MS`. */
-const SETTINGS = failoverDeadlines(1000, 1000);
-const LOST_NODE: Observation = {
-  agent: "gone",
-  silentMs: LONG_AGO_MS,
-  absentMs: LONG_AGO_MS,
-  sinceCommitMs: Infinity,
-  report: null,
-};
-
-/** A member of the Raft group, with or without PostgreSQL. */
-export interface PlacedNode extends Locality, Voter {
-  readonly name?: string;
-  readonly isVoter: boolean;
-}
 
 /** Why a loss would stop writes. `unknown` says only that evidence about a successor is missing or old. */
 export type FailoverBlocker =
@@ -73,16 +50,20 @@ export function assessFaultTolerance(
   let losses: MemberId[][] = [[]];
   for (let spareNodes = 0; spareNodes < MAX_SPARE_NODES; spareNodes++) {
     // Extend each set only by higher IDs, so that every combination occurs once.
-    losses = losses.flatMap((lost) => ids.filter((id) => id > Math.max(0, ...lost)).map((id) => [...lost, id]));
-    const obstacle = mostCertain(losses.flatMap((lost) => whyLossStops(state, observations, voters, lost) ?? []));
+    losses = losses.flatMap((lost) => {
+      const highestId = Math.max(0, ...lost);
+      return ids.filter((id) => id > highestId).map((id) => [...lost, id]);
+    });
+    const blockers = losses.flatMap((lost) => whyLossStops(state, observations, voters, lost) ?? []);
+    const obstacle = mostCertain(blockers);
     if (obstacle) return { spareNodes, obstacle };
   }
   return { spareNodes: MAX_SPARE_NODES, obstacle: null };
 }
 
 /** The blocker to report. A certain one takes precedence over a lack of evidence. */
-function mostCertain(obstacles: readonly FailoverBlocker[]): FailoverBlocker | null {
-  return obstacles.find(({ kind }) => kind !== "unknown") ?? obstacles[0] ?? null;
+function mostCertain(blockers: readonly FailoverBlocker[]): FailoverBlocker | null {
+  return blockers.find(({ kind }) => kind !== "unknown") ?? blockers[0] ?? null;
 }
 
 /**
@@ -193,60 +174,4 @@ function connectedTo(observations: Observations, member: MemberId): MemberId[] {
     const ageWhenReportedMs = currentReport(observations, id)?.connectedMs?.[member] ?? Infinity;
     return ageWhenReportedMs + silentMs <= MAX_CONNECTION_AGE_MS ? [id] : [];
   });
-}
-
-/** The state to which the policy would lead, if only some members were left. */
-function rehearse(
-  before: ClusterState,
-  known: Observations,
-  survivors: readonly MemberId[],
-  ahead: MemberId,
-): ClusterState {
-  const raftMembers = [...before.members.keys()];
-  let state = before;
-  for (let count = 0; count < MAX_COMMANDS && state.phase.kind !== "granted"; count++) {
-    const observations = new Map<MemberId, Observation>(raftMembers.map((id) => [id, LOST_NODE]));
-    for (const id of survivors) {
-      const current = currentReport(known, id);
-      const report = current && reportAfterLoss(state, current, survivors, ahead);
-      observations.set(id, { agent: "alive", silentMs: 0, absentMs: 0, sinceCommitMs: 0, report });
-    }
-
-    const { command } = decide(state, {
-      observations,
-      settings: SETTINGS,
-      phaseMs: LONG_AGO_MS,
-      raftMembers,
-      wallMs: 0,
-    });
-    if (!command) break;
-    state = applyCommand(state, command).state;
-  }
-  return state;
-}
-
-/** What a member would report: a primary misses the lost standbys, and a standby misses a lost primary, then seals. */
-function reportAfterLoss(
-  state: ClusterState,
-  report: AgentReport,
-  survivors: readonly MemberId[],
-  ahead: MemberId,
-): AgentReport {
-  const { phase, members, flushed } = state;
-  const { id, primary, following } = report;
-  if (primary) {
-    // A standby that bulk writes keep behind catches up once commits wait.
-    const standbys = primary.standbys.filter(({ copy }) => survivors.includes(copy.id))
-      .map((standby) => ({ ...standby, flushLsn: primary.flushLsn }));
-    const absent = [...members.keys()].filter((id) => !survivors.includes(id)).map((id) => ({ id, ms: LONG_AGO_MS }));
-    return { ...report, primary: { ...primary, standbys, absent } };
-  }
-  if (phase.kind !== "sealing") {
-    const isCut = following !== null && !survivors.includes(following.upstream);
-    return isCut ? { ...report, following: { ...following, streaming: false, refused: true } } : report;
-  }
-
-  const isAhead = id === ahead || id === phase.catchUp?.target.id;
-  const position = { epoch: newestRule(state)?.epoch ?? 0, lsn: (flushed?.lsn ?? 0) + Number(isAhead) };
-  return { ...report, state: "sealed", sealed: phase.epoch, position, replayLsn: position.lsn, following: null };
 }

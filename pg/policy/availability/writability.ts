@@ -1,10 +1,11 @@
 /**
- * Derives from the agents' reports whether the cluster accepts writes, and which standbys really stream. Status and
- * health checks use this. A positive result needs recent evidence; the absence of errors is not enough.
+ * Derives from the agents' reports whether the cluster accepts writes. A positive result needs recent evidence; the
+ * absence of errors is not enough.
  *
  * @module
  */
 import {
+  type ActivePhase,
   type ClusterState,
   type EpochEndDetail,
   type MemberId,
@@ -14,36 +15,11 @@ import {
 } from "../../cluster/mod.ts";
 import { currentReport, type Observations } from "../decision.ts";
 import type { AgentReport } from "../report/agent_report.ts";
-
-/**
- * How long the primary must miss a standby to contradict it. A shorter absence may only mean that the standby's report
- * is newer than the primary's.
- */
-const MIN_ABSENT_MS = 1000;
-/**
- * How long a stream must be idle to count as stalled. A slow disk may keep a WAL receiver from reading for a shorter
- * time.
- */
-export const MIN_STALLED_MS = 5000;
+import { confirmingStandbys } from "../streaming.ts";
+import { type GroupView, hasVoterQuorum } from "../voters.ts";
 
 /** How long an acknowledged write probe is evidence that the primary is writable. There are two a second. */
 const MAX_COMMIT_AGE_MS = 3000;
-
-/** A voting member of the Raft group. */
-export interface Voter {
-  readonly id: MemberId;
-  /** Whether it was in contact within an election timeout. */
-  readonly isReached: boolean;
-  /** Whether the writes of its Raft log wait for space. It still answers, but can neither vote nor confirm an entry. */
-  readonly isDiskFull?: boolean;
-}
-
-/** The Raft group, as a node sees it. */
-export interface GroupView {
-  /** Whether a leader is known. */
-  readonly hasLeader: boolean;
-  readonly voters: readonly Voter[];
-}
 
 /** Whether clients can write. Each other kind names the first piece of evidence that is missing, or that says no. */
 export type Writability =
@@ -54,10 +30,14 @@ export type Writability =
       | "writable"
       | "promoting"
       | "awaits_standby"
+      /** The primary's agent is unreachable. */
       | "unheard"
+      /** No recent write probe was acknowledged. */
       | "no_commits"
+      /** PostgreSQL does not run as the primary of this epoch. */
       | "not_serving"
       | "closed"
+      /** All connection slots are taken. */
       | "full"
       | "logins_unknown"
       | "wraparound";
@@ -84,11 +64,15 @@ export function assessWritability(state: ClusterState, observations: Observation
   if (phase.kind === "bootstrapping") return { kind: "no_database", bootstrapNode: phase.bootstrapNode };
   if (phase.kind === "sealing") {
     if (upgrade?.stage === "paused" || upgrade?.stage === "committed") return { kind: "upgrading" };
-    const isEmpty = state.members.keys().map((id) => currentReport(observations, id))
+    const haveAllFailed = state.members.keys().map((id) => currentReport(observations, id))
       .every((report) => report?.state === "failed" && report.position === null);
-    return { kind: isEmpty ? "no_usable_data" : "choosing" };
+    return { kind: haveAllFailed ? "no_usable_data" : "choosing" };
   }
+  return assessPrimaryWritability(state, phase, observations);
+}
 
+/** Checks the node that holds the current grant. Causes come before their symptoms, such as a lack of commits. */
+function assessPrimaryWritability(state: ClusterState, phase: ActivePhase, observations: Observations): Writability {
   const primary = primaryId(state);
   const report = currentReport(observations, primary);
   const failure = report?.failure?.epoch === phase.epoch ? report.failure : null;
@@ -117,58 +101,6 @@ export function assessWritability(state: ClusterState, observations: Observation
 /** Whether a report shows the current primary accepting connections, without a failure. */
 export function isOpenPrimary({ phase }: ClusterState, report: AgentReport | null): boolean {
   return phase.kind === "open" && report?.primary?.epoch === phase.epoch && report.primary.open && !report.failure;
-}
-
-/** Whether the voters that are reached would be a quorum without some members. */
-export function hasVoterQuorum(
-  voters: readonly Voter[],
-  without: readonly MemberId[],
-): boolean {
-  const remaining = voters.filter(({ id, isReached }) => isReached && !without.includes(id));
-  return remaining.length > voters.length / 2;
-}
-
-/** The standbys of the sync rule that stream from the primary. Their own reports count if it responds to no query. */
-export function confirmingStandbys(state: ClusterState, observations: Observations): MemberId[] {
-  const primary = currentReport(observations, primaryId(state))?.primary;
-  if (!primary) return [];
-  const ids = newestRule(state)?.standbys.map(({ id }) => id) ?? [];
-  if (primary.isUnresponsive) return ids.filter((id) => currentReport(observations, id)?.following?.streaming);
-  return ids.filter((id) => primary.standbys.some(({ copy, streaming }) => streaming && copy.id === id));
-}
-
-/** The members that can't connect to a standby that streams. */
-export function cutOffFrom(observations: Observations, id: MemberId): MemberId[] {
-  if (!isStreaming(observations, id)) return [];
-  return [...observations].flatMap(([from, { agent, report }]) =>
-    agent === "alive" && report?.unreachable?.includes(id) ? from : []
-  ).sort((a, b) => a - b);
-}
-
-/**
- * Says why the primary misses a standby which reports that it streams from there; null if it does not. A frozen WAL
- * receiver keeps its status, so only the primary notices it. Behind a standby, it shows by WAL that does not arrive.
- */
-export function whyUnconfirmed(observations: Observations, id: MemberId): "catches_up" | "stalled" | null {
-  const { state, following, position } = observations.get(id)?.report ?? {};
-  if (state !== "streaming" || !following) return null;
-  const upstream = observations.get(following.upstream);
-  if (upstream?.agent !== "alive" || !upstream.report) return null;
-  if (upstream.report.state === "streaming") {
-    const isBehind = (upstream.report.position?.lsn ?? 0) > (position?.lsn ?? Infinity);
-    return isBehind && following.silentMs >= MIN_STALLED_MS ? "stalled" : null;
-  }
-
-  const absent = upstream.report.primary?.absent.find((standby) => standby.id === id);
-  if (!absent || absent.ms < MIN_ABSENT_MS) return null;
-  // The last report of a frozen node still says that WAL arrives.
-  const silentMs = Math.max(following.silentMs, observations.get(id)?.silentMs ?? 0);
-  return silentMs < MIN_ABSENT_MS ? "catches_up" : "stalled";
-}
-
-/** Whether a standby says that it streams, and its upstream does not contradict. */
-export function isStreaming(observations: Observations, id: MemberId): boolean {
-  return currentReport(observations, id)?.state === "streaming" && whyUnconfirmed(observations, id) === null;
 }
 
 /** How many database nodes the primary's site has. */

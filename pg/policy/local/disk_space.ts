@@ -4,7 +4,7 @@
  * @module
  */
 import { type ClusterState, type MemberId, newestRule } from "../../cluster/mod.ts";
-import { isEligible } from "../choose_winner.ts";
+import { isEligible } from "../candidates.ts";
 import type { LocalView } from "./view.ts";
 
 /** Below this, tables cannot grow. The write probe does not notice, because WAL segments are reused. */

@@ -5,7 +5,7 @@
  */
 import { invariant } from "../../../base/mod.ts";
 import { activeEpoch, type ClusterState, grantOf, holdsLostWal } from "../../cluster/mod.ts";
-import { isHeldByEpoch, knownPosition, localEpoch } from "./local_data.ts";
+import { assessDiscard, knownPosition, localEpoch } from "./local_data.ts";
 import type { AgentStep } from "./steps.ts";
 import type { LocalView } from "./view.ts";
 
@@ -53,7 +53,7 @@ export function assertStepIsSafe(state: ClusterState, view: LocalView, step: Age
       invariant(hasOtherPrimary, "replacing data without another primary");
       if (!step.discards) return;
       invariant(
-        state.phase.kind === "open" && isHeldByEpoch(state, view, epoch) === true,
+        state.phase.kind === "open" && assessDiscard(state, view, epoch) === "safe",
         "deleting WAL that no open primary holds",
       );
       return;

@@ -103,20 +103,21 @@ export const MAY_HAVE_OWN_WAL =
   "Its data may have WAL that the primary lacks, so it is not deleted: make room for a second copy, and leave --discard out";
 
 /**
- * Whether the history of an epoch holds all WAL of the local data, so that deleting it destroys nothing (R4). Null if
- * that is not known.
+ * Whether the local data can be deleted without losing WAL. That is `safe` if the history of `epoch` contains all of it
+ * (R4).
  */
-export function isHeldByEpoch(state: ClusterState, view: LocalView, epoch: Epoch): boolean | null {
+export function assessDiscard(state: ClusterState, view: LocalView, epoch: Epoch): "safe" | "unsafe" | "unknown" {
   const { data, saved } = view;
   // A rewind has already given up the WAL that the primary lacks.
-  if (data.kind === "empty" || (data.kind === "unusable" && data.isHalfRewound)) return true;
-  if (data.kind !== "present" || !hasData(state, view)) return null;
-  if (isUngrantedTimeline(state, view, data.timeline)) return false;
+  if (data.kind === "empty" || (data.kind === "unusable" && data.isHalfRewound)) return "safe";
+  if (data.kind !== "present" || !hasData(state, view)) return "unknown";
+  if (isUngrantedTimeline(state, view, data.timeline)) return "unsafe";
 
   // A data directory enters an epoch only with WAL of its history, and gets no other afterwards (R29).
-  if (saved.epoch === epoch) return true;
+  if (saved.epoch === epoch) return "safe";
   const position = positionOnDisk(state, view);
-  return position && relationTo(state, position, epoch).kind === "prefix";
+  if (!position) return "unknown";
+  return relationTo(state, position, epoch).kind === "prefix" ? "safe" : "unsafe";
 }
 
 /** The end of the local WAL; null if it is unknown, or if the server cannot start or become consistent with it. */

@@ -5,7 +5,8 @@
  * @module
  */
 import { type ClusterState, type FailoverDeadlines, type Grant, newestRule } from "../../cluster/mod.ts";
-import { isMet, type PrimaryFailure } from "../report/agent_report.ts";
+import type { PrimaryFailure } from "../report/health.ts";
+import { isMet } from "../report/replication.ts";
 import { isShutDown, localEpoch } from "./local_data.ts";
 import { isPastTakeover } from "./plan_primary.ts";
 import type { ServerView } from "./server_view.ts";
@@ -22,6 +23,8 @@ export function primaryFailureOf(state: ClusterState, view: LocalView): PrimaryF
   const { id: member, server, deadlines, takeover: { openFailure }, elapsed: { noProgressMs } } = view;
   const failure = grant.promoted ? serverFailureOf(state, epoch, view) : null;
   if (failure || kind === "open") return failure;
+
+  // The epoch has not opened yet, so the takeover itself may have failed.
   if (!grant.promoted && server.kind === "standby" && isPastTakeover(state, active, view, server)) {
     return { reason: "takeover_failed", detail: { kind: "wal_mismatch" } };
   }
@@ -46,7 +49,8 @@ function isPersistent({ count, sinceMs, cause }: OpenFailure, grant: Grant, dead
 function serverFailureOf({ members }: ClusterState, epoch: number, view: LocalView): PrimaryFailure | null {
   const { id, server, saved, instance: { isShutDownExternally } } = view;
   if (server.kind === "primary") {
-    return server.failing && { reason: server.failing.reason, detail: { kind: "error", text: server.failing.detail } };
+    if (!server.failing) return null;
+    return { reason: server.failing.reason, detail: { kind: "error", text: server.failing.detail } };
   }
   if (server.kind === "hung") return { reason: "postmaster_gone", detail: { kind: "error", text: server.detail } };
 

@@ -17,9 +17,11 @@ import {
 import { hasData, isShutDown, localDataDirId } from "./local_data.ts";
 import { planFollowing } from "./plan_following.ts";
 import { FENCE, isFenced, planPrimary } from "./plan_primary.ts";
+import { planRestart } from "./plan_restart.ts";
 import { planSealing } from "./plan_sealing.ts";
+import { planTask } from "./plan_tasks.ts";
 import { planUpgrade } from "./plan_upgrade.ts";
-import { planPrerequisites, planRestart, planTask, planUpkeep } from "./plan_upkeep.ts";
+import { planPrerequisites, planUpkeep } from "./plan_upkeep.ts";
 import { type AgentStep, awaitJob, idle, isWaiting, stopBrokenServer } from "./steps.ts";
 import type { LocalView } from "./view.ts";
 

@@ -47,13 +47,13 @@ import type { LocalView } from "./view.ts";
 export function planFollowing(state: ClusterState, active: ActiveEpoch, view: LocalView): AgentStep {
   if (!hasData(state, view)) return planClone(state, active, view);
   const { phase } = active;
-  const kept = planKeeping(state, active, view);
+  const preservation = planPreservingLostWal(state, active, view);
   // Before the epoch opens, this standby may be the only one that can confirm the barrier (R21). So a reinit waits
   // for the opening, unless the standby cannot stream without it.
-  const cannotStream = kept !== null || view.starts.crashLoop !== null || view.rejoin.jobFailure !== null;
+  const cannotStream = preservation !== null || view.starts.crashLoop !== null || view.rejoin.jobFailure !== null;
   const mayClone = (phase.kind === "open" || cannotStream) && view.server.kind !== "primary";
   if (view.rejoin.reinit !== "none" && mayClone) return planClone(state, active, view);
-  if (kept) return kept;
+  if (preservation) return preservation;
 
   const { server } = view;
   // If the winner fails before it opens, a site that has not followed it needs no rewind across the link (R46).
@@ -75,20 +75,33 @@ export function planFollowing(state: ClusterState, active: ActiveEpoch, view: Lo
       return markDataUngranted(state, view, server.timeline) ?? { kind: "stop", mode: "immediate", why };
     }
     case "stopped":
-      if (view.starts.crashLoop && isProvenUnusable(state, active, view, server)) return planClone(state, active, view);
-      if (view.starts.crashLoop?.isRetryDue === false) {
-        return idle({ kind: "start_failed", text: view.starts.crashLoop.error });
-      }
-      return mayStartLater(state, active, view) ? idle("start_delayed") : { kind: "start" };
+      return planStopped(state, active, view, server);
     case "standby":
       return planStandby(state, active, view, server);
   }
 }
 
+/** Starts a stopped server. One that keeps failing is retried with backoff, or cloned if its files are the cause. */
+function planStopped(
+  state: ClusterState,
+  active: ActiveEpoch,
+  view: LocalView,
+  server: Extract<ServerView, { kind: "stopped" }>,
+): AgentStep {
+  const { crashLoop } = view.starts;
+  if (crashLoop && isProvenUnusable(state, active, view, server)) return planClone(state, active, view);
+  if (crashLoop && !crashLoop.isRetryDue) return idle({ kind: "start_failed", text: crashLoop.error });
+  return mayStartLater(state, active, view) ? idle("start_delayed") : { kind: "start" };
+}
+
 /**
  * A data directory with WAL that its primary had lost is neither rewound nor cloned. It runs closed, if it can (R38).
  */
-function planKeeping(state: ClusterState, { phase: { epoch } }: ActiveEpoch, view: LocalView): AgentStep | null {
+function planPreservingLostWal(
+  state: ClusterState,
+  { phase: { epoch } }: ActiveEpoch,
+  view: LocalView,
+): AgentStep | null {
   const { server, saved, rendered } = view;
   // A server that does not start reports no position, but it may be the only one that has this WAL.
   const cannotStart = server.kind === "stopped" && view.starts.crashLoop !== null;

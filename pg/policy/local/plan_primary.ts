@@ -136,7 +136,8 @@ function planPromoted(state: ClusterState, active: ActiveEpoch, view: LocalView,
   // Create roles and slots before the barrier: a standby that needs them may be the only one that can confirm it. A
   // failure here must not block the takeover, so the two take turns.
   const access = planLogins(state, view) ?? planSlots(state, view);
-  if (access && view.errors.failedSteps % 2 === 0 && !server.unanswered) return access;
+  const isTurnOfAccess = view.errors.failedSteps % 2 === 0;
+  if (access && isTurnOfAccess && !server.unanswered) return access;
 
   const fence = planFence(state, view, server);
   if (fence) return fence;

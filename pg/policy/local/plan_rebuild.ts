@@ -6,8 +6,8 @@
  * @module
  */
 import { type ClusterState, type DataDirId, dataDirIdOf, hasDataDir, newestRule } from "../../cluster/mod.ts";
-import { type ActiveEpoch, isHeldByEpoch } from "./local_data.ts";
-import { dueTask, isReinitDue } from "./plan_upkeep.ts";
+import { type ActiveEpoch, assessDiscard } from "./local_data.ts";
+import { dueTask, isReinitDue } from "./plan_tasks.ts";
 import { type AgentStep, awaitJob, type DivergedWal, idle } from "./steps.ts";
 import type { LocalView } from "./view.ts";
 
@@ -32,7 +32,7 @@ export function planClone(
   view: LocalView,
   lost: DivergedWal | null = null,
 ): AgentStep {
-  if (isHeldByRule(state, view)) return { kind: "await_leave" };
+  if (isNeededBySyncRule(state, view)) return { kind: "await_leave" };
   if (!grant.promoted) return idle("awaits_promotion");
   const source = grant.winner.id;
   // A dead primary cannot be cloned, and as long as this data directory is intact it can still be sealed.
@@ -45,7 +45,8 @@ export function planClone(
   if (isReinitDue(state, view) && dueTask(state, view)) return awaitJob("clone");
 
   const clone = { kind: "clone", epoch, source, lost } as const;
-  const mayDiscard = view.rejoin.reinit === "discard_old_data" && kind === "open" && isHeldByEpoch(state, view, epoch);
+  const mayDiscard = view.rejoin.reinit === "discard_old_data" && kind === "open" &&
+    assessDiscard(state, view, epoch) === "safe";
   return mayDiscard ? { ...clone, discards: true } : clone;
 }
 
@@ -56,14 +57,14 @@ export function planClone(
  * pass its barrier and retire the older rules. Those stay in effect, covered only by the primary, until the new data
  * directory is registered.
  */
-function isHeldByRule(state: ClusterState, view: LocalView): boolean {
+function isNeededBySyncRule(state: ClusterState, view: LocalView): boolean {
   const { phase, rules } = state;
-  const held: DataDirId | null = dataDirIdOf(state, view.id);
-  if (phase.kind !== "open" || !held) return false;
+  const registered: DataDirId | null = dataDirIdOf(state, view.id);
+  if (phase.kind !== "open" || !registered) return false;
 
   const newest = newestRule(state);
-  const isLeftOut = newest !== null && !hasDataDir(newest.standbys, held);
+  const isLeftOut = newest !== null && !hasDataDir(newest.standbys, registered);
   if (isLeftOut && newest.standbys.length < newest.required) return false;
   if (isLeftOut && view.elapsed.ruleMs >= view.deadlines.retireMs) return false;
-  return rules.some(({ epoch, standbys }) => epoch === phase.epoch && hasDataDir(standbys, held));
+  return rules.some(({ epoch, standbys }) => epoch === phase.epoch && hasDataDir(standbys, registered));
 }

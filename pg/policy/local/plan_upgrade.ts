@@ -31,13 +31,14 @@ export function planUpgrade(state: ClusterState, view: LocalView): AgentStep | n
   if (!local) return null;
   if (upgrade?.stage === "paused") return planPause(upgrade, local, view);
 
-  const { programs = programsToClone(state, view), systemId, formerSystemId } = state;
+  const { systemId, formerSystemId } = state;
+  const programs = state.programs ?? programsToClone(state, view);
   const { data, server } = view;
-  const isKept = isSameDataDir(upgrade?.kept, localDataDirId(view));
-  const isLinked = local.linked === systemId && isRegisteredDataDir(state, view);
-  const isFormer = data.kind === "present" && data.systemId === formerSystemId;
+  const isRollbackStandby = isSameDataDir(upgrade?.kept, localDataDirId(view));
+  const hasUpgradedDirectory = local.linked === systemId && isRegisteredDataDir(state, view);
+  const hasFormerDatabase = data.kind === "present" && data.systemId === formerSystemId;
   const hasOtherPrograms = programs !== undefined && programs.major !== local.major;
-  const isAffected = isKept || isLinked || isFormer || hasOtherPrograms;
+  const isAffected = isRollbackStandby || hasUpgradedDirectory || hasFormerDatabase || hasOtherPrograms;
   if (!programs || !isAffected) return null;
   if (server.kind !== "stopped") {
     return {
@@ -46,11 +47,14 @@ export function planUpgrade(state: ClusterState, view: LocalView): AgentStep | n
       why: `The cluster runs PostgreSQL ${programs.major}`,
     };
   }
-  if (isKept) return idle({ kind: "keeps_old_version", major: local.major });
+  if (isRollbackStandby) return idle({ kind: "keeps_old_version", major: local.major });
 
-  // A data directory that is older than every grant is cloned (R29).
-  if (isLinked) return { kind: "swap", epoch: state.grants.find(({ parent }) => parent === 0)?.epoch ?? 0 };
-  if (isFormer && local.major > (programs.major ?? 0)) {
+  if (hasUpgradedDirectory) {
+    // It belongs to the new database's first epoch. If that grant is no longer kept, epoch 0 leads to a clone (R29).
+    const firstGrant = state.grants.find(({ parent }) => parent === 0);
+    return { kind: "swap", epoch: firstGrant?.epoch ?? 0 };
+  }
+  if (hasFormerDatabase && local.major > (programs.major ?? 0)) {
     return { kind: "move_aside", why: "The upgrade was rolled back" };
   }
   return { kind: "use_programs", programs };
@@ -72,7 +76,8 @@ function planPause(upgrade: Upgrade, local: UpgradeView, view: LocalView): Agent
   const copy = localDataDirId(view);
   const isPrimary = isSameDataDir(primary, copy);
   const isReported = copy !== null && hasDataDir(linked, copy);
-  if (copy && local.linked !== null && !isReported && (isPrimary || local.linked === systemId)) {
+  const matchesPrimary = isPrimary || local.linked === systemId;
+  if (copy && local.linked !== null && matchesPrimary && !isReported) {
     return {
       kind: "propose",
       command: { type: "upgrade", number, atMs: 0, step: "linked", copy, systemId: local.linked },
@@ -103,6 +108,7 @@ export function planUpgradeWork(state: ClusterState, view: LocalView): AgentStep
   if (upgrade?.stage === "preparing") return upgrade.prepared.includes(view.id) ? null : work("prepare");
   if ((upgrade && isUncommitted(upgrade)) || planUpgrade(state, view)) return null;
 
+  // The upgrade is committed or over, so a staging directory that still exists is unused.
   const mayRemove = (local.failedRemovals ?? 0) < MAX_REMOVALS;
   if (local.isStaged) return mayRemove ? work("discard") : null;
   if (!upgrade) return local.hasFormer && mayRemove ? work("drop_former") : null;

@@ -1,78 +1,26 @@
 /**
- * Plans the upkeep around the main step: applying configuration, maintaining slots, supervising jobs and running an
- * operator's tasks. Upkeep steps are independent of each other, and a failed one never blocks a failover.
+ * Plans the upkeep around the main step: applying configuration, maintaining slots, and supervising
+ * background work. Upkeep steps are independent of each other, and a failed one never blocks a failover.
  *
  * @module
  */
-import {
-  activeEpoch,
-  type ClusterState,
-  grantOf,
-  type MemberTask,
-  newestEpoch,
-  primaryId,
-  streamTimeoutMs,
-} from "../../cluster/mod.ts";
+import { type ClusterState, streamTimeoutMs } from "../../cluster/mod.ts";
 import { hasData, localEpoch } from "./local_data.ts";
+import { isReinitDue } from "./plan_tasks.ts";
 import { planUpgradeWork } from "./plan_upgrade.ts";
 import { isServerUp, type StandbyServer } from "./server_view.ts";
-import type { AgentStep, Job } from "./steps.ts";
+import { mustAbortJob } from "./stale_job.ts";
+import type { AgentStep } from "./steps.ts";
 import type { LocalView } from "./view.ts";
 
 /** How long after a grant a standby is urged to stream. */
 const HURRY_MS = 1000;
-/** How long a clone or rewind from a doubtful source may make no progress. */
-const STALE_JOB_TIMEOUT_MS = 10_000;
-/** The same for a rewind from the current primary. pg_rewind reports no progress while it reads WAL or syncs files. */
-const STALLED_REWIND_TIMEOUT_MS = 3_600_000;
-
-/** Stops a standby that cannot make progress without a restart. The next plan starts it again. */
-export function planRestart(state: ClusterState, view: LocalView): AgentStep | null {
-  const { server, elapsed: { stuckMs, noProgressMs }, health: { brokenLoginsMs } } = view;
-  if (server.kind !== "standby") return null;
-  // It has paused its replay. A start raises these settings to the values in pg_control (T30).
-  if (server.pausedFor?.length) {
-    return { kind: "stop", mode: "fast", why: `The primary has higher values of ${server.pausedFor.join(", ")}` };
-  }
-
-  const epoch = newestEpoch(state);
-  if (view.starts.restartedEpoch === epoch) return null;
-  // Such a server could not serve as a primary, so during a change of primary it does not wait (R9).
-  if (brokenLoginsMs !== null && (state.phase.kind !== "open" || brokenLoginsMs >= view.deadlines.failoverMs)) {
-    return { kind: "stop_stuck", epoch, why: "New connections fail with a system error" };
-  }
-
-  // One that replays WAL from the archive is on an earlier timeline for a good reason.
-  if (!server.replayDone || Math.min(stuckMs, noProgressMs) < view.deadlines.stuckMs) return null;
-  return { kind: "stop_stuck", epoch, why: `It does not follow timeline ${grantOf(state, epoch)?.timeline}` };
-}
-
-/**
- * Whether a standby would never stream. One that has fetched the history of a failed takeover aims at that timeline,
- * and refuses all that do not descend from it. One that has received invalid WAL reads it again and again, instead of
- * asking for it. A start forgets both.
- */
-export function isStuck(state: ClusterState, { saved, server, peers }: LocalView): boolean {
-  const grant = grantOf(state, newestEpoch(state));
-  if (!grant?.promoted || saved.upstream?.epoch !== grant.epoch) return false;
-  if (server.kind !== "standby" || server.streaming) return false;
-  if (server.ignoresHistory) return true;
-  const isPrimaryUp = !server.refused && peers.source !== "unheard";
-  return server.hasInvalidWal === true && isPrimaryUp;
-}
 
 /** The upkeep that runs before every step, because a step may depend on it or wait forever without it. */
 export function* planPrerequisites(state: ClusterState, view: LocalView): Generator<AgentStep> {
-  const { id, server, job, rejoin: { stall } } = view;
+  const { id, server, job } = view;
   const member = state.members.get(id);
-  if (job && stall) {
-    const isDoubted = stall.isSourceLost || isReinitDue(state, view);
-    const isStale = isJobStale(state, job, stall.ms, { isDoubted });
-    // A restart cancels a reinit.
-    const isCancelled = job.kind === "clone" && view.rejoin.reinit !== "none" &&
-      dueTask(state, view)?.kind === "restart";
-    if (isStale || isCancelled) yield { kind: "abort_job" };
-  }
+  if (mustAbortJob(state, view)) yield { kind: "abort_job" };
 
   const upgradeWork = planUpgradeWork(state, view);
   if (upgradeWork) yield upgradeWork;
@@ -90,12 +38,6 @@ export function* planPrerequisites(state: ClusterState, view: LocalView): Genera
   yield { kind: "tend_logical_slots" };
   // A manual pause is respected while the standby streams. Without a stream, it would prevent reconnecting (T37).
   if (server.kind === "standby" && server.pausedFor?.length === 0 && !server.streaming) yield { kind: "resume_replay" };
-}
-
-/** Whether an operator has asked for a clone, and this agent has not taken that up yet. */
-export function isReinitDue({ members }: ClusterState, { id, startedTask }: LocalView): boolean {
-  const task = members.get(id)?.task;
-  return task?.kind === "reinit" && task.outcome === null && task.number !== startedTask;
 }
 
 /**
@@ -152,31 +94,14 @@ function* planAddressChange(state: ClusterState, { id, server }: LocalView): Gen
   if (phase.kind !== "open" && phase.kind !== "granted") return;
   if (server.kind === "standby" || phase.kind === "granted") {
     yield { kind: "stop", mode: "fast", why: "It was started with another host than listen in [postgresql] has" };
-  } else if (state.members.get(id)?.task?.outcome !== null) {
+    return;
+  }
+
+  const hasPendingTask = state.members.get(id)?.task?.outcome === null;
+  if (!hasPendingTask) {
     // As a task, the restart of a primary is not taken for a failure.
     yield { kind: "propose", command: { type: "task", id, kind: "restart", inPlace: true, atMs: 0 } };
   }
-}
-
-/**
- * The task that may run now; null for none. An operator's task does not disturb a node during a change of primary. The
- * exception is a standby that the new primary may be waiting for: it accepts a reinit, and the restart that cancels one
- * (R21).
- */
-export function dueTask(state: ClusterState, view: LocalView): MemberTask | null {
-  const { phase, members } = state;
-  const task = members.get(view.id)?.task;
-  if (task?.outcome !== null) return null;
-  if (phase.kind === "open") return phase.switchover ? null : task;
-  if (phase.kind !== "granted" || primaryId(state) === view.id) return null;
-  const cancelsReinit = task.kind === "restart" && view.rejoin.reinit !== "none";
-  return task.kind === "reinit" || cancelsReinit ? task : null;
-}
-
-/** Runs the task that is due, unless a job owns the data directory. */
-export function planTask(state: ClusterState, view: LocalView): AgentStep[] {
-  const task = dueTask(state, view);
-  return task && !view.job ? [{ kind: "run_task", task }] : [];
 }
 
 /**
@@ -193,22 +118,4 @@ export function wantsCheckpoint(state: ClusterState, view: LocalView): boolean {
   if (saved.epoch !== epoch || view.checkpoints.checkpointEpoch === epoch) return false;
   const isOpen = kind === "open" && rendered.hba === "open";
   return isOpen || view.peers.isCheckpointAwaited;
-}
-
-/**
- * Whether a clone or rewind should be aborted: its source, which may be frozen or have a hung disk, has sent nothing
- * for a while, and there is a reason to expect better of another try. A job that makes progress may be nearly done.
- *
- * @param isDoubted Whether the source is a standby that no longer streams, or an operator has asked for a new clone.
- */
-export function isJobStale(
-  state: ClusterState,
-  { kind, epoch }: Job,
-  noProgressMs: number,
-  { isDoubted } = { isDoubted: false },
-): boolean {
-  if (kind === "rewind" && noProgressMs >= STALLED_REWIND_TIMEOUT_MS) return true;
-  const hasSource = kind === "clone" || kind === "rewind";
-  const active = activeEpoch(state);
-  return hasSource && active > 0 && (epoch < active || isDoubted) && noProgressMs >= STALE_JOB_TIMEOUT_MS;
 }

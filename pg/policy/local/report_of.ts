@@ -12,14 +12,9 @@ import {
   type Position,
   positionOf,
 } from "../../cluster/mod.ts";
-import type {
-  FollowReport,
-  InstanceState,
-  PrimaryReport,
-  ReportPart,
-  UnnumberedReport,
-} from "../report/agent_report.ts";
+import type { InstanceState, ReportPart, UnnumberedReport } from "../report/agent_report.ts";
 import type { NodeCondition } from "../report/node_condition.ts";
+import type { FollowReport, PrimaryReport } from "../report/replication.ts";
 import { lacksSpaceForWal } from "./disk_space.ts";
 import { hasData, isShutDown, isUngrantedTimeline, knownPosition } from "./local_data.ts";
 import { primaryFailureOf } from "./local_failure.ts";
@@ -37,7 +32,7 @@ export function reportOf(state: ClusterState, view: LocalView): UnnumberedReport
   const { id, saved, server, data } = view;
   const { phase } = state;
   const step = nextStep(state, view);
-  const trouble = troubleOf(view, step);
+  const condition = conditionOf(view, step);
   const hasIdentity = isDetachedWithoutData(state, view) || (data.kind === "present" && !view.job);
   const pendingSwitchover = phase.kind === "open" ? phase.switchover?.number ?? 0 : 0;
 
@@ -54,9 +49,9 @@ export function reportOf(state: ClusterState, view: LocalView): UnnumberedReport
     primary: primaryReport(state, view),
     following: followReport(view, step),
     needsClone: step.kind === "await_leave",
-    readyForSwitchover: hasNothingToDo(view, step) ? pendingSwitchover : 0,
+    readyForSwitchover: isReadyToTakeOver(view, step) ? pendingSwitchover : 0,
     config: { ...view.config, fault: redactParameterValues(state, view.config.fault) },
-    trouble: trouble && redactReason(state, trouble),
+    trouble: condition && redactReason(state, condition),
     ...failuresOf(state, view),
   };
   if (saved.epoch > 0) report.followed = saved.followed;
@@ -78,7 +73,7 @@ function sealedEpochOf(state: ClusterState, view: LocalView): Epoch {
 }
 
 /** Whether the node could take over at once. */
-function hasNothingToDo({ server, health }: LocalView, step: AgentStep): boolean {
+function isReadyToTakeOver({ server, health }: LocalView, step: AgentStep): boolean {
   if (step.kind !== "idle") return false;
   if (step.why === null) return true;
   // A standby that streams can take over without responding to queries, but not without its postmaster (R37).
@@ -202,7 +197,7 @@ function followReport(view: LocalView, step: AgentStep): FollowReport | null {
 }
 
 /** The member's problem or what it waits for; null if there is neither. */
-function troubleOf(view: LocalView, step: AgentStep): NodeCondition | null {
+function conditionOf(view: LocalView, step: AgentStep): NodeCondition | null {
   const { server, data } = view;
   const error = (text: string | null): NodeCondition | null => text ? { kind: "error", text } : null;
   if (view.errors.failedSteps > 0) return error(view.errors.stepError);

@@ -6,7 +6,7 @@
  */
 import type { Lsn } from "../../../base/mod.ts";
 import type { EpochEndReason, MemberId, Timeline } from "../../cluster/mod.ts";
-import type { StandbyView } from "../report/agent_report.ts";
+import type { StandbyView } from "../report/replication.ts";
 
 /** The content of the data directory. */
 export type DataView =

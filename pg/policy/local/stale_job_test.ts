@@ -1,6 +1,6 @@
 import { assertEquals } from "@std/assert";
 import { grantedState, sealingState } from "../../../tests/kits/pg/cluster/state_kit.ts";
-import { isJobStale } from "./plan_upkeep.ts";
+import { isJobStale } from "./stale_job.ts";
 
 Deno.test("a stalled copy job is aborted once there is a newer primary, and no sooner", () => {
   const clone = { kind: "clone", epoch: 1 } as const;

@@ -155,18 +155,26 @@ export type AgentStep =
 type UpkeepKind =
   | "abort_job"
   | "abort_upgrade_work"
+  /** Runs the checkpoint that pg_rewind needs after a promotion (T17). */
   | "checkpoint_timeline"
+  /** Kills the processes that have outlived their postmaster (R23). */
   | "end_orphans"
+  /** Reverts outside changes to the settings that pgraft manages (R27). */
   | "undo_drift"
+  /** Keeps logical slots ready for a failover (R35). */
   | "tend_logical_slots"
   | "resume_replay"
+  /** Wakes the startup process, so that it connects to the new primary at once. */
   | "hurry_stream"
   | "reconnect_stream"
+  /** Starts the process that stops a primary whose agent has died (R8). */
   | "hold_guard"
   | "release_guard"
+  /** Writes a changed replication password to the server's files. */
   | "renew_login"
   | "apply_parameters"
   | "apply_hba"
+  /** Ensures that the next start, by anyone, is that of a closed standby (R25). */
   | "keep_closed"
   | "reload_if_asked"
   | "rotate_log";

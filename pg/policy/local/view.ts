@@ -57,7 +57,7 @@ export interface UpgradeView {
   readonly major: number;
   /** Whether there is a staging directory. */
   readonly isStaged: boolean;
-  /** The system identifier of the new directory in it, once that is whole and durable. */
+  /** The system identifier of the new directory in it, once that is complete and durable. */
   readonly linked: string | null;
   /** Whether the old version's files are still beside the data. */
   readonly hasFormer: boolean;
@@ -131,7 +131,7 @@ export interface StartsView {
   readonly restartedEpoch: Epoch;
 }
 
-/** A winner's progress towards accepting connections. Produced by `Primary`. */
+/** A winner's progress towards accepting connections. Produced by `ViewBuilder`. */
 export interface TakeoverView {
   /** The number of the sync rule whose barrier has passed since PostgreSQL started or closed; 0 for none. */
   readonly barrier: number;

@@ -12,8 +12,7 @@ import { alive, policyInput, primaryReport, report, unheard } from "../../../tes
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import { type ClusterState, EMPTY_STATE } from "../../../pg/cluster/mod.ts";
 import { decide } from "../../../pg/policy/decide.ts";
-import type { Observation, StandbyView } from "../../../pg/policy/mod.ts";
-import { type GroupView, whyUnconfirmed } from "../../../pg/policy/service.ts";
+import { type GroupView, type Observation, type StandbyView, whyUnconfirmed } from "../../../pg/policy/mod.ts";
 import { availabilityHint } from "../../health/rules/availability_hint.ts";
 import type { ServiceJson } from "../schemas.ts";
 import { whyNotRestart } from "./restart_check.ts";

@@ -38,7 +38,7 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     standsFor: "R20",
     edits: [{
       file: "pg/policy/local/plan_primary.ts",
-      old: "if (access && view.errors.failedSteps % 2 === 0 && !server.unanswered) return access;",
+      old: "if (access && isTurnOfAccess && !server.unanswered) return access;",
       new: 'if (access && phase.kind === "open") return access;',
     }],
     seeds: 100,
@@ -138,7 +138,7 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
       old: '  if (rendered.hba !== "closed" || server.sessions > 0) {\n    return { kind: "close" };\n  }',
       new: "",
     }, {
-      file: "pg/agent/takeover/promotion.ts",
+      file: "pg/agent/takeover/sync_standbys.ts",
       old: "this.server.close({ names }),",
       new: "this.#files.apply({ names }),",
     }],
@@ -201,8 +201,8 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     standsFor: "R22, R28",
     edits: [{
       file: "pg/agent/config/server_files.ts",
-      old: `this.loaded({ hba: "closing" });`,
-      new: `this.loaded({ hba: "closed" });`,
+      old: `this.recordLoaded({ hba: "closing" });`,
+      new: `this.recordLoaded({ hba: "closed" });`,
     }],
     says: "the next one closes",
     seeds: 1,
@@ -241,7 +241,7 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
         new: "_${incarnation.toString(36)}_${Math.min(epoch, 1)}`;",
       },
       { file: "pg/agent/observe/standby_progress.ts", old: "named?.epoch !== this.ctx.saved.epoch", new: "!named" },
-      { file: "pg/agent/takeover/promotion.ts", old: "named?.epoch !== rule.epoch ||", new: "!named ||" },
+      { file: "pg/agent/takeover/barrier.ts", old: "named?.epoch !== rule.epoch ||", new: "!named ||" },
       { file: "tests/sim/pg/scenarios.ts", old: "_${epoch}`;", new: "_${Math.min(epoch, 1)}`;" },
     ],
     seeds: 400,
@@ -252,8 +252,8 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     standsFor: "R21",
     edits: [{
       file: "pg/policy/local/plan_rebuild.ts",
-      old: `  if (phase.kind !== "open" || !held) return false;`,
-      new: "  if (!held) return false;",
+      old: `  if (phase.kind !== "open" || !registered) return false;`,
+      new: "  if (!registered) return false;",
     }],
     seeds: 200,
   },

@@ -52,7 +52,7 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     wrong: "A promotion that has died is tried again in the same way.",
     standsFor: "R19",
     edits: [{
-      file: "pg/agent/steps/server.ts",
+      file: "pg/agent/steps/server_start.ts",
       old: 'recordPromotion("died")',
       new: 'recordPromotion("succeeded")',
     }],
@@ -63,7 +63,7 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     wrong: "Without transaction IDs no primary opens.",
     standsFor: "R20",
     edits: [{
-      file: "pg/agent/takeover/promotion.ts",
+      file: "pg/agent/takeover/barrier.ts",
       old: "if (lacksTransactionIds(error)) return pg.writeRecord({ timeoutMs });",
       new: "",
     }],
@@ -74,7 +74,7 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     wrong: "Winners that all fail in the same way replace each other for ever.",
     standsFor: "R49",
     edits: [{
-      file: "pg/policy/primary_failure.ts",
+      file: "pg/policy/successors.ts",
       old: "return isExhausted || haveAllFailed;",
       new: "return false;",
     }],
@@ -86,7 +86,7 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     standsFor: "R9",
     edits: [{
       file: "pg/agent/observe/liveness_probe.ts",
-      old: '{ reason: "postmaster_hung", detail: this.#hung }',
+      old: '{ reason: "postmaster_hung", detail: hungReason }',
       new: "null",
     }],
     seeds: 1,
@@ -97,9 +97,9 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     standsFor: "R37",
     edits: [{
       file: "pg/policy/local/local_failure.ts",
-      old: "return server.failing && {",
+      old: "if (!server.failing) return null;",
       new:
-        'return server.unanswered ? { reason: "postmaster_hung", detail: { kind: "stopped" } } : server.failing && {',
+        'if (server.unanswered) return { reason: "postmaster_hung", detail: { kind: "stopped" } }; if (!server.failing) return null;',
     }],
     seeds: 1,
   },
@@ -174,7 +174,7 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     wrong: "A slow primary is stopped although nobody can take over.",
     standsFor: "R39",
     edits: [{
-      file: "pg/policy/primary_failure.ts",
+      file: "pg/policy/successors.ts",
       old: "if (!ALIVE_REASONS.includes(loss.reason)) return loss;",
       new: 'if (loss.reason !== "unreachable") return loss;',
     }],
@@ -226,8 +226,8 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     standsFor: "R40",
     edits: [{
       file: "pg/policy/primary_failure.ts",
-      old: "return times[rule.required - 1] ?? 0;",
-      new: "return times.length;",
+      old: "return waitsMs[rule.required - 1] ?? 0;",
+      new: "return waitsMs.length;",
     }],
     seeds: 1,
   },
@@ -235,8 +235,8 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     name: "pg_unreachable_wins_again",
     wrong: "A primary that no standby reaches wins again with its unconfirmed tail.",
     standsFor: "R16, R40",
-    edits: [{ file: "pg/policy/choose_winner.ts", old: '"unreachable", "requested",', new: '"requested",' }, {
-      file: "pg/policy/choose_winner.ts",
+    edits: [{ file: "pg/policy/candidates.ts", old: '"unreachable", "requested",', new: '"requested",' }, {
+      file: "pg/policy/candidates.ts",
       old: "[subset.filter(isReady), subset]",
       new: "[subset]",
     }],
@@ -259,8 +259,8 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     standsFor: "R29",
     edits: [{
       file: "pg/policy/local/plan_following.ts",
-      old: "view.starts.crashLoop && isProvenUnusable(state, active, view, server)",
-      new: "view.starts.crashLoop",
+      old: "crashLoop && isProvenUnusable(state, active, view, server)",
+      new: "crashLoop",
     }],
     seeds: 1,
   },

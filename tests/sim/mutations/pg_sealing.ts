@@ -44,7 +44,7 @@ export const PG_SEALING_BUGS: readonly PgBug[] = [
     wrong: "A member that has not sealed yet covers rules.",
     standsFor: "R2, R11",
     edits: [{
-      file: "pg/policy/sealing.ts",
+      file: "pg/policy/seals.ts",
       old: "if (report?.sealed !== epoch || report.incarnation === null) return [];",
       new: "if (!report || report.incarnation === null) return [];",
     }],
@@ -55,7 +55,7 @@ export const PG_SEALING_BUGS: readonly PgBug[] = [
     wrong: "What was reported for an older attempt counts for this one.",
     standsFor: "R10",
     edits: [{
-      file: "pg/policy/sealing.ts",
+      file: "pg/policy/seals.ts",
       old: "if (report?.sealed !== epoch || report.incarnation === null) return [];",
       new: "if (!report?.sealed || report.incarnation === null) return [];",
     }],
@@ -130,7 +130,7 @@ export const PG_SEALING_BUGS: readonly PgBug[] = [
     name: "pg_nofailover_wins",
     wrong: "A member with the tag nofailover is promoted.",
     standsFor: "R16",
-    edits: [{ file: "pg/policy/choose_winner.ts", old: "!tags.nofailover && !maintenance", new: "!maintenance" }],
+    edits: [{ file: "pg/policy/candidates.ts", old: "!tags.nofailover && !maintenance", new: "!maintenance" }],
     says: "R16",
     seeds: 1,
   },
@@ -172,7 +172,7 @@ export const PG_SEALING_BUGS: readonly PgBug[] = [
     edits: [{
       file: "pg/policy/sync_rule.ts",
       old: "  if (!absent) return false;",
-      new: `  if (!absent) return observations.get(copy.id)?.agent !== "alive";`,
+      new: `  if (!absent) return observations.get(dataDir.id)?.agent !== "alive";`,
     }],
     says: "R6",
     seeds: 1,

@@ -9,7 +9,7 @@ export const PG_UPGRADE_BUGS: readonly PgBug[] = [
     edits: [{
       file: "pg/agent/steps/upgrading.ts",
       old: `present(end, "the primary's end")`,
-      new: "await pg.data.inspect()",
+      new: "await this.ctx.pg.data.inspect()",
     }],
     seeds: 1,
     says: "links its files without row",
@@ -40,7 +40,7 @@ export const PG_UPGRADE_BUGS: readonly PgBug[] = [
     wrong: "A rollback forgets where the old version's WAL ended.",
     standsFor: "R38, R44",
     edits: [{
-      file: "pg/cluster/apply/upgrade.ts",
+      file: "pg/cluster/apply/upgrade_commit.ts",
       old: "flushed: { epoch: upgrade.epoch, lsn: end.checkpointLsn, atMs },",
       new: "flushed: null,",
     }],
@@ -51,7 +51,7 @@ export const PG_UPGRADE_BUGS: readonly PgBug[] = [
     name: "pg_way_back_not_kept",
     wrong: "The kept member goes over to the new version although the operator wants to keep it.",
     standsFor: "R44",
-    edits: [{ file: "pg/policy/upgrade.ts", old: "kept && !keepsOld &&", new: "kept &&" }],
+    edits: [{ file: "pg/policy/upgrade.ts", old: "!rollbackStandby || keepsOld", new: "!rollbackStandby" }],
     seeds: 1,
   },
 ];

@@ -45,19 +45,19 @@ const OWN: readonly Omit<PgBug, "seeds">[] = [
     name: "change_in_one_step",
     wrong: "A new rule retires the old one at once.",
     standsFor: "R18",
-    edits: [{ file: "pg/cluster/apply/reducer.ts", old: "[...state.rules, { number,", new: "[{ number," }],
+    edits: [{ file: "pg/cluster/apply/sync_rules.ts", old: "[...state.rules, { number,", new: "[{ number," }],
   },
   {
     name: "old_barrier_retires",
     wrong: "The barrier of an earlier rule counts for the newest.",
     standsFor: "R18",
-    edits: [{ file: "pg/cluster/apply/reducer.ts", old: "newestRule(state)?.number !== rule", new: "rule < 0" }],
+    edits: [{ file: "pg/cluster/apply/sync_rules.ts", old: "newestRule(state)?.number !== rule", new: "rule < 0" }],
   },
   {
     name: "grant_retires",
     wrong: "A grant retires the old rules before its barrier.",
     standsFor: "R20",
-    edits: [{ file: "pg/cluster/apply/epoch.ts", old: "[...state.rules, { number,", new: "[{ number," }],
+    edits: [{ file: "pg/cluster/apply/grant.ts", old: "[...state.rules, { number,", new: "[{ number," }],
   },
   {
     name: "fork_proves_nothing",

@@ -23,8 +23,8 @@ export const STAND_BUGS: readonly StandBug[] = [
     ["pg/agent/steps/streaming.ts", "    await pg.sessions.stopReceiving({ timeoutMs: CUT_TIMEOUT_MS });\n", ""],
     [
       "pg/agent/observe/standby.ts",
-      "receiver: receiver !== null ||\n        (seen",
-      "receiver: false &&\n        (seen",
+      "receiver: receiver !== null ||\n        (observation",
+      "receiver: false &&\n        (observation",
     ],
     ["pg/agent/observe/standby.ts", "streaming ? null : this.readWalEnd(", "this.readWalEnd("],
   ),
@@ -54,7 +54,7 @@ export const STAND_BUGS: readonly StandBug[] = [
     "const { bavail, bsize }",
     "const { blocks: bavail, bsize }",
   ]),
-  bug("fence_ignores_standbys", "raft-stalls", ["pg/agent/observe/liveness_probe.ts", ", newest.startedAtMs)", ")"]),
+  bug("fence_ignores_standbys", "raft-stalls", ["pg/agent/observe/write_probe.ts", ", newest.startedAtMs)", ")"]),
   bug("commits_do_not_wait", "majority-lost", [
     "pg/instance/config/settings.ts",
     '["fsync", "on"],',

@@ -1,0 +1,138 @@
+/**
+ * Starts the local PostgreSQL server.
+ *
+ * A server always starts closed, which means that pg_hba.conf admits only pgraft and replication (R22). Opening is a
+ * separate step, which the plan takes once a standby streams or a primary has passed its barrier.
+ *
+ * @module
+ */
+import { messageOf } from "../../../base/mod.ts";
+import { PLACEHOLDER_LIST, synchronousStandbyNames, type SyncRule } from "../../cluster/mod.ts";
+import { hasCode } from "../../instance/mod.ts";
+import type { PrimaryServer, StandbyServer } from "../../policy/mod.ts";
+import type { ClusterParameters } from "../config/parameters.ts";
+import type { ServerFiles } from "../config/server_files.ts";
+import type { Context } from "../core/context.ts";
+import type { Observer } from "../observe/observer.ts";
+import type { GuardKeeper } from "./guard.ts";
+import type { ServerParts } from "./parts.ts";
+import type { ServerControl } from "./server.ts";
+import type { StartHistory } from "./start_history.ts";
+
+/** How long to wait for a start. If recovery takes longer, the agent's loop continues. */
+const START_TIMEOUT_MS = 3000;
+/**
+ * How long to wait for a start as a primary. `standby.signal` is restored afterwards, so the server must have checked
+ * for that file by then.
+ */
+const PRIMARY_START_TIMEOUT_MS = 15_000;
+
+/** Starts PostgreSQL, and records the outcome in the start history. */
+export class ServerStarter {
+  readonly #ctx: Context;
+  readonly #files: ServerFiles;
+  readonly #parameters: ClusterParameters;
+  readonly #observer: Observer;
+  readonly #starts: StartHistory;
+  readonly #guard: GuardKeeper;
+
+  constructor(
+    { ctx, files, parameters, observer, starts, guard }: ServerParts,
+    private readonly server: ServerControl,
+  ) {
+    this.#ctx = ctx;
+    this.#files = files;
+    this.#parameters = parameters;
+    this.#observer = observer;
+    this.#starts = starts;
+    this.#guard = guard;
+  }
+
+  /** Starts a closed standby without an upstream. It can neither serve clients nor confirm commits (R15, R25). */
+  async startStandby(): Promise<void> {
+    const ctx = this.#ctx;
+    const { pg, saved: { promotesTo } } = ctx;
+    // A start is planned only for a stopped server, so one that should be running has crashed.
+    const hasExited = this.#starts.isExpectedToRun;
+    this.#starts.recordStopped();
+    // A full disk has its own health finding, and another remedy.
+    if (hasExited && this.#observer.disk.hasSpace) {
+      this.#starts.recordCrash(`PostgreSQL exited unexpectedly: ${await pg.lastErrors().catch(messageOf)}`);
+      // The next plan decides whether the start may wait.
+      if (this.#starts.crashLoop) return;
+    }
+
+    // A leftover process could write to the files of the new server (R23).
+    if (pg.processes.isOccupied()) await pg.stop("immediate");
+    // Recovery empties the unlogged relations, so they must be listed first.
+    await this.server.unlogged.listing;
+    // Remove the files of a timeline that never got its first record (R19, T46).
+    if (promotesTo !== undefined && await pg.wal.undoPromotion(promotesTo)) this.#starts.recordPromotion("died");
+    await pg.wal.removeUnfinishedFork();
+
+    const mode = this.#starts.chooseStandbyMode();
+    const isWarm = mode === "warm";
+    if (isWarm) ctx.log("warning", "Trying without hot standby, after starts that failed");
+    // A server that lacks WAL cannot finish starting until a later step supplies it.
+    const lacksWal = (): boolean => ctx.server?.kind === "starting" && ctx.server.end?.isShort === true;
+    const isDone = (): boolean => ctx.isUp || lacksWal();
+    await this.#startClosed(null, () => pg.start({ timeoutMs: START_TIMEOUT_MS, isWarm, isDone }));
+    this.#starts.recordStandbyStart(mode);
+  }
+
+  /** Starts a closed primary. Its epoch is on disk before it writes WAL (R42). */
+  async startPrimary(rule: SyncRule): Promise<void> {
+    const { pg, store } = this.#ctx;
+    await store.enterEpoch(rule.epoch);
+    await this.#startClosed(rule, () => pg.startAsPrimary({ timeoutMs: PRIMARY_START_TIMEOUT_MS }));
+    await this.#guard.hold();
+  }
+
+  /** Writes the files of a closed server and starts it: a primary under `rule`, or a standby for null (R5). */
+  async #startClosed(rule: SyncRule | null, start: () => Promise<void>): Promise<void> {
+    const { log, store } = this.#ctx;
+    const files = this.#files;
+    const names = rule ? synchronousStandbyNames(rule) : PLACEHOLDER_LIST;
+    const rendered = { hba: "closed", rule: rule?.number ?? 0, upstream: null } as const;
+    await this.#parameters.prepareStart();
+    await files.write({ upstream: null, names, hba: "closed" });
+
+    // The server may come up although its start reports an error, as on a full disk.
+    files.recordLoaded(rendered);
+    await store.update({ upstream: null });
+    log("info", `Starting PostgreSQL as a ${rule ? "primary" : "standby"}, not yet open to clients`);
+    this.#parameters.beginStart();
+    try {
+      await start();
+    } catch (error) {
+      if (hasCode(error, "start_failed")) await this.#handleFailedStart(messageOf(error));
+      if (!hasCode(error, "timeout")) throw error;
+      log("info", "PostgreSQL is still starting");
+    }
+
+    // The previous server may have exited without `stop()`, and nothing that was known about it applies to this one.
+    this.server.forget();
+    files.recordLoaded(rendered);
+    // The list was in the files before the server came up (T8).
+    if (names !== "") files.confirmStandbyList();
+  }
+
+  /** Reverts the settings that may have caused a failed start. If there are none, the failure is counted. */
+  async #handleFailedStart(why: string): Promise<void> {
+    const { pg, debug } = this.#ctx;
+    // This repair is best effort, and no error of it may hide the error of the start.
+    const isRepaired = await pg.files.disableFatalAlterations(why).catch(debug);
+    if (isRepaired) return;
+
+    const isReverted = await this.#parameters.revert(why);
+    if (!isReverted) this.#starts.recordFailedStart(why);
+  }
+
+  /** Records a successful start. A rewound data directory is then consistent. */
+  async noteStarted(server: StandbyServer | PrimaryServer): Promise<void> {
+    const { store } = this.#ctx;
+    this.#starts.recordRunning(server);
+    await this.#parameters.confirmStart();
+    if (store.saved.rewound > 0) await store.update({ rewound: 0 });
+  }
+}

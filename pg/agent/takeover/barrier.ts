@@ -1,0 +1,124 @@
+/**
+ * The barrier is a test commit that k standbys of a sync rule must flush (R20). WAL is sequential, so they then have
+ * every earlier commit too. Only after that may clients connect to a new primary, and older sync rules be retired.
+ *
+ * @module
+ */
+import { type Lsn, pollUntil } from "../../../base/mod.ts";
+import { hasDataDir, parseApplicationName, synchronousStandbyNames, type SyncRule } from "../../cluster/mod.ts";
+import { hasCode, InstanceError, lacksTransactionIds } from "../../instance/mod.ts";
+import type { StepOf } from "../../policy/mod.ts";
+import type { ServerFiles } from "../config/server_files.ts";
+import { type Context, SHORT_QUERY } from "../core/context.ts";
+import type { Observer } from "../observe/observer.ts";
+import type { ServerParts } from "../steps/parts.ts";
+import type { ServerControl } from "../steps/server.ts";
+import type { TakeoverFailures } from "./failures.ts";
+import type { SyncStandbys } from "./sync_standbys.ts";
+
+/** How long one try of the barrier lasts. */
+const BARRIER_TIMEOUT_MS = 2000;
+/** How long a commit has to be seen waiting. */
+const SEE_WAITING_TIMEOUT_MS = 5000;
+/** How often the barrier's holders are counted. */
+const BARRIER_POLL_MS = 2;
+
+/** Commits barriers, and verifies that the standbys have flushed them. */
+export class Barrier {
+  readonly #ctx: Context;
+  readonly #files: ServerFiles;
+  readonly #observer: Observer;
+  #passedAtMs = 0;
+
+  constructor(
+    { ctx, files, observer }: ServerParts,
+    private readonly server: ServerControl,
+    private readonly syncStandbys: SyncStandbys,
+    private readonly failures: TakeoverFailures,
+  ) {
+    this.#ctx = ctx;
+    this.#files = files;
+    this.#observer = observer;
+  }
+
+  /** When the last barrier passed, on the monotonic clock. */
+  get passedAtMs(): number {
+    return this.#passedAtMs;
+  }
+
+  /**
+   * Commits a transaction, and waits until k of the rule's standbys have flushed it. They then have all earlier WAL too
+   * (R20). `after` is a running promotion, for which the commit waits.
+   */
+  async commit({ rule, seeWaiting }: Omit<StepOf<"barrier">, "kind">, after?: Promise<void>): Promise<void> {
+    const { pg, log, clock, scope: { signal } } = this.#ctx;
+    // A commit that returns proves nothing if PostgreSQL still ignores the list of standbys (T8).
+    if (seeWaiting) await this.#verifyStandbyList(rule);
+    const timeoutMs = BARRIER_TIMEOUT_MS;
+    const { lsn } = await pg.barrier({ timeoutMs, after }).catch((error) => {
+      // Near wraparound nobody can commit, so a WAL record without a transaction ID takes its place (T45).
+      if (lacksTransactionIds(error)) return pg.writeRecord({ timeoutMs });
+      if (!hasCode(error, "timeout")) throw error;
+      throw new InstanceError("timeout", "Its first commit waits for a standby to confirm it");
+    });
+
+    const checkHolders = async (): Promise<true | null> => {
+      const holders = await this.#countHolders(rule, lsn);
+      return holders >= rule.required ? true : null;
+    };
+    const isHeld = await pollUntil(checkHolders, {
+      clock,
+      timeoutMs,
+      everyMs: BARRIER_POLL_MS,
+      signal,
+    });
+    if (!isHeld) {
+      throw new InstanceError(
+        "timeout",
+        `Timed out after ${timeoutMs} ms waiting until ${rule.required} standbys hold the barrier`,
+      );
+    }
+
+    this.failures.clear();
+    this.server.recordBarrier(rule);
+    this.#observer.probe.writes.recordBarrier();
+    this.#passedAtMs = clock.nowMs();
+    log("info", "A test commit is confirmed", { rule: rule.number });
+  }
+
+  /** Verifies that commits wait for standbys, by watching one block under the placeholder. Then applies `rule` (T8). */
+  async #verifyStandbyList(rule: SyncRule): Promise<void> {
+    const { pg, log } = this.#ctx;
+    const limit = { timeoutMs: SEE_WAITING_TIMEOUT_MS };
+    try {
+      await this.syncStandbys.applyRule(null);
+      const isEnforced = await pg.isCommitWaiting(limit).catch((error) => {
+        if (!lacksTransactionIds(error)) throw error;
+        return pg.isListPublished(limit);
+      });
+      if (!isEnforced) throw new Error("Could not check that commits wait for standbys");
+    } catch (error) {
+      // Under the placeholder every commit blocks, including one that would fix this failure.
+      await this.#files.apply({ names: synchronousStandbyNames(rule) });
+      this.#files.recordLoaded({ rule: null });
+      throw error;
+    }
+
+    this.#files.confirmStandbyList();
+    log("info", "Checked that commits wait for standbys");
+    await this.syncStandbys.applyRule(rule);
+  }
+
+  /** Counts the rule's standbys that have flushed `lsn`. Two connections with the same name count once (T11). */
+  async #countHolders(rule: SyncRule, lsn: Lsn): Promise<number> {
+    if (rule.required === 0) return 0;
+    const { replication } = await this.#ctx.pg.status.observe(SHORT_QUERY);
+    const holders = new Set<string>();
+    for (const { name, flushLsn } of replication) {
+      const named = parseApplicationName(name);
+      if (named?.epoch !== rule.epoch || (flushLsn ?? 0) < lsn) continue;
+      if (hasDataDir(rule.standbys, named.copy)) holders.add(name);
+    }
+    return holders.size;
+  }
+}

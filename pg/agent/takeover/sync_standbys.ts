@@ -1,0 +1,88 @@
+/**
+ * Applies a sync rule to PostgreSQL's `synchronous_standby_names`. The new list is not relied on until a barrier has
+ * passed under it (R18, R20).
+ *
+ * @module
+ */
+import { describeQuorum } from "../../../base/mod.ts";
+import {
+  type ClusterState,
+  grantOf,
+  isRuleChanging,
+  mustReconnect,
+  nameOf,
+  parseApplicationName,
+  PLACEHOLDER_LIST,
+  synchronousStandbyNames,
+  type SyncRule,
+} from "../../cluster/mod.ts";
+import type { ServerFiles } from "../config/server_files.ts";
+import { type Context, SHORT_QUERY } from "../core/context.ts";
+import type { ServerParts } from "../steps/parts.ts";
+import type { ServerControl } from "../steps/server.ts";
+
+/** Sets the standbys for which commits wait. */
+export class SyncStandbys {
+  readonly #ctx: Context;
+  readonly #files: ServerFiles;
+
+  constructor({ ctx, files }: ServerParts, private readonly server: ServerControl) {
+    this.#ctx = ctx;
+    this.#files = files;
+  }
+
+  /** Sets `synchronous_standby_names` to a rule, or for null to the placeholder that blocks all commits (R18, R20). */
+  async applyRule(rule: SyncRule | null): Promise<void> {
+    const { log, server } = this.#ctx;
+    const files = this.#files;
+    const names = rule ? synchronousStandbyNames(rule) : PLACEHOLDER_LIST;
+    if (rule && server?.kind === "standby") return await this.#preparePromotion(rule, names);
+
+    const changed = await files.write({ names });
+    // The list in effect is unknown until the reload is confirmed.
+    if (changed) files.recordLoaded({ rule: null });
+    if (files.rendered.rule === null) await files.reloadSettings();
+    if (names === "") files.distrustStandbyList();
+    if (rule) await this.#terminateOldSenders(rule);
+    files.recordLoaded({ rule: rule?.number ?? 0 });
+    if (rule && changed) log("info", `Commits wait for ${describeWait(this.#ctx.state, rule)}`);
+  }
+
+  /**
+   * Prepares a standby for its promotion (R19). Writes are down, so three things run concurrently: saving the epoch,
+   * closing under the new sync rule, and creating the history files that make PostgreSQL choose the granted timeline
+   * (R17).
+   */
+  async #preparePromotion(rule: SyncRule, names: string): Promise<void> {
+    const { pg, state, store, log } = this.#ctx;
+    const grant = grantOf(state, rule.epoch);
+    await Promise.all([
+      store.enterEpoch(rule.epoch, grant ? { promotesTo: grant.timeline } : {}),
+      this.server.close({ names }),
+      grant ? pg.wal.createFillerHistory(grant.timeline) : null,
+    ]);
+    if (names === "") this.#files.distrustStandbyList();
+    this.#files.recordLoaded({ rule: rule.number });
+    log("info", `Commits will wait for ${describeWait(this.#ctx.state, rule)}`);
+  }
+
+  /**
+   * Terminates walsenders that may still use the old list. Commits that they released must precede the barrier, or it
+   * would not prove that the new rule's standbys hold them (R18, R20).
+   */
+  async #terminateOldSenders(rule: SyncRule): Promise<void> {
+    const { state, pg } = this.#ctx;
+    if (!isRuleChanging(state)) return;
+    const { replication } = await pg.status.observe(SHORT_QUERY);
+    await pg.sessions.terminateWalSenders(
+      replication.map(({ name }) => name).filter((name) => {
+        const named = parseApplicationName(name);
+        return named !== null && mustReconnect(state, rule, named.copy);
+      }),
+    );
+  }
+}
+
+function describeWait(state: ClusterState, { required, standbys }: SyncRule): string {
+  return describeQuorum(required, standbys.map(({ id }) => nameOf(state, id)));
+}

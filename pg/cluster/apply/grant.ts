@@ -1,0 +1,127 @@
+/**
+ * Applies a grant, which names the next primary (R17). A wrong grant would lose acknowledged commits, so the evidence
+ * on which the leader has chosen the winner is checked again here.
+ *
+ * @module
+ */
+import type { GrantCommand } from "../commands.ts";
+import type { Draft } from "../draft.ts";
+import { type Grant, type GrantProof, MAX_GRANTS, type ProposedRule } from "../epoch.ts";
+import { isSameDataDir } from "../identifiers.ts";
+import { isBelowFlushed, mayContinueTimeline } from "../lineage.ts";
+import { newestRule, uncoveredRules } from "../rules.ts";
+import { amendRecord, type ClusterState, grantOf, patchMember, recordOf, type Transition } from "../state.ts";
+
+/** Grants an epoch, once (R2, R10, R17). */
+export function grantEpoch(state: ClusterState, command: GrantCommand): Transition {
+  const { phase } = state;
+  const { epoch, winner, timeline, parent, startLsn } = command;
+  if (phase.kind !== "sealing" || phase.epoch !== epoch) return "That attempt is over";
+  if (phase.attempt.kind === "upgrade") return "No epoch is granted during the pause of an upgrade";
+  const registered = withWinner(state, command);
+  if (typeof registered === "string") return registered;
+
+  // PostgreSQL would mistake two histories with one timeline ID for the same history (T27).
+  const highest = Math.max(1, ...state.grants.map((grant) => grant.timeline));
+  const isContinued = timeline === highest && mayContinueTimeline(state, winner, parent);
+  if (timeline <= highest && !isContinued) return `Timeline ${timeline} was granted before`;
+  const refusal = refuseUncovered(state, command);
+  if (refusal !== null) return refusal;
+
+  const grant: Draft<Grant> = {
+    epoch,
+    winner,
+    timeline,
+    parent,
+    startLsn,
+    promoted: false,
+    proof: proofOf(state, command),
+  };
+
+  // The winner has no WAL of an epoch that had opened. Nodes that do have some must not be rewound (R38).
+  const lastOpened = newestRule(state)?.epoch ?? 0;
+  if (command.coverage === "covered" && parent < lastOpened) grant.lostEpoch = lastOpened;
+
+  let next = startEpoch(registered, grant, command);
+  // A forced grant abandons the older rules, which could never be covered (R31).
+  if (command.coverage === "forced") next = { ...next, rules: next.rules.slice(-1) };
+  return recordGrant(next, command);
+}
+
+/** Adds a grant and its first sync rule. The older rules stay in effect until the epoch opens (R1). */
+export function startEpoch(
+  state: ClusterState,
+  grant: Grant,
+  { standbys, required }: ProposedRule,
+): ClusterState {
+  const number = state.lastRule + 1;
+  const { epoch, winner } = grant;
+  return {
+    ...state,
+    phase: { kind: "granted", epoch },
+    grants: [...state.grants, grant].slice(-MAX_GRANTS),
+    rules: [...state.rules, { number, epoch, primary: winner, standbys, required }],
+    lastRule: number,
+    flushed: required === 0 || grant.proof === "none" ? null : state.flushed,
+  };
+}
+
+/** Adds the winner, and why it won, to the epoch's history record. */
+function recordGrant(state: ClusterState, command: GrantCommand): ClusterState {
+  const { epoch, winner, timeline, startLsn, atMs } = command;
+  const record = recordOf(state, epoch);
+  if (!record) return state;
+
+  // Only the winner tells a failover from a restart.
+  let { kind } = record;
+  if (kind === "failover" || kind === "restart") kind = record.from === winner.id ? "restart" : "failover";
+  return amendRecord(state, epoch, {
+    to: winner.id,
+    timeline,
+    startLsn,
+    sealed: command.sealed,
+    why: command.why,
+    gaveUp: command.gaveUp,
+    possibleLoss: command.possibleLoss,
+    damage: command.damage,
+    grantedAtMs: atMs,
+    kind,
+  });
+}
+
+/** Which seals show that the winner has every acknowledged commit. */
+function proofOf(state: ClusterState, { coverage, parent, sealed }: GrantCommand): GrantProof {
+  if (coverage !== "covered") return "none";
+  const primary = grantOf(state, parent)?.winner ?? null;
+  const isSealed = sealed.some((seal) => isSameDataDir(seal, primary) && seal.position?.epoch === parent);
+  return isSealed ? "primary" : "standbys";
+}
+
+/**
+ * Checks that the winner's data directory is its registered one. A forced grant registers the data directory instead
+ * (R3, R31).
+ */
+function withWinner(state: ClusterState, { winner: { id, incarnation }, coverage }: GrantCommand): Transition {
+  const member = state.members.get(id);
+  if (!member) return "The winner is no member any more";
+  if (member.incarnation === incarnation) return state;
+  return coverage === "forced"
+    ? patchMember(state, id, { ...member, incarnation })
+    : "The winner has another data directory by now";
+}
+
+/** Checks coverage a second time, so that a bug in the policy cannot commit a grant that loses data. */
+function refuseUncovered(state: ClusterState, { coverage, sealed, parent, startLsn }: GrantCommand): string | null {
+  const { phase } = state;
+  switch (coverage) {
+    case "covered": {
+      const [first] = uncoveredRules(state, sealed);
+      if (first) return `Rule ${first.number} is not covered`;
+      return isBelowFlushed(state, { epoch: parent, lsn: startLsn })
+        ? "The winner lacks WAL that standbys had flushed"
+        : null;
+    }
+    case "forced":
+      return phase.kind === "sealing" && phase.attempt.kind === "forced" ? null : "No operator has allowed data loss";
+  }
+}

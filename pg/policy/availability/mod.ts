@@ -1,0 +1,8 @@
+/**
+ * Assesses for status and health checks whether the cluster accepts writes (`writability.ts`), and which failures it
+ * would survive (`fault_tolerance.ts`).
+ *
+ * May import: base, pg/cluster, pg/policy, pg/policy/report.
+ *
+ * @module
+ */

@@ -1,0 +1,170 @@
+/**
+ * Decides which sealed nodes of an attempt may become primary (R16). Safety needs only that the winner has the highest
+ * position in a set that covers every sync rule. This module picks such a set, and `choose_winner.ts` breaks ties.
+ *
+ * @module
+ */
+import type { Lsn } from "../../base/mod.ts";
+import {
+  type ClusterState,
+  comparePositions,
+  type Coverage,
+  type DatabaseNode,
+  type DataDirId,
+  dataDirIdOf,
+  type EpochEndReason,
+  type HistoryRecord,
+  isBelowFlushed,
+  isSameDataDir,
+  type MemberId,
+  type MemberPosition,
+  type Position,
+  recordOf,
+  relationTo,
+  type SealedAt,
+  type SealingPhase,
+  siteOf,
+  uncoveredRules,
+} from "../cluster/mod.ts";
+
+/** A member that is sealed for the current attempt. */
+export interface SealedMember {
+  readonly member: DatabaseNode;
+  readonly copy: DataDirId;
+  readonly position: Position;
+  readonly replayLsn: Lsn;
+  readonly isAlive: boolean;
+  /** Whether its PostgreSQL runs as a standby. */
+  readonly isRunning: boolean;
+  /**
+   * Whether it is stopped after a primary's clean shutdown. If neither holds, it needs a recovery of unknown length.
+   */
+  readonly isShutDown: boolean;
+  /** Whether no client can log in on this member. */
+  readonly refusesLogins: boolean;
+  /** Whether another sealed member could not connect to its PostgreSQL. */
+  readonly isUnreachable: boolean;
+  /** How many failover slots it could serve. */
+  readonly logicalSlots?: number;
+}
+
+/** Failures after which a member may serve as a standby, but should not become primary again at once. */
+const PERSISTENT_FAILURES: readonly EpochEndReason[] = [
+  "postmaster_hung",
+  "system_error",
+  "disk_full",
+  "takeover_failed",
+  "open_failed",
+  "unreachable",
+  "requested",
+  "forced",
+];
+
+/**
+ * The sealed members to choose the winner from. Dead members, members in crash recovery, those that can't be reached or
+ * could not open, and a primary that just had a persistent failure are left out if the others cover every sync rule.
+ * WAL that only they hold was never acknowledged (R2), and otherwise the cluster could wait for them, or see them fail
+ * again, forever.
+ */
+export function selectCandidates(
+  state: ClusterState,
+  phase: SealingPhase,
+  all: readonly SealedMember[],
+  others: readonly SealedAt[],
+  coverage: Coverage,
+): readonly SealedMember[] {
+  const alive = all.filter(({ isAlive }) => isAlive);
+  if (coverage === "forced") return hasPossibleWinner(state, alive, coverage) ? alive : all;
+
+  const failed = failedPrimaryOf(state, phase);
+  const healthy = alive.filter(({ member }) => member.id !== failed);
+  const failedWinners = failuresSinceOpening(state).filter(({ reason }) => reason === "open_failed").map(({ from }) =>
+    from
+  );
+  const promising = healthy.filter(({ member: { id }, isUnreachable }) =>
+    id === targetOf(phase) || (!isUnreachable && !failedWinners.includes(id))
+  );
+
+  // Try the most selective set first, and each set first without the nodes that need a recovery.
+  const choices = [promising, healthy, alive].flatMap((subset) => [subset.filter(isReady), subset]);
+  const suffices = (subset: readonly SealedMember[]): boolean => {
+    const coversRules = uncoveredRules(state, [...subset.map(toSealedAt), ...others]).length === 0;
+    const reachesFlushed = subset.some(({ position }) => !isBelowFlushed(state, position));
+    return coversRules && reachesFlushed && hasPossibleWinner(state, subset, coverage);
+  };
+  return choices.find(suffices) ?? all;
+}
+
+/** The records of the winners that were replaced before they had opened, since a primary last did. */
+export function failuresSinceOpening({ history }: ClusterState): HistoryRecord[] {
+  const lastOpened = history.findLastIndex(({ openedAtMs }) => openedAtMs !== null);
+  // A record says why the epoch before it has ended, so the one after the opening is about an open primary.
+  return history.slice(lastOpened + 2);
+}
+
+/** Whether a member can take over without a recovery first. */
+export function isReady({ isRunning, isShutDown }: SealedMember): boolean {
+  return isRunning || isShutDown;
+}
+
+/** The member that an operator has named, or that restarts; null for none. */
+export function targetOf({ attempt }: SealingPhase): MemberId | null {
+  return attempt.kind === "automatic" ? null : attempt.target;
+}
+
+/** The primary that just had a persistent failure, or that an operator wants replaced; 0 for none. */
+export function failedPrimaryOf(state: ClusterState, phase: SealingPhase): MemberId {
+  const record = recordOf(state, phase.epoch);
+  const isPersistent = record !== undefined && record.from !== targetOf(phase) &&
+    PERSISTENT_FAILURES.includes(record.reason);
+  return isPersistent ? record.from : 0;
+}
+
+/** Whether an eligible member among `subset` has the highest position or can catch up to it. */
+function hasPossibleWinner(state: ClusterState, subset: readonly SealedMember[], coverage: Coverage): boolean {
+  const best = mostAdvanced(subset);
+  if (best === null) return false;
+  const canReachBest = (candidate: SealedMember): boolean =>
+    comparePositions(candidate.position, best.position) === 0 || (best.isAlive && canCatchUp(state, candidate, best));
+  return subset.some((candidate) => mayWin(state, candidate, coverage) && canReachBest(candidate));
+}
+
+/** Whether a node can fetch the WAL that it lacks from `best`. One that has diverged cannot. */
+export function canCatchUp(state: ClusterState, { position }: SealedMember, best: SealedMember): boolean {
+  return relationTo(state, position, best.position.epoch).kind === "prefix";
+}
+
+/** Converts a sealed member to the form stored in a grant. */
+export function toSealedAt({ copy, position }: SealedMember): SealedAt & MemberPosition {
+  return { ...copy, position };
+}
+
+/** The first member with the highest position; null if the list is empty. */
+export function mostAdvanced(sealed: readonly SealedMember[]): SealedMember | null {
+  let best: SealedMember | null = null;
+  for (const candidate of sealed) {
+    if (!best || comparePositions(candidate.position, best.position) > 0) best = candidate;
+  }
+  return best;
+}
+
+/**
+ * Whether a member may become primary. No sync rule could count on an unregistered data directory (R3), so such a data
+ * directory may win only a forced failover, where no other may be left (R31).
+ */
+export function mayWin(state: ClusterState, { member, copy, isAlive }: SealedMember, coverage: Coverage): boolean {
+  const isRegistered = isSameDataDir(dataDirIdOf(state, member.id), copy);
+  return isAlive && isEligibleNow(state, member) && (isRegistered || coverage === "forced");
+}
+
+/** Whether the operator lets a member become primary. */
+export function isEligible({ tags, maintenance, leaving, isRemote }: DatabaseNode): boolean {
+  return !tags.nofailover && !maintenance && !leaving && !isRemote;
+}
+
+/** Whether a member may win this attempt. A remote one may only if the attempt's target is in its site (R46). */
+export function isEligibleNow({ phase, members }: ClusterState, { isRemote, ...member }: DatabaseNode): boolean {
+  const target = phase.kind === "sealing" ? members.get(targetOf(phase) ?? 0) : undefined;
+  const isInTargetSite = target !== undefined && siteOf(target) === siteOf(member);
+  return isEligible(member) && (!isRemote || isInTargetSite);
+}

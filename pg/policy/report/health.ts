@@ -1,0 +1,64 @@
+/**
+ * The parts of an agent's report that carry the results of its checks: of the server, of client logins and of the
+ * network. The checks are independent, so any combination of their fields may occur.
+ *
+ * @module
+ */
+import type { Epoch, EpochEndDetail, EpochEndReason, MemberId } from "../../cluster/mod.ts";
+import type { NodeCondition } from "./node_condition.ts";
+
+/** Why a primary cannot continue its epoch. */
+export interface PrimaryFailure {
+  readonly reason: EpochEndReason;
+  readonly detail: EpochEndDetail;
+  /** For `open_failed`: a value that is equal for two winners that failed in the same way. */
+  readonly cause?: string;
+}
+
+/** The node's failures, and the results of its checks. */
+export interface HealthReport {
+  /** Set if the member has failed as a primary. */
+  readonly failure?: PrimaryFailure & { readonly epoch: Epoch };
+  /** Why the node is not serving; null if it is healthy. */
+  readonly trouble: NodeCondition | null;
+  /** Set while PostgreSQL runs and does not answer. */
+  readonly isUnanswered?: true;
+  /** Whether the node has a local system error; absent until its PostgreSQL has been checked (R9). */
+  readonly hasSystemError?: boolean;
+  /** Whether a database cannot be opened on this node. It affects status, but not failover. */
+  readonly hasFailedDatabase?: boolean;
+  /** The agent's or the postmaster's longest recent wait for the CPU; absent for none. */
+  readonly cpuWaitMs?: number;
+  /** Set while the disk has enough free space to take over from a full one. */
+  readonly hasRoom?: boolean;
+  /** A primary's first few subscriptions that could lose rows in a failover; absent for none (T40). */
+  readonly unsafeSubscriptions?: readonly { readonly name: string; readonly database: string }[];
+}
+
+/** Whether clients can log in. */
+export interface LoginReport {
+  /** Set while a standby is closed to clients, which it may be although it streams. */
+  readonly isClosed?: true;
+  /** Why clients cannot log in although the server is open; absent if they can. */
+  readonly loginsRefused?: string;
+  /** Set while the login checks keep timing out, for example on a locked catalog. */
+  readonly areLoginsUnknown?: true;
+  /** Why a primary's agent can't open a new session, and how to fix that. No successor could open. */
+  readonly agentRefused?: string;
+  /** Set while all connection slots for clients are taken. Open sessions continue, so the node stays ready. */
+  readonly isFull?: boolean;
+  /** The version of the configuration whose pg_hba rules are in effect; 0 for the node's own file. */
+  readonly hbaVersion?: number;
+  /** The version whose pg_hba rules this member's PostgreSQL refuses. */
+  readonly hbaRefusedVersion?: number;
+}
+
+/** Which other nodes this one can reach. */
+export interface NetworkReport {
+  /** The streaming standbys to whose PostgreSQL this member cannot connect. */
+  readonly unreachable?: readonly MemberId[];
+  /** The members of the Raft group that this one is not in contact with; absent for none. */
+  readonly unreachedNodes?: readonly MemberId[];
+  /** How long ago this member has last connected to each standby's PostgreSQL; absent if its last try has failed. */
+  readonly connectedMs?: Readonly<Record<MemberId, number>>;
+}

@@ -1,0 +1,49 @@
+/**
+ * The part of an agent's report that coordinates a switchover or restart. Before PostgreSQL stops, each router queues
+ * new statements and lets open transactions finish, so that its sessions can move to another server (R36).
+ *
+ * @module
+ */
+import type { Epoch } from "../../cluster/mod.ts";
+
+/** The coordination of switchovers and restarts. */
+export interface PlannedStopReport {
+  /** Set once the agent has begun to shut down, together with PostgreSQL or not. */
+  readonly isStopping?: true;
+  /** A random ID, set while this standby waits for the routers to hold its sessions before it stops (R36). */
+  readonly serverStop?: string;
+  /** The pending switchover, if this standby has nothing left to do for it; else 0. */
+  readonly readyForSwitchover: number;
+  /** The logical slots with `failover = true` that this server could serve as a primary; absent for none. */
+  readonly logicalSlots?: readonly string[];
+  readonly unlogged?: UnloggedReport;
+  /** Absent without a router. */
+  readonly router?: RouterReport;
+}
+
+/** The router's part of a report. */
+export interface RouterReport {
+  /** The planned stop that `stage` refers to; null for none. */
+  readonly stop: string | null;
+  readonly stage: RouterStage;
+  /** The longest time that this router takes from a prepared stop to `held`. */
+  readonly patienceMs: number;
+}
+
+/** A router's progress towards a planned stop. */
+export type RouterStage =
+  /** A long transaction is open. */
+  | "waiting"
+  /** No long transaction is open. */
+  | "quiet"
+  /** New statements are queued, while open transactions finish. */
+  | "holding"
+  /** The stop may begin. */
+  | "held";
+
+/** What a primary's unlogged relations held when it shut down cleanly. */
+export interface UnloggedReport {
+  readonly epoch: Epoch;
+  /** The files with content, as `DATABASE_OID/FILENODE`; null if they could not be listed. */
+  readonly filled: readonly string[] | null;
+}
