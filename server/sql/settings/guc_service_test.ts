@@ -56,7 +56,7 @@ async function bench(): Promise<Bench> {
           : [...files].map(([name, setting]) => ({ name: `pgraft.${name}`, setting })),
       ),
     files: {
-      setPlaceholders: (all: Map<string, string>) => written.push(new Map(all)) > 0,
+      parameters: { setPlaceholders: (all: Map<string, string>) => written.push(new Map(all)) > 0 },
     },
   };
   Object.assign(node, {
