@@ -17,7 +17,10 @@ Deno.test("an adopted server without TLS has its rules changed, and grows", asyn
   );
   const ctl = 'pgraft ctl --config "$ROOT/node1/pgraft.conf"';
   const logIn = (role: string, code: number): Promise<string> =>
-    server.run(`cd /; runuser -u nobody -- psql -p ${server.port} -U ${role} postgres -c ''`, code);
+    server.run(
+      `cd /; runuser -u nobody -- psql -h /var/run/postgresql -p ${server.port} -U ${role} postgres -c ''`,
+      code,
+    );
 
   await t.step("the dry run says that archive_command gets no variables", async () => {
     await server.run("rm -f pg/environment");
