@@ -79,7 +79,7 @@ export function formatProblems(cases: readonly TestCase[]): string[] {
 
 /** The error of a cluster test consists of the nodes' logs, and the failed assertion is its cause. */
 function summarize(error: string): string {
-  const start = Math.max(0, error.indexOf("Caused by:"));
+  const start = error.startsWith("AssertionError") ? 0 : Math.max(0, error.indexOf("Caused by:"));
   return error.slice(start, start + MAX_ERROR_CHARACTERS);
 }
 
