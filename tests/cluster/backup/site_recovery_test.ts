@@ -1,4 +1,5 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
+import { globSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { listNames, present } from "../../../base/mod.ts";
 import { runMain } from "../../kits/cli/cli_kit.ts";
@@ -7,7 +8,14 @@ import { okValue, until } from "../../kits/nodes/mod.ts";
 import { getStatus } from "../../kits/nodes/node_kit.ts";
 import { RUN_PGRAFT } from "../../kits/nodes/program.ts";
 import { localCommandOf, type RecoverOutput } from "../../kits/nodes/recover_kit.ts";
-import { BACKUP_WAIT_MS, makeTestTarget, onPrimary, untilRestorable } from "../../kits/postgres/backup_kit.ts";
+import {
+  BACKUP_WAIT_MS,
+  flagsOfNode,
+  makeTestTarget,
+  onPrimary,
+  startWithNodeFlags,
+  untilRestorable,
+} from "../../kits/postgres/backup_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { ARCHIVE } from "../../wording/patterns/archive.ts";
 import { RECOVER } from "../../wording/patterns/recover.ts";
@@ -129,7 +137,9 @@ Deno.test("a site goes on with its best copy, although another member has the ne
 
 Deno.test("a site that was cut off recovers once, and the old site stays out (R48)", async (t) => {
   await using target = await makeTestTarget();
-  await withPgCluster({ ...LAYOUT, flags: { ...target.flags, "backup-test-interval": "0" } }, async (cluster) => {
+  // Database nodes override this site.
+  const flags = { ...target.flags, "backup-test-interval": "0", "node-site": "a" };
+  await withPgCluster({ ...LAYOUT, flags }, async (cluster) => {
     const { a, b, run, assertRecovered } = await addSite(cluster);
     await untilRestorable(cluster);
     await lose(b);
@@ -137,7 +147,12 @@ Deno.test("a site that was cut off recovers once, and the old site stays out (R4
     for (const { agent } of a) await cluster.lead(agent);
     const { primary, epoch } = await cluster.opened();
     for (let n = 0; n < 200; n++) okValue(await primary.agent.client.put("unseen", `${n}`));
-    okValue(await primary.agent.client.request("POST", "/v1/nodes/1/key"));
+    // A database node would add commits, for its replication role.
+    const witness = await cluster.cluster.join(5);
+    await until(async () => okValue(await primary.agent.client.request("DELETE", "/v1/nodes/5")), {
+      what: "the witness has joined and is removed",
+    });
+    await witness.kill();
     primary.killPostmaster();
     await cluster.opened(epoch);
     await onPrimary(cluster, INSERT);
@@ -147,6 +162,13 @@ Deno.test("a site that was cut off recovers once, and the old site stays out (R4
     await lose(a);
     await target.setBlocked(false);
     await start(b);
+
+    await t.step("--skip-archive is refused while the archive grows", async () => {
+      const outputs: string[] = [];
+      // Only a node with the newest log gets as far as the archive.
+      for (const node of b) outputs.push(await recoverWhileArchiving(node, target.path));
+      assert(outputs.some((output) => ARCHIVE.stillGrowing.test(output)), outputs.join("\n"));
+    });
 
     await t.step("of two commands at once, one goes on", async () => {
       const outputs = await Promise.all(b.map(({ id }) => run(id, `${RECOVER_COMMAND} --skip-archive`)));
@@ -175,6 +197,18 @@ Deno.test("a site that was cut off recovers once, and the old site stays out (R4
     await t.step("with --rewind it keeps the WAL", () => assertRewinds(cluster, 1, 200));
   });
 });
+
+/** Hides the newest WAL object until `recover` is watching the archive. Returns the exit code and the output. */
+async function recoverWhileArchiving(node: PgNode, repository: string): Promise<string> {
+  const newest = present(globSync(`${repository}/*/wal/*/*-*-*-*`).sort().at(-1), "a WAL object");
+  const hidden = join(repository, "hidden");
+  await Deno.rename(newest, hidden);
+  await using recovery = startWithNodeFlags(flagsOfNode(node), `pgraft ${RECOVER_COMMAND} --skip-archive`);
+  await until(() => recovery.status() ?? ARCHIVE.watching.exec(recovery.output()), { what: "it reads the archive" });
+  await Deno.rename(hidden, newest);
+  const { code } = await until(() => recovery.status(), { what: "recover exits", timeoutMs: BACKUP_WAIT_MS });
+  return `${code}: ${recovery.output()}`;
+}
 
 /** Returns the command's output, once the new member has so many rows. */
 async function replace(cluster: PgCluster, id: number, flag: string, rows: number): Promise<string> {

@@ -22,6 +22,7 @@ export const ARCHIVE = {
   severalListed: (first: string | undefined, second: string | undefined): RegExp =>
     new RegExp(`several archives.*--archive.*${first}.*${second}`, "s"),
   stillGrowing: /^1: [^]*The archive grows/,
+  watching: /Watching the archive/,
   unreadable: /can't be read .*--skip-archive/,
   walFetched: /taking it from the archive/,
   walFetchedAfterRewind: /Rewound to[^]*taking it from the archive/,
