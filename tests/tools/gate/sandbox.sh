@@ -54,4 +54,4 @@ trap clean_up EXIT
 env --default-signal "$@" </dev/null 2>&1 &
 job=$!
 { read -r || kill -KILL "$job"; } <&0 &>/dev/null &
-wait "$job"
+wait "$job" 2>/dev/null
