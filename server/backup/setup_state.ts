@@ -42,7 +42,7 @@ export function applySetup(state: SetupState, command: SetupCommand): SetupState
   switch (command.type) {
     case "share":
       // Only the first offer counts, and none after an operator has set or removed the credentials.
-      if (state.fallback !== undefined) return state;
+      // So an existing `fallback`, even null, overrides this one.
       return { fallback: command.credentials, ...state };
     case "prepare":
       return { ...state, credentials: command.former, next: { way: command.way, credentials: command.credentials } };
