@@ -131,7 +131,10 @@ Deno.test(
       const left = pidsIn(staging);
       assert(left.length > 0);
       kit.defer(() => slow);
-      await made.instance.bootstrap.initialize();
+      // A killed node cleans nothing up. Here that would race with its successor.
+      made.instance.data.clearStaging = () => Promise.resolve();
+      const successor = await kit.make("a");
+      await successor.instance.bootstrap.initialize();
       await slow;
       assertEquals(pidsIn(staging), []);
       assertEquals(allProcessTitles().includes(staging), false);

@@ -1,4 +1,5 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
+import { tmpdir } from "node:os";
 import { basename, dirname, join } from "node:path";
 import { listNames, removeIfExists } from "../../base/mod.ts";
 import {
@@ -15,10 +16,14 @@ import {
 import { createInstance } from "../../pg/instance/instance.ts";
 import { INSTANCE } from "../wording/patterns/instance.ts";
 
+/** The runner may have put TMPDIR in /dev/shm, which these tests use as the WAL disk. */
+function withKitOnDisk(test: (kit: InstanceKit) => Promise<void>): Promise<void> {
+  return withKit(test, tmpdir().startsWith("/dev/shm/") ? "/tmp" : tmpdir());
+}
+
 /** A directory on another mount than the kit's, which needs no root. */
 async function otherDisk(kit: InstanceKit): Promise<string> {
-  const isKitInMemory = Deno.env.get("TMPDIR")?.startsWith("/dev/shm/");
-  const disk = await Deno.makeTempDir({ dir: isKitInMemory ? "/tmp" : "/dev/shm" });
+  const disk = await Deno.makeTempDir({ dir: "/dev/shm" });
   kit.defer(() => removeIfExists(disk));
   return disk;
 }
@@ -30,7 +35,7 @@ function walOf(dataDir: string): Promise<string> {
 Deno.test(
   "each copy from an agent's stream has its own WAL directory, which goes with it",
   () =>
-    withKit(async (kit) => {
+    withKitOnDisk(async (kit) => {
       const walDir = await otherDisk(kit);
       const source = await kit.primary("a");
       await source.instance.slots.setSlots(["pgraft_b"]);
@@ -80,7 +85,7 @@ Deno.test(
 Deno.test(
   "the operator's own link stays until wal_dir leads elsewhere, and its files are not removed",
   () =>
-    withKit(async (kit) => {
+    withKitOnDisk(async (kit) => {
       const walDir = await otherDisk(kit);
       const made = await kit.initialized("a");
       const [link, own] = [join(made.dataDir, "pg_wal"), join(kit.root, "own")];

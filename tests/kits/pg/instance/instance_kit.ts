@@ -1,3 +1,4 @@
+import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { findAccount, listPids, pidsIn, pollUntil, readCommandLine, systemClock } from "../../../../base/mod.ts";
@@ -231,14 +232,14 @@ async function runFileAsUser(): Promise<string> {
   return code === 0 ? "" : `As an ordinary user the tests of this file fail, or can't be run:\n${stdout}${stderr}`;
 }
 
-/** Runs a test with an instance kit, and cleans up even after a failure. */
-export async function withKit(test: (kit: InstanceKit) => Promise<void>): Promise<void> {
+/** Runs a test with an instance kit in a new directory below `parent`, and cleans up even after a failure. */
+export async function withKit(test: (kit: InstanceKit) => Promise<void>, parent = tmpdir()): Promise<void> {
   if (Deno.uid() === 0) {
     const failure = await (asUser.outcome ??= runFileAsUser());
     if (failure !== "") throw new Error(failure);
     return;
   }
-  const root = await Deno.makeTempDir({ prefix: "pgraft-instance-" });
+  const root = await Deno.makeTempDir({ dir: parent, prefix: "pgraft-instance-" });
   const undo: (() => Promise<unknown> | void)[] = [];
   try {
     await Deno.chmod(root, 0o755);
