@@ -1,0 +1,158 @@
+import { assert, assertEquals, assertMatch } from "@std/assert";
+import { join } from "node:path";
+import { listNames } from "../../../base/mod.ts";
+import { nodeAccount } from "../../../cli/lab/cluster.ts";
+import { docBlock } from "../../kits/docs/mod.ts";
+import { type InitMachine, joinTokensIn, openInitShell } from "../../kits/nodes/init_kit.ts";
+import { until } from "../../kits/nodes/mod.ts";
+import { listing, ownerOf } from "../../kits/postgres/fault_kit.ts";
+import { findProgram } from "../../kits/programs.ts";
+import { INIT } from "../../wording/patterns/init.ts";
+import { MEMBERS } from "../../wording/patterns/members.ts";
+
+/** The test starts the nodes itself. */
+const NO_SERVICE = { "sudo systemctl enable --now pgraft": "" };
+
+// Every other cluster of the suite is made by pgraft init too.
+Deno.test("pgraft init makes a cluster:", async (t) => {
+  await using shell = await openInitShell();
+  const { run, serve, machine } = shell;
+  const [one, two, three, four] = [machine("a"), machine("b"), machine("c"), machine("d")];
+  const psql = findProgram("psql");
+  const ctl = (at: InitMachine, words: string): Promise<string> => run(`pgraft ctl --config ${at.config} ${words}`);
+  const eventually = (what: string, look: () => Promise<string>, pattern = /^/): Promise<void> =>
+    until(async () => assertMatch(await look(), pattern), { what, timeoutMs: 180_000, vain: shell.failure });
+  const query = (at: InitMachine, sql: string): Promise<string> =>
+    run(docBlock("docs/start/linux.md#login", {
+      "ctl status": `ctl --config ${at.config} status`,
+      "/etc/pgraft": one.directory,
+      "10.0.0.1": "127.0.0.1",
+      "port=7432": `port=${at.routerPort}`,
+      "psql": psql,
+      "select current_user": sql,
+    }));
+  const joinAs = (at: InitMachine, token: string, code = 0): Promise<string> =>
+    run(docBlock("docs/start/linux.md#join", { TOKEN: `${token} ${at.flags}`, ...NO_SERVICE }), code);
+  const newToken = async (): Promise<string> => {
+    const script = docBlock("docs/start/init.md#token", { ctl: `ctl --config ${two.config}` });
+    return joinTokensIn(await until(() => run(script), { what: "a token is made" })).join();
+  };
+  const streaming = (at: InitMachine): Promise<void> =>
+    eventually("two standbys stream", () => ctl(at, "status"), /streaming[^]*streaming/);
+
+  const first = docBlock("docs/start/linux.md#first", { "--address 10.0.0.1": one.flags, ...NO_SERVICE });
+  const printed = await run(`umask 077\n${first}`);
+  const [second = "", third = ""] = joinTokensIn(printed);
+  const firstNode = serve(one);
+
+  await t.step("only the node's user and root can read the secrets", async () => {
+    for (const name of ["secret", "ca.key", "node.key", "first_user.password"]) {
+      const { mode, uid } = await Deno.stat(join(one.directory, name));
+      assertEquals([(mode ?? 0) & 0o777, uid], [nodeAccount() ? 0o640 : 0o600, Deno.uid()]);
+    }
+  });
+
+  await t.step("a second run overwrites nothing", async () => {
+    assertMatch(await run(first, 1), INIT.configExists);
+  });
+
+  await t.step("two nodes join, and mistakes do not use their tokens up", async () => {
+    await joinAs(two, second);
+    const wrongPin = third.replace(/.(?=.@)/, (letter) => letter === "A" ? "B" : "A");
+    assertMatch(await joinAs(three, wrongPin, 1), INIT.keyMismatch);
+    assertMatch(await joinAs(three, `${third} --node-name node1`, 1), INIT.nameTaken);
+    {
+      using _taken = Deno.listen({ hostname: "127.0.0.1", port: Number(three.routerPort) });
+      assertMatch(await joinAs(three, third, 1), INIT.routerPortTaken);
+    }
+    assertMatch(await joinAs(three, third), INIT.configuredNode3);
+    serve(two);
+    serve(three);
+    await streaming(one);
+  });
+
+  await t.step("a client logs in with the printed line, and writes through another node", async () => {
+    const line = /PGPASSWORD.*/.exec(printed)?.[0].replace("psql", psql);
+    await eventually("it logs in", () => run(`${line} -Atc 'select current_user'`), /^app$/m);
+    await eventually("it writes", () => query(three, "create table if not exists t as select 6 * 7 as answer"));
+  });
+
+  await t.step("another member refuses a used token", async () => {
+    // A token ends with the pin and the address of the member that made it.
+    const member = /.{43}@.*/;
+    const atTwo = second.replace(member, member.exec(await newToken())?.[0] ?? "");
+    assertMatch(await joinAs(four, atTwo, 1), INIT.tokenUsed);
+    assertEquals(await listNames(four.directory), []);
+  });
+
+  await t.step("the first node does not found a second cluster on an empty disk", async () => {
+    await run(`pgraft stop --postgres --config ${one.config}`);
+    assert((await firstNode.ended).success);
+    await run(`rm -r ${one.directory}/data/*`);
+    assertMatch(await run(`exec pgraft serve --config ${one.config}`, 1), INIT.wouldBootstrapSecondCluster);
+  });
+
+  await t.step("a machine replaces the first node, whose removal revokes older tokens", async () => {
+    const older = await newToken();
+    await eventually("node 1 is removed", () => ctl(two, "nodes remove 1 --yes || true"), MEMBERS.removedOrUnknown);
+    assertMatch(await joinAs(four, older, 1), INIT.tokenRevoked);
+    assertMatch(await joinAs(four, await newToken()), INIT.configuredNode4);
+    await Deno.remove(join(four.directory, "data", "node.crt"));
+    serve(four);
+    await streaming(four);
+    await eventually("it reads", () => query(four, "table t"), /^ +42$/m);
+  });
+
+  await t.step("a member leaves another cluster's database in its directory alone", async () => {
+    const dataDir = join(four.directory, "data", "pg");
+    await run(`pgraft stop --postgres --config ${four.config}; rm -r ${dataDir}`);
+    const { success } = await new Deno.Command(findProgram("initdb"), {
+      args: ["-D", dataDir, "-A", "trust", "--no-sync"],
+      cwd: "/",
+      ...ownerOf("postgres"),
+    }).output();
+    assert(success);
+    const before = await listing(dataDir);
+    serve(four);
+    await eventually("it says so", () => ctl(four, "status"), INIT.databaseOfOtherCluster);
+    assertEquals(await listing(dataDir), before);
+    await Deno.rename(dataDir, join(shell.root, "foreign"));
+    await streaming(four);
+  });
+});
+
+Deno.test("pgraft init asks on a terminal, and again after a wrong answer", async () => {
+  await using shell = await openInitShell();
+  const { settings, config } = shell.machine("node1");
+  const tmux = (words: string): Promise<string> => shell.run(`tmux -f /dev/null -S tmux.sock ${words}`);
+  const script = docBlock("docs/start/init.md#directory", { "--address 127.0.0.1": settings, serve: "serve --check" });
+  await tmux(`new-session -d -x 200 -y 200 sh -c '${script} echo "ended with $?"; read line'`);
+  try {
+    for (
+      const [prompt, answer] of [
+        [INIT.tokenPrompt, ""],
+        [INIT.addressPrompt, "0.0.0.0"],
+        [INIT.addressPromptRepeated, "127.0.0.1"],
+        [INIT.clusterPrompt, "shop"],
+        [INIT.userPrompt, "clerk"],
+        [INIT.databasePrompt, ""],
+        [INIT.repositoryPrompt, "s3://backups/shop"],
+        [INIT.networksPrompt, "10.0.0.0/8, 127.0.0.0/8"],
+        [/ended with 0$/, ""],
+      ] as const
+    ) {
+      await until(async () => assertMatch((await tmux("capture-pane -pJ")).trim(), prompt), {
+        what: `it shows ${prompt}`,
+        timeoutMs: 180_000,
+      });
+      await tmux(`send-keys '${answer}' Enter`);
+    }
+  } finally {
+    await tmux("kill-server || true");
+  }
+  assertMatch(
+    await Deno.readTextFile(config),
+    /^name = shop$[^]*^first_database = clerk$[^]*hostssl all all 127.0.0.0\/8 /m,
+  );
+  assertMatch(await Deno.readTextFile(config), /^target = s3:..backups.shop$/m);
+});
