@@ -47,20 +47,26 @@ export async function* readEvents(
       // An empty line ends an event, with any style of line ending.
       const texts = (rest + decoder.decode(chunk, { stream: true })).split(/\n\n|\r\n\r\n|\r\r/);
       rest = texts.pop() ?? "";
-      yield* texts.flatMap((text) => parseEvent(text) ?? []);
+      for (const text of texts) {
+        const event = parseEvent(text);
+        if (event !== null) yield event;
+      }
       if (rest.length > MAX_EVENT_CHARACTERS) throw new RangeError("An event in the stream is too large");
     }
   } catch (error) {
+    // An abort is the normal way to stop following a stream.
     if (!signal.aborted) throw error;
   }
 }
 
+/** Parses the lines of one event. Returns null if it has no data, as with a keep-alive comment. */
 function parseEvent(text: string): StreamEvent | null {
   let event = "message";
   let id: string | null = null;
   const data: string[] = [];
   for (const line of text.split(/\r\n|[\r\n]/)) {
-    const [, field = "", value = ""] = /^([^:]*):? ?(.*)$/.exec(line) ?? [];
+    // A line is "FIELD: VALUE". The `s` flag lets the value contain U+2028 and U+2029, which JSON does not escape.
+    const [, field = "", value = ""] = /^([^:]*):? ?(.*)$/s.exec(line) ?? [];
     if (field === "event") event = value;
     else if (field === "id") id = value;
     else if (field === "data") data.push(value);

@@ -16,6 +16,7 @@ const CASES: [name: string, parts: string[], want: StreamEvent[]][] = [
   }]],
   ["two lines of data as two lines", ["data: a\ndata:  b\n\n"], [{ event: "message", id: null, data: "a\n b" }]],
   ["lines that end as on other systems", ["event: x\r\ndata: a\r\n\r\n"], [{ event: "x", id: null, data: "a" }]],
+  ["data with Unicode line separators", ["data: a\u2028b\n\n"], [{ event: "message", id: null, data: "a\u2028b" }]],
   ["no comments, and no event without data", [": still here\n\nid: 4\n\n"], []],
   ["no event that was cut off", ["data: a\n\ndata: b\n"], [{ event: "message", id: null, data: "a" }]],
   ["a letter that was cut in two", ["data: ü\n\n"], [{ event: "message", id: null, data: "ü" }]],
