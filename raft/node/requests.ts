@@ -34,6 +34,7 @@ interface PendingChange extends Waiter {
 }
 
 interface PendingTransfer extends Waiter {
+  /** The term in which the transfer was requested. */
   readonly fromTerm: Term;
   /** Whether the core has reported the start. */
   started: boolean;
@@ -71,21 +72,23 @@ export class AdminRequests {
 
   constructor(private readonly core: Core) {}
 
+  /** Whether the limit is reached. The caller must check this before it adds a request. */
   get isFull(): boolean {
     return this.#all().length >= MAX_PENDING_REQUESTS;
   }
 
-  /** The earliest deadline. */
+  /** The earliest deadline; Infinity without requests. */
   get deadlineMs(): number {
     return Math.min(...this.#all().map(({ deadlineMs }) => deadlineMs));
   }
 
-  /** Returns the request id for the core. */
+  /** Registers a membership change, and returns the request ID to pass to the core. */
   addChange(waiter: Waiter): number {
     this.#changes.set(this.#nextRequestId, waiter);
     return this.#nextRequestId++;
   }
 
+  /** Registers a transfer. Transfers have no ID, so they must be passed to the core in the order of these calls. */
   addTransfer(waiter: Waiter): void {
     this.#transfers.push({ ...waiter, fromTerm: this.core.term, started: false });
   }
@@ -93,6 +96,7 @@ export class AdminRequests {
   /** Handles the core's decision on a change. One that was appended stays pending until its index commits. */
   onChange(outcome: MembershipOutcome): void {
     const pending = this.#changes.get(outcome.requestId);
+    // The request may have timed out already.
     if (!pending) return;
     if (outcome.kind === "appended") {
       pending.entry = outcome;
@@ -102,12 +106,14 @@ export class AdminRequests {
     const { reason } = outcome;
     const { leaderId } = this.core;
     const code = reason === "not_leader" ? reason : "membership";
+    // `server.ts` fills in the address of a `not_leader` error.
     const leader = leaderId === 0 ? null : { id: leaderId, address: "" };
     pending.done(new RaftError(code, `The membership was not changed: ${CHANGE_REFUSALS[reason]}`, { leader }));
   }
 
   /** Handles the core's result for a transfer request, or the transfer's later failure. */
   onTransfer(outcome: TransferOutcome): void {
+    // The core runs one transfer at a time, so its timeout fails every request that has started.
     if (outcome === "failed") return this.#endTransfers(({ started }) => started, outcome);
     // Results arrive in request order.
     const oldest = this.#transfers.find(({ started }) => !started);
@@ -128,18 +134,16 @@ export class AdminRequests {
       const isDecided = entry !== undefined && commit >= entry.index;
       if (!isDecided && nowMs < deadlineMs) continue;
       this.#changes.delete(requestId);
-      if (!isDecided) {
-        done(
-          new RaftError(
-            "outcome_unknown",
-            "The change was not confirmed in time; look at the members before trying again",
-          ),
-        );
-      } else if (termAt(log, entry.index) !== entry.term) {
+      const committedTerm = isDecided ? termAt(log, entry.index) : null;
+      if (committedTerm === null) {
+        // The request timed out, or a snapshot has replaced the entry at its index. The change may have been committed.
+        const message = "The change was not confirmed in time; look at the members before trying again";
+        done(new RaftError("outcome_unknown", message));
+      } else if (committedTerm === entry?.term) {
+        done(null);
+      } else {
         // Another leader's entry was committed at that index.
         done(new RaftError("not_leader", "The change was lost with its leader; nothing happened"));
-      } else {
-        done(null);
       }
     }
   }
@@ -149,10 +153,12 @@ export class AdminRequests {
     if (this.#transfers.length === 0) return;
     const { leaderId, id, term } = this.core;
     const hasOtherLeader = leaderId !== 0 && leaderId !== id;
+    // Success is checked first, so that it wins over a deadline that has passed at the same time.
     this.#endTransfers(({ fromTerm }) => hasOtherLeader && term > fromTerm, "succeeded");
     this.#endTransfers(({ deadlineMs }) => nowMs >= deadlineMs, "failed");
   }
 
+  /** Fails every pending request when the node stops. */
   failAll(error: RaftError): void {
     const pending = this.#all();
     this.#changes.clear();
