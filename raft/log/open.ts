@@ -8,7 +8,7 @@ import { present } from "../../base/mod.ts";
 import type { Entry } from "../core/mod.ts";
 import type { LogIdentity, StoredLog } from "../ports.ts";
 import { StoreLockedError } from "./errors.ts";
-import type { FileLock } from "./file_system.ts";
+import type { FileLock, StoreFile } from "./file_system.ts";
 import { trailingZerosStart } from "./format.ts";
 import { type LogWriter, resetLog, writeSyncMarkers } from "./log_writer.ts";
 import type { RecoveredLog } from "./recovery.ts";
@@ -26,8 +26,18 @@ export interface OpenStore {
   readonly snapshots: SnapshotStore;
 }
 
-/** Zeroes a torn tail, and rewrites and syncs the records that may be only in the page cache. */
-async function repairTail(settings: StoreSettings, scan: StoreScan, log: RecoveredLog): Promise<LogWriter["file"]> {
+/**
+ * Makes the end of the last segment safe to append to, and returns its open file.
+ *
+ * ```text
+ * | known to be synced | valid records: rewritten | torn write: zeroed | zeros |
+ * 0                 durable                      end                usedEnd
+ * ```
+ *
+ * The valid records may exist only in the page cache. A sync alone would not do: after a failed sync, the kernel may
+ * have marked their pages as clean.
+ */
+async function repairTail(settings: StoreSettings, scan: StoreScan, log: RecoveredLog): Promise<StoreFile> {
   const { tail } = log;
   const name = logSegmentName(tail.sequence);
   const segment = present(scan.segments.find(({ sequence }) => sequence === tail.sequence), "last segment");
@@ -52,13 +62,18 @@ async function repairTail(settings: StoreSettings, scan: StoreScan, log: Recover
 
 /** Keeps a blank segment that can serve as the next one, and deletes other leftover files. */
 async function removeLeftovers(settings: StoreSettings, scan: StoreScan, allocator: SegmentAllocator): Promise<void> {
-  const next = (scan.log?.tail.sequence ?? 0) + 1;
-  const unused = scan.log?.unused ?? scan.segments.map(({ sequence }) => sequence);
-  for (const sequence of scan.log?.leftover ?? []) await settings.files.remove(logSegmentName(sequence));
+  const { log } = scan;
+  // A new store has no log yet, but an interrupted first start may have preallocated a segment.
+  const nextSequence = log === null ? 1 : log.tail.sequence + 1;
+  const unused = log === null ? scan.segments.map(({ sequence }) => sequence) : log.unused;
+  if (log !== null) {
+    // Finish an interrupted compaction.
+    for (const sequence of log.leftover) await settings.files.remove(logSegmentName(sequence));
+  }
   for (const { name, sequence, bytes } of scan.segments) {
     if (!unused.includes(sequence)) continue;
     const isBlank = trailingZerosStart(bytes, 0) === 0;
-    if (isBlank && sequence === next) {
+    if (isBlank && sequence === nextSequence) {
       await allocator.adopt(sequence);
       continue;
     }
@@ -90,7 +105,7 @@ async function resumeLog(
     sequence: tail.sequence,
     file,
     sizeBytes: await file.size(),
-    maxIndex: segments.at(-1)?.maxIndex ?? 0,
+    maxIndex: present(segments.at(-1), "last segment").maxIndex,
     end: tail.end,
     durable: tail.end,
     isTailExpendable: tail.isTailExpendable,
@@ -104,9 +119,11 @@ async function resumeLog(
       );
       await resetLog(log, { index: meta.index, term: meta.term });
     }
+    // Record that the tail is durable now, so that later damage to it is not mistaken for a torn write.
     await writeSyncMarkers(log);
   } catch (error) {
-    file.close();
+    // The reset may have rolled over to a new segment, and closed `file` already.
+    log.file.close();
     throw error;
   }
   return log;
@@ -118,12 +135,13 @@ async function beginLog(
   allocator: SegmentAllocator,
   identity: LogIdentity,
 ): Promise<LogWriter> {
+  const hardState = { term: 0, votedFor: 0, commit: 0 };
   const start = { index: 0, term: 0 };
   const header = encodeSegmentHeader({
     identity,
     sequence: 1,
     previousEnd: 0,
-    hardState: { term: 0, votedFor: 0, commit: 0 },
+    hardState,
     base: start,
     last: start,
   });
@@ -140,7 +158,7 @@ async function beginLog(
     allocator,
     identity,
     failure: null,
-    hardState: { term: 0, votedFor: 0, commit: 0 },
+    hardState,
     base: start,
     last: start,
     older: [],
@@ -164,6 +182,7 @@ function detachFromSegments(scan: StoreScan, entries: Entry[]): Entry[] {
   return entries.map((entry) => ({ ...entry, data: entry.data.slice() }));
 }
 
+/** Validates and repairs a locked directory. On failure, the caller must release the lock. */
 async function openLocked(
   settings: StoreSettings,
   identity: LogIdentity,
@@ -177,7 +196,8 @@ async function openLocked(
       ? await beginLog(settings, allocator, identity)
       : await resumeLog(settings, allocator, scan, scan.log);
     allocator.prepare(log.sequence + 1);
-    const entries = scan.logAction === "keep" ? scan.log?.entries ?? [] : [];
+    // After a reset to the snapshot, the recovered entries are obsolete.
+    const entries = scan.log !== null && scan.logAction === "keep" ? scan.log.entries : [];
     const stored: StoredLog = {
       identity: scan.identity,
       hardState: log.hardState,
