@@ -25,7 +25,7 @@ export interface HbaCheckSettings {
    * they admit only its members, which use no router.
    */
   readonly hba: string;
-  /** The superuser and pgraft's own roles. */
+  /** The superuser and pgraft's own roles. A remote client needs a rule that names both role and address. */
   readonly guarded: readonly string[];
 }
 
@@ -50,7 +50,7 @@ export type HbaVerdict =
   /** `allowsMethod` checks the code of the server's first authentication request. See {@linkcode fitsClientRule}. */
   | { readonly kind: "admitted"; allowsMethod(request: number): boolean };
 
-/** The size of the cache of results for unreadable logins. */
+/** The size of the cache of results for logins whose startup packet is encrypted. */
 const MAX_CACHED_RESULTS = 1000;
 
 /** Checks a client's real address against pg_hba.conf, because PostgreSQL sees only the router's. */
@@ -98,10 +98,12 @@ export class HbaCheck {
     // A local client could also connect to the server directly from the router's address.
     const isLocal = this.#networks.isLocal(connection.client);
     const proxied = { client: isLocal ? seen : client, seen, encryption };
+    // Version 0 stands for the node's own file, which is also used for a version whose text is missing.
     const checks = hbaVersions.map((version) => this.#checks.get(version) ?? this.#fileCheck);
     const results = checks.map((check) => check(proxied, login, isLocal));
     const bypass = results.find((result) => result.bypass)?.bypass;
     if (bypass) return refused(describeBypass(bypass, connection));
+    // The server applies just one of the versions, so its authentication request needs to fit only one.
     return { kind: "admitted", allowsMethod: (request) => results.some(({ allowsMethod }) => allowsMethod(request)) };
   }
 }
@@ -129,6 +131,7 @@ function createRuleCheck({ guarded }: HbaCheckSettings, text: string): RuleCheck
     }
 
     // Without a login, the result depends only on the encryption and on which rules the two addresses match.
+    // The key has one letter for each rule and address: the initial of "yes", "no" or "maybe".
     const matchesOf = (origin: HbaOrigin): string =>
       rules.map(({ address }) => matchHbaAddress(address, origin)[0]).join("");
     const key = matchesOf(proxied.client) + matchesOf(proxied.seen) + proxied.encryption;

@@ -16,7 +16,7 @@ interface NetworkInterface {
 /** How long this machine's addresses are cached. */
 const INTERFACES_MS = 5000;
 
-/** A cache of the network interfaces. */
+/** A cache of the network interfaces. Call `refresh` before each use: the other methods never fill it. */
 export class LocalNetworks {
   #interfaces: readonly NetworkInterface[] = [];
   #readAtMs = -Infinity;
@@ -25,11 +25,13 @@ export class LocalNetworks {
   refresh(nowMs: number): void {
     if (nowMs - this.#readAtMs < INTERFACES_MS) return;
     this.#readAtMs = nowMs;
-    this.#interfaces = Deno.networkInterfaces().flatMap((info) => {
+    const interfaces: NetworkInterface[] = [];
+    for (const info of Deno.networkInterfaces()) {
       const address = ipBytes(info.address);
       const mask = ipBytes(info.netmask);
-      return address && mask ? { address, mask } : [];
-    });
+      if (address && mask) interfaces.push({ address, mask });
+    }
+    this.#interfaces = interfaces;
   }
 
   /** Whether an IP address is one of this machine's. */

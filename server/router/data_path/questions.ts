@@ -22,7 +22,7 @@ export type LoopQuestion =
   /** Offers a cancel request to all other loops and routers. Returns a {@linkcode CancelLookupResult} as JSON. */
   | ({ readonly kind: "cancel" } & CancelRequest);
 
-/** The answer to `verifier` if the proof is wrong, or the role has no password. */
+/** The answer to `verifier` if the client's challenge response is wrong, or the role has no password. */
 export const PROOF_REJECTED = "";
 
 /** The answer of one or more loops to a {@linkcode SessionQuery}. Only the fields for that query are filled. */
@@ -33,7 +33,7 @@ export interface SessionAnswer {
   readonly clients: Readonly<Record<string, string>>;
   /** Whether a loop owns the session of a cancel request, and has handled the request. */
   readonly isTaken: boolean;
-  /** If none has: the servers with TLS passthrough sessions, whose cancel keys no router knows. */
+  /** If `isTaken` is false: the servers with TLS passthrough sessions, whose cancel keys no router knows. */
   readonly members: readonly MemberId[];
 }
 
@@ -46,6 +46,7 @@ export type SessionQuery =
   /** Cancel the statement of the session that has this key. */
   | ({ readonly kind: "cancel" } & CancelRequest);
 
+/** Identifies a backend by its server and process ID. */
 export function backendKeyByPid(member: MemberId, pid: number): string {
   return `${member} ${pid}`;
 }

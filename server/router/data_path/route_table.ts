@@ -2,6 +2,8 @@
  * The routing table: all that a router's loops know of the cluster. A node computes it on its main thread (see
  * ../compute_routes.ts), and sends it to its own loops and to standalone routers.
  *
+ * An epoch is one server's term as primary. Epochs are numbered from 1, and each promotion begins a new one.
+ *
  * @module
  */
 import type { Lsn } from "../../../base/mod.ts";
@@ -46,12 +48,13 @@ export interface RoutingTable {
   readonly hbaVersions: MemberHbaVersions;
   /** PostgreSQL's `ssl_…` parameters, which apply to the router's TLS too. */
   readonly tlsParameters: Readonly<Record<string, string>>;
-  /** For the open epoch and the last ones before it, how far their WAL is in the primary's history. */
+  /** For the current and recent epochs, the LSN up to which their WAL is part of the primary's history. */
   readonly forks: Readonly<Record<Epoch, Lsn>>;
-  /** The epochs whose unlogged relations the primary still has, because it has only restarted since (R42). */
+  /** The epochs whose unlogged relations the primary still has, because only clean restarts have followed them. */
   readonly keptUnlogged: readonly Epoch[];
   /** What the last primaries had in their unlogged relations when they shut down. */
   readonly unlogged: readonly UnloggedReport[];
+  /** The planned stop of a server that is in progress, such as a switchover. */
   readonly stop: RoutedStop | null;
   /** How long sessions may wait for a major upgrade, beyond `wait_timeout`; 0 while none makes them wait. */
   readonly upgradeWaitMs: number;
@@ -73,7 +76,7 @@ export interface Routes {
 export interface RoutedStop extends PlannedStop {
   /** Whether the stop waits only for the routers. */
   readonly isPrepared: boolean;
-  /** Whether the routers may begin to hold their sessions. */
+  /** Whether the routers may begin to hold their sessions, that is, to pause them between transactions. */
   readonly mayHold: boolean;
 }
 

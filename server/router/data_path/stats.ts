@@ -89,11 +89,12 @@ export function sumCounts<T extends { readonly count: number }>(items: readonly 
   );
 }
 
+/** Returns one count for each combination of port, node and epoch. */
 export function sumSessions(counts: readonly SessionCount[]): readonly SessionCount[] {
   return sumCounts(counts, ({ port, node, epoch }) => `${port} ${node} ${epoch}`);
 }
 
-/** Merges the statistics of all loops. */
+/** Merges the statistics of all loops. `parts` must not be empty. */
 export function mergeStats(parts: readonly RouterStats[]): RouterStats {
   return parts.reduce((total, part) => ({
     ...addUp(total, part),
@@ -110,8 +111,9 @@ export function mergeStats(parts: readonly RouterStats[]): RouterStats {
 
 /** Adds up the fields that are numbers, and takes the rest from the first. */
 function addUp<T extends Record<string, unknown>>(total: T, part: T): T {
-  const sums = Object.entries(total).flatMap(([key, value]) =>
-    typeof value === "number" ? [[key, value + Number(part[key])]] : []
-  );
-  return { ...total, ...Object.fromEntries(sums) };
+  const sums: Record<string, number> = {};
+  for (const [key, value] of Object.entries(total)) {
+    if (typeof value === "number") sums[key] = value + Number(part[key]);
+  }
+  return { ...total, ...sums };
 }

@@ -59,6 +59,7 @@ export class Openssl {
     this.#contexts = { server, client };
   }
 
+  /** Creates a connection, which the caller must free. Requires `hasCertificates`. */
   open(role: "server" | "client"): TlsConnection {
     return new TlsConnection(present(this.#ssl, "OpenSSL"), present(this.#contexts?.[role], "a context"));
   }
@@ -76,6 +77,7 @@ export class Openssl {
   }
 }
 
+/** Creates a context without session resumption, which PostgreSQL does not support either. */
 function createContext(ssl: Libssl): Deno.PointerValue {
   const context = ssl.SSL_CTX_new(ssl.TLS_method());
   ssl.SSL_CTX_ctrl(context, OPENSSL.controlMode, OPENSSL.modes, null);
@@ -86,17 +88,19 @@ function createContext(ssl: Libssl): Deno.PointerValue {
 }
 
 /** Applies PostgreSQL's parameters, with its defaults. Returns false if OpenSSL refuses one. */
-function applyParameters(ssl: Libssl, context: Deno.PointerValue, {
-  ssl_min_protocol_version: min = "TLSv1.2",
-  ssl_max_protocol_version: max = "",
-  ssl_ciphers: ciphers = "HIGH:MEDIUM:+3DES:!aNULL",
-  ssl_tls13_ciphers: suites = "",
-  ssl_prefer_server_ciphers: prefersServerCiphers = "on",
-  ssl_ecdh_curve: curve,
-  ssl_groups: groups = curve,
-}: RoutingTable["tlsParameters"]): boolean {
-  const setVersion = (control: number, name: string): boolean =>
-    ssl.SSL_CTX_ctrl(context, control, OPENSSL.versions.get(name.toLowerCase()) ?? -1n, null) === 1n;
+function applyParameters(ssl: Libssl, context: Deno.PointerValue, parameters: RoutingTable["tlsParameters"]): boolean {
+  const min = parameters.ssl_min_protocol_version ?? "TLSv1.2";
+  const max = parameters.ssl_max_protocol_version ?? "";
+  const ciphers = parameters.ssl_ciphers ?? "HIGH:MEDIUM:+3DES:!aNULL";
+  const suites = parameters.ssl_tls13_ciphers;
+  const prefersServerCiphers = parameters.ssl_prefer_server_ciphers ?? "on";
+  // PostgreSQL 18 renamed ssl_ecdh_curve to ssl_groups.
+  const groups = parameters.ssl_groups ?? parameters.ssl_ecdh_curve;
+
+  const setVersion = (control: number, name: string): boolean => {
+    const version = OPENSSL.versions.get(name.toLowerCase());
+    return version !== undefined && ssl.SSL_CTX_ctrl(context, control, version, null) === 1n;
+  };
   if (isOn(prefersServerCiphers)) ssl.SSL_CTX_set_options(context, OPENSSL.preferServerCiphers);
   if (!setVersion(OPENSSL.controlMinVersion, min) || !setVersion(OPENSSL.controlMaxVersion, max)) return false;
   if (ssl.SSL_CTX_set_cipher_list(context, cString(ciphers)) !== 1) return false;
@@ -116,7 +120,8 @@ function selectProtocol(
   const memory = Deno.UnsafePointerView.getArrayBuffer;
   const offset = rawTextOf(new Uint8Array(memory(offer, offerSize))).indexOf(ALPN_PROTOCOL);
   if (offset < 0) return OPENSSL.alpnRefused;
+  // Fill the two output parameters. OpenSSL allows the chosen name to point into the client's list.
   new BigUint64Array(memory(chosen, 8))[0] = Deno.UnsafePointer.value(offer) + BigInt(offset);
   new Uint8Array(memory(chosenSize, 1))[0] = ALPN_PROTOCOL.length;
-  return 0;
+  return OPENSSL.alpnAccepted;
 }

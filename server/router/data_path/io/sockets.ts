@@ -10,6 +10,7 @@ import { NoResponseError, type RouterScript } from "../scripts/exchange.ts";
 import { codeOf } from "../wire/framing.ts";
 import { ERRNO, type Libc, SOCKET_ERROR, WOULD_BLOCK } from "./libc.ts";
 import { Openssl } from "./openssl.ts";
+import { Tcp } from "./tcp.ts";
 import type { TlsConnection } from "./tls_connection.ts";
 
 const MSG_DONTWAIT = 0x40;
@@ -49,9 +50,10 @@ export const CONNECTION_LOST = POLL_EVENT.broken | POLL_EVENT.hungUp;
 
 /** Waits for many sockets at once. */
 export class Poller {
-  /** The receive buffer for all sockets. */
+  /** The receive buffer for all sockets. The next read of any socket overwrites it. */
   readonly buffer = new Uint8Array(BUFFER_BYTES);
   readonly openssl = new Openssl();
+  readonly tcp: Tcp;
   readonly #epoll: number;
   /** By file descriptor. */
   readonly #sockets: (Socket | undefined)[] = [];
@@ -60,9 +62,11 @@ export class Poller {
   readonly #events = new Int32Array(EVENT_WORDS * MAX_EVENTS);
 
   constructor(readonly libc: Libc) {
+    this.tcp = new Tcp(libc);
     this.#epoll = libc.call.epoll_create1(EPOLL_CLOEXEC);
   }
 
+  /** Watches a descriptor. `interest` and `events` are masks of {@linkcode POLL_EVENT}. */
   add(fd: number, interest: number, onEvents: (events: number) => void): Socket {
     this.control(EPOLL_CTL_ADD, fd, interest);
     const socket = new Socket(this, fd, interest, onEvents);
@@ -72,10 +76,11 @@ export class Poller {
 
   /** Begins to connect. The socket is writable once that has succeeded or failed; null if it failed at once. */
   connect(address: HostPort, onEvents: (events: number) => void): Socket | null {
-    const fd = this.libc.connect(address);
+    const fd = this.tcp.connect(address);
     return fd === null ? null : this.add(fd, POLL_EVENT.writable, onEvents);
   }
 
+  /** Calls `epoll_ctl`. Outside this file use {@linkcode Socket.watch}, which keeps `interest` up to date. */
   control(operation: number, fd: number, interest: number): void {
     const event = this.#event;
     // epoll reports a hang-up whatever the interest, and would do so again and again for a socket that is not read.
@@ -105,10 +110,14 @@ export class Poller {
   /** Waits for events, calls `onWake`, then dispatches the events. */
   wait(timeoutMs: number, onWake: () => void): void {
     const events = this.#events;
+    // A wait that a signal interrupts returns -1, and dispatches nothing.
     const count = this.libc.call.epoll_wait(this.#epoll, events, MAX_EVENTS, timeoutMs);
     onWake();
     for (let offset = 0; offset < count * EVENT_WORDS; offset += EVENT_WORDS) {
-      this.#sockets[events[offset + FD_WORD] ?? 0]?.onEvents(events[offset] ?? 0);
+      const flags = events[offset] ?? 0;
+      const fd = events[offset + FD_WORD] ?? 0;
+      // An earlier handler of this batch may have removed the socket.
+      this.#sockets[fd]?.onEvents(flags);
     }
     this.closeRemoved();
   }
@@ -177,11 +186,12 @@ export class Socket {
   /** Whether the peer has stopped acknowledging what is sent to it. It asks the kernel only when that may be so. */
   isPeerUnreachable(nowMs: number): boolean {
     if (nowMs >= this.#nextPeerCheckMs) {
-      this.#nextPeerCheckMs = nowMs + this.poller.libc.timeUntilUnreachableMs(this.fd);
+      this.#nextPeerCheckMs = nowMs + this.poller.tcp.timeUntilUnreachableMs(this.fd);
     }
     return nowMs >= this.#nextPeerCheckMs;
   }
 
+  /** Half-closes the connection. That fails only if it is already lost, which epoll reports. */
   endWriting(): void {
     this.poller.libc.call.shutdown(this.fd, SHUT_WR);
   }
@@ -193,6 +203,7 @@ export class Socket {
     this.watch(0);
   }
 
+  /** Waits for at least one byte, and returns a view into `buffer`. Throws at the end of the stream. */
   *receiveSome(buffer = this.poller.buffer): RouterScript<Uint8Array> {
     for (;;) {
       const size = this.receive(buffer);
@@ -202,6 +213,7 @@ export class Socket {
     }
   }
 
+  /** Waits until the socket has accepted all bytes. Throws if the connection is lost. */
   *sendAll(bytes: Uint8Array): RouterScript<void> {
     let rest = bytes;
     for (;;) {

@@ -39,6 +39,7 @@ export class TlsConnection {
     ssl.SSL_set_accept_state(connection);
     const memoryBio = ssl.BIO_new(ssl.BIO_s_mem());
     ssl.BIO_write(memoryBio, clientHello, clientHello.length);
+    // The connection takes ownership of the BIO, and frees it when SSL_set_rfd replaces it.
     ssl.SSL_set0_rbio(connection, memoryBio);
     this.handshake();
     ssl.SSL_set_rfd(connection, fd);
@@ -61,9 +62,11 @@ export class TlsConnection {
     const certificate = ssl.SSL_is_server(connection) === 1
       ? ssl.SSL_get_certificate(connection)
       : ssl.SSL_get0_peer_certificate(connection);
+    // If one of these calls fails, its output stays zero, and the result is empty.
     const signedWith = new Int32Array(1);
     ssl.X509_get_signature_info(certificate, signedWith, null, null, null);
     const [algorithm = 0] = signedWith;
+    // RFC 5929 uses the hash function of the signature, but replaces MD5 and SHA-1 with SHA-256.
     const isWeak = algorithm === OPENSSL.md5 || algorithm === OPENSSL.sha1;
     const digest = ssl.EVP_get_digestbyname(ssl.OBJ_nid2sn(isWeak ? OPENSSL.sha256 : algorithm));
 
@@ -74,11 +77,13 @@ export class TlsConnection {
     return rawTextOf(hash, 0, size[0] ?? 0);
   }
 
+  /** Returns the bytes read: 0 at the end of the stream, or {@linkcode WOULD_BLOCK} or {@linkcode SOCKET_ERROR}. */
   receive(buffer: Uint8Array): number {
     const size = this.ssl.SSL_read(this.#pointer, buffer, buffer.length);
     return size > 0 ? size : this.#failure(size);
   }
 
+  /** Returns the bytes written, or {@linkcode SOCKET_ERROR}. After a short write, the next must pass the rest. */
   send(bytes: Uint8Array, size: number): number {
     for (let sent = 0; sent < size;) {
       const wrote = this.ssl.SSL_write(this.#pointer, sent === 0 ? bytes : bytes.subarray(sent), size - sent);
@@ -88,6 +93,7 @@ export class TlsConnection {
     return size;
   }
 
+  /** Sends close_notify. A failure is ignored, because the caller half-closes the socket in any case. */
   shutdown(): void {
     this.ssl.SSL_shutdown(this.#pointer);
     this.ssl.ERR_clear_error();

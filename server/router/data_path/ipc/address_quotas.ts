@@ -22,13 +22,15 @@ const QUOTAS = [
 type Quota = typeof QUOTAS[number];
 
 const QUOTA_SLOTS = 16_384;
+/** The total follows the address slots in each row. */
+const TOTAL_SLOT = QUOTA_SLOTS;
 /** The size of the shared array. */
 export const QUOTA_WORDS = QUOTAS.length * (1 + QUOTA_SLOTS);
 export const MAX_UNKNOWN_CANCELS_PER_S = 200;
 export const MAX_ADDRESS_CANCELS_PER_S = 50;
 /** A client with one IPv6 address can use its whole /64. */
 const NETWORK_BYTES = 8;
-/** In a rate counter the low bits hold the count and the high bits the second. */
+/** In a rate counter the low bits hold the count and the high bits the second. Both limits must fit the low bits. */
 const RATE_BITS = 10;
 const RATE_MASK = (1 << RATE_BITS) - 1;
 const SECOND_MASK = (1 << (31 - RATE_BITS)) - 1;
@@ -48,33 +50,37 @@ export class AddressQuotas {
    */
   claim(quota: Quota, slot: number, limit: number): boolean {
     const { quotas } = this.memory;
-    if (!claimUnit(quotas, wordOf(quota, slot), limit - this.count(quota))) return false;
-    if (claimUnit(quotas, wordOf(quota), limit)) return true;
+    const freeUnits = limit - this.count(quota);
+    if (!claimUnit(quotas, wordOf(quota, slot), freeUnits)) return false;
+    if (claimUnit(quotas, wordOf(quota, TOTAL_SLOT), limit)) return true;
+    // Another thread has taken the last unit meanwhile, so undo the address's claim.
     Atomics.sub(quotas, wordOf(quota, slot), 1);
     return false;
   }
 
   /** How many units are taken in all. */
   count(quota: Quota): number {
-    return Atomics.load(this.memory.quotas, wordOf(quota));
+    return Atomics.load(this.memory.quotas, wordOf(quota, TOTAL_SLOT));
   }
 
+  /** Returns a unit. Call it exactly once for each successful `claim`, with the same slot. */
   release(quota: Quota, slot: number): void {
     Atomics.sub(this.memory.quotas, wordOf(quota, slot), 1);
-    Atomics.sub(this.memory.quotas, wordOf(quota), 1);
+    Atomics.sub(this.memory.quotas, wordOf(quota, TOTAL_SLOT), 1);
   }
 
   /** Counts a cancel request with an unknown key. Returns false if a rate limit is reached. */
   claimCancel(slot: number, nowMs: number): boolean {
     const { quotas } = this.memory;
     const second = Math.floor(nowMs / 1000) & SECOND_MASK;
+    // The address comes first, so that requests beyond its own limit do not use up the total.
     return claimRate(quotas, wordOf("cancels", slot), second, MAX_ADDRESS_CANCELS_PER_S) &&
-      claimRate(quotas, wordOf("cancels"), second, MAX_UNKNOWN_CANCELS_PER_S);
+      claimRate(quotas, wordOf("cancels", TOTAL_SLOT), second, MAX_UNKNOWN_CANCELS_PER_S);
   }
 }
 
-/** Returns the index in `quotas` of an address slot's count, or without a slot that of the total. */
-function wordOf(quota: Quota, slot = QUOTA_SLOTS): number {
+/** Returns the index in `quotas` of an address slot's count, or of the total. */
+function wordOf(quota: Quota, slot: number): number {
   return QUOTAS.indexOf(quota) * (1 + QUOTA_SLOTS) + slot;
 }
 
@@ -89,7 +95,8 @@ export function claimUnit(words: Int32Array, word: number, limit: number): boole
 function claimRate(words: Int32Array, word: number, second: number, limit: number): boolean {
   for (;;) {
     const old = Atomics.load(words, word);
-    const count = old >>> RATE_BITS === second ? old & RATE_MASK : 0;
+    const isSameSecond = (old >>> RATE_BITS) === second;
+    const count = isSameSecond ? old & RATE_MASK : 0;
     if (count >= limit) return false;
     const next = (second << RATE_BITS) | (count + 1);
     if (Atomics.compareExchange(words, word, old, next) === old) return true;

@@ -40,8 +40,9 @@ export interface LoopStart {
   /** Loop 0 listens. */
   readonly index: number;
   readonly memory: SharedMemory;
-  /** The eventfds that count its commands, and the clients that are handed to it. */
+  /** The eventfd through which the main thread announces commands. */
   readonly wakeFd: number;
+  /** The eventfd through which loop 0 announces the clients that it has accepted for this loop. */
   readonly handFd: number;
 }
 
@@ -54,6 +55,7 @@ export type ThreadCommand =
   | ({ readonly kind: "table" } & Routes)
   | ({ readonly kind: "lease" } & RouteLease)
   | { readonly kind: "settings"; readonly settings: RouterSettings }
+  /** Closes or reopens the listening ports. Existing sessions continue. */
   | { readonly kind: "drain"; readonly isDrained: boolean }
   /** The router is about to stop: from now on, sessions end between transactions. */
   | { readonly kind: "end_idle" }

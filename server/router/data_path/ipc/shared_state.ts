@@ -26,6 +26,7 @@ const PUT = CLIENTS + MAX_LOOPS;
 const TAKEN = PUT + MAX_LOOPS;
 /** The second in which a loop's current work began; 0 while it is idle. */
 const BUSY_SINCE = TAKEN + MAX_LOOPS;
+/** The eventfd that announces queued clients to a loop: its `handFd`. */
 const WAKE_FD = BUSY_SINCE + MAX_LOOPS;
 
 /** An iteration of a loop takes milliseconds. One that has not ended after this time hangs. */
@@ -90,7 +91,7 @@ export class SharedState {
     return this.#read(WAKE_FD + loop);
   }
 
-  /** Records that a loop has had work since then, unless it had some before. */
+  /** Records when a loop's work began. If it is already busy, the earlier time is kept. */
   setBusy(loop: number, sinceMs: number): void {
     Atomics.compareExchange(this.memory.counters, BUSY_SINCE + loop, 0, sinceMs / 1000);
   }
@@ -111,8 +112,10 @@ export class SharedState {
 
   /** Picks the least loaded loop whose queue is not full, and counts a client for it. */
   assignClient(): number {
+    // Loop 0 is the caller and needs no queue, so it can always take the client.
     let least = 0;
     for (let loop = 1; loop < this.loops(); loop++) {
+      // `| 0` keeps the difference correct after a cursor has wrapped around.
       const queued = (this.#read(PUT + loop) - this.#read(TAKEN + loop)) | 0;
       if (queued < RING_SLOTS && this.#read(CLIENTS + loop) < this.#read(CLIENTS + least)) least = loop;
     }
@@ -120,6 +123,7 @@ export class SharedState {
     return least;
   }
 
+  /** Undoes the count of `assignClient` when a client is closed. */
   releaseClient(loop: number): void {
     this.#add(CLIENTS + loop, -1);
   }
@@ -133,6 +137,7 @@ export class SharedState {
     this.#add(SESSIONS, -1);
   }
 
+  /** Returns the next index below `count`, in a rotation that all loops share. */
   nextRoundRobin(count: number): number {
     return (this.#add(TURN, 1) >>> 0) % count;
   }
@@ -141,12 +146,14 @@ export class SharedState {
   hand(loop: number, { fd, portKind, from }: HandedClient): void {
     const address = new Int32Array(present(encodeAddress(from), "a client's address").buffer);
     this.#slot(loop, PUT).set([fd, PORT_KINDS.indexOf(portKind), ...address]);
+    // Advancing the cursor publishes the slot, so it must come last.
     this.#add(PUT + loop, 1);
   }
 
-  /** Dequeues a handed client; null if there is none. Only the queue's own loop calls this. */
+  /** Dequeues a handed client; null if there is none. While a loop runs, no other thread may read its queue. */
   take(loop: number): HandedClient | null {
     if (this.#read(TAKEN + loop) === this.#read(PUT + loop)) return null;
+    // Copy the slot first: once the cursor has advanced, loop 0 may overwrite it.
     const [fd = 0, port = 0, ...address] = this.#slot(loop, TAKEN);
     this.#add(TAKEN + loop, 1);
     return {

@@ -1,7 +1,7 @@
 /**
  * Routes cancel requests. A request arrives on a new connection, possibly at another loop or router than its session,
  * so the session is looked up first. A request for the primary is then held while its backend waits for synchronous
- * standbys (T1 in docs/internals/rules.md).
+ * standbys, because a cancelled wait reports the commit as successful (T1 in docs/internals/rules.md).
  *
  * @module
  */
@@ -84,17 +84,22 @@ function findSessionByKey(loop: Loop, request: CancelRequest): Session | undefin
 /** Cancels the current statement of one of this loop's sessions. */
 function cancelStatement(session: Session, request: CancelRequest, onDone: () => void): void {
   const readable = present(session.readable, "the messages of a session with a cancel key");
-  const { loop, stage, cancel: previous, target } = session;
+  const { loop, stage, target } = session;
+  const previous = session.cancel;
+  // The number of ReadyForQuery messages so far identifies the running statement.
   const { readyCount } = readable.backend;
   const isRepeated = previous !== null && loop.cancels.has(previous) && previous.statement?.readyCount === readyCount;
   if (isRepeated) loop.counters.dropped_cancels += 1;
 
+  // While a session is paused for a planned stop, its statement is still unread in the client's socket.
   const isAboutToBeHeld = loop.isHolding && (stage === "inspecting" || session.isIdle);
   if (readable.move || isAboutToBeHeld) {
     cancelUnsentRequest(session);
     return onDone();
   }
-  if (stage !== "open" || !target || isRepeated || loop.cancels.size >= MAX_CANCELS) return onDone();
+  // Outside the relay, a cancel request could only hit one of the router's own queries.
+  if (stage !== "open" || !target) return onDone();
+  if (isRepeated || loop.cancels.size >= MAX_CANCELS) return onDone();
 
   // After a move, the client still has the key of its first backend.
   session.cancel = register(loop, readable.movedKey ?? request, { session, readyCount }, onDone);
@@ -114,7 +119,7 @@ function register(
 
 /**
  * Forwards a request to standbys at once. For a primary it is held while the backend waits for standbys: PostgreSQL
- * would report success for a commit that no standby has (T1).
+ * would report success for a commit that no standby has.
  */
 function dispatch(loop: Loop, cancel: PendingCancel<Session>, targets: readonly RoutingTarget[]): void {
   for (const target of targets) {
@@ -132,6 +137,7 @@ function dispatch(loop: Loop, cancel: PendingCancel<Session>, targets: readonly 
 /** Forwards or drops a held request according to its {@linkcode CancelVerdict}. */
 function applyVerdict(loop: Loop, cancel: PendingCancel<Session>, verdict: CancelVerdict): void {
   const { heldFor } = cancel;
+  // The request is not held, for example because `dropOldCancels` has preceded the answer.
   if (!heldFor) return;
   cancel.heldFor = null;
   if (verdict === "after_wait") loop.counters.held_cancels += 1;
@@ -148,7 +154,7 @@ function isSameStatementRunning({ statement }: PendingCancel<Session>, verdict: 
   return session.stage === "open" && session.readable?.backend.readyCount === readyCount;
 }
 
-/** Drops held requests whose epoch has ended. */
+/** Drops held requests whose epoch, the term of their primary, has ended. */
 export function dropOldCancels(loop: Loop): void {
   for (const cancel of loop.cancels) {
     if (cancel.heldFor?.epoch !== loop.table.epoch) applyVerdict(loop, cancel, "over");
@@ -164,11 +170,13 @@ function forward(loop: Loop, cancel: PendingCancel<Session>, target: RoutingTarg
   );
   const socket = loop.poller.connect(target, (events) => {
     if (!socket) return;
-    const isSent = events & POLL_EVENT.writable && loop.libc.isConnected(socket.fd) &&
+    // The first event ends the connect. After the send, the only event left is the close by the server.
+    const isSent = events & POLL_EVENT.writable && loop.poller.tcp.isConnected(socket.fd) &&
       socket.sendAtOnce(bytesOfRawText(packet));
     if (isSent) socket.watch(POLL_EVENT.peerEnded);
     else disconnect(loop, cancel, socket);
   });
+  // Cancelling is best effort, so a failed connect is not retried.
   if (socket) cancel.connections.set(socket, loop.nowMs + loop.settings.connectTimeoutMs);
 }
 
@@ -188,5 +196,8 @@ function disconnect(loop: Loop, cancel: PendingCancel<Session>, socket: Socket):
 }
 
 function finishIfDone(loop: Loop, cancel: PendingCancel<Session>): void {
-  if (cancel.heldFor === null && cancel.connections.size === 0 && loop.cancels.delete(cancel)) cancel.onDone();
+  const isPending = cancel.heldFor !== null || cancel.connections.size > 0;
+  if (isPending) return;
+  // Only the call that removes the request reports it, so `onDone` runs once.
+  if (loop.cancels.delete(cancel)) cancel.onDone();
 }

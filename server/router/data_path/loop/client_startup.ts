@@ -56,6 +56,7 @@ function onClientWithoutRelay(session: Session, events: number): void {
     case "opening":
       return receive(session);
     case "refusing": {
+      // The client can display the error only after it has sent its startup packet.
       const size = client.receive();
       if (size > 0) client.send(session.pendingRefusal);
       if (size !== WOULD_BLOCK) session.close();
@@ -66,6 +67,7 @@ function onClientWithoutRelay(session: Session, events: number): void {
       return loop.poller.remove(client);
     case "held":
     case "parked":
+      // The session is paused for a planned stop. Those whose clients have sent a request are restored first.
       if (events & CONNECTION_LOST) return session.close();
       if (readable?.move) readable.move.isClientWaiting = true;
       // The client's data stays in the socket, so backpressure slows down a client that floods.
@@ -165,11 +167,12 @@ function onEncryptionRequest(session: Session, encryption: "tls" | "gss"): void 
   // The router cannot terminate GSS encryption. Clients that only prefer it ask for TLS next.
   if (encryption === "gss" && settings.tls === "terminate") return answerEncryptionRequest(session, "none");
   if (encryption === "tls" && poller.openssl.hasCertificates) return answerEncryptionRequest(session, "tls");
+  // The router cannot provide this encryption, so the server answers the request.
   session.hasEncryptionRequest = true;
   passToServer(session);
 }
 
-/** The router answers for the server, so that it can refuse the client inside TLS while there is none. */
+/** The router answers for the server, so that it can refuse the client inside TLS if no server is available. */
 function answerEncryptionRequest(session: Session, answer: "tls" | "none"): void {
   // A server may have declined the other kind of encryption before.
   session.disconnectServer();
@@ -193,6 +196,7 @@ function onClientHello(session: Session): void {
   // Like PostgreSQL, require ALPN for TLS without an SSLRequest, against protocol confusion.
   if (session.clientTls === "none" && !hello.offersPostgres) return session.close();
 
+  // A client can choose passthrough by the first label of its SNI host name, as for a client certificate.
   const [firstLabel] = hello.serverName.toLowerCase().split(".");
   if (settings.tls === "passthrough" || firstLabel === settings.passthroughName) return passToServer(session);
   session.run("negotiating", terminateTls(session));

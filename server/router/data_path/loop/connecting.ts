@@ -16,6 +16,8 @@ import { forwardStartup, onEncryptionResponse } from "./server_startup.ts";
 
 /** The delay before an unreachable node is tried again. */
 const RETRY_MS = 100;
+/** All other events mean that the peer has closed the connection, or that it has failed. */
+const DATA_EVENTS = POLL_EVENT.readable | POLL_EVENT.writable;
 
 /** Connects a client to a server after its first packet. If there is no server, the client waits. */
 export function connectClient(session: Session): void {
@@ -24,6 +26,7 @@ export function connectClient(session: Session): void {
   connectToTarget(session);
 }
 
+/** Tries servers until a connect begins. `chooseTarget` skips those that have failed, so the loop ends. */
 function connectToTarget(session: Session): void {
   const { loop } = session;
   session.client.watch(POLL_EVENT.peerEnded);
@@ -37,7 +40,8 @@ function connectToTarget(session: Session): void {
 
 /** Queues a session that has no server or no login slot. Only a new arrival can be refused for a full queue. */
 function enterWaitingRoom(session: Session): void {
-  const { loop: { settings, waiting, shared, nowMs }, stage, attempts } = session;
+  const { stage, attempts } = session;
+  const { settings, waiting, shared, nowMs } = session.loop;
   session.quotas.releaseLogin();
   const isNew = stage !== "waiting" && !attempts.hasFailures;
   if (!shared.quotas.claim("waiting", session.quotas.addressSlot, isNew ? settings.maxWaiting : Infinity)) {
@@ -85,8 +89,8 @@ function onServerWithoutRelay(session: Session, events: number): void {
     case "requesting_encryption":
       return onEncryptionResponse(session, server);
     case "held":
-      // An event of this iteration may be from before the hold.
-      if (events & ~POLL_EVENT.readable & ~POLL_EVENT.writable) parkSession(session);
+      // The session is paused for a planned stop. Only a disconnect counts: other events may predate the pause.
+      if (events & ~DATA_EVENTS) parkSession(session);
       return;
     default:
       // The server closed the connection before the client sent its startup packet.
@@ -98,15 +102,16 @@ function onServerWithoutRelay(session: Session, events: number): void {
  * Continues after the TCP connect. If the client uses TLS with the router's consent, the server must agree to it too.
  */
 function onConnected(session: Session, server: Socket): void {
-  const { loop: { libc }, portKind, hasTls } = session;
+  const { loop, portKind, hasTls } = session;
   const { member, name } = present(session.target, "a target");
-  if (!libc.isConnected(server.fd)) return failConnect(session);
+  if (!loop.poller.tcp.isConnected(server.fd)) return failConnect(session);
   session.log("debug", "A session begins", { door: portKind, member });
   if (session.clientTls === "none") return beginLogin(session, server);
 
   function* beginTls(): RouterScript<void> {
     try {
       yield* server.requestTls();
+      // With passthrough, the client's own handshake follows instead.
       if (hasTls) yield* server.connectTls(name);
     } catch (error) {
       return failConnect(session, messageOf(error));

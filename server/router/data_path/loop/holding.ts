@@ -7,6 +7,9 @@
  *
  * A survey, the dry run of a switchover, uses the same inspection, and holds nothing.
  *
+ * A round is one pass of inspections over the affected sessions. It gives each a verdict: either `movable`, or a
+ * blocker, which is the reason why the session cannot move.
+ *
  * @module
  */
 import { present } from "../../../../base/mod.ts";
@@ -58,6 +61,7 @@ function* inspect(
   loop.onTraffic?.(session);
 }
 
+/** Records a final result. A session that needs a retry, or may still close its cursor, gets no verdict yet. */
 function recordVerdict(session: Session, round: InspectionRound<Session>, result: InspectionResult): void {
   round.cursors.delete(session);
   if (result === "retry") return;
@@ -116,12 +120,14 @@ export function releaseHold(session: Session): void {
   resumeRelay(session, server);
 }
 
+/** Reads a paused client again, unless it has half-closed or the relay applies backpressure to it. */
 function resumeReading({ stage, client, server }: Session): void {
   if (stage === "open" && !client.hasEnded && server?.pending === null) client.addInterest(POLL_EVENT.readable);
 }
 
 /** Whether the planned stop or a survey affects a session. */
-export function isAffected({ loop: { activeStop, round }, target, server }: Session): boolean {
+export function isAffected({ loop, target, server }: Session): boolean {
+  const { activeStop, round } = loop;
   if (target === null || server?.hasEnded) return false;
   if (activeStop) return activeStop.members.includes(target.member);
   return isPrimaryTarget(target) && round !== null && round.surveys.length > 0;
@@ -132,13 +138,16 @@ export function isAffected({ loop: { activeStop, round }, target, server }: Sess
  * cursor WITH HOLD continues like one in a transaction, and is inspected again after each request.
  */
 export function inspectOrHold(session: Session): boolean {
-  const { loop: { round, isHolding }, readable, stage, isLoggingIn, isIdle } = session;
+  const { readable, stage, isLoggingIn, isIdle } = session;
+  const { round, isHolding } = session.loop;
+  // The router cannot query an encrypted session or a replication connection.
   if (!round || !readable || readable.login.isReplication) return false;
   if (stage !== "open" || isLoggingIn || !isAffected(session)) return false;
 
   // Before the hold, one verdict is enough. During it, a session whose client has sent more is inspected again.
   if (!isHolding && round.verdicts.has(session)) return parkEarly(session, readable, round);
 
+  // If nothing is known yet, inspect the session. That needs the finished search of its database's catalog.
   const result = knownBlocker(session) ?? snapshotOfSession(session);
   const search = result ? null : pollSearch(session);
   if (isIdle && search && mayInspect(session, round)) {
@@ -153,11 +162,13 @@ export function inspectOrHold(session: Session): boolean {
     if (isFinal && result instanceof MoveBlocker) round.verdicts.set(session, result);
     return false;
   }
+  // Even a session that cannot move is held: it survives if the stop is called off.
   if (isIdle && isFinal) {
     hold(session, readable);
     return true;
   }
 
+  // Keep an idle session idle until its inspection can begin.
   const awaitsInspection = isIdle && result === null;
   // A client that always has a request in flight would never be seen idle, so let its pipeline drain.
   const mustDrain = !isIdle && session.hasUnansweredRequest && readable.frontend.hasSentWholeRequests(readable.backend);
@@ -165,6 +176,7 @@ export function inspectOrHold(session: Session): boolean {
     session.client.removeInterest(POLL_EVENT.readable);
     return true;
   }
+  // The client must be able to finish its transaction or close its cursor.
   resumeReading(session);
   return false;
 }
@@ -177,10 +189,17 @@ export function inspectOrHold(session: Session): boolean {
  * standby may not stop at all, so its sessions keep theirs.
  */
 function parkEarly(session: Session, readable: ReadableSession, { verdicts }: InspectionRound<Session>): boolean {
-  const { loop: { activeStop, sessions, shared, nowMs }, isIdle, lastTrafficMs, target } = session;
-  if (!activeStop || sessions.size * shared.loops() < PARK_EARLY_SESSIONS) return false;
-  if (!isIdle || nowMs - lastTrafficMs < INACTIVE_MS || verdicts.get(session) !== "movable") return false;
-  if (!isPrimaryTarget(target) || !snapshotOfSession(session) || knownBlocker(session)) return false;
+  const { isIdle, lastTrafficMs, target } = session;
+  const { activeStop, sessions, shared, nowMs } = session.loop;
+  if (!activeStop || !isPrimaryTarget(target)) return false;
+
+  const hasManySessions = sessions.size * shared.loops() >= PARK_EARLY_SESSIONS;
+  const isInactive = isIdle && nowMs - lastTrafficMs >= INACTIVE_MS;
+  if (!hasManySessions || !isInactive || verdicts.get(session) !== "movable") return false;
+
+  // The client may have sent more since the verdict.
+  const isStillMovable = snapshotOfSession(session) !== null && knownBlocker(session) === null;
+  if (!isStillMovable) return false;
   hold(session, readable);
   parkSession(session);
   return true;
@@ -196,6 +215,7 @@ export function mayInspect(session: Session, { startMs, inspecting }: Inspection
   if (isActive(session) && session.loop.isHolding) return true;
   let sameKind = 0;
   for (const other of inspecting) {
+    // Finished inspections give up their slots here.
     if (other.stage !== "inspecting") inspecting.delete(other);
     else if (isActive(other) === isActive(session)) sameKind += 1;
   }

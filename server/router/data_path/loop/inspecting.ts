@@ -2,6 +2,9 @@
  * Determines whether a session can move, from three sources: the traffic that was relayed, a search of its database,
  * and queries that the router runs in the idle session.
  *
+ * A search reads the database's catalog for anything that affects all its sessions, such as custom settings that
+ * functions use. A blocker is a reason why a session cannot move.
+ *
  * @module
  */
 import { present } from "../../../../base/mod.ts";
@@ -35,8 +38,9 @@ export function knownBlocker({ readable }: Session): MoveBlocker | null {
   if (frontend.hasSentDuringLogin) return new MoveBlocker("unreadable", "it has sent a statement during its login");
   if (login.isReplication) return new MoveBlocker("replication");
   if (credential?.kind === "other") return new MoveBlocker("login");
-  // More may follow than an inspection could keep for the client.
+  // The last message was a notification. More may follow than an inspection could buffer for the client.
   if (backend.framing.type === NOTIFICATION) return new MoveBlocker("listener");
+  // The parser sets this marker when a statement may have left backend state that no query can read.
   const command = frontend.notes?.markers.get("command");
   if (command) return new MoveBlocker("backend_state", command);
   return inspected instanceof MoveBlocker ? inspected : null;
@@ -81,6 +85,7 @@ export function* inspectIdleSession(
 
   if (!areSettingNamesKnown(readable, facts)) return blocked("computed_setting");
 
+  // PostgreSQL does not list custom settings, so the inspection asks for every name that may be in use.
   const names = [
     MOVE_SETTING,
     ...facts.settings,
@@ -99,6 +104,7 @@ export function* inspectIdleSession(
     wasActiveSinceSearch: session.lastTrafficMs > search.startedMs,
     hadCursor: !!loop.round?.cursors.has(session),
   });
+  // The database's functions may have changed, so the next attempt needs a new search.
   if (result === "retry") loop.searches.invalidate(search);
 
   const messages = server.asyncMessages.map(({ type, body }) => encodeRawMessage(type, body));

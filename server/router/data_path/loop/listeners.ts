@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { messageOf } from "../../../../base/mod.ts";
+import { messageOf, present } from "../../../../base/mod.ts";
 import { POLL_EVENT, type Socket } from "../io/sockets.ts";
 import { MAX_CLIENTS_IN_STARTUP, startSession } from "./client_startup.ts";
 import { type HandedClient, PORT_KINDS, type PortKind } from "../ipc/shared_state.ts";
@@ -19,6 +19,7 @@ const CLIENTS_PER_LOOP = 4;
 
 /** The read-write and read-only ports of a loop. */
 export class Listeners {
+  /** Whether the ports are closed to new clients. Change it only through `setDrained`. */
   isDrained = false;
   /** When accepting resumes after file descriptors ran out; 0 if it is not paused. */
   pausedUntilMs = 0;
@@ -30,14 +31,15 @@ export class Listeners {
 
   constructor(private readonly loop: Loop) {}
 
+  /** Binds the configured ports. If it throws, the caller must `close` those that were already bound. */
   open(): void {
-    const { libc, poller, settings } = this.loop;
+    const { poller, settings } = this.loop;
     for (const portKind of PORT_KINDS) {
       const address = settings.listen[portKind];
       if (address === null) continue;
-      const fd = libc.listen({ host: address.host, port: this.ports[portKind] ?? address.port });
-      this.ports[portKind] = libc.localAddress(fd).port;
+      const fd = poller.tcp.listen({ host: address.host, port: this.ports[portKind] ?? address.port });
       this.#sockets.push(poller.add(fd, POLL_EVENT.readable, () => this.#accept(portKind, fd)));
+      this.ports[portKind] = present(poller.tcp.localAddress(fd), "a listener's address").port;
     }
   }
 
@@ -52,7 +54,7 @@ export class Listeners {
     if (this.isDrained === isDrained) return;
     this.isDrained = isDrained;
     if (isDrained) {
-      // Closing a port would reset the clients in its backlog.
+      // Closing a port would reset the clients in its backlog, so accept them first.
       for (const socket of this.#sockets) socket.onEvents(POLL_EVENT.readable);
       return this.close();
     }
@@ -64,6 +66,7 @@ export class Listeners {
     }
   }
 
+  /** Accepts clients again once the pause for lack of file descriptors is over. */
   resumeIfDue(): void {
     if (this.loop.nowMs < this.pausedUntilMs) return;
     this.pausedUntilMs = 0;
@@ -73,7 +76,7 @@ export class Listeners {
   #accept(portKind: PortKind, listener: number): void {
     const loop = this.loop;
     for (let left = MAX_ACCEPTS; left > 0; left--) {
-      const accepted = loop.libc.accept(listener);
+      const accepted = loop.poller.tcp.accept(listener);
       if (accepted === "no_client") return;
       if (accepted === "out_of_descriptors") {
         // Without a pause, epoll would report the same pending client again and again.
@@ -99,6 +102,7 @@ export class Listeners {
     if (index === loop.index) startSession(loop, client);
     else {
       shared.hand(index, client);
+      // This cannot fail: the eventfd outlives all threads, and its counter is far from overflowing.
       libc.call.eventfd_write(shared.wakeFd(index), 1n);
     }
 

@@ -28,6 +28,7 @@ const LOST_STATEMENT: ClientRefusal = {
   hint: LOST_SEQUENCE_VALUE.hint,
 };
 
+/** Bounds the list of statements for which a session has had a recoverable error. */
 const MAX_STALE_ERRORS = 1000;
 
 /** Drivers know this error by its code and routine, and prepare the statement again. */
@@ -37,7 +38,10 @@ const STALE_PLAN = encodeRawMessage(
     "DThe statement no longer fitted the schema when the session moved to another server.\0RRevalidateCachedQuery\0\0",
 );
 
-/** Replaces those errors in a server's response. If `isFatal`, the text ends with a FATAL error. */
+/**
+ * Replaces the errors that a move has caused. If `isFatal`, the text ends with a FATAL error. `response` must be what
+ * the backend parser has just parsed, because this consumes the error offsets that it has recorded.
+ */
 export function amendResponse(
   { staleErrors, backend }: ReadableSession,
   response: RawText,
@@ -45,6 +49,7 @@ export function amendResponse(
   let text = "";
   let copied = 0;
   for (const start of backend.moveErrorOffsets?.splice(0) ?? []) {
+    // A message is a type byte, followed by a length that counts itself and the body.
     const message = response.slice(start, start + 1 + rawIntegerAt(response, start + 1));
     const stale = STALE_STATEMENT.exec(message);
     if (!stale && !NO_SEQUENCE_VALUE.test(message)) continue;
@@ -52,7 +57,8 @@ export function amendResponse(
 
     // Each statement gets one recoverable error. A driver that does not prepare it again would fail forever.
     const statementId = stale?.[1];
-    if (!statementId || staleErrors.includes(statementId) || staleErrors.length >= MAX_STALE_ERRORS) {
+    const isRecoverable = !!statementId && !staleErrors.includes(statementId) && staleErrors.length < MAX_STALE_ERRORS;
+    if (!isRecoverable) {
       const error = encodeClientRefusal(stale ? LOST_STATEMENT : LOST_SEQUENCE_VALUE);
       return { text: text + rawTextOf(error), isFatal: true };
     }

@@ -20,13 +20,20 @@ import { fetchVerifier, serverConnectionOf } from "./script_io.ts";
 import { checkClientHba, READ_ONLY_SETTING, startupPacketFor } from "./server_startup.ts";
 
 /** Transient errors: the server is starting, stopping or has no free connection, or a table is locked. */
-const TRANSIENT_SQLSTATES: readonly string[] = ["57P01", "57P02", "57P03", "53300", "55P03"];
+const TRANSIENT_SQLSTATES: readonly string[] = [
+  "57P01", // admin_shutdown
+  "57P02", // crash_shutdown
+  "57P03", // cannot_connect_now
+  "53300", // too_many_connections
+  "55P03", // lock_not_available
+];
 /** This error is retried once: a server that has just opened may not have loaded its pg_hba rules yet. */
 const INVALID_AUTHORIZATION = "28000";
 
 /**
  * Logs in at a target and rebuilds the session there. The session continues if it is equivalent; otherwise this says
- * why not.
+ * why not. It throws if the connect, the login or a query fails; see {@linkcode isFinalFailure}. Unless the session has
+ * moved, the caller must close the new connection.
  */
 export function* moveSession(
   session: Session,
@@ -57,11 +64,8 @@ export function* moveSession(
     // A reader that still has its standby must not take a connection that writers need.
     yield* requireSpareConnections(server);
   }
-  const blocker = yield* rebuildSession(
-    server,
-    snapshot,
-    portKind === "read_only" ? READ_ONLY_SETTING : null,
-  );
+  const exemptSetting = portKind === "read_only" ? READ_ONLY_SETTING : null;
+  const blocker = yield* rebuildSession(server, snapshot, exemptSetting);
   if (blocker) return blocker;
 
   readable.finishMove(snapshot, keyData, server.asyncMessages);
@@ -78,7 +82,7 @@ function* connectTo(session: Session, target: RoutingTarget): RouterScript<Socke
   const server = openServer(session, target);
   session.setDeadline(loop.nowMs + loop.settings.connectTimeoutMs);
   if (server) yield* server.until("writable");
-  if (!server || !loop.libc.isConnected(server.fd)) throw new Error(`node ${target.member} can't be reached`);
+  if (!server || !loop.poller.tcp.isConnected(server.fd)) throw new Error(`node ${target.member} can't be reached`);
   // There is no other primary to try, and a busy one would only have to begin its handshakes again.
   if (isPrimaryTarget(target)) session.setDeadline(deadlineMs);
   if (session.hasTls) {
@@ -91,6 +95,9 @@ function* connectTo(session: Session, target: RoutingTarget): RouterScript<Socke
 
 /** Whether another attempt to move would fail in the same way. */
 export function isFinalFailure(error: unknown, { isFirstAttempt = false } = {}): boolean {
-  if (!(error instanceof ServerError)) return error instanceof MoveRefusedError;
-  return error.code === INVALID_AUTHORIZATION ? !isFirstAttempt : !TRANSIENT_SQLSTATES.includes(error.code);
+  if (error instanceof MoveRefusedError) return true;
+  // Lost connections and timeouts are worth another attempt.
+  if (!(error instanceof ServerError)) return false;
+  if (error.code === INVALID_AUTHORIZATION) return !isFirstAttempt;
+  return !TRANSIENT_SQLSTATES.includes(error.code);
 }

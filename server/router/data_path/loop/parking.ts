@@ -14,16 +14,20 @@ import { knownBlocker } from "./inspecting.ts";
 export function parkSession(session: Session): void {
   const { loop, server, stage, readable } = session;
   const move = present(readable?.move, "a held session's move");
-  if (stage === "held" && server) {
+  // A held session is paused between transactions, and is still on its original server.
+  const wasHeld = stage === "held";
+  if (wasHeld && server) {
     const blocker = knownBlocker(session);
     if (blocker) return terminateUnmovedSession(session, blocker);
   }
   // Each planned stop gives a session a full timeout, even if it was still being restored after the previous one.
-  if (server && (stage === "held" || loop.isHolding)) session.restartWait();
-  if (stage === "held") session.attempts.clearBackoff();
+  if (server && (wasHeld || loop.isHolding)) session.restartWait();
+  if (wasHeld) session.attempts.clearBackoff();
+
   session.disconnectServer();
   session.abortScript();
   session.awaitServer("parked");
+  // The client's request stays unread, so once it has been noticed, epoll must not report it again.
   session.client.watch(move.isClientWaiting ? 0 : POLL_EVENT.readable);
   loop.moving.add(session);
   loop.needsFrequentSweeps = true;

@@ -3,6 +3,9 @@
  * server may stop, and reports that to the main thread. holding.ts handles the individual sessions. Start with
  * {@linkcode advanceStop}.
  *
+ * To hold a session is to pause it between two transactions. Before that, the router inspects it: it queries the
+ * session's state, and records a verdict on whether it can move to another server.
+ *
  * @module
  */
 import type { InspectionRound, LoopStop } from "../state/loop_state.ts";
@@ -23,7 +26,7 @@ const MAX_HELD_MS = 10_000;
  */
 const MAX_QUEUE_STALL_MS = 12_000;
 
-/** How often sessions are checked while clients are held, and so wait for it. */
+/** How often sessions are checked during the hold. It is short, because it adds to the clients' downtime. */
 const HOLDING_POLL_MS = 2;
 /** Each check visits all sessions, so the interval grows by a millisecond for this many. */
 const SESSIONS_PER_POLL_MS = 50;
@@ -55,7 +58,10 @@ export function followPlannedStop(loop: Loop): void {
   }
   const { stop } = loop;
   if (isPrepared) stop.preparedMs ??= loop.nowMs;
-  if (!mayHold || stop.stage === "over" || loop.isHolding) return;
+
+  // Each stop holds the sessions at most once, even if they were released before it ended.
+  const hasHoldBegun = loop.isHolding || stop.stage === "over";
+  if (!mayHold || hasHoldBegun) return;
   stop.stage = "holding";
   stop.holdMs = loop.nowMs;
   for (const session of [...loop.sessions]) inspectOrHold(session);
@@ -110,18 +116,25 @@ function endStop(loop: Loop, stop: LoopStop): void {
 /** Whether the hold that began at `holdMs` still waits for a session. */
 export function isAwaited(session: Session, holdMs: number): boolean {
   const { stage, isLoggingIn, busySinceMs, isIdle, readable } = session;
-  const { nowMs, round, sessions, shared, settings: { quietTimeoutMs, holdTimeoutMs } } = session.loop;
+  const { nowMs, round, sessions, shared, settings } = session.loop;
+  const { quietTimeoutMs, holdTimeoutMs } = settings;
   const heldMs = nowMs - holdMs;
+  // After `hold_timeout` no client is waited for. Only the router's own inspections get extra time.
   if (heldMs >= holdTimeoutMs) {
     const extraMs = Math.min(inspectionBudgetMs(sessions.size * shared.loops()), MAX_LATE_INSPECTION_MS);
     // The reader of a held cursor is inspected after each FETCH, so that wait would always run to its end.
     return stage === "inspecting" && !round?.cursors.has(session) && heldMs < holdTimeoutMs + extraMs;
   }
+  // A connecting session will choose another server. It already counts as logging in, so this check comes first.
   if (stage === "held" || stage === "connecting") return false;
+  // Once its login has finished, the session can be held.
   if (isLoggingIn) return true;
   // A transaction that has outlasted the whole wait is not waited for again.
   if (isWorking(session)) return holdMs - busySinceMs < Math.max(quietTimeoutMs, SHORT_TRANSACTION_MS);
-  return stage !== "open" || (isIdle && !readable?.login.isReplication);
+  // The router itself is using the session, for example to inspect it.
+  if (stage !== "open") return true;
+  // An idle session is about to be held. Replication and TLS passthrough sessions never are.
+  return isIdle && !readable?.login.isReplication;
 }
 
 /** Whether the hold may begin, as far as this loop is concerned. */
@@ -131,16 +144,20 @@ function isQuiet(
   affected: readonly Session[],
   preparedMs: number,
 ): boolean {
-  const { nowMs, sessions, shared, settings: { quietTimeoutMs } } = loop;
+  const { nowMs, sessions, shared } = loop;
+  const { quietTimeoutMs } = loop.settings;
   if (!loop.searches.isSearching && affected.every((session) => isReadyForHold(session, round))) return true;
   if (nowMs - preparedMs < quietTimeoutMs) return false;
 
   // After the timeout only the inspection queue is waited for, while it has time left and makes progress.
   const budgetMs = quietTimeoutMs + inspectionBudgetMs(sessions.size * shared.loops());
-  if (nowMs - round.startMs >= budgetMs || nowMs - round.progressMs >= MAX_QUEUE_STALL_MS) return true;
+  const isBudgetSpent = nowMs - round.startMs >= budgetMs;
+  const isQueueStalled = nowMs - round.progressMs >= MAX_QUEUE_STALL_MS;
+  if (isBudgetSpent || isQueueStalled) return true;
   return affected.every((session) => isWorking(session) || isReadyForHold(session, round));
 }
 
+/** Whether a session would delay a hold neither by a long transaction nor by its first inspection. */
 function isReadyForHold(session: Session, { verdicts }: InspectionRound<Session>): boolean {
   if (isWorking(session)) {
     // A session without a verdict may have a cursor WITH HOLD, which counts as a long transaction.

@@ -2,6 +2,8 @@
  * Keeps read-only sessions on the standbys that new sessions would get. Eviction from an unfit standby is mandatory, so
  * a session that cannot move is terminated. Rebalancing is optional, so such a session stays.
  *
+ * A reader is a session of the read-only port. A move needs a search: a cached scan of its database's catalog.
+ *
  * @module
  */
 import { present } from "../../../../base/mod.ts";
@@ -41,6 +43,7 @@ export function balanceReaders(loop: Loop): void {
 
   const readers = [...loop.sessions].filter(({ portKind, target }) => portKind === "read_only" && target !== null);
   const leaving = readers.filter(mustLeave);
+  // Evictions get the slots first. Through `onTraffic` they keep using this count until the next call.
   let freeSlots = MAX_CONCURRENT_MOVES - readers.filter(({ stage }) => stage === "inspecting").length;
   const evict = (session: Session): boolean => {
     if (freeSlots <= 0 || !evictIfIdle(session)) return false;
@@ -54,6 +57,7 @@ export function balanceReaders(loop: Loop): void {
   if (loop.table.standbys.length > 0) rebalance(loop, readers, freeSlots);
 }
 
+/** Whether a reader must be evicted. Replication and TLS passthrough sessions are left alone. */
 function mustLeave({ loop, target, readable }: Session): boolean {
   return target !== null && readable?.login.isReplication === false && loop.routes.mustEvictFrom(target);
 }
@@ -74,7 +78,8 @@ function evictIfIdle(session: Session): boolean {
 
 /** Begins to move up to `freeSlots` readers that are on the primary, or on a standby with more than its share. */
 function rebalance(loop: Loop, readers: readonly Session[], freeSlots: number): void {
-  const { table: { standbys }, nowMs } = loop;
+  const { nowMs } = loop;
+  const { standbys } = loop.table;
   const { standbysAgeMs } = loop.routes;
   const load = ({ member }: RoutingTarget): number => readers.filter(({ target }) => target?.member === member).length;
   const loads = new Map(standbys.map((standby) => [standby.member, load(standby)]));
@@ -82,19 +87,24 @@ function rebalance(loop: Loop, readers: readonly Session[], freeSlots: number): 
     if (!session.target) continue;
     const { member } = session.target;
     const minLoad = Math.min(...loads.values());
-    const isOverloaded = standbysAgeMs < REBALANCE_WINDOW_MS && (loads.get(member) ?? 0) > minLoad + 1;
+    const ownLoad = loads.get(member);
+    // With a difference of one, a move would only reverse the imbalance.
+    const exceedsShare = ownLoad !== undefined && ownLoad > minLoad + 1;
+    const isOverloaded = standbysAgeMs < REBALANCE_WINDOW_MS && exceedsShare;
     const isMisplaced = isPrimaryTarget(session.target) || isOverloaded;
     if (!isMisplaced || session.attempts.isBackingOff(nowMs) || knownBlocker(session)) continue;
 
     // Keep the sweeps frequent until this session has moved.
     loop.needsFrequentSweeps = true;
     const target = standbys.find((standby) => loads.get(standby.member) === minLoad);
-    if (!target || freeSlots <= 0 || standbysAgeMs < SETTLED_MS || !session.isIdle) continue;
+    const canMoveNow = freeSlots > 0 && standbysAgeMs >= SETTLED_MS && session.isIdle;
+    if (!target || !canMoveNow) continue;
     const search = pollSearch(session);
     if (!search) continue;
     freeSlots -= 1;
     loads.set(target.member, minLoad + 1);
-    if (loads.has(member)) loads.set(member, (loads.get(member) ?? 0) - 1);
+    const sourceLoad = loads.get(member);
+    if (sourceLoad !== undefined) loads.set(member, sourceLoad - 1);
     session.run("inspecting", moveReader(session, target, search));
   }
 }
@@ -115,7 +125,9 @@ function* moveReader(session: Session, target: RoutingTarget, search: Search): R
 
   // A standby can't read unlogged relations.
   const needsPrimary = isPrimaryTarget(session.target) && unloggedBlocker(result.facts, null, session.user) !== null;
-  if (forClient !== "" || needsPrimary) return postponeMove(session, server, forClient);
+  // A move would lose what the server has sent for the client during the inspection.
+  const hasUndeliveredMessages = forClient !== "";
+  if (hasUndeliveredMessages || needsPrimary) return postponeMove(session, server, forClient);
   yield* switchServer(session, server, target, result);
 }
 
@@ -142,7 +154,7 @@ function* switchServer(
 
   if (outcome === "moved") {
     session.attempts.clearBackoff();
-    // Terminate lets the old backend exit cleanly.
+    // Terminate lets the old backend exit cleanly. If the send fails, the disconnect ends it too.
     former.send(bytesOfRawText(encodeRawMessage("X")));
     return session.disconnectFormerServer();
   }

@@ -22,15 +22,15 @@ export function applySettings(loop: Loop, settings: Pick<RouterSettings, "maxCon
   // Two descriptors for each session, and a reserve for clients in startup.
   const limit = openFileLimit();
   const capacity = Math.max(1, Math.floor((budgetFileDescriptors(limit).router - MAX_CLIENTS_IN_STARTUP) / 2));
-  const { threads, maxConnections: previous } = loop.settings;
+  const previous = loop.settings;
   loop.settings = {
     ...loop.settings,
     ...settings,
-    threads,
+    threads: previous.threads,
     maxConnections: Math.min(capacity, settings.maxConnections),
   };
 
-  const isNewlyCapped = capacity < settings.maxConnections && previous !== capacity;
+  const isNewlyCapped = capacity < settings.maxConnections && previous.maxConnections !== capacity;
   // All loops have the same limit, so only the first logs it.
   if (!isNewlyCapped || loop.index !== 0) return;
   loop.main.log(
@@ -49,22 +49,25 @@ export function applyRoutes(loop: Loop, { table, hba }: Routes): void {
   if (differsIn("tlsParameters", table, previous)) configureTls(loop);
 
   for (const session of loop.waiting) session.attempts.clearBackoff();
+  // The order matters. Held sessions must leave an old server before the end of a planned stop would resume them
+  // there. Waiting sessions come last, so that they avoid a server whose hold has just begun.
   terminateOldSessions(loop);
   followPlannedStop(loop);
   dropOldCancels(loop);
   retryWaitingSessions(loop);
 }
 
+/** Uses these certificates for new connections. Existing ones keep theirs. */
 export function applyCertificates(loop: Loop, files: RouterCertificates): void {
   loop.certificates = files;
   configureTls(loop);
 }
 
-function configureKeepAlive({ poller: { libc }, table, sessions }: Loop): void {
-  libc.tcpTimeoutMs = tcpTimeoutMs(table.failoverTimeoutMs);
+function configureKeepAlive({ poller, table, sessions }: Loop): void {
+  poller.tcp.tcpTimeoutMs = tcpTimeoutMs(table.failoverTimeoutMs);
   for (const { client, server } of sessions) {
-    libc.setKeepAlive(client.fd);
-    if (server) libc.setKeepAlive(server.fd);
+    poller.tcp.setKeepAlive(client.fd);
+    if (server) poller.tcp.setKeepAlive(server.fd);
   }
 }
 

@@ -12,6 +12,14 @@ import type { ClientRefusalReason } from "../stats.ts";
 import { type ClientRefusal, encodeClientRefusal } from "../wire/refusal.ts";
 import { parseFirstPacket } from "../wire/startup.ts";
 
+// SQLSTATE codes.
+const CANNOT_CONNECT_NOW = "57P03";
+const TOO_MANY_CONNECTIONS = "53300";
+const CONNECTION_FAILURE = "08006";
+const INVALID_AUTHORIZATION = "28000";
+const PROTOCOL_VIOLATION = "08P01";
+const INVALID_PARAMETER_VALUE = "22023";
+
 /** Counts and logs a refusal, sends the error and closes the session. */
 export function refuseClient(session: Session, reason: ClientRefusalReason, detail = ""): void {
   const { loop, client, buffered } = session;
@@ -27,11 +35,13 @@ export function refuseClient(session: Session, reason: ClientRefusalReason, deta
     return;
   }
 
+  // A client that has begun a TLS handshake cannot read a plaintext error. One that has timed out gets no more time.
   const isPassthroughHandshake = parseFirstPacket(buffered).kind === "tls" && !session.hasTls;
   if (isPassthroughHandshake && reason !== "startup_timeout" && loop.poller.openssl.hasCertificates) {
     return session.run("negotiating", refuseInsideTls(session, refusal));
   }
 
+  // The error is best effort: the connection closes whether or not the client accepts it.
   client.send(encodeClientRefusal(refusal));
   session.close();
 }
@@ -55,56 +65,56 @@ function refusalOf({ loop, portKind }: Session, reason: ClientRefusalReason, det
   const retryHint = "Try again; pgraft ctl status shows the cluster.";
   switch (reason) {
     case "wait_timeout":
-      return { code: "57P03", message: `pgraft: ${describeWait(loop, portKind)}`, hint: retryHint };
+      return { code: CANNOT_CONNECT_NOW, message: `pgraft: ${describeWait(loop, portKind)}`, hint: retryHint };
     case "waiting_full":
       return {
-        code: "53300",
+        code: TOO_MANY_CONNECTIONS,
         message: `pgraft: ${settings.maxWaiting} sessions wait already, or half as many from this address`,
         hint: `${retryHint} The limit is max_waiting in [router].`,
       };
     case "logins_full":
       return {
-        code: "53300",
+        code: TOO_MANY_CONNECTIONS,
         message: `pgraft: ${table.maxLogins} sessions are logging in already, or half as many from this address`,
         hint: `${retryHint} The limit is max_logins in [router].`,
       };
     case "too_many":
       return {
-        code: "53300",
+        code: TOO_MANY_CONNECTIONS,
         message: `pgraft: there are ${settings.maxConnections} sessions already`,
         hint: "The limit is max_connections in [router].",
       };
     case "unreachable":
-      return { code: "08006", message: `pgraft: ${detail}`, hint: retryHint };
+      return { code: CONNECTION_FAILURE, message: `pgraft: ${detail}`, hint: retryHint };
     case "not_allowed":
       return {
-        code: "28000",
+        code: INVALID_AUTHORIZATION,
         message: detail,
         hint: "The router checks the client's address and its own against the rules in pgraft ctl hba list.",
       };
     case "no_certificate":
       return {
-        code: "57P03",
+        code: CANNOT_CONNECT_NOW,
         message: "pgraft: the router cannot terminate TLS: it has no usable certificate",
         hint: "Check tls_cert in [postgresql] and that OpenSSL 3 is installed, then restart the router.",
       };
     case "bad_startup":
-      return { code: "08P01", message: `pgraft: not a PostgreSQL client: ${detail}` };
+      return { code: PROTOCOL_VIOLATION, message: `pgraft: not a PostgreSQL client: ${detail}` };
     case "removed_option":
       return {
-        code: "22023",
+        code: INVALID_PARAMETER_VALUE,
         message: "pgraft: the parameter pgraft.read_after was removed",
         hint: "Remove it from the connection options. To read your own writes, connect to the read-write port.",
       };
     case "startup_timeout":
-      return { code: "08P01", message: "pgraft: no startup packet came in time" };
+      return { code: PROTOCOL_VIOLATION, message: "pgraft: no startup packet came in time" };
   }
 }
 
 /** Says what a client has waited for, and the cause if it is known. */
 function describeWait({ routes, table }: Loop, portKind: PortKind): string {
   const symptom = portKind === "read_write" ? "no primary takes sessions" : "no node can be read";
-  // Without a lease, the table's own explanation may be outdated.
+  // The lease says how long the routing table may be trusted. Without one, its explanation may be outdated.
   if (!routes.hasLease && !table.isRejected) {
     return `${symptom}: this node has no contact with a majority of the cluster`;
   }

@@ -17,10 +17,10 @@ type Side = "client" | "server";
 
 /** Puts a session into the `open` stage, and starts reading both sockets. */
 export function startRelay(session: Session, server: Socket): void {
-  const { loop: { nowMs }, client } = session;
+  const { loop, client } = session;
   // The deadline is for the login slot: the end of an encrypted login may go undetected, and a server may never answer.
   session.enter("open");
-  session.lastTrafficMs = nowMs;
+  session.lastTrafficMs = loop.nowMs;
   client.watch(POLL_EVENT.readable);
   server.watch(POLL_EVENT.readable);
 }
@@ -44,6 +44,7 @@ export function onRelayEvents(session: Session, events: number, side: Side): voi
   const from = isServer ? server : client;
   const to = isServer ? client : server;
   if (events & POLL_EVENT.writable) {
+    // This socket accepts data again, so here it is the destination of what the other side has sent.
     flush(session, from, to);
     if (session.stage !== "open") return;
   }
@@ -53,6 +54,7 @@ export function onRelayEvents(session: Session, events: number, side: Side): voi
     return;
   }
   if (!isServer) {
+    // Both checks precede the read, so that a request which must not reach this server stays in its socket.
     if (loop.isShuttingDown && terminateIfIdle(session)) return;
     if (loop.onTraffic?.(session)) return;
   }
@@ -60,6 +62,7 @@ export function onRelayEvents(session: Session, events: number, side: Side): voi
   const received = from.receive();
   if (received > 0) {
     relayBytes(session, loop.poller.buffer, received, side);
+    // The response may have left the session idle, which a planned stop or an eviction waits for.
     if (isServer && session.stage === "open") loop.onTraffic?.(session);
   } else if (received === 0) {
     // After a half-close, the other direction stays open.
@@ -76,6 +79,7 @@ export function terminateIfIdle(session: Session): boolean {
   return true;
 }
 
+/** Ends a session in any state, with the SQLSTATE that PostgreSQL sends when it shuts down. */
 export function terminateForShutdown(session: Session): void {
   session.terminate("shutdown", {
     code: "57P01",
@@ -118,6 +122,7 @@ function relayBytes(session: Session, bytes: Uint8Array, received: number, side:
 function parseClientBytes(session: Session, readable: ReadableSession, bytes: Uint8Array, size: number): void {
   const { frontend, backend } = readable;
   const { nowMs, round } = session.loop;
+  // A request to an idle session begins new work, unless an open cursor WITH HOLD continues the earlier work.
   if (frontend.isIdle(backend) && !round?.cursors.has(session)) session.busySinceMs = nowMs;
   readable.parseClientBytes(bytes, size);
 }
@@ -173,7 +178,9 @@ function trackLogin(session: Session, side: Side, size: number): void {
   if (!readable) return trackEncryptedLogin(session, side, size);
 
   const { backend } = readable;
-  if (backend.readyCount === 0 && !backend.framing.isInvalid) return;
+  // The first ReadyForQuery ends the login. In a stream that cannot be parsed, it would never be seen.
+  const isLoginOver = backend.readyCount > 0 || backend.framing.isInvalid;
+  if (!isLoginOver) return;
   readable.finishLogin();
   session.quotas.registerCancelKey(backend);
   session.quotas.releaseLogin();

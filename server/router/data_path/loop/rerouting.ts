@@ -2,6 +2,8 @@
  * Applies a new routing table to existing sessions. A session on the primary must not outlive its epoch, nor a
  * read-only session its standby's promotion (see docs/internals/rules.md).
  *
+ * An epoch is one server's term as primary. The table's epoch is 0 while no primary may have sessions.
+ *
  * @module
  */
 import { isPrimaryTarget } from "../route_table.ts";
@@ -26,16 +28,22 @@ export function terminateOldSessions(loop: Loop): void {
  * Whether a session stays open during a major upgrade's pause. A replication client must still confirm the primary's
  * last WAL, and any TLS passthrough session may be one.
  */
-function isLeftToServer({ loop: { table }, target, stage, readable }: Session): boolean {
+function isLeftToServer({ loop, target, stage, readable }: Session): boolean {
+  const { table } = loop;
+  const mayBeReplication = !readable || readable.login.isReplication;
   const isPaused = table.upgradeWaitMs > 0 && table.epoch === 0;
-  return isPaused && isPrimaryTarget(target) && stage === "open" && (!readable || readable.login.isReplication);
+  return isPaused && isPrimaryTarget(target) && stage === "open" && mayBeReplication;
 }
 
 /** Routes a session again if it is still connecting, and parks it if it is held. Otherwise terminates it. */
 function reroute(session: Session): void {
-  const { loop: { table, isHolding }, readable, stage } = session;
+  const { readable, stage } = session;
+  const { table, isHolding } = session.loop;
+  // The session was paused between transactions for a planned stop, so it can wait for the next server.
   if (readable?.move) return parkSession(session);
+  // Nothing of the client has been forwarded, so it does not notice another attempt.
   if (stage === "connecting") return connectAgain(session);
+  // The stop was planned, but this session could not be paused. Tell the client why.
   if (isHolding && !session.isLoggingIn) return terminateUnmovedSession(session, whyNotHeld(session));
 
   const why = table.servers.length === 0 && table.why !== "" ? table.why : "the primary is changing";

@@ -3,6 +3,9 @@
  * client's next request stays unread in its socket until then, so it never runs twice. A session that would not be
  * equivalent is terminated (R36 in docs/internals/rules.md).
  *
+ * A parked session has lost its server in a planned stop, and its client is still connected. `move.epoch` identifies
+ * the term of its former primary, and is 0 if it was on a standby.
+ *
  * @module
  */
 import { messageOf, present } from "../../../../base/mod.ts";
@@ -30,7 +33,8 @@ const TOLERATED_FAILURES = 3;
 const UNLOGGED_WAIT_MS = 2000;
 
 /** The files that had content when a session's primary stopped: none if they are kept, null if that is unknown. */
-function lostUnloggedFiles({ loop: { table }, readable }: Session): readonly string[] | null {
+function lostUnloggedFiles({ loop, readable }: Session): readonly string[] | null {
+  const { table } = loop;
   const epoch = readable?.move?.epoch ?? 0;
   if (epoch === 0 || table.keptUnlogged.includes(epoch)) return [];
   return table.unlogged.find((report) => report.epoch === epoch)?.filled ?? null;
@@ -53,6 +57,7 @@ export function restoreParkedSessions(loop: Loop): void {
   for (const session of parked) {
     const target = session.chooseTarget();
     if (target === null) {
+      // No server is left, so the next pass may try those that have failed again.
       session.attempts.clearFailures();
       continue;
     }
@@ -73,7 +78,7 @@ function isClientWaiting({ readable }: Session): boolean {
 }
 
 /**
- * A session is restored only while fewer than this many are. An idle one does not return to a server that will stop.
+ * The limit of concurrent restores that applies to a session. An idle one does not return to a server that will stop.
  */
 function concurrencyLimit(session: Session, target: RoutingTarget): number {
   if (isClientWaiting(session)) return MAX_RESTORING;
@@ -88,9 +93,11 @@ function* restore(session: Session, target: RoutingTarget): RouterScript<void> {
   const snapshot = present(snapshotOfSession(session), "its state");
   try {
     // The new primary has the old epoch's WAL only up to the fork. If the session has seen more, its client must lose
-    // the connection, which is its only sign that it should check its work (R36).
+    // the connection, which is its only sign that it should check its work.
     const forkLsn = loop.table.forks[move.epoch];
-    if (move.epoch > 0 && (forkLsn === undefined || snapshot.lsn > forkLsn)) {
+    const wasOnPrimary = move.epoch > 0;
+    const mayHaveLostCommits = forkLsn === undefined || snapshot.lsn > forkLsn;
+    if (wasOnPrimary && mayHaveLostCommits) {
       throw new MoveRefusedError("the new primary may lack some of its commits");
     }
     const blocker = knownBlocker(session) ??

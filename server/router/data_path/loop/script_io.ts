@@ -24,7 +24,8 @@ export function serverConnectionOf(server: Socket): SocketConnection {
 }
 
 /**
- * Fetches the stored password of a session's role from its server's agent. Returns null if the proof does not match.
+ * Fetches the stored password of a session's role from its server's agent. Returns null if it does not match `proof`,
+ * the client's response to a password challenge.
  *
  * @throws {NoResponseError} If the agent is unreachable.
  */
@@ -46,6 +47,7 @@ function* askMainThread(session: Session, question: LoopQuestion): RouterScript<
     // The script may have timed out meanwhile, and another may have taken its place.
     if (session.script === script) session.resume();
   });
+  // A socket event can resume the script too.
   while (!isAnswered) yield;
   return answer;
 }

@@ -28,6 +28,11 @@ import { refuseClient } from "./refusals.ts";
 import { recordTraffic, relayText, startRelay } from "./relay.ts";
 import { clientConnectionOf, fetchVerifier, serverConnectionOf } from "./script_io.ts";
 
+// The types of the server's messages.
+const AUTHENTICATION = "R";
+const ERROR_RESPONSE = "E";
+const NEGOTIATE_PROTOCOL_VERSION = "v";
+
 /** The router turns it on for the sessions of the read-only port on a primary. */
 export const READ_ONLY_SETTING = "default_transaction_read_only";
 
@@ -40,17 +45,19 @@ export function startupPacketFor({ portKind, target }: Session, { startup, login
 }
 
 /**
- * Checks the client's real address against pg_hba.conf. An unreadable session counts as TLS, unless `encryption` says
- * otherwise.
+ * Checks the client's real address against pg_hba.conf. A session whose encryption passes through counts as TLS,
+ * unless `encryption` says otherwise.
  */
 export function checkClientHba(
   { loop, from, target, server, readable, hasTls }: Session,
   encryption: RelayedConnection["encryption"] = readable && !hasTls ? "none" : "tls",
 ): HbaVerdict {
   const { host, member } = present(target, "a target");
+  const routerAddress = loop.poller.tcp.localAddress(present(server, "a server").fd);
+  if (!routerAddress) return { kind: "refused", why: "the router can't determine its own address" };
   return loop.access.judge({
     client: from.host,
-    seen: loop.libc.localAddress(present(server, "a server").fd).host,
+    seen: routerAddress.host,
     server: host,
     hbaVersions: loop.table.hbaVersions[member] ?? null,
     encryption,
@@ -126,6 +133,7 @@ export function onEncryptionResponse(session: Session, server: Socket): void {
 
   if (!client.sendAtOnce(response)) return session.close();
   if (isEncrypted) return startRelay(session, server);
+  // The server has declined. Keep its connection for the client's next packet.
   session.enter("opening");
   server.watch(POLL_EVENT.peerEnded);
   client.watch(POLL_EVENT.readable);
@@ -138,20 +146,20 @@ function* logIn(session: Session, socket: Socket, allowsMethod: (request: number
   const server = serverConnectionOf(socket);
   try {
     let first = yield* server.receive();
-    // The server may first send NegotiateProtocolVersion.
-    if (first.type === "v") {
-      yield* client.send(encodeRawMessage("v", first.body));
+    if (first.type === NEGOTIATE_PROTOCOL_VERSION) {
+      yield* client.send(encodeRawMessage(NEGOTIATE_PROTOCOL_VERSION, first.body));
       first = yield* server.receive();
     }
 
     const { type } = first;
-    const body = type === "E" ? withCertificateHint(first.body) : first.body;
-    if (type === "R" && !allowsMethod(rawIntegerAt(body))) {
+    const body = type === ERROR_RESPONSE ? withCertificateHint(first.body) : first.body;
+    if (type === AUTHENTICATION && !allowsMethod(rawIntegerAt(body))) {
       throw new Error(
         `pg_hba.conf asks host "${from.host}" for a proof, but not the address from which the server sees the router`,
       );
     }
 
+    // SCRAM can be bound to a TLS connection, so it cannot be relayed between two of them. Other methods can.
     let forClient = "";
     if (!hasTls || !isScramRequest(first)) {
       forClient = encodeRawMessage(type, body);
@@ -166,6 +174,7 @@ function* logIn(session: Session, socket: Socket, allowsMethod: (request: number
     // Send only once: a client that does not read gets no more time.
     session.client.send(encodeLoginFailure(error));
     if (!(error instanceof ServerError) || !readable) throw error;
+    // Closing the session logs this error with the client's real address.
     readable.backend.loginError = error.body;
     session.close();
   }
@@ -179,7 +188,7 @@ function withCertificateHint(body: RawText): RawText {
 }
 
 function encodeLoginFailure(error: unknown): Uint8Array {
-  if (error instanceof ServerError) return bytesOfRawText(encodeRawMessage("E", error.body));
+  if (error instanceof ServerError) return bytesOfRawText(encodeRawMessage(ERROR_RESPONSE, error.body));
   const code = error instanceof NoResponseError ? "57P03" : "28000";
   return encodeClientRefusal({ code, message: `pgraft: ${messageOf(error)}` });
 }

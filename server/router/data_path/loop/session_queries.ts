@@ -8,7 +8,7 @@ import type { LoopRequest } from "../ipc/messages.ts";
 import { backendKeyByPeer, backendKeyByPid, NO_SESSIONS, type SessionAnswer } from "../questions.ts";
 import { isPrimaryTarget } from "../route_table.ts";
 import { BYTES_FROM } from "../state/loop_state.ts";
-import type { Loop } from "../state/session.ts";
+import type { Loop, Session } from "../state/session.ts";
 import { type RouterStats, type SessionCount, sumSessions } from "../stats.ts";
 import { adoptCancel } from "./cancels.ts";
 import { beginRound } from "./holding.ts";
@@ -34,11 +34,12 @@ export function handleRequest(loop: Loop, listeners: Listeners, id: number, requ
 function statsOf(loop: Loop, { isDrained }: Listeners): RouterStats {
   const { table, waiting, routes, bytes } = loop;
   const sessions = [...loop.sessions];
-  const counts = sessions.flatMap(({ portKind: port, target }): SessionCount[] => {
-    if (!target) return [];
+  const counts: SessionCount[] = [];
+  for (const { portKind, target } of sessions) {
+    if (!target) continue;
     const role = isPrimaryTarget(target) ? "primary" : "standby";
-    return [{ port, node: target.member, role, epoch: target.epoch, count: 1 }];
-  });
+    counts.push({ port: portKind, node: target.member, role, epoch: target.epoch, count: 1 });
+  }
   const opening = sessions.filter(({ target, stage }) =>
     !target && stage !== "cancelling" && stage !== "waiting" && stage !== "parked"
   );
@@ -67,16 +68,24 @@ function whyClientsWait({ routes, table }: Loop): string | null {
 }
 
 /** Returns the client address of each of these backends that the loop relays. */
-function findClients({ sessions, libc }: Loop, backends: readonly string[]): Record<string, string> {
+function findClients({ sessions }: Loop, backends: readonly string[]): Record<string, string> {
   const wanted = new Set(backends);
   const clients: Record<string, string> = {};
-  for (const { target, server, readable, from } of sessions) {
-    if (!target || !server) continue;
-    const pid = (readable?.movedKey ?? readable?.backend)?.pid ?? 0;
-    const key = pid === 0
-      ? backendKeyByPeer(target.member, libc.localAddress(server.fd))
-      : backendKeyByPid(target.member, pid);
-    if (wanted.has(key)) clients[key] = from.host;
+  for (const session of sessions) {
+    const key = backendKeyOf(session);
+    if (key !== null && wanted.has(key)) clients[key] = session.from.host;
   }
   return clients;
+}
+
+/** Identifies a session's current backend; null if it has none, or it cannot be identified. */
+function backendKeyOf({ loop, target, server, readable }: Session): string | null {
+  if (!target || !server) return null;
+  // After a move, `backend` still has the process ID that the client got at its login.
+  const pid = readable?.movedKey?.pid ?? readable?.backend.pid;
+  if (pid) return backendKeyByPid(target.member, pid);
+
+  // The process ID is unknown during the login, and with TLS passthrough.
+  const routerAddress = loop.poller.tcp.localAddress(server.fd);
+  return routerAddress ? backendKeyByPeer(target.member, routerAddress) : null;
 }

@@ -2,6 +2,9 @@
  * Reports which of the primary's sessions would survive a switchover, for `POST /v1/router/survey`. holding.ts inspects
  * the sessions; this file turns the verdicts into counts.
  *
+ * A verdict is either `movable` or the reason why a session cannot move. Concurrent surveys share one round of
+ * inspections.
+ *
  * @module
  */
 import { MAX_SURVEY_MS } from "../questions.ts";
@@ -32,7 +35,7 @@ function verdictOf(session: Session, round: InspectionRound<Session>): MoveBlock
   if (verdict) return verdict;
   if (!isWorking(session)) return knownBlocker(session);
 
-  // A real hold would wait for the transaction or the cursor until `hold_timeout`.
+  // A real switchover would wait for the transaction or the cursor until `hold_timeout`.
   const { nowMs, settings } = session.loop;
   const busyMs = nowMs - Math.max(round.startMs, session.busySinceMs);
   if (busyMs < settings.holdTimeoutMs) return null;

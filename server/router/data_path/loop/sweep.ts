@@ -25,23 +25,30 @@ const MAX_STEP_MS = 200;
 /** Enforces all timeouts and retries the waiting sessions. */
 export function sweep(loop: Loop, elapsedMs: number): void {
   loop.needsFrequentSweeps = loop.cancels.size > 0;
-  for (const session of [...loop.sessions]) {
-    if (session.isLoggingIn || session.stage !== "open") loop.needsFrequentSweeps = true;
-    if (session.isLoggingIn && awaitsClient(session)) session.clientDelayMs += Math.min(elapsedMs, MAX_STEP_MS);
-
-    if (session.isLoggingIn && mustYieldLoginSlot(session)) {
-      loop.counters.refused.startup_timeout += 1;
-      session.abandon("its login did not go on while others waited");
-    } else if (session.stage === "open") {
-      sweepOpen(session);
-    } else if (loop.routes.isUpgradePending && (session.stage === "parked" || session.stage === "waiting")) {
-      // Time spent waiting for a major upgrade does not count.
-      session.restartWait();
-    } else if (session.deadlineMs <= loop.nowMs) expire(session);
-  }
+  for (const session of [...loop.sessions]) sweepSession(session, elapsedMs);
   closeCancelConnections(loop, loop.nowMs);
   retryWaitingSessions(loop);
   balanceReaders(loop);
+}
+
+function sweepSession(session: Session, elapsedMs: number): void {
+  const { loop, stage, isLoggingIn } = session;
+  if (isLoggingIn || stage !== "open") loop.needsFrequentSweeps = true;
+
+  // A login spans several stages, including `open`, so it is checked first.
+  if (isLoggingIn) {
+    if (awaitsClient(session)) session.clientDelayMs += Math.min(elapsedMs, MAX_STEP_MS);
+    if (mustYieldLoginSlot(session)) {
+      loop.counters.refused.startup_timeout += 1;
+      return session.abandon("its login did not go on while others waited");
+    }
+  }
+  if (stage === "open") return sweepOpen(session);
+
+  // Time spent waiting for a major upgrade does not count.
+  const awaitsServer = stage === "parked" || stage === "waiting";
+  if (awaitsServer && loop.routes.isUpgradePending) return session.restartWait();
+  if (session.deadlineMs <= loop.nowMs) expire(session);
 }
 
 /** Whether a login needs the client's next message. */
@@ -62,12 +69,17 @@ function mustYieldLoginSlot(session: Session): boolean {
   return awaitsClient(session) && session.clientDelayMs > limitMs;
 }
 
+/** Enforces the timeouts of a relayed session. A timeout of 0 is disabled. */
 function sweepOpen(session: Session): void {
-  const { loop: { nowMs, settings: { stallTimeoutMs, idleTimeoutMs } }, client, server } = session;
+  const { client, server } = session;
+  const { nowMs, settings } = session.loop;
+  const { stallTimeoutMs, idleTimeoutMs } = settings;
   const hasElapsed = (sinceMs: number, timeoutMs: number): boolean => timeoutMs > 0 && nowMs - sinceMs >= timeoutMs;
 
   // The end of an encrypted login may have gone undetected.
   if (!session.readable && session.deadlineMs <= nowMs) session.quotas.releaseLogin();
+
+  // Forward a half-close that the relay has delayed because a statement was running.
   const isFlushed = client.pending === null && server?.pending === null;
   if (client.hasEnded && isFlushed && hasElapsed(session.lastTrafficMs, HALF_CLOSE_DELAY_MS)) server.endWriting();
 
@@ -83,6 +95,7 @@ function sweepOpen(session: Session): void {
 /** Acts on a session that has reached the deadline of its stage. */
 function expire(session: Session): void {
   const { loop, script, stage, connectError, readable } = session;
+  // This throws inside the script, which decides whether to retry or give up.
   if (script) return session.resume("it took too long");
   switch (stage) {
     case "parked":

@@ -69,10 +69,12 @@ function watchEventFds(loop: Loop, inbox: CommandInbox, { wakeFd, handFd }: Loop
   const { libc, poller, shared, index } = loop;
   const count = new BigUint64Array(1);
   poller.add(wakeFd, POLL_EVENT.readable, () => {
-    libc.call.eventfd_read(wakeFd, count);
+    // After a failed read `count` is stale. epoll reports the eventfd again if commands are pending.
+    if (libc.call.eventfd_read(wakeFd, count) !== 0) return;
     inbox.announce(Number(count[0]));
   });
   poller.add(handFd, POLL_EVENT.readable, () => {
+    // The read only resets the eventfd. It comes first, so that a client queued meanwhile causes another wakeup.
     libc.call.eventfd_read(handFd, count);
     for (let client = shared.take(index); client; client = shared.take(index)) startSession(loop, client);
   });
@@ -168,7 +170,9 @@ function closeSockets(loop: Loop, listeners: Listeners): void {
 
 /** How long the loop may sleep while nothing happens. */
 function pollTimeoutMs(loop: Loop, { pausedUntilMs }: Listeners): number {
-  if (watchIntervalMs(loop) < SWEEP_MS) return watchIntervalMs(loop);
+  const watchMs = watchIntervalMs(loop);
+  if (watchMs < SWEEP_MS) return watchMs;
+  // Paused listeners cause no events, so even a loop without sessions must wake up to resume them.
   if (pausedUntilMs > 0) return SWEEP_MS;
   if (loop.sessions.size + loop.cancels.size === 0) return NO_TIMEOUT;
   return loop.needsFrequentSweeps ? SWEEP_MS : SLOW_SWEEP_MS;

@@ -39,9 +39,12 @@ export type FindVerifier = (proof: PasswordProof) => RouterScript<string | null>
 
 /** Reads the credential from the bodies of the server's and the client's messages in a relayed login. */
 export function credentialOf(
-  [request = "", serverFirst = ""]: readonly RawText[],
-  [message = "", clientFinal = ""]: readonly RawText[],
+  serverMessages: readonly RawText[],
+  clientMessages: readonly RawText[],
 ): SessionCredential {
+  // Only SCRAM has a second message in each direction.
+  const [request = "", serverFirst = ""] = serverMessages;
+  const [message = "", clientFinal = ""] = clientMessages;
   const code = rawIntegerAt(request);
   if (code === AUTHENTICATION_CODE.ok) return { kind: "none" };
   if (message === "") return { kind: "other" };
@@ -60,6 +63,7 @@ export function isProofOf(proof: PasswordProof, verifier: string): boolean {
     : verifier.startsWith("md5") && md5Response(verifier, proof.salt) === proof.message;
 }
 
+/** Computes the body of the PasswordMessage that answers an MD5 challenge, from the role's stored verifier. */
 export function md5Response(verifier: string, salt: RawText): RawText {
   const salted = bytesOfRawText(verifier.slice("md5".length) + salt);
   return `md5${createHash("md5").update(salted).digest("hex")}\0`;

@@ -9,7 +9,10 @@ import { MoveBlocker } from "./move_blocker.ts";
 /** Turns moving off for the cluster, a database, a role or a session. */
 export const MOVE_SETTING = "pgraft.move_sessions";
 
-/** Changes whenever a function is created, replaced or dropped. It also runs in clients' sessions. */
+/**
+ * An SQL expression that changes whenever a function is created, replaced or dropped. User objects have OIDs from 16384
+ * on. It also runs in clients' sessions, so every name is qualified to be independent of their `search_path`.
+ */
 export const FUNCTIONS_VERSION = `(select pg_catalog.concat(pg_catalog.count(*), ' ',
   pg_catalog.sum(xmin::pg_catalog.text::pg_catalog.int8)) from pg_catalog.pg_proc
   where oid operator(pg_catalog.>=) 16384::pg_catalog.oid)`;
@@ -33,7 +36,7 @@ export interface DatabaseMoveFacts {
   readonly oid: string;
   /** The value of {@linkcode FUNCTIONS_VERSION}. */
   readonly version: string;
-  /** The custom settings that its definitions, its defaults and the operator name, in UTF-8. */
+  /** The names of custom settings, in UTF-8, from the database's definitions and defaults and the operator's list. */
   readonly settings: readonly RawText[];
   /** Whether the operator has declared that list complete, with `pgraft.session_settings_complete`. */
   readonly isListComplete: boolean;
@@ -65,12 +68,13 @@ export function unloggedBlocker(
 ): MoveBlocker | null {
   const blocksMove = ({ barredRoles, isCache }: UnloggedRelation): boolean => !barredRoles.includes(user) && !isCache;
   if (filled === null) {
+    // Any relation may have had content.
     const relation = unlogged.find(blocksMove);
     return relation ? new MoveBlocker("unlogged", relation.name) : null;
   }
   for (const file of filled) {
     if (!file.startsWith(`${oid}/`)) continue;
-    // A relation that was created or truncated since the inspection has a new file.
+    // A relation that was created or truncated since the inspection has an unknown file, which blocks the move.
     const relation = unlogged.find(({ files }) => files.includes(file));
     if (!relation || blocksMove(relation)) return new MoveBlocker("unlogged", relation?.name);
   }
@@ -79,7 +83,7 @@ export function unloggedBlocker(
 
 /** The files that had content when the database was inspected. */
 export function filledFilesOf({ unlogged }: DatabaseMoveFacts): string[] {
-  return unlogged.flatMap(({ bytes, files }) => bytes > 0 ? files : []);
+  return unlogged.filter(({ bytes }) => bytes > 0).flatMap(({ files }) => files);
 }
 
 /** The default of {@linkcode MOVE_SETTING} for a role: its own, or else the one for all roles. */

@@ -16,6 +16,7 @@ import { LENGTH_BYTES } from "../wire/framing.ts";
 /** The name of the router's own prepared statement. An unnamed one would replace the client's. */
 export const OWN_STATEMENT = "pgraft_router";
 
+/** The SQLSTATE of a statement that has reached `lock_timeout`. */
 export const LOCK_NOT_AVAILABLE = "55P03";
 
 /** Ends a request of the extended protocol. */
@@ -62,9 +63,12 @@ export function encodeParse(name: RawText, text: RawText, types: RawText = "\0\0
 
 /** Encodes a statement of the router's own. Unlike a simple query, it can't be more than one statement. */
 export function encodeStatement(text: RawText, parameters: readonly (RawText | null)[] = []): RawText {
-  // The unnamed portal, with parameters and results in text format, and no row limit.
-  const bind = encodeRawMessage("B", `\0${OWN_STATEMENT}\0\0\0${encodeValues(parameters)}\0\0`);
-  const execute = encodeRawMessage("E", "\0\0\0\0\0");
+  const unnamedPortal = "\0";
+  const allInTextFormat = "\0\0";
+  const noRowLimit = "\0\0\0\0";
+  const values = allInTextFormat + encodeValues(parameters);
+  const bind = encodeRawMessage("B", `${unnamedPortal}${OWN_STATEMENT}\0${values}${allInTextFormat}`);
+  const execute = encodeRawMessage("E", unnamedPortal + noRowLimit);
   return encodeParse(OWN_STATEMENT, text) + bind + execute + CLOSE_OWN_STATEMENT;
 }
 
@@ -102,6 +106,7 @@ export function* queryRows(server: ScriptConnection, messages: RawText): RouterS
   return rows;
 }
 
+/** Sends messages and a Sync, and reads up to ReadyForQuery. Acknowledgements and notices are discarded. */
 function* exchange(server: ScriptConnection, messages: RawText): RouterScript<ServerResponse> {
   yield* server.send(messages + SYNC_MESSAGE);
 

@@ -29,7 +29,7 @@ const NOT_YET_DEFINED = "55000";
 /** Everything that an idle session has set up. */
 export interface SessionSnapshot {
   readonly facts: DatabaseMoveFacts;
-  /** The custom settings that were asked for, with commas. */
+  /** The custom settings that were asked for, separated by commas. */
   readonly names: RawText;
   readonly settings: SessionSettings;
   readonly statements: readonly SessionStatement[];
@@ -45,7 +45,7 @@ interface SessionInspection {
   readonly facts: DatabaseMoveFacts;
   /** The value of {@linkcode MOVE_SETTING} that a new session would get from its role or database. */
   readonly movePreset: string | undefined;
-  /** The custom settings that it may have, with commas. */
+  /** The custom settings that it may have, separated by commas. */
   readonly names: RawText;
   /** Whether the style of dates or strings has changed since it has prepared a statement. */
   readonly hasStyleChanged: boolean;
@@ -60,20 +60,37 @@ interface SessionInspection {
 
 const HELD_CURSORS = "select from pg_catalog.pg_cursor() where is_holdable limit 1";
 
-/** All else that PostgreSQL lists of a session. With $1, also the version of the database's functions. */
+/**
+ * The state of a session other than its settings. The first column gives the kind of each row:
+ *
+ * - `sql` or `protocol`: a prepared statement, with its name and text.
+ * - `obstacle`: state that cannot move, with the reason of its {@linkcode MoveBlocker}.
+ * - `position`: the version of the database's functions if $1 is true, and the server's WAL position.
+ */
 const SESSION_STATE = boundedQuery(`
 select case when from_sql then 'sql' else 'protocol' end, name, statement, '' from pg_catalog.pg_prepared_statement()
   where not name ${EQUALS} '${OWN_STATEMENT}'
-union all select 'obstacle', 'listener', '', '' where exists (select from pg_catalog.pg_listening_channels())
-union all select 'obstacle', 'advisory_lock', '', '' where exists (select from pg_catalog.pg_lock_status()
-  where locktype ${EQUALS} 'advisory' and pid ${EQUALS} pg_catalog.pg_backend_pid())
-union all select 'obstacle', 'temporary_object', '', '' where exists (select from pg_catalog.pg_depend
-  where refclassid ${EQUALS} 'pg_catalog.pg_namespace'::pg_catalog.regclass::pg_catalog.oid
-    and refobjid ${EQUALS} pg_catalog.pg_my_temp_schema())
-  or exists (select from pg_catalog.pg_replication_slots where temporary and active_pid ${EQUALS} pg_catalog.pg_backend_pid())
-union all select 'obstacle', 'cursor', '', '' where exists (${HELD_CURSORS})
-union all select 'position', case when $1 then ${FUNCTIONS_VERSION} end, case when pg_catalog.pg_is_in_recovery()
-  then pg_catalog.pg_last_wal_replay_lsn() else pg_catalog.pg_current_wal_insert_lsn() end::pg_catalog.text, ''`);
+union all
+select 'obstacle', 'listener', '', ''
+  where exists (select from pg_catalog.pg_listening_channels())
+union all
+select 'obstacle', 'advisory_lock', '', ''
+  where exists (select from pg_catalog.pg_lock_status()
+    where locktype ${EQUALS} 'advisory' and pid ${EQUALS} pg_catalog.pg_backend_pid())
+union all
+select 'obstacle', 'temporary_object', '', ''
+  where exists (select from pg_catalog.pg_depend
+    where refclassid ${EQUALS} 'pg_catalog.pg_namespace'::pg_catalog.regclass::pg_catalog.oid
+      and refobjid ${EQUALS} pg_catalog.pg_my_temp_schema())
+  or exists (select from pg_catalog.pg_replication_slots
+    where temporary and active_pid ${EQUALS} pg_catalog.pg_backend_pid())
+union all
+select 'obstacle', 'cursor', '', ''
+  where exists (${HELD_CURSORS})
+union all
+select 'position', case when $1 then ${FUNCTIONS_VERSION} end,
+  case when pg_catalog.pg_is_in_recovery() then pg_catalog.pg_last_wal_replay_lsn()
+    else pg_catalog.pg_current_wal_insert_lsn() end::pg_catalog.text, ''`);
 
 /**
  * Whether the session has turned moves off. Unless it has set its own value, the current default of its role counts
@@ -82,7 +99,9 @@ union all select 'position', case when $1 then ${FUNCTIONS_VERSION} end, case wh
 function isMoveDisabled({ custom }: SessionSettings, movePreset: string | undefined): boolean {
   const { value = "", resetValue = "" } = custom.get(MOVE_SETTING) ?? {};
   if (value !== "" && !isOn(value)) return true;
-  return value === resetValue && !!movePreset && !isOn(movePreset);
+  const usesDefault = value === resetValue;
+  const isOffByDefault = !!movePreset && !isOn(movePreset);
+  return usesDefault && isOffByDefault;
 }
 
 /** Queries an idle session's state, without changing it. */
@@ -92,6 +111,7 @@ export function* inspectSession(
 ): RouterScript<InspectionResult> {
   try {
     if (hadCursor) {
+      // This is only a shortcut. If it fails, the full query below checks for cursors too.
       const cursors = yield* sendRequest(server, encodeStatement(HELD_CURSORS));
       if (cursors.rows.length > 0) return new MoveBlocker("cursor");
     }
@@ -107,7 +127,7 @@ export function* inspectSession(
     const [, reason] = rows.find(([kind]) => kind === "obstacle") ?? [];
     if (reason) return new MoveBlocker(reason as MoveBlocker["reason"]);
 
-    // An idle backend applies a reload, and reports a new style, only with this request.
+    // An idle backend applies a reload, and reports a new style of dates or strings, only with this request.
     const named = statementsOf(rows, hasStyleChanged || server.asyncMessages.length > 0);
     if (named instanceof MoveBlocker) return named;
 
@@ -120,6 +140,7 @@ export function* inspectSession(
       if (error?.code !== NOT_YET_DEFINED) return new MoveBlocker("sequence_value", facts.sequenceReader);
     }
     const statements = isSurvey ? [] : yield* describeSession(server, named, frontend);
+    // An unknown position counts as later than any other, so that no server is assumed to have reached it.
     return { facts, names, settings, statements, lsn: parseLsn(position) ?? Infinity };
   } catch (error) {
     if (!(error instanceof ServerError)) throw error;

@@ -44,6 +44,7 @@ export function* logInAgain(
         // SCRAM also authenticates the server, so the server of a SCRAM client may not skip it.
         const mayAccept = hasResponded || credential.kind !== "scram";
         if (rawIntegerAt(message.body) === AUTHENTICATION_CODE.ok && mayAccept) break;
+        // A premature AuthenticationOk matches no method, so this call refuses it.
         yield* answerChallenge(server, message.body, credential, findVerifier);
         hasResponded = true;
       }

@@ -12,7 +12,7 @@ import { MoveBlocker } from "./move_blocker.ts";
 import { differingSettings, encodeSettingsQuery, sessionSettingsOf } from "./session_settings.ts";
 import { restoreStatements } from "./statements.ts";
 
-const SET = "select pg_catalog.set_config($1, $2, false)";
+const SET_CONFIG = "select pg_catalog.set_config($1, $2, false)";
 
 /** Returns a row, after a short pause, while a standby has not replayed up to $1. */
 const IS_BEHIND =
@@ -37,10 +37,11 @@ export function* rebuildSession(
   exempt: string | null,
 ): RouterScript<MoveBlocker | null> {
   const assignments = settings.explicit.filter(({ name }) => name !== exempt).map(({ name, value }) =>
-    encodeStatement(SET, [name, value])
+    encodeStatement(SET_CONFIG, [name, value])
   );
   const rows = yield* queryRows(server, assignments.join("") + encodeSettingsQuery(names));
 
+  // Settings that the client has not set come from the defaults of this server, which may be different.
   const differing = differingSettings(settings, sessionSettingsOf(rows)).filter((name) => name !== exempt);
   if (differing.length > 0) return new MoveBlocker("defaults", decodeRawText(differing.join(", ")));
   return yield* restoreStatements(server, statements);
@@ -56,6 +57,7 @@ export function* awaitReplay(server: ScriptConnection, lsn: Lsn): RouterScript<v
 
 /** Throws if a primary needs its remaining connection slots for writers. */
 export function* requireSpareConnections(server: ScriptConnection): RouterScript<void> {
+  // The check only protects capacity, so a query that fails does not prevent the move.
   const { rows } = yield* sendRequest(server, encodeStatement(IS_HALF_FULL));
   if (rows.length > 0) throw new Error("the primary has too few free connections");
 }

@@ -2,6 +2,17 @@
  * The router's SCRAM exchanges (RFC 5802). It acts as a client towards PostgreSQL, and also as a server towards a
  * client whose TLS it terminates.
  *
+ * In the second case the two exchanges interleave. A proof shows that its sender knows the password:
+ *
+ * ```text
+ * client                router                server
+ *   |<-- mechanisms ------|<-- mechanisms ------|
+ *   |--- client-first --->|--- client-first --->|
+ *   |<-- salt, nonce -----|<-- salt, nonce -----|
+ *   |--- proof ---------->|--- new proof ------>|
+ *   |<-- signature -------|<-- signature -------|
+ * ```
+ *
  * @module
  */
 import {
@@ -36,6 +47,7 @@ const NO_BINDING_HEADER = "n,,";
 /** The client supports channel binding, but was not offered it. */
 const NOT_OFFERED_HEADER = "y,,";
 
+/** Whether a server's message is an authentication request that offers SCRAM. */
 export function isScramRequest({ type, body }: RawMessage): boolean {
   return type === "R" && rawIntegerAt(body) === AUTHENTICATION_CODE.sasl && body.includes(`${SCRAM.plain}\0`);
 }
@@ -105,13 +117,17 @@ export function* beginScramLogin(server: ScriptConnection, offer: RawText): Rout
   }
   const mechanism = hash ? SCRAM.plus : SCRAM.plain;
   const header = hash ? BINDING_HEADER : NO_BINDING_HEADER;
+  // The user name is empty, because PostgreSQL takes it from the startup packet.
   const bare = `n=,r=${createScramNonce()}`;
   const first = `${mechanism}\0${rawInteger(header.length + bare.length)}${header}${bare}`;
   const serverFirst = yield* askServer(server, first, AUTHENTICATION_CODE.saslContinue);
   return { bare, serverFirst, binding: header + (hash ?? "") };
 }
 
-/** If the client's proof is wrong, this sends a wrong one too, so that the server refuses and logs the login. */
+/**
+ * Answers the server's challenge, verifies its signature, and returns the role's keys. If the client's proof is wrong,
+ * this sends a wrong one too, so that the server refuses and logs the login.
+ */
 export function* finishScramLogin(
   server: ScriptConnection,
   { bare, serverFirst, binding }: ScramLogin,

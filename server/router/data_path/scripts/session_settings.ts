@@ -1,6 +1,9 @@
 /**
- * Reads and compares the settings of sessions. A move repeats what a session has set explicitly, and then checks that
- * its defaults are the same on the new server.
+ * Reads and compares the settings of sessions. To move a session to another server, the router repeats there what the
+ * session has set explicitly, and then checks that its defaults are the same.
+ *
+ * A custom setting has a dotted name that no loaded library defines, such as `app.tenant`. `pg_settings` omits these,
+ * so they must be queried by name.
  *
  * @module
  */
@@ -25,8 +28,16 @@ const SEMANTIC_SETTINGS = `array_nulls backslash_quote bytea_output DateStyle de
   transform_null_equals xmlbinary xmloption`.split(/\s+/);
 
 /**
- * Lists a session's settings. $1 has the names of the custom ones, with commas. They have no source, but a reset until
- * the end of the statement shows whether the session has set them.
+ * Lists a session's settings. $1 is the comma-separated names of the custom ones. There are three kinds of rows:
+ *
+ * | kind    | lists                              | value         | extra       |
+ * | ------- | ---------------------------------- | ------------- | ----------- |
+ * | setting | what the session has set, its role | current value |             |
+ * | default | defaults, the OIDs of its roles    | reset value   | source      |
+ * | custom  | the custom settings that exist     | current value | reset value |
+ *
+ * PostgreSQL reports no source for a custom setting. To see whether the session has set one, the query resets it for
+ * the current transaction only. `offset 0` ensures that the current value is read before that reset.
  */
 const SESSION_SETTINGS = boundedQuery(`
 with listed as materialized (select name, setting, reset_val, source from pg_catalog.pg_settings
@@ -36,7 +47,8 @@ select 'setting', name, setting, '' from listed where source ${EQUALS} 'session'
 union all select 'default', name, reset_val, source from listed
 union all select 'setting', name, pg_catalog.current_setting(name), ''
   from pg_catalog.unnest('{session_authorization,role}'::pg_catalog.text[]) as name
-union all select 'default', 'role', pg_catalog.concat_ws(' ', pg_catalog.to_regrole(pg_catalog.quote_ident(current_user))::pg_catalog.oid,
+union all select 'default', 'role', pg_catalog.concat_ws(' ',
+  pg_catalog.to_regrole(pg_catalog.quote_ident(current_user))::pg_catalog.oid,
   pg_catalog.to_regrole(pg_catalog.quote_ident(session_user))::pg_catalog.oid), 'client'
 union all select 'custom', name, value, pg_catalog.set_config(name, null, true) from (
   select name, pg_catalog.current_setting(name, true) as value
@@ -44,7 +56,7 @@ union all select 'custom', name, value, pg_catalog.set_config(name, null, true) 
     where not exists (select from listed where pg_catalog.lower(listed.name) ${EQUALS} one.name) offset 0
   ) as custom where value is not null`);
 
-/** A session's settings could have those queries compiled for a second. This lists `jit`, and then turns it off. */
+/** Lists `jit`, and turns it off for the transaction: compiling the router's queries could take a second. */
 const WITHOUT_JIT = encodeStatement(`select case when source ${EQUALS} 'session' then 'setting' end, name, setting,
   pg_catalog.set_config(name, 'off', true) from pg_catalog.pg_settings where name ${EQUALS} 'jit'`);
 
@@ -121,15 +133,24 @@ function restoreOrder({ name }: ExplicitSetting): number {
  * only one of them, so of its settings only the defaults from the login are compared.
  */
 export function differingSettings(original: SessionSettings, rebuilt: SessionSettings): RawText[] {
-  const isOfLibrary = (name: RawText): boolean =>
+  const names = new Set<RawText>();
+  const isLibrarySetting = (name: RawText): boolean =>
     original.librarySettings.has(name) || rebuilt.librarySettings.has(name);
-  const stateOf = ({ custom, defaults }: SessionSettings, name: RawText): string => {
-    const customState = isOfLibrary(name) ? custom.get(name)?.resetValue : custom.get(name);
-    return JSON.stringify(defaults.get(name) ?? customState);
-  };
-  const names = [original, rebuilt].flatMap(({ custom, defaults }) => [
-    ...custom.keys().filter((name) => !isOfLibrary(name)),
-    ...defaults.keys(),
-  ]);
-  return [...new Set(names)].filter((name) => stateOf(original, name) !== stateOf(rebuilt, name));
+  for (const session of [original, rebuilt]) {
+    for (const name of session.custom.keys()) {
+      if (!isLibrarySetting(name)) names.add(name);
+    }
+    for (const name of session.defaults.keys()) names.add(name);
+  }
+
+  function comparedValue(session: SessionSettings, name: RawText): RawText | CustomSetting | undefined {
+    if (session.defaults.has(name)) return session.defaults.get(name);
+    // In a session that has not loaded the library, the default is the reset value of a custom setting.
+    const custom = session.custom.get(name);
+    return isLibrarySetting(name) ? custom?.resetValue : custom;
+  }
+
+  return [...names].filter((name) =>
+    JSON.stringify(comparedValue(original, name)) !== JSON.stringify(comparedValue(rebuilt, name))
+  );
 }

@@ -1,6 +1,7 @@
 /**
  * Carries a session's prepared statements to another server. Its client may have kept their descriptions, so each must
- * have the same parameters and columns there, or is replaced by one that fails.
+ * have the same parameters and columns there. A statement that differs, or can't be prepared, is called stale. It is
+ * replaced by a placeholder: a statement of the same name that fails when it is executed.
  *
  * @module
  */
@@ -18,9 +19,9 @@ import {
 } from "./exchange.ts";
 import { MoveBlocker } from "./move_blocker.ts";
 
-/** Finds the ID of a stale statement's placeholder in its error. Its description has none. */
+/** Matches a placeholder's error or RowDescription. In an error, it also captures the placeholder's UUID. */
 export const STALE_STATEMENT: RegExp = new RegExp(`${PLACEHOLDER_COLUMN}(?: (.{36}))?`);
-/** A server reads no more while its answers are not read, so a request describes only this many statements. */
+/** Statements per request. A larger request could deadlock, because a server stops reading when its output is full. */
 const BATCH_SIZE = 64;
 const BYTEA_OID = 17;
 /** Fails to parse, so a statement with this text counts as stale after a move. */
@@ -69,9 +70,12 @@ export function statementsOf(rows: RawRows, hasStyleChanged: boolean): SessionSt
 /** Whether preparing a statement's text again has no side effect, and gives it the same meaning. */
 function canPrepareAgain({ text, isSql }: SessionStatement, hasStyleChanged: boolean): boolean {
   if (isSql && !LONE_PREPARE.test(text)) return false;
+  // PostgreSQL crashes when it describes a FETCH whose cursor is closed.
   if (!isSql && MAY_BE_FETCH.test(text)) return false;
   if (TIMED_CONSTANT.test(text)) return false;
-  return !hasStyleChanged || !STYLED_CONSTANT.test(text.replaceAll(PLAIN_CONSTANT, ""));
+  if (!hasStyleChanged) return true;
+  // A setting such as DateStyle has changed since a statement was prepared, so a literal may now parse differently.
+  return !STYLED_CONSTANT.test(text.replaceAll(PLAIN_CONSTANT, ""));
 }
 
 /**
@@ -86,9 +90,9 @@ function* describeStatements(
   encodeSetup: (statement: SessionStatement) => RawText = () => "",
 ): RouterScript<SessionStatement[]> {
   const described: SessionStatement[] = [];
-  let size = BATCH_SIZE;
+  let batchSize = BATCH_SIZE;
   while (described.length < statements.length) {
-    const batch = statements.slice(described.length, described.length + size);
+    const batch = statements.slice(described.length, described.length + batchSize);
     const messages = batch.map((statement) => encodeSetup(statement) + encodeRawMessage("D", `S${statement.name}\0`));
     const { types, columns, error } = yield* sendRequest(server, SET_TIMEOUTS + messages.join(""));
 
@@ -99,28 +103,31 @@ function* describeStatements(
     );
     const isUnnamed = described.at(-1)?.name === "";
     if (error && !isUnnamed && !STALE_CLASSES.test(error.code)) throw error;
-    size = error ? 1 : BATCH_SIZE;
+    // After a failure, send single statements until one succeeds, since each error discards the rest of its batch.
+    batchSize = error ? 1 : BATCH_SIZE;
   }
   return described;
 }
 
-/** Describes the named statements, and that of the last Parse without a name, whose body may be cut or empty. */
+/** Describes the named statements, and the unnamed one, whose text is known only from the client's last Parse. */
 export function* describeSession(
   server: ScriptConnection,
   named: readonly SessionStatement[],
-  { unnamed: parse, hasFetched }: FrontendParser,
+  frontend: FrontendParser,
 ): RouterScript<SessionStatement[]> {
-  const [, text = "", afterText] = parse.split("\0", 3);
+  // A Parse has a name, a text and parameter types. The parser keeps only the start of a long one.
+  const parseBody = frontend.unnamed;
+  const [, text = "", afterText] = parseBody.split("\0", 3);
   const isTruncated = afterText === undefined;
   // A part of a statement could be valid, and mean something else.
   const unnamed = { name: "", text: isTruncated ? INVALID_SQL : text, isSql: false };
-  if (hasFetched) {
+  if (frontend.hasFetched) {
     // Describing a FETCH can crash the server, so the unnamed statement counts as stale.
     const described = yield* describeStatements(server, named);
     return [...described, { ...unnamed, types: guessTypes(text) }];
   }
 
-  const described = yield* describeStatements(server, parse ? [...named, unnamed] : named);
+  const described = yield* describeStatements(server, parseBody ? [...named, unnamed] : named);
   // Without a description of its parameters, the server does not have the unnamed statement.
   return described.filter(({ types }) => types);
 }
@@ -146,11 +153,14 @@ export function* restoreStatements(
   );
 
   // A placeholder fails when it is executed. loop/move_errors.ts rewrites that error for the client.
-  const placeholders = yield* describeStatements(server, stale, ({ name, types }) => {
-    const placeholder =
-      `select '${PLACEHOLDER_COLUMN} ${crypto.randomUUID()}'::pg_catalog.text::pg_catalog.int4 as "${PLACEHOLDER_COLUMN}"`;
-    return encodeRawMessage("C", `S${name}\0`) + encodeParse(name, placeholder, types);
-  });
+  const placeholders = yield* describeStatements(server, stale, encodePlaceholder);
   const lost = placeholders.find(({ columns }) => columns === undefined);
   return lost ? new MoveBlocker("prepared_statement", decodeRawText(lost.name)) : null;
+}
+
+/** Closes a statement, and prepares its placeholder. The cast through text defers the failure until execution. */
+function encodePlaceholder({ name, types }: SessionStatement): RawText {
+  const invalidInteger = `${PLACEHOLDER_COLUMN} ${crypto.randomUUID()}`;
+  const text = `select '${invalidInteger}'::pg_catalog.text::pg_catalog.int4 as "${PLACEHOLDER_COLUMN}"`;
+  return encodeRawMessage("C", `S${name}\0`) + encodeParse(name, text, types);
 }

@@ -23,6 +23,7 @@ export class LoopRoutes {
   #primarySinceMs = 0;
   #standbysSinceMs = 0;
   #upgradeUntilMs = 0;
+  /** Since when each standby has continuously been listed as unfit to serve read-only sessions. */
   #unfitSinceMs: ReadonlyMap<MemberId, number> = new Map();
 
   constructor(
@@ -55,6 +56,7 @@ export class LoopRoutes {
     return this.clock.nowMs < this.#upgradeUntilMs;
   }
 
+  /** Replaces the table. Entries that are unchanged keep their age. */
   setTable(table: RoutingTable): void {
     const { nowMs } = this.clock;
     if (differsIn("primary", table, this.#table)) this.#primarySinceMs = nowMs;
@@ -72,13 +74,20 @@ export class LoopRoutes {
   /** Picks a server for a client of this port; null if none is usable. Standbys take turns. */
   choose(portKind: PortKind, isUsable: (target: RoutingTarget) => boolean): RoutingTarget | null {
     const { primary, standbys, fallback, lastResort } = this.#table;
-    if (portKind === "read_write") return this.#useLease() && primary && isUsable(primary) ? primary : null;
+    if (portKind === "read_write") {
+      // The lease comes first, so that its renewal is requested even while the table has no primary.
+      if (!this.#checkAndRenewLease()) return null;
+      return primary && isUsable(primary) ? primary : null;
+    }
 
+    // A read-only session prefers a standby, which needs no lease.
     for (let attempt = 0; attempt < standbys.length; attempt++) {
       const standby = standbys[this.shared.nextRoundRobin(standbys.length)];
       if (standby && isUsable(standby)) return standby;
     }
-    if (this.#useLease() && fallback && isUsable(fallback)) return fallback;
+    // No standby is usable. The fallback is the primary, so the lease applies.
+    if (this.#checkAndRenewLease() && fallback && isUsable(fallback)) return fallback;
+    // Without a Raft leader there is no lease, but this node's own standby may still be offered.
     return lastResort && isUsable(lastResort) ? lastResort : null;
   }
 
@@ -90,12 +99,12 @@ export class LoopRoutes {
 
   /** Returns a server that is known to be fit for readers, if there is one. */
   firstFitServer(): RoutingTarget | null {
-    if (!this.#useLease()) return null;
+    if (!this.#checkAndRenewLease()) return null;
     return this.#table.standbys[0] ?? this.#table.fallback;
   }
 
   /** Returns whether the lease is valid. Leases are renewed on demand, so this requests a renewal when one is due. */
-  #useLease(): boolean {
+  #checkAndRenewLease(): boolean {
     if (!this.#isRenewalRequested && this.clock.nowMs >= this.#lease.renewMs) {
       this.#isRenewalRequested = true;
       this.main.emit({ kind: "renew_lease" });

@@ -2,6 +2,10 @@
  * The state of one event loop: its routes, its sessions, and the work that spans several of them. The type parameter
  * `S` is always `Session`, whose file imports this one.
  *
+ * Before a planned stop of a server, such as a switchover, the loop inspects its sessions: it queries their state to
+ * learn whether they can move to another server. It then holds them, by no longer reading from their clients. A survey
+ * is a dry run, which only inspects.
+ *
  * @module
  */
 import type { MemberId } from "../../../../pg/cluster/mod.ts";
@@ -41,10 +45,11 @@ export interface LoopStop {
 /** One pass over the sessions on some members, for a survey or before a hold. */
 export interface InspectionRound<S> {
   readonly startMs: number;
-  /** When it began, or an inspection last led to a verdict. */
+  /** When the last verdict was reached; initially `startMs`. */
   progressMs: number;
+  /** For each decided session, whether it can move, or why it cannot. */
   readonly verdicts: Map<S, MoveBlocker | "movable">;
-  /** The sessions that had a held cursor at their last inspection. They get no verdict while they may close it. */
+  /** The sessions that had a WITH HOLD cursor when last inspected. They stay undecided while they may close it. */
   readonly cursors: Map<S, MoveBlocker>;
   /** The sessions whose inspection has begun. */
   readonly inspecting: Set<S>;
@@ -57,7 +62,7 @@ export interface PendingCancel<S> {
   readonly request: CancelRequest;
   /** The statement to cancel, identified by its session's ReadyForQuery count; null for TLS passthrough. */
   readonly statement: { readonly session: S; readonly readyCount: number } | null;
-  /** The primary for which the request is held until the verdict. */
+  /** The primary from which the request is withheld while its backend may be waiting for synchronous standbys. */
   heldFor: RoutingTarget | null;
   /** The connections that are forwarding the request, each with its deadline. */
   readonly connections: Map<Socket, number>;
@@ -88,12 +93,12 @@ export class LoopState<S> {
   certificates: RouterCertificates | null = null;
 
   readonly sessions = new Set<S>();
-  /** The waiting room: new sessions that have no server or no login slot yet, in order of arrival. */
+  /** New sessions that have no server or no login slot yet, in order of arrival. */
   readonly waiting = new Set<S>();
-  /** The sessions that are parked or being restored. */
+  /** The sessions that have lost their server to a planned stop, or are being rebuilt on another. */
   readonly moving = new Set<S>();
   readonly cancels = new Set<PendingCancel<S>>();
-  /** Set by any work with a short deadline, such as a login or a move. Each sweep computes it again. */
+  /** Set by work with a short deadline, such as a login. Each sweep (the periodic deadline check) recomputes it. */
   needsFrequentSweeps = false;
   /** Whether a login slot was released since the waiting sessions were last retried. */
   wasLoginSlotReleased = false;

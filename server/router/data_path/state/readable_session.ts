@@ -39,9 +39,9 @@ export class ReadableSession {
   readonly startup: RawText;
   /** What the client logged in with; null until the login has completed. */
   credential: SessionCredential | null = null;
-  /** The present server's pid and cancel key, if the client has those of an earlier one. */
+  /** The current backend's pid and cancel key; null until a move. The client still uses those of its first backend. */
   movedKey: CancelRequest | null = null;
-  /** The result of the last inspection, valid until the client sends more. */
+  /** The session's state as last queried, or why it can't move. Null if unknown, or the client has since sent more. */
   inspected: SessionSnapshot | MoveBlocker | null = null;
   /** The custom settings that earlier moves have restored. PostgreSQL lists one only while its library is loaded. */
   carriedSettings: readonly RawText[] = [];
@@ -52,9 +52,9 @@ export class ReadableSession {
    * message.
    */
   #pendingParameterStatus: RawText = "";
-  /** The IDs of the stale statements whose error the client has got. */
+  /** The IDs of the prepared statements that a move could not restore, once the client has received their error. */
   readonly staleErrors: RawText[] = [];
-  /** Set from the hold until the session resumes or is closed. */
+  /** Set from when the router stops reading the client for a move, until the session resumes or is closed. */
   move: SessionMove | null = null;
 
   /** `bytes` has the startup packet, and whatever came with it. */
@@ -107,6 +107,7 @@ export class ReadableSession {
     const { backend } = this;
     // The client must learn of each reported parameter that differs on this server.
     const reported = messages.filter(({ type }) => type === "S").map(({ body }) => splitParameter(body));
+    // The map keeps only the last value of a parameter that was reported several times.
     for (const [name, value] of new Map(reported)) {
       if (backend.parameters.get(name) === value) continue;
       backend.parameters.set(name, value);
@@ -118,6 +119,7 @@ export class ReadableSession {
     this.movedKey = cancelKeyOf(keyData);
     this.move = null;
     this.inspected = null;
+    // From now on, the parser records the errors that may result from the move.
     backend.moveErrorOffsets = [];
   }
 

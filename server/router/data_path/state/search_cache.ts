@@ -1,7 +1,7 @@
 /**
- * A loop's cache of database searches. Before a session may move, a node searches its database for move blockers (see
- * server/router/search). That takes a while, so the loop does not wait: it polls this cache while the sessions
- * continue.
+ * An event loop's cache of database searches. Before a session may move to another server, a node searches its database
+ * for objects that make this unsafe (see server/router/search). That takes a while, so the loop does not wait: it polls
+ * this cache while the sessions continue.
  *
  * @module
  */
@@ -45,6 +45,7 @@ export class SearchCache {
     const key = `${member}\0${database}`;
     const existing = this.#entries.get(key);
     if (existing) return existing.finished;
+    // Nothing is recorded at the limit, so a later poll starts the search.
     if (this.#running >= MAX_SEARCHING) return null;
 
     const entry: CacheEntry = { startedMs: nowMs, finished: null };
@@ -52,12 +53,13 @@ export class SearchCache {
     this.#running += 1;
     this.main.ask({ kind: "search", member, database }, (answer) => {
       this.#running -= 1;
+      // If the entry was removed meanwhile, the outdated result is discarded with it.
       entry.finished = { key, startedMs: nowMs, result: parseSearchResult(answer) };
     });
     return null;
   }
 
-  /** Removes an outdated search, unless a newer one has already replaced it. */
+  /** Removes an outdated search, unless it was already replaced. Pass the very object that `poll` returned. */
   invalidate(search: Search): void {
     if (this.#entries.get(search.key)?.finished === search) this.#entries.delete(search.key);
   }
@@ -73,6 +75,7 @@ export class SearchCache {
   }
 }
 
+/** A node answers with JSON: the facts, or a string that says why the search failed. */
 function parseSearchResult(answer: string | null): Search["result"] {
   if (answer === null) return { kind: "failed", reason: "no node answers" };
   const parsed: DatabaseMoveFacts | string = JSON.parse(answer);

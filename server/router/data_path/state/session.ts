@@ -32,7 +32,7 @@ const NO_BYTES: Uint8Array = new Uint8Array();
 type SessionStage =
   /** Reading the client's startup packet. */
   | "opening"
-  /** In the waiting room. */
+  /** Queued in `loop.waiting` until a server and a login slot are available. */
   | "waiting"
   /** Connecting to the server. */
   | "connecting"
@@ -48,7 +48,7 @@ type SessionStage =
   | "held"
   /** The session was held, and has been disconnected from its server. It waits for another. */
   | "parked"
-  /** The router logs in there, and rebuilds the session's state. */
+  /** The router logs in to the new server, and rebuilds the session's state. */
   | "restoring"
   /** The client gets an error as soon as its startup packet arrives. */
   | "refusing"
@@ -87,7 +87,7 @@ export class Session {
   #script: RouterScript<void> | null = null;
   #server: Socket | null = null;
   #target: RoutingTarget | null = null;
-  /** A reader's working connection, kept while it tries to move to another server. */
+  /** A read-only session's working connection, kept while it tries to move to another server. */
   #former: { readonly server: Socket; readonly target: RoutingTarget } | null = null;
 
   // Written by loop/client_startup.ts.
@@ -184,14 +184,19 @@ export class Session {
   get isIdle(): boolean {
     const { stage, readable, client, server } = this;
     if (stage !== "open" || readable === null || server === null) return false;
-    if (client.pending !== null || server.pending !== null || client.hasEnded || server.hasEnded) return false;
+    const hasUnsentBytes = client.pending !== null || server.pending !== null;
+    const isClosing = client.hasEnded || server.hasEnded;
+    if (hasUnsentBytes || isClosing) return false;
     return readable.frontend.isIdle(readable.backend);
   }
 
   /** Whether a request has reached the server, and its answer has not come. */
   get hasUnansweredRequest(): boolean {
     const { readable } = this;
-    return !readable || readable.frontend.isUnsynced || readable.frontend.requestCount > readable.backend.readyCount;
+    // The router can't see into an encrypted session, so it assumes the worst.
+    if (!readable) return true;
+    const { frontend, backend } = readable;
+    return frontend.isUnsynced || frontend.requestCount > backend.readyCount;
   }
 
   /** Tells the client what has become of its statement. */
@@ -231,6 +236,7 @@ export class Session {
     this.loop.main.log(level, message, { client: formatHostPort(this.from), ...fields });
   }
 
+  /** Removes the session from `loop.waiting`, and releases its place. Does nothing if it is not queued. */
   leaveWaitingRoom(): void {
     if (this.loop.waiting.delete(this)) this.loop.shared.quotas.release("waiting", this.quotas.addressSlot);
   }
@@ -259,6 +265,7 @@ export class Session {
     this.#server = null;
   }
 
+  /** Undoes {@linkcode setServerAside}, and closes the connection of the failed move. */
   returnToFormerServer(): void {
     const { server, target } = present(this.#former, "a former server");
     this.#former = null;
@@ -284,7 +291,7 @@ export class Session {
     this.disconnectFormerServer();
     this.abortScript();
 
-    // PostgreSQL's own log has only the router's address.
+    // Log a failed login with the client's address, because PostgreSQL's own log has only the router's.
     if (readable?.backend.loginError) {
       this.log("info", "A login failed", {
         user: readable.login.user,
@@ -307,17 +314,22 @@ export class Session {
   terminate(reason: SessionEndReason, error?: ClientRefusal): void {
     const { loop, client, target, readable } = this;
     loop.counters.ended[reason] += 1;
-    if (error && readable?.backend.framing.isBetweenMessages && !client.pending) {
-      client.send(encodeClientRefusal(error));
-      for (let left = MAX_DISCARDED_READS; left > 0; left--) {
-        if (client.receive() <= 0) break;
-      }
-    }
+    // An error inserted in the middle of a server's message would corrupt the stream.
+    const canSendMessage = readable?.backend.framing.isBetweenMessages && !client.pending;
+    if (error && canSendMessage) this.#sendFinalError(error);
     this.close();
 
     const fields: Record<string, unknown> = { door: this.portKind, member: target?.member ?? 0, reason };
     if (error) fields.detail = error.message;
     this.log(logLevelOf(reason), "The router terminated a session", fields);
+  }
+
+  /** Sends an error just before the close. A failed send is ignored, because the session ends either way. */
+  #sendFinalError(error: ClientRefusal): void {
+    this.client.send(encodeClientRefusal(error));
+    for (let reads = 0; reads < MAX_DISCARDED_READS; reads++) {
+      if (this.client.receive() <= 0) break;
+    }
   }
 
   /** Runs a script in place of the relay. It may take `startup_timeout`, and must set the next stage itself. */
@@ -335,12 +347,13 @@ export class Session {
     this.#script = null;
   }
 
-  /** Resumes the script. With a failure, the call in which it waits throws that. */
+  /** Resumes the script. A `failure` is thrown into it as a {@linkcode NoResponseError}. */
   resume(failure?: string): void {
     const { script } = this;
     if (script === null) return;
     try {
       const { done } = failure === undefined ? script.next() : script.throw(new NoResponseError(failure));
+      // The script may have started its successor, which must be kept.
       if (done && this.#script === script) this.#script = null;
     } catch (error) {
       // Whatever a script throws must cost only its own session, and not the thread.

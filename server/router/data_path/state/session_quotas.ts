@@ -12,7 +12,7 @@ export class SessionQuotas {
   #addressSlot: number;
   /** Held until the client's first packet is complete. */
   #holdsOpening = true;
-  /** A unit of max_connections, held from the search for a server on. */
+  /** A unit of max_connections, claimed when the router first looks for a server. */
   #holdsSession = false;
   /** `held` from the connect until authentication, and `awaited` while none is free. */
   #login: "none" | "awaited" | "held" = "none";
@@ -39,7 +39,10 @@ export class SessionQuotas {
     return this.#login === "awaited";
   }
 
-  /** Counts later claims against another address. Only the "opening" unit may be held, and it is released. */
+  /**
+   * Counts later claims against another address, and releases the "opening" unit. Call it before any other per-address
+   * claim, whose unit would otherwise be released from the wrong counter.
+   */
   changeAddress(host: string): void {
     this.releaseOpening();
     this.#addressSlot = this.loop.shared.quotas.slotOf(host);

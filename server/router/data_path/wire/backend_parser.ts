@@ -7,7 +7,7 @@
  */
 import { type RawText, rawTextOf } from "../../../../pg/protocol/mod.ts";
 import { codeOf, MAX_LOGIN_MESSAGES, MessageFraming } from "./framing.ts";
-import { cancelKeyOf } from "./startup.ts";
+import { cancelKeyOf, PID_BYTES } from "./startup.ts";
 
 // The types of a server's messages.
 const AUTHENTICATION = codeOf("R");
@@ -24,9 +24,9 @@ const ROW_DESCRIPTION = codeOf("T");
 const IDLE = codeOf("I");
 /** The routine field of PostgreSQL's warning about a cancelled wait for standbys. This field is never translated. */
 const CANCELLED_WAIT = "\0RSyncRepWaitForLSN\0";
-/** That of its warning about an immediate shutdown or a crash, which may end such a wait too. */
+/** The routine field of the warning about an immediate shutdown or a crash, which may end such a wait too. */
 const IMMEDIATE_SHUTDOWN = "\0Rquickdie\0";
-/** The column name of the placeholder that replaces a stale prepared statement after a move. */
+/** The column name of the placeholder that replaces a prepared statement which a new server could not restore. */
 export const PLACEHOLDER_COLUMN = "pgraft: prepare this statement again";
 /** The size of its RowDescription's body: the column count, the terminated name, and the column's fixed fields. */
 const PLACEHOLDER_DESCRIPTION_BYTES = PLACEHOLDER_COLUMN.length + 2 + 1 + 18;
@@ -34,7 +34,7 @@ const PLACEHOLDER_DESCRIPTION_BYTES = PLACEHOLDER_COLUMN.length + 2 + 1 + 18;
 const MAX_BUFFERED_BYTES = 4096;
 /** The parameters that determine how literals are parsed when a statement is prepared. */
 const CONSTANT_STYLES = ["DateStyle", "IntervalStyle", "TimeZone", "standard_conforming_strings"];
-/** A server reports about fifteen. */
+/** How many reported parameters are tracked. A server reports about fifteen. */
 const MAX_PARAMETERS = 100;
 
 /** Reads the body of ParameterStatus. */
@@ -86,20 +86,21 @@ export class BackendParser {
    */
   parse(bytes: Uint8Array, size: number): number {
     const { framing } = this;
-    // The offsets of the current message, and of the first CommandComplete since ReadyForQuery.
-    let start = 0;
+    // The offset of the current message; 0 if it began in an earlier buffer.
+    let messageStart = 0;
+    // The offset of this buffer's first CommandComplete that no ReadyForQuery has followed yet.
     let completeStart: number | null = null;
     for (let offset = 0; offset < size && !framing.isInvalid;) {
       if (framing.left === 0) {
         const startsInBuffer = framing.headerSize === 0;
-        if (startsInBuffer) start = offset;
+        if (startsInBuffer) messageStart = offset;
         offset = framing.readHeader(bytes, offset, size);
-        if (framing.headerSize > 0) break;
+        if (framing.headerSize > 0) break; // The header continues in the next buffer.
 
         const { type, left } = framing;
         const isWholeInBuffer = startsInBuffer && left <= size - offset;
-        if (isWholeInBuffer && mayResultFromMove(type, left)) this.moveErrorOffsets?.push(start);
-        if (type === COMMAND_COMPLETE) completeStart ??= start;
+        if (isWholeInBuffer && mayResultFromMove(type, left)) this.moveErrorOffsets?.push(messageStart);
+        if (type === COMMAND_COMPLETE) completeStart ??= messageStart;
         else if (type === READY) completeStart = null;
         this.#beginMessage(type);
       }
@@ -107,9 +108,11 @@ export class BackendParser {
       offset = this.#readBody(bytes, offset, size);
       if (framing.left > 0 || this.#body === null) continue;
 
+      // A buffered message is complete. The leading zero byte lets the first field of a notice match like the others.
       const notice = framing.type === NOTICE ? `\0${this.#body}` : "";
       this.#endMessage(framing.type, this.#body);
-      if (notice.includes(CANCELLED_WAIT)) return completeStart ?? start;
+      if (notice.includes(CANCELLED_WAIT)) return completeStart ?? messageStart;
+      // A shutdown warning is harmless, unless it has flushed the CommandComplete of a commit that may be unreplicated.
       if (completeStart !== null && notice.includes(IMMEDIATE_SHUTDOWN)) return completeStart;
     }
     return size;
@@ -137,6 +140,7 @@ export class BackendParser {
     this.#body = this.#needsBody(type) ? "" : null;
   }
 
+  /** Whether to buffer a message's body. After the login, only notices and parameters are of interest. */
   #needsBody(type: number): boolean {
     switch (type) {
       case NOTICE:
@@ -156,10 +160,24 @@ export class BackendParser {
   /** Processes a buffered message. */
   #endMessage(type: number, body: RawText): void {
     this.#body = null;
-    if (type === AUTHENTICATION) this.challenges?.push(body);
-    else if (type === ERROR) this.loginError = body;
-    else if (type === PARAMETER) this.#noteParameter(body);
-    else if (type === KEY_DATA && body.length >= 4) Object.assign(this, cancelKeyOf(body));
+    switch (type) {
+      case AUTHENTICATION:
+        this.challenges?.push(body);
+        return;
+      case ERROR:
+        this.loginError = body;
+        return;
+      case PARAMETER:
+        this.#noteParameter(body);
+        return;
+      case KEY_DATA: {
+        // A truncated message leaves the session without a cancel key.
+        if (body.length < PID_BYTES) return;
+        const { pid, key } = cancelKeyOf(body);
+        this.pid = pid;
+        this.key = key;
+      }
+    }
   }
 
   #noteParameter(body: RawText): void {

@@ -15,7 +15,15 @@ export function codeOf(letter: string): number {
   return letter.charCodeAt(0);
 }
 
-/** A parser's position in a stream of messages. */
+/**
+ * A parser's position in a stream of messages. This class reads the headers. The parser consumes each body, and
+ * subtracts what it has consumed from `left`, the only field that it may write.
+ *
+ * ```text
+ * | type | length         | body         |
+ *  <-- headerSize > 0 -->  <- left > 0 ->
+ * ```
+ */
 export class MessageFraming {
   /** How many bytes of the next message's type and length have arrived. */
   headerSize = 0;
@@ -33,8 +41,8 @@ export class MessageFraming {
   }
 
   /**
-   * Reads type and length as far as they are there, and returns the next offset. They are complete if `headerSize` is
-   * 0.
+   * Consumes the available bytes of a header, and returns the next offset. The header is complete if `headerSize` is 0
+   * afterwards. Requires `left === 0` and `offset < size`.
    */
   readHeader(bytes: Uint8Array, offset: number, size: number): number {
     if (this.headerSize === 0) {
@@ -48,6 +56,7 @@ export class MessageFraming {
     if (this.headerSize < HEADER_BYTES) return offset;
     this.headerSize = 0;
     this.left = Math.max(0, this.length - LENGTH_BYTES);
+    // A length of 2 GiB or more has overflowed to a negative number, and is rejected too.
     if (this.length < LENGTH_BYTES) this.isInvalid = true;
     return offset;
   }

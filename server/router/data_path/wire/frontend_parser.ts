@@ -1,6 +1,6 @@
 /**
  * Tracks a client's messages in a relayed session. It counts requests, so that the router knows when the session is
- * idle, and scans statements for state that a move would lose (see sql_patterns.ts).
+ * idle, and scans statements for state that a move to another server would lose (see sql_patterns.ts).
  *
  * @module
  */
@@ -25,7 +25,7 @@ const SYNC = codeOf("S");
 const OID_BYTES = 4;
 /** The functions `set_config` and `setseed`, which a FunctionCall names by these OIDs. */
 const STATEFUL_FUNCTIONS = [2078, 1599];
-/** A longer unnamed statement is cut, and so is stale after a move. */
+/** A longer unnamed statement is truncated, and so can't be restored after a move. */
 const MAX_UNNAMED_BYTES = 32 * 1024;
 /** A longer password message is not kept, so that login can't be repeated. */
 const MAX_RESPONSE_BYTES = 2048;
@@ -62,7 +62,7 @@ export class FrontendParser {
   #syncsSinceStatement = 0;
   /** That number at the end of the last COPY's data. */
   #copySyncs = 0;
-  /** The server's `copyCount` that `requestCount` allows for. */
+  /** The server's `copyCount` that `requestCount` was last corrected for. */
   #copyCount = 0;
   /** Whether the current message is a Parse without a name. */
   #isInUnnamed = false;
@@ -73,6 +73,7 @@ export class FrontendParser {
   /** The number of searches in the current read. */
   #searches = 0;
 
+  /** Consumes the first `size` bytes of a buffer. They may begin and end anywhere in a message. */
   parse(bytes: Uint8Array, size: number): void {
     const { framing } = this;
     this.#searches = 0;
@@ -88,6 +89,7 @@ export class FrontendParser {
       offset = end;
     }
     if (this.#searches <= MAX_SEARCHES) return;
+    // Some statements were not searched and may have left state behind, so the session must not move.
     this.notes?.markers.set("command", "too many statements at once");
   }
 
@@ -115,16 +117,18 @@ export class FrontendParser {
 
   /** Whether the server has answered everything, and no transaction is open. */
   isIdle(server: BackendParser): boolean {
-    return this.requestCount === server.readyCount && !server.isInTransaction && this.hasSentWholeRequests(server) &&
-      server.framing.isBetweenMessages;
+    const hasAnsweredAll = this.requestCount === server.readyCount && server.framing.isBetweenMessages;
+    return hasAnsweredAll && !server.isInTransaction && this.hasSentWholeRequests(server);
   }
 
+  /** Accounts for a new message. The server answers each Query, FunctionCall and Sync with one ReadyForQuery. */
   #countRequest(type: number): void {
     switch (type) {
       case QUERY:
       case FUNCTION_CALL:
         this.requestCount += 1;
         this.#syncsSinceStatement = 0;
+        // A simple query destroys the unnamed statement.
         if (type === QUERY) this.unnamed = "";
         return;
       case SYNC:
@@ -134,6 +138,7 @@ export class FrontendParser {
         return;
       case COPY_DONE:
       case COPY_FAIL:
+        // The server has ignored any Sync sent during the COPY, so such a client still owes it another.
         this.#copySyncs = this.#syncsSinceStatement;
         this.isUnsynced ||= this.#syncsSinceStatement > 0;
         return;
@@ -142,6 +147,7 @@ export class FrontendParser {
       case PASSWORD:
         return;
       default:
+        // Parse, Bind, Execute and the like belong to a request that only a Sync completes.
         this.isUnsynced = true;
         if (type === EXECUTE) this.#syncsSinceStatement = 0;
     }
@@ -155,12 +161,8 @@ export class FrontendParser {
 
     if (this.responses !== null) {
       // Before the login has succeeded, only passwords are read.
-      if (type !== PASSWORD) {
-        this.hasSentDuringLogin = true;
-      } else if (this.responses.length <= MAX_LOGIN_MESSAGES) {
-        const start = isFirst ? "" : this.responses.pop();
-        this.responses.push(length > MAX_RESPONSE_BYTES ? "" : start + rawTextOf(bytes, from, to));
-      }
+      if (type === PASSWORD) this.#readPassword(bytes, from, to, isFirst);
+      else this.hasSentDuringLogin = true;
     } else if (type === QUERY || type === PARSE) {
       const piece = rawTextOf(bytes, from, to);
       if (type === PARSE) this.#readParse(piece, isFirst, isLast);
@@ -172,6 +174,15 @@ export class FrontendParser {
         this.ensureNotes().markers.set("command", "a fast-path call");
       }
     }
+  }
+
+  /** Adds a piece of a password message to `responses`. An oversized message is recorded as empty. */
+  #readPassword(bytes: Uint8Array, from: number, to: number, isFirst: boolean): void {
+    const { responses } = this;
+    if (responses === null || responses.length > MAX_LOGIN_MESSAGES) return;
+    const earlierPieces = isFirst ? "" : responses.pop();
+    const isOversized = this.framing.length > MAX_RESPONSE_BYTES;
+    responses.push(isOversized ? "" : earlierPieces + rawTextOf(bytes, from, to));
   }
 
   /** Keeps the body of an unnamed Parse. PostgreSQL itself lists the named statements. */
@@ -198,7 +209,7 @@ export class FrontendParser {
     this.#text = isLast ? "" : searched.slice(-OVERLAP_CHARS);
   }
 
-  /** Notes the markers in a text. Returns the text, folded if it was searched. */
+  /** Records any sign of hidden state in `notes`. Returns the text, normalized by `foldSql` if it was searched. */
   #search(text: RawText): RawText {
     if (!MARKER_PREFILTER.test(text)) return text;
     this.#searches += 1;

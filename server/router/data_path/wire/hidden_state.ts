@@ -1,6 +1,7 @@
 /**
  * Collects evidence of session state that PostgreSQL does not list, such as custom settings or a random seed. Before a
- * move, the router queries the settings by the names noted here. Other hidden state blocks the move.
+ * session moves to another server, the router queries the settings by the names noted here. Other hidden state blocks
+ * the move.
  *
  * @module
  */
@@ -16,13 +17,14 @@ const MAX_IDENTIFIER_BYTES = 63;
 export class HiddenState {
   /** The names of custom settings, in lower case. */
   readonly settings = new Set<RawText>();
-  /** The markers that were seen, with their causes. */
+  /** The kinds of suspicious SQL that were seen, each with a cause to show the user. "command" blocks a move. */
   readonly markers = new Map<MarkerKind, string>();
 
-  /** Notes the name of a setting, in lower case. */
+  /** Notes the name of a setting. `spelled` must be in lower case, and may contain quotes and white space. */
   noteName(spelled: RawText): void {
     const name = spelled.replaceAll(/[ \t\n\r\f\v"]/g, "");
     if (name === "seed") this.markers.set("command", "SET seed");
+    // A name without a dot is built in, so PostgreSQL lists it.
     if (!name.includes(".")) return;
     if (this.settings.size >= MAX_SETTINGS || name.length > MAX_NAME_CHARS) {
       this.markers.set("command", "too many settings");
@@ -34,11 +36,13 @@ export class HiddenState {
     this.settings.add(name).add(truncated);
   }
 
-  /** Notes a folded statement, or a piece of a long one. See {@linkcode findMarkers} for `matched`. */
+  /** Notes a statement, or a piece of one, as normalized by `foldSql`. See {@linkcode findMarkers} for `matched`. */
   noteSql(text: RawText, matched: Set<RegExp>, message: "query" | "parse"): void {
     const markers = findMarkers(text, matched);
-    // The server reports only the net change of a style at the end of a request, which may have prepared a statement.
-    if (markers.has("style") && (message !== "query" || markers.has("prepare"))) markers.set("hidden_style", "");
+    // Settings such as DateStyle affect how a prepared statement's literals are parsed. The server reports only their
+    // net change at the end of a request, so a request could change one, prepare, and change it back unnoticed.
+    const mayPrepare = message === "parse" || markers.has("prepare");
+    if (markers.has("style") && mayPrepare) markers.set("hidden_style", "");
     markers.forEach((cause, kind) => this.markers.set(kind, cause));
     for (const name of new Set(findNames(text))) this.noteName(name);
   }

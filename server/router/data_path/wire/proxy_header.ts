@@ -1,6 +1,11 @@
 /**
  * Parses the binary header of the PROXY protocol, in which a load balancer passes on its client's address.
  *
+ * ```text
+ * | signature (12) | version, command (1) | family (1) | length of the rest (2) |
+ * | source host | destination host | source port (2) | destination port (2) | extensions, ignored |
+ * ```
+ *
  * @module
  */
 import { type HostPort, ipText } from "../../../../base/mod.ts";
@@ -17,14 +22,14 @@ const PROXY_VERSION = 2;
 /** The two commands: the balancer's own connection, and a client's. */
 const PROXY_LOCAL = 0;
 const PROXY_RELAYED = 1;
-/** By the code of the family: TCP over IPv4 and over IPv6. Other families name no client. */
+/** The size of a host address by family code: TCP over IPv4 and over IPv6. Other families name no client. */
 const PROXY_HOST_BYTES = new Map([[0x11, 4], [0x21, 16]]);
 
 /** The result of parsing the PROXY header that a load balancer sends before the client's data. */
 export type ProxyHeader =
   /** More bytes are needed. */
   | { readonly kind: "partial" }
-  /** A complete header of `size` bytes. `from` is the client; null for the balancer's own connections. */
+  /** A complete header of `size` bytes. `from` is the client; null if the header names none. */
   | { readonly kind: "header"; readonly size: number; readonly from: HostPort | null }
   | { readonly kind: "bad" };
 
@@ -41,12 +46,18 @@ export function readProxyHeader(bytes: Uint8Array): ProxyHeader {
   if (version !== PROXY_VERSION || command > PROXY_RELAYED || size > MAX_PROXY_BYTES) return { kind: "bad" };
   if (bytes.length < size) return { kind: "partial" };
 
-  const hostBytes = PROXY_HOST_BYTES.get(view.getUint8(OFFSET.family));
-  // The two hosts come first, and then the two ports.
-  const portOffset = PROXY_FIXED_BYTES + 2 * (hostBytes ?? 0);
-  if (command === PROXY_LOCAL || !hostBytes || size < portOffset + 2 * PORT_BYTES) {
-    return { kind: "header", size, from: null };
-  }
-  const host = ipText(bytes.subarray(PROXY_FIXED_BYTES, PROXY_FIXED_BYTES + hostBytes));
-  return { kind: "header", size, from: { host, port: view.getUint16(portOffset) } };
+  if (command === PROXY_LOCAL) return { kind: "header", size, from: null };
+  const addresses = bytes.subarray(PROXY_FIXED_BYTES, size);
+  return { kind: "header", size, from: readSourceAddress(view.getUint8(OFFSET.family), addresses) };
+}
+
+/** Returns null if the family is not TCP, or the address block is too short for it. */
+function readSourceAddress(family: number, addresses: Uint8Array): HostPort | null {
+  const hostBytes = PROXY_HOST_BYTES.get(family);
+  if (hostBytes === undefined) return null;
+  const portOffset = 2 * hostBytes;
+  if (addresses.length < portOffset + 2 * PORT_BYTES) return null;
+
+  const view = new DataView(addresses.buffer, addresses.byteOffset, addresses.length);
+  return { host: ipText(addresses.subarray(0, hostBytes)), port: view.getUint16(portOffset) };
 }

@@ -1,6 +1,7 @@
 /**
- * The markers of SQL that may leave state in a backend which PostgreSQL does not list. The router looks for them in
- * clients' statements, and PostgreSQL in the definitions of a database.
+ * Patterns, called markers, for SQL that may leave state in a backend which PostgreSQL does not list. Moving a session
+ * to another server would lose that state. The router matches them against clients' statements, and has PostgreSQL
+ * match them against a database's stored definitions.
  *
  * Nothing is parsed, so strings and comments count as code. Two forms are understood, `SET a.b =` and
  * `set_config('a.b',`. A setter with a computed name prevents a move. Disguised spellings are not detected.
@@ -29,14 +30,24 @@ const DYNAMIC_SET = String.raw`(?:['$;]|\*/|--(?:-?[^\n-])*-?[\n]) set\b(?<!['$]
 /** What follows a `SET` that computes no session setting's name: a parenthesis, a complete name, or a keyword. */
 const LITERAL_TARGET = String.raw` \(|[\s] (?:session[\s] )?(?!session[\s])\w+(?: \. \w+)*(?: =|[\s] [^\s".])`;
 
-/** The two forms. Each captures a name. A setting that is read may have been set by a computed name. */
+/** Each captures a setting's name. Reads count too, because the setting may have been set by a computed name. */
 export const NAME_PATTERNS: readonly string[] = [
+  // SET app.tenant = 1, or RESET app.tenant
   String.raw`\b(?:re)?${SET}(${PART}(?: \. ${PART})+) (?:[=;'%]|to\b|from\b|$)`,
+  // set_config('app.tenant', …), or current_setting('app.tenant')
   String.raw`\b(?:set_config|current_setting) \( e?'+(${NAME}+)'`,
 ];
 
-const STATEFUL_FUNCTIONS =
-  "setseed dblink_connect pg_replication_origin_session_setup pg_backup_start set_session_auth set_user isn_weak";
+/** Functions whose effect lasts for the session. Their marker also allows the suffix of `dblink_connect_u`. */
+const STATEFUL_FUNCTIONS = [
+  "setseed",
+  "dblink_connect",
+  "pg_replication_origin_session_setup",
+  "pg_backup_start",
+  "set_session_auth",
+  "set_user",
+  "isn_weak",
+];
 
 /** What a marker indicates. */
 export type MarkerKind =
@@ -66,10 +77,9 @@ function marker(kind: MarkerKind, patterns: readonly string[], cause = ""): SqlM
   return { kind, cause, patterns };
 }
 
+/** All markers. A client's statement reaches them only if it also matches {@linkcode MARKER_PREFILTER}. */
 export const SQL_MARKERS: readonly SqlMarker[] = [
-  ...STATEFUL_FUNCTIONS.split(" ").map((name) =>
-    marker("command", [String.raw`\b${name}(?:_u)? (?:\(|${COMMENT})`], `${name}()`)
-  ),
+  ...STATEFUL_FUNCTIONS.map((name) => marker("command", [String.raw`\b${name}(?:_u)? (?:\(|${COMMENT})`], `${name}()`)),
   marker("command", [String.raw`${START}load (?:e?'|\$|${COMMENT})`], "LOAD"),
   marker("command", [String.raw`${START}${SET}seed\b|\bset_config \( e?'+seed'`], "SET seed"),
   // set_config(name, …), where the name is not a string literal.
@@ -95,6 +105,8 @@ export const MARKER_PREFILTER: RegExp =
 /**
  * Matches a statement that may be a FETCH, possibly after a comment. The router must not describe one: PostgreSQL
  * crashes when it describes a FETCH whose cursor is closed.
+ *
+ * The first lookahead rejects a statement that begins with another word. The last rejects `FETCH FIRST n ROWS ONLY`.
  */
 export const MAY_BE_FETCH: RegExp =
   /^(?![\s\0]*(?!fetch)\w)(?:[^]*[\0\n\r;/])?[ \t\f\v]*fetch\b(?! (?:first|next) [\w$]+ rows? only)/i;
@@ -118,6 +130,7 @@ const COMPILED_NAMES = NAME_PATTERNS.map((pattern) => compile(pattern, "g"));
 
 /** Lowers ASCII letters only, as PostgreSQL does. */
 export function lowerAscii(text: RawText): RawText {
+  // Raw text has one character per byte, and toLowerCase() would corrupt the bytes that are capitals in Latin-1.
   return /[\xc0-\xde]/.test(text) ? text.replaceAll(/[A-Z]+/g, (word) => word.toLowerCase()) : text.toLowerCase();
 }
 
@@ -140,7 +153,7 @@ export function findMarkers(text: RawText, matched: Set<RegExp>): Map<MarkerKind
   return new Map(markers.map(({ kind, cause }) => [kind, cause]));
 }
 
-/** The names that the two forms give in a folded text. */
+/** Returns the setting names that {@linkcode NAME_PATTERNS} capture in the output of {@linkcode foldSql}. */
 export function findNames(text: RawText): RawText[] {
   return COMPILED_NAMES.flatMap((pattern) => [...text.matchAll(pattern)].map(([, name = ""]) => name));
 }

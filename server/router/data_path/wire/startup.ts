@@ -23,7 +23,8 @@ import {
 const TLS_HANDSHAKE = 0x16;
 /** The length and the code. */
 const HEADER_BYTES = 8;
-const PID_BYTES = 4;
+/** The size of the process ID that precedes a cancel key. */
+export const PID_BYTES = 4;
 /** A cancel key has 4 bytes, or up to 256 since protocol 3.2. */
 const MIN_CANCEL_BYTES = HEADER_BYTES + PID_BYTES + 4;
 const MAX_CANCEL_BYTES = HEADER_BYTES + PID_BYTES + 256;
@@ -43,6 +44,7 @@ export function cancelKeyOf(body: RawText): CancelRequest {
   return { pid: rawIntegerAt(body), key: bytesOfRawText(body.slice(PID_BYTES)).toHex() };
 }
 
+/** What the first bytes of a connection turn out to be. */
 export type FirstPacket =
   /** More bytes are needed. */
   | { readonly kind: "partial" }
@@ -61,6 +63,7 @@ export type FirstPacket =
 export function parseFirstPacket(bytes: Uint8Array): FirstPacket {
   if (bytes[0] === TLS_HANDSHAKE) return { kind: "tls" };
   if (bytes.length < HEADER_BYTES) {
+    // A valid length begins with two zero bytes, so other protocols can be rejected without waiting for more.
     const isLengthTooLarge = bytes.length >= 2 && (bytes[0] !== 0 || bytes[1] !== 0);
     return isLengthTooLarge ? bad("invalid startup packet") : { kind: "partial" };
   }
@@ -85,7 +88,7 @@ export function parseFirstPacket(bytes: Uint8Array): FirstPacket {
   return bytes.length < size ? { kind: "partial" } : { kind: "session" };
 }
 
-/** A login with what else the router needs of its startup packet. */
+/** The startup parameters that pg_hba rules match, and the others that the router acts on. */
 export interface StartupParameters extends HbaLogin {
   /** Whether this is a replication connection of any kind. */
   readonly isReplication: boolean;
@@ -99,17 +102,10 @@ export interface StartupParameters extends HbaLogin {
  */
 export function readLogin(packet: Uint8Array): StartupParameters | null {
   const text = rawTextOf(packet);
-  if (rawIntegerAt(text, 4) >>> 16 !== PG_PROTOCOL_VERSION >>> 16) return null;
-  const fields = text.slice(HEADER_BYTES, rawIntegerAt(text)).split("\0");
-  const parameters = new Map<string, string>();
-  for (let index = 0; fields[index]; index += 2) {
-    const [name = "", value = "", next] = fields.slice(index, index + 3);
-    // The name or the value lacks its terminator.
-    if (next === undefined) return null;
-    // If a parameter repeats, its last value counts. PostgreSQL combines the values of this one instead.
-    if (name === "replication" && parameters.has(name)) return null;
-    parameters.set(name, decodeRawText(name === "options" ? value : value.slice(0, MAX_NAME_BYTES)));
-  }
+  const majorVersion = rawIntegerAt(text, 4) >>> 16;
+  if (majorVersion !== PG_PROTOCOL_VERSION >>> 16) return null;
+  const parameters = readParameters(text);
+  if (parameters === null) return null;
 
   const user = parameters.get("user") ?? "";
   const replication = (parameters.get("replication") ?? "off").toLowerCase();
@@ -127,9 +123,25 @@ export function readLogin(packet: Uint8Array): StartupParameters | null {
   };
 }
 
+/** Reads the zero-terminated names and values of a startup packet, up to an empty name; null if they are malformed. */
+function readParameters(text: RawText): Map<string, string> | null {
+  const fields = text.slice(HEADER_BYTES, rawIntegerAt(text)).split("\0");
+  const parameters = new Map<string, string>();
+  for (let index = 0; fields[index]; index += 2) {
+    const [name = "", value = "", next] = fields.slice(index, index + 3);
+    // The name or the value lacks its terminator.
+    if (next === undefined) return null;
+    // If a parameter repeats, its last value counts. PostgreSQL combines the values of this one instead.
+    if (name === "replication" && parameters.has(name)) return null;
+    parameters.set(name, decodeRawText(name === "options" ? value : value.slice(0, MAX_NAME_BYTES)));
+  }
+  return parameters;
+}
+
 /** Adds a parameter to a startup packet. It overrides an earlier one, and `options`. */
 export function withStartupParameter(packet: RawText, name: string, value: string): RawText {
-  return encodeRawMessage("", `${packet.slice(4, -1)}${name}\0${value}\0\0`);
+  const withoutLengthAndTerminator = packet.slice(4, -1);
+  return encodeRawMessage("", `${withoutLengthAndTerminator}${name}\0${value}\0\0`);
 }
 
 function bad(why: string): FirstPacket {
