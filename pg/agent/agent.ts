@@ -4,6 +4,8 @@
  * The loop decides nothing itself. `plan()` is a pure function of the replicated state and one observation, so an agent
  * that crashes at any point resumes from what it observes.
  *
+ * References such as R8 are to docs/internals/rules.md.
+ *
  * @module
  */
 import { backoffMs, delayToNextTick, messageOf, pause, Scope, withTimeout } from "../../base/mod.ts";
@@ -24,15 +26,23 @@ const STEP_REPORT_MS = 200;
 const RETRY = { firstMs: 50, maxMs: 2000 };
 /** How long a stop waits for running work. */
 const STOP_TIMEOUT_MS = 2000;
-/** How often the heartbeat ticks within `staleMs`. */
+/** How often the heartbeat ticks within `staleMs`, the age at which other members stop trusting a report. */
 const HEARTBEATS_PER_TIMEOUT = 4;
-/** A report is overdue after this fraction of `staleMs`. One tick later it is still in time. */
+/**
+ * A report is repeated after this fraction of `staleMs`. The heartbeat may notice that one tick late, so the fraction
+ * plus one tick must stay below 1.
+ */
 const OVERDUE_FRACTION = 0.55;
 /** The interval between checks that the registration is current. */
 const REGISTER_INTERVAL_MS = 500;
 
 /**
- * What becomes of PostgreSQL when the agent stops. A node that has failed leaves it to the guard, as in a crash (R8).
+ * What becomes of PostgreSQL when the agent stops.
+ *
+ * - `keep`: it keeps running, unless it is a primary that was about to be stopped.
+ * - `stop`: it is shut down.
+ * - `leave_to_guard`: the node has failed, and behaves as in a crash. The guard, a watchdog process, stops a primary
+ *   unless an agent returns within the grace period (R8).
  */
 export type OnStop = "keep" | "stop" | "leave_to_guard";
 
@@ -53,16 +63,19 @@ export class Agent {
   readonly #views: ViewBuilder;
   readonly #pacing: Pacing;
 
+  /** Starts the control loop and the background checks. They run until `stop()`. */
   constructor(components: Components) {
     const { ctx, observer, reachability } = components;
     this.#ctx = ctx;
     this.#components = components;
     this.#views = new ViewBuilder(components);
     this.#pacing = new Pacing(ctx, observer.standby);
+
     ctx.pg.onConnectionLost(() => this.wake());
     const { scope } = ctx;
     scope.onAbort(ctx.ports.onChange(() => this.wake()));
     scope.onAbort(ctx.waker.wake);
+
     scope.spawn(() => observer.probe.probeUntilStopped());
     scope.spawn(() => observer.system.checkUntilStopped());
     scope.spawn(() => observer.disk.measureUntilStopped());
@@ -116,7 +129,10 @@ export class Agent {
     await this.#components.guard.release();
   }
 
-  /** Whether the plan stops this primary, as after an attempt. Without an agent it would serve stale reads (R12). */
+  /**
+   * Whether the plan would stop this primary, for example because a failover has begun. Left running without an agent,
+   * it would serve stale reads after its successor is promoted (R12).
+   */
   #mustPrimaryStop(): boolean {
     const { state, view } = this.#ctx;
     return view?.server.kind === "primary" && plan(state, view).steps.some(({ kind }) => kind === "stop");
@@ -156,19 +172,25 @@ export class Agent {
   /** Continues observing during work that may wait for PostgreSQL, or this node would look dead (R37). */
   async #whileReporting<T>(work: () => Promise<T>): Promise<T> {
     await using reporting = new Scope();
-    reporting.spawn(async (signal) => {
-      while (!signal.aborted) {
-        await pause(this.#ctx.clock, STEP_REPORT_MS, signal);
-        if (signal.aborted) return;
-        const view = await this.#views.observe().catch(this.#ctx.debug);
-        if (!view) continue;
-        // A barrier may wait for a member that waits for this checkpoint (T17).
-        const { prerequisites } = plan(this.#ctx.state, view);
-        const checkpoint = prerequisites.find(({ kind }) => kind === "checkpoint_timeline");
-        if (checkpoint) await executeStep(this.#components, checkpoint, view);
-      }
-    });
+    reporting.spawn((signal) => this.#reportUntilAborted(signal));
     return await work();
+  }
+
+  async #reportUntilAborted(signal: AbortSignal): Promise<void> {
+    const ctx = this.#ctx;
+    while (!signal.aborted) {
+      await pause(ctx.clock, STEP_REPORT_MS, signal);
+      if (signal.aborted) return;
+      // A failed observation must not fail the running step. The main loop reports the error if it persists.
+      const view = await this.#views.observe().catch(ctx.debug);
+      if (!view) continue;
+
+      // The running step may be waiting for a standby to confirm a commit, while that standby waits for the checkpoint
+      // that pg_rewind needs on a new primary (T17). Starting the checkpoint here avoids the deadlock.
+      const { prerequisites } = plan(ctx.state, view);
+      const checkpoint = prerequisites.find(({ kind }) => kind === "checkpoint_timeline");
+      if (checkpoint) await executeStep(this.#components, checkpoint, view);
+    }
   }
 
   /** Repeats overdue reports. This loop waits neither for PostgreSQL nor for the disk, so it runs on time (R37). */
@@ -181,11 +203,13 @@ export class Agent {
       const overdueMs = OVERDUE_FRACTION * staleMs;
       this.#components.cpuWait.measureAgent();
       this.#components.reports.repeat(overdueMs);
+      // An idle primary without its agent writes no WAL, so only a ping shows that it is still alive (R7).
       const { upstream } = this.#components.observer.standby;
       this.#ctx.startOnce("ping", () => pingUnattendedUpstream(this.#ctx, upstream, overdueMs));
     }
   }
 
+  /** Keeps this member's entry in the replicated state current, once a leader has confirmed that state. */
   async #keepRegistered(): Promise<void> {
     const ctx = this.#ctx;
     while (!ctx.scope.signal.aborted) {

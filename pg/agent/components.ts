@@ -38,24 +38,33 @@ import { SyncStandbys } from "./takeover/sync_standbys.ts";
 
 /** All components of one agent. */
 export interface Components extends ServerParts {
+  // Monitoring and client access.
   readonly cpuWait: CpuWait;
   readonly leader: LeaderContact;
   readonly rules: ClientRules;
   readonly reachability: Reachability;
+
+  // Starting, stopping and replication.
   readonly server: ServerControl;
   readonly streaming: Streaming;
   readonly starter: ServerStarter;
+
+  // Becoming the primary, and preparing for the next one.
   readonly syncStandbys: SyncStandbys;
   readonly promotion: Promotion;
   readonly barrier: Barrier;
   readonly takeoverFailures: TakeoverFailures;
   readonly checkpoints: Checkpoints;
   readonly logicalSlots: LogicalSlotSync;
+
+  // Creating, repairing and replacing the data directory.
   readonly bootstrap: DatabaseBootstrap;
   readonly walFetcher: WalFetcher;
   readonly rebuild: Rebuild;
   readonly jobs: Jobs;
   readonly upgrading: Upgrading;
+
+  // Registration with the cluster, and operators' requests.
   readonly membership: Membership;
   readonly tasks: OperatorTasks;
 }
@@ -63,6 +72,7 @@ export interface Components extends ServerParts {
 /** Loads the files of an earlier run, and creates the components. It starts no background work. */
 export async function createComponents(options: AgentOptions, machine: Machine): Promise<Components> {
   const ctx = new Context(options, machine, await Store.open(machine));
+  // Clean up an interrupted major upgrade before any component looks at the data directory.
   await ctx.upgrade.recover();
   const files = new ServerFiles(ctx);
   const parameters = new ClusterParameters(ctx, files);

@@ -1,6 +1,9 @@
 /**
  * The "execute" part of the agent's loop: dispatches each planned step to the component that implements it.
  *
+ * The steps are documented at `AgentStep`. Each must be safe to repeat, because the agent may crash during any of them.
+ * Cases that return without `await` are synchronous, or start background work whose result a later observation sees.
+ *
  * @module
  */
 import { type AgentStep, assertStepIsSafe, type LocalView } from "../policy/mod.ts";
@@ -21,12 +24,16 @@ export async function executeStep(components: Components, step: AgentStep, view:
   // An earlier step of the same plan may have changed the files since the observation.
   assertStepIsSafe(ctx.state, { ...view, saved: ctx.saved, rendered: files.rendered }, step);
   switch (step.kind) {
+    // Steps that only wait for the next observation.
     case "idle":
     case "await_leave":
     case "await_checkpoint":
     case "keep":
       return;
+
+    // Durable and replicated state.
     case "pledge":
+      // A pledge is the durable promise to follow no primary of an earlier epoch, so it must never decrease.
       if (step.epoch > store.saved.pledge) await store.update({ pledge: step.epoch });
       return;
     case "own":
@@ -34,6 +41,8 @@ export async function executeStep(components: Components, step: AgentStep, view:
     case "propose":
       // A plan cannot read the clock, so the timestamp is filled in here.
       return await ctx.commit("atMs" in step.command ? { ...step.command, atMs: ports.wallMs() } : step.command);
+
+    // The content of the data directory.
     case "initialize":
     case "adopt":
     case "clone":
@@ -48,17 +57,21 @@ export async function executeStep(components: Components, step: AgentStep, view:
     case "announce_bootstrap":
       return await components.bootstrap.announce(step.attempt);
     case "move_aside":
-      // After a rollback, only the archive has the commits of the new version.
+      // Archive first: after a major upgrade is rolled back, only the archive has the commits of the new version.
       await ports.archiveFinalWal();
       return await moveDataAside(ctx, step.why);
     case "fetch_wal":
       return await walFetcher.fetchWal(step);
+
+    // The server process.
     case "stop":
       return await server.stop(step.mode, step.why);
     case "start":
       return await starter.startStandby();
     case "start_primary":
       return await starter.startPrimary(step.rule);
+
+    // Replication on a standby.
     case "cut_upstream":
       return await streaming.cutUpstream(step.pledge);
     case "follow":
@@ -69,6 +82,8 @@ export async function executeStep(components: Components, step: AgentStep, view:
       return await walFetcher.catchUp(step);
     case "unblock_replay":
       return await streaming.unblockReplay();
+
+    // Client access.
     case "close":
       if (step.why) ctx.log("warning", `Closing PostgreSQL to clients: ${step.why}`);
       return await server.close();
@@ -76,6 +91,8 @@ export async function executeStep(components: Components, step: AgentStep, view:
       return await files.admitRepair();
     case "open":
       return await server.open();
+
+    // Becoming and being the primary.
     case "set_slots":
       return await pg.slots.setSlots(step.wanted);
     case "set_rule":
@@ -91,6 +108,8 @@ export async function executeStep(components: Components, step: AgentStep, view:
     case "announce_opening":
       return await announceOpening(components, step, barrier.passedAtMs);
     case "retire_rules":
+      // Unlike `ctx.commit()`, this ignores a refusal. That is safe: a sync rule that is not retired only makes a
+      // failover wait for more members.
       await ports.propose({
         type: "retire_rules",
         epoch: step.epoch,
@@ -102,6 +121,8 @@ export async function executeStep(components: Components, step: AgentStep, view:
       return scope.spawn(() => checkpoints.checkpointFor(step.switchover));
     case "checkpoint_timeline":
       return ctx.startOnce(step.kind, () => checkpoints.checkpointTimeline());
+
+    // Cleanup and routine maintenance.
     case "stop_stuck":
       components.starts.recordStuckRestart(step.epoch);
       return await server.stop("fast", step.why);
@@ -142,6 +163,7 @@ export async function executeStep(components: Components, step: AgentStep, view:
       return await pg.keepClosed();
     case "reload_if_asked":
       if (!ports.takeReloadRequest()) return;
+      // Undo outside edits and pick up renewed certificates before PostgreSQL reads its files.
       await pg.keepClosed();
       await pg.requestReload();
       return;

@@ -2,6 +2,11 @@
  * Decides how often the agent's loop runs. Polling faster shortens a failover, but each observation costs a query and a
  * report to every member. So the agent polls fast only while the cluster may be waiting for this node.
  *
+ * A change of primary has two phases. In `sealing`, each member disconnects from the old primary and reports its final
+ * WAL position. In `granted`, the leader has chosen the new primary, which promotes and waits for its standbys.
+ *
+ * References such as R7 are to docs/internals/rules.md.
+ *
  * @module
  */
 import { delayToNextTick } from "../../base/mod.ts";
@@ -15,9 +20,9 @@ import type { Standby } from "./observe/standby.ts";
 const IDLE_POLL_MS = 500;
 /** The interval while the primary's agent is stopped on purpose, or this one has no confirmed state. */
 const SLOW_POLL_MS = 250;
-/** The interval while the primary may have failed, or an epoch begins. */
+/** The interval while the primary may have failed, or a failover waits for this node. */
 const ALARM_POLL_MS = 10;
-/** The interval of a standby that is about to stream from a winner. */
+/** The interval of a standby that is about to stream from the new primary. */
 const CONNECTING_POLL_MS = 25;
 /** How long the fastest polling lasts after the upstream's agent becomes unreachable. */
 const ALARM_MS = 500;
@@ -36,6 +41,7 @@ const UPKEEP_INTERVALS_MS: Partial<Record<AgentStep["kind"], number>> = {
 export class Pacing {
   /** When each kind of upkeep is due again. */
   readonly #dueAtMs = new Map<AgentStep["kind"], number>();
+  /** Measures how long the upstream's agent has been lost. */
   readonly #alarm = new Stopwatch();
 
   constructor(private readonly ctx: Context, private readonly standby: Pick<Standby, "isScanningWal">) {}
@@ -43,14 +49,19 @@ export class Pacing {
   /** Whether an upkeep step is due. If so, its next interval begins. */
   claimIfDue({ kind }: AgentStep): boolean {
     const { nowMs } = this.ctx;
-    const intervalMs = UPKEEP_INTERVALS_MS[kind] ?? 0;
-    // The first turn comes one interval after the step was first planned, which keeps it out of a start.
-    const dueAtMs = this.#dueAtMs.get(kind) ?? nowMs + intervalMs;
-    this.#dueAtMs.set(kind, nowMs < dueAtMs ? dueAtMs : nowMs + intervalMs);
-    return nowMs >= dueAtMs;
+    const intervalMs = UPKEEP_INTERVALS_MS[kind];
+    // A step without an interval runs whenever it is planned.
+    if (intervalMs === undefined) return true;
+
+    const dueAtMs = this.#dueAtMs.get(kind);
+    // The first request only starts the interval, so that upkeep does not slow down a start.
+    const isFirstRequest = dueAtMs === undefined;
+    const isDue = !isFirstRequest && nowMs >= dueAtMs;
+    if (isFirstRequest || isDue) this.#dueAtMs.set(kind, nowMs + intervalMs);
+    return isDue;
   }
 
-  /** The delay until the next observation. */
+  /** The delay until the next observation. The first matching case applies. */
   pollIntervalMs(): number {
     const { state, view } = this.ctx;
     if (view?.standing !== "confirmed") return SLOW_POLL_MS;
@@ -58,9 +69,10 @@ export class Pacing {
     if (this.standby.isScanningWal) return 0;
 
     const { id, server } = view;
-    // pg_upgrade needs the CPU, and its end wakes all members.
+    // pg_upgrade needs the CPU, and its end wakes all members. This takes precedence over the phase.
     if (state.upgrade?.stage === "paused") return server.kind === "stopped" ? SLOW_POLL_MS : FAST_POLL_MS;
     if (state.phase.kind === "sealing" || state.phase.kind === "granted") return failoverIntervalMs(state, view);
+    // This server is about to be stopped on purpose, and the routers hold its sessions meanwhile.
     if (plannedStopOf(state)?.members.includes(id)) return FAST_POLL_MS;
 
     const isReplaying = server.kind === "standby" && !server.streaming && !server.replayDone;
@@ -69,14 +81,18 @@ export class Pacing {
   }
 
   /**
-   * The interval in normal operation. If the upstream's agent is lost, the leader needs this standby's evidence (R7).
+   * The interval in normal operation. If the upstream's agent is lost, the leader cannot tell whether PostgreSQL died
+   * with it. A refused connection proves that at once (R7), so the standby polls fast until it has seen one.
    */
   #steadyIntervalMs(server: ServerView): number {
-    const { options, ports, state, saved: { upstream }, nowMs } = this.ctx;
+    const { options, ports, state, saved, nowMs } = this.ctx;
+    const { upstream } = saved;
     const isUpstreamAgentLost = upstream !== null && ports.reportOf(upstream.id) === null;
     const isAlarmed = isUpstreamAgentLost && server.kind === "standby" && !server.refused;
+    // The stopwatch must also see the end of an alarm, so it is updated before any return.
     const alarmMs = this.#alarm.unchangedMs(isAlarmed, nowMs);
     if (!isAlarmed) return delayToNextTick(nowMs, Math.min(IDLE_POLL_MS, options.electionTimeoutMs / 2));
+    // The agent has announced its stop, so its silence is expected.
     if (state.members.get(upstream.id)?.away) return SLOW_POLL_MS;
     // An agent may be down for a long time while its PostgreSQL keeps running.
     return alarmMs < ALARM_MS ? ALARM_POLL_MS : FAST_POLL_MS;
@@ -87,18 +103,20 @@ export class Pacing {
 function failoverIntervalMs(state: ClusterState, view: LocalView): number {
   const { id, server, job } = view;
   const isGranted = state.phase.kind === "granted";
-  // A remote site waits for the opening. That wakes the agent, and so does the end of a clone or rewind.
+  // A member of a remote site has nothing to do until the new primary accepts clients. That event wakes the agent, and
+  // so does the end of a clone or rewind.
   if (isGranted && state.members.get(id)?.isRemote) return SLOW_POLL_MS;
 
   // Each observation is reported to all members, so the traffic grows with the square of the cluster's size.
   const factor = Math.min(Math.max(1, state.members.size / POLL_SCALE.members) ** 2, POLL_SCALE.maxFactor);
   if (isGranted && primaryId(state) !== id) {
-    // Only the winner's reports are urgent now, but its barrier waits for the standbys to stream.
+    // Only the new primary's reports are urgent now, but it cannot accept clients until its standbys stream.
     const isConnecting = server.kind === "standby" && !server.streaming;
     return factor * (isConnecting ? CONNECTING_POLL_MS : FAST_POLL_MS);
   }
 
-  // The grant wakes a sealed member. Until then its observations would only take CPU time from the others.
+  // A member that has reported its final position is woken by the leader's choice. Until then its observations would
+  // only take CPU time from the others. The same holds while a job or a start is in progress.
   const canOnlyWait = job !== null || server.kind === "starting" || isSealed(state, view);
   return factor * (canOnlyWait ? FAST_POLL_MS : ALARM_POLL_MS);
 }

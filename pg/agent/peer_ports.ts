@@ -26,30 +26,40 @@ type PeerAgentPorts = Pick<
   | "isAdmitted"
 >;
 
-/** The agent's view of the other agents. The report of a lost agent is ignored. */
+/**
+ * The agent's view of the other agents. Except in `isAdmitted`, the report of an agent that is down or unreachable is
+ * ignored. The methods are documented at {@linkcode AgentPorts}.
+ */
 export function peerAgentPorts(reports: AgentReports, state: () => ClusterState): PeerAgentPorts {
-  const report = (id: MemberId): AgentReport | null => reports.isLost(id) ? null : reports.report(id);
+  const liveReport = (id: MemberId): AgentReport | null => reports.isLost(id) ? null : reports.report(id);
   return {
+    // An unknown agent has never been heard, so its silence exceeds every timeout.
     silentMsOf: (id) => reports.observations().get(id)?.silentMs ?? Infinity,
-    reportOf: report,
+    reportOf: liveReport,
     isStreaming(id, epoch): boolean {
-      const following = report(id)?.following;
+      const following = liveReport(id)?.following;
       return following?.epoch === epoch && following.streaming;
     },
     sourceOf(id, epoch): SourceView {
-      const primary = report(id)?.primary;
+      const primary = liveReport(id)?.primary;
       if (primary?.epoch !== epoch) return "unheard";
       return primary.hasCheckpoint ? "checkpointed" : "promoted";
     },
     isAdmitted(verifier): boolean {
+      // The last report counts however old it is: PostgreSQL keeps its roles when the primary's agent is lost.
       const admitted = reports.report(primaryId(state()))?.primary?.admitted ?? [];
       return admitted.includes(verifierFingerprint(verifier));
     },
-    hasRoom: (id) => report(id)?.state === "streaming" && report(id)?.hasRoom === true,
+    hasRoom(id): boolean {
+      const report = liveReport(id);
+      return report?.state === "streaming" && report.hasRoom === true;
+    },
     areSessionsHeld(waitedMs): boolean {
       const observations = reports.observations();
       const stop = plannedStopOf(state(), observations);
-      return !stop || areSessionsHeld(observations, stop, waitedMs);
+      // Without a planned stop there are no sessions to wait for.
+      if (!stop) return true;
+      return areSessionsHeld(observations, stop, waitedMs);
     },
   };
 }

@@ -2,6 +2,14 @@
  * Collects the reports of all agents, and derives from their arrival times which agents are alive. The result is the
  * input of the leader's `decide()`, and the local agent's knowledge of the other nodes.
  *
+ * An agent is in one of three states, and is called lost unless it is alive. A new report makes it alive again.
+ *
+ *     alive   it has reported within the election timeout
+ *     silent  it has not, and the cause is unknown
+ *     gone    its process was found to be down
+ *
+ * References such as R10 are to docs/internals/rules.md.
+ *
  * @module
  */
 import type { Draft, MemberId } from "../cluster/mod.ts";
@@ -36,7 +44,7 @@ export class AgentReports {
   readonly counts = { all: 0, down: 0 };
   /** Called after each report, and when a process is found up or down. Most reports change nothing significant. */
   readonly listeners: ((hasChanged: boolean) => void)[] = [];
-  /** The members, witnesses too, whose Raft log waited for space when they were last measured. */
+  /** The members, including witnesses, whose Raft log is out of disk space. Only the health service writes this. */
   fullRaftDisks: readonly MemberId[] = [];
   readonly #agents = new Map<MemberId, AgentRecord>();
   /**
@@ -65,6 +73,7 @@ export class AgentReports {
     if (!this.isStarted || isOlder(report, agent.report)) return false;
 
     const fingerprint = fingerprintOf(report);
+    // The return of a lost agent is a change too. This must be evaluated before `heardAtMs` is updated.
     const hasChanged = fingerprint !== agent.fingerprint || this.isLost(report.id);
     agent.fingerprint = fingerprint;
     this.counts.all += 1;
@@ -78,26 +87,30 @@ export class AgentReports {
     if (showsCommit(report, agent.asPrimary)) agent.committedAtMs = agent.heardAtMs;
     if (primary) agent.asPrimary = primary;
 
-    // A primary that responds to no query continues committing, and its report repeats the last position that was seen.
-    if (primary?.open && !primary.isUnresponsive && position) this.#primaryPositions.record(position, agent.heardAtMs);
+    // An unresponsive primary may still commit, while its report repeats the last position that a query returned.
+    const isCurrentPrimaryPosition = primary?.open && !primary.isUnresponsive;
+    if (position && isCurrentPrimaryPosition) this.#primaryPositions.record(position, agent.heardAtMs);
     this.#starting.delete(report.id);
     for (const listener of this.listeners) listener(hasChanged);
     return hasChanged;
   }
 
   /**
-   * Credits an upstream with the WAL that its standby has received. A primary without its agent has no write probe. If
-   * it was committing until then, new WAL is the evidence.
+   * Treats new WAL on a standby as evidence that its upstream still commits. Normally the primary's agent provides that
+   * evidence with periodic test commits (the write probe). WAL replaces it only if that agent is lost, and its probes
+   * succeeded until then.
    */
   #recordStreamedWal({ following, position }: AgentReport, previous: AgentReport | null): void {
     const hasAdvanced = position && previous?.position && position.lsn > previous.position.lsn;
-    if (!hasAdvanced || !following?.streaming || !this.isLost(following.upstream)) return;
+    if (!hasAdvanced || !following?.streaming) return;
+    if (!this.isLost(following.upstream)) return;
+
     const upstream = this.#agentOf(following.upstream);
     const wasCommitting = upstream.heardAtMs - upstream.committedAtMs < this.node.electionTimeoutMs;
     if (wasCommitting) upstream.committedAtMs = this.node.clock.nowMs();
   }
 
-  /** How long ago the primary last reported no more WAL than a member has; null if this node never saw that. */
+  /** A member's replication lag: the time since the primary was last at or below its position. Null if unknown. */
   behindMs(id: MemberId): number | null {
     const position = this.report(id)?.position;
     if (!position) return null;
@@ -133,6 +146,7 @@ export class AgentReports {
     return this.#agents.get(id)?.report ?? null;
   }
 
+  /** Returns a member's record, creating it on first use. Before `start()`, the new record is not stored. */
   #agentOf(id: MemberId): AgentRecord {
     const atMs = this.#startedAtMs ?? this.node.clock.nowMs();
     const agent = this.#agents.get(id) ??
@@ -159,10 +173,13 @@ export class AgentReports {
   }
 }
 
-/** Whether a primary has passed its barrier, or had a write probe acknowledged, since its previous report. */
+/** Whether a report shows that a client could have committed since the previous one. */
 function showsCommit({ primary, loginsRefused }: AgentReport, previous: PrimaryReport | undefined): boolean {
   if (!primary?.open || loginsRefused !== undefined) return false;
-  return !previous?.open || previous.epoch !== primary.epoch || primary.probeLsn > previous.probeLsn;
+  // A primary opens to clients only after its synchronous standbys have confirmed a commit.
+  const hasJustOpened = !previous?.open || previous.epoch !== primary.epoch;
+  if (hasJustOpened) return true;
+  return primary.probeLsn > previous.probeLsn;
 }
 
 /**
@@ -170,13 +187,12 @@ function showsCommit({ primary, loginsRefused }: AgentReport, previous: PrimaryR
  * streams. It relies on the naming convention that such fields end in `Ms` and `Lsn`.
  */
 function fingerprintOf(report: AgentReport): string {
-  const volatileKeys = report.primary?.open || report.following?.streaming
-    ? /^sequence$|[mM]s$|[lL]sn$/
-    : /^sequence$|[mM]s$/;
+  const isWalAdvancing = report.primary?.open || report.following?.streaming;
+  const volatileKeys = isWalAdvancing ? /^sequence$|[mM]s$|[lL]sn$/ : /^sequence$|[mM]s$/;
   return JSON.stringify(report, (key, value) => volatileKeys.test(key) ? undefined : value);
 }
 
-/** Sequence numbers are comparable only within one boot of the agent (R10). */
+/** Whether a report is delayed or duplicated. Sequence numbers restart with each boot of the agent (R10). */
 function isOlder(report: AgentReport, known: AgentReport | null): boolean {
   return known !== null && known.boot === report.boot && known.sequence >= report.sequence;
 }

@@ -2,7 +2,7 @@
  * Executes the plan for one observation: its prerequisites, its steps, and then its deferred upkeep.
  *
  * A failed step fails the iteration, and the agent backs off. Errors of the upkeep are only collected, because they
- * must not prevent or delay a step, which may be a fence or a seal.
+ * must not prevent or delay a step, which may be closing an isolated primary or taking part in a failover.
  *
  * @module
  */
@@ -27,7 +27,10 @@ type PlanOutcome =
 export class PlanRun {
   readonly #ctx: Context;
   readonly #plan: Plan;
-  /** The phase in which the plan was made. It is valid in no other. */
+  /**
+   * The phase in which the plan was made. It is compared by identity: the replicated state is immutable, so any change
+   * of the phase yields a new object.
+   */
   readonly #phase: ClusterPhase;
   /** Positive if the plan starts a job that must still wait after a failure. */
   readonly #jobBackoffMs: number;
@@ -45,10 +48,12 @@ export class PlanRun {
     this.#jobBackoffMs = isJobStep(this.#plan.steps[0]) ? jobs.retryAtMs - ctx.nowMs : 0;
   }
 
+  /** The errors of the prerequisites and the deferred upkeep. Complete once `execute()` has resolved. */
   get upkeepErrors(): readonly string[] {
     return this.#upkeepErrors;
   }
 
+  /** Runs the plan. Call it once. A failed step skips the remaining steps, and is returned as the outcome. */
   async execute(): Promise<PlanOutcome> {
     const { prerequisites, steps, deferred } = this.#plan;
     for (const step of prerequisites) await this.#runUpkeep(step);
@@ -61,6 +66,7 @@ export class PlanRun {
         for (const step of steps) {
           if (this.#isCurrent()) await this.#runStep(step);
         }
+        // After progress, the next step may be urgent, so the deferred upkeep is left to a later plan.
         if (!isWaiting(steps[0])) return { kind: "progressed" };
         outcome = { kind: "idle", maxSleepMs: Infinity };
       } catch (error) {
@@ -75,6 +81,7 @@ export class PlanRun {
     return outcome;
   }
 
+  /** Whether the plan still applies. Skipping the rest is safe, because each plan starts from a new observation. */
   #isCurrent(): boolean {
     return this.#ctx.state.phase === this.#phase && !this.#ctx.scope.signal.aborted;
   }
@@ -88,7 +95,8 @@ export class PlanRun {
 
     if (isWaiting(step)) {
       // Waiting for a job or for a retry does not show that the last failure is over.
-      if (ctx.job || this.components.jobs.isBootstrapFailed || this.view.takeover.openFailure) return;
+      const awaitsRetry = this.components.jobs.isBootstrapFailed || this.view.takeover.openFailure !== null;
+      if (ctx.job || awaitsRetry) return;
     } else {
       ctx.log("debug", `Did ${step.kind}`, { ms: Math.round(ctx.nowMs - startedAtMs) });
     }

@@ -2,6 +2,8 @@
  * The "observe" part of the agent's loop: assembles a consistent `LocalView` from the components, and reports it to all
  * members.
  *
+ * References such as R12 are to docs/internals/rules.md.
+ *
  * @module
  */
 import { Mutex } from "../../base/mod.ts";
@@ -32,7 +34,8 @@ import { Stopwatch } from "./core/timing.ts";
 import { observeData } from "./observe/data_directory.ts";
 
 /**
- * How long reports list the unlogged relations. By this time after an opening, every held session has moved or ended.
+ * How long into a phase reports list the unlogged relations. By this time after a new primary has begun to accept
+ * clients, every session that the routers held has moved to it or ended.
  */
 const UNLOGGED_REPORT_MS = 60_000;
 
@@ -54,6 +57,7 @@ export class ViewBuilder {
     return this.#observing.run(() => this.#observeOnce());
   }
 
+  /** Observing takes time. It starts over if something changed meanwhile that would make the view inconsistent. */
   async #observeOnce(): Promise<LocalView> {
     const { ctx, observer } = this.components;
     const { job, saved, dataChanges } = ctx;
@@ -62,31 +66,36 @@ export class ViewBuilder {
     const server: ServerView = job?.kind === "upgrade" ? { kind: "stopped" } : await observer.observeServer();
     const data = await observeData(ctx, server);
 
-    // An observation that has missed the end of a job would repeat the job. And it must not be combined with newer
-    // durable state: more WAL may have arrived before the upstream was cleared (R12).
-    if (ctx.dataChanges !== dataChanges || ctx.saved !== saved) return await this.#observeOnce();
-    // A winner that was seen as a standby just before its promotion would pass for a primary that has failed (R19).
-    const isWinner = primaryId(ctx.state) === ctx.options.id;
-    if (isWinner && server.kind === "standby" && newestGrant(ctx.state)?.promoted !== wasPromoted) {
-      return await this.#observeOnce();
-    }
+    // A job has changed the data directory. A plan that is based on the old content would repeat the job.
+    const hasDataChanged = ctx.dataChanges !== dataChanges;
+    // Each save replaces the object. If it now says "disconnected", the observed WAL position would be reported as
+    // final, although more WAL may have arrived before the disconnection (R12).
+    const hasSavedStateChanged = ctx.saved !== saved;
+    if (hasDataChanged || hasSavedStateChanged) return await this.#observeOnce();
+
+    // The grant is the leader's committed choice of a primary. If it says that this node has been promoted, an earlier
+    // observation of a standby would look like a primary that has failed (R19).
+    const isChosenPrimary = primaryId(ctx.state) === ctx.options.id;
+    const hasMissedPromotion = server.kind === "standby" && newestGrant(ctx.state)?.promoted !== wasPromoted;
+    if (isChosenPrimary && hasMissedPromotion) return await this.#observeOnce();
 
     const view = this.#withFailureDurations(this.#assemble(data, server));
     ctx.recordView(view);
+    // A report depends on the replicated state, which may be stale until a leader has confirmed it (R15).
     if (view.standing === "confirmed") this.#report(view);
     return view;
   }
 
   #report(view: LocalView): void {
     const { ctx, observer, rules, reachability, jobs, server, reports } = this.components;
-    const progress = jobs.observeProgress(view.server);
+    const jobProgress = jobs.observeProgress(view.server);
     const report = {
       ...reportOf(ctx.state, view),
       ...observer.report(view.server),
       ...rules.report(),
       ...reachability.report(),
     };
-    if (progress) report.copy = progress;
+    if (jobProgress) report.copy = jobProgress;
     const unlogged = server.unlogged.report;
     if (unlogged && view.elapsed.phaseMs < UNLOGGED_REPORT_MS) report.unlogged = unlogged;
     reports.send(report);
@@ -96,6 +105,7 @@ export class ViewBuilder {
   #assemble(data: DataView, server: ServerView): LocalView {
     const { components } = this;
     const { ctx, files, leader } = components;
+    // These two calls update `files.rendered` and the leader contact, so they precede the reads below.
     files.forgetMovedUpstream();
     leader.refresh(files.rendered);
     return {
@@ -127,8 +137,10 @@ export class ViewBuilder {
   }
 
   #measureElapsed(server: ServerView): ElapsedView {
-    const { ctx: { state, nowMs }, leader, observer } = this.components;
+    const { ctx, leader, observer } = this.components;
+    const { state, nowMs } = ctx;
     const { phase } = state;
+    // A stopwatch restarts whenever its key changes.
     const phaseKey = `${phase.kind} ${"epoch" in phase ? phase.epoch : 0}`;
     const progressKey = `${phaseKey} ${server.kind} ${"replayLsn" in server ? server.replayLsn : 0}`;
     return {
@@ -137,6 +149,7 @@ export class ViewBuilder {
       noProgressMs: this.#stopwatches.progress.unchangedMs(progressKey, nowMs),
       sinceLeaderContactMs: leader.sinceContactMs,
       unacknowledgedMs: nowMs - observer.probe.writes.acknowledgedAtMs,
+      // Placeholders, which `#withFailureDurations()` replaces.
       lostMs: 0,
       stuckMs: 0,
     };
@@ -166,26 +179,34 @@ function healthOf({ ctx, observer, rules }: Components, server: ServerView): Hea
 function peersOf(ctx: Context): PeersView {
   const { ports, state, saved, store } = ctx;
   const primary = currentPrimary(state);
+  const upstreamReport = saved.upstream ? ports.reportOf(saved.upstream.id) : null;
   return {
     source: primary ? ports.sourceOf(primary.id, activeEpoch(state)) : "unheard",
     isShutOut: !ports.isAdmitted(store.password.verifier),
     cascade: cascadeOf(ctx),
-    upstreamOldestLsn: ports.reportOf(saved.upstream?.id ?? 0)?.oldestLsn ?? null,
+    upstreamOldestLsn: upstreamReport?.oldestLsn ?? null,
     areCommitsWaiting: areCommitsWaiting(ctx),
     isCheckpointAwaited: state.members.keys().some((id) => ports.reportOf(id)?.awaitsCheckpoint),
   };
 }
 
-/** Whether commits wait, and this member could confirm them. */
+/** Whether too few other synchronous standbys stream for commits to complete, and this member could help. */
 function areCommitsWaiting({ options: { id }, ports, state }: Context): boolean {
   const rule = newestRule(state);
   const self = state.members.get(id);
-  if (!rule || !self || !countsForQuorum({ ...self, counted: true })) return false;
+  if (!rule || !self) return false;
+  // What matters is whether this member is eligible, even if it is not counted towards the quorum yet.
+  const canBeSynchronous = countsForQuorum({ ...self, counted: true });
+  if (!canBeSynchronous) return false;
+
   const streaming = rule.standbys.filter((standby) => standby.id !== id && ports.isStreaming(standby.id, rule.epoch));
   return streaming.length < rule.required;
 }
 
-/** The standby to stream from: the configured one or the site's relay, as long as it streams itself (R46). */
+/**
+ * The standby to stream from, or null to stream from the primary. It is the configured one, or else the relay through
+ * which a remote site receives its WAL (R46). It is used only outside a failover, and while it streams itself.
+ */
 function cascadeOf({ options: { id }, ports, state }: Context): MemberId | null {
   const source = state.members.get(id)?.tags.cascadeFrom ?? relayFor(state, id, ports.reportOf);
   if (source === null || primaryId(state) === source || state.phase.kind !== "open") return null;
@@ -195,5 +216,7 @@ function cascadeOf({ options: { id }, ports, state }: Context): MemberId | null 
 /** Whether adoption of the existing database is configured or has begun. */
 function isAdoptable({ options, saved }: Context, data: DataView): boolean {
   if (data.kind !== "present" || saved.bootstrapAttempt > 0) return false;
-  return saved.adopted === data.systemId || (options.adopt && saved.adopted === "" && saved.incarnation === null);
+  const hasAdoptionBegun = saved.adopted === data.systemId;
+  const isUnmanaged = saved.adopted === "" && saved.incarnation === null;
+  return hasAdoptionBegun || (options.adopt && isUnmanaged);
 }

@@ -2,6 +2,10 @@
  * Applies the cluster's pg_hba rules to the local server. PostgreSQL validates new rules first. If it rejects one, the
  * previous rules stay in effect, so a typo does not lock clients out.
  *
+ * A change takes two calls of `reconcile()`, because only the agent's loop rewrites and reloads the active files:
+ *
+ *     reconcile() -> background validation -> sets #mustReload, wakes the loop -> reconcile() -> reload
+ *
  * @module
  */
 import type { HbaRuleSet, RulesFault } from "../../instance/mod.ts";
@@ -11,7 +15,7 @@ import { Stopwatch } from "../core/timing.ts";
 import { LOGIN_CHECK_INTERVAL_MS } from "./login_check.ts";
 import { type ServerFiles, wantedRules } from "./server_files.ts";
 
-/** How long the last login stays evidence while PostgreSQL keeps the checks waiting. One slow check is only load. */
+/** How long checks may go unanswered before logins are reported as unknown. It tolerates one slow check. */
 const MAX_UNANSWERED_MS = 2 * LOGIN_CHECK_INTERVAL_MS;
 /** The delay before the rules are checked again after an attempt that failed. */
 const RETRY_MS = 2000;
@@ -26,6 +30,7 @@ type Validation =
 
 /** The pg_hba rules of the local server, and whether clients can log in under them. */
 export class ClientRules {
+  /** Whether a validation or a login check is running. At most one runs at a time. */
   #isChecking = false;
   #validation: Validation = { kind: "unchecked" };
   /** When the rules may be checked again after a check that could not run. */
@@ -48,15 +53,17 @@ export class ClientRules {
     const ctx = this.ctx;
     if (this.#isChecking) return;
     if (this.#mustReload) {
+      // A server that is stopped or closed to clients loads the rules when it opens.
       if (this.#isOpen()) await this.files.apply();
       this.#mustReload = false;
       this.#applied = ctx.pg.files.acceptedRules;
     }
 
     const wanted = wantedRules(ctx);
+    const canCheckLogin = this.#isOpen() && ctx.isAnswering;
     if (this.#isValidationDue(wanted)) {
       this.#startCheck(() => this.#validate(wanted));
-    } else if (this.#isOpen() && ctx.isAnswering && this.files.loginCheck.isDue) {
+    } else if (canCheckLogin && this.files.loginCheck.isDue) {
       this.#startCheck(() => this.#checkLogin());
     }
   }
@@ -129,14 +136,16 @@ export class ClientRules {
     return this.#refusal?.why ?? (parseError && `PostgreSQL can't read its pg_hba.conf: ${parseError}`);
   }
 
-  /** Why no client can log in on this node, or null. */
+  /** Why no client can log in on this node; null if no cause is known. The most specific cause comes first. */
   whyLoginsFail(): string | null {
     const { parseError, result } = this.files.loginCheck.status;
     if (this.#refusal?.blocksAllClients) return this.#refusal.why;
     if (this.#applied?.rules.length === 0) return "there is no pg_hba rule";
     if (result.kind === "refused") return this.fault ?? result.why;
-    // A standby tries no login, so it cannot tell whether it still has the rules of a closed server.
-    return this.ctx.server?.kind === "standby" && parseError !== null ? this.fault : null;
+    // A standby runs no test login. If it cannot parse its file, it may still have the rules with which it started,
+    // and those reject all clients.
+    const mayStillBeClosed = this.ctx.server?.kind === "standby" && parseError !== null;
+    return mayStillBeClosed ? this.fault : null;
   }
 
   /** The state of the rules and of logins, for the node's report. */

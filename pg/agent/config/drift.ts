@@ -2,13 +2,15 @@
  * Tracks outside changes, such as ALTER SYSTEM, to the settings that pgraft manages (R27). The log names the range of
  * WAL in which a change happened, because commits in it may not have waited for standbys.
  *
+ * References such as R27 are to docs/internals/rules.md.
+ *
  * @module
  */
 import { formatLsn, type Lsn } from "../../../base/mod.ts";
 import type { Drift } from "../../instance/mod.ts";
 import type { Context } from "../core/context.ts";
 
-/** How long an owned setting may differ after the files were written; a reload takes a moment. */
+/** How long a managed setting may differ after the files were written; a reload takes a moment. */
 const RELOAD_GRACE_MS = 1000;
 
 /** The managed settings whose values on the server differ from those that the agent has written. */
@@ -28,6 +30,7 @@ export class DriftTracker {
     return this.#changes.length > 0 && this.ctx.nowMs - this.#writtenAtMs >= RELOAD_GRACE_MS;
   }
 
+  /** Whether a setting differed at the last observation, even within the grace period of a reload. */
   affects(setting: string): boolean {
     return this.#changes.some(({ name }) => name === setting);
   }
@@ -45,6 +48,7 @@ export class DriftTracker {
     this.#writtenAtMs = this.ctx.nowMs;
   }
 
+  /** Warns of each difference. Call it before rewriting the files, because `recordWrite()` discards them. */
   logChanges(): void {
     for (const { name, expected, actual } of this.#changes) {
       this.ctx.log("warning", `${name} was changed to "${actual}", which pgraft undoes: it is "${expected}"`, {

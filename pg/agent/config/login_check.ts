@@ -11,7 +11,7 @@ import type { RoleNameCache } from "./role_names.ts";
 
 /** The interval between two checks that clients can log in. */
 export const LOGIN_CHECK_INTERVAL_MS = 5000;
-/** The delay of the first check after an opening, when the clients that waited need the CPU. */
+/** The delay of the first check after the server opens to clients, when those that waited need the CPU. */
 const FIRST_CHECK_MS = 1000;
 
 /** The findings of the login check. */
@@ -42,7 +42,9 @@ export class LoginChecker {
     return this.ctx.nowMs >= this.#dueAtMs;
   }
 
-  /** Forgets the last check. The server is opening or closing. */
+  /**
+   * Forgets the last check, and invalidates one that is running. Call it when the server opens or closes to clients.
+   */
   reset(): void {
     this.#status = NO_FAILURE;
     this.#password = null;
@@ -64,20 +66,11 @@ export class LoginChecker {
       const login = await this.#tryLogin();
       this.#status = { ...this.#status, isUnanswered: false };
       const parseError = await pg.status.findRulesFault(SHORT_QUERY);
+      // Only `reset()` moves the due time during a check. The findings then describe rules that were replaced.
       const wasReset = this.#dueAtMs !== nextAtMs;
       if (wasReset) return { mustReload: false };
 
-      const previous = this.#status;
-      if (parseError !== null && previous.parseError === null) {
-        log("error", `PostgreSQL can't read its pg_hba.conf: ${parseError}`);
-      }
-      if (login.kind === "refused" && previous.result.kind !== "refused") {
-        log("error", `Clients cannot log in. ${login.why}`);
-      }
-      // A file that has just been repaired must be loaded, too.
-      const mustReload = login.kind === "refused" || (parseError ?? previous.parseError) !== null;
-      this.#status = { result: login, parseError, isUnanswered: false };
-      return { mustReload };
+      return this.#recordFindings(login, parseError);
     } catch (error) {
       // A check that could not run says nothing about clients, whatever the cause.
       const isUnanswered = hasCode(error, "locked") || hasCode(error, "timeout");
@@ -87,9 +80,29 @@ export class LoginChecker {
     }
   }
 
+  /** Stores the findings of a completed check, and logs each failure when it first appears. */
+  #recordFindings(login: LoginCheck, parseError: string | null): { readonly mustReload: boolean } {
+    const { log } = this.ctx;
+    const previous = this.#status;
+    if (parseError !== null && previous.parseError === null) {
+      log("error", `PostgreSQL can't read its pg_hba.conf: ${parseError}`);
+    }
+    if (login.kind === "refused" && previous.result.kind !== "refused") {
+      log("error", `Clients cannot log in. ${login.why}`);
+    }
+    this.#status = { result: login, parseError, isUnanswered: false };
+
+    const isBroken = login.kind === "refused" || parseError !== null;
+    // A file that has just been repaired must be loaded, too.
+    const wasUnparsable = previous.parseError !== null;
+    return { mustReload: isBroken || wasUnparsable };
+  }
+
   /** Logs in to a primary with a dedicated role. After a refusal, resets that role and tries once more. */
   async #tryLogin(): Promise<LoginCheck> {
-    const { server, pg: { logins } } = this.ctx;
+    const { server, pg } = this.ctx;
+    const { logins } = pg;
+    // A standby is not tested, because it cannot set the role's password.
     if (server?.kind !== "primary") return { kind: "ok" };
     const first = this.#password === null ? null : await logins.checkLogin(this.#password);
     if (first && first.kind !== "refused") return first;
@@ -97,6 +110,7 @@ export class LoginChecker {
     try {
       this.#password = await logins.resetLoginCheckRole();
     } catch (error) {
+      // If the role cannot be reset, the refusal stands. Without a first attempt, the check has no result.
       if (first) return first;
       throw error;
     }

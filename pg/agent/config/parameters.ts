@@ -4,6 +4,11 @@
  * A bad value may prevent PostgreSQL from starting. So the parameters of the last successful start are saved, and
  * restored after a failed one.
  *
+ * A start calls these methods in order:
+ *
+ *     prepareStart() -> beginStart() -+-> confirmStart()  the written version becomes the fallback
+ *                                     +-> revert()        the fallback is written for the next start
+ *
  * @module
  */
 import { type ConfigVersion, newestConfig } from "../../cluster/mod.ts";
@@ -24,7 +29,10 @@ export class ClusterParameters {
   #fault: string | null = null;
   /** Whether PostgreSQL was started and has not responded yet. */
   #isStartPending = false;
-  /** The version last written for the server; 0 for this node's own file. */
+  /**
+   * The version last written for the server; 0 for this node's own file. `revert()` leaves it unchanged, so that the
+   * failed version is not written again.
+   */
   #version = 0;
   /** Whether writing that version has failed halfway. Files may then have changed, and no reload has followed. */
   #isHalfWritten = false;
@@ -115,9 +123,9 @@ export class ClusterParameters {
     const changed = await this.ctx.pg.files.configure(new Map(Object.entries(parameters)));
     this.#version = version;
     this.#fault = null;
-    if (this.#fatalValues?.values.entries().some(([name, value]) => parameters[name] !== value)) {
-      this.#fatalValues = null;
-    }
+    // A change to any of the suspected values may have fixed the start.
+    const hasSuspectChanged = this.#fatalValues?.values.entries().some(([name, value]) => parameters[name] !== value);
+    if (hasSuspectChanged) this.#fatalValues = null;
     return changed;
   }
 
@@ -138,7 +146,7 @@ export class ClusterParameters {
   async confirmStart(): Promise<void> {
     if (!this.#isStartPending) return;
     this.#isStartPending = false;
-    const config = this.ctx.state.configs.find(({ version }) => version === this.#version);
+    const config = this.#writtenConfig();
     this.pending.clear();
     this.#triedAtStart = [];
     // With a fault, the start proves nothing about the written version: it may have used the fallback.
@@ -154,19 +162,32 @@ export class ClusterParameters {
 
   /**
    * After a failed start, reverts to the last working parameters, so that a bad value costs a restart and not the node.
-   * Returns whether there was a fallback.
+   * Returns whether it has changed the files.
    */
   async revert(why: string): Promise<boolean> {
     const fallback = this.#fallback;
-    if (!fallback || fallback.version === this.#version || this.#fault !== null) return false;
+    const hasOtherVersion = fallback !== null && fallback.version !== this.#version;
+    // With a fault, the failed start may have used the fallback already.
+    if (!hasOtherVersion || this.#fault !== null) return false;
+
     await this.ctx.pg.files.configure(new Map(Object.entries(fallback.parameters)));
     this.#fault =
       `PostgreSQL does not start with configuration ${this.#version} and has that of ${fallback.version}: ${why}`;
-    const { parameters } = this.ctx.state.configs.find(({ version }) => version === this.#version) ?? {};
-    const names = this.#triedAtStart.length > 0 ? this.#triedAtStart : this.pending.view().pendingRestart;
-    const values = new Map(names.map((name) => [name, parameters?.[name]]));
-    this.#fatalValues = names.length > 0 ? { values, why: this.#fault } : null;
+    this.#recordFatalValues(this.#fault);
     this.ctx.log("warning", this.#fault);
     return true;
+  }
+
+  /** Blames a failed start on the settings that needed a restart, because that start was the first to use them. */
+  #recordFatalValues(why: string): void {
+    const config = this.#writtenConfig();
+    const suspects = this.#triedAtStart.length > 0 ? this.#triedAtStart : this.pending.view().pendingRestart;
+    const values = new Map(suspects.map((name) => [name, config?.parameters[name]]));
+    this.#fatalValues = suspects.length > 0 ? { values, why } : null;
+  }
+
+  /** The written version; undefined if the replicated state does not have it. */
+  #writtenConfig(): ConfigVersion | undefined {
+    return this.ctx.state.configs.find(({ version }) => version === this.#version);
   }
 }

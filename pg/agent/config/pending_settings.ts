@@ -2,6 +2,8 @@
  * Tracks the parameters that are in PostgreSQL's files, but that a reload could not apply. Most wait for a restart. A
  * standby can lower some, such as `max_connections`, only after its primary has (T30).
  *
+ * References such as T30 are to docs/internals/rules.md.
+ *
  * @module
  */
 import { messageOf } from "../../../base/mod.ts";
@@ -15,7 +17,9 @@ const STATUS_INTERVAL_MS = 1000;
 
 /** A cache of the server's pending settings. */
 export class PendingSettings {
+  /** The settings that take effect at the next restart. */
   #pendingRestart: readonly string[] = [];
+  /** The settings that this standby cannot lower until its primary has. */
   #pendingPrimary: readonly string[] = [];
   /** Whether the lists are older than the last reload or start. */
   #isStale = true;
@@ -28,12 +32,13 @@ export class PendingSettings {
     return { pendingRestart: this.#pendingRestart, pendingPrimary: this.#pendingPrimary, isStale: this.#isStale };
   }
 
+  /** Whether to call `refresh()`. A wait for the primary ends without a local reload, so it must be polled. */
   get isRefreshDue(): boolean {
     const mayHaveChanged = this.#isStale || this.#pendingPrimary.length > 0;
     return mayHaveChanged && this.ctx.nowMs - this.#queriedAtMs >= STATUS_INTERVAL_MS;
   }
 
-  /** Queries which settings are pending or were rejected. */
+  /** Queries which settings are pending or were rejected. After an error, the previous lists remain. */
   async refresh(): Promise<void> {
     const { pg, log, nowMs } = this.ctx;
     const before = this.#pendingRestart.join(", ");

@@ -5,6 +5,10 @@
  * Writing a file does not change the running server. So two states are tracked: `written` is in the files, and
  * `rendered` is what the server is known to have loaded. Decisions that affect safety use only the latter.
  *
+ * A server is open if it admits clients, and closed if it admits only pgraft and replication.
+ *
+ * References such as R22 are to docs/internals/rules.md.
+ *
  * @module
  */
 import { nullIf } from "../../../base/mod.ts";
@@ -35,7 +39,7 @@ interface WrittenSettings {
   /** The value of `synchronous_standby_names`. */
   readonly names: string;
   readonly hba: Admission;
-  /** The roles as which a repair may log in (R22). */
+  /** With `hba` set to `repair`: the roles as which pgraft's OS user may log in on the local socket (R22). */
   readonly roles?: readonly string[];
   readonly slots: SlotSettings;
 }
@@ -62,7 +66,8 @@ export class ServerFiles {
 
   /** Reads what an earlier agent has written, whose server may still run. */
   async load(): Promise<void> {
-    // The file is not synced, so a crash may have truncated it.
+    // The file is not synced, so a machine crash may have truncated it. No server survives such a crash, so a truncated
+    // file can be treated as missing.
     const previous = await this.ctx.machine.load<WrittenSettings>(SERVER_FILES_FILE).catch(nullIf(SyntaxError));
     if (!previous) return;
 
@@ -91,12 +96,15 @@ export class ServerFiles {
     };
   }
 
-  /** Records evidence that commits wait: the server started with a list of standbys, or one was seen waiting (T8). */
+  /**
+   * Records that PostgreSQL enforces `synchronous_standby_names`: it started with a list, or a commit was seen waiting.
+   * A reload is not enough, because commits ignore a first list until the checkpointer publishes it (T8).
+   */
   confirmStandbyList(): void {
     this.#standbyList = "enforced";
   }
 
-  /** Records that the list is or may have been empty. The next barrier must verify it first (R20). */
+  /** Records that the list may have been empty, so a commit must be seen waiting before it is relied on (R20). */
   distrustStandbyList(): void {
     this.#standbyList = "unverified";
   }
@@ -123,7 +131,8 @@ export class ServerFiles {
     const { pg, login, machine, state } = this.ctx;
     const former = this.#written;
     const next = { ...former, ...change };
-    // Slots are copied only from an upstream that is known to be an open primary (R35).
+    // Logical slots are synchronized only from a primary that is known to be open, so a change of upstream turns that
+    // off. A slot sync worker that waits for a frozen primary could block a promotion (R35).
     if (change.upstream !== undefined) next.slots = { ...next.slots, syncs: false };
     const { names, ...others } = next;
     pg.files.wantRules(wantedRules(this.ctx));
@@ -165,15 +174,17 @@ export class ServerFiles {
     if (await this.write()) await pg.requestReload();
   }
 
-  /** If the upstream has registered or resolves to another address, makes the next plan configure it again. */
+  /** If the upstream's host, port or IP addresses have changed, makes the next plan configure it again. */
   forgetMovedUpstream(): void {
-    const member = this.ctx.state.members.get(this.#rendered.upstream?.id ?? 0);
-    const { upstream } = this.#written;
+    const { state, machine } = this.ctx;
+    const loaded = this.#rendered.upstream;
+    const member = loaded && state.members.get(loaded.id);
     if (!member) return;
 
-    const isSame = member.host === upstream?.host && member.port === upstream.port &&
-      this.ctx.machine.addressesOf(member.host).join() === upstream.addresses?.join();
-    if (!isSame) this.recordLoaded({ upstream: null });
+    const written = this.#written.upstream;
+    const isSameEndpoint = written !== null && member.host === written.host && member.port === written.port;
+    const isCurrent = isSameEndpoint && machine.addressesOf(member.host).join() === written.addresses?.join();
+    if (!isCurrent) this.recordLoaded({ upstream: null });
   }
 
   /** Resolves when the settings are reloaded. A pg_hba error is logged once and not thrown. */
@@ -183,7 +194,7 @@ export class ServerFiles {
     this.#hbaFault = fault;
   }
 
-  /** Logs and reverts outside changes to owned settings (R27). */
+  /** Logs and reverts outside changes, such as ALTER SYSTEM, to the managed settings (R27). */
   async undoDrift(): Promise<void> {
     this.drift.logChanges();
     if (this.drift.affects("synchronous_standby_names")) this.distrustStandbyList();

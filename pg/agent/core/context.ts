@@ -4,6 +4,8 @@
  *
  * The getters return live values. A value that was destructured before an `await` may be outdated after it.
  *
+ * References such as R37 are to docs/internals/rules.md.
+ *
  * @module
  */
 import { type Clock, type HostPort, messageOf, pause, Scope, Waker } from "../../../base/mod.ts";
@@ -36,6 +38,7 @@ export class Context {
   readonly ports: AgentPorts;
   readonly clock: Clock;
   readonly log: InstanceLog;
+  /** Ends the sleep of the control loop, so that it observes again at once. */
   readonly waker: Waker;
   /** Owns the loops and all other background work. */
   readonly scope: Scope = new Scope();
@@ -76,7 +79,7 @@ export class Context {
     this.#job = job;
   }
 
-  /** Takes the data directory back from its job. */
+  /** Takes the data directory back from its job. Call `dataChanged()` next, or a stale view may repeat the job. */
   endJob(): void {
     this.#job = null;
   }
@@ -95,10 +98,12 @@ export class Context {
     return failoverDeadlines(this.options.electionTimeoutMs, failoverTimeoutMs(this.state));
   }
 
+  /** This agent's state on disk. Each update replaces the object, so a comparison by identity detects it. */
   get saved(): DurableState {
     return this.store.saved;
   }
 
+  /** The monotonic time, for durations. Timestamps use `ports.wallMs()`. */
   get nowMs(): number {
     return this.clock.nowMs();
   }
@@ -113,7 +118,7 @@ export class Context {
     return isServerUp(this.server);
   }
 
-  /** Whether PostgreSQL responded to the query of the latest observation (R37). */
+  /** Whether PostgreSQL responded to the latest query. A server can be up while a lock blocks all queries (R37). */
   get isAnswering(): boolean {
     const { server } = this;
     return server !== undefined && "unanswered" in server && server.unanswered === null;
@@ -128,7 +133,7 @@ export class Context {
     return nameOf(this.state, id);
   }
 
-  /** Where a member's PostgreSQL listens. */
+  /** Where a member's PostgreSQL listens. Throws for a witness or an unknown member. */
   addressOf(id: MemberId): HostPort {
     const member = this.state.members.get(id);
     if (!member) throw new Error(`Node ${id} is no data member`);

@@ -20,8 +20,9 @@ import {
 export interface Machine {
   /** How long the agent has waited for the CPU since its start. */
   cpuWaitMs(): number;
+  /** Creates the agent's directory if it is missing. The file names below are relative to it. */
   makeDirectory(): Promise<void>;
-  /** Reads and parses a file. Returns null if it is missing. */
+  /** Parses a file, without validating it against `T`. Returns null if it is missing, and rejects invalid JSON. */
   load<T>(name: string): Promise<T | null>;
   /** Replaces a file atomically, with fsync. */
   save(name: string, value: unknown): Promise<void>;
@@ -39,13 +40,17 @@ export interface Machine {
 export function localMachine(directory: string): Machine {
   return {
     makeDirectory: () => Deno.mkdir(directory, { recursive: true, mode: 0o700 }),
-    load: async (name) => JSON.parse(await readTextFileIfExists(join(directory, name)) ?? "null"),
+    async load<T>(name: string): Promise<T | null> {
+      const text = await readTextFileIfExists(join(directory, name));
+      return text === null ? null : JSON.parse(text);
+    },
     save: (name, value) => writePrivateFile(join(directory, name), `${JSON.stringify(value)}\n`),
     saveUnsynced: (name, value) => Deno.writeTextFile(join(directory, name), JSON.stringify(value), { mode: 0o600 }),
     addressesOf: (host) => PEER_ADDRESSES.lastKnown(host),
     probePort,
     cpuWaitMs: () => readCpuWaitMs(Deno.pid),
-    // The kernel accepts a connection even for a frozen postmaster. Only a live one closes it, and logs nothing.
+    // The kernel accepts a connection even for a frozen postmaster. So this sends an end of file and waits for the
+    // other side to close, which only a live server does. PostgreSQL does not log such an empty connection.
     async ping(address, signal): Promise<void> {
       const connection = await connectTo(address, signal);
       await connection.closeWrite().catch(nullIfClosed);

@@ -2,6 +2,10 @@
  * The agent's dependencies on its node and on PostgreSQL. The server implements these interfaces for production, and
  * the simulator implements them on virtual time, so both run the same agent.
  *
+ * An epoch is the numbered term of one primary.
+ *
+ * References such as R15 are to docs/internals/rules.md.
+ *
  * @module
  */
 import type { Clock, HostPort, Lsn, Random } from "../../../base/mod.ts";
@@ -39,7 +43,7 @@ import type {
 import type { AgentReport, AgentStep, SourceView } from "../../policy/mod.ts";
 import type { MajorUpgrade } from "../../upgrade/mod.ts";
 
-/** What an agent needs of its node. */
+/** What an agent needs of its node: Raft, the reports of other agents, and sources of data and WAL. */
 export interface AgentPorts {
   /** The replicated state as it is applied here. */
   state(): ClusterState;
@@ -53,22 +57,24 @@ export interface AgentPorts {
   broadcast(report: AgentReport): void;
   /** Whether a leader with a quorum is known. */
   hasLeader(): boolean;
-  /** How long ago a member's agent was last heard. */
+
+  /** How long ago a member's agent last reported; infinite for an unknown member. */
   silentMsOf(id: MemberId): number;
-  /** A member's newest report; null if its agent is lost. */
+  /** A member's newest report; null if its agent is down or unreachable. */
   reportOf(id: MemberId): AgentReport | null;
   /** Whether a member reports that it streams from the primary of an epoch. */
   isStreaming(id: MemberId, epoch: Epoch): boolean;
-  /** The reported state of an epoch's primary. */
+  /** How ready an epoch's primary is to be the source of a clone or rewind. */
   sourceOf(id: MemberId, epoch: Epoch): SourceView;
-  /** Whether the primary reports that it accepts this verifier's password. */
+  /** Whether the primary reports that it accepts the replication password with this SCRAM verifier. */
   isAdmitted(verifier: string): boolean;
-  /** Whether the routers hold the sessions that the planned stop would end, or have timed out. */
+  /** Whether a planned stop may proceed: the routers have paused its sessions, or `waitedMs` exceeds the limit. */
   areSessionsHeld(waitedMs: number): boolean;
   /** Whether this node was removed from the cluster. */
   isRemoved(): boolean;
   /** Whether a member streams and has free disk space. */
   hasRoom(id: MemberId): boolean;
+
   /** Requests a backup from another member's agent, in place of pg_basebackup. */
   openBackup(from: MemberId, signal: AbortSignal | undefined): AsyncIterable<Uint8Array>;
   /** Requests the upgraded directory from the primary's agent (R44). */
@@ -81,11 +87,12 @@ export interface AgentPorts {
   hasArchive(): boolean;
   /** Reads the first few archived segments of a range in an epoch's history. None if the archive lacks the first. */
   readArchivedWal(epoch: Epoch, fromLsn: Lsn, toLsn: Lsn): Promise<WalFile[]>;
-  /** Reads the segment that has an LSN from the agent of a catch-up's source (R16). */
+  /** Reads the segment that contains `fromLsn` from the source of a catch-up. See {@linkcode CatchUpWal}. */
   readMemberWal(catchUp: CatchUp, fromLsn: Lsn): Promise<CatchUpWal>;
-  /** Whether the standbys keep what `archive_command` lacks, for the next primary. */
+  /** Whether standbys retain the WAL that `archive_command` has not archived, so that the next primary can. */
   keepsUnarchivedWal(): boolean;
-  /** Unix milliseconds, for the history. */
+
+  /** The Unix time in milliseconds, for timestamps in the cluster's history. */
   wallMs(): number;
   /** Notifies the node that PostgreSQL has reloaded its configuration, or was observed for the first time. */
   configurationLoaded(): void;
@@ -93,7 +100,10 @@ export interface AgentPorts {
   takeReloadRequest(): boolean;
 }
 
-/** Some segments of a catch-up. */
+/**
+ * Some segments of a catch-up. If the member with the most WAL may not become the primary in a failover, a candidate
+ * first copies the missing WAL from it (R16).
+ */
 export interface CatchUpWal {
   readonly segments: readonly WalFile[];
   readonly endLsn: Lsn;
@@ -105,7 +115,10 @@ export interface CatchUpWal {
 /** The public members of a class, which a model can implement. */
 type Public<T> = Pick<T, keyof T>;
 
-/** What an agent needs of its PostgreSQL. {@linkcode Instance} is the real one. */
+/**
+ * What an agent needs of its PostgreSQL. {@linkcode Instance} is the real one. Its parts are classes with private
+ * fields, which the simulator could not implement, so they are omitted and redeclared with only the members needed.
+ */
 export interface Postgres extends
   Omit<
     Instance,
@@ -210,7 +223,7 @@ export interface AgentOptions {
   readonly onUpkeep?: (step: AgentStep) => void;
 }
 
-/** The write probe's commits since the agent's start, and how long they took together without the standbys. */
+/** The number and total duration of the agent's periodic test commits, which do not wait for standbys. */
 export interface ProbeTotals {
   readonly commits: number;
   readonly tookMs: number;

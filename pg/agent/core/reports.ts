@@ -1,6 +1,8 @@
 /**
  * Broadcasts this node's reports. They double as its heartbeat: the leader considers a node unreachable when they stop.
  *
+ * References such as R10 are to docs/internals/rules.md.
+ *
  * @module
  */
 import type { Draft } from "../../cluster/mod.ts";
@@ -13,6 +15,7 @@ const MAX_OBSERVATION_MS = 2 * OBSERVE_TIMEOUT_MS;
 
 /** Sends this member's reports to all members. */
 export class Reports {
+  /** Identifies this run of the agent. Receivers compare sequence numbers only within one run. */
   readonly #boot = crypto.randomUUID();
   #sequence = 0;
   /** The last report, when it was last sent, and when PostgreSQL was observed for it. */
@@ -24,7 +27,7 @@ export class Reports {
 
   constructor(private readonly ctx: Context, private readonly cpuWait: CpuWait) {}
 
-  /** When this node last accepted writes, or streamed, in an open epoch. */
+  /** When this node last accepted writes or streamed, outside a failover; `-Infinity` if it never has. */
   get servedAtMs(): number {
     return this.#servedAtMs;
   }
@@ -58,19 +61,24 @@ export class Reports {
     this.send(last.report, last.observedAtMs);
   }
 
+  /** Broadcasts an announcement at once if there is a recent report to carry it. Otherwise the next report does. */
+  #repeatNow(): void {
+    this.repeat(0);
+  }
+
   /** Tells the others that this agent shuts down, so that no primary switches over to it. */
   announceAgentStop(): void {
     this.#isStopping = true;
-    this.repeat(0);
+    this.#repeatNow();
   }
 
   /** Tells the routers that this standby is about to stop, so that they hold its sessions (R36). */
   announceServerStop(): void {
     this.#serverStop = crypto.randomUUID();
-    this.repeat(0);
+    this.#repeatNow();
   }
 
-  /** Withdraws that announcement with the next report. */
+  /** Withdraws `announceServerStop()` with the next report. */
   clearServerStop(): void {
     this.#serverStop = null;
   }

@@ -1,6 +1,11 @@
 /**
  * Stores the agent's durable state and its replication password, as two JSON files in the agent's directory.
  *
+ * The state includes the pledge: the promise to follow no primary of an earlier epoch (the numbered term of a primary).
+ * If a restart lost it, a standby could reconnect to a deposed primary and confirm its commits (R15).
+ *
+ * References such as R15 are to docs/internals/rules.md.
+ *
  * @module
  */
 import { dirname } from "node:path";
@@ -45,6 +50,7 @@ export class Store {
     return new Store(machine, await machine.load(STATE_FILE) ?? EMPTY_DURABLE_STATE, password);
   }
 
+  /** The state as it is on disk. An update replaces the object, and only after the file is synced. */
   get saved(): DurableState {
     return this.#saved;
   }
@@ -53,7 +59,7 @@ export class Store {
     return this.#password;
   }
 
-  /** Resolves once the change is synced to disk. Call it before acting on the change (R12, R15). */
+  /** Resolves once the change is synced to disk. Await it before acting on the change or reporting it. */
   async update(patch: Partial<DurableState>): Promise<void> {
     // Updates are serialized: a job and the loop both save, and neither may undo the other's change.
     await this.#saving.run(async () => {

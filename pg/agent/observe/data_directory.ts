@@ -2,6 +2,11 @@
  * Classifies the content of the data directory. The result decides whether a clone may replace it, so anything that
  * might be someone else's data, or might still be intact, bars a clone.
  *
+ * A directory's identity is its incarnation, which is stored both in the agent's state and in a marker file within the
+ * directory. The two differ if someone has replaced the directory.
+ *
+ * References such as R3 are to docs/internals/rules.md.
+ *
  * @module
  */
 import { messageOf } from "../../../base/mod.ts";
@@ -20,7 +25,9 @@ const FOREIGN_DATA: DataView = {
 /** Inspects the data directory. The last result is reused while a server runs on it, or a job may be changing it. */
 export async function observeData(ctx: Context, server: ServerView): Promise<DataView> {
   const last = ctx.view?.data;
-  if (isServerUp(server) && last?.kind === "present" && last.shutdownLsn === null) return last;
+  // A result with a shutdown position predates the start of the server, and must be refreshed once.
+  const isReusable = last?.kind === "present" && last.shutdownLsn === null;
+  if (isServerUp(server) && isReusable) return last;
   if (ctx.job) return last ?? { kind: "empty" };
   try {
     return await inspectData(ctx, server);
@@ -49,11 +56,13 @@ async function inspectData(ctx: Context, server: ServerView): Promise<DataView> 
     if (data.kind === "present") return data;
     // Another version's data can belong to this node only after an upgrade, when its clone was interrupted.
     const wasUpgraded = ctx.state.formerSystemId !== undefined;
-    return wasUpgraded && await pg.data.readMark() !== null ? data : FOREIGN_DATA;
+    const isOwnData = wasUpgraded && await pg.data.readMark() !== null;
+    return isOwnData ? data : FOREIGN_DATA;
   }
 
-  // Only the directory with this node's mark holds the commits that the node has confirmed (R3).
+  // Only the directory with this node's incarnation holds the commits that the node has confirmed (R3).
   if (await pg.data.readMark() === String(saved.incarnation)) return data;
+  // Another directory of this cluster may lack those commits, and a clone may replace it. Foreign data is protected.
   const isOfThisCluster = data.kind === "present" && data.systemId === ctx.state.systemId;
   return isOfThisCluster ? { kind: "unusable", why: "The data directory holds another copy" } : FOREIGN_DATA;
 }

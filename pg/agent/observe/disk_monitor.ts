@@ -1,6 +1,8 @@
 /**
  * Samples the free space of the data and WAL disks. It has a separate loop, so that a hung disk delays no other check.
  *
+ * References such as R42 are to docs/internals/rules.md.
+ *
  * @module
  */
 import { delayToNextTick } from "../../../base/mod.ts";
@@ -32,9 +34,11 @@ export class DiskMonitor {
 
   /** Whether this node has enough space to take over from a primary whose disk is full. */
   get hasSpace(): boolean {
-    return (this.latestFreeBytes ?? 0) >= TAKEOVER_FREE_BYTES;
+    const freeBytes = this.latestFreeBytes;
+    return freeBytes !== null && freeBytes >= TAKEOVER_FREE_BYTES;
   }
 
+  /** Samples until the agent stops. The check for a smart shutdown shares this loop, because it reads the disk too. */
   async measureUntilStopped(): Promise<void> {
     const ctx = this.ctx;
     while (!ctx.scope.signal.aborted) {
@@ -42,7 +46,8 @@ export class DiskMonitor {
       const freeBytes = await ctx.pg.data.diskFreeBytes().catch(ctx.debug) ?? null;
       this.#samples = [...this.#samples, freeBytes].slice(-DISK_SAMPLES);
 
-      // Turns a smart shutdown into a fast one (R42). That reads the disk, so it runs only while the disk responds.
+      // A smart shutdown would wait forever for pgraft's own sessions, so it is turned into a fast one (R42). The check
+      // is skipped unless the disk has just responded.
       if (freeBytes !== null && ctx.isUp) await ctx.pg.processes.escalateShutdown().catch(ctx.warn);
       await ctx.pause(delayToNextTick(ctx.nowMs, freeBytes === null ? DISK_RETRY_MS : DISK_INTERVAL_MS));
     }

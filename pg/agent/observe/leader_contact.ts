@@ -1,6 +1,13 @@
 /**
  * Tracks the contact with the Raft leader. A restarted agent must confirm its state before it acts on it (R15), and a
- * primary that is isolated for too long fences itself (R28).
+ * primary that is isolated for too long closes to clients, to limit stale reads (R28).
+ *
+ * The state is confirmed by a Raft read-index, a round trip after which all earlier commits are applied locally:
+ *
+ *     unconfirmed --failure--> leaderless --success--> confirmed (final)
+ *          +------------------success--------------------^
+ *
+ * References such as R15 are to docs/internals/rules.md.
  *
  * @module
  */
@@ -34,7 +41,8 @@ export class LeaderContact {
   /** Updates the time of the last contact. Called at each observation. */
   refresh({ hba }: RenderedState): void {
     const { ports, nowMs } = this.ctx;
-    // A closed server may not have applied the end of its epoch yet, so only a round trip proves contact (R28).
+    // Contact lets a closed primary accept clients again. But this node may know a leader before it has applied the
+    // entry that deposed it, so only a completed read-index counts as contact while the server is closed (R28).
     const needsRoundTrip = hba === "closed" || hba === "closing";
     if (needsRoundTrip || !this.isConfirmed) this.requestReadIndex();
     if (!needsRoundTrip && ports.hasLeader()) this.#leaderSeenAtMs = nowMs;
@@ -46,12 +54,13 @@ export class LeaderContact {
    */
   requestReadIndex(): void {
     const ctx = this.ctx;
-    const { ports, nowMs } = ctx;
+    const { ports } = ctx;
+    const requestedAtMs = ctx.nowMs;
     if (ports.isRemoved()) return;
     ctx.startOnce("confirm", async () => {
       try {
         await ports.confirm();
-        this.#leaderSeenAtMs = nowMs;
+        this.#leaderSeenAtMs = requestedAtMs;
         if (this.#standing !== "confirmed") ctx.waker.wake();
         this.#standing = "confirmed";
       } catch (error) {

@@ -2,6 +2,8 @@
  * Detects a server that hangs although its processes exist (R9). A primary gets a write probe (`write_probe.ts`), and a
  * standby gets a new connection.
  *
+ * References such as R9 are to docs/internals/rules.md.
+ *
  * @module
  */
 import { delayToNextTick } from "../../../base/mod.ts";
@@ -66,14 +68,18 @@ export class LivenessProbe {
   }
 
   /**
-   * Opens a new connection to a standby. The agent's sessions and the stream continue while the postmaster is frozen.
-   * Only a new connection shows that.
+   * Opens a new connection to a standby. Existing sessions and replication keep working while the postmaster is frozen,
+   * so only a new connection detects that.
    */
   async #ping(): Promise<void> {
     const ctx = this.ctx;
-    const { server, deadlines, nowMs: startedAtMs } = ctx;
-    // A server whose queue of connections is full looks like one that starts.
-    if (server?.kind !== "standby" && server?.kind !== "starting" && this.#unresponsiveMs === 0) return;
+    const { server, deadlines } = ctx;
+    const startedAtMs = ctx.nowMs;
+    // A standby whose listen queue is full is classified as starting.
+    const mayBeStandby = server?.kind === "standby" || server?.kind === "starting";
+    // After a failed ping, continue in any state, so that a recovery is noticed.
+    const wasUnresponsive = this.#unresponsiveMs !== 0;
+    if (!mayBeStandby && !wasUnresponsive) return;
 
     const timeoutMs = deadlines.standbyPingMs + this.cpuWait.extraMs;
     const generation = this.#generation;
@@ -86,7 +92,8 @@ export class LivenessProbe {
       return;
     }
 
-    // A full queue fails at once, so the pause until the next ping counts too. A freeze of the agent does not.
+    // With a full listen queue a ping fails at once, so the pause until the next one is added. The sum is capped at the
+    // timeout, so that time in which the agent itself was frozen is not blamed on PostgreSQL.
     this.#unresponsiveMs += Math.min(ctx.nowMs - startedAtMs + PROBE_INTERVAL_MS, timeoutMs);
     ctx.waker.wake();
   }

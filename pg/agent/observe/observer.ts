@@ -4,6 +4,13 @@
  * A failover must work without SQL, because a replayed lock can block every login (R37). So if the query fails, the
  * state is derived from `pg_control`, the WAL files and the process titles.
  *
+ *     no postmaster          -> stopped, or leftovers if its children still run
+ *     admits no sessions     -> starting, standby or hung
+ *     the query succeeds     -> primary, standby, or hung if new connections get no response
+ *     the query fails        -> starting, primary, standby or hung
+ *
+ * References such as R37 are to docs/internals/rules.md.
+ *
  * @module
  */
 import { type Draft, newestGrant, primaryId } from "../../cluster/mod.ts";
@@ -107,7 +114,8 @@ export class Observer {
 
     const { pid } = postmaster;
     this.#hasOldHost = postmaster.hasOldHost === true;
-    // A refused connection would only fill the log of a server that is in recovery.
+    // Skip the query while a server in recovery is known to reject it: each attempt would add an error to its log. A
+    // foreign postmaster, one that listens on another port or socket, is handled after its query has failed.
     if (!ctx.isAnswering && !postmaster.isForeign) {
       const outside = await status.viewFromOutside(pid);
       if (outside && admitsNoSession(outside) && outside.replaying) return await this.#withoutSessions(pid, outside);
@@ -146,6 +154,7 @@ export class Observer {
     // A reload makes ALTER SYSTEM changes effective.
     if (this.cache.showsReload(observation)) ctx.ports.configurationLoaded();
     this.cache.record(observation);
+    // A primary has a flush position, and a standby has a replay position.
     const lsn = observation.flushLsn ?? observation.replayLsn ?? 0;
     this.files.drift.record(observation.drift, lsn);
     if (this.cache.isOldestWalStale) {
@@ -155,13 +164,26 @@ export class Observer {
     }
 
     if (!observation.inRecovery) return this.#primary.observe(observation);
+
+    // The query used an existing session, which works even if the postmaster is frozen.
+    const hung = this.#hungPostmaster();
+    if (hung) return hung;
     const unanswered = this.probe.whyUnreachable();
-    if (unanswered && this.probe.unresponsiveMs >= this.#standbyLimitMs()) return { kind: "hung", detail: unanswered };
     const standby = await this.standby.observe(pid, observation);
     return unanswered ? { ...standby, unanswered } : standby;
   }
 
-  /** How long a standby may be unresponsive before it counts as hung (R9). */
+  /** The view of a standby whose postmaster has ignored new connections for too long; null for any other. */
+  #hungPostmaster(): ServerView | null {
+    const detail = this.probe.whyUnreachable();
+    const isOverLimit = this.probe.unresponsiveMs >= this.#standbyLimitMs();
+    return detail && isOverLimit ? { kind: "hung", detail } : null;
+  }
+
+  /**
+   * How long a standby may be unresponsive before it counts as hung and is restarted. The limit is longer while a
+   * primary serves clients, because crash recovery would then cost more than waiting (R9).
+   */
   #standbyLimitMs(): number {
     const { state, deadlines } = this.ctx;
     return (state.phase.kind === "open" ? deadlines.standbyStallMs : deadlines.failoverMs) + this.cpuWait.extraMs;
@@ -170,7 +192,7 @@ export class Observer {
   /** Classifies a running server whose query has failed. */
   async #afterFailedQuery({ pid, isForeign }: Postmaster, error: unknown): Promise<ServerView> {
     if (isForeign) {
-      // The server is a closed standby, useless until pgraft restarts it (R25).
+      // A server started outside pgraft is a standby that rejects clients (R25). Reporting it as hung restarts it.
       return {
         kind: "hung",
         detail: "PostgreSQL was started with another port or socket than [postgresql] has, so the agent cannot connect",
@@ -181,9 +203,11 @@ export class Observer {
     const outside = await this.ctx.pg.status.viewFromOutside(pid);
     if (outside && admitsNoSession(outside)) return await this.#withoutSessions(pid, outside);
     if (outside?.state === "stopping" && this.#isOpenPrimary()) this.#symptoms.isShutDownExternally = true;
-    // A lost connection proves nothing: somebody may have terminated the session. The probe decides then (R9).
+    // "starting" also covers a shutdown and crash recovery. Of the errors, only an explicit refusal indicates those: a
+    // lost connection may be a terminated session, so the server then keeps its role until a probe fails (R9).
     const isRefused = error.sqlState === CANNOT_CONNECT_NOW;
     if (!outside || outside.state === "stopping" || isRefused) return { kind: "starting" };
+
     this.#exit.watch(pid);
     if (outside.state === "primary") return await this.#primary.observeUnresponsive(error.message);
 
@@ -226,27 +250,36 @@ export class Observer {
 
     this.#symptoms.isWarm = outside.state === "warm";
     const mayBeStandby = isInStandbyMode && replaying !== null && !this.#isRestarting;
-    if (!mayBeStandby || this.ctx.server?.kind !== "standby") {
+    // A server that has already qualified as a standby does not need its WAL examined again.
+    const isKnownStandby = mayBeStandby && this.ctx.server?.kind === "standby";
+    if (!isKnownStandby) {
       const end = await this.#endOfIdleServer(pid);
       const isConsistent = end !== null && !end.isShort;
-      const isStandby = mayBeStandby && isConsistent && (replaying.endLsn >= end.lsn || receiver !== null);
-      if (!isStandby) return startingServer(outside, end);
+      if (!mayBeStandby || !isConsistent) return startingServer(outside, end);
+
+      // PostgreSQL starts a walreceiver only after it has replayed its local WAL.
+      const hasReachedLastSegment = replaying.endLsn >= end.lsn || receiver !== null;
+      if (!hasReachedLastSegment) return startingServer(outside, end);
     }
 
-    const detail = this.probe.whyUnreachable();
-    if (detail && this.probe.unresponsiveMs >= this.#standbyLimitMs()) return { kind: "hung", detail };
+    const hung = this.#hungPostmaster();
+    if (hung) return hung;
     this.#exit.watch(pid);
     const why = this.#symptoms.isWarm ? WARM_STANDBY : SNAPSHOT_PENDING;
     return await this.#standbyFromOutside(pid, outside, why);
   }
 
-  /** The end of WAL of a server that is stopped or starts, where a decision may need it. */
+  /** The end of WAL of a stopped or starting server; null if it is not searched for, or not found yet. */
   async #endOfIdleServer(postmaster: number): Promise<WalEnd | null> {
     const { saved, job, view, state, options } = this.ctx;
-    // The report of a primary's death must not wait for this.
-    const hasJustFailed = primaryId(state) === options.id && newestGrant(state)?.promoted;
-    const isWanted = !job && saved.incarnation !== null && view?.data.kind === "present" && !hasJustFailed;
-    return isWanted ? await this.standby.readWalEnd(postmaster, null) : null;
+    // The position is meaningful only for this node's own data, while no job is changing it.
+    const hasOwnData = saved.incarnation !== null && view?.data.kind === "present";
+    if (job || !hasOwnData) return null;
+
+    // If the cluster still takes this node for its promoted primary, reading WAL would delay the report of its failure.
+    const isFailedPrimary = primaryId(state) === options.id && newestGrant(state)?.promoted;
+    if (isFailedPrimary) return null;
+    return await this.standby.readWalEnd(postmaster, null);
   }
 
   /** Forgets the observations of a stopped server. */

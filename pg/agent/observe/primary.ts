@@ -2,6 +2,8 @@
  * Builds the view of a primary from a query, the progress of its standbys and the write probe. Only the probe and the
  * system check decide that a primary has failed: a query may merely be waiting for a lock (R9).
  *
+ * References such as R9 are to docs/internals/rules.md.
+ *
  * @module
  */
 import type { ServerObservation } from "../../instance/mod.ts";
@@ -42,9 +44,15 @@ export class PrimaryObserver {
     return this.probe.writes.lacksIds ? { ...server, lacksIds: true } : server;
   }
 
-  /** Repeats the last view of a primary whose query failed. It is alive until its write probe says otherwise (R9). */
+  /**
+   * Repeats the last view of a primary whose query failed. It counts as alive until its write probe, a periodic test
+   * commit, fails too (R9).
+   *
+   * @param unanswered The error message of the query.
+   */
   async observeUnresponsive(unanswered: string): Promise<PrimaryServer> {
     const { server, pg } = this.ctx;
+    // Without an earlier view, as just after a promotion, only the timeline is known. An LSN of 0 confirms nothing.
     const last = server?.kind === "primary" ? server : {
       flushLsn: 0,
       timeline: await pg.wal.newestTimeline(),
@@ -55,8 +63,10 @@ export class PrimaryObserver {
       confirmedLsn: 0,
       probeLsn: 0,
     };
+    // Closing the server to clients has terminated their sessions, so the last count no longer applies.
     const sessions = this.files.rendered.hba === "closed" ? 0 : last.sessions;
-    const { failing, writes: { isStalled } } = this.probe;
+    const { failing } = this.probe;
+    const { isStalled } = this.probe.writes;
     return { ...last, kind: "primary", sessions, unanswered, failing, isStalled };
   }
 

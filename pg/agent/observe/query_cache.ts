@@ -2,6 +2,8 @@
  * Remembers what the last successful query found on the local server. The plan and the report still need its slots,
  * roles and version while it does not respond (R37).
  *
+ * References such as R37 are to docs/internals/rules.md.
+ *
  * @module
  */
 import type { Lsn } from "../../../base/mod.ts";
@@ -14,6 +16,7 @@ import type { Context } from "../core/context.ts";
 const OLDEST_WAL_INTERVAL_MS = 2000;
 /** The maximum number of subscriptions that a report names. */
 const MAX_SUBSCRIPTIONS = 10;
+
 type LogicalSlots = Omit<SlotObservation, "slots" | "idleSlots">;
 
 const NO_LOGICAL_SLOTS: LogicalSlots = { failoverSlots: [], slotReaderPids: [], consumerPids: [], slotSyncPid: null };
@@ -24,7 +27,10 @@ export class QueryCache {
   #last: ServerObservation | null = null;
   /** The last result from the running server; null until it has responded. */
   #current: ServerObservation | null = null;
-  /** The oldest LSN of contiguous local WAL. It only grows, so a cached value never causes a needless clone. */
+  /**
+   * The oldest LSN of contiguous local WAL. The true value only grows, so a stale one never makes a standby conclude
+   * that WAL is missing and clone needlessly.
+   */
   #oldestWal: { readonly lsn: Lsn | null; readonly checkedAtMs: number } | null = null;
 
   constructor(private readonly ctx: Context) {}
@@ -34,7 +40,7 @@ export class QueryCache {
     return this.#current ?? NO_LOGICAL_SLOTS;
   }
 
-  /** Whether PostgreSQL has loaded its configuration between the cached result and `observation`. */
+  /** Whether PostgreSQL has loaded its configuration since the cached result. Call it before `record()`. */
   showsReload(observation: ServerObservation): boolean {
     return observation.loadedAt !== this.#last?.loadedAt;
   }
@@ -53,7 +59,7 @@ export class QueryCache {
     this.#oldestWal = { lsn, checkedAtMs };
   }
 
-  /** The facts that the local plan needs. */
+  /** The facts that the local plan needs. A list is empty if nothing is known. */
   view(): Pick<InstanceView, "slots" | "idleSlots" | "logins"> {
     return {
       slots: this.#current?.slots.filter(isSlotName).toSorted() ?? [],

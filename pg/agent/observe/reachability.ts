@@ -10,8 +10,9 @@ import { type AgentReport, MAX_CONNECTION_AGE_MS } from "../../policy/mod.ts";
 import type { Context } from "../core/context.ts";
 import type { CpuWait } from "../core/cpu_wait.ts";
 
-/** The interval between rounds. A round must end before the last one's connections are too old to be evidence. */
+/** The interval between rounds of pings. */
 const INTERVAL_MS = 2500;
+/** The timeout of a ping. A round must end before the previous round's results expire. */
 const TIMEOUT_MS = MAX_CONNECTION_AGE_MS - INTERVAL_MS;
 /** The interval on a primary with several standbys, which already check each other. */
 const PRIMARY_INTERVAL_MS = 5000;
@@ -31,12 +32,16 @@ export class Reachability {
 
   constructor(private readonly ctx: Context, private readonly cpuWait: Pick<CpuWait, "extraMs">) {}
 
+  /** The age of each successful ping, and the unreachable standbys. A link that is only `failing` is in neither. */
   report(): Partial<AgentReport> {
-    const { connected = [], unreachable } = Object.groupBy(this.#links, ([, { state }]) => state);
     const { nowMs } = this.ctx;
-    const connectedMs = Object.fromEntries(connected.map(([id, { sinceMs }]) => [id, Math.round(nowMs - sinceMs)]));
-    if (!unreachable) return { connectedMs };
-    return { connectedMs, unreachable: unreachable.map(([id]) => id) };
+    const connectedMs: Record<MemberId, number> = {};
+    const unreachable: MemberId[] = [];
+    for (const [id, link] of this.#links) {
+      if (link.state === "connected") connectedMs[id] = Math.round(nowMs - link.sinceMs);
+      if (link.state === "unreachable") unreachable.push(id);
+    }
+    return unreachable.length > 0 ? { connectedMs, unreachable } : { connectedMs };
   }
 
   async checkUntilStopped(): Promise<void> {
@@ -47,6 +52,7 @@ export class Reachability {
       if (ctx.scope.signal.aborted) return;
 
       const standbys = this.#standbysToCheck();
+      // Drop the results of members that are no longer checked, so that they are not reported.
       this.#links = new Map(this.#links.entries().filter(([id]) => standbys.some((standby) => standby.id === id)));
       await Promise.all(standbys.map(async (member) => this.#links.set(member.id, await this.#check(member))));
     }
@@ -73,7 +79,7 @@ export class Reachability {
       // Any error, from the name lookup to a timeout, would also keep this node from streaming from there.
       const before = this.#links.get(member.id);
       const sinceMs = before && before.state !== "connected" ? before.sinceMs : nowMs;
-      // A starved node misses the timeout by its own fault, and must not blame the standby's port.
+      // A node that is starved of CPU may miss the timeout although the standby is reachable, so it waits longer.
       const isPersistent = nowMs - sinceMs >= MIN_FAILING_MS + this.cpuWait.extraMs;
       return { state: isPersistent ? "unreachable" : "failing", sinceMs, error };
     }

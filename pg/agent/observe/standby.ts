@@ -4,6 +4,11 @@
  * PostgreSQL's own positions are unreliable after a restart (T12). So while a standby does not stream, its end of WAL
  * is read from the files (R13).
  *
+ * An epoch is the term of one primary, and its grant is the Raft entry that names that primary and its timeline. As in
+ * PostgreSQL, an LSN of 0 means that the position is unknown. Parameters named `postmaster` are PIDs.
+ *
+ * References such as T12 are to docs/internals/rules.md.
+ *
  * @module
  */
 import { type Lsn, nullIfMissing, type PortState } from "../../../base/mod.ts";
@@ -52,14 +57,15 @@ export class Standby {
 
   /** Builds the view of a standby from the result of a query. */
   async observe(postmaster: number, observation: ServerObservation): Promise<StandbyServer> {
-    const { pg, ports, debug, saved: { upstream } } = this.ctx;
+    const { pg, ports, debug, saved } = this.ctx;
     const { receiver, isReplayBlocked, sessions } = observation;
     const receiveLsn = observation.receiveLsn ?? 0;
     const replayLsn = observation.replayLsn ?? 0;
     // A walreceiver briefly reports "streaming" even if its upstream has removed the WAL that it needs.
-    const upstreamReport = upstream ? ports.reportOf(upstream.id) : null;
-    const isWalAvailable = Math.max(receiveLsn, replayLsn) >= (upstreamReport?.oldestLsn ?? 0);
-    const streaming = receiver?.status === "streaming" && isWalAvailable;
+    const upstreamReport = saved.upstream ? ports.reportOf(saved.upstream.id) : null;
+    const oldestLsn = upstreamReport?.oldestLsn;
+    const isWalRemoved = oldestLsn !== undefined && Math.max(receiveLsn, replayLsn) < oldestLsn;
+    const streaming = receiver?.status === "streaming" && !isWalRemoved;
 
     // No error of this extra query may fail the observation. The next observation repeats it.
     const pausedFor = observation.replayPaused ? await pg.status.settingsBelowPrimary(SHORT_QUERY).catch(debug) : null;
@@ -70,6 +76,7 @@ export class Standby {
       activity: receiver?.lastMessageAt
         ? { messageId: `${receiver.lastMessageAt} ${receiveLsn}`, agoMs: receiver.heardAgoMs ?? 0 }
         : null,
+      // While `primary_conninfo` is set, a walreceiver may start and confirm commits at any moment.
       receiver: receiver !== null || (observation.settings.get("primary_conninfo") ?? "") !== "",
       streaming,
       pid: streaming ? receiver.pid : null,
@@ -91,9 +98,10 @@ export class Standby {
    */
   async observeFromOutside(
     postmaster: number,
-    { receiver, replaying, isReplayBlocked, timeline }: OutsideView,
+    outside: OutsideView,
     { hasUpstream, unanswered }: { hasUpstream: boolean; unanswered: string },
   ): Promise<StandbyServer> {
+    const { receiver, replaying, isReplayBlocked, timeline } = outside;
     const flushLsn = receiver?.flushLsn ?? null;
     return await this.#viewOf(postmaster, {
       activity: flushLsn === null ? null : { messageId: `${flushLsn}`, agoMs: 0 },
@@ -102,7 +110,7 @@ export class Standby {
       pid: receiver && flushLsn !== null ? receiver.pid : null,
       receiveLsn: flushLsn ?? 0,
       replayLsn: Math.max(this.#replayLsn ?? 0, replaying?.startLsn ?? 0),
-      doneLsn: isReplayBlocked ? 0 : replaying?.endLsn ?? Infinity,
+      doneLsn: estimateDoneLsn(outside),
       timeline: await this.ctx.pg.wal.timelineAt(flushLsn ?? 0) ?? timeline,
       isReplayBlocked,
       sessions: 0,
@@ -122,6 +130,7 @@ export class Standby {
     const { upstream } = this;
     const { streaming, replayLsn } = facts;
     this.#isScanningWal = false;
+    // A working stream gives the end of WAL and shows that the upstream listens. Without one, both must be checked.
     const [end, port] = await Promise.all([
       streaming ? null : this.readWalEnd(postmaster, this.#replayLsn),
       streaming || !saved.upstream ? "listening" as const : this.#probePort(saved.upstream.id),
@@ -132,16 +141,22 @@ export class Standby {
     if (promotingNow) return promotingNow;
 
     const endLsn = end?.lsn ?? Math.max(receiveLsn, replayLsn);
-    const replayDone = (streaming || end !== null) && doneLsn >= endLsn;
+    const isEndReliable = streaming || end !== null;
+    const replayDone = isEndReliable && doneLsn >= endLsn;
+
+    // The order of these three `record` calls matters: see `UpstreamWatch`.
     if (!streaming && !replayDone) upstream.recordReplaying(nowMs);
     upstream.recordActivity(activity, nowMs);
-    const upstreamLsn = ports.reportOf(saved.upstream?.id ?? 0)?.position?.lsn ?? 0;
+    const upstreamReport = saved.upstream ? ports.reportOf(saved.upstream.id) : null;
+    const upstreamLsn = upstreamReport?.position?.lsn ?? 0;
     const waits = upstream.recordStream({ pid, endLsn, upstreamLsn }, deadlines, nowMs);
 
-    // A standby may report an outdated timeline, which would hide an ungranted promotion (R33).
+    // Prefer the timeline in the WAL files. PostgreSQL may report an older one, hiding a manual promotion (R33).
     const timeline = end?.timeline ?? facts.timeline;
-    const grantedTimeline = grantOf(state, saved.upstream?.epoch ?? 0)?.timeline ?? 0;
-    const ignoresHistory = !streaming && timeline < grantedTimeline && await pg.wal.history(grantedTimeline) !== null;
+    const grant = saved.upstream ? grantOf(state, saved.upstream.epoch) : null;
+    // Detect a standby that has the history file of its primary's timeline, but has not switched to that timeline.
+    const isOnOlderTimeline = grant !== null && timeline < grant.timeline;
+    const ignoresHistory = !streaming && isOnOlderTimeline && await pg.wal.history(grant.timeline) !== null;
 
     const server: Draft<StandbyServer> = {
       ...facts,
@@ -154,6 +169,7 @@ export class Standby {
       refused: saved.upstream !== null && upstream.recordPort(port),
       ...waits,
     };
+    // Bytes were received beyond the last complete record. PostgreSQL never requests them again.
     if (end && receiveLsn > end.lsn) server.hasInvalidWal = true;
     if (ignoresHistory) server.ignoresHistory = true;
     return server;
@@ -168,7 +184,7 @@ export class Standby {
   /** Continues the search for the end of WAL in the files. Returns null until it is found (R37). */
   async readWalEnd(postmaster: number, replayLsn: Lsn | null): Promise<WalEnd | null> {
     const { saved, pg } = this.ctx;
-    // The search starts over whenever this key changes.
+    // The search starts over whenever `run` changes: after a restart, a clone, or a rewind of the stopped server.
     const rewound = postmaster === NO_POSTMASTER ? saved.rewound : 0;
     const run = `${postmaster} ${saved.incarnation} ${rewound}`;
     const end = await nullIfMissing(pg.wal.findWalEnd({ run, replayLsn }));
@@ -187,8 +203,9 @@ export class Standby {
 
   /** Freezes the view of the standby until its promotion or the epoch ends (R19). */
   async beginPromotion(server: StandbyServer): Promise<void> {
-    const { pg, saved: { epoch } } = this.ctx;
-    // A promotion ends a pause.
+    const { pg } = this.ctx;
+    const { epoch } = this.ctx.saved;
+    // A promotion resumes paused replay, so the frozen view omits `pausedFor`.
     const { pausedFor: _, ...view } = server;
     const postmaster = await pg.processes.postmaster();
     this.#promoting = { pid: postmaster?.pid ?? NO_POSTMASTER, epoch, view };
@@ -201,9 +218,8 @@ export class Standby {
   }
 
   /**
-   * Wakes the startup process. When the old timeline's stream ends, the startup process sleeps for up to
-   * `wal_retrieve_retry_interval` before it asks for the new one, and the barrier waits as long. A signal ends that
-   * sleep.
+   * Wakes the startup process. When the old timeline's stream ends, it sleeps for up to `wal_retrieve_retry_interval`
+   * before it requests the new one. That would delay the new primary, which needs its standbys to accept clients.
    */
   wakeStartupProcess(): void {
     if (this.#sleepingStartupPid !== null) this.ctx.pg.processes.signal(this.#sleepingStartupPid, "SIGHUP");
@@ -217,4 +233,13 @@ export class Standby {
     this.#promoting = null;
     this.#isScanningWal = false;
   }
+}
+
+/** Estimates {@linkcode StandbyFacts.doneLsn} from the title of the startup process. */
+function estimateDoneLsn({ isReplayBlocked, replaying }: OutsideView): Lsn {
+  // Replay waits for conflicting sessions, so it is not done, wherever the WAL ends.
+  if (isReplayBlocked) return 0;
+  // No segment is being replayed, so replay counts as done, wherever the WAL ends.
+  if (replaying === null) return Infinity;
+  return replaying.endLsn;
 }

@@ -2,6 +2,8 @@
  * Tracks the standbys of a primary. `pg_stat_replication` alone is not enough: a machine that has lost power keeps its
  * walsender until that times out. So a standby that is behind and flushes nothing counts as absent too (R6, R40).
  *
+ * References such as R6 are to docs/internals/rules.md.
+ *
  * @module
  */
 import type { Lsn } from "../../../base/mod.ts";
@@ -9,6 +11,9 @@ import { type MemberId, parseApplicationName } from "../../cluster/mod.ts";
 import type { ServerObservation } from "../../instance/mod.ts";
 import type { PrimaryServer, StandbyView } from "../../policy/mod.ts";
 import type { Context } from "../core/context.ts";
+
+/** Stands for a missing flush position. It is below every real one. */
+const NOTHING_FLUSHED: Lsn = 0;
 
 /** Measures how long each member has been disconnected from this primary, or stalled. */
 export class StandbyProgress {
@@ -24,15 +29,16 @@ export class StandbyProgress {
     const absent: { id: MemberId; ms: number }[] = [];
     for (const id of state.members.keys()) {
       const stream = connected.find(({ copy, streaming }) => copy.id === id && streaming);
-      const isCaughtUp = stream !== undefined && stream.flushLsn >= (observation.flushLsn ?? 0);
+      const isCaughtUp = stream !== undefined && stream.flushLsn >= (observation.flushLsn ?? NOTHING_FLUSHED);
       if (id === options.id || isCaughtUp) {
         this.#lastProgress.delete(id);
         continue;
       }
-      const ms = this.#measureStall(id, stream?.flushLsn ?? 0);
-      if (!stream || ms >= deadlines.staleMs) absent.push({ id, ms });
+      const stalledMs = this.#measureStall(id, stream?.flushLsn ?? NOTHING_FLUSHED);
+      if (!stream || stalledMs >= deadlines.staleMs) absent.push({ id, ms: stalledMs });
     }
 
+    // PostgreSQL still lists a stalled standby as streaming, so its state is overridden.
     const standbys = connected.map((standby) => {
       const isAbsent = absent.some(({ id }) => id === standby.copy.id);
       return isAbsent ? { ...standby, streaming: false } : standby;
@@ -40,13 +46,19 @@ export class StandbyProgress {
     return { standbys, absent };
   }
 
-  /** The standbys that are connected for this epoch. One that still names an older epoch confirms nothing (R3). */
+  /**
+   * The standbys that are connected for this primary's term (its epoch). An `application_name` encodes the epoch and
+   * the standby's data directory (`copy`). A name with another epoch is not in `synchronous_standby_names`, and so
+   * confirms no commit (R3).
+   */
   #connectedStandbys({ replication }: ServerObservation): StandbyView[] {
-    return replication.flatMap(({ name, state, flushLsn }) => {
+    const standbys: StandbyView[] = [];
+    for (const { name, state, flushLsn } of replication) {
       const named = parseApplicationName(name);
-      if (named?.epoch !== this.ctx.saved.epoch) return [];
-      return { copy: named.copy, streaming: state === "streaming", flushLsn: flushLsn ?? 0 };
-    });
+      if (named?.epoch !== this.ctx.saved.epoch) continue;
+      standbys.push({ copy: named.copy, streaming: state === "streaming", flushLsn: flushLsn ?? NOTHING_FLUSHED });
+    }
+    return standbys;
   }
 
   /** Returns the time since a member last flushed new WAL. Losing or reopening the connection does not reset it. */

@@ -2,6 +2,8 @@
  * Checks for local system errors, such as I/O errors, a read-only file system or a failed fork (R9). Standbys check
  * too, so that a cause which they share with the primary starts no failover.
  *
+ * References such as R9 are to docs/internals/rules.md.
+ *
  * @module
  */
 import { delayToNextTick } from "../../../base/mod.ts";
@@ -11,11 +13,12 @@ import type { Context } from "../core/context.ts";
 import type { DiskMonitor } from "./disk_monitor.ts";
 
 /** How often a node checks for system errors within `failover_timeout`. Each check costs a login. */
-const SYSTEM_CHECKS = { primary: 5, standby: 2, maxIntervalMs: 5000 };
+const CHECKS_PER_TIMEOUT = { primary: 5, standby: 2 };
 const FULL_DISK: SystemError = { reason: "disk_full", detail: "The disk of the data or of its WAL is full" };
 
-/** The shortest interval between checks. */
+/** The bounds of the interval between checks. */
 const MIN_INTERVAL_MS = 500;
+const MAX_INTERVAL_MS = 5000;
 
 /** The result of the checks since PostgreSQL started. */
 type SystemStatus =
@@ -39,6 +42,7 @@ export class SystemCheck {
   async checkUntilStopped(): Promise<void> {
     const ctx = this.ctx;
     while (!ctx.scope.signal.aborted) {
+      // A check that throws has no result, so the previous status remains.
       if (ctx.isUp) await this.#check().catch(ctx.warn);
       await ctx.pause(delayToNextTick(ctx.nowMs, this.#intervalMs()));
     }
@@ -49,13 +53,14 @@ export class SystemCheck {
     if (this.#status.kind !== "healthy") return MIN_INTERVAL_MS;
 
     const { server, deadlines } = this.ctx;
-    const checks = server?.kind === "standby" ? SYSTEM_CHECKS.standby : SYSTEM_CHECKS.primary;
-    return Math.max(MIN_INTERVAL_MS, Math.min(deadlines.failoverMs / checks, SYSTEM_CHECKS.maxIntervalMs));
+    const checks = server?.kind === "standby" ? CHECKS_PER_TIMEOUT.standby : CHECKS_PER_TIMEOUT.primary;
+    return Math.max(MIN_INTERVAL_MS, Math.min(deadlines.failoverMs / checks, MAX_INTERVAL_MS));
   }
 
   async #check(): Promise<void> {
     const { pg, ports, state, server, deadlines } = this.ctx;
     const generation = this.#generation;
+    // Low disk space counts as an error only on a primary that should hand over to a standby with enough space.
     const isFull = server?.kind === "primary" && yieldsForFullDisk(state, this.disk.latestFreeBytes, ports.hasRoom);
     const error = isFull ? FULL_DISK : await pg.status.findSystemError({ timeoutMs: deadlines.failoverMs });
     if (this.#generation !== generation) return;

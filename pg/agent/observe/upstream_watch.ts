@@ -2,6 +2,8 @@
  * Measures whether a standby's upstream is alive, and whether its WAL arrives. The leader uses this evidence to tell a
  * dead primary from a dead agent (R7), and to replace a primary that its standbys cannot reach (R40).
  *
+ * References such as R7 are to docs/internals/rules.md.
+ *
  * @module
  */
 import { type Clock, type Lsn, type PortState, withTimeout } from "../../../base/mod.ts";
@@ -29,14 +31,20 @@ interface StreamSample {
   readonly upstreamLsn: Lsn;
 }
 
-/** The signs of life of a standby's upstream. */
+/**
+ * The signs of life of a standby's upstream.
+ *
+ * Each observation must call `recordReplaying()` (if it applies), `recordActivity()` and `recordStream()` in that
+ * order. The first needs the time of the previous observation, which the second overwrites, and the third uses both
+ * results.
+ */
 export class UpstreamWatch {
   #messageAtMs: number;
   /** Identifies the last message, so that a new one can be recognized. */
   #messageId = "";
   /** The time of the previous observation. */
   #checkedAtMs = -Infinity;
-  /** The start of the wait for WAL, moved on by the time spent on replay. */
+  /** The start of the wait for WAL, advanced by the time spent on replay. */
   #unreachedSinceMs: number;
   /** The most WAL received so far, and the walreceiver with which the wait for more began. */
   #progress: Pick<StreamSample, "pid" | "endLsn"> = { pid: null, endLsn: 0 };
@@ -76,7 +84,9 @@ export class UpstreamWatch {
   recordActivity(activity: UpstreamActivity | null, nowMs: number): void {
     if (activity && activity.messageId !== this.#messageId) {
       this.#messageId = activity.messageId;
-      this.#messageAtMs = Math.min(nowMs, Math.max(this.#messageAtMs, this.#checkedAtMs, nowMs - activity.agoMs));
+      const earliestAtMs = Math.max(this.#messageAtMs, this.#checkedAtMs);
+      const reportedAtMs = nowMs - activity.agoMs;
+      this.#messageAtMs = Math.min(nowMs, Math.max(earliestAtMs, reportedAtMs));
     }
     this.#checkedAtMs = nowMs;
   }
@@ -86,7 +96,8 @@ export class UpstreamWatch {
    * not ask for a stream. The silence before that still counts.
    */
   recordReplaying(nowMs: number): void {
-    this.#unreachedSinceMs = nowMs - Math.max(0, this.#checkedAtMs - this.#unreachedSinceMs);
+    const alreadyWaitedMs = Math.max(0, this.#checkedAtMs - this.#unreachedSinceMs);
+    this.#unreachedSinceMs = nowMs - alreadyWaitedMs;
   }
 
   /**
@@ -109,15 +120,24 @@ export class UpstreamWatch {
 
     const waitedMs = nowMs - this.#unreachedSinceMs;
     const silentMs = nowMs - this.#messageAtMs;
-    const blockedMs = Math.min(waitedMs, silentMs, this.#connection.unchangedMs(pid, nowMs));
+    const connectionAgeMs = this.#connection.unchangedMs(pid, nowMs);
+    const blockedMs = Math.min(waitedMs, silentMs, connectionAgeMs);
+
+    // Not connected: the whole wait counts, and there is no stream to reconnect.
     if (pid === null) return { unreachedMs: waitedMs, blockedMs: 0 };
 
+    // If the wait began without a connection, this one is its first.
     this.#progress.pid ??= pid;
-    // A new connection first receives the start of the current segment again, which is no failure.
-    if (pid !== this.#progress.pid) return { unreachedMs: silentMs >= staleMs ? waitedMs : 0, blockedMs };
+    const hasReconnected = pid !== this.#progress.pid;
+    if (hasReconnected) {
+      // A new connection first receives the current segment from its start, which does not advance the end of WAL. So
+      // the wait counts only if messages have stopped as well.
+      const isSilent = silentMs >= staleMs;
+      return { unreachedMs: isSilent ? waitedMs : 0, blockedMs };
+    }
 
-    // Until it has reconnected, this standby's own disk may be the cause. A late exit of its walreceiver does not
-    // count.
+    // Still on the first connection: this standby's own disk may be the cause, so the primary is not blamed yet. The
+    // wait is capped at the time when a reconnection is due, so that a walreceiver that is slow to exit adds nothing.
     this.#unreachedSinceMs = Math.max(this.#unreachedSinceMs, nowMs - streamTimeoutMs(failoverMs));
     return { unreachedMs: 0, blockedMs };
   }
@@ -132,8 +152,8 @@ export class UpstreamWatch {
   }
 
   /**
-   * Probes the port without delaying a failover. No signal ends a name lookup, and a lost DNS query takes seconds. Each
-   * lookup holds a thread, so only one probe runs at a time.
+   * Probes the port, and returns "unknown" after a short timeout so as not to delay a failover. A name lookup cannot be
+   * aborted, and may hold a thread for seconds. So no new probe starts until the previous one has ended.
    */
   async probePort(clock: Clock, probe: (signal: AbortSignal) => Promise<PortState>): Promise<PortState["kind"]> {
     if (this.#isProbing) return "unknown";

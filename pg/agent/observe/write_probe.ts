@@ -4,6 +4,9 @@
  * The probe commits locally, so an unreachable standby does not make the primary look hung. Whether standbys have
  * flushed it is checked afterwards, in `confirm()`.
  *
+ * The sync rule names the synchronous standbys, and the number k of them that must flush each commit. A probe is
+ * confirmed once k of them have flushed it. Rule numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import type { Lsn } from "../../../base/mod.ts";
@@ -13,12 +16,15 @@ import type { Context } from "../core/context.ts";
 import type { CpuWait } from "../core/cpu_wait.ts";
 import type { ProbeTotals } from "../core/ports.ts";
 
-/** A probe is repeated if its deadline has grown by this factor meanwhile. */
+/** A timeout is ignored if the deadline has grown by more than this factor while the probe ran. */
 const DEADLINE_GROWTH_FACTOR = 1.5;
 /** How many unconfirmed probes are remembered while standbys lag: the oldest ones, and the newest. */
 const MAX_UNCONFIRMED = 16;
-/** A probe stalls after this part of an election timeout, which is before a standby can count as absent (R6). */
-const STALLED_AFTER = 0.25;
+/**
+ * The fraction of an election timeout after which a probe counts as stalled. A stall must be noticed before a standby
+ * can count as absent, so that the standby stays in the sync rule and can take over (R6).
+ */
+const STALL_FRACTION = 0.25;
 
 /** The results for one run of the server. */
 interface ProbeResults {
@@ -26,6 +32,7 @@ interface ProbeResults {
   hungReason: string | null;
   /** The start of the oldest probe without a response; null if the last one got a response. */
   unansweredSinceMs: number | null;
+  /** Whether PostgreSQL refused to assign a transaction ID to the last successful probe. */
   lacksIds: boolean;
   /** The successful probes that k standbys are not known to have flushed, oldest first. */
   unconfirmed: readonly { readonly lsn: Lsn; readonly startedAtMs: number }[];
@@ -45,6 +52,7 @@ function noResults(): ProbeResults {
 
 /** Runs write probes, and tracks which of them the standbys have flushed. */
 export class WriteProbe {
+  /** Replaced only by `forget()`. A running probe compares its identity to detect that the server has stopped. */
   #results = noResults();
   #acknowledgedAtMs: number;
   #totals: ProbeTotals = { commits: 0, tookMs: 0 };
@@ -58,11 +66,12 @@ export class WriteProbe {
     return this.#results.hungReason;
   }
 
+  /** The number and total duration of successful probes, across restarts of the server. */
   get totals(): ProbeTotals {
     return this.#totals;
   }
 
-  /** Whether the last probe found that PostgreSQL assigns no transaction IDs (T45). */
+  /** Whether the last probe found that PostgreSQL assigns no transaction IDs, as happens near wraparound (T45). */
   get lacksIds(): boolean {
     return this.#results.lacksIds;
   }
@@ -71,15 +80,18 @@ export class WriteProbe {
   get isStalled(): boolean {
     const { unansweredSinceMs } = this.#results;
     if (unansweredSinceMs === null) return false;
-    return this.ctx.nowMs - unansweredSinceMs >= STALLED_AFTER * this.ctx.deadlines.staleMs;
+    return this.ctx.nowMs - unansweredSinceMs >= STALL_FRACTION * this.ctx.deadlines.staleMs;
   }
 
-  /** The time of the last commit that k standbys are known to have flushed (R28). */
+  /**
+   * The time of the last confirmed commit. A primary with neither a recent one nor a Raft leader considers itself
+   * isolated, and closes to clients (R28).
+   */
   get acknowledgedAtMs(): number {
     return this.#acknowledgedAtMs;
   }
 
-  /** Counts a barrier that has just passed as such a commit. */
+  /** Records that k standbys have just flushed a barrier, the test commit that verifies a sync rule. */
   recordBarrier(): void {
     this.#acknowledgedAtMs = this.ctx.nowMs;
   }
@@ -97,7 +109,8 @@ export class WriteProbe {
     if (hasServerStopped) return;
 
     if (outcome.kind === "hung") {
-      // CPU time became short during this probe. The next one has the deadline that fits.
+      // The machine became short of CPU during this probe, so the server may only be slow. The next probe decides, with
+      // the longer deadline.
       if (deadlineMs() > DEADLINE_GROWTH_FACTOR * timeoutMs) return;
       results.hungReason = outcome.why;
       return waker.wake();
@@ -109,28 +122,33 @@ export class WriteProbe {
     if (outcome.kind !== "ok") return waker.wake();
 
     results.lacksIds = outcome.lacksIds ?? false;
+    // In a full list, replace the newest entry. The oldest are kept because a lagging standby reaches them first.
     results.unconfirmed = [...results.unconfirmed.slice(0, MAX_UNCONFIRMED - 1), { lsn: outcome.lsn, startedAtMs }];
     this.#totals = { commits: this.#totals.commits + 1, tookMs: this.#totals.tookMs + outcome.tookMs };
   }
 
   /**
-   * A probe that k standbys of the rule have flushed is as good as a synchronous commit (R28, R38). Returns the end of
-   * the newest such probe.
+   * Confirms the probes that enough standbys have flushed, and returns the end of the newest confirmed one. Such a
+   * probe shows that a synchronous commit would have succeeded too.
    */
   confirm(standbys: readonly StandbyView[]): Pick<PrimaryServer, "confirmedLsn" | "probeLsn"> {
     const rule = newestRule(this.ctx.state);
     // An agent that restarts without a quorum may know no rule. Any standby then shows that it is not isolated.
-    const { standbys: named, required } = rule ?? { standbys: standbys.map(({ copy }) => copy), required: 1 };
-    const hasFlushed = (copy: DataDirId, lsn: Lsn): boolean =>
-      standbys.some((standby) => isSameDataDir(standby.copy, copy) && standby.flushLsn >= lsn);
-    const isConfirmed = (lsn: Lsn): boolean => named.filter((copy) => hasFlushed(copy, lsn)).length >= required;
+    const syncStandbys = rule ? rule.standbys : standbys.map((standby) => standby.copy);
+    const required = rule ? rule.required : 1;
+    const hasFlushed = (dataDir: DataDirId, lsn: Lsn): boolean =>
+      standbys.some((standby) => isSameDataDir(standby.copy, dataDir) && standby.flushLsn >= lsn);
+    const isConfirmed = (lsn: Lsn): boolean =>
+      syncStandbys.filter((dataDir) => hasFlushed(dataDir, lsn)).length >= required;
 
     const results = this.#results;
     const newest = results.unconfirmed.findLast(({ lsn }) => isConfirmed(lsn));
     if (newest) {
       results.unconfirmed = results.unconfirmed.filter(({ lsn }) => lsn > newest.lsn);
       this.#acknowledgedAtMs = Math.max(this.#acknowledgedAtMs, newest.startedAtMs);
-      results.confirmed = { confirmedLsn: rule?.required ? newest.lsn : 0, probeLsn: newest.lsn };
+      // No later primary may start below `confirmedLsn` (R38), so it is 0 unless synchronous standbys hold the WAL.
+      const isReplicated = rule !== null && rule.required > 0;
+      results.confirmed = { confirmedLsn: isReplicated ? newest.lsn : 0, probeLsn: newest.lsn };
     }
     return results.confirmed;
   }

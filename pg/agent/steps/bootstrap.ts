@@ -4,10 +4,16 @@
  * The leader may appoint another node meanwhile. Only the first accepted announcement counts, and a node that loses
  * this race moves its database aside.
  *
+ * The data directory gets its incarnation, a random identity, only when the database is complete. A directory without
+ * one is never announced. Rule numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import type { Context } from "../core/context.ts";
 import { assignIncarnation } from "./incarnation.ts";
+
+/** An epoch is the term of one primary. This is the one that starts if the announcement is accepted. */
+const FIRST_EPOCH = 1;
 
 /** The bootstrap node's operations on its data directory. Each can be repeated after a crash. */
 export class DatabaseBootstrap {
@@ -25,8 +31,7 @@ export class DatabaseBootstrap {
     // After a crash, this marks the directory as this node's unfinished work.
     await store.update({ incarnation: null, bootstrapAttempt });
     await pg.bootstrap.initialize({ firstContent, signal });
-    // The data starts epoch 1, if that is granted.
-    await assignIncarnation(this.ctx, { epoch: 1, bootstrapAttempt });
+    await assignIncarnation(this.ctx, { epoch: FIRST_EPOCH, bootstrapAttempt });
   }
 
   /** Adopts the existing database in place. */
@@ -40,12 +45,17 @@ export class DatabaseBootstrap {
     // Record the adoption first, so that it resumes after a crash.
     await store.update({ incarnation: null, adopted: data.systemId });
     await pg.bootstrap.adopt({ resumes });
-    await assignIncarnation(this.ctx, { epoch: 1 });
+    await assignIncarnation(this.ctx, { epoch: FIRST_EPOCH });
   }
 
-  /** Proposes the new database as the cluster's. Only one bootstrap node is accepted (R34). */
+  /**
+   * Proposes the new database as the cluster's. A refusal is not an error: the leader may have appointed another node,
+   * and the agent learns that from the replicated state.
+   */
   async announce(attempt: number): Promise<void> {
-    const { pg, ports, log, store, saved: { incarnation }, options: { id, parameters, cluster, hba } } = this.ctx;
+    const { pg, ports, log, store } = this.ctx;
+    const { incarnation } = this.ctx.saved;
+    const { id, parameters, cluster, hba } = this.ctx.options;
     const data = await pg.data.inspect();
     if (data.kind !== "present" || incarnation === null) {
       throw new Error("The new database is missing from the data directory");
@@ -53,6 +63,7 @@ export class DatabaseBootstrap {
 
     const { systemId } = data;
     const isAdopted = store.saved.adopted === systemId;
+    // An adopted database keeps its settings. A new one is tuned, but configured parameters take precedence.
     const tuned = isAdopted ? undefined : await this.ctx.options.tune?.();
     const configured = Object.fromEntries([...parameters].map(([name, value]) => [name.toLowerCase(), value]));
     const result = await ports.propose({

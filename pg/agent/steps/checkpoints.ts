@@ -2,6 +2,8 @@
  * A primary's two explicit checkpoints: one before a switchover, to shorten the shutdown (R32), and one after a
  * promotion, for pg_rewind (T17). Both may take minutes, so they run in the background.
  *
+ * Rule numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import { messageOf } from "../../../base/mod.ts";
@@ -12,15 +14,22 @@ import type { Context } from "../core/context.ts";
 
 /** How long the checkpoint after a promotion may take. */
 const CHECKPOINT_TIMEOUT_MS = 600_000;
-/** The checkpoints before a switchover. The last begins so early that it ends before the leader gives up. */
-const CHECKPOINTS = { max: 3, shortMs: 150, withinMs: SWITCHOVER.cancelMs / 3 };
-/** How long the clients that reconnect after an opening have the machine to themselves. */
+/** The maximum number of checkpoints before a switchover. */
+const MAX_CHECKPOINTS = 3;
+/** Little can change during a checkpoint that is shorter than this, so it is not repeated. */
+const SHORT_CHECKPOINT_MS = 150;
+/** No checkpoint starts after this time, so that the last can finish before the leader cancels the switchover. */
+const REPEAT_WINDOW_MS = SWITCHOVER.cancelMs / 3;
+/** Delays a new primary's checkpoint, so that it does not compete with reconnecting clients. */
 const CLIENTS_FIRST_MS = 200;
 
 /** Runs the checkpoints, and records which have finished. */
 export class Checkpoints {
+  /** The last epoch (a primary's term) whose checkpoint after the promotion has finished; 0 for none. */
   #checkpointEpoch: Epoch = 0;
+  /** The number of the last switchover that no longer waits for a checkpoint; 0 for none. */
   #preparedSwitchover = 0;
+  /** The number of the switchover whose checkpoint is running; 0 for none. */
   #preparingSwitchover = 0;
 
   constructor(private readonly ctx: Context) {}
@@ -34,8 +43,10 @@ export class Checkpoints {
   }
 
   /**
-   * Runs the checkpoint before a switchover (R32) in the background. Meanwhile the loop may have to apply a sync rule
-   * or fence the primary (R6, R28). If it fails, the switchover is cancelled while the primary still serves.
+   * Runs the checkpoint before a switchover. If it fails, the switchover is cancelled while the primary still serves.
+   *
+   * The agent's loop must not await this, because it may meanwhile have to change the synchronous standbys or close an
+   * isolated primary (R6, R28).
    */
   async checkpointFor(switchover: number): Promise<void> {
     const { ports, store, log, warn, waker } = this.ctx;
@@ -58,14 +69,18 @@ export class Checkpoints {
   async #checkpointUntilShort(): Promise<void> {
     const ctx = this.ctx;
     const firstMs = ctx.nowMs;
-    for (let count = 0; count < CHECKPOINTS.max && ctx.nowMs - firstMs < CHECKPOINTS.withinMs; count++) {
+    for (let count = 0; count < MAX_CHECKPOINTS; count++) {
+      if (ctx.nowMs - firstMs >= REPEAT_WINDOW_MS) return;
       const startMs = ctx.nowMs;
       await ctx.pg.checkpoint({ timeoutMs: SWITCHOVER.checkpointMs });
-      if (ctx.nowMs - startMs < CHECKPOINTS.shortMs) return;
+      if (ctx.nowMs - startMs < SHORT_CHECKPOINT_MS) return;
     }
   }
 
-  /** Runs the checkpoint that other nodes need before they can rewind to this primary. The plan retries a failure. */
+  /**
+   * Runs the first checkpoint on the new timeline. Before it, pg_rewind on another node may wrongly find nothing to do
+   * (T17). A failure is only logged, because the agent's loop requests the checkpoint again.
+   */
   async checkpointTimeline(): Promise<void> {
     const ctx = this.ctx;
     const { epoch } = ctx.saved;

@@ -2,6 +2,13 @@
  * Switches over before the primary's node shuts down, so that the cluster need not detect a failure first (R32). The
  * node stops in any case, so every wait has a timeout, after which the next step follows.
  *
+ * A switchover ends the epoch, which is the term of one primary, and takes the cluster through these phases:
+ *
+ *     open -> sealing -> granted -> open
+ *
+ * A node seals by ceasing to write or receive WAL and reporting its final position. The leader then grants the next
+ * epoch to one node, which is promoted and opens to clients. Rule numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import { pause, pollUntil } from "../../../base/mod.ts";
@@ -23,27 +30,31 @@ const OTHERS_STOP_MS = 150;
 const LEAVE_POLL_MS = 10;
 
 /** Moves the primary role to another node, unless the other nodes are shutting down too (R32). */
-export async function handOverPrimaryRole({ ports, clock, options: { id } }: Context): Promise<void> {
+export async function handOverPrimaryRole({ ports, clock, options }: Context): Promise<void> {
+  const { id } = options;
   if (!hasSuccessor(ports)) return;
+  // The whole cluster may be stopping. Wait for the reports of the other nodes, then check again.
   await pause(clock, OTHERS_STOP_MS);
   const { phase } = ports.state();
   if (phase.kind !== "open" || currentPrimary(ports.state())?.id !== id) return;
   if (!hasSuccessor(ports)) return;
 
   const { epoch } = phase;
-  const until = (timeoutMs: number, holds: () => boolean): Promise<unknown> =>
+  const waitUntil = (timeoutMs: number, holds: () => boolean): Promise<unknown> =>
     pollUntil(() => holds() ? true : null, { clock, timeoutMs, everyMs: LEAVE_POLL_MS });
   const hasEpochEnded = (): boolean => newestEpoch(ports.state()) > epoch;
 
+  // Request an ordinary switchover first. The state shows whether a proposal took effect, so results are not checked.
   await ports.propose({ type: "switchover", epoch, target: null });
-  await until(SWITCHOVER.prepareAtStopMs, () => hasEpochEnded() || !hasSuccessor(ports));
+  await waitUntil(SWITCHOVER.prepareAtStopMs, () => hasEpochEnded() || !hasSuccessor(ports));
   if (!hasEpochEnded() && !hasSuccessor(ports)) {
+    // The successors have begun to stop or were lost meanwhile.
     const number = ports.state().lastSwitchover;
     await ports.propose({ type: "cancel_switchover", epoch, number });
     return;
   }
 
-  // The node stops in any case, so a slow checkpoint or target can't delay the switchover any longer.
+  // The leader is still waiting for a slow checkpoint or target. The node stops in any case, so end the epoch now.
   if (!hasEpochEnded()) {
     await ports.propose({
       type: "attempt",
@@ -57,11 +68,13 @@ export async function handOverPrimaryRole({ ports, clock, options: { id } }: Con
     });
   }
 
-  // Only this node's seal covers a rule with k = 0. If the agent exited first, no standby could be promoted (R30).
-  if (ports.state().rules.some(({ required }) => required === 0)) {
-    await until(SWITCHOVER.sealAtStopMs, () => ports.state().phase.kind !== "sealing");
+  // If commits did not wait for standbys, only this node's seal shows where the acknowledged WAL ends. If the agent
+  // exited before that is counted, no standby could be promoted (R30).
+  const mayHaveCommittedAlone = ports.state().rules.some(({ required }) => required === 0);
+  if (mayHaveCommittedAlone) {
+    await waitUntil(SWITCHOVER.sealAtStopMs, () => ports.state().phase.kind !== "sealing");
   }
-  await until(SWITCHOVER.openAtStopMs, () => ports.state().phase.kind === "open");
+  await waitUntil(SWITCHOVER.openAtStopMs, () => ports.state().phase.kind === "open");
 }
 
 /** Whether a standby that stays could take over, and enough others stay to confirm its commits. */
@@ -75,6 +88,8 @@ function hasSuccessor(ports: AgentPorts): boolean {
 
   // The survivor of two nodes may commit alone (R6).
   if (state.mode === "quorum" && countLocalMembers(state) === 2) return true;
+  // If commits wait for another zone instead of a majority, one standby is enough to confirm them (R45).
   const required = zoneSidesOf(state, primaryId(state)) ? 1 : requiredStandbyCount(state);
+  // One of the remaining standbys becomes the primary, so it does not count.
   return staying.length > required;
 }

@@ -1,8 +1,8 @@
 /**
  * Runs the long operations on the data directory: initdb, adoption, clone and rewind.
  *
- * A job runs in the background, so that the agent keeps reporting and can pledge meanwhile. It owns the data directory
- * until it ends, and at most one runs at a time. Its progress and failures are events of `rejoin_state.ts`.
+ * A job runs in the background, so that the agent keeps reporting and can take part in a failover. It owns the data
+ * directory until it ends, and at most one runs at a time. Its progress and failures are events of `rejoin_state.ts`.
  *
  * @module
  */
@@ -52,6 +52,7 @@ export class Jobs {
     private readonly parts: JobParts,
   ) {}
 
+  /** The facts from which the agent's planner decides whether to start or abort a job. */
   view(): RejoinView {
     const { options, state } = this.ctx;
     const { mayHaveOldData, rewindFailed } = this.rejoin.state;
@@ -71,6 +72,10 @@ export class Jobs {
     return request.discards ? "discard_old_data" : "keep_old_data";
   }
 
+  /**
+   * How long the job has made no progress, and whether its source is a standby that has stopped streaming. Null if
+   * there is no job left to abort.
+   */
   #stall(): RejoinView["stall"] {
     const { ports, nowMs } = this.ctx;
     const { activity } = this.rejoin.state;
@@ -81,7 +86,10 @@ export class Jobs {
     };
   }
 
-  /** The progress of a clone, or of WAL from the archive. */
+  /**
+   * Returns the progress of a clone or of a WAL fetch from the archive; null if there is none. Also records the end of
+   * such a fetch, once `server` streams or is the primary.
+   */
   observeProgress(server: ServerView): TransferProgress | null {
     const hasRejoined = server.kind === "primary" || (server.kind === "standby" && server.streaming);
     if (hasRejoined) this.rejoin.apply({ kind: "rejoined" });
@@ -94,9 +102,9 @@ export class Jobs {
     return this.rejoin.state.request !== null;
   }
 
-  /** Records an operator's reinit. The plan starts the clone when that is safe (R4). */
-  requestClone({ number: task, discards }: MemberTask): void {
-    this.rejoin.apply({ kind: "reinit_requested", task, discards: discards === true });
+  /** Records an operator's reinit. The planner starts the clone once the old data can safely be replaced. */
+  requestClone(task: MemberTask): void {
+    this.rejoin.apply({ kind: "reinit_requested", task: task.number, discards: task.discards === true });
   }
 
   /** Withdraws that request, so that the old data starts again. */
@@ -112,12 +120,14 @@ export class Jobs {
   /** Whether a failed bootstrap must still be reported, so that the leader appoints another node. */
   get isBootstrapFailed(): boolean {
     const { failures, state, nowMs } = this.ctx;
-    return failures.count > 0 && state.phase.kind === "bootstrapping" && nowMs < this.retryAtMs + BOOTSTRAP_FAILED_MS;
+    if (state.phase.kind !== "bootstrapping" || failures.count === 0) return false;
+    return nowMs < this.retryAtMs + BOOTSTRAP_FAILED_MS;
   }
 
-  /** Runs a job in the background. After a failure the next job is delayed. */
+  /** Runs a job in the background. Throws if one is already running. A failure delays the next until `retryAtMs`. */
   start(step: JobStep): void {
     const ctx = this.ctx;
+    // The bootstrap jobs run before there is a primary, so they belong to no epoch.
     const job = { kind: step.kind, epoch: "epoch" in step ? step.epoch : 0 };
     this.rejoin.apply({ kind: "job_started", job });
     ctx.beginJob(job);
@@ -139,13 +149,15 @@ export class Jobs {
   }
 
   #recordFailure({ kind }: Job, why: string): void {
-    const { failures, options: { id } } = this.ctx;
+    const { failures, options } = this.ctx;
     const { activity } = this.rejoin.state;
     const hasBegunCopying = activity.kind === "running" && activity.progress !== null;
-    const message = hasBegunCopying
-      ? `${why}. The next source is tried after a pause, ` +
-        `or at once after pgraft ctl nodes reinit ${argumentFor(this.ctx.state, id)}`
-      : why;
+    let message = why;
+    if (hasBegunCopying) {
+      // The backoff after such a clone can reach minutes, so tell the operator how to skip it.
+      const node = argumentFor(this.ctx.state, options.id);
+      message += `. The next source is tried after a pause, or at once after pgraft ctl nodes reinit ${node}`;
+    }
     failures.record(message, `The ${kind} failed: ${message}`);
     this.rejoin.apply({ kind: "job_failed", error: message });
   }
@@ -163,7 +175,7 @@ export class Jobs {
     }
   }
 
-  /** Aborts a stalled clone or rewind (R29). */
+  /** Aborts a stalled clone or rewind. The job ends asynchronously, and owns the data directory until then. */
   abort(): void {
     this.ctx.log("warning", `Ending a ${this.ctx.job?.kind} that has stalled`);
     this.#abort.abort();

@@ -1,5 +1,8 @@
 /**
- * Maintains the logical replication slots that must survive a failover (R35).
+ * Maintains the logical replication slots that must survive a failover (R35 in docs/internals/rules.md).
+ *
+ * PostgreSQL's slot sync worker copies them from the primary to each standby. A slot is unsettled while a standby has
+ * yet to synchronize it, or to drop the version that is left from its own time as the primary.
  *
  * @module
  */
@@ -28,11 +31,11 @@ export class LogicalSlotSync {
   readonly #ctx: Context;
   readonly #files: ServerFiles;
   readonly #observer: Observer;
-  /** Measures the unsettled slots, with the switchover that waits for them. */
+  /** How long the same slots have been unsettled. A new switchover restarts it, because it waits for them. */
   readonly #unsettled = new Stopwatch();
   #expeditedAtMs = -Infinity;
-  /** The last logged error. */
-  #fault: string | null = null;
+  /** The last logged error, so that a persistent one is logged only once. */
+  #lastError: string | null = null;
 
   constructor({ ctx, files, observer }: ServerParts) {
     this.#ctx = ctx;
@@ -50,12 +53,16 @@ export class LogicalSlotSync {
       written,
       reportedBy: (id) => {
         const report = ports.reportOf(id);
-        return report ? report.logicalSlots ?? [] : null;
+        // Without a report the slots are unknown, whereas a report that omits them has none.
+        if (!report) return null;
+        return report.logicalSlots ?? [];
       },
     };
     try {
-      // A worker that waits for a frozen primary ignores a reload, and a promotion waits for the worker.
+      // Terminate a worker that should have exited. One that waits for a frozen primary ignores a reload, and would
+      // block a promotion.
       if (!written.syncs && slotSyncPid !== null) pg.processes.signal(slotSyncPid, "SIGTERM");
+      // A former primary's own slots would prevent the synchronization of the new primary's slots.
       for (const name of supersededSlots(state, view, facts)) {
         await pg.slots.dropSlot(name);
         log("info", `Dropped the logical slot ${name} of the former primary`);
@@ -65,26 +72,28 @@ export class LogicalSlotSync {
         written.standbySlots === slots.standbySlots;
       if (!isSame) await this.#files.apply({ slots });
       await this.#expedite(state, view, unsettledSlots(state, view, facts));
-      this.#fault = null;
+      this.#lastError = null;
     } catch (error) {
       const fault = messageOf(error);
-      if (fault !== this.#fault) log("warning", `Logical slots may not survive a failover: ${fault}`);
-      this.#fault = fault;
+      if (fault !== this.#lastError) log("warning", `Logical slots may not survive a failover: ${fault}`);
+      this.#lastError = fault;
     }
   }
 
   /**
    * Speeds up the synchronization of slots. A synchronized slot becomes usable when the consumer has confirmed a later
    * snapshot of running transactions. Normally the primary logs one every 15 s, and the standby's worker sleeps for up
-   * to 30 s.
+   * to 30 s. So a primary logs a snapshot now, and a standby wakes its worker with SIGHUP.
    */
   async #expedite({ phase }: ClusterState, { server }: LocalView, names: readonly string[]): Promise<void> {
     const { nowMs, pg } = this.#ctx;
     const switchover = phase.kind === "open" ? phase.switchover?.number : null;
+    // The stopwatch must see an empty list too, so it is updated before any return.
     const unsettledMs = this.#unsettled.unchangedMs(`${names.join(",")} ${switchover}`, nowMs);
-    if (names.length === 0 || unsettledMs >= EXPEDITE_FOR_MS || nowMs - this.#expeditedAtMs < EXPEDITE_INTERVAL_MS) {
-      return;
-    }
+    if (names.length === 0) return;
+    const isWaitingForConsumer = unsettledMs >= EXPEDITE_FOR_MS;
+    const isTooSoon = nowMs - this.#expeditedAtMs < EXPEDITE_INTERVAL_MS;
+    if (isWaitingForConsumer || isTooSoon) return;
 
     this.#expeditedAtMs = nowMs;
     const { slotSyncPid } = this.#observer.cache.logical;

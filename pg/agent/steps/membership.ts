@@ -1,6 +1,9 @@
 /**
  * Keeps this node registered in the replicated state, and hands over in an orderly way when its agent shuts down.
  *
+ * A node is marked as away while its agent is stopped on purpose and PostgreSQL keeps running. The leader then does not
+ * mistake the silence for a failure (R8 in docs/internals/rules.md).
+ *
  * @module
  */
 import { messageOf, withTimeout } from "../../../base/mod.ts";
@@ -28,10 +31,11 @@ export class Membership {
     this.#mustRotate = true;
   }
 
-  /** Keeps the member, its address and its password registered, and reports that its agent is back (R8). */
+  /** Proposes at most one change that brings this node's registration up to date. The agent calls it repeatedly. */
   async register(): Promise<void> {
     const { ports, state, store, waker, options } = this.ctx;
-    const { id, name, address: { host, port }, version, mode, place } = options;
+    const { id, name, version, mode, place } = options;
+    const { host, port } = options.address;
     const registered = state.members.get(id);
     const { verifier } = store.password;
     const isCurrent = registered?.host === host && registered.port === port && registered.version === version &&
@@ -40,19 +44,27 @@ export class Membership {
     if (name) command.name = name;
 
     if (this.#mustRotate) {
-      await store.rotatePassword((verifier) => ports.propose({ ...command, verifier }));
+      // This comes first, because it registers all other fields too.
+      await store.rotatePassword((newVerifier) => ports.propose({ ...command, verifier: newVerifier }));
       this.#mustRotate = false;
       waker.wake();
     } else if (!isCurrent) {
       await ports.propose(command);
     } else if (registered.away && !this.#isShuttingDown) {
+      // The agent has returned. During a shutdown, this would undo the mark that `prepareShutdown()` has just set.
       await ports.propose({ type: "away", id, away: false });
     }
   }
 
-  /** If the primary keeps running, announces that so that no failover starts (R8). Otherwise switches over first. */
+  /**
+   * Prepares the cluster for the exit of a primary's agent. Does nothing on other nodes.
+   *
+   * @param onStop What happens to PostgreSQL. With `stop`, the primary role is handed over first. With `keep`, the node
+   * is marked as away.
+   */
   async prepareShutdown(onStop: "keep" | "stop"): Promise<void> {
-    const { server, ports, options: { id } } = this.ctx;
+    const { server, ports } = this.ctx;
+    const { id } = this.ctx.options;
     this.#isShuttingDown = true;
     if (server?.kind !== "primary") return;
 

@@ -5,6 +5,9 @@
  * identity is dropped before the data is replaced, and the new identity or epoch is saved only after the data is
  * complete.
  *
+ * That identity is the directory's incarnation, and an epoch is the term of one primary. Rule numbers refer to
+ * docs/internals/rules.md.
+ *
  * @module
  */
 import { Mutex } from "../../../base/mod.ts";
@@ -44,8 +47,13 @@ export class Rebuild {
     private readonly parts: RebuildParts,
   ) {}
 
-  /** Replaces the data directory with a clone. The old one is kept until the new one streams (R4, R29). */
-  async clone({ epoch, source: primary, lost, discards }: StepOf<"clone">, signal: AbortSignal): Promise<void> {
+  /**
+   * Replaces the data directory with a clone. The old one is kept until the new one streams, unless it is half rewound
+   * or the operator has asked to discard it (R4, R29).
+   */
+  async clone(step: StepOf<"clone">, signal: AbortSignal): Promise<void> {
+    const { epoch, lost, discards } = step;
+    const primary = step.source;
     const { pg, ports, state, store, log, options } = this.ctx;
     const source = this.#chooseSource(epoch, primary);
     const address = this.ctx.addressOf(source);
@@ -57,12 +65,13 @@ export class Rebuild {
     await this.#deleting.run(() => pg.data.clearDropped());
     if (pg.processes.isOccupied()) await pg.stop("fast");
     this.parts.server.forget();
-    // There may be no disk space for the clone beside it. The incarnation stays, so the node can still seal (R2).
+    // A half-rewound directory can never start, and the clone may need its disk space. The incarnation stays, so that a
+    // failover can still establish that this node confirmed no newer commits (R2).
     if (data?.kind === "unusable" && data.isHalfRewound) await pg.data.vacate({ kind: "half_rewound" });
     if (discards) await this.#discard(epoch, primary);
     if (lost) await this.#reportDiscardedWal(epoch, lost);
 
-    // The old data directory receives no more WAL, but counts until it is replaced (R12).
+    // The old directory receives no more WAL. It keeps its incarnation, so that it remains usable if the source fails.
     await store.update({ upstream: null, ...reinitProgress(requested, { isCloned: false }) });
     await ports.saveUnarchivedWal();
 
@@ -73,7 +82,7 @@ export class Rebuild {
       ...this.ctx.login,
       systemId: state.systemId,
       slotName: slotName(options.id),
-      // The directory is about to be replaced and must lose its incarnation (R3).
+      // The new data must not be credited with the commits that the old data confirmed (R3).
       beforeReplacing: () => store.update(NO_INCARNATION),
       signal,
       onProgress: (doneBytes, totalBytes) =>
@@ -90,11 +99,11 @@ export class Rebuild {
     log("info", `Cloned from ${sourceName}`);
   }
 
-  /** The node to clone from. Each failed clone moves on to the next candidate (R29). */
-  #chooseSource(epoch: Epoch, winner: MemberId): MemberId {
+  /** Chooses the node to clone from. Each failure moves on to the next, in case the source is at fault (R29). */
+  #chooseSource(epoch: Epoch, primaryId: MemberId): MemberId {
     const { ports, state, options } = this.ctx;
-    const primary = state.members.get(winner);
-    if (!primary) return winner;
+    const primary = state.members.get(primaryId);
+    if (!primary) return primaryId;
 
     const standbys = [...state.members.values()].filter(({ id }) => id !== options.id && ports.isStreaming(id, epoch));
     const { clones } = failedJobsIn(this.rejoin.state, epoch);
@@ -127,7 +136,12 @@ export class Rebuild {
     scope.spawn(() => this.#deleting.run(() => pg.data.dropOld({ kind: "clone_streams", upstream })).catch(warn));
   }
 
-  /** Rewinds diverged WAL. The incarnation stays (R29). */
+  /**
+   * Removes diverged WAL with pg_rewind. The directory keeps its incarnation (R29).
+   *
+   * Throws if the rewind has changed nothing and can be retried. If it fails after it has started, this records that a
+   * clone is needed and returns normally.
+   */
   async rewind({ epoch, source, lost }: StepOf<"rewind">, signal: AbortSignal): Promise<void> {
     const { pg, log, store } = this.ctx;
     const address = this.ctx.addressOf(source);
@@ -161,9 +175,11 @@ export class Rebuild {
     log("info", `Rewound to ${this.ctx.nameOf(source)}`);
   }
 
-  /** Reports the discarded WAL for the history (R29). */
+  /** Logs how much WAL is about to be discarded, and records that in the cluster's history. */
   async #reportDiscardedWal(epoch: Epoch, { sinceLsn, mayBeAcknowledged }: DivergedWal): Promise<void> {
-    const { pg, ports, log, options: { id } } = this.ctx;
+    const { pg, ports, log } = this.ctx;
+    const { id } = this.ctx.options;
+    // The counts stay null if they cannot be determined. An unknown number of commits is treated as a possible loss.
     const count = { bytes: null, commits: null, ...await pg.wal.countDiscardedWal(sinceLsn) };
     if (mayBeAcknowledged && count.commits !== 0) {
       log(

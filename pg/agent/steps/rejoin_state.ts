@@ -2,6 +2,15 @@
  * What an agent remembers while it brings its data directory onto the primary's history. The plan decides what to do;
  * this state records what is running and what has been tried. It is not durable: losing it only repeats an attempt.
  *
+ * The activity changes as follows:
+ *
+ *     idle, fetching --- job_started ---------------> running
+ *     running ---------- job_finished, job_failed --> idle
+ *     idle, fetching --- wal_fetched ---------------> fetching
+ *     fetching --------- rejoined, archive_failed --> idle
+ *
+ * Failures are recorded per epoch, which is the term of one primary. Rule numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import { backoffMs, invariant, type Lsn } from "../../../base/mod.ts";
@@ -32,8 +41,9 @@ interface Running {
 /** The standby takes WAL from the archive, until it streams (R41). */
 interface Fetching {
   readonly kind: "fetching";
+  /** Where the first read began. Progress is measured from here. */
   readonly startLsn: Lsn;
-  /** Where the last successful read began. */
+  /** Where the last successful read began; 0 before the first. */
   readonly lastLsn: Lsn;
   /** The time spent on reads that have failed, or that have repeated that one. */
   readonly stalledMs: number;
@@ -49,6 +59,7 @@ interface FailedJobs {
   /** The clones that had begun to copy. */
   readonly costly: number;
   readonly retryAtMs: number;
+  /** The message of the last failure. */
   readonly error?: string;
 }
 
@@ -60,11 +71,11 @@ export interface RejoinState {
   readonly failed: FailedJobs;
   /** The epoch in which a rewind proved impossible, so that a clone follows; 0 for none. */
   readonly rewindFailed: Epoch;
-  /** The same for WAL from the archive. */
+  /** The epoch in which the archive could not supply missing WAL, so that a clone follows; 0 for none. */
   readonly archiveFailed: Epoch;
   /** Whether data that a clone replaced may still exist. */
   readonly mayHaveOldData: boolean;
-  /** How far another node's WAL is copied, and for which catch-up (R16). */
+  /** The progress of a catch-up, in which a failover candidate copies the WAL that it lacks from another node (R16). */
   readonly caughtUp: { readonly catchUp: CatchUp; readonly lsn: Lsn } | null;
 }
 
@@ -98,6 +109,7 @@ export type RejoinEvent =
 const IDLE = { kind: "idle" } as const;
 const NONE_FAILED: FailedJobs = { epoch: 0, count: 0, clones: 0, costly: 0, retryAtMs: -Infinity };
 
+/** The state after a start of the agent or a finished clone. In both cases, replaced data may still be on disk. */
 export const INITIAL_REJOIN_STATE: RejoinState = {
   activity: IDLE,
   request: null,
@@ -110,7 +122,7 @@ export const INITIAL_REJOIN_STATE: RejoinState = {
 
 /**
  * The jobs that have failed in an epoch. Earlier epochs do not count: a new primary is a new source, and may need this
- * node for its barrier (R21).
+ * node to confirm its first commit (R21).
  */
 export function failedJobsIn({ failed }: RejoinState, epoch: Epoch): FailedJobs {
   return failed.epoch === epoch ? failed : NONE_FAILED;
@@ -142,12 +154,10 @@ export function nextRejoinState(state: RejoinState, event: RejoinEvent, nowMs: n
         activity: { kind: "running", job: event.job, standby: null, progressAtMs: nowMs, progress: null },
       };
     case "reinit_requested":
-      // An operator does not wait for the backoff. Freeing disk space also gives the first source another chance.
-      return {
-        ...state,
-        request: event,
-        failed: event.discards ? NONE_FAILED : { ...state.failed, costly: 0, retryAtMs: -Infinity },
-      };
+      // Discarding the old data frees disk space, so even the sources that have failed get another chance.
+      if (event.discards) return { ...state, request: event, failed: NONE_FAILED };
+      // Otherwise only the backoff is skipped, and the clone moves on to the next source.
+      return { ...state, request: event, failed: { ...state.failed, costly: 0, retryAtMs: -Infinity } };
     case "reinit_cancelled":
       return { ...state, request: null, failed: NONE_FAILED };
     case "wal_fetched":
@@ -174,7 +184,8 @@ function afterJobEvent(state: RejoinState, running: Running, event: JobEvent, no
     case "clone_began":
       return { ...state, mayHaveOldData: true, activity: { ...running, standby: event.standby, progressAtMs: nowMs } };
     case "clone_progressed": {
-      const progressAtMs = event.sample.doneBytes === progress?.report.doneBytes ? running.progressAtMs : nowMs;
+      const hasAdvanced = event.sample.doneBytes !== progress?.report.doneBytes;
+      const progressAtMs = hasAdvanced ? nowMs : running.progressAtMs;
       return {
         ...state,
         activity: { ...running, progressAtMs, progress: nextProgress(progress, event.sample, nowMs) },
@@ -187,21 +198,23 @@ function afterJobEvent(state: RejoinState, running: Running, event: JobEvent, no
     case "job_finished":
       // Nothing that was learned about the old data applies to a clone.
       return job.kind === "clone" ? INITIAL_REJOIN_STATE : { ...state, activity: IDLE, failed: NONE_FAILED };
-    case "job_failed": {
-      const before = failedJobsIn(state, job.epoch);
-      const count = before.count + 1;
-      const clones = before.clones + Number(job.kind === "clone");
-      const costly = before.costly + Number(progress !== null);
-      const retryAtMs = nowMs + (progress ? backoffMs(costly, COSTLY_RETRY) : backoffMs(count, RETRY));
-      return {
-        ...state,
-        activity: IDLE,
-        failed: { epoch: job.epoch, count, clones, costly, retryAtMs, error: event.error },
-      };
-    }
+    case "job_failed":
+      return { ...state, activity: IDLE, failed: countFailure(state, running, event.error, nowMs) };
   }
 }
 
+/** Adds a failed job to those of its epoch, and schedules the retry. */
+function countFailure(state: RejoinState, { job, progress }: Running, error: string, nowMs: number): FailedJobs {
+  const before = failedJobsIn(state, job.epoch);
+  const hasBegunCopying = progress !== null;
+  const count = before.count + 1;
+  const clones = job.kind === "clone" ? before.clones + 1 : before.clones;
+  const costly = hasBegunCopying ? before.costly + 1 : before.costly;
+  const delayMs = hasBegunCopying ? backoffMs(costly, COSTLY_RETRY) : backoffMs(count, RETRY);
+  return { epoch: job.epoch, count, clones, costly, retryAtMs: nowMs + delayMs, error };
+}
+
+/** Accounts for one read from the archive. `last` is null for the first. */
 function afterFetch(last: Fetching | null, event: WalFetched, nowMs: number): Fetching {
   const { fromLsn, endLsn, hasFailed, tookMs } = event;
   const before = last ??
@@ -209,6 +222,9 @@ function afterFetch(last: Fetching | null, event: WalFetched, nowMs: number): Fe
   const doneBytes = Math.max(0, fromLsn - before.startLsn);
   const sample = { source: { kind: "archive" }, doneBytes, totalBytes: doneBytes + endLsn - fromLsn } as const;
   const progress = nextProgress(before.progress, sample, nowMs);
-  if (!hasFailed && fromLsn !== before.lastLsn) return { ...before, progress, lastLsn: fromLsn, stalledMs: 0 };
+
+  // A successful read of the same position is no progress, because replay did not advance after the previous one.
+  const hasAdvanced = !hasFailed && fromLsn !== before.lastLsn;
+  if (hasAdvanced) return { ...before, progress, lastLsn: fromLsn, stalledMs: 0 };
   return { ...before, progress, stalledMs: before.stalledMs + Math.max(tookMs, MIN_STALLED_READ_MS) };
 }

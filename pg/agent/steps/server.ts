@@ -2,6 +2,9 @@
  * Controls a running PostgreSQL server: opens it to clients, closes it, and stops it. A closed server's pg_hba.conf
  * admits only pgraft and replication (R22). Whatever is known about a server is discarded when it stops, in `forget()`.
  *
+ * A primary may open only after a barrier: a test commit that was flushed by enough of the synchronous standbys, which
+ * the sync rule names. Rule numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import { pollUntil } from "../../../base/mod.ts";
@@ -61,9 +64,10 @@ export class ServerControl {
     return this.#blockers;
   }
 
-  /** Stops PostgreSQL and all of its processes (R23). */
+  /** Stops PostgreSQL and all of its processes, so that none can write to the data directory afterwards (R23). */
   async stop(mode: "fast" | "immediate", why: string): Promise<void> {
-    const { pg, log, ports, server, state: { upgrade } } = this.#ctx;
+    const { pg, log, ports, server } = this.#ctx;
+    const { upgrade } = this.#ctx.state;
     if (mode === "fast") await this.awaitHeldReaders();
     log("info", `Stopping PostgreSQL (${mode}): ${why}`);
     this.#blockers = [];
@@ -71,7 +75,9 @@ export class ServerControl {
     const onBlocked = (titles: readonly string[]): void => {
       this.#blockers = titles;
     };
+
     if (upgrade?.stage === "paused") {
+      // pg_upgrade needs a clean shutdown, so this one may take as long as the upgrade may pause the cluster.
       await pg.stop(mode, {
         timeoutMs: upgrade.maxPauseMs,
         blockersTimeoutMs: PAUSE_WAIT_MS,
@@ -82,7 +88,7 @@ export class ServerControl {
     } else {
       const isSwitchover = ports.state().phase.kind === "sealing";
       await pg.stop(mode, {
-        // After this time the standbys seal without the shutdown checkpoint, so a longer wait gains nothing (R32).
+        // After this time the switchover proceeds without the shutdown checkpoint, so waiting gains nothing (R32).
         blockersTimeoutMs: isSwitchover && mode === "fast" ? SWITCHOVER.shutdownMs : 0,
         onBlocked,
         skipsArchiver: isSwitchover && ports.keepsUnarchivedWal(),
@@ -92,21 +98,29 @@ export class ServerControl {
     }
 
     this.forget();
+    // Unlogged relations do not survive a change of primary. The routers need to know which of them had content before
+    // they move sessions, and the files show that after a clean shutdown (R36).
     const wasClean = mode === "fast" && this.#blockers.length === 0;
     if (server?.kind === "primary" && wasClean) this.unlogged.startListing();
   }
 
-  /** Waits until the routers hold the sessions of a standby that is about to stop (R36). A failover ends the wait. */
+  /**
+   * Announces a standby's stop, and waits until the routers have paused its sessions in order to move them (R36). A
+   * failover or a timeout ends the wait, because no router may prevent the stop.
+   */
   async awaitHeldReaders(): Promise<void> {
-    const { view, ports, clock, nowMs: sinceMs } = this.#ctx;
-    const isOpen = (): boolean => ports.state().phase.kind === "open";
-    if (view?.server.kind !== "standby" || view.rendered.hba !== "open") return;
-    if (!isOpen() || !ports.hasLeader() || ports.isRemoved()) return;
+    const { view, ports, clock } = this.#ctx;
+    const startMs = this.#ctx.nowMs;
+    const hasOpenPrimary = (): boolean => ports.state().phase.kind === "open";
+    const mayHaveReaders = view?.server.kind === "standby" && view.rendered.hba === "open";
+    if (!mayHaveReaders) return;
+    const isInWorkingCluster = hasOpenPrimary() && ports.hasLeader() && !ports.isRemoved();
+    if (!isInWorkingCluster) return;
 
     this.#reports.announceServerStop();
     await pollUntil(() => {
       this.#reports.repeat(HOLD_REPORT_MS);
-      const mayStop = !isOpen() || ports.areSessionsHeld(clock.nowMs() - sinceMs);
+      const mayStop = !hasOpenPrimary() || ports.areSessionsHeld(clock.nowMs() - startMs);
       return mayStop ? true : null;
     }, { clock, timeoutMs: HOLD_TIMEOUT_MS, everyMs: HOLD_POLL_MS });
   }
@@ -129,8 +143,9 @@ export class ServerControl {
   }
 
   /**
-   * Rejects new client connections, and terminates the existing ones (R22). Other `settings` are applied by the same
-   * reload.
+   * Rejects new client connections, and terminates the existing ones (R22). Throws if a session survives.
+   *
+   * @param settings `names` is a value for `synchronous_standby_names`, which is applied by the same reload.
    */
   async close(settings: { readonly names?: string } = {}): Promise<void> {
     const files = this.#files;
@@ -159,11 +174,12 @@ export class ServerControl {
         await pg.reload();
         return await pg.sessions.endSessions(limit);
       } catch (error) {
+        // A blocked query must not keep the server open, so fall back to signals.
         if (!isQueryBlocked(error)) throw error;
       }
     }
 
-    // Nothing confirms which list of standbys was loaded, so the barrier must (R20).
+    // Without SQL, nothing confirms that `synchronous_standby_names` was loaded. The next barrier must check it (R20).
     this.#files.distrustStandbyList();
     return await pg.sessions.closeBySignals(limit);
   }

@@ -4,6 +4,9 @@
  * A server always starts closed, which means that pg_hba.conf admits only pgraft and replication (R22). Opening is a
  * separate step, which the plan takes once a standby streams or a primary has passed its barrier.
  *
+ * The barrier is a test commit that the synchronous standbys must flush, and the sync rule names those standbys. Rule
+ * numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import { messageOf } from "../../../base/mod.ts";
@@ -51,14 +54,15 @@ export class ServerStarter {
   /** Starts a closed standby without an upstream. It can neither serve clients nor confirm commits (R15, R25). */
   async startStandby(): Promise<void> {
     const ctx = this.#ctx;
-    const { pg, saved: { promotesTo } } = ctx;
+    const { pg } = ctx;
+    const { promotesTo } = ctx.saved;
     // A start is planned only for a stopped server, so one that should be running has crashed.
     const hasExited = this.#starts.isExpectedToRun;
     this.#starts.recordStopped();
-    // A full disk has its own health finding, and another remedy.
+    // An exit on a full disk is not counted as a crash, because it is reported separately and has another remedy.
     if (hasExited && this.#observer.disk.hasSpace) {
       this.#starts.recordCrash(`PostgreSQL exited unexpectedly: ${await pg.lastErrors().catch(messageOf)}`);
-      // The next plan decides whether the start may wait.
+      // After repeated crashes, return to the agent's loop, which decides whether to delay the next start.
       if (this.#starts.crashLoop) return;
     }
 
@@ -66,8 +70,10 @@ export class ServerStarter {
     if (pg.processes.isOccupied()) await pg.stop("immediate");
     // Recovery empties the unlogged relations, so they must be listed first.
     await this.server.unlogged.listing;
-    // Remove the files of a timeline that never got its first record (R19, T46).
-    if (promotesTo !== undefined && await pg.wal.undoPromotion(promotesTo)) this.#starts.recordPromotion("died");
+    // A promotion that crashed before its first WAL record leaves the files of an empty timeline (R19).
+    const hasUndonePromotion = promotesTo !== undefined && await pg.wal.undoPromotion(promotesTo);
+    if (hasUndonePromotion) this.#starts.recordPromotion("died");
+    // A partly streamed first segment of a new timeline would hide WAL that this standby has confirmed (T46).
     await pg.wal.removeUnfinishedFork();
 
     const mode = this.#starts.chooseStandbyMode();
@@ -80,18 +86,27 @@ export class ServerStarter {
     this.#starts.recordStandbyStart(mode);
   }
 
-  /** Starts a closed primary. Its epoch is on disk before it writes WAL (R42). */
+  /**
+   * Restarts a cleanly stopped primary without recovery, which preserves its unlogged tables (R42). Its new epoch, or
+   * term as the primary, is saved before it can write WAL.
+   */
   async startPrimary(rule: SyncRule): Promise<void> {
     const { pg, store } = this.#ctx;
     await store.enterEpoch(rule.epoch);
     await this.#startClosed(rule, () => pg.startAsPrimary({ timeoutMs: PRIMARY_START_TIMEOUT_MS }));
+    // The guard process stops the primary if the agent dies (R8).
     await this.#guard.hold();
   }
 
-  /** Writes the files of a closed server and starts it: a primary under `rule`, or a standby for null (R5). */
+  /**
+   * Writes the files of a closed server and starts it: a primary under `rule`, or a standby if that is null. A timeout
+   * is not an error, because recovery may take long and the agent keeps observing the server.
+   */
   async #startClosed(rule: SyncRule | null, start: () => Promise<void>): Promise<void> {
     const { log, store } = this.#ctx;
     const files = this.#files;
+    // A standby gets a placeholder that blocks commits. With an empty list, it could acknowledge unreplicated commits
+    // right after a promotion (R5).
     const names = rule ? synchronousStandbyNames(rule) : PLACEHOLDER_LIST;
     const rendered = { hba: "closed", rule: rule?.number ?? 0, upstream: null } as const;
     await this.#parameters.prepareStart();
@@ -113,7 +128,7 @@ export class ServerStarter {
     // The previous server may have exited without `stop()`, and nothing that was known about it applies to this one.
     this.server.forget();
     files.recordLoaded(rendered);
-    // The list was in the files before the server came up (T8).
+    // A list that is set by a reload takes effect late (T8), but one that was in the files at startup needs no check.
     if (names !== "") files.confirmStandbyList();
   }
 

@@ -5,6 +5,8 @@
  * - Hot standby needs more than plain recovery does, such as the locks of the primary's transactions. So after starts
  *   that failed, one is attempted as a warm standby, with `hot_standby` off (R19).
  *
+ * Rule numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import { backoffMs, type Clock } from "../../../base/mod.ts";
@@ -12,7 +14,7 @@ import type { Epoch } from "../../cluster/mod.ts";
 import type { PrimaryServer, StandbyServer, StartsView } from "../../policy/mod.ts";
 import type { Observer } from "../observe/observer.ts";
 
-/** How long a standby stays without hot standby. It doubles for as long as the starts with it fail. */
+/** How long a server stays a warm standby. The time doubles whenever the return to hot standby fails. */
 const WARM_MS = { firstMs: 1000, maxMs: 600_000 };
 /** After this many starts in a row that did not get to the end of WAL, one is tried without hot standby. */
 const MAX_HOT_STARTS = 2;
@@ -23,13 +25,19 @@ const CRASH_LOOP_RETRY = { firstMs: 1000, maxMs: 10_000 };
 /** Counts failed starts and crashes. It performs no I/O, and is not durable. */
 export class StartHistory {
   #isExpectedToRun = false;
+  /** The consecutive starts that have failed. Any running server resets the count. */
   #failedStarts = 0;
-  /** The failed starts and unexpected exits since the server last streamed. It may exit late in each replay. */
+  /**
+   * The failed starts and unexpected exits since the server last streamed or was the primary. A successful start does
+   * not reset them, because the server may crash at the same point of every replay.
+   */
   #crashes: { readonly count: number; readonly error: string; readonly atMs: number } | null = null;
 
   /** The starts with and without hot standby, since the server last responded at the end of its WAL. */
   #attempts = { hot: 0, warm: 0 };
+  /** When a warm standby should try hot standby again. */
   #hotStandbyDueAtMs = -Infinity;
+  /** The last epoch (a primary's term) in which a stuck standby was restarted; 0 for none. */
   #restartedEpoch: Epoch = 0;
   #hasPromotionDied = false;
 
@@ -44,6 +52,7 @@ export class StartHistory {
     };
   }
 
+  /** The last error and whether the backoff has elapsed; null unless the server keeps crashing. */
   get crashLoop(): StartsView["crashLoop"] {
     if (!this.#crashes || this.#crashes.count < CRASH_LOOP_COUNT) return null;
     const { count, error, atMs } = this.#crashes;
@@ -51,7 +60,10 @@ export class StartHistory {
     return { error, isRetryDue: this.clock.nowMs() >= atMs + delayMs };
   }
 
-  /** Whether a promotion has crashed, and none has succeeded since (T44). */
+  /**
+   * Whether a promotion has crashed, and none has succeeded since. The next one then avoids hot standby, in which a
+   * promotion takes the locks of prepared transactions twice and can run out of them (T44).
+   */
   get hasPromotionDied(): boolean {
     return this.#hasPromotionDied;
   }
@@ -94,7 +106,9 @@ export class StartHistory {
   /** Resets each count whose failure the running server has now got past. */
   recordRunning(server: StandbyServer | PrimaryServer): void {
     this.#failedStarts = 0;
-    if (server.kind === "primary" || server.streaming) this.#crashes = null;
+    const isInService = server.kind === "primary" || server.streaming;
+    if (isInService) this.#crashes = null;
+    // Hot standby is known to work only once the server answers queries at the end of its WAL.
     const hasRecovered = server.kind === "primary" || (server.replayDone && !server.unanswered);
     if (hasRecovered) this.#attempts = { hot: 0, warm: 0 };
   }

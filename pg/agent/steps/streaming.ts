@@ -2,8 +2,11 @@
  * The steps that connect a standby to its upstream, and disconnect it.
  *
  * Their order keeps one invariant across crashes: if the durable state names no upstream, PostgreSQL receives no WAL. A
- * seal relies on that (R12). So an upstream is saved before it is configured, and cleared after the walreceiver has
- * exited.
+ * failover relies on that when it takes the standby's position as final (R12). So an upstream is saved before it is
+ * configured, and cleared after the walreceiver has exited.
+ *
+ * An epoch is the term of one primary. A pledge to an epoch is this node's durable promise never to follow the primary
+ * of an earlier one. Rule numbers refer to docs/internals/rules.md.
  *
  * @module
  */
@@ -18,7 +21,6 @@ import type { ServerParts } from "./parts.ts";
 const CUT_TIMEOUT_MS = 5000;
 /** The poll intervals for a replay that is nearly done, and for one with more than `LONG_REPLAY_BYTES` left. */
 const REPLAY_POLL_MS = { short: 2, long: 20 };
-
 const LONG_REPLAY_BYTES = 2 ** 20;
 
 /** Controls the WAL stream and the replay of the local standby. */
@@ -35,7 +37,8 @@ export class Streaming {
 
   /**
    * Disconnects from the upstream and waits for the walreceiver to exit, so that no further commit is confirmed (T13).
-   * A `pledge` is saved with the same fsync.
+   *
+   * @param pledge The epoch to pledge to, which is saved with the same fsync; 0 makes no new pledge.
    */
   async cutUpstream(pledge = 0): Promise<void> {
     const { pg, store } = this.#ctx;
@@ -57,12 +60,17 @@ export class Streaming {
   /** Streams the WAL that a rewound data directory needs to become consistent, without confirming commits (R29). */
   async recoverFrom(upstream: UpstreamMember): Promise<void> {
     await this.#ctx.store.update({ upstream, pledge: upstream.epoch });
+    // This epoch gives an `application_name` that is never synchronous. No commit may depend on data that would be
+    // useless if the primary were lost now.
     await this.#stream({ id: upstream.id, epoch: UNCOUNTED });
     this.#ctx.log("info", `Recovering from ${this.#ctx.nameOf(upstream.id)}`);
   }
 
+  /** Points PostgreSQL at an upstream, which the caller must already have saved. */
   async #stream(upstream: UpstreamMember): Promise<void> {
-    const { saved: { incarnation }, nowMs, options: { id } } = this.#ctx;
+    const { nowMs } = this.#ctx;
+    const { incarnation } = this.#ctx.saved;
+    const { id } = this.#ctx.options;
     const address = this.#ctx.addressOf(upstream.id);
     if (incarnation === null) throw new Error("This node has no valid data directory");
 
@@ -78,7 +86,10 @@ export class Streaming {
     this.#files.recordLoaded({ upstream });
   }
 
-  /** Terminates the sessions that replay waits for, and gives it a moment (R13, R40). */
+  /**
+   * Terminates the sessions that block replay, then sleeps briefly to let it advance. This is for a standby that writes
+   * are waiting for: it can neither be promoted nor start streaming before it has replayed its WAL (R13, R40).
+   */
   async unblockReplay(): Promise<void> {
     const { pg, log, server, waker } = this.#ctx;
     if (server?.kind !== "standby") return;

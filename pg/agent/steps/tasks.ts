@@ -4,6 +4,8 @@
  * A task stays in the replicated state until its outcome is committed. The plan calls `runTask()` repeatedly until
  * then: first to start the task, and afterwards to check whether it has finished.
  *
+ * Rule numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import { messageOf } from "../../../base/mod.ts";
@@ -52,15 +54,16 @@ export class OperatorTasks {
     return this.#startedTask;
   }
 
-  /** Begins an operator's task, or reports its outcome. */
+  /** Starts a task, or commits its outcome. `task` must be the object from the state, as it is compared by identity. */
   async runTask(task: MemberTask): Promise<void> {
-    const { ports, state, server, options: { id } } = this.ctx;
+    const { ports, state, server } = this.ctx;
+    const { id } = this.ctx.options;
     // The task may have been replaced while the previous step ran.
     if (state.members.get(id)?.task !== task) return;
 
     const { number } = task;
     if (task.kind === "reinit" && server?.kind === "primary") {
-      // It has won a failover meanwhile, so the task is refused after all.
+      // This node was promoted after the request. Treat the task as not started, so that `#begin()` refuses it.
       this.parts.jobs.cancelClone();
       this.#startedTask = 0;
     }
@@ -112,25 +115,29 @@ export class OperatorTasks {
         await this.parts.server.stop("fast", "An operator asks for a restart");
         waker.wake();
         return "pending";
-      case "reinit":
+      case "reinit": {
         // The clone may have finished before a restart of the agent.
-        if (saved.reinit?.task !== number || !saved.reinit.isCloned) this.parts.jobs.requestClone(task);
+        const isCloned = saved.reinit?.task === number && saved.reinit.isCloned;
+        if (!isCloned) this.parts.jobs.requestClone(task);
         waker.wake();
         return "pending";
+      }
       case "password":
         this.parts.membership.requestNewPassword();
         return "pending";
     }
   }
 
+  /** Whether a started task has had its intended effect. */
   #isDone({ kind, number, inPlace }: MemberTask): boolean {
     const { server, isUp, ports, store, view, nowMs } = this.ctx;
     switch (kind) {
       case "reload":
         return true;
       case "restart":
-        if (!isUp || inPlace) return isUp;
-        // A standby rejects connections until it streams (T21), which it never does without a primary.
+        if (!isUp) return false;
+        if (inPlace) return true;
+        // A standby rejects clients until it streams (T21). Without a primary it never does, so the wait is limited.
         return view?.rendered.hba === "open" || this.#restarted.unchangedMs(number, nowMs) >= ACCEPT_WAIT_MS;
       case "password":
         return !this.parts.membership.isRotatingPassword && ports.isAdmitted(store.password.verifier);
@@ -145,9 +152,11 @@ export class OperatorTasks {
  * primary.
  */
 function whyRefused({ server, ports, saved }: Context, { number, kind, inPlace, atMs }: MemberTask): string | null {
+  // A reinit that resumes after a restart of the agent does not expire, however long its clone has taken.
   const hasBegun = saved.reinit?.task === number;
   if (!hasBegun && ports.wallMs() - atMs > MAX_AGE_MS) return "The task has expired; request it again";
   if (server?.kind !== "primary") return null;
   if (kind === "reinit") return "The primary cannot be reinitialized: it is the source of all clones";
-  return kind === "restart" && !inPlace ? "The node has become the primary; request the restart again" : null;
+  if (kind === "restart" && !inPlace) return "The node has become the primary; request the restart again";
+  return null;
 }

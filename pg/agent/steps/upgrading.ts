@@ -2,6 +2,17 @@
  * Executes this node's part of a major upgrade (R44). `pg/upgrade` does the file operations. This module runs them in
  * the background, and commits their results to the Raft log.
  *
+ * Each node builds a new data directory beside its old one. The kinds of work are:
+ *
+ *     prepare       gets the node ready, while the cluster still serves
+ *     upgrade       runs pg_upgrade on the stopped primary
+ *     link          builds a standby's new directory from its own files and the primary's result
+ *     analyze       collects planner statistics on the new version
+ *     discard       removes the new directory of an upgrade that was abandoned
+ *     drop_former   removes the old version's directory
+ *
+ * Rule numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import { messageOf, pause, present } from "../../../base/mod.ts";
@@ -20,13 +31,17 @@ import type { StartHistory } from "./start_history.ts";
 /** The delay before failed work is retried. */
 const RETRY_MS = 5000;
 
-/** The result of some work: an upgrade command without the fields that all of them share. */
+/**
+ * The result of some work: an upgrade command without the fields that all of them share. The conditional type applies
+ * `Omit` to each member of the union separately.
+ */
 type Outcome<Command = UpgradeCommand> = Command extends unknown ? Omit<Command, "type" | "number" | "atMs"> : never;
 
-/** This member's part of a major upgrade (R44). One piece of work runs at a time. */
+/** Runs upgrade work. The caller must not start any while `view()` shows that other work is running. */
 export class Upgrading {
   #running: UpgradeView["running"];
   #abort = new AbortController();
+  /** How often `discard` or `drop_former` has failed in this upgrade. */
   #failedRemovals = 0;
 
   constructor(
@@ -39,6 +54,7 @@ export class Upgrading {
     return { ...this.ctx.upgrade.view(), running: this.#running, failedRemovals: this.#failedRemovals };
   }
 
+  /** Asks the running work to end. Aborted work is not reported as a failure. */
   abort(): void {
     this.#abort.abort();
   }
@@ -60,8 +76,9 @@ export class Upgrading {
       } catch (error) {
         if (signal.aborted) return;
         const isReported = await this.#reportFailure(work, upgrade, messageOf(error));
-        // In these cases the plan would start the same work again at once.
-        if (!isReported || work === "analyze") await pause(ctx.clock, RETRY_MS, signal);
+        // The planner restarts work at once unless the state records its failure. It also retries a failed analysis.
+        const willBeRetried = !isReported || work === "analyze";
+        if (willBeRetried) await pause(ctx.clock, RETRY_MS, signal);
       } finally {
         this.#running = undefined;
         if (ownsData) ctx.endJob();
@@ -80,7 +97,8 @@ export class Upgrading {
     }
 
     try {
-      await this.#propose(upgrade, failureOf(work, options.id, redactParameterValues(state, message) ?? ""));
+      const redacted = redactParameterValues(state, message) ?? "";
+      await this.#propose(upgrade, failureOf(work, options.id, redacted));
       return true;
     } catch (error) {
       // Whether the command was refused or found no leader, the next plan decides if the work is still needed.
@@ -90,7 +108,8 @@ export class Upgrading {
   }
 
   async #run(work: UpgradeWork, upgrade: Upgrade, signal: AbortSignal): Promise<void> {
-    const { ports, options: { id } } = this.ctx;
+    const { ports } = this.ctx;
+    const { id } = this.ctx.options;
     const { primary, end, systemId } = upgrade;
     switch (work) {
       case "prepare": {
@@ -125,7 +144,8 @@ export class Upgrading {
   async #upgradePrimary(upgrade: Upgrade, signal: AbortSignal): Promise<void> {
     const { pg, ports, log } = this.ctx;
     const { to, end } = upgrade;
-    // After a restart of this agent, the first pg_upgrade has written WAL that no standby has.
+    // If the end of WAL is already committed, an earlier run was interrupted. It cannot be repeated, because pg_upgrade
+    // may have written WAL to the old directory that no standby has.
     if (end !== null) throw new Error("It was interrupted during pg_upgrade");
     const data = await pg.data.inspect();
     this.#throwIfShutdownWasBlocked();

@@ -2,6 +2,10 @@
  * Fetches WAL segments that a standby cannot get by streaming: from the archive if its upstream has removed them (R41),
  * or from another node's agent during a failover (R16).
  *
+ * A failover starts a new epoch, the term of one primary. In it every node seals: it stops receiving WAL and reports
+ * its final position. If the candidate for promotion is behind another node, it copies the difference in a catch-up,
+ * and seals again. Rule numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import { formatLsn, type Lsn, Scope, withTimeout } from "../../../base/mod.ts";
@@ -31,6 +35,7 @@ export class WalFetcher {
     return {
       mayFetchWal: ports.hasArchive() && archiveFailed !== saved.epoch,
       fetchedFromLsn: activity.kind === "fetching" ? activity.lastLsn : 0,
+      // Catch-ups are compared by identity, so that the progress of an earlier one does not count.
       caughtUpLsn: phase.kind === "sealing" && caughtUp?.catchUp === phase.catchUp ? caughtUp.lsn : 0,
     };
   }
@@ -40,11 +45,15 @@ export class WalFetcher {
    * (R12). The upstream has removed these segments, so no walreceiver writes to them.
    */
   async fetchWal({ epoch, fromLsn, toLsn }: StepOf<"fetch_wal">): Promise<void> {
-    const { pg, ports, log, store, saved: { upstream }, nowMs: startMs } = this.ctx;
+    const { pg, ports, log, store } = this.ctx;
+    const { upstream } = this.ctx.saved;
+    const startMs = this.ctx.nowMs;
     const { activity } = this.rejoin.state;
     const last = activity.kind === "fetching" ? activity : null;
     if (!last) log("info", "The upstream has removed WAL that this standby needs: taking it from the archive");
-    const endLsn = Math.max(toLsn, ports.reportOf(upstream?.id ?? 0)?.position?.lsn ?? 0);
+    // The end is used only to show progress, so the requested range will do if the upstream has not reported.
+    const upstreamPosition = upstream && ports.reportOf(upstream.id)?.position;
+    const endLsn = upstreamPosition ? Math.max(toLsn, upstreamPosition.lsn) : toLsn;
     const isRepeated = last?.lastLsn === fromLsn;
     // An archive that has made no progress for too long is treated like one that lacks the WAL.
     const hasStalled = last !== null && last.stalledMs >= MAX_STALLED_FETCH_MS;
@@ -79,17 +88,19 @@ export class WalFetcher {
     );
     await store.update({ epoch: catchUp.epoch });
 
-    // The history file arrives only with WAL of its timeline. Otherwise a promotion before the fork would name that
-    // timeline as its parent.
+    // Install the history file only together with WAL of its timeline. Otherwise a promotion before the fork would name
+    // that timeline as its parent.
     if (await pg.wal.history(timeline) === null) {
-      // A start aims at the newest timeline, also if the running server aims at that of a failed takeover.
+      // The running server may be recovering towards the timeline of a failed promotion. A restart makes it choose the
+      // newest timeline again.
       await this.server.stop("fast", `Its WAL goes on with timeline ${timeline}`);
+      // Recovery tries timeline numbers in sequence and stops at a gap, so the skipped ones need files too (R17).
       if (timeline > await pg.wal.newestTimeline()) await pg.wal.createFillerHistory(timeline);
       await pg.wal.putWalFile(history);
     }
 
     for (const segment of segments) await pg.wal.putWalFile(segment);
-    // An observation that began before the last file was there must not pass for the seal (R12).
+    // Discard any observation that began before the last file was written. It would seal with too low a position.
     this.ctx.dataChanged();
     this.rejoin.apply({ kind: "caught_up", catchUp, lsn: endLsn });
     log(
@@ -99,7 +110,7 @@ export class WalFetcher {
     );
   }
 
-  /** Copies the archived segment that has an LSN, for a rewind. Returns false if it can't. */
+  /** Copies the archived segment that contains `lsn`, for a rewind. Returns false if it can't. */
   async restoreSegment(epoch: Epoch, lsn: Lsn): Promise<boolean> {
     const { pg, ports, warn } = this.ctx;
     if (!ports.hasArchive()) return false;
@@ -119,8 +130,8 @@ export class WalFetcher {
   }
 
   /**
-   * Waits for a read, with a timeout. A new attempt, or the end of a catch-up, ends the wait: sealing must not wait for
-   * the archive or a lost member.
+   * Waits for a read, and throws on a timeout. It also throws as soon as the epoch or the catch-up changes, because a
+   * failover must not wait for the archive or a lost node. The read is not cancelled, but its result is dropped.
    */
   async #awaitWal<T>(epoch: Epoch, fromLsn: Lsn, reading: Promise<T>): Promise<T> {
     const { ports, clock, scope, deadlines } = this.ctx;
@@ -128,7 +139,9 @@ export class WalFetcher {
     const catchUpOf = ({ phase }: ClusterState): CatchUp | null => phase.kind === "sealing" ? phase.catchUp : null;
     const catchUp = catchUpOf(ports.state());
     waiting.defer(ports.onChange(() => {
-      if (newestEpoch(ports.state()) !== epoch || catchUpOf(ports.state()) !== catchUp) waiting.abort();
+      const state = ports.state();
+      const isObsolete = newestEpoch(state) !== epoch || catchUpOf(state) !== catchUp;
+      if (isObsolete) waiting.abort();
     }));
     const read = await withTimeout(reading, { clock, timeoutMs: deadlines.walFetchMs, signal: waiting.signal });
     if (read) return read.value;

@@ -3,6 +3,8 @@
  * their upstream. An unused slot never advances, so it is moved to the position that its member reports. Errors are
  * only logged, because slots must never block a failover.
  *
+ * Rule numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import { type Lsn, messageOf } from "../../../base/mod.ts";
@@ -11,14 +13,8 @@ import type { Context } from "../core/context.ts";
 
 /** Moves the slots of members that stream elsewhere, and fits the limit of all slots to the disk. */
 export async function retainWal(ctx: Context, epoch: Epoch): Promise<void> {
-  const { options: { id }, pg, ports, state, log } = ctx;
-  const positions = new Map<string, Lsn>();
-  for (const other of state.members.keys()) {
-    const report = ports.reportOf(other);
-    const streamsElsewhere = ports.isStreaming(other, epoch) && report?.following?.upstream !== id;
-    const isOnHistory = other === currentPrimary(state)?.id || streamsElsewhere;
-    if (other !== id && isOnHistory && report?.position) positions.set(slotName(other), report.position.lsn);
-  }
+  const { pg, log } = ctx;
+  const positions = unusedSlotPositions(ctx, epoch);
   try {
     if (positions.size > 0) await pg.slots.advanceSlots(positions);
     await pg.fitRetention(neededBytes(ctx));
@@ -27,7 +23,25 @@ export async function retainWal(ctx: Context, epoch: Epoch): Promise<void> {
   }
 }
 
-/** How far the k-th best connected standby of the sync rule is behind this primary. */
+/** The positions to which unused slots can advance, by slot name. `epoch` identifies the current primary's term. */
+function unusedSlotPositions({ options, ports, state }: Context, epoch: Epoch): Map<string, Lsn> {
+  const positions = new Map<string, Lsn>();
+  for (const id of state.members.keys()) {
+    const report = ports.reportOf(id);
+    if (id === options.id || !report?.position) continue;
+
+    // Any other member either advances its slot by streaming from this node, or may need the WAL to rejoin.
+    const isPrimary = id === currentPrimary(state)?.id;
+    const streamsElsewhere = ports.isStreaming(id, epoch) && report.following?.upstream !== options.id;
+    if (isPrimary || streamsElsewhere) positions.set(slotName(id), report.position.lsn);
+  }
+  return positions;
+}
+
+/**
+ * How much WAL must be retained for the standbys that commits depend on. If commits wait for k synchronous standbys,
+ * that is the largest lag among the k most advanced connected ones. It is 0 if there are none, and on a standby.
+ */
 function neededBytes({ server, state }: Context): number {
   const rule = newestRule(state);
   if (server?.kind !== "primary" || !rule?.required) return 0;

@@ -2,6 +2,9 @@
  * The barrier is a test commit that k standbys of a sync rule must flush (R20). WAL is sequential, so they then have
  * every earlier commit too. Only after that may clients connect to a new primary, and older sync rules be retired.
  *
+ * A sync rule names the synchronous standbys, and the number k of them that must flush each commit. The placeholder is
+ * a value of `synchronous_standby_names` that no standby matches. Rule numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import { type Lsn, pollUntil } from "../../../base/mod.ts";
@@ -18,9 +21,9 @@ import type { SyncStandbys } from "./sync_standbys.ts";
 
 /** How long one try of the barrier lasts. */
 const BARRIER_TIMEOUT_MS = 2000;
-/** How long a commit has to be seen waiting. */
+/** The timeout for observing that a commit blocks under the placeholder. */
 const SEE_WAITING_TIMEOUT_MS = 5000;
-/** How often the barrier's holders are counted. */
+/** The poll interval for the standbys' flush positions. */
 const BARRIER_POLL_MS = 2;
 
 /** Commits barriers, and verifies that the standbys have flushed them. */
@@ -47,12 +50,15 @@ export class Barrier {
   }
 
   /**
-   * Commits a transaction, and waits until k of the rule's standbys have flushed it. They then have all earlier WAL too
-   * (R20). `after` is a running promotion, for which the commit waits.
+   * Commits a transaction, and waits until k of the rule's standbys have flushed it. Throws on a timeout, and can then
+   * be retried. With `seeWaiting`, it first verifies that PostgreSQL makes commits wait at all.
+   *
+   * @param after A running promotion, for which the commit waits.
    */
   async commit({ rule, seeWaiting }: Omit<StepOf<"barrier">, "kind">, after?: Promise<void>): Promise<void> {
-    const { pg, log, clock, scope: { signal } } = this.#ctx;
-    // A commit that returns proves nothing if PostgreSQL still ignores the list of standbys (T8).
+    const { pg, log, clock } = this.#ctx;
+    const { signal } = this.#ctx.scope;
+    // After `synchronous_standby_names` was empty, commits ignore a new value until the checkpointer publishes it (T8).
     if (seeWaiting) await this.#verifyStandbyList(rule);
     const timeoutMs = BARRIER_TIMEOUT_MS;
     const { lsn } = await pg.barrier({ timeoutMs, after }).catch((error) => {
@@ -62,6 +68,7 @@ export class Barrier {
       throw new InstanceError("timeout", "Its first commit waits for a standby to confirm it");
     });
 
+    // Check in pg_stat_replication that the standbys which flushed the record are those of this rule.
     const checkHolders = async (): Promise<true | null> => {
       const holders = await this.#countHolders(rule, lsn);
       return holders >= rule.required ? true : null;
@@ -94,6 +101,7 @@ export class Barrier {
       await this.syncStandbys.applyRule(null);
       const isEnforced = await pg.isCommitWaiting(limit).catch((error) => {
         if (!lacksTransactionIds(error)) throw error;
+        // No commit is possible near wraparound, so make sure that the checkpointer has published the list instead.
         return pg.isListPublished(limit);
       });
       if (!isEnforced) throw new Error("Could not check that commits wait for standbys");
@@ -116,7 +124,10 @@ export class Barrier {
     const holders = new Set<string>();
     for (const { name, flushLsn } of replication) {
       const named = parseApplicationName(name);
-      if (named?.epoch !== rule.epoch || (flushLsn ?? 0) < lsn) continue;
+      const hasFlushed = flushLsn !== null && flushLsn >= lsn;
+      // A standby whose name has another epoch (a primary's term) does not count. In a failover it would report its
+      // position in that epoch, and could lose to a node with less WAL (R3).
+      if (named?.epoch !== rule.epoch || !hasFlushed) continue;
       if (hasDataDir(rule.standbys, named.copy)) holders.add(name);
     }
     return holders.size;

@@ -2,36 +2,47 @@
  * The last step of a takeover: records in the Raft log that the barrier has passed, and admits clients. If the epoch
  * has ended meanwhile, the command is refused and the server stays closed (R20).
  *
+ * An epoch is the term of one primary. The barrier is that primary's test commit, which shows that enough synchronous
+ * standbys have all of its WAL. Rule numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import { type Epoch, recordOf } from "../../cluster/mod.ts";
 import type { StepOf } from "../../policy/mod.ts";
 import type { ServerParts } from "../steps/parts.ts";
 
-/** If the winner last served this much earlier than the leader thinks, nobody has seen when writes stopped. */
+/** If this node stopped serving more than this long before the recorded start of an outage, that start is wrong. */
 const UNOBSERVED_DOWNTIME_MS = 10_000;
 
-/** Commits `opened` after k standbys hold the barrier commit. PostgreSQL accepts clients only after that (R20). */
+/**
+ * Commits `opened`, and only then lets PostgreSQL accept clients. Throws if the command is refused.
+ *
+ * @param barrierPassedAtMs When the barrier passed, on the monotonic clock.
+ */
 export async function announceOpening(
   parts: ServerParts,
   { epoch, rule }: StepOf<"announce_opening">,
   barrierPassedAtMs: number,
 ): Promise<void> {
   const { ctx, files } = parts;
-  const { pg, ports, store, log, nowMs, options: { id }, saved: { incarnation } } = ctx;
+  const { pg, ports, store, log, nowMs } = ctx;
+  const { id } = ctx.options;
+  const { incarnation } = ctx.saved;
   if (incarnation === null) throw new Error("This node has no valid data directory");
   const atMs = ports.wallMs();
+  const barrierAgeMs = nowMs - barrierPassedAtMs;
   const proposed = ports.propose({
     type: "opened",
     epoch,
     winner: { id, incarnation },
     rule,
-    barrierAtMs: Math.round(atMs - (nowMs - barrierPassedAtMs)),
+    barrierAtMs: Math.round(atMs - barrierAgeMs),
     gapMs: downtimeBefore(parts, epoch, atMs),
     atMs,
   });
 
-  // The open pg_hba.conf is written while the proposal is pending, but reloaded only after it is committed.
+  // To shorten the outage, pg_hba.conf is written while the proposal is pending, but reloaded only after it is
+  // committed. Until then the loaded file is recorded as unknown, so that a failure does not leave it marked as closed.
   files.recordLoaded({ hba: null });
   const [result] = await Promise.all([proposed, files.write({ hba: "open" })]);
   if (result.kind === "refused") throw new Error(result.why);
@@ -50,5 +61,6 @@ function downtimeBefore({ ctx, reports }: ServerParts, epoch: Epoch, openedAtMs:
   const downtimeMs = Math.max(0, Math.round(openedAtMs - record.lostAtMs));
   // After a stop of all nodes, the leader counts only from its own start.
   const sinceServedMs = nowMs - reports.servedAtMs;
-  return sinceServedMs <= downtimeMs + UNOBSERVED_DOWNTIME_MS ? downtimeMs : null;
+  const wasFullyObserved = sinceServedMs <= downtimeMs + UNOBSERVED_DOWNTIME_MS;
+  return wasFullyObserved ? downtimeMs : null;
 }

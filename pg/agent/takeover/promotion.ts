@@ -1,6 +1,9 @@
 /**
- * Promotes the winner of an epoch to its granted timeline, and commits the fork point to the Raft log (R17, R19). The
- * server stays closed to clients throughout.
+ * Promotes the local standby, and commits the fork point of its new timeline to the Raft log (R17, R19).
+ *
+ * The leader's grant appoints this node as the primary for one term, or epoch. It assigns the timeline, and records the
+ * WAL position for which the node was chosen. The server stays closed to clients until it has passed the barrier, a
+ * test commit that the standbys named in the sync rule must flush. Rule numbers refer to docs/internals/rules.md.
  *
  * @module
  */
@@ -59,12 +62,14 @@ export class Promotion {
   /** Queues the barrier behind a promotion, if it needs no preparation. After any failure, a later step retries. */
   async #tryEarlyBarrier(promoted: Promise<void>): Promise<void> {
     const rule = newestRule(this.#ctx.state);
-    if (rule === null || rule.standbys.length < rule.required) return;
+    if (rule === null) return;
+    const hasEnoughStandbys = rule.standbys.length >= rule.required;
+    if (!hasEnoughStandbys) return;
     const isEnforced = this.#files.rendered.rule === rule.number && this.#files.view().standbyList === "enforced";
     if (isEnforced) await this.barrier.commit({ rule, seeWaiting: false }, promoted).catch(this.#ctx.debug);
   }
 
-  /** Promotes to the timeline of the grant (R17, R19). The guard begins while PostgreSQL is busy with it (R8). */
+  /** Promotes to `timeline`, and starts the guard process, which stops the primary if the agent dies (R8). */
   async #promote(timeline: Timeline): Promise<void> {
     const { pg, log, server } = this.#ctx;
     const toLower = await this.#prepareLowering();
@@ -72,6 +77,8 @@ export class Promotion {
     if (toLower.length > 0 || mustAvoidHotStandby) {
       await this.#promoteWithRestart(timeline, toLower);
     } else {
+      // PostgreSQL takes the first timeline number without a history file, so fill the numbers below the granted one.
+      // That is skipped if an earlier try is still promoting.
       if (!await this.#observer.standby.isPromoting()) await pg.wal.createFillerHistory(timeline);
       const timeoutMs = this.#ctx.deadlines.promotionMs;
       if (server?.kind === "standby") await this.#observer.standby.beginPromotion(server);
@@ -83,9 +90,13 @@ export class Promotion {
     log("info", `Promoted to timeline ${timeline}`);
   }
 
-  /** In a switchover, writes the newest parameters and returns those that the promotion is to lower (T30). */
+  /**
+   * In a switchover, writes the newest parameters and returns the names of those to lower. A hot standby needs limits
+   * such as `max_connections` to be at least as high as its primary's, so only a promotion can lower them (T30).
+   */
   async #prepareLowering(): Promise<readonly string[]> {
-    const { pg, state, saved: { epoch } } = this.#ctx;
+    const { pg, state } = this.#ctx;
+    const { epoch } = this.#ctx.saved;
     if (this.#loweringFailedEpoch === epoch || recordOf(state, epoch)?.kind !== "switchover") return [];
     await this.#parameters.prepareStart();
     return await pg.files.settingsToLower();
@@ -97,7 +108,8 @@ export class Promotion {
    * already on disk and bind the restarted server, even if the agent dies meanwhile.
    */
   async #promoteWithRestart(timeline: Timeline, toLower: readonly string[]): Promise<void> {
-    const { pg, log, saved: { epoch } } = this.#ctx;
+    const { pg, log } = this.#ctx;
+    const { epoch } = this.#ctx.saved;
     const names = toLower.join(", ");
     const lowers = toLower.length > 0;
     if (lowers) log("info", `Restarting PostgreSQL during the promotion to lower ${names}`);
@@ -109,6 +121,7 @@ export class Promotion {
       );
     } catch (error) {
       if (!lowers) throw error;
+      // The next try keeps the higher values, so that the lower ones cannot prevent the promotion.
       this.#loweringFailedEpoch = epoch;
       const fault = `${names} could not be lowered: ${messageOf(error)}`;
       this.#parameters.recordFault(fault);
@@ -121,14 +134,17 @@ export class Promotion {
 
   /** Commits the fork point of the new timeline. Later positions belong to this epoch (R14). */
   async announcePromotion(epoch: Epoch, timeline: Timeline): Promise<void> {
-    const { pg, ports, state, store, options: { id }, saved: { incarnation } } = this.#ctx;
+    const { pg, ports, state, store } = this.#ctx;
+    const { id } = this.#ctx.options;
+    const { incarnation } = this.#ctx.saved;
     const grant = grantOf(state, epoch);
+    // A primary that restarts after a clean shutdown keeps its timeline, so no history file marks the new epoch (R42).
     const switchLsn = grant && continuesTimeline(state, grant)
       ? grant.startLsn
       : (await pg.wal.history(timeline))?.switchLsn;
     if (switchLsn === undefined || incarnation === null) throw new Error(`There is no history of timeline ${timeline}`);
-    if (switchLsn < (grant?.startLsn ?? 0)) {
-      // Acknowledged commits may be missing, so this data must neither open nor win again (R13).
+    if (grant && switchLsn < grant.startLsn) {
+      // Acknowledged commits may be missing. Mark the data so that it can neither open nor be promoted again (R13).
       await store.enterEpoch(UNGRANTED);
       throw new Error(
         `Recovery ended at ${formatLsn(switchLsn)}, before the position that won the epoch: check this node's disk`,

@@ -2,6 +2,9 @@
  * Applies a sync rule to PostgreSQL's `synchronous_standby_names`. The new list is not relied on until a barrier has
  * passed under it (R18, R20).
  *
+ * A sync rule names the synchronous standbys of an epoch (one primary's term), and how many must flush each commit. A
+ * barrier is a test commit that so many of them have flushed. Rule numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import { describeQuorum } from "../../../base/mod.ts";
@@ -41,9 +44,13 @@ export class SyncStandbys {
     const changed = await files.write({ names });
     // The list in effect is unknown until the reload is confirmed.
     if (changed) files.recordLoaded({ rule: null });
+    // This also repeats a reload that failed in an earlier call, when the file is already up to date.
     if (files.rendered.rule === null) await files.reloadSettings();
+    // After an empty list, commits ignore the next one until the checkpointer publishes it. So that one must be
+    // verified before it is relied on (T8).
     if (names === "") files.distrustStandbyList();
     if (rule) await this.#terminateOldSenders(rule);
+    // Recorded last, so that no barrier starts while an old walsender is left. Number 0 stands for the placeholder.
     files.recordLoaded({ rule: rule?.number ?? 0 });
     if (rule && changed) log("info", `Commits wait for ${describeWait(this.#ctx.state, rule)}`);
   }
@@ -74,12 +81,12 @@ export class SyncStandbys {
     const { state, pg } = this.#ctx;
     if (!isRuleChanging(state)) return;
     const { replication } = await pg.status.observe(SHORT_QUERY);
-    await pg.sessions.terminateWalSenders(
-      replication.map(({ name }) => name).filter((name) => {
-        const named = parseApplicationName(name);
-        return named !== null && mustReconnect(state, rule, named.copy);
-      }),
-    );
+    const isOutdated = (applicationName: string): boolean => {
+      const standby = parseApplicationName(applicationName);
+      // Replication clients outside the cluster are in no list, so they cannot release a commit.
+      return standby !== null && mustReconnect(state, rule, standby.copy);
+    };
+    await pg.sessions.terminateWalSenders(replication.map(({ name }) => name).filter(isOutdated));
   }
 }
 
