@@ -1,6 +1,8 @@
 /**
  * Chooses the node that creates the cluster's first database, or whose existing database is adopted (R34).
  *
+ * Rule numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import { type ClusterState, DEFAULT_SITE, type MemberId, siteOf } from "../cluster/mod.ts";
@@ -8,40 +10,53 @@ import { currentReport, type Decision, isAgentUnreachable, type PolicyInput, wai
 
 /** How long the leader waits for all members to report before it appoints a bootstrap node. */
 const GATHER_MS = 500;
-/** How long a bootstrap node in another site waits for one in the site main. */
+/** How long the leader waits for a candidate in the default site before it appoints one elsewhere. */
 const SITE_GATHER_MS = 5000;
-/** The same wait for an adoption. It is longer, so that a second existing database is not overlooked. */
+/** Replaces `GATHER_MS` in an adoption. It is longer, so that a second existing database is not overlooked. */
 const ADOPTION_GATHER_MS = 5000;
 
 /** Appoints exactly one member to create the database or to adopt its existing one (R34). */
 export function decideDatabaseBootstrap(state: ClusterState, input: PolicyInput): Decision {
   if (isAdopting(input)) return decideAdoption(state, input);
   const { phase } = state;
+  return phase.kind === "bootstrapping"
+    ? superviseBootstrap(state, phase, input)
+    : decideFirstAppointment(state, input);
+}
+
+/** Waits for the appointed node to create the database, and appoints another one if it fails or disappears. */
+function superviseBootstrap(
+  state: ClusterState,
+  { bootstrapNode, attempt }: Extract<ClusterState["phase"], { kind: "bootstrapping" }>,
+  input: PolicyInput,
+): Decision {
+  const isUnreachable = isAgentUnreachable(bootstrapNode, input, input.settings.agentGraceMs);
+  const hasFailed = input.observations.get(bootstrapNode)?.report?.state === "failed";
+  if (!isUnreachable && !hasFailed) return wait({ kind: "initializing", member: bootstrapNode });
+
+  // Replacing a node that is merely slow is safe: only one database is committed, and the other is moved aside.
+  const next = bootstrapCandidates(state, input).find((id) => id !== bootstrapNode);
+  if (next === undefined) return wait({ kind: "awaits_bootstrap_node", member: bootstrapNode });
+  return {
+    command: { type: "appoint", bootstrapNode: next, after: attempt },
+    findings: [{ kind: "bootstrap_node_lost", member: bootstrapNode }],
+  };
+}
+
+/** Appoints the candidate with the lowest ID, preferably in the default site, once all have had time to report. */
+function decideFirstAppointment(state: ClusterState, input: PolicyInput): Decision {
   const candidates = bootstrapCandidates(state, input);
-  if (phase.kind === "bootstrapping") {
-    const { bootstrapNode, attempt } = phase;
-    const isLost = isAgentUnreachable(bootstrapNode, input, input.settings.agentGraceMs) ||
-      input.observations.get(bootstrapNode)?.report?.state === "failed";
-    if (!isLost) return wait({ kind: "initializing", member: bootstrapNode });
+  const inDefaultSite = candidates.find((id) => siteOf(state.members.get(id)) === DEFAULT_SITE);
+  const preferred = inDefaultSite ?? candidates[0];
+  if (preferred === undefined) return wait({ kind: "no_bootstrap_node" });
 
-    const next = candidates.find((id) => id !== bootstrapNode);
-    if (next === undefined) return wait({ kind: "awaits_bootstrap_node", member: bootstrapNode });
-    return {
-      command: { type: "appoint", bootstrapNode: next, after: attempt },
-      findings: [{ kind: "bootstrap_node_lost", member: bootstrapNode }],
-    };
-  }
+  const areAllAlive = input.raftMembers.every((id) => input.observations.get(id)?.agent === "alive");
+  if (!areAllAlive && input.phaseMs < GATHER_MS) return wait({ kind: "gathering" });
 
-  const inMain = candidates.find((id) => siteOf(state.members.get(id)) === DEFAULT_SITE);
-  const first = inMain ?? candidates[0];
-  const isIncomplete = input.raftMembers.some((id) => input.observations.get(id)?.agent !== "alive");
-  if (first === undefined) return wait({ kind: "no_bootstrap_node" });
-  if (isIncomplete && input.phaseMs < GATHER_MS) return wait({ kind: "gathering" });
-
-  // The bootstrap node's site gets the primary and the votes, so the fastest node must not decide that.
-  const mayBeOvertaken = inMain === undefined && candidates.length < input.raftMembers.length;
-  if (mayBeOvertaken && input.phaseMs < SITE_GATHER_MS) return wait({ kind: "gathering" });
-  return appoint(first);
+  // The bootstrap node's site gets the primary and the Raft votes, which should not depend on who starts first.
+  const mayFindBetterSite = inDefaultSite === undefined && candidates.length < input.raftMembers.length;
+  if (mayFindBetterSite && input.phaseMs < SITE_GATHER_MS) return wait({ kind: "gathering" });
+  return appoint(preferred);
 }
 
 /**
@@ -51,15 +66,14 @@ export function decideDatabaseBootstrap(state: ClusterState, input: PolicyInput)
 function decideAdoption(state: ClusterState, input: PolicyInput): Decision {
   const { phase } = state;
   if (phase.kind === "bootstrapping") return wait({ kind: "adopting", member: phase.bootstrapNode });
-  const withDatabase = [...input.observations]
-    .filter(([, { report }]) => report?.adopts === true)
-    .map(([id]) => id)
+  const withDatabase = [...input.observations.keys()]
+    .filter((id) => input.observations.get(id)?.report?.adopts === true)
     .sort((a, b) => a - b);
   if (withDatabase.length > 1) return wait({ kind: "several_databases", members: withDatabase });
 
-  const isIncomplete = input.raftMembers.some((id) => !currentReport(input.observations, id));
-  if (isIncomplete && input.phaseMs < ADOPTION_GATHER_MS) return wait({ kind: "gathering" });
-  const [bootstrapNode] = bootstrapCandidates(state, input).filter((id) => withDatabase.includes(id));
+  const lacksReports = input.raftMembers.some((id) => !currentReport(input.observations, id));
+  if (lacksReports && input.phaseMs < ADOPTION_GATHER_MS) return wait({ kind: "gathering" });
+  const bootstrapNode = bootstrapCandidates(state, input).find((id) => withDatabase.includes(id));
   return bootstrapNode === undefined ? wait({ kind: "awaits_adoption" }) : appoint(bootstrapNode);
 }
 
@@ -72,6 +86,7 @@ function bootstrapCandidates({ members }: ClusterState, { observations }: Policy
   return [...members.keys()].sort((a, b) => a - b).filter((id) => currentReport(observations, id)?.state === "stopped");
 }
 
+/** The first appointment. `after` is the number of the appointment that it replaces, so here it is 0. */
 function appoint(bootstrapNode: MemberId): Decision {
   return { command: { type: "appoint", bootstrapNode, after: 0 }, findings: [] };
 }

@@ -2,6 +2,12 @@
  * Decides which sealed nodes of an attempt may become primary (R16). Safety needs only that the winner has the highest
  * position in a set that covers every sync rule. This module picks such a set, and `choose_winner.ts` breaks ties.
  *
+ * An attempt is the search for the next primary, its winner. A node is sealed once it has stopped receiving WAL and
+ * reported its final position. A set of sealed nodes covers a sync rule (k of these standbys must flush each commit) if
+ * it must hold every commit that was acknowledged under that rule.
+ *
+ * Rule numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import type { Lsn } from "../../base/mod.ts";
@@ -30,15 +36,15 @@ import {
 /** A member that is sealed for the current attempt. */
 export interface SealedMember {
   readonly member: DatabaseNode;
+  /** Its data directory. A clone gives the same member a new one. */
   readonly copy: DataDirId;
   readonly position: Position;
   readonly replayLsn: Lsn;
+  /** Whether its agent still reports, and is not shutting down. */
   readonly isAlive: boolean;
   /** Whether its PostgreSQL runs as a standby. */
   readonly isRunning: boolean;
-  /**
-   * Whether it is stopped after a primary's clean shutdown. If neither holds, it needs a recovery of unknown length.
-   */
+  /** Whether it is a primary that has shut down cleanly. Any other stopped server needs crash recovery. */
   readonly isShutDown: boolean;
   /** Whether no client can log in on this member. */
   readonly refusesLogins: boolean;
@@ -65,6 +71,8 @@ const PERSISTENT_FAILURES: readonly EpochEndReason[] = [
  * could not open, and a primary that just had a persistent failure are left out if the others cover every sync rule.
  * WAL that only they hold was never acknowledged (R2), and otherwise the cluster could wait for them, or see them fail
  * again, forever.
+ *
+ * @param others Sealed members that count towards coverage, but cannot win.
  */
 export function selectCandidates(
   state: ClusterState,
@@ -74,31 +82,40 @@ export function selectCandidates(
   coverage: Coverage,
 ): readonly SealedMember[] {
   const alive = all.filter(({ isAlive }) => isAlive);
+  // The operator has accepted a loss, so coverage is not required.
   if (coverage === "forced") return hasPossibleWinner(state, alive, coverage) ? alive : all;
 
   const failed = failedPrimaryOf(state, phase);
   const healthy = alive.filter(({ member }) => member.id !== failed);
-  const failedWinners = failuresSinceOpening(state).filter(({ reason }) => reason === "open_failed").map(({ from }) =>
-    from
-  );
-  const promising = healthy.filter(({ member: { id }, isUnreachable }) =>
-    id === targetOf(phase) || (!isUnreachable && !failedWinners.includes(id))
-  );
+  const openFailures = failuresSinceOpening(state).filter(({ reason }) => reason === "open_failed");
+  const likelyToOpen = healthy.filter(({ member, isUnreachable }) => {
+    if (member.id === targetOf(phase)) return true;
+    const hasFailedToOpen = openFailures.some((record) => record.from === member.id);
+    return !isUnreachable && !hasFailedToOpen;
+  });
 
-  // Try the most selective set first, and each set first without the nodes that need a recovery.
-  const choices = [promising, healthy, alive].flatMap((subset) => [subset.filter(isReady), subset]);
+  // Each set is contained in the next. Try the smallest first, and each first without the nodes that need recovery.
+  const choices = [likelyToOpen, healthy, alive].flatMap((subset) => [subset.filter(isReady), subset]);
   const suffices = (subset: readonly SealedMember[]): boolean => {
     const coversRules = uncoveredRules(state, [...subset.map(toSealedAt), ...others]).length === 0;
+    // The Raft log records a position that k standbys had flushed. A winner below it would lose commits (R38).
     const reachesFlushed = subset.some(({ position }) => !isBelowFlushed(state, position));
     return coversRules && reachesFlushed && hasPossibleWinner(state, subset, coverage);
   };
+  // If no subset suffices, nobody can safely be left out.
   return choices.find(suffices) ?? all;
 }
 
-/** The records of the winners that were replaced before they had opened, since a primary last did. */
+/**
+ * The history records of the winners that were replaced before they opened to clients, since the last one that did.
+ * Each record says why the epoch before it ended:
+ *
+ *     lastOpened       the last primary that opened
+ *     lastOpened + 1   why that primary was replaced
+ *     lastOpened + 2   why its successor, which never opened, was replaced
+ */
 export function failuresSinceOpening({ history }: ClusterState): HistoryRecord[] {
   const lastOpened = history.findLastIndex(({ openedAtMs }) => openedAtMs !== null);
-  // A record says why the epoch before it has ended, so the one after the opening is about an open primary.
   return history.slice(lastOpened + 2);
 }
 
@@ -115,9 +132,11 @@ export function targetOf({ attempt }: SealingPhase): MemberId | null {
 /** The primary that just had a persistent failure, or that an operator wants replaced; 0 for none. */
 export function failedPrimaryOf(state: ClusterState, phase: SealingPhase): MemberId {
   const record = recordOf(state, phase.epoch);
-  const isPersistent = record !== undefined && record.from !== targetOf(phase) &&
-    PERSISTENT_FAILURES.includes(record.reason);
-  return isPersistent ? record.from : 0;
+  if (record === undefined) return 0;
+  const formerPrimary = record.from;
+  // Being named as the target overrides the failure.
+  if (formerPrimary === targetOf(phase)) return 0;
+  return PERSISTENT_FAILURES.includes(record.reason) ? formerPrimary : 0;
 }
 
 /** Whether an eligible member among `subset` has the highest position or can catch up to it. */
@@ -134,7 +153,7 @@ export function canCatchUp(state: ClusterState, { position }: SealedMember, best
   return relationTo(state, position, best.position.epoch).kind === "prefix";
 }
 
-/** Converts a sealed member to the form stored in a grant. */
+/** Converts a sealed member to the form stored in a grant, the Raft entry that names the winner. */
 export function toSealedAt({ copy, position }: SealedMember): SealedAt & MemberPosition {
   return { ...copy, position };
 }
@@ -162,9 +181,14 @@ export function isEligible({ tags, maintenance, leaving, isRemote }: DatabaseNod
   return !tags.nofailover && !maintenance && !leaving && !isRemote;
 }
 
-/** Whether a member may win this attempt. A remote one may only if the attempt's target is in its site (R46). */
+/**
+ * Whether a member may win this attempt. One outside the primary's site may only if the attempt's target is in its
+ * site, so that the primary never moves away from the applications automatically (R46).
+ */
 export function isEligibleNow({ phase, members }: ClusterState, { isRemote, ...member }: DatabaseNode): boolean {
-  const target = phase.kind === "sealing" ? members.get(targetOf(phase) ?? 0) : undefined;
+  const targetId = phase.kind === "sealing" ? targetOf(phase) : null;
+  const target = targetId === null ? undefined : members.get(targetId);
   const isInTargetSite = target !== undefined && siteOf(target) === siteOf(member);
+  // `member` omits `isRemote`, so `isEligible` checks only the other conditions.
   return isEligible(member) && (!isRemote || isInTargetSite);
 }

@@ -2,6 +2,12 @@
  * Lets a node fetch missing WAL from another sealed node, so that it can win (R16). That is required if the most
  * advanced node is ineligible, and optional if an operator has named a target that is behind.
  *
+ * During a change of primary, each node seals: it stops receiving WAL and reports its final position. Only the highest
+ * position is sure to contain every acknowledged commit, so only a node that has it may win, that is, become primary.
+ * The target of a catch-up copies WAL files from the source's agent, and then seals again.
+ *
+ * Rule numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import { type ClusterState, comparePositions, isSameDataDir, type SealingPhase, SWITCHOVER } from "../cluster/mod.ts";
@@ -18,15 +24,11 @@ export function decideRequiredCatchUp(
   { observations }: PolicyInput,
 ): Decision {
   const { epoch, catchUp } = phase;
-  const candidates = eligible.filter((candidate) => canCatchUp(state, candidate, best));
-  const runnerUp = mostAdvanced(candidates);
-  const closest = candidates.filter(({ position }) =>
-    runnerUp !== null && comparePositions(position, runnerUp.position) === 0
-  );
-  const target = chooseWinner(state, phase, closest);
+  const target = chooseCatchUpTarget(state, phase, eligible, best);
 
-  // A node that is shutting down cannot win, but it still serves its WAL (R30).
-  if (observations.get(best.member.id)?.agent !== "alive" || !target) {
+  // `best.isAlive` would be too strict: a node that is shutting down cannot win, but still serves its WAL.
+  const isSourceAlive = observations.get(best.member.id)?.agent === "alive";
+  if (!isSourceAlive || !target) {
     return wait({ kind: "highest_unreachable", member: best.member.id });
   }
 
@@ -42,7 +44,24 @@ export function decideRequiredCatchUp(
   };
 }
 
-/** The named target takes what it lacks from the member that would win otherwise (R32). */
+/** The node that lacks the least WAL, among those that have not diverged from `source`; null if there is none. */
+function chooseCatchUpTarget(
+  state: ClusterState,
+  phase: SealingPhase,
+  eligible: readonly SealedMember[],
+  source: SealedMember,
+): SealedMember | null {
+  const candidates = eligible.filter((candidate) => canCatchUp(state, candidate, source));
+  const closest = mostAdvanced(candidates);
+  if (closest === null) return null;
+  const tied = candidates.filter(({ position }) => comparePositions(position, closest.position) === 0);
+  return chooseWinner(state, phase, tied);
+}
+
+/**
+ * Lets the operator's target fetch its missing WAL from `winner`, the member that would win otherwise (R32). Returns
+ * null if no catch-up is needed or possible, in which case the caller proceeds with `winner`.
+ */
 export function decideOptionalCatchUp(
   state: ClusterState,
   phase: SealingPhase,
@@ -52,10 +71,12 @@ export function decideOptionalCatchUp(
 ): Decision | null {
   const id = targetOf(phase);
   if (id === null || id === winner.member.id) return null;
+  // The cluster has no primary meanwhile, so the target gets only a limited time.
   if (input.phaseMs >= SWITCHOVER.successorMs) return null;
 
   const { epoch, catchUp } = phase;
   const finding: PolicyFinding = { kind: "catching_up", member: id, source: winner.member.id };
+  // Check this first: a target that is already catching up is not sealed, and so is not among the candidates.
   if (catchUp?.target.id === id) {
     const isAlive = input.observations.get(id)?.agent === "alive";
     return isAlive ? wait(finding) : null;
@@ -77,7 +98,8 @@ export function decideOptionalCatchUp(
 export function abandonCatchUp({ epoch, catchUp }: SealingPhase, input: PolicyInput): Decision | null {
   if (!catchUp) return null;
   const isLate = catchUp.isOptional && input.phaseMs >= SWITCHOVER.successorMs;
-  if (!isLate && !isAgentUnreachable(catchUp.source.id, input, input.settings.staleMs)) return null;
+  const isSourceLost = isAgentUnreachable(catchUp.source.id, input, input.settings.staleMs);
+  if (!isLate && !isSourceLost) return null;
   return {
     command: { type: "catch_up", epoch, catchUp: null },
     findings: [{ kind: "catch_up_lost", member: catchUp.target.id, source: catchUp.source.id }],

@@ -2,6 +2,10 @@
  * Breaks ties between candidates that have the same WAL position (R16). Any of them would be safe to promote, so
  * everything here is preference. The same table explains the choice in the history.
  *
+ * The candidates are sealed, which means that they receive no more WAL. The winner becomes the next primary.
+ *
+ * Rule numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import {
@@ -18,7 +22,7 @@ import {
 import { failedPrimaryOf, isEligibleNow, isReady, type SealedMember, targetOf } from "./candidates.ts";
 
 /** A replay backlog up to this size takes negligible time. */
-const READY_BYTES = 1 << 24;
+const NEGLIGIBLE_BACKLOG_BYTES = 16 * 1024 * 1024;
 
 /** One tie-breaker. */
 interface Preference {
@@ -31,27 +35,36 @@ interface Preference {
 /** What decides among equal positions, most important first (R16). */
 function preferences(state: ClusterState, phase: SealingPhase): Preference[] {
   const formerPrimary = newestGrant(state)?.winner;
+  const formerPrimaryNode = formerPrimary ? state.members.get(formerPrimary.id) : undefined;
   const preferredZone = newestConfig(state)?.cluster.preferredZone ?? null;
   const wasPrimary = ({ copy }: SealedMember): boolean => isSameDataDir(copy, formerPrimary);
   return [
     { lacks: "not_target", score: ({ member }) => member.id === targetOf(phase) },
+    // Avoid a node that is likely to fail, or that cannot serve clients at once.
     { lacks: "just_failed", score: ({ member }) => member.id !== failedPrimaryOf(state, phase) },
     { lacks: "stopped", score: ({ isRunning }) => isRunning },
     { lacks: "unreachable", score: ({ isUnreachable }) => !isUnreachable },
     { lacks: "refuses_logins", score: ({ refusesLogins }) => !refusesLogins },
     // In a switchover, the old primary wins only if no other member can.
     { lacks: "steps_down", score: (candidate) => phase.attempt.kind !== "planned" || !wasPrimary(candidate) },
+    // Preserve logical replication, and keep the downtime short: a promotion first replays all WAL.
     { lacks: "fewer_slots", score: ({ logicalSlots }) => logicalSlots ?? 0 },
-    { lacks: "replay_backlog", score: ({ position, replayLsn }) => position.lsn - replayLsn <= READY_BYTES },
+    {
+      lacks: "replay_backlog",
+      score: ({ position, replayLsn }) => position.lsn - replayLsn <= NEGLIGIBLE_BACKLOG_BYTES,
+    },
+    // Follow the operator's configuration.
     { lacks: "lower_priority", score: ({ member }) => member.tags.failoverPriority },
     { lacks: "other_zone", score: ({ member }) => member.zone === preferredZone },
+    // Move the primary as little as possible.
     { lacks: "not_former_primary", score: wasPrimary },
-    { lacks: "further_away", score: ({ member }) => nearness(member, state.members.get(formerPrimary?.id ?? 0)) },
+    { lacks: "further_away", score: ({ member }) => nearness(member, formerPrimaryNode) },
+    // IDs are unique, so no tie remains.
     { lacks: "higher_id", score: ({ member }) => -member.id },
   ];
 }
 
-/** Chooses among equal positions. */
+/** Chooses among `top`, whose members must all be eligible and have the same position; null if it is empty. */
 export function chooseWinner(
   state: ClusterState,
   phase: SealingPhase,
@@ -68,7 +81,7 @@ export function chooseWinner(
   return top.toSorted(compare)[0] ?? null;
 }
 
-/** Says why a sealed member has not won, for the history. */
+/** Says why a member has not won, for the history. Disqualifications take precedence over preferences. */
 export function whyNotChosen(
   state: ClusterState,
   phase: SealingPhase,

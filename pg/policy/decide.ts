@@ -2,6 +2,16 @@
  * The entry point of the leader's policy. It dispatches on the cluster's phase, and starts a failover when the primary
  * is lost.
  *
+ *     unformed -> bootstrapping -> granted -> open
+ *                                   ^   |      |
+ *                             grant |   v      | attempt
+ *                                  sealing <---+
+ *
+ * An epoch is the tenure of one primary, and an attempt ends it. While `sealing`, the nodes stop receiving WAL and
+ * report their positions. A grant names the next primary, which admits clients once the phase is `open`.
+ *
+ * Rule numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import {
@@ -31,9 +41,11 @@ const LOOP_PAUSE_MS = 5000;
  */
 export function decide(state: ClusterState, input: PolicyInput): Decision {
   const { phase } = state;
-  const command = decideUpgrade(state, input);
-  if (command || state.upgrade?.stage === "paused") {
-    return { command, findings: [{ kind: "upgrade", failure: command?.step === "fail" ? command.why : null }] };
+  // A step of a major upgrade takes precedence, and a paused upgrade suspends all other decisions.
+  const upgradeCommand = decideUpgrade(state, input);
+  if (upgradeCommand || state.upgrade?.stage === "paused") {
+    const failure = upgradeCommand?.step === "fail" ? upgradeCommand.why : null;
+    return { command: upgradeCommand, findings: [{ kind: "upgrade", failure }] };
   }
 
   switch (phase.kind) {
@@ -72,7 +84,8 @@ function decideWithPrimary(
   }
 
   if (assessment.reason === "unreachable") {
-    // If the primary may continue without the standbys that cannot reach it, that costs no session (R6, R45).
+    // The primary runs, but its synchronous standbys cannot reach it. If it may stop waiting for them, prefer that
+    // change of the sync rule, because unlike a failover it ends no session (R6, R45).
     const { command, findings } = decideActiveEpoch(state, phase, input);
     if (command?.type === "propose_rule") return { command, findings: [assessment, ...findings] };
   }
@@ -89,9 +102,11 @@ function decideAttempt(
   const { reason, detail, cause } = assessment;
   const primary = primaryId(state);
   // A plain PostgreSQL restarts after a crash, so a pause does not prevent that (R33).
+  // The incarnation identifies the data directory, and differs if that was wiped or replaced.
   const hasItsData = input.observations.get(primary)?.report?.incarnation === currentPrimary(state)?.incarnation;
   const isRestart = reason === "restart" || (state.paused && reason === "postmaster_gone");
-  if (state.paused && !(isRestart && hasItsData)) return wait(assessment, { kind: "paused" });
+  const isAllowedWhilePaused = isRestart && hasItsData;
+  if (state.paused && !isAllowedWhilePaused) return wait(assessment, { kind: "paused" });
   if (isCrashLooping(state, input)) return wait(assessment, { kind: "crash_loop" });
 
   const command: Draft<AttemptCommand> = {

@@ -2,6 +2,10 @@
  * The input and the output of the leader's `decide()`: observations of the agents go in, and a command with its
  * explanation comes out.
  *
+ * Each member's agent manages its PostgreSQL and streams reports to the Raft leader. An epoch is one primary's tenure.
+ *
+ * Rule numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import {
@@ -31,6 +35,7 @@ export interface Observation {
   readonly absentMs: number;
   /** Its process has connected, and has sent no report since: it may still be confirming its state (R15). */
   readonly isStarting?: true;
+  /** Its last report, however old; null before the first. Use {@linkcode currentReport} for a recent one. */
   readonly report: AgentReport | null;
   /** What it last reported as a primary. The reports of a server that stops no longer have that (R30). */
   readonly asPrimary?: PrimaryReport;
@@ -64,6 +69,7 @@ export interface PolicyInput {
  */
 export type PrimaryAssessment =
   | { readonly kind: "fine" }
+  /** Its agent is alive, but has not yet reported on the data directory that was made primary. */
   | { readonly kind: "watch"; readonly why: "unreported" }
   /** It has failed, but no other node would do better. */
   | { readonly kind: "watch"; readonly why: "others_failed" | "no_successor"; readonly failure: PrimaryFailure }
@@ -101,31 +107,41 @@ export type PolicyFinding =
       | "no_bootstrap_node"
       /** The bootstrap waits for more nodes to report. */
       | "gathering"
+      /** The node with the database to adopt is not ready. */
       | "awaits_adoption"
+      /** No candidate has reported a WAL position. */
       | "no_data"
+      /** More nodes are expected to seal: to stop receiving WAL and report their final position. */
       | "awaits_seals"
+      /** The outgoing primary would be chosen again, so its successor gets more time. */
       | "awaits_target"
       /** A site recovery waits for the node that has the most WAL (R48). */
       | "best_copy"
+      /** Only the old primary may be chosen, and it is not ready. */
       | "restart";
   }
   | {
     readonly kind:
       | "initializing"
       | "adopting"
+      /** `member` was lost during the bootstrap, and no other node can replace it. */
       | "awaits_bootstrap_node"
       | "bootstrap_node_lost"
       /** The primary commits without `member`, its only standby (R6). */
       | "degraded"
-      /** The winner is still in crash recovery. */
+      /** `member` is to become primary, but is still in crash recovery. */
       | "recovery"
+      /** `member` has the most WAL but cannot become primary, and no other node can fetch that WAL. */
       | "highest_unreachable";
     readonly member: MemberId;
   }
+  /** `members` each have a database to adopt, or may yet give `evidence` that the old primary has lost WAL. */
   | { readonly kind: "several_databases" | "evidence"; readonly members: readonly MemberId[] }
   | { readonly kind: "catching_up" | "catch_up_lost"; readonly member: MemberId; readonly source: MemberId }
   | { readonly kind: "lacks_slots"; readonly member: MemberId; readonly slots: readonly string[] }
+  /** Commits that were acknowledged under `rules` may exist only on the `missing` members. */
   | { readonly kind: "uncovered"; readonly missing: readonly MemberId[]; readonly rules: readonly SyncRule[] }
+  /** WAL that is known to have existed is absent from a node that should have it. */
   | { readonly kind: "wal_lost"; readonly missing: readonly MemberId[]; readonly sealed: readonly MemberPosition[] }
   | { readonly kind: "chosen"; readonly member: MemberId; readonly why: WinnerReason }
   | { readonly kind: "damaged"; readonly damage: Damage }
@@ -148,7 +164,8 @@ export function wait(...findings: PolicyFinding[]): Decision {
  */
 export function isAgentUnreachable(id: MemberId, input: PolicyInput, timeoutMs = input.settings.failoverMs): boolean {
   const observation = input.observations.get(id);
-  return observation?.agent === "gone" || (observation?.silentMs ?? input.phaseMs) >= timeoutMs;
+  if (!observation) return input.phaseMs >= timeoutMs;
+  return observation.agent === "gone" || observation.silentMs >= timeoutMs;
 }
 
 /** A member's report as evidence: null once its agent has been silent for an election timeout. */
@@ -159,9 +176,12 @@ export function currentReport(observations: Observations, id: MemberId): AgentRe
 
 /** The current primary's report; null if it has not reported in this epoch. */
 export function reportOfPrimary(state: ClusterState, { observations }: PolicyInput): PrimaryReport | null {
-  const copy = currentPrimary(state);
-  const report = observations.get(copy?.id ?? 0)?.report;
-  return report?.primary?.epoch === activeEpoch(state) && report.incarnation === copy?.incarnation
-    ? report.primary
-    : null;
+  const dataDir = currentPrimary(state);
+  if (!dataDir) return null;
+  const report = observations.get(dataDir.id)?.report;
+  if (!report?.primary) return null;
+
+  const isCurrentEpoch = report.primary.epoch === activeEpoch(state);
+  const isCurrentDataDir = report.incarnation === dataDir.incarnation;
+  return isCurrentEpoch && isCurrentDataDir ? report.primary : null;
 }

@@ -2,6 +2,12 @@
  * Builds the command that grants an epoch to its winner: the new timeline, the first sync rule, and the evidence, which
  * the reducer checks again and keeps in the history.
  *
+ * An epoch is the tenure of one primary, the winner. It is chosen among the sealed members, which have stopped
+ * receiving WAL. They cover a sync rule (k of these standbys must flush each commit) if they must hold every commit
+ * that was acknowledged under it.
+ *
+ * Rule numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import {
@@ -34,15 +40,20 @@ import { firstRuleOf } from "./sync_rule.ts";
  * must not be a granted number, or its WAL would pass for the epoch's (T27).
  */
 const TIMELINE_STEP = 4;
+/** Lower than any real timeline. */
+const NO_TIMELINE = 0;
 
 /** The evidence on which a winner is chosen. */
 export interface GrantEvidence {
-  /** The candidates. */
+  /** The candidates. The winner must be one of these objects, because it is compared by identity. */
   readonly sealed: readonly SealedMember[];
   /** The members that cover rules, and can't win. */
   readonly others: readonly SealedAt[];
+  /** `forced` if commits may be lost, which an operator has accepted. */
   readonly coverage: Coverage;
+  /** The sync rules whose commits may be lost. */
   readonly uncovered: readonly SyncRule[];
+  /** The former primaries whose disks have lost WAL. */
   readonly damage: readonly Damage[];
   readonly input: PolicyInput;
 }
@@ -58,10 +69,14 @@ export function decideGrant(
   const { sealed, others, coverage, uncovered, damage, input } = evidence;
   const { copy, position } = winner;
   const archive = phase.attempt.kind === "forced" ? phase.attempt.archive : undefined;
-  // The lost site may still promote in steps of 4. This one adds 2 to the timeline ID, so that none collide (R48).
+
+  // After a forced failover to another site, the lost site may still be running and granting timelines. An offset of
+  // half a step keeps the two sequences from colliding (R48).
   const isSiteRecovery = winner.member.isRemote && coverage === "forced";
   const offset = isSiteRecovery ? TIMELINE_STEP / 2 : 0;
-  const timeline = timelineFor(state, winner, coverage, input, archive?.timeline ?? 0) + offset;
+  const archivedTimeline = archive?.timeline ?? NO_TIMELINE;
+  const timeline = timelineFor(state, winner, evidence, archivedTimeline) + offset;
+
   const why = { ...whyChosen(state, phase, winner, sealed), archive };
   return {
     command: {
@@ -91,29 +106,33 @@ function possibleLossOf(
   { coverage, damage }: GrantEvidence,
 ): PossibleLoss | null {
   if (coverage === "covered") {
+    // The rollback of a major upgrade returns to the data directory that was kept from before it.
     if (isRollingBack(state)) return { kind: "rollback" };
+    // A primary that committed without standbys (k = 0) held the only copy of the WAL that it has lost.
     return damage.some(({ wasAlone }) => wasAlone) ? { kind: "lost_alone" } : null;
   }
+
+  // A forced grant may always lose commits. Below the position that standbys had flushed, WAL is certainly missing.
   const { flushed } = state;
   return flushed && isBelowFlushed(state, position) ? { kind: "below_flushed", position, flushed } : { kind: "forced" };
 }
 
 /**
- * A timeline above all granted ones and all that were created without a grant (R17). A primary that has shut down
- * cleanly keeps its own (R42).
+ * Chooses a timeline above all that were granted, reported or archived, so that no two histories share a number (R17).
+ * The exception is a primary that has shut down cleanly and wins again. It keeps its timeline and starts without
+ * recovery, which preserves its unlogged tables (R42).
  */
 function timelineFor(
   state: ClusterState,
   { copy, position, isShutDown }: SealedMember,
-  coverage: Coverage,
-  { observations }: PolicyInput,
+  { coverage, input }: GrantEvidence,
   archived: Timeline,
 ): number {
   const last = newestGrant(state);
   const isRestart = isShutDown && coverage === "covered" && mayContinueTimeline(state, copy, position.epoch);
   if (last && isRestart && last.timeline >= archived) return last.timeline;
 
-  const reported = [...observations.values()].map(({ report }) => report?.timeline ?? 0);
+  const reported = [...input.observations.values()].map(({ report }) => report?.timeline ?? NO_TIMELINE);
   const granted = state.grants.map(({ timeline }) => timeline);
   return Math.max(1, archived, ...reported, ...granted) + TIMELINE_STEP;
 }

@@ -2,6 +2,12 @@
  * Detects a primary whose disk has lost WAL (R38). Its recovery ends early without an error, and its seal alone covers
  * its sync rule. If it won, the standbys that still have those commits would be rewound.
  *
+ * A node seals by ceasing to receive WAL and reporting its final position. Seals cover a sync rule (k of these standbys
+ * must flush each commit) if those nodes must hold every commit acknowledged under it. An epoch is the tenure of one
+ * primary.
+ *
+ * Rule numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import {
@@ -10,6 +16,7 @@ import {
   type Damage,
   type DatabaseNode,
   type DataDirId,
+  type Epoch,
   isSameDataDir,
   type MemberId,
   type Position,
@@ -25,18 +32,27 @@ import { currentReport, type PolicyFinding, type PolicyInput } from "./decision.
  * standby is ever ahead of it (R38).
  */
 export function findDamage(state: ClusterState, sealed: readonly SealedMember[]): Damage[] {
-  const { rules, flushed, grants } = state;
-  // A winner that was lost before it opened may not seal, but its grant says what it had received.
+  const known = knownPositions(state, sealed);
+  const damage: Damage[] = [];
+  for (const { copy, position } of sealed) {
+    const rulesAsPrimary = state.rules.filter((rule) => isSameDataDir(rule.primary, copy));
+    // The highest position known from this node's epochs as primary. A node that was only a standby has none.
+    const sent = known.find((candidate) => rulesAsPrimary.some(({ epoch }) => epoch === candidate.epoch));
+    if (!sent || comparePositions(position, sent) >= 0) continue;
+
+    const wasAlone = rulesAsPrimary.some(({ required }) => required === 0);
+    damage.push({ id: copy.id, position, sent, wasAlone });
+  }
+  return damage;
+}
+
+/** The WAL positions that some node is known to have reached, highest first. */
+function knownPositions({ flushed, grants }: ClusterState, sealed: readonly SealedMember[]): Position[] {
+  // A new primary that failed during its takeover may never seal, but the entry that appointed it has its position.
   const forks = grants.map(({ parent, startLsn }) => ({ epoch: parent, lsn: startLsn }));
   const known: Position[] = [...sealed.map(({ position }) => position), ...forks];
   if (flushed) known.push(flushed);
-  known.sort((a, b) => comparePositions(b, a));
-  return sealed.flatMap(({ copy, position }) => {
-    const rulesAsPrimary = rules.filter((rule) => isSameDataDir(rule.primary, copy));
-    const sent = known.find((candidate) => rulesAsPrimary.some(({ epoch }) => epoch === candidate.epoch));
-    if (!sent || comparePositions(position, sent) >= 0) return [];
-    return { id: copy.id, position, sent, wasAlone: rulesAsPrimary.some(({ required }) => required === 0) };
-  });
+  return known.sort((a, b) => comparePositions(b, a));
 }
 
 /**
@@ -48,32 +64,44 @@ export function awaitedEvidence(
   { attempt, epoch }: SealingPhase,
   sealed: readonly SealedMember[],
   others: readonly SealedAt[],
-  { observations, settings, phaseMs }: PolicyInput,
+  input: PolicyInput,
 ): MemberId[] {
+  const { settings, phaseMs } = input;
+  // Nobody is awaited if the trusted seals suffice: those of standbys, and of a clean shutdown in a switchover.
   const wasPrimary = (copy: DataDirId): boolean => state.rules.some(({ primary }) => isSameDataDir(primary, copy));
   const trusted = sealed.filter(({ copy, isShutDown }) =>
     !wasPrimary(copy) || (isShutDown && attempt.kind === "planned")
   );
   const covering = [...trusted.map(toSealedAt), ...others];
   if (uncoveredRules(state, covering).length === 0) return [];
+  // The wait is downtime, so after a limit the primary's report is accepted.
   if (phaseMs >= settings.evidenceMs) return [];
 
-  const mayStillSeal = ({ id, incarnation, stopped }: DatabaseNode): boolean => {
-    if (incarnation === null || stopped || sealed.some(({ member }) => member.id === id)) return false;
+  const unsealed = [...state.members.values()].filter(({ id }) => !sealed.some(({ member }) => member.id === id));
+  return unsealed.filter((member) => mayStillSeal(member, epoch, input)).map(({ id }) => id);
+}
 
-    const report = currentReport(observations, id);
-    const hasNothingToAdd = report &&
-      (report.sealed === epoch || report.incarnation === null || report.state === "failed");
-    if (hasNothingToAdd) return false;
+/** Whether a member without a usable position for `epoch` can be expected to report one soon. */
+function mayStillSeal(member: DatabaseNode, epoch: Epoch, { observations, settings, phaseMs }: PolicyInput): boolean {
+  const hasData = member.incarnation !== null;
+  if (!hasData || member.stopped) return false;
 
-    const observation = observations.get(id);
-    if (observation?.isStarting) return true;
-    return observation?.agent !== "gone" && (observation?.absentMs ?? phaseMs) < settings.staleMs;
-  };
-  return [...state.members.values()].filter(mayStillSeal).map(({ id }) => id);
+  const report = currentReport(observations, member.id);
+  if (report) {
+    const hasAlreadySealed = report.sealed === epoch;
+    const hasLostData = report.incarnation === null;
+    if (hasAlreadySealed || hasLostData || report.state === "failed") return false;
+  }
+
+  const observation = observations.get(member.id);
+  // A new leader may not have heard from the member yet.
+  if (!observation) return phaseMs < settings.staleMs;
+  // A restarted agent reports only after it has confirmed the cluster state, so its silence is expected.
+  if (observation.isStarting) return true;
+  return observation.agent !== "gone" && observation.absentMs < settings.staleMs;
 }
 
 /** Reports each damaged primary as a finding. */
 export function damageFindings(damage: readonly Damage[]): PolicyFinding[] {
-  return damage.map((damage) => ({ kind: "damaged", damage }));
+  return damage.map((entry) => ({ kind: "damaged", damage: entry }));
 }

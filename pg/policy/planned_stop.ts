@@ -3,6 +3,13 @@
  * planned stop from the state and the reports. PostgreSQL stops once the target is ready and the routers hold their
  * sessions, or have timed out.
  *
+ *     announced -> prepared -> target ready -> sessions held -> PostgreSQL stops
+ *
+ * A router is the proxy in front of PostgreSQL. It holds a session by making the client wait instead of disconnecting
+ * it. Throughout this file, `preparedMs` is the time since the stop became prepared.
+ *
+ * Rule numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import { type ClusterState, type MemberId, primaryId, SWITCHOVER } from "../cluster/mod.ts";
@@ -13,7 +20,7 @@ import type { RouterReport } from "./report/planned_stop.ts";
 import { areStandbysReady } from "./upgrade.ts";
 
 /** A target may lack this much WAL when a switchover begins. */
-const TARGET_LAG_BYTES = 64 << 10;
+const TARGET_LAG_BYTES = 64 * 1024;
 
 /** A switchover or restart, before which the routers hold the sessions that it would end (R36). */
 export interface PlannedStop {
@@ -28,6 +35,7 @@ export function plannedStopOf(state: ClusterState, observations: Observations = 
   const { phase, members, lastSwitchover } = state;
   const switchover = { id: `switchover ${lastSwitchover}`, members: [...members.keys()] };
   if (phase.kind === "sealing") {
+    // The change of primary is under way, and any member may be promoted.
     const isPlanned = phase.attempt.kind === "planned" || phase.attempt.kind === "upgrade";
     return isPlanned ? switchover : null;
   }
@@ -55,20 +63,26 @@ function plannedRestartsOf({ members }: ClusterState, observations: Observations
 }
 
 function liveReports(observations: Observations): AgentReport[] {
-  return [...observations.keys()].flatMap((id) => currentReport(observations, id) ?? []);
+  return [...observations.keys()].map((id) => currentReport(observations, id)).filter((report) => report !== null);
 }
 
 /** The router reports of all reachable nodes. */
 export function liveRouters(observations: Observations): RouterReport[] {
-  return liveReports(observations).flatMap(({ router }) => router ?? []);
+  const routers: RouterReport[] = [];
+  for (const { router } of liveReports(observations)) {
+    if (router) routers.push(router);
+  }
+  return routers;
 }
 
 /** Whether the stop waits only for its target and the routers: a switchover's checkpoint is done (R32). */
 export function isStopPrepared(state: ClusterState, observations: Observations): boolean {
   const { phase } = state;
   if (phase.kind !== "open") return false;
-  const primary = observations.get(primaryId(state))?.report?.primary;
+  // A restart needs no preparation.
   if (phase.switchover === null) return true;
+  // The primary reports the number of the switchover once it has made the checkpoint.
+  const primary = observations.get(primaryId(state))?.report?.primary;
   return primary?.epoch === phase.epoch && primary.switchover === phase.switchover.number;
 }
 
@@ -86,25 +100,32 @@ export function isTargetReady(state: ClusterState, observations: Observations, p
 
   const { number, target } = phase.switchover;
   const primary = observations.get(primaryId(state))?.report;
-  const minLsn = preparedMs >= SWITCHOVER.catchUpMs ? 0 : (primary?.replayLsn ?? 0) - TARGET_LAG_BYTES;
+  // Under heavy writes a target may never catch up, and its slots may never sync, so both requirements expire.
+  const acceptsAnyLag = preparedMs >= SWITCHOVER.catchUpMs;
+  const acceptsMissingSlots = preparedMs >= SWITCHOVER.slotsMs;
   return liveReports(observations).some((report) => {
     const { id, following, replayLsn, readyForSwitchover } = report;
     const member = members.get(id);
     const isWanted = target === null ? member && isEligible(member) : id === target;
-    const hasSlots = preparedMs >= SWITCHOVER.slotsMs || missingSlots(state, observations, id).length === 0;
+    const hasSlots = acceptsMissingSlots || missingSlots(state, observations, id).length === 0;
     const isIdle = !report.isStopping && readyForSwitchover === number;
-    const isCaughtUp = following?.epoch === phase.epoch && following.streaming && replayLsn >= minLsn;
-    return isWanted && hasSlots && isIdle && isCaughtUp;
+    const isStreaming = following?.epoch === phase.epoch && following.streaming;
+    const isLagging = primary && primary.replayLsn - replayLsn > TARGET_LAG_BYTES;
+    const isCaughtUp = acceptsAnyLag || !isLagging;
+    return isWanted && hasSlots && isIdle && isStreaming && isCaughtUp;
   });
 }
 
 /** Whether the stop may begin: each router holds its sessions, or has timed out. */
 export function areSessionsHeld(observations: Observations, { id }: PlannedStop, preparedMs: number): boolean {
   const hasSlots = liveReports(observations).some(({ logicalSlots }) => logicalSlots?.length);
+  // A router's own timeout is added to the time that the target may take to become ready.
   const targetMs = hasSlots ? SWITCHOVER.slotsMs : SWITCHOVER.catchUpMs;
-  return liveRouters(observations).every(({ stop, stage, patienceMs }) =>
-    (stop === id && stage === "held") || preparedMs >= targetMs + patienceMs
-  );
+  return liveRouters(observations).every((router) => {
+    const isHolding = router.stop === id && router.stage === "held";
+    const hasTimedOut = preparedMs >= targetMs + router.patienceMs;
+    return isHolding || hasTimedOut;
+  });
 }
 
 /** The primary's failover slots that a member could not serve. */
@@ -115,10 +136,13 @@ function missingSlots(state: ClusterState, observations: Observations, id: Membe
 
 /** Names the slots that would be lost if a standby took over now. */
 export function findMissingSlots(state: ClusterState, { observations }: PolicyInput): PolicyFinding[] {
-  return [...state.members.values()].filter(isEligible).flatMap(({ id: member }) => {
-    const slots = observations.get(member)?.agent === "alive" ? missingSlots(state, observations, member) : [];
-    return slots.length === 0 ? [] : { kind: "lacks_slots", member, slots };
-  });
+  const findings: PolicyFinding[] = [];
+  for (const member of state.members.values()) {
+    if (!isEligible(member) || observations.get(member.id)?.agent !== "alive") continue;
+    const slots = missingSlots(state, observations, member.id);
+    if (slots.length > 0) findings.push({ kind: "lacks_slots", member: member.id, slots });
+  }
+  return findings;
 }
 
 /** The longest time that any router may take to hold its sessions. It grows with their number. */

@@ -1,8 +1,15 @@
 /**
  * The leader's failure detector: decides whether the primary is lost (R7).
  *
- * Proof of a failure counts at once, and silence only after `failover_timeout`. `successors.ts` then decides whether
- * another node could do better.
+ * Direct evidence, such as an exited postmaster or a refused connection, counts at once. Silence counts only after
+ * `failover_timeout`, or every VM pause would cause a failover. `successors.ts` then decides whether another node could
+ * do better.
+ *
+ * An epoch is the tenure of one primary. In the phase `granted` that node, the winner, has been chosen but admits no
+ * clients yet. Its sync rule names the standbys of which k (`required`) must flush each commit. An incarnation
+ * identifies one data directory of a member.
+ *
+ * Rule numbers refer to docs/internals/rules.md.
  *
  * @module
  */
@@ -64,10 +71,11 @@ function assessAlive(
 
   const member = primary.id;
   if (report?.incarnation !== primary.incarnation) {
-    // A report from before the grant proves nothing.
-    return report && report.pledge >= epoch && report.state !== "starting"
-      ? { kind: "lost", reason: "postmaster_gone", detail: { kind: "data_gone", member } }
-      : { kind: "watch", why: "unreported" };
+    // The data directory is missing or different. That counts only if the agent has finished starting, and if the
+    // report is recent enough: `pledge` is the oldest epoch that the agent may still follow.
+    const isConclusive = report && report.pledge >= epoch && report.state !== "starting";
+    if (!isConclusive) return { kind: "watch", why: "unreported" };
+    return { kind: "lost", reason: "postmaster_gone", detail: { kind: "data_gone", member } };
   }
   if (isSwitchStuck(state, primary, input)) {
     return {
@@ -77,6 +85,8 @@ function assessAlive(
     };
   }
 
+  // The agent reports no failure, but the standbys may be unable to connect. A primary that is starved of CPU gets
+  // longer, because the same load would starve its successor.
   const lostMs = unreachedMs(state, primary, input);
   if (lostMs < input.settings.failoverMs + starvedMs(report.cpuWaitMs)) return { kind: "fine" };
   const { host = "", port = 0 } = state.members.get(member) ?? {};
@@ -92,11 +102,15 @@ function assessAlive(
 /** Whether a winner waits in vain for the standbys of its site, while the former site could continue (R47). */
 function isSwitchStuck(state: ClusterState, winner: DataDirId, input: PolicyInput): boolean {
   if (state.phase.kind !== "granted" || input.phaseMs < input.settings.siteSwitchMs) return false;
-  const former = state.members.get(bindingRules(state).at(-1)?.primary.id ?? 0);
+  const formerRule = bindingRules(state).at(-1);
+  const formerPrimary = formerRule && state.members.get(formerRule.primary.id);
+  const canReturnToFormerSite = formerPrimary?.isRemote && !formerPrimary.leaving;
+  if (!canReturnToFormerSite) return false;
+
   const rule = newestRule(state);
-  if (!rule || !former?.isRemote || former.leaving || !newestGrant(state)?.promoted) return false;
-  return rule.standbys.filter(({ id }) => isStreaming(input.observations, id)).length < rule.required &&
-    couldCoverWithout(state, winner, input.observations);
+  if (!rule || !newestGrant(state)?.promoted) return false;
+  const streaming = rule.standbys.filter(({ id }) => isStreaming(input.observations, id));
+  return streaming.length < rule.required && couldCoverWithout(state, winner, input.observations);
 }
 
 /**
@@ -106,17 +120,19 @@ function isSwitchStuck(state: ClusterState, winner: DataDirId, input: PolicyInpu
 function unreachedMs(state: ClusterState, primary: DataDirId, { observations }: PolicyInput): number {
   const rule = newestRule(state);
   if (!rule?.required || !newestGrant(state)?.promoted) return 0;
-  const waitsMs = rule.standbys.flatMap(({ id }) => {
+  const waitsMs: number[] = [];
+  for (const { id } of rule.standbys) {
     const following = currentReport(observations, id)?.following;
-    return following?.upstream === primary.id && following.epoch === rule.epoch ? [following.unreachedMs] : [];
-  }).toSorted((a, b) => a - b);
+    if (following?.upstream === primary.id && following.epoch === rule.epoch) waitsMs.push(following.unreachedMs);
+  }
+  waitsMs.sort((a, b) => a - b);
   // Commits have waited since the k-th best standby was cut off. One that is down proves nothing about the primary.
   return waitsMs[rule.required - 1] ?? 0;
 }
 
 /**
- * The primary's agent is down or unreachable, so the standbys' reports decide (R7 b, c). Proof that PostgreSQL is down
- * counts at once. Silence counts after `failover_timeout`, and only if a standby could take over.
+ * The primary's agent is down or unreachable, so the standbys' reports decide (R7 b, c). The order matters: each
+ * `watch` result vetoes all the reasons for a failover below it.
  */
 function assessUnreachable(
   state: ClusterState,
@@ -125,13 +141,17 @@ function assessUnreachable(
   input: PolicyInput,
 ): PrimaryAssessment {
   const { settings } = input;
+  // A new leader may have no observation yet, and counts from the beginning of the phase.
   const silentMs = observation?.silentMs ?? input.phaseMs;
   const isGone = observation?.agent === "gone";
   const member = primary.id;
   const watch = { kind: "watch", isGone, silentMs } as const;
   const stream = streamState(state, primary, input);
   const isDown = stream.kind === "refused";
-  if (!isGone && !isDown && silentMs < settings.failoverMs) return { ...watch, why: "too_early" };
+
+  const isMerelySilent = !isGone && !isDown;
+  if (isMerelySilent && silentMs < settings.failoverMs) return { ...watch, why: "too_early" };
+  // If the other nodes may lack acknowledged commits, a failover would stop writes and produce no new primary.
   if (!couldCoverWithout(state, primary, input.observations)) return { ...watch, why: "uncovered" };
 
   // A winner cannot open without its agent, so there are no sessions to protect.
@@ -142,8 +162,11 @@ function assessUnreachable(
       detail: { kind: "lost_before_opening", member, isGone },
     };
   }
+
+  // PostgreSQL may still be serving clients, so leave it alone unless a standby could take over.
   if (!isDown && successorsOf(state, primary, input).length === 0) return { ...watch, why: "no_standby" };
 
+  // The standbys confirm the failure. A healthy primary writes WAL twice a second, so its stream is never silent.
   const isSilent = stream.kind === "followed" && Math.min(silentMs, stream.silentMs) >= settings.failoverMs;
   if (isDown || isSilent) {
     return {
@@ -153,13 +176,14 @@ function assessUnreachable(
     };
   }
 
-  // PostgreSQL may have outlived its agent, which gets time to restart (R7 c).
+  // PostgreSQL may have outlived its agent, which gets time to restart (R7 c). An agent that has announced its
+  // absence gets unlimited time.
   if (state.members.get(primary.id)?.away) return { ...watch, why: "away" };
   // If the stream has fallen silent too, the whole machine is unreachable, and its timeout is still running.
-  if (stream.kind === "followed" && stream.silentMs >= silentMs - settings.staleMs) {
-    return { ...watch, why: "too_early" };
-  }
+  const fellSilentTogether = stream.kind === "followed" && stream.silentMs >= silentMs - settings.staleMs;
+  if (fellSilentTogether) return { ...watch, why: "too_early" };
 
+  // Only the agent is missing. Without it the primary cannot be managed, so it is replaced after the grace period.
   const absentMs = observation?.absentMs ?? input.phaseMs;
   if (absentMs < settings.agentGraceMs) return { ...watch, why: stream.kind === "unseen" ? "unseen" : "flows" };
   return { kind: "lost", reason: "agent_gone", detail: { kind: "agent_absent", member, ms: silentMs } };
@@ -174,14 +198,17 @@ type StreamState =
   | { readonly kind: "unseen" };
 
 function streamState(state: ClusterState, primary: DataDirId, { observations, settings }: PolicyInput): StreamState {
-  const streams = [...observations].flatMap(([id, observation]) => {
-    const following = state.members.has(id) ? currentReport(observations, id)?.following : null;
-    if (following?.upstream !== primary.id || following.epoch !== activeEpoch(state)) return [];
-    return {
+  const streams: { isRefused: boolean; silentMs: number }[] = [];
+  for (const [id, observation] of observations) {
+    if (!state.members.has(id)) continue;
+    const following = currentReport(observations, id)?.following;
+    if (following?.upstream !== primary.id || following.epoch !== activeEpoch(state)) continue;
+    streams.push({
       isRefused: !following.streaming && following.refused,
+      // Add the age of the report itself.
       silentMs: following.silentMs + observation.silentMs,
-    };
-  });
+    });
+  }
   if (streams.length === 0) return { kind: "unseen" };
 
   // One refusal is enough: a killed container refuses connections only until its address is removed.

@@ -4,6 +4,12 @@
  * A sealed node receives no more WAL, so its position is final. Once the sealed nodes cover every sync rule, one of
  * them has each acknowledged commit, and the old primary can get no further commit acknowledged (R2).
  *
+ * A sync rule names the standbys of which k must flush each commit. It is covered if its primary is sealed, or fewer
+ * than k of its standbys are unsealed. An attempt, the search for the next primary, ends with a grant: the Raft entry
+ * that gives the next epoch (a primary's tenure) to the winner. The target is the node that was asked for, if any.
+ *
+ * Rule numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import {
@@ -40,6 +46,7 @@ import { collectSeals, type Seals } from "./seals.ts";
 
 /** Grants the epoch once every sync rule in effect is covered (R2), or explains what is missing. */
 export function decideSealing(state: ClusterState, phase: SealingPhase, input: PolicyInput): Decision {
+  // This comes first: a node is unsealed while it fetches WAL, so a stuck catch-up could block all the steps below.
   const abandoned = abandonCatchUp(phase, input);
   if (abandoned) return abandoned;
 
@@ -54,6 +61,7 @@ export function decideSealing(state: ClusterState, phase: SealingPhase, input: P
 
   // Wait for as long as acknowledged commits may be missing. Only an operator overrules that (R31).
   const uncovered = uncoveredRules(state, [...intact.map(toSealedAt), ...others]);
+  // `flushed` is a position that k standbys once had, so it exposes disks that have lost WAL since.
   const lacksFlushedWal = state.flushed !== null && usable.every(({ position }) => isBelowFlushed(state, position));
   // An archive that is ahead proves a loss, whatever the sync rules of an outdated log say (R43).
   const isArchiveAhead = isForced && attempt.archive?.isAhead === true;
@@ -66,8 +74,10 @@ export function decideSealing(state: ClusterState, phase: SealingPhase, input: P
   if (awaited.length > 0) return wait({ kind: "evidence", members: awaited });
 
   const evidence = { sealed: usable, others, coverage, uncovered, damage, input };
+  // The operator has chosen to return to WAL that the cluster had lost, which abandons everything written since.
   const preserved = targetWithLostWal(state, phase, usable);
   if (preserved) return decideGrant(state, phase, preserved, { ...evidence, coverage: "forced" });
+  // A restart skips the selection, which could leave out the old primary while it is in crash recovery.
   if (awaitsRestart(state, phase, usable, input)) return chooseAmong(state, phase, evidence);
   return chooseAmong(state, phase, { ...evidence, sealed: selectCandidates(state, phase, usable, others, coverage) });
 }
@@ -92,12 +102,7 @@ function chooseAmong(state: ClusterState, phase: SealingPhase, evidence: GrantEv
   const eligible = sealed.filter((candidate) =>
     isRestart ? candidate.member.id === targetOf(phase) && candidate.isAlive : mayWin(state, candidate, coverage)
   );
-  // A node with a system error would only be replaced again, so a healthy one catches up with it instead (R9).
-  const healthy = eligible.filter(({ member: { id } }) =>
-    id === targetOf(phase) || !input.observations.get(id)?.report?.hasSystemError
-  );
-  const canHealthyWin = healthy.some((candidate) => candidate.isRunning && canCatchUp(state, candidate, best));
-  const preferred = canHealthyWin ? healthy : eligible;
+  const preferred = preferHealthy(state, phase, eligible, best, input);
 
   // Only the highest position is sure to contain every acknowledged commit (R16).
   const top = preferred.filter(({ position }) => comparePositions(position, best.position) === 0);
@@ -105,12 +110,31 @@ function chooseAmong(state: ClusterState, phase: SealingPhase, evidence: GrantEv
   if (isRestart && !winner) return wait({ kind: "restart" });
   if (!winner) return decideRequiredCatchUp(state, phase, preferred, best, input);
 
-  const forTarget = decideOptionalCatchUp(state, phase, preferred, winner, input);
-  if (forTarget) return forTarget;
+  // This winner is safe, but may not be the intended one, which gets a limited time to catch up or to seal.
+  const targetCatchUp = decideOptionalCatchUp(state, phase, preferred, winner, input);
+  if (targetCatchUp) return targetCatchUp;
   if (awaitsSuccessor(state, phase, winner, input)) return wait({ kind: "awaits_target" });
   return isReady(winner)
     ? decideGrant(state, phase, winner, evidence)
     : wait({ kind: "recovery", member: winner.member.id });
+}
+
+/**
+ * Leaves out the nodes with a system error, such as a failing disk, if another node can catch up with `best`. They
+ * would only be replaced again (R9). The target is never left out.
+ */
+function preferHealthy(
+  state: ClusterState,
+  phase: SealingPhase,
+  eligible: readonly SealedMember[],
+  best: SealedMember,
+  { observations }: PolicyInput,
+): readonly SealedMember[] {
+  const healthy = eligible.filter(({ member }) =>
+    member.id === targetOf(phase) || !observations.get(member.id)?.report?.hasSystemError
+  );
+  const canHealthyWin = healthy.some((candidate) => candidate.isRunning && canCatchUp(state, candidate, best));
+  return canHealthyWin ? healthy : eligible;
 }
 
 /** Whether only the old primary may win: during a pause always, and otherwise while its start may still succeed. */
@@ -155,11 +179,14 @@ function awaitsMoreSeals(
 ): boolean {
   const isRequested = attempt.kind === "planned" || attempt.kind === "forced";
   if (!isRequested || phaseMs >= SWITCHOVER.sealMs) return false;
-  const oldPrimary = newestGrant(state)?.winner.id ?? 0;
+  const oldPrimary = newestGrant(state)?.winner.id;
   const awaited = attempt.kind === "forced" || attempt.target === null ? [...state.members.keys()] : [attempt.target];
   return awaited.some((id) => {
-    if (id === oldPrimary && attempt.kind === "planned") return false;
-    if (attempt.kind === "planned" && id !== attempt.target && state.members.get(id)?.isRemote) return false;
+    if (attempt.kind === "planned") {
+      // A switchover waits only for possible successors. A node in another site is one only if it was named.
+      const isUnnamedRemote = id !== attempt.target && state.members.get(id)?.isRemote;
+      if (id === oldPrimary || isUnnamedRemote) return false;
+    }
     const observation = observations.get(id);
     return observation?.agent === "alive" && observation.report?.sealed !== epoch;
   });
@@ -179,11 +206,11 @@ function awaitsSuccessor(
   if (!stepsDown || phaseMs >= SWITCHOVER.successorMs) return false;
   if (!isSameDataDir(winner.copy, newestGrant(state)?.winner)) return false;
 
-  const awaited = attempt.kind === "automatic" || attempt.target === null
-    ? [...state.members.keys()]
-    : [attempt.target];
+  const target = attempt.kind === "automatic" ? null : attempt.target;
+  const awaited = target === null ? [...state.members.keys()] : [target];
   return awaited.some((id) => {
     const observation = observations.get(id);
+    // A slow standby is worth waiting for only while it keeps reporting.
     if (!observation || observation.agent === "gone" || observation.silentMs >= SWITCHOVER.sealMs) return false;
     return observation.report?.role === "standby" && observation.report.sealed !== epoch;
   });
@@ -199,7 +226,7 @@ function waitForCoverage(
   const missing = [...members.keys()].filter((id) =>
     !hasDataDir(sealed, { id, incarnation: members.get(id)?.incarnation ?? 0 })
   );
-  return uncovered.length > 0 && damage.length === 0
-    ? wait({ kind: "uncovered", missing, rules: uncovered })
-    : wait({ kind: "wal_lost", missing, sealed: all.map(toSealedAt) }, ...damageFindings(damage));
+  const onlyLacksSeals = uncovered.length > 0 && damage.length === 0;
+  if (onlyLacksSeals) return wait({ kind: "uncovered", missing, rules: uncovered });
+  return wait({ kind: "wal_lost", missing, sealed: all.map(toSealedAt) }, ...damageFindings(damage));
 }

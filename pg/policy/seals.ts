@@ -2,6 +2,12 @@
  * Collects the evidence for choosing a primary: which nodes report that they have sealed for the current attempt, and
  * where their WAL ends (R12). `sealing.ts` decides from it.
  *
+ * An attempt is the search for the primary of a new epoch. A node seals for it by ceasing to receive WAL, which makes
+ * its position final. Seals cover a sync rule (k of these standbys must flush each commit) if no commit that was
+ * acknowledged under it can exist only on the remaining nodes.
+ *
+ * Rule numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import {
@@ -37,6 +43,7 @@ export interface Seals {
 /** The report of a member that is sealed for an attempt. */
 interface SealReport {
   readonly member: DatabaseNode;
+  /** The data directory that has sealed. It may differ from the one that is registered for the member. */
   readonly copy: DataDirId;
   readonly isAlive: boolean;
   readonly report: AgentReport;
@@ -47,7 +54,8 @@ export function collectSeals(state: ClusterState, phase: SealingPhase, input: Po
   const isForced = phase.attempt.kind === "forced";
   let reports = sealReports(state, phase.epoch, input);
   if (isRollingBack(state) && !isForced) {
-    // A node that has begun to upgrade may be ahead of the kept one, but not by anything that a client wrote (R44).
+    // The rollback of a major upgrade considers only registered data directories. One that has begun to upgrade may
+    // have more WAL, but none that a client wrote (R44).
     reports = reports.filter(({ copy }) => isSameDataDir(dataDirIdOf(state, copy.id), copy));
   }
 
@@ -58,29 +66,34 @@ export function collectSeals(state: ClusterState, phase: SealingPhase, input: Po
   const damageOf = ({ member }: SealedMember): Damage | undefined => damage.find(({ id }) => id === member.id);
   const intact = all.filter((candidate) => !damageOf(candidate));
 
-  // With k = 0 no other node can cover the rule, so waiting would recover nothing.
+  // A damaged primary still counts if it committed alone (k = 0). No other node can cover that rule, so waiting would
+  // recover nothing.
   const damagedAlone = all.filter((candidate) => damageOf(candidate)?.wasAlone);
   return { all, damage, intact, others: [...sealsWithoutPosition(reports), ...damagedAlone.map(toSealedAt)] };
 }
 
 /** The reports that are sealed for `epoch`. A seal for an earlier attempt says nothing about this one (R10). */
 function sealReports(state: ClusterState, epoch: Epoch, { observations }: PolicyInput): SealReport[] {
-  return [...state.members.values()].flatMap((member) => {
+  const reports: SealReport[] = [];
+  for (const member of state.members.values()) {
     const observation = observations.get(member.id);
     const report = observation?.report;
-    if (report?.sealed !== epoch || report.incarnation === null) return [];
+    // A node without an incarnation has no data directory.
+    if (report?.sealed !== epoch || report.incarnation === null) continue;
 
     const copy = { id: member.id, incarnation: report.incarnation };
     const isAlive = observation?.agent === "alive" && !report.isStopping;
-    return [{ member, copy, isAlive, report }];
-  });
+    reports.push({ member, copy, isAlive, report });
+  }
+  return reports;
 }
 
 /** The sealed members whose position is known. */
 function sealedMembers(reports: readonly SealReport[]): SealedMember[] {
-  return reports.flatMap(({ member, copy, isAlive, report }) => {
-    if (report.position === null) return [];
-    return {
+  const sealed: SealedMember[] = [];
+  for (const { member, copy, isAlive, report } of reports) {
+    if (report.position === null) continue;
+    sealed.push({
       member,
       copy,
       isAlive,
@@ -91,15 +104,22 @@ function sealedMembers(reports: readonly SealReport[]): SealedMember[] {
       refusesLogins: report.loginsRefused !== undefined,
       isUnreachable: reports.some((other) => other.report.unreachable?.includes(member.id)),
       logicalSlots: report.logicalSlots?.length ?? 0,
-    };
-  });
+    });
+  }
+  return sealed;
 }
 
-/** The sealed members whose position is unknown. They cover only epochs that they never followed. */
+/**
+ * The sealed members whose position is unknown, as during a rewind. They count only for the epochs that they never
+ * followed, because they cannot have confirmed a commit in those (R2).
+ */
 function sealsWithoutPosition(reports: readonly SealReport[]): SealedAt[] {
-  return reports.flatMap(({ copy, report: { position, followed } }) =>
-    position !== null || followed === undefined ? [] : [{ ...copy, position, followed }]
-  );
+  const seals: SealedAt[] = [];
+  for (const { copy, report } of reports) {
+    const { position, followed } = report;
+    if (position === null && followed !== undefined) seals.push({ ...copy, position, followed });
+  }
+  return seals;
 }
 
 /**

@@ -8,8 +8,8 @@ import { type ClusterState, type MemberId, newestRule, primaryId } from "../clus
 import { currentReport, type Observations } from "./decision.ts";
 
 /**
- * How long the primary must miss a standby to contradict it. A shorter absence may only mean that the standby's report
- * is newer than the primary's.
+ * How long the primary must list a standby as not streaming before that overrides the standby's own report. A shorter
+ * absence may only mean that the standby's report is the newer one.
  */
 const MIN_ABSENT_MS = 1000;
 /**
@@ -24,31 +24,42 @@ export function isStreaming(observations: Observations, id: MemberId): boolean {
 }
 
 /**
- * Says why the primary misses a standby which reports that it streams from there; null if it does not. A frozen WAL
- * receiver keeps its status, so only the primary notices it. Behind a standby, it shows by WAL that does not arrive.
+ * Checks a standby's claim to be streaming against the report of its upstream. If they disagree, the result is
+ * `catches_up` while WAL still arrives, and `stalled` otherwise.
+ *
+ * Null means only that there is no contradiction, which includes a standby that makes no such claim and an upstream
+ * that does not report. Use {@linkcode isStreaming} to ask whether a standby streams.
  */
 export function whyUnconfirmed(observations: Observations, id: MemberId): "catches_up" | "stalled" | null {
-  const { state, following, position } = observations.get(id)?.report ?? {};
+  const observation = observations.get(id);
+  if (!observation?.report) return null;
+  const { state, following, position } = observation.report;
   if (state !== "streaming" || !following) return null;
   const upstream = observations.get(following.upstream);
   if (upstream?.agent !== "alive" || !upstream.report) return null;
+
+  // A cascading upstream does not report on its standbys. The stream has stalled if the upstream has more WAL, and yet
+  // nothing arrives.
   if (upstream.report.state === "streaming") {
-    const isBehind = (upstream.report.position?.lsn ?? 0) > (position?.lsn ?? Infinity);
+    if (!position || !upstream.report.position) return null;
+    const isBehind = upstream.report.position.lsn > position.lsn;
     return isBehind && following.silentMs >= MIN_STALLED_MS ? "stalled" : null;
   }
 
+  // A primary lists the synchronous standbys that do not stream from it.
   const absent = upstream.report.primary?.absent.find((standby) => standby.id === id);
   if (!absent || absent.ms < MIN_ABSENT_MS) return null;
-  // The last report of a frozen node still says that WAL arrives.
-  const silentMs = Math.max(following.silentMs, observations.get(id)?.silentMs ?? 0);
+  // The last report of a frozen node still says that WAL arrives, so the report's age counts too.
+  const silentMs = Math.max(following.silentMs, observation.silentMs);
   return silentMs < MIN_ABSENT_MS ? "catches_up" : "stalled";
 }
 
-/** The standbys of the sync rule that stream from the primary. Their own reports count if it responds to no query. */
+/** The synchronous standbys that stream from the primary, and so can confirm its commits. */
 export function confirmingStandbys(state: ClusterState, observations: Observations): MemberId[] {
   const primary = currentReport(observations, primaryId(state))?.primary;
   if (!primary) return [];
   const ids = newestRule(state)?.standbys.map(({ id }) => id) ?? [];
+  // A primary that answers no query cannot list its standbys, so their own reports decide.
   if (primary.isUnresponsive) return ids.filter((id) => currentReport(observations, id)?.following?.streaming);
   return ids.filter((id) => primary.standbys.some(({ copy, streaming }) => streaming && copy.id === id));
 }
@@ -56,7 +67,7 @@ export function confirmingStandbys(state: ClusterState, observations: Observatio
 /** The members that can't connect to a standby that streams. */
 export function cutOffFrom(observations: Observations, id: MemberId): MemberId[] {
   if (!isStreaming(observations, id)) return [];
-  return [...observations].flatMap(([from, { agent, report }]) =>
-    agent === "alive" && report?.unreachable?.includes(id) ? from : []
-  ).sort((a, b) => a - b);
+  return [...observations.keys()]
+    .filter((other) => currentReport(observations, other)?.unreachable?.includes(id))
+    .sort((a, b) => a - b);
 }

@@ -2,6 +2,12 @@
  * Decides whether a failover would help a primary that has failed. It terminates every session, so a primary that is
  * still alive is replaced only if another node can do better (R39, R49).
  *
+ * In a failover, nodes *seal*: they stop receiving WAL and report their final position. They *cover* a sync rule (a set
+ * of synchronous standbys, k of which must flush each commit) if they must hold every commit acknowledged under it.
+ * Once all rules are covered, the leader picks the *winner*, which promotes and then *opens* to clients.
+ *
+ * Rule numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import {
@@ -26,7 +32,7 @@ const ALIVE_REASONS: readonly EpochEndReason[] = ["postmaster_hung", "system_err
 /** How often one node is replaced for the same failure before it stays, whatever the others could do (R49). */
 const MAX_FAILED_TAKEOVERS = 3;
 
-/** Returns `loss`, unless the primary is alive and no other node could do better (R39). */
+/** Returns `loss` if the primary should be replaced, or a `watch` assessment that says why it stays. */
 export function assessReplacement(
   state: ClusterState,
   primary: DataDirId,
@@ -39,15 +45,18 @@ export function assessReplacement(
     return loss.reason === "system_error" ? hasSystemError === false : !hasSystemError;
   });
   const hasSuccessor = successors.length > 0;
+  // This comes first: if every node fails in the same way, having a successor does not help.
   if (isFailoverFutile(state, primary, successors, input, loss)) {
     return { kind: "watch", why: "others_failed", failure: loss };
   }
 
   const stays: PrimaryAssessment = { kind: "watch", why: "no_successor", failure: loss };
-  // Such a winner still seals, and so covers the rules for its successor.
+  // A winner that cannot open can still seal, which covers the rules. So only a successor is needed.
   if (loss.reason === "open_failed") return hasSuccessor ? loss : stays;
+  // A primary that is down has no sessions that a failover could interrupt.
   if (!ALIVE_REASONS.includes(loss.reason)) return loss;
-  // In mode off the primary's agent, which is alive, covers the rule by sealing (R30).
+  // A live primary may recover, so it is stopped only if the failover can finish. Mode `off` has no synchronous
+  // standbys, and relies on the seal of the primary's own agent (R30).
   const canCover = state.mode === "off" || couldCoverWithout(state, primary, input.observations);
   return hasSuccessor && canCover ? loss : stays;
 }
@@ -57,13 +66,15 @@ export function successorsOf(state: ClusterState, primary: DataDirId, { observat
   return [...state.members.values()].filter((member) => {
     const report = currentReport(observations, member.id);
     if (member.id === primary.id || !isEligible(member) || report?.role !== "standby") return false;
+    // `isKept` marks a standby that is held for an operator, because it has WAL that its primary lost (R38).
     return report.position !== null && !report.isKept;
   });
 }
 
 /**
- * Whether the failure follows the data, so that another failover would not help: since the last opening, all possible
- * successors have failed in the same way, or the epoch keeps returning to this node (R49).
+ * Whether the cause seems to be in the replicated data, such as a revoked login right, so that any node would fail. The
+ * signs are that, since the last opening, all successors have failed in the same way, or this node has failed before
+ * and was chosen again (R49).
  */
 function isFailoverFutile(
   state: ClusterState,
@@ -87,7 +98,8 @@ function isFailoverFutile(
 
   // A promoted winner does not yield again, because that would discard an operator's repair.
   const mayYield = !newestGrant(state)?.promoted && couldCoverWithout(state, primary, new Map(untried));
-  const isExhausted = failuresOf(primary.id) >= (mayYield ? MAX_FAILED_TAKEOVERS : 1);
+  const maxFailures = mayYield ? MAX_FAILED_TAKEOVERS : 1;
+  const isExhausted = failuresOf(primary.id) >= maxFailures;
   return isExhausted || haveAllFailed;
 }
 
@@ -100,11 +112,18 @@ export function couldCoverWithout(state: ClusterState, primary: DataDirId, obser
   for (const { id } of state.members.values()) {
     const report = currentReport(observations, id);
     const dataDir = dataDirIdOf(state, id);
-    if (!dataDir || isSameDataDir(dataDir, primary) || report?.incarnation !== dataDir.incarnation) continue;
+    if (!dataDir || isSameDataDir(dataDir, primary)) continue;
+    // A report about a different data directory says nothing about the one that the rules name.
+    if (report?.incarnation !== dataDir.incarnation) continue;
     const { position, followed } = report;
-    if (position !== null) seals.push({ ...dataDir, position });
-    else if (followed !== undefined) seals.push({ ...dataDir, position, followed });
+    if (position !== null) {
+      seals.push({ ...dataDir, position });
+    } else if (followed !== undefined) {
+      // Even without a position, it is known to have confirmed no commit in the epochs after `followed` (R2).
+      seals.push({ ...dataDir, position, followed });
+    }
   }
+  // At least one member needs usable data, or nobody could be promoted.
   if (seals.every(({ position }) => position === null)) return false;
   const binding = { ...state, rules: bindingRules(state) };
   return uncoveredRules(binding, seals).length === 0;

@@ -1,8 +1,14 @@
 /**
  * Chooses the synchronous standbys: the first sync rule of an epoch, and its changes as nodes join, fail and leave.
  *
+ * A *sync rule* names the standbys' data directories, and the number k (`required`) of them that must flush each
+ * commit. An *epoch* is the term of one primary, its *winner*. PostgreSQL and the Raft log cannot change atomically, so
+ * an old rule stays in effect until the new one has passed a *barrier*: a commit that k of its standbys flush.
+ *
  * k follows from the membership, not from which nodes are alive (R6). Only mode `quorum` may weaken the rule after a
  * failure: in a cluster of two nodes, or when all other zones are lost (R45).
+ *
+ * Rule numbers refer to docs/internals/rules.md.
  *
  * @module
  */
@@ -38,7 +44,7 @@ import {
 import type { AgentReport, InstanceState } from "./report/agent_report.ts";
 import { isMet, type PrimaryReport } from "./report/replication.ts";
 
-/** A standby that lags by at most this much has caught up. The barrier proves the rest. */
+/** A standby that lags by at most this much has caught up. The barrier waits for the remaining WAL. */
 const CAUGHT_UP_BYTES = 1 << 20;
 
 const STOPPED_STATES: readonly InstanceState[] = ["stopped", "failed", "rewinding", "cloning"];
@@ -56,7 +62,7 @@ export function firstRuleOf(state: ClusterState, winner: DataDirId, input: Polic
   if (required === 0) return NO_STANDBYS;
   const isReached = ({ id }: DatabaseNode): boolean => !isAgentUnreachable(id, input);
   const dataDirIdsOf = (members: readonly DatabaseNode[]): DataDirId[] =>
-    members.flatMap(({ id }) => dataDirIdOf(state, id) ?? []);
+    members.map(({ id }) => dataDirIdOf(state, id)).filter((dataDir) => dataDir !== null);
   const counted = countedMembers(state);
   const others = counted.filter(({ id }) => id !== winner.id);
   const sides = zoneSidesOf(state, winner.id);
@@ -67,9 +73,13 @@ export function firstRuleOf(state: ClusterState, winner: DataDirId, input: Polic
   if (mayDegrade && mayCommitAlone && !others.some(isReached)) return NO_STANDBYS;
   if (!sides) return { standbys: dataDirIdsOf(others), required };
 
-  let reachable = sides.outside.filter(isReached);
-  if (reachable.length === 0 && mayDegrade) reachable = sides.inside.filter(isReached);
-  return { standbys: dataDirIdsOf(reachable.length > 0 ? reachable : sides.outside), required: 1 };
+  const reachedOutside = sides.outside.filter(isReached);
+  if (reachedOutside.length > 0) return { standbys: dataDirIdsOf(reachedOutside), required: 1 };
+  // All other zones are lost. Mode `quorum` settles for a standby in the winner's zone.
+  const reachedInside = sides.inside.filter(isReached);
+  if (mayDegrade && reachedInside.length > 0) return { standbys: dataDirIdsOf(reachedInside), required: 1 };
+  // Otherwise commits wait until another zone returns.
+  return { standbys: dataDirIdsOf(sides.outside), required: 1 };
 }
 
 /** Adjusts the sync rule to the membership, one change at a time (R18). */
@@ -82,8 +92,10 @@ export function decideRuleChange(
   const primary = reportOfPrimary(state, input);
   if (!rule || rule.epoch !== epoch || !primary) return wait();
   // One change at a time, unless the running change cannot finish.
-  if (isRuleChanging(state) && !primary.isUnresponsive && isMet(rule, primary.standbys)) return wait();
+  const isChangeProgressing = isRuleChanging(state) && !primary.isUnresponsive && isMet(rule, primary.standbys);
+  if (isChangeProgressing) return wait();
 
+  // Count new members before choosing the rule, because k depends on their number.
   const newcomer = newcomerOf(state, primary);
   if (newcomer) return { command: { type: "count", id: newcomer.id }, findings: [] };
 
@@ -92,7 +104,8 @@ export function decideRuleChange(
   // A rule with fewer than k standbys cannot pass a barrier. It is useful only to release a data directory that will be
   // discarded (R4).
   const isShort = wanted.standbys.length < wanted.required;
-  if (isShort && wanted.standbys.length >= rule.standbys.length) return wait(...findings);
+  const releasesStandby = wanted.standbys.length < rule.standbys.length;
+  if (isShort && !releasesStandby) return wait(...findings);
   return { command: { type: "propose_rule", epoch, replaces: rule.number, ...wanted }, findings };
 }
 
@@ -101,7 +114,8 @@ function newcomerOf(state: ClusterState, primary: PrimaryReport): DataDirId | nu
   for (const member of state.members.values()) {
     const { id, counted } = member;
     const dataDir = dataDirIdOf(state, id);
-    if (counted || !countsForQuorum({ ...member, counted: true }) || !dataDir) continue;
+    const wouldCount = countsForQuorum({ ...member, counted: true });
+    if (counted || !wouldCount || !dataDir) continue;
     // The primary has no lag, and does not appear in its own list of standbys.
     const isPrimary = isSameDataDir(dataDir, currentPrimary(state));
     if (isPrimary || isCaughtUp(primary, dataDir)) return dataDir;
@@ -139,16 +153,19 @@ function chooseRule(
     hasDataDir(rule.standbys, dataDir) || isCaughtUp(primary, dataDir)
   );
   const [other] = others;
-  if (state.mode !== "quorum" || !other || others.length > 1) return { wanted: { standbys, required } };
+  const isPair = other !== undefined && others.length === 1;
+  if (state.mode !== "quorum" || !isPair) return { wanted: { standbys, required } };
 
-  // With two database nodes, the survivor may commit alone (R6).
-  const isAlone = standbys.length > 0
-    ? standbys.some((dataDir) => isLost(dataDir, primary, input))
-    : rule.standbys.some(({ id }) => id === other.id) || isAgentUnreachable(other.id, input);
-  if (isAlone) return { wanted: NO_STANDBYS, findings: [{ kind: "degraded", member: other.id }] };
-  // A degraded rule stays until the other node has caught up.
-  if (standbys.length === 0 && rule.required === 0) return { wanted: NO_STANDBYS };
-  return { wanted: { standbys, required } };
+  // With two database nodes, the survivor may commit alone, so that writes continue (R6).
+  const degraded: RuleChoice = { wanted: NO_STANDBYS, findings: [{ kind: "degraded", member: other.id }] };
+  const [standby] = standbys;
+  if (standby) return isLost(standby, primary, input) ? degraded : { wanted: { standbys, required } };
+
+  // The other node has no data directory that qualifies. If the rule still names it, that directory was given up.
+  const isStillNamed = rule.standbys.some(({ id }) => id === other.id);
+  if (isStillNamed || isAgentUnreachable(other.id, input)) return degraded;
+  // It is alive but has not caught up. Until it has, a degraded rule stays degraded, and any other blocks commits.
+  return { wanted: rule.required === 0 ? NO_STANDBYS : { standbys, required } };
 }
 
 /**
@@ -163,8 +180,10 @@ function wantedZoneRule(
   input: PolicyInput,
 ): ProposedRule {
   const confirms = (dataDir: DataDirId): boolean => {
+    // A current standby stays until it is lost, while a new one must show that it works.
     if (hasDataDir(rule.standbys, dataDir)) return !isLost(dataDir, primary, input);
     if (isAgentUnreachable(dataDir.id, input, input.settings.staleMs)) return false;
+    // A primary that answers no query cannot report lag, so the standby's own report must suffice.
     return primary.isUnresponsive
       ? input.observations.get(dataDir.id)?.report?.following?.streaming === true
       : isCaughtUp(primary, dataDir);
@@ -173,12 +192,14 @@ function wantedZoneRule(
   // The first rule of a new database names nobody, because the others still clone.
   const awaitsClones = rule.standbys.length < rule.required && outside.some(({ id }) => !isAgentUnreachable(id, input));
   const mayDegrade = state.mode === "quorum" && !awaitsClones;
-  const choices = (mayDegrade ? [outside, inside] : [outside]).map((side) => retainedDataDirs(state, side, input));
+  const sidesByPreference = mayDegrade ? [outside, inside] : [outside];
+  const choices = sidesByPreference.map((side) => retainedDataDirs(state, side, input));
   const firstChoiceWith = (qualifies: (dataDir: DataDirId) => boolean): DataDirId[] | undefined =>
     choices.map((dataDirs) => dataDirs.filter(qualifies)).find((dataDirs) => dataDirs.length > 0);
 
   const standbys = firstChoiceWith(confirms);
   if (standbys) return { standbys, required: 1 };
+  // The only node of the surviving zone commits alone.
   if (mayDegrade && inside.length === 0) return NO_STANDBYS;
   // No standby can confirm, so commits wait for one to return.
   const named = firstChoiceWith((dataDir) => hasDataDir(rule.standbys, dataDir));
@@ -192,7 +213,7 @@ function retainedDataDirs(
   { observations }: PolicyInput,
 ): DataDirId[] {
   const kept = members.filter(({ id }) => !observations.get(id)?.report?.needsClone);
-  return kept.flatMap(({ id }) => dataDirIdOf(state, id) ?? []);
+  return kept.map(({ id }) => dataDirIdOf(state, id)).filter((dataDir) => dataDir !== null);
 }
 
 /** Whether a standby has failed long enough, or certainly enough, to leave the sync rule (R6). */
@@ -203,19 +224,22 @@ function isLost(dataDir: DataDirId, primary: PrimaryReport, input: PolicyInput):
 
   const following = observations.get(dataDir.id)?.report?.following;
   const isCutOff = (following?.unreachedMs ?? 0) >= settings.failoverMs;
-  // The waiting commit may hold the very lock that blocks the agent's queries on the primary (R37).
+  // The commit that waits for this standby may hold a lock that blocks the agent's queries on the primary. The
+  // primary's list of standbys is then outdated, so the standby's report decides (R37).
   if (primary.isUnresponsive) return isAgentUnreachable(dataDir.id, input) || !following || isCutOff;
 
+  // A standby that the primary sees streaming stays, even if its agent is down.
   const absent = primary.absent.find(({ id }) => id === dataDir.id);
   if (!absent) return false;
   const isConnected = primary.standbys.some((standby) => isSameDataDir(standby.copy, dataDir));
   // A quick restart of the standby does not lower durability.
   const staysStopped = absent.ms >= settings.staleMs && isStopped(currentReport(observations, dataDir.id));
   const isDown = !isConnected && (isAgentUnreachable(dataDir.id, input) || staysStopped);
+  // A standby that is known to be down leaves at once. Any other gets the full failover timeout.
   return isDown || isCutOff || absent.ms >= settings.failoverMs;
 }
 
-/** Whether a standby's own agent reports that it is stopped or being rebuilt. Unlike silence, that is proof. */
+/** Whether a standby's own agent reports that it is stopped or being rebuilt. Unlike silence, that is certain. */
 function isStopped(report: AgentReport | null): boolean {
   return report !== null && STOPPED_STATES.includes(report.state);
 }

@@ -2,6 +2,10 @@
  * The policy's view of the Raft voters: whether they form a quorum, and how their votes follow the primary to another
  * site (R47).
  *
+ * Only the primary's site should vote, so that a broken link between the sites cannot take away its Raft quorum.
+ *
+ * Rule numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import { activeSite, type ClusterState, type Locality, type MemberId, siteOf } from "../cluster/mod.ts";
@@ -28,7 +32,7 @@ export interface GroupView {
   readonly voters: readonly Voter[];
 }
 
-/** Whether the voters that are reached would be a quorum without some members. */
+/** Whether the reachable voters, less those in `without`, are a majority of all voters. */
 export function hasVoterQuorum(
   voters: readonly Voter[],
   without: readonly MemberId[],
@@ -37,31 +41,35 @@ export function hasVoterQuorum(
   return remaining.length > voters.length / 2;
 }
 
-/** One change of the Raft group. */
+/** One change of the Raft group: make member `id` a voter, transfer the leadership to it, or make it a learner. */
 export interface VoteChange {
   readonly kind: "promote" | "transfer" | "demote";
   readonly id: MemberId;
 }
 
 /**
- * The next step that brings the votes to the primary's site. All of that site vote before any other member loses its
- * vote, and none moves before the primary has opened there (R47).
+ * The next change that moves the votes to the primary's site; null if none is due. It depends only on the current
+ * state, so a new leader continues where the last one stopped.
  */
 export function nextVoteChange(state: ClusterState, nodes: readonly PlacedNode[], leader: MemberId): VoteChange | null {
+  // Until the new primary accepts clients, the cluster may still fall back to the old site.
   if (state.phase.kind !== "open") return null;
-  const { local = [], remote = [] } = Object.groupBy(
-    nodes,
-    (node) => siteOf(node) === activeSite(state) ? "local" : "remote",
-  );
+  const site = activeSite(state);
+  const local = nodes.filter((node) => siteOf(node) === site);
+  const remote = nodes.filter((node) => siteOf(node) !== site);
   if (remote.length === 0) return null;
 
+  // First, every local node gets a vote. An unreachable one comes last, and blocks the steps below until it returns.
   const learners = local.filter(({ isVoter }) => !isVoter);
   const learner = learners.find(({ isReached }) => isReached) ?? learners[0];
   if (learner) return { kind: "promote", id: learner.id };
 
+  // Second, the leadership moves, so that the leader does not have to demote itself.
   const successor = local.find(({ isReached }) => isReached);
-  if (successor && remote.some(({ id }) => id === leader)) return { kind: "transfer", id: successor.id };
+  const isLeaderRemote = remote.some(({ id }) => id === leader);
+  if (successor && isLeaderRemote) return { kind: "transfer", id: successor.id };
 
+  // Last, the remote nodes lose their votes. Unreachable ones go first, because the quorum cannot depend on them.
   const voters = remote.filter(({ isVoter }) => isVoter);
   const voter = voters.find(({ isReached }) => !isReached) ?? voters[0];
   return voter ? { kind: "demote", id: voter.id } : null;

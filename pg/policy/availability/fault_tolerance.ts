@@ -3,6 +3,9 @@
  * loss (`rehearsal.ts`), and checks the outcome against the reports. Each `why…` function returns the first blocker
  * that it finds, or null if there is none.
  *
+ * The *sync rule* says which standbys, and how many, must flush each commit. A failover ends with a *grant*, which
+ * gives the next epoch (a primary's term) to one node, the *winner*.
+ *
  * @module
  */
 import { present } from "../../../base/mod.ts";
@@ -26,7 +29,16 @@ export const MAX_CONNECTION_AGE_MS = 4500;
 /** The largest number of simultaneous losses that is tried. The combinations grow quickly. */
 const MAX_SPARE_NODES = 3;
 
-/** Why a loss would stop writes. `unknown` says only that evidence about a successor is missing or old. */
+/**
+ * Why a loss would stop writes. The less obvious kinds are:
+ *
+ * - `uncovered`: the survivors might lack an acknowledged commit.
+ * - `commits_wait`: too few synchronous standbys would be left.
+ * - `cut_off`: the primary, `member`, could not reach a Raft quorum.
+ * - `unreachable`: other nodes cannot connect to the successor's PostgreSQL.
+ * - `agent_refused`: the primary refuses its own agent's login.
+ * - `unknown`: the evidence about `member` is missing or old.
+ */
 export type FailoverBlocker =
   | { readonly kind: "no_majority" | "paused" | "no_successor" | "uncovered" | "commits_wait" }
   | { readonly kind: "unknown" | "unreachable" | "logins_refused" | "disk_full"; readonly member: MemberId }
@@ -49,20 +61,26 @@ export function assessFaultTolerance(
   const ids = [...new Set([...voters, ...local].map(({ id }) => id))];
   let losses: MemberId[][] = [[]];
   for (let spareNodes = 0; spareNodes < MAX_SPARE_NODES; spareNodes++) {
-    // Extend each set only by higher IDs, so that every combination occurs once.
-    losses = losses.flatMap((lost) => {
-      const highestId = Math.max(0, ...lost);
-      return ids.filter((id) => id > highestId).map((id) => [...lost, id]);
-    });
-    const blockers = losses.flatMap((lost) => whyLossStops(state, observations, voters, lost) ?? []);
+    losses = extendCombinations(losses, ids);
+    const blockers = losses.map((lost) => whyLossStops(state, observations, voters, lost));
     const obstacle = mostCertain(blockers);
     if (obstacle) return { spareNodes, obstacle };
   }
   return { spareNodes: MAX_SPARE_NODES, obstacle: null };
 }
 
+/** Turns all combinations of n IDs into those of n + 1. Adding only higher IDs yields each combination once. */
+function extendCombinations(combinations: readonly MemberId[][], ids: readonly MemberId[]): MemberId[][] {
+  return combinations.flatMap((combination) => {
+    const highestId = Math.max(0, ...combination);
+    const higherIds = ids.filter((id) => id > highestId);
+    return higherIds.map((id) => [...combination, id]);
+  });
+}
+
 /** The blocker to report. A certain one takes precedence over a lack of evidence. */
-function mostCertain(blockers: readonly FailoverBlocker[]): FailoverBlocker | null {
+function mostCertain(results: readonly (FailoverBlocker | null)[]): FailoverBlocker | null {
+  const blockers = results.filter((result) => result !== null);
   return blockers.find(({ kind }) => kind !== "unknown") ?? blockers[0] ?? null;
 }
 
@@ -86,7 +104,9 @@ export function whyLossStops(
   if (!hasVoterQuorum(voters, lost)) return { kind: "no_majority" };
   const full = voters.filter(({ isDiskFull }) => isDiskFull).map(({ id }) => id);
   const voteless = [...lost, ...full];
-  if (!hasVoterQuorum(voters, voteless)) return { kind: "disk_full", member: full[0] ?? 0 };
+  if (!hasVoterQuorum(voters, voteless)) {
+    return { kind: "disk_full", member: present(full[0], "a voter with a full disk") };
+  }
 
   const primary = primaryId(state);
   const survivors = [...state.members.keys()].filter((id) =>
@@ -99,6 +119,8 @@ export function whyLossStops(
   if (survivors.includes(primary)) {
     return whyCommitsWait(rehearse(state, observations, survivors, primary), survivors) ?? whyCutOff(primary);
   }
+
+  // The primary is lost, so writes depend on an automatic failover.
   if (state.paused) return { kind: "paused" };
 
   const detail = currentReport(observations, primary)?.agentRefused;
@@ -107,14 +129,17 @@ export function whyLossStops(
 
   const whyFailoverFails = (ahead: MemberId): FailoverBlocker | null => {
     const after = rehearse(state, observations, survivors, ahead);
-    if (after.phase.kind !== "granted") return { kind: after.phase.kind === "open" ? "uncovered" : "no_successor" };
+    // The policy does not begin a failover that could lose commits.
+    if (after.phase.kind === "open") return { kind: "uncovered" };
+    // The failover began, but found no node to promote.
+    if (after.phase.kind !== "granted") return { kind: "no_successor" };
     if (after.history.at(-1)?.possibleLoss) return { kind: "uncovered" };
     return whyCommitsWait(after, survivors) ??
       whyCutOff(primaryId(after)) ??
       whyWinnerFails(after, observations, survivors) ??
       whyCatchUpFails(state, after, observations, ahead);
   };
-  return mostCertain(survivors.flatMap((ahead) => whyFailoverFails(ahead) ?? []));
+  return mostCertain(survivors.map(whyFailoverFails));
 }
 
 /** Checks that a winner which had to catch up is known to reach its source, the node that was `ahead`. */
@@ -125,6 +150,7 @@ function whyCatchUpFails(
   ahead: MemberId,
 ): FailoverBlocker | null {
   const { winner, startLsn } = present(newestGrant(after), "the rehearsed grant");
+  // The rehearsal puts only `ahead` beyond the flushed position, so any other winner beyond it has fetched WAL.
   const hasCaughtUp = winner.id !== ahead && startLsn > (before.flushed?.lsn ?? 0);
   // Members check the ports of their own site only.
   if (!hasCaughtUp || before.members.get(ahead)?.isRemote) return null;
@@ -139,6 +165,7 @@ export function whyZoneLossStops(
 ): { readonly zone: string; readonly obstacle: FailoverBlocker } | null {
   const nodes = [...voters, ...state.members.values().filter(({ isRemote }) => !isRemote)];
   for (const zone of zonesOf([...voters, ...countedMembers(state)])) {
+    // A node without a zone might be in this one, so it counts as lost too.
     const lost = nodes.filter((node) => !isInOtherZone({ zone }, node)).map(({ id }) => id);
     const obstacle = whyLossStops(state, observations, voters, lost);
     if (obstacle) return { zone, obstacle };
@@ -148,8 +175,10 @@ export function whyZoneLossStops(
 
 /** Checks that enough synchronous standbys survive. */
 function whyCommitsWait(state: ClusterState, survivors: readonly MemberId[]): FailoverBlocker | null {
-  const { standbys = [], required = 0 } = newestRule(state) ?? {};
-  return standbys.filter(({ id }) => survivors.includes(id)).length < required ? { kind: "commits_wait" } : null;
+  const rule = newestRule(state);
+  if (!rule) return null;
+  const surviving = rule.standbys.filter(({ id }) => survivors.includes(id));
+  return surviving.length < rule.required ? { kind: "commits_wait" } : null;
 }
 
 /** Checks that clients and standbys could connect to the new primary. */
@@ -170,8 +199,11 @@ function whyWinnerFails(
 
 /** The members that have recently connected to a standby's PostgreSQL. */
 function connectedTo(observations: Observations, member: MemberId): MemberId[] {
-  return [...observations].flatMap(([id, { silentMs }]) => {
-    const ageWhenReportedMs = currentReport(observations, id)?.connectedMs?.[member] ?? Infinity;
-    return ageWhenReportedMs + silentMs <= MAX_CONNECTION_AGE_MS ? [id] : [];
-  });
+  const connected: MemberId[] = [];
+  for (const [id, { silentMs }] of observations) {
+    const ageWhenReportedMs = currentReport(observations, id)?.connectedMs?.[member] ?? null;
+    if (ageWhenReportedMs === null) continue;
+    if (ageWhenReportedMs + silentMs <= MAX_CONNECTION_AGE_MS) connected.push(id);
+  }
+  return connected;
 }

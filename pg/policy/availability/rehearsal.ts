@@ -6,10 +6,18 @@
  *
  * @module
  */
-import { applyCommand, type ClusterState, failoverDeadlines, type MemberId, newestRule } from "../../cluster/mod.ts";
+import {
+  applyCommand,
+  type ClusterState,
+  failoverDeadlines,
+  type MemberId,
+  newestRule,
+  type SealingPhase,
+} from "../../cluster/mod.ts";
 import { decide } from "../decide.ts";
 import { currentReport, type Observation, type Observations } from "../decision.ts";
 import type { AgentReport } from "../report/agent_report.ts";
+import type { PrimaryReport } from "../report/replication.ts";
 
 /** A failover takes two commands. A pending switchover, upgrade or change of the sync rule may come before them. */
 const MAX_COMMANDS = 8;
@@ -26,7 +34,10 @@ const LOST_NODE: Observation = {
   report: null,
 };
 
-/** The state to which the policy would lead, if only `survivors` were left and `ahead` had the most WAL. */
+/**
+ * The state to which the policy would lead, if only `survivors` were left and `ahead` had the most WAL. It stops when a
+ * new primary is chosen (phase `granted`), when the policy has nothing to do, or after `MAX_COMMANDS`.
+ */
 export function rehearse(
   before: ClusterState,
   known: Observations,
@@ -56,29 +67,44 @@ export function rehearse(
   return state;
 }
 
-/** What a member would report: a primary misses the lost standbys, and a standby misses a lost primary, then seals. */
+/** What a surviving member would report in `state`, given its real `report` from before the loss. */
 function reportAfterLoss(
   state: ClusterState,
   report: AgentReport,
   survivors: readonly MemberId[],
   ahead: MemberId,
 ): AgentReport {
-  const { phase, members, flushed } = state;
-  const { id, primary, following } = report;
-  if (primary) {
-    // A standby that bulk writes keep behind catches up once commits wait.
-    const standbys = primary.standbys.filter(({ copy }) => survivors.includes(copy.id))
-      .map((standby) => ({ ...standby, flushLsn: primary.flushLsn }));
-    const absent = [...members.keys()].filter((id) => !survivors.includes(id)).map((id) => ({ id, ms: LONG_AGO_MS }));
-    return { ...report, primary: { ...primary, standbys, absent } };
-  }
-  if (phase.kind !== "sealing") {
-    const isCut = following !== null && !survivors.includes(following.upstream);
-    return isCut ? { ...report, following: { ...following, streaming: false, refused: true } } : report;
-  }
+  const { phase } = state;
+  const { primary, following } = report;
+  if (primary) return { ...report, primary: withoutLostStandbys(state, primary, survivors) };
+  if (phase.kind === "sealing") return sealedReport(state, phase, report, ahead);
 
+  // No failover has begun yet. A standby notices only the loss of its own upstream.
+  const isUpstreamLost = following !== null && !survivors.includes(following.upstream);
+  return isUpstreamLost ? { ...report, following: { ...following, streaming: false, refused: true } } : report;
+}
+
+/** A primary's report in which the lost standbys have long been absent, and the others have caught up. */
+function withoutLostStandbys(
+  state: ClusterState,
+  primary: PrimaryReport,
+  survivors: readonly MemberId[],
+): PrimaryReport {
+  const surviving = primary.standbys.filter((standby) => survivors.includes(standby.copy.id));
+  // A standby that lags because of bulk writes catches up once commits wait for it.
+  const standbys = surviving.map((standby) => ({ ...standby, flushLsn: primary.flushLsn }));
+  const lost = [...state.members.keys()].filter((id) => !survivors.includes(id));
+  return { ...primary, standbys, absent: lost.map((id) => ({ id, ms: LONG_AGO_MS })) };
+}
+
+/** The report of a standby that has sealed: it has disconnected for the failover, so its WAL position is final. */
+function sealedReport(state: ClusterState, phase: SealingPhase, report: AgentReport, ahead: MemberId): AgentReport {
+  // The policy promotes no node below the position that is known to be flushed, so all standbys start from there.
+  const baseLsn = state.flushed?.lsn ?? 0;
+  // A standby that was told to fetch the missing WAL is assumed to have succeeded.
+  const isAhead = report.id === ahead || report.id === phase.catchUp?.target.id;
   // Only the order of positions matters, so being ahead by one byte is enough.
-  const isAhead = id === ahead || id === phase.catchUp?.target.id;
-  const position = { epoch: newestRule(state)?.epoch ?? 0, lsn: (flushed?.lsn ?? 0) + Number(isAhead) };
-  return { ...report, state: "sealed", sealed: phase.epoch, position, replayLsn: position.lsn, following: null };
+  const lsn = isAhead ? baseLsn + 1 : baseLsn;
+  const position = { epoch: newestRule(state)?.epoch ?? 0, lsn };
+  return { ...report, state: "sealed", sealed: phase.epoch, position, replayLsn: lsn, following: null };
 }

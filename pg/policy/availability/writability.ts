@@ -2,6 +2,9 @@
  * Derives from the agents' reports whether the cluster accepts writes. A positive result needs recent evidence; the
  * absence of errors is not enough.
  *
+ * Each epoch (a primary's term) has three phases. The primary is chosen during `sealing`, promotes during `granted`,
+ * and accepts clients in `open`.
+ *
  * @module
  */
 import {
@@ -21,7 +24,7 @@ import { type GroupView, hasVoterQuorum } from "../voters.ts";
 /** How long an acknowledged write probe is evidence that the primary is writable. There are two a second. */
 const MAX_COMMIT_AGE_MS = 3000;
 
-/** Whether clients can write. Each other kind names the first piece of evidence that is missing, or that says no. */
+/** Whether clients can write. Every kind but `writable` names the first check that failed or lacked evidence. */
 export type Writability =
   | { readonly kind: "no_majority" | "electing" | "upgrading" | "no_usable_data" | "choosing" }
   | { readonly kind: "no_database"; readonly bootstrapNode: MemberId | null }
@@ -29,6 +32,7 @@ export type Writability =
     readonly kind:
       | "writable"
       | "promoting"
+      /** The new primary has promoted, but too few synchronous standbys stream for it to accept clients. */
       | "awaits_standby"
       /** The primary's agent is unreachable. */
       | "unheard"
@@ -36,10 +40,12 @@ export type Writability =
       | "no_commits"
       /** PostgreSQL does not run as the primary of this epoch. */
       | "not_serving"
+      /** The agent keeps clients out through pg_hba.conf. */
       | "closed"
       /** All connection slots are taken. */
       | "full"
       | "logins_unknown"
+      /** PostgreSQL assigns no transaction IDs. */
       | "wraparound";
     readonly primary: MemberId;
   }
@@ -53,7 +59,7 @@ export type Writability =
   };
 
 /**
- * The claim that clients can write. It needs a Raft leader, an open epoch, and a current report of that epoch's
+ * Decides whether clients can write. That needs a Raft leader, an open epoch, and a current report of that epoch's
  * primary which says that it is open, admits clients, has not stalled, assigns transaction IDs, and has the standbys
  * that its commits wait for. A recent write probe must have been acknowledged.
  */
@@ -71,7 +77,7 @@ export function assessWritability(state: ClusterState, observations: Observation
   return assessPrimaryWritability(state, phase, observations);
 }
 
-/** Checks the node that holds the current grant. Causes come before their symptoms, such as a lack of commits. */
+/** Checks the epoch's primary. The order matters: a cause is reported in preference to its symptoms. */
 function assessPrimaryWritability(state: ClusterState, phase: ActivePhase, observations: Observations): Writability {
   const primary = primaryId(state);
   const report = currentReport(observations, primary);
@@ -80,7 +86,8 @@ function assessPrimaryWritability(state: ClusterState, phase: ActivePhase, obser
   const streaming = confirmingStandbys(state, observations).length;
   if (phase.kind === "granted") {
     if (failure?.reason === "open_failed") return { kind: "open_failed", primary, detail: failure.detail };
-    return { kind: newestGrant(state)?.promoted && streaming < required ? "awaits_standby" : "promoting", primary };
+    const awaitsStandby = newestGrant(state)?.promoted && streaming < required;
+    return { kind: awaitsStandby ? "awaits_standby" : "promoting", primary };
   }
 
   if (!report) return { kind: "unheard", primary };
@@ -94,8 +101,11 @@ function assessPrimaryWritability(state: ClusterState, phase: ActivePhase, obser
   if (report.primary.lacksIds) return { kind: "wraparound", primary };
   if (streaming < required) return { kind: "commits_wait", primary, required, streaming };
   if (report.areLoginsUnknown) return { kind: "logins_unknown", primary };
-  const sinceCommitMs = observations.get(primary)?.sinceCommitMs ?? Infinity;
-  return { kind: sinceCommitMs < MAX_COMMIT_AGE_MS ? "writable" : "no_commits", primary };
+
+  // No problem is reported, but only a recent commit shows that writes work.
+  const observation = observations.get(primary);
+  const hasRecentCommit = observation !== undefined && observation.sinceCommitMs < MAX_COMMIT_AGE_MS;
+  return { kind: hasRecentCommit ? "writable" : "no_commits", primary };
 }
 
 /** Whether a report shows the current primary accepting connections, without a failure. */

@@ -20,23 +20,26 @@ export function lacksSpaceForWal({ health }: LocalView): boolean {
 }
 
 /**
- * Whether a primary gives up because its disk is full (R7). It does so only if its standbys can continue without it:
- * otherwise it is better to keep serving reads.
+ * Whether a primary asks to be replaced because its disk is full. It does so only if its standbys can continue without
+ * it. Otherwise it is better to keep serving reads.
  *
  * @param freeBytes The free space of the primary; null if unknown.
- * @param hasRoom Whether a member streams and has free disk space.
+ * @param isStreamingWithSpace Whether a member streams and has free disk space.
  */
 export function yieldsForFullDisk(
   state: ClusterState,
   freeBytes: number | null,
-  hasRoom: (id: MemberId) => boolean,
+  isStreamingWithSpace: (id: MemberId) => boolean,
 ): boolean {
   const rule = newestRule(state);
   const isFull = freeBytes !== null && freeBytes < FULL_BELOW_BYTES;
-  if (!isFull || state.paused || !rule?.required) return false;
-  // One standby becomes the primary, and the others must still confirm its commits.
+  if (!isFull || state.paused) return false;
+  // Without synchronous standbys, no other node is known to have every commit.
+  if (!rule || rule.required === 0) return false;
+  // One standby becomes the primary. Mode `strict` never lowers the quorum, so the rest must still meet it.
   if (state.mode === "strict" && rule.standbys.length <= rule.required) return false;
-  if (!rule.standbys.every(({ id }) => hasRoom(id))) return false;
+  // All synchronous standbys must be able to take more WAL, and one of them must be allowed to promote.
+  if (!rule.standbys.every(({ id }) => isStreamingWithSpace(id))) return false;
   return rule.standbys.some(({ id }) => {
     const member = state.members.get(id);
     return member && isEligible(member);

@@ -2,6 +2,10 @@
  * The state that an agent keeps on disk. It records what the node has promised, and which history its data directory is
  * on, so that both survive a crash.
  *
+ * An *epoch* is the numbered term of one primary. A *position* is an epoch and an LSN in its history.
+ *
+ * Rule numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import type { Lsn } from "../../../base/mod.ts";
@@ -13,9 +17,12 @@ export interface UpstreamMember {
   readonly epoch: Epoch;
 }
 
-/** The agent's state on disk. It is synced before the agent acts on it (R12, R15). */
+/** The agent's state on disk. Change it with {@linkcode patchDurableState}, and sync it before acting on it. */
 export interface DurableState {
-  /** The agent follows no epoch below this one. */
+  /**
+   * The node's promise to stream from no primary of a lower epoch. It keeps a restarted agent from reconnecting to a
+   * deposed primary, which could then acknowledge commits again (R15).
+   */
   readonly pledge: Epoch;
   /** The identity of the data directory; null for none. */
   readonly incarnation: DataIncarnation | null;
@@ -42,7 +49,8 @@ export interface DurableState {
   /** The system identifier of the database that this node adopted or began to adopt; empty for none. */
   readonly adopted: string;
   /**
-   * For a lost site's data directory without a position: it has left the cluster's history here at the latest (R48).
+   * Set if the node returns from a site that was declared lost, with WAL that belongs to no known epoch. Its WAL
+   * diverges from the cluster's at or before this LSN (R48).
    */
   readonly forkLsn?: Lsn;
 }
@@ -60,8 +68,8 @@ export const EMPTY_DURABLE_STATE: DurableState = {
 };
 
 /**
- * Applies a patch and keeps two invariants: the pledge never decreases (R12), and a rewound data directory has not
- * followed its new epoch until it is consistent.
+ * Returns the patched state. The pledge never decreases. `followed` is always derived here, so a value in the patch is
+ * ignored.
  */
 export function patchDurableState(saved: DurableState, patch: Partial<DurableState>): DurableState {
   const next = { ...saved, ...patch };
@@ -74,8 +82,10 @@ export function patchDurableState(saved: DurableState, patch: Partial<DurableSta
     // A new data directory does not inherit the past of the one that it replaces (R3).
     next.followed = next.epoch;
   } else if (next.rewound > 0) {
+    // Rewound data confirms no commits until it is consistent, so it has not followed its new epoch yet.
     next.followed = saved.followed;
   } else {
+    // Never decrease: the data directory may have confirmed commits in any epoch that it once followed.
     next.followed = Math.max(saved.followed, patch.epoch ?? 0);
   }
   return next;

@@ -1,6 +1,9 @@
 /**
  * The last line of defense before the agent promotes, opens, rewinds or deletes. The executor checks every step here.
  *
+ * A *grant* is the Raft entry that lets one node promote for an epoch. That node *opens* (accepts clients) only after a
+ * *barrier*, a commit that its synchronous standbys have flushed. A *pledge* is a promise to ignore older epochs.
+ *
  * @module
  */
 import { invariant } from "../../../base/mod.ts";
@@ -21,14 +24,14 @@ export function assertStepIsSafe(state: ClusterState, view: LocalView, step: Age
   const isStreaming = server.kind === "standby" && server.streaming;
   const hasOtherPrimary = granted === null && grantOf(state, epoch)?.promoted === true;
   switch (step.kind) {
-    case "promote":
-      invariant(
-        isInEpoch && granted?.grant.timeline === step.timeline && !granted.grant.promoted,
-        "promoting without a grant",
-      );
+    case "promote": {
+      // A grant permits one promotion, to one timeline.
+      const hasUnusedGrant = granted?.grant.timeline === step.timeline && !granted.grant.promoted;
+      invariant(isInEpoch && hasUnusedGrant, "promoting without a grant");
       invariant(saved.upstream === null, "promoting with an upstream");
       invariant(rendered.hba === "closed", "promoting while accepting connections");
       return;
+    }
     case "announce_opening":
       // This step admits clients too. The reducer checks its epoch, but cannot check the barrier.
       invariant(
@@ -38,6 +41,8 @@ export function assertStepIsSafe(state: ClusterState, view: LocalView, step: Age
       return;
     case "open":
       invariant(isInEpoch, "opening outside the active epoch");
+      // Clients must not read rows that a failover could lose. On a primary, phase `open` shows that the barrier has
+      // passed. On a standby, streaming shows that its WAL has not diverged.
       invariant(
         server.kind === "primary" ? granted?.phase.kind === "open" : isStreaming,
         "opening before the barrier or the stream",
@@ -46,11 +51,13 @@ export function assertStepIsSafe(state: ClusterState, view: LocalView, step: Age
     case "rewind": {
       const position = knownPosition(state, view);
       invariant(hasOtherPrimary && saved.upstream === null, "rewinding with an upstream, or without another primary");
+      // This node may be the last one that has those acknowledged commits.
       invariant(!position || !holdsLostWal(state, position, epoch), "rewinding WAL that its primary has lost");
       return;
     }
     case "clone":
       invariant(hasOtherPrimary, "replacing data without another primary");
+      // An ordinary clone keeps the old data until `drop_old_data`.
       if (!step.discards) return;
       invariant(
         state.phase.kind === "open" && assessDiscard(state, view, epoch) === "safe",
@@ -59,5 +66,9 @@ export function assertStepIsSafe(state: ClusterState, view: LocalView, step: Age
       return;
     case "drop_old_data":
       invariant(isStreaming && !view.job, "deleting replaced data before its clone streams");
+      return;
+    default:
+      // The other steps have no preconditions that are checked here.
+      return;
   }
 }

@@ -2,6 +2,12 @@
  * Relates the local data directory to the replicated state: whether it is registered, whether it holds the current
  * grant, and where its WAL ends in the history of epochs.
  *
+ * An *epoch* is one primary's term. Its *grant* is the Raft entry that names that primary's data directory (the
+ * *winner*), its timeline and its parent epoch. An *incarnation* tells a node's successive data directories apart. A
+ * *position* is an epoch and an LSN. Timelines cannot serve for that, because two promotions may pick the same number.
+ *
+ * Rule numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import type { Lsn } from "../../../base/mod.ts";
@@ -43,7 +49,8 @@ export function localEpoch(state: ClusterState, view: LocalView): ActiveEpoch | 
 }
 
 /** The data directory that this node has; null for none. */
-export function localDataDirId({ id, saved: { incarnation } }: LocalView): DataDirId | null {
+export function localDataDirId({ id, saved }: LocalView): DataDirId | null {
+  const { incarnation } = saved;
   return incarnation === null ? null : { id, incarnation };
 }
 
@@ -58,7 +65,10 @@ export function isRegisteredDataDir(state: ClusterState, view: LocalView): boole
   return isSameDataDir(dataDirIdOf(state, view.id), localDataDirId(view));
 }
 
-/** The step that marks a primary's data as ungranted, unless a grant made it primary (R33). */
+/**
+ * The step that records a promotion outside pgraft; null if the promotion was granted or is already recorded. It must
+ * run before the server is stopped, or the new WAL could later be mistaken for that of a granted epoch (R14).
+ */
 export function markDataUngranted(state: ClusterState, view: LocalView, timeline: Timeline): AgentStep | null {
   const { epoch } = view.saved;
   const grant = grantOf(state, epoch);
@@ -67,15 +77,20 @@ export function markDataUngranted(state: ClusterState, view: LocalView, timeline
 }
 
 /**
- * Whether a timeline is outside the epoch's history, because the server was promoted without a grant (R33). Its WAL
- * belongs to no known epoch. So the data directory has no position (R14), covers no rule and cannot follow, whatever
- * its timeline number and LSN are (T27).
+ * Whether a timeline is outside the history of the saved epoch, because the server was promoted without a grant. Such
+ * WAL cannot be compared with the cluster's, so the data directory has no position and must be cloned (R14).
  */
 export function isUngrantedTimeline(state: ClusterState, { saved }: LocalView, timeline: Timeline): boolean {
   if (saved.epoch === UNGRANTED) return true;
   let grant = grantOf(state, saved.epoch);
-  if (!grant) return saved.epoch === 0 && timeline >= (state.grants[0]?.timeline ?? Infinity);
+  if (!grant) {
+    // Without a grant there is no history to compare with. But data that has never entered an epoch must be on a
+    // timeline below all granted ones.
+    const [oldestGrant] = state.grants;
+    return saved.epoch === 0 && oldestGrant !== undefined && timeline >= oldestGrant.timeline;
+  }
 
+  // Search the epoch and its ancestors, because a standby may still be replaying an earlier timeline.
   for (;;) {
     if (grant.timeline === timeline) return false;
     const parent = grantOf(state, grant.parent);
@@ -88,9 +103,8 @@ export function isUngrantedTimeline(state: ClusterState, { saved }: LocalView, t
 /** Where the data directory's WAL ends, to the last complete record; null while that is not known (R13, R14). */
 export function knownPosition(state: ClusterState, view: LocalView): Position | null {
   const end = knownEnd(view);
-  return end === null || isUngrantedTimeline(state, view, end.timeline)
-    ? null
-    : positionOf(state, view.saved.epoch, end.lsn);
+  if (end === null || isUngrantedTimeline(state, view, end.timeline)) return null;
+  return positionOf(state, view.saved.epoch, end.lsn);
 }
 
 /** Like {@linkcode knownPosition}, but also for a server that fails to start. Its WAL may still be worth keeping. */
@@ -108,8 +122,9 @@ export const MAY_HAVE_OWN_WAL =
  */
 export function assessDiscard(state: ClusterState, view: LocalView, epoch: Epoch): "safe" | "unsafe" | "unknown" {
   const { data, saved } = view;
+  if (data.kind === "empty") return "safe";
   // A rewind has already given up the WAL that the primary lacks.
-  if (data.kind === "empty" || (data.kind === "unusable" && data.isHalfRewound)) return "safe";
+  if (data.kind === "unusable" && data.isHalfRewound) return "safe";
   if (data.kind !== "present" || !hasData(state, view)) return "unknown";
   if (isUngrantedTimeline(state, view, data.timeline)) return "unsafe";
 
@@ -125,14 +140,16 @@ export function knownEnd(
   { server, saved, starts }: LocalView,
 ): { readonly lsn: Lsn; readonly timeline: Timeline } | null {
   if (server.kind === "standby") {
+    // Use the end of WAL and not the replayed LSN: a standby confirms commits when it flushes them (R13).
     const { isEndKnown, endLsn: lsn, timeline } = server;
     return isEndKnown ? { lsn, timeline } : null;
   }
   if (server.kind !== "stopped" && server.kind !== "starting") return null;
 
   const { end } = server;
-  const isUsable = saved.rewound === 0 && starts.failedStarts === 0 && !end?.isShort;
-  return end && isUsable ? end : null;
+  if (!end) return null;
+  const canBecomeConsistent = saved.rewound === 0 && !end.isShort;
+  return canBecomeConsistent && starts.failedStarts === 0 ? end : null;
 }
 
 /** Whether PostgreSQL is stopped after a primary's clean shutdown, so that its start needs no recovery. */

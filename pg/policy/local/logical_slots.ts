@@ -3,6 +3,11 @@
  * slots, and consumers receive only WAL that enough standbys have flushed. Otherwise a subscriber could hold rows that
  * the next primary lacks.
  *
+ * The *sync rule* names the synchronous standbys, k of which must flush each commit. A primary is *open* once it
+ * accepts clients.
+ *
+ * Rule numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import {
@@ -36,21 +41,26 @@ export function usableSlotNames(slots: readonly FailoverSlot[]): string[] {
   return slots.filter(({ isUsable }) => isUsable).map(({ name }) => name);
 }
 
-/**
- * The settings that failover slots need on a running server (R35). A standby already has those that it needs after a
- * promotion, so the winner changes nothing between the attempt and its opening.
- */
+/** The settings that failover slots need. A server that is not up keeps those that are already written. */
 export function wantedSlotSettings(state: ClusterState, view: LocalView, facts: SlotFacts): SlotSettings {
   const { server } = view;
-  const { local, written } = facts;
-  if (server.kind === "primary") {
-    if (!localEpoch(state, view)) return written;
-    if (local.length === 0) return NO_SLOT_SETTINGS;
-    const slots = awaitedStandbySlots(state, view, server) ?? wantedSlots(state, view.id);
-    return { sendsFeedback: true, syncs: false, standbySlots: slots.join(",") };
-  }
-  if (server.kind !== "standby") return written;
+  if (server.kind === "primary") return primarySettings(state, view, server, facts);
+  if (server.kind === "standby") return standbySettings(state, view, facts);
+  return facts.written;
+}
 
+function primarySettings(state: ClusterState, view: LocalView, server: PrimaryServer, facts: SlotFacts): SlotSettings {
+  // A deposed primary is about to be stopped, and must not release more WAL to its consumers.
+  if (!localEpoch(state, view)) return facts.written;
+  if (facts.local.length === 0) return NO_SLOT_SETTINGS;
+  // PostgreSQL waits for every listed slot, so listing all other members is the safe fallback.
+  const slots = awaitedStandbySlots(state, view, server) ?? wantedSlots(state, view.id);
+  return { sendsFeedback: true, syncs: false, standbySlots: slots.join(",") };
+}
+
+/** A standby lists the other members' slots in advance, so that a promotion needs no change of settings. */
+function standbySettings(state: ClusterState, view: LocalView, facts: SlotFacts): SlotSettings {
+  const { local, written } = facts;
   const onPrimary = primarySlots(state, view, facts);
   // While the primary does not report, the written settings tell whether it had slots.
   const primaryHasSlots = onPrimary ? onPrimary.length > 0 : written.standbySlots !== "";
@@ -78,9 +88,10 @@ function awaitedStandbySlots(
 ): string[] | null {
   const rule = newestRule(state);
   if (!rule || rendered.hba === "closed") return null;
-  const names = standbys.filter(({ copy, streaming }) =>
-    streaming && (rule.required === 0 || hasDataDir(rule.standbys, copy))
-  ).map(({ copy }) => slotName(copy.id));
+  const streaming = standbys.filter((standby) => standby.streaming).map((standby) => standby.copy);
+  // With k = 0 there are no synchronous standbys, so consumers wait for any that stream.
+  const awaited = rule.required === 0 ? streaming : streaming.filter((dataDir) => hasDataDir(rule.standbys, dataDir));
+  const names = awaited.map(({ id }) => slotName(id));
   const slots = [...new Set(names)].toSorted();
   return slots.length >= rule.required ? slots : null;
 }
@@ -88,19 +99,19 @@ function awaitedStandbySlots(
 /** The slots of the open primary that this standby streams from; null if there is none, or it does not report. */
 function primarySlots(
   state: ClusterState,
-  { server, rendered: { upstream } }: LocalView,
+  { server, rendered }: LocalView,
   facts: SlotFacts,
 ): readonly string[] | null {
   const { phase } = state;
-  const isStreaming = server.kind === "standby" && server.streaming && phase.kind === "open" &&
-    upstream?.epoch === phase.epoch;
+  const isStreaming = server.kind === "standby" && server.streaming;
+  const followsOpenPrimary = phase.kind === "open" && rendered.upstream?.epoch === phase.epoch;
   const primary = currentPrimary(state);
-  return isStreaming && primary ? facts.reportedBy(primary.id) : null;
+  return isStreaming && followsOpenPrimary && primary ? facts.reportedBy(primary.id) : null;
 }
 
 /**
  * A former primary's own slots, which block the synchronization of slots with the same names. They stay until it
- * streams from an open primary, because it may win again before that.
+ * streams from an open primary, because it may become the primary again before that.
  */
 export function supersededSlots(state: ClusterState, view: LocalView, facts: SlotFacts): string[] {
   if (primarySlots(state, view, facts) === null) return [];
@@ -113,6 +124,7 @@ export function unsettledSlots(state: ClusterState, view: LocalView, facts: Slot
   const { server } = view;
   if (server.kind === "primary") {
     if (state.phase.kind !== "open") return [];
+    // Only a standby that reports can be known to lack a slot. A silent one is ignored.
     return local.filter((name) =>
       server.standbys.some(({ copy }) => facts.reportedBy(copy.id)?.includes(name) === false)
     );

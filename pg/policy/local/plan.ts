@@ -4,6 +4,15 @@
  *
  * Each planner returns the first step that is not done yet, so the order of its checks is the order of the protocol.
  *
+ * An *epoch* is one primary's term, and an *attempt* is the search for the next primary. The phases are:
+ *
+ *     sealing   Each node *pledges* on disk to follow no older epoch. It then *seals*: it stops receiving WAL, and
+ *               reports its final position.
+ *     granted   The leader has committed a *grant* to one node, the *winner*, which promotes. The others follow it.
+ *     open      The winner accepts clients. A server that rejects them is *closed*.
+ *
+ * Rule numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import {
@@ -41,6 +50,7 @@ export interface Plan {
  */
 export function plan(state: ClusterState, view: LocalView): Plan {
   if (view.standing !== "confirmed") {
+    // The guard process stops PostgreSQL if the agent dies. A primary needs it even while there is no leader (R8).
     const needsGuard = view.standing === "leaderless" && view.server.kind === "primary";
     return {
       prerequisites: needsGuard ? [{ kind: "hold_guard" }] : [],
@@ -51,8 +61,9 @@ export function plan(state: ClusterState, view: LocalView): Plan {
 
   const step = planRestart(state, view) ?? nextStep(state, view);
   const followUp = planAhead(state, view, step);
-  // A step may fail for as long as the configuration that fixes it is not in effect.
-  const needsUpkeep = isWaiting(step) || (view.errors.failedSteps > 0 && state.phase.kind === "open");
+  // A failing step may need a configuration change, which only the upkeep applies.
+  const isFailingWhileOpen = view.errors.failedSteps > 0 && state.phase.kind === "open";
+  const needsUpkeep = isWaiting(step) || isFailingWhileOpen;
   const upkeep = needsUpkeep ? planUpkeep(state, view) : [];
   return {
     prerequisites: [...planPrerequisites(state, view)],
@@ -74,6 +85,7 @@ function planWithoutState(state: ClusterState, view: LocalView): AgentStep {
       ? idle("removed")
       : { kind: "stop", mode: "fast", why: "This node was removed from the cluster" };
   }
+  // After a restart of all nodes, this lets crash recovery run during the Raft election.
   if (view.isFirst && mayStartUnconfirmed(state, view)) return { kind: "start" };
   const isOpen = server.kind === "primary" && rendered.hba !== "closed";
   return isOpen && isFenced(state, view) ? FENCE : idle("no_leader");
@@ -86,12 +98,15 @@ function planWithoutState(state: ClusterState, view: LocalView): AgentStep {
 function planAhead(state: ClusterState, view: LocalView, step: AgentStep): AgentStep | null {
   const { saved, server, rendered } = view;
   if (step.kind === "pledge" || step.kind === "own") {
+    // These steps change only the saved state, so the observation of the server is still valid.
     const patch = step.kind === "pledge" ? { pledge: step.epoch } : { epoch: step.epoch };
     const next = nextStep(state, { ...view, saved: { ...saved, ...patch } });
     return next.kind === "stop" ? next : null;
   }
   if (step.kind !== "set_rule" || !step.rule || server.kind !== "standby") return null;
 
+  // On the winner's standby, `set_rule` also saves the epoch and closes the server, which may be all that the promotion
+  // still needs.
   const next = nextStep(state, {
     ...view,
     saved: { ...saved, epoch: step.rule.epoch },
@@ -112,11 +127,14 @@ export function nextStep(state: ClusterState, view: LocalView): AgentStep {
 
   // The pledge comes first, even during a job: without it this node cannot count as sealed (R12).
   if (phase.kind === "sealing" && view.saved.pledge < phase.epoch) return planPledge(state, view, phase.epoch);
+  // A background job, such as a clone, owns the data directory until it ends.
   if (view.job) return awaitJob(view.job.kind);
 
+  // The planners below assume that the data and the binaries match the cluster.
   const overriding = planUpgrade(state, view) ?? planForeignData(state, view);
   if (overriding) return overriding;
-  // A grant may have come after the operator's stop. A server that runs as a primary has its own rules (R33).
+  // An operator's request to stay stopped applies only to standbys. This node may have won since the request, and a
+  // server that runs as a primary must first be checked for a promotion outside pgraft (R33).
   const isPrimary = newestGrant(state)?.winner.id === view.id || view.server.kind === "primary";
   if (state.members.get(view.id)?.stopped && !isPrimary) return planStopped(view);
   if (phase.kind === "sealing") return planSealing(state, phase, view);
@@ -138,8 +156,9 @@ function mayStartUnconfirmed(state: ClusterState, view: LocalView): boolean {
   // The old version must not start on files that the new one may have changed (R44).
   if (view.upgrade?.linked) return false;
   // After a clean shutdown there is nothing to recover, and recovery would empty the unlogged relations (R42).
-  return view.server.kind === "stopped" && hasData(state, view) && !isShutDown(view) &&
-    state.members.get(view.id)?.stopped !== true;
+  if (isShutDown(view)) return false;
+  const isKeptStopped = state.members.get(view.id)?.stopped === true;
+  return view.server.kind === "stopped" && hasData(state, view) && !isKeptStopped;
 }
 
 /**
@@ -148,6 +167,7 @@ function mayStartUnconfirmed(state: ClusterState, view: LocalView): boolean {
  */
 function planPledge(state: ClusterState, view: LocalView, epoch: Epoch): AgentStep {
   const next = nextStep(state, { ...view, saved: { ...view.saved, pledge: epoch } });
+  // After a failure the pledge is saved separately, so that a failing disconnect cannot hold it up.
   return next.kind === "cut_upstream" && view.errors.failedSteps === 0
     ? { ...next, pledge: epoch }
     : { kind: "pledge", epoch };
@@ -178,6 +198,7 @@ function planBootstrap(
         const isAdopted = saved.adopted === data.systemId && saved.incarnation !== null;
         return isAdopted ? { kind: "announce_bootstrap", attempt } : { kind: "adopt", attempt };
       }
+      // pgraft did not create this database and was not asked to adopt it, so it must not touch it.
       if (saved.bootstrapAttempt === 0) return idle("unmanaged_data");
       return saved.incarnation === null
         ? { kind: "move_aside", why: "The creation of the database was interrupted" }

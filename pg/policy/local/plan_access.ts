@@ -2,6 +2,10 @@
  * Keeps the replication roles and physical slots of the local server in line with the membership. A node that is being
  * removed keeps its access until no sync rule names it, because commits may still wait for it (R18).
  *
+ * A *sync rule* is a committed list of synchronous standbys. Each planner returns null if there is nothing to do.
+ *
+ * Rule numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import {
@@ -15,6 +19,7 @@ import {
 import type { AgentStep } from "./steps.ts";
 import type { LocalView } from "./view.ts";
 
+/** How many trailing characters of a password verifier identify it in a report. */
 const FINGERPRINT_CHARS = 12;
 
 /** The members that may still receive data (R18). */
@@ -24,11 +29,15 @@ function admittedMembers(state: ClusterState): DatabaseNode[] {
 
 /** The physical slots that a member keeps for the others. */
 export function wantedSlots(state: ClusterState, localId: MemberId): string[] {
-  return admittedMembers(state).flatMap(({ id }) => id === localId ? [] : slotName(id)).toSorted();
+  return admittedMembers(state).filter(({ id }) => id !== localId).map(({ id }) => slotName(id)).toSorted();
 }
 
-/** Plans slots for all other members before they are needed (T23), and drops those of members that left. */
-export function planSlots(state: ClusterState, { id, instance: { slots } }: LocalView): AgentStep | null {
+/**
+ * Creates slots for all other members, and drops those of members that left. Standbys have them too, because a slot
+ * that is missing after a promotion delays its standby by 5 s (T23).
+ */
+export function planSlots(state: ClusterState, { id, instance }: LocalView): AgentStep | null {
+  const { slots } = instance;
   const wanted = wantedSlots(state, id);
   const isCurrent = wanted.length === slots.length && wanted.every((name) => slots.includes(name));
   return isCurrent ? null : { kind: "set_slots", wanted };
@@ -45,7 +54,8 @@ export function planLogins(state: ClusterState, view: LocalView): AgentStep | nu
   const hasWantedRoles = roles.keys().every(isWanted) &&
     members.entries().every(([name, verifier]) => roles.get(name) === verifier);
   const mustChangeRoles = view.server.kind === "primary" && !hasWantedRoles;
-  return !mustChangeRoles && users.every(isWanted) ? null : { kind: "set_logins", members };
+  const hasUnwantedSession = !users.every(isWanted);
+  return mustChangeRoles || hasUnwantedSession ? { kind: "set_logins", members } : null;
 }
 
 /** A short fingerprint of a verifier. A member looks for its own among those that the primary reports. */
@@ -58,7 +68,10 @@ export function acceptedFingerprints({ instance }: LocalView): string[] {
   return [...instance.logins.roles.values()].map(verifierFingerprint);
 }
 
-/** Proposes `exclude` for a leaving member that can no longer log in. */
+/**
+ * Records in the Raft log that a leaving member has lost its access. It does not check that itself, so {@linkcode
+ * planLogins} must come first.
+ */
 export function planExclusion(state: ClusterState, { server }: LocalView): AgentStep | null {
   if (server.kind !== "primary") return null;
   const leaving = state.members.values().find((member) => !member.excluded && hasLeftRules(state, member));
@@ -66,13 +79,14 @@ export function planExclusion(state: ClusterState, { server }: LocalView): Agent
 }
 
 /**
- * A former primary's slots have the last feedback of its standbys, and would hold back vacuum forever. They are
- * dropped, and the next step creates them again. The slot of a member that cascades from this one stays.
+ * Drops a former primary's idle slots, whose last hot standby feedback would hold back vacuum forever. {@linkcode
+ * planSlots} then recreates them. The slot of a member that cascades from this one stays.
  */
 export function planIdleSlots(
   { members }: ClusterState,
-  { id, instance: { slots, idleSlots } }: LocalView,
+  { id, instance }: LocalView,
 ): AgentStep | null {
+  const { slots, idleSlots } = instance;
   const unused = [...members.values()]
     .filter(({ tags }) => tags.cascadeFrom !== id)
     .map((member) => slotName(member.id))

@@ -2,6 +2,15 @@
  * Plans the steps that make a node a streaming standby of the epoch's primary. The grants, and not PostgreSQL's
  * timelines, decide whether its WAL is part of that primary's history (R29, T27).
  *
+ * An *epoch* is one primary's term. Its *grant* is the Raft entry that names that primary, the *winner*. The winner
+ * *opens* to clients after a *barrier*, a commit that its synchronous standbys must flush.
+ *
+ *     old epoch  ----A----+----B      A standby whose WAL ends at A can follow. One at B has diverged, and is
+ *                         |           rewound to the fork. One whose history is unknown is cloned.
+ *     new epoch           +--------
+ *
+ * Rule numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import type { Lsn } from "../../../base/mod.ts";
@@ -56,8 +65,10 @@ export function planFollowing(state: ClusterState, active: ActiveEpoch, view: Lo
   if (preservation) return preservation;
 
   const { server } = view;
-  // If the winner fails before it opens, a site that has not followed it needs no rewind across the link (R46).
-  const awaitsOpening = phase.kind === "granted" && state.members.get(view.id)?.isRemote &&
+  // A node in another site waits for the opening. If the winner fails before that, the node has none of its WAL, and
+  // needs no rewind over the link between the sites (R46).
+  const isInOtherSite = state.members.get(view.id)?.isRemote;
+  const awaitsOpening = phase.kind === "granted" && isInOtherSite &&
     view.saved.upstream === null;
   if (awaitsOpening && (server.kind === "stopped" || server.kind === "standby")) {
     return idle("awaits_opening");
@@ -95,13 +106,16 @@ function planStopped(
 }
 
 /**
- * A data directory with WAL that its primary had lost is neither rewound nor cloned. It runs closed, if it can (R38).
+ * Protects WAL that the primary once sent but then lost, as through disk damage. It may hold acknowledged commits that
+ * no other node has, so the data stays untouched and closed to clients until an operator decides (R38). Returns null if
+ * no such WAL is known.
  */
 function planPreservingLostWal(
   state: ClusterState,
-  { phase: { epoch } }: ActiveEpoch,
+  { phase }: ActiveEpoch,
   view: LocalView,
 ): AgentStep | null {
+  const { epoch } = phase;
   const { server, saved, rendered } = view;
   // A server that does not start reports no position, but it may be the only one that has this WAL.
   const cannotStart = server.kind === "stopped" && view.starts.crashLoop !== null;
@@ -121,14 +135,15 @@ function planPreservingLostWal(
 function mayStartLater(
   state: ClusterState,
   { phase, grant }: ActiveEpoch,
-  { id, elapsed: { phaseMs }, deadlines }: LocalView,
+  { id, elapsed, deadlines }: LocalView,
 ): boolean {
-  if (phase.kind !== "granted" || phaseMs >= deadlines.rejoinDelayMs) return false;
-  const sealed = recordOf(state, phase.epoch)?.sealed;
-  const others = (sealed ?? []).filter((seal) =>
-    seal.id !== id && seal.id !== grant.winner.id && seal.position !== null
-  );
-  return others.length >= Math.max(1, newestRule(state)?.required ?? Infinity);
+  if (phase.kind !== "granted" || elapsed.phaseMs >= deadlines.rejoinDelayMs) return false;
+  const rule = newestRule(state);
+  if (!rule) return false;
+  // The standbys that reported a WAL position during the failover are expected to follow the winner.
+  const sealed = recordOf(state, phase.epoch)?.sealed ?? [];
+  const others = sealed.filter((seal) => seal.id !== id && seal.id !== grant.winner.id && seal.position !== null);
+  return others.length >= Math.max(1, rule.required);
 }
 
 /**
@@ -141,16 +156,20 @@ function planStarting(
   view: LocalView,
   { end, replayLsn }: Extract<ServerView, { kind: "starting" }>,
 ): AgentStep {
-  const { saved, rendered, elapsed: { noProgressMs } } = view;
-  const { phase: { epoch }, grant: { winner } } = active;
+  const { saved, rendered } = view;
+  const { noProgressMs } = view.elapsed;
+  const { epoch } = active.phase;
+  const { winner } = active.grant;
   // Without a rewind, WAL that ends before the consistent point is damaged (R41).
   if (saved.rewound === 0) return end?.isShort ? planClone(state, active, view) : idle("starting");
+  // It was rewound to an earlier primary, whose WAL the current one may not have.
   if (saved.rewound !== epoch) return planClone(state, active, view);
   if (saved.upstream === null || rendered.upstream === null) {
     return { kind: "recover_from", epoch, upstream: winner.id };
   }
   if (!end?.isShort) return idle("recovering_rewind");
 
+  // It needs more WAL to become consistent. Clone if that WAL is gone, or if replay has begun and then stalled.
   const isReplaying = noProgressMs < view.deadlines.stuckMs;
   const fetchOrClone = planMissingWal(state, active, view, { endLsn: end.lsn, replayLsn: replayLsn ?? 0, isReplaying });
   if (fetchOrClone) return fetchOrClone;
@@ -161,7 +180,10 @@ function planStarting(
 /** How far WAL from the archive may be ahead of replay. It bounds the disk space. */
 export const FETCH_AHEAD_BYTES = 128 << 20;
 
-/** If the upstream has removed the WAL that comes next, takes it from the archive, or else clones (R41). */
+/**
+ * If the upstream has removed the WAL that comes next, fetches it from the archive, or else clones (R41). Returns null
+ * if no WAL is known to be missing, or if replay must advance first. `replayLsn` is 0 before replay begins.
+ */
 function planMissingWal(
   state: ClusterState,
   active: ActiveEpoch,
@@ -170,16 +192,17 @@ function planMissingWal(
 ): AgentStep | null {
   const toLsn = view.peers.upstreamOldestLsn;
   const { mayFetchWal } = view.walFetch;
-  const { phase: { epoch }, grant } = active;
-  if (toLsn === null || endLsn >= toLsn || !grant.promoted) return null;
+  const { grant } = active;
+  const { epoch } = active.phase;
+  const hasGap = toLsn !== null && endLsn < toLsn;
+  if (!hasGap || !grant.promoted) return null;
   if (!mayFetchWal) return planClone(state, active, view);
 
-  // The archive's last record may continue in the upstream's first segment. PostgreSQL asks for that when it gets
-  // there.
+  // The last fetch added no complete record. That record may continue in the upstream's first segment, which PostgreSQL
+  // requests when replay gets there.
   if (isReplaying && view.walFetch.fetchedFromLsn === endLsn) return null;
-  return replayLsn === 0 || endLsn - replayLsn < FETCH_AHEAD_BYTES
-    ? { kind: "fetch_wal", epoch, fromLsn: endLsn, toLsn }
-    : null;
+  const mayFetchMore = replayLsn === 0 || endLsn - replayLsn < FETCH_AHEAD_BYTES;
+  return mayFetchMore ? { kind: "fetch_wal", epoch, fromLsn: endLsn, toLsn } : null;
 }
 
 /**
@@ -188,12 +211,14 @@ function planMissingWal(
  */
 function isProvenUnusable(
   state: ClusterState,
-  { phase: { epoch } }: ActiveEpoch,
+  { phase }: ActiveEpoch,
   view: LocalView,
   { end }: Extract<ServerView, { kind: "stopped" }>,
 ): boolean {
+  const { epoch } = phase;
   const { rewound } = view.saved;
   if (!end) return false;
+  // Rewound data is expected to lack WAL, but only the primary that it was rewound to can supply it.
   if (rewound > 0) return end.isShort && rewound !== epoch;
   if (end.isShort || isUngrantedTimeline(state, view, end.timeline)) return true;
   return lacksOwnWal(state, view, positionOf(state, view.saved.epoch, end.lsn), epoch);
@@ -207,7 +232,8 @@ function lacksOwnWal(state: ClusterState, { id, saved }: LocalView, position: Po
 
 /** Keeps a standby on the right upstream, or disconnects it so that its history can be compared. */
 function planStandby(state: ClusterState, active: ActiveEpoch, view: LocalView, server: StandbyServer): AgentStep {
-  const { phase: { epoch }, grant } = active;
+  const { grant } = active;
+  const { epoch } = active.phase;
   const { saved, rendered } = view;
   const registration = planDataDirRegistration(state, active, view);
   if (registration) return registration;
@@ -239,7 +265,8 @@ function planDisconnected(
 ): AgentStep {
   const { epoch } = active.phase;
   const { saved } = view;
-  // A node that returns from a lost site knows only where it forked at the latest (R48).
+  // A node that returns from a lost site may have WAL of epochs that this cluster never saw. It cannot be compared, so
+  // it is rewound (R48).
   if (saved.forkLsn !== undefined) {
     return server.replayDone
       ? planRewind(state, active, view, { sinceLsn: saved.forkLsn, mayBeAcknowledged: true })
@@ -275,7 +302,8 @@ function planStreaming(state: ClusterState, view: LocalView, { unanswered }: Sta
     return { kind: "stop", mode: "fast", why: "It starts again with hot standby, so that clients can read" };
   }
   if (unanswered) return idle({ kind: "error", text: unanswered });
-  // A standby keeps the placeholder, so that its list is never empty at a promotion (R5).
+  // Rule 0 is a placeholder in `synchronous_standby_names` that matches no standby. With an empty list, a promoted
+  // server would acknowledge commits alone (R5).
   if (rendered.rule !== 0) return { kind: "set_rule", rule: null };
 
   // Open only after streaming starts: clients must not read commits that only an old primary has (T21).
@@ -289,13 +317,16 @@ function planStreaming(state: ClusterState, view: LocalView, { unanswered }: Sta
  */
 function planReconnecting(state: ClusterState, active: ActiveEpoch, view: LocalView, server: StandbyServer): AgentStep {
   const { endLsn, isEndKnown, replayLsn, replayDone, timeline } = server;
+  // Readers that block replay are terminated only if commits on the primary are waiting for this standby.
   if (server.isReplayBlocked && view.peers.areCommitsWaiting) return { kind: "unblock_replay" };
 
   if (isEndKnown) {
+    // WAL on an old timeline beyond the fork keeps PostgreSQL from switching to the new timeline.
     if (isBeyondBranch(state, view.saved.epoch, timeline, endLsn)) return planClone(state, active, view);
     const fetchOrClone = planMissingWal(state, active, view, { endLsn, replayLsn, isReplaying: !replayDone });
     if (fetchOrClone) return fetchOrClone;
   }
+  // Stay ready for a promotion even without a stream, as long as the server answers queries.
   if (!server.unanswered) {
     if (view.rendered.rule !== 0) return { kind: "set_rule", rule: null };
     const access = planLogins(state, view) ?? planSlots(state, view);
@@ -310,15 +341,17 @@ function planReconnecting(state: ClusterState, active: ActiveEpoch, view: LocalV
 }
 
 /**
- * Registers a new data directory, which no sync rule can name until then (R3). Rules that name its predecessor stay as
- * they are, and the new one does not cover them.
+ * Registers a new data directory, so that it can become a synchronous standby. It does not inherit that role, because
+ * it may lack commits that its predecessor confirmed (R3).
  */
 function planDataDirRegistration(
   state: ClusterState,
-  { phase: { epoch } }: ActiveEpoch,
+  { phase }: ActiveEpoch,
   view: LocalView,
 ): AgentStep | null {
-  const { id, saved: { incarnation } } = view;
+  const { epoch } = phase;
+  const { id } = view;
+  const { incarnation } = view.saved;
   if (incarnation === null || isRegisteredDataDir(state, view)) return null;
   const member = state.members.get(id);
   if (!member) return idle("unregistered");

@@ -4,6 +4,16 @@
  * A grant is good for one promotion. If the primary stops afterwards, it only reports that and waits for the next
  * attempt: crash recovery would expose commits that no standby has confirmed (R24).
  *
+ * Terms:
+ *
+ * - An *epoch* is one primary's term. Its *grant* is the Raft entry that names that primary, the *winner*.
+ * - In an *attempt* to choose the next winner, nodes *seal*: they stop receiving WAL and report where it ends.
+ * - A *sync rule* names the synchronous standbys, k of which must flush each commit.
+ * - A *barrier* is a commit that k standbys are seen to flush, which shows that they have all earlier WAL too.
+ * - A server is *closed* while pg_hba.conf rejects clients, and *open* otherwise.
+ *
+ * Rule numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import { type ClusterState, continuesTimeline, isRuleChanging, newestRule, type SyncRule } from "../../cluster/mod.ts";
@@ -48,7 +58,10 @@ export function planPrimary(state: ClusterState, active: ActiveEpoch, view: Loca
   }
 }
 
-/** The winner starts as a standby, unless it continues its own timeline exactly where it shut down (R25, R42). */
+/**
+ * Starts the winner as a standby, unless it resumes its own timeline after a clean shutdown. In that case it starts as
+ * a primary, because recovery would empty its unlogged tables (R42).
+ */
 function planStart(state: ClusterState, { grant }: ActiveEpoch, view: LocalView): AgentStep {
   const rule = newestRule(state);
   if (!rule || !continuesTimeline(state, grant) || !isShutDown(view)) {
@@ -57,6 +70,7 @@ function planStart(state: ClusterState, { grant }: ActiveEpoch, view: LocalView)
 
   const end = knownEnd(view);
   if (end === null && view.starts.failedStarts === 0) return idle("reading_wal");
+  // Writing from any other position would give one timeline two histories.
   return end?.lsn === grant.startLsn ? { kind: "start_primary", rule } : { kind: "start" };
 }
 
@@ -76,8 +90,11 @@ export function isPastTakeover(
   if (timeline >= grant.timeline || isUngrantedTimeline(state, view, timeline)) return true;
 
   const position = knownPosition(state, view);
+  // The WAL is still being read. `planTakeover` does not promote until its end is known.
   if (position === null) return false;
-  return position.lsn < grant.startLsn || (saved.epoch !== grant.epoch && position.epoch !== grant.parent);
+  const hasLostWal = position.lsn < grant.startLsn;
+  const isOnOtherHistory = saved.epoch !== grant.epoch && position.epoch !== grant.parent;
+  return hasLostWal || isOnOtherHistory;
 }
 
 /** Prepares the winner's standby and promotes it. The order keeps clients out until the sync rule is enforced (R19). */
@@ -107,7 +124,8 @@ function planTakeover(state: ClusterState, { grant }: ActiveEpoch, view: LocalVi
 }
 
 /** A winner that fails again and again waits longer before each try. */
-function planBackoff({ takeover: { openFailure } }: LocalView): AgentStep | null {
+function planBackoff({ takeover }: LocalView): AgentStep | null {
+  const { openFailure } = takeover;
   return !openFailure || openFailure.isRetryDue ? null : idle({ kind: "error", text: openFailure.message });
 }
 
@@ -134,7 +152,8 @@ function planPromoted(state: ClusterState, active: ActiveEpoch, view: LocalView,
   if (!grant.promoted) return { kind: "announce_promotion", epoch, timeline: grant.timeline };
 
   // Create roles and slots before the barrier: a standby that needs them may be the only one that can confirm it. A
-  // failure here must not block the takeover, so the two take turns.
+  // failure here must not block the takeover, so after each failed step the plan alternates between this step and
+  // the ones below.
   const access = planLogins(state, view) ?? planSlots(state, view);
   const isTurnOfAccess = view.errors.failedSteps % 2 === 0;
   if (access && isTurnOfAccess && !server.unanswered) return access;
@@ -146,13 +165,18 @@ function planPromoted(state: ClusterState, active: ActiveEpoch, view: LocalView,
   if (phase.kind === "granted") return { kind: "announce_opening", epoch, rule: rule.number };
   if (view.rendered.hba !== "open") return { kind: "open" };
 
-  const { switchover } = phase;
-  const isDone = switchover === null || view.checkpoints.preparedSwitchover === switchover.number;
-  if (!isDone && view.checkpoints.preparingSwitchover !== switchover.number) {
-    return { kind: "checkpoint", switchover: switchover.number };
-  }
+  const checkpoint = planSwitchoverCheckpoint(active, view);
+  if (checkpoint) return checkpoint;
   if (server.unanswered) return idle({ kind: "error", text: server.unanswered });
   return planSlots(state, view) ?? planExclusion(state, view) ?? HEALTHY_IDLE;
+}
+
+/** Starts one checkpoint for a pending switchover, so that the shutdown has little left to write (R32). */
+function planSwitchoverCheckpoint({ phase }: ActiveEpoch, { checkpoints }: LocalView): AgentStep | null {
+  if (phase.kind !== "open" || phase.switchover === null) return null;
+  const { number } = phase.switchover;
+  const hasStarted = checkpoints.preparedSwitchover === number || checkpoints.preparingSwitchover === number;
+  return hasStarted ? null : { kind: "checkpoint", switchover: number };
 }
 
 /** Lets an operator log in to a winner that cannot open, and that the leader has not replaced (R49). */
@@ -167,10 +191,14 @@ function planFence(state: ClusterState, view: LocalView, server: PrimaryServer):
   return view.rendered.hba !== "closed" || server.sessions > 0 ? FENCE : idle("fenced");
 }
 
-/** Applies the newest sync rule and proves it with a barrier before anything depends on it (R18, R20). */
+/**
+ * Applies the newest sync rule, passes a barrier under it, and retires the older rules. Returns null when all that is
+ * done. A barrier is due before the first opening, after a change of the rule, and before reopening (R18, R20).
+ */
 function planBarrier(state: ClusterState, { phase }: ActiveEpoch, rule: SyncRule, view: LocalView): AgentStep | null {
   const { epoch } = phase;
-  // If the standby list may have been empty, a commit must be seen waiting before the real names are set (T8).
+  // After `synchronous_standby_names` was empty, commits ignore a new list until the checkpointer publishes it. So the
+  // barrier must first see a commit wait for a placeholder, and only then set the real names (T8).
   const seeWaiting = view.settings.standbyList === "unverified" && rule.required > 0;
   if (view.rendered.rule !== rule.number && !seeWaiting) {
     return { kind: "set_rule", rule };
@@ -186,6 +214,7 @@ function planBarrier(state: ClusterState, { phase }: ActiveEpoch, rule: SyncRule
   if (view.takeover.barrier !== rule.number) {
     return { kind: "barrier", rule, seeWaiting };
   }
+  // The barrier has passed. In a takeover, the opening retires the older rules, so no separate step is needed.
   if (phase.kind !== "open" || !isChanging) return null;
   return { kind: "retire_rules", epoch, rule };
 }
@@ -195,8 +224,10 @@ function planBarrier(state: ClusterState, { phase }: ActiveEpoch, rule: SyncRule
  * automatic failover can have replaced it (R30).
  */
 export function isFenced(state: ClusterState, view: LocalView): boolean {
-  const { elapsed: { sinceLeaderContactMs, unacknowledgedMs }, deadlines } = view;
+  const { deadlines } = view;
+  const { sinceLeaderContactMs, unacknowledgedMs } = view.elapsed;
   const rule = newestRule(state);
   if (rule?.required === 0) return false;
+  // Both must hold. While standbys confirm commits, a Raft outage alone is no reason to stop writes.
   return sinceLeaderContactMs >= deadlines.fenceMs && unacknowledgedMs >= deadlines.fenceMs;
 }

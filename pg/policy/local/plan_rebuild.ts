@@ -3,6 +3,11 @@
  * they wait until the new primary is known to be a usable source. A clone also waits until no commit depends on the old
  * data (R4).
  *
+ * A *sync rule* names the synchronous standbys. A *barrier* is a commit that enough of them flush. A new primary needs
+ * one before it accepts clients (phase `open`), and a new rule needs one before the older rules are retired.
+ *
+ * Rule numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import { type ClusterState, type DataDirId, dataDirIdOf, hasDataDir, newestRule } from "../../cluster/mod.ts";
@@ -13,11 +18,13 @@ import type { LocalView } from "./view.ts";
 
 /** Rewinds diverged WAL, or clones if a rewind is impossible. */
 export function planRewind(state: ClusterState, active: ActiveEpoch, view: LocalView, lost: DivergedWal): AgentStep {
-  const { phase: { epoch }, grant } = active;
+  const { grant } = active;
+  const { epoch } = active.phase;
   if (!grant.promoted) return idle("awaits_promotion");
   if (!view.rejoin.canRewind || view.rejoin.rewindFailed === epoch) return planClone(state, active, view, lost);
 
   const source = grant.winner.id;
+  // The source does not accept this node's password yet.
   if (view.peers.isShutOut) return idle({ kind: "shut_out", member: source });
   // Before the source's first checkpoint, pg_rewind may wrongly find nothing to do (T17).
   return view.peers.source === "checkpointed"
@@ -28,43 +35,49 @@ export function planRewind(state: ClusterState, active: ActiveEpoch, view: Local
 /** The clone step, or what it has to wait for. `lost` is the diverged WAL that it discards. */
 export function planClone(
   state: ClusterState,
-  { phase: { kind, epoch }, grant }: ActiveEpoch,
+  { phase, grant }: ActiveEpoch,
   view: LocalView,
   lost: DivergedWal | null = null,
 ): AgentStep {
   if (isNeededBySyncRule(state, view)) return { kind: "await_leave" };
   if (!grant.promoted) return idle("awaits_promotion");
   const source = grant.winner.id;
-  // A dead primary cannot be cloned, and as long as this data directory is intact it can still be sealed.
+  // The primary may be dead. The next failover may then need this data directory intact.
   if (view.peers.source === "unheard") return idle({ kind: "source_unheard", member: source });
 
   const { data } = view;
   if (data.kind === "unusable" && data.barsClone) return idle({ kind: "error", text: data.why });
   if (view.peers.isShutOut) return idle({ kind: "shut_out", member: source });
-  // A clone that began before the task would not count for it, and be followed by another.
+  // Let the operator's pending reinit start first. A clone that began earlier would not fulfil it, and be repeated.
   if (isReinitDue(state, view) && dueTask(state, view)) return awaitJob("clone");
 
+  const { epoch } = phase;
   const clone = { kind: "clone", epoch, source, lost } as const;
-  const mayDiscard = view.rejoin.reinit === "discard_old_data" && kind === "open" &&
+  // The old data is deleted first only on request, and only if a serving primary has all of its WAL.
+  const mayDiscard = view.rejoin.reinit === "discard_old_data" && phase.kind === "open" &&
     assessDiscard(state, view, epoch) === "safe";
   return mayDiscard ? { ...clone, discards: true } : clone;
 }
 
 /**
- * Whether a sync rule of this epoch names the data directory that a clone would discard (R4). There are two exceptions.
- * Before the barrier no commit of this epoch was acknowledged, and this member may be the only one that can confirm the
- * barrier (R21). And if the newest rule omits the data directory but cannot be met without this member, it would never
- * pass its barrier and retire the older rules. Those stay in effect, covered only by the primary, until the new data
- * directory is registered.
+ * Whether a clone must wait because a sync rule of this epoch names the old data directory, which may then be the only
+ * standby that has some commit (R4).
  */
 function isNeededBySyncRule(state: ClusterState, view: LocalView): boolean {
   const { phase, rules } = state;
   const registered: DataDirId | null = dataDirIdOf(state, view.id);
+  // Before the opening, no commit of this epoch was acknowledged. Waiting could also deadlock, because this member may
+  // be the only one that can confirm the barrier (R21).
   if (phase.kind !== "open" || !registered) return false;
 
   const newest = newestRule(state);
   const isLeftOut = newest !== null && !hasDataDir(newest.standbys, registered);
-  if (isLeftOut && newest.standbys.length < newest.required) return false;
-  if (isLeftOut && view.elapsed.ruleMs >= view.deadlines.retireMs) return false;
+  if (isLeftOut) {
+    // Only older rules can still name it. If the newest rule cannot pass its barrier without this member, they are
+    // never retired. Cloning is still safe: they stay in effect, and the primary has all of their commits.
+    const hasTooFewStandbys = newest.standbys.length < newest.required;
+    const isRetirementOverdue = view.elapsed.ruleMs >= view.deadlines.retireMs;
+    if (hasTooFewStandbys || isRetirementOverdue) return false;
+  }
   return rules.some(({ epoch, standbys }) => epoch === phase.epoch && hasDataDir(standbys, registered));
 }

@@ -2,6 +2,10 @@
  * Detects a standby that runs, but will not make progress until PostgreSQL is restarted. A stuck standby is restarted
  * at most once per epoch, so that a cause which a restart does not fix leads to no restart loop.
  *
+ * An *epoch* is one primary's term, and its *grant* records that primary and its timeline.
+ *
+ * Rule numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import { type ClusterState, grantOf, newestEpoch } from "../../cluster/mod.ts";
@@ -10,35 +14,41 @@ import type { LocalView } from "./view.ts";
 
 /** Stops a standby that cannot make progress without a restart. The next plan starts it again. */
 export function planRestart(state: ClusterState, view: LocalView): AgentStep | null {
-  const { server, elapsed: { stuckMs, noProgressMs }, health: { brokenLoginsMs } } = view;
+  const { server, elapsed, deadlines } = view;
   if (server.kind !== "standby") return null;
-  // It has paused its replay. A start raises these settings to the values in pg_control (T30).
+  // PostgreSQL pauses replay if a setting such as `max_connections` is below the primary's. The next start raises it to
+  // the value in pg_control, so this restart is exempt from the limit per epoch (T30).
   if (server.pausedFor?.length) {
     return { kind: "stop", mode: "fast", why: `The primary has higher values of ${server.pausedFor.join(", ")}` };
   }
 
   const epoch = newestEpoch(state);
   if (view.starts.restartedEpoch === epoch) return null;
-  // Such a server could not serve as a primary, so during a change of primary it does not wait (R9).
-  if (brokenLoginsMs !== null && (state.phase.kind !== "open" || brokenLoginsMs >= view.deadlines.failoverMs)) {
+
+  // A restart can fix logins that fail with a system error, as after shared memory was deleted. During a change of
+  // primary it happens at once, because this server may have to take over (R9).
+  const { brokenLoginsMs } = view.health;
+  const isPrimaryChanging = state.phase.kind !== "open";
+  if (brokenLoginsMs !== null && (isPrimaryChanging || brokenLoginsMs >= deadlines.failoverMs)) {
     return { kind: "stop_stuck", epoch, why: "New connections fail with a system error" };
   }
 
-  // One that replays WAL from the archive is on an earlier timeline for a good reason.
-  if (!server.replayDone || Math.min(stuckMs, noProgressMs) < view.deadlines.stuckMs) return null;
+  // A standby that still replays WAL, as from the archive, may simply not have reached the new timeline yet.
+  if (!server.replayDone) return null;
+  // `elapsed.stuckMs` is how long `isStuck` has been true.
+  if (elapsed.stuckMs < deadlines.stuckMs || elapsed.noProgressMs < deadlines.stuckMs) return null;
   return { kind: "stop_stuck", epoch, why: `It does not follow timeline ${grantOf(state, epoch)?.timeline}` };
 }
 
-/**
- * Whether a standby would never stream. One that has fetched the history of a failed takeover aims at that timeline,
- * and refuses all that do not descend from it. One that has received invalid WAL reads it again and again, instead of
- * asking for it. A start forgets both.
- */
+/** Whether a standby that is configured for the current primary cannot stream until it is restarted. */
 export function isStuck(state: ClusterState, { saved, server, peers }: LocalView): boolean {
   const grant = grantOf(state, newestEpoch(state));
   if (!grant?.promoted || saved.upstream?.epoch !== grant.epoch) return false;
   if (server.kind !== "standby" || server.streaming) return false;
+  // After fetching the history file of a failed promotion, PostgreSQL targets that timeline, and refuses every timeline
+  // that does not descend from it.
   if (server.ignoresHistory) return true;
+  // PostgreSQL rereads invalid WAL instead of requesting it again. A restart helps only if the primary can resend it.
   const isPrimaryUp = !server.refused && peers.source !== "unheard";
   return server.hasInvalidWal === true && isPrimaryUp;
 }

@@ -1,7 +1,13 @@
 /**
- * Plans how a node seals for an attempt (R12). A primary stops, and a standby disconnects. Only then is its position
- * final, and only then may it be reported: a standby that still streamed could confirm a commit that the next primary
- * lacks (T13).
+ * Plans how a node *seals*, or fixes the end of its WAL, for an *attempt* to choose the next primary (R12).
+ *
+ * A primary stops, and a standby disconnects. Only then may the node report its position: a standby that still streamed
+ * could confirm a commit that the next primary lacks (T13).
+ *
+ * Before that, the node saves a *pledge* to follow no primary of an older epoch (term). If the leader's candidate lacks
+ * WAL, the leader orders a *catch-up*, in which that node fetches the WAL from a sealed one.
+ *
+ * Rule numbers refer to docs/internals/rules.md.
  *
  * @module
  */
@@ -49,25 +55,33 @@ export function planSealing(state: ClusterState, phase: SealingPhase, view: Loca
       return markDataUngranted(state, view, server.timeline) ??
         { kind: "stop", mode: isOrderly(phase, view) ? "fast" : "immediate", why: `Epoch ${phase.epoch} begins` };
     case "stopped":
-      if (isSameDataDir(phase.catchUp?.target, localDataDirId(view))) return { kind: "start" };
-      // It seals from its files. A start as a standby would empty its unlogged relations (R42).
-      if (isIntentionalStop(state, phase) && isShutDown(view)) {
-        if (knownEnd(view)) return idle("sealed_shut_down");
-        if (view.elapsed.phaseMs < SWITCHOVER.shutdownMs) return idle("reading_wal");
-      }
-      return mayDelayStart(state, phase, view) ? idle("recovery_delayed") : { kind: "start" };
+      return sealStopped(state, phase, view);
     case "standby":
       return sealStandby(state, phase, view, server);
   }
 }
 
-function isIntentionalStop(state: ClusterState, { attempt: { kind }, epoch }: SealingPhase): boolean {
+/** A stopped server seals from its WAL files, so the only question is when to start it. */
+function sealStopped(state: ClusterState, phase: SealingPhase, view: LocalView): AgentStep {
+  // Only a running standby can catch up.
+  if (isSameDataDir(phase.catchUp?.target, localDataDirId(view))) return { kind: "start" };
+  // A cleanly stopped primary may be chosen again, and a start as a standby would empty its unlogged tables (R42).
+  if (isIntentionalStop(state, phase) && isShutDown(view)) {
+    if (knownEnd(view)) return idle("sealed_shut_down");
+    if (view.elapsed.phaseMs < SWITCHOVER.shutdownMs) return idle("reading_wal");
+    // The end of its WAL was not found in time, so it is treated like any other stopped server.
+  }
+  return mayDelayStart(state, phase, view) ? idle("recovery_delayed") : { kind: "start" };
+}
+
+function isIntentionalStop(state: ClusterState, { attempt, epoch }: SealingPhase): boolean {
+  const { kind } = attempt;
   return kind === "planned" || kind === "restart" || recordOf(state, epoch)?.reason === "shut_down";
 }
 
 /**
- * Whether a stopped server delays its recovery. With k >= 1 the standbys suffice and need no recovery. With k = 0 the
- * old primary must start at once (R6).
+ * Whether a stopped server may delay its recovery. Synchronous standbys have every commit and can take over without it.
+ * If there are none, the old primary is needed and must start at once (R6).
  */
 function mayDelayStart(
   state: ClusterState,
@@ -80,19 +94,23 @@ function mayDelayStart(
 }
 
 /** Only a switchover lets the primary shut down cleanly. A failover has no time for that. */
-function isOrderly({ attempt }: SealingPhase, { elapsed: { phaseMs } }: LocalView): boolean {
-  return attempt.kind === "planned" && phaseMs < SWITCHOVER.shutdownMs;
+function isOrderly({ attempt }: SealingPhase, { elapsed }: LocalView): boolean {
+  return attempt.kind === "planned" && elapsed.phaseMs < SWITCHOVER.shutdownMs;
 }
 
+/** Disconnects a standby, and then lets it catch up if the leader has asked for that. */
 function sealStandby(state: ClusterState, phase: SealingPhase, view: LocalView, server: StandbyServer): AgentStep {
   const { saved } = view;
-  if (saved.upstream === null && !server.receiver) {
+  const isDisconnected = saved.upstream === null && !server.receiver;
+  if (isDisconnected) {
     const catchUp = planCatchUp(state, phase, view);
     if (!catchUp) return idle(server.isEndKnown ? "sealed" : "reading_wal");
+    // Fetched WAL takes disk space, so replay must keep up before more is fetched.
     return server.endLsn - server.replayLsn < FETCH_AHEAD_BYTES ? catchUp : { kind: "unblock_replay" };
   }
 
-  // The old primary's last record should arrive before the standby disconnects. A stream from a standby never ends.
+  // In a switchover, the stream ends after the old primary's shutdown checkpoint, so wait for that. A cascading standby
+  // does not wait, because its upstream keeps running.
   const isDirect = saved.upstream?.id === newestGrant(state)?.winner.id;
   if (isOrderly(phase, view) && server.streaming && isDirect) {
     return idle("awaits_last_wal");
@@ -113,7 +131,10 @@ function planCatchUp(state: ClusterState, { epoch, catchUp }: SealingPhase, view
 export function isSealed(state: ClusterState, view: LocalView): boolean {
   const { phase } = state;
   const { saved, server, job } = view;
-  if (phase.kind !== "sealing" || phase.attempt.kind === "upgrade" || job || !hasData(state, view)) return false;
+  if (phase.kind !== "sealing" || phase.attempt.kind === "upgrade") return false;
+  // A background job may be rewriting the data directory.
+  if (job || !hasData(state, view)) return false;
+  // The pledge and the disconnection must both be on disk, so that the seal survives a crash.
   if (saved.pledge < phase.epoch || saved.upstream !== null) return false;
   if (planCatchUp(state, phase, view)) return false;
   const isReceiving = "receiver" in server && server.receiver === true;
@@ -126,8 +147,10 @@ export function isSealed(state: ClusterState, view: LocalView): boolean {
  */
 export function isDetachedWithoutData(state: ClusterState, view: LocalView): boolean {
   const { saved, server, job } = view;
+  // Data that never entered an epoch (0), or was promoted outside pgraft (negative), has no such epoch to report.
   if (saved.incarnation === null || saved.epoch <= 0) return false;
   if (saved.upstream !== null || localEpoch(state, view)) return false;
   if (job) return job.kind === "rewind" || job.kind === "clone";
-  return server.kind === "starting" ? saved.rewound > 0 : server.kind === "stopped" && !hasData(state, view);
+  if (server.kind === "starting") return saved.rewound > 0;
+  return server.kind === "stopped" && !hasData(state, view);
 }

@@ -2,6 +2,12 @@
  * An agent's steps in an in-place major upgrade (R44). The old and the new data directory share their table files, so
  * only one version may ever run on them. These steps therefore take precedence over the node's role.
  *
+ * During the *pause*, all servers stop, and each node builds a new directory from hard links. `local.linked` then holds
+ * its system identifier. Once the leader *commits* the upgrade, each node swaps that directory into place. One standby
+ * may stay on the old version for a rollback. *Programs* are the binaries of one major version.
+ *
+ * Rule numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import {
@@ -40,6 +46,7 @@ export function planUpgrade(state: ClusterState, view: LocalView): AgentStep | n
   const hasOtherPrograms = programs !== undefined && programs.major !== local.major;
   const isAffected = isRollbackStandby || hasUpgradedDirectory || hasFormerDatabase || hasOtherPrograms;
   if (!programs || !isAffected) return null;
+  // Every case below needs a stopped server.
   if (server.kind !== "stopped") {
     return {
       kind: "stop",
@@ -47,6 +54,7 @@ export function planUpgrade(state: ClusterState, view: LocalView): AgentStep | n
       why: `The cluster runs PostgreSQL ${programs.major}`,
     };
   }
+  // This comes before the swap, because the rollback standby has built a new directory too.
   if (isRollbackStandby) return idle({ kind: "keeps_old_version", major: local.major });
 
   if (hasUpgradedDirectory) {
@@ -54,7 +62,8 @@ export function planUpgrade(state: ClusterState, view: LocalView): AgentStep | n
     const firstGrant = state.grants.find(({ parent }) => parent === 0);
     return { kind: "swap", epoch: firstGrant?.epoch ?? 0 };
   }
-  if (hasFormerDatabase && local.major > (programs.major ?? 0)) {
+  const runsNewerVersion = local.major > (programs.major ?? 0);
+  if (hasFormerDatabase && runsNewerVersion) {
     return { kind: "move_aside", why: "The upgrade was rolled back" };
   }
   return { kind: "use_programs", programs };
@@ -65,24 +74,30 @@ export function planUpgrade(state: ClusterState, view: LocalView): AgentStep | n
  * version.
  */
 function programsToClone(state: ClusterState, { data, job }: LocalView): Programs | undefined {
-  const major = parseInt(state.members.get(primaryId(state))?.version ?? "", 10);
-  return data.kind === "empty" && !job && major > 0 ? { major, binDir: null } : undefined;
+  if (data.kind !== "empty" || job) return undefined;
+  const version = state.members.get(primaryId(state))?.version;
+  if (!version) return undefined;
+  const major = parseInt(version, 10);
+  return major > 0 ? { major, binDir: null } : undefined;
 }
 
 /** Stops the server at the primary's last WAL record, builds the new data directory, and reports it. */
 function planPause(upgrade: Upgrade, local: UpgradeView, view: LocalView): AgentStep {
   const { number, primary, end, systemId, linked, leftOut } = upgrade;
   const { id, server } = view;
-  const copy = localDataDirId(view);
-  const isPrimary = isSameDataDir(primary, copy);
-  const isReported = copy !== null && hasDataDir(linked, copy);
+  const dataDir = localDataDirId(view);
+  const isPrimary = isSameDataDir(primary, dataDir);
+  const isReported = dataDir !== null && hasDataDir(linked, dataDir);
+  // The checks run from the last step back to the first. A finished directory is reported once. The primary's report
+  // defines the new system identifier, and a standby's must match it.
   const matchesPrimary = isPrimary || local.linked === systemId;
-  if (copy && local.linked !== null && matchesPrimary && !isReported) {
+  if (dataDir && local.linked !== null && matchesPrimary && !isReported) {
     return {
       kind: "propose",
-      command: { type: "upgrade", number, atMs: 0, step: "linked", copy, systemId: local.linked },
+      command: { type: "upgrade", number, atMs: 0, step: "linked", copy: dataDir, systemId: local.linked },
     };
   }
+  // This node has finished, is excluded from the upgrade, or is still building.
   if (isReported || leftOut.includes(id) || local.running) return awaitJob("upgrade");
   if (server.kind === "stopped") {
     if (isPrimary) return work("upgrade");
@@ -99,18 +114,21 @@ function planPause(upgrade: Upgrade, local: UpgradeView, view: LocalView): Agent
   return { kind: "stop", mode: isServerUp(server) ? "fast" : "immediate", why: "The major upgrade begins" };
 }
 
-/** Work beside the serving PostgreSQL: the preparation, the statistics, and the removal of what is no longer needed. */
+/** Plans the background work that runs while PostgreSQL serves clients: preparation, statistics and cleanup. */
 export function planUpgradeWork(state: ClusterState, view: LocalView): AgentStep | null {
   const local = view.upgrade;
   const upgrade = activeUpgrade(state);
   if (local?.running) return isStillNeeded(state, local.running) ? null : { kind: "abort_upgrade_work" };
   if (!local || view.job) return null;
   if (upgrade?.stage === "preparing") return upgrade.prepared.includes(view.id) ? null : work("prepare");
-  if ((upgrade && isUncommitted(upgrade)) || planUpgrade(state, view)) return null;
+  // Remove nothing while the outcome is undecided, or while this node still has to change its version.
+  if (upgrade && isUncommitted(upgrade)) return null;
+  if (planUpgrade(state, view)) return null;
 
   // The upgrade is committed or over, so a staging directory that still exists is unused.
   const mayRemove = (local.failedRemovals ?? 0) < MAX_REMOVALS;
   if (local.isStaged) return mayRemove ? work("discard") : null;
+  // The old version's files stay until the upgrade has ended.
   if (!upgrade) return local.hasFormer && mayRemove ? work("drop_former") : null;
   const isOpen = view.server.kind === "primary" && view.rendered.hba === "open";
   return isOpen && awaitsAnalysis(upgrade) ? work("analyze") : null;
@@ -118,8 +136,9 @@ export function planUpgradeWork(state: ClusterState, view: LocalView): AgentStep
 
 function isStillNeeded({ upgrade }: ClusterState, { work, number }: NonNullable<UpgradeView["running"]>): boolean {
   const stage = stageOfWork(work);
-  // Statistics are needed also after the operator has finished the upgrade.
-  if (stage === null || (stage === "open" && upgrade?.stage === "finished")) return true;
+  if (stage === null) return true;
+  // Statistics are still needed after the operator has finished the upgrade.
+  if (stage === "open" && upgrade?.stage === "finished") return true;
   return upgrade?.number === number && upgrade.stage === stage;
 }
 

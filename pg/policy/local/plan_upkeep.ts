@@ -2,6 +2,11 @@
  * Plans the upkeep around the main step: applying configuration, maintaining slots, and supervising
  * background work. Upkeep steps are independent of each other, and a failed one never blocks a failover.
  *
+ * `steps.ts` describes each step. In phase `granted`, a new primary has been chosen. The phase becomes `open`, and
+ * clients are accepted, after a *barrier*: a commit that enough synchronous standbys have flushed.
+ *
+ * Rule numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import { type ClusterState, streamTimeoutMs } from "../../cluster/mod.ts";
@@ -13,7 +18,7 @@ import { mustAbortJob } from "./stale_job.ts";
 import type { AgentStep } from "./steps.ts";
 import type { LocalView } from "./view.ts";
 
-/** How long after a grant a standby is urged to stream. */
+/** For how long after a primary is chosen its standbys are woken to connect, instead of awaiting their next retry. */
 const HURRY_MS = 1000;
 
 /** The upkeep that runs before every step, because a step may depend on it or wait forever without it. */
@@ -25,8 +30,10 @@ export function* planPrerequisites(state: ClusterState, view: LocalView): Genera
   const upgradeWork = planUpgradeWork(state, view);
   if (upgradeWork) yield upgradeWork;
   if (wantsCheckpoint(state, view)) yield { kind: "checkpoint_timeline" };
-  // In any phase, and even during a pause (R23). The processes of a member that is kept stopped may be the operator's.
-  if (server.kind === "leftovers" && !job && hasData(state, view) && !member?.stopped) yield { kind: "end_orphans" };
+  // Processes that outlive their postmaster could still write to the data directory, so they are killed in any phase
+  // (R23). The exceptions are those that may belong to a job, or to an operator who keeps this node stopped.
+  const mayBeInUse = job !== null || member?.stopped;
+  if (server.kind === "leftovers" && !mayBeInUse && hasData(state, view)) yield { kind: "end_orphans" };
 
   if (!isServerUp(server)) return;
   yield { kind: "note_started", server };
@@ -34,10 +41,13 @@ export function* planPrerequisites(state: ClusterState, view: LocalView): Genera
 
   // Log outside changes before a step overwrites them (R27).
   if (view.settings.hasDrift) yield { kind: "undo_drift" };
-  // Consumers wait for the standbys of a new sync rule before its barrier (R35).
+  // Logical replication must wait for a new set of synchronous standbys before the barrier retires the old set (R35).
   yield { kind: "tend_logical_slots" };
+
+  if (server.kind !== "standby") return;
   // A manual pause is respected while the standby streams. Without a stream, it would prevent reconnecting (T37).
-  if (server.kind === "standby" && server.pausedFor?.length === 0 && !server.streaming) yield { kind: "resume_replay" };
+  const isPausedManually = server.pausedFor?.length === 0;
+  if (isPausedManually && !server.streaming) yield { kind: "resume_replay" };
 }
 
 /**
@@ -76,6 +86,7 @@ function* planStandbyUpkeep(state: ClusterState, view: LocalView, server: Standb
     return;
   }
 
+  // The guard process stops a primary whose agent has died. A streaming standby no longer needs it (R8).
   yield { kind: "release_guard" };
   // This replaces a short `wal_receiver_timeout`, which would also apply to logical replication (R40).
   if (server.blockedMs >= streamTimeoutMs(view.deadlines.failoverMs)) yield { kind: "reconnect_stream" };
@@ -93,6 +104,7 @@ function* planAddressChange(state: ClusterState, { id, server }: LocalView): Gen
   const { phase } = state;
   if (phase.kind !== "open" && phase.kind !== "granted") return;
   if (server.kind === "standby" || phase.kind === "granted") {
+    // This server accepts no writes, so it is simply stopped and started again.
     yield { kind: "stop", mode: "fast", why: "It was started with another host than listen in [postgresql] has" };
     return;
   }
@@ -114,7 +126,7 @@ export function wantsCheckpoint(state: ClusterState, view: LocalView): boolean {
   const active = localEpoch(state, view);
   if (!active || server.kind !== "primary") return false;
 
-  const { phase: { kind, epoch } } = active;
+  const { kind, epoch } = active.phase;
   if (saved.epoch !== epoch || view.checkpoints.checkpointEpoch === epoch) return false;
   const isOpen = kind === "open" && rendered.hba === "open";
   return isOpen || view.peers.isCheckpointAwaited;

@@ -2,6 +2,11 @@
  * Turns an agent's view into the report that it broadcasts. The leader grants an epoch on the strength of `sealed` and
  * `position`, so those must never claim more than the view proves.
  *
+ * An *epoch* is one primary's term. During an *attempt* to choose the next primary, a node is *sealed* once it can
+ * receive no more WAL, so that its *position* (the epoch and LSN at which its WAL ends) is final.
+ *
+ * Rule numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import {
@@ -31,8 +36,11 @@ import type { LocalView } from "./view.ts";
 export function reportOf(state: ClusterState, view: LocalView): UnnumberedReport {
   const { id, saved, server, data } = view;
   const { phase } = state;
+  // The step is not executed here. It tells what the node is waiting for.
   const step = nextStep(state, view);
   const condition = conditionOf(view, step);
+  // A data directory that is being rebuilt still reports its identity. The leader needs it to establish that this node
+  // confirmed no commits after the epoch in `followed` (R2).
   const hasIdentity = isDetachedWithoutData(state, view) || (data.kind === "present" && !view.job);
   const pendingSwitchover = phase.kind === "open" ? phase.switchover?.number ?? 0 : 0;
 
@@ -72,10 +80,11 @@ function sealedEpochOf(state: ClusterState, view: LocalView): Epoch {
   return isSealed(state, view) || isSealedWithoutData ? phase.epoch : 0;
 }
 
-/** Whether the node could take over at once. */
+/** Whether the node has no work pending, and could become the primary at once. */
 function isReadyToTakeOver({ server, health }: LocalView, step: AgentStep): boolean {
   if (step.kind !== "idle") return false;
-  if (step.why === null) return true;
+  const isHealthy = step.why === null;
+  if (isHealthy) return true;
   // A standby that streams can take over without responding to queries, but not without its postmaster (R37).
   return server.kind === "standby" && server.streaming && !health.loginsRefused;
 }
@@ -91,22 +100,27 @@ function failuresOf(state: ClusterState, view: LocalView): ReportPart {
 
   if (health.agentRefused !== null) report.agentRefused = health.agentRefused;
   const loginsRefused = redactParameterValues(state, health.loginsRefused);
+  // A server that the agent has closed is expected to refuse logins.
   if (loginsRefused !== null && rendered.hba === "open") report.loginsRefused = loginsRefused;
   return report;
 }
 
+/** Summarizes the node in one word. A job or a seal takes precedence over the state of the server. */
 function stateOf(state: ClusterState, view: LocalView): InstanceState {
   const { job, server, data } = view;
   if (job?.kind === "clone") return "cloning";
   if (job?.kind === "rewind") return "rewinding";
   if (job) return "starting";
   if (isSealed(state, view)) return "sealed";
-  if (planUpgrade(state, view) && server.kind === "stopped" && view.errors.failedSteps === 0) return "stopped";
+  const hasFailedStep = view.errors.failedSteps > 0;
+  // An upgrade changes the system identifier, so check for it before taking the data for a foreign database.
+  const isStoppedForUpgrade = server.kind === "stopped" && planUpgrade(state, view) !== null;
+  if (isStoppedForUpgrade && !hasFailedStep) return "stopped";
   if (isForeignDatabase(state, view)) return "failed";
 
   switch (server.kind) {
     case "stopped":
-      return data.kind === "unusable" || view.errors.failedSteps > 0 || view.starts.crashLoop ? "failed" : "stopped";
+      return data.kind === "unusable" || hasFailedStep || view.starts.crashLoop ? "failed" : "stopped";
     case "leftovers":
     case "hung":
       return "failed";
@@ -128,8 +142,10 @@ function isAdopting({ systemId }: ClusterState, view: LocalView): boolean {
 function isForeignDatabase(state: ClusterState, view: LocalView): boolean {
   const { systemId } = state;
   const { data, saved } = view;
-  return !isAdopting(state, view) && data.kind === "present" && saved.bootstrapAttempt === 0 &&
-    (saved.incarnation === null || data.systemId !== systemId);
+  if (data.kind !== "present" || isAdopting(state, view)) return false;
+  const wasCreatedHere = saved.bootstrapAttempt !== 0;
+  const belongsToCluster = saved.incarnation !== null && data.systemId === systemId;
+  return !wasCreatedHere && !belongsToCluster;
 }
 
 /** Where the local WAL ends; null if that is unknown, or outside every granted epoch (R14). */
@@ -142,16 +158,19 @@ function positionOfView(state: ClusterState, view: LocalView): Position | null {
   return positionOf(state, saved.epoch, lsn);
 }
 
-function isClosedStandby({ server, rendered: { hba } }: LocalView): boolean {
+function isClosedStandby({ server, rendered }: LocalView): boolean {
+  const { hba } = rendered;
   return server.kind === "standby" && (hba === "closed" || hba === "closing");
 }
 
+/** The highest timeline of the server or its files; 0 if unknown. */
 function timelineOf({ server, data }: LocalView): number {
   const ofServer = isServerUp(server) ? server.timeline : 0;
   const ofData = data.kind === "present" ? data.timeline : 0;
   return Math.max(ofServer, ofData);
 }
 
+/** The LSN up to which WAL is applied, which on a primary is all that it has flushed; 0 if unknown. */
 function replayOf({ server }: LocalView): number {
   if ("replayLsn" in server) return server.replayLsn ?? 0;
   return server.kind === "primary" ? server.flushLsn : 0;
@@ -190,8 +209,8 @@ function followReport(view: LocalView, step: AgentStep): FollowReport | null {
     streaming: server.streaming,
     silentMs: server.silentMs,
     refused: server.refused,
-    // A data directory that fetches WAL, waits for its clone or has a full disk would do the same under another
-    // primary.
+    // The leader may replace a primary that its standbys cannot reach. So report 0 if the cause is local, such as
+    // missing WAL, a pending clone or a full disk: another primary would not help (R40).
     unreachedMs: step.kind === "idle" && !lacksSpaceForWal(view) ? server.unreachedMs : 0,
   };
 }
@@ -202,6 +221,7 @@ function conditionOf(view: LocalView, step: AgentStep): NodeCondition | null {
   const error = (text: string | null): NodeCondition | null => text ? { kind: "error", text } : null;
   if (view.errors.failedSteps > 0) return error(view.errors.stepError);
   if (server.kind === "primary" && server.failing) return error(server.failing.detail);
+  // These minor errors are shown only on a node that is otherwise healthy, so that they never hide a worse one.
   if (step.kind === "idle" && step.why === null) return error(view.health.agentRefused ?? view.errors.upkeepError);
   if (data.kind === "unusable") return error(data.why);
 

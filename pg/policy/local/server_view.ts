@@ -2,6 +2,10 @@
  * The observed states of the local PostgreSQL server and of its data directory. The agent derives them from a query if
  * the server responds, and otherwise from its files and processes (R37).
  *
+ * The fallback matters because a lock in the replayed WAL can block every login until the server is promoted.
+ *
+ * Rule numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import type { Lsn } from "../../../base/mod.ts";
@@ -25,6 +29,7 @@ export type DataView =
     readonly why: string;
     /** Set if no clone may replace it: it is foreign, or its WAL disk is not mounted. */
     readonly barsClone?: true;
+    /** Set if pg_rewind began to change the files and did not finish. Such data can never start. */
     readonly isHalfRewound?: true;
   };
 
@@ -38,11 +43,11 @@ export interface WalEnd {
 
 /** The last observed state of the local PostgreSQL. */
 export type ServerView =
-  /** No PostgreSQL process is left. */
+  /** No PostgreSQL process is left. `end` is absent until the WAL files have been read. */
   | { readonly kind: "stopped"; readonly end?: WalEnd }
   /** Processes are left without a postmaster (R23). */
   | { readonly kind: "leftovers" }
-  /** It is not consistent yet, has WAL of its own left to replay before it admits sessions, or shuts down. */
+  /** The server admits no sessions: it is not consistent yet, is still replaying local WAL, or is shutting down. */
   | {
     readonly kind: "starting";
     readonly end?: WalEnd;
@@ -51,7 +56,7 @@ export type ServerView =
     /** Whether a walreceiver runs. */
     readonly receiver?: boolean;
   }
-  /** Only a restart helps. A primary that is merely slow is `failing` instead. */
+  /** The server is unresponsive and needs a restart. A primary that is merely slow is `failing` instead. */
   | { readonly kind: "hung"; readonly detail: string }
   | StandbyServer
   | PrimaryServer;
@@ -63,13 +68,15 @@ export interface StandbyServer extends ReplayState, StreamState {
   readonly timeline: Timeline;
   /** The number of sessions other than the agent's. */
   readonly sessions: number;
-  /** Why it responds to no query; null if it does. The other fields then come from its files and processes (R37). */
+  /** Why queries fail; null if they work. If set, the other fields come from its files and processes (R37). */
   readonly unanswered: string | null;
 }
 
 /** How much WAL a standby has, and how far it has replayed it. */
 interface ReplayState {
-  /** The flushed LSN, never below the replayed one (T12). */
+  /**
+   * The flushed LSN. It is never below the replayed one, although PostgreSQL's own value can be after a restart (T12).
+   */
   readonly endLsn: Lsn;
   /**
    * Whether `endLsn` was read from the files, and is the end of the last complete record. It is not while the standby
@@ -81,9 +88,9 @@ interface ReplayState {
   readonly replayDone: boolean;
   /** Whether replay waits for sessions that conflict with it. */
   readonly isReplayBlocked: boolean;
-  /** Set while replay is paused: the settings that are below the primary's, or none for a manual pause. */
+  /** Set while replay is paused: the settings that are below the primary's, or empty for a manual pause. */
   readonly pausedFor?: readonly string[];
-  /** Set if it has received more than its complete records. PostgreSQL never asks for those bytes again. */
+  /** Set if received bytes follow the last valid record. PostgreSQL never requests those bytes again. */
   readonly hasInvalidWal?: true;
   /** Set if it has the history file of its epoch's timeline, and is still on an earlier one without a stream. */
   readonly ignoresHistory?: true;
@@ -103,7 +110,10 @@ interface StreamState {
   readonly refused: boolean;
   /** How long its present stream has been silent, although the upstream has more WAL. */
   readonly blockedMs: number;
-  /** How long it has waited for WAL with nothing left to replay; 0 unless connecting has failed to help (R40). */
+  /**
+   * How long it has waited for WAL with nothing left to replay. It stays 0 until an attempt to connect has brought no
+   * WAL either, because the leader may replace the primary on this evidence (R40).
+   */
   readonly unreachedMs: number;
 }
 
@@ -112,16 +122,21 @@ export interface PrimaryServer {
   readonly kind: "primary";
   readonly flushLsn: Lsn;
   readonly timeline: Timeline;
+  /** The number of sessions other than the agent's. */
   readonly sessions: number;
   readonly standbys: readonly StandbyView[];
   /** How long each other member has not been streaming. */
   readonly absent: readonly { readonly id: MemberId; readonly ms: number }[];
+  /** The number of sessions whose commit waits for synchronous standbys. */
   readonly syncWaiters: number;
-  /** The end of the newest record that k standbys of the sync rule are known to have flushed; 0 for none. */
+  /** The end of the newest record that a quorum of synchronous standbys is known to have flushed; 0 for none. */
   readonly confirmedLsn: Lsn;
-  /** The end of the newest write probe that a client would have had acknowledged, also with k = 0; 0 for none. */
+  /**
+   * The end of the newest write probe (the agent's periodic test commit) that is replicated as far as a client's commit
+   * must be; 0 for none. Unlike `confirmedLsn`, it also advances without synchronous standbys.
+   */
   readonly probeLsn: Lsn;
-  /** Why it responds to no query; null if it does. The other fields then keep their last values (R37). */
+  /** Why queries fail; null if they work. If set, the other fields keep their last values (R37). */
   readonly unanswered: string | null;
   /** Set while PostgreSQL assigns no transaction IDs, because of wraparound. */
   readonly lacksIds?: true;

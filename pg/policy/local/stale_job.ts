@@ -1,5 +1,5 @@
 /**
- * Decides when to abort a running clone or rewind (R29). Their duration depends on the size of the database, so the
+ * Decides when to abort a running clone or rewind. Their duration depends on the size of the database, so the
  * timeouts measure only a lack of progress.
  *
  * @module
@@ -9,20 +9,21 @@ import { dueTask, isReinitDue } from "./plan_tasks.ts";
 import type { Job } from "./steps.ts";
 import type { LocalView } from "./view.ts";
 
-/** How long a clone or rewind from a doubtful source may make no progress. */
+/** How long a clone or rewind may make no progress if a retry is likely to do better. */
 const STALE_JOB_TIMEOUT_MS = 10_000;
-/** The same for a rewind from the current primary. pg_rewind reports no progress while it reads WAL or syncs files. */
+/** The limit for any rewind. It is long because pg_rewind reports no progress while it reads WAL or syncs files. */
 const STALLED_REWIND_TIMEOUT_MS = 3_600_000;
 
 /** Whether the running job has stalled, or an operator has cancelled it. */
 export function mustAbortJob(state: ClusterState, view: LocalView): boolean {
-  const { job, rejoin: { stall, reinit } } = view;
+  const { job } = view;
+  const { stall, reinit } = view.rejoin;
   if (!job || !stall) return false;
 
   const isDoubted = stall.isSourceLost || isReinitDue(state, view);
   if (isJobStale(state, job, stall.ms, { isDoubted })) return true;
 
-  // A restart cancels a reinit.
+  // An operator cancels a requested clone (a reinit) by asking for a restart.
   const isReinit = job.kind === "clone" && reinit !== "none";
   return isReinit && dueTask(state, view)?.kind === "restart";
 }
@@ -41,6 +42,11 @@ export function isJobStale(
 ): boolean {
   if (kind === "rewind" && noProgressMs >= STALLED_REWIND_TIMEOUT_MS) return true;
   const hasSource = kind === "clone" || kind === "rewind";
-  const active = activeEpoch(state);
-  return hasSource && active > 0 && (epoch < active || isDoubted) && noProgressMs >= STALE_JOB_TIMEOUT_MS;
+  if (!hasSource) return false;
+
+  // An epoch is one primary's term. Without an active one, there is no primary to retry from.
+  const currentEpoch = activeEpoch(state);
+  if (currentEpoch === 0) return false;
+  const hasPrimaryChanged = epoch < currentEpoch;
+  return (hasPrimaryChanged || isDoubted) && noProgressMs >= STALE_JOB_TIMEOUT_MS;
 }

@@ -4,6 +4,15 @@
  * The view is an immutable snapshot, made of small groups. Each group has one producer in `pg/agent`, which its comment
  * names. To give the plan a new fact, add it to the group of the component that knows it.
  *
+ * Terms:
+ * - An epoch is one primary's term of office. A grant is the Raft entry that gives it to a member, the winner.
+ * - A sync rule is a numbered value of `synchronous_standby_names`: which standbys confirm commits, and how many.
+ * - A server is closed while pg_hba.conf admits only pgraft and replication, and open once it admits clients.
+ * - A barrier is a test commit that the sync rule's standbys must confirm before a primary opens.
+ * - A job is a long operation that runs in the background, such as a clone or a rewind.
+ *
+ * Rule numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import type { Lsn } from "../../../base/mod.ts";
@@ -17,17 +26,22 @@ import type { Job, UpgradeWork } from "./steps.ts";
 export type SourceView =
   /** The primary's agent is unreachable or has not reported its promotion. */
   | "unheard"
+  /** The primary is promoted, but has not yet run a checkpoint on its new timeline. */
   | "promoted"
-  /** The primary has run a checkpoint on its timeline (T17). */
+  /** It has run that checkpoint, without which pg_rewind may wrongly find nothing to do (T17). */
   | "checkpointed";
 
-/** A winner's consecutive failed steps, since its grant or its promotion (R49). */
+/**
+ * A winner's consecutive failed steps, since its grant or its promotion. The cause is kept because another failover
+ * does not help if every successor fails in the same way (R49).
+ */
 export interface OpenFailure {
   readonly count: number;
   /** How long ago the first one failed. */
   readonly sinceMs: number;
-  /** The last error's SQLSTATE or code, and its text. */
+  /** The last error's SQLSTATE or error code. */
   readonly cause: string;
+  /** The last error's text. */
   readonly message: string;
   /** Whether the backoff after the last failure has passed. */
   readonly isRetryDue: boolean;
@@ -55,9 +69,9 @@ export interface Logins {
 export interface UpgradeView {
   /** The major version of the binaries in use. */
   readonly major: number;
-  /** Whether there is a staging directory. */
+  /** Whether the staging directory exists, in which the new version's data directory is built. */
   readonly isStaged: boolean;
-  /** The system identifier of the new directory in it, once that is complete and durable. */
+  /** The system identifier of the new data directory, once that is complete and durable; otherwise null. */
   readonly linked: string | null;
   /** Whether the old version's files are still beside the data. */
   readonly hasFormer: boolean;
@@ -67,7 +81,10 @@ export interface UpgradeView {
   readonly failedRemovals?: number;
 }
 
-/** Whether this node's replicated state is recent enough to act on (R15). */
+/**
+ * Whether this node's replicated state is recent enough to act on. A restarted agent first confirms it with a Raft
+ * read-index, because stale state could make it reconnect a standby to a deposed primary (R15).
+ */
 export type Standing =
   /** The first read-index since the process started is still pending. */
   | "unconfirmed"
@@ -90,7 +107,7 @@ export interface SettingsView {
   readonly standbyList: StandbyListState;
   /** Whether the server's values have differed from the files for longer than a reload takes (R27). */
   readonly hasDrift: boolean;
-  /** Whether pgraft's OS user may log in as any role (R22). */
+  /** Whether the closed pg_hba.conf lets pgraft's OS user log in as any role, so that an operator can make repairs. */
   readonly admitsRepair: boolean;
 }
 
@@ -176,14 +193,17 @@ export interface WalFetchView {
   readonly mayFetchWal: boolean;
   /** Where the local WAL ended before the last fetch from the archive; 0 for none. */
   readonly fetchedFromLsn: Lsn;
-  /** How far another node's WAL has been fetched for the current catch-up; 0 for none (R16). */
+  /**
+   * How far this node has fetched a more advanced node's WAL in the current failover; 0 for none. Only the highest
+   * position is sure to contain every acknowledged commit, so the node must reach it to win (R16).
+   */
   readonly caughtUpLsn: Lsn;
 }
 
-/** What follows from the other agents' reports. Produced by `ViewBuilder`. */
+/** The facts derived from the other agents' reports. Produced by `ViewBuilder`. */
 export interface PeersView {
   readonly source: SourceView;
-  /** Whether the primary does not accept this node's password yet, which prevents a clone or rewind. */
+  /** Whether the primary still rejects this node's replication password, which prevents a clone or rewind. */
   readonly isShutOut: boolean;
   /** The standby to stream from instead of the primary; null for none. */
   readonly cascade: MemberId | null;

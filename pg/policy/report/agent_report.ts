@@ -5,6 +5,12 @@
  * This is a wire format. Flags and lists are omitted while they do not apply, which keeps the usual report small.
  * The report is one flat object, whose sections are declared in the files beside this one.
  *
+ * An epoch is one primary's term of office. Before a new one begins, each node seals its data directory: it durably
+ * pledges not to follow an earlier epoch, disconnects from the old primary, and only then reports where its WAL ends.
+ * So it cannot confirm a commit beyond the reported position (R12).
+ *
+ * Rule numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import type { Lsn } from "../../../base/mod.ts";
@@ -14,13 +20,13 @@ import type { PlannedStopReport } from "./planned_stop.ts";
 import type { RejoinReport } from "./rejoin.ts";
 import type { FollowReport, PrimaryReport } from "./replication.ts";
 
-/** The state of its PostgreSQL that an agent periodically sends to all members (R10). */
+/** The state of one node's PostgreSQL, which its agent periodically sends to all members. */
 export interface AgentReport
   extends DataReport, HealthReport, LoginReport, NetworkReport, RejoinReport, PlannedStopReport {
   readonly id: MemberId;
   /** A random ID of the agent's process. */
   readonly boot: string;
-  /** Counts up within a boot. */
+  /** Increases with each report. Comparable only between reports with the same `boot`. */
   readonly sequence: number;
   readonly state: InstanceState;
   readonly role: ClientVisibleRole;
@@ -41,13 +47,13 @@ export type UnnumberedReport = Omit<AgentReport, "boot" | "sequence">;
 /** The fields that one component adds to a report. */
 export type ReportPart = Draft<Partial<UnnumberedReport>>;
 
-/** The node's data directory and WAL: the evidence from which a winner is chosen. */
+/** The node's data directory and WAL: the evidence from which the next primary is chosen. */
 interface DataReport {
   /** The node follows no epoch below this one (R12). */
   readonly pledge: Epoch;
-  /** The data directory that the report describes; null for none. */
+  /** Distinguishes this data directory from earlier ones on the same node; null if there is none. */
   readonly incarnation: DataIncarnation | null;
-  /** The attempt that the data directory is sealed for; 0 for none. */
+  /** The upcoming epoch that the data directory is sealed for; 0 for none. */
   readonly sealed: Epoch;
   /** The end of the data directory's WAL; null without valid data. */
   readonly position: Position | null;
@@ -60,7 +66,10 @@ interface DataReport {
   readonly oldestLsn?: Lsn;
   /** Set while PostgreSQL is stopped after a primary's clean shutdown. */
   readonly isShutDown?: true;
-  /** Set if the data directory is kept as it is, because it has WAL that its primary had lost (R38). */
+  /**
+   * Set if the data directory has WAL that its primary had lost. It may hold the only record of some commits, so it is
+   * neither rewound nor replaced until an operator decides (R38).
+   */
   readonly isKept?: true;
   /** The member has an existing database for the cluster to adopt. */
   readonly adopts?: boolean;
@@ -85,7 +94,7 @@ export interface ConfigReport {
   readonly pendingRestart: readonly string[];
   /** Settings that a standby can lower only after its primary has; absent if there are none. */
   readonly pendingPrimary?: readonly string[];
-  /** Set while those two lists are older than the last reload or start. */
+  /** Set while `pendingRestart` and `pendingPrimary` are older than the last reload or start. */
   readonly isStale?: boolean;
   /** Why the version could not be applied; null if it was. */
   readonly fault: string | null;

@@ -2,16 +2,21 @@
  * The parts of an agent's report that carry the results of its checks: of the server, of client logins and of the
  * network. The checks are independent, so any combination of their fields may occur.
  *
+ * A server is open if its pg_hba.conf admits clients, and closed if it admits only pgraft and replication.
+ *
  * @module
  */
 import type { Epoch, EpochEndDetail, EpochEndReason, MemberId } from "../../cluster/mod.ts";
 import type { NodeCondition } from "./node_condition.ts";
 
-/** Why a primary cannot continue its epoch. */
+/** Why a primary cannot continue its epoch (its term as the primary). */
 export interface PrimaryFailure {
   readonly reason: EpochEndReason;
   readonly detail: EpochEndDetail;
-  /** For `open_failed`: a value that is equal for two winners that failed in the same way. */
+  /**
+   * For `open_failed`: the error code. If successive new primaries report the same one, the fault is in the replicated
+   * data, and another failover would not help.
+   */
   readonly cause?: string;
 }
 
@@ -23,15 +28,18 @@ export interface HealthReport {
   readonly trouble: NodeCondition | null;
   /** Set while PostgreSQL runs and does not answer. */
   readonly isUnanswered?: true;
-  /** Whether the node has a local system error; absent until its PostgreSQL has been checked (R9). */
+  /** Whether the node has a local system error; absent until its PostgreSQL has been checked. */
   readonly hasSystemError?: boolean;
   /** Whether a database cannot be opened on this node. It affects status, but not failover. */
   readonly hasFailedDatabase?: boolean;
   /** The agent's or the postmaster's longest recent wait for the CPU; absent for none. */
   readonly cpuWaitMs?: number;
-  /** Set while the disk has enough free space to take over from a full one. */
+  /** Set while this node has enough free disk space to replace a primary whose disk is full. */
   readonly hasRoom?: boolean;
-  /** A primary's first few subscriptions that could lose rows in a failover; absent for none (T40). */
+  /**
+   * A primary's first few subscriptions that could lose rows in a failover; absent for none. Their own
+   * `synchronous_commit` lets them confirm rows to the publisher that no standby has yet.
+   */
   readonly unsafeSubscriptions?: readonly { readonly name: string; readonly database: string }[];
 }
 
@@ -43,7 +51,10 @@ export interface LoginReport {
   readonly loginsRefused?: string;
   /** Set while the login checks keep timing out, for example on a locked catalog. */
   readonly areLoginsUnknown?: true;
-  /** Why a primary's agent can't open a new session, and how to fix that. No successor could open. */
+  /**
+   * Why the primary refuses new sessions of its agent, and how to fix that. The standbys have the same catalog, so a
+   * failover would run into the same error.
+   */
   readonly agentRefused?: string;
   /** Set while all connection slots for clients are taken. Open sessions continue, so the node stays ready. */
   readonly isFull?: boolean;
@@ -59,6 +70,6 @@ export interface NetworkReport {
   readonly unreachable?: readonly MemberId[];
   /** The members of the Raft group that this one is not in contact with; absent for none. */
   readonly unreachedNodes?: readonly MemberId[];
-  /** How long ago this member has last connected to each standby's PostgreSQL; absent if its last try has failed. */
+  /** The time since the last connection to each standby's PostgreSQL. Omits standbys whose last attempt failed. */
   readonly connectedMs?: Readonly<Record<MemberId, number>>;
 }

@@ -1,6 +1,6 @@
 /**
  * The part of an agent's report that coordinates a switchover or restart. Before PostgreSQL stops, each router queues
- * new statements and lets open transactions finish, so that its sessions can move to another server (R36).
+ * new statements and lets open transactions finish, so that its sessions can move to another server.
  *
  * @module
  */
@@ -8,11 +8,11 @@ import type { Epoch } from "../../cluster/mod.ts";
 
 /** The coordination of switchovers and restarts. */
 export interface PlannedStopReport {
-  /** Set once the agent has begun to shut down, together with PostgreSQL or not. */
+  /** Set once the agent has begun to shut down, whether or not it will stop PostgreSQL too. */
   readonly isStopping?: true;
-  /** A random ID, set while this standby waits for the routers to hold its sessions before it stops (R36). */
+  /** A random ID, set while this standby waits for the routers to hold its sessions before it stops. */
   readonly serverStop?: string;
-  /** The pending switchover, if this standby has nothing left to do for it; else 0. */
+  /** The number of the pending switchover, once this standby has finished preparing for it; otherwise 0. */
   readonly readyForSwitchover: number;
   /** The logical slots with `failover = true` that this server could serve as a primary; absent for none. */
   readonly logicalSlots?: readonly string[];
@@ -23,14 +23,14 @@ export interface PlannedStopReport {
 
 /** The router's part of a report. */
 export interface RouterReport {
-  /** The planned stop that `stage` refers to; null for none. */
+  /** The ID of the planned stop that `stage` refers to; null for none. */
   readonly stop: string | null;
   readonly stage: RouterStage;
   /** The longest time that this router takes from a prepared stop to `held`. */
   readonly patienceMs: number;
 }
 
-/** A router's progress towards a planned stop. */
+/** A router's progress towards a planned stop, in order: waiting -> quiet -> holding -> held. */
 export type RouterStage =
   /** A long transaction is open. */
   | "waiting"
@@ -43,6 +43,7 @@ export type RouterStage =
 
 /** What a primary's unlogged relations held when it shut down cleanly. */
 export interface UnloggedReport {
+  /** The epoch (term as the primary) that the shutdown ended. */
   readonly epoch: Epoch;
   /** The files with content, as `DATABASE_OID/FILENODE`; null if they could not be listed. */
   readonly filled: readonly string[] | null;

@@ -2,6 +2,9 @@
  * The parts of an agent's report that describe streaming replication. Both ends report on each stream, because either
  * may be hung or cut off without knowing it.
  *
+ * An epoch is one primary's term of office. The sync rule is the cluster's `synchronous_standby_names`: a list of
+ * standbys, and how many of them must confirm a commit. The write probe is a periodic test commit by the agent.
+ *
  * @module
  */
 import type { Lsn } from "../../../base/mod.ts";
@@ -11,7 +14,7 @@ import { type DataDirId, type Epoch, hasDataDir, type MemberId, type ProposedRul
 export interface StandbyView {
   /** The data directory that the connection's `application_name` identifies. */
   readonly copy: DataDirId;
-  /** False also if it is connected, and has flushed none of the WAL that it lacks for an election timeout. */
+  /** False if the standby is disconnected, or is behind and has flushed nothing for an election timeout. */
   readonly streaming: boolean;
   readonly flushLsn: Lsn;
 }
@@ -20,7 +23,7 @@ export interface StandbyView {
 export interface PrimaryReport {
   readonly epoch: Epoch;
   readonly flushLsn: Lsn;
-  /** The end of the newest record that k standbys of the sync rule are known to have flushed; 0 for none. */
+  /** The end of the newest record that enough standbys of the sync rule are known to have flushed; 0 for none. */
   readonly confirmedLsn: Lsn;
   /** The end of the newest acknowledged write probe. Each advance is evidence that a commit could succeed. */
   readonly probeLsn: Lsn;
@@ -37,13 +40,13 @@ export interface PrimaryReport {
   readonly absent: readonly { readonly id: MemberId; readonly ms: number }[];
   /** Whether the primary accepts client connections. */
   readonly open: boolean;
-  /** Whether the primary has run a checkpoint since its promotion (T17). */
+  /** Whether a checkpoint has run since the promotion. Before it, pg_rewind may wrongly find nothing to do. */
   readonly hasCheckpoint: boolean;
   /** The number of the switchover whose checkpoint is done; 0 for none. */
   readonly switchover: number;
-  /** Sessions that wait for standbys. */
+  /** The number of sessions whose commit waits for synchronous standbys. */
   readonly syncWaiters: number;
-  /** The fingerprints of the accepted member passwords. */
+  /** The fingerprints of the members' replication passwords that the primary accepts. */
   readonly admitted: readonly string[];
 }
 
@@ -56,12 +59,12 @@ export interface FollowReport {
   readonly silentMs: number;
   /** Whether the upstream's port refuses connections. */
   readonly refused: boolean;
-  /** How long the standby has failed to get WAL; 0 if it gets some, or if the cause is its own. */
+  /** How long the standby has failed to get WAL; 0 if it gets some, or if the cause is local to the standby. */
   readonly unreachedMs: number;
 }
 
 /** Whether enough standbys stream for commits to continue under a rule. */
 export function isMet(rule: ProposedRule, standbys: readonly StandbyView[]): boolean {
-  const confirming = standbys.filter(({ copy, streaming }) => streaming && hasDataDir(rule.standbys, copy));
+  const confirming = standbys.filter((standby) => standby.streaming && hasDataDir(rule.standbys, standby.copy));
   return confirming.length >= rule.required;
 }

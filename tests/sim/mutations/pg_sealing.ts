@@ -45,8 +45,8 @@ export const PG_SEALING_BUGS: readonly PgBug[] = [
     standsFor: "R2, R11",
     edits: [{
       file: "pg/policy/seals.ts",
-      old: "if (report?.sealed !== epoch || report.incarnation === null) return [];",
-      new: "if (!report || report.incarnation === null) return [];",
+      old: "if (report?.sealed !== epoch || report.incarnation === null) continue;",
+      new: "if (!report || report.incarnation === null) continue;",
     }],
     seeds: 10,
   },
@@ -56,8 +56,8 @@ export const PG_SEALING_BUGS: readonly PgBug[] = [
     standsFor: "R10",
     edits: [{
       file: "pg/policy/seals.ts",
-      old: "if (report?.sealed !== epoch || report.incarnation === null) return [];",
-      new: "if (!report?.sealed || report.incarnation === null) return [];",
+      old: "if (report?.sealed !== epoch || report.incarnation === null) continue;",
+      new: "if (!report?.sealed || report.incarnation === null) continue;",
     }],
     seeds: 200,
   },
