@@ -2,6 +2,9 @@
  * Compares the WAL archive with the surviving nodes before a forced failover or a recovery (R43). If the most advanced
  * nodes are lost, the archive may be the only place that still has their commits.
  *
+ * A grant is the Raft log's record that a node may be the primary for one term (an epoch), with its timeline. Numbers
+ * such as R43 refer to docs/internals/rules.md.
+ *
  * @module
  */
 import type { Lsn, Result } from "../../base/mod.ts";
@@ -25,44 +28,60 @@ export interface ArchiveReach {
   readonly successor: string | null;
 }
 
+/** The last timeline of a history. An empty history has 0, which is below every real timeline. */
+function newestTimeline(history: ArchivedTimelines): Timeline {
+  return history.at(-1)?.timeline ?? 0;
+}
+
 /**
  * The LSN at which a later primary forked from the archive's history; infinite if none did. Archived WAL beyond it was
  * already abandoned, and does not count.
  */
 function forkOfLaterPrimary(state: ClusterState, history: ArchivedTimelines): Lsn {
   const newest = state.grants.findLast(({ promoted }) => promoted);
-  if (!newest || newest.timeline <= (history.at(-1)?.timeline ?? 0)) return Infinity;
+  if (!newest || newest.timeline <= newestTimeline(history)) return Infinity;
+
+  // Walk back through the primary's ancestors, to the newest timeline that the archive has too.
   for (const [epoch, forkLsn] of branchesOf(state, newest.epoch)) {
     const index = history.findIndex(({ timeline }) => timeline === grantOf(state, epoch)?.timeline);
-    if (index >= 0) return Math.min(forkLsn, history[index + 1]?.beginLsn ?? Infinity);
+    if (index < 0) continue;
+    // The histories diverge where the first of them leaves that timeline.
+    const next = history[index + 1];
+    return next ? Math.min(forkLsn, next.beginLsn) : forkLsn;
   }
+  // The histories share no timeline, so none of the archived WAL counts.
   return 0;
 }
 
 /**
  * Whether a timeline begins at different LSNs in the archive and in the grants. After a recovery without the archive,
- * the log and the archive may mean different timelines by one number (T27).
+ * the log and the archive may mean different timelines by one number.
  */
 function hasOtherTimeline(state: ClusterState, history: ArchivedTimelines): boolean {
   return history.some(({ timeline, beginLsn }) => {
     const grant = state.grants.find((candidate) => candidate.timeline === timeline);
-    return grant?.promoted && grantOf(state, grant.parent) && grant.startLsn !== beginLsn;
+    // Only a completed promotion from a known parent gives a fork point to compare.
+    if (!grant?.promoted || !grantOf(state, grant.parent)) return false;
+    return grant.startLsn !== beginLsn;
   });
 }
 
 /** Compares the end of the archived WAL with the most advanced survivor. */
 function compare(
   state: ClusterState,
-  { history: fullHistory, stretches, timeline }: ArchiveReach,
+  archive: ArchiveReach,
   survivors: readonly MemberPosition[],
 ): ArchiveComparison {
-  if (timeline > (fullHistory.at(-1)?.timeline ?? 0)) return { kind: "history_lost", timeline };
-  const limitLsn = forkOfLaterPrimary(state, fullHistory);
+  const { stretches, timeline } = archive;
+  // WAL on a timeline without a history can't be compared with any node's position.
+  if (timeline > newestTimeline(archive.history)) return { kind: "history_lost", timeline };
+
+  const limitLsn = forkOfLaterPrimary(state, archive.history);
   const last = stretches.findLast(({ startLsn }) => startLsn < limitLsn);
   if (!last) return { kind: "empty" };
 
   const endLsn = Math.min(last.endLsn, limitLsn);
-  const history = fullHistory.filter(({ beginLsn }) => beginLsn < endLsn);
+  const history = archive.history.filter(({ beginLsn }) => beginLsn < endLsn);
   const reach = { endLsn, atMs: last.atMs };
 
   // The log of a node that was down lacks the latest timelines, or their promotion.
@@ -102,6 +121,7 @@ export function findInArchive(
   const { timeline, successor } = read.value;
   const comparison = compare(state, read.value, survivors);
   const isHeldBySurvivor = comparison.kind === "empty" || comparison.kind === "held";
+  // A later archive may have commits that this comparison has not seen.
   const isAhead = successor !== null || !isHeldBySurvivor;
   return { comparison, successor, outcome: isAhead ? outcomeOfLoss : "passed", timeline, isAhead };
 }

@@ -5,6 +5,19 @@
  * Most name the epoch, version or number that they are based on, and are refused if it has changed (R10). `atMs` is the
  * proposer's wall-clock time in Unix milliseconds, because the reducer cannot read a clock.
  *
+ * An epoch is the term of one primary. The primary changes by four commands:
+ *
+ * ```text
+ * attempt    ends the epoch. Each node seals: it stops writing and receiving WAL, and reports its final position.
+ * grant      gives the next epoch to the winner, a sealed node with the highest position.
+ * promoted   reports that the winner's PostgreSQL has left recovery.
+ * opened     admits clients after the barrier, a first commit that the required standbys have flushed.
+ * ```
+ *
+ * A sync rule names the standbys of which k must confirm each commit. It is covered if every commit acknowledged under
+ * it is certain to be on a sealed node. An incarnation distinguishes the successive data directories of a member.
+ * Numbers such as R10 refer to docs/internals/rules.md.
+ *
  * @module
  */
 import type { Lsn } from "../../base/mod.ts";
@@ -95,6 +108,7 @@ export interface AttemptCommand {
   readonly reason: EpochEndReason;
   readonly detail: EpochEndDetail;
   readonly cause?: string;
+  /** When writes stopped. */
   readonly lostAtMs: number;
   readonly atMs: number;
 }
@@ -103,6 +117,7 @@ export interface AttemptCommand {
 export interface CatchUpCommand {
   readonly type: "catch_up";
   readonly epoch: Epoch;
+  /** Null cancels the catch-up. */
   readonly catchUp: CatchUp | null;
 }
 
@@ -111,6 +126,7 @@ export interface ForceCommand {
   readonly type: "force";
   readonly epoch: Epoch;
   readonly target: MemberId | null;
+  /** Whether the WAL archive may have commits that the surviving nodes lack. */
   readonly archive?: ArchiveFinding;
   readonly atMs: number;
 }
@@ -128,6 +144,7 @@ export interface GrantCommand extends ProposedRule, Pick<HistoryRecord, "why" | 
   readonly epoch: Epoch;
   readonly winner: DataDirId;
   readonly timeline: Timeline;
+  /** The epoch whose WAL the new timeline continues, from `startLsn`. */
   readonly parent: Epoch;
   readonly startLsn: Lsn;
   readonly coverage: Coverage;
@@ -152,11 +169,15 @@ export interface OpenedCommand {
   /** The number of the sync rule that the barrier passed under. */
   readonly rule: number;
   readonly barrierAtMs: number;
+  /** How long no write was acknowledged; null if unknown. */
   readonly gapMs: number | null;
   readonly atMs: number;
 }
 
-/** Adds a sync rule to the newest epoch. The old rule stays in effect for now (R18). */
+/**
+ * Adds a sync rule to the newest epoch. PostgreSQL and the Raft log can't change atomically, so the old rule stays in
+ * effect until `retire_rules` (R18).
+ */
 export interface ProposeRuleCommand extends ProposedRule {
   readonly type: "propose_rule";
   readonly epoch: Epoch;
@@ -173,7 +194,7 @@ export interface RetireRulesCommand {
   readonly rule: number;
 }
 
-/** k standbys of the open epoch have flushed its WAL up to the end of a record (R38). */
+/** Records a position that k standbys have flushed, so that a later loss of that WAL can be detected (R38). */
 export interface FlushedCommand extends FlushedPosition {
   readonly type: "flushed";
 }
@@ -191,7 +212,7 @@ export interface ModeCommand {
   readonly mode: SyncMode;
 }
 
-/** Pauses or resumes the policy (R33). */
+/** Pauses or resumes automatic decisions such as failovers. Operators' requests still run (R33). */
 export interface PauseCommand {
   readonly type: "pause";
   readonly paused: boolean;
@@ -232,7 +253,9 @@ export interface AssignTaskCommand {
   readonly type: "task";
   readonly id: MemberId;
   readonly kind: TaskKind;
+  /** Whether the task may stop a primary, which interrupts the service. */
   readonly inPlace: boolean;
+  /** Set if a `reinit` deletes the old data directory before it clones. */
   readonly discards?: true;
   /** The number of the last task that was known when this one was found to leave enough standbys. */
   readonly checkedAfter?: number;
@@ -261,7 +284,7 @@ type MemberChange =
     readonly replaces: DataIncarnation | null;
     readonly epoch: Epoch;
   }
-  /** A standby has caught up and is included in n from now on (R6, R18). */
+  /** A standby has caught up, and now counts towards the cluster size from which k is derived (R6). */
   | { readonly type: "count" }
   /** A member is about to be removed and must be taken out of the sync rules. */
   | {

@@ -9,7 +9,7 @@ export const MAX_CONFIGS = 50;
 
 /**
  * The synchronous replication mode. With `quorum`, the survivor of two nodes may commit alone; `strict` blocks commits
- * instead (R6). With `off`, commits wait for no standby (R30).
+ * instead. With `off`, commits wait for no standby.
  */
 export type SyncMode = "quorum" | "strict" | "off";
 
@@ -18,11 +18,11 @@ export interface ClusterSettings {
   readonly synchronousMode: SyncMode;
   /** How much WAL mode `off` may lose in a forced failover. */
   readonly maximumLagBytes: number;
-  /** How long a primary that is slow but alive gets before it is replaced (R39). */
+  /** How long a primary may be unresponsive before it is replaced. A failover costs more than a short stall. */
   readonly failoverTimeoutMs: number;
-  /** How much memory keys may take, and how much of the replicated log is kept. */
+  /** Limits the memory of the key-value store, and how much of the replicated log is kept. */
   readonly kvQuotaBytes: number;
-  /** With `zone`, every acknowledged commit is in two zones (R45). */
+  /** The failure that commits must survive. With `zone`, every acknowledged commit is in two zones. */
   readonly survive?: "node" | "zone";
   /** The zone to which the primary returns. */
   readonly preferredZone?: string | null;

@@ -1,6 +1,11 @@
 /**
  * The timeouts of a failover and of a switchover. They decide how soon the cluster acts. Whether a failover may happen
- * at all is decided by the coverage of the sync rules (R2).
+ * at all depends on no timeout, only on whether the remaining nodes have every acknowledged commit (R2).
+ *
+ * In an attempt to change the primary, each node seals: it stops writing and receiving WAL, and reports its final
+ * position. The Raft leader then grants the role to a winner. The winner promotes, and opens to clients after the
+ * barrier, a first commit confirmed by the standbys that its sync rule requires. Numbers such as R2 refer to
+ * docs/internals/rules.md.
  *
  * @module
  */
@@ -8,7 +13,7 @@ import { type ClusterState, newestConfig } from "./state.ts";
 
 export const DEFAULT_FAILOVER_TIMEOUT_MS = 10_000;
 
-/** A login or commit is assumed to queue for the CPU once per this much wait, so its delay grows quadratically. */
+/** For each this many milliseconds of CPU wait, a login or commit is assumed to queue for the CPU once more. */
 const WAIT_STEP_MS = 10;
 const MAX_STARVED_MS = 80_000;
 /** The lower bound of the stream timeout. An idle standby sends its status once a second. */
@@ -49,7 +54,7 @@ export interface FailoverDeadlines {
   readonly takeoverNoProgressMs: number;
   /** How long the barrier may keep timing out although enough standbys stream. */
   readonly slowBarrierMs: number;
-  /** How long to wait for the seal of a reachable member before the old primary wins without it (R38). */
+  /** How long the old primary's win is delayed for a reachable member's seal, which could reveal lost WAL (R38). */
   readonly evidenceMs: number;
   /** How long a primary's restart may take before a standby takes over instead. */
   readonly restartMs: number;
@@ -57,7 +62,7 @@ export interface FailoverDeadlines {
   readonly walFetchMs: number;
   /** How long a stopped member delays its start in an attempt. On a shared disk it would slow the takeover. */
   readonly startDelayMs: number;
-  /** The same after the grant, if the others can confirm the barrier. A busy database takes longer to promote. */
+  /** How long a stopped member delays its start after the grant, if the others can confirm the barrier. */
   readonly rejoinDelayMs: number;
   /** How long a winner reports that it cannot open before it lets an operator log in for a repair (R22). */
   readonly repairMs: number;
@@ -101,31 +106,33 @@ export function failoverDeadlines(electionMs: number, failoverMs: number): Failo
 
 /** A switchover's waits, in their order (R32). They detect no failure, so they depend on no setting. */
 export const SWITCHOVER = {
-  /** The primary's checkpoint, as a query. */
+  /** The query timeout of the primary's preparatory checkpoint. */
   checkpointMs: 120_000,
-  /** The leader waits for that checkpoint, and then as long for the target. */
+  /** How long the leader waits for the checkpoint, and again for the target, before it cancels the switchover. */
   cancelMs: 45_000,
-  /** Under heavy writing the target may never come close to the primary. Afterwards it only has to stream. */
+  /** How long the target gets to catch up. Under heavy writes it may never, so afterwards streaming is enough. */
   catchUpMs: 3000,
-  /** The target copies the failover slots. PostgreSQL's worker pauses for ten seconds after an error. */
+  /** How long the target gets to sync failover slots. PostgreSQL's worker pauses for ten seconds after an error. */
   slotsMs: 20_000,
-  /** Standbys keep streaming while the primary shuts down. The stream ends automatically after the last checkpoint. */
+  /** How long standbys keep streaming while the primary shuts down, to receive its shutdown checkpoint. */
   shutdownMs: 5000,
-  /** The target and the old primary seal. */
+  /** How long the leader waits for the target and the old primary to seal. */
   sealMs: 2000,
-  /** A slow standby seals or catches up. Then the old primary wins again, which takes a restart. */
+  /** How long a slow standby gets to seal or catch up, before the old primary is restarted as the winner. */
   successorMs: 8000,
-  /** A node that stops waits for the preparation of its own switchover. Afterwards no router holds sessions. */
+  /** How long a primary whose node is stopping waits for its switchover to be prepared. */
   prepareAtStopMs: 40_000,
-  /** Without synchronous standbys it then waits for the grant, which needs this node's seal (R30). */
+  /** How long it then waits for the grant if it has no synchronous standby, as its own seal is required (R30). */
   sealAtStopMs: 60_000,
-  /** It waits for its announcement, and then for the new primary. */
+  /** How long a stopping node waits for the new primary to open, or for its notice of absence to be committed. */
   openAtStopMs: 1500,
 } as const;
 
 /**
- * The time that a server gets beyond its deadline if its postmaster waits for the CPU. The load would follow a
- * failover, and starve the next primary too (R39).
+ * Returns how much to extend a deadline for a server whose postmaster waits for the CPU. A failover would not help,
+ * because the load would starve the next primary too (R39).
+ *
+ * The extension grows quadratically, up to a limit: a wait of 100 ms gives 1 s, and one of 500 ms gives 25 s.
  */
 export function starvedMs(cpuWaitMs = 0): number {
   return Math.min(cpuWaitMs * cpuWaitMs / WAIT_STEP_MS, MAX_STARVED_MS);

@@ -1,16 +1,27 @@
 /**
  * The life cycle of an epoch, and the records that make a change of primary safe.
  *
- * An attempt ends the current epoch and begins the phase `sealing`: every node stops receiving WAL and reports its
- * final position. The leader then grants the epoch to a node that has every acknowledged commit (`granted`). That node
- * promotes, proves with a barrier commit that its standbys follow, and accepts clients (`open`).
+ * An epoch is the term of one primary. An *attempt* ends it and begins the next, for which every node *seals*: it stops
+ * receiving WAL and reports its final position. The Raft leader then *grants* the epoch to the *winner*, a node that
+ * has every acknowledged commit. The winner promotes, and accepts clients once its synchronous standbys have flushed a
+ * first commit, the *barrier*.
+ *
+ * ```text
+ * unformed -> bootstrapping -> granted --barrier--> open
+ *                               ^   |                |
+ *                         grant |   | attempt        | attempt
+ *                               |   v                |
+ *                              sealing <-------------+
+ * ```
+ *
+ * R numbers refer to docs/internals/rules.md.
  *
  * @module
  */
 import type { Lsn } from "../../base/mod.ts";
 import type { DataDirId, DataIncarnation, Epoch, MemberId, MemberPosition, Position, Timeline } from "./identifiers.ts";
 
-/** How many rules of one epoch may be in effect before no more are proposed. */
+/** How many sync rules of one epoch may be in effect before no more are proposed. */
 export const MAX_RULES = 32;
 
 /** How many grants are kept. A data directory that is older than all of them must be cloned. */
@@ -53,6 +64,7 @@ interface PendingSwitchover {
 
 /** The kind of attempt, which determines how the winner is chosen. */
 export type AttemptKind =
+  /** The leader has found that the primary has failed. */
   | { readonly kind: "automatic" }
   /** A switchover: the old primary shuts down cleanly, and the target is preferred (R32). */
   | { readonly kind: "planned"; readonly target: MemberId | null }
@@ -60,7 +72,7 @@ export type AttemptKind =
   | { readonly kind: "restart"; readonly target: MemberId }
   /** The pause of a major upgrade. Nobody seals, until it becomes a restart on the old or the new version (R44). */
   | { readonly kind: "upgrade"; readonly target: MemberId }
-  /** A forced failover: uncovered sync rules are abandoned (R31). */
+  /** A forced failover: the operator accepts that the sealed nodes may lack acknowledged commits (R31). */
   | {
     readonly kind: "forced";
     readonly target: MemberId | null;
@@ -113,9 +125,13 @@ export interface Grant {
   readonly parent: Epoch;
   /** Where the epoch's WAL begins: the winner's position at first, the actual fork point after the promotion. */
   readonly startLsn: Lsn;
+  /** Whether the winner has reported its promotion, which makes `startLsn` final. */
   readonly promoted: boolean;
   readonly proof: GrantProof;
-  /** An epoch that had opened, and of which its sealed primary had no WAL left (R38). */
+  /**
+   * An epoch that had opened, but whose primary has lost all of its WAL. Nodes that still have some must not be
+   * rewound, because it may contain acknowledged commits (R38).
+   */
   readonly lostEpoch?: Epoch;
 }
 
@@ -123,14 +139,20 @@ export interface Grant {
  * The evidence that a winner had every acknowledged commit. It tells whether WAL beyond the fork point matters (R38).
  */
 export type GrantProof =
-  /** The parent epoch's primary was sealed. Its WAL ended at or before the fork point, so it has lost any later WAL. */
+  /**
+   * The parent epoch's primary was sealed, and its WAL ended at or before the fork point. If a standby has later WAL,
+   * that primary's disk has lost it, and it may have been acknowledged.
+   */
   | "primary"
   /** Enough standbys were sealed. Later WAL was never acknowledged. */
   | "standbys"
   /** Nothing, as in a forced failover. Later WAL may have been acknowledged. */
   | "none";
 
-/** A position that k standbys have flushed. No winner may be below it (R38). */
+/**
+ * A position that a quorum of synchronous standbys has flushed. A node below it may lack acknowledged commits, so it
+ * cannot win unless an operator forces it (R38).
+ */
 export interface FlushedPosition extends Position {
   /** Unix milliseconds. */
   readonly atMs: number;
@@ -141,6 +163,7 @@ export interface ArchiveFinding {
   readonly comparison: ArchiveComparison;
   /** The ID of a later archive that the cluster, or a copy of it, has started. */
   readonly successor?: string | null;
+  /** `passed` if the archive has nothing that the members lack. Otherwise `refused`, unless the operator waived it. */
   readonly outcome: "passed" | "skipped" | "refused";
   /** Its highest timeline; 0 if it could not be read. */
   readonly timeline: Timeline;
@@ -152,9 +175,16 @@ export interface ArchiveFinding {
 export type ArchiveComparison =
   | { readonly kind: "empty" }
   | { readonly kind: "unreadable"; readonly text: string }
+  /** The archive has WAL of `timeline`, but not that timeline's history. */
   | { readonly kind: "history_lost"; readonly timeline: Timeline }
-  | { readonly endLsn: Lsn; readonly atMs: number }
-    & (
-      | { readonly kind: "unknown_timeline" | "no_survivor" }
-      | { readonly kind: "held" | "ahead"; readonly survivor: MemberPosition }
-    );
+  /** No comparison is possible: the grants do not match the archive's timelines, or no member has valid data. */
+  | ArchiveEnd & { readonly kind: "unknown_timeline" | "no_survivor" }
+  /** `survivor`, the most advanced member, has all archived WAL (`held`) or lacks some of it (`ahead`). */
+  | ArchiveEnd & { readonly kind: "held" | "ahead"; readonly survivor: MemberPosition };
+
+/** Where the archived WAL ends. */
+interface ArchiveEnd {
+  readonly endLsn: Lsn;
+  /** Unix milliseconds. */
+  readonly atMs: number;
+}

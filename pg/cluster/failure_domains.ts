@@ -2,6 +2,10 @@
  * Failure domains. Zones are close together, so commits can wait for a standby in another one (R45). Sites are far
  * apart: only the primary's site confirms commits, and the nodes of the others are remote (R46).
  *
+ * A *sync rule* names a primary, its synchronous standbys, and how many of them must flush each commit.
+ *
+ * R numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import type { SyncRule } from "./epoch.ts";
@@ -16,27 +20,34 @@ export function siteOf(node: Locality | undefined): string {
 }
 
 /**
- * The primary's site; null before there is a database. An attempt retires the rule of an epoch that never opened (R1),
- * so a switch of site that fails before its barrier returns to the former site.
+ * The primary's site; null before there is a database.
+ *
+ * The newest sync rule decides. The rule of a primary that fails before it accepts clients is dropped (R1), so a failed
+ * switch of site returns to the former site. A major upgrade clears all rules, and the last appointed primary then
+ * decides.
  */
 export function activeSite(state: ClusterState): string | null {
   const newestPrimary = newestRule(state)?.primary ?? newestGrant(state)?.winner;
-  const primary = state.members.get(newestPrimary?.id ?? 0);
+  if (!newestPrimary) return null;
+  const primary = state.members.get(newestPrimary.id);
   return primary ? siteOf(primary) : null;
 }
 
-/** Returns the state as it is with the primary in a site (R46). */
+/** Marks exactly the members outside `site` as remote. Returns the same object if nothing changes. */
 export function withActiveSite(state: ClusterState, site: string | null): ClusterState {
   if (site === null) return state;
   let next = state;
   for (const member of state.members.values()) {
-    const { isRemote: wasRemote, ...local } = member;
+    const wasRemote = member.isRemote === true;
     const isRemote = siteOf(member) !== site;
     if (isRemote && !wasRemote) {
-      next = patchMember(next, member.id, { ...local, isRemote });
+      next = patchMember(next, member.id, { ...member, isRemote });
     } else if (!isRemote && wasRemote) {
-      // All nodes of the new site that have data count at once, so that its first sync rule has the full k.
-      next = patchMember(next, member.id, { ...local, counted: local.counted || local.incarnation !== null });
+      // All nodes of the new site that have data count at once, so that its first sync rule has the full quorum.
+      const hasData = member.incarnation !== null;
+      const local = { ...member, counted: member.counted || hasData };
+      delete local.isRemote;
+      next = patchMember(next, member.id, local);
     }
   }
   return next;
@@ -45,12 +56,14 @@ export function withActiveSite(state: ClusterState, site: string | null): Cluste
 /** Ranks how close two nodes are: 2 in the same zone, 1 in the same site, and 0 otherwise. */
 export function nearness(a: Locality | undefined, b: Locality | undefined): number {
   if (siteOf(a) !== siteOf(b)) return 0;
-  return a?.zone !== undefined && a.zone === b?.zone ? 2 : 1;
+  const isSameZone = a?.zone !== undefined && a.zone === b?.zone;
+  return isSameZone ? 2 : 1;
 }
 
 /** The distinct zones of some nodes, sorted. */
 export function zonesOf(nodes: readonly Locality[]): string[] {
-  return [...new Set(nodes.flatMap(({ zone }) => zone ?? []))].sort();
+  const zones = nodes.map(({ zone }) => zone).filter((zone) => typeof zone === "string");
+  return [...new Set(zones)].sort();
 }
 
 /** Whether two nodes are known to be in different zones. A node without a zone may be in any. */
@@ -78,20 +91,22 @@ export function zoneSidesOf(state: ClusterState, primary: MemberId): ZoneSides |
   const counted = countedMembers(state);
   const primaryMember = state.members.get(primary);
   const required = requiredStandbyCount(state);
+  // After the loss of a zone, the others must supply a primary and `required` standbys.
   const survivesZoneOf = (lost: DatabaseNode): boolean =>
     counted.filter((member) => isInOtherZone(lost, member)).length > required;
   if (counted.every(survivesZoneOf)) return null;
 
-  const { inside = [], outside = [] } = Object.groupBy(
-    counted.filter(({ id }) => id !== primary),
-    (member) => isInOtherZone(primaryMember, member) ? "outside" : "inside",
-  );
+  const standbys = counted.filter(({ id }) => id !== primary);
+  const inside = standbys.filter((member) => !isInOtherZone(primaryMember, member));
+  const outside = standbys.filter((member) => isInOtherZone(primaryMember, member));
   return outside.length === 0 ? null : { inside, outside };
 }
 
 /** Whether every commit that a rule acknowledges is in two zones. */
 export function spansZones({ members }: ClusterState, { primary, standbys, required }: SyncRule): boolean {
-  return standbys.filter(({ id }) => !isInOtherZone(members.get(primary.id), members.get(id))).length < required;
+  // That holds if the standbys that may share the primary's zone are too few to confirm a commit alone.
+  const inside = standbys.filter(({ id }) => !isInOtherZone(members.get(primary.id), members.get(id)));
+  return inside.length < required;
 }
 
 /**

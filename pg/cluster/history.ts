@@ -4,6 +4,12 @@
  * Reasons are stored as codes and member IDs, and are turned into messages only for display. A `text` field holds the
  * message of an error.
  *
+ * An *epoch* is the term of one primary. In a change of primary, the members *seal* (stop replicating and report their
+ * WAL positions), and the next epoch is *granted* to one of them, the *winner*. It promotes, waits until its standbys
+ * have flushed a first commit (the *barrier*), and then *opens* to clients.
+ *
+ * R numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import type { Lsn } from "../../base/mod.ts";
@@ -26,12 +32,14 @@ export interface HistoryRecord {
   readonly from: MemberId;
   /** The new primary; 0 until the epoch is granted. */
   readonly to: MemberId;
+  /** The new primary's timeline, and where its own WAL begins. Both are 0 until the epoch is granted. */
   readonly timeline: Timeline;
   readonly startLsn: Lsn;
+  /** The positions from which the winner was chosen. */
   readonly sealed: readonly SealedAt[];
   /** Null until the epoch is granted. */
   readonly why: WinnerReason | null;
-  /** The sync rules that a forced failover abandoned. */
+  /** The quorums whose commits a forced failover may have lost. For the WAL that was discarded, see `givenUp`. */
   readonly gaveUp: readonly SyncRule[];
   /** Null if no acknowledged commit was lost. */
   readonly possibleLoss: PossibleLoss | null;
@@ -63,6 +71,7 @@ export type EpochEndReason =
   | "node_silent"
   /** The agent has not returned within its grace period. PostgreSQL may still run. */
   | "agent_gone"
+  /** The winner can no longer become primary, for example because its WAL does not match the grant. */
   | "takeover_failed"
   /** The winner runs and continues trying, but its promotion or its barrier fails. */
   | "open_failed"
@@ -87,11 +96,17 @@ export type EpochEndDetail =
     readonly kind: "stopping" | "data_gone" | "site_switch_stuck" | "restart_requested" | "started_again";
     readonly member: MemberId;
   }
+  /**
+   * The primary's agent does not report. `isGone` is true if it is known to be down, and false if it is only silent.
+   */
   | { readonly kind: "lost_before_opening" | "wal_stopped"; readonly member: MemberId; readonly isGone: boolean }
   | { readonly kind: "agent_absent"; readonly member: MemberId; readonly ms: number }
+  /** PostgreSQL answers neither its agent nor the standbys (`hung`), or the standbys cannot reach it (`unreached`). */
   | { readonly kind: "hung" | "unreached"; readonly member: MemberId; readonly address: string; readonly ms: number }
   | { readonly kind: "open_failed"; readonly member: MemberId; readonly text: string }
+  /** The winner makes no progress towards opening. `server` is the state of its PostgreSQL. */
   | { readonly kind: "standstill"; readonly member: MemberId; readonly server: string; readonly ms: number }
+  /** The cluster was recovered without a Raft majority, from one member or one site. */
   | { readonly kind: "majority_lost"; readonly member: MemberId; readonly site: string | null }
   | { readonly kind: "upgrade" | "rollback"; readonly oldMajor: number; readonly newMajor: number | null }
   | { readonly kind: "upgrade_failed"; readonly why: UpgradeFailure };
@@ -100,6 +115,7 @@ export type EpochEndDetail =
 export type WinnerReason =
   | { readonly kind: "created" | "adopted" }
   | {
+    /** It had the most WAL, or an operator named it. */
     readonly kind: "highest" | "named";
     readonly winner: MemberPosition;
     readonly others: readonly (MemberPosition & { readonly lacks: Shortcoming })[];
@@ -131,10 +147,12 @@ export type Shortcoming =
 
 /** Why acknowledged commits may be missing. */
 export type PossibleLoss =
+  /** An upgrade was rolled back, a primary without synchronous standbys lost WAL, or a failover was forced. */
   | { readonly kind: "rollback" | "lost_alone" | "forced" }
+  /** A forced failover chose a `position` below what standbys were known to have flushed. */
   | { readonly kind: "below_flushed"; readonly position: Position; readonly flushed: Position };
 
-/** An old primary whose WAL ends before what it had sent (R38). */
+/** An old primary whose WAL ends before what it had sent, which shows that its disk has lost data (R38). */
 export interface Damage extends MemberPosition {
   readonly sent: Position;
   /** Whether its commits waited for no standby, so that no other data directory need have them. */

@@ -1,13 +1,17 @@
 /**
  * What the replicated state records about each database node. `apply/members.ts` changes these records.
  *
+ * A *sync rule* lists a primary's synchronous standbys, and how many of them must flush each commit.
+ *
+ * R numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import type { DataIncarnation, MemberId } from "./identifiers.ts";
 
 /** A member's tags, set by an operator. */
 export interface Tags {
-  /** The member covers sync rules and serves as a source of WAL, but never becomes primary. */
+  /** The member confirms commits and serves as a source of WAL, but never becomes primary. */
   readonly nofailover: boolean;
   /** The router does not balance clients to the member. */
   readonly noloadbalance: boolean;
@@ -15,7 +19,7 @@ export interface Tags {
   readonly nosync: boolean;
   /** The member is preferred as a clone source. */
   readonly clonefrom: boolean;
-  /** Among members with equal positions, the highest priority wins. */
+  /** Among members with the same WAL, the one with the highest priority becomes primary. */
   readonly failoverPriority: number;
   /** The standby to stream from instead of the primary, as long as that standby streams; null for none. */
   readonly cascadeFrom: MemberId | null;
@@ -46,7 +50,10 @@ export interface DatabaseNode extends Locality {
   readonly id: MemberId;
   /** The display name. The protocol uses only the ID. */
   readonly name?: string;
-  /** Set while the primary is in another site. No commit waits for the member, and it wins only on request (R46). */
+  /**
+   * Set while the primary is in another site. No commit waits for the member, and it is promoted only on request (R46).
+   * The reducer derives this field after every command.
+   */
   readonly isRemote?: true;
   /** The address of the member's PostgreSQL. */
   readonly host: string;
@@ -56,13 +63,16 @@ export interface DatabaseNode extends Locality {
   readonly tags: Tags;
   /** The identity of the member's data directory; null until it has one of this cluster. */
   readonly incarnation: DataIncarnation | null;
-  /** Whether the member is included in n, from which k is computed (R6). */
+  /**
+   * Whether the member has been admitted to the commit quorum (R6). A member that joins after the bootstrap must catch
+   * up first. Use `countsForQuorum()`, which also considers the tags, the site and a pending removal.
+   */
   readonly counted: boolean;
-  /** The member is about to be removed and must be taken out of the sync rules (R18). */
+  /** The first step of a removal: the member must leave the sync rules before its record is deleted (R18). */
   readonly leaving: boolean;
   /** It is leaving because it has left the Raft group. Any node that now has its ID is a new one. */
   readonly leftGroup?: true;
-  /** The member is leaving, no sync rule names it, and the primary has removed its role and slot. */
+  /** The second step of a removal: no sync rule names the member, and the primary has removed its role and slot. */
   readonly excluded: boolean;
   /** The password verifier of the member's own role (`SCRAM-SHA-256$…`). */
   readonly verifier: string;
@@ -78,12 +88,14 @@ export interface DatabaseNode extends Locality {
 
 /** A task that an operator requests on one member. The member's agent runs it when idle. */
 export interface MemberTask {
+  /** Increases across all members, so that the outcome of a replaced task can be told apart. */
   readonly number: number;
   readonly kind: TaskKind;
   /** Whether the task may stop a primary, which interrupts the service. */
   readonly inPlace: boolean;
   /** Set if a `reinit` deletes the old data directory before it clones (R4). */
   readonly discards?: true;
+  /** When it was requested, in Unix milliseconds. */
   readonly atMs: number;
   /** Null until the task has finished or failed. */
   readonly outcome: TaskOutcome | null;

@@ -1,6 +1,8 @@
 /**
  * The names of nodes: in messages, and in PostgreSQL's replication settings, slots and roles.
  *
+ * R and T numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import { nodeArgument, present } from "../../base/mod.ts";
@@ -21,7 +23,10 @@ export function argumentFor({ members }: ClusterState, id: MemberId): string {
 /** A standby name that no walreceiver uses. If it is the only name in the list, every commit waits (R5). */
 export const PLACEHOLDER_NAME = "pgraft_nobody";
 
-/** The list that every node starts with, so that it is never empty at a promotion (T8, T9, T22). */
+/**
+ * Every node's initial `synchronous_standby_names`. The setting is not replicated (T22), and a change from an empty
+ * list takes effect late (T8, T9). A newly promoted primary could otherwise acknowledge commits that no standby has.
+ */
 export const PLACEHOLDER_LIST = `ANY 1 ("${PLACEHOLDER_NAME}")`;
 
 /** An epoch without sync rules. A standby with it in its `application_name` confirms no commits. */
@@ -31,8 +36,9 @@ export const UNCOUNTED: Epoch = 0;
 const REPLICATION_GROUP = "pgraft_replication";
 
 /**
- * Renders a sync rule as `synchronous_standby_names`. Never empty for k >= 1 (R5). With fewer than k standbys,
- * placeholders fill the list so that commits wait.
+ * Renders the value of `synchronous_standby_names`, such as `ANY 1 ("pgraft_2_k3_7", "pgraft_3_x9_7")`. If there are
+ * fewer than `required` standbys, placeholders fill the list so that commits wait. An empty list would release them
+ * (R5).
  */
 export function synchronousStandbyNames(rule: Pick<SyncRule, "standbys" | "required" | "epoch">): string {
   if (rule.required === 0) return "";
@@ -45,9 +51,12 @@ export function synchronousStandbyNames(rule: Pick<SyncRule, "standbys" | "requi
 }
 
 /**
- * The `application_name` of a data directory's replication connection: unique, explicit, never `*` (R3, T10, T11). It
- * includes the epoch, because an old conninfo still reaches a host that has become primary again. A standby that has
- * not recorded the new epoch must not confirm its commits: it would report a position in another epoch (R15).
+ * The `application_name` of a standby's replication connection (R3). Besides the member's ID, it contains:
+ *
+ * - The incarnation of the data directory, because a new clone may lack commits that its predecessor confirmed.
+ * - The epoch (the primary's term), because an old conninfo still reaches a host that has become primary again. A
+ *   standby that has not recorded the new epoch must not confirm its commits: it would report a position in the old
+ *   one.
  */
 export function applicationName({ id, incarnation }: DataDirId, epoch: Epoch): string {
   return `pgraft_${id}_${incarnation.toString(36)}_${epoch}`;
@@ -63,8 +72,9 @@ interface ParsedApplicationName {
 export function parseApplicationName(name: string): ParsedApplicationName | null {
   const match = /^pgraft_(\d+)_([0-9a-z]+)_(\d+)$/.exec(name);
   if (!match) return null;
-  const incarnation = parseInt(present(match[2], "an incarnation"), 36);
-  return { copy: { id: Number(match[1]), incarnation }, epoch: Number(match[3]) };
+  const [, id, base36Incarnation, epoch] = match;
+  const incarnation = parseInt(present(base36Incarnation, "an incarnation"), 36);
+  return { copy: { id: Number(id), incarnation }, epoch: Number(epoch) };
 }
 
 /** The name of a member's replication slot on its upstream. */

@@ -2,8 +2,16 @@
  * Sync rules, and the quorum arithmetic that keeps a failover from losing commits.
  *
  * A sync rule says that a primary acknowledges a commit only after k of its standbys have flushed it. k is `required`
- * in the code, and follows from n, the number of nodes that count for the quorum (R6). A set of sealed nodes covers a
- * rule if it must contain every commit acknowledged under that rule (R2).
+ * in the code, and follows from n, the number of nodes that count for the quorum (R6).
+ *
+ * In a failover, nodes *seal*: they stop receiving WAL and report their final position. The sealed nodes *cover* a rule
+ * if they must have every commit acknowledged under it (R2). With k = 2 of four standbys, any three standbys cover the
+ * rule, because every commit is on at least one of them.
+ *
+ * Once all rules are covered, a *grant* gives the next epoch (a primary's term) to one node, the *winner*. A *barrier*
+ * is a commit that k standbys are seen to flush, which shows that they have all earlier WAL too.
+ *
+ * R numbers refer to docs/internals/rules.md.
  *
  * @module
  */
@@ -19,8 +27,8 @@ import type { ClusterState } from "./state.ts";
 export function isCovered(rule: SyncRule, sealed: readonly SealedAt[]): boolean {
   const withData = sealed.filter(({ position }) => position !== null);
   if (hasDataDir(withData, rule.primary)) return true;
-  const safe = [...withData, ...sealed.filter((seal) => neverFollowedEpoch(seal, rule))];
-  const unsealed = rule.standbys.filter((dataDir) => !hasDataDir(safe, dataDir));
+  const accountedFor = [...withData, ...sealed.filter((seal) => neverFollowedEpoch(seal, rule))];
+  const unsealed = rule.standbys.filter((dataDir) => !hasDataDir(accountedFor, dataDir));
   return unsealed.length < rule.required;
 }
 
@@ -39,15 +47,20 @@ function neverFollowedEpoch({ position, followed }: SealedAt, { epoch }: SyncRul
  * covered.
  */
 function isSuperseded({ grants }: ClusterState, rule: SyncRule, sealed: readonly SealedAt[]): boolean {
-  const descendsFrom = (seal: SealedAt, { epoch, winner }: Grant): boolean =>
-    seal.position !== null && (seal.position.epoch === epoch || isSameDataDir(seal, winner));
-  return grants.some((grant) => grant.epoch > rule.epoch && sealed.some((seal) => descendsFrom(seal, grant)));
+  const laterGrants = grants.filter((grant) => grant.epoch > rule.epoch);
+  return laterGrants.some((grant) => sealed.some((seal) => descendsFrom(seal, grant)));
+}
+
+/** Whether a sealed data directory has valid data, and has either won the grant or received WAL of its epoch. */
+function descendsFrom(seal: SealedAt, grant: Grant): boolean {
+  if (seal.position === null) return false;
+  return seal.position.epoch === grant.epoch || isSameDataDir(seal, grant.winner);
 }
 
 /**
  * The sync rules that the next primary must cover. Rules of an epoch that was granted but never opened are left out: no
  * client could commit under them, and the entry that ends the epoch prevents its opening. Keeping them would mean
- * waiting in vain for data directories replaced before the barrier (R21), or for a lone winner (R6).
+ * waiting in vain for data directories replaced before the barrier (R21), or for a lost winner with k = 0 (R6).
  */
 export function bindingRules({ phase, rules }: ClusterState): readonly SyncRule[] {
   return phase.kind === "granted" ? rules.filter(({ epoch }) => epoch !== phase.epoch) : rules;
@@ -67,13 +80,16 @@ export function uncoveredRules(state: ClusterState, sealed: readonly SealedAt[])
  */
 export function transitionalRules(rules: readonly SyncRule[]): SyncRule[] {
   const epochs = new Set(rules.map(({ epoch }) => epoch));
-  return [...epochs].flatMap((epoch) => {
+  const transitional: SyncRule[] = [];
+  for (const epoch of epochs) {
     const changing = rules.filter((rule) => rule.epoch === epoch && rule.required > 0);
     const newest = changing.at(-1);
-    return newest && changing.length > 1 ? [weakestCombination(newest, changing)] : [];
-  });
+    if (newest && changing.length > 1) transitional.push(weakestCombination(newest, changing));
+  }
+  return transitional;
 }
 
+/** Combines all standbys with the smallest k. For example, 1 of (a, b) and 2 of (b, c, d) give 1 of (a, b, c, d). */
 function weakestCombination(newest: SyncRule, changing: readonly SyncRule[]): SyncRule {
   const standbys: DataDirId[] = [];
   for (const dataDir of changing.flatMap((rule) => rule.standbys)) {
@@ -125,10 +141,7 @@ export function isRuleChanging({ rules }: ClusterState): boolean {
 }
 
 /** Whether two sync rules have the same standbys and the same k. */
-export function isSameRule(
-  a: ProposedRule,
-  b: ProposedRule,
-): boolean {
+export function isSameRule(a: ProposedRule, b: ProposedRule): boolean {
   return a.required === b.required && a.standbys.length === b.standbys.length &&
     a.standbys.every((dataDir) => hasDataDir(b.standbys, dataDir));
 }

@@ -2,6 +2,11 @@
  * {@linkcode ClusterState}, with its basic queries and updates. The state is immutable: every update returns a new one,
  * and only `applyCommand()` decides which updates happen.
  *
+ * An *epoch* is the term of one primary, and its *grant* names that primary (`winner`). A *sync rule* says which
+ * standbys must flush a commit. `epoch.ts` describes their life cycle.
+ *
+ * R numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import type { ConfigVersion, SyncMode } from "./config.ts";
@@ -17,7 +22,7 @@ export interface ClusterState {
   readonly systemId: string | null;
   /** The system identifier before the last major upgrade or its rollback; absent if there was none. */
   readonly formerSystemId?: string;
-  /** The binaries that all members run since then. */
+  /** The binaries that all members run since the last major upgrade or its rollback. */
   readonly programs?: Programs;
   /** The latest major upgrade or rehearsal. */
   readonly upgrade?: Upgrade;
@@ -33,15 +38,20 @@ export interface ClusterState {
   readonly paused: boolean;
   readonly members: ReadonlyMap<MemberId, DatabaseNode>;
   readonly phase: ClusterPhase;
-  /** The sync rules in effect, oldest first. A failover must cover all of them (R1, R2). */
+  /** The sync rules in effect, oldest first. The next primary must have the commits of all of them (R1, R2). */
   readonly rules: readonly SyncRule[];
   /** The granted epochs, oldest first. Their fork points form the tree of WAL histories. */
   readonly grants: readonly Grant[];
-  /** The lowest position that a winner may have (R38); null while commits wait for no standby. */
+  /**
+   * WAL that a quorum of standbys has flushed, so that the next primary must have it (R38). Null if none is known, as
+   * while commits wait for no standby.
+   */
   readonly flushed: FlushedPosition | null;
-  /** The last numbers that were assigned to a sync rule, a switchover and a task. */
+  /** The number of the latest sync rule; 0 before the first. */
   readonly lastRule: number;
+  /** The number of the latest switchover; 0 before the first. */
   readonly lastSwitchover: number;
+  /** The number of the latest task of any member; 0 before the first. */
   readonly lastTask: number;
   /** Oldest first; the last one is in effect. */
   readonly configs: readonly ConfigVersion[];
@@ -70,7 +80,7 @@ export const EMPTY_STATE: ClusterState = {
 /** The next state, or the reason why a command is refused. */
 export type Transition = ClusterState | string;
 
-/** Returns the state with a member's record replaced. */
+/** Returns the state with a member's record added or replaced. */
 export function patchMember(state: ClusterState, id: MemberId, member: DatabaseNode): ClusterState {
   const members = new Map(state.members);
   members.set(id, member);
@@ -83,7 +93,10 @@ type RecordStart = Pick<
   "epoch" | "kind" | "reason" | "detail" | "cause" | "from" | "lostAtMs" | "detectedAtMs"
 >;
 
-/** Appends the history record of an epoch. */
+/**
+ * Appends the history record of an epoch, and drops the oldest one if the history is full. `patch` supplies any later
+ * fields that are already known; {@linkcode amendRecord} fills in the rest.
+ */
 export function beginRecord(state: ClusterState, start: RecordStart, patch: Partial<HistoryRecord> = {}): ClusterState {
   const record: HistoryRecord = {
     to: 0,

@@ -5,6 +5,16 @@
  * to its own table files; a node that has done so is *linked*. Once enough are, the upgrade commits, and the cluster
  * restarts on the new version.
  *
+ * ```text
+ * preparing -> holding -> paused -> committed -> open -> finished
+ *
+ * preparing                    -> rehearsed
+ * preparing, holding or paused -> failed
+ * committed or open            -> rolled_back
+ * ```
+ *
+ * R numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import type { Lsn } from "../../base/mod.ts";
@@ -63,7 +73,7 @@ export interface Upgrade extends UpgradeRequest, PreparationResults, PauseResult
   /** Counts the cluster's upgrades from 1. Commands name it, so that those of an earlier upgrade are refused. */
   readonly number: number;
   readonly stage: UpgradeStage;
-  /** The open epoch in which the upgrade began. */
+  /** The epoch (a primary's term) in which the upgrade began. */
   readonly epoch: Epoch;
   /** That epoch's primary, which runs pg_upgrade. */
   readonly primary: DataDirId;
@@ -93,7 +103,7 @@ interface PauseResults {
   readonly systemId: string | null;
   /** The nodes whose new data directory is complete and synced to disk. */
   readonly linked: readonly DataDirId[];
-  /** The standbys that failed to build it. They are cloned after the upgrade. */
+  /** The standbys that failed to build the new data directory. They are cloned after the upgrade. */
   readonly leftOut: readonly MemberId[];
 }
 
@@ -112,7 +122,7 @@ interface RollbackPoint {
 interface FollowUpResults {
   /** Whether the new primary has gathered planner statistics. */
   readonly isAnalyzed: boolean;
-  /** How often that has failed. */
+  /** How many attempts to gather the statistics have failed. */
   readonly failedAnalyses: number;
   /** The last error of each member that could not delete leftover files. */
   readonly failedRemovals?: Readonly<Record<MemberId, string>>;
@@ -129,8 +139,9 @@ interface UpgradeLogEntry {
 
 /** What has happened in a major upgrade. */
 export type UpgradeEvent =
-  /** It has reached the stage of that name. */
+  /** It has reached the stage of that name, the old primary has `stopped`, or the new one has run ANALYZE. */
   | { readonly kind: Exclude<UpgradeStage, "committed" | "failed"> | "stopped" | "analyzed" }
+  /** A member has built its new data directory, or is no longer held back for a rollback. */
   | { readonly kind: "linked" | "released"; readonly member: MemberId }
   | { readonly kind: "left_out"; readonly member: MemberId; readonly text: string }
   | { readonly kind: "analysis_failed"; readonly count: number; readonly text: string }
@@ -139,7 +150,9 @@ export type UpgradeEvent =
 
 /** Why a major upgrade was aborted. */
 export type UpgradeFailure =
+  /** `not_ready` means that the planned stop of the primary was cancelled in the stage `holding`. */
   | { readonly kind: "cancelled" | "not_ready" | "primary_changes" | "too_few_standbys" }
+  /** A member has failed, or its data checksum setting differs from the other members'. */
   | { readonly kind: "member_lost" | "primary_lost" | "checksums_on" | "checksums_off"; readonly member: MemberId }
   | { readonly kind: "error"; readonly member: MemberId; readonly text: string }
   /** The new binaries of two members have different major versions. */

@@ -1,6 +1,8 @@
 /**
  * Applies the commands that give a cluster its first database (R34). The leader appoints a node, which creates or
- * adopts a database and announces it. That node is granted epoch 1.
+ * adopts a database and announces it. That node becomes the first primary, whose term is epoch 1.
+ *
+ * R numbers refer to docs/internals/rules.md.
  *
  * @module
  */
@@ -17,8 +19,9 @@ import { startEpoch } from "./grant.ts";
 /** Appoints the bootstrap node, the member that creates the database. */
 export function appointBootstrapNode(state: ClusterState, command: AppointCommand): Transition {
   const { phase } = state;
-  const attempts = phase.kind === "bootstrapping" ? phase.attempt : 0;
   if (phase.kind !== "unformed" && phase.kind !== "bootstrapping") return "There is a database already";
+  // Appointments are numbered, so that only one of two concurrent ones succeeds.
+  const attempts = phase.kind === "bootstrapping" ? phase.attempt : 0;
   if (attempts !== command.after) return "Another bootstrap node was appointed";
   if (!state.members.has(command.bootstrapNode)) return "The bootstrap node is no member";
   const { bootstrapNode } = command;
@@ -29,36 +32,39 @@ export function appointBootstrapNode(state: ClusterState, command: AppointComman
 export function applyBootstrap(state: ClusterState, command: BootstrapDatabaseCommand): Transition {
   const { phase } = state;
   const { bootstrapNode, incarnation, atMs } = command;
-  if (phase.kind !== "bootstrapping" || phase.bootstrapNode !== bootstrapNode || phase.attempt !== command.attempt) {
-    return "Another bootstrap node was appointed";
-  }
+  const isCurrentAppointment = phase.kind === "bootstrapping" && phase.bootstrapNode === bootstrapNode &&
+    phase.attempt === command.attempt;
+  if (!isCurrentAppointment) return "Another bootstrap node was appointed";
 
   const member = state.members.get(bootstrapNode);
   if (!member) return "The bootstrap node is no member";
   const winner: DataDirId = { id: bootstrapNode, incarnation };
-  // All members registered before the first opening count, so no commit is ever on one disk only.
+  // All initial members count for the quorum before they have data, so that even the first commit waits for standbys.
   const members = new Map([...state.members].map(([id, other]) => [id, { ...other, counted: true }]));
   members.set(bootstrapNode, { ...member, incarnation, counted: true });
   const { parameters, cluster, hba, timeline } = command;
-  const next: ClusterState = {
-    ...addConfig(state, {
-      parameters,
-      hba,
-      cluster: { synchronousMode: state.mode, ...cluster },
-      author: nameOf(state, bootstrapNode),
-      comment: command.comment ?? "What its configuration file said at the bootstrap",
-      atMs,
-    }),
-    members,
-    systemId: command.systemId,
-    bootstrappedAtMs: atMs,
-  };
+  const configured = addConfig(state, {
+    parameters,
+    hba,
+    cluster: { synchronousMode: state.mode, ...cluster },
+    author: nameOf(state, bootstrapNode),
+    comment: command.comment ?? "What its configuration file said at the bootstrap",
+    atMs,
+  });
+  const next: ClusterState = { ...configured, members, systemId: command.systemId, bootstrappedAtMs: atMs };
 
   const grant: Grant = { epoch: 1, winner, timeline, parent: 0, startLsn: 0, promoted: false, proof: "none" };
-  // No standby has been cloned yet, so the first sync rule names none.
+  // No standby has been cloned yet, so the list of synchronous standbys is empty. Only the members in the primary's
+  // site determine how many are required.
   const required = requiredStandbyCount(withActiveSite(next, siteOf(member)));
   const granted = startEpoch(next, grant, { standbys: [], required });
-  return beginRecord(granted, {
+  return recordBootstrap(granted, command);
+}
+
+/** Adds the first history record. Unlike in a failover, the new primary is known from the start. */
+function recordBootstrap(state: ClusterState, command: BootstrapDatabaseCommand): ClusterState {
+  const { bootstrapNode, timeline, atMs } = command;
+  return beginRecord(state, {
     epoch: 1,
     kind: "bootstrap",
     reason: "bootstrap",

@@ -5,6 +5,12 @@
  * A command may come from a deposed leader or a delayed agent. So each function first checks that the state is still
  * the one that the command expects (R10), and otherwise returns the reason for refusing it.
  *
+ * An epoch is the term of one primary. In an *attempt*, all nodes *seal*: they stop receiving WAL and report their
+ * final position. The *grant* names the next primary, the *winner*. It *opens* to clients after a *barrier*: a commit
+ * that its standbys have flushed as required by a *sync rule*, the replicated form of `synchronous_standby_names`.
+ *
+ * R numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import type {
@@ -46,11 +52,13 @@ export function applyAttempt(state: ClusterState, command: AttemptCommand): Tran
   const from = primaryId(state);
   const next: ClusterState = {
     ...state,
+    // If the ending epoch never opened, no client has committed under its rules, so they are dropped (R1).
     rules: bindingRules(state),
     phase: { kind: "sealing", epoch, attempt: command.attempt, catchUp: null },
   };
 
   const { reason, detail, cause } = command;
+  // The record is persisted, so an absent `cause` must not become a key.
   const why = cause === undefined ? { reason, detail } : { reason, detail, cause };
   return beginRecord(next, {
     epoch,
@@ -62,10 +70,21 @@ export function applyAttempt(state: ClusterState, command: AttemptCommand): Tran
   });
 }
 
-function recordKindOf({ attempt: { kind }, reason }: AttemptCommand): HistoryRecord["kind"] {
-  if (kind === "automatic" || reason === "requested") return "failover";
-  if (kind === "planned") return "switchover";
-  return kind === "upgrade" ? "restart" : kind;
+/** How the history classifies an attempt. */
+function recordKindOf({ attempt, reason }: AttemptCommand): HistoryRecord["kind"] {
+  // A failover that an operator has requested is listed as one, whichever kind of attempt carries it out.
+  if (reason === "requested") return "failover";
+  switch (attempt.kind) {
+    case "automatic":
+      return "failover";
+    case "planned":
+      return "switchover";
+    case "restart":
+    case "upgrade":
+      return "restart";
+    case "forced":
+      return "forced";
+  }
 }
 
 /** Makes a preferred member copy the WAL that it lacks (R16). */
@@ -75,7 +94,7 @@ export function applyCatchUp(state: ClusterState, command: CatchUpCommand): Tran
   return { ...state, phase: { ...phase, catchUp: command.catchUp } };
 }
 
-/** Allows an attempt to abandon uncovered sync rules (R31). */
+/** Allows an attempt to choose a winner that may lack acknowledged commits (R31). */
 export function forceAttempt(state: ClusterState, command: ForceCommand): Transition {
   const { phase } = state;
   if (phase.kind !== "sealing" || phase.epoch !== command.epoch) return "That attempt is over";
@@ -96,7 +115,10 @@ export function recordPromotion(state: ClusterState, command: PromotedCommand): 
   return amendRecord({ ...state, grants }, epoch, { promotedAtMs: atMs, startLsn: switchLsn });
 }
 
-/** Opens an epoch and retires all sync rules older than the one that the barrier passed under (R20). */
+/**
+ * Opens an epoch to clients. The standbys that flushed the barrier have all earlier WAL too, so the sync rules older
+ * than the barrier's are no longer needed, and are retired (R20).
+ */
 export function openEpoch(state: ClusterState, command: OpenedCommand): Transition {
   const { epoch, winner } = command;
   const granted = grantOf(state, epoch);
@@ -106,10 +128,13 @@ export function openEpoch(state: ClusterState, command: OpenedCommand): Transiti
   }
 
   const rules = state.rules.filter(({ number }) => number >= command.rule);
-  const [rule] = rules;
-  if (!rule || rule.number !== command.rule || rule.epoch !== epoch) return `Rule ${command.rule} is not in force`;
-  // The barrier's commit lies beyond the fork, so a disk that drops the whole epoch is noticed from now on (R38).
-  const flushed = rules.every(({ required }) => required > 0) ? { epoch, lsn: granted.startLsn + 1, atMs: 0 } : null;
+  const [oldest] = rules;
+  const hasBarrierRule = oldest !== undefined && oldest.number === command.rule && oldest.epoch === epoch;
+  if (!hasBarrierRule) return `Rule ${command.rule} is not in force`;
+  // The barrier lies beyond the fork point, so the standbys have flushed at least one byte of this epoch. Recording
+  // that exposes a disk that later loses the whole epoch (R38). `atMs: 0` makes the leader's next update due at once.
+  const waitsForStandbys = rules.every(({ required }) => required > 0);
+  const flushed = waitsForStandbys ? { epoch, lsn: granted.startLsn + 1, atMs: 0 } : null;
   return amendRecord({ ...state, rules, flushed, phase: { kind: "open", epoch, switchover: null } }, epoch, {
     barrierAtMs: command.barrierAtMs,
     openedAtMs: command.atMs,
@@ -117,7 +142,7 @@ export function openEpoch(state: ClusterState, command: OpenedCommand): Transiti
   });
 }
 
-/** Prepares a switchover (R32). */
+/** Announces a switchover. The primary keeps serving, and runs a checkpoint before the attempt begins (R32). */
 export function prepareSwitchover(state: ClusterState, command: PrepareSwitchoverCommand): Transition {
   const { phase } = state;
   const { epoch, target } = command;

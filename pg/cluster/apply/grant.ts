@@ -1,6 +1,12 @@
 /**
- * Applies a grant, which names the next primary (R17). A wrong grant would lose acknowledged commits, so the evidence
- * on which the leader has chosen the winner is checked again here.
+ * Applies a grant, which names the next primary, the *winner* (R17). A wrong grant would lose acknowledged commits, so
+ * the evidence on which the leader has made its choice is checked again here.
+ *
+ * The evidence is a list of *seals*: the final WAL positions of nodes that have stopped replicating. They *cover* a
+ * sync rule (a primary's quorum of synchronous standbys) if one of them must have every commit acknowledged under it
+ * (R2).
+ *
+ * R and T numbers refer to docs/internals/rules.md.
  *
  * @module
  */
@@ -12,7 +18,9 @@ import { isBelowFlushed, mayContinueTimeline } from "../lineage.ts";
 import { newestRule, uncoveredRules } from "../rules.ts";
 import { amendRecord, type ClusterState, grantOf, patchMember, recordOf, type Transition } from "../state.ts";
 
-/** Grants an epoch, once (R2, R10, R17). */
+/**
+ * Gives an epoch (a primary's term) to its winner. That ends the phase `sealing`, so a second grant is refused (R10).
+ */
 export function grantEpoch(state: ClusterState, command: GrantCommand): Transition {
   const { phase } = state;
   const { epoch, winner, timeline, parent, startLsn } = command;
@@ -21,11 +29,7 @@ export function grantEpoch(state: ClusterState, command: GrantCommand): Transiti
   const registered = withWinner(state, command);
   if (typeof registered === "string") return registered;
 
-  // PostgreSQL would mistake two histories with one timeline ID for the same history (T27).
-  const highest = Math.max(1, ...state.grants.map((grant) => grant.timeline));
-  const isContinued = timeline === highest && mayContinueTimeline(state, winner, parent);
-  if (timeline <= highest && !isContinued) return `Timeline ${timeline} was granted before`;
-  const refusal = refuseUncovered(state, command);
+  const refusal = refuseReusedTimeline(state, command) ?? refuseUncovered(state, command);
   if (refusal !== null) return refusal;
 
   const grant: Draft<Grant> = {
@@ -38,9 +42,11 @@ export function grantEpoch(state: ClusterState, command: GrantCommand): Transiti
     proof: proofOf(state, command),
   };
 
-  // The winner has no WAL of an epoch that had opened. Nodes that do have some must not be rewound (R38).
-  const lastOpened = newestRule(state)?.epoch ?? 0;
-  if (command.coverage === "covered" && parent < lastOpened) grant.lostEpoch = lastOpened;
+  // Only epochs that have opened to clients still have rules here (R1). If the winner has no WAL of the last one,
+  // record that: nodes that do have some may hold acknowledged commits, and must not be rewound (R38).
+  const lastOpened = newestRule(state)?.epoch;
+  const skipsOpenedEpoch = lastOpened !== undefined && parent < lastOpened;
+  if (command.coverage === "covered" && skipsOpenedEpoch) grant.lostEpoch = lastOpened;
 
   let next = startEpoch(registered, grant, command);
   // A forced grant abandons the older rules, which could never be covered (R31).
@@ -56,13 +62,16 @@ export function startEpoch(
 ): ClusterState {
   const number = state.lastRule + 1;
   const { epoch, winner } = grant;
+  // `flushed` is a lower bound for future winners. There is none while commits wait for no standby, and the winner of a
+  // forced grant may itself be below it (R38).
+  const clearsFlushed = required === 0 || grant.proof === "none";
   return {
     ...state,
     phase: { kind: "granted", epoch },
     grants: [...state.grants, grant].slice(-MAX_GRANTS),
     rules: [...state.rules, { number, epoch, primary: winner, standbys, required }],
     lastRule: number,
-    flushed: required === 0 || grant.proof === "none" ? null : state.flushed,
+    flushed: clearsFlushed ? null : state.flushed,
   };
 }
 
@@ -72,7 +81,7 @@ function recordGrant(state: ClusterState, command: GrantCommand): ClusterState {
   const record = recordOf(state, epoch);
   if (!record) return state;
 
-  // Only the winner tells a failover from a restart.
+  // Only now is it known whether the primary has moved: a failover may choose the same node, and a restart another.
   let { kind } = record;
   if (kind === "failover" || kind === "restart") kind = record.from === winner.id ? "restart" : "failover";
   return amendRecord(state, epoch, {
@@ -101,13 +110,26 @@ function proofOf(state: ClusterState, { coverage, parent, sealed }: GrantCommand
  * Checks that the winner's data directory is its registered one. A forced grant registers the data directory instead
  * (R3, R31).
  */
-function withWinner(state: ClusterState, { winner: { id, incarnation }, coverage }: GrantCommand): Transition {
+function withWinner(state: ClusterState, { winner, coverage }: GrantCommand): Transition {
+  const { id, incarnation } = winner;
   const member = state.members.get(id);
   if (!member) return "The winner is no member any more";
   if (member.incarnation === incarnation) return state;
   return coverage === "forced"
     ? patchMember(state, id, { ...member, incarnation })
     : "The winner has another data directory by now";
+}
+
+/**
+ * Returns a refusal unless the timeline is safe to use. PostgreSQL would mistake two histories with one timeline ID for
+ * the same history (T27).
+ */
+function refuseReusedTimeline(state: ClusterState, { timeline, winner, parent }: GrantCommand): string | null {
+  const highest = Math.max(1, ...state.grants.map((grant) => grant.timeline));
+  if (timeline > highest) return null;
+  // A primary that restarts after a clean shutdown only extends its own history (R42).
+  if (timeline === highest && mayContinueTimeline(state, winner, parent)) return null;
+  return `Timeline ${timeline} was granted before`;
 }
 
 /** Checks coverage a second time, so that a bug in the policy cannot commit a grant that loses data. */

@@ -2,6 +2,11 @@
  * Applies the commands that register, change and remove database nodes. Each function returns the next state, or the
  * reason for refusing the command.
  *
+ * A *sync rule* names the data directories of a primary and its synchronous standbys. A data directory is identified by
+ * its member and an *incarnation*, which changes with each clone.
+ *
+ * R numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import type {
@@ -35,6 +40,7 @@ export function registerMember(
   const fields: Draft<typeof NEW_MEMBER> = { ...NEW_MEMBER, ...existing };
   // A member keeps its site. Otherwise a typo in one file could take all standbys out of the sync rule (R46).
   if (!existing && site) fields.site = site;
+  // The zone, by contrast, follows the node's configuration, and is cleared if that names none.
   delete fields.zone;
   if (zone) fields.zone = zone;
   if (name) fields.name = name;
@@ -66,8 +72,8 @@ export function changeMember(state: ClusterState, command: MemberCommand): Trans
   const isPrimary = primaryId(state) === id;
   switch (command.type) {
     case "enter":
-      // The previous data directory was lost, or discarded when no sync rule of the epoch named it (R4). Rules that
-      // name it stay as they are, and the new data directory does not cover them (R3).
+      // The previous data directory was lost or discarded (R4). Rules that name it stay as they are, because the new
+      // one may lack commits that the previous one confirmed (R3).
       if (member.incarnation !== command.replaces) return "The member's data directory has changed meanwhile";
       if (activeEpoch(state) !== command.epoch) return "That epoch is over";
       return isPrimary ? "It is the primary" : change({ incarnation: command.incarnation });
@@ -112,14 +118,16 @@ function forgetMember(state: ClusterState, { id, incarnation }: DatabaseNode): T
  * Why a `cascade_from` tag is invalid; null if it is valid. Cascading is limited to one level: in a cycle every standby
  * would stream, but none would receive WAL.
  */
-function whyCascadeIsInvalid({ members }: ClusterState, { id, tags: { cascadeFrom } }: TagsCommand): string | null {
+function whyCascadeIsInvalid({ members }: ClusterState, command: TagsCommand): string | null {
+  const { id } = command;
+  const { cascadeFrom } = command.tags;
   if (cascadeFrom === null) return null;
   const source = members.get(cascadeFrom);
   if (!source || cascadeFrom === id) return "It can't stream from itself, or from a node that is no member";
 
-  const isChained = source.tags.cascadeFrom !== null ||
-    [...members.values()].some(({ tags }) => tags.cascadeFrom === id);
-  return isChained
+  const sourceCascades = source.tags.cascadeFrom !== null;
+  const isSourceOfAnother = [...members.values()].some(({ tags }) => tags.cascadeFrom === id);
+  return sourceCascades || isSourceOfAnother
     ? "A standby with cascade_from cannot be the source of another standby: clear cascade_from on one of them"
     : null;
 }
@@ -133,12 +141,13 @@ export function recordDiscardedWal(state: ClusterState, command: DiscardedWalCom
   return amendRecord(state, epoch, { givenUp: [...others, { id, bytes, commits, mayBeAcknowledged }] });
 }
 
-/** Turns a member's maintenance mode on or off. */
+/** Turns a member's maintenance mode on or off. Only one member at a time may be kept stopped. */
 function applyMaintenance(state: ClusterState, member: DatabaseNode, command: MaintenanceCommand): Transition {
   const { id, maintenance } = command;
   const other = [...state.members.values()].find((node) => node.stopped && node.id !== id);
   if (command.stopped && other) return `${nameOf(state, other.id)} is stopped already; start it first`;
 
+  // A stopped member stays stopped until its maintenance ends.
   const next: Draft<DatabaseNode> = { ...member, maintenance };
   delete next.stopped;
   if (maintenance && (member.stopped || command.stopped)) next.stopped = true;
@@ -147,19 +156,31 @@ function applyMaintenance(state: ClusterState, member: DatabaseNode, command: Ma
 
 /** Assigns a task to a member. It replaces an unfinished earlier task. */
 function applyAssignTask(state: ClusterState, member: DatabaseNode, command: AssignTaskCommand): Transition {
-  const { id, kind, inPlace, discards, checkedAfter = Infinity, atMs } = command;
+  const { id, kind, inPlace, discards, checkedAfter, atMs } = command;
   if (state.upgrade?.kept?.id === id) {
     return "That node is the way back from the upgrade: run pgraft ctl upgrade finish first";
   }
 
-  // Two tasks that were each checked to leave enough standbys may not do so together.
-  const other = state.members.values().find(({ task }) =>
-    task && task.number > checkedAfter && (task.kind === "restart" || task.kind === "reinit")
-  );
-  if (other) return `${nameOf(state, other.id)} was told to ${other.task?.kind} at the same moment: try again`;
+  if (checkedAfter !== undefined) {
+    const conflict = findConflictingTask(state, checkedAfter);
+    if (conflict !== null) return conflict;
+  }
 
   const number = state.lastTask + 1;
   const request = discards ? { kind, inPlace, discards } : { kind, inPlace };
   const next: MemberTask = { number, ...request, atMs, outcome: null };
   return { ...patchMember(state, id, { ...member, task: next }), lastTask: number };
+}
+
+/**
+ * Describes a task that stops a server and was assigned after task number `checkedAfter`; null if there is none. The
+ * proposer has checked that its own task leaves enough standbys, but without knowing of such later ones.
+ */
+function findConflictingTask(state: ClusterState, checkedAfter: number): string | null {
+  for (const { id, task } of state.members.values()) {
+    if (!task || task.number <= checkedAfter) continue;
+    const stopsServer = task.kind === "restart" || task.kind === "reinit";
+    if (stopsServer) return `${nameOf(state, id)} was told to ${task.kind} at the same moment: try again`;
+  }
+  return null;
 }

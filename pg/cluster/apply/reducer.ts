@@ -3,6 +3,8 @@
  * from here must be deterministic. That includes the order of keys, which snapshots preserve and `tests/compatibility`
  * checks.
  *
+ * R numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import type { ClusterCommand, CommandResult } from "../commands.ts";
@@ -40,16 +42,20 @@ export function applyCommand(state: ClusterState, command: ClusterCommand): Appl
 
   // The remote nodes and the stage of an upgrade are derived from the rest, so that no command can forget them.
   const withSites = withActiveSite(change, activeSite(change));
-  const next = alignUpgradeWithPhase(withSites, "atMs" in command ? command.atMs : 0);
+  // Reading a clock would not be deterministic. With 0, the upgrade reuses the time of its last event.
+  const atMs = "atMs" in command ? command.atMs : 0;
+  const next = alignUpgradeWithPhase(withSites, atMs);
   return { state: next, result: { kind: "done" } };
 }
 
 /**
- * Passes a command to the function that checks and applies it. The cluster begins with `register`, `appoint` and
- * `found`. Each change of primary then takes the same path: `attempt` begins a new epoch, in which the members seal;
- * `grant` names the winner; `promoted` and `opened` record its progress. `switchover` prepares a planned attempt, and
- * `catch_up` and `force` help one that can't choose a winner. Within an epoch, the sync rule changes by `propose_rule`
- * and then `retire_rules` (R18).
+ * Passes a command to the function that checks and applies it. The usual sequences are:
+ *
+ * - Bootstrap: members `register`, `appoint` chooses one to create the database, and `found` records that database.
+ * - Change of primary: `attempt` makes all members stop replicating and report their WAL positions, `grant` names the
+ *   new primary, and `promoted` and `opened` record its progress. `switchover` prepares a planned attempt. `catch_up`
+ *   and `force` help an attempt that finds no suitable member.
+ * - Change of synchronous standbys: `propose_rule` adds the new list, and `retire_rules` drops the old ones (R18).
  */
 function dispatch(state: ClusterState, command: ClusterCommand): Transition {
   switch (command.type) {
@@ -92,6 +98,7 @@ function dispatch(state: ClusterState, command: ClusterCommand): Transition {
     case "gave_up":
       return recordDiscardedWal(state, command);
     default:
+      // Only commands about a single member remain. Any other unhandled command is a type error here.
       return changeMember(state, command);
   }
 }

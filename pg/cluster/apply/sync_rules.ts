@@ -1,6 +1,10 @@
 /**
  * Applies the commands about an epoch's synchronous standbys. PostgreSQL cannot switch to a new sync rule atomically,
- * so a change takes two commands, and a failover between them must cover both rules (R18).
+ * so a change takes two commands, and a failover between them must preserve the commits made under both (R18).
+ *
+ * A *sync rule* lists the standbys, and how many of them must flush each commit. An *epoch* is the term of one primary.
+ *
+ * R numbers refer to docs/internals/rules.md.
  *
  * @module
  */
@@ -29,21 +33,29 @@ export function proposeRule(state: ClusterState, command: ProposeRuleCommand): T
     ...state,
     rules: [...state.rules, { number, epoch, primary, standbys, required }],
     lastRule: number,
+    // No flushed position is kept while commits may wait for no standby; see `recordFlushed()`.
     flushed: required === 0 ? null : state.flushed,
   };
 }
 
-/** The second step: retires the old rules after PostgreSQL has passed a barrier under the new one (R18). */
+/**
+ * The second step: retires the old rules. The primary proposes it once the new rule's quorum has flushed a commit, and
+ * therefore has all WAL that was acknowledged under the old rules (R18).
+ */
 export function applyRetireRules(state: ClusterState, command: RetireRulesCommand): Transition {
   const { phase } = state;
   const { epoch, primary, rule } = command;
   if (phase.kind !== "open" || phase.epoch !== epoch) return "That epoch is over, or not open yet";
   if (!isSameDataDir(currentPrimary(state), primary)) return "Another member is the primary";
+  // A commit under an earlier rule says nothing about the standbys of the newest, which is the only one to stay.
   if (newestRule(state)?.number !== rule) return "The rule has changed again";
   return { ...state, rules: state.rules.slice(-1) };
 }
 
-/** Raises the position below which no member may win (R38). */
+/**
+ * Raises the position that a quorum of standbys is known to have flushed. A failover rejects any member below it, which
+ * protects against disks that have lost WAL or were reverted to a snapshot (R38).
+ */
 export function recordFlushed(state: ClusterState, { epoch, lsn, atMs }: FlushedCommand): Transition {
   const { phase, rules, flushed } = state;
   if (phase.kind !== "open" || phase.epoch !== epoch) return "That epoch is over, or not open yet";

@@ -1,6 +1,11 @@
 /**
  * The state transitions of an in-place major upgrade (R44). Start with {@linkcode applyUpgrade}.
  *
+ * A node is *linked* once it has built its new data directory. The *kept* standby stays on the old version, for a
+ * rollback.
+ *
+ * R numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import type { UpgradeCommand } from "../commands.ts";
@@ -74,7 +79,10 @@ export function applyUpgrade(state: ClusterState, command: UpgradeCommand): Tran
 }
 
 /**
- * Brings an upgrade in line with the phase after any command. Any other change of primary before the commit ends it.
+ * Brings an upgrade in line with the cluster's phase after any command. Before the commit, a change of primary other
+ * than the upgrade's own aborts it.
+ *
+ * @param atMs The command's time, or 0 if it has none. The time of the upgrade's last event is then used.
  */
 export function alignUpgradeWithPhase(state: ClusterState, atMs: number): ClusterState {
   const { phase } = state;
@@ -83,30 +91,36 @@ export function alignUpgradeWithPhase(state: ClusterState, atMs: number): Cluste
 
   const { stage, epoch } = upgrade;
   const time = atMs || (upgrade.steps.at(-1)?.atMs ?? 0);
+  // A committed upgrade cannot fail, so this case comes first. It waits for any primary to accept clients.
   if (stage === "committed") {
     if (phase.kind !== "open") return state;
     return enterStage(state, upgrade, "open", time);
   }
+  // The primary is being stopped for the upgrade itself, which begins the pause.
   if (phase.kind === "sealing" && phase.attempt.kind === "upgrade") {
     return stage === "paused" ? state : enterStage(state, upgrade, "paused", time);
   }
 
+  // In all other cases, the primary with which the upgrade began must still be serving.
   const isSameEpoch = phase.kind === "open" && phase.epoch === epoch;
   // Only the stage `holding` has a pending switchover: the upgrade's own.
   const expectsSwitchover = stage === "holding";
   const hasSwitchover = phase.kind === "open" && phase.switchover !== null;
   if (isSameEpoch && hasSwitchover === expectsSwitchover) return state;
+  // Either the upgrade's own switchover was cancelled, or an unrelated change of primary has begun.
   const kind = isSameEpoch && stage === "holding" ? "not_ready" : "primary_changes";
   return recordEvent(state, upgrade, { kind: "failed", why: { kind } }, time, { stage: "failed", notes: [] });
 }
 
 /** Starts an upgrade, if the cluster has a stable primary and enough standbys. */
 function begin(state: ClusterState, { number, request, atMs }: Step<"begin">): Transition {
-  const { phase, members, upgrade: former } = state;
+  const { phase, members } = state;
+  const previous = state.upgrade;
   const primary = currentPrimary(state);
-  if (former && isUncommitted(former)) return "Another upgrade is under way: pgraft ctl upgrade status shows it";
+  if (previous && isUncommitted(previous)) return "Another upgrade is under way: pgraft ctl upgrade status shows it";
   if (activeUpgrade(state)) return "The last upgrade is not finished: run pgraft ctl upgrade finish first";
-  if (number !== (former?.number ?? 0) + 1) return "Another upgrade has begun meanwhile";
+  const nextNumber = previous ? previous.number + 1 : 1;
+  if (number !== nextNumber) return "Another upgrade has begun meanwhile";
   if (phase.kind !== "open" || phase.switchover || !primary) return "The primary is being changed: try again";
   if (state.paused) return "Failover is paused, and an upgrade relies on it: run pgraft ctl resume first";
 
@@ -139,16 +153,18 @@ function begin(state: ClusterState, { number, request, atMs }: Step<"begin">): T
   return enterStage(state, upgrade, "preparing", atMs);
 }
 
-/** Records one node's preparation. After the last one, the pause is prepared like a switchover. */
+/** Records one node's preparation. The last one ends the stage `preparing`. */
 function recordPrepared(
   state: ClusterState,
   upgrade: Upgrade,
   { id, major, rehearsalMs, hasChecksums = false, notes, atMs }: Step<"prepared">,
 ): Transition {
   if (upgrade.prepared.includes(id)) return "That member is prepared already";
+  // All members must agree on the major version and on data checksums. The first to report sets what is still unknown.
   const expected = upgrade.to.major ?? major;
   if (major !== expected) return fail(state, upgrade, { kind: "other_major", member: id, major, expected }, atMs);
-  if ((upgrade.hasChecksums ?? hasChecksums) !== hasChecksums) {
+  const expectsChecksums = upgrade.hasChecksums ?? hasChecksums;
+  if (hasChecksums !== expectsChecksums) {
     return fail(state, upgrade, { kind: hasChecksums ? "checksums_on" : "checksums_off", member: id }, atMs);
   }
 
@@ -160,14 +176,21 @@ function recordPrepared(
     rehearsalMs: rehearsalMs ?? upgrade.rehearsalMs,
     notes: [...new Set([...upgrade.notes, ...notes])],
   };
-  if (!state.members.keys().every((member) => next.prepared.includes(member))) return { ...state, upgrade: next };
+  const areAllPrepared = state.members.keys().every((member) => next.prepared.includes(member));
+  return areAllPrepared ? finishPreparation(state, next, atMs) : { ...state, upgrade: next };
+}
 
-  const expectedMs = expectedPauseMs(next) ?? 0;
+/** Prepares the pause like a switchover, unless it would take too long or this is a dry run. */
+function finishPreparation(state: ClusterState, upgrade: Upgrade, atMs: number): Transition {
+  // The limit is checked first, so that a dry run reports it too.
+  const expectedMs = expectedPauseMs(upgrade);
   const limitMs = upgrade.maxPauseMs;
-  if (expectedMs > limitMs) return fail(state, next, { kind: "pause_too_long", expectedMs, limitMs }, atMs);
-  if (upgrade.isDryRun) return enterStage(state, next, "rehearsed", atMs);
+  if (expectedMs !== null && expectedMs > limitMs) {
+    return fail(state, upgrade, { kind: "pause_too_long", expectedMs, limitMs }, atMs);
+  }
+  if (upgrade.isDryRun) return enterStage(state, upgrade, "rehearsed", atMs);
   const holding = prepareSwitchover(state, { type: "switchover", epoch: upgrade.epoch, target: null });
-  return typeof holding === "string" ? holding : enterStage(holding, next, "holding", atMs);
+  return typeof holding === "string" ? holding : enterStage(holding, upgrade, "holding", atMs);
 }
 
 /** Records that a node could not remove leftover files. This happens after the upgrade has ended. */
@@ -182,6 +205,7 @@ function recordLinked(state: ClusterState, upgrade: Upgrade, { copy, systemId, a
   const isPrimary = isSameDataDir(copy, upgrade.primary);
   if (upgrade.end === null || hasDataDir(upgrade.linked, copy)) return "That copy is not awaited";
   if (!isSameDataDir(dataDirIdOf(state, copy.id), copy)) return "That copy is not registered";
+  // The primary's report sets the new system identifier, so this also refuses a standby that reports before it.
   if (!isPrimary && systemId !== upgrade.systemId) return "That is another database";
   const linked = [...upgrade.linked, copy];
   return recordEvent(state, upgrade, { kind: "linked", member: copy.id }, atMs, { systemId, linked });
@@ -196,7 +220,9 @@ function fail(state: ClusterState, upgrade: Upgrade, why: UpgradeFailure, atMs: 
       detail: { kind: "upgrade_failed", why },
     });
   }
-  return upgrade.stage === "holding" && phase.kind === "open"
-    ? { ...failed, phase: { ...phase, switchover: null } }
-    : failed;
+  if (upgrade.stage === "holding" && phase.kind === "open") {
+    // The primary is still serving, so it is enough to cancel its planned stop.
+    return { ...failed, phase: { ...phase, switchover: null } };
+  }
+  return failed;
 }

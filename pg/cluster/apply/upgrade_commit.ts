@@ -5,6 +5,12 @@
  * and sync rules. If a standby can be spared, it stays on the old version (`kept`), and the old grants are saved
  * (`former`). A rollback restores both. Releasing that standby upgrades it too, and makes the upgrade final.
  *
+ * A *grant* records the primary of an epoch and where its WAL begins, and a *sync rule* lists its synchronous standbys.
+ * A node is *linked* once it has built its new data directory. A member whose `incarnation` is null has no registered
+ * data directory.
+ *
+ * R numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import type { Grant } from "../epoch.ts";
@@ -37,13 +43,17 @@ export function commitUpgrade(state: ClusterState, upgrade: Upgrade, atMs: numbe
   if (systemId === null || state.systemId === null) return "The primary does not have the new directory";
   if (standbys.length < standbysNeeded(state, upgrade)) return "Too few standbys have the new directory";
 
-  // A standby that the barrier does not need stays on the old version, for a rollback.
-  const kept = standbys.length > requiredStandbyCount(state) ? standbys.at(-1) ?? null : null;
-  const members = new Map([...state.members].map(([id, member]) => {
+  // A standby that the new primary's quorum does not need stays on the old version, for a rollback.
+  const spareStandbys = standbys.slice(requiredStandbyCount(state));
+  const kept = spareStandbys.at(-1) ?? null;
+
+  // Data directories on the old version are unregistered. All but the kept one are then replaced by a clone.
+  const members = new Map(state.members);
+  for (const [id, member] of state.members) {
     const dataDir = dataDirIdOf(state, id);
     const isUpgraded = dataDir !== null && hasDataDir(linked, dataDir) && !isSameDataDir(dataDir, kept);
-    return [id, isUpgraded ? member : { ...member, incarnation: null }];
-  }));
+    if (!isUpgraded) members.set(id, { ...member, incarnation: null });
+  }
 
   const firstGrant: Grant = {
     epoch: newestEpoch(state),
@@ -69,10 +79,14 @@ export function commitUpgrade(state: ClusterState, upgrade: Upgrade, atMs: numbe
   return recordEvent(restarting, upgrade, { kind: "committed", kept }, atMs, { stage: "committed", kept, former });
 }
 
-/** Registers the kept data directory, which then takes its new directory. A rollback is impossible afterwards. */
+/**
+ * Registers the kept standby again, which makes it switch to the new version. A rollback is impossible afterwards. The
+ * caller must have checked that `upgrade.kept` is set.
+ */
 export function releaseRollbackStandby(state: ClusterState, upgrade: Upgrade, atMs: number): ClusterState {
   const { id, incarnation } = upgrade.kept ?? upgrade.primary;
   const member = state.members.get(id);
+  // A member that was removed, or has registered another data directory meanwhile, is left as it is.
   const next = member?.incarnation === null ? patchMember(state, id, { ...member, incarnation }) : state;
   return recordEvent(next, upgrade, { kind: "released", member: id }, atMs, {
     kept: null,
@@ -87,16 +101,18 @@ export function finishUpgrade(state: ClusterState, atMs: number): ClusterState {
 }
 
 /**
- * Restarts the kept data directory in the old database's history. It is not forced: a data directory that was left out
- * of the upgrade may lack commits, so none may win below the old version's end (R38).
+ * Restarts the kept standby as the primary of the old database. The history calls this `forced`, because it discards
+ * the new version's commits. The restart itself keeps the usual checks: a data directory that was left out of the
+ * upgrade may lack commits, so `flushed` bars any that is below the end of the old version's WAL (R38).
  */
 export function rollBackUpgrade(state: ClusterState, upgrade: Upgrade, atMs: number): Transition {
   const { kept, former, formerMajor, to, end } = upgrade;
-  if (!kept || !former || !end || !state.members.has(kept.id) || state.systemId === null) {
+  const hasRollbackPoint = kept && former && end;
+  if (!hasRollbackPoint || !state.members.has(kept.id) || state.systemId === null) {
     return "No member has the old version any more: restore a backup from before the upgrade";
   }
 
-  // All other data directories are unregistered, so that only the rollback standby can win.
+  // All other data directories are unregistered, so that only the rollback standby can become primary.
   const members = new Map(state.members);
   for (const [id, member] of state.members) {
     const incarnation = id === kept.id ? kept.incarnation : null;
