@@ -30,8 +30,11 @@ import {
 } from "./wal_index.ts";
 import { createArchiveMetadata, type ReadWalRange } from "./wal_writer.ts";
 
-/** A hole of more segments is not repaired. */
+/** A range of missing WAL that is longer than this is reported without an attempt to repair it. */
 const MAX_REPAIRED_SEGMENTS = 64;
+
+/** WAL folders are named after the ownership claim of their writer. No writer has this number. */
+const REPAIR_CLAIM = 0;
 
 /** Recreates missing index entries, without which readers would not find a WAL folder. */
 async function repairWalIndex(store: ObjectStore, { position }: WalArchive): Promise<void> {
@@ -60,10 +63,10 @@ async function repairWal(
     const bytes = await readWal({ timeline: timelineOfSegment(history, segment, segmentBytes), startLsn, endLsn });
     if (bytes === null) return false;
 
-    // The state knows only the time of the archive's end.
+    // The state records a time only for the archive's end. Earlier segments get 0, which means unknown.
     const atMs = endLsn === position.lsn ? position.atMs : 0;
-    // No writer has claim 0, so the segment gets a folder of its own.
-    const folder = walFolderName(0, headOfHistory(history).timeline, startLsn);
+    // The segment gets a folder of its own, which cannot collide with a writer's.
+    const folder = walFolderName(REPAIR_CLAIM, headOfHistory(history).timeline, startLsn);
     await createFolderEntries(store, folder);
     const key = walObjectKey(folder, { startLsn, endLsn, durableLsn: startLsn, atMs });
     // Objects are immutable, so a damaged object under the same key can't be replaced.
@@ -71,6 +74,14 @@ async function repairWal(
     await createFolderSummary(store, folder, endLsn, atMs);
   }
   return true;
+}
+
+/** The WAL that the last test restore could not read. */
+function unreadableWal({ damaged, segmentBytes }: WalArchive): WalSpan[] {
+  const walDefects = damaged.filter((defect) => defect.kind === "wal");
+  // Unreadable WAL always ends at a segment boundary. Any other WAL defect stands for a damaged history object (see
+  // `historyDefects` in inventory.ts), which uploading WAL would not repair.
+  return walDefects.filter(({ toLsn }) => toLsn % segmentBytes === 0);
 }
 
 /** The state of a backup's objects after an attempt to repair them. */
@@ -91,7 +102,8 @@ async function repairCopies(
   const why = `The object ${archive.id}/${lost} is missing`;
   const surviving = copies.find((key) => existing.has(key));
   if (surviving === undefined) return { kind: "lost", why };
-  // Copying would authenticate content with the active key that only a retired key vouches for.
+  // The backup was written with a key that has since been retired. Copying the object would authenticate it with the
+  // active key, so it is left alone. One copy is enough for a restore.
   if (backup.hasOldKey) return USABLE;
 
   const bytes = await readObject(store, surviving).catch(nullIfDamaged);
@@ -125,6 +137,8 @@ async function repairBackup(
 /**
  * Lists the repository, repairs what it can, and returns what is still missing. Only the primary may run this, after
  * its first upload on its timeline, and never concurrently with the removal of expired objects.
+ *
+ * @returns The remaining defects in `missing`, and the WAL that was uploaded again in `mended`.
  */
 export async function auditArchive(
   store: ObjectStore,
@@ -133,6 +147,7 @@ export async function auditArchive(
   depth: AuditDepth,
 ): Promise<{ readonly missing: Defect[]; readonly mended: WalSpan[] }> {
   await removeLateBackups(store, archive);
+  // The inventory finds WAL through the index, so the index is repaired first.
   await repairWalIndex(store, archive);
   const inventory = await takeInventory(store, archive, depth);
   const hasMetadata = inventory.keys.has(IDENTITY_KEY) && inventory.keys.has(historyKey(archive.position.timeline));
@@ -146,11 +161,8 @@ export async function auditArchive(
 
   const holes = findHoles(archive, inventory);
   const repaired: WalSpan[] = [];
-  // Unreadable WAL always ends at a segment boundary. Any other WAL defect stands for a damaged history object.
-  const unreadable = archive.damaged
-    .filter((defect) => defect.kind === "wal")
-    .filter(({ toLsn }) => toLsn % archive.segmentBytes === 0);
-  for (const span of [...holes, ...unreadable]) {
+
+  for (const span of [...holes, ...unreadableWal(archive)]) {
     if (await repairWal(store, archive, span, readWal)) repaired.push(span);
   }
 

@@ -2,6 +2,9 @@
  * Queries on the replicated catalog: which backups are intact, which reach the latest state, and which may be deleted.
  * They look only at the state, into which audits and test restores record the defects that they find.
  *
+ * Backups and jobs are listed oldest first. A backup is abandoned if a failover has discarded WAL before its end, and
+ * standalone if only the WAL that makes it consistent is retained. Either kind restores only its own state.
+ *
  * @module
  */
 import type { Lsn } from "../../../base/mod.ts";
@@ -22,7 +25,7 @@ export function newestBackup({ backups }: WalArchive): BaseBackup | null {
   return backups.findLast(({ isAbandoned }) => !isAbandoned) ?? null;
 }
 
-/** Returns a backup and its ancestors, starting with the full backup. Empty if an ancestor is missing. */
+/** Returns a backup and its ancestors, starting with the full backup. Empty if the chain is broken or cyclic. */
 export function backupChain(backups: readonly BaseBackup[], backup: BaseBackup): BaseBackup[] {
   const chain = [backup];
   let parentId = backup.parent;
@@ -35,11 +38,12 @@ export function backupChain(backups: readonly BaseBackup[], backup: BaseBackup):
   return chain;
 }
 
+/** Whether a span shares WAL with the range from `startLsn` to `endLsn`. Both exclude their end. */
 export function overlaps({ fromLsn, toLsn }: WalSpan, startLsn: Lsn, endLsn: Lsn): boolean {
   return fromLsn < endLsn && toLsn > startLsn;
 }
 
-/** The WAL that makes a backup consistent. It begins with a segment, because PostgreSQL reads its header. */
+/** The WAL that makes a backup consistent. It starts at a segment boundary, where PostgreSQL reads a header. */
 export function walOfBackup({ segmentBytes }: WalArchive, { startLsn, endLsn }: BaseBackup): WalSpan {
   return { fromLsn: startLsn - startLsn % segmentBytes, toLsn: endLsn };
 }
@@ -47,12 +51,25 @@ export function walOfBackup({ segmentBytes }: WalArchive, { startLsn, endLsn }: 
 /** Returns the known defects, except those in backups or WAL that have expired since. */
 export function defectsOf(archive: WalArchive): Defect[] {
   const { backups, missing, damaged } = archive;
-  const unrestored = backups.flatMap(({ id, damage }): Defect[] => damage ? [{ kind: "backup", id, why: damage }] : []);
-  return [...missing, ...damaged, ...unrestored].filter((defect) => {
-    if (defect.kind === "backup") return backups.some(({ id }) => id === defect.id);
-    return defect.kind === "copy" || defect.toLsn > oldestNeededLsn(archive) ||
-      backups.some(({ startLsn, endLsn }) => overlaps(defect, startLsn, endLsn));
-  });
+  const defects = [...missing, ...damaged];
+  for (const { id, damage } of backups) {
+    if (damage) defects.push({ kind: "backup", id, why: damage });
+  }
+  return defects.filter((defect) => isStillRelevant(archive, defect));
+}
+
+function isStillRelevant(archive: WalArchive, defect: Defect): boolean {
+  switch (defect.kind) {
+    case "backup":
+      return archive.backups.some(({ id }) => id === defect.id);
+    case "wal":
+      if (defect.toLsn > oldestNeededLsn(archive)) return true;
+      // Older WAL matters only if a standalone backup needs it to become consistent.
+      return archive.backups.some(({ startLsn, endLsn }) => overlaps(defect, startLsn, endLsn));
+    case "copy":
+      // The defect of a redundant object names no backup or WAL with which it could expire.
+      return true;
+  }
 }
 
 /** Whether WAL between two positions was skipped, or is missing or damaged in the repository. */
@@ -62,11 +79,12 @@ export function hasGapWithin({ gaps, missing, damaged }: WalArchive, startLsn: L
 
 /** Returns the backups with no known defect in themselves, their ancestors or their WAL. */
 export function intactBackups(archive: WalArchive): BaseBackup[] {
-  const damagedIds = new Set(defectsOf(archive).flatMap((defect) => defect.kind === "backup" ? defect.id : []));
+  const damagedIds = new Set(defectsOf(archive).filter((defect) => defect.kind === "backup").map(({ id }) => id));
   // Parents precede their children, so one pass reaches all descendants.
   for (const { id, parent } of archive.backups) {
     if (parent !== null && damagedIds.has(parent)) damagedIds.add(id);
   }
+  // Gaps are positions on the current history, so they say nothing about an abandoned backup's WAL.
   return archive.backups.filter(({ id, isAbandoned, startLsn, endLsn }) =>
     !damagedIds.has(id) && (isAbandoned || !hasGapWithin(archive, startLsn, endLsn))
   );
@@ -100,9 +118,10 @@ export function whyNotDelete(archive: WalArchive, ids: readonly string[]): strin
   const job = activeBackupJob(archive);
   if (job) return `Job ${job.id} may need it; wait for its end`;
 
-  const backups = archive.backups.filter(({ id }) => !ids.includes(id));
-  if (backups.length + ids.length !== archive.backups.length) return "It is deleted already";
-  const child = backups.find(({ parent }) => parent !== null && ids.includes(parent));
+  const remaining = archive.backups.filter(({ id }) => !ids.includes(id));
+  const allExist = remaining.length + ids.length === archive.backups.length;
+  if (!allExist) return "It is deleted already";
+  const child = remaining.find(({ parent }) => parent !== null && ids.includes(parent));
   if (child) return `Backup ${child.id} builds on it; delete that first`;
 
   // A damaged backup protects nothing, and may be what fills the repository.
@@ -110,7 +129,7 @@ export function whyNotDelete(archive: WalArchive, ids: readonly string[]): strin
   const isDeleted = (backup?: BaseBackup): boolean => backup !== undefined && ids.includes(backup.id);
   // Only the newest backup is protected. Requiring one that reaches the latest state could block all deletions: after a
   // gap there is none, and a full repository accepts no new one.
-  if (isDeleted(restorable.at(-1)) && currentBackups({ ...archive, backups }).length === 0) {
+  if (isDeleted(restorable.at(-1)) && currentBackups({ ...archive, backups: remaining }).length === 0) {
     return "It is the newest restorable backup; run pgraft ctl backup create --full first";
   }
   if (isDeleted(restorable.findLast(({ isTested }) => isTested))) {
@@ -122,14 +141,15 @@ export function whyNotDelete(archive: WalArchive, ids: readonly string[]): strin
 /** Returns the oldest LSN that point-in-time recovery needs. Before it, only standalone backups need WAL. */
 export function oldestNeededLsn(archive: WalArchive): Lsn {
   const continuous = archive.backups.filter(({ isStandalone }) => !isStandalone);
+  // Until there is a backup on the current history to recover from, all WAL is retained.
   if (continuous.every(({ isAbandoned }) => isAbandoned)) return 0;
   return Math.min(...continuous.map((backup) => walOfBackup(archive, backup).fromLsn));
 }
 
 /** The backups, or the test restores, that have failed since the last one that worked. */
 export function failedBackupJobs({ jobs }: WalArchive, kind: "backup" | "test"): BackupJob[] {
-  const ended = jobs.filter(({ task, endedAtMs }) =>
-    endedAtMs !== null && (task.kind === "test") === (kind === "test")
-  );
-  return ended.slice(ended.findLastIndex(({ state }) => state === "done") + 1);
+  const kindOf = ({ task }: BackupJob): "backup" | "test" => task.kind === "test" ? "test" : "backup";
+  const ended = jobs.filter((job) => job.endedAtMs !== null && kindOf(job) === kind);
+  const lastSuccess = ended.findLastIndex(({ state }) => state === "done");
+  return ended.slice(lastSuccess + 1);
 }

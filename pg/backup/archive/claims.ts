@@ -1,10 +1,12 @@
 /**
- * Ownership of an archive (R50).
+ * Ownership of an archive (R50 in docs/internals/rules.md).
  *
- * A copy of a cluster has the archive's ID, the key and the Raft log of its original, so nothing in its own state tells
- * the two apart. The repository does. The primary commits a claim, which is the next number with a random nonce, and
- * then creates the object of that number if it is absent. Two clusters commit different nonces, and only one of them
- * can create the object. The other has lost the archive.
+ * A copy of a cluster, such as one booted from disk snapshots, has the archive's ID, the key and the Raft log of its
+ * original. Only the repository can tell the two apart. The primary commits a claim, which is the next number with a
+ * random nonce, and then creates the object of that number if it is absent. Only one cluster can create it:
+ *
+ *     original:  commits (8, nonce A), creates object 8, reads back A   -> holds the archive
+ *     copy:      commits (8, nonce B), finds object 8, reads back A     -> has lost it
  *
  * @module
  */
@@ -39,7 +41,8 @@ export async function checkClaim(store: ObjectStore, { number, nonce }: Claim): 
   const stored = await readNonce(store, number);
   if (stored !== null) return stored === nonce ? "held" : "lost";
 
-  // The first claim has no predecessor, but it is written before any other object.
+  // The claim is absent. It has expired if its predecessor is gone too. The first claim has no predecessor, but it is
+  // written before any other object, so it has expired if the identity object exists, even a damaged one.
   const hasExpired = number === 1
     ? await store.read(IDENTITY_KEY).catch(damageOf) !== null
     : await readNonce(store, number - 1) === null;
@@ -51,6 +54,7 @@ export interface OwnershipPorts {
   /** Monotonic. */
   nowMs(): number;
   randomNonce(): string;
+  /** The archive in the latest replicated state; null if there is none. */
   archive(): WalArchive | null;
   /** Resolves once the command is applied on this node. */
   propose(command: ArchiveCommand): Promise<void>;
@@ -64,7 +68,7 @@ export class NotOwner extends Error {
   override readonly name = "NotOwner";
 }
 
-/** Identifies the period in which one primary writes to one archive. */
+/** Identifies a tenure: the period in which one primary writes to one archive. */
 export function tenureOf({ id, epoch }: WalArchive): string {
   return `${id} ${epoch}`;
 }
@@ -94,6 +98,7 @@ export class Ownership {
   async requireForUpload(archive: WalArchive): Promise<WalArchive> {
     if (this.#renewed.tenure === tenureOf(archive)) await this.#verify(archive);
     else await this.renewIfDue(archive);
+    // The renewal that this call has shared may have been started for another tenure.
     if (this.#renewed.tenure !== tenureOf(archive)) throw new NotOwner("The archive has not been claimed yet");
     return this.#current(archive);
   }
@@ -132,14 +137,17 @@ export class Ownership {
     const { claim } = this.#current(archive);
     const status = await checkClaim(await ports.openStore(archive), claim);
     if (status !== "lost") return { claim, isWritten: status === "held" };
-    // A concurrent renewal has written the next claim.
+    // The claim only appears lost if this node has renewed it during the check. Verify the new one instead.
     if (this.#current(archive).claim.number !== claim.number) return await this.#verify(archive);
+    // An unmounted repository also looks like a lost claim. Rule that out before the archive is given up.
     await ports.confirmRepository(archive);
-    // A deposed primary finds its successor's claim. The reducer refuses its command.
+    // A deposed primary gets here too, when it finds its successor's claim. That is harmless, because the reducer
+    // refuses a command from an earlier primary.
     await ports.propose({ type: "claim_lost", epoch: archive.epoch, archive: archive.id, number: claim.number });
     throw new NotOwner(`Another cluster has claimed archive ${archive.id}`);
   }
 
+  /** Returns the latest state of `archive`. Throws if its tenure has ended. */
   #current(archive: WalArchive): WalArchive {
     const current = this.#ports.archive();
     if (current && tenureOf(current) === tenureOf(archive)) return current;

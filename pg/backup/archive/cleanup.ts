@@ -20,18 +20,24 @@ import type { ObjectStore } from "./object_store.ts";
 import type { WalArchive } from "./types.ts";
 import { claimOfFolder, listWalFolders, listWalObjects, WAL_FOLDER, WAL_INDEX } from "./wal_index.ts";
 
-const MAX_REMOVALS = 4;
+const MAX_PARALLEL_REMOVALS = 4;
 /** Claims are deleted one at a time, so a round is bounded to let other work proceed. */
 const MAX_EXPIRED_CLAIMS = 200;
-/** A delayed request must not create a claim again after its successor has expired (R50). */
+/**
+ * A safety margin for the expiry of claims, the numbered objects that prove ownership. A delayed request must not
+ * create a claim again after its successor has expired (R50 in docs/internals/rules.md).
+ */
 const KEPT_CLAIMS = 3;
 
 /** Deletes the WAL that no backup needs. An outdated state only deletes less, so a former primary does no harm. */
 export async function removeExpiredWal(store: ObjectStore, archive: WalArchive): Promise<void> {
   const neededLsn = oldestNeededLsn(archive);
+  // Point-in-time recovery needs all WAL from `neededLsn` on. Older backups need only these spans to be consistent.
   const spans = archive.backups.map((backup) => walOfBackup(archive, backup));
   for (const { name, timeline, startLsn, summary, entries } of await listWalFolders(store)) {
-    if (startLsn >= neededLsn || timeline > headOfHistory(archive.history).timeline) continue;
+    if (startLsn >= neededLsn) continue;
+    // A newer timeline was written by a later primary, whose backups this state does not know.
+    if (timeline > headOfHistory(archive.history).timeline) continue;
 
     // The summary promises that the folder is complete, so it must be deleted before any object.
     if (summary) await removeKeys(store, [summary.key]);
@@ -42,11 +48,16 @@ export async function removeExpiredWal(store: ObjectStore, archive: WalArchive):
     await removeKeys(store, expired.map(({ key }) => key));
 
     // The writer may still add to the current folder, so only older folders leave the index.
-    if (expired.length === objects.length && name < archive.position.folder) await removeKeys(store, entries);
+    const isEmpty = expired.length === objects.length;
+    const precedesCurrentFolder = name < archive.position.folder;
+    if (isEmpty && precedesCurrentFolder) await removeKeys(store, entries);
   }
 }
 
-/** Deletes claims from before the oldest retained WAL, oldest first (R50). Returns the last expired number. */
+/**
+ * Deletes the claims from before the oldest retained WAL, and returns the highest number deleted so far. They must be
+ * deleted strictly oldest first, because `checkClaim` relies on that to tell an expired claim from an unwritten one.
+ */
 export async function removeExpiredClaims(store: ObjectStore, { backups, expiredClaims }: WalArchive): Promise<number> {
   const oldest = backups.find(({ isStandalone }) => !isStandalone);
   const lastUnneeded = oldest ? claimOfFolder(oldest.walFolder) - KEPT_CLAIMS : 0;
@@ -70,7 +81,8 @@ export async function removeLateBackups(store: ObjectStore, archive: WalArchive)
   const { backups, jobs } = archive;
   for (const id of await listCatalog(store)) {
     if (backups.some((backup) => backup.id === id)) continue;
-    if (jobs.some((job) => job.id === id && job.state === "failed")) await removeBackupObjects(store, id);
+    const hasJobFailed = jobs.some((job) => job.id === id && job.state === "failed");
+    if (hasJobFailed) await removeBackupObjects(store, id);
 
     const { entries, folder, manifest, manifestCopy } = backupKeys(id);
     const keys = await listKeys(store, folder);
@@ -84,7 +96,9 @@ export async function removeLateBackups(store: ObjectStore, archive: WalArchive)
 /** Removes a whole archive. Its backups go first, so that no restore begins with one whose WAL no longer exists. */
 export async function removeArchive(store: ObjectStore, archive: WalArchive): Promise<void> {
   const { garbage, jobs, expiredClaims, claim } = archive;
-  for (const id of new Set([...await listCatalog(store), ...garbage, ...jobs.map(({ id }) => id)])) {
+  // Unfinished and partly deleted backups have no catalog entry, so their IDs come from the state.
+  const backupIds = new Set([...await listCatalog(store), ...garbage, ...jobs.map(({ id }) => id)]);
+  for (const id of backupIds) {
     await removeBackupObjects(store, id);
   }
   for (const number of numbersBetween(expiredClaims + 1, claim.number + 1)) await removeKeys(store, [claimKey(number)]);
@@ -97,7 +111,7 @@ export async function removeArchive(store: ObjectStore, archive: WalArchive): Pr
 function removeKeys(store: ObjectStore, keys: readonly string[]): Promise<void> {
   return forEachInParallel(
     keys,
-    MAX_REMOVALS,
+    MAX_PARALLEL_REMOVALS,
     (key) => destroy(`Deleting ${key} from the backup repository`, { kind: "unwanted" }, () => store.remove(key)),
   );
 }

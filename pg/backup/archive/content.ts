@@ -21,16 +21,19 @@ import type { AbandonedTimeline, BaseBackup, CatalogEntry, StoredIdentity } from
 import { type ArchivedWal, archivedWalOf, type ListedWal } from "./wal.ts";
 import { listArchivedWal } from "./wal_index.ts";
 
-const MAX_READS = 8;
+const MAX_PARALLEL_READS = 8;
 
-/** An abandoned timeline in the repository, with the time in which it was the primary's. */
+/** A timeline with archived WAL that a failover has left behind, and the period in which a primary wrote to it. */
 export interface TimedAbandonedTimeline extends AbandonedTimeline {
   /** Null if the timeline's history object is missing or damaged. */
   readonly history: WalHistory | null;
+  /** When the timeline began; 0 if unknown. */
   readonly fromMs: number;
+  /** When the next timeline began; infinity if unknown. */
   readonly untilMs: number;
 }
 
+/** A backup in the catalog that a restore must not use. */
 interface RefusedBackup {
   readonly id: string;
   readonly why: string;
@@ -52,7 +55,8 @@ export interface ArchiveContent extends ListedWal {
 
 async function readCatalogEntry(store: ObjectStore, id: string): Promise<CatalogEntry> {
   const entry = await readAnyCopy(backupKeys(id).entries, (key) => readJsonObject<CatalogEntry>(store, key));
-  // The repository's marker has the format too, but a restore works without it.
+  // Entries in the old format lack this field. The repository's marker object also states the format, but a restore
+  // must work without the marker.
   if (entry.walFolder === undefined) throw oldFormatError(`Archive ${entry.identity.id}`);
   return entry;
 }
@@ -64,7 +68,7 @@ async function readCatalog(
 ): Promise<{ entries: CatalogEntry[]; unreadable: RefusedBackup[] }> {
   const entries: CatalogEntry[] = [];
   const unreadable: RefusedBackup[] = [];
-  await forEachInParallel(ids, MAX_READS, async (id) => {
+  await forEachInParallel(ids, MAX_PARALLEL_READS, async (id) => {
     const entry = await readCatalogEntry(store, id).catch(damageOf);
     if (entry instanceof ArchiveDamage) unreadable.push({ id, why: entry.message });
     else entries.push(entry);
@@ -80,7 +84,7 @@ async function findIncomplete(
   backups: readonly BaseBackup[],
 ): Promise<RefusedBackup[]> {
   const incomplete: RefusedBackup[] = [];
-  await forEachInParallel(backups, MAX_READS, async (backup) => {
+  await forEachInParallel(backups, MAX_PARALLEL_READS, async (backup) => {
     const { id } = backup;
     const key = findMissingKey(backup, new Set(await listKeys(store, backupKeys(id).folder)));
     if (key) incomplete.push({ id, why: `Backup ${id} can't be used: the object ${identity.id}/${key} is missing` });
@@ -95,6 +99,7 @@ function findAbandoned({ ranges, histories }: ListedWal, newest: WalHistory): Ti
   for (const [timeline, timelineRanges] of Map.groupBy(ranges, (range) => range.timeline)) {
     const history = histories.get(timeline) ?? null;
     const { endLsn, atMs } = timelineRanges.reduce((last, range) => range.endLsn > last.endLsn ? range : last);
+    // Without its history, none of the timeline's WAL is known to be shared.
     const forkLsn = history ? sharedWalEnd(history, newest) : 0;
     if (endLsn <= forkLsn) continue;
 
@@ -106,10 +111,11 @@ function findAbandoned({ ranges, histories }: ListedWal, newest: WalHistory): Ti
 }
 
 /**
- * Reads an archive, on the history of its last primary. Returns null if it has no backup.
+ * Reads an archive, on the history of its last primary. Returns null if it has no backup, and throws `ArchiveDamage` if
+ * it has only unusable ones.
  *
- * @param select Chooses the one backup whose chain and later WAL are listed. If it returns null, no backup's objects
- * are listed.
+ * @param select Limits the listing to one backup: only it and its ancestors are checked for missing objects, and
+ * earlier WAL is skipped. If it returns null, no backup is checked. Without it, all are.
  */
 export async function readArchiveContent(
   store: ObjectStore,
@@ -117,22 +123,26 @@ export async function readArchiveContent(
 ): Promise<ArchiveContent | null> {
   const ids = await listCatalog(store);
   const { entries, unreadable } = await readCatalog(store, ids);
+  // Every entry carries the archive's identity, so it is unknown only if none is readable.
   const identity = entries[0]?.identity;
 
   const selected = select?.(entries);
   const selectedChain = selected ? backupChain(entries, selected) : [];
-  const incomplete = identity ? await findIncomplete(store, identity, select ? selectedChain : entries) : [];
+  const toCheck = select ? selectedChain : entries;
+  const incomplete = identity ? await findIncomplete(store, identity, toCheck) : [];
   const refused = [...unreadable, ...incomplete].sort((a, b) => ids.indexOf(a.id) - ids.indexOf(b.id));
 
   const backups = entries.filter(({ id }) => !refused.some((refusal) => refusal.id === id));
+  // This check comes first, so that an archive with only unreadable backups is not mistaken for an empty one.
   if (backups.length === 0 && refused.length > 0) throw new ArchiveDamage(refused.at(-1)?.why);
   if (!identity) return null;
 
   // A primary stores its history before its WAL. Reading in the opposite order ensures that a concurrent failover never
   // shows us WAL without its history.
   const ranges = await listArchivedWal(store, selected?.walFolder);
-  const listed = { ranges, backups, histories: await readHistories(store, backups.map(({ history }) => history)) };
-  const wal = archivedWalOf(store, listed, newestHistory(listed.histories), identity.segmentBytes);
+  const histories = await readHistories(store, backups.map(({ history }) => history));
+  const listed = { ranges, backups, histories };
+  const wal = archivedWalOf(store, listed, newestHistory(histories), identity.segmentBytes);
   return { ...listed, store, identity, refused, wal, abandoned: findAbandoned(listed, wal.history) };
 }
 

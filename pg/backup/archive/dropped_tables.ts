@@ -18,6 +18,8 @@ import { type CommitRecord, WalScanner } from "./wal_records.ts";
 const COMMIT_HAS = { database: 1, subtransactions: 2, files: 4, invalidations: 8, drops: 256 };
 /** The size of one item in each list section. */
 const ITEM_BYTES = { subtransaction: 4, file: 12, drop: 12, wideDrop: 16, invalidation: 16 };
+/** The database's OID follows the flags. */
+const DATABASE_OFFSET = 4;
 /** The flags, the database's OID and its tablespace's OID precede the lists. */
 const FIRST_LIST_OFFSET = 12;
 /** The offset of the OID in a dropped statistics entry, and of the hash in a catalog cache invalidation. */
@@ -42,13 +44,16 @@ export interface TableDrop {
 
 type SearchedWal = Pick<ArchivedWal, "segmentBytes" | "stretches" | "readSegment">;
 
-/** PostgreSQL's hash of a name, which is a variant of Bob Jenkins's lookup3. */
+/**
+ * Hashes a name exactly as PostgreSQL's `hash_bytes()` does on a little-endian machine (src/common/hashfn.c). That is a
+ * variant of Bob Jenkins's lookup3, and all constants come from there. `| 0` wraps a result to 32 bits.
+ */
 function hashOfName(name: string): number {
   const key = new TextEncoder().encode(name);
   const padded = new Uint8Array(key.length + 12);
   padded.set(key);
   const view = new DataView(padded.buffer);
-  const rotate = (word: number, bits: number): number => word << bits | word >>> 32 - bits;
+  const rotate = (word: number, bits: number): number => (word << bits) | (word >>> (32 - bits));
   const start = 0x9e3779b9 + key.length + 3_923_095;
   let a = start;
   let b = start;
@@ -57,13 +62,15 @@ function hashOfName(name: string): number {
   // The input is consumed three words at a time. Each mixing step updates one word, and rotates the words' roles.
   for (let offset = 0;; offset += 12) {
     const isLast = key.length - offset < 12;
-    a = a + view.getInt32(offset, true) | 0;
-    b = b + view.getInt32(offset + 4, true) | 0;
-    c = c + (view.getInt32(offset + 8, true) << (isLast ? 8 : 0)) | 0;
+    a = (a + view.getInt32(offset, true)) | 0;
+    b = (b + view.getInt32(offset + 4, true)) | 0;
+    // In the last block, PostgreSQL leaves the lowest byte of the third word unused.
+    c = (c + (view.getInt32(offset + 8, true) << (isLast ? 8 : 0))) | 0;
     if (isLast) break;
-    for (const bits of [4, 6, 8, 16, 19, 4]) [a, b, c] = [b, c + b | 0, a - c ^ rotate(c, bits)];
+    for (const bits of [4, 6, 8, 16, 19, 4]) [a, b, c] = [b, (c + b) | 0, (a - c) ^ rotate(c, bits)];
   }
-  for (const bits of [14, 11, 25, 16, 4, 14, 24]) [a, b, c] = [b, (c ^ b) - rotate(b, bits) | 0, a];
+  // The `final()` macro. After its seven steps, the word that PostgreSQL calls `c` and returns is in `b`.
+  for (const bits of [14, 11, 25, 16, 4, 14, 24]) [a, b, c] = [b, ((c ^ b) - rotate(b, bits)) | 0, a];
   return b;
 }
 
@@ -75,19 +82,25 @@ async function commitsIn(wal: SearchedWal, segment: number, endLsn: Lsn): Promis
   const scanner = new WalScanner((commit) => commits.push(commit));
   for (let current = segment; current * segmentBytes < endLsn; current++) {
     scanner.scan(await wal.readSegment(current, endLsn), current * segmentBytes, endLsn);
-    if (!scanner.mayBeInCommit() || scanner.lastRecordLsn() >= nextSegmentLsn) break;
+    const hasUnfinishedCommit = scanner.mayBeInCommit() && scanner.lastRecordLsn() < nextSegmentLsn;
+    if (!hasUnfinishedCommit) break;
   }
   return commits.filter(({ lsn }) => lsn < nextSegmentLsn);
 }
 
-/** Parses a commit record, and returns what it dropped if its invalidations match a name's fingerprint. */
+/**
+ * Parses a commit record, and returns what it dropped if its invalidations match a name's fingerprint. The sections
+ * must be read in this order, and each is present only if its flag is set:
+ *
+ *     flags | database, tablespace | subtransactions | files | dropped statistics | invalidations
+ */
 function dropIn({ lsn, atMs, details }: CommitRecord, major: number, fingerprint: number): TableDrop | null {
   const view = new DataView(details.buffer, details.byteOffset);
   const word = (offset: number): number => view.getUint32(offset, true);
   const flags = details.length === 0 ? 0 : word(0);
   // The drop of a temporary table lists no files.
   if (!(flags & COMMIT_HAS.database && flags & COMMIT_HAS.files)) return null;
-  const databaseOid = word(4);
+  const databaseOid = word(DATABASE_OFFSET);
 
   let offset = FIRST_LIST_OFFSET;
   /** Consumes a list section, which is a count followed by items, and returns the offsets of the items. */
@@ -108,11 +121,17 @@ function dropIn({ lsn, atMs, details }: CommitRecord, major: number, fingerprint
   const cacheEntries = invalidations.filter((item) => view.getInt8(item) >= 0);
   const hashes = new Set(cacheEntries.map((item) => view.getInt32(item + ITEM_VALUE_OFFSET, true)));
 
+  // Look for two hashes whose XOR is the fingerprint: the table's and its array type's.
   const hasName = hashes.values().some((hash) => hashes.has(hash ^ fingerprint));
   return hasName && oids.length > 0 ? { lsn, atMs: Math.floor(atMs), databaseOid, oids } : null;
 }
 
-/** Reads archived WAL backwards, and yields the commits that have probably dropped a table of this name. */
+/**
+ * Yields the commits that have probably dropped a table of this name, newest first.
+ *
+ * @param major The major version of the PostgreSQL that wrote the WAL.
+ * @param onSegment Called before each segment is searched.
+ */
 export async function* findTableDrops(
   wal: SearchedWal,
   major: number,
@@ -128,7 +147,8 @@ export async function* findTableDrops(
     for (let segment = Math.ceil(endLsn / segmentBytes) - 1; segment * segmentBytes >= startLsn; segment--) {
       onSegment();
       const commits = await commitsIn(wal, segment, endLsn);
-      yield* commits.toReversed().flatMap((commit) => dropIn(commit, major, fingerprint) ?? []);
+      const drops = commits.toReversed().map((commit) => dropIn(commit, major, fingerprint));
+      yield* drops.filter((drop) => drop !== null);
     }
   }
 }

@@ -2,21 +2,28 @@
  * Derives the health of backups from the replicated state: a one-line summary and a list of findings. The summary says
  * "restorable" only on recent evidence, and "not known" otherwise.
  *
+ * Messages and persisted fields call the backup repository the target.
+ *
  * @module
  */
 import { formatLsn, type NameOf } from "../../../base/mod.ts";
 import { currentBackups, defectsOf, failedBackupJobs, intactBackups, whyNotDelete } from "./catalog.ts";
 import { areKeysConfirmed, BACKUP_KEYS_FILE, isEncrypting } from "./key_ring.ts";
 import { commonBackupPolicy, REPEATED_FAILURES } from "./schedule.ts";
-import type { ArchiveState, BackupPolicy, WalArchive } from "./types.ts";
+import type { ArchiveState, BackupPolicy, Defect, WalArchive } from "./types.ts";
 
 /** How far archiving may lag, beyond `upload_interval`. */
 const MAX_LAG_MS = 60_000;
 /** A job is overdue after two intervals and this time. */
 const GRACE_MS = 3_600_000;
-/** No command clears this warning, so it must not outlast a weekend by much. */
+/**
+ * How long to warn after another cluster has taken over the archive. No command clears the warning, so it expires, but
+ * late enough to be seen after a weekend.
+ */
 const LOST_CLAIM_WARNING_MS = 3 * 86_400_000;
-const UNITS = [[86_400_000, "days"], [3_600_000, "h"], [60_000, "min"]] as const;
+/** Largest first. */
+const UNITS = [{ ms: 86_400_000, name: "days" }, { ms: 3_600_000, name: "h" }, { ms: 60_000, name: "min" }];
+const SECONDS = { ms: 1000, name: "s" };
 
 /** The codes of the health findings about backups. They are part of `FindingCode`. */
 type BackupProblemCode =
@@ -38,6 +45,7 @@ type BackupProblemCode =
   | "backup_target"
   | "backup_key";
 
+/** A health finding about backups. */
 export interface BackupProblem {
   /** The code of its finding. */
   readonly code: BackupProblemCode;
@@ -66,9 +74,10 @@ function warning(code: BackupProblem["code"], title: string, text: string): Back
   return { code, title, text, severity: "warning" };
 }
 
+/** Formats an age in the largest unit that fits at least twice, such as `90 min ago`. */
 function ago(elapsedMs: number): string {
-  const [unitMs, unit] = UNITS.find(([ms]) => elapsedMs >= 2 * ms) ?? [1000, "s"];
-  return `${Math.max(0, Math.round(elapsedMs / unitMs))} ${unit} ago`;
+  const unit = UNITS.find(({ ms }) => elapsedMs >= 2 * ms) ?? SECONDS;
+  return `${Math.max(0, Math.round(elapsedMs / unit.ms))} ${unit.name} ago`;
 }
 
 /** Returns why the nodes can't all use the same repository. Empty if they can. */
@@ -89,8 +98,19 @@ export function repositoryProblems({ targets }: ArchiveState, members: readonly 
   return problems;
 }
 
+/** Whether periodic work is overdue. An interval of 0 disables the work. */
 function isOverdue(elapsedMs: number, intervalMs: number): boolean {
   return intervalMs > 0 && elapsedMs > 2 * intervalMs + GRACE_MS;
+}
+
+/** The time since the last audit, or since the start of an archive that has had none. */
+function sinceAuditMs({ auditedAtMs, beganAtMs }: WalArchive, nowMs: number): number {
+  return nowMs - (auditedAtMs ?? beganAtMs);
+}
+
+/** Whether a defect prevents some restore. Damage to a redundant copy of an object does not. */
+function isLoss({ kind }: Defect): boolean {
+  return kind !== "copy";
 }
 
 function* ownershipProblems(archive: WalArchive, nowMs: number): Generator<BackupProblem> {
@@ -106,6 +126,7 @@ function* ownershipProblems(archive: WalArchive, nowMs: number): Generator<Backu
 
 /** Advises how to free space. Storage services report being full in many ways, so every failed write gets this hint. */
 function hintIfFull(archive: WalArchive): string {
+  // An active job blocks every deletion, but only temporarily, so the advice ignores jobs.
   const idle = { ...archive, jobs: [] };
   const newest = intactBackups(archive).at(-1);
   const deletable = archive.backups.find(({ id, isKept }) =>
@@ -116,8 +137,11 @@ function hintIfFull(archive: WalArchive): string {
     : "If the repository is full, enlarge it or delete old archives: this one has only its newest, tested and kept backups";
 }
 
+/** Reports the most urgent problem of archiving. An upload failure comes first, because it also explains a lag. */
 function* walProblems(archive: WalArchive, policy: BackupPolicy, nowMs: number): Generator<BackupProblem> {
-  const { position, beganAtMs, auditedAtMs, trouble: uploadFailure } = archive;
+  const { position, beganAtMs } = archive;
+  const uploadFailure = archive.trouble;
+  // Before the first upload the position has no time, so the lag counts from the start of the archive.
   const lagMs = nowMs - (position.atMs || beganAtMs);
   if (uploadFailure !== null) {
     yield problem(
@@ -131,7 +155,7 @@ function* walProblems(archive: WalArchive, policy: BackupPolicy, nowMs: number):
       `the archive ends ${ago(lagMs)}`,
       `The archive ends ${ago(lagMs)}: check the primary's log, its clock and the target's speed`,
     );
-  } else if (isOverdue(nowMs - (auditedAtMs ?? beganAtMs), policy.auditIntervalMs)) {
+  } else if (isOverdue(sinceAuditMs(archive, nowMs), policy.auditIntervalMs)) {
     yield problem(
       "backup_unaudited",
       "the backup target has not been audited",
@@ -145,7 +169,7 @@ function* defectProblems(archive: WalArchive): Generator<BackupProblem> {
   const defects = defectsOf(archive);
   if (defects.length === 0) return;
 
-  const losses = defects.filter(({ kind }) => kind !== "copy");
+  const losses = defects.filter(isLoss);
   const lastLoss = losses.at(-1);
   if (!lastLoss) {
     yield warning(
@@ -178,7 +202,7 @@ function* defectProblems(archive: WalArchive): Generator<BackupProblem> {
 /** Reports that no recent backup reaches the latest state, unless {@linkcode defectProblems} already explains that. */
 function* baseBackupProblems(archive: WalArchive, policy: BackupPolicy, nowMs: number): Generator<BackupProblem> {
   const newest = currentBackups(archive).at(-1);
-  if (!newest && defectsOf(archive).some(({ kind }) => kind !== "copy")) return;
+  if (!newest && defectsOf(archive).some(isLoss)) return;
 
   const gap = archive.gaps.at(-1);
   if (!newest && gap) {
@@ -204,7 +228,7 @@ function* baseBackupProblems(archive: WalArchive, policy: BackupPolicy, nowMs: n
   }
 }
 
-function* jobProblems(archive: WalArchive, policy: BackupPolicy, nowMs: number): Generator<BackupProblem> {
+function* backupJobProblems(archive: WalArchive): Generator<BackupProblem> {
   const failedBackups = failedBackupJobs(archive, "backup");
   if (failedBackups.length >= REPEATED_FAILURES) {
     yield problem(
@@ -213,14 +237,20 @@ function* jobProblems(archive: WalArchive, policy: BackupPolicy, nowMs: number):
       `Backups keep failing: ${failedBackups.at(-1)?.text}. ${hintIfFull(archive)}`,
     );
   }
+}
 
+/**
+ * Reports the most serious problem of test restores. A failed restore is evidence against the backups. A test that was
+ * only interrupted is not, so it is a warning until a test is overdue.
+ */
+function* testProblems(archive: WalArchive, policy: BackupPolicy, nowMs: number): Generator<BackupProblem> {
   const failedTests = failedBackupJobs(archive, "test");
-  const damage = failedTests.findLast(({ hasFailedRestore }) => hasFailedRestore);
-  if (damage) {
+  const failedRestore = failedTests.findLast(({ hasFailedRestore }) => hasFailedRestore);
+  if (failedRestore) {
     yield problem(
       "backup_test_failed",
       "a test restore has failed",
-      `A test restore has failed: ${damage.text}. Repeat it with pgraft ctl backup verify`,
+      `A test restore has failed: ${failedRestore.text}. Repeat it with pgraft ctl backup verify`,
     );
   } else if (isOverdue(nowMs - (archive.tested?.atMs ?? archive.beganAtMs), policy.testIntervalMs)) {
     yield problem(
@@ -238,16 +268,28 @@ function* jobProblems(archive: WalArchive, policy: BackupPolicy, nowMs: number):
   }
 }
 
-function badPageProblems({ backups }: WalArchive, nameOf: NameOf): BackupProblem[] {
+function* keyProblems(state: ArchiveState, members: readonly number[]): Generator<BackupProblem> {
+  if (!isEncrypting(state, members) || areKeysConfirmed(state)) return;
+  yield problem(
+    "backup_key",
+    "the backup key is not confirmed",
+    "The backup key may exist only on the members. Backups are encrypted, and lost without it: " +
+      `copy the file ${BACKUP_KEYS_FILE} from a data member's directory, or the Helm chart's Secret, ` +
+      "to a safe place, and run pgraft ctl backup key confirm with the copy",
+  );
+}
+
+function* badPageProblems({ backups }: WalArchive, nameOf: NameOf): Generator<BackupProblem> {
   const newest = backups.at(-1);
-  if (!newest?.badPage) return [];
+  if (!newest?.badPage) return;
   const name = nameOf(newest.member);
   const text = `${name}: ${newest.badPage}, and the newest backup contains that page. Check the disk, switch over, ` +
     `and run pgraft ctl backup create. If that backup is clean, run pgraft ctl nodes reinit ${name}. ` +
     "Otherwise restore the table with pgraft ctl rescue";
-  return [problem("backup_bad_page", `a data page is damaged on ${name}`, text)];
+  yield problem("backup_bad_page", `a data page is damaged on ${name}`, text);
 }
 
+/** `ageMs` is the age of the last audit for `unaudited`, and of the end of the archived WAL otherwise. */
 type Restorability =
   | { readonly kind: "no_backup" | "test_failed" }
   | { readonly kind: "restorable" | "unaudited" | "failing"; readonly ageMs: number };
@@ -262,23 +304,23 @@ function assessRestorability(archive: WalArchive, policy: BackupPolicy, nowMs: n
   if (failedBackupJobs(archive, "test").some(({ hasFailedRestore }) => hasFailedRestore)) {
     return { kind: "test_failed" };
   }
-  const auditAgeMs = nowMs - (archive.auditedAtMs ?? archive.beganAtMs);
+  const auditAgeMs = sinceAuditMs(archive, nowMs);
   if (isOverdue(auditAgeMs, policy.auditIntervalMs)) return { kind: "unaudited", ageMs: auditAgeMs };
   return { kind: archive.trouble === null ? "restorable" : "failing", ageMs: nowMs - archive.position.atMs };
 }
 
-function describeRestorability(claim: Restorability): string {
-  switch (claim.kind) {
+function describeRestorability(restorability: Restorability): string {
+  switch (restorability.kind) {
     case "no_backup":
       return "The present can't be restored";
     case "test_failed":
       return "Not known to be restorable: a test restore has failed";
     case "unaudited":
-      return `Not known to be restorable: the target was last checked ${ago(claim.ageMs)}`;
+      return `Not known to be restorable: the target was last checked ${ago(restorability.ageMs)}`;
     case "failing":
-      return `Not known to be restorable: archiving fails, and the archive ends ${ago(claim.ageMs)}`;
+      return `Not known to be restorable: archiving fails, and the archive ends ${ago(restorability.ageMs)}`;
     case "restorable":
-      return `Restorable to ${ago(claim.ageMs)}`;
+      return `Restorable to ${ago(restorability.ageMs)}`;
   }
 }
 
@@ -312,15 +354,6 @@ export function backupHealthOf(
         : [problem("backup_missing", "nothing is archived", "The primary has not begun to archive")],
     };
   }
-  if (isEncrypting(state, members) && !areKeysConfirmed(state)) {
-    problems.push(
-      problem(
-        "backup_key",
-        "the backup key is not confirmed",
-        `The backup key may exist only on the members. Backups are encrypted, and lost without it: copy the file ${BACKUP_KEYS_FILE} from a data member's directory, or the Helm chart's Secret, to a safe place, and run pgraft ctl backup key confirm with the copy`,
-      ),
-    );
-  }
 
   const tested = describeLastTest(archive, nowMs);
   const restorability = assessRestorability(archive, policy, nowMs);
@@ -333,9 +366,11 @@ export function backupHealthOf(
       ...walProblems(archive, policy, nowMs),
       ...defectProblems(archive),
       ...baseBackupProblems(archive, policy, nowMs),
-      ...jobProblems(archive, policy, nowMs),
+      ...backupJobProblems(archive),
+      ...testProblems(archive, policy, nowMs),
       ...badPageProblems(archive, nameOf),
       ...problems,
+      ...keyProblems(state, members),
     ],
   };
 }

@@ -2,6 +2,12 @@
  * Timeline histories. Each promotion starts a new PostgreSQL timeline, and a history lists the timelines that lead to
  * one, with the LSN at which each begins. Comparing two histories shows how much WAL they share.
  *
+ *     timeline 1  ------A------B
+ *     timeline 5        |      +------     history: 1 from 0, 5 from B
+ *     timeline 9        +-------------     history: 1 from 0, 9 from A
+ *
+ * Here timelines 5 and 9 share the WAL up to A, where the first of them leaves their common ancestor.
+ *
  * @module
  */
 import { formatLsn, type Lsn, parseLsn, present } from "../../../base/mod.ts";
@@ -11,27 +17,33 @@ import type { Bytes } from "./object_store.ts";
 export type WalHistory = readonly {
   readonly timeline: number;
   readonly beginLsn: Lsn;
-  /** When the timeline's primary was granted its epoch, if known. */
+  /** When the timeline's primary was appointed, if known. */
   readonly beganAtMs?: number;
 }[];
 
-/** Parses a timeline's history file. Each line names an ancestor timeline and the LSN at which it ends. */
+/** A line of a history file: an ancestor, the LSN at which it ends, and the time of that if pgraft wrote the file. */
+const HISTORY_LINE = /^\s*(\d+)\s+(\w+\/\w+)(?:\tpgraft (\d+))?/gm;
+
+/** Parses a timeline's history file. Lines of another form are skipped, and an LSN that is not valid is read as 0. */
 export function parseWalHistory(timeline: number, text: string): WalHistory {
-  const lines = [...text.matchAll(/^\s*(\d+)\s+(\w+\/\w+)(?:\tpgraft (\d+))?/gm)];
-  const timelines = [...lines.map(([, ancestor]) => Number(ancestor)), timeline];
-  return timelines.map((timeline, index) => {
-    // A timeline begins where its parent, on the previous line, ends.
-    const [, , lsn = "", time] = lines[index - 1] ?? [];
-    const entry = { timeline, beginLsn: parseLsn(lsn) ?? 0 };
-    return time ? { ...entry, beganAtMs: Number(time) } : entry;
-  });
+  const history: WalHistory[number][] = [];
+  // The first timeline begins at 0, and each later one where its parent ends.
+  let start: Omit<WalHistory[number], "timeline"> = { beginLsn: 0 };
+  for (const line of text.matchAll(HISTORY_LINE)) {
+    const [, ancestor, endLsn = "", endedAtMs] = line;
+    history.push({ timeline: Number(ancestor), ...start });
+    const beginLsn = parseLsn(endLsn) ?? 0;
+    start = endedAtMs ? { beginLsn, beganAtMs: Number(endedAtMs) } : { beginLsn };
+  }
+  return [...history, { timeline, ...start }];
 }
 
 /** Formats a history file. PostgreSQL ignores the third column, so it carries the time of the switch. */
 export function formatWalHistory(history: WalHistory): string {
   return history.slice(1).map(({ beginLsn, beganAtMs }, index) => {
     const note = beganAtMs === undefined ? "pgraft" : `pgraft ${beganAtMs}`;
-    return `${history[index]?.timeline}\t${formatLsn(beginLsn)}\t${note}\n`;
+    const parent = present(history[index], "a parent timeline");
+    return `${parent.timeline}\t${formatLsn(beginLsn)}\t${note}\n`;
   }).join("");
 }
 
@@ -53,7 +65,9 @@ export function headOfHistory(history: WalHistory): WalHistory[number] {
 /** Where a history leaves a timeline: infinity for its newest, and 0 for one that it does not contain. */
 export function timelineEndLsn(history: WalHistory, timeline: number): Lsn {
   const index = history.findLastIndex((entry) => entry.timeline === timeline);
-  return index < 0 ? 0 : history[index + 1]?.beginLsn ?? Infinity;
+  if (index < 0) return 0;
+  const child = history[index + 1];
+  return child ? child.beginLsn : Infinity;
 }
 
 /** The timeline in the name of a segment's file: that of its last byte. The file also has the bytes before a fork. */
@@ -61,8 +75,9 @@ export function timelineOfSegment(history: WalHistory, segment: number, segmentB
   return present(history.findLast(({ beginLsn }) => beginLsn < (segment + 1) * segmentBytes), "a timeline").timeline;
 }
 
-/** Returns the LSN up to which two histories have the same WAL. */
+/** The LSN up to which two histories have the same WAL: infinity if they are equal, and 0 if they are unrelated. */
 export function sharedWalEnd(history: WalHistory, other: WalHistory): Lsn {
-  const common = history.findLast(({ timeline }) => timelineEndLsn(other, timeline) > 0)?.timeline ?? 0;
-  return Math.min(timelineEndLsn(history, common), timelineEndLsn(other, common));
+  const common = history.findLast(({ timeline }) => timelineEndLsn(other, timeline) > 0);
+  if (!common) return 0;
+  return Math.min(timelineEndLsn(history, common.timeline), timelineEndLsn(other, common.timeline));
 }

@@ -2,6 +2,8 @@
  * Compares what a repository contains with what the replicated state needs, and expresses the difference as defects.
  * Audits use this for missing objects, and test restores for damaged ones. Nothing here changes the repository.
  *
+ * A gap is WAL that the primary is known to have skipped. A hole is WAL that should be in the repository, but is not.
+ *
  * @module
  */
 import { forEachInParallel } from "../../../base/mod.ts";
@@ -24,8 +26,9 @@ import { listRanges, listWalFolders } from "./wal_index.ts";
 
 /** Further holes are merged into the last one. That is safe, because it only understates what can be restored. */
 const MAX_HOLES = 20;
+/** How many damaged redundant objects are reported. */
 const MAX_DAMAGED_COPIES = 5;
-const MAX_LISTINGS = 4;
+const MAX_PARALLEL_LISTINGS = 4;
 
 /** The objects that an archive has in its repository. */
 export interface Inventory extends ListedWal {
@@ -46,10 +49,12 @@ export async function takeInventory(store: ObjectStore, archive: WalArchive, dep
     CLUSTER_RECORDS_FOLDER,
     ...backups.map(({ id }) => backupKeys(id).folder),
   ];
-  await forEachInParallel(folders, MAX_LISTINGS, async (folder) => {
+  await forEachInParallel(folders, MAX_PARALLEL_LISTINGS, async (folder) => {
     for (const key of await listKeys(store, folder)) keys.add(key);
   });
   const walFolders = (await listWalFolders(store)).map(({ summary, ...folder }) => {
+    // Dropping a summary makes `listRanges` list the folder. Even a quick audit does so where WAL is known to be
+    // absent.
     const isTrusted = depth === "quick" && summary && !hasGapWithin(archive, summary.startLsn, summary.endLsn);
     return { ...folder, summary: isTrusted ? summary : null };
   });
@@ -60,6 +65,7 @@ export async function takeInventory(store: ObjectStore, archive: WalArchive, dep
 function neededWal(archive: WalArchive): WalSpan[] {
   const usable = archive.backups.filter(({ isAbandoned }) => !isAbandoned);
   const first = usable.find(({ isStandalone }) => !isStandalone);
+  // A standalone backup needs only the WAL that makes it consistent. From the oldest other backup on, all is needed.
   const spans = usable.filter(({ isStandalone }) => isStandalone).map((backup) => walOfBackup(archive, backup));
   if (first) spans.push({ fromLsn: walOfBackup(archive, first).fromLsn, toLsn: archive.position.lsn });
   return spans;
@@ -70,16 +76,20 @@ export function findHoles(archive: WalArchive, listed: ListedWal): WalSpan[] {
   const stretches = stretchesOf(piecesOf(listed, archive.history), archive.position.lsn)
     .map(({ startLsn, endLsn }) => ({ fromLsn: startLsn, toLsn: endLsn }));
   const covered = [...stretches, ...archive.gaps].sort((a, b) => a.fromLsn - b.fromLsn);
-  return neededWal(archive).flatMap((needed) => {
-    const holes: WalSpan[] = [];
-    let lsn = needed.fromLsn;
-    // The sentinel reveals a hole at the very end.
-    for (const { fromLsn, toLsn } of [...covered, { fromLsn: needed.toLsn, toLsn: Infinity }]) {
-      if (fromLsn > lsn && lsn < needed.toLsn) holes.push({ fromLsn: lsn, toLsn: Math.min(fromLsn, needed.toLsn) });
-      lsn = Math.max(lsn, toLsn);
-    }
-    return holes;
-  });
+  return neededWal(archive).flatMap((needed) => uncoveredParts(needed, covered));
+}
+
+/** The parts of `needed` that are in none of the `covered` spans. Those must be sorted by start, and may overlap. */
+function uncoveredParts(needed: WalSpan, covered: readonly WalSpan[]): WalSpan[] {
+  const holes: WalSpan[] = [];
+  let lsn = needed.fromLsn;
+  for (const { fromLsn, toLsn } of covered) {
+    if (fromLsn >= needed.toLsn) break;
+    if (fromLsn > lsn) holes.push({ fromLsn: lsn, toLsn: fromLsn });
+    lsn = Math.max(lsn, toLsn);
+  }
+  if (lsn < needed.toLsn) holes.push({ fromLsn: lsn, toLsn: needed.toLsn });
+  return holes;
 }
 
 interface ExplainedHole extends WalSpan {
@@ -96,6 +106,7 @@ export function defectsOfHoles({ segmentBytes }: WalArchive, holes: readonly Exp
   });
 }
 
+/** The key of a backup's first manifest, part or extra object that is not among `keys`; null if none is missing. */
 export function findMissingObject(backup: BaseBackup, keys: ReadonlySet<string>): string | null {
   return findMissingKey(backup, keys) ?? backup.extras?.find((key) => !keys.has(key)) ?? null;
 }
@@ -125,6 +136,7 @@ function* backupDefects({ backups }: WalArchive, inventory: Inventory, damage: D
     if (missingKey !== null) unusable.push(missingKey);
     if (missingKey === manifest) unusable.push(manifestCopy);
 
+    // A backup whose objects are missing rather than damaged is left to the audit.
     const why = unusable.map((key) => damage.get(key)).find((message) => message !== undefined);
     if (why !== undefined) yield { kind: "backup", id: backup.id, why };
   }
@@ -153,13 +165,21 @@ function historyDefects({ history, backups }: WalArchive, damage: DamageByKey): 
 }
 
 /**
- * Returns the objects that may legitimately have a retired key: those from before the first backup with the new key.
+ * Returns the keys (names) of the objects that may legitimately be authenticated with a retired backup key: the cluster
+ * records, and the backups and WAL from before the first backup with the active key.
  */
 export function keysWithReplacedKey({ backups }: WalArchive, { keys, ranges }: Inventory): Set<string> {
+  // Until there is such a backup, any WAL may have the retired key.
   const firstLsn = backups.find(({ hasOldKey }) => !hasOldKey)?.startLsn ?? Infinity;
-  const old = new Set(backups.filter(({ hasOldKey }) => hasOldKey).map(({ id }) => id));
+  const oldBackupIds = new Set(backups.filter(({ hasOldKey }) => hasOldKey).map(({ id }) => id));
+  const isClusterRecord = (key: string): boolean => key.startsWith(`${CLUSTER_RECORDS_FOLDER}/`);
+  const isOfOldBackup = (key: string): boolean => {
+    // The ID is the second path component, both of a backup's objects and of its catalog entries.
+    const [, id] = key.split("/");
+    return id !== undefined && oldBackupIds.has(id);
+  };
   return new Set([
-    ...keys.values().filter((key) => key.startsWith(`${CLUSTER_RECORDS_FOLDER}/`) || old.has(key.split("/")[1] ?? "")),
+    ...keys.values().filter((key) => isClusterRecord(key) || isOfOldBackup(key)),
     ...ranges.filter(({ startLsn }) => startLsn < firstLsn).map(({ key }) => key),
   ]);
 }

@@ -4,6 +4,8 @@
  * A job moves through the states waiting, assigned and running, and ends as done or failed. At most one job is active,
  * and it is always the last in `jobs`.
  *
+ * An epoch is the term of one primary. `garbage` lists the IDs of backups whose objects still have to be removed.
+ *
  * @module
  */
 import { activeBackupJob, findBackup, hasGapWithin, newestBackup, whyNotDelete } from "./catalog.ts";
@@ -24,13 +26,14 @@ const MAX_JOBS = 12;
 /** The limit includes deleted backups whose objects have not been removed yet. */
 const MAX_BACKUPS = 2000;
 
+/** Creates the result of a command that does not apply to the current state. */
 export function refused(why: string): ArchiveRefusal {
   return { kind: "refused", why };
 }
 
 /**
  * Fails the active backup job, unless it belongs to `keptEpoch`. Even a waiting job fails: if this cluster was started
- * from a snapshot, the original cluster has already used the job's ID (R50).
+ * from a snapshot, the original cluster has already used the job's ID (R50 in docs/internals/rules.md).
  */
 export function withoutBackupJob(archive: WalArchive, keptEpoch?: number): WalArchive {
   const job = activeBackupJob(archive);
@@ -56,6 +59,7 @@ export function applyBackupChange(
       return {
         ...archive,
         backups: backups.filter(({ id }) => !change.ids.includes(id)),
+        // The IDs come oldest first. Reversing them queues each backup ahead of its parent.
         garbage: [...garbage, ...change.ids.toReversed()],
       };
     }
@@ -84,6 +88,7 @@ export function applyBackupChange(
   }
 }
 
+/** Records a successful job. A test marks the backups that passed, and a backup job adds its backup to the list. */
 function finishJob(
   archive: WalArchive,
   job: BackupJob,
@@ -106,10 +111,12 @@ function finishJob(
 /** Records a failed job. A failed backup leaves objects to remove, and a failed test may mark backups as damaged. */
 function failJob(archive: WalArchive, job: BackupJob, fault?: JobFault): WalArchive {
   if (job.task.kind !== "test") return { ...withJob(archive, job), garbage: [...archive.garbage, job.id] };
+  // A test that was only cancelled or interrupted is no evidence against any backup.
   if (!fault) return withJob(archive, job);
   return updateBackups(withJob(archive, { ...job, hasFailedRestore: true }), fault.damaged, { damage: job.text });
 }
 
+/** Sets fields on the backups with these IDs. Unknown IDs are ignored. */
 export function updateBackups(archive: WalArchive, ids: readonly string[], fields: Partial<BaseBackup>): WalArchive {
   return {
     ...archive,
@@ -130,8 +137,11 @@ export function assignBackupJob(
 
 /** Whether all WAL from the start to the end of a new backup is archived and has not expired. */
 function hasWalOf(archive: WalArchive, { startLsn, endLsn }: BaseBackup): boolean {
-  const keptLsn = newestBackup(archive)?.startLsn ?? archive.firstLsn;
-  return startLsn >= keptLsn && endLsn <= archive.position.lsn && !hasGapWithin(archive, startLsn, endLsn);
+  // WAL from before the newest backup may have expired.
+  const retainedFromLsn = newestBackup(archive)?.startLsn ?? archive.firstLsn;
+  const isStartRetained = startLsn >= retainedFromLsn;
+  const isEndArchived = endLsn <= archive.position.lsn;
+  return isStartRetained && isEndArchived && !hasGapWithin(archive, startLsn, endLsn);
 }
 
 /** Replaces the active job. */
@@ -139,6 +149,7 @@ function withJob(archive: WalArchive, job: BackupJob): WalArchive {
   return { ...archive, jobs: archive.jobs.with(-1, job) };
 }
 
+/** Appends a waiting job, and drops the oldest jobs of its kind. The Raft log index makes the ID unique. */
 function withNewJob(archive: WalArchive, task: BackupTask, createdAtMs: number, entry: ArchiveEntry): WalArchive {
   const job: BackupJob = {
     id: `${compactTime(createdAtMs)}-${entry.index}`,
@@ -161,18 +172,21 @@ function withNewJob(archive: WalArchive, task: BackupTask, createdAtMs: number, 
 function whyNoJob(archive: WalArchive, task: BackupTask): string | null {
   const other = activeBackupJob(archive);
   if (other) return `Job ${other.id} is under way; wait for it, or end it with pgraft ctl backup cancel`;
-  if (task.kind === "test") {
-    const backup = task.backup === null ? newestBackup(archive) : findBackup(archive.backups, task.backup);
-    if (backup?.hasOldKey) {
-      return `Backup ${backup.id} has a replaced key, so no member runs it by itself; test a newer one, or open it with pgraft ctl backup open`;
-    }
-    return backup ? null : "There is no such backup; pgraft ctl backup list shows them";
-  }
+  return task.kind === "test" ? whyNoTest(archive, task.backup) : whyNoBackup(archive, task.name);
+}
 
+function whyNoTest(archive: WalArchive, idOrName: string | null): string | null {
+  const backup = idOrName === null ? newestBackup(archive) : findBackup(archive.backups, idOrName);
+  if (backup?.hasOldKey) {
+    return `Backup ${backup.id} has a replaced key, so no member runs it by itself; test a newer one, or open it with pgraft ctl backup open`;
+  }
+  return backup ? null : "There is no such backup; pgraft ctl backup list shows them";
+}
+
+function whyNoBackup(archive: WalArchive, name: string | null): string | null {
   if (archive.backups.length + archive.garbage.length >= MAX_BACKUPS) {
     return `There are ${MAX_BACKUPS} backups; delete some, or lower keep_for in [backup]`;
   }
-  return task.name !== null && findBackup(archive.backups, task.name)
-    ? `A backup is named ${task.name} already; choose another name`
-    : null;
+  const isNameTaken = name !== null && findBackup(archive.backups, name) !== null;
+  return isNameTaken ? `A backup is named ${name} already; choose another name` : null;
 }

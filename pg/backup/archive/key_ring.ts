@@ -15,9 +15,10 @@ export function missingKeys(ring: readonly BackupKey[], keys: readonly BackupKey
 }
 
 /**
- * Merges keys into a ring. The last of `keys` becomes the active key only if it is new, so a retired key is never
- * reactivated. In addition, either `replaces` must be set, or `keys` must contain the active key and so prove to be the
- * newer list. Otherwise the keys are added as older ones.
+ * Merges `keys`, oldest first, into a ring. No key is dropped, and the ring's key objects keep their identity.
+ *
+ * For the ring [A, B], merging [B, C] gives [A, B, C]. Merging [C] gives [C, A, B], unless `replaces` requests a
+ * rotation.
  */
 export function withKeys(
   ring: readonly BackupKey[],
@@ -25,10 +26,15 @@ export function withKeys(
   { replaces }: { readonly replaces: boolean },
 ): BackupKey[] {
   const added = missingKeys(ring, keys);
-  const containsActiveKey = keys.some(({ id }) => id === ring.at(-1)?.id);
+  const asOlderKeys = [...added, ...ring];
+
+  // Only a new key can become the active one, so a retired key is never reactivated.
   const isLastNew = added.at(-1) === keys.at(-1);
-  if (isLastNew && (replaces || containsActiveKey)) return [...ring, ...added];
-  return [...added, ...ring];
+  if (!isLastNew) return asOlderKeys;
+
+  // A list that continues past the active key is a later version of this ring.
+  const containsActiveKey = keys.some(({ id }) => id === ring.at(-1)?.id);
+  return replaces || containsActiveKey ? [...ring, ...added] : asOlderKeys;
 }
 
 /** Whether backups are encrypted. One node's setting is enough, so that a failover never turns encryption off. */
@@ -38,5 +44,6 @@ export function isEncrypting({ targets }: ArchiveState, members: readonly number
 
 /** Whether an operator has confirmed that a copy of all keys is stored outside the cluster. */
 export function areKeysConfirmed({ keys, keptKeys }: ArchiveState): boolean {
+  // `keptKeys` is the size of the ring at the last confirmation, and the ring only grows.
   return keptKeys === keys.length;
 }

@@ -6,7 +6,7 @@
  * - `index/identity`: the archive's identity
  * - `history/TIMELINE`: timeline histories
  * - `wal/` and `wal-index/`: see `wal_index.ts`
- * - `claims/NUMBER`: see `claims.ts`
+ * - `claims/NUMBER`: records of which cluster owns the archive; see `claims.ts`
  * - `cluster/`: the cluster's configuration over time
  *
  * @module
@@ -17,6 +17,9 @@ import { createJsonObject, nullIfDamaged, type ObjectStore, readObject } from ".
 import type { BaseBackup, CatalogEntry, StoredIdentity, WalArchive } from "./types.ts";
 
 const MAX_READS = 8;
+const HISTORY_NAME = /^[0-9A-F]{8}$/;
+/** Captures the backup ID in the key of a catalog entry. It does not match `index/identity`. */
+const CATALOG_KEY = /\/([\d-]+)$/;
 
 /** The folder that lists a repository's archives, with a copy of each one's catalog. */
 export const ARCHIVES_FOLDER = "archives";
@@ -40,16 +43,20 @@ export function historyKey(timeline: number): string {
 
 /** The timelines whose primaries have archived, oldest first. */
 export async function listArchivedTimelines(store: ObjectStore): Promise<number[]> {
-  return (await store.list(HISTORY_FOLDER)).filter((name) => /^[0-9A-F]{8}$/.test(name)).map((name) =>
-    parseInt(name, 16)
-  );
+  const names = await store.list(HISTORY_FOLDER);
+  return names.filter((name) => HISTORY_NAME.test(name)).map((name) => parseInt(name, 16));
 }
 
 async function readArchivedHistory(store: ObjectStore, timeline: number): Promise<WalHistory> {
   return parseWalHistory(timeline, new TextDecoder().decode(await readObject(store, historyKey(timeline))));
 }
 
-/** Reads all histories, by timeline. A history includes those of its ancestors, so losing one rarely matters. */
+/**
+ * Reads all histories, by timeline. Those in `known` take precedence over the stored ones.
+ *
+ * A damaged history is skipped, because each descendant's history contains it. Without a descendant, its timeline is
+ * absent from the result.
+ */
 export async function readHistories(
   store: ObjectStore,
   known: readonly WalHistory[] = [],
@@ -68,6 +75,7 @@ export async function readHistories(
   return histories;
 }
 
+/** Returns the history of the highest timeline, or an empty history if there is none. */
 export function newestHistory(histories: ReadonlyMap<number, WalHistory>): WalHistory {
   return histories.get(Math.max(...histories.keys())) ?? [];
 }
@@ -105,7 +113,9 @@ export async function listKeys(store: ObjectStore, ...folders: string[]): Promis
 /** The IDs of the backups that have an entry in the catalog, oldest first. */
 export async function listCatalog(store: ObjectStore): Promise<string[]> {
   const keys = await listKeys(store, ...CATALOG_FOLDERS);
-  return [...new Set(keys.flatMap((key) => /\/([\d-]+)$/.exec(key)?.[1] ?? []))].sort();
+  const ids = keys.map((key) => CATALOG_KEY.exec(key)?.[1]).filter((id) => id !== undefined);
+  // An ID begins with its creation time.
+  return [...new Set(ids)].sort();
 }
 
 /** Returns the first required object of a backup that is not among `existing`, or null if it is complete. */
@@ -115,6 +125,7 @@ export function findMissingKey({ id, parts }: BaseBackup, existing: ReadonlySet<
   return numbersBetween(0, parts).map(part).find((key) => !existing.has(key)) ?? null;
 }
 
+/** Selects the immutable fields of an archive that are stored in the repository. */
 export function storedIdentityOf(archive: WalArchive): StoredIdentity {
   const { id, cluster, target, marker, systemId, major, follows, origin, segmentBytes, bootstrappedAtMs, beganAtMs } =
     archive;
@@ -142,6 +153,7 @@ export async function createCatalogEntry(store: ObjectStore, archive: WalArchive
   for (const key of backupKeys(backup.id).entries) await createJsonObject(store, key, entry);
 }
 
+/** Creates the error for data in the obsolete backup format. `subject` names where it was found. */
 export function oldFormatError(subject: string): Error {
   return new Error(
     `${subject} has backup format 1, which is no longer supported. Nothing was changed. ` +
@@ -151,7 +163,13 @@ export function oldFormatError(subject: string): Error {
 
 /**
  * Returns a view of one archive within a repository. Listings show no subfolders, so archives could not be discovered
- * by their own folders. The `index` folder is therefore mapped to names in {@linkcode ARCHIVES_FOLDER}.
+ * by their own folders. The `index` folder is therefore mapped to names in {@linkcode ARCHIVES_FOLDER}:
+ *
+ * ```text
+ * index/identity  ->  archives/ID
+ * index/BACKUP    ->  archives/ID.BACKUP
+ * any other KEY   ->  ID/KEY
+ * ```
  */
 export function storeOfArchive(store: ObjectStore, id: string): ObjectStore {
   const identityPath = `${ARCHIVES_FOLDER}/${id}`;

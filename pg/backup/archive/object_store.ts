@@ -31,7 +31,7 @@ export class ArchiveDamage extends Error {
   override readonly name: string = "ArchiveDamage";
 }
 
-/** An object is intact, but has a key that is no longer trusted. */
+/** An object is intact, but was authenticated with a backup key that has since been rotated out. */
 export class ReplacedKey extends ArchiveDamage {
   override readonly name = "ReplacedKey";
 }
@@ -53,7 +53,7 @@ export function damageOf(error: unknown): ArchiveDamage {
   throw error;
 }
 
-/** Reads an object that must exist. */
+/** Reads an object that must exist. Throws {@linkcode ArchiveDamage} if it is missing. */
 export async function readObject(store: ObjectStore, key: string): Promise<Bytes> {
   const bytes = await store.read(key);
   if (bytes !== null) return bytes;
@@ -62,12 +62,15 @@ export async function readObject(store: ObjectStore, key: string): Promise<Bytes
   );
 }
 
-/** Reads what {@linkcode createJsonObject} has stored. */
+/** Reads a value stored by {@linkcode createJsonObject}. Its shape is not validated against `T`. */
 export async function readJsonObject<T>(store: ObjectStore, key: string): Promise<T> {
   return decodeJson(await readObject(store, key));
 }
 
-/** Reads the first intact copy of an object. If all are missing or damaged, it throws what is wrong with the first. */
+/**
+ * Reads the first intact copy of an object that is stored under one or more keys. If all are missing or damaged, it
+ * throws the error of the first. Any other error is thrown at once.
+ */
 export async function readAnyCopy<T>(keys: readonly string[], read: (key: string) => Promise<T>): Promise<T> {
   let first: ArchiveDamage | null = null;
   for (const key of keys) {

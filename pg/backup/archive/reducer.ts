@@ -5,6 +5,15 @@
  * This file handles the life cycle of archives and the progress of WAL archiving. Jobs and base backups are in
  * `job_reducer.ts`.
  *
+ * An epoch is the term of one primary, and is open while that primary serves clients. The cluster writes to one current
+ * archive. Former archives are those that it left at a major upgrade or its rollback.
+ *
+ * ```text
+ * begin --> current --end, isFollowed--> former --expire--> expired --forget--> dropped
+ *            |  +-----end--> dropped
+ *            +--recover, claim_lost--> closed (until the next begin or end)
+ * ```
+ *
  * @module
  */
 import { activeBackupJob, findBackup } from "./catalog.ts";
@@ -22,6 +31,7 @@ import type {
   FormerArchive,
   KeyChange,
   PrimaryArchiveChange,
+  RepositoryReport,
   WalArchive,
 } from "./types.ts";
 
@@ -53,17 +63,17 @@ function nextState(state: ArchiveState, command: ArchiveCommand, entry: ArchiveE
 
   const { former } = state;
   switch (command.type) {
-    case "target": {
-      const { [command.member]: _previous, ...others } = state.targets;
-      return { ...state, targets: command.report ? { ...others, [command.member]: command.report } : others };
-    }
+    case "target":
+      return withRepositoryReport(state, command.member, command.report);
     case "recover":
+      // Disaster recovery starts a new Raft history, and an archive belongs to only one.
       return { ...state, archive: state.archive && closed(state.archive, "recovery") };
     case "keys":
       return addKeys(state, command, entry);
     case "keys_kept":
       return confirmKeys(state, command.ids);
     case "command":
+      // The progress of the user's own `archive_command`, which needs no archive.
       return { ...state, command: command.progress };
     case "begin": {
       const archive = newArchive(command.identity, command.epoch, command.history);
@@ -89,6 +99,14 @@ function nextState(state: ArchiveState, command: ArchiveCommand, entry: ArchiveE
     ? applyPrimaryChange(state.archive, command, command.epoch)
     : applyBackupChange(state.archive, command, entry);
   return isRefusal(archive) ? archive : { ...state, archive };
+}
+
+/** Records a node's repository settings, or removes them if it no longer has a repository. */
+function withRepositoryReport(state: ArchiveState, member: number, report: RepositoryReport | null): ArchiveState {
+  const targets = { ...state.targets };
+  if (report) targets[member] = report;
+  else delete targets[member];
+  return { ...state, targets };
 }
 
 /** Marks all backups of a former archive as garbage, unless an operator has asked to keep one of them. */
@@ -141,29 +159,33 @@ function applyPrimaryChange(
 
   switch (change.type) {
     case "claim":
-      // Claims must form a chain without holes (R50).
+      // A claim is a numbered object that only one writer can create. Numbers must be consecutive, so that a clone of
+      // this cluster collides with it on the same number (R50 in docs/internals/rules.md).
       if (change.claim.number !== archive.claim.number + 1) return refused("The claim is outdated");
       return { ...archive, claim: change.claim };
     case "claim_lost":
+      // Another cluster has taken the claim, and with it the archive.
       if (change.number !== archive.claim.number) return refused("The claim is outdated");
       return closed(archive, "lost_claim");
     case "claims_expired":
       return { ...archive, expiredClaims: change.number };
     case "resume":
+      // A new primary takes the archive over. Repeating the command has no effect.
       if (archive.epoch === epoch) return archive;
       return { ...withoutBackupJob(switchHistory(archive, change.history), epoch), epoch };
     case "advance":
-      return change.to.lsn >= archive.position.lsn
-        ? { ...archive, position: change.to, trouble: null }
-        : refused("The archive has moved on");
+      if (change.to.lsn < archive.position.lsn) return refused("The archive has moved on");
+      // A successful upload clears the last upload error, which is stored as `trouble`.
+      return { ...archive, position: change.to, trouble: null };
     case "gap":
       return withGap(archive, change.toLsn, change.why);
     case "trouble":
       return { ...archive, trouble: change.why };
     case "audit": {
+      const reuploaded = change.mended;
       const isRepaired = (defect: Defect): boolean =>
         defect.kind === "wal" &&
-        change.mended.some(({ fromLsn, toLsn }) => fromLsn === defect.fromLsn && toLsn === defect.toLsn);
+        reuploaded.some(({ fromLsn, toLsn }) => fromLsn === defect.fromLsn && toLsn === defect.toLsn);
       const damaged = archive.damaged.filter((defect) => !isRepaired(defect));
       return { ...archive, auditedAtMs: change.atMs, missing: change.missing, damaged };
     }
@@ -192,6 +214,12 @@ function withGap(archive: WalArchive, toLsn: number, why: string): WalArchive {
 /**
  * Moves the archive to a new primary's history. The old primary may have archived WAL that the new one never received.
  * The position then moves back to the fork, and the WAL and backups after it are marked as abandoned.
+ *
+ * ```text
+ * old timeline  ------+--- abandoned ---| position.lsn
+ * new timeline        +------------------------>
+ *                 resumeLsn
+ * ```
  */
 function switchHistory(archive: WalArchive, newHistory: WalHistory): WalArchive {
   const { position } = archive;
@@ -204,7 +232,9 @@ function switchHistory(archive: WalArchive, newHistory: WalHistory): WalArchive 
   const isBeforeFork = (defect: Defect): boolean => defect.kind !== "wal" || defect.fromLsn < resumeLsn;
 
   const abandoned = [...archive.abandoned];
-  if (resumeLsn < position.lsn && position.timeline > 0) {
+  // Timeline 0 means that nothing was uploaded since the archive began, or since the last gap.
+  const hasWalPastFork = resumeLsn < position.lsn && position.timeline > 0;
+  if (hasWalPastFork) {
     abandoned.push({ timeline: position.timeline, forkLsn: resumeLsn, endLsn: position.lsn, atMs: position.atMs });
   }
   return {
@@ -230,6 +260,7 @@ function confirmKeys(state: ArchiveState, ids: readonly string[]): ArchiveState 
   return refused(`The copy lacks the key ${missing.id}: copy ${BACKUP_KEYS_FILE} from a data member's directory again`);
 }
 
+/** Merges keys into the key ring. A change of the active key fails the active job, and marks all backups. */
 function addKeys(
   state: ArchiveState,
   change: Extract<KeyChange, { type: "keys" }>,
@@ -237,7 +268,8 @@ function addKeys(
 ): ArchiveState | ArchiveRefusal {
   const keys = withKeys(state.keys, change.keys, { replaces: change.replaces });
   if (keys.length > MAX_KEYS) return refused(`There are ${MAX_KEYS} backup keys already`);
-  if (!state.archive || keys.at(-1) === state.keys.at(-1)) return { ...state, keys };
+  const isSameActiveKey = keys.at(-1)?.id === state.keys.at(-1)?.id;
+  if (!state.archive || isSameActiveKey) return { ...state, keys };
 
   // The active key has changed. Objects with the old key are no longer trusted, including those of a running job.
   const job = activeBackupJob(state.archive);

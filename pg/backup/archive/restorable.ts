@@ -1,6 +1,8 @@
 /**
  * Describes for an operator what an archive can restore, and why it can't restore more.
  *
+ * A stretch is a contiguous range of archived WAL. An abandoned timeline has WAL that a failover left behind.
+ *
  * @module
  */
 import { formatLsn } from "../../../base/mod.ts";
@@ -13,6 +15,7 @@ import type { AbandonedTimeline } from "./types.ts";
 /** Says which times and positions can be restored: one line for each stretch of WAL, and each abandoned timeline. */
 export function describeRestorable(content: ArchiveContent): string[] {
   const plans = plansOf(content, { kind: "latest" });
+  // Plans come oldest first, and those within one stretch share the same `stretch` object.
   const firstOfEachStretch = plans.filter((plan, index) => plan.stretch !== plans[index - 1]?.stretch);
   const lines = firstOfEachStretch.map(describeRange);
   for (const abandoned of content.abandoned) {
@@ -24,10 +27,12 @@ export function describeRestorable(content: ArchiveContent): string[] {
 
 function describeRange({ backup, stretch }: RestorePlan): string {
   const positions = `(${formatLsn(backup.endLsn)} to ${formatLsn(stretch.endLsn)})`;
+  // The WAL is not known to reach any time after the backup, so there is no time range to show.
   if (stretch.atMs < backup.endedAtMs) return `backup ${backup.id} ${positions}`;
   return `${new Date(backup.endedAtMs).toISOString()} to ${new Date(stretch.atMs).toISOString()} ${positions}`;
 }
 
+/** Describes the extent of an abandoned timeline, as a phrase for a list or a sentence. */
 export function describeAbandoned({ timeline, forkLsn, endLsn, atMs }: AbandonedTimeline): string {
   return `the abandoned timeline ${timeline} up to ${new Date(atMs).toISOString()} ` +
     `(${formatLsn(forkLsn)} to ${formatLsn(endLsn)})`;
@@ -38,6 +43,7 @@ export function whyShort(
   { wal, abandoned, identity, backups }: ArchiveContent,
   { stretch }: RestorePlan,
 ): string | null {
+  // A newer timeline has WAL, but recovery can't follow it without its history.
   const orphaned = abandoned.findLast(({ timeline }) => timeline > headOfHistory(wal.history).timeline);
   if (orphaned) {
     return `The archive has WAL of timeline ${orphaned.timeline} up to ${new Date(orphaned.atMs).toISOString()}, ` +
@@ -45,12 +51,17 @@ export function whyShort(
   }
 
   const lacks = `The archive lacks the WAL from ${formatLsn(stretch.endLsn)}`;
+
+  // The WAL resumes after a gap, which recovery can't cross.
   const next = wal.stretches.find(({ startLsn }) => startLsn > stretch.endLsn);
   if (next) {
-    const last = new Date(wal.stretches.at(-1)?.atMs ?? 0).toISOString();
+    const newest = wal.stretches.at(-1) ?? next;
+    const last = new Date(newest.atMs).toISOString();
     return `${lacks} to ${formatLsn(next.startLsn)}, so its WAL up to ${last} can't be used`;
   }
 
+  // No WAL follows, but a backup on this history ends later. A backup is listed only after its WAL is archived, so the
+  // end of the WAL was lost.
   const later = backups.findLast(({ endLsn, timeline }) =>
     endLsn > stretch.endLsn && endLsn <= timelineEndLsn(wal.history, timeline)
   );

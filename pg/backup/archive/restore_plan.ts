@@ -51,20 +51,30 @@ export function newestBackupBefore(backups: readonly BaseBackup[], target: Resto
   }
 }
 
-/** One plan for each backup that can be restored, oldest first. */
+/**
+ * Returns a plan for each restorable backup, oldest first, whether or not it reaches `stop`. The plans refer to the
+ * given backup and stretch objects, so those can be compared by identity.
+ */
 export function plansOf(
   { store, backups, wal }: Pick<ArchiveContent, "store" | "backups" | "wal">,
   stop: RecoveryStop,
 ): RestorePlan[] {
-  return backups.flatMap((backup) => {
+  const plans: RestorePlan[] = [];
+  for (const backup of backups) {
+    // The WAL must be contiguous from the header of the backup's first segment to the backup's end.
     const firstLsn = backup.startLsn - backup.startLsn % wal.segmentBytes;
     const stretch = wal.stretches.find(({ startLsn, endLsn }) => startLsn <= firstLsn && endLsn >= backup.endLsn);
+    if (!stretch) continue;
+
     const chain = backupChain(backups, backup);
+    const hasAllAncestors = chain.length > 0;
     const isOnHistory = backup.endLsn <= timelineEndLsn(wal.history, backup.timeline);
-    return stretch && isOnHistory && chain.length > 0 ? [{ store, backup, chain, wal, stretch, stop }] : [];
-  });
+    if (hasAllAncestors && isOnHistory) plans.push({ store, backup, chain, wal, stretch, stop });
+  }
+  return plans;
 }
 
+/** Whether the stop lies between the end of the backup, where it becomes consistent, and the end of its WAL. */
 function reachesStop({ backup, stretch, stop }: RestorePlan): boolean {
   switch (stop.kind) {
     case "latest":
@@ -111,6 +121,19 @@ function planTime(content: ArchiveContent, stop: RecoveryStop & { kind: "time" }
   return plansOf(onTimeline, stop).findLast((plan) => reachesStop(plan) || reachesTimelineEnd(plan)) ?? null;
 }
 
+/** The recovery targets that one backup serves: from its end to the end of the next backup, or of its WAL. */
+interface RestoreWindow {
+  readonly plan: RestorePlan;
+  readonly untilLsn: Lsn;
+  readonly untilMs: number;
+}
+
+function windowOf(plan: RestorePlan, next: BaseBackup | undefined): RestoreWindow {
+  const { endLsn, atMs } = plan.stretch;
+  if (!next) return { plan, untilLsn: endLsn, untilMs: atMs };
+  return { plan, untilLsn: Math.min(endLsn, next.endLsn), untilMs: Math.min(atMs, next.endedAtMs) };
+}
+
 /**
  * Plans a scheduled test restore, to a random time within the oldest trusted backup chain, and after an incremental
  * backup if the chain has one. That chain is chosen because no other test restores it.
@@ -121,13 +144,9 @@ export function planRandomRestore(content: ArchiveContent, archive: WalArchive, 
   const trusted = intactBackups(archive).filter(({ isStandalone, hasOldKey }) => !isStandalone && !hasOldKey);
   const plans = plansOf(content, { kind: "latest" }).filter(({ backup }) => findBackup(trusted, backup.id));
 
-  // A window is the time from the end of one backup to the end of the next.
   const windows = plans
-    .map((plan, index) => ({ plan, next: plans[index + 1]?.backup }))
-    .filter(({ plan, next }) => {
-      const endLsn = Math.min(plan.stretch.endLsn, next?.endLsn ?? Infinity);
-      return !hasGapWithin(archive, plan.backup.startLsn, endLsn);
-    });
+    .map((plan, index) => windowOf(plan, plans[index + 1]?.backup))
+    .filter(({ plan, untilLsn }) => !hasGapWithin(archive, plan.backup.startLsn, untilLsn));
   const oldestFull = windows[0]?.plan.chain[0];
   const oldestChain = windows.filter(({ plan }) => plan.chain[0] === oldestFull);
   const choices = oldestChain.length > 1 ? oldestChain.slice(1) : oldestChain;
@@ -136,10 +155,10 @@ export function planRandomRestore(content: ArchiveContent, archive: WalArchive, 
   const scaled = random * choices.length;
   const chosen = choices[Math.floor(scaled)];
   if (!chosen) return null;
-  const { plan, next } = chosen;
+  const { plan, untilMs } = chosen;
 
   const { endedAtMs, endLsn } = plan.backup;
-  const lengthMs = Math.min(plan.stretch.atMs, next?.endedAtMs ?? Infinity) - endedAtMs;
+  const lengthMs = untilMs - endedAtMs;
   const atMs = endedAtMs + Math.floor((scaled % 1) * lengthMs);
   return { ...plan, stop: lengthMs > 0 ? { kind: "time", atMs } : { kind: "lsn", lsn: endLsn } };
 }
@@ -147,9 +166,11 @@ export function planRandomRestore(content: ArchiveContent, archive: WalArchive, 
 /** Reads the WAL after each backup, the newest first, to find the last restore point of that name. */
 async function planRestorePoint(content: ArchiveContent, name: string): Promise<RestorePlan | null> {
   const { segmentBytes, readSegment } = content.wal;
+  // The WAL from this position on was already searched for a newer backup.
   let searchedLsn = Infinity;
   for (const plan of plansOf(content, { kind: "latest" }).toReversed()) {
-    const { backup, stretch: { endLsn } } = plan;
+    const { backup } = plan;
+    const { endLsn } = plan.stretch;
     const scanner = new WalScanner();
     let lsn = 0;
     const searchEndLsn = Math.min(endLsn, searchedLsn);
@@ -157,6 +178,7 @@ async function planRestorePoint(content: ArchiveContent, name: string): Promise<
       const records = scanner.scan(await readSegment(segment, endLsn), segment * segmentBytes, endLsn);
       lsn = records.findLast(({ kind, text }) => kind === "restore_point" && text === name)?.lsn ?? lsn;
     }
+    // Recovery can't stop before the backup is consistent. An earlier restore point needs an older backup.
     if (lsn >= backup.endLsn) return { ...plan, stop: { kind: "lsn", lsn } };
     searchedLsn = backup.endLsn;
   }

@@ -1,6 +1,10 @@
 /**
  * The retention policy. These pure functions tell the primary which backups and former archives have expired.
  *
+ * Recent backups, as set by `keep_for` and `keep_full`, retain all later WAL for point-in-time recovery. An older
+ * backup is deleted, unless it is a long-term one. That becomes standalone: it retains only the WAL that makes it
+ * consistent. An abandoned backup is on a timeline that a failover has left behind.
+ *
  * @module
  */
 import { currentBackups, intactBackups, whyNotDelete } from "./catalog.ts";
@@ -37,6 +41,21 @@ function longTermBackups(archive: WalArchive, { keepMonthly }: BackupPolicy, now
   return [...permanent, ...monthly, ...newestTested];
 }
 
+/** Returns the index of the oldest backup that `keep_for` or `keep_full` requires. `usable` is part of `backups`. */
+function firstRecentIndex(
+  backups: readonly BaseBackup[],
+  usable: readonly BaseBackup[],
+  policy: BackupPolicy,
+  nowMs: number,
+): number {
+  // To restore the oldest time within `keep_for`, the last backup before that time is needed.
+  const oldestByAge = usable.findLast(({ endedAtMs }) => endedAtMs <= nowMs - policy.keepForMs);
+  const oldestByCount = usable.filter(isFull).at(-policy.keepFull);
+  // Until the usable backups satisfy both settings, none is too old.
+  if (!oldestByAge || !oldestByCount) return 0;
+  return Math.min(backups.indexOf(oldestByAge), backups.indexOf(oldestByCount));
+}
+
 /**
  * Returns the next retention step, or null if there is none. A backup that neither `keep_for` nor `keep_full` requires
  * is deleted. If it is a long-term backup, it is trimmed instead: it stays, but the WAL after it may expire.
@@ -45,22 +64,17 @@ export function dueExpiry(archive: WalArchive, policy: BackupPolicy, nowMs: numb
   const { backups } = archive;
   const usable = intactBackups(archive).filter(({ isAbandoned, isStandalone }) => !isAbandoned && !isStandalone);
 
-  // To restore the oldest time within `keep_for`, the last backup before that time is needed.
-  const oldestByAge = usable.findLast(({ endedAtMs }) => endedAtMs <= nowMs - policy.keepForMs);
-  const fulls = usable.filter(isFull);
-  // With too few intact backups all are retained, except standalone ones, which have already left the window.
-  const oldestByCount = fulls.at(-policy.keepFull);
-  const firstRetained = oldestByAge && oldestByCount
-    ? Math.min(backups.indexOf(oldestByAge), backups.indexOf(oldestByCount))
-    : 0;
-
+  const firstRetained = firstRecentIndex(backups, usable, policy, nowMs);
   const recent = withAncestors(archive, backups.slice(firstRetained).filter(({ isStandalone }) => !isStandalone));
   const longTerm = withAncestors(archive, longTermBackups(archive, policy, nowMs));
   const old = backups.filter(({ id }) => !recent.has(id));
 
+  // Deletion comes first, so that only long-term backups remain to be trimmed. If it is blocked, as by an active job, a
+  // later call tries again.
   const expired = old.filter(({ id }) => !longTerm.has(id)).map(({ id }) => id);
   if (expired.length > 0) return whyNotDelete(archive, expired) === null ? { type: "delete", ids: expired } : null;
 
+  // Trimming gives up point-in-time recovery from these backups, so a recent one must provide it.
   const trimmed = old.filter(({ isStandalone }) => !isStandalone).map(({ id }) => id);
   const hasUsableRecent = usable.some(({ id }) => recent.has(id));
   return trimmed.length > 0 && hasUsableRecent ? { type: "trim", ids: trimmed } : null;
@@ -86,7 +100,9 @@ export function dueFormerArchive(
   const isAnyTested = intactBackups(archive).some(({ isTested }) => isTested);
   return former.find((old) => {
     const backups = old.backups.map((backup) => isAnyTested ? { ...backup, isTested: false } : backup);
-    return old.major < archive.major && old.position.atMs <= sinceMs &&
-      longTermBackups({ ...old, backups }, policy, nowMs).length === 0;
+    const isOlderMajor = old.major < archive.major;
+    const isPastKeepFor = old.position.atMs <= sinceMs;
+    const hasLongTermBackup = longTermBackups({ ...old, backups }, policy, nowMs).length > 0;
+    return isOlderMajor && isPastKeepFor && !hasLongTermBackup;
   }) ?? null;
 }

@@ -26,12 +26,14 @@ const FIRST_SUNDAY_MS = 3 * 86_400_000;
  * null if no node has a repository.
  */
 export function commonBackupPolicy({ targets }: ArchiveState, members: readonly number[]): BackupPolicy | null {
-  const policies = members.flatMap((id) => targets[id]?.policy ?? []);
+  const policies = members.map((id) => targets[id]?.policy).filter((policy) => policy !== undefined);
   if (policies.length === 0) return null;
   const largest = (key: keyof BackupPolicy): number => Math.max(...policies.map((policy) => policy[key]));
   // An interval of 0 means never, so it wins only if all nodes have it.
-  const shortest = (key: keyof BackupPolicy): number =>
-    Math.min(...policies.map((policy) => policy[key] || largest(key)));
+  const shortest = (key: keyof BackupPolicy): number => {
+    const enabled = policies.map((policy) => policy[key]).filter((intervalMs) => intervalMs !== 0);
+    return enabled.length > 0 ? Math.min(...enabled) : 0;
+  };
   return {
     uploadIntervalMs: largest("uploadIntervalMs"),
     intervalMs: shortest("intervalMs"),
@@ -68,17 +70,21 @@ export function dueBackupTask(archive: WalArchive, policy: BackupPolicy, nowMs: 
   const test: BackupTask = { kind: "test", backup: null, isScheduled: true };
   const isTestDue = usable !== null && isDue(archive.tested?.atMs, policy.testIntervalMs) &&
     hasBackedOff(failedBackupJobs(archive, "test"), TEST_RETRY, nowMs);
-  // Backups that take longer than their interval would starve tests, so a test may follow one that has just ended.
+
+  // If backups take longer than their interval, one is always due, and tests would starve. So this case comes first:
+  // a due test runs directly after a backup that ended in the current period.
   const followsBackup = archive.jobs.at(-1)?.task.kind !== "test";
-  if (isTestDue && followsBackup && !isDue(usable.endedAtMs, policy.intervalMs)) return test;
+  const hasFreshBackup = usable !== null && !isDue(usable.endedAtMs, policy.intervalMs);
+  if (isTestDue && followsBackup && hasFreshBackup) return test;
 
   // A cluster that has moved to a new archive needs a backup there, even without a schedule.
   const needsFirstBackup = archive.origin !== null && newest === null;
   const isBackupDue = needsFirstBackup || isDue(usable?.startedAtMs, policy.intervalMs);
   const failedBackups = failedBackupJobs(archive, "backup");
   if (isBackupDue && hasBackedOff(failedBackups, BACKUP_RETRY, nowMs)) {
-    const [full] = usable ? backupChain(archive.backups, usable) : [];
-    const isFull = failedBackups.length >= REPEATED_FAILURES || isDue(full?.startedAtMs, policy.fullIntervalMs);
+    const lastFull = usable ? backupChain(archive.backups, usable)[0] : undefined;
+    const isParentSuspect = failedBackups.length >= REPEATED_FAILURES;
+    const isFull = isParentSuspect || isDue(lastFull?.startedAtMs, policy.fullIntervalMs);
     return { kind: isFull ? "full" : "incremental", name: null };
   }
   return isTestDue ? test : null;
@@ -86,10 +92,13 @@ export function dueBackupTask(archive: WalArchive, policy: BackupPolicy, nowMs: 
 
 /** Whether enough time has passed since the last of these consecutive failures. */
 function hasBackedOff(failed: readonly BackupJob[], retry: typeof TEST_RETRY, nowMs: number): boolean {
-  const last = failed.at(-1);
-  return !last || Math.abs(nowMs - (last.endedAtMs ?? 0)) >= backoffMs(failed.length, retry);
+  const failedAtMs = failed.at(-1)?.endedAtMs ?? null;
+  if (failedAtMs === null) return true;
+  // The absolute value keeps a clock that was set back from postponing the retry.
+  return Math.abs(nowMs - failedAtMs) >= backoffMs(failed.length, retry);
 }
 
+/** Returns the number of the period that contains a time. Periods are aligned to the start time on a Sunday. */
 function periodOf(atMs: number, intervalMs: number, { startTimeMs }: BackupPolicy): number {
   return Math.floor((atMs - FIRST_SUNDAY_MS - startTimeMs) / intervalMs);
 }

@@ -4,6 +4,9 @@
  * These types are stored in the Raft log, in snapshots and partly in the repository, so their field names are a
  * persisted format. In them, `target` means the backup repository.
  *
+ * An archive holds the base backups and WAL of one database within a repository. An epoch is the term of one primary,
+ * and is open while that primary serves clients. Times are Unix milliseconds.
+ *
  * @module
  */
 import type { Lsn } from "../../../base/mod.ts";
@@ -16,8 +19,9 @@ export interface BaseBackup {
   readonly name: string | null;
   /** The backup that has the unchanged pages; null for a full backup. */
   readonly parent: string | null;
+  /** The ID of the node that took the backup. */
   readonly member: number;
-  /** The incarnation of the data directory that it was copied from. */
+  /** Identifies the data directory that was backed up. It changes when a node's directory is replaced. */
   readonly incarnation: number;
   readonly timeline: number;
   readonly startLsn: Lsn;
@@ -28,6 +32,7 @@ export interface BaseBackup {
   readonly endedAtMs: number;
   readonly databaseBytes: number;
   readonly storedBytes: number;
+  /** The number of objects that hold the contents of its files. */
   readonly parts: number;
   /** The keys of additional objects, such as the key-value store. If they are lost, a restore only warns. */
   readonly extras?: readonly string[];
@@ -52,7 +57,7 @@ export interface BaseBackup {
 /** A backup's record in the repository. It is self-contained, so a restore survives the loss of other metadata. */
 export interface CatalogEntry extends BaseBackup {
   readonly identity: StoredIdentity;
-  /** Up to its own timeline. */
+  /** The timeline history, up to the backup's timeline. */
   readonly history: WalHistory;
 }
 
@@ -124,17 +129,17 @@ export interface ArchiveIdentity {
   readonly id: string;
   readonly cluster: string;
   readonly target: string;
-  /** The ID in the repository's marker. */
+  /** The ID in the marker object, which identifies the repository. */
   readonly marker: string;
   readonly systemId: string;
   readonly major: number;
   /** The IDs of the archives that its cluster has left at major upgrades and their rollbacks. */
   readonly follows: readonly string[];
-  /** The archive that its cluster has left for it; null for a cluster's first. */
+  /** The archive that the cluster wrote to before this one; null for a cluster's first. */
   readonly origin: Pick<WalArchive, "id" | "closedBy"> | null;
   readonly segmentBytes: number;
   readonly firstLsn: Lsn;
-  /** Of its cluster. A restore bootstraps a new one. */
+  /** When the cluster was bootstrapped. A restore bootstraps a new cluster. */
   readonly bootstrappedAtMs: number;
   readonly beganAtMs: number;
 }
@@ -153,7 +158,11 @@ export interface ArchivedPosition {
   readonly atMs: number;
 }
 
-/** One link in the chain that proves ownership of an archive (R50). It is committed before it is written. */
+/**
+ * A numbered object by which a cluster proves that it owns an archive. Only one writer can create each number, which
+ * exposes a clone booted from a disk snapshot (R50 in docs/internals/rules.md). A claim is committed before it is
+ * written.
+ */
 export interface Claim {
   readonly number: number;
   /** Distinguishes two copies of one cluster that have reached the same number. */
@@ -172,7 +181,7 @@ export interface WalArchive extends ArchiveIdentity {
   /** Why the cluster must start another archive. It changes nothing more in this one. */
   readonly closedBy: "recovery" | "lost_claim" | null;
   readonly position: ArchivedPosition;
-  /** Why the primary can't upload. */
+  /** The current WAL upload error; null while uploads succeed. */
   readonly trouble: string | null;
   /** Oldest first, like the other lists. */
   readonly gaps: readonly WalGap[];
@@ -206,8 +215,11 @@ export interface BackupPolicy {
   readonly fullIntervalMs: number;
   readonly testIntervalMs: number;
   readonly auditIntervalMs: number;
+  /** How far back point-in-time recovery must reach. */
   readonly keepForMs: number;
+  /** The minimum number of full backups to retain. */
   readonly keepFull: number;
+  /** For how many calendar months the first full backup of each is retained. */
   readonly keepMonthly: number;
 }
 
@@ -219,15 +231,15 @@ export type RepositoryReport =
 /** The progress of the user's own `archive_command`. */
 export interface CommandProgress {
   readonly systemId: string;
-  /** The newest timeline up to which it has the history files. */
+  /** The newest timeline up to which the history files are archived. */
   readonly timeline: number;
-  /** The start of the first segment that it lacks. */
+  /** The start of the first segment that is not archived. */
   readonly lsn: Lsn;
 }
 
 /** A key that authenticates objects, and optionally encrypts them. */
 export interface BackupKey {
-  /** Each object carries it. It is no secret. */
+  /** A public identifier, stored in each object that uses the key. */
   readonly id: string;
   readonly secret: string;
 }
@@ -239,6 +251,7 @@ export interface ArchiveState {
   readonly archive: WalArchive | null;
   /** Oldest first. */
   readonly former: readonly FormerArchive[];
+  /** The progress of the user's `archive_command`, if any. */
   readonly command: CommandProgress | null;
   /** Oldest first. None is ever dropped, and the last is in use. */
   readonly keys: readonly BackupKey[];
@@ -259,6 +272,7 @@ export type KeyChange =
 
 /** A change that only the open primary may make. */
 export type PrimaryArchiveChange =
+  /** Starts a new archive, which replaces the current one. */
   | { readonly type: "begin"; readonly identity: ArchiveIdentity; readonly history: WalHistory }
   /** Stops archiving. With `isFollowed`, as after a major upgrade, the archive becomes a former one. */
   | { readonly type: "end"; readonly isFollowed?: boolean }
@@ -266,13 +280,19 @@ export type PrimaryArchiveChange =
   | { readonly type: "expire"; readonly archive: string }
   /** Drops a former archive from the state. */
   | { readonly type: "forget"; readonly archive: string }
+  /** Records the progress of the user's `archive_command`. */
   | { readonly type: "command"; readonly progress: CommandProgress | null }
+  /** Reports that the claims up to this number have been deleted. */
   | { readonly type: "claims_expired"; readonly archive: string; readonly number: number }
+  /** Commits the next claim. */
   | { readonly type: "claim"; readonly archive: string; readonly claim: Claim }
+  /** Closes the archive, because another cluster has taken this claim. */
   | { readonly type: "claim_lost"; readonly archive: string; readonly number: number }
   /** Takes the archive over in a new epoch. */
   | { readonly type: "resume"; readonly history: WalHistory }
+  /** Reports that the WAL up to a position is durably archived. */
   | { readonly type: "advance"; readonly archive: string; readonly to: ArchivedPosition }
+  /** Skips WAL that can't be archived. */
   | { readonly type: "gap"; readonly archive: string; readonly toLsn: Lsn; readonly why: string }
   /** Reports why uploads fail. The next `advance` clears it. */
   | { readonly type: "trouble"; readonly why: string }
@@ -284,6 +304,7 @@ export type PrimaryArchiveChange =
     /** The WAL that the audit has uploaded again. */
     readonly mended: readonly WalSpan[];
   }
+  /** Assigns the waiting job to a node. */
   | { readonly type: "assign" } & Pick<BackupJob, "id" | "member">;
 
 /** WAL between two positions. */
@@ -329,7 +350,9 @@ export type BackupChange =
 
 /** A change of {@linkcode ArchiveState}. */
 export type ArchiveCommand =
+  /** Records a node's repository settings; null if it has no repository. */
   | { readonly type: "target"; readonly member: number; readonly report: RepositoryReport | null }
+  /** Closes the archive, because disaster recovery has started a new Raft history. */
   | { readonly type: "recover" }
   | (PrimaryArchiveChange & { readonly epoch: number })
   | BackupChange

@@ -3,6 +3,12 @@
  * can overlap or come from several timelines. This module works out which WAL is contiguous on a given history, and
  * reassembles segments from the objects.
  *
+ * ```text
+ * pieces (stored ranges, clipped to the history)   [----)[------)       [---)
+ *                                                      [----)
+ * stretches (contiguous WAL)                       [------------)  gap  [---)
+ * ```
+ *
  * @module
  */
 import { forEachInParallel, formatLsn, type Lsn } from "../../../base/mod.ts";
@@ -63,19 +69,21 @@ export interface ListedWal {
  * because its primary may have uploaded WAL that both histories share.
  */
 export function piecesOf({ ranges, histories }: ListedWal, history: WalHistory): Piece[] {
-  const ends = new Map([...histories].map(([timeline, other]) => [timeline, sharedWalEnd(history, other)]));
-  return ranges
-    .map((range) => ({
-      ...range,
-      storedEndLsn: range.endLsn,
-      endLsn: Math.min(range.endLsn, ends.get(range.timeline) ?? 0),
-    }))
-    .filter(({ startLsn, endLsn }) => startLsn < endLsn)
-    .sort((a, b) => a.startLsn - b.startLsn || b.endLsn - a.endLsn);
+  const sharedEnds = new Map([...histories].map(([timeline, other]) => [timeline, sharedWalEnd(history, other)]));
+  const pieces: Piece[] = [];
+  for (const range of ranges) {
+    const sharedEndLsn = sharedEnds.get(range.timeline);
+    // Without its timeline's history, there is no telling how much of the range is shared.
+    if (sharedEndLsn === undefined) continue;
+    const endLsn = Math.min(range.endLsn, sharedEndLsn);
+    if (range.startLsn < endLsn) pieces.push({ ...range, storedEndLsn: range.endLsn, endLsn });
+  }
+  // By start, and the longest first among equal starts.
+  return pieces.sort((a, b) => a.startLsn - b.startLsn || b.endLsn - a.endLsn);
 }
 
 /**
- * Merges adjacent pieces.
+ * Merges adjacent and overlapping pieces, which must be sorted as by {@linkcode piecesOf}.
  *
  * Segments are uploaded in parallel, so a crash can leave later ones without an earlier one. If no later object names
  * the missing WAL as durable, it is such an unfinished upload, and the archive ends there. Otherwise it was lost.
@@ -103,7 +111,7 @@ export function stretchesOf(pieces: readonly Piece[], knownLsn: Lsn): WalStretch
   return stretches;
 }
 
-/** Chooses pieces that cover the WAL between two positions, as far as it is contiguous. */
+/** Chooses from sorted pieces those that cover the WAL between two positions, as far as it is contiguous. */
 function coveringPieces(pieces: readonly Piece[], startLsn: Lsn, endLsn: Lsn): Piece[] {
   const chosen: Piece[] = [];
   let lsn = startLsn;
@@ -132,6 +140,7 @@ async function assembleSegment(
       errors.push(content);
       unusableKeys.add(piece.key);
     } else if (content?.length !== piece.storedEndLsn - piece.startLsn) {
+      // The object has vanished since the listing, or its size contradicts its name.
       unusableKeys.add(piece.key);
     } else {
       const usedBytes = Math.min(piece.endLsn, wantedLsn) - piece.startLsn;
@@ -139,6 +148,7 @@ async function assembleSegment(
     }
   }
 
+  // Each repetition excludes at least one more object, so the loop ends.
   let chosen: Piece[];
   do {
     chosen = coveringPieces(pieces.filter(({ key }) => !unusableKeys.has(key)), startLsn, wantedLsn);
@@ -166,6 +176,7 @@ export function archivedWalOf(
   );
   const cache = new Map<string, WalObject[]>();
 
+  /** Expands a folder's summary into the objects that it stands for. */
   async function objectsOf(range: ArchivedRange): Promise<WalObject[]> {
     if (range.kind === "object") return [range];
     const objects = cache.get(range.folder) ?? await listWalObjects(store, range.folder, range.timeline);
@@ -195,6 +206,7 @@ export function archivedWalOf(
     readUpToDamage,
     async authenticateEndTime({ endLsn, atMs }): Promise<void> {
       const last = pieces.findLast((piece) => piece.endLsn === endLsn && piece.atMs === atMs);
+      // The store authenticates an object as it reads it. The content is not needed.
       if (last) await store.read(last.key);
     },
     async readSegment(segment, endLsn): Promise<Bytes> {

@@ -5,6 +5,16 @@
  * adds a summary entry with its end. Readers take the range of such a folder from the index, and list it only to read
  * its WAL. The other folders must be listed: the current one, and one for each restart or failover.
  *
+ * ```text
+ * wal/FOLDER/START-END-DURABLE-TIME   WAL from one segment
+ * wal-index/FOLDER.a and FOLDER.b     two empty entries that announce the folder
+ * wal-index/FOLDER-END-TIME           the empty summary entry of a full folder
+ * ```
+ *
+ * FOLDER is CLAIM-TIMELINE-START. CLAIM is the sequence number with which the writer took ownership of the archive
+ * (`claims.ts`). TIME is in decimal Unix milliseconds, and all other fields are hexadecimal. Readers ignore other
+ * names.
+ *
  * @module
  */
 import { forEachInParallel, hex, type Lsn } from "../../../base/mod.ts";
@@ -45,6 +55,7 @@ export interface FolderSummary extends StoredRange {
 
 export type ArchivedRange = WalObject | FolderSummary;
 
+/** A folder as the index describes it. Only a full folder can have a summary. */
 export interface WalFolder {
   readonly name: string;
   readonly timeline: number;
@@ -75,6 +86,7 @@ export function folderEntryKeys(folder: string): string[] {
   return [`${WAL_INDEX}/${folder}.a`, `${WAL_INDEX}/${folder}.b`];
 }
 
+/** Enters a folder in the index. This must precede its first upload, or readers would not find that WAL. */
 export async function createFolderEntries(store: ObjectStore, folder: string): Promise<void> {
   for (const key of folderEntryKeys(folder)) await store.create(key, new Uint8Array());
 }
@@ -93,8 +105,8 @@ export async function createFolderSummary(
 export async function listWalFolders(store: ObjectStore): Promise<WalFolder[]> {
   const folders = new Map<string, WalFolder>();
   for (const entry of await store.list(WAL_INDEX)) {
-    const [, name, timeline = "", start = "", end, time] = ENTRY_NAME.exec(entry) ?? [];
-    if (name === undefined) continue;
+    const [, name, timeline, start, end, time] = ENTRY_NAME.exec(entry) ?? [];
+    if (!name || !timeline || !start) continue;
     const key = `${WAL_INDEX}/${entry}`;
     const origin = { timeline: parseInt(timeline, 16), startLsn: parseInt(start, 16) };
     const folder = folders.get(name) ?? { name, ...origin, summary: null, entries: [] };
@@ -107,16 +119,24 @@ export async function listWalFolders(store: ObjectStore): Promise<WalFolder[]> {
 
 /** Lists all objects of a folder, by their start. */
 export async function listWalObjects(store: ObjectStore, folder: string, timeline: number): Promise<WalObject[]> {
-  return (await store.list(`${WAL_FOLDER}/${folder}`)).flatMap((name) => {
-    const match = OBJECT_NAME.exec(name);
-    if (match === null) return [];
-    const [startLsn = 0, endLsn = 0, durableLsn = 0] = match.slice(1).map((part) => parseInt(part, 16));
-    const key = `${WAL_FOLDER}/${folder}/${name}`;
-    return { kind: "object", key, timeline, startLsn, endLsn, durableLsn, atMs: Number(match[4]) };
-  });
+  const objects: WalObject[] = [];
+  for (const name of await store.list(`${WAL_FOLDER}/${folder}`)) {
+    const [, start, end, durable, time] = OBJECT_NAME.exec(name) ?? [];
+    if (!start || !end || !durable) continue;
+    objects.push({
+      kind: "object",
+      key: `${WAL_FOLDER}/${folder}/${name}`,
+      timeline,
+      startLsn: parseInt(start, 16),
+      endLsn: parseInt(end, 16),
+      durableLsn: parseInt(durable, 16),
+      atMs: Number(time),
+    });
+  }
+  return objects;
 }
 
-/** Returns the summaries of folders, and lists those that have none. */
+/** Returns the summaries of folders, and lists those that have none. The result is in no particular order. */
 export async function listRanges(store: ObjectStore, folders: readonly WalFolder[]): Promise<ArchivedRange[]> {
   const ranges: ArchivedRange[] = [];
   await forEachInParallel(folders, MAX_LISTINGS, async ({ name, timeline, summary }) => {
@@ -129,7 +149,8 @@ export async function listRanges(store: ObjectStore, folders: readonly WalFolder
 /** Lists the archived WAL. The result is complete only from the folder `since` on. */
 export async function listArchivedWal(store: ObjectStore, since = ""): Promise<ArchivedRange[]> {
   const folders = await listWalFolders(store);
-  // After a restart, the previous writer may have got further than it had committed.
+  // The folder before `since` is listed too: its writer may have uploaded more than it had committed before a restart.
+  // Older folders contribute only their summaries, which need no further request.
   const first = folders.findLastIndex(({ name }) => name < since);
   return await listRanges(store, folders.filter(({ summary }, index) => index >= first || summary));
 }

@@ -1,9 +1,13 @@
 /**
  * A minimal reader of PostgreSQL's WAL format. It recognises the few records that backups care about: restore points,
- * `CREATE TABLESPACE`, commits, and pgraft's own write probes.
+ * `CREATE TABLESPACE`, commits, and pgraft's own write probes (logical messages that test the primary's health).
  *
  * WAL consists of pages with a header each (`XLogPageHeaderData`), which carry a stream of records (`XLogRecord`). A
  * record may span pages and segments. Checksums are not verified here; PostgreSQL does that during replay.
+ *
+ * ```text
+ * record:  | XLogRecord, 24 bytes | data headers | main data | padding to 8 bytes |
+ * ```
  *
  * @module
  */
@@ -21,13 +25,21 @@ const XID_OFFSET = 4;
 /** The offset of `xl_info` in a record. `xl_rmid` follows it. */
 const INFO_OFFSET = 16;
 /** The sizes of the headers that may precede a record's main data, by their `XLR_BLOCK_ID_*`. */
-const DATA_HEADER_BYTES: Readonly<Record<number, number>> = { 255: 2, 254: 5, 253: 3, 252: 5 };
+const DATA_HEADER_BYTES: Readonly<Record<number, number>> = {
+  255: 2, // DATA_SHORT
+  254: 5, // DATA_LONG
+  253: 3, // ORIGIN
+  252: 5, // TOPLEVEL_XID
+};
 /** A header with this or a higher ID gives the length of the main data, and is the last header. */
 const FIRST_LENGTH_HEADER = 254;
 
 // An operation is a record's resource manager in the high byte, and the upper half of `xl_info` in the low byte.
 const OPERATION_MASK = 0xfff0;
 const UNKNOWN_OPERATION = -1;
+const CHECKPOINT_ONLINE = 0x0010;
+const CHECKPOINT_REDO = 0x00e0;
+const RUNNING_XACTS = 0x0810;
 const RESTORE_POINT = 0x0070;
 const COMMIT = 0x0100;
 const COMMIT_PREPARED = 0x0130;
@@ -36,11 +48,12 @@ const LOGICAL_MESSAGE = 0x1500;
 /** Set in a commit's operation if more fields follow its timestamp. */
 const HAS_INFO = 0x80;
 const TIMESTAMP_BYTES = 8;
+const OID_BYTES = 4;
 
 /** The notable operations, each with the offset of its text in the main data. */
 const NOTABLE_OPERATIONS: ReadonlyMap<number, Pick<NotableWalRecord, "kind" | "textAt">> = new Map([
   [RESTORE_POINT, { kind: "restore_point", textAt: TIMESTAMP_BYTES }],
-  [CREATE_TABLESPACE, { kind: "create_tablespace", textAt: 4 }],
+  [CREATE_TABLESPACE, { kind: "create_tablespace", textAt: OID_BYTES }],
 ]);
 
 /** A restore point with its name, or a new tablespace with its directory. */
@@ -70,6 +83,10 @@ interface RawRecord {
   readonly body: number[];
 }
 
+function pageHeaderBytes(flags: number): number {
+  return flags & PAGE_FLAGS.longHeader ? PAGE_HEADER_BYTES.long : PAGE_HEADER_BYTES.short;
+}
+
 function alignedLength(recordBytes: number): number {
   return Math.ceil(recordBytes / RECORD_ALIGNMENT) * RECORD_ALIGNMENT;
 }
@@ -77,9 +94,11 @@ function alignedLength(recordBytes: number): number {
 /** Returns a complete record's main data. */
 function dataOf({ body }: RawRecord): Uint8Array {
   let offset = 0;
-  while (offset < body.length) {
-    const id = body[offset] ?? 0;
-    offset += DATA_HEADER_BYTES[id] ?? Infinity;
+  for (let id = body[offset]; id !== undefined; id = body[offset]) {
+    const headerBytes = DATA_HEADER_BYTES[id];
+    // Any other ID is a block reference, which the records decoded here never have.
+    if (headerBytes === undefined) return new Uint8Array();
+    offset += headerBytes;
     if (id >= FIRST_LENGTH_HEADER) break;
   }
   return Uint8Array.from(body.slice(offset));
@@ -93,17 +112,20 @@ function commitOf(record: RawRecord): CommitRecord {
 }
 
 function notableRecordOf(record: RawRecord): NotableWalRecord | null {
-  const { operation, lsn, seenBytes: length } = record;
+  const { operation, lsn, seenBytes } = record;
   const known = NOTABLE_OPERATIONS.get(operation);
   if (!known) return null;
   const rest = dataOf(record).subarray(known.textAt);
   const [text = ""] = new TextDecoder().decode(rest).split("\0");
-  return { kind: known.kind, lsn, text, length, textAt: length - rest.length };
+  return { kind: known.kind, lsn, text, length: seenBytes, textAt: seenBytes - rest.length };
 }
 
 /** Finds the records in consecutive segments. It skips the rest of a record that began before its first segment. */
 export class WalScanner {
-  /** Reused for every record, since a segment may have hundreds of thousands. */
+  /**
+   * Reused for every record, since a segment may have hundreds of thousands. `seenBytes` starts past any header, so
+   * that the tail of a record from an earlier segment is not decoded.
+   */
   readonly #record: RawRecord = { lsn: 0, seenBytes: Infinity, operation: UNKNOWN_OPERATION, body: [] };
   #lastRecordLsn: Lsn = 0;
 
@@ -140,7 +162,7 @@ export class WalScanner {
     const view = new DataView(page.buffer, page.byteOffset);
     const flags = view.getUint16(PAGE_OFFSETS.flags, true);
     let remainingBytes = flags & PAGE_FLAGS.continuesRecord ? view.getUint32(PAGE_OFFSETS.remainingBytes, true) : 0;
-    let offset = flags & PAGE_FLAGS.longHeader ? PAGE_HEADER_BYTES.long : PAGE_HEADER_BYTES.short;
+    let offset = pageHeaderBytes(flags);
 
     const records: NotableWalRecord[] = [];
     while (offset < page.length) {
@@ -177,7 +199,8 @@ export class WalScanner {
     const record = this.#record;
     const { seenBytes } = record;
     // Even the header may be split between two pages.
-    if (seenBytes <= INFO_OFFSET && seenBytes + count > INFO_OFFSET) {
+    const containsOperation = seenBytes <= INFO_OFFSET && seenBytes + count > INFO_OFFSET;
+    if (containsOperation) {
       record.operation = view.getUint16(offset + INFO_OFFSET - seenBytes, true) & OPERATION_MASK;
     }
     if (NOTABLE_OPERATIONS.has(record.operation) || this.#isWantedCommit()) {
@@ -216,7 +239,7 @@ export function hasOwnWalPages(bytes: Uint8Array, startLsn: Lsn): boolean {
 }
 
 /** What PostgreSQL logs because of the probes: a checkpoint, its start, and the running transactions. */
-const HOUSEKEEPING = [0x0010, 0x00e0, 0x0810];
+const HOUSEKEEPING = [CHECKPOINT_ONLINE, CHECKPOINT_REDO, RUNNING_XACTS];
 /** A probe's message is empty, and ends with its prefix. */
 const PROBE_BYTES = 57;
 const PROBE_END = "pgraft\0";
@@ -230,7 +253,7 @@ function stripPageHeaders(wal: Uint8Array, startLsn: Lsn): Uint8Array | null {
     if ((startLsn + offset) % PAGE_BYTES === 0) {
       const flags = wal[offset + PAGE_OFFSETS.flags] ?? 0;
       if (offset === 0 && flags & PAGE_FLAGS.continuesRecord) return null;
-      offset += flags & PAGE_FLAGS.longHeader ? PAGE_HEADER_BYTES.long : PAGE_HEADER_BYTES.short;
+      offset += pageHeaderBytes(flags);
     }
     bytes.set(wal.subarray(offset, end), length);
     length += Math.max(0, end - offset);
@@ -251,7 +274,9 @@ export function hasOnlyProbes(wal: Uint8Array, startLsn: Lsn): boolean {
   const view = new DataView(bytes.buffer);
   const probeXids = new Set<number>();
   for (let offset = 0; offset < length;) {
-    const size = offset + RECORD_HEADER_BYTES <= length ? view.getUint32(offset, true) : 0;
+    // A truncated or malformed record might be a user's write.
+    if (offset + RECORD_HEADER_BYTES > length) return false;
+    const size = view.getUint32(offset, true);
     if (size < RECORD_HEADER_BYTES || offset + size > length) return false;
 
     const xid = view.getUint32(offset + XID_OFFSET, true);

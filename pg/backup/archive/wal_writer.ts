@@ -31,7 +31,10 @@ export async function createArchiveMetadata(store: ObjectStore, archive: WalArch
   await store.create(historyKey(headOfHistory(archive.history).timeline), encodeWalHistory(archive.history));
 }
 
-/** The ranges of one round. An incomplete segment is uploaded alone, so its name proves all earlier WAL durable. */
+/**
+ * Returns the ranges to upload in parallel, one per segment. A partial segment is uploaded alone, so that the
+ * `durableLsn` in its name covers all earlier WAL.
+ */
 function nextRanges({ history, segmentBytes }: WalArchive, fromLsn: Lsn, toLsn: Lsn): WalRange[] {
   const ranges: WalRange[] = [];
   for (let startLsn = fromLsn; startLsn < toLsn && ranges.length < MAX_UPLOADS;) {
@@ -60,8 +63,8 @@ async function beginFolder(store: ObjectStore, archive: WalArchive, startLsn: Ls
 }
 
 /**
- * Appends WAL to an archive, for one process and epoch. Its position may be ahead of the committed one, so that uploads
- * continue without a quorum.
+ * Appends WAL to an archive, for one process and one term as the primary. Its position may be ahead of the one
+ * committed in Raft, so that uploads continue without a quorum. Calls must not overlap.
  */
 export class WalWriter {
   #position: ArchivedPosition;
@@ -85,7 +88,8 @@ export class WalWriter {
   /** Uploads one round of objects towards a position. Returns false if no node has the WAL of the first. */
   async upload(store: ObjectStore, archive: WalArchive, flushed: FlushedWal, readWal: ReadWalRange): Promise<boolean> {
     const from = this.positionIn(archive);
-    // A folder's summary promises contiguous WAL, so a gap starts a new folder.
+    // `from` is another object only if the archive has skipped WAL. A folder's summary promises contiguous WAL, so such
+    // a gap starts a new folder.
     if (from !== this.#position) this.#folder = null;
     this.#position = from;
     if (from.lsn >= flushed.lsn) return true;
@@ -104,20 +108,31 @@ export class WalWriter {
     const last = objects.at(-1);
     if (!last) return false;
 
-    if (this.#folder && this.#folder.objects + objects.length > this.maxFolderObjects) {
-      const full = this.#folder;
-      // The summary may be stored even if the call fails, so nothing more goes into that folder.
-      this.#folder = null;
-      const isPartlyExpired = full.startLsn < oldestNeededLsn(archive);
-      if (!isPartlyExpired) await createFolderSummary(store, full.name, from.lsn, from.atMs);
-    }
+    const current = this.#folder;
+    const isFolderFull = current !== null && current.objects + objects.length > this.maxFolderObjects;
+    if (isFolderFull) await this.#closeFolder(store, archive, current, from);
     if (this.#folder === null) this.#folder = await beginFolder(store, archive, startLsn);
 
+    // The position advances only once every object is durable, so a failed round is repeated as a whole.
     const folder = this.#folder.name;
     await forEachInParallel(objects, MAX_UPLOADS, (object) => store.create(walObjectKey(folder, object), object.bytes));
     this.#folder.objects += objects.length;
     this.#position = { timeline, folder, lsn: last.endLsn, atMs: last.atMs };
     return true;
+  }
+
+  /** Stops using a folder, and stores the summary that spares readers from listing it. */
+  async #closeFolder(
+    store: ObjectStore,
+    archive: WalArchive,
+    folder: OpenFolder,
+    end: ArchivedPosition,
+  ): Promise<void> {
+    // This comes first: the summary may be stored even if the call fails, and no upload may follow it.
+    this.#folder = null;
+    // A summary would promise WAL that may have been removed already.
+    const isPartlyExpired = folder.startLsn < oldestNeededLsn(archive);
+    if (!isPartlyExpired) await createFolderSummary(store, folder.name, end.lsn, end.atMs);
   }
 }
 

@@ -33,8 +33,10 @@ const MAX_BURST_MS = 1000;
 
 /** Returns no rows on a server with a nonstandard page or file size, which disables all handling of single pages. */
 const DATABASES_QUERY = `
-select oid::pg_catalog.text, xmin::pg_catalog.text, datname as name from pg_catalog.pg_database
-where pg_catalog.current_setting('block_size') = $1 and pg_catalog.current_setting('segment_size') = '1GB'`;
+select oid::pg_catalog.text, xmin::pg_catalog.text, datname as name
+from pg_catalog.pg_database
+where pg_catalog.current_setting('block_size') = $1
+  and pg_catalog.current_setting('segment_size') = '1GB'`;
 
 /** Options of {@linkcode copyBaseBackup}. */
 interface BaseBackupOptions extends Pick<BackupManifest, "major" | "superuser" | "config"> {
@@ -68,7 +70,8 @@ function* planTasks(
   maxRate: number,
 ): Generator<FileRange[]> {
   // A task reads at full speed, so under a rate limit it gets no more than a part or a second's worth.
-  const factor = Math.max(1, Math.min(INCREMENTAL_FACTOR, (maxRate || Infinity) / PART_BYTES));
+  const partsPerSecond = maxRate === 0 ? Infinity : maxRate / PART_BYTES;
+  const factor = Math.max(1, Math.min(INCREMENTAL_FACTOR, partsPerSecond));
   let ranges: FileRange[] = [];
   let expectedBytes = 0;
   for (const { path, bytes } of files) {
@@ -76,7 +79,8 @@ function* planTasks(
     // An empty file gets one range too.
     for (let offset = 0; offset === 0 || offset < bytes; offset += PART_BYTES) {
       const end = Math.min(bytes, offset + PART_BYTES);
-      const added = (end - offset) / (end <= knownBytes ? factor : 1);
+      const isInParent = end <= knownBytes;
+      const added = isInParent ? (end - offset) / factor : end - offset;
       if (expectedBytes + added > PART_BYTES || ranges.length === MAX_PIECES) {
         yield ranges;
         ranges = [];
@@ -152,8 +156,10 @@ async function storeParts(
 function comparableFiles(parent: BackupManifest, databases: BackupManifest["databases"]): Map<string, number> {
   const sizes = new Map<string, number>();
   for (const { path, bytes } of parent.files) {
-    const database = databaseOfMainFork(path) ?? "";
-    if (database in databases && databases[database] === parent.databases[database]) sizes.set(path, bytes);
+    const database = databaseOfMainFork(path);
+    if (database === null) continue;
+    const isSameDatabase = database in databases && databases[database] === parent.databases[database];
+    if (isSameDatabase) sizes.set(path, bytes);
   }
   return sizes;
 }
@@ -161,6 +167,7 @@ function comparableFiles(parent: BackupManifest, databases: BackupManifest["data
 /** Throws if tablespaces changed during the backup. A restore could not replay that, and so never become consistent. */
 async function refuseNewTablespace({ dataDir, requestedAtMs }: BaseBackupOptions): Promise<void> {
   const changedAtMs = (await Deno.stat(join(dataDir, "pg_tblspc"))).mtime?.getTime() ?? 0;
+  // A time in the future comes from a clock that was set back, and would otherwise fail every backup.
   if (changedAtMs > requestedAtMs && changedAtMs <= Date.now()) {
     throw new Error("A tablespace was made or dropped meanwhile: make the backup again");
   }
@@ -205,7 +212,7 @@ export async function copyBaseBackup(
     throw new Error("The target lacks parts that it had taken: check its storage");
   }
 
-  const { lsn: endLsn, label } = await backup.stop();
+  const stopped = await backup.stop();
   const endedAtMs = Date.now();
   await refuseNewTablespace(options);
   const hasChangedDatabases = versions !== await readDatabaseVersions(session);
@@ -220,13 +227,14 @@ export async function copyBaseBackup(
     hasChecksums,
     databases,
     databaseNames: Object.fromEntries(databaseRows.map(({ oid, name }) => [oid, name])),
-    label,
+    label: stopped.label,
   };
   return {
     manifestDigest: await createManifest(store, id, manifest),
+    // If no file could be compared with the parent, every page was stored, and this is a full backup.
     parent: parent && parentSizes.size > 0 ? parent.id : null,
     startLsn: backup.startLsn,
-    endLsn,
+    endLsn: stopped.lsn,
     endedAtMs,
     parts,
     badPage,

@@ -32,18 +32,19 @@ export class InsufficientSpace extends Error {
 
 /** Throws {@linkcode InsufficientSpace} unless `bytes` and the reserve are free. Pass 0 to check the reserve alone. */
 export async function requireRestoreSpace(
-  { dataDir: directory, purpose }: UnpackDestination,
+  { dataDir, purpose }: UnpackDestination,
   bytes: number,
 ): Promise<void> {
-  const freeBytes = await freeBytesAt(directory);
-  if (freeBytes >= bytes + RESERVE_BYTES[purpose]) return;
+  const freeBytes = await freeBytesAt(dataDir);
+  const neededBytes = bytes + RESERVE_BYTES[purpose];
+  if (freeBytes >= neededBytes) return;
 
   const freeMb = Math.floor(freeBytes / MB);
   const alternative = purpose === "node"
     ? "use another machine"
     : "choose another disk with --dir, or scratch_dir in [backup]";
   throw new InsufficientSpace(
-    `The restore needs ${Math.ceil((bytes + RESERVE_BYTES[purpose]) / MB)} MB in ${dirname(directory)}, ` +
+    `The restore needs ${Math.ceil(neededBytes / MB)} MB in ${dirname(dataDir)}, ` +
       `and ${freeMb} MB are free: free some, or ${alternative}`,
   );
 }
@@ -63,6 +64,7 @@ export async function checkDestination(
   // A node's tablespaces are restored to their own directories, which may be on other disks.
   const bytesHere = (all: BackupManifest["files"]): number =>
     totalBytesOf(all.filter(({ path }) => purpose === "temporary" || !path.startsWith("pg_tblspc/")));
-  // What an earlier restore has left is either used or removed.
-  await requireRestoreSpace(destination, bytesHere(files) - bytesHere((await listBackup(destination.dataDir)).files));
+  // Files of an earlier restore are either reused or removed, so their space counts as free.
+  const existing = await listBackup(destination.dataDir);
+  await requireRestoreSpace(destination, bytesHere(files) - bytesHere(existing.files));
 }

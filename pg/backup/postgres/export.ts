@@ -33,10 +33,15 @@ const STANDALONE_SETTINGS = {
   ssl: "off",
 };
 
+/** Rewrites a configuration file durably. A missing file counts as empty. */
+async function editFile(dataDir: string, name: string, change: (text: string) => string): Promise<void> {
+  const path = join(dataDir, name);
+  const text = await readTextFileIfExists(path) ?? "";
+  await writeDurably(path, change(text));
+}
+
 /** Adapts the configuration files. `timeline` is the one to follow, or null if the WAL stays on the backup's. */
 async function writeSettings(dataDir: string, timeline: number | null): Promise<void> {
-  const edit = async (name: string, change: (text: string) => string): Promise<void> =>
-    await writeDurably(join(dataDir, name), change(await readTextFileIfExists(join(dataDir, name)) ?? ""));
   const settings = new Map(Object.entries(STANDALONE_SETTINGS));
   if (timeline !== null) {
     // Only archive recovery follows a timeline switch. It falls back to pg_wal when restore_command fails.
@@ -46,8 +51,8 @@ async function writeSettings(dataDir: string, timeline: number | null): Promise<
     settings.set("hot_standby", "off");
   }
 
-  await edit("postgresql.conf", (text) => text.replaceAll(PATH_SETTINGS, "#$&"));
-  await edit("postgresql.auto.conf", (text) => {
+  await editFile(dataDir, "postgresql.conf", (text) => text.replaceAll(PATH_SETTINGS, "#$&"));
+  await editFile(dataDir, "postgresql.auto.conf", (text) => {
     const userLines = text.split("\n").filter((line) => {
       const name = parameterNameOf(line);
       if (name === undefined || settings.has(name)) return false;
@@ -65,15 +70,16 @@ async function writeExport(
   destination: UnpackDestination,
 ): Promise<ExportedBackup> {
   const { dataDir } = destination;
-  const { backup, wal: { history } } = plan;
+  const { backup, wal } = plan;
   await unpackBackup(plan, manifest, destination);
 
   // Hide pg_control for now, so that PostgreSQL can't start on incomplete WAL if this process is killed.
   const control = join(dataDir, "global", "pg_control");
   await renameDurably(control, `${control}.unfinished`);
   const exported = await exportWal(plan, destination);
-  const timelines = timelineRangesOf(history, backup.startLsn, exported.endLsn).map(({ timeline }) => timeline);
-  await writeSettings(dataDir, timelines.length > 1 ? Math.max(...timelines) : null);
+  const timelines = timelineRangesOf(wal.history, backup.startLsn, exported.endLsn).map(({ timeline }) => timeline);
+  const targetTimeline = timelines.length > 1 ? Math.max(...timelines) : null;
+  await writeSettings(dataDir, targetTimeline);
   await renameDurably(`${control}.unfinished`, control);
 
   await syncAndWriteManifest(plan, manifest, destination);
@@ -94,6 +100,7 @@ export function mapTablespaces(manifest: BackupManifest, mapping: ReadonlyMap<st
   return { ...manifest, tablespaces };
 }
 
+/** Returns the directories that an export writes to: the data directory first, then the external tablespaces. */
 function directoriesOf({ tablespaces }: BackupManifest, dataDir: string): string[] {
   return [dataDir, ...tablespaces.map(({ location }) => location).filter((location) => isAbsolute(location))];
 }
@@ -107,10 +114,9 @@ export async function checkExportDirectories(manifest: BackupManifest, dataDir: 
       throw new Error(`The tablespaces and the data need directories of their own, but ${path} is in ${outer}`);
     }
     if ((await listNames(path)).length === 0) continue;
+    if (path === dataDir) throw new Error(`${path} is not empty: name a new directory`);
     throw new Error(
-      index === 0
-        ? `${path} is not empty: name a new directory`
-        : `${path}, where the backup has a tablespace, is not empty: add --tablespace-mapping ${path}=NEW_DIRECTORY`,
+      `${path}, where the backup has a tablespace, is not empty: add --tablespace-mapping ${path}=NEW_DIRECTORY`,
     );
   }
 }
@@ -126,6 +132,7 @@ export async function exportBackup(
   try {
     return await writeExport(plan, manifest, destination);
   } catch (error) {
+    // The directories were empty at the start, so this deletes only what the export has written.
     for (const directory of directoriesOf(manifest, destination.dataDir)) {
       for (const name of await listNames(directory)) await destroyPath(join(directory, name), { kind: "scratch" });
     }

@@ -16,20 +16,26 @@ import { percentOf } from "./progress.ts";
 const MAX_OPEN_FILES = 8;
 const READ_BYTES = 256 * 1024;
 
+/** Formats a time as `2027-01-31 02:00:00 GMT`. It is informational: `pg_verifybackup` does not compare it. */
+function formatManifestTime(time: Date): string {
+  return time.toISOString().replace(/T(.{8}).*/, " $1 GMT");
+}
+
 /** Makes a file durable, and returns its line in `backup_manifest`. */
 async function syncAndDescribeFile(dataDir: string, path: string, buffer: Uint8Array): Promise<string> {
   using file = await Deno.open(join(dataDir, path));
   const hash = createHash("sha256");
-  for (let length = buffer.length; length === buffer.length;) {
-    length = await readFully(file, buffer);
+  while (true) {
+    const length = await readFully(file, buffer);
     hash.update(buffer.subarray(0, length));
+    if (length < buffer.length) break;
   }
   await file.sync();
   const { size, mtime } = await file.stat();
   return JSON.stringify({
     "Path": path,
     "Size": size,
-    "Last-Modified": (mtime ?? new Date()).toISOString().replace(/T(.{8}).*/, " $1 GMT"),
+    "Last-Modified": formatManifestTime(mtime ?? new Date()),
     "Checksum-Algorithm": "SHA256",
     "Checksum": hash.digest("hex"),
   });
@@ -47,7 +53,7 @@ function formatStockManifest(files: readonly string[], ranges: readonly WalRange
 
 /** Makes the exported files durable, and then writes their manifest. One pass over the files does both. */
 export async function syncAndWriteManifest(
-  { backup, wal: { history } }: RestorePlan,
+  { backup, wal }: RestorePlan,
   manifest: BackupManifest,
   destination: UnpackDestination,
 ): Promise<void> {
@@ -62,9 +68,11 @@ export async function syncAndWriteManifest(
     lines.push(await syncAndDescribeFile(dataDir, path, buffer));
     spareBuffers.push(buffer);
   });
+
+  // The parent is synced too, because the data directory itself may be new.
   const folders = ["..", ...manifest.directories, ...manifest.tablespaces.map(({ path }) => path)];
   await forEachInParallel(folders, MAX_OPEN_FILES, (path) => syncPath(join(dataDir, path)));
 
-  const ranges = timelineRangesOf(history, backup.startLsn, backup.endLsn);
+  const ranges = timelineRangesOf(wal.history, backup.startLsn, backup.endLsn);
   await writeDurably(join(dataDir, "backup_manifest"), formatStockManifest(lines.sort(), ranges));
 }

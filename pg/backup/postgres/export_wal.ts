@@ -36,8 +36,8 @@ export function timelineRangesOf(history: WalHistory, fromLsn: Lsn, toLsn: Lsn):
 }
 
 /**
- * Writes the WAL up to the plan's stop, and zeros after it. A recovery target would not do: PostgreSQL fails at a time
- * that no commit follows.
+ * Writes the WAL up to the plan's stop, and zeros after it. Setting `recovery_target_time` instead would not work:
+ * PostgreSQL fails if no commit follows that time.
  */
 export async function exportWal(plan: RestorePlan, destination: UnpackDestination): Promise<ExportedBackup> {
   const { backup, stretch, stop, wal } = plan;
@@ -48,7 +48,8 @@ export async function exportWal(plan: RestorePlan, destination: UnpackDestinatio
   let endLsn = stop.kind === "lsn" ? stop.lsn : stretch.endLsn;
   // For a time, the WAL ends before the first later commit, but never before the backup is consistent.
   const scanner = new WalScanner(({ lsn, atMs }) => {
-    if (stop.kind === "time" && atMs > stop.atMs && lsn >= startLsn) {
+    const isAfterTarget = stop.kind === "time" && atMs > stop.atMs;
+    if (isAfterTarget && lsn >= startLsn) {
       endLsn = Math.min(endLsn, Math.max(lsn, backup.endLsn));
     }
   });
@@ -60,19 +61,24 @@ export async function exportWal(plan: RestorePlan, destination: UnpackDestinatio
     destination.onProgress(`Writing WAL, ${percentOf(firstLsn - startLsn, endLsn - startLsn)}`);
     await requireRestoreSpace(destination, 0);
 
-    const { bytes, damage, endLsn: readLsn } = await wal.readUpToDamage(segment, endLsn);
-    for (const { kind, lsn, text } of scanner.scan(bytes, firstLsn, readLsn)) {
-      if (kind !== "create_tablespace" || text === "" || lsn < startLsn || lsn >= endLsn) continue;
+    const read = await wal.readUpToDamage(segment, endLsn);
+    const { bytes, damage } = read;
+    for (const { kind, lsn, text } of scanner.scan(bytes, firstLsn, read.endLsn)) {
+      // An empty location means an in-place tablespace, which is inside the data directory.
+      const isExternalTablespace = kind === "create_tablespace" && text !== "";
+      const willBeReplayed = lsn >= startLsn && lsn < endLsn;
+      if (!isExternalTablespace || !willBeReplayed) continue;
       await refuseUsedLocation(text, lsn);
       newLocations.push(text);
     }
 
-    if (damage && readLsn < endLsn) {
-      const isConsistent = readLsn >= backup.endLsn;
+    // This must follow the scan, which may have moved `endLsn` to before the damage.
+    if (damage && read.endLsn < endLsn) {
+      const isConsistent = read.endLsn >= backup.endLsn;
       const mayEndHere = plan.mayEndEarly && stop.kind === "latest" && isConsistent;
       if (!mayEndHere) throw damage;
       destination.onProgress(`The WAL ends early. ${damage.message}`);
-      endLsn = readLsn;
+      endLsn = read.endLsn;
     }
 
     // As in PostgreSQL's own pg_wal, each timeline has a file of the segment in which it ends. The longest is written

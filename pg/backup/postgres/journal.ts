@@ -35,6 +35,7 @@ export class UnpackJournal {
   readonly #identity: string;
   /** The parts that are finished while an earlier one is not. */
   readonly #outOfOrder = new Set<number>();
+  /** The paths written since the last save, relative to the data directory. */
   readonly #unsynced: Set<string>;
   /** The length of the finished prefix. */
   #count: number;
@@ -42,6 +43,11 @@ export class UnpackJournal {
   /** False during a save, and permanently after a failed one: a second fsync would not report the lost writes. */
   #canSave = true;
 
+  /**
+   * @param count The number of parts that an earlier run has unpacked.
+   *
+   * @param directories The backup's directories, which the first save syncs.
+   */
   constructor({ chain }: Pick<RestorePlan, "chain">, dataDir: string, count: number, directories: readonly string[]) {
     this.#dataDir = dataDir;
     this.#identity = identityOf(chain);
@@ -57,11 +63,15 @@ export class UnpackJournal {
     if (CLOCK.nowMs() >= this.#dueMs) await this.save();
   }
 
-  /** Syncs the written files, and only then records the count. */
+  /**
+   * Syncs the written files, and only then records the count. Does nothing during another save or after a failed one.
+   * That is safe, because an outdated count only causes parts to be unpacked again.
+   */
   async save(): Promise<void> {
     if (!this.#canSave) return;
     this.#canSave = false;
 
+    // Capture both before the first await: parts that finish during the sync are not covered by it.
     const count = this.#count;
     const paths = new Set([...this.#unsynced].flatMap((path) => [path, dirname(path)]));
     this.#unsynced.clear();

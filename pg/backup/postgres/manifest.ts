@@ -32,6 +32,7 @@ export interface BackupManifest extends BackupListing {
   readonly config: Pick<ConfigVersion, "parameters" | "hba"> | null;
   /** The text of `backup_label`. */
   readonly label: string;
+  /** The number of objects that hold the contents of the files. */
   readonly parts: number;
 }
 
@@ -74,6 +75,7 @@ export async function readManifest(
   return await readAnyCopy([manifest, manifestCopy], (key) => readManifestAt(store, key, manifestDigest));
 }
 
+/** Reads the manifest of the last backup in a plan's chain, which lists all files to restore. */
 export function readPlannedManifest({ store, backup }: RestorePlan): Promise<BackupManifest> {
   return readManifest(store, backup);
 }
@@ -85,6 +87,7 @@ async function readManifestAt(store: ObjectStore, key: string, manifestDigest: s
       `The object ${key} is not the one in the catalog, so it may be forged. Find out who writes to the target, and make a full backup`,
     );
   }
+  // The digest matches, so a parse failure indicates an unknown format rather than damage.
   const { success, output } = v.safeParse(MANIFEST, new TextDecoder().decode(bytes));
   if (success) return output;
   throw new Error(`The object ${key} is no manifest that this pgraft knows: upgrade, or use another backup`);

@@ -49,6 +49,7 @@ export function firstCheckedBlock(path: string): number | null {
   return Number(segment) * PAGES_PER_FILE;
 }
 
+/** Reads `pd_lsn`, the position of the page's last change. Its high half is stored first. */
 function lsnOfPage(page: Uint8Array): Lsn {
   const view = new DataView(page.buffer, page.byteOffset);
   return view.getUint32(0, true) * 2 ** 32 + view.getUint32(4, true);
@@ -62,12 +63,18 @@ export function isPageUnchanged(page: Uint8Array, sinceLsn: Lsn): boolean {
   return lsn > 1 && lsn < sinceLsn;
 }
 
+/** One step of the checksum: `CHECKSUM_COMP` in PostgreSQL's `checksum_impl.h`. */
 function mix(sum: number, word = 0): number {
   const mixed = sum ^ word;
   return Math.imul(mixed, FNV_PRIME) ^ (mixed >>> 17);
 }
 
-/** PostgreSQL's checksum of a page, which leaves out the stored one. The page must be aligned to four bytes. */
+/**
+ * Computes `pg_checksum_page`. The page is treated as rows of 32 words, each column is summed separately, and the sums
+ * are combined with the block number.
+ *
+ * The page must be aligned to four bytes. Its stored checksum is zeroed during the call, and then restored.
+ */
 export function pageChecksum(page: Uint8Array, block: number): number {
   const words = new Int32Array(page.buffer, page.byteOffset, PAGE_WORDS);
   const word = words[CHECKSUM_WORD] ?? 0;
@@ -89,6 +96,7 @@ export function pageChecksum(page: Uint8Array, block: number): number {
     total ^= mix(mix(a)) ^ mix(mix(b)) ^ mix(mix(c)) ^ mix(mix(d));
   }
   words[CHECKSUM_WORD] = word;
+  // The result is never 0, which marks a page without a checksum.
   return (total >>> 0) % 0xffff + 1;
 }
 
@@ -126,17 +134,23 @@ export async function findBadPage(
     const block = firstBlock + (offset + position) / DATA_PAGE_BYTES;
     for (let rereads = 0; !hasValidChecksum(page, block); rereads++) {
       const lsn = lsnOfPage(page);
-      if (lsn >= startLsn && lsn < startLsn + MAX_WAL_BYTES) break;
+      const isOverwrittenByReplay = lsn >= startLsn && lsn < startLsn + MAX_WAL_BYTES;
+      if (isOverwrittenByReplay) break;
       const pauseMs = REREAD_PAUSES_MS[rereads];
       if (pauseMs === undefined) return `Block ${block} of ${path} has a wrong checksum`;
       await pause(CLOCK, pauseMs);
-      if (!await readPageAgain(join(dataDir, path), offset + position, page)) return null;
+      const stillExists = await readPageAgain(join(dataDir, path), offset + position, page);
+      // Replay repeats the truncation or deletion, so the remaining pages do not matter either.
+      if (!stillExists) return null;
     }
   }
   return null;
 }
 
-/** Verifies a file of a stopped database. Returns the number of pages, or throws at a damaged one. */
+/**
+ * Verifies a relation file of a stopped database. Returns the number of pages, or throws at a damaged one. The file
+ * must be one that {@linkcode firstCheckedBlock} accepts.
+ */
 export async function verifyFilePages(dataDir: string, path: string, signal: AbortSignal): Promise<number> {
   const firstBlock = firstCheckedBlock(path) ?? 0;
   using file = await Deno.open(join(dataDir, path));

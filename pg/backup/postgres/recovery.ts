@@ -16,7 +16,7 @@ import type { TemporaryServerOptions } from "./temporary_server.ts";
 import { unpackBackup } from "./unpack.ts";
 import { ReplayFailure, WalFeed } from "./wal_feed.ts";
 
-/** How often PostgreSQL is started for one replay. See {@linkcode replayWithRestarts} for the reasons to restart it. */
+/** The maximum number of PostgreSQL starts for one replay. See {@linkcode replayWithRestarts}. */
 const MAX_STARTS = 5;
 /** Holds the identity of a resumable replay. PostgreSQL ignores the content, and removes the file at promotion. */
 const SIGNAL_FILE = "recovery.signal";
@@ -42,6 +42,7 @@ async function isReplaying(plan: RestorePlan, dataDir: string): Promise<boolean>
 async function redoLsnOf({ backup }: RestorePlan, dataDir: string): Promise<Lsn> {
   if (await pathExists(join(dataDir, "backup_label"))) return backup.startLsn;
   const control = await readControl(dataDir);
+  // The backup's start is a safe fallback, because replay never begins before it.
   return control.ok ? control.value.redoLsn : backup.startLsn;
 }
 
@@ -86,11 +87,10 @@ async function prepareReplay(
   await disableMissingIncludes(destination);
 
   // PostgreSQL syncs all files too, but only logs a failure.
-  if (destination.purpose === "node") await syncRestoredData(destination);
-  await writeDurably(
-    join(destination.dataDir, SIGNAL_FILE),
-    destination.purpose === "node" ? identityOfReplay(plan) : "",
-  );
+  const isResumable = destination.purpose === "node";
+  if (isResumable) await syncRestoredData(destination);
+  // The signal file comes last, because its content tells a later run that the preparation is complete.
+  await writeDurably(join(destination.dataDir, SIGNAL_FILE), isResumable ? identityOfReplay(plan) : "");
 }
 
 /**

@@ -21,7 +21,10 @@ select pg_catalog.pg_last_wal_replay_lsn()::pg_catalog.text as lsn,
 const DISABLE_SUBSCRIPTIONS =
   "update pg_catalog.pg_subscription set subenabled = false where subenabled returning subname as name";
 
-/** Finds invalid databases. Replay stops only at a commit, and DROP DATABASE removes the files before it commits. */
+/**
+ * Finds invalid databases, which PostgreSQL marks with a connection limit of -2. Replay can stop within a DROP
+ * DATABASE, which removes the files before it commits.
+ */
 const HALF_DROPPED_QUERY = "select datname as name from pg_catalog.pg_database where datconnlimit = -2";
 
 /** The state that a recovery has reached. */
@@ -67,7 +70,8 @@ function stopSettings(stop: RecoveryStop): Record<string, string> {
  */
 async function replayBuffers({ backup, stretch }: RestorePlan): Promise<string> {
   const memory = Math.min(Deno.systemMemoryInfo().available, await readMemoryLimit());
-  const megabytes = Math.floor(Math.min(memory / 4, 4 * (stretch.endLsn - backup.startLsn)) / 1024 ** 2);
+  const walBytes = stretch.endLsn - backup.startLsn;
+  const megabytes = Math.floor(Math.min(memory / 4, 4 * walBytes) / 1024 ** 2);
   return `${Math.max(REPLAY_BUFFERS_MB.min, Math.min(REPLAY_BUFFERS_MB.max, megabytes))}MB`;
 }
 
@@ -105,6 +109,7 @@ export async function runReplay(
   await using server = await startTemporaryServer(destination, settings, (name) => feed.provide(name));
   if (!await server.untilReady()) {
     const errors = await server.ended;
+    // If the feed cut the WAL short, report that cause rather than PostgreSQL's resulting error.
     feed.requireNothingWithheld();
     return { kind: "exited", cause: exitCauseOf(errors), errors };
   }
@@ -116,9 +121,11 @@ export async function runReplay(
   };
   const [reached] = await query<{ lsn: string; atMs: number | null }>(REACHED_STATE_QUERY);
   const lsn = requireLsn(reached?.lsn);
+  // With a recovery target, promotion proves that it was reached. Without one, PostgreSQL promotes wherever the WAL
+  // ends, so that position has to be checked.
   if (stop.kind === "latest") {
     feed.requireNothingWithheld();
-    // PostgreSQL takes a damaged record for the end.
+    // PostgreSQL treats a corrupt record as the end of the WAL, and promotes without an error.
     if (!feed.isFullyReplayedAt(lsn)) {
       throw new ReplayFailure(
         `The archived WAL is damaged after ${formatLsn(lsn)}. Restore to that position, or from a later backup`,

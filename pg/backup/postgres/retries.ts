@@ -33,6 +33,7 @@ export function withRetries(
         return await call();
       } catch (error) {
         if (!(error instanceof RepositoryUnavailable)) throw error;
+        // The wait counts from the first failure, however long that attempt took.
         deadlineMs ??= clock.nowMs() + MAX_WAIT_MINUTES * 60_000;
         if (clock.nowMs() >= deadlineMs) {
           throw new RepositoryUnavailable(`The target has been away for ${MAX_WAIT_MINUTES} minutes. ${error.message}`);

@@ -1,6 +1,9 @@
 /**
  * The task that reads ranges of a running server's files, and stores them as one part of a base backup.
  *
+ * A part is one object in the repository. It holds pieces, which are contiguous byte ranges of files (`part.ts`). The
+ * parent is the backup on which an incremental backup builds.
+ *
  * @module
  */
 import type { Lsn } from "../../../base/mod.ts";
@@ -15,7 +18,7 @@ export const PART_BYTES = 8 * 1024 * 1024;
 export const MAX_PIECES = 512;
 const READ_BYTES = 1024 * 1024;
 const INDEX_BYTES = 1024 * 1024;
-/** Only a file that has grown since it was listed fills a part so far. */
+/** The hard limit of a part, for a file that has grown since it was listed. */
 const MAX_PART_BYTES = 2 * PART_BYTES;
 
 /** Bytes of a file to back up. */
@@ -34,7 +37,7 @@ export interface StoreTask {
   readonly key: string;
   readonly dataDir: string;
   readonly ranges: readonly FileRange[];
-  /** The parent's start. */
+  /** The parent's start LSN. Pages last changed before it are omitted. */
   readonly sinceLsn: Lsn;
   /** The backup's start; null if pages are not checked. */
   readonly checkedLsn: Lsn | null;
@@ -44,6 +47,7 @@ export interface StoredPart {
   /** How far each file was read. One that no longer exists is absent. */
   readonly files: readonly BackupFile[];
   readonly readBytes: number;
+  /** Describes the first page with a wrong checksum; null if none was found. */
   readonly badPage: string | null;
   /** The ranges that did not fit into the part. */
   readonly rest: readonly FileRange[];
@@ -66,18 +70,26 @@ function appendChangedPages(part: Part, { path, offset, data }: Piece, knownByte
   const step = knownBytes > offset ? DATA_PAGE_BYTES : data.length;
   for (let position = 0; position < data.length; position += step) {
     const page = data.subarray(position, position + step);
-    if (offset + position + step <= knownBytes && isPageUnchanged(page, sinceLsn)) continue;
+    const isInParent = offset + position + step <= knownBytes;
+    if (isInParent && isPageUnchanged(page, sinceLsn)) continue;
     buffer.set(page, part.bytes);
     part.bytes += page.length;
 
-    // Adjacent pages extend the previous piece, which keeps the index small.
-    const [lastPath, lastOffset = 0, lastLength = 0] = pieces.at(-1) ?? [];
-    if (lastPath === path && lastOffset + lastLength === offset + position) {
-      pieces[pieces.length - 1] = [path, lastOffset, lastLength + page.length];
-    } else {
-      pieces.push([path, offset + position, page.length]);
+    addToIndex(pieces, path, offset + position, page.length);
+  }
+}
+
+/** Adds a range to a part's index. An adjacent range extends the last entry, which keeps the index small. */
+function addToIndex(pieces: PartPiece[], path: string, offset: number, length: number): void {
+  const last = pieces.at(-1);
+  if (last) {
+    const [lastPath, lastOffset, lastLength] = last;
+    if (lastPath === path && lastOffset + lastLength === offset) {
+      pieces[pieces.length - 1] = [path, lastOffset, lastLength + length];
+      return;
     }
   }
+  pieces.push([path, offset, length]);
 }
 
 /**
@@ -86,8 +98,8 @@ function appendChangedPages(part: Part, { path, offset, data }: Piece, knownByte
  * or vanish; replaying the backup's WAL repairs that.
  *
  * No further range is begun once the part has `PART_BYTES` or `MAX_PIECES`. One that was begun is read to its end,
- * unless the part reaches `MAX_PART_BYTES`. What is left is returned as `rest`, for the next part. The buffer has room
- * for that maximum, one more read and the list of pieces.
+ * unless the part reaches `MAX_PART_BYTES`. What is left is returned as `rest`, for the next part. The buffer holds
+ * that maximum, one more read and the list of pieces.
  *
  * A page with a wrong checksum is stored like any other. The first one is reported, and the caller decides.
  */

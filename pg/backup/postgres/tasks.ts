@@ -19,6 +19,7 @@ export type DataTask =
   /** Checks a file of a stopped database, and throws at a damaged page. */
   | { readonly kind: "check_pages"; readonly dataDir: string; readonly path: string };
 
+/** The result of each kind of task. */
 interface TaskResults {
   readonly store: StoredPart;
   /** The files that it wrote to. */
@@ -30,8 +31,9 @@ interface TaskResults {
 
 /** A store whose tasks run in worker processes. */
 export interface DelegatingStore extends ObjectStore {
-  /** How many tasks at a time keep them busy. */
+  /** The number of concurrent tasks that keeps all workers busy. */
   readonly concurrency: number;
+  /** Runs a task in a worker, and resolves with its result. It must not settle while the worker may still write. */
   delegate(task: DataTask, signal: AbortSignal): Promise<unknown>;
 }
 
@@ -48,6 +50,7 @@ export async function runDataTask<T extends DataTask>(
 ): Promise<TaskResults[T["kind"]]> {
   signal.throwIfAborted();
   const running = "delegate" in store ? store.delegate(task, signal) : perform(store, task, signal);
+  // TypeScript can't relate the result to the task's kind. `perform` must agree with `TaskResults`.
   return await running as TaskResults[T["kind"]];
 }
 

@@ -103,8 +103,10 @@ async function serveWalRequests(child: Deno.ChildProcess, dataDir: string, provi
       const [, name] = /pgraft-restore (\S+)\n/.exec(new TextDecoder().decode(chunk)) ?? [];
       if (name === undefined) continue;
       const bytes = await provide(name);
+      // PostgreSQL expects the file under one of these fixed names, which it passes as %p.
       const path = join(dataDir, "pg_wal", name.endsWith(".history") ? "RECOVERYHISTORY" : "RECOVERYXLOG");
       if (bytes) await Deno.writeFile(path, bytes, { mode: 0o600 });
+      // The reply is the command's exit code. A closed pipe means that the server has exited, which `ended` reports.
       await writer.write(new TextEncoder().encode(bytes ? "0\n" : "1\n")).catch(nullIfClosed);
     }
   } finally {
@@ -112,11 +114,13 @@ async function serveWalRequests(child: Deno.ChildProcess, dataDir: string, provi
   }
 }
 
+/** Drains the server's log until it exits. Returns the last errors, or the last line if there are none. */
 async function readErrors(child: Deno.ChildProcess): Promise<string> {
   let log = "";
   for await (const chunk of child.stderr) log = (log + new TextDecoder().decode(chunk)).slice(-LOG_CHARS);
-  const errors = [...log.matchAll(ERROR)].map(([, text]) => text);
-  return errors.join("; ") || (log.trimEnd().split("\n").at(-1) ?? "");
+  const summary = [...log.matchAll(ERROR)].map(([, text]) => text).join("; ");
+  if (summary !== "") return summary;
+  return log.trimEnd().split("\n").at(-1) ?? "";
 }
 
 /** Reads the status line of `postmaster.pid`, as `pg_ctl` does. */
@@ -133,13 +137,17 @@ async function launch(
   await Deno.writeTextFile(hbaFile, "local all all trust\n", { mode: 0o600 });
   await removeIfExists(join(socketDir, `.s.PGSQL.${port}.lock`));
 
+  // Recovery needs limits such as max_prepared_transactions to be as high as the primary's. If pg_control is
+  // unreadable, PostgreSQL reports that when it starts.
   const control = await readControl(dataDir);
   const minimums = control.ok ? control.value.standbyLimits : [];
   const localesAndLibraries = [...parameters].filter(([name]) => /^lc_|_preload_libraries$/.test(name));
+  // Before PostgreSQL 18, the limit on replication slots also applied to replication origins.
   const originsLimit = binaries.major < 18 ? "max_replication_slots" : "max_active_replication_origins";
   const overrides: Record<string, string | number> = { ...SETTINGS, [originsLimit]: MAX_ORIGINS };
   if (purpose === "temporary" && hasInPlaceTablespaces(binaries)) overrides.allow_in_place_tablespaces = "on";
 
+  // Later entries take precedence. All are passed as flags, which override the restored configuration files.
   const effective = {
     ...Object.fromEntries(minimums),
     ...Object.fromEntries(localesAndLibraries),
@@ -201,6 +209,7 @@ export async function startTemporaryServer(
         timeoutMs: DEFAULT_QUERY_TIMEOUT_MS,
       }),
     async stop(): Promise<void> {
+      // SIGINT requests a fast shutdown, which ends with a checkpoint.
       if (isRunning) sendSignal(child.pid, "SIGINT");
       const status = await withTimeout(exited, { clock: CLOCK, timeoutMs: STOP_TIMEOUT_MS, signal });
       signal.throwIfAborted();

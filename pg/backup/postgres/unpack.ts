@@ -6,7 +6,14 @@
  */
 import { basename, isAbsolute, join } from "node:path";
 import { forEachInParallel, nullIfMissing, nullIfSystemError, numbersBetween, syncPath } from "../../../base/mod.ts";
-import { createPrivateDir, makeDirectories, makeLocation, type Tablespace, writePieces } from "../../instance/mod.ts";
+import {
+  type BackupFile,
+  createPrivateDir,
+  makeDirectories,
+  makeLocation,
+  type Tablespace,
+  writePieces,
+} from "../../instance/mod.ts";
 import {
   ArchiveDamage,
   backupKeys,
@@ -34,7 +41,9 @@ async function placeTablespace(
 /** Finds a file that is missing or has the wrong size, as when somebody emptied a tablespace between two runs. */
 async function findChangedFile(dataDir: string, { files }: BackupManifest): Promise<string | null> {
   for (const { path, bytes } of files) {
-    if ((await nullIfMissing(Deno.stat(join(dataDir, path))))?.size !== bytes) return join(dataDir, path);
+    const file = join(dataDir, path);
+    const info = await nullIfMissing(Deno.stat(file));
+    if (info === null || info.size !== bytes) return file;
   }
   return null;
 }
@@ -52,9 +61,11 @@ async function readLayers({ store, chain }: RestorePlan, final: BackupManifest):
   const layers: Layer[] = [];
   for (const backup of chain) {
     const { parts, files } = await readManifest(store, backup);
-    const shrunk = files
-      .filter(({ path, bytes }) => (finalSizes.get(path) ?? 0) < bytes)
-      .map(({ path }) => ({ path, bytes: finalSizes.get(path) ?? 0 }));
+    const shrunk: BackupFile[] = [];
+    for (const { path, bytes } of files) {
+      const finalBytes = finalSizes.get(path) ?? 0;
+      if (finalBytes < bytes) shrunk.push({ path, bytes: finalBytes });
+    }
     layers.push({ id: backup.id, parts, shrunk });
   }
   return layers;
@@ -73,6 +84,7 @@ async function unpackLayers(
   const totalParts = layers.reduce((sum, { parts }) => sum + parts, 0);
   const advance = startProgress("Unpacking", totalParts, onProgress, resumedParts);
 
+  // The journal numbers parts across the whole chain, while each backup numbers its own from 0.
   let earlierParts = 0;
   for (const { id, parts, shrunk } of layers) {
     const remaining = numbersBetween(Math.max(0, resumedParts - earlierParts), parts);
@@ -110,9 +122,10 @@ export async function unpackBackup(
   try {
     await unpackLayers(plan.store, layers, destination, journal, resumedParts);
   } catch (error) {
-    // Save the progress only after errors that can't be the disk's. Otherwise the recent writes may be lost.
+    // After a disk error, recent writes may be lost, so the journal must not record them as finished.
     const isDiskHealthy = signal.aborted ||
       [RepositoryUnavailable, ArchiveDamage, InsufficientSpace].some((kind) => error instanceof kind);
+    // A failed save only makes the next run repeat some parts, and must not hide the original error.
     if (isDiskHealthy) await journal?.save().catch(nullIfSystemError);
     throw error;
   }

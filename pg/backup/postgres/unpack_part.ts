@@ -31,20 +31,32 @@ function evictFromPageCache(dataDir: string, { path, offset, data }: Piece): voi
   if (Deno.build.os !== "linux") return;
   const fd = openSync(join(dataDir, path), "r");
   try {
+    // The result is ignored: if the advice fails, the pages merely stay cached.
     withLibc(FADVISE, (call) => call.posix_fadvise(fd, BigInt(offset), BigInt(data.length), FADV_DONTNEED));
   } finally {
     closeSync(fd);
   }
 }
 
-/** Returns the files that it wrote to. */
+/** Drops the bytes that a later backup of the chain has truncated or deleted. */
+function clipToFinalSizes(pieces: readonly Piece[], shrunk: readonly BackupFile[]): Piece[] {
+  const finalSizes = new Map(shrunk.map(({ path, bytes }) => [path, bytes]));
+  const clipped: Piece[] = [];
+  for (const piece of pieces) {
+    const finalSize = finalSizes.get(piece.path);
+    if (finalSize === undefined) {
+      clipped.push(piece);
+    } else if (finalSize > piece.offset) {
+      clipped.push({ ...piece, data: piece.data.subarray(0, finalSize - piece.offset) });
+    }
+  }
+  return clipped;
+}
+
+/** Downloads a part, and writes its pieces (byte ranges of files). Returns the paths of the files that it wrote to. */
 export async function unpackPart(store: ObjectStore, task: UnpackTask, signal: AbortSignal): Promise<string[]> {
-  const finalSizes = new Map(task.shrunk.map(({ path, bytes }) => [path, bytes]));
   const part = await readObject(store, task.key);
-  const wanted = decodePart(part).flatMap((piece) => {
-    const bytes = (finalSizes.get(piece.path) ?? Infinity) - piece.offset;
-    return bytes > 0 ? [{ ...piece, data: piece.data.subarray(0, bytes) }] : [];
-  });
+  const wanted = clipToFinalSizes(decodePart(part), task.shrunk);
   const files = Map.groupBy(wanted, ({ path }) => path);
 
   signal.throwIfAborted();
@@ -54,6 +66,7 @@ export async function unpackPart(store: ObjectStore, task: UnpackTask, signal: A
       if (piece.data.length >= MIN_EVICTED_BYTES) evictFromPageCache(task.dataDir, piece);
     }
   }
+  // The pieces are views into `part`, so their data is unusable from here on.
   freeNow(part);
   return [...files.keys()];
 }

@@ -58,17 +58,25 @@ export class WalFeed {
 
   /** Returns a file of the archive; null if there is none. */
   async provide(name: string): Promise<Uint8Array | null> {
-    const { backup: { startLsn }, stretch: { endLsn }, wal: { history, segmentBytes } } = this.plan;
-    if (name.endsWith(".history")) {
-      const wanted = historyUpTo(history, timelineOfName(name));
-      return wanted.length > 1 ? encodeWalHistory(wanted) : null;
-    }
+    return name.endsWith(".history") ? this.#historyFile(name) : await this.#segmentFile(name);
+  }
 
+  #historyFile(name: string): Uint8Array | null {
+    const history = historyUpTo(this.plan.wal.history, timelineOfName(name));
+    // The first timeline has no history file.
+    return history.length > 1 ? encodeWalHistory(history) : null;
+  }
+
+  async #segmentFile(name: string): Promise<Uint8Array | null> {
+    const { startLsn } = this.plan.backup;
+    const { endLsn } = this.plan.stretch;
+    const { segmentBytes } = this.plan.wal;
     const segment = segmentOfName(name, segmentBytes);
     const segmentLsn = segment * segmentBytes;
-    const isArchived = segment >= segmentOf(startLsn, segmentBytes) && segmentLsn < endLsn &&
-      name === segmentFileName(this.plan.wal, segment);
-    if (!isArchived) return null;
+    const isInPlan = segment >= segmentOf(startLsn, segmentBytes) && segmentLsn < endLsn;
+    if (!isInPlan) return null;
+    // PostgreSQL may request a segment under several timelines. Only one of those files belongs to the history.
+    if (name !== segmentFileName(this.plan.wal, segment)) return null;
 
     await this.#scanThrough(segment);
     const usableEndLsn = this.#withheld?.lsn ?? this.#readableEndLsn;
@@ -84,17 +92,19 @@ export class WalFeed {
 
   /** Scans up to the end of a segment, or until something ends the WAL. */
   async #scanThrough(segment: number): Promise<void> {
-    const { backup: { startLsn }, stretch: { endLsn }, wal: { segmentBytes } } = this.plan;
+    const { backup, stretch } = this.plan;
+    const { segmentBytes } = this.plan.wal;
     while (!this.#withheld && !this.#damagedRead) {
       const next = this.#nextToScan;
       // A record that begins in the segment may have to be rewritten, which is only known once its end is read.
-      const completesRecord = next === segment + 1 && next * segmentBytes < endLsn && this.#scanner.isInNotableRecord();
+      const canLookAhead = next === segment + 1 && next * segmentBytes < stretch.endLsn;
+      const completesRecord = canLookAhead && this.#scanner.isInNotableRecord();
       if (next > segment && !completesRecord) return;
 
       const read = await this.#segments.read(next);
       if (read.damage) this.#damagedRead = read;
       for (const record of this.#scanner.scan(read.bytes, next * segmentBytes, read.endLsn)) {
-        if (record.lsn < startLsn) continue;
+        if (record.lsn < backup.startLsn) continue;
         if (await this.#prepareRecord(record) === "withhold") this.#withheld ??= record;
       }
       this.#nextToScan += 1;
@@ -106,14 +116,19 @@ export class WalFeed {
    * to the original directory, where a running node may have its files.
    */
   async #prepareRecord(record: NotableWalRecord): Promise<"replay" | "withhold"> {
-    const { kind, text: location } = record;
-    if (kind !== "create_tablespace" || location === "") return "replay";
+    const location = record.text;
+    // An empty location means an in-place tablespace, which is inside the data directory.
+    if (record.kind !== "create_tablespace" || location === "") return "replay";
     if (this.destination.purpose === "temporary") {
-      if (!location.startsWith("/") || !hasInPlaceTablespaces(this.destination.binaries)) return "withhold";
+      // A temporary instance must never write outside its own directory.
+      const canRedirect = location.startsWith("/") && hasInPlaceTablespaces(this.destination.binaries);
+      if (!canRedirect) return "withhold";
       this.#flips.push(...flipsToInPlace(record, this.plan.wal.segmentBytes));
       return "replay";
     }
 
+    // A node uses the original directory, if that already belongs to this restore or is empty. Ownership is checked
+    // first, because an interrupted replay may have filled the directory.
     if ((await tablespaceLocations(this.destination.dataDir)).includes(location)) return "replay";
     if ((await listNames(location)).length > 0) return "withhold";
     // If this fails, PostgreSQL reports the missing directory when it reaches the record.
@@ -124,9 +139,9 @@ export class WalFeed {
   /** Throws if WAL that the plan needs is damaged, or was held back because its replay would do harm. */
   requireNothingWithheld(): void {
     if (this.#withheld) {
-      const { lsn, text: location } = this.#withheld;
+      const { lsn, text } = this.#withheld;
       throw new Error(
-        `The WAL at ${formatLsn(lsn)} makes a tablespace in ${location}, where another database may have its files. ` +
+        `The WAL at ${formatLsn(lsn)} makes a tablespace in ${text}, where another database may have its files. ` +
           "Choose a time before that or after the next backup, or restore a node on which that directory is empty",
       );
     }

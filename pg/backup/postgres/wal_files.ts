@@ -23,7 +23,8 @@ import {
 /** Throws if the history of the wanted or the newest timeline is lost, which would make its WAL look absent. */
 function requireHistories({ abandoned, wal }: ArchiveContent, wanted: number | null): void {
   const newest = headOfHistory(wal.history).timeline;
-  const lost = abandoned.find(({ history, timeline }) => !history && (timeline > newest || timeline === wanted));
+  const withoutHistory = abandoned.filter(({ history }) => !history);
+  const lost = withoutHistory.find(({ timeline }) => timeline > newest || timeline === wanted);
   if (!lost) return;
   throw new ArchiveDamage(
     `The archive has WAL of timeline ${lost.timeline}, but ${historyKey(lost.timeline)} is missing or damaged. ` +
@@ -31,11 +32,13 @@ function requireHistories({ abandoned, wal }: ArchiveContent, wanted: number | n
   );
 }
 
+/** Returns a timeline's history file. Timeline 1 has none, and neither has one beyond the newest. */
 function historyFileOf(content: ArchiveContent, timeline: number): Uint8Array | null {
   requireHistories(content, null);
   if (timeline < 2 || timeline > headOfHistory(content.wal.history).timeline) return null;
   const history = content.histories.get(timeline);
-  // PostgreSQL looks for the newest timeline one number after the other, and epochs skip numbers (R17).
+  // PostgreSQL probes timeline numbers in sequence, and stops at the first without a history file. Failovers can skip
+  // numbers (R17 in docs/internals/rules.md), so those get a placeholder file.
   return new TextEncoder().encode(history ? formatWalHistory(history) : FILLER_TEXT);
 }
 
@@ -48,7 +51,7 @@ function walOfFile(content: ArchiveContent, timeline: number, segment: number): 
   return onTimeline && hasFile(onTimeline.wal) ? onTimeline.wal : null;
 }
 
-/** How far the WAL of a history is known to have reached. */
+/** How far the WAL of a history is known to have reached. A backup proves that WAL up to its end was archived. */
 function knownEndLsn({ backups }: ArchiveContent, { history, stretches }: ArchivedWal): Lsn {
   const ends = backups.map(({ endLsn, timeline }) => Math.min(endLsn, timelineEndLsn(history, timeline)));
   return Math.max(stretches.at(-1)?.endLsn ?? 0, ...ends);
@@ -65,8 +68,10 @@ async function readSegmentFile(content: ArchiveContent, timeline: number, segmen
   const stretch = wal.stretches.find(({ startLsn, endLsn }) => startLsn <= firstLsn && firstLsn < endLsn);
   const endLsn = stretch?.endLsn ?? firstLsn;
   // A recovery ends at a file that is missing or has zeros, so both must mean that nothing follows.
-  if (endLsn < firstLsn + wal.segmentBytes) {
-    if (endLsn < knownEndLsn(content, wal)) {
+  const endsRecovery = endLsn < firstLsn + wal.segmentBytes;
+  if (endsRecovery) {
+    const hasLaterWal = endLsn < knownEndLsn(content, wal);
+    if (hasLaterWal) {
       throw new ArchiveDamage(
         `The archive lacks the WAL at ${formatLsn(endLsn)}, which has expired or is lost, and goes on later. ` +
           "Begin with a later backup, or stop before that position with pgraft archive export --to",
