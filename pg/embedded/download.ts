@@ -11,7 +11,7 @@ import { EmbeddedError, type PinnedPackage } from "./packages.ts";
 /** The package has about 25 MB, which takes minutes on a slow connection. */
 const FETCH_TIMEOUT_MS = 10 * 60_000;
 /** How many lines of output an error quotes. */
-const MAX_LINES = 6;
+const MAX_QUOTED_LINES = 6;
 
 /** Prints the path of the postgres binary in Deno's cache. */
 const SCRIPT = `const { postgres } = await import(Deno.args[0]);
@@ -33,6 +33,7 @@ export async function fetchPackage(pin: PinnedPackage): Promise<string> {
     await Deno.writeTextFile(join(cwd, "deno.lock"), pin.lock);
     await Deno.writeTextFile(script, SCRIPT);
 
+    // With --frozen, Deno fails instead of updating the lock file, so only the pinned package is accepted.
     const args = ["run", "--config", config, "--frozen", "--no-prompt", "--allow-read", script, name];
     return await withDeadline(systemClock(), FETCH_TIMEOUT_MS, undefined, async (signal) => {
       const result = await runDeno(args, cwd, signal);
@@ -40,12 +41,16 @@ export async function fetchPackage(pin: PinnedPackage): Promise<string> {
         throw new EmbeddedError(`Neither deno nor npx is in PATH: install one of them to download ${specifier}`);
       }
 
-      const output = new TextDecoder().decode(result.success ? result.stdout : result.stderr).trim();
-      // The script prints `<package>/native/bin/postgres`.
-      if (result.success) return join(output, "../../..");
+      const decoder = new TextDecoder();
+      if (result.success) {
+        // The script prints `<package>/native/bin/postgres`.
+        const postgresPath = decoder.decode(result.stdout).trim();
+        return join(postgresPath, "../../..");
+      }
 
       if (signal.aborted) throw new EmbeddedError(`npm did not deliver ${specifier} within ${FETCH_TIMEOUT_MS} ms`);
-      const lastLines = output.split("\n").slice(-MAX_LINES).map((line) => line.trim()).join(" | ");
+      const stderr = decoder.decode(result.stderr).trim();
+      const lastLines = stderr.split("\n").slice(-MAX_QUOTED_LINES).map((line) => line.trim()).join(" | ");
       throw new EmbeddedError(`${specifier} could not be fetched: ${lastLines}`);
     });
   } finally {
@@ -60,6 +65,7 @@ async function runDeno(args: readonly string[], cwd: string, signal: AbortSignal
     try {
       return await new Deno.Command(command, { args: [...prefix, ...args], cwd, env, stdin: "null", signal }).output();
     } catch (error) {
+      // NotFound means that this runtime is not installed, so the next one is tried.
       if (!(error instanceof Deno.errors.NotFound)) throw error;
     }
   }

@@ -45,6 +45,7 @@ export async function provideEmbedded(
   const platform = npmPlatform();
   if (platform === null) throw new EmbeddedError(`npm has no PostgreSQL for ${Deno.build.os} on ${Deno.build.arch}`);
   const pinned = listPinnedPackages(platform);
+  // The list is sorted newest first.
   const pin = pinned.find((candidate) => major === null || candidate.major === major);
   if (!pin) {
     const available = pinned.map((candidate) => candidate.major).reverse().join(", ");
@@ -90,17 +91,26 @@ async function copyFiles(from: string, to: string): Promise<void> {
     await syncPath(copy);
   });
 
-  // npm packages cannot contain symlinks, so the package lists the ones to create, relative to its directory.
+  await createSymlinks(from, to);
+  // The directories are synced last, when all their entries exist.
+  for (const path of directories) await syncPath(join(to, path));
+}
+
+/**
+ * Creates the symlinks that the package lists, because npm packages cannot contain any. In that list, `target` is the
+ * link and `source` is the file that it points to. Both are relative to the package.
+ */
+async function createSymlinks(from: string, to: string): Promise<void> {
   const links: { source: string; target: string }[] = JSON.parse(await Deno.readTextFile(join(from, LINKS_FILE)));
   for (const { source, target } of links) {
-    if ([source, target].some((path) => isAbsolute(path) || normalize(path).startsWith(".."))) {
+    const escapesPackage = [source, target].some((path) => isAbsolute(path) || normalize(path).startsWith(".."));
+    if (escapesPackage) {
       throw new EmbeddedError(
         `The package's ${LINKS_FILE} names "${source}" and "${target}", one of which is outside of it`,
       );
     }
     await Deno.symlink(relative(dirname(target), source), join(to, target));
   }
-  for (const path of directories) await syncPath(join(to, path));
 }
 
 /** A relative path and its ancestors: `a/b` gives the empty path, `a` and `a/b`. */
@@ -109,7 +119,11 @@ function parentsOf(path: string): string[] {
   return ["", ...parts.map((_, index) => parts.slice(0, index + 1).join("/"))];
 }
 
-/** Atomically copies a package to a world-readable directory, unless the copy exists. Returns whether it copied. */
+/**
+ * Atomically copies a package to a world-readable directory, unless the copy exists. Returns whether it copied.
+ *
+ * @param fetch Returns the package's directory. It is called only if a copy is needed.
+ */
 export async function copyPackage(destination: string, fetch: () => Promise<string>): Promise<boolean> {
   if (await pathExists(destination)) return false;
   const from = await fetch();
@@ -130,6 +144,7 @@ export async function copyPackage(destination: string, fetch: () => Promise<stri
   }
 }
 
+/** Deletes the partial copies that crashed processes have left next to `destination`. */
 async function removeStaleDrafts(destination: string): Promise<void> {
   const parent = dirname(destination);
   for (const name of await listNames(parent)) {
@@ -139,7 +154,7 @@ async function removeStaleDrafts(destination: string): Promise<void> {
     // Another process may have renamed its draft by now.
     const stat = await nullIfMissing(Deno.stat(path));
     if (stat === null) continue;
-    const ageMs = Date.now() - (stat.mtime?.getTime() ?? 0);
-    if (ageMs >= OLD_DRAFT_MS) await removeIfExists(path);
+    const isStale = stat.mtime === null || Date.now() - stat.mtime.getTime() >= OLD_DRAFT_MS;
+    if (isStale) await removeIfExists(path);
   }
 }

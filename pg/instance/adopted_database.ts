@@ -15,13 +15,20 @@ import { runSingleUserMode, singleUserOutput } from "./single_user.ts";
 /** The limit on databases to check; each needs its own start. */
 const MAX_CHECKED_DATABASES = 20;
 
-/** A stopped database that is being adopted. */
+// Single-user mode ends a statement at a newline, so these must not contain one.
+const LIST_DATABASES =
+  "SELECT datname FROM pg_catalog.pg_database WHERE datallowconn AND NOT datistemplate ORDER BY oid";
+const IS_PUBLIC_WRITABLE = "SELECT pg_catalog.has_schema_privilege('public', oid, 'CREATE') AS open " +
+  "FROM pg_catalog.pg_namespace WHERE nspname = 'public'";
+
+/** A stopped database that is being adopted, that is, brought under pgraft's management. */
 export class AdoptedDatabase {
   constructor(private readonly data: DataDir, private readonly files: ConfigFiles) {}
 
   /** Throws unless the agent will be able to log in as the configured superuser. */
   async requireSuperuser(): Promise<void> {
-    const { path, options: { superuser } } = this.data;
+    const { path } = this.data;
+    const { superuser } = this.data.options;
     if (!await this.#hasRole(`rolname = ${quoteLiteral(superuser)} and rolsuper and rolcanlogin`)) {
       throw new InstanceError(
         "bad_setting",
@@ -42,14 +49,10 @@ export class AdoptedDatabase {
    * older. With the default `search_path` a superuser may then run any user's code.
    */
   async warnOfWritablePublic(): Promise<void> {
-    const listed = await this.#runSingleUser([
-      "SELECT datname FROM pg_catalog.pg_database WHERE datallowconn AND NOT datistemplate ORDER BY oid",
-    ]);
+    const listed = await this.#runSingleUser([LIST_DATABASES]);
     for (const [, name] of listed.matchAll(/datname = "(.*)"\t/g).take(MAX_CHECKED_DATABASES)) {
       // This is only a warning, so a database that cannot be opened is skipped.
-      const output = await this.#runSingleUser([
-        "SELECT pg_catalog.has_schema_privilege('public', oid, 'CREATE') AS open FROM pg_catalog.pg_namespace WHERE nspname = 'public'",
-      ], name).catch(nullIf(InstanceError));
+      const output = await this.#runSingleUser([IS_PUBLIC_WRITABLE], name).catch(nullIf(InstanceError));
       if (!output?.includes('open = "t"')) continue;
       this.data.options.log(
         "warning",
@@ -58,6 +61,7 @@ export class AdoptedDatabase {
     }
   }
 
+  /** Whether exactly one role matches. `condition` is raw SQL, so the caller must quote its values. */
   async #hasRole(condition: string): Promise<boolean> {
     const output = await this.#runSingleUser([
       `SELECT pg_catalog.count(*) AS found FROM pg_catalog.pg_roles WHERE ${condition}`,

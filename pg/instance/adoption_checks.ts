@@ -46,12 +46,13 @@ export async function listAdoptionProblems(
   return await settingProblems(options, dataDir);
 }
 
+/** Checks the owner and the permissions, without which PostgreSQL refuses to start. */
 async function ownerProblem(dataDir: string): Promise<string | null> {
   const { uid, mode } = await Deno.stat(dataDir);
   if (uid !== Deno.uid()) {
     return `"${dataDir}" belongs to user ${uid}, and PostgreSQL would run as ${currentUserAndGroup().user}: set os_user in [postgresql], or chown -R the directory`;
   }
-  const isExposed = ((mode ?? 0) & FORBIDDEN_MODE_BITS) !== 0;
+  const isExposed = mode !== null && (mode & FORBIDDEN_MODE_BITS) !== 0;
   return isExposed ? `"${dataDir}" can be entered by others: chmod 0700 it` : null;
 }
 
@@ -79,6 +80,7 @@ async function stateProblem(dataDir: string, { controlState }: PresentData, resu
   if (controlState === "shut down in recovery") {
     return `"${dataDir}" is a standby's: adopt its primary's, or promote it and stop it in order`;
   }
+  // An interrupted adoption has passed this check before, and may itself have crashed in single-user mode.
   if (controlState === "shut down" || resumes) return null;
   return `PostgreSQL was not stopped in order in "${dataDir}" (it was left "${controlState}"): start it, and stop it with pg_ctl stop -m fast`;
 }
@@ -89,13 +91,15 @@ async function settingProblems(options: InstanceOptions, dataDir: string): Promi
   const { code, stdout, stderr } = await showSetting(options.binaries, dataDir, "data_directory");
   if (code !== 0) return [`"${dataDir}/postgresql.conf" cannot be read: ${lastLines(stderr)}. Correct the file`];
 
-  const redirected = stdout.trim();
-  if (redirected !== dataDir && redirected !== options.dataDir) {
+  // The setting may name this directory by its resolved path, or through a symlink as pgraft is configured to.
+  const configuredDir = stdout.trim();
+  if (configuredDir !== dataDir && configuredDir !== options.dataDir) {
     return [
-      `"${dataDir}/postgresql.conf" leads to another data_directory, "${redirected}": take that line out, or adopt the other one`,
+      `"${dataDir}/postgresql.conf" leads to another data_directory, "${configuredDir}": take that line out, or adopt the other one`,
     ];
   }
 
+  // The file has just been parsed successfully, so empty output is taken to mean that a setting is unset.
   const values = await Promise.all(
     RECOVERY_TARGET_SETTINGS.map((name) => showSetting(options.binaries, dataDir, name)),
   );

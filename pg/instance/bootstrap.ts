@@ -1,6 +1,9 @@
 /**
  * Gives a cluster its first data directory, with initdb or by adopting an existing one. Either way the result starts as
- * a standby that rejects clients (R25), and becomes primary only through a grant.
+ * a *closed* standby, one whose pg_hba.conf rejects clients. It becomes primary only when the cluster appoints it, so a
+ * start outside pgraft cannot create a second writable server (R25).
+ *
+ * R and T numbers refer to docs/internals/rules.md.
  *
  * @module
  */
@@ -47,30 +50,17 @@ export class Bootstrap {
     { firstContent = NO_CONTENT, signal = new AbortController().signal }: InitializeOptions = {},
   ): Promise<{ readonly systemId: string }> {
     const data = this.data;
-    const { binaries, replicationUser } = data.options;
     return data.install(async (staging) => {
       await initdb(data, firstContent, signal);
       await this.#refuseBadRules(staging);
-      // Run with the configured limits. They replace initdb's in pg_control, which would count as a minimum (T30).
-      const limits = this.files.parameters.loweredSettings;
-      const result = await runSingleUserMode(
-        binaries,
-        staging,
-        [...groupStatements(replicationUser, { exists: false }), "CHECKPOINT"],
-        limits,
-      );
-      singleUserOutput(
-        result,
-        `Creating the role "${replicationUser}"`,
-        "Nothing was left behind; mend that and start again",
-      );
+      await this.#createMemberGroup(staging);
 
       // Remove initdb's sample files, so that they are not backed up as the user's.
       await removeIfExists(join(staging, "pg_hba.conf"));
       await removeIfExists(join(staging, "pg_ident.conf"));
       await this.files.writeClosed(staging);
 
-      // This must precede standby.signal. It is the only time that the server is writable without a grant.
+      // This needs a writable server, so it must precede standby.signal. That server listens only on a private socket.
       await createBootstrapContent(data, firstContent, signal);
       await writeStandbySignal(staging);
       await syncPath(staging);
@@ -83,7 +73,23 @@ export class Bootstrap {
     });
   }
 
-  /** Throws if the pg_hba rules are invalid, because no client could log in to the new database. */
+  /** Creates the group of the members' replication roles in a new database. */
+  async #createMemberGroup(staging: string): Promise<void> {
+    const { binaries, replicationUser } = this.data.options;
+    // A standby's limits, such as max_connections, must be at least those in pg_control (T30). Running with the
+    // configured values replaces initdb's there, which may be higher.
+    const limits = this.files.parameters.loweredSettings;
+    const statements = [...groupStatements(replicationUser, { exists: false }), "CHECKPOINT"];
+    const result = await runSingleUserMode(binaries, staging, statements, limits);
+    // This throws if a statement has failed. The output is not needed.
+    singleUserOutput(
+      result,
+      `Creating the role "${replicationUser}"`,
+      "Nothing was left behind; mend that and start again",
+    );
+  }
+
+  /** Throws if the pg_hba rules have an error that would keep all clients from logging in. */
   async #refuseBadRules(templateDir: string): Promise<void> {
     const fault = await this.files.validateWantedRules(templateDir);
     if (!fault?.blocksAllClients) return;

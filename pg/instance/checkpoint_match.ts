@@ -10,7 +10,7 @@ import type { DataDir } from "./host/data_dir.ts";
 import { postgresPidsIn } from "./host/processes.ts";
 import type { Wal } from "./wal/wal.ts";
 
-/** A checkpoint record, with the header of a page that it may cross. */
+/** An upper bound on the size of a checkpoint record, with the header of a page that it may cross. */
 const MAX_CHECKPOINT_BYTES = 192;
 
 /**
@@ -24,11 +24,14 @@ export async function findCheckpointMismatch(data: DataDir, wal: Wal, end: Shutd
   if (state.kind === "empty") return "it is empty";
   if (state.kind === "unusable") return state.reason;
   if (state.systemId !== end.systemId) return "it holds another database";
-  if (state.controlState !== "shut down in recovery" || !await pathExists(data.file("standby.signal"))) {
+  const isCleanStandby = state.controlState === "shut down in recovery" &&
+    await pathExists(data.file("standby.signal"));
+  if (!isCleanStandby) {
     return "it is not a standby that was shut down cleanly";
   }
 
-  // The first primary takes the next number, so a stray history file could pass for its timeline (T27).
+  // The next promotion takes the following timeline ID. If this standby already had a history file with that ID,
+  // PostgreSQL would mistake two different timelines for one (T27 in docs/internals/rules.md).
   const newest = await wal.newestTimeline();
   if (state.timeline !== end.timeline || newest !== end.timeline) {
     return `it is on timeline ${state.timeline} and knows ${newest}, and the primary is on ${end.timeline}`;
@@ -37,6 +40,7 @@ export async function findCheckpointMismatch(data: DataDir, wal: Wal, end: Shutd
     const actual = formatLsn(state.checkpointLsn);
     return `its last checkpoint is at ${actual}, and the primary's at ${formatLsn(end.checkpointLsn)}`;
   }
+  // `checkpointLsn` is the start of the record, whereas replaying it may move the minimum recovery point to its end.
   if (state.minRecoveryLsn > end.checkpointLsn + MAX_CHECKPOINT_BYTES) {
     return "it has replayed WAL after the primary's last checkpoint";
   }

@@ -2,6 +2,8 @@
  * Ejection: converts a stopped node's data directory to a standalone PostgreSQL that no longer needs pgraft. It needs
  * no quorum and no SQL connection, so it also serves as the last resort for a broken cluster.
  *
+ * R and T numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import { join } from "node:path";
@@ -54,18 +56,22 @@ export interface EjectionOptions extends EjectRecoveryOptions {
  */
 export async function ejectDataDir(instance: Instance, options: EjectionOptions): Promise<void> {
   const { data, files } = instance;
-  // The guard of a killed agent would interrupt the clean shutdown, unless it finds another token (R8).
+  // A killed agent leaves a guard process that stops PostgreSQL after a grace period (R8). It would interrupt the clean
+  // shutdown, unless this file tells it that another process has taken over.
   await writeDurably(join(data.runDir, GUARD_TAKEOVER_FILE), `${RECOVERY_NAME}\n`);
   await instance.stop("fast");
   await files.prepare();
+
   const parameters = await fitToSlots(data, await chooseParameters(instance, options));
   const rules = await chooseRules(instance, options);
   await writePlainSettings(data, { ...await files.parameters.withStandbyLimits(), parameters }, { mayArchive: true });
-  if ((await data.control())?.controlState !== "shut down") await endRecovery(instance, options);
+  const isCleanPrimary = (await data.control())?.controlState === "shut down";
+  if (!isCleanPrimary) await endRecovery(instance, options);
 
-  // Write the settings again, because the replayed WAL may have raised the limits in pg_control (T30).
+  // Write the settings again, because the replayed WAL may have raised limits such as max_connections (T30).
   const mayArchive = await mayKeepArchiving(data, options);
   await writePlainSettings(data, { ...await files.parameters.withStandbyLimits(), parameters }, { mayArchive });
+  // Fillers are placeholder history files, which made the recovery skip timeline IDs (R17).
   await instance.wal.removeFillerHistory();
   await dropOwnSlots(data);
   await writePlainRules(data, rules);
@@ -92,16 +98,23 @@ async function chooseParameters(
 async function fitToSlots(data: DataDir, configured: ReadonlyMap<string, string>): Promise<Map<string, string>> {
   const parameters = new Map(configured);
   const names = await listNames(data.file("pg_replslot"));
-  const slots = Math.max(names.length, Number(configured.get("max_replication_slots") ?? 0));
+  const configuredSlots = configured.get("max_replication_slots");
+  const slots = configuredSlots === undefined ? names.length : Math.max(names.length, Number(configuredSlots));
   for (const name of names) {
-    const state = await nullIfMissing(Deno.readFile(data.file(`pg_replslot/${name}/state`)));
-    const isLogical = state?.subarray(SLOT_DATABASE_OID.start, SLOT_DATABASE_OID.end).some((byte) => byte !== 0);
-    if (isLogical) parameters.set("wal_level", "logical");
+    if (await isLogicalSlot(data, name)) parameters.set("wal_level", "logical");
   }
   return parameters.set("max_replication_slots", String(slots));
 }
 
-/** The cluster's rules if they pass validation. After any failure, which is reported, the last accepted ones. */
+/** Reads a slot's type from its state file, because the server is stopped. False if that file is missing. */
+async function isLogicalSlot(data: DataDir, name: string): Promise<boolean> {
+  const state = await nullIfMissing(Deno.readFile(data.file(`pg_replslot/${name}/state`)));
+  if (state === null) return false;
+  const databaseOid = state.subarray(SLOT_DATABASE_OID.start, SLOT_DATABASE_OID.end);
+  return databaseOid.some((byte) => byte !== 0);
+}
+
+/** The cluster's pg_hba rules if they pass validation. After any failure, which is reported, the last valid ones. */
 async function chooseRules({ files }: Instance, { config, note }: EjectionOptions): Promise<readonly NamedHbaRule[]> {
   if (config !== null) {
     const fault = await files.checkRules(config.hba).catch(messageOf);
@@ -115,7 +128,9 @@ async function chooseRules({ files }: Instance, { config, note }: EjectionOption
 /** Whether `archive_command` may stay. The ejected server must not write to the cluster's backup repository. */
 async function mayKeepArchiving(data: DataDir, { backupTarget, note }: EjectionOptions): Promise<boolean> {
   if (backupTarget === null) return true;
-  const repository = new RegExp(`${RegExp.escape(backupTarget.replace(/\/+$/, ""))}(?![\\w.-])`);
+  // For the target /backups/a, this matches /backups/a/wal but not /backups/a2.
+  const target = backupTarget.replace(/\/+$/, "");
+  const repository = new RegExp(`${RegExp.escape(target)}(?![\\w.-])`);
   if (!repository.test(await readSetting(data, "archive_command"))) return true;
   await note("archive_command names the cluster's backup target, so archiving is turned off");
   return false;

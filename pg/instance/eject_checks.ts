@@ -1,6 +1,6 @@
 /**
- * The preflight checks of an ejection. They modify nothing, and reject a data directory that is in use, or that an
- * interrupted clone, rewind or upgrade has left inconsistent.
+ * The preflight checks of an ejection, which converts a node to a standalone PostgreSQL. They modify nothing, and
+ * reject a data directory that is in use, or that an interrupted clone, rewind or upgrade has left inconsistent.
  *
  * @module
  */
@@ -20,6 +20,7 @@ const OTHER_NODE_HINT = "eject the copy of another node";
 /** A data directory that has passed the checks. */
 export interface EjectableDataDir {
   readonly systemId: string;
+  /** Where its WAL ends. */
   readonly end: FoundWalEnd;
   /** False for a primary that has shut down cleanly. */
   readonly needsRecovery: boolean;
@@ -43,10 +44,12 @@ export async function whyUnfinished(path: string): Promise<string | null> {
 
 /** What the operator can do about an unfinished staging directory. That depends on where the previous data is. */
 async function recoveryHint(path: string, staging: string): Promise<string> {
+  // The previous data is still in place.
   if (await pathExists(join(path, CONTROL_FILE))) {
     return `${OTHER_NODE_HINT}, or remove "${staging}" to eject the data from before it`;
   }
 
+  // The swap was interrupted: the previous data was moved aside, but the new data was not moved in.
   const { replaced } = siblingsOf(path);
   if (!await pathExists(path) && await pathExists(replaced)) {
     return `${OTHER_NODE_HINT}, or remove "${staging}" and rename "${replaced}" to "${path}" to eject the data from before it`;
@@ -74,6 +77,7 @@ export async function checkEjection(
     throw refusal(`pgraft has never run the database in "${path}": start it as it is`);
   }
 
+  // A server left by an interrupted ejection is tolerated, because the next ejection begins by stopping it.
   const running = listTitles(path);
   const isEarlierEjection = running.some(({ title }) => title.includes(RECOVERY_NAME));
   if (running.length > 0 && !isEarlierEjection) {
@@ -114,6 +118,7 @@ function refusal(message: string): InstanceError {
 /** Whether recovery has yet to reach the end of the base backup or rewind that the directory came from. */
 async function isRecoveringBackup(data: DataDir): Promise<boolean> {
   if (await pathExists(data.file("backup_label"))) return true;
+  // Recovery renames backup_label when it starts. From then on, pg_control tracks the backup until its end is replayed.
   const control = await data.control();
   return control !== null && control.backupStartLsn !== 0;
 }

@@ -2,6 +2,8 @@
  * The step of an ejection that turns a standby, or a crashed primary, into a cleanly stopped primary. It uses only
  * files and signals, so it works even if nobody can log in.
  *
+ * R numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import { join } from "node:path";
@@ -10,16 +12,16 @@ import { runCommand, settingFlags } from "./host/subprocess.ts";
 import { writeStandbySignal } from "./host/data_dir.ts";
 import { writeDurably } from "./host/disk.ts";
 import { InstanceError } from "./host/errors.ts";
-import { pollFor } from "./host/polling.ts";
+import { holdsWithin } from "./host/polling.ts";
 import type { Instance } from "./instance.ts";
 import type { FoundWalEnd } from "./wal/wal.ts";
 
-/** Recovery takes as long as the WAL is. One that runs for a week is considered stuck. */
+/** Recovery time grows with the amount of WAL, so only a recovery that runs for a week is considered stuck. */
 const RECOVERY_TIMEOUT_MS = 7 * 24 * 3_600_000;
 const RECOVERY_POLL_MS = 20;
 /** The recovering server's `cluster_name`. A later attempt recognizes an orphaned server by it in process titles. */
 export const RECOVERY_NAME = "pgraft_eject";
-/** The output goes to a file, so that the server does not depend on this process. */
+/** Runs a command with its output appended to the file `$1`, so that the server does not depend on this process. */
 const RUN_SCRIPT = 'log=$1; shift; exec "$@" </dev/null >>"$log" 2>&1';
 
 /**
@@ -47,7 +49,7 @@ const RECOVERY_SETTINGS = {
 
 /** What the recovery needs from its caller. */
 export interface EjectRecoveryOptions {
-  /** The highest timeline that the cluster has granted. */
+  /** The highest timeline that the cluster has assigned to a primary. */
   readonly newestTimeline: number;
   /** Receives each message for the operator. */
   readonly note: (line: string) => Promise<void>;
@@ -65,17 +67,20 @@ export async function endRecovery(instance: Instance, { newestTimeline, note }: 
   const end = await scanToWalEnd(instance);
   const timeline = Math.max(newestTimeline, end.timeline, await wal.newestTimeline()) + 1;
   await note(`Replaying the WAL up to ${formatLsn(end.lsn)}; PostgreSQL logs to ${serverLog.path}`);
-  const followed = await timelineToFollow(instance, end);
+  const targetTimeline = await timelineToFollow(instance, end);
   await serverLog.open();
+  // PostgreSQL takes the first timeline ID without a history file. Placeholder files make it skip the cluster's IDs, so
+  // that this server's WAL is never mistaken for the cluster's.
   await wal.createFillerHistory(timeline);
   await writeDurably(data.file("recovery.signal"), "");
   try {
     await removeIfExists(data.file("standby.signal"));
-    await runRecovery(instance, followed);
+    await runRecovery(instance, targetTimeline);
   } finally {
     await writeStandbySignal(data.path);
   }
 
+  // Success is judged by the files: the new timeline has a history file, and pg_control shows a clean shutdown.
   const fork = await wal.history(timeline);
   if (fork === null || (await data.control())?.controlState !== "shut down") {
     throw new InstanceError(
@@ -87,7 +92,7 @@ export async function endRecovery(instance: Instance, { newestTimeline, note }: 
   await note(`Warning: recovery has ended early, at ${formatLsn(fork.switchLsn)}, so later commits are missing`);
 }
 
-/** Reads the WAL from the last checkpoint to its end. */
+/** Reads the WAL from the last checkpoint to its end. `findWalEnd()` works in steps, so it is called until done. */
 export async function scanToWalEnd({ wal }: Instance): Promise<FoundWalEnd> {
   wal.forgetSearch();
   for (;;) {
@@ -96,23 +101,28 @@ export async function scanToWalEnd({ wal }: Instance): Promise<FoundWalEnd> {
   }
 }
 
-/** The timeline of the last record. An interrupted promotion may have left a segment without its history file. */
+/**
+ * Chooses `recovery_target_timeline`: normally the timeline of the last record. An interrupted promotion may have left
+ * a segment without its history file, so this takes the newest timeline that has one, or else the one in pg_control.
+ */
 async function timelineToFollow({ data, wal }: Instance, end: FoundWalEnd): Promise<number | "current"> {
   const { timeline, minRecoveryTimeline } = present(await data.control(), "the pg_control of a whole copy");
-  for (let candidate = end.timeline; candidate > Math.max(timeline, minRecoveryTimeline); candidate--) {
+  const currentTimeline = Math.max(timeline, minRecoveryTimeline);
+  for (let candidate = end.timeline; candidate > currentTimeline; candidate--) {
     if (await wal.history(candidate) !== null) return candidate;
   }
   return "current";
 }
 
 /** Starts the server, and shuts it down once recovery has finished. Resolves when it has exited, for any reason. */
-async function runRecovery({ data, processes, serverLog }: Instance, followed: number | "current"): Promise<void> {
+async function runRecovery(instance: Instance, targetTimeline: number | "current"): Promise<void> {
+  const { data, serverLog } = instance;
   const hbaFile = join(data.runDir, "eject_hba.conf");
   await writeDurably(hbaFile, "local all all reject\n");
   const flags = settingFlags(Object.entries({
     ...RECOVERY_SETTINGS,
     ...await data.recoverySettings(),
-    recovery_target_timeline: followed,
+    recovery_target_timeline: targetTimeline,
     hba_file: hbaFile,
     unix_socket_directories: `"${data.socketDir}"`,
   }));
@@ -123,17 +133,25 @@ async function runRecovery({ data, processes, serverLog }: Instance, followed: n
   }).finally(() => {
     hasExited = true;
   });
-  const stopWhenReady = pollFor(RECOVERY_TIMEOUT_MS, async () => {
-    if (hasExited) return true;
-    const postmaster = await processes.postmaster();
-    if (postmaster === null) return null;
-
-    // In either state the server has read its signal files, so standby.signal can be restored (R25).
-    const status = await processes.status(postmaster.pid);
-    if (status === "standby" || status === "ready") await writeStandbySignal(data.path);
-    if (status !== "ready") return null;
-    sendSignal(postmaster.pid, "SIGINT");
-    return true;
-  }, RECOVERY_POLL_MS);
+  // The result of the polling is not needed, because the command has the same timeout.
+  const stopWhenReady = holdsWithin(
+    RECOVERY_TIMEOUT_MS,
+    () => hasExited || stopIfRecovered(instance),
+    RECOVERY_POLL_MS,
+  );
   await Promise.all([exited, stopWhenReady]);
+}
+
+/** Requests a fast shutdown if recovery has finished, and returns whether it did. Also restores standby.signal. */
+async function stopIfRecovered({ data, processes }: Instance): Promise<boolean> {
+  const postmaster = await processes.postmaster();
+  if (postmaster === null) return false;
+
+  // Restore the file as early as possible, so that a start after a crash yields a standby again (R25).
+  const status = await processes.status(postmaster.pid);
+  const hasReadSignalFiles = status === "standby" || status === "ready";
+  if (hasReadSignalFiles) await writeStandbySignal(data.path);
+  if (status !== "ready") return false;
+  sendSignal(postmaster.pid, "SIGINT");
+  return true;
 }

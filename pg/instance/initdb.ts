@@ -12,15 +12,17 @@ import type { BootstrapContent } from "./initial_content.ts";
 
 const INITDB_TIMEOUT_MS = 120_000;
 /** These collate the same on every machine and libc version, so that indexes stay valid wherever data is copied. */
-const LOCALES: readonly string[] = ["C.UTF-8", "C"];
+const DEFAULT_LOCALES: readonly string[] = ["C.UTF-8", "C"];
 
 /** Runs initdb in the staging directory. Without a requested locale, it uses the first default that the host has. */
 export async function initdb(
   data: DataDir,
-  { superuserPassword, locale: requestedLocale, initdbOptions }: BootstrapContent,
+  content: BootstrapContent,
   signal: AbortSignal,
 ): Promise<void> {
-  const { staging, options: { superuser } } = data;
+  const { superuserPassword, initdbOptions } = content;
+  const { staging } = data;
+  const { superuser } = data.options;
   const passwordFile = join(data.runDir, "initdb.password");
   const args = [
     "-D",
@@ -35,8 +37,9 @@ export async function initdb(
   if (superuserPassword !== null) args.push(`--pwfile=${passwordFile}`);
   try {
     if (superuserPassword !== null) await writeDurably(passwordFile, `${superuserPassword}\n`);
-    const locales = requestedLocale === null ? LOCALES : [requestedLocale];
+    const locales = content.locale === null ? DEFAULT_LOCALES : [content.locale];
     for (const locale of locales) {
+      // initdb needs an empty directory, and an earlier attempt may have left files.
       await destroyPath(staging, { kind: "scratch" });
       await createPrivateDir(staging);
       const result = await data.run("initdb", [...args, `--locale=${locale}`], {

@@ -26,14 +26,15 @@ export interface BootstrapContent {
   readonly superuserPassword: string | null;
   /** A role that may log in. */
   readonly user: { readonly name: string; readonly password: string | null } | null;
-  /** A database, owned by that role. */
+  /** A database, owned by `user` if there is one. */
   readonly database: string | null;
-  /** Runs in that database, or in `postgres`, in one transaction. */
+  /** A script that runs as one transaction in `database`, or else in `postgres`. `path` is only used in messages. */
   readonly sql: { readonly path: string; readonly text: string } | null;
-  /** Runs last, with libpq's variables set for that database. */
+  /** An executable that runs last, with libpq's environment variables set for the same database as `sql`. */
   readonly program: string | null;
 }
 
+/** Requests nothing beyond what initdb creates. */
 export const NO_CONTENT: BootstrapContent = {
   locale: null,
   initdbOptions: [],
@@ -74,6 +75,7 @@ export async function createBootstrapContent(
   if (result.code !== 0) throw commandFailed("Filling the new database", result, RETRY_HINT);
 }
 
+/** Creates the role and the database, and runs the script. CREATE DATABASE cannot share a transaction with the rest. */
 async function runStatements(data: DataDir, { user, database, sql }: BootstrapContent): Promise<void> {
   const create = (what: string, statement: string): Promise<void> =>
     runScript(data, "postgres", statement, STATEMENT_TIMEOUT_MS, (why) => `${what} failed: ${why}; ${RETRY_HINT}`);
@@ -101,7 +103,7 @@ async function runProgram(
 ): Promise<void> {
   const env = {
     ...Deno.env.toObject(),
-    // Undoes the C locale of PostgreSQL's own programs.
+    // Overrides the C locale that `runCommand()` sets for PostgreSQL's own programs.
     LC_ALL: Deno.env.get("LC_ALL") ?? "",
     PGDATA: staging,
     PGHOST: socketDir,

@@ -5,6 +5,11 @@
  * One invariant shapes all of them (R25): `standby.signal` is restored as soon as PostgreSQL has read or removed it,
  * even on a primary. So a start outside pgraft yields a standby that rejects clients, never a second primary.
  *
+ * The *limits* are the settings, such as max_connections, that a hot standby needs at least as high as its primary
+ * (T30). pg_control records the primary's values.
+ *
+ * R and T numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import { type Lsn, removeIfExists, sendSignal } from "../../base/mod.ts";
@@ -46,16 +51,20 @@ const MAX_CONFIG_REPAIRS = 5;
 
 /** PostgreSQL's own tools poll ten times a second, which is too slow (T24). */
 const PROMOTE_POLL_MS = 4;
-/** Returns a row if the last checkpoint is on the timeline that the primary is writing. */
+/**
+ * Returns a row if the last checkpoint is on the timeline that the primary is writing. That timeline is the first eight
+ * hex digits of the current WAL file's name.
+ */
 const ON_OWN_TIMELINE = `
 select from pg_catalog.pg_control_checkpoint()
-where pg_catalog.lpad(pg_catalog.upper(pg_catalog.to_hex(timeline_id)), 8, '0') = pg_catalog.substr(pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_lsn()), 1, 8)`;
+where pg_catalog.lpad(pg_catalog.upper(pg_catalog.to_hex(timeline_id)), 8, '0')
+    = pg_catalog.substr(pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_lsn()), 1, 8)`;
 
 /** How to start a standby. */
 interface StartOptions extends Partial<Timeout> {
   /** Whether `hot_standby` is off. Recovery then needs no more locks or other memory than that of a plain server. */
   readonly isWarm?: boolean;
-  /** Ends the wait before the server answers, which may take WAL that it does not have yet. */
+  /** Polled during the start; true ends the wait early. A standby may need more WAL before it accepts connections. */
   readonly isDone?: () => boolean;
 }
 
@@ -127,7 +136,7 @@ export class Instance {
     return this.connections.open(options);
   }
 
-  /** Calls `listener` when the server closes a connection, as it does when it exits. */
+  /** Calls `listener` when the server closes a connection, as it does when it exits. Replaces any earlier listener. */
   onConnectionLost(listener: () => void): void {
     this.connections.onLost = listener;
   }
@@ -165,8 +174,8 @@ export class Instance {
   }
 
   /**
-   * Starts a server that has shut down cleanly as a primary, without recovery, and resolves when it answers (R42). Only
-   * a standby must match the limits in pg_control, so this start also lowers them (T30).
+   * Starts a cleanly stopped primary without recovery, which preserves its unlogged tables (R42). Resolves when it
+   * accepts connections. Only a standby must match the limits in pg_control, so this start can also lower them.
    */
   async startAsPrimary({ timeoutMs }: Timeout): Promise<void> {
     const { data, files } = this;
@@ -230,7 +239,7 @@ export class Instance {
       `since the new ones are wrong at ${withoutPasswords(status.fault)}: correct the rule`;
   }
 
-  /** Restores the closed default files and standby.signal after an outside edit or promotion (R25). */
+  /** Restores standby.signal and the default files that reject clients, after an outside edit or promotion (R25). */
   async keepClosed(): Promise<void> {
     await this.#launcher.forgetCommandLine();
     // Renewed certificates need a reload.
@@ -247,8 +256,11 @@ export class Instance {
   }
 
   /**
-   * Promotes, and resolves when the server takes writes and `meanwhile` is done (R19). It uses a file and a signal,
-   * because only the promotion releases the locks of the old primary's transactions (R37).
+   * Promotes, and resolves when the server accepts writes and `meanwhile`, which runs concurrently, is done. Safe to
+   * repeat. The caller must already have set the synchronous standbys and locked clients out (R19).
+   *
+   * It uses a file and a signal instead of SQL: a replayed lock of the old primary may block every login, and only the
+   * promotion releases it (R37).
    */
   async promote({ timeoutMs, meanwhile }: Timeout & { readonly meanwhile?: () => Promise<void> }): Promise<void> {
     const pid = await this.processes.requirePid();
@@ -270,6 +282,7 @@ export class Instance {
   async #waitUntilPromoted(pid: number, timeoutMs: number): Promise<void> {
     const isPrimary = await holdsWithin(timeoutMs, async () => {
       if (this.processes.has(pid)) return await this.#isPromoted(pid);
+      // The server has exited, possibly after removing standby.signal.
       await writeStandbySignal(this.data.path);
       const errors = await this.serverLog.tail(faultLines);
       throw new InstanceError(
@@ -287,18 +300,20 @@ export class Instance {
   }
 
   /**
-   * Promotes by a restart without hot standby, which needs no more than a plain recovery does (T44). With `lowers`, the
-   * limits are the configured ones, even below those in pg_control (T30): the new WAL carries them to the standbys. The
-   * files keep the old values until the end, so a start after a crash still works.
+   * Promotes to `timeline` by a restart without hot standby. A hot standby takes the locks of prepared transactions
+   * twice when it promotes, and exits if they do not fit (T44).
    *
-   * It is an archive recovery with an empty archive, which finishes at the end of `pg_wal`. A standby would not
-   * do, because without hot standby it refuses to start with a logical slot. PostgreSQL reads its signal files once, so
-   * `standby.signal` is absent only for the start. Meanwhile any other start fails for lack of a `restore_command` (R25).
+   * With `lowers`, the server uses the configured limits even if they are below those in pg_control, and its WAL
+   * carries them to the standbys. The files keep the old values until the end, so a start after a crash still works.
+   *
+   * The restart is an archive recovery with an empty archive, which finishes at the end of `pg_wal`. Standby mode is
+   * not an option, because without hot standby it refuses to start with a logical slot. `standby.signal` is absent only
+   * until PostgreSQL has read its signal files. Meanwhile any other start fails for lack of a `restore_command` (R25).
    */
   async promoteWithoutHotStandby(
     { timeline, lowers, timeoutMs }: Timeout & { readonly timeline: number; readonly lowers: boolean },
   ): Promise<void> {
-    const { data, files, wal, processes } = this;
+    const { data, files, wal } = this;
     await this.stop("fast");
     await this.#launcher.prepare();
     const baseSettings = lowers
@@ -308,18 +323,18 @@ export class Instance {
       ...baseSettings,
       ["hot_standby", "off"],
       ["restore_command", "exit 1"],
-      // Name the timeline, because "latest" would select one of the fillers created below (R17).
+      // Name the timeline, because "latest" would select one of the placeholder history files created below.
       ["recovery_target_timeline", await wal.newestTimeline()],
     ]);
+    // PostgreSQL takes the first timeline ID without a history file, so fill the gap below `timeline` (R17).
     await wal.createFillerHistory(timeline);
     await writeDurably(data.file("recovery.signal"), "");
     let pid: number;
     try {
       await removeIfExists(data.file("standby.signal"));
       pid = await this.#launcher.launch(settings);
-      const hasReadSignalFiles = async (): Promise<boolean> =>
-        ["standby", "ready"].includes(await processes.status(pid) ?? "");
-      await holdsWithin(timeoutMs, async () => processHasExited(pid) || await hasReadSignalFiles());
+      // An exit or a server that is stuck is reported by waitUntilReady() below.
+      await holdsWithin(timeoutMs, async () => processHasExited(pid) || await this.#hasReadSignalFiles(pid));
     } finally {
       await writeStandbySignal(data.path);
     }
@@ -327,12 +342,20 @@ export class Instance {
     await files.parameters.write();
   }
 
-  /** Commits a transaction, and resolves when the synchronous standbys have confirmed it (R20). */
+  async #hasReadSignalFiles(pid: number): Promise<boolean> {
+    const status = await this.processes.status(pid);
+    return status === "standby" || status === "ready";
+  }
+
+  /**
+   * Commits a transaction, and resolves when the synchronous standbys have confirmed it. They then have all earlier WAL
+   * too, so no row that a new primary has inherited can vanish in the next failover (R20).
+   */
   barrier(options: BarrierOptions): Promise<{ readonly lsn: Lsn }> {
     return this.#barrier.commit(options);
   }
 
-  /** Whether a trial commit waits for standbys (R20). */
+  /** Whether a trial commit waits for standbys, which shows that `synchronous_standby_names` is in effect (T8). */
   isCommitWaiting(limit: Timeout): Promise<boolean> {
     return this.#barrier.isCommitWaiting(limit);
   }

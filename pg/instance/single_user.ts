@@ -15,7 +15,7 @@ const TIMEOUT_MS = 60_000;
 /** An adopted database's search_path may include schemas that any user can write to. */
 const SAFE_SEARCH_PATH = "SET search_path = pg_catalog, pg_temp";
 
-/** Statements in single-user mode may hold passwords, so none is logged. There are no standbys to wait for. */
+/** Statements in single-user mode may hold passwords, so none is logged. The first error ends the run. */
 const SINGLE_SETTINGS = {
   ...QUIET_SETTINGS,
   logging_collector: "off",
@@ -27,7 +27,7 @@ const SINGLE_SETTINGS = {
 
 /**
  * Runs statements, each of which must be a single line. They are sent over a pipe, so they may contain passwords. The
- * server must be stopped, and must not be a standby.
+ * server must be stopped, and must not be a standby. Pass the result to {@linkcode singleUserOutput} to detect errors.
  */
 export function runSingleUserMode(
   binaries: Binaries,
@@ -36,6 +36,7 @@ export function runSingleUserMode(
   settings: ReadonlyMap<string, string> = new Map(),
   database = "postgres",
 ): Promise<SubprocessResult> {
+  // The last flag for a setting wins, so the caller cannot override SINGLE_SETTINGS.
   const flags = settingFlags([...settings, ...Object.entries(SINGLE_SETTINGS)]);
   return runCommand(join(binaries.dir, "postgres"), ["--single", "-D", dataDir, ...flags, "--", database], {
     timeoutMs: TIMEOUT_MS,
@@ -49,6 +50,7 @@ export function runSingleUserMode(
  * @throws {InstanceError} If a statement has failed. The message starts with `what` and ends with `hint`.
  */
 export function singleUserOutput(result: SubprocessResult, what: string, hint: string): string {
-  if (result.code === 0 && !/\b(ERROR|FATAL|PANIC):/.test(result.stderr)) return result.stdout;
+  const hasLoggedError = /\b(ERROR|FATAL|PANIC):/.test(result.stderr);
+  if (result.code === 0 && !hasLoggedError) return result.stdout;
   throw commandFailed(what, { ...result, stdout: "" }, hint);
 }

@@ -25,6 +25,7 @@ const SERVER_TIMEOUT_MS = 3 * SQL_TIMEOUT_MS;
 const STOP_TIMEOUT_MS = 60_000;
 /** Nothing listens on this port: it only names the socket. */
 export const SOCKET_NUMBER = 1;
+/** Ends the error messages of a bootstrap, whose staging directory is discarded after a failure. */
 export const RETRY_HINT = "nothing was left behind, and it is tried again";
 
 /** Settings of the temporary server: no TCP, no archiving, and no logging of statements, which may hold passwords. */
@@ -38,12 +39,17 @@ const SETTINGS: Readonly<Record<string, string>> = {
   ...NO_STATEMENT_LOGGING,
 };
 
-/** The temporary server. Aborting the signal shuts it down immediately, which also interrupts a running statement. */
+/**
+ * The temporary server. The constructor starts it, and the caller must always call `stop()`. Aborting the signal shuts
+ * it down immediately, which also interrupts a running statement.
+ */
 export class StagingServer {
+  /** Settles when the postmaster has exited. */
   readonly exited: Promise<SubprocessResult>;
   /** Like `exited`, but never rejects. */
   readonly #settled: Promise<void>;
   readonly #kill = new AbortController();
+  /** Ends when `signal` aborts or `stop()` is called. Either way, that requests the shutdown. */
   readonly #scope: Scope;
   #hasExited = false;
 
@@ -60,6 +66,7 @@ export class StagingServer {
     this.#scope.onAbort(() => this.#requestShutdown().catch((error) => this.#kill.abort(error)));
   }
 
+  /** Resolves when the server answers a query. Throws if it exits, the start times out, or the signal aborts. */
   async waitUntilReady(): Promise<void> {
     const deadlineMs = CLOCK.nowMs() + START_TIMEOUT_MS;
     while (true) {
@@ -75,6 +82,7 @@ export class StagingServer {
       try {
         return await runScript(this.data, "postgres", "select 1", START_TIMEOUT_MS, (why) => why);
       } catch (error) {
+        // Connections are expected to fail while the server starts.
         if (!hasCode(error, "query_failed") || CLOCK.nowMs() >= deadlineMs) throw error;
       }
       await pause(CLOCK, START_POLL_MS);
@@ -88,13 +96,24 @@ export class StagingServer {
   }
 
   async #requestShutdown(): Promise<void> {
-    const pid = parseInt(await readTextFileIfExists(join(this.data.staging, "postmaster.pid")) ?? "", 10);
-    if (!this.#hasExited && pid > 0) sendSignal(pid, this.signal.aborted ? "SIGQUIT" : "SIGINT");
-    else this.#kill.abort();
+    const pidFile = await readTextFileIfExists(join(this.data.staging, "postmaster.pid"));
+    const pid = pidFile === null ? null : parseInt(pidFile, 10);
+    const hasPid = pid !== null && pid > 0;
+    if (this.#hasExited || !hasPid) {
+      // The server has not written its PID yet, or has exited, in which case the PID may be another process's.
+      this.#kill.abort();
+      return;
+    }
+    // SIGQUIT is an immediate shutdown. SIGINT is a fast one, which leaves the directory cleanly shut down.
+    sendSignal(pid, this.signal.aborted ? "SIGQUIT" : "SIGINT");
   }
 }
 
-/** Runs SQL as one simple query, and so as one transaction, on a dedicated connection. */
+/**
+ * Runs SQL on the temporary server as one simple query, and so as one transaction, on a dedicated connection.
+ *
+ * @throws {InstanceError} `query_failed` for any failure, with the message that `formatError` builds from the cause.
+ */
 export async function runScript(
   { options, socketDir }: DataDir,
   database: string,
@@ -130,10 +149,12 @@ export async function runScript(
   }
 }
 
-/** Converts an error's character position to a line number. */
+/** Converts an error's character position to a suffix such as " (line 3)"; empty if it has no position. */
 function lineSuffix(error: unknown, text: string): string {
-  const position = error instanceof Error && "position" in error ? Number(error.position) : NaN;
-  if (!(position > 0)) return "";
+  if (!(error instanceof Error && "position" in error)) return "";
+  const position = Number(error.position);
+  if (Number.isNaN(position) || position <= 0) return "";
+  // PostgreSQL counts characters from 1, and not UTF-16 code units.
   const before = [...text].slice(0, position - 1).join("");
   return ` (line ${before.split("\n").length})`;
 }

@@ -28,11 +28,14 @@ export interface ParsedHbaRule {
   readonly users: readonly HbaToken[];
   readonly address: HbaAddress;
   readonly method: string;
-  /** The authentication options, sorted. */
+  /** The authentication options, sorted and joined by spaces so that they can be compared as a string. */
   readonly options: string;
 }
 
-/** Represents an include directive or an unparsable line, which may match any login and use any method. */
+/**
+ * Represents an include directive or an unparsable line, which may match any login and use any method. "@" reads as a
+ * file of names, for which hba_match.ts always answers "maybe".
+ */
 const OPAQUE: ParsedHbaRule = {
   type: "host",
   databases: [{ text: "@", isQuoted: false }],
@@ -44,20 +47,29 @@ const OPAQUE: ParsedHbaRule = {
 
 /** Parses the TCP rules of pg_hba.conf as PostgreSQL does, in order. */
 export function parseHba(text: string): ParsedHbaRule[] {
-  return text.split("\n").flatMap((line) => {
+  const rules: ParsedHbaRule[] = [];
+  for (const line of text.split("\n")) {
     const fields = splitFields(line);
-    const type = fields[0]?.[0]?.text ?? "local";
-    if (type === "local" || type === "map") return [];
-    if (!TCP_TYPES.includes(type)) return [OPAQUE];
-    return [parseRule(type, fields) ?? OPAQUE];
-  });
+    const type = fields[0]?.[0]?.text;
+    // A blank line or a comment.
+    if (type === undefined) continue;
+    // "local" is for Unix sockets, and "map" is pgraft's notation for a line of pg_ident.conf.
+    if (type === "local" || type === "map") continue;
+
+    const rule = TCP_TYPES.includes(type) ? parseRule(type, fields.slice(1)) : null;
+    rules.push(rule ?? OPAQUE);
+  }
+  return rules;
 }
 
-function parseRule(type: string, [, databases, users, ...rest]: readonly HbaToken[][]): ParsedHbaRule | null {
-  const [address, mask] = rest.map((tokens) => tokens[0]);
-  if (!databases || !users || !address) return null;
-  const network = parseAddress(address, mask?.text ?? "");
-  const [method, ...options] = rest.slice(network.fields).flat();
+/** Parses the fields that follow a rule's type. Returns null if a required one is missing. */
+function parseRule(type: string, fields: readonly HbaToken[][]): ParsedHbaRule | null {
+  const [databases, users, ...rest] = fields;
+  const [address, maskOrMethod] = rest.map((tokens) => tokens[0]);
+  if (!databases || !users || !address || !maskOrMethod) return null;
+
+  const network = parseAddress(address, maskOrMethod.text);
+  const [method, ...options] = rest.slice(network.fieldCount).flat();
   if (!method) return null;
   return {
     type,
@@ -72,25 +84,27 @@ function parseRule(type: string, [, databases, users, ...rest]: readonly HbaToke
 /** Parses an address and counts its fields: the mask may be a separate field. */
 function parseAddress(
   { text, isQuoted }: HbaToken,
-  mask: string,
-): { readonly address: HbaAddress; readonly fields: number } {
+  nextField: string,
+): { readonly address: HbaAddress; readonly fieldCount: number } {
   if (!isQuoted && (text === "all" || text === "samehost" || text === "samenet")) {
-    return { address: { kind: text }, fields: 1 };
+    return { address: { kind: text }, fieldCount: 1 };
   }
 
   const [host = "", bits] = text.split("/");
   const address = ipBytes(host);
-  if (address === null) return { address: { kind: "unknown" }, fields: 1 };
+  if (address === null) return { address: { kind: "unknown" }, fieldCount: 1 };
+  // CIDR notation: "10.0.0.0/8".
   if (bits !== undefined) {
     const isValidPrefix = /^\+?\d+$/.test(bits) && Number(bits) <= 8 * address.length;
-    if (!isValidPrefix) return { address: { kind: "unknown" }, fields: 1 };
+    if (!isValidPrefix) return { address: { kind: "unknown" }, fieldCount: 1 };
     const netmask = netmaskOf(address.length, Number(bits));
-    return { address: { kind: "network", address, mask: netmask }, fields: 1 };
+    return { address: { kind: "network", address, mask: netmask }, fieldCount: 1 };
   }
 
-  const netmask = ipBytes(mask);
-  if (netmask?.length !== address.length) return { address: { kind: "unknown" }, fields: 1 };
-  return { address: { kind: "network", address, mask: netmask }, fields: 2 };
+  // A separate mask of the same address family: "10.0.0.0 255.0.0.0".
+  const netmask = ipBytes(nextField);
+  if (netmask?.length !== address.length) return { address: { kind: "unknown" }, fieldCount: 1 };
+  return { address: { kind: "network", address, mask: netmask }, fieldCount: 2 };
 }
 
 /** Returns the netmask of `size` bytes for a prefix length. */
@@ -107,11 +121,12 @@ const TOKEN = /#.*|((?:"[^"]*"?|[^\s,"#])+)(,?)/gs;
 /** A quoted part of a token. Inside it, a doubled quote is a literal quote. */
 const QUOTED = /"((?:""|[^"])*)"?/g;
 
-/** Splits a line into fields, and each field into its comma-separated tokens. */
+/** Splits a line into fields, and each field into its comma-separated tokens: `host a,b` gives `[[host], [a, b]]`. */
 function splitFields(line: string): HbaToken[][] {
   const fields: HbaToken[][] = [];
   let continuesField = false;
   for (const [, raw, comma] of line.matchAll(TOKEN)) {
+    // The rest of the line is a comment.
     if (raw === undefined) break;
     const text = raw.replaceAll(QUOTED, (_all, inside) => inside.replaceAll('""', '"'));
     if (!continuesField) fields.push([]);

@@ -66,33 +66,44 @@ export function matchConnection(rule: ParsedHbaRule, connection: HbaConnection):
   );
 }
 
-function matchDatabase({ text, isQuoted }: HbaToken, { user, database, isPhysical }: HbaLogin): HbaMatch {
-  const keyword = isQuoted ? "" : text;
+function matchDatabase(token: HbaToken, { user, database, isPhysical }: HbaLogin): HbaMatch {
+  const keyword = keywordOf(token);
   // Physical replication matches only `replication`, not even `all`.
-  if (isPhysical) return keyword === "replication" ? "yes" : matchIncludedFile(keyword);
+  if (isPhysical) {
+    if (keyword === "replication") return "yes";
+    return isFileReference(token) ? "maybe" : "no";
+  }
   if (keyword === "all") return "yes";
   if (keyword === "replication") return "no";
   if (keyword === "sameuser") return user === database ? "yes" : "no";
+  // A role is a member of itself. Any other membership is known only to the server.
   if (keyword === "samerole" || keyword === "samegroup") return user === database ? "yes" : "maybe";
-  return matchName(keyword, text, database);
+  return matchName(token, database);
 }
 
-function matchUser({ text, isQuoted }: HbaToken, login: HbaLogin): HbaMatch {
-  const keyword = isQuoted ? "" : text;
+function matchUser(token: HbaToken, login: HbaLogin): HbaMatch {
+  const keyword = keywordOf(token);
   if (keyword === "all") return "yes";
-  if (keyword.startsWith("+")) return keyword.slice(1) === login.user ? "yes" : "maybe";
-  return matchName(keyword, text, login.user);
+  // "+role" matches the role itself and its members, which only the server knows.
+  if (keyword?.startsWith("+")) return keyword.slice(1) === login.user ? "yes" : "maybe";
+  return matchName(token, login.user);
 }
 
-/** `@file` refers to names in another file, which may match. */
-function matchIncludedFile(keyword: string): HbaMatch {
-  return keyword.startsWith("@") ? "maybe" : "no";
+/** The token's text if it can have a special meaning; null if quotes make it a plain name. */
+function keywordOf(token: HbaToken): string | null {
+  return token.isQuoted ? null : token.text;
 }
 
-/** A text with a leading slash is a regular expression from PostgreSQL 16 on, and a plain name before. */
-function matchName(keyword: string, text: string, name: string): HbaMatch {
-  if (text.startsWith("/") || matchIncludedFile(keyword) === "maybe") return "maybe";
-  return text === name ? "yes" : "no";
+/** Whether the token is `@file`, which stands for the names in another file. */
+function isFileReference(token: HbaToken): boolean {
+  return !token.isQuoted && token.text.startsWith("@");
+}
+
+function matchName(token: HbaToken, name: string): HbaMatch {
+  // A leading slash marks a regular expression from PostgreSQL 16 on, and is part of a plain name before.
+  const mayBeRegex = token.text.startsWith("/");
+  if (mayBeRegex || isFileReference(token)) return "maybe";
+  return token.text === name ? "yes" : "no";
 }
 
 /** Checks whether an address matches a rule's address field. */
@@ -111,7 +122,7 @@ export function matchHbaAddress(rule: HbaAddress, origin: HbaOrigin): HbaMatch {
   }
 }
 
-/** Whether an address is in a network. */
+/** Whether an address is in a network; false across IPv4 and IPv6. `mask` must be as long as `network`. */
 export function isInNetwork(address: Uint8Array, network: Uint8Array, mask: Uint8Array): boolean {
   return address.length === network.length &&
     address.every((byte, index) => ((byte ^ (network[index] ?? 0)) & (mask[index] ?? 0)) === 0);
@@ -119,15 +130,19 @@ export function isInNetwork(address: Uint8Array, network: Uint8Array, mask: Uint
 
 /** Whether a rule is only for 127.0.0.1 or ::1. */
 export function isLocalhost(rule: HbaAddress): boolean {
-  return rule.kind === "network" && rule.mask.at(-1) === 255 &&
+  if (rule.kind !== "network") return false;
+  const isSingleHost = rule.mask.at(-1) === 255;
+  return isSingleHost &&
     ["127.0.0.1", "0:0:0:0:0:0:0:1"].includes(ipText(rule.address));
 }
 
+/** Three-valued AND. */
 function allOf(...results: readonly HbaMatch[]): HbaMatch {
   if (results.includes("no")) return "no";
   return results.includes("maybe") ? "maybe" : "yes";
 }
 
+/** Three-valued OR over the tokens of one field. */
 function anyOf(tokens: readonly HbaToken[], match: (token: HbaToken) => HbaMatch): HbaMatch {
   const results = tokens.map(match);
   if (results.includes("yes")) return "yes";
@@ -143,6 +158,7 @@ export function hidesRule(first: ParsedHbaRule, later: ParsedHbaRule): boolean {
     later.users.every((user) => coversToken(first.users, user));
 }
 
+/** Whether a field's tokens certainly match every name that the given token matches. */
 function coversToken(tokens: readonly HbaToken[], { text, isQuoted }: HbaToken): boolean {
   if (tokens.some((token) => token.text === text && token.isQuoted === isQuoted)) return true;
   // "all" does not match replication connections, which an included file may also name.

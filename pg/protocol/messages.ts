@@ -58,10 +58,12 @@ export interface ErrorFields {
   readonly hint?: string;
 }
 
+/** Copies the bytes in `[from, to)` into a string. The caller must keep the range within `bytes`. */
 export function rawTextOf(bytes: Uint8Array, from = 0, to = bytes.length): RawText {
   return Buffer.from(bytes.buffer, bytes.byteOffset + from, to - from).toString("latin1");
 }
 
+/** The inverse of {@linkcode rawTextOf}. */
 export function bytesOfRawText(text: RawText): Uint8Array {
   return Buffer.from(text, "latin1");
 }
@@ -103,13 +105,16 @@ function cString(value: string): RawText {
   return `${encodeRawText(value.replaceAll("\0", ""))}\0`;
 }
 
+/** Encodes an Authentication message. `data` is its payload, such as an MD5 salt or a SASL message. */
 export function encodeAuthentication(kind: keyof typeof AUTHENTICATION_CODE, data: RawText = ""): RawText {
   return encodeRawMessage("R", rawInteger(AUTHENTICATION_CODE[kind]) + data);
 }
 
 /** Encodes NegotiateProtocolVersion for version 3.0, with an empty option list. */
 export function negotiateVersion(): RawText {
-  return encodeRawMessage("v", rawInteger(0) + rawInteger(0));
+  const minorVersion = rawInteger(0);
+  const optionCount = rawInteger(0);
+  return encodeRawMessage("v", minorVersion + optionCount);
 }
 
 export function parameterStatus(name: string, value: string): RawText {
@@ -118,20 +123,29 @@ export function parameterStatus(name: string, value: string): RawText {
 
 /** Encodes RowDescription. All columns have the type text. */
 export function rowDescription(names: readonly string[]): RawText {
-  // No table and column; the type, of variable size and without a modifier; the text format.
-  const column = `\0\0\0\0\0\0${rawInteger(TEXT_OID)}${rawInteger(-1, 2)}${rawInteger(-1)}\0\0`;
+  const column = [
+    rawInteger(0), // Table OID: none.
+    rawInteger(0, 2), // Column number: none.
+    rawInteger(TEXT_OID),
+    rawInteger(-1, 2), // Type size: variable.
+    rawInteger(-1), // Type modifier: none.
+    rawInteger(0, 2), // Format: text.
+  ].join("");
   return encodeRawMessage("T", rawInteger(names.length, 2) + names.map((name) => cString(name) + column).join(""));
 }
 
+/** Encodes DataRow from ordinary strings, as UTF-8. Null is SQL NULL. */
 export function dataRow(values: readonly (string | null)[]): RawText {
   const encoded = values.map((value) => value === null ? null : encodeRawText(value));
   return encodeRawMessage("D", encodeValues(encoded));
 }
 
+/** Encodes CommandComplete, with a tag such as `SELECT 1`. */
 export function commandComplete(tag: string): RawText {
   return encodeRawMessage("C", cString(tag));
 }
 
+/** Encodes ErrorResponse. The protocol has the severity twice: localized (S) and untranslated (V). */
 export function errorResponse({ severity, sqlState, message, detail, hint }: ErrorFields): RawText {
   const fields = Object.entries({ S: severity, V: severity, C: sqlState, M: message, D: detail, H: hint })
     .map(([letter, value]) => value === undefined ? "" : letter + cString(value));
@@ -143,8 +157,9 @@ export function encodeSslRequest(): Uint8Array {
   return bytesOfRawText(encodeRawMessage("", rawInteger(SSL_REQUEST)));
 }
 
-/** Splits a stream into messages. */
+/** Splits a stream into messages. After each `push()`, call `take()` until it returns null. */
 export class MessageReader {
+  /** Holds consumed bytes before `#start`, unread bytes up to `#end`, and free space after that. */
   #buffer = new Uint8Array();
   #start = 0;
   #end = 0;
@@ -161,7 +176,8 @@ export class MessageReader {
     if (this.#end + bytes.length > this.#buffer.length) {
       const unread = this.#buffer.subarray(this.#start, this.#end);
       this.#reset(2 * unread.length + bytes.length);
-      this.push(unread);
+      this.#buffer.set(unread);
+      this.#end = unread.length;
     }
     this.#buffer.set(bytes, this.#end);
     this.#end += bytes.length;

@@ -5,6 +5,13 @@
  * connection. Before forwarding a login, the router evaluates the rules for both addresses, and refuses if any possible
  * outcome would give the client more access.
  *
+ * For example, with the router at 10.0.0.1, these rules would let every client in without a password:
+ *
+ * ```text
+ * host all all 10.0.0.1/32 trust           <- matches the address that the server sees ("seen")
+ * host all all 0.0.0.0/0   scram-sha-256   <- matches the client's real address ("client")
+ * ```
+ *
  * @module
  */
 import type { ParsedHbaRule } from "./hba.ts";
@@ -38,7 +45,7 @@ export interface ProxiedLogin extends HbaConnection {
   readonly client: HbaOrigin;
   /** The address that the server sees. */
   readonly seen: HbaOrigin;
-  /** Roles that need a rule that names them and restricts their address. */
+  /** Privileged roles, such as the superuser. They need a rule that names them and restricts their address. */
   readonly guarded: readonly string[];
 }
 
@@ -46,6 +53,7 @@ export interface ProxiedLogin extends HbaConnection {
 export type HbaBypass =
   /** No rule matches the client's address. */
   | { readonly kind: "no_entry" }
+  /** A `reject` rule may match the client's address. */
   | { readonly kind: "rejected" }
   /** No rule admits the proxy's address. Behind NAT the server sees another one, which a rule may admit. */
   | { readonly kind: "no_proxy_entry" }
@@ -76,8 +84,12 @@ export function findHbaBypass(rules: readonly ParsedHbaRule[], proxied: ProxiedL
 function findRefusal(rules: readonly ParsedHbaRule[], proxied: ProxiedLogin): HbaBypass | null {
   const { guarded, login } = proxied;
   const clientMatches = possibleMatches(rules, proxied, proxied.client);
-  if (!clientMatches.some(admitsLogin) || mayBeEvaded(rules, proxied, admitsLogin)) {
-    return { kind: clientMatches.at(-1) ? "rejected" : "no_entry" };
+
+  // The first check that fails is the reported reason, so those of the client's own address come first.
+  const mayBeAdmitted = clientMatches.some(admitsLogin);
+  if (!mayBeAdmitted || mayBeEvaded(rules, proxied, admitsLogin)) {
+    const mayMatchNoRule = clientMatches.includes(undefined);
+    return { kind: mayMatchNoRule ? "no_entry" : "rejected" };
   }
   if (guarded.includes(login.user)) {
     const hasBroadRule = clientMatches.some((rule) => rule && admitsLogin(rule) && !namesRoleAndAddress(rule, login));
@@ -101,10 +113,13 @@ function mayBeEvaded(
   isLenient: (rule: FirstMatch) => boolean,
 ): boolean {
   const clientMatches = possibleMatches(rules, proxied, proxied.client);
+  // No strict rule applies to the client, so there is nothing to escape.
   if (clientMatches.every(isLenient)) return false;
 
   for (const rule of rules) {
-    if (!isLenient(rule) || isLocalhost(rule.address) || matchConnection(rule, proxied) === "no") continue;
+    if (!isLenient(rule)) continue;
+    const mayMatchRemotely = !isLocalhost(rule.address) && matchConnection(rule, proxied) !== "no";
+    if (!mayMatchRemotely) continue;
 
     // A lenient rule that only other hosts can reach.
     const index = clientMatches.indexOf(rule);
@@ -130,6 +145,7 @@ function compareAddresses(rules: readonly ParsedHbaRule[], proxied: ProxiedLogin
 
     const next = new Map<string, MatchPair>();
     for (const pair of undecided) {
+      // The server may skip this rule for both addresses, which leaves the outcome as it was.
       if (match === "maybe") next.set(outcomeKey(pair), pair);
       for (const outcome of applyRule(pair, rule, proxied)) {
         const bypass = compareMatches(outcome);
@@ -140,6 +156,7 @@ function compareAddresses(rules: readonly ParsedHbaRule[], proxied: ProxiedLogin
     undecided = [...next.values()];
   }
 
+  // PostgreSQL refuses an address that has matched no rule by the end of the file.
   const admitsOnlyProxy = undecided.some(({ client, seen }) => !client && admitsLogin(seen));
   return admitsOnlyProxy ? { kind: "no_entry" } : null;
 }
@@ -156,6 +173,7 @@ function applyRule(pair: MatchPair, rule: ParsedHbaRule, proxied: ProxiedLogin):
   return clientMatches.flatMap((client) => seenMatches.map((seen) => ({ client, seen })));
 }
 
+/** The possible first matches of one address after one more rule. An earlier match always stands. */
 function firstMatchesAfter(earlier: FirstMatch, rule: ParsedHbaRule, origin: HbaOrigin): FirstMatch[] {
   if (earlier) return [earlier];
   switch (matchHbaAddress(rule.address, origin)) {
@@ -168,11 +186,18 @@ function firstMatchesAfter(earlier: FirstMatch, rule: ParsedHbaRule, origin: Hba
   }
 }
 
-/** Compares the matches of the two addresses. Returns null while either has no match yet. */
+/**
+ * Returns the bypass that this outcome proves, if any. An outcome in which an address has not matched yet proves none,
+ * and the caller must keep tracking it.
+ */
 function compareMatches({ client, seen }: MatchPair): HbaBypass | null {
-  if (client === undefined || seen === undefined || !admitsLogin(seen)) return null;
+  if (client === undefined || seen === undefined) return null;
+  // The server will refuse the login, so the client gains nothing.
+  if (!admitsLogin(seen)) return null;
   if (!admitsLogin(client)) return { kind: "rejected" };
+  // A direct connection needs no authentication, so no other rule can be weaker.
   if (client.method === "trust") return null;
+  // Methods are not ranked by strength: the server must ask for exactly what the client's rule requires.
   const isSame = client.method === seen.method && client.options === seen.options;
   // These methods verify at most the proxy's machine, not the client.
   const authenticatesClient = !["trust", "unknown"].includes(seen.method);
@@ -189,6 +214,7 @@ export function findEncryptedHbaBypass(
     !isLocalhost(address) || matchHbaAddress(address, proxied.seen) !== "no";
   if (rules.filter(isIdentRule).some(mayApply)) return { kind: "ident" };
   const logins = representativeLogins(rules);
+  // There are too many logins to check, so fail closed.
   if (logins === null) return { kind: "differs", asked: "unknown", seen: "unknown" };
 
   const refusals: (HbaBypass | null)[] = [];
@@ -202,6 +228,7 @@ export function findEncryptedHbaBypass(
 
   // No login gains anything from the proxy. If at least one is admissible, the server can decide.
   if (refusals.includes(null)) return null;
+  // Every login is refused. Prefer `no_proxy_entry`, which comes from a login that the client's own rules admit.
   return refusals.find((refusal) => refusal?.kind === "no_proxy_entry") ?? refusals[0] ?? null;
 }
 
@@ -218,6 +245,7 @@ function representativeLogins(rules: readonly ParsedHbaRule[]): HbaLogin[] | nul
     for (const name of namedDatabases) users.add(name);
     for (const name of users) databases.add(name);
   }
+  // Each pair yields an ordinary login and a physical replication login.
   if (2 * users.size * databases.size > MAX_LOGINS) return null;
 
   const logins: HbaLogin[] = [];
@@ -234,9 +262,11 @@ function representativeLogins(rules: readonly ParsedHbaRule[]): HbaLogin[] | nul
  * applied another address's rule, as behind NAT. A proxy that reads the login has no client certificate to show.
  */
 export function fitsClientRule(rules: readonly ParsedHbaRule[], proxied: ProxiedLogin, request: number): boolean {
+  // A client that its own rule trusts may be asked for any method.
   const methods = ["trust", ...METHODS_OF_REQUEST[request] ?? []];
   const clientMatches = possibleMatches(rules, proxied, proxied.client);
 
+  // The server has asked for no credentials, which may be due to another address's `trust` rule.
   if (request === AUTHENTICATION_CODE.ok && mayBeEvaded(rules, proxied, isTrustRule)) return false;
   return clientMatches.some((rule) => rule && methods.includes(rule.method) && !rule.options.includes("clientcert"));
 }
@@ -256,7 +286,11 @@ function admitsLogin(rule: FirstMatch): boolean {
 
 /** Checks whether a rule names the role explicitly and restricts the address. */
 function namesRoleAndAddress({ users, address }: ParsedHbaRule, login: HbaLogin): boolean {
-  const restrictsAddress = address.kind !== "all" &&
-    !(address.kind === "network" && address.mask.every((byte) => byte === 0));
-  return restrictsAddress && users.some(({ text, isQuoted }) => text === login.user && (isQuoted || text !== "all"));
+  const isZeroPrefix = address.kind === "network" && address.mask.every((byte) => byte === 0);
+  if (address.kind === "all" || isZeroPrefix) return false;
+
+  return users.some(({ text, isQuoted }) => {
+    const isWildcard = text === "all" && !isQuoted;
+    return text === login.user && !isWildcard;
+  });
 }

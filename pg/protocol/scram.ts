@@ -5,6 +5,13 @@
  * The proof is ClientKey XOR HMAC(StoredKey, AuthMessage). So the router, which can read the stored key, recovers the
  * ClientKey from a valid proof, and can log in for the client without knowing the password.
  *
+ * ```text
+ * client-first   n,,n=USER,r=NONCE             the GS2 header ("n,,"), then the "bare" message
+ * server-first   r=NONCE2,s=SALT,i=ITERATIONS  NONCE2 extends NONCE
+ * client-final   c=BINDING,r=NONCE2,p=PROOF    BINDING is the GS2 header and any channel binding data, in base64
+ * server-final   v=SIGNATURE
+ * ```
+ *
  * @module
  */
 import { createHash, createHmac, pbkdf2Sync, randomBytes, timingSafeEqual } from "node:crypto";
@@ -18,6 +25,9 @@ const ITERATIONS = 4096;
 const SALT_BYTES = 16;
 const KEY_BYTES = 32;
 const NONCE_BYTES = 18;
+
+/** `SCRAM-SHA-256$ITERATIONS:SALT$STORED_KEY:SERVER_KEY`. Captures the last three. */
+const VERIFIER = /^SCRAM-SHA-256\$\d+:([^$]+)\$([^:]+):(.+)$/;
 
 /** What a server stores of a password (RFC 5802 §3). It can check a proof, but cannot produce one. */
 export interface ScramKeys {
@@ -73,7 +83,7 @@ export function createScramVerifier(password: string, existingSalt?: Uint8Array,
 
 /** Parses `pg_authid.rolpassword`. Anything but a SCRAM verifier yields keys that no proof matches. */
 export function parseScramVerifier(verifier: string | null): ScramKeys {
-  const [, salt = "", stored, server] = /^SCRAM-SHA-256\$\d+:([^$]+)\$([^:]+):(.+)$/.exec(verifier ?? "") ?? [];
+  const [, salt = "", stored, server] = VERIFIER.exec(verifier ?? "") ?? [];
   return { salt, storedKey: decodeKey(stored), serverKey: decodeKey(server) };
 }
 
@@ -117,9 +127,9 @@ export function clientFinalOf(
 /** Why a client-final-message does not belong to this channel and exchange; null if it does. */
 export function scramMismatch(serverFirst: RawText, clientFinal: RawText, binding: RawText): string | null {
   if (scramAttribute(clientFinal, "c") !== btoa(binding)) return "SCRAM channel binding check failed";
-  return scramAttribute(clientFinal, "r") === scramAttribute(serverFirst, "r")
-    ? null
-    : "the client has changed the SCRAM nonce";
+  const isSameNonce = scramAttribute(clientFinal, "r") === scramAttribute(serverFirst, "r");
+  if (!isSameNonce) return "the client has changed the SCRAM nonce";
+  return null;
 }
 
 /** Extracts the proof from a client-final-message, with the AuthMessage that it signs. */
@@ -131,7 +141,9 @@ export function scramProofOf(bare: RawText, serverFirst: RawText, clientFinal: R
 /** Recovers the ClientKey from a proof; null if the proof does not match these keys. */
 export function recoverClientKey({ authMessage, proof }: ScramProof, { storedKey }: ScramKeys): Uint8Array | null {
   const key = xorSignature(decodeKey(proof), storedKey, authMessage);
-  return storedKey.length === KEY_BYTES && timingSafeEqual(sha256(key), storedKey) ? key : null;
+  // An invalid verifier has an empty key, and timingSafeEqual throws if the lengths differ.
+  if (storedKey.length !== KEY_BYTES) return null;
+  return timingSafeEqual(sha256(key), storedKey) ? key : null;
 }
 
 /** Builds the server-final-message, which proves that the server has the keys. */

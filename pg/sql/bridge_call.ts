@@ -67,8 +67,9 @@ $pgraft$;`;
  *
  * Up to PostgreSQL 16 a dblink wait cannot be interrupted, so the function polls for the result.
  *
- * A second cancel interrupts the handler and leaves the connection open, where the session can use it with the extension
- * dblink. So the login names the digest of the call, and the bridge takes no other on that connection.
+ * A second cancel interrupts the exception handler and leaves the connection open, where the session could reuse it
+ * through the dblink extension. So `dbname` carries the SHA-256 of the call, and the bridge accepts no other call on
+ * that connection.
  *
  * If the connection fails after the login, a change may have been applied. If it has ended before the query is sent,
  * dblink raises no error and returns no row.
@@ -78,59 +79,69 @@ export function callSql(create: Create): string {
   return `${create} FUNCTION pgraft._call(operation text, arguments json, wait_ms integer, changes boolean)
 RETURNS json LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $pgraft$
 DECLARE
-  line CONSTANT text := 'pgraft bridge';
+  connection_name CONSTANT text := 'pgraft bridge';
   deadline CONSTANT timestamptz := clock_timestamp() + wait_ms * interval '1 ms';
-  call CONSTANT text := 'CALL ' || encode(convert_to(json_build_object('operation', operation, 'arguments', arguments)::text, 'UTF8'), 'hex');
-  place text;
-  is_in boolean := false;
-  looks integer := 0;
+  call CONSTANT text := 'CALL ' ||
+    encode(convert_to(json_build_object('operation', operation, 'arguments', arguments)::text, 'UTF8'), 'hex');
+  socket_dir text;
+  conninfo text;
+  is_connected boolean := false;
+  polls integer := 0;
   answer text;
-  why text;
+  error_detail text;
 BEGIN
   IF current_setting('hba_file') <> current_setting('data_directory') || '/pgraft_hba.conf' THEN
     RAISE EXCEPTION 'This server was not started by pgraft: there is no agent that answers for it'
       USING ERRCODE = 'object_not_in_prerequisite_state', HINT = 'Let pgraft serve start it.';
   END IF;
-  place := format('application_name=%s host=%s port=%s user=pgraft dbname=%s connect_timeout=2',
+
+  -- The bridge listens in the first socket directory, which is quoted and escaped here for libpq.
+  socket_dir := btrim(split_part(current_setting('unix_socket_directories'), ',', 1), ' "');
+  conninfo := format('application_name=%s host=%s port=%s user=pgraft dbname=%s connect_timeout=2',
     gen_random_uuid(),
-    '''' || regexp_replace(btrim(split_part(current_setting('unix_socket_directories'), ',', 1), ' "'),
-      '([\\\\''])', '\\\\\\1', 'g') || '''',
+    '''' || regexp_replace(socket_dir, '([\\\\''])', '\\\\\\1', 'g') || '''',
     CASE current_setting('port') WHEN '${port}' THEN '${fallbackPort}' ELSE '${port}' END,
     encode(sha256(convert_to(call, 'UTF8')), 'hex'));
-  PERFORM pgraft._dblink_connect(line, place);
-  is_in := true;
-  PERFORM pgraft._dblink_send_query(line, call);
-  WHILE pgraft._dblink_is_busy(line) = 1 LOOP
-    looks := looks + 1;
-    CONTINUE WHEN looks < 100;
-    IF pgraft._dblink_error_message(line) <> 'OK' OR clock_timestamp() > deadline THEN
+  PERFORM pgraft._dblink_connect(connection_name, conninfo);
+  is_connected := true;
+  PERFORM pgraft._dblink_send_query(connection_name, call);
+
+  -- Spin at first, so that a quick answer costs no sleep. Then poll every 1 ms, and later every 10 ms.
+  WHILE pgraft._dblink_is_busy(connection_name) = 1 LOOP
+    polls := polls + 1;
+    CONTINUE WHEN polls < 100;
+    IF pgraft._dblink_error_message(connection_name) <> 'OK' OR clock_timestamp() > deadline THEN
       RAISE connection_failure;
     END IF;
-    PERFORM pg_sleep(CASE WHEN looks < 200 THEN 0.001 ELSE 0.01 END);
+    PERFORM pg_sleep(CASE WHEN polls < 200 THEN 0.001 ELSE 0.01 END);
   END LOOP;
-  SELECT t.answer INTO answer FROM pgraft._dblink_get_result(line) AS t(answer text);
+
+  SELECT t.answer INTO answer FROM pgraft._dblink_get_result(connection_name) AS t(answer text);
   IF answer IS NULL THEN
     RAISE connection_failure;
   END IF;
-  PERFORM pgraft._dblink_disconnect(line);
+  PERFORM pgraft._dblink_disconnect(connection_name);
   RETURN answer::json;
 EXCEPTION WHEN query_canceled OR OTHERS THEN
-  GET STACKED DIAGNOSTICS why = PG_EXCEPTION_DETAIL;
-  IF line = ANY (pgraft._dblink_get_connections()) THEN
-    PERFORM pgraft._dblink_disconnect(line);
+  GET STACKED DIAGNOSTICS error_detail = PG_EXCEPTION_DETAIL;
+  IF connection_name = ANY (pgraft._dblink_get_connections()) THEN
+    PERFORM pgraft._dblink_disconnect(connection_name);
   END IF;
-  IF sqlstate <> (CASE WHEN is_in THEN '08006' ELSE '08001' END) THEN
+
+  -- Only a lost connection (08006) and a failure to connect (08001) are reworded. Other errors pass through.
+  IF sqlstate <> (CASE WHEN is_connected THEN '08006' ELSE '08001' END) THEN
     RAISE;
-  ELSIF is_in AND changes THEN
+  ELSIF is_connected AND changes THEN
+    -- The agent may have applied the change: 40003 is statement_completion_unknown.
     RAISE EXCEPTION 'The pgraft agent of this node has not answered %', operation
-      USING ERRCODE = '40003', DETAIL = why,
+      USING ERRCODE = '40003', DETAIL = error_detail,
         HINT = 'It may have happened, or may happen yet: look before you repeat it.';
-  ELSIF is_in THEN
+  ELSIF is_connected THEN
     RAISE EXCEPTION 'The pgraft agent of this node has not answered %', operation
       USING ERRCODE = '08006', HINT = 'Look at the agent''s log.';
   END IF;
   RAISE EXCEPTION 'The pgraft agent of this node does not answer'
-    USING ERRCODE = '08001', DETAIL = why,
+    USING ERRCODE = '08001', DETAIL = error_detail,
       HINT = 'Is pgraft serve running on this machine? Look at its log.';
 END
 $pgraft$;`;

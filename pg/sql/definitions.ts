@@ -2,6 +2,9 @@
  * The types that describe the extension's functions and views. The installation script, the agent's checks of a call
  * and the SQL reference are all derived from them.
  *
+ * A function or view works by calling a named operation on the bridge, the Unix socket on which the local agent serves
+ * the extension (see bridge_call.ts).
+ *
  * @module
  */
 
@@ -26,7 +29,7 @@ export type SqlReturns =
   /** PostgreSQL's `void`. */
   | { readonly kind: "nothing" };
 
-/** The role that may call a function: `pgraft_monitor`, or only `pgraft_admin`. */
+/** The role that a caller needs: `pgraft_monitor` or `pgraft_admin`. The latter is a member of the former. */
 export type SqlAccess = "monitor" | "admin";
 
 /** The sections of the function reference. */
@@ -45,7 +48,7 @@ export interface SqlFunction {
   readonly topic: SqlTopic;
   readonly arguments: readonly SqlField[];
   readonly returns: SqlReturns;
-  /** How the audit log records a call. */
+  /** How the audit log classifies a call: as an administrative action, as a write of user data, or not at all. */
   readonly audit: "control" | "data" | "none";
   readonly access: SqlAccess;
   /** The implementation. Functions that would bypass Raft only raise an error. */

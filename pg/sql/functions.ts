@@ -3,6 +3,9 @@
  * and must stay compatible, which is why some are aliases. To add a function, add a row here and a handler for its
  * operation in server/sql.
  *
+ * shorthand.ts describes the fields of a row and their defaults. Each `doc` is user-visible, as the SQL comment and in
+ * the reference. Some refer to the preceding row ("The same..."), so the order of rows matters.
+ *
  * @module
  */
 import { declareSqlFunction, defineSqlFunctions } from "./shorthand.ts";
@@ -12,13 +15,14 @@ import type { SqlFunction } from "./definitions.ts";
 const MEMBERS_WAIT_MS = 75_000;
 const SWITCHOVER_WAIT_MS = 75_000;
 
-const CLUSTER_STATUS = "node_id integer, current_term bigint, leader_id bigint, state text, num_nodes integer, " +
+const CLUSTER_STATUS_COLUMNS =
+  "node_id integer, current_term bigint, leader_id bigint, state text, num_nodes integer, " +
   "messages_processed bigint, heartbeats_sent bigint, elections_triggered bigint";
-const LOG_STATS = "log_size bigint, last_index bigint, commit_index bigint, last_applied bigint, " +
+const LOG_STATS_COLUMNS = "log_size bigint, last_index bigint, commit_index bigint, last_applied bigint, " +
   "replicated bigint, committed bigint, applied bigint, errors bigint";
 
 /**
- * Every function of the extension: the script, the wrappers in `public`, the bridge's checks and the reference in
+ * Every function of the extension: the script, the wrappers in `public`, the agent's checks and the reference in
  * `docs/reference/sql.md` are generated from these rows.
  */
 export const SQL_FUNCTIONS: readonly SqlFunction[] = [
@@ -27,8 +31,8 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
       name: "pgraft_init",
       returns: "boolean",
       access: "admin",
-      doc:
-        "True once this node is a member that takes part; else an error that says what it waits for. `pgraft serve` is what makes it one.",
+      doc: "True once this node is a member that takes part; else an error that says what it waits for. `pgraft " +
+        "serve` is what makes it one.",
     },
     {
       name: "pgraft_init",
@@ -47,8 +51,8 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
       name: "pgraft_stop",
       returns: "boolean",
       access: "admin",
-      doc:
-        "Stops this node's agent in order, right after the answer, as SIGTERM does. What starts it again is its service, not SQL.",
+      doc: "Stops this node's agent in order, right after the answer, as SIGTERM does. What starts it again is " +
+        "its service, not SQL.",
     },
     {
       name: "pgraft_add_node",
@@ -56,8 +60,8 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
       returns: "boolean",
       access: "admin",
       waitMs: MEMBERS_WAIT_MS,
-      doc:
-        "Lets the node at that Raft address in. It must run, with `join` naming a member; it then comes in by itself too. True also for a member at its own Raft or PostgreSQL address.",
+      doc: "Lets the node at that Raft address in. It must run, with `join` naming a member; it then comes in by " +
+        "itself too. True also for a member at its own Raft or PostgreSQL address.",
     },
     {
       name: "pgraft_add_node",
@@ -73,8 +77,8 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
       returns: "boolean",
       access: "admin",
       waitMs: MEMBERS_WAIT_MS,
-      doc:
-        "Removes a member, after no commit counts on it any more. An unknown one is an error. Call it on a node that stays.",
+      doc: "Removes a member, after no commit counts on it any more. An unknown one is an error. Call it on a " +
+        "node that stays.",
     },
     { name: "pgraft_version", returns: "text", doc: "The version of this node's agent, `pgraft 1.2.3`." },
     { name: "pgraft_get_version", returns: "text", doc: "The same in another form, `pgraft-1.2.3`." },
@@ -134,7 +138,7 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
     },
     {
       name: "pgraft_get_cluster_status",
-      returns: { rows: CLUSTER_STATUS },
+      returns: { rows: CLUSTER_STATUS_COLUMNS },
       doc: "The group as this node sees it; the counts are since its start.",
     },
     {
@@ -159,8 +163,8 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
         rows: "cmd_position integer, command_type integer, node_id integer, address text, port integer, log_data text",
       },
       access: "admin",
-      doc:
-        "Changes that came by SQL to this node and are under way. `command_type`: 1 add, 2 remove a member, 3 log, 4 put, 5 delete a key, 6 other.",
+      doc: "Changes that came by SQL to this node and are under way. `command_type`: 1 add, 2 remove a member, 3 " +
+        "log, 4 put, 5 delete a key, 6 other.",
     },
     {
       name: "pgraft_force_election",
@@ -195,8 +199,9 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
     {
       name: "pgraft_get_log",
       returns: "text",
-      doc:
-        "JSON: `last_log_index`, `last_log_term`, `commit_index` and `entries` of your log, as this node has it. `entries` has the newest 100, or as many as fit into 1 MB, oldest first: `index`, `term`, `data` (null unless it is text).",
+      doc: "JSON: `last_log_index`, `last_log_term`, `commit_index` and `entries` of your log, as this node has " +
+        "it. `entries` has the newest 100, or as many as fit into 1 MB, oldest first: `index`, `term`, `data` " +
+        "(null unless it is text).",
     },
     {
       name: "pgraft_replicate_entry",
@@ -236,13 +241,13 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
     },
     {
       name: "pgraft_log_get_stats",
-      returns: { rows: LOG_STATS },
-      doc:
-        "The log of entries as this node has it. `replicated`, `committed` and `applied` count entries; `errors` counts appends by SQL that failed here.",
+      returns: { rows: LOG_STATS_COLUMNS },
+      doc: "The log of entries as this node has it. `replicated`, `committed` and `applied` count entries; " +
+        "`errors` counts appends by SQL that failed here.",
     },
     {
       name: "pgraft_log_get_replication_status",
-      returns: { rows: LOG_STATS },
+      returns: { rows: LOG_STATS_COLUMNS },
       operation: "pgraft_log_get_stats",
       doc: "The same.",
     },
@@ -256,8 +261,8 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
     {
       name: "pgraft_get_cluster_health",
       returns: "text",
-      doc:
-        "JSON: `overall_status` (`ok`, `warning`, `error`, `critical`), `healthy_nodes`, `total_nodes`, `failed_checks`, `warnings_count`, `errors_count`, `last_check`, `last_healthy`, `uptime_seconds`.",
+      doc: "JSON: `overall_status` (`ok`, `warning`, `error`, `critical`), `healthy_nodes`, `total_nodes`, " +
+        "`failed_checks`, `warnings_count`, `errors_count`, `last_check`, `last_healthy`, `uptime_seconds`.",
     },
     {
       name: "pgraft_is_cluster_healthy",
@@ -267,14 +272,16 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
     {
       name: "pgraft_get_performance_metrics",
       returns: "text",
-      doc:
-        "JSON: `total_requests`, `successful_requests`, `failed_requests`, `success_rate`, `current_connections`, `max_connections`, `heartbeat_count`, `election_count`, `log_entries_appended`, `log_entries_committed`, `last_activity`, `uptime_seconds`; of this node, since its start or `pgraft_reset_metrics()`.",
+      doc: "JSON: `total_requests`, `successful_requests`, `failed_requests`, `success_rate`, " +
+        "`current_connections`, `max_connections`, `heartbeat_count`, `election_count`, " +
+        "`log_entries_appended`, `log_entries_committed`, `last_activity`, `uptime_seconds`; of this node, " +
+        "since its start or `pgraft_reset_metrics()`.",
     },
     {
       name: "pgraft_get_system_stats",
       returns: "text",
-      doc:
-        "JSON: `metrics_initialized`, `total_requests`, `current_connections`, `max_connections`, `last_activity`, `uptime_seconds`.",
+      doc: "JSON: `metrics_initialized`, `total_requests`, `current_connections`, `max_connections`, " +
+        "`last_activity`, `uptime_seconds`.",
     },
     {
       name: "pgraft_get_quorum_status",
@@ -345,8 +352,8 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
         rows: "num_entries integer, total_operations bigint, last_applied_index bigint, puts bigint, " +
           "deletes bigint, gets bigint, active_entries integer, deleted_entries integer",
       },
-      doc:
-        "The store as this node has it; operations are those by SQL on this node since its start. No deleted entry is kept.",
+      doc: "The store as this node has it; operations are those by SQL on this node since its start. No deleted " +
+        "entry is kept.",
     },
     {
       name: "pgraft_kv_compact",
@@ -361,14 +368,24 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
       doc: "Deletes all keys; true once that is committed.",
     },
   ]),
-  unsupportedFunction("pgraft_kv_put_local", "key text, value text", "boolean", "pgraft_kv_put(key, value)"),
-  unsupportedFunction("pgraft_kv_delete_local", "key text", "boolean", "pgraft_kv_delete(key)"),
-  unsupportedFunction(
-    "pgraft_record_applied_index",
-    "index bigint",
-    "nothing",
-    "pgraft_get_applied_index(), which every node keeps itself",
-  ),
+  unsupportedFunction({
+    name: "pgraft_kv_put_local",
+    takes: "key text, value text",
+    returns: "boolean",
+    instead: "pgraft_kv_put(key, value)",
+  }),
+  unsupportedFunction({
+    name: "pgraft_kv_delete_local",
+    takes: "key text",
+    returns: "boolean",
+    instead: "pgraft_kv_delete(key)",
+  }),
+  unsupportedFunction({
+    name: "pgraft_record_applied_index",
+    takes: "index bigint",
+    returns: "nothing",
+    instead: "pgraft_get_applied_index(), which every node keeps itself",
+  }),
   ...defineSqlFunctions("PostgreSQL's failover", [
     {
       name: "pgraft_switchover",
@@ -376,8 +393,8 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
       returns: { rows: "primary_id integer, epoch bigint" },
       access: "admin",
       waitMs: SWITCHOVER_WAIT_MS,
-      doc:
-        "Changes the primary, to a node or to the best one; answers once it is open. The sessions of both end, the caller's too if it is on either.",
+      doc: "Changes the primary, to a node or to the best one; answers once it is open. The sessions of both end, " +
+        "the caller's too if it is on either.",
     },
     {
       name: "pgraft_explain",
@@ -407,13 +424,16 @@ function removedFunction(name: string, takes: string): SqlFunction {
   };
 }
 
+interface UnsupportedFunction {
+  readonly name: string;
+  readonly takes: string;
+  readonly returns: "boolean" | "nothing";
+  /** The alternative, which completes the sentence "Use ...". */
+  readonly instead: string;
+}
+
 /** A function of the original extension that would bypass Raft. It raises an error that names the alternative. */
-function unsupportedFunction(
-  name: string,
-  takes: string,
-  returns: "boolean" | "nothing",
-  instead: string,
-): SqlFunction {
+function unsupportedFunction({ name, takes, returns, instead }: UnsupportedFunction): SqlFunction {
   const doc = `Refused (0A000): use \`${instead}\`.`;
   return {
     ...declareSqlFunction("Key-value store", { name, takes, returns, access: "admin", doc }),

@@ -24,9 +24,9 @@ $pgraft$;`;
  */
 export const OWNERSHIP_CHECK_SQL = `DO $pgraft$
 DECLARE
-  found record;
+  offender record;
 BEGIN
-  SELECT t.what, coalesce(r.rolname, 'PUBLIC') AS who INTO found
+  SELECT t.what, coalesce(r.rolname, 'PUBLIC') AS who INTO offender
     FROM (
       SELECT 'The schema pgraft' AS what, n.nspowner AS owner
         FROM pg_catalog.pg_namespace AS n WHERE n.nspname = 'pgraft'
@@ -43,17 +43,22 @@ BEGIN
         FROM pg_catalog.pg_class AS c JOIN pg_catalog.pg_namespace AS n ON n.oid = c.relnamespace
         WHERE n.nspname = 'pgraft' OR (n.nspname = 'public' AND c.relname LIKE 'pgraft\\_%')
     ) AS t LEFT JOIN pg_catalog.pg_roles AS r ON r.oid = t.owner
-    WHERE r.rolsuper IS NOT TRUE LIMIT 1;
-  IF found.what IS NOT NULL THEN
+    -- A grant to PUBLIC has no row in pg_roles, so rolsuper is NULL for it.
+    WHERE r.rolsuper IS NOT TRUE
+    LIMIT 1;
+  IF offender.what IS NOT NULL THEN
     RAISE EXCEPTION '% belongs to %, who is no superuser, so pgraft installs nothing beside it: drop, rename or revoke it, and install again',
-      found.what, found.who USING ERRCODE = 'insufficient_privilege';
+      offender.what, offender.who USING ERRCODE = 'insufficient_privilege';
   END IF;
 END
 $pgraft$;`;
 
 /**
- * Revokes what PUBLIC and `ALTER DEFAULT PRIVILEGES` are granted on new objects, because anyone who may call a private
- * function can act as a superuser. The objects in `public` are useless without the functions in `pgraft`.
+ * Revokes the privileges that new objects get automatically: those of PUBLIC, and those from `ALTER DEFAULT
+ * PRIVILEGES`. Anyone who may call a private function (`pgraft._*`) can act as a superuser. The objects in `public` are
+ * useless without the functions in `pgraft`.
+ *
+ * It must run after all objects are created, and before the intended privileges are granted.
  */
 export const REVOKE_DEFAULTS_SQL = `DO $pgraft$
 DECLARE
@@ -65,6 +70,7 @@ BEGIN
     SELECT pg_catalog.quote_ident(r.rolname)
       FROM pg_catalog.pg_default_acl AS d, pg_catalog.aclexplode(d.defaclacl) AS a, pg_catalog.pg_roles AS r
       WHERE r.oid = a.grantee AND NOT r.rolsuper AND pg_catalog.pg_get_userbyid(d.defaclrole) = current_user
+        -- Namespace 0 holds the defaults for all schemas.
         AND d.defaclnamespace IN (0, 'pgraft'::pg_catalog.regnamespace)
   LOOP
     EXECUTE pg_catalog.format('REVOKE ALL ON ALL FUNCTIONS IN SCHEMA pgraft FROM %s', who);

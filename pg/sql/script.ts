@@ -11,6 +11,7 @@ import { OWNERSHIP_CHECK_SQL, REVOKE_DEFAULTS_SQL, ROLES_SQL } from "./privilege
 import { EXTENSION_VERSION, type SqlField, type SqlFunction, type SqlView } from "./definitions.ts";
 import { SQL_VIEWS } from "./views.ts";
 
+/** Keeps a caller's objects from shadowing the built-in ones in a SECURITY DEFINER function. */
 const SAFE_SEARCH_PATH = "SET search_path = pg_catalog, pg_temp";
 /** The timeout of a view's call to the agent. */
 const VIEW_WAIT_MS = 10_000;
@@ -80,8 +81,9 @@ function bodyOf(definition: SqlFunction): string {
   }
 }
 
-function grantsOf(name: string, access: SqlFunction["access"]): string {
-  return `REVOKE ALL ON FUNCTION ${name} FROM PUBLIC;\nGRANT EXECUTE ON FUNCTION ${name} TO pgraft_${access};`;
+function grantsOf(signature: string, access: SqlFunction["access"]): string {
+  return `REVOKE ALL ON FUNCTION ${signature} FROM PUBLIC;\n` +
+    `GRANT EXECUTE ON FUNCTION ${signature} TO pgraft_${access};`;
 }
 
 /** Defines a function and its wrapper. */
@@ -106,24 +108,28 @@ function functionSql(create: Create, definition: SqlFunction): string {
 /** Defines a view and the function that provides its rows. */
 function viewSql(create: Create, view: SqlView): string {
   const { schema, name, columns, operation } = view;
-  const from = `pgraft._view_${name}()`;
+  const rowFunction = `pgraft._view_${name}()`;
   const call = callOf(operation, [], { waitMs: VIEW_WAIT_MS, changes: false });
   return [
-    `${create} FUNCTION ${from} RETURNS TABLE (${columnsOf(columns)})`,
+    `${create} FUNCTION ${rowFunction} RETURNS TABLE (${columnsOf(columns)})`,
     `LANGUAGE plpgsql VOLATILE SECURITY DEFINER ${SAFE_SEARCH_PATH} AS $pgraft$`,
     "BEGIN",
     `  ${rowsFrom(call, columns)}`,
     "END",
     "$pgraft$;",
-    `${create} VIEW ${schema}.${name} AS SELECT * FROM ${from};`,
+    `${create} VIEW ${schema}.${name} AS SELECT * FROM ${rowFunction};`,
     `COMMENT ON VIEW ${schema}.${name} IS ${quoteLiteral(view.doc)};`,
   ].join("\n");
 }
 
-/** The statements that the extension and the plain script share. */
+/**
+ * The statements that the extension and the plain script share. The order matters: ownership is checked before anything
+ * is created, and default privileges are revoked after the last object exists but before the grants.
+ */
 function installStatements(create: Create): string[] {
   return [
-    // CREATE EXTENSION puts the schema pgraft on the path, where its owner may have left an operator for the check.
+    // CREATE EXTENSION puts the schema pgraft on the search path. An untrusted owner of that schema could have defined
+    // an operator there, which the ownership check would then run as a superuser.
     "SET LOCAL search_path = pg_catalog, pg_temp;",
     OWNERSHIP_CHECK_SQL,
     ROLES_SQL,
@@ -150,7 +156,7 @@ function grantsSql(): string {
   ].join("\n");
 }
 
-/** The control file and the script. */
+/** The files that `CREATE EXTENSION pgraft` needs in PostgreSQL's extension directory. */
 export function extensionFiles(): ExtensionFile[] {
   const control = [
     "# Written by pgraft.",

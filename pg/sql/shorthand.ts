@@ -12,17 +12,20 @@ const DEFAULT_WAIT_MS = 10_000;
 /** The short definition of a SQL function. */
 interface FunctionShorthand {
   readonly name: string;
-  /** `name type`, or `name type = default`, with commas. */
+  /** The arguments, each as `name type` or `name type = default`, separated by commas. None if omitted. */
   readonly takes?: string;
   /** A type, `nothing`, or columns in the form of `takes`. */
   readonly returns: SqlType | "nothing" | { readonly rows: string };
   /** @default {"monitor"} */
   readonly access?: SqlAccess;
-  /** @default {"control" with admin access, else "none"} */
+  /**
+   * Defaults to "control" with admin access, and otherwise to "none". Any value but "none" also marks the call as
+   * changing state, so a read-only admin function should set "none".
+   */
   readonly audit?: SqlFunction["audit"];
-  /** @default {the name} */
+  /** The agent's operation that implements the function. Defaults to `name`; an alias sets it. */
   readonly operation?: string;
-  /** @default {10 s} */
+  /** The timeout of the call. Defaults to {@linkcode DEFAULT_WAIT_MS}. */
   readonly waitMs?: number;
   readonly doc: string;
 }
@@ -44,7 +47,7 @@ function isType(text: string): text is SqlType {
 /**
  * Parses a list of arguments or columns.
  *
- * @param text Such as `id integer, port integer = 5432`.
+ * @param text Such as `id integer, port integer = 5432`. A default must not contain `,` or `=`.
  * @throws {TypeError} When a type is unknown.
  *
  * @example Usage
@@ -57,14 +60,17 @@ function isType(text: string): text is SqlType {
  * ```
  */
 export function parseSqlFields(text: string): SqlField[] {
-  return splitCommaList(text).filter((part) => part !== "").map((part) => {
-    const [declared = "", defaultValue] = part.split("=").map((side) => side.trim());
-    const space = declared.indexOf(" ");
-    const name = declared.slice(0, space);
-    const type = declared.slice(space + 1).trim();
-    if (!isType(type)) throw new TypeError(`"${part}" has no known type`);
-    return defaultValue === undefined ? { name, type } : { name, type, default: defaultValue };
-  });
+  return splitCommaList(text).filter((part) => part !== "").map(parseSqlField);
+}
+
+function parseSqlField(part: string): SqlField {
+  const [declared = "", defaultValue] = part.split("=").map((side) => side.trim());
+  // Split at the first space only, because of "double precision".
+  const space = declared.indexOf(" ");
+  const name = declared.slice(0, space);
+  const type = declared.slice(space + 1).trim();
+  if (!isType(type)) throw new TypeError(`"${part}" has no known type`);
+  return defaultValue === undefined ? { name, type } : { name, type, default: defaultValue };
 }
 
 function returnsOf(returns: FunctionShorthand["returns"]): SqlReturns {

@@ -2,17 +2,19 @@
  * The table of the extension's views. Each gets its rows from one operation of the agent, which server/sql implements.
  * The camel-case columns imitate the output of etcdctl.
  *
+ * Each `doc` is user-visible. Some refer to the preceding row ("The same..."), so the order of rows matters.
+ *
  * @module
  */
 import { parseSqlFields } from "./shorthand.ts";
 import type { SqlView } from "./definitions.ts";
 
 /** The short definition of a view. */
-interface ViewRow {
+interface ViewShorthand {
   /** `pgraft` by default. */
   readonly schema?: "public";
   readonly name: string;
-  /** `name type`, separated by commas. */
+  /** `name type`, separated by commas. Double quotes around a name are dropped: script.ts quotes names itself. */
   readonly columns: string;
   /** The agent's operation; by default the view's name. */
   readonly operation?: string;
@@ -22,12 +24,12 @@ interface ViewRow {
   readonly doc: string;
 }
 
-const ROWS: readonly ViewRow[] = [
+const VIEWS: readonly ViewShorthand[] = [
   {
     name: "cluster_overview",
-    columns:
-      "node_id integer, name text, kind text, role text, state text, raft text, is_leader boolean, is_primary boolean, " +
-      "host text, port integer, timeline bigint, lsn text, lag_bytes bigint, sync boolean, last_contact_ms bigint, trouble text",
+    columns: "node_id integer, name text, kind text, role text, state text, raft text, is_leader boolean, " +
+      "is_primary boolean, host text, port integer, timeline bigint, lsn text, lag_bytes bigint, " +
+      "sync boolean, last_contact_ms bigint, trouble text",
     doc: "One row a member: `/v1/cluster` as SQL.",
   },
   {
@@ -47,36 +49,34 @@ const ROWS: readonly ViewRow[] = [
   },
   {
     name: "settings",
-    columns:
-      "name text, setting text, unit text, scope text, change text, file_setting text, state text, reason text, description text",
+    columns: "name text, setting text, unit text, scope text, change text, file_setting text, state text, " +
+      "reason text, description text",
     doc: "Every `pgraft.*` setting with the value in force: what `SHOW` says is only what the server's files say.",
   },
   {
     name: "cluster_formation",
     columns: "cluster_name text, cluster_id text, state text, waiting_for text, num_nodes integer, voters integer, " +
       "reachable_nodes integer, has_quorum boolean",
-    doc:
-      "How far this node is as a member (`bootstrapping`, `joining`, `running`, `removed`), what it waits for, and what there is of the group.",
+    doc: "How far this node is as a member (`bootstrapping`, `joining`, `running`, `removed`), what it waits " +
+      "for, and what there is of the group.",
   },
   {
     name: "election_activity",
-    columns:
-      "node_id integer, state text, leader_id bigint, current_term bigint, elections_triggered bigint, heartbeats_sent bigint, " +
-      "heartbeat_interval_ms integer, election_timeout_ms integer",
+    columns: "node_id integer, state text, leader_id bigint, current_term bigint, elections_triggered bigint, " +
+      "heartbeats_sent bigint, heartbeat_interval_ms integer, election_timeout_ms integer",
     doc: "Elections as this node sees them; counts are since its agent's start.",
   },
   {
     name: "network_status",
     columns: "node_id integer, name text, address text, is_reached boolean, sending boolean, receiving boolean, " +
       "rtt_ms double precision, messages_received bigint, messages_queued bigint, messages_dropped bigint",
-    doc:
-      "The other members, and this node's traffic with each: whether a stream stands either way, the last measured round trip, and counts since the agent's start.",
+    doc: "The other members, and this node's traffic with each: whether a stream stands either way, the last " +
+      "measured round trip, and counts since the agent's start.",
   },
   {
     name: "health_status",
-    columns:
-      "overall_status text, healthy_nodes integer, total_nodes integer, failed_checks bigint, warnings text, errors text, " +
-      "last_check timestamptz, last_healthy timestamptz",
+    columns: "overall_status text, healthy_nodes integer, total_nodes integer, failed_checks bigint, warnings text, " +
+      "errors text, last_check timestamptz, last_healthy timestamptz",
     doc: "`pgraft_get_cluster_health()` as a row, with what is wrong in words.",
   },
   {
@@ -87,8 +87,8 @@ const ROWS: readonly ViewRow[] = [
   {
     name: "kv",
     columns: "key text, value text, version bigint, created_at timestamptz, updated_at timestamptz",
-    doc:
-      "The store's keys in order, 10 000 at most, as this node has them. The times are those of the nodes that were asked to set them, NULL for a key from before pgraft kept any.",
+    doc: "The store's keys in order, 10 000 at most, as this node has them. The times are those of the nodes " +
+      "that were asked to set them, NULL for a key from before pgraft kept any.",
   },
   {
     name: "log_index_mapping",
@@ -119,8 +119,8 @@ const ROWS: readonly ViewRow[] = [
   },
   {
     name: "cluster_info",
-    columns:
-      '"clusterID" text, "memberCount" integer, leader bigint, "raftTerm" bigint, "raftIndex" bigint, "raftAppliedIndex" bigint',
+    columns: '"clusterID" text, "memberCount" integer, leader bigint, "raftTerm" bigint, "raftIndex" bigint, ' +
+      '"raftAppliedIndex" bigint',
     doc: "`raftIndex` is what is committed.",
   },
   {
@@ -130,9 +130,8 @@ const ROWS: readonly ViewRow[] = [
   },
   {
     name: "endpoint_status",
-    columns:
-      'endpoint text, "isLeader" boolean, "raftTerm" bigint, "raftIndex" bigint, "raftAppliedIndex" bigint, "dbSize" bigint, ' +
-      'leader bigint, "leaderIndex" bigint, uptime bigint',
+    columns: 'endpoint text, "isLeader" boolean, "raftTerm" bigint, "raftIndex" bigint, ' +
+      '"raftAppliedIndex" bigint, "dbSize" bigint, leader bigint, "leaderIndex" bigint, uptime bigint',
     doc:
       "This node; `dbSize` is that of the Raft log in bytes, `uptime` in seconds, `leaderIndex` is what is committed.",
   },
@@ -144,8 +143,8 @@ const ROWS: readonly ViewRow[] = [
   {
     name: "endpoint_hashkv",
     columns: "endpoint text, hash bigint, hash_revision bigint",
-    doc:
-      "A checksum of this node's store; it goes through all of it. Equal revisions must have equal hashes on all nodes.",
+    doc: "A checksum of this node's store; it goes through all of it. Equal revisions must have equal hashes on " +
+      "all nodes.",
   },
   {
     name: "kv_status",
@@ -155,8 +154,8 @@ const ROWS: readonly ViewRow[] = [
   {
     name: "watch_status",
     columns: "watcher_id bigint, is_active boolean, watch_count bigint, watch_pending bigint",
-    doc:
-      "Who watches keys on this node, over HTTP: how many revisions each was told of, and how many it has not gone through yet.",
+    doc: "Who watches keys on this node, over HTTP: how many revisions each was told of, and how many it has " +
+      "not gone through yet.",
   },
   {
     name: "auth_status",
@@ -176,16 +175,16 @@ const ROWS: readonly ViewRow[] = [
   {
     schema: "public",
     name: "pgraft_cluster_state",
-    columns:
-      "leader_id bigint, current_term bigint, state text, num_nodes integer, messages_processed bigint, heartbeats_sent bigint, " +
-      "elections_triggered bigint, node_id integer, address text, port integer, worker_status text, initialized boolean, is_leader boolean",
+    columns: "leader_id bigint, current_term bigint, state text, num_nodes integer, messages_processed bigint, " +
+      "heartbeats_sent bigint, elections_triggered bigint, node_id integer, address text, port integer, " +
+      "worker_status text, initialized boolean, is_leader boolean",
     doc: "This node in one row.",
   },
   {
     schema: "public",
     name: "pgraft_cluster_overview",
-    columns:
-      "worker_state text, leader_id bigint, current_term bigint, state text, is_leader boolean, num_nodes integer, messages_processed bigint",
+    columns: "worker_state text, leader_id bigint, current_term bigint, state text, is_leader boolean, " +
+      "num_nodes integer, messages_processed bigint",
     doc: "The same, shorter.",
   },
   {
@@ -203,24 +202,22 @@ const ROWS: readonly ViewRow[] = [
   {
     schema: "public",
     name: "pgraft_log_status",
-    columns:
-      "node_id integer, log_size integer, last_index integer, commit_index integer, last_applied integer, replicated boolean, " +
-      "committed boolean, applied boolean, errors integer",
-    doc:
-      "The log of entries; `replicated` and `committed` are whether all that this node's Raft log holds is committed, `applied` whether that is applied.",
+    columns: "node_id integer, log_size integer, last_index integer, commit_index integer, last_applied integer, " +
+      "replicated boolean, committed boolean, applied boolean, errors integer",
+    doc: "The log of entries; `replicated` and `committed` are whether all that this node's Raft log holds is " +
+      "committed, `applied` whether that is applied.",
   },
   {
     schema: "public",
     name: "pgraft_kv_status",
-    columns:
-      "num_entries integer, active_entries integer, deleted_entries integer, total_operations bigint, puts bigint, gets bigint, " +
-      "deletes bigint, last_applied_index bigint, status text",
+    columns: "num_entries integer, active_entries integer, deleted_entries integer, total_operations bigint, " +
+      "puts bigint, gets bigint, deletes bigint, last_applied_index bigint, status text",
     doc: "The store; `status` is `EMPTY` or `HEALTHY`, since nothing is ever left to compact.",
   },
 ];
 
 /** All views, in the order of the reference. */
-export const SQL_VIEWS: readonly SqlView[] = ROWS.map((row) => ({
+export const SQL_VIEWS: readonly SqlView[] = VIEWS.map((row) => ({
   schema: row.schema ?? "pgraft",
   name: row.name,
   columns: parseSqlFields(row.columns).map((field) => ({ ...field, name: field.name.replaceAll('"', "") })),

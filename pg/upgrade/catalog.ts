@@ -12,34 +12,65 @@ export const CATALOG_TIMEOUT = { timeoutMs: 60_000 };
 /** The databases that accept connections. A connection limit of -2 marks an interrupted DROP DATABASE. */
 export const DATABASES = "select datname as name from pg_catalog.pg_database where datallowconn and datconnlimit <> -2";
 
+/** PostgreSQL's FirstNormalObjectId. Lower OIDs belong to built-in objects. */
+const FIRST_USER_OID = 16384;
+/** pg_largeobject and its index, which are catalogs but hold user data. */
+const LARGE_OBJECT_OIDS = "2613, 2683";
+
+/** The libraries of user-defined C functions. */
+const FUNCTION_LIBRARIES = `
+select distinct 'library' as kind, probin as name
+from pg_catalog.pg_proc
+where oid >= ${FIRST_USER_OID} and probin <> ''`;
+
 /**
- * The libraries and extensions that a database needs, and its user relations as "PATH NAME".
- *
- * OIDs from 16384 are user objects; 2613 and 2683 are pg_largeobject and its index. A concurrently dropped relation has
- * no path, and a SQL_ASCII name may not be valid UTF-8. Any role may set `local_preload_libraries`, so only names that
- * PostgreSQL would actually load are included.
+ * The libraries that roles and databases preload, from settings such as `session_preload_libraries=a, "b"`. Any role
+ * may set `local_preload_libraries`, so only names that PostgreSQL would load, those in $libdir/plugins, are included.
  */
-const INVENTORY = `
-select distinct 'library' as kind, probin as name from pg_catalog.pg_proc where oid >= 16384 and probin <> ''
-union all select 'library', case when setting like 'local%' and name !~ '/' then '$libdir/plugins/' else '' end || name
-  from pg_catalog.pg_db_role_setting, pg_catalog.unnest(setconfig) setting,
-    pg_catalog.regexp_split_to_table(
-      pg_catalog.translate(pg_catalog.split_part(setting, '=', 2), '" ', ''), ',') name
-  where setting ~ '^session_preload_libraries=' and name <> ''
-    or setting ~ '^local_preload_libraries=' and name ~ '^([$]libdir/plugins/)?[^/]+$'
-union all select 'library', plugin from pg_catalog.pg_replication_slots
-  where plugin is not null and pg_catalog.current_setting('server_version_num')::int >= ${SLOT_SYNC_MAJOR * 10_000}
-union all select 'extension', extname from pg_catalog.pg_extension where extname <> 'pgraft'
-union all select 'relation', pg_catalog.concat(pg_catalog.pg_relation_filepath(oid), ' ', case
-    when pg_catalog.getdatabaseencoding() = 'SQL_ASCII' then 'OID ' || oid else oid::pg_catalog.regclass::pg_catalog.text end)
-  from pg_catalog.pg_class where relkind in ('r', 'm', 'i', 't') and (oid >= 16384 or oid in (2613, 2683))`;
+const PRELOADED_LIBRARIES = `
+select 'library', case when setting like 'local%' and name !~ '/' then '$libdir/plugins/' else '' end || name
+from pg_catalog.pg_db_role_setting,
+  pg_catalog.unnest(setconfig) setting,
+  pg_catalog.regexp_split_to_table(pg_catalog.translate(pg_catalog.split_part(setting, '=', 2), '" ', ''), ',') name
+where (setting ~ '^session_preload_libraries=' and name <> '')
+  or (setting ~ '^local_preload_libraries=' and name ~ '^([$]libdir/plugins/)?[^/]+$')`;
+
+/** The output plugins of logical slots, on the versions whose slots pg_upgrade migrates. */
+const OUTPUT_PLUGINS = `
+select 'library', plugin
+from pg_catalog.pg_replication_slots
+where plugin is not null and pg_catalog.current_setting('server_version_num')::int >= ${SLOT_SYNC_MAJOR * 10_000}`;
+
+const EXTENSIONS = "select 'extension', extname from pg_catalog.pg_extension where extname <> 'pgraft'";
+
+/**
+ * User tables, materialized views, indexes and TOAST tables, each as "PATH NAME". A name in a SQL_ASCII database may
+ * not be valid UTF-8, so the OID is shown instead.
+ */
+const USER_RELATIONS = `
+select 'relation', pg_catalog.concat(
+  pg_catalog.pg_relation_filepath(oid),
+  ' ',
+  case
+    when pg_catalog.getdatabaseencoding() = 'SQL_ASCII' then 'OID ' || oid
+    else oid::pg_catalog.regclass::pg_catalog.text
+  end)
+from pg_catalog.pg_class
+where relkind in ('r', 'm', 'i', 't') and (oid >= ${FIRST_USER_OID} or oid in (${LARGE_OBJECT_OIDS}))`;
+
+/** Yields the {@linkcode InventoryRow}s of one database. The first query names the columns. */
+const INVENTORY = [FUNCTION_LIBRARIES, PRELOADED_LIBRARIES, OUTPUT_PLUGINS, EXTENSIONS, USER_RELATIONS]
+  .join("\nunion all ");
 
 /** The SQLSTATEs of a login to a database whose name or encoding has no form in UTF-8. */
 const NOT_UTF8_STATES = ["3D000", "0A000"];
 
-export const LOGICAL_SLOTS =
-  "select slot_name as name, active, plugin from pg_catalog.pg_replication_slots where slot_type = 'logical' and not temporary";
+/** The persistent logical slots. Callers append `and ...`, so the query must end with its WHERE clause. */
+export const LOGICAL_SLOTS = `
+select slot_name as name, active, plugin from pg_catalog.pg_replication_slots
+where slot_type = 'logical' and not temporary`;
 
+/** The names of all settings, in lower case. Callers may append a WHERE clause. */
 export const SETTING_NAMES = "select pg_catalog.lower(name) as name from pg_catalog.pg_settings";
 
 /** What all databases together contain and depend on. */
@@ -83,6 +114,7 @@ export async function readInventory(connections: Connections): Promise<Inventory
           break;
         case "relation": {
           const [path = ""] = name.split(" ", 1);
+          // A concurrently dropped relation has no path.
           if (path !== "") relations.set(path, `${name.slice(path.length + 1)} in the database ${database}`);
           break;
         }

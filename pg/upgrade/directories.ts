@@ -1,9 +1,19 @@
 /**
- * The on-disk state of a major upgrade (R44).
+ * The on-disk state of a major upgrade (R44 in docs/internals/rules.md).
  *
  * The new data directory is built in a staging directory next to the old one, and hard-links the old one's relation
  * files. So the old version can start until the new one has run, and never afterwards. Progress is recorded in marker
  * files, from which a restarted agent resumes or rolls back.
+ *
+ * ```text
+ * after            data.path   newDir       formerDir   undone by
+ * createStaging()  old         incomplete   -           discard()
+ * markLinked()     old         complete     -           discard()
+ * swap()           new         -            old         -
+ * dropFormer()     new         -            -           -
+ * ```
+ *
+ * A standby begins with `createForStandby()` instead of `createStaging()`.
  *
  * @module
  */
@@ -131,7 +141,7 @@ export class UpgradeDirectories {
 
   /**
    * Lets `run` start the old directory as a primary, and restores standby.signal afterwards. pg_upgrade runs its
-   * servers without a TCP port, so no client can reach them (R25).
+   * servers without a TCP port, so no client can reach them.
    */
   async withoutStandbySignal(run: () => Promise<unknown>): Promise<void> {
     const { path } = this.data;
@@ -150,6 +160,7 @@ export class UpgradeDirectories {
     for (const directory of [this.staging, this.newDir, this.rehearsalDir]) await killProcessesIn(directory);
     if (await pathExists(this.#runningMarker)) {
       await this.#stopOldServer();
+      // That server has written WAL, so the cached search for the end of WAL is stale.
       this.wal.forgetSearch();
       await writeStandbySignal(path);
     }
@@ -159,14 +170,19 @@ export class UpgradeDirectories {
     if (await pathExists(`${control}.old`) && !await pathExists(control)) {
       await renameDurably(`${control}.old`, control);
     }
+    // The marker is removed last, so that a crash above makes the next agent repeat these steps.
     await removeIfExists(this.#runningMarker);
   }
 
   /** Stops pg_upgrade's old server. A clean shutdown is tried first, because a crash empties unlogged tables. */
   async #stopOldServer(): Promise<void> {
     const { path } = this.data;
-    const pid = parseInt(await readTextFileIfExists(join(path, "postmaster.pid")) ?? "", 10);
-    if (postgresPidsIn(path).includes(pid)) sendSignal(pid, "SIGINT");
+    const pidFile = await readTextFileIfExists(join(path, "postmaster.pid"));
+    if (pidFile !== null) {
+      const pid = parseInt(pidFile, 10);
+      // A stale file may name an unrelated process. SIGINT requests a fast shutdown.
+      if (postgresPidsIn(path).includes(pid)) sendSignal(pid, "SIGINT");
+    }
     if (!await holdsWithin(KILL_TIMEOUT_MS, () => postgresPidsIn(path).length === 0)) {
       await killProcessesIn(path, postgresPidsIn);
     }
@@ -209,6 +225,7 @@ export class UpgradeDirectories {
    * modified them. A standby that is kept for a rollback can wait for days.
    */
   async #requireUnchanged(control: string): Promise<void> {
+    // Only a standby saves its pg_control.
     if (!await pathExists(this.#savedControl)) return;
     const saved = await readFile(this.#savedControl);
     if (saved.equals(await readFile(control))) return;
@@ -238,18 +255,21 @@ export class UpgradeDirectories {
     await this.data.removeCopy(this.rehearsalDir, { kind: "scratch" });
   }
 
+  /** Removes the old version's directory that `swap()` has retained, if there is one. */
   async dropFormer(): Promise<void> {
     await this.#removeVersion(this.formerDir, { kind: "upgraded" });
     await this.#refresh();
   }
 
-  /** Removes a data directory. Both versions share the tablespace locations, so only its own subdirectories go. */
+  /** Removes a data directory. Both versions share the tablespace locations, so those are not removed whole. */
   async #removeVersion(directory: string, reason: Expendable): Promise<void> {
     const { data } = this;
     invariant(directory !== data.path, "an upgrade never removes the live data directory");
 
     const major = await dataMajor(directory);
-    const inUse = await dataMajor(data.path) === major ? await tablespaceLocations(data.path) : [];
+    // Tablespace subdirectories are named by version. If the live directory has the same version, they are its data.
+    const isLiveVersion = await dataMajor(data.path) === major;
+    const inUse = isLiveVersion ? await tablespaceLocations(data.path) : [];
     for (const location of await tablespaceLocations(directory)) {
       if (inUse.includes(location)) continue;
       for (const name of await listNames(location)) {

@@ -14,8 +14,11 @@ import type { UpgradeContext } from "./pg_upgrade.ts";
 import { MAX_SHOWN_LINES } from "./programs.ts";
 
 /** What PostgreSQL and pgraft keep in a data directory. */
-const STANDARD_FILES =
-  /^(pg_|pgraft_|pgsql_tmp|postmaster\.|backup_|tablespace_map|current_logfiles)|^(base|global|PG_VERSION|promote)$|\.(signal|tmp|before-pgraft)$/;
+const STANDARD_FILES = [
+  /^(pg_|pgraft_|pgsql_tmp|postmaster\.|backup_|tablespace_map|current_logfiles)/,
+  /^(base|global|PG_VERSION|promote)$/,
+  /\.(signal|tmp|before-pgraft)$/,
+];
 
 /** The settings that are at their built-in default, and so would follow a new default. */
 const DEFAULTS = `
@@ -32,22 +35,27 @@ const STANDBY_SLOTS = `
 select slot_name as name from pg_catalog.pg_replication_slots slot
 where slot_type = 'logical' and not temporary and pg_catalog.to_jsonb(slot) ->> 'synced' is distinct from 'true'`;
 
+/** User-created replication origins. Those of subscriptions are named `pg_...`. */
 const ORIGINS = "select roname as name from pg_catalog.pg_replication_origin where roname !~ '^pg_'";
 
+/** Returns a row only if commit timestamps are tracked. */
 const COMMIT_TIMESTAMPS = `${SETTING_NAMES} where name = 'track_commit_timestamp' and setting = 'on'`;
 
 /** Notes the user's files in the data directory that are not copied, and symlinks that become regular files. */
 export async function noteLostFiles({ data, directories }: UpgradeContext): Promise<string[]> {
   const lost: string[] = [];
   for await (const { name, isSymlink } of Deno.readDir(data.path)) {
-    const isLost = CARRIED_OVER.test(name) ? isSymlink : !STANDARD_FILES.test(name);
-    if (isLost) lost.push(name);
+    const isCopied = CARRIED_OVER.test(name);
+    const becomesRegularFile = isCopied && isSymlink;
+    const isLeftBehind = !isCopied && !STANDARD_FILES.some((pattern) => pattern.test(name));
+    if (becomesRegularFile || isLeftBehind) lost.push(name);
   }
   if (lost.length === 0) return [];
 
   const names = lost.sort().slice(0, MAX_SHOWN_LINES).join(", ");
   return [
-    `Of "${data.path}", these do not come along, or only as a copy in place of a link: ${names}. Take them from "${directories.formerDir}" before you finish the upgrade`,
+    `Of "${data.path}", these do not come along, or only as a copy in place of a link: ${names}. ` +
+    `Take them from "${directories.formerDir}" before you finish the upgrade`,
   ];
 }
 
@@ -69,6 +77,7 @@ export async function noteLostReplication(
   }
 
   await noteIfAny(ORIGINS, "These replication origins do not come along");
+  // pg_upgrade migrates a primary's logical slots only from PostgreSQL 17 on.
   if (data.options.binaries.major < SLOT_SYNC_MAJOR) {
     await noteIfAny(LOGICAL_SLOTS, "These logical slots do not come along, and their consumers must begin anew");
   }
@@ -102,16 +111,17 @@ export async function noteUnarchivedWal(formerDir: string): Promise<string[]> {
   const count = statusFiles.filter((name) => name.endsWith(".ready")).length;
   if (count === 0) return [];
   return [
-    `archive_command has not taken the last ${count} WAL files of the old version. If you need them, copy them from "${formerDir}/pg_wal" on the primary before you finish the upgrade`,
+    `archive_command has not taken the last ${count} WAL files of the old version. ` +
+    `If you need them, copy them from "${formerDir}/pg_wal" on the primary before you finish the upgrade`,
   ];
 }
 
-const OUTDATED = `
+const OUTDATED_EXTENSIONS = `
 select name from pg_catalog.pg_available_extensions where installed_version <> default_version and name <> 'pgraft'`;
 
 /** After the upgrade, notes the command that updates each outdated extension of a database. */
 export async function noteOutdatedExtensions(connections: Connections, database: string): Promise<string[]> {
-  const names = await queryNames(connections, OUTDATED, database);
+  const names = await queryNames(connections, OUTDATED_EXTENSIONS, database);
   return names.map((name) => {
     const update = quoteShellWord(`alter extension ${quoteIdentifier(name)} update`);
     return `An extension has a newer version: pgraft ctl query -d ${quoteShellWord(database)} ${update}`;

@@ -2,6 +2,8 @@
  * Runs `pg_upgrade --link`, for the rehearsal or for the real upgrade. The program has no machine-readable output, so
  * its warnings and the names of its report files are parsed from the text.
  *
+ * The rehearsal is a trial run on a copy of the catalogs, made while the old server still serves clients.
+ *
  * @module
  */
 import { messageOf, present, quoteShellWord, readTextFileIfExists } from "../../base/mod.ts";
@@ -70,7 +72,8 @@ export async function runPgUpgrade(
     throw new Error(report === null ? message : [message, REPORT_HEADING, ...report].join("\n"), { cause });
   }
 
-  // Standbys link their own files as of that checkpoint, so they would miss any later change (R44).
+  // Standbys do not run pg_upgrade. They hard-link their own relation files as of the shutdown checkpoint, so they
+  // would miss any change that the old server has made since.
   const changedPath = await findChangedRelation(oldDir, newDir, checkpointLsn);
   if (changedPath === null) return output;
   const relation = relationNames.get(changedPath) ?? `The relation in ${changedPath}`;
@@ -81,11 +84,13 @@ export async function runPgUpgrade(
 }
 
 function upgradeArguments(
-  { data, directories: { newDir }, newBinaries }: UpgradeContext,
+  { data, directories, newBinaries }: UpgradeContext,
   mode: "rehearsal" | "real",
   oldDir: string,
 ): string[] {
-  const { binaries: oldBinaries, listen, superuser } = data.options;
+  const { newDir } = directories;
+  const { listen, superuser } = data.options;
+  const oldBinaries = data.options.binaries;
   const oldSettings = mode === "rehearsal" ? SCRATCH_SETTINGS : realServerSettings(oldBinaries);
   // The port only names a Unix socket, which must differ from that of the node's own server.
   const port = listen.port === 1 ? 2 : 1;
@@ -94,6 +99,7 @@ function upgradeArguments(
   // Keep the report files that warnings refer to.
   if (mode === "rehearsal") args.push("--retain");
   args.push(
+    // `markLinked()` syncs the result of a real run.
     "--no-sync",
     `--old-bindir=${oldBinaries.dir}`,
     `--new-bindir=${newBinaries.dir}`,
@@ -120,6 +126,7 @@ function realServerSettings({ major }: Binaries): string[] {
 /** Formats `--old-options` or `--new-options`, which pg_upgrade passes through a shell. */
 function serverOptions({ major }: Binaries, settings: readonly string[]): string {
   const flags = asFlags(settings);
+  // A login trigger would fire on pg_upgrade's connections, and could modify a linked relation.
   if (major >= LOGIN_TRIGGER_MAJOR) flags.push("-c", "event_triggers=off");
   return flags.map(quoteShellWord).join(" ");
 }
@@ -131,6 +138,7 @@ export async function readUpgradeWarnings(output: string, newBinaries: Binaries)
     let warning = `pg_upgrade warns, so check or REINDEX these afterwards: ${text.trim()}`;
     const report = await readReport(warning, newBinaries);
     if (report !== null) {
+      // The report replaces the sentence that names its file. Without such a sentence, it follows under a heading.
       const intro = FILE_REFERENCE.test(warning) ? warning.replace(FILE_REFERENCE, "") : `${warning} ${REPORT_HEADING}`;
       warning = [intro, ...report].join(" ");
     }
@@ -149,10 +157,12 @@ async function readReport(output: string, { version, major }: Binaries): Promise
   if (text === null) return null;
 
   const lines = text.split("\n");
+  // A .txt file lists the objects that failed a check. A .log file is a program's output, of which only errors matter.
   if (extension === "txt") return lines.filter((line) => line !== "").slice(0, MAX_SHOWN_LINES);
   const errors = lines.filter((line) => /ERROR|FATAL|error:/.test(line));
   return [
     ...errors.slice(0, MAX_SHOWN_LINES),
-    `If ${version} is not the newest release of PostgreSQL ${major}, install that: an older one may not know what a newer old version has stored`,
+    `If ${version} is not the newest release of PostgreSQL ${major}, install that: ` +
+    "an older one may not know what a newer old version has stored",
   ];
 }

@@ -34,6 +34,9 @@ import {
 } from "./catalog.ts";
 import type { UpgradeContext } from "./pg_upgrade.ts";
 
+/** The oldest version from which pg_upgrade migrates logical slots and the state of subscriptions. */
+const MIGRATES_REPLICATION_MAJOR = SLOT_SYNC_MAJOR;
+
 /** Disk space for WAL and for the empty new data directory. */
 const SPARE_BYTES = 256 * 1024 * 1024;
 
@@ -42,6 +45,9 @@ const CATALOG_COPIES = 3;
 /** Longer than the ten seconds that a consumer waits between status updates by default. */
 const CONFIRM_WAIT = { timeoutMs: 15_000, everyMs: 100 };
 const FLUSH_LSN = "select pg_catalog.pg_current_wal_flush_lsn()::pg_catalog.text as lsn";
+/**
+ * The logical slots that have not confirmed the LSN in $1. `is not true` includes those that have confirmed nothing.
+ */
 const LAGGING_SLOTS =
   `${LOGICAL_SLOTS} and (confirmed_flush_lsn >= $1::pg_catalog.text::pg_catalog.pg_lsn) is not true`;
 const SUBSCRIPTIONS = "select subname as name from pg_catalog.pg_subscription";
@@ -85,6 +91,7 @@ export async function checkDiskSpace({ data }: UpgradeContext, inventory: Invent
   const { files } = await listBackup(data.path);
   const catalogs = files.filter(({ path }) => !isUserRelationFile(inventory, path));
   const neededBytes = SPARE_BYTES + CATALOG_COPIES * totalBytesOf(catalogs);
+  // If the free space is unknown, the check fails rather than risk a full disk during the downtime.
   const freeBytes = await data.diskFreeBytes() ?? 0;
   if (freeBytes >= neededBytes) return;
   throw new Error(
@@ -98,7 +105,7 @@ export async function checkDiskSpace({ data }: UpgradeContext, inventory: Invent
  * would confirm incoming rows and discard them.
  */
 export async function checkSubscriptions({ data, connections }: UpgradeContext): Promise<void> {
-  if (data.options.binaries.major >= SLOT_SYNC_MAJOR) return;
+  if (data.options.binaries.major >= MIGRATES_REPLICATION_MAJOR) return;
   const names = await queryNames(connections, SUBSCRIPTIONS);
   if (names.length === 0) return;
   throw new Error(
@@ -122,11 +129,15 @@ export async function checkUpgradeRequest(
   const [blocker] = await queryNames(connections, ROLLBACK_BLOCKERS);
   if (blocker === undefined) return;
   throw new Error(
-    `After a rollback, ${blocker} would skip rows: leave --keep-old out, or disable subscriptions and drop such slots until you have finished the upgrade`,
+    `After a rollback, ${blocker} would skip rows: ` +
+      "leave --keep-old out, or disable subscriptions and drop such slots until you have finished the upgrade",
   );
 }
 
-/** Checks that data files can be hard-linked into the staging directory. The rehearsal links only within it. */
+/**
+ * Checks that data files can be hard-linked into the staging directory, which must exist. The trial run of pg_upgrade
+ * cannot show this, because both of its data directories are inside the staging directory.
+ */
 export async function checkHardLinks({ data, directories }: UpgradeContext): Promise<void> {
   const link = join(directories.staging, "link");
   try {
@@ -142,19 +153,21 @@ export async function checkHardLinks({ data, directories }: UpgradeContext): Pro
   await Deno.remove(link);
 }
 
-/** Rejects mount points and link targets inside the data directory, because the swap would rename them with it. */
+/** Rejects mount points and link targets inside the data directory, which the upgrade would rename along with it. */
 export async function checkNestedStorage({ data }: UpgradeContext): Promise<void> {
   const path = await Deno.realPath(data.path);
   const links = await tablespaceLocations(path);
   const walPath = join(path, "pg_wal");
   if ((await Deno.lstat(walPath)).isSymlink) links.push(walPath);
 
+  // Without /proc, mount points are unknown and only the links are checked.
   const mounts = parseMountPoints(await readTextFileIfExists("/proc/self/mountinfo") ?? "");
   const targets = await Promise.all(links.map((link) => Deno.realPath(resolve(path, "pg_tblspc", link))));
   const nested = [...mounts, ...targets].find((location) => location.startsWith(`${path}/`));
   if (nested === undefined) return;
   throw new Error(
-    `"${nested}" is a tablespace, a mount point or linked WAL within the data directory, which the upgrade replaces: move it out of there`,
+    `"${nested}" is a tablespace, a mount point or linked WAL within the data directory, which the upgrade replaces: ` +
+      "move it out of there",
   );
 }
 
@@ -163,19 +176,21 @@ export async function checkNestedStorage({ data }: UpgradeContext): Promise<void
  * their consumers have confirmed all WAL at the shutdown.
  */
 export async function checkSlotsAreActive({ data, connections }: UpgradeContext): Promise<void> {
-  if (data.options.binaries.major < SLOT_SYNC_MAJOR) return;
+  if (data.options.binaries.major < MIGRATES_REPLICATION_MAJOR) return;
   const slots = await queryCatalog<{ name: string; active: boolean }>(connections, LOGICAL_SLOTS);
   const idle = slots.find(({ active }) => !active);
   if (!idle) return;
   throw new Error(
-    `The slot ${idle.name} has no consumer, and pg_upgrade takes it only when all is consumed: start that, or drop the slot`,
+    `The slot ${idle.name} has no consumer, and pg_upgrade takes it only when all is consumed: ` +
+      "start that, or drop the slot",
   );
 }
 
 /** Checks that the consumers of logical slots confirm the current WAL promptly, as they must at the shutdown. */
 export async function checkConsumersKeepUp({ data, connections, signal }: UpgradeContext): Promise<void> {
-  if (data.options.binaries.major < SLOT_SYNC_MAJOR) return;
+  if (data.options.binaries.major < MIGRATES_REPLICATION_MAJOR) return;
 
+  // Holds the result of the last poll, so that the error can name the slots after a timeout.
   let lagging: string[] = [];
   await connections.session(CATALOG_TIMEOUT, async (run) => {
     const [flushed] = await run<{ lsn: string }>(FLUSH_LSN);

@@ -20,17 +20,17 @@ export const STEP_TIMEOUT_MS = 24 * 3_600_000;
 /** How many lines of output, or names, a message quotes. */
 export const MAX_SHOWN_LINES = 12;
 
-/**
- * The settings of a server that runs outside the cluster. It has no standby to confirm commits, and no subscription or
- * other background worker may write. PostgreSQL 17.0 to 17.5 reject a limit on slot retention. Small shared buffers
- * start faster, and keep a rehearsal from taking the production server's memory.
- */
+/** The settings of a temporary server that runs outside the cluster. */
 export const ISOLATED_SETTINGS = [
+  // There is no standby to confirm commits.
   "synchronous_standby_names=",
+  // No subscription or other background worker may write.
   "max_logical_replication_workers=0",
   "max_worker_processes=0",
+  // PostgreSQL 17.0 to 17.5 reject a limit on slot retention during an upgrade.
   "max_slot_wal_keep_size=-1",
   "logging_collector=off",
+  // Small buffers start faster, and keep a trial run from taking the production server's memory.
   "shared_buffers=128MB",
   "huge_pages=off",
 ];
@@ -67,8 +67,9 @@ export async function runUpgradeProgram(data: DataDir, call: ProgramCall): Promi
   });
   if (code === 0) return stdout;
 
-  // Skip separators, and the checks that pg_upgrade has passed.
+  // In single-user mode, standard output has only query results. pg_upgrade reports its errors there.
   const output = stdin ? stderr : `${stdout}\n${stderr}`;
+  // Skip separators, and the checks that pg_upgrade has passed.
   const lines = output.split("\n")
     .map((line) => line.trim())
     .filter((line) => /\w/.test(line) && !line.endsWith(" ok"));

@@ -35,7 +35,7 @@ from pg_catalog.pg_database where datname = 'template0'`;
 
 /** Creates the empty new data directory, with the old one's locale, WAL segment size, checksums and configuration. */
 export async function initializeNewDirectory(context: UpgradeContext, request: UpgradeRequest): Promise<void> {
-  const { data, connections, directories, newBinaries: binaries, signal } = context;
+  const { data, connections, directories, newBinaries, signal } = context;
   const { segmentBytes, hasChecksums } = present(await data.control(), "the pg_control of a running server");
   const [locale = {}] = await queryCatalog<Record<string, string>>(connections, LOCALE);
 
@@ -47,9 +47,15 @@ export async function initializeNewDirectory(context: UpgradeContext, request: U
     "--no-sync",
   ];
   if (hasChecksums) args.push("--data-checksums");
-  else if (binaries.major >= DEFAULT_CHECKSUMS_MAJOR) args.push("--no-data-checksums");
+  else if (newBinaries.major >= DEFAULT_CHECKSUMS_MAJOR) args.push("--no-data-checksums");
 
-  await runUpgradeProgram(data, { binaries, name: "initdb", args, directory: directories.staging, signal });
+  await runUpgradeProgram(data, {
+    binaries: newBinaries,
+    name: "initdb",
+    args,
+    directory: directories.staging,
+    signal,
+  });
   await data.walDisk.place(directories.newDir);
   await directories.copyConfiguration(request);
 }
@@ -66,6 +72,7 @@ export async function tryNewVersion(context: UpgradeContext, inventory: Inventor
     ...Array.from(inventory.extensions, requireExtensionSql),
     `copy (select name, coalesce(boot_val, '') from pg_settings) to ${quoteLiteral(defaultsFile)}`,
   ];
+  // Single-user mode normally continues after an error. Make it exit, and log only the error message.
   const settings = ["exit_on_error=on", "log_min_error_statement=panic", "log_line_prefix=", "log_min_messages=error"];
   try {
     await runInStaging(context, { binaries: newBinaries, dataDir: directories.newDir, settings, statements });
@@ -77,14 +84,20 @@ export async function tryNewVersion(context: UpgradeContext, inventory: Inventor
     );
   }
 
+  return parseDefaults(await Deno.readTextFile(defaultsFile));
+}
+
+/** Parses the output of COPY: one setting per line, with a tab between its name and its default. */
+function parseDefaults(text: string): Map<string, string> {
   const defaults = new Map<string, string>();
-  for (const line of (await Deno.readTextFile(defaultsFile)).split("\n")) {
+  for (const line of text.split("\n")) {
     const [name = "", value = ""] = line.split("\t");
     defaults.set(name, value);
   }
   return defaults;
 }
 
+/** A statement that fails unless the extension is available. In single-user mode it must fit on one line. */
 function requireExtensionSql(extension: string): string {
   const name = quoteLiteral(extension);
   const block = `begin if not exists (select from pg_available_extensions where name = ${name}) ` +
@@ -96,8 +109,11 @@ function requireExtensionSql(extension: string): string {
  * Checks that the new version accepts the pg_hba rules. Its build may lack a method such as PAM or LDAP, or its
  * directory an `@file`, and then no client could log in.
  */
-export async function tryHbaRules({ data, directories: { newDir }, newBinaries }: UpgradeContext): Promise<void> {
+export async function tryHbaRules({ data, directories, newBinaries }: UpgradeContext): Promise<void> {
+  const { newDir } = directories;
   const text = await Deno.readTextFile(data.file(ACTIVE_HBA_FILE));
+  // Make @file references relative, so that they resolve in the new directory. Lines are numbered before blank lines
+  // and comments are dropped, so that the numbers match the file.
   const rules = text.replaceAll(`@${data.path}/`, "@")
     .split("\n")
     .map((rule, index) => ({ name: `line ${index + 1}`, rule }))
@@ -139,6 +155,7 @@ export async function rehearse(
   await runInStaging(context, {
     binaries: data.options.binaries,
     dataDir: rehearsalDir,
+    // WAL may refer to pages of user relations, which are all zeros in this backup.
     settings: ["ignore_invalid_pages=on", "fsync=off", `lock_timeout=${SLOT_WAIT_MS}`],
     statements: await recreateSlotsSql(context),
   });
@@ -154,6 +171,7 @@ export async function rehearse(
 
 /** Statements that recreate the logical slots, which a backup omits, so that pg_upgrade checks them too. */
 async function recreateSlotsSql({ data, connections }: UpgradeContext): Promise<string[]> {
+  // pg_upgrade ignores the slots of older versions.
   if (data.options.binaries.major < SLOT_SYNC_MAJOR) return [];
   const slots = await queryCatalog<{ name: string; plugin: string }>(connections, LOGICAL_SLOTS);
   return slots.map(({ name, plugin }) =>

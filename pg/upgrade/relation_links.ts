@@ -1,6 +1,9 @@
 /**
- * The hard links between the old and the new data directory of an upgrade (R44). The primary finds out which relations
+ * The hard links between the old and the new data directory of an upgrade. The primary finds out which relations
  * pg_upgrade has linked, and each standby links the same relations from its own files.
+ *
+ * A relation is identified by the path of its first file, relative to the data directory. For example, `base/5/16384`
+ * stands for that file, `16384.1`, `16384_fsm` and `16384_vm`.
  *
  * @module
  */
@@ -8,6 +11,7 @@ import { basename, dirname, join } from "node:path";
 import { forEachInParallel, listNames } from "../../base/mod.ts";
 import { dataMajor, RELATION } from "../instance/mod.ts";
 
+/** How many file operations an upgrade runs concurrently. */
 export const MAX_OPEN_FILES = 16;
 /** A tablespace has a directory for each major version. */
 const VERSION_DIRECTORY = /^(pg_tblspc\/\d+)\/PG_[^/]+/;
@@ -21,10 +25,12 @@ export function relationOf(path: string): string | null {
 }
 
 /** Maps a subdirectory of the new data directory to the old one. Only a tablespace's version directory differs. */
-async function formerDirectory(oldDir: string, directory: string): Promise<string> {
+async function findOldSubdirectory(oldDir: string, directory: string): Promise<string> {
   const [, tablespace] = VERSION_DIRECTORY.exec(directory) ?? [];
   if (tablespace === undefined) return join(oldDir, directory);
   const prefix = `PG_${await dataMajor(oldDir)}_`;
+  // If there is no such directory, the bare prefix yields a path that does not exist. A caller that needs a file from
+  // it then fails, and names that path.
   const oldVersion = (await listNames(join(oldDir, tablespace))).find((name) => name.startsWith(prefix)) ?? prefix;
   return join(oldDir, directory.replace(VERSION_DIRECTORY, `$1/${oldVersion}`));
 }
@@ -34,11 +40,13 @@ export async function findLinked(oldDir: string, newDir: string, paths: readonly
   const linked = new Set<string>();
   const relations = paths.filter((path) => relationOf(path) === path);
   for (const [directory, candidates] of Map.groupBy(relations, dirname)) {
-    const former = await formerDirectory(oldDir, directory);
+    const oldSubdir = await findOldSubdirectory(oldDir, directory);
     await forEachInParallel(candidates, MAX_OPEN_FILES, async (path) => {
       const { nlink, ino } = await Deno.stat(join(newDir, path));
+      // A file with a single link was created by the new version.
       if (nlink === 1) return;
-      if ((await Deno.stat(join(former, basename(path)))).ino !== ino) {
+      // Standbys link by name, which is correct only if the file has the same name in both directories.
+      if ((await Deno.stat(join(oldSubdir, basename(path)))).ino !== ino) {
         throw new Error(`pg_upgrade has linked another file as ${path}`);
       }
       linked.add(path);
@@ -53,12 +61,14 @@ export async function findLinked(oldDir: string, newDir: string, paths: readonly
  */
 export async function linkRelations(oldDir: string, newDir: string, relations: readonly string[]): Promise<void> {
   for (const [directory, wanted] of Map.groupBy(relations, dirname)) {
-    const former = await formerDirectory(oldDir, directory);
-    const filesByRelation = Map.groupBy(await listNames(former), (name) => relationOf(join(directory, name)));
+    const oldSubdir = await findOldSubdirectory(oldDir, directory);
+    const filesByRelation = Map.groupBy(await listNames(oldSubdir), (name) => relationOf(join(directory, name)));
     await forEachInParallel(wanted, MAX_OPEN_FILES, async (relation) => {
       const names = filesByRelation.get(relation) ?? [];
-      if (!names.includes(basename(relation))) throw new Error(`It lacks the file ${join(former, basename(relation))}`);
-      for (const name of names) await Deno.link(join(former, name), join(newDir, directory, name));
+      if (!names.includes(basename(relation))) {
+        throw new Error(`It lacks the file ${join(oldSubdir, basename(relation))}`);
+      }
+      for (const name of names) await Deno.link(join(oldSubdir, name), join(newDir, directory, name));
     });
   }
 }

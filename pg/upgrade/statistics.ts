@@ -39,16 +39,25 @@ export async function analyzePartitionedTables(
   const hasAnalyzeOnly = major >= KEEPS_STATISTICS_MAJOR;
   const only = hasAnalyzeOnly ? "only" : "";
   const filter = hasAnalyzeOnly ? "true" : "not relispartition";
-  const block = `do $$ declare name pg_catalog.regclass; begin
-      for name in select oid from pg_catalog.pg_class where relkind = 'p' and relpersistence <> 't' and ${filter} loop
+  // Committing after each table releases its locks, and keeps its statistics if the run is interrupted.
+  const block = `do $$
+    declare name pg_catalog.regclass;
+    begin
+      for name in
+        select oid from pg_catalog.pg_class where relkind = 'p' and relpersistence <> 't' and ${filter}
+      loop
         execute pg_catalog.format('analyze ${only} %s', name);
         commit;
-      end loop; end $$`;
+      end loop;
+    end $$`;
 
   const connection = await connections.open({ ...CATALOG_TIMEOUT, database });
+  // The statement takes no abort signal, so an abort closes its connection instead.
   const disconnect = (): Promise<void> => connection.end();
   signal.addEventListener("abort", disconnect);
   try {
+    // The listener does not fire for an abort that came before it was added.
+    signal.throwIfAborted();
     await connection.run(block, [], STEP_TIMEOUT_MS);
   } finally {
     signal.removeEventListener("abort", disconnect);

@@ -1,7 +1,16 @@
 /**
- * Transfers an upgraded data directory from the primary to a standby (R44). The standby hard-links its own relation
+ * Transfers an upgraded data directory from the primary to a standby. The standby hard-links its own relation
  * files, and receives only the files that pg_upgrade created. Files are never compared, because equal rows need not
  * have equal bytes. The frames are those of a clone's backup stream.
+ *
+ * ```text
+ * begin    the system identifier and the directory layout
+ * links*   the relations that the standby must link from its old directory
+ * piece*   the contents of all other files, and the WAL of the last checkpoint
+ * end      the number of pieces, by which the standby detects an incomplete stream
+ * ```
+ *
+ * See R44 in docs/internals/rules.md for the whole procedure.
  *
  * @module
  */
@@ -31,7 +40,7 @@ import { findLinked, linkRelations, MAX_OPEN_FILES, relationOf } from "./relatio
 
 const RELATIONS_PER_FRAME = 10_000;
 /** An upper bound on the size of a checkpoint record. */
-const RECORD_BYTES = 1024;
+const MAX_CHECKPOINT_BYTES = 1024;
 
 /** Streams a directory that pg_upgrade has created. No server may have started in it since. */
 export async function* upgradeFrames(oldDir: string, newDir: string): AsyncGenerator<Uint8Array<ArrayBuffer>> {
@@ -47,6 +56,7 @@ export async function* upgradeFrames(oldDir: string, newDir: string): AsyncGener
   yield encodeBackup({
     type: "begin",
     systemId: control.value.systemId,
+    // The frame format requires this field, but `receiveUpgrade()` does not read it.
     major: await dataMajor(newDir) ?? 0,
     totalBytes: totalBytesOf(filesToSend),
     ...layout,
@@ -54,10 +64,8 @@ export async function* upgradeFrames(oldDir: string, newDir: string): AsyncGener
   const relations = [...linked];
   while (relations.length > 0) yield encodeBackup({ type: "links", relations: relations.splice(-RELATIONS_PER_FRAME) });
 
-  const { small = [], large = [] } = Object.groupBy(
-    filesToSend,
-    ({ bytes }) => bytes <= MAX_PIECE_BYTES ? "small" : "large",
-  );
+  const small = filesToSend.filter(({ bytes }) => bytes <= MAX_PIECE_BYTES);
+  const large = filesToSend.filter(({ bytes }) => bytes > MAX_PIECE_BYTES);
   let pieces = small.length;
   // Most files are a few pages. Reading them one by one would take longer than sending them.
   while (small.length > 0) {
@@ -88,7 +96,7 @@ export async function* upgradeFrames(oldDir: string, newDir: string): AsyncGener
 
 /** The one or two WAL segments that may hold the last checkpoint record, each cut off after that record. */
 function checkpointSegments({ timeline, checkpointLsn, segmentBytes }: ControlData): BackupFile[] {
-  const endLsn = checkpointLsn + RECORD_BYTES;
+  const endLsn = checkpointLsn + MAX_CHECKPOINT_BYTES;
   const segments = new Set([segmentOf(checkpointLsn, segmentBytes), segmentOf(endLsn, segmentBytes)]);
   return Array.from(segments, (segment) => ({
     path: `pg_wal/${walSegmentName(timeline, segment, segmentBytes)}`,
@@ -96,13 +104,17 @@ function checkpointSegments({ timeline, checkpointLsn, segmentBytes }: ControlDa
   }));
 }
 
-/** Builds `newDir` from {@linkcode upgradeFrames}. The caller must have proven that `oldDir` has the primary's rows. */
+/**
+ * Builds `newDir` from {@linkcode upgradeFrames}. The caller must have checked that `oldDir` was shut down cleanly at
+ * the primary's shutdown checkpoint, so that both have the same rows.
+ */
 export async function receiveUpgrade(
   oldDir: string,
   newDir: string,
   systemId: string,
   bytes: AsyncIterable<Uint8Array>,
 ): Promise<void> {
+  // Filled by `receive()`, and complete only once `writePieces()` has consumed the stream.
   const relations: string[] = [];
   async function* receive(): AsyncGenerator<FilePieces> {
     let pieces = 0;
@@ -121,6 +133,7 @@ export async function receiveUpgrade(
           yield [frame.path, [{ ...frame, data }]];
           break;
         case "end":
+          // With a wrong count the stream is incomplete, and runs into the error below.
           if (frame.pieces === pieces) return;
           break;
       }

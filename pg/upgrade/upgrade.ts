@@ -1,10 +1,13 @@
 /**
- * One node's steps in an in-place major upgrade (R44). pg/policy decides when each step runs.
+ * One node's steps in an in-place major upgrade. pg/policy decides when each step runs.
  *
  * Every node runs `prepare()` while clients are still served. With the servers stopped, the primary builds its new data
  * directory with `run()`, and each standby builds its own with `link()`, from what the primary's `send()` streams. Up
  * to here `discard()` undoes everything. After the cluster has committed the upgrade, `swap()` and `usePrograms()`
  * switch to the new version. `analyze()` and `dropFormer()` complete it.
+ *
+ * The rehearsal is a trial run of pg_upgrade on a copy of the catalogs. R44 in docs/internals/rules.md describes how
+ * the nodes coordinate.
  *
  * @module
  */
@@ -50,6 +53,7 @@ import { receiveUpgrade, upgradeFrames } from "./stream.ts";
 
 /** The result of a node's preflight checks and rehearsal. */
 export interface Preparation {
+  /** The new major version. */
   readonly major: number;
   /** How long pg_upgrade took in the rehearsal; null on a standby. */
   readonly rehearsalMs: number | null;
@@ -109,8 +113,11 @@ export class MajorUpgrade {
     await checkSubscriptions(context);
     await checkUpgradeRequest(context, request);
 
+    // Record where both versions are installed, so that later steps find them even after a restart of the agent.
     await rememberBinaries(data.runDir, oldBinaries);
     await rememberBinaries(data.runDir, newBinaries);
+
+    // The remaining checks work in the staging directory.
     await this.#directories.createStaging();
     await checkHardLinks(context);
     await checkNestedStorage(context);
@@ -132,7 +139,8 @@ export class MajorUpgrade {
     const { rehearsalMs, warnings } = await rehearse(context, inventory);
     notes.push(...warnings);
 
-    // Run initdb and flush the rehearsal's writes now, so that neither adds to the downtime.
+    // The rehearsal has consumed the new directory.
+    // Run initdb again and flush the rehearsal's writes now, so that neither adds to the downtime.
     await initializeNewDirectory(context, request);
     await syncFileSystems(this.#directories.newDir);
     await checkConsumersKeepUp(context);
@@ -146,6 +154,7 @@ export class MajorUpgrade {
     if (!await pathExists(directories.newDir)) throw new Error("Its preparation is gone");
 
     const context = this.#context(await this.#findPrograms(request.to), signal);
+    // The configuration may have changed since `prepare()` copied it.
     await directories.copyConfiguration(request);
     await directories.withoutStandbySignal(() => runPgUpgrade(context, "real", this.#relationNames));
     await directories.markLinked();
@@ -195,6 +204,7 @@ export class MajorUpgrade {
     this.data.requireStopped("change of programs");
     const binaries = await this.#findPrograms(programs);
     await rememberBinaries(runDir, binaries);
+    // The options are shared, so this switches every user of the data directory to the new programs.
     options.binaries = binaries;
   }
 
@@ -240,6 +250,7 @@ export class MajorUpgrade {
     const remembered = await findRememberedBinaries(this.data.runDir, major);
     if (remembered !== null) return remembered;
 
+    // The requested directory need not exist on this node. If the last search fails too, its error is reported.
     const requested = await findBinaries(binDir, major).catch(nullIf(InstanceError));
     if (requested !== null) return requested;
     return await findBinaries(null, major);

@@ -1,6 +1,13 @@
 /**
- * Verifies an assumption of R44: that no relation which the standbys link from their own files changed during
- * pg_upgrade. It reads the WAL that the old server wrote meanwhile. The record layout is in PostgreSQL's xlogrecord.h.
+ * Verifies that pg_upgrade has changed no user relation. Standbys hard-link their own files of those relations, so a
+ * change would make them differ from the primary unnoticed (R44 in docs/internals/rules.md).
+ *
+ * The check reads the WAL that the old server wrote during pg_upgrade. A record has this layout (see xlogrecord.h):
+ *
+ * ```text
+ * record:          record header | block reference... | other headers | block data... | main data
+ * block reference: block header | [image header] | [file locator] | block number
+ * ```
  *
  * @module
  */
@@ -27,21 +34,24 @@ const HEAD_BYTES = 1024;
 /** XLOG_FPI_FOR_HINT: a page image for hint bits, which changes no row. */
 const HINT = { manager: 0, operation: 0xa0 };
 /** XLOG_SMGR_TRUNCATE, which names its relation in its main data instead of a block header. */
-const TRUNCATE = { manager: 2, operation: 0x20, bytesFromEnd: 16 };
+const TRUNCATE = { manager: 2, operation: 0x20, locatorFromEnd: 16 };
 
 /** The relations that a record modifies, each as `DATABASE_OID/FILENODE`. */
 function relationsOf({ head, bytes, manager, operation }: WalRecord, major: number): string[] {
   const view = dataViewOf(head);
   if (manager === HINT.manager && operation === HINT.operation) return [];
   if (manager === TRUNCATE.manager && operation === TRUNCATE.operation) {
-    return [relationKeyAt(view, head.length - TRUNCATE.bytesFromEnd)];
+    return [relationKeyAt(view, head.length - TRUNCATE.locatorFromEnd)];
   }
 
   const relations: string[] = [];
   let offset = RECORD_HEADER_BYTES;
   // The blocks' data follows the last header. Its size is tracked so that it is not parsed as another header.
   let dataBytes = 0;
-  while (offset + dataBytes < bytes && view.getUint8(offset) <= BLOCK_HEADER.maxId) {
+  while (offset + dataBytes < bytes) {
+    const isBlockReference = view.getUint8(offset) <= BLOCK_HEADER.maxId;
+    if (!isBlockReference) break;
+
     const flags = view.getUint8(offset + BLOCK_HEADER.flagsAt);
     dataBytes += view.getUint16(offset + BLOCK_HEADER.dataLengthAt, true);
     offset += BLOCK_HEADER.bytes;
@@ -50,6 +60,7 @@ function relationsOf({ head, bytes, manager, operation }: WalRecord, major: numb
       dataBytes += view.getUint16(offset, true);
       offset += imageHeaderBytes(head, offset, major);
     }
+    // The file locator is omitted if it equals that of the previous block.
     if (!(flags & BLOCK_FLAGS.sameRelation)) {
       relations.push(relationKeyAt(view, offset));
       offset += FILE_LOCATOR.bytes;
@@ -59,12 +70,14 @@ function relationsOf({ head, bytes, manager, operation }: WalRecord, major: numb
   return relations;
 }
 
+/** Reads a RelFileLocator as `DATABASE_OID/FILENODE`. */
 function relationKeyAt(view: DataView, offset: number): string {
   const database = view.getUint32(offset + FILE_LOCATOR.databaseAt, true);
   const filenode = view.getUint32(offset + FILE_LOCATOR.filenodeAt, true);
   return `${database}/${filenode}`;
 }
 
+/** The `DATABASE_OID/FILENODE` at the end of a path. Unlike a path in a tablespace, it is equal in both versions. */
 function relationKeyOf(path: string): string {
   return path.split("/").slice(-2).join("/");
 }
@@ -76,6 +89,7 @@ export async function readChangedRelations(dataDir: string, fromLsn: Lsn): Promi
   const control = await readControl(dataDir, name);
   if (!control.ok) throw new Error(`The old pg_control cannot be used, ${control.reason}`);
 
+  // The version only selects how the flags of page images are read. If it is unknown, the oldest format is assumed.
   const major = await dataMajor(dataDir) ?? 0;
   const changed = new Set<string>();
   const reader = new WalReader(dataDir, control.value.segmentBytes, fromLsn, (record) => {
@@ -96,6 +110,7 @@ export async function findChangedRelation(oldDir: string, newDir: string, fromLs
   const [linked] = await findLinked(oldDir, newDir, await findRelationFiles(newDir, changed));
   if (linked === undefined) return null;
 
+  // The path only labels the error, so the new one will do if the old one is not found.
   const [oldPath] = await findRelationFiles(oldDir, new Set([relationKeyOf(linked)]));
   return oldPath ?? linked;
 }

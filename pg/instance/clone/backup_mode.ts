@@ -10,15 +10,20 @@ import { requireLsn } from "../server/query_errors.ts";
 
 /** Selects as `lsn` how far a primary has flushed, or a standby has replayed. */
 export const WAL_END_QUERY = `
-select (case when pg_catalog.pg_is_in_recovery() then pg_catalog.pg_last_wal_replay_lsn()
-  else pg_catalog.pg_current_wal_flush_lsn() end)::pg_catalog.text as lsn`;
+select (
+  case
+    when pg_catalog.pg_is_in_recovery() then pg_catalog.pg_last_wal_replay_lsn()
+    else pg_catalog.pg_current_wal_flush_lsn()
+  end
+)::pg_catalog.text as lsn`;
 
 /** A backup in progress. PostgreSQL aborts it when the session ends. */
 export interface StartedBackup {
+  /** Where the replay of the copy must begin. */
   readonly startLsn: Lsn;
   /** How far the server's WAL reaches now. */
   walEnd(timeoutMs: number): Promise<Lsn>;
-  /** Returns where the copy becomes consistent, and the text of its `backup_label`. */
+  /** Ends the backup. Returns where the copy becomes consistent, and the text of its `backup_label`. */
   stop(): Promise<{ readonly lsn: Lsn; readonly label: string }>;
 }
 
@@ -29,7 +34,8 @@ export async function startBackup(
   name: string,
   timeoutMs: number,
 ): Promise<StartedBackup> {
-  // PostgreSQL 15 renamed both functions. The arguments request a fast checkpoint, and no wait for the archiver.
+  // PostgreSQL 15 renamed both functions. The arguments request a fast checkpoint, and no wait for the archiver. The
+  // additional `false` of the older functions selects a non-exclusive backup, which is the only kind since 15.
   const start = major < 15 ? "pg_start_backup($1, true, false)" : "pg_backup_start($1, true)";
   const stop = major < 15 ? "pg_stop_backup(false, false)" : "pg_backup_stop(false)";
 

@@ -2,6 +2,9 @@
  * Takes a base backup with PostgreSQL's low-level API, and encodes it as frames. Completed WAL segments are interleaved
  * with the data files, so the source does not have to retain all WAL until a long clone ends.
  *
+ * The frames are `begin`, any number of `piece`, and `end`. A `wait` frame is a keepalive while the backup starts or
+ * stops.
+ *
  * @module
  */
 import { formatLsn, randomId } from "../../../base/mod.ts";
@@ -18,6 +21,7 @@ import { listBackup, totalBytesOf } from "./listing.ts";
 
 /** Starting a backup runs a checkpoint, which can take long on a slow disk. */
 const CHECKPOINT_TIMEOUT_MS = 600_000;
+/** The timeout of a backup's queries, except for its start and stop. */
 export const STATEMENT_TIMEOUT_MS = 30_000;
 const KEEPALIVE_INTERVAL_MS = 5_000;
 /** After this many bytes, completed WAL segments are sent so that they can be recycled. */
@@ -28,6 +32,7 @@ const SOURCE_STATE = `
 select pg_catalog.pg_is_in_recovery() as standby,
   (select received_tli from pg_catalog.pg_stat_wal_receiver where status = 'streaming') as received`;
 
+/** A sequence of encoded frames. */
 export type Frames = AsyncGenerator<Uint8Array<ArrayBuffer>>;
 
 /** A started backup, with the server's pg_control as of its checkpoint. */
@@ -36,7 +41,11 @@ interface RunningBackup extends ControlData, StartedBackup {
   readonly slot: string;
 }
 
-/** Generates all frames of one backup. The caller must close the session, which releases the backup and its slot. */
+/**
+ * Generates all frames of one backup. The caller must close the session, which releases the backup and its slot.
+ *
+ * @param isSparse Selects files to send as a hole of the same size, without their content.
+ */
 export async function* sendBackup(
   data: DataDir,
   session: DedicatedConnection,
@@ -65,7 +74,9 @@ class BackupSender {
   readonly #buffer = new Uint8Array(MAX_PIECE_BYTES);
   /** The first WAL segment that has not been sent. */
   #nextSegment: number;
+  /** The number of `piece` frames so far, which the `end` frame reports. */
   #pieces = 0;
+  /** The bytes sent since the last check for completed WAL segments. */
   #bytesSinceWal = 0;
 
   constructor(
@@ -95,13 +106,15 @@ class BackupSender {
   async *finish(): Frames {
     const { data, backup } = this;
     const { lsn, label } = yield* keepAlive(backup.stop());
-    // A standby may have switched timelines meanwhile, in which case the backup would end on the new one.
+    // A standby may have switched timelines meanwhile, in which case the backup would end on the new one. A primary has
+    // no minimum recovery point, so its value is 0.
     const endTimeline = (await data.control())?.minRecoveryTimeline;
     if (endTimeline && endTimeline !== backup.timeline) throw timelineMismatch(data);
 
+    // `lsn` is exclusive: at a segment boundary, the next segment is not needed.
     const lastSegment = segmentOf(lsn - 1, backup.segmentBytes);
     yield* this.#sendWalBefore(lastSegment + 1);
-    // Send all history files, including fillers (R17), because recovery probes timeline numbers consecutively.
+    // Recovery probes timeline IDs consecutively, so also send the placeholder history files of IDs that were skipped.
     for (const name of await listWalFiles(data.path, HISTORY_FILE_NAME)) yield* this.#sendFile(`pg_wal/${name}`);
     yield encodeBackup({ type: "end", label, pieces: this.#pieces });
   }
@@ -131,7 +144,9 @@ class BackupSender {
     );
   }
 
-  /** Sends a file in pieces; nothing if it does not exist. */
+  /**
+   * Sends a file in pieces, or nothing if it is gone. A data file may be dropped meanwhile, as WAL replay will show.
+   */
   async *#sendFile(path: string): Frames {
     for await (const piece of readPieces(this.data.path, path, this.#buffer)) {
       yield this.#encodePiece(piece);
@@ -155,14 +170,16 @@ async function beginBackup(
     [],
     STATEMENT_TIMEOUT_MS,
   );
-  const received = source?.received ?? null;
-  if (source?.standby !== false && received === null) {
+  const isPrimary = source?.standby === false;
+  const streamedTimeline = source?.received ?? null;
+  if (!isPrimary && streamedTimeline === null) {
     throw new InstanceError(
       "query_failed",
       "This node is no primary, and streams from none: clone from the one that is",
     );
   }
 
+  // The slot is temporary and reserves WAL at once. It is created first, so that it retains all of the backup's WAL.
   const slot = `pgraft_backup_${randomId()}`;
   await session.run(
     "select pg_catalog.pg_create_physical_replication_slot($1, true, true)",
@@ -177,7 +194,8 @@ async function beginBackup(
       `The pg_control of "${data.path}" cannot be used, ${control.reason}: check the disk`,
     );
   }
-  if (received !== null && received !== control.value.timeline) throw timelineMismatch(data);
+  // WAL segments are read from the checkpoint's timeline only, so a standby must still be streaming that one.
+  if (streamedTimeline !== null && streamedTimeline !== control.value.timeline) throw timelineMismatch(data);
   return { ...control.value, ...backup, slot };
 }
 

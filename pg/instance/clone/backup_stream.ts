@@ -22,29 +22,32 @@ const READER_TIMEOUT_MS = 60_000;
  */
 export function streamBackup(data: DataDir, connections: Connections): ReadableStream<Uint8Array<ArrayBuffer>> {
   const frames = backupFrames(data, connections);
-  let timer: Timer | null = null;
-  const end = async (): Promise<void> => {
-    timer?.cancel();
+  // Runs only between pulls, so the time that it takes to produce a frame never counts against the receiver.
+  let readerTimeout: Timer | null = null;
+
+  const endBackup = async (): Promise<void> => {
+    readerTimeout?.cancel();
+    // This runs the generator's `finally` block, which closes the session.
     await frames.return(undefined);
   };
+
+  const abandonReader = (controller: ReadableStreamDefaultController<Uint8Array<ArrayBuffer>>): void => {
+    data.options.log("warning", `A copy for another node was given up: nobody has read for ${READER_TIMEOUT_MS} ms`);
+    // A normal close is safe: a receiver that resumes rejects the backup, because the end frame is missing.
+    controller.close();
+    // deno-lint-ignore house/owned-work -- The reader owned this stream, and is gone.
+    endBackup().catch((error) => data.options.log("debug", messageOf(error)));
+  };
+
   return new ReadableStream({
     pull: async (controller) => {
-      timer?.cancel();
+      readerTimeout?.cancel();
       const { done, value } = await frames.next();
       if (done) return controller.close();
       controller.enqueue(value);
-      timer = CLOCK.after(READER_TIMEOUT_MS, () => {
-        data.options.log(
-          "warning",
-          `A copy for another node was given up: nobody has read for ${READER_TIMEOUT_MS} ms`,
-        );
-        // The receiver detects the missing end frame.
-        controller.close();
-        // deno-lint-ignore house/owned-work -- The reader owned this stream, and is gone.
-        end().catch((error) => data.options.log("debug", messageOf(error)));
-      });
+      readerTimeout = CLOCK.after(READER_TIMEOUT_MS, () => abandonReader(controller));
     },
-    cancel: end,
+    cancel: endBackup,
   });
 }
 

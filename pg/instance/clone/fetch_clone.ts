@@ -33,7 +33,7 @@ export interface CloneOptions extends ReplicationLogin {
   readonly source: HostPort;
   /** The expected system identifier; null accepts any. */
   readonly systemId: string | null;
-  /** This member's slot on the source, which then keeps the WAL until the copy streams (R41). */
+  /** This member's slot on the source, which retains the WAL that the clone needs until it starts streaming. */
   readonly slotName?: string;
   /** Awaited before the former data is set aside as `.pgraft-old`. */
   readonly beforeReplacing?: () => Promise<void>;
@@ -56,9 +56,13 @@ export async function fetchClone(data: DataDir, options: CloneOptions): Promise<
   await refuseDamagedDatabase(data, options.signal);
 }
 
+/**
+ * Copies with pg_basebackup. Uses the agent instead if that program is missing or a tablespace location is occupied.
+ */
 async function copyFromSource(data: DataDir, options: CloneOptions): Promise<void> {
   const { openBackup, source } = options;
-  const { staging, options: { binaries } } = data;
+  const { staging } = data;
+  const { binaries } = data.options;
   const from = `${source.host}:${source.port}`;
 
   if (binaries.hasBaseBackup) {
@@ -66,7 +70,8 @@ async function copyFromSource(data: DataDir, options: CloneOptions): Promise<voi
     if (result.code === 0) return;
 
     // The old data may occupy a tablespace's directory. Only a backup from the agent can relocate it.
-    if (!openBackup || !DIRECTORY_IN_USE.test(result.stderr)) {
+    const canRetryFromAgent = openBackup !== undefined && DIRECTORY_IN_USE.test(result.stderr);
+    if (!canRetryFromAgent) {
       throw commandFailed(`Cloning from ${from}`, result, "Nothing was replaced");
     }
     await destroyPath(staging, { kind: "scratch" });
@@ -95,8 +100,10 @@ async function copyFromAgent(
   try {
     await writeBackup(data, staging, openBackup(signal), { systemId, from, onProgress });
   } catch (error) {
+    // Check for cancellation first, because it can surface as any error of the stream.
     if (signal?.aborted) throw new InstanceError("aborted", `Cloning from ${from} was aborted`);
-    if (error instanceof InstanceError && error.code !== "command_failed") throw error;
+    const hasSpecificCause = error instanceof InstanceError && error.code !== "command_failed";
+    if (hasSpecificCause) throw error;
     throw new InstanceError(
       "command_failed",
       `Cloning from the agent of ${from} failed: ${messageOf(error)}. Nothing was replaced`,
@@ -107,12 +114,12 @@ async function copyFromAgent(
 /** Runs pg_basebackup and reports its progress. It is stopped as soon as it announces more data than fits. */
 async function runBaseBackup(
   data: DataDir,
-  { source, replicationUser: user, slotName, signal, onProgress }: CloneOptions,
+  { source, replicationUser, slotName, signal, onProgress }: CloneOptions,
 ): Promise<SubprocessResult> {
   const freeBytes = await data.diskFreeBytes({ withWal: false });
   const walDir = await data.walDisk.newDirectory();
-  // This application name is never a synchronous standby's, so the clone cannot confirm commits (T10).
-  const server = conninfo(libpqParameters(data, source, { user, applicationName: "pgraft_clone" }));
+  // This application name is never a synchronous standby's, so the clone cannot confirm commits.
+  const server = conninfo(libpqParameters(data, source, { user: replicationUser, applicationName: "pgraft_clone" }));
 
   const args = ["-D", data.staging, "-X", "stream", "--checkpoint=fast", "--no-password", "--progress", "-d", server];
   if (walDir) args.push("--waldir", walDir);
@@ -127,7 +134,8 @@ async function runBaseBackup(
     onProgress?.(Number(doneKib) * KIB, totalBytes);
 
     // With several tablespaces, the total includes data for other disks.
-    if (tablespaces === "1" && freeBytes !== null && totalBytes > freeBytes) {
+    const isSingleDisk = tablespaces === "1";
+    if (isSingleDisk && freeBytes !== null && totalBytes > freeBytes) {
       diskTooSmall.abort(noSpaceForClone(data, totalBytes, freeBytes));
     }
   };
@@ -141,13 +149,16 @@ async function runBaseBackup(
       onStderr: readProgress,
     });
   } catch (error) {
+    // Report the lack of space instead of the generic abort that it has caused.
     diskTooSmall.signal.throwIfAborted();
     throw error;
   }
 }
 
 /** Checks the backup's major version and system identifier. */
-async function checkIdentity({ staging, options: { binaries } }: DataDir, options: CloneOptions): Promise<void> {
+async function checkIdentity(data: DataDir, options: CloneOptions): Promise<void> {
+  const { staging } = data;
+  const { binaries } = data.options;
   // A newer pg_basebackup copies an older server without complaint.
   const major = await dataMajor(staging);
   if (major !== binaries.major) {
@@ -173,6 +184,7 @@ async function refuseDamagedDatabase({ staging, options }: DataDir, signal: Abor
   const label = await readTextFileIfExists(join(staging, "backup_label"));
   const startLsn = backupLabelStartLsn(label);
   const control = await readControl(staging);
+  // Neither is expected: both copy methods write a label, and `checkIdentity()` has validated pg_control.
   if (startLsn === null || !control.ok) return;
   const wal = { source: staging, segmentBytes: control.value.segmentBytes, startLsn, major: options.binaries.major };
   const damage = await findDamagedDatabase(wal, signal);

@@ -16,7 +16,7 @@ const MAX_OPEN_FILES = 8;
 /** A large file is synced after each stretch of this size, so that the disk does not write all of it at the end. */
 const EARLY_SYNC_BYTES = 8 * 1024 * 1024;
 
-/** Bytes of a file of a data directory. */
+/** A contiguous range of a file. `path` is relative to the data directory. */
 export interface Piece {
   readonly path: string;
   readonly offset: number;
@@ -24,8 +24,9 @@ export interface Piece {
 }
 
 /**
- * Reads a file from `start` to its current size or `maxBytes`. An empty file yields one empty piece, and a deleted file
- * yields none; WAL replay covers any later change. Each piece overwrites the previous one in `buffer`.
+ * Reads a file from offset `start` up to its current size or offset `maxBytes`, whichever is less. An empty file yields
+ * one empty piece, and a deleted file yields none; WAL replay covers any later change. Each piece overwrites the
+ * previous one in `buffer`.
  */
 export async function* readPieces(
   dataDir: string,
@@ -42,12 +43,18 @@ export async function* readPieces(
   using file = await nullIfMissing(Deno.open(join(dataDir, path)));
   if (!file) return;
   const size = Math.min((await file.stat()).size, maxBytes);
-  if (start > 0 && start >= size) return;
-  if (start > 0) await file.seek(start, Deno.SeekMode.Start);
+  if (start > 0) {
+    // Only a read from the beginning may yield an empty piece, which makes the receiver create the file.
+    if (start >= size) return;
+    await file.seek(start, Deno.SeekMode.Start);
+  }
+
   for (let offset = start;; offset += buffer.length) {
     const length = await readFully(file, buffer.subarray(0, size - offset));
     yield { path, offset, data: buffer.subarray(0, length) };
-    if (length < buffer.length || offset + length === size) return;
+    // A short read also ends a file that the server has truncated since `stat()`.
+    const isLastPiece = length < buffer.length || offset + length === size;
+    if (isLastPiece) return;
   }
 }
 

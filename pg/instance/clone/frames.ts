@@ -2,6 +2,13 @@
  * The wire format in which agents send a data directory to each other. A frame consists of two big-endian uint32
  * lengths, a JSON header of the first length, and file data of the second.
  *
+ * ```text
+ * frame:   | header length | data length | JSON header | file data |
+ * stream:  begin, links*, piece*, end
+ * ```
+ *
+ * A `wait` frame may appear anywhere, and a `failed` frame may end the stream early.
+ *
  * @module
  */
 import { Buffer } from "node:buffer";
@@ -55,6 +62,7 @@ export function encodeBackup(frame: BackupFrame, data: Uint8Array = NO_DATA): Ui
   return bytes;
 }
 
+/** Reads the two lengths of a frame. The limits keep a corrupt stream from being buffered without bound. */
 function readPrefix(bytes: Uint8Array): { headerBytes: number; dataBytes: number } {
   const view = new DataView(bytes.buffer, bytes.byteOffset, PREFIX_BYTES);
   const headerBytes = view.getUint32(0);
@@ -73,7 +81,9 @@ function readPrefix(bytes: Uint8Array): { headerBytes: number; dataBytes: number
 export async function* decodeBackup(
   bytes: AsyncIterable<Uint8Array>,
 ): AsyncGenerator<{ frame: BackupFrame; data: Uint8Array }> {
+  // The chunks that are not decoded yet. The first one always starts at a frame boundary.
   let pending: Uint8Array[] = [];
+  // How many more bytes the next frame needs. It is zero or negative until its prefix has been read.
   let missingBytes = 0;
   for await (const chunk of bytes) {
     pending.push(chunk);
@@ -86,14 +96,16 @@ export async function* decodeBackup(
     let start = 0;
     while (joined.length - start >= PREFIX_BYTES) {
       const { headerBytes, dataBytes } = readPrefix(joined.subarray(start));
-      const end = start + PREFIX_BYTES + headerBytes + dataBytes;
+      const headerStart = start + PREFIX_BYTES;
+      const dataStart = headerStart + headerBytes;
+      const end = dataStart + dataBytes;
       missingBytes = end - joined.length;
       if (missingBytes > 0) break;
-      const header = joined.subarray(start + PREFIX_BYTES, end - dataBytes);
+      const header = joined.subarray(headerStart, dataStart);
       yield {
         // The header is not validated, because peers are authenticated and speak the same protocol version.
         frame: decodeJson<BackupFrame>(header),
-        data: joined.subarray(end - dataBytes, end),
+        data: joined.subarray(dataStart, end),
       };
       start = end;
     }

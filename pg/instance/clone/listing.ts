@@ -9,6 +9,7 @@ import { nullIfMissing } from "../../../base/mod.ts";
 import { dataMajor } from "../host/data_state.ts";
 import { CONTROL_FILE } from "../host/layout.ts";
 
+/** PostgreSQL's temporary files, pgraft's unfinished writes, and the relation cache, which is rebuilt at startup. */
 const TEMPORARY = /^pgsql_tmp|\.pgraft-new$|^pg_internal\.init/;
 /** A temporary relation. */
 const TEMPORARY_RELATION = /^t\d+_\d+(?:_\w+)?(?:\.\d+)?$/;
@@ -62,7 +63,7 @@ export interface Tablespace {
 
 /** The parts of a data directory that a backup includes. */
 export interface BackupListing {
-  /** Parents come before what is in them. */
+  /** Each directory precedes its subdirectories. */
   readonly directories: readonly string[];
   readonly tablespaces: readonly Tablespace[];
   /** `global/pg_control` is the last. */
@@ -75,7 +76,8 @@ export async function listBackup(dataDir: string): Promise<BackupListing> {
   const tablespaces: Tablespace[] = [];
   const files: BackupFile[] = [];
   // Two versions share a tablespace until an upgrade is finished. A partly restored directory may have no version yet.
-  const versionDirName = new RegExp(`^PG_${await dataMajor(dataDir) ?? "\\d+"}_\\d+$`);
+  const majorPattern = await dataMajor(dataDir) ?? "\\d+";
+  const versionDirName = new RegExp(`^PG_${majorPattern}_\\d+$`);
   // A directory or file may have been dropped since its parent was read.
   const entriesOf = async (directory: string): Promise<Deno.DirEntry[]> =>
     await nullIfMissing(Array.fromAsync(Deno.readDir(join(dataDir, directory)))) ?? [];
@@ -89,9 +91,11 @@ export async function listBackup(dataDir: string): Promise<BackupListing> {
 
     for (const { name, isDirectory, isSymlink } of entries) {
       const path = join(directory, name);
-      const isLinkedWal = isSymlink && path === "pg_wal";
-      if (isSymlink && directory === "pg_tblspc") await addTablespace(path);
-      else if ((isDirectory || isLinkedWal) && !TEMPORARY.test(name)) await addDirectory(path);
+      const isTablespace = isSymlink && directory === "pg_tblspc";
+      // Apart from tablespaces, pg_wal is the only symlink that is followed.
+      const isSubdirectory = isDirectory || (isSymlink && path === "pg_wal");
+      if (isTablespace) await addTablespace(path);
+      else if (isSubdirectory && !TEMPORARY.test(name)) await addDirectory(path);
     }
   }
 
@@ -135,11 +139,13 @@ export function namesToCopy(directory: string, names: readonly string[]): string
   return permanent.filter((name) => {
     if (TEMPORARY_RELATION.test(name)) return false;
     const [, filenode, fork] = RELATION.exec(name) ?? [];
-    return filenode === undefined || fork === "init" || !unlogged.has(filenode);
+    const isUnlogged = filenode !== undefined && unlogged.has(filenode);
+    // Recovery recreates an unlogged relation from its init fork.
+    return !isUnlogged || fork === "init";
   });
 }
 
-/** The size of files together. */
+/** The total size of the files. */
 export function totalBytesOf(files: readonly BackupFile[]): number {
   return files.reduce((sum, { bytes }) => sum + bytes, 0);
 }

@@ -1,6 +1,10 @@
 /**
  * Runs pg_rewind. The program has a single exit code for all errors, so what happened has to be parsed from its output.
  *
+ * The "fork" is the WAL position at which the local history diverges from that of the source server.
+ *
+ * Numbers such as T17 refer to docs/internals/rules.md.
+ *
  * @module
  */
 import { join } from "node:path";
@@ -22,7 +26,7 @@ import { segmentOfName } from "../wal/file_names.ts";
 import type { Fork } from "./rewound_wal.ts";
 
 /** The limit on retries of a dry run. Each one restores twice as many segments as the previous one. */
-const MAX_DRY_RUNS = 16;
+const MAX_DRY_RUN_RETRIES = 16;
 /** With --progress, pg_rewind prints this before it modifies any file. */
 const CONNECTED = /connected to server/;
 const CONNECTION_LOST = /FATAL: |server closed the connection|could not (receive|send) data|SSL (SYSCALL|connection)/;
@@ -33,7 +37,9 @@ const DIVERGED = /diverged at WAL location (\S+) on timeline (\d+)/;
 const MISSING_SEGMENT = /could not open file ".*pg_wal\/([0-9A-F]{24})"/;
 
 export interface RewindOptions extends ReplicationLogin {
-  /** The source server. It must have run a checkpoint since its promotion (T17). */
+  /**
+   * The source server. Until its first checkpoint after a promotion, pg_rewind may wrongly find nothing to do (T17).
+   */
   readonly source: HostPort;
   /** Why the WAL after the fork may be discarded. */
   readonly reason: Expendable;
@@ -59,6 +65,7 @@ export interface RewindRun {
   readonly hasLostConnection: boolean;
   /** Whether it found nothing to rewind. */
   readonly isNoOp: boolean;
+  /** Null if pg_rewind has not reported a divergence. */
   readonly fork: Fork | null;
 }
 
@@ -73,10 +80,10 @@ export function markAndRewind(data: DataDir, options: RewindOptions): Promise<Re
 /** Runs pg_rewind once. A dry run would fetch all files only to discard them, so it is stopped once it has a plan. */
 async function runPgRewind(
   data: DataDir,
-  { source, replicationUser: user, timeoutMs, signal, onProgress }: RewindOptions,
+  { source, replicationUser, timeoutMs, signal, onProgress }: RewindOptions,
   mode: "dry" | "real",
 ): Promise<RewindRun> {
-  const login = libpqParameters(data, source, { user, applicationName: "pgraft_rewind" });
+  const login = libpqParameters(data, source, { user: replicationUser, applicationName: "pgraft_rewind" });
   const server = conninfo({ ...login, dbname: "postgres" });
   const args = ["-D", data.path, `--source-server=${server}`, "--progress"];
   if (mode === "dry") args.push("--dry-run");
@@ -97,7 +104,8 @@ async function runPgRewind(
     });
     return parseRun(code, output);
   } catch (error) {
-    if (planned.signal.aborted && !signal?.aborted) return parseRun(0, output);
+    const isDryRunComplete = planned.signal.aborted && !signal?.aborted;
+    if (isDryRunComplete) return parseRun(0, output);
     // Any other failure is a result too: the caller must decide what it means for the data directory.
     return parseRun(null, messageOf(error));
   }
@@ -129,10 +137,12 @@ export async function dryRunPgRewind(
   for (let retries = 0;; retries++) {
     const run = await runPgRewind(data, options, "dry");
     const [, name] = MISSING_SEGMENT.exec(run.output) ?? [];
+    if (!name) return run;
     // The same name twice means that the archive does not have the segment either.
-    if (!name || name === previousName || retries === MAX_DRY_RUNS) return run;
+    if (name === previousName || retries === MAX_DRY_RUN_RETRIES) return run;
     previousName = name;
 
+    // The distance to the checkpoint is unknown, so restore 1, 2, 4, ... segments. Segment numbers start at 1.
     const missing = segmentOfName(name, segmentBytes);
     const oldest = Math.max(1, missing - 2 ** retries + 1);
     for (let segment = missing; segment >= oldest; segment--) {

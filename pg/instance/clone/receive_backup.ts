@@ -39,63 +39,85 @@ export async function writeBackup(
   bytes: AsyncIterable<Uint8Array>,
   expected: BackupExpectations,
 ): Promise<void> {
-  /** The copy's files and directories. */
-  const written = new Set<string>();
-  /** Tablespaces' directories, which are outside of the staging directory. */
-  const locations: string[] = [];
-  let label = "";
+  await new BackupReceiver(dataDir, staging, expected).write(bytes);
+}
 
-  /** Uses the source's location if it is free. The marker lets a later clone remove it after a crash. */
-  async function createTablespace({ location }: Tablespace): Promise<string> {
-    if (!isAbsolute(location)) throw new BackupFormatError(`"${location}" is no tablespace's directory`);
-    const directory = await makeLocation(location, staging);
-    await writeDurably(join(directory, UNFINISHED), staging);
-    locations.push(directory);
-    return directory;
+/** The state of one incoming backup. */
+class BackupReceiver {
+  /** The files and directories to sync, relative to the staging directory. */
+  readonly #written = new Set<string>();
+  /** The tablespace directories created so far, which are outside the staging directory. */
+  readonly #locations: string[] = [];
+  /** The content of `backup_label`, which arrives in the `end` frame. */
+  #label = "";
+
+  constructor(
+    private readonly dataDir: DataDir,
+    private readonly staging: string,
+    private readonly expected: BackupExpectations,
+  ) {}
+
+  async write(bytes: AsyncIterable<Uint8Array>): Promise<void> {
+    const { staging } = this;
+    try {
+      await writePieces(staging, this.#receivePieces(bytes), { isDurable: true });
+      // Make everything durable before the label declares the backup complete.
+      await forEachInParallel(this.#written, MAX_SYNCING, (path) => syncPath(join(staging, path)));
+      for (const location of this.#locations) {
+        await removeIfExists(join(location, UNFINISHED));
+        await syncPath(location);
+      }
+      await writeDurably(join(staging, "backup_label"), this.#label);
+    } catch (error) {
+      // The caller removes the staging directory, but the tablespaces are outside it.
+      for (const location of this.#locations) await destroyPath(location, { kind: "scratch" });
+      throw asDiskFull(error, staging);
+    }
   }
 
-  async function* receive(): AsyncGenerator<FilePieces> {
+  /** Yields the file content, and handles all other frames. It completes only after a valid `end` frame. */
+  async *#receivePieces(bytes: AsyncIterable<Uint8Array>): AsyncGenerator<FilePieces> {
+    // Null until the `begin` frame has arrived.
     let totalBytes: number | null = null;
     let doneBytes = 0;
     let pieces = 0;
     for await (const { frame, data } of decodeBackup(bytes)) {
+      // `wait` is a keepalive, and `links` concerns only major upgrades.
       if (frame.type === "wait" || frame.type === "links") continue;
       if (frame.type === "failed") throw new InstanceError("command_failed", frame.why);
       if (frame.type === "begin") {
-        await checkSource(dataDir, expected, frame);
-        await makeDirectories(staging, frame, createTablespace);
-        for (const path of frame.directories) written.add(path);
+        await checkSource(this.dataDir, this.expected, frame);
+        await makeDirectories(this.staging, frame, (tablespace) => this.#createTablespace(tablespace));
+        for (const path of frame.directories) this.#written.add(path);
         totalBytes = frame.totalBytes;
         continue;
       }
+
+      // The remaining frames, `piece` and `end`, are accepted only after the source has been checked.
       if (totalBytes === null) throw new BackupFormatError("The backup stream does not start with a begin frame");
       if (frame.type === "end") {
         if (frame.pieces !== pieces) throw new BackupFormatError(`${pieces} of ${frame.pieces} pieces have come`);
-        label = frame.label;
+        this.#label = frame.label;
         return;
       }
+
       yield [frame.path, [{ ...frame, data }]];
-      written.add(frame.path);
+      this.#written.add(frame.path);
       pieces += 1;
       doneBytes += data.length;
-      expected.onProgress?.(doneBytes, Math.max(totalBytes, doneBytes));
+      // The announced total is an estimate, made when the source listed its files.
+      this.expected.onProgress?.(doneBytes, Math.max(totalBytes, doneBytes));
     }
     throw new BackupFormatError("The backup stream ended before its last frame");
   }
 
-  try {
-    await writePieces(staging, receive(), { isDurable: true });
-    // Make everything durable before the label declares the backup complete.
-    await forEachInParallel(written, MAX_SYNCING, (path) => syncPath(join(staging, path)));
-    for (const location of locations) {
-      await removeIfExists(join(location, UNFINISHED));
-      await syncPath(location);
-    }
-    await writeDurably(join(staging, "backup_label"), label);
-  } catch (error) {
-    // The caller removes the staging directory, but the tablespaces are outside it.
-    for (const location of locations) await destroyPath(location, { kind: "scratch" });
-    throw asDiskFull(error, staging);
+  /** Uses the source's location if it is free. The marker lets a later clone remove it after a crash. */
+  async #createTablespace({ location }: Tablespace): Promise<string> {
+    if (!isAbsolute(location)) throw new BackupFormatError(`"${location}" is no tablespace's directory`);
+    const directory = await makeLocation(location, this.staging);
+    await writeDurably(join(directory, UNFINISHED), this.staging);
+    this.#locations.push(directory);
+    return directory;
   }
 }
 

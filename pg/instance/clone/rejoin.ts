@@ -3,6 +3,11 @@
  * directory, and replaces the old one only when it is complete. A rewind is much faster, but modifies the directory in
  * place, so an interrupted one must be followed by a clone.
  *
+ * A marker file beside the data directory records that a rewind is in progress. Both operations leave a "closed
+ * standby": a directory that starts in recovery and rejects clients, so that it cannot become a second primary.
+ *
+ * Numbers such as R29 refer to docs/internals/rules.md.
+ *
  * @module
  */
 import { join } from "node:path";
@@ -60,7 +65,7 @@ export class Rejoin {
     await data.walDisk.requireUsable();
     try {
       await fetchClone(data, options);
-      // From here on, the copy starts as a closed standby without an upstream, whoever starts it (R25).
+      // From here on, the clone starts as a closed standby without an upstream, whoever starts it (R25).
       const autoConf = join(staging, "postgresql.auto.conf");
       await writeDurably(autoConf, mergeAutoConf(await readTextFileIfExists(autoConf) ?? "", NOT_INHERITED));
       await this.files.writeClosedStandby(staging);
@@ -80,7 +85,7 @@ export class Rejoin {
    * Runs pg_rewind so that this directory can follow the source.
    *
    * An interruption leaves the marker, which forces a clone. A failure before any change leaves none. "No rewind
-   * required" is a failure: the caller knows from the epochs that the data has diverged.
+   * required" is a failure: the caller knows from the cluster's history of promotions that the data has diverged.
    */
   async rewind(options: RewindOptions): Promise<RewindResult> {
     const { data, files } = this;
@@ -100,6 +105,7 @@ export class Rejoin {
     try {
       // pg_rewind would run crash recovery itself, but then no dry run is possible and any failure would force a clone.
       if (!state.controlState.startsWith("shut down")) {
+        // The exit code is not checked: if recovery fails, the dry run rejects the directory as not cleanly shut down.
         await data.run("postgres", ["--single", "-D", data.path, "template1"], {
           timeoutMs: Math.min(options.timeoutMs, CRASH_RECOVERY_TIMEOUT_MS),
         });
@@ -110,6 +116,7 @@ export class Rejoin {
       if (failure !== null) return failure;
       return await this.#rewindInPlace(options, dryRun, state.segmentBytes);
     } finally {
+      // Restore the signal file, whatever the outcome.
       await files.writeClosedStandby();
     }
   }
@@ -135,10 +142,13 @@ export class Rejoin {
     const run = await markAndRewind(data, options);
 
     // The source may have run out of connections since the dry run. Nothing has been modified in that case.
-    if (run.code === 1 && dryRun.hasConnected && !run.hasConnected) {
+    // A missing "connected" message is trusted only if the dry run has shown that this pg_rewind prints one.
+    const failedToConnect = run.code === 1 && dryRun.hasConnected && !run.hasConnected;
+    if (failedToConnect) {
       await this.#removeRewindMarker();
       return { kind: "not_started", why: faultLines(run.output) };
     }
+    // Any other failure may have modified files, so the marker stays and forces a clone.
     if (run.code !== 0) return failed(faultLines(run.output));
 
     if (!run.isNoOp) {
@@ -161,14 +171,18 @@ export class Rejoin {
 }
 
 /** Returns the rewind's result if the dry run rules out a real one; otherwise null. */
-function checkDryRun(run: RewindRun, { latestForkLsn = Infinity }: RewindOptions): RewindResult | null {
+function checkDryRun(run: RewindRun, { latestForkLsn }: RewindOptions): RewindResult | null {
   if (run.code !== 0) {
+    // A timeout, a cancellation or a connection failure says nothing about the data, so it must not cause a clone.
     const isTransient = run.code === null || !run.hasConnected || run.hasLostConnection;
     return { kind: isTransient ? "not_started" : "failed", why: faultLines(run.output) };
   }
   if (run.isNoOp) return failed(UNEXPECTED_NO_OP);
-  if ((run.fork?.lsn ?? Infinity) > latestForkLsn) return failed("pg_rewind finds the fork too late");
-  return null;
+  if (latestForkLsn === undefined) return null;
+
+  // A later fork means that pg_rewind has confused two timelines with the same number, and would undo too little.
+  const isForkPlausible = run.fork !== null && run.fork.lsn <= latestForkLsn;
+  return isForkPlausible ? null : failed("pg_rewind finds the fork too late");
 }
 
 function failed(why: string): RewindResult {

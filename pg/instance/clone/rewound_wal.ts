@@ -1,6 +1,8 @@
 /**
  * Cleans up `pg_wal` after pg_rewind, which undoes the diverged changes in the data files but keeps their WAL.
  *
+ * Numbers such as T42 refer to docs/internals/rules.md.
+ *
  * @module
  */
 import { join } from "node:path";
@@ -21,17 +23,20 @@ export interface Fork {
  */
 export async function eraseDivergedWal(
   dataDir: string,
-  { lsn: forkLsn, timeline }: Fork,
+  fork: Fork,
   segmentBytes: number,
 ): Promise<void> {
-  const segment = segmentOf(forkLsn, segmentBytes);
-  const first = walSegmentName(timeline, segment, segmentBytes);
-  const ofTimeline = new RegExp(`^${first.slice(0, 8)}[0-9A-F]{16}$`);
+  const segment = segmentOf(fork.lsn, segmentBytes);
+  const forkFile = walSegmentName(fork.timeline, segment, segmentBytes);
+  // A segment name starts with eight hex digits for the timeline, and the names of a timeline sort by position.
+  const ofTimeline = new RegExp(`^${forkFile.slice(0, 8)}[0-9A-F]{16}$`);
   for (const name of await listWalFiles(dataDir, ofTimeline)) {
-    if (name < first) continue;
+    if (name < forkFile) continue;
     const path = join(dataDir, "pg_wal", name);
     await destroy(`Erasing the rewound records in "${path}"`, { kind: "given_up" }, async () => {
-      await Deno.truncate(path, name === first ? forkLsn % segmentBytes : 0);
+      // Shrinking the file and extending it again fills the remainder with zeros.
+      const keptBytes = name === forkFile ? fork.lsn % segmentBytes : 0;
+      await Deno.truncate(path, keptBytes);
       await Deno.truncate(path, segmentBytes);
     });
     await syncPath(path);
@@ -44,9 +49,10 @@ export async function eraseDivergedWal(
  */
 export async function removeHigherTimelines(data: DataDir): Promise<void> {
   // pg_rewind records the source's timeline in pg_control. If there is none, nothing is removed.
-  const sourceTimeline = (await data.control())?.minRecoveryTimeline || Infinity;
+  const sourceTimeline = (await data.control())?.minRecoveryTimeline;
+  const isSourceKnown = sourceTimeline !== undefined && sourceTimeline !== 0;
   for (const name of await listWalFiles(data.path, /^[0-9A-F]{24}/)) {
-    if (timelineOfName(name) > sourceTimeline) {
+    if (isSourceKnown && timelineOfName(name) > sourceTimeline) {
       await destroyPath(data.file(`pg_wal/${name}`), { kind: "given_up" });
     }
   }

@@ -28,7 +28,9 @@ type AuthTrial = { readonly kind: "accepted" } | { readonly kind: "rejected"; re
 
 /** Returns PostgreSQL's error for the certificates, with their real paths; null if it accepts them. */
 export async function findTlsFault(setup: TrialSetup, tls: TlsFiles): Promise<string | null> {
-  const trial = await tryAuthFiles(setup, { ...await readTls(tls), "pg_hba.conf": "local all all reject\n" }, {
+  // The trial's files are named after the keys of `TlsFiles`, which maps an error back to the configured path.
+  const files = { ...await readTls(tls), "pg_hba.conf": "local all all reject\n" };
+  const trial = await tryAuthFiles(setup, files, {
     ssl: "on",
     ssl_cert_file: "cert",
     ssl_key_file: "key",
@@ -61,23 +63,30 @@ export async function checkHbaRules(
   }
 
   // Rule n goes on line n of one file, and that line is blank in the other, so an error's line identifies the rule.
-  // References such as `@file` are relative to the real data directory.
-  const lines = rules.map((entry) =>
-    isMap(entry) ? "\n" : `${entry.rule.replaceAll(/(?<=[\s,])@(?=[^\s/"])/g, () => `@${dataDir}/`)}\n`
-  );
+  const hbaLines = rules.map((entry) => isMap(entry) ? "\n" : `${resolveFileReferences(entry.rule, dataDir)}\n`);
+  const identLines = rules.map((entry) => isMap(entry) ? formatMaps([entry]) : "\n");
   const trial = await tryAuthFiles(setup, {
-    "pg_hba.conf": `${lines.join("")}local all all reject\n`,
-    "pg_ident.conf": rules.map((entry) => formatMaps([entry]) || "\n").join(""),
+    // PostgreSQL rejects a pg_hba.conf without entries, so one is always appended.
+    "pg_hba.conf": `${hbaLines.join("")}local all all reject\n`,
+    "pg_ident.conf": identLines.join(""),
   });
-  if (trial.kind === "accepted") return [];
+  return trial.kind === "accepted" ? [] : parseRuleErrors(trial.log, rules);
+}
 
+/** Makes relative `@file` references absolute, because the trial does not run in the real data directory. */
+function resolveFileReferences(rule: string, dataDir: string): string {
+  return rule.replaceAll(/(?<=[\s,])@(?=[^\s/"])/g, () => `@${dataDir}/`);
+}
+
+/** Attributes the errors of a failed trial to rules. If none has a line number, the end of the log is reported. */
+function parseRuleErrors(log: string, rules: readonly NamedHbaRule[]): RuleProblem[] {
   const faults: RuleProblem[] = [];
-  for (const [, why = "", line] of trial.log.matchAll(RULE_ERROR)) {
+  for (const [, why = "", line] of log.matchAll(RULE_ERROR)) {
     // A hostssl rule without TLS is harmless: it never matches.
     if (why.includes("cannot match because")) continue;
     faults.push({ name: rules[Number(line) - 1]?.name ?? null, why: withoutPasswords(why) });
   }
-  return faults.length > 0 ? faults : [{ name: null, why: lastLines(trial.log) }];
+  return faults.length > 0 ? faults : [{ name: null, why: lastLines(log) }];
 }
 
 /**

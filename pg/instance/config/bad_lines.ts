@@ -1,6 +1,6 @@
 /**
  * Finds and disables the configuration lines that keep PostgreSQL from starting or reloading. One bad line makes it
- * reject all settings, including a change of upstream, so a typo could otherwise block a failover (R12).
+ * reject all settings, including a change of upstream, so a typo could otherwise block a failover.
  *
  * @module
  */
@@ -27,19 +27,17 @@ export interface BadLine {
   readonly file: string;
   readonly line: number;
   readonly why: string;
-  /** The setting's name; null if the line cannot be parsed. */
+  /** The parameter's name if PostgreSQL does not recognize it; null for any other error. */
   readonly name: string | null;
 }
 
 /** Finds syntax errors and unknown parameters. It runs `postgres -C`, because clients can forge server log lines. */
 export async function findUnparsableLines({ options, path }: DataDir): Promise<BadLine[]> {
   const { stderr } = await showSetting(options.binaries, path, "server_version");
-  return Array.from(stderr.matchAll(PARSE_ERROR), ([, why = "", name = null, file = "", line]) => ({
-    file,
-    line: Number(line),
-    why,
-    name,
-  }));
+  return Array.from(stderr.matchAll(PARSE_ERROR), (match) => {
+    const [, why = "", name = null, file = "", line] = match;
+    return { file, line: Number(line), why, name };
+  });
 }
 
 /** A line that ALTER SYSTEM has written. */
@@ -67,7 +65,9 @@ export async function findFatalAlterations(
   const lines = (await readTextFileIfExists(file) ?? "").split("\n");
   for (const [index, text] of lines.entries()) {
     const setting = parseSettingLine(text);
-    if (setting === null || rendered.has(setting.name) || ownedReason(setting.name)) continue;
+    if (setting === null) continue;
+    const isManagedByPgraft = rendered.has(setting.name) || ownedReason(setting.name) !== null;
+    if (isManagedByPgraft) continue;
     alterations.push({ line: index + 1, ...setting });
   }
   if (alterations.length === 0) return [];
@@ -80,7 +80,8 @@ export async function findFatalAlterations(
     const { line, name } = alteration;
     let fault: string | null = null;
     // A trial overrides the memory settings, so only the real start's log can implicate them.
-    if (SHARED_MEMORY_SETTINGS.includes(name) && SHARED_MEMORY_ERROR.test(error)) fault = "there is not enough memory";
+    const exceedsMemory = SHARED_MEMORY_SETTINGS.includes(name) && SHARED_MEMORY_ERROR.test(error);
+    if (exceedsMemory) fault = "there is not enough memory";
     else if (areToBlame) fault = await tryWith([alteration]);
 
     if (fault !== null) badLines.push({ file, line, name: null, why: `ALTER SYSTEM set ${name}: ${fault}` });
@@ -91,6 +92,7 @@ export async function findFatalAlterations(
 /** Turns lines of a file, counted from 1, into comments. */
 export async function commentOut(file: string, lines: readonly number[]): Promise<void> {
   const edits = lines.flatMap((line) => ["-e", `${line}s/^/# pgraft: /`]);
+  // `sed -i` would replace a symlink with a regular file, so it is given the real path.
   const { code, stderr } = await runCommand("sed", ["-i", ...edits, "--", await Deno.realPath(file)], {
     timeoutMs: EDIT_TIMEOUT_MS,
   });

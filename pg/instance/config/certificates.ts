@@ -11,7 +11,7 @@ import { createPrivateDir, writeIfChanged } from "../host/disk.ts";
 import { InstanceError } from "../host/errors.ts";
 import type { InstanceOptions, TlsFiles } from "../host/options.ts";
 
-/** The paths of the copies. */
+/** The paths of the copies in the run directory, which are the files that PostgreSQL reads. */
 export function tlsPaths({ runDir }: Pick<InstanceOptions, "runDir">): TlsFiles {
   const directory = join(runDir, "tls");
   return { cert: join(directory, "server.crt"), key: join(directory, "server.key"), ca: join(directory, "ca.crt") };
@@ -55,8 +55,10 @@ export class CertificateCopies {
       texts = await readTls(tls);
       this.#fault = null;
     } catch (error) {
-      if (!await pathExists(tlsPaths(this.options).key)) throw error;
+      const hasPreviousCopies = await pathExists(tlsPaths(this.options).key);
+      if (!hasPreviousCopies) throw error;
       const fault = messageOf(error);
+      // Log each distinct problem once, not at every refresh.
       if (fault !== this.#fault) log("error", `${fault}. The ones before stay in use`);
       this.#fault = fault;
       return false;
@@ -103,6 +105,7 @@ function mayBePair(cert: string, key: string): boolean {
   }
 }
 
+/** Reads a PEM file. `setting` names the configuration option in the error message. */
 async function readPem(setting: string, path: string): Promise<string> {
   let why = "it is no PEM file";
   try {

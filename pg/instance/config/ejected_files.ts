@@ -1,5 +1,5 @@
 /**
- * Writes the configuration with which an ejected data directory runs as a standalone PostgreSQL. It must be
+ * Writes the configuration with which a data directory runs as a standalone PostgreSQL after `pgraft eject`. It must be
  * self-contained, because pgraft's run directory may be deleted. Each function can be repeated after an interruption.
  *
  * @module
@@ -26,6 +26,7 @@ import { AUTO_CONF_MARK, formatSettings, parameterNameOf, parseSettingLine } fro
 /** Starts the block in postgresql.conf that replaces `PARAMETERS_FILE`. */
 const BLOCK_MARK = "# The settings that this server had in its cluster, written by pgraft eject:\n";
 const END_MARK = "# The end of what pgraft eject has written. Lines after it override those before.\n";
+/** The subdirectory of the data directory that receives the certificates. */
 export const TLS_DIRECTORY = "pgraft_tls";
 const EXTENSION_PREFIX = "pgraft.";
 
@@ -78,7 +79,8 @@ async function copyCertificates(data: DataDir): Promise<Record<string, string>> 
 }
 
 /** The socket directory: the system's if the server used it, and otherwise the data directory, which is private. */
-export function plainSocketDir({ socketDirs: [, publicDir] }: DataDir): string {
+export function plainSocketDir(data: DataDir): string {
+  const [, publicDir] = data.socketDirs;
   return publicDir ?? ".";
 }
 
@@ -88,7 +90,8 @@ export async function readSetting({ options, path }: DataDir, name: string): Pro
 }
 
 /**
- * Resets `hba_file` and `ident_file` if an adopted postgresql.conf sets them. pgraft's command line hid that so far.
+ * Returns the settings that point `hba_file` and `ident_file` back to the data directory. A postgresql.conf from before
+ * pgraft may name other files, which had no effect as long as pgraft's command line overrode them.
  */
 async function overrideRuleFiles(data: DataDir): Promise<Record<string, string>> {
   const overrides: Record<string, string> = {};
@@ -98,12 +101,13 @@ async function overrideRuleFiles(data: DataDir): Promise<Record<string, string>>
   return overrides;
 }
 
-/** Writes all settings into postgresql.conf, and removes pgraft's from postgresql.auto.conf. */
-export async function writePlainSettings(
-  data: DataDir,
-  user: UserParameters,
-  { mayArchive }: { readonly mayArchive: boolean },
-): Promise<void> {
+interface ArchivePolicy {
+  /** Whether the user's WAL archiving stays enabled. */
+  readonly mayArchive: boolean;
+}
+
+/** The settings that take precedence over both the user's parameters and earlier ALTER SYSTEM commands. */
+function forcedSettings(data: DataDir, user: UserParameters, { mayArchive }: ArchivePolicy): Map<string, string> {
   const forced = new Map([...fixedSettings(user), ...Object.entries(STANDALONE_SETTINGS)]);
   if (user.major >= SLOT_SYNC_MAJOR) {
     forced.set("synchronized_standby_slots", "");
@@ -120,12 +124,19 @@ export async function writePlainSettings(
   forced.set("port", String(listen.port));
   forced.set("unix_socket_directories", plainSocketDir(data));
   forced.set("cluster_name", clusterName);
+  return forced;
+}
 
+/** Writes all settings into postgresql.conf, and removes pgraft's from postgresql.auto.conf. */
+export async function writePlainSettings(data: DataDir, user: UserParameters, archiving: ArchivePolicy): Promise<void> {
+  const forced = forcedSettings(data, user, archiving);
   const parameters = [...userSettings(user)].filter(([name]) => !name.startsWith(EXTENSION_PREFIX));
   const tls = Object.entries(await copyCertificates(data));
+  // Later entries override earlier ones.
   const block = formatSettings(new Map([...DEFAULT_SETTINGS, ...parameters, ...forced, ...tls]));
 
   const { before, after } = await readMainFile(data);
+  // Drop the directive that includes pgraft's parameter file, which the block replaces.
   const head = before.split("\n").filter((line) => !line.includes(`'${PARAMETERS_FILE}'`)).join("\n").trimEnd();
   const writeBlock = (text: string): Promise<void> =>
     writeDurably(data.file("postgresql.conf"), `${head}\n\n${BLOCK_MARK}${text}${END_MARK}${after}`);
@@ -146,7 +157,8 @@ async function cleanAutoConf(data: DataDir, forced: ReadonlyMap<string, string>)
     if (name === undefined) return line !== AUTO_CONF_MARK;
 
     const isOwned = OWNED_NAMES.includes(name) || ownedReason(name) !== null || name.startsWith(EXTENSION_PREFIX);
-    return !isOwned && !forced.has(name) && !isFixedAtStart(name);
+    const isOverridden = forced.has(name) || isFixedAtStart(name);
+    return !isOwned && !isOverridden;
   });
   await writeDurably(path, kept.join("\n"));
 }

@@ -7,6 +7,11 @@
  * `pgraft_hba.conf` and `pgraft_ident.conf` hold the current access rules, and only pgraft's command line names them.
  * The standard `pg_hba.conf` always rejects clients, so a server that someone else starts cannot serve any (R25).
  *
+ * A server is "closed" while its access rules admit only the agent and the other members, and "open" once they admit
+ * clients too.
+ *
+ * Numbers such as R27 refer to docs/internals/rules.md.
+ *
  * @module
  */
 import { join } from "node:path";
@@ -27,15 +32,15 @@ import { type HbaRuleSet, type RulesFault, rulesToOpen, UserRuleStore } from "./
 
 /** The settings to write to the server's files. */
 export interface ServerFileSettings extends ReplicationLogin {
-  /** The upstream; null for none (R12). */
+  /** The server to stream from; null to stream from none. */
   readonly upstream: UpstreamConnection | null;
-  /** The rule, as PostgreSQL reads it (R5). */
+  /** The value of `synchronous_standby_names`. */
   readonly synchronousStandbyNames: string;
-  /** Whether clients are admitted (R22). */
+  /** Whether clients are admitted. */
   readonly hba: Admission;
-  /** The roles that `repair` admits, where pg_ident.conf must name each. */
+  /** The roles to admit if `hba` is "repair". Needed only before PostgreSQL 16, whose pg_ident.conf added `all`. */
   readonly roles?: readonly string[];
-  /** The timeouts of the WAL stream derive from this (R40). */
+  /** The timeouts of the WAL stream derive from this. */
   readonly failoverTimeoutMs: number;
   /** The settings for failover slots; absent if there are none. */
   readonly slots?: SlotSettings;
@@ -62,7 +67,7 @@ export class ConfigFiles {
     this.#rules = new UserRuleStore(data);
   }
 
-  /** The settings that `render()` last wrote to postgresql.auto.conf (R27). */
+  /** The settings that `render()` last wrote to postgresql.auto.conf. */
   get rendered(): ReadonlyMap<string, string> {
     return this.#rendered;
   }
@@ -73,7 +78,7 @@ export class ConfigFiles {
     await this.#rules.load();
   }
 
-  /** Writes the running server's configuration files, and returns whether any changed (R27). */
+  /** Writes the running server's configuration files, and returns whether any changed. The caller reloads. */
   async render(config: ServerFileSettings): Promise<boolean> {
     const options = this.#options;
     const autoConf = this.data.file("postgresql.auto.conf");
@@ -113,7 +118,8 @@ export class ConfigFiles {
   }
 
   /**
-   * Writes the default files, which keep a server closed that pgraft did not start (R25). Returns whether any changed.
+   * Writes the standard pg_hba.conf and pg_ident.conf, which reject clients, and the parameter file. Returns whether
+   * any changed.
    */
   async writeClosed(directory = this.data.path): Promise<boolean> {
     const hba = join(directory, "pg_hba.conf");
@@ -141,11 +147,19 @@ export class ConfigFiles {
     return await this.parameters.write();
   }
 
-  /** The limits that are higher in pg_control than configured. Only a primary can lower them (T30). */
+  /**
+   * The limits, such as `max_connections`, that are higher in pg_control than configured. Only a primary can lower
+   * them, because a standby's limits must be at least those of its primary (T30).
+   */
   async settingsToLower(): Promise<string[]> {
-    const { least } = await this.parameters.withStandbyLimits();
+    const recordedLimits = (await this.parameters.withStandbyLimits()).least;
     const { limits } = this.parameters;
-    return [...least].filter(([name, value]) => (limits.get(name) ?? value) < value).map(([name]) => name);
+    const names: string[] = [];
+    for (const [name, recorded] of recordedLimits) {
+      const configured = limits.get(name);
+      if (configured !== undefined && configured < recorded) names.push(name);
+    }
+    return names;
   }
 
   /** Sets the wanted pg_hba rules. They replace the accepted ones only after `validateWantedRules`. */
@@ -204,7 +218,7 @@ export class ConfigFiles {
   }
 }
 
-/** Backs up a file of an adopted directory, once. */
+/** Backs up a file that pgraft did not write as `PATH.before-pgraft`. An existing backup is never overwritten. */
 export async function keepOriginal(path: string): Promise<void> {
   const previous = await readTextFileIfExists(path);
   if (previous === null || previous.startsWith(OWNED_FILE_MARK)) return;

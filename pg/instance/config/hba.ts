@@ -1,6 +1,6 @@
 /**
  * Generates pg_hba.conf and pg_ident.conf. These files are also how pgraft fences a server: a "closed" one admits only
- * the agent and the other members, and an "open" one also applies the user's rules (R22).
+ * the agent and the other members, and an "open" one also applies the user's rules.
  *
  * @module
  */
@@ -23,30 +23,36 @@ export const LOGIN_CHECK_ROLE = "pgraft_login_check";
 /** The first version of PostgreSQL whose pg_ident.conf knows `all`. */
 export const IDENT_ALL_MAJOR = 16;
 
-/** Whom a server admits. `repair` is closed, but this process's OS user may log in as any role on the socket (R22). */
+/**
+ * Whom a server admits.
+ *
+ * - `closed`: only the agent and the other members.
+ * - `repair`: also this process's OS user, as any role on the local socket, to fix a primary that cannot be opened.
+ * - `open`: the agent, the other members, and whomever the user's rules admit.
+ */
 export type Admission = "closed" | "repair" | "open";
 
 /** The options that determine pg_hba.conf. */
 export type HbaOptions = Pick<InstanceOptions, "superuser" | "replicationUser" | "tls" | "hbaRules">;
 
+/** Quotes a name so that it is never read as a keyword. Embedded quotes are dropped. */
 function quoteName(name: string): string {
   return `"${name.replaceAll('"', "")}"`;
 }
 
 /**
- * Formats pg_hba.conf.
- *
- * Closed (R22, R25), it admits only the agent over the local socket, and replication. The two lines with a password are
- * for standbys and, to one database, for pg_rewind. Open, it adds the user's rules after these.
+ * Formats pg_hba.conf. The first matching line wins, so pgraft's lines come first, where no rule of the user can lock
+ * out the agent or a standby.
  */
 export function formatHba(options: HbaOptions, admission: Admission): string {
-  // The members' own roles, by their group.
+  // `+` matches every role in the group, and each member of the cluster has one.
   const user = `+${quoteName(options.replicationUser)}`;
   const kind = options.tls ? "hostssl" : "host";
   const lines = [
     OWNED_FILE_MARK,
     `local all ${quoteName(options.superuser)} peer map=${SUPERUSER_MAP}`,
     `${kind} replication ${user} all scram-sha-256`,
+    // pg_rewind needs an ordinary SQL connection.
     `${kind} postgres ${user} all scram-sha-256`,
     `host replication ${user} all reject`,
     // Keep a user's rule such as "host all all" from giving these roles more access.
@@ -64,7 +70,7 @@ export function formatHba(options: HbaOptions, admission: Admission): string {
 }
 
 function formatRule({ name, rule }: NamedHbaRule): string[] {
-  if (/[\r\n]/.test(rule)) {
+  if (!isOneLine({ name, rule })) {
     throw new InstanceError("bad_setting", `The pg_hba rule "${name}" has more than one line: write one rule for each`);
   }
   return [`# ${name.replaceAll(/[\r\n]/g, " ")}`, rule];
@@ -109,5 +115,7 @@ export function isOneLine({ rule }: NamedHbaRule): boolean {
 
 /** Redacts an error of PostgreSQL that quotes a rule, which may contain an LDAP or RADIUS password. */
 export function withoutPasswords(why: string): string {
-  return /passw|secret|name=value/i.test(why) ? why.replace(/".*"|(?<=format: ).*/s, "…") : why;
+  const mayQuoteSecret = /passw|secret|name=value/i.test(why);
+  // PostgreSQL prints the offending text either in quotes or after "not in name=value format: ".
+  return mayQuoteSecret ? why.replace(/".*"|(?<=format: ).*/s, "…") : why;
 }

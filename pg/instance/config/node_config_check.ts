@@ -32,20 +32,7 @@ export async function checkPostgresConfig(
   const setup = { binaries, runDir, templateDir };
   try {
     const ruleFaults = await checkHbaRules(setup, hbaRules, dataDir);
-    const problems: PostgresConfigProblem[] = [];
-    const names = [...parameters.keys()];
-    for (const name of names) {
-      const reason = ownedReason(name);
-      if (reason) problems.push({ of: "parameters", name, why: `pgraft owns it: ${reason}; remove it` });
-    }
-
-    const why = names.length > 0 ? await findParameterFault(binaries, runDir, parameters) : null;
-    if (why !== null) {
-      // PostgreSQL's message quotes the name of the offending parameter.
-      const name = names.find((candidate) => why.includes(`"${candidate}"`)) ?? null;
-      problems.push({ of: "parameters", name, why });
-    }
-
+    const problems = await checkParameters(binaries, runDir, parameters);
     for (const fault of ruleFaults) problems.push({ of: "hba", ...fault });
     // Any failure to read or try the certificates is reported as their problem.
     const tlsFault = tls ? await findTlsFault(setup, tls).catch(messageOf) : null;
@@ -54,4 +41,26 @@ export async function checkPostgresConfig(
   } finally {
     await destroyPath(runDir, { kind: "scratch" });
   }
+}
+
+/** Reports each parameter that users may not set, followed by PostgreSQL's own error, if any. */
+async function checkParameters(
+  binaries: Binaries,
+  runDir: string,
+  parameters: ReadonlyMap<string, string>,
+): Promise<PostgresConfigProblem[]> {
+  const problems: PostgresConfigProblem[] = [];
+  const names = [...parameters.keys()];
+  for (const name of names) {
+    const reason = ownedReason(name);
+    if (reason) problems.push({ of: "parameters", name, why: `pgraft owns it: ${reason}; remove it` });
+  }
+
+  const why = names.length > 0 ? await findParameterFault(binaries, runDir, parameters) : null;
+  if (why !== null) {
+    // PostgreSQL's message quotes the name of the offending parameter.
+    const name = names.find((candidate) => why.includes(`"${candidate}"`)) ?? null;
+    problems.push({ of: "parameters", name, why });
+  }
+  return problems;
 }

@@ -32,6 +32,7 @@ export async function findParameterFault(
   runDir: string,
   parameters: ReadonlyMap<string, string>,
 ): Promise<string | null> {
+  // PostgreSQL would follow such a name as a directive instead of rejecting it.
   const include = parameters.keys().find((name) => INCLUDE.test(name));
   if (include) return `unrecognized configuration parameter "${include}"`;
   return await inScratchDir(runDir, async (directory) => {
@@ -48,6 +49,7 @@ export function librariesOf(parameters: Readonly<Record<string, string>>): Recor
     server: ["shared_preload_libraries", "archive_library", "oauth_validator_libraries"].flatMap(listed),
     session: [
       ...listed("session_preload_libraries"),
+      // PostgreSQL looks up the bare names of this list in its plugins directory.
       ...listed("local_preload_libraries").map((library) =>
         library.includes("/") ? library : `$libdir/plugins/${library}`
       ),
@@ -73,8 +75,9 @@ export async function findStartFault(
   const settings: Record<string, string> = {
     // A trial has no session, so the sessions' libraries are preloaded too.
     shared_preload_libraries: [...server, ...session].map((library) => `"${library}"`).join(),
-    // The running server is using the huge pages.
+    // The running server may hold all of the available huge pages.
     huge_pages: "off",
+    // The log is parsed below, so its destination and format must not depend on the user's parameters.
     logging_collector: "off",
     log_destination: "stderr",
     log_min_messages: "warning",
@@ -88,6 +91,7 @@ export async function findStartFault(
   }
 
   const result = await runTrial(setup, files, settings);
+  // Every trial exits with an error for lack of WAL. A FATAL message matters only if it did not get that far.
   if (hasLoadedFiles(result)) return INVALID_VALUE.exec(result.stderr)?.[1] ?? null;
   return FATAL_ERROR.exec(result.stderr)?.[1] ?? lastLines(result.stderr);
 }
@@ -102,6 +106,7 @@ function extractErrors(log: string): string {
   const messages = [...log.matchAll(/ (?:LOG|DETAIL|HINT): +(.*)/g)].map(([, text = ""]) =>
     text.replace(/ in file ".*" line \d+$/, "")
   );
+  // The scratch directory has no postgresql.auto.conf, which PostgreSQL mentions but tolerates.
   const faults = messages.filter((text) => !text.startsWith("skipping missing"));
   return faults.length > 0 ? faults.join(" | ") : lastLines(log);
 }

@@ -2,7 +2,7 @@
  * The user's parameters, and `pgraft_parameters.conf`, in which they are merged with pgraft's defaults and fixed
  * settings.
  *
- * A standby cannot run with lower limits, such as `max_connections`, than its primary had (T30). pg_control records
+ * A standby cannot run with lower limits, such as `max_connections`, than its primary had. pg_control records
  * those, so a limit in the file may be higher than the configured one.
  *
  * @module
@@ -38,6 +38,7 @@ export class ParameterFile {
     return this.#parameters;
   }
 
+  /** Replaces all of the user's parameters. It does not validate them; `check()` does. */
   replace(parameters: ReadonlyMap<string, string>): void {
     this.#parameters = parameters;
   }
@@ -60,12 +61,15 @@ export class ParameterFile {
     return formatSettings(settings) !== previous;
   }
 
-  /** Measures the disk, and returns whether the WAL retention limit of slots has changed (R41). */
+  /**
+   * Measures the disk, and returns whether the default of `max_slot_wal_keep_size` has changed. `neededBytes` is the
+   * WAL that the synchronous standbys still need.
+   */
   measureRetention(neededBytes: number): Promise<boolean> {
     return this.#retention.update(neededBytes);
   }
 
-  /** The user's current parameters, with the minimum limits from a directory's pg_control (T30). */
+  /** The user's current parameters, with the minimum limits from a directory's pg_control. */
   async withStandbyLimits(directory = this.data.path): Promise<UserParameters> {
     const control = await this.data.control(directory);
     return {
@@ -75,7 +79,7 @@ export class ParameterFile {
     };
   }
 
-  /** The configured values of the limits that a standby must at least match (T30). */
+  /** The configured values of the limits that a standby must at least match. */
   get limits(): Map<string, number> {
     return configuredLimits(this.#parameters, this.data.options.binaries.major);
   }
@@ -88,8 +92,10 @@ export class ParameterFile {
 
   /** Returns PostgreSQL's error for invalid parameters; null if they are valid. Needs no server. */
   async check(parameters: ReadonlyMap<string, string>): Promise<string | null> {
-    const { runDir, path, options: { binaries, tls } } = this.data;
+    const { runDir, path } = this.data;
+    const { binaries, tls } = this.data.options;
     const setup = { binaries, runDir, templateDir: await templateDataDir(path, binaries) };
+    // Check the names and values first, which is cheaper than a trial start.
     const invalidValue = await findParameterFault(binaries, runDir, parameters);
     if (invalidValue !== null) return invalidValue;
     return await findStartFault(setup, parameters, tls ? tlsPaths(this.data.options) : null);
@@ -100,6 +106,7 @@ export class ParameterFile {
     const user = await this.withStandbyLimits(directory);
     const slotLimit = await this.#retention.setting();
     const tls = this.data.options.tls ? tlsSettings(this.data.options) : {};
+    // Later entries win: the user overrides the defaults and the slot limit, but nothing that follows.
     const settings = new Map([
       ...DEFAULT_SETTINGS,
       ["max_slot_wal_keep_size", slotLimit],

@@ -32,7 +32,7 @@ export interface ResolvedServer extends HostPort {
 
 /** A standby's connection to its upstream. */
 export interface UpstreamConnection extends ResolvedServer {
-  /** This standby's name in the sync rule (R3). */
+  /** This standby's name in `synchronous_standby_names`. */
   readonly applicationName: string;
   /** This standby's slot on the upstream. */
   readonly slotName: string;
@@ -44,7 +44,9 @@ interface ReplicationClient {
   readonly timeoutMs?: number;
 }
 
-/** The libpq parameters with which this node connects to another one. Call {@linkcode writePassFile} before using them. */
+/**
+ * The libpq parameters with which this node connects to another one. Call {@linkcode writePassFile} before using them.
+ */
 export function libpqParameters(
   data: DataDir,
   server: ResolvedServer,
@@ -54,7 +56,7 @@ export function libpqParameters(
   const { host, port, addresses = PEER_ADDRESSES.lastKnown(host) } = server;
 
   // With hostaddr, libpq uses the name only for the certificate and the password file. It is set even while DNS works,
-  // because a walreceiver that hangs in a lookup would delay the next failover.
+  // because a walreceiver that hangs in a lookup would delay the next failover. Both lists must have the same length.
   const target = addresses.length > 0
     ? { host: addresses.map(() => host).join(), hostaddr: addresses.join() }
     : { host };
@@ -73,7 +75,8 @@ export function libpqParameters(
   if (options.tls) {
     // libpq 14 can't match an IP address with a certificate. Channel binding still proves that the server has the
     // password.
-    parts.sslmode = options.binaries.major < 15 && isIP(host) ? "verify-ca" : "verify-full";
+    const canVerifyHost = options.binaries.major >= 15 || isIP(host) === 0;
+    parts.sslmode = canVerifyHost ? "verify-full" : "verify-ca";
     parts.channel_binding = "require";
     parts.sslrootcert = tlsPaths(options).ca;
   }
@@ -98,8 +101,9 @@ export function primaryConninfo(
 }
 
 /**
- * Writes the password file, and returns whether it changed. The password is for one server alone, or with null for
- * none, so a walreceiver with outdated settings can't log in at its former upstream (R12).
+ * Writes the password file, and returns whether it changed. The entry matches only `server`, and null empties the file.
+ * A walreceiver that starts with outdated settings therefore cannot log in to its former upstream and confirm commits
+ * there during a failover.
  */
 export async function writePassFile(
   data: DataDir,

@@ -4,8 +4,14 @@
  * Users cannot set "owned" settings at all. "Fixed" settings go on the command line of every start, and may take the
  * user's value into account. Defaults apply only where the user has set nothing.
  *
+ * The "limits" are five settings, such as `max_connections`, that must be at least as high on a standby as on its
+ * primary. pg_control records the primary's values.
+ *
+ * Numbers such as R24 refer to docs/internals/rules.md.
+ *
  * @module
  */
+import { STANDBY_LIMIT_NAMES } from "../host/control_file.ts";
 import { tlsSettings } from "./certificates.ts";
 
 /** The minimum number of walsenders and slots for a cluster's standbys and clones. */
@@ -70,18 +76,22 @@ const OWNED: Readonly<Record<string, readonly string[]>> = {
 
 /** Returns why users cannot set a parameter; null if they can. */
 export function ownedReason(name: string): string | null {
-  return Object.entries(OWNED).find(([, names]) => names.includes(name.toLowerCase()))?.[0] ?? null;
+  for (const [reason, names] of Object.entries(OWNED)) {
+    if (names.includes(name.toLowerCase())) return reason;
+  }
+  return null;
 }
 
-/** The user's parameters, and the minimum limits from pg_control (T30). */
+/** The user's parameters, and the minimum limits from pg_control. */
 export interface UserParameters {
   readonly parameters: ReadonlyMap<string, string>;
+  /** The minimum of each limit, which overrides a lower parameter. Empty to use the parameters as they are. */
   readonly least: ReadonlyMap<string, number>;
   /** PostgreSQL's major version, which determines the defaults. */
   readonly major: number;
 }
 
-/** The settings that every start needs, including one outside pgraft (R25) and pg_rewind's. */
+/** The settings that every start needs, including one outside pgraft and pg_rewind's. */
 export function fixedSettings(user: UserParameters): Map<string, string> {
   const settings = requiredSettings(user.parameters);
   for (const [name, minimum] of user.least) {
@@ -93,7 +103,7 @@ export function fixedSettings(user: UserParameters): Map<string, string> {
   return settings;
 }
 
-/** The configured values of the limits that a standby must at least match (T30). */
+/** The configured values of the limits that a standby must at least match. */
 export function configuredLimits(parameters: ReadonlyMap<string, string>, major: number): Map<string, number> {
   const required = requiredSettings(parameters);
   return new Map([...defaultLimits(major)].map(([name, defaultValue]) => {
@@ -104,7 +114,7 @@ export function configuredLimits(parameters: ReadonlyMap<string, string>, major:
 
 /** Whether every start has the cluster's value of a parameter on its command line, where ALTER SYSTEM has no effect. */
 export function isFixedAtStart(name: string): boolean {
-  return defaultLimits(0).has(name) || requiredSettings(new Map()).has(name);
+  return STANDBY_LIMIT_NAMES.includes(name) || requiredSettings(new Map()).has(name);
 }
 
 /** PostgreSQL's defaults for {@linkcode UserParameters.least}. */
@@ -133,7 +143,7 @@ function requiredSettings(parameters: ReadonlyMap<string, string>): Map<string, 
   return new Map([
     ["wal_level", parameters.get("wal_level") === "logical" ? "logical" : "replica"],
     ["hot_standby", "on"],
-    // Process titles are how the agent observes a server that it cannot query (R37).
+    // Process titles are how the agent observes a server that it cannot query.
     ["update_process_title", "on"],
     // pgraft parses PostgreSQL's English messages about its files.
     ["lc_messages", "C"],
@@ -141,7 +151,8 @@ function requiredSettings(parameters: ReadonlyMap<string, string>): Map<string, 
     ["wal_log_hints", "on"],
     ["fsync", "on"],
     ["full_page_writes", "on"],
-    // A crashed primary must not resume without a new grant (R24).
+    // Crash recovery exposes commits that no standby has confirmed. After an automatic restart, clients could read rows
+    // that a failover then loses (R24).
     ["restart_after_crash", "off"],
     ["recovery_target_timeline", "latest"],
     atLeast("max_wal_senders", MIN_WAL_SENDERS),
@@ -155,14 +166,14 @@ export const STEADY_SETTINGS: readonly (readonly [string, string])[] = [
   ["restore_command", ""],
   ["recovery_end_command", ""],
   ["synchronous_commit", "on"],
-  // A standby's feedback must not wait for the default 10 s (T7).
+  // A change of `synchronous_standby_names` takes effect at a standby's next reply, by default up to 10 s later (T7).
   ["wal_receiver_status_interval", "1s"],
   // A standby must not wait for the default 5 s before it reconnects (T23).
   ["wal_retrieve_retry_interval", "100ms"],
   ["recovery_min_apply_delay", "0"],
 ];
 
-/** Every setting that is rendered for every server. */
+/** The settings that pgraft writes to postgresql.auto.conf in every version, plus the two WAL stream timeouts. */
 export const OWNED_NAMES: readonly string[] = [
   "primary_conninfo",
   "primary_slot_name",

@@ -23,15 +23,16 @@ export function formatSettings(settings: ReadonlyMap<string, string>): string {
 export function parseSettingLine(line: string): { readonly name: string; readonly value: string } | null {
   const [, name, quoted = ""] = /^([\w.]+) = '(.*)'$/.exec(line) ?? [];
   if (name === undefined) return null;
+  // Undo the doubling of quotes and backslashes.
   return { name, value: quoted.replaceAll(/(['\\])\1/g, "$1") };
 }
 
-/** Returns the parameter that a line of a configuration file sets, in lower case. */
+/** Returns the parameter that a line of a configuration file sets, in lower case; undefined if it sets none. */
 export function parameterNameOf(line: string): string | undefined {
   return /^\s*([\w.]+)/.exec(line)?.[1]?.toLowerCase();
 }
 
-/** Replaces pgraft's settings in the text of postgresql.auto.conf. They go last, because the last line wins (R27). */
+/** Replaces pgraft's settings in the text of postgresql.auto.conf. They go last, because the last line wins. */
 export function mergeAutoConf(existing: string, owned: ReadonlyMap<string, string>): string {
   const kept = existing.split("\n").filter((line) => {
     if (line.trim() === "" || line === AUTO_CONF_MARK) return false;

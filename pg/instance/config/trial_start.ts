@@ -41,7 +41,13 @@ export interface TrialSetup {
   readonly templateDir: string | null;
 }
 
-/** Runs a trial. `files` maps file names to their content, and `settings` go on the command line. */
+/**
+ * Runs a trial. It always exits with an error, so judge the result with {@linkcode hasLoadedFiles}.
+ *
+ * @param files The content of each file, by name. It must include pg_hba.conf. A postgresql.conf should start with
+ * {@linkcode WAL_SIZES}.
+ * @param settings The settings for the command line.
+ */
 export function runTrial(
   { runDir, binaries, templateDir }: TrialSetup,
   files: Readonly<Record<string, string>>,
@@ -54,7 +60,8 @@ export function runTrial(
       await Deno.copyFile(join(template, name), join(directory, name));
     }
 
-    for (const [name, text] of Object.entries({ "pg_ident.conf": "", "postgresql.conf": WAL_SIZES, ...files })) {
+    const filesWithDefaults = { "pg_ident.conf": "", "postgresql.conf": WAL_SIZES, ...files };
+    for (const [name, text] of Object.entries(filesWithDefaults)) {
       await Deno.writeTextFile(join(directory, name), text, { mode: 0o600 });
     }
     const args = ["-D", directory, ...settingFlags(Object.entries({ ...TRIAL_SETTINGS, ...settings }))];

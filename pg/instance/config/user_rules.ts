@@ -59,11 +59,15 @@ export class UserRuleStore {
     return this.#state;
   }
 
+  /** Restores the last accepted set, unless another major version of PostgreSQL has validated it. */
   async load(): Promise<void> {
-    const stored: StoredRules | null = JSON.parse(await readTextFileIfExists(this.#path) ?? "null");
+    const text = await readTextFileIfExists(this.#path);
+    if (text === null) return;
+    const stored: StoredRules | null = JSON.parse(text);
     if (stored?.major === this.data.options.binaries.major) this.#state = { ...this.#state, accepted: stored };
   }
 
+  /** Records newly configured rules. The accepted set and the fault remain until the next `validate()`. */
   setWanted(wanted: HbaRuleSet): void {
     this.#state = { ...this.#state, wanted };
   }
@@ -80,7 +84,8 @@ export class UserRuleStore {
     }
 
     this.#state = { ...this.#state, fault: null };
-    if (isUnchanged && accepted?.version === wanted.version) return null;
+    const isAlreadyStored = isUnchanged && accepted?.version === wanted.version;
+    if (isAlreadyStored) return null;
 
     const stored: StoredRules = { ...wanted, major: this.data.options.binaries.major };
     await writeDurably(this.#path, `${JSON.stringify(stored)}\n`);
@@ -90,7 +95,8 @@ export class UserRuleStore {
 
   /** Returns why PostgreSQL would reject the rules, or null. An existing data directory as template saves an initdb. */
   async check(rules: readonly NamedHbaRule[], templateDir = this.data.path): Promise<string | null> {
-    const { runDir, path, options: { binaries } } = this.data;
+    const { runDir, path } = this.data;
+    const { binaries } = this.data.options;
     const setup = { binaries, runDir, templateDir: await templateDataDir(templateDir, binaries) };
     const faults = await checkHbaRules(setup, rules, path);
     if (faults.length === 0) return null;
@@ -99,12 +105,14 @@ export class UserRuleStore {
 }
 
 /**
- * The user's rules for an open server. A new primary must not wait for validation, so without an accepted set,
- * unchecked rules are written as they are.
+ * The user's rules for a server that admits clients. A new primary must not wait for validation, so without an accepted
+ * set, unchecked rules are written as they are.
  */
 export function rulesToOpen({ accepted, fault, wanted }: UserRules): readonly NamedHbaRule[] {
   if (accepted !== null) return accepted.rules;
-  if (fault !== null || !wanted.rules.every(isOneLine)) return [];
+  // With invalid rules and no earlier set to fall back on, no client is admitted.
+  const areKnownInvalid = fault !== null || !wanted.rules.every(isOneLine);
+  if (areKnownInvalid) return [];
   // Omit unchecked maps: one invalid map makes PostgreSQL ignore them all, which would lock the agent out.
   return wanted.rules.filter((rule) => !isMap(rule));
 }

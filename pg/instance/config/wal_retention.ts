@@ -1,5 +1,5 @@
 /**
- * Sizes `max_slot_wal_keep_size` from the disk (R41). Without a limit, the slot of a standby that is down would fill
+ * Sizes `max_slot_wal_keep_size` from the disk. Without a limit, the slot of a standby that is down would fill
  * the primary's disk. With too low a limit, that standby would need a new clone after a short outage.
  *
  * @module
@@ -34,28 +34,34 @@ export class SlotRetention {
     return `${Math.floor((this.#limitBytes ?? FALLBACK_BYTES) / MB)}MB`;
   }
 
-  /** Measures the disk, and returns whether the limit has changed. */
+  /** Measures the disk, and returns whether the limit has changed. See {@linkcode retentionBytes} for `neededBytes`. */
   async update(neededBytes: number): Promise<boolean> {
     const availableBytes = await nullIfMissing(measureWalSpace(this.data));
+    // There is no valid data directory to measure, as before the first clone. Keep the current limit.
     if (availableBytes === null) return false;
 
     const bytes = retentionBytes(availableBytes, neededBytes);
     const previous = this.#limitBytes;
-    if (previous !== null && Math.abs(bytes - previous) < TOLERANCE * previous) return false;
+    const isMinorChange = previous !== null && Math.abs(bytes - previous) < TOLERANCE * previous;
+    if (isMinorChange) return false;
     this.#limitBytes = bytes;
     return true;
   }
 }
 
 /**
- * How much WAL slots may retain: normally half of the available space, but nearly all of it once a synchronous standby
- * needs half of that normal limit.
+ * How much WAL slots may retain. This is normally half of the available space. Commits depend on the synchronous
+ * standbys, so the limit rises well before one of them would lose its slot. For example, with 100 GB available it is 50
+ * GB, and becomes 90 GB once 25 GB are needed.
+ *
+ * @param neededBytes The WAL that the synchronous standbys still need.
  */
 export function retentionBytes(availableBytes: number, neededBytes: number): number {
   const normalLimit = availableBytes / 2;
   if (neededBytes < normalLimit / 2) return normalLimit;
 
   const raisedLimit = Math.min(MAX_SHARE * availableBytes, availableBytes - MARGIN_BYTES);
+  // On a small disk, the margin would push the raised limit below the normal one.
   return Math.max(normalLimit, raisedLimit);
 }
 

@@ -28,13 +28,14 @@ export interface Binaries {
   readonly hasBaseBackup: boolean;
 }
 
-const TRIAL_TIMEOUT_MS = 10_000;
+const VERSION_TIMEOUT_MS = 10_000;
 
 /** The directories to search: those of Debian's and Red Hat's packages, newest version first, and then PATH. */
 function standardDirectories(): string[] {
   const versioned = [...numbersBetween(OLDEST_MAJOR, NEWEST_MAJOR + 1)]
     .reverse()
     .flatMap((major) => [`/usr/lib/postgresql/${major}/bin`, `/usr/pgsql-${major}/bin`]);
+  // Relative entries are skipped, because they depend on the working directory.
   const path = (Deno.env.get("PATH") ?? "").split(":").filter((dir) => dir.startsWith("/"));
   return [...versioned, "/usr/local/pgsql/bin", "/usr/local/bin", ...path];
 }
@@ -47,7 +48,8 @@ async function hasProgram(dir: string, name: string): Promise<boolean> {
 
 /** Runs a program with `--version`. Returns null if it prints no version. */
 async function programVersion(dir: string, name: string): Promise<string | null> {
-  const { stdout } = await runCommand(join(dir, name), ["--version"], { timeoutMs: TRIAL_TIMEOUT_MS });
+  const { stdout } = await runCommand(join(dir, name), ["--version"], { timeoutMs: VERSION_TIMEOUT_MS });
+  // "postgres (PostgreSQL) 15.18" gives "15.18", and "postgres (PostgreSQL) 19beta1" gives "19".
   return /(\d+(?:\.\d+)?)(?:devel|beta\d+|rc\d+)?\b/.exec(stdout)?.[1] ?? null;
 }
 
@@ -71,7 +73,8 @@ async function versionOf(dir: string): Promise<string> {
 export async function findBinaries(binDir: string | null, wantedMajor: number | null = null): Promise<Binaries> {
   const candidates = binDir === null ? standardDirectories() : [binDir];
   for (const dir of candidates) {
-    if (!await hasProgram(dir, "postgres") || !await hasProgram(dir, "initdb")) continue;
+    const hasServer = await hasProgram(dir, "postgres") && await hasProgram(dir, "initdb");
+    if (!hasServer) continue;
     const version = await versionOf(dir);
     const major = parseInt(version, 10);
     if (wantedMajor !== null && major !== wantedMajor) continue;

@@ -9,6 +9,8 @@ import { dataViewOf, type Lsn, type Result } from "../../../base/mod.ts";
 import { crc32c } from "./crc32c.ts";
 import { CONTROL_FILE } from "./layout.ts";
 
+const LITTLE_ENDIAN = true;
+
 /** The offsets of fields that are the same in all supported versions. */
 const OFFSETS = {
   systemId: 0,
@@ -23,7 +25,7 @@ const OFFSETS = {
 /** The offsets in PostgreSQL 14 of fields that later versions move by {@linkcode Layout.shift}. */
 const SHIFTED_OFFSETS = { minRecoveryLsn: 136, minRecoveryTimeline: 144, backupStartLsn: 152, walLogHints: 176 };
 
-/** The limits that a standby must at least match, with their offsets in pg_control (T30). */
+/** The settings that must be at least as high on a standby as on its primary. {@linkcode Layout.shift} applies. */
 const STANDBY_LIMIT_OFFSETS: readonly (readonly [string, number])[] = [
   ["max_connections", 180],
   ["max_worker_processes", 184],
@@ -65,14 +67,14 @@ export interface ControlData {
   readonly hasChecksums: boolean;
   /** Whether hint bits are logged, as pg_rewind needs where there are no checksums. */
   readonly walLogHints: boolean;
-  /** The primary's values of the limits that a standby must at least match (T30). */
+  /** The primary's values of the limits that a standby must at least match. */
   readonly standbyLimits: ReadonlyMap<string, number>;
 }
 
 /** The last WAL record of a primary that was shut down cleanly. */
 export type ShutdownCheckpoint = Pick<ControlData, "systemId" | "timeline" | "checkpointLsn">;
 
-/** The cluster states, as pg_controldata prints them. */
+/** The cluster states, as pg_controldata prints them. The index is the value of PostgreSQL's DBState enum. */
 const STATES = [
   "starting up",
   "shut down",
@@ -104,39 +106,41 @@ const LAYOUTS: ReadonlyMap<number, Layout> = new Map([
 export function parseControl(bytes: Uint8Array): Result<ControlData> {
   if (bytes.length < MIN_BYTES) return { ok: false, reason: `it has ${bytes.length} bytes only` };
   const view = dataViewOf(bytes);
-  const version = view.getUint32(OFFSETS.formatVersion, true);
+  const version = view.getUint32(OFFSETS.formatVersion, LITTLE_ENDIAN);
   const layout = LAYOUTS.get(version);
   if (layout === undefined) return { ok: false, reason: `it has format ${version}, which is not known` };
 
   const { shift, segmentBytesAt, checksumsAt, crcAt } = layout;
-  if (crc32c(bytes.subarray(0, crcAt)) !== view.getUint32(crcAt, true)) {
+  if (crc32c(bytes.subarray(0, crcAt)) !== view.getUint32(crcAt, LITTLE_ENDIAN)) {
     return { ok: false, reason: "its checksum is wrong" };
   }
 
-  const controlState = STATES[view.getUint32(OFFSETS.state, true)];
+  const controlState = STATES[view.getUint32(OFFSETS.state, LITTLE_ENDIAN)];
   if (controlState === undefined) return { ok: false, reason: "its state is not known" };
-  const lsn = (offset: number): Lsn => Number(view.getBigUint64(offset, true));
+  const lsn = (offset: number): Lsn => Number(view.getBigUint64(offset, LITTLE_ENDIAN));
   const value: ControlData = {
-    systemId: view.getBigUint64(OFFSETS.systemId, true).toString(),
+    systemId: view.getBigUint64(OFFSETS.systemId, LITTLE_ENDIAN).toString(),
     controlState,
-    timeline: view.getUint32(OFFSETS.timeline, true),
+    timeline: view.getUint32(OFFSETS.timeline, LITTLE_ENDIAN),
     checkpointLsn: lsn(OFFSETS.checkpointLsn),
     redoLsn: lsn(OFFSETS.redoLsn),
     minRecoveryLsn: lsn(SHIFTED_OFFSETS.minRecoveryLsn + shift),
-    minRecoveryTimeline: view.getUint32(SHIFTED_OFFSETS.minRecoveryTimeline + shift, true),
+    minRecoveryTimeline: view.getUint32(SHIFTED_OFFSETS.minRecoveryTimeline + shift, LITTLE_ENDIAN),
     backupStartLsn: lsn(SHIFTED_OFFSETS.backupStartLsn + shift),
-    segmentBytes: view.getUint32(segmentBytesAt, true),
+    segmentBytes: view.getUint32(segmentBytesAt, LITTLE_ENDIAN),
     walLogHints: view.getUint8(SHIFTED_OFFSETS.walLogHints + shift) !== 0,
-    hasChecksums: view.getUint32(checksumsAt, true) === 1,
-    standbyLimits: new Map(STANDBY_LIMIT_OFFSETS.map(([name, offset]) => [name, view.getInt32(offset + shift, true)])),
+    hasChecksums: view.getUint32(checksumsAt, LITTLE_ENDIAN) === 1,
+    standbyLimits: new Map(
+      STANDBY_LIMIT_OFFSETS.map(([name, offset]) => [name, view.getInt32(offset + shift, LITTLE_ENDIAN)]),
+    ),
   };
   return { ok: true, value };
 }
 
 /** Reads the catalog version, which is part of the name of the server's directory in each tablespace. */
 export async function readCatalogVersion(dataDir: string): Promise<number> {
-  const { buffer, byteOffset } = await Deno.readFile(join(dataDir, CONTROL_FILE));
-  return new DataView(buffer, byteOffset).getUint32(OFFSETS.catalogVersion, true);
+  const bytes = await Deno.readFile(join(dataDir, CONTROL_FILE));
+  return dataViewOf(bytes).getUint32(OFFSETS.catalogVersion, LITTLE_ENDIAN);
 }
 
 /** Reads a data directory's pg_control, even while the server runs, or returns why it is invalid. */

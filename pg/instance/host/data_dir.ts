@@ -5,6 +5,17 @@
  * is built in `NAME.pgraft-new`. Data that a clone replaces waits in `NAME.pgraft-old` until the clone streams. Data
  * that is being deleted is first renamed to `NAME.pgraft-dropped`.
  *
+ * ```text
+ * .pgraft-new --install()--> NAME --setAside()--> .pgraft-old
+ *                             |                       |
+ *                          vacate()               dropOld()
+ *                             +--> .pgraft-dropped <--+
+ * ```
+ *
+ * A method that deletes data takes an `Expendable`, with which the caller states why the data is no longer needed.
+ *
+ * Numbers such as R13 refer to docs/internals/rules.md.
+ *
  * @module
  */
 import { basename, dirname, join } from "node:path";
@@ -130,11 +141,12 @@ export class DataDir {
   async whyNotMounted(): Promise<string | null> {
     const { path } = this;
     const realPath = await Deno.realPath(path);
-    // Processes are found by their working directory (R23).
+    // The server's processes are found by their working directory, which would no longer match `path` (R23).
     if (realPath !== path) return `"${path}" has moved to "${realPath}": restart pgraft`;
 
     for (const oid of await listNames(this.file("pg_tblspc"))) {
       const location = await linkTarget(this.file(`pg_tblspc/${oid}`));
+      // An in-place tablespace is a plain directory, not a link to another disk.
       if (location === null) continue;
       const version = await versionDirectory(this.path, this.options.binaries.major);
       if (await pathExists(this.file(`pg_tblspc/${oid}/${version}`))) continue;
@@ -154,11 +166,15 @@ export class DataDir {
     return fault === null ? state : { kind: "unusable", cause: "wal_disk_missing", reason: fault };
   }
 
-  /** Durably records the data's identity (R3, R4). */
+  /**
+   * Durably records the identity of this data. A clone gets a new identity, so that it is never assumed to hold the
+   * commits that the replaced data had confirmed (R3, R4).
+   */
   async writeMark(mark: string): Promise<void> {
     await writeDurably(this.file(MARK_FILE), `${mark}\n`);
   }
 
+  /** Returns the identity that `writeMark()` has recorded; null if there is none. */
   async readMark(): Promise<string | null> {
     return (await readTextFileIfExists(this.file(MARK_FILE)))?.trim() ?? null;
   }
@@ -183,11 +199,12 @@ export class DataDir {
     return this.#probing;
   }
 
+  /** The unlogged relations whose data a start as a standby would discard. The server must be stopped. */
   listNonEmptyUnlogged(): Promise<string[]> {
     return listNonEmptyUnlogged(this.path, this.options.binaries.major);
   }
 
-  /** Throws if any process runs in the data directory. */
+  /** Throws if the server, or a tool such as pg_rewind, runs in the data directory. `operation` is for the message. */
   requireStopped(operation: string): void {
     const { length } = postgresPidsIn(this.path);
     if (length > 0) {
@@ -233,6 +250,7 @@ export class DataDir {
   /** Removes the data directory or a sibling, with its WAL. A sibling's tablespaces stay if the live data uses them. */
   async removeCopy(directory: string, reason: Expendable): Promise<void> {
     if (!await pathExists(directory)) return;
+    // The WAL goes first, because only the symlink in the directory tells where it is.
     await this.walDisk.remove(directory, reason);
     const locationsInUse = directory === this.path ? [] : await tablespaceLocations(this.path);
     await removeWithTablespaces(directory, reason, locationsInUse, (message) => this.options.log("warning", message));
@@ -284,7 +302,8 @@ export class DataDir {
   async moveAside(suffix: string): Promise<string> {
     this.requireStopped("directory is moved");
     const target = `${this.path}.${suffix}`;
-    if (!/^[\w.-]+$/.test(suffix) || await pathExists(target)) {
+    const isValidSuffix = /^[\w.-]+$/.test(suffix);
+    if (!isValidSuffix || await pathExists(target)) {
       throw new InstanceError("bad_directory", `"${target}" exists or is no name: choose another suffix`);
     }
 
@@ -319,7 +338,7 @@ export function dataDirParentProblem(dataDir: string): string | null {
     `chown ${user} "${parent}", or choose a directory in one that is ${user}'s`;
 }
 
-/** Makes the next start a standby (R25). */
+/** Makes the next start a standby, so that a start outside pgraft cannot create a second primary (R25). */
 export async function writeStandbySignal(dataDir: string): Promise<void> {
   const path = join(dataDir, "standby.signal");
   if (await pathExists(path)) return;

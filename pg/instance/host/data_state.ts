@@ -47,13 +47,15 @@ export async function inspectDataDir(dataDir: string, binaries: Binaries): Promi
   try {
     return await classify(dataDir, binaries);
   } catch (error) {
+    // pg_control is the only file whose absence makes `classify()` throw.
     if (error instanceof Deno.errors.NotFound) {
       return unusable(
         "invalid",
         `"${dataDir}" lacks global/pg_control, so it is half a data directory: move it away, or clone it anew`,
       );
     }
-    if (!(error instanceof Deno.errors.PermissionDenied || error instanceof Deno.errors.NotADirectory)) throw error;
+    const isInaccessible = error instanceof Deno.errors.PermissionDenied || error instanceof Deno.errors.NotADirectory;
+    if (!isInaccessible) throw error;
     const reason = `"${dataDir}" cannot be read: it must be a directory that this user may enter`;
     return unusable("unreadable", reason);
   }
@@ -69,6 +71,7 @@ async function classify(dataDir: string, binaries: Binaries): Promise<DataState>
       `"${dataDir}" holds files but no PostgreSQL data: choose an empty directory, or move them away`,
     );
   }
+  // This precedes the checks of pg_control and the WAL, which an interrupted rewind may have left in any state.
   if (await pathExists(rewindMarker(dataDir))) {
     const reason = `A rewind of "${dataDir}" did not finish, so its data is part old, part new: clone it anew`;
     return unusable("half_rewound", reason);

@@ -32,6 +32,7 @@ export async function replaceIfChanged(path: string, content: string): Promise<b
   if (await readTextFileIfExists(path) === content) return false;
   const draft = `${path}.pgraft-new`;
   try {
+    // The mode applies only to a new file, so a draft that a crash has left must not be reused.
     await removeIfExists(draft);
     await Deno.writeTextFile(draft, content, { mode: 0o600, createNew: true });
     await Deno.rename(draft, path);
@@ -48,7 +49,7 @@ export async function writeIfChanged(path: string, content: string): Promise<boo
   return true;
 }
 
-/** Renames and syncs the parent directory. */
+/** Renames a path, and syncs the parent of `to`. To be fully durable, both paths must have the same parent. */
 export async function renameDurably(from: string, to: string): Promise<void> {
   try {
     await Deno.rename(from, to);
@@ -73,7 +74,7 @@ export function asDiskFull(error: unknown, path: string): unknown {
   );
 }
 
-/** The free bytes on the file system of a directory, whose parent must exist. */
+/** The bytes available to an unprivileged user on the file system of a directory, or of its parent if it is missing. */
 export async function freeBytesAt(dataDir: string): Promise<number> {
   const path = await pathExists(dataDir) ? dataDir : dirname(dataDir);
   const { bavail, bsize } = await statfs(path);

@@ -1,6 +1,6 @@
 /**
  * Detects failed and hung disks by writing to them. A commit syncs only the WAL, so a server can appear healthy while
- * its data disk or a tablespace has failed (R9).
+ * its data disk or a tablespace has failed.
  *
  * @module
  */
@@ -9,7 +9,7 @@ import { listNames, messageOf, syncPath } from "../../../base/mod.ts";
 import { nativeCodeOf } from "./errors.ts";
 import type { InstanceLog } from "./options.ts";
 
-/** Backups and pg_rewind skip names with this prefix. */
+/** The file that the probe writes. Backups and pg_rewind skip it, because its name starts with `pgsql_tmp`. */
 export const PROBE_FILE = "pgsql_tmp_pgraft_probe";
 const DISK_FAULT_CODES = ["EIO", "EROFS"];
 

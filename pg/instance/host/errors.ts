@@ -15,12 +15,14 @@ export type InstanceErrorCode =
   | "no_binaries"
   | "bad_version"
   | "bad_directory"
+  /** The data belongs to another cluster, or a directory that should be empty is not. */
   | "foreign_data"
   | "unreadable_data"
   | "bad_setting"
   | "port_taken"
   | "disk_full"
   | "already_running"
+  /** Processes still run in the data directory, even if the postmaster has exited. */
   | "not_stopped"
   | "start_failed"
   | "stop_failed"
@@ -28,8 +30,10 @@ export type InstanceErrorCode =
   /** A statement or a login waits for a lock on a catalog. The server is alive. */
   | "locked"
   | "no_connection"
+  /** PostgreSQL has rejected a statement or a login. */
   | "query_failed"
   | "aborted"
+  /** An external program or a clone has failed. */
   | "command_failed";
 
 /** Thrown by everything that touches the local PostgreSQL; never holds a password. */
@@ -71,7 +75,7 @@ export function isSystemError(error: unknown): boolean {
   return sqlStateOf(error)?.startsWith("58") ?? false;
 }
 
-/** Whether a running server could not be queried, because a catalog is locked or the login was refused (R37). */
+/** Whether a running server could not be queried, because of a catalog lock, an SQL error or a failed connection. */
 export function isQueryBlocked(error: unknown): boolean {
   return hasCode(error, "locked") || hasCode(error, "query_failed") || hasCode(error, "no_connection");
 }

@@ -8,7 +8,7 @@ import { join } from "node:path";
 export const CONTROL_FILE = "global/pg_control";
 /** The user's parameters and pgraft's defaults. postgresql.conf includes it last. */
 export const PARAMETERS_FILE = "pgraft_parameters.conf";
-/** The access rules of a server that pgraft has started. Any other start uses pg_hba.conf and pg_ident.conf (R25). */
+/** The access rules of a server that pgraft has started. Any other start uses pg_hba.conf, which rejects clients. */
 export const ACTIVE_HBA_FILE = "pgraft_hba.conf";
 export const ACTIVE_IDENT_FILE = "pgraft_ident.conf";
 /** Holds the data's identity. It is inside the data directory, so that clones and rewinds copy it with the data. */
@@ -22,13 +22,13 @@ export interface SiblingDirectories {
   readonly replaced: string;
   /** Data that is being deleted. */
   readonly dropped: string;
-  /** The work area of a major upgrade. It contains the next two. */
+  /** The work area of a major upgrade. It contains `newVersion` and `rehearsal`. */
   readonly upgradeStaging: string;
-  /** The new version's data, until the swap. */
+  /** The new version's data, until it replaces the data directory. */
   readonly newVersion: string;
   /** The upgrade rehearsal's copy of the old catalogs. */
   readonly rehearsal: string;
-  /** The old version's data, from the swap until the operator finishes the upgrade. */
+  /** The old version's data, from its replacement until the operator finishes the upgrade. */
   readonly formerVersion: string;
 }
 
@@ -45,7 +45,10 @@ export function siblingsOf(dataDir: string): SiblingDirectories {
   };
 }
 
-/** The marker file that exists next to the data directory during a rewind. It holds the former pg_control (R29). */
+/**
+ * The file that exists beside the data directory during a rewind, and holds the former pg_control. If it is found
+ * later, the rewind was interrupted and the data must be cloned again.
+ */
 export function rewindMarker(dataDir: string): string {
   return `${dataDir}.rewinding`;
 }

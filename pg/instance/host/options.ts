@@ -19,7 +19,7 @@ export interface InstanceOptions {
   /** The only mutable option: `MajorUpgrade.usePrograms()` replaces it while the server is stopped. */
   binaries: Binaries;
   readonly dataDir: string;
-  /** A directory for the WAL, on a separate disk. */
+  /** A directory for the WAL, on a separate disk. By default the WAL stays in the data directory. */
   readonly walDir?: string | null;
   /** pgraft's private directory for the socket, the server log and certificates. It is created if missing. */
   readonly runDir: string;
@@ -28,7 +28,7 @@ export interface InstanceOptions {
   readonly listen: HostPort;
   /** The role that pgraft connects as, over the Unix socket. */
   readonly superuser: string;
-  /** The group of the members' replication roles. */
+  /** The group role that contains the replication role of each cluster member. */
   readonly replicationUser: string;
   /** Shown by PostgreSQL in the process list. */
   readonly clusterName: string;
@@ -38,9 +38,9 @@ export interface InstanceOptions {
   readonly serverLog?: { readonly maxBytes: number; readonly files: number };
   /** The names of further environment variables to pass to PostgreSQL's programs. */
   readonly passEnvironment?: readonly string[];
-  /** The user's PostgreSQL parameters. */
+  /** The user's PostgreSQL parameters at startup. `ParameterFile` tracks later changes. */
   readonly parameters: ReadonlyMap<string, string>;
-  /** The user's pg_hba.conf rules, in order. */
+  /** The user's pg_hba.conf rules at startup, in order. `UserRuleStore` tracks later changes. */
   readonly hbaRules: readonly NamedHbaRule[];
   readonly log: InstanceLog;
 }

@@ -1,6 +1,6 @@
 /**
  * Finds a server's processes in /proc. They are identified by their working directory, which works even after the
- * postmaster has died (R23). Their titles show what they are doing, even when every query blocks (R37).
+ * postmaster has died. Their titles show what they are doing, even when every query blocks.
  *
  * @module
  */
@@ -33,17 +33,22 @@ function isDataProgram(pid: number): boolean {
   return DATA_PROGRAMS.includes(readKernelFile(`/proc/${pid}/comm`)?.trim() ?? "");
 }
 
-/** Whether a process runs one of PostgreSQL's programs in a data directory (R23). */
+/** Whether a process runs one of PostgreSQL's programs in a data directory. */
 export function isPostgresIn(pid: number, dataDir: string): boolean {
   return cwdOf(pid) === dataDir && isDataProgram(pid);
 }
 
-/** Lists the processes that run one of PostgreSQL's programs in a data directory (R23). */
+/** Lists the processes that run one of PostgreSQL's programs in a data directory. */
 export function postgresPidsIn(dataDir: string): number[] {
   return pidsIn(dataDir).filter(isDataProgram);
 }
 
-/** Kills the processes in a directory and waits for their exit. The default, all of them, is for staging directories. */
+/**
+ * Kills the processes in a directory, and waits up to `KILL_TIMEOUT_MS` for their exit. It also resolves if some
+ * remain, so a caller that depends on their exit must check again.
+ *
+ * @param list Selects the processes. The default, every process in the directory, suits only staging directories.
+ */
 export async function killProcessesIn(directory: string, list = pidsIn): Promise<void> {
   for (const pid of list(directory)) sendSignal(pid, "SIGKILL");
   await holdsWithin(KILL_TIMEOUT_MS, () => list(directory).length === 0);
@@ -83,7 +88,7 @@ export function isLoginLocked(dataDir: string, user: string, database: string): 
 }
 
 /**
- * Tracks the processes of PostgreSQL's programs in the data directory (R23). Scanning /proc is expensive, so it is
+ * Tracks the processes of PostgreSQL's programs in the data directory. Scanning /proc is expensive, so it is
  * repeated only when all known ones have exited.
  */
 export class ProcessTracker {
@@ -94,21 +99,23 @@ export class ProcessTracker {
   constructor(private readonly dataDir: string) {}
 
   isAnyRunning(): boolean {
-    for (let last = this.#knownPids.at(-1); last !== undefined; last = this.#knownPids.at(-1)) {
-      if (isPostgresIn(last, this.dataDir)) return true;
-      this.#knownPids.pop();
-    }
+    // Forget the processes that have exited, up to the last one that is still running.
+    const lastRunning = this.#knownPids.findLastIndex((pid) => isPostgresIn(pid, this.dataDir));
+    this.#knownPids.splice(lastRunning + 1);
+    if (this.#knownPids.length > 0) return true;
+
+    // All known processes have exited, but others may have been forked since the last scan.
     this.#knownPids = postgresPidsIn(this.dataDir);
     this.#areKilled = false;
     return this.#knownPids.length > 0;
   }
 
-  /** Kills those not yet killed. Returns whether any remain. */
+  /** Sends SIGKILL to the processes, once per scan. Returns whether any remain; call it until none do. */
   kill(): boolean {
     if (!this.#areKilled) {
       this.#knownPids = postgresPidsIn(this.dataDir);
-      // Suspend all of them first: a subscription worker that saw the postmaster die would confirm rows that no standby
-      // has (T40).
+      // Suspend all of them first: a subscription worker that saw the postmaster die would confirm to its publisher
+      // rows that no standby has.
       for (const pid of this.#knownPids) sendSignal(pid, "SIGSTOP");
       for (const pid of this.#knownPids) {
         // Like PostgreSQL, also signal the process group, which holds a running archive_command or COPY PROGRAM.

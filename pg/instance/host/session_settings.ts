@@ -4,6 +4,7 @@
  * @module
  */
 
+/** PostgreSQL settings, by name. */
 export type Settings = Readonly<Record<string, string>>;
 
 /**
@@ -33,7 +34,7 @@ const START_SETTINGS: Settings = {
   extra_float_digits: "1",
   // A standby refuses every statement under "serializable".
   default_transaction_isolation: "read committed",
-  // With jit_above_cost = 0 each health check takes seconds, and a healthy primary counts as hung.
+  // With jit_above_cost = 0 each health check would take seconds, and a healthy primary would appear to hang.
   jit: "off",
   // Otherwise the status query is planned again at least five times on each new connection.
   plan_cache_mode: "force_generic_plan",
@@ -46,6 +47,7 @@ export const LOGIN_TRIGGER_MAJOR = 17;
 /** Those of the agent's settings that only a superuser may set. */
 function superuserSettings(major: number): Settings {
   const settings: Record<string, string> = { session_preload_libraries: " ", temp_file_limit: "-1" };
+  // A user's login trigger could otherwise fail or block the agent's login.
   if (major >= LOGIN_TRIGGER_MAJOR) settings.event_triggers = "off";
   return settings;
 }
@@ -63,6 +65,7 @@ export function sessionSettings(major: number, role: SessionRole): Settings {
 
 /** The session settings as PGOPTIONS, for a libpq program. `major` is that of the oldest server it connects to. */
 export function clientEnvironment(major: number, role: SessionRole): Settings {
+  // PGOPTIONS is split at unescaped spaces. Trimming turns the single-space placeholders back into empty values.
   const flags = Object.entries(sessionSettings(major, role)).map(([name, value]) =>
     `-c ${name}=${value.trim().replaceAll(" ", "\\ ")}`
   );

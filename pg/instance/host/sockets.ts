@@ -6,8 +6,9 @@
 import { join } from "node:path";
 import { InstanceError } from "./errors.ts";
 
-/** The kernel limits a socket path to 108 bytes, including the terminating zero. */
+/** The kernel limits a socket path to 108 bytes, including the terminating zero. This leaves one to spare. */
 const MAX_SOCKET_PATH_BYTES = 106;
+const GROUP_AND_OTHER_ACCESS = 0o077;
 const LONGEST_SOCKET_NAME = ".s.PGSQL.65535.lock";
 /** Where psql looks for a socket by default. */
 export const PUBLIC_SOCKET_DIR = "/var/run/postgresql";
@@ -37,7 +38,7 @@ async function fallbackSocketDir(runDir: string): Promise<string> {
   // Any user can create files and links in /tmp. Accept only a private directory of our own, which others cannot
   // replace.
   const { isDirectory, uid, mode } = await Deno.lstat(path);
-  const isPrivate = ((mode ?? 0) & 0o077) === 0;
+  const isPrivate = mode !== null && (mode & GROUP_AND_OTHER_ACCESS) === 0;
   if (isDirectory && uid === Deno.uid() && isPrivate) return path;
   throw new InstanceError(
     "bad_directory",

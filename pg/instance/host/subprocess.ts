@@ -16,6 +16,7 @@ export interface CommandOptions extends Timeout {
   readonly stdin?: string;
   /** Its working directory; `/` by default. */
   readonly directory?: string;
+  /** Added to `childEnvironment()`. The rest of this process's environment is not inherited. */
   readonly env?: Readonly<Record<string, string>>;
   readonly signal?: AbortSignal | undefined;
   /** Receives standard error as it arrives. */
@@ -41,6 +42,7 @@ export async function runCommand(
 ): Promise<SubprocessResult> {
   const { timeoutMs, signal } = options;
   const child = spawnCommand(path, args, options);
+  // The first reason for killing the child. It is thrown only after the child has exited and its pipes have closed.
   let failure: InstanceError | null = null;
   const kill = (code: InstanceErrorCode, why: string): void => {
     failure ??= new InstanceError(code, `"${path}" ${why}`);
@@ -52,8 +54,10 @@ export async function runCommand(
   );
   const abort = (): void => kill("aborted", "was aborted");
   signal?.addEventListener("abort", abort);
+  // The event does not fire for a signal that was already aborted.
   if (signal?.aborted) abort();
   try {
+    // Serve all pipes concurrently, because the child blocks if any one of them is full.
     const [, stdout, stderr, { code }] = await Promise.all([
       feed(child.stdin.getWriter(), options.stdin ?? ""),
       collectOutput(child.stdout),

@@ -49,6 +49,7 @@ export async function versionDirectory(dataDir: string, major: number): Promise<
 export async function makeLocation(location: string, staging: string): Promise<string> {
   // The source may itself be a clone. Do not nest subdirectories.
   const root = MANAGED_NAME.test(basename(location)) ? dirname(location) : location;
+  // An interrupted clone has used either the root or a subdirectory. Clean up the root first, as that deletes it.
   await removeUnfinished(root, staging);
   await claimDirectory(root);
   for (const name of await listNames(root)) {
@@ -64,8 +65,10 @@ export async function makeLocation(location: string, staging: string): Promise<s
 /** Creates a private directory, or accepts one that this user owns. The path comes from another node. */
 async function claimDirectory(path: string): Promise<void> {
   try {
-    if (!await pathExists(path) || (await Deno.stat(path)).uid === Deno.uid()) return await createPrivateDir(path);
+    const belongsToAnotherUser = await pathExists(path) && (await Deno.stat(path)).uid !== Deno.uid();
+    if (!belongsToAnotherUser) return await createPrivateDir(path);
   } catch (error) {
+    // Missing permissions are reported below, with the same hint as a wrong owner.
     if (!(error instanceof Deno.errors.PermissionDenied)) throw error;
   }
 
@@ -105,5 +108,6 @@ export async function removeWithTablespaces(
       );
     }
   }
+  // This comes last, so that a retry after a crash can still find the tablespaces through their symlinks.
   await destroyPath(dataDir, reason);
 }

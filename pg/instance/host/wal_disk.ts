@@ -5,6 +5,12 @@
  * `wal_dir`. So a renamed data directory keeps its WAL, and never picks up another's. A symlink is created before its
  * target and removed after it, so that a crash leaves no orphaned directory.
  *
+ * A move of the WAL survives a crash after any of its steps:
+ *
+ * 1. Copy `pg_wal` to `pg_wal.pgraft-new`. After a crash, the copy is discarded.
+ * 2. Rename `pg_wal` to `pg_wal.pgraft-old`. After a crash, this is undone.
+ * 3. Rename `pg_wal.pgraft-new` to `pg_wal`. The move is now complete, and the old WAL is deleted.
+ *
  * @module
  */
 import { basename, dirname, join, resolve } from "node:path";
@@ -43,8 +49,10 @@ export class WalDisk {
     if (this.#root === null) return null;
     const root = await realPathOf(this.#root);
     const mounts = parseMountPoints(await Deno.readTextFile("/proc/self/mountinfo"));
-    const isMounted = mounts.some((mount) => isWithin(root, mount) && !isWithin(this.dataDir, mount));
-    if (!isMounted || isWithin(root, this.dataDir)) {
+    // Require a mount that contains `wal_dir` but not the data. Otherwise, while the WAL disk is not mounted, the WAL
+    // would be written into its empty mount point.
+    const hasOwnMount = mounts.some((mount) => isWithin(root, mount) && !isWithin(this.dataDir, mount));
+    if (!hasOwnMount || isWithin(root, this.dataDir)) {
       return `No disk of its own is mounted for wal_dir "${root}": mount it, or take wal_dir out of [postgresql]`;
     }
 
@@ -54,6 +62,7 @@ export class WalDisk {
     return canWriteDirectory(root) ? null : `${user} can't write to wal_dir "${root}": make it, and chown ${user} it`;
   }
 
+  /** Throws if `wal_dir` is set but unusable. */
   async requireUsable(): Promise<void> {
     const fault = await this.findFault();
     if (fault !== null) throw new InstanceError("bad_directory", fault);
@@ -70,7 +79,7 @@ export class WalDisk {
    */
   async isPlaced(directory = this.dataDir): Promise<boolean> {
     const target = await linkTarget(join(directory, CURRENT));
-    if (this.#root === null) return !MANAGED_NAME.test(basename(target ?? ""));
+    if (this.#root === null) return target === null || !MANAGED_NAME.test(basename(target));
     return target !== null && isWithin(target, await realPathOf(this.#root));
   }
 
@@ -81,6 +90,7 @@ export class WalDisk {
     // Build the new pg_wal under a temporary name, and then exchange the two.
     const current = join(directory, CURRENT);
     const next = join(directory, NEXT);
+    // Without `wal_dir` there is no target, and the WAL moves back into a plain directory.
     const target = await this.newDirectory();
     try {
       if (target !== null) await Deno.symlink(target, next);
@@ -120,12 +130,14 @@ export class WalDisk {
     return this.#drop(directory, [NEXT, FORMER, CURRENT], reason);
   }
 
+  /** Removes these entries of a directory, and the targets of those that link to a directory that pgraft created. */
   async #drop(directory: string, names: readonly string[], reason: Expendable): Promise<void> {
     for (const path of names.map((name) => join(directory, name))) {
       const target = await linkTarget(path);
       const live = join(this.dataDir, CURRENT);
       // A manual copy of the data directory points to the live WAL, which must survive that copy's removal.
-      if (target !== null && (path === live || target !== await linkTarget(live))) {
+      const sharesLiveWal = target !== null && path !== live && target === await linkTarget(live);
+      if (target !== null && !sharesLiveWal) {
         if (MANAGED_NAME.test(basename(target))) await destroyPath(target, reason);
         else this.log("warning", `The former WAL files stay in "${target}", as pgraft did not make that directory`);
       }
@@ -139,7 +151,8 @@ export class WalDisk {
     const orphans = new Set((await listNames(this.#root)).filter((name) => MANAGED_NAME.test(name)));
     const parent = dirname(this.dataDir);
     for (const name of await listNames(parent)) {
-      orphans.delete(basename(await linkTarget(join(parent, name, CURRENT)) ?? ""));
+      const target = await linkTarget(join(parent, name, CURRENT));
+      if (target !== null) orphans.delete(basename(target));
     }
 
     for (const name of orphans) {

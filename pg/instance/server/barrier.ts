@@ -1,7 +1,11 @@
 /**
- * The writes with which a primary proves that synchronous replication works before it accepts clients (R20). They emit
- * logical messages, so they need no table. The variants without a commit are for a primary whose wraparound protection
- * blocks transactions.
+ * The barrier: a write that the synchronous standbys must flush before a new primary admits clients. They then hold all
+ * earlier WAL too, so no client can read a row that the next failover would lose (R20).
+ *
+ * The writes are logical messages, so they need no table. While wraparound protection blocks transactions,
+ * `writeRecord()` takes the place of `commit()`, and `isListPublished()` that of `isCommitWaiting()`.
+ *
+ * Numbers such as R20 refer to docs/internals/rules.md.
  *
  * @module
  */
@@ -17,11 +21,12 @@ const SYNC_COMMIT = "select pg_catalog.pg_logical_emit_message(true, 'pgraft', '
 const TERMINATE_TIMEOUT_MS = 2_000;
 
 /**
- * Only the WAL writer flushes a record outside a transaction. Where it is set to take longer than a barrier waits, a
- * switch of the segment does.
+ * A record without a commit is flushed only by the WAL writer. If `wal_writer_delay` exceeds 500 ms, the barrier could
+ * time out first, so a segment switch forces the flush.
  */
 const FLUSH_SOON = `
-select case when setting::int > 500 then pg_catalog.pg_switch_wal() end from pg_catalog.pg_settings
+select case when setting::int > 500 then pg_catalog.pg_switch_wal() end
+from pg_catalog.pg_settings
 where name = 'wal_writer_delay'`;
 
 const FLUSH_LSN = "select pg_catalog.pg_current_wal_flush_lsn()::pg_catalog.text as lsn";
@@ -47,6 +52,7 @@ export class BarrierWriter {
         const [row] = await run<{ lsn: string }>(FLUSH_LSN);
         return { lsn: present(parseLsn(row?.lsn ?? ""), "position of the barrier") };
       } catch (error) {
+        // After a timeout, the backend may still be waiting for standbys.
         await this.#terminate(pid);
         throw error;
       }
@@ -54,7 +60,10 @@ export class BarrierWriter {
   }
 
   /**
-   * Whether a synchronous commit blocks, as it must while no listed standby exists (T8). Rejects if the commit fails.
+   * Whether a synchronous commit blocks, as it must while no listed standby is connected. Reading the setting is not
+   * enough: after `synchronous_standby_names` was empty, commits ignore it until the checkpointer has reloaded (T8).
+   *
+   * Resolves to false if the commit completes or is not seen waiting in time. Rejects if the commit fails.
    */
   async isCommitWaiting({ timeoutMs }: Timeout): Promise<boolean> {
     const connection = await this.connections.open({ timeoutMs, settings: SYNC_SETTINGS });
@@ -73,6 +82,7 @@ export class BarrierWriter {
           timeoutMs,
         );
         if (row?.waits) return true;
+        // The commit is still running, so poll again.
         if (!isSettled) return null;
         // It has not waited. This throws if it has failed instead of committing.
         await commit;
@@ -86,7 +96,7 @@ export class BarrierWriter {
     }
   }
 
-  /** Writes a WAL record that needs no transaction ID, and returns its end. It does not wait for standbys (R20). */
+  /** Writes a WAL record that needs no transaction ID, and returns its end. It does not wait for standbys. */
   writeRecord(limit: Timeout): Promise<{ readonly lsn: Lsn }> {
     return this.connections.session(limit, async (run) => {
       const [row] = await run<{ lsn: string }>(RECORD_WITHOUT_ID);
@@ -96,16 +106,17 @@ export class BarrierWriter {
   }
 
   /**
-   * Whether commits wait for standbys, proven without a commit (T8, R20). The checkpointer publishes that there is a
-   * list when it reloads, which it does between two checkpoints. The caller has seen the postmaster reload.
+   * Whether commits would wait for standbys, determined without a commit. They do once the checkpointer has recorded in
+   * shared memory that `synchronous_standby_names` is set. It does so when it reloads, between two checkpoints (T8).
+   * The caller must already have seen the postmaster reload.
    */
   isListPublished(limit: Timeout): Promise<boolean> {
     return this.connections.session(limit, async (run) => {
-      const lists = await run("select where pg_catalog.current_setting('synchronous_standby_names') <> ''");
+      const rowsIfSet = await run("select where pg_catalog.current_setting('synchronous_standby_names') <> ''");
       // Two checkpoints, because the first may have started just before the checkpointer handled the signal.
       await run("checkpoint");
       await run("checkpoint");
-      return lists.length > 0;
+      return rowsIfSet.length > 0;
     });
   }
 

@@ -13,9 +13,12 @@ import { sessionSettings, type Settings, withoutPreloadOverrides } from "../host
 
 /** A fixed reconnect delay: the library's own backoff grows to seconds. */
 const RECONNECT_PAUSE_S = 0.01;
+/** The SQLSTATE for a database that does not exist. */
+const INVALID_CATALOG_NAME = "3D000";
 
 /** Where and as whom to log in. */
 export interface LoginOptions {
+  /** Session settings, which override pgraft's defaults. */
   readonly settings?: Settings;
   /** `postgres` by default. */
   readonly database?: string;
@@ -32,7 +35,7 @@ export interface Client {
   readonly sql: postgres.Sql;
   readonly user: string;
   readonly database: string;
-  /** The backend's PID; null before the login, and after the connection has closed. */
+  /** The backend's PID. connection.ts sets it after each login, and it is reset to null when the connection closes. */
   pid: number | null;
 }
 
@@ -40,11 +43,9 @@ export interface Client {
 export interface LocalServer {
   readonly socketPath: string;
   readonly superuser: string;
-  /** A major upgrade changes it. */
+  /** Returns the server's current major version, which an upgrade changes. */
   readonly major: () => number;
-  /**
-   * Its process titles reveal logins that wait for a lock, and unauthenticated clients that fill the connection slots.
-   */
+  /** Used to find the server's processes, whose titles reveal blocked logins and unauthenticated clients. */
   readonly dataDir: string;
   readonly log: InstanceLog;
 }
@@ -54,7 +55,7 @@ export function createClient(target: LocalServer, options: LoginOptions, onClose
   const { settings, database = "postgres", user = target.superuser, tcp, loadsLibraries } = options;
   // In a startup packet, a NUL would terminate the name and inject a setting.
   if (`${user}${database}`.includes("\0")) {
-    throw new InstanceError("query_failed", "No name has a NUL character", "3D000");
+    throw new InstanceError("query_failed", "No name has a NUL character", INVALID_CATALOG_NAME);
   }
 
   const major = target.major();

@@ -4,6 +4,8 @@
  * The agent must stay responsive when the server is not. So every statement has a deadline, waits for catalog locks are
  * cut short (R37), and unauthenticated clients are evicted if they occupy all connection slots.
  *
+ * Numbers such as R37 refer to docs/internals/rules.md.
+ *
  * @module
  */
 import { endOf, messageOf, nullIfClosed } from "../../../base/mod.ts";
@@ -27,7 +29,7 @@ import {
 export type ConnectionName =
   /** The agent's status queries and reloads. */
   | "control"
-  /** The write probe (R9). */
+  /** The periodic test write that detects a hung primary. */
   | "probe"
   /** The agent's changes to sessions, slots and roles. */
   | "work"
@@ -35,15 +37,19 @@ export type ConnectionName =
   | "auxiliary";
 
 /**
- * How long the agent waits for a lock before it gives up on the query (R37). This also keeps its sessions out of the
- * deadlocks of a transaction that locks one catalog after another.
+ * How long the agent waits for a lock before it gives up on the query. On a standby, a catalog lock replayed from a
+ * dead primary lasts until promotion, so waiting for it could block the failover (R37). This also keeps its sessions
+ * out of the deadlocks of a transaction that locks one catalog after another.
  */
 const LOCK_WAIT_MS = 100;
 
 /** Lock timeouts are kept out of the server log, where they would repeat twice a second. The agent reports them. */
 const SHORT_LOCK_WAIT = { lock_timeout: String(LOCK_WAIT_MS), log_min_messages: "fatal" };
 
-/** The settings of each persistent connection. The probe never waits for standbys (R9). */
+/**
+ * The settings of each persistent connection. The probe does not wait for standbys, or a dead standby would make a
+ * healthy primary appear to hang (R9).
+ */
 const PERSISTENT_SETTINGS: Readonly<Record<ConnectionName, Settings>> = {
   control: SHORT_LOCK_WAIT,
   probe: { ...SHORT_LOCK_WAIT, synchronous_commit: "local" },
@@ -77,9 +83,9 @@ interface Statement extends Timeout {
  * discarded, because it may be stuck.
  */
 export class Connections {
-  /** Called when a connection closes. */
+  /** Called when any connection closes. There is one listener, which an assignment replaces. */
   onLost: () => void = () => {};
-  /** Why the agent's last login was refused, and how to fix that; null if it succeeded. */
+  /** Why the agent's last login was refused, and how to fix that; null if it succeeded. Only this class sets it. */
   loginRefusal: string | null = null;
   readonly #target: LocalServer;
   /** The agent's open connections. */
@@ -109,7 +115,7 @@ export class Connections {
       try {
         return await this.#runWithReconnect<T>(name, { text, params, timeoutMs });
       } catch (error) {
-        throw translateQueryError(error, this.#target.socketPath);
+        throw this.#translate(error);
       }
     });
   }
@@ -134,7 +140,9 @@ export class Connections {
       // Prepared, because planning the observation query takes ten times as long as running it.
       return await this.#runOnce<T>(client, statement, { prepare: true });
     } catch (error) {
-      if (client.pid === null || !leavesConnectionUsable(translateQueryError(error, this.#target.socketPath))) {
+      const isUsable = client.pid !== null && leavesConnectionUsable(this.#translate(error));
+      if (!isUsable) {
+        // A concurrent statement may already have replaced this client.
         if (this.#persistent.get(name) === client) this.#persistent.delete(name);
         await this.#end(client);
       }
@@ -156,7 +164,7 @@ export class Connections {
       pid = await this.#logIn(client, options.timeoutMs);
     } catch (error) {
       await this.#end(client);
-      throw translateQueryError(error, this.#target.socketPath);
+      throw this.#translate(error);
     }
 
     const run = async <T>(text: string, params: readonly unknown[], timeoutMs: number): Promise<T[]> => {
@@ -165,7 +173,7 @@ export class Connections {
       } catch (error) {
         // This may be a user's statement, whose lock timeout says nothing about the catalogs.
         if (nativeCodeOf(error) === LOCK_NOT_AVAILABLE) throw statementError(error);
-        throw translateQueryError(error, this.#target.socketPath);
+        throw this.#translate(error);
       }
     };
     return { pid, run, end: () => this.#end(client) };
@@ -211,12 +219,14 @@ export class Connections {
     const { user, database } = client;
     const deadlineMs = CLOCK.nowMs() + timeoutMs;
     const blocked = this.#lockedLogins.get(database);
-    if (blocked && !await settleWithin(LOCK_WAIT_MS, blocked.ended)) throw lockedError(null);
+    const isEarlierLoginBlocked = blocked !== undefined && !await settleWithin(LOCK_WAIT_MS, blocked.ended);
+    if (isEarlierLoginBlocked) throw lockedError(null);
 
     const login = this.#sendFirstStatement(client);
     while (true) {
       const finished = await settleWithin(Math.min(LOCK_WAIT_MS, deadlineMs - CLOCK.nowMs()), login);
       if (finished) return finished.value;
+      // Check for a lock before the deadline: a lock wait shows that the server is alive, and a timeout does not.
       if (isLoginLocked(this.#target.dataDir, user, database)) {
         this.#trackLockedLogin(client, login);
         throw lockedError(null);
@@ -276,6 +286,10 @@ export class Connections {
     );
     if (result) return [...result.value] as T[];
     throw this.#timedOut(timeoutMs);
+  }
+
+  #translate(error: unknown): InstanceError {
+    return translateQueryError(error, this.#target.socketPath);
   }
 
   #timedOut(timeoutMs: number): InstanceError {

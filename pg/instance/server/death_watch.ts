@@ -1,7 +1,7 @@
 /**
  * Detects a postmaster's exit without polling. It is not the agent's child, so the agent does what backends do: it
- * reads the "death watch" pipe, whose only write end the postmaster holds. A closed session would show the exit too,
- * but may be the last of hundreds to close.
+ * reads the "death watch" pipe, whose only write end the postmaster holds. The agent's SQL session would also close,
+ * but its backend may be the last of hundreds to exit.
  *
  * @module
  */
@@ -31,10 +31,12 @@ export async function watchPostmasterExit(pid: number): Promise<boolean> {
 /** Finds the read end of the only pipe whose two ends the postmaster holds; null if there is not exactly one. */
 function findPipe(pid: number): string | null {
   const descriptors = Array.from(Deno.readDirSync(`/proc/${pid}/fd`), ({ name }) => name);
+  // Both ends of a pipe link to the same target, such as "pipe:[12345]".
   const pipes: string[][] = [];
   for (const [target, ends] of Map.groupBy(descriptors, (fd) => targetOf(pid, fd))) {
     if (target?.startsWith("pipe:") && ends.length === 2) pipes.push(ends);
   }
+  // Do not guess among several pipes: reading the wrong one would consume data that is meant for the server.
   if (pipes.length !== 1) return null;
 
   const readEnd = pipes[0]?.find((fd) => isForReading(pid, fd));

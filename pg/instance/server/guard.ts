@@ -1,5 +1,5 @@
 /**
- * The guard: a shell process that stops PostgreSQL if the agent dies (R8). Without it, a primary whose agent is dead
+ * The guard: a shell process that stops PostgreSQL if the agent dies. Without it, a primary whose agent is dead
  * would keep accepting connections after the cluster has failed over. A restarted agent takes over by writing its own
  * token to a file, which disarms the previous guard.
  *
@@ -22,15 +22,21 @@ const STEP_MS = 100;
 const STOP_STEPS = 20;
 /** In the run directory. It holds the token of the one agent whose guard may act. */
 export const GUARD_TAKEOVER_FILE = "guard.takeover";
+/** Identifies this agent process. All of its guards share the token. */
 const GUARD_TOKEN = crypto.randomUUID();
 
 /**
- * Blocks on stdin, which closes when the agent dies. Unless another agent writes its token within the grace period, it
- * stops the server that it was started for (R8).
+ * The guard prints "ready" and blocks on stdin. The line "release" makes it exit. End of file means that the agent has
+ * died: unless another agent takes over within the grace period, the guard stops the server that it was started for.
  *
- * The `postgres` processes in the data directory belong to that server while its postmaster runs, or while
- * postmaster.pid names it after a crash. `survivors` checks this after listing them, so the list never includes a later
- * server. Field 22 of /proc/PID/stat is the start time, which detects a reused PID.
+ * - `taken`: another agent has written its token.
+ * - `inside PID`: the working directory of the process is the data directory.
+ * - `running`: the guarded postmaster is alive. Its start time, field 22 of /proc/PID/stat, detects a reused PID.
+ * - `crashed`: it has exited, but postmaster.pid still names it, so no later server has started.
+ * - `survivors`: lists the server's processes in `$found`. It checks `running` or `crashed` only after listing them, so
+ * that it never succeeds with the processes of a later server.
+ * - `stop`: requests an immediate shutdown, and then kills the survivors with their process groups. All are suspended
+ * first, so that none can react to the death of another.
  */
 const GUARD_SCRIPT = `
 token=$1 file=$2 data=$3 grace=$4 quit_steps=$5 pid=$6 start_time=$7
@@ -83,9 +89,9 @@ export interface Guard {
   release(): Promise<void>;
 }
 
-/** Starts a guard that outlives this process (R8). Its token in the file takes over from any earlier guard. */
-export async function spawnGuard(data: DataDir, { postmaster, graceMs }: GuardOptions): Promise<Guard> {
-  const takeoverFile = join(data.runDir, GUARD_TAKEOVER_FILE);
+/** Runs the script in its own session, so that signals to the agent's process group do not reach it. */
+function spawnScript(data: DataDir, takeoverFile: string, { postmaster, graceMs }: GuardOptions): Deno.ChildProcess {
+  // The arguments after "pgraft-guard", which is $0, must match the script's first line.
   const { program, args } = inNewSession("/bin/sh", [
     "-c",
     GUARD_SCRIPT,
@@ -108,12 +114,21 @@ export async function spawnGuard(data: DataDir, { postmaster, graceMs }: GuardOp
     stderr: "null",
   }).spawn();
   child.unref();
+  return child;
+}
+
+/** Starts a guard that outlives this process, and disarms the guard of any earlier agent. */
+export async function spawnGuard(data: DataDir, options: GuardOptions): Promise<Guard> {
+  const takeoverFile = join(data.runDir, GUARD_TAKEOVER_FILE);
+  const child = spawnScript(data, takeoverFile, options);
+
   const reader = child.stdout.getReader();
-  const ready = await settleWithin(READY_TIMEOUT_MS, reader.read());
+  const firstOutput = await settleWithin(READY_TIMEOUT_MS, reader.read());
+  const isReady = firstOutput !== null && !firstOutput.value.done;
   await reader.cancel();
   const writer = child.stdin.getWriter();
   try {
-    if (!ready || ready.value.done) {
+    if (!isReady) {
       throw new InstanceError(
         "command_failed",
         "The guard did not start, so nobody would stop PostgreSQL if this agent died: check that /bin/sh runs",

@@ -90,10 +90,12 @@ export class Launcher {
     }
   }
 
-  /** Starts the postmaster and returns its PID. Settings go on the command line, which overrides ALTER SYSTEM (R27). */
+  /** Starts the postmaster and returns its PID. Settings go on the command line, which overrides ALTER SYSTEM. */
   async launch(settings: ReadonlyMap<string, string | number>): Promise<number> {
-    const { path, socketDirs, options: { binaries, listen, clusterName } } = this.data;
-    // Every kind of start has the same limits, which `settings` may raise to those of the WAL (T30).
+    const { path, socketDirs } = this.data;
+    const { binaries, listen, clusterName } = this.data.options;
+    // Start from the configured limits, such as `max_connections`. `settings` may raise them, because a standby cannot
+    // replay WAL with lower limits than its primary had.
     const withLimits = new Map([...this.files.parameters.limits, ...settings]);
     const managed = {
       ...await this.data.recoverySettings(),
@@ -119,6 +121,7 @@ export class Launcher {
       path,
       ...settingFlags([...withLimits, ...Object.entries(managed)]),
     ], { timeoutMs: LAUNCH_TIMEOUT_MS });
+    // The shell does not wait for the server. If it has printed no PID, `waitUntilReady()` treats the NaN as an exit.
     return parseInt(stdout, 10);
   }
 
@@ -144,7 +147,9 @@ export class Launcher {
     );
   }
 
-  /** Finds out why a start has failed from the port and the disk. The log is only quoted: clients can forge its lines. */
+  /**
+   * Finds out why a start has failed from the port and the disk. The log is only quoted: clients can forge its lines.
+   */
   async #diagnoseExit(tail: string): Promise<InstanceError> {
     const { data, serverLog } = this;
     const why = await whyCannotListen(data);
@@ -172,20 +177,24 @@ export class Launcher {
       return "ready";
     } catch (error) {
       if (!(error instanceof InstanceError)) throw error;
-      // A server that is locked or refuses the login has started. SQLSTATE 57P means that it is starting or stopping.
-      const isRefused = error.code === "query_failed" && !error.sqlState?.startsWith("57P");
-      return isRefused || error.code === "locked" ? "ready" : null;
+      // A server that waits for a catalog lock has started, and more waiting may never release that lock.
+      if (error.code === "locked") return "ready";
+      // SQLSTATE 57Pxx means that the server is starting or stopping. Any other refusal comes from a running server.
+      if (error.sqlState?.startsWith("57P")) return null;
+      return error.code === "query_failed" ? "ready" : null;
     }
   }
 
   /**
    * Removes pgraft's options from postmaster.opts. `pg_ctl restart` would reuse them, including the pg_hba file that
-   * admits clients (R25).
+   * admits clients.
    */
   async forgetCommandLine(): Promise<void> {
     const { path, options } = this.data;
     const file = this.data.file("postmaster.opts");
-    if (!(await readTextFileIfExists(file))?.includes("hba_file")) return;
+    const commandLine = await readTextFileIfExists(file);
+    const hasPgraftOptions = commandLine !== null && commandLine.includes("hba_file");
+    if (!hasPgraftOptions) return;
     // In place, because a full disk has no space for another file.
     await Deno.writeTextFile(file, `${join(options.binaries.dir, "postgres")} "-D" "${path}"\n`);
   }
@@ -193,11 +202,13 @@ export class Launcher {
 
 /** Whether a process no longer exists, or is a zombie. */
 export function processHasExited(pid: number): boolean {
-  return (readProcessStat(pid)?.state ?? "Z") === "Z";
+  const stat = readProcessStat(pid);
+  return stat === null || stat.state === "Z";
 }
 
 /** Returns why the server cannot bind its address or lock its socket; null if it can. */
-async function whyCannotListen({ options: { listen }, socketDirs }: DataDir): Promise<string | null> {
+async function whyCannotListen({ options, socketDirs }: DataDir): Promise<string | null> {
+  const { listen } = options;
   const takenHint = "is taken by another process: stop that one";
   try {
     Deno.listen({ hostname: listen.host, port: listen.port }).close();
@@ -208,7 +219,9 @@ async function whyCannotListen({ options: { listen }, socketDirs }: DataDir): Pr
 
   for (const socket of socketDirs.map((directory) => socketIn(directory, listen.port))) {
     const lock = await readTextFileIfExists(`${socket}.lock`);
-    if (lock !== null && readProcessStat(parseInt(lock, 10)) !== null) return `The socket ${socket} ${takenHint}`;
+    // The lock file starts with its owner's PID. PostgreSQL replaces it if that process no longer exists.
+    const isOwnerAlive = lock !== null && readProcessStat(parseInt(lock, 10)) !== null;
+    if (isOwnerAlive) return `The socket ${socket} ${takenHint}`;
   }
   return null;
 }

@@ -39,8 +39,9 @@ export const NO_STATEMENT_LOGGING = {
 /** The settings of a session that changes roles. */
 export const QUIET_SETTINGS = {
   ...NO_STATEMENT_LOGGING,
+  // A standby may need the changed role in order to connect, so the commit must not wait for standbys.
   synchronous_commit: "local",
-  // Before `event_triggers` exists, this keeps a user's event triggers from firing for GRANT.
+  // Before PostgreSQL 17 added `event_triggers`, this keeps a user's event triggers from firing for GRANT.
   session_replication_role: "replica",
 };
 
@@ -66,7 +67,8 @@ export class MemberLogins {
       const existing = await run("select from pg_catalog.pg_roles where rolname = $1", LOGIN_CHECK_ROLE);
       const verb = existing.length === 0 ? "CREATE" : "ALTER";
       // A random password needs no stretching, which would hold this thread for 10 ms at each check.
-      const verifier = quoteLiteral(createScramVerifier(password, undefined, 1));
+      const iterations = 1;
+      const verifier = quoteLiteral(createScramVerifier(password, undefined, iterations));
 
       // The message marks the commit as pgraft's own, so that it is never counted as lost.
       await run(
@@ -92,10 +94,10 @@ export class MemberLogins {
   }
 
   /**
-   * Logs in as a client does: over TCP, with a password, without a reserved connection slot. Only the open pg_hba file
-   * admits the role, so a login also proves that the postmaster has loaded that file.
+   * Logs in as a client does: over TCP, with a password, without a reserved connection slot. The role is admitted only
+   * together with clients, so a login also proves that the postmaster has loaded the pg_hba file that admits them.
    *
-   * @throws {InstanceError} When PostgreSQL does not answer. The write probe judges that (R9).
+   * @throws {InstanceError} When PostgreSQL does not answer. Detecting a hung server is left to the write probe.
    */
   async checkLogin(password: string): Promise<LoginCheck> {
     const { host, port } = this.#options.listen;
@@ -135,7 +137,8 @@ export class MemberLogins {
       await this.#terminateStaleSessions(run, wanted, changed, timeoutMs);
 
       for (const name of changed) {
-        if (name === group || wanted.has(name)) continue;
+        const isFormerMember = name !== group && !wanted.has(name);
+        if (!isFormerMember) continue;
         // Best effort: the role is already disabled, and cannot be dropped if it owns objects.
         await run(`DROP ROLE ${quoteIdentifier(name)}`).catch((error) => this.#options.log("debug", messageOf(error)));
       }
@@ -159,9 +162,12 @@ export class MemberLogins {
 
       // A changed role's session that appears after the first round has used the new password, and is spared.
       const isFirstRound = signaled.size === 0;
-      const stale = sessions.filter(({ pid, name }) =>
-        !wanted.has(name) || signaled.has(pid) || (isFirstRound && changed.includes(name))
-      );
+      const stale = sessions.filter(({ pid, name }) => {
+        const isFormerMember = !wanted.has(name);
+        const isStillExiting = signaled.has(pid);
+        const mayHaveOldPassword = isFirstRound && changed.includes(name);
+        return isFormerMember || isStillExiting || mayHaveOldPassword;
+      });
       for (const { pid } of stale) {
         signaled.add(pid);
         sendSignal(pid, "SIGTERM");
@@ -177,16 +183,19 @@ export class MemberLogins {
    */
   async #withoutMemberLocks<T>(run: RunSql, pid: number, change: () => Promise<T>): Promise<T> {
     const group = this.#options.replicationUser;
+    // A prepared transaction holds locks without a session to terminate. Members' roles are named GROUP_NUMBER.
     const prepared = await run<{ gid: string }>(
       "select gid from pg_catalog.pg_prepared_xacts where owner ~ ('^' || $1 || '_[0-9]+$')",
       group,
     );
     for (const { gid } of prepared) await run(`rollback prepared ${quoteLiteral(gid)}`);
+
+    // The session `pid` is busy with the change, so its blockers are terminated from another connection.
     const changing = change();
     while (!await settleWithin(LOCK_POLL_MS, changing)) {
-      const blockers = `select pg_catalog.pg_terminate_backend(pid) from pg_catalog.pg_stat_activity
+      const terminateBlockers = `select pg_catalog.pg_terminate_backend(pid) from pg_catalog.pg_stat_activity
         where ${memberRoleSql("$1")} is not null and pid = any (pg_catalog.pg_blocking_pids($2))`;
-      await this.connections.run("work", blockers, [group, pid], DEFAULT_QUERY_TIMEOUT_MS);
+      await this.connections.run("work", terminateBlockers, [group, pid], DEFAULT_QUERY_TIMEOUT_MS);
     }
     return await changing;
   }

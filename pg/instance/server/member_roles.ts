@@ -1,6 +1,8 @@
 /**
- * The SQL for the members' replication roles. Each member has its own role, `GROUP_ID`, so that a removed member can be
- * locked out without affecting the others. The group role holds the privileges, and cannot log in.
+ * The SQL for the members' replication roles. Each member has its own role, `<group>_<id>`, so that a removed member
+ * can be locked out without affecting the others. The group role holds the privileges, and cannot log in.
+ *
+ * In the functions named `...Sql`, `group` is an SQL expression for the name of the group role, such as `$1`.
  *
  * @module
  */
@@ -55,7 +57,7 @@ export async function reconcileMemberRoles(
   members: ReplicationRoles,
   run: RunSql,
 ): Promise<string[]> {
-  const { replicationUser: group, binaries: { major } } = options;
+  const group = options.replicationUser;
   const roles = await run<Role>(
     `select rolname as name, rolpassword as verifier, rolcanlogin as "canLogin",
          ${usableVerifierSql("$1")} as "usableVerifier", ${isInGroupSql("$1")} as "isInGroup"
@@ -79,27 +81,42 @@ export async function reconcileMemberRoles(
   for (const [name, verifier] of members) {
     const role = existing.get(name);
     if (role?.canLogin && role.usableVerifier === verifier) continue;
-    const quoted = quoteIdentifier(name);
-
-    // Anybody with CREATEROLE can take the name before the member joins, and would share the privileges of the role.
-    const isForeign = role && !role.isInGroup && role.verifier !== verifier;
-    if (isForeign) {
-      const newName = `pgraft_left_${randomId()}`;
-      await run(`ALTER ROLE ${quoted} WITH ${LOGIN_DISABLED}; ALTER ROLE ${quoted} RENAME TO ${newName}`);
-      options.log("info", `The role ${name} was not made by pgraft, so it was disabled and renamed to ${newName}`);
-    }
-    if (!role || isForeign) await run(`CREATE ROLE ${quoted} IN ROLE ${quoteIdentifier(group)}`);
-    await run(`GRANT ${quoteIdentifier(group)} TO ${quoted}`);
-    await run(
-      `ALTER ROLE ${quoted} WITH ${LOGIN_ENABLED} REPLICATION PASSWORD ${quoteLiteral(verifier)};
-      ${withoutLoginTriggers(quoted, major)}`,
-    );
+    await createOrRepairRole(options, { name, verifier }, role, run);
+    // Existing sessions have logged in with another password.
     if (role?.verifier !== verifier) changed.push(name);
   }
   return changed;
 }
 
-/** Revokes REPLICATION from impersonators before terminating them, so that they cannot reconnect. */
+/** Gives a member a role that can stream. `role` is the one that currently has its name, if any. */
+async function createOrRepairRole(
+  options: InstanceOptions,
+  { name, verifier }: { readonly name: string; readonly verifier: string },
+  role: Role | undefined,
+  run: RunSql,
+): Promise<void> {
+  const group = options.replicationUser;
+  const quoted = quoteIdentifier(name);
+
+  // Anybody with CREATEROLE can take the name before the member joins, and would share the privileges of the role.
+  const isForeign = role && !role.isInGroup && role.verifier !== verifier;
+  if (isForeign) {
+    const newName = `pgraft_left_${randomId()}`;
+    await run(`ALTER ROLE ${quoted} WITH ${LOGIN_DISABLED}; ALTER ROLE ${quoted} RENAME TO ${newName}`);
+    options.log("info", `The role ${name} was not made by pgraft, so it was disabled and renamed to ${newName}`);
+  }
+  if (!role || isForeign) await run(`CREATE ROLE ${quoted} IN ROLE ${quoteIdentifier(group)}`);
+  await run(`GRANT ${quoteIdentifier(group)} TO ${quoted}`);
+  await run(
+    `ALTER ROLE ${quoted} WITH ${LOGIN_ENABLED} REPLICATION PASSWORD ${quoteLiteral(verifier)};
+      ${withoutLoginTriggers(quoted, options.binaries.major)}`,
+  );
+}
+
+/**
+ * Terminates the walsenders that use a member's name without its role, and returns their roles. Those lose REPLICATION
+ * first, so that they cannot reconnect.
+ */
 export async function revokeImpersonators(group: string, run: RunSql): Promise<string[]> {
   const sessions = await run<{ pid: number; name: string }>(
     `select pid, usename as name from pg_catalog.pg_stat_activity where ${revocableImpersonatorSql("$1")}`,
@@ -111,14 +128,14 @@ export async function revokeImpersonators(group: string, run: RunSql): Promise<s
   return names;
 }
 
-/** A statement that exempts a role from users' login triggers; empty if the version has none. */
+/** A statement that exempts an already quoted role from users' login triggers; empty if the version has none. */
 export function withoutLoginTriggers(role: string, major: number): string {
   return major >= LOGIN_TRIGGER_MAJOR ? `ALTER ROLE ${role} SET event_triggers = off;` : "";
 }
 
 /**
- * An SQL value of a row of `pg_stat_activity`: its role if that is a member's, else null. A stream outlives its role,
- * whose name is then unknown, so it counts as that of the group, which no member uses.
+ * An SQL expression on `pg_stat_activity`: the session's role if that is a member's, else null. A walsender whose role
+ * was dropped keeps running without a name. It is reported under the group's name, which no member uses.
  */
 export function memberRoleSql(group: string): string {
   return `coalesce(case when usename = ${group} or usename ~ ('^' || ${group} || '_[0-9]+$') then usename
@@ -128,8 +145,6 @@ export function memberRoleSql(group: string): string {
 /**
  * An SQL value of a row of `pg_authid`: the verifier of a member's role, or null if the role could not stream with it
  * at any time from now on.
- *
- * @param group The parameter that holds the name of the members' group.
  */
 export function usableVerifierSql(group: string): string {
   return `case when rolreplication and rolconnlimit = -1 and coalesce(rolvaliduntil = 'infinity', true)
@@ -146,8 +161,6 @@ function isInGroupSql(group: string): string {
  *
  * PostgreSQL identifies synchronous standbys only by `application_name`, ignoring case, and trusts their flush LSN. So
  * any role with REPLICATION could confirm commits that no standby has.
- *
- * @param group The parameter that holds the name of the members' group.
  */
 export function impersonatesMemberSql(group: string): string {
   return `application_name ~* '^pgraft_[0-9]+_'
@@ -157,8 +170,6 @@ export function impersonatesMemberSql(group: string): string {
 /**
  * An SQL condition on `pg_stat_activity`: a non-superuser impersonates a member. A superuser cannot be stopped, and
  * could change the standby list anyway.
- *
- * @param group The parameter that holds the name of the members' group.
  */
 export function revocableImpersonatorSql(group: string): string {
   return `backend_type = 'walsender' and ${impersonatesMemberSql(group)}

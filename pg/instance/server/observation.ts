@@ -2,6 +2,10 @@
  * What the agent learns each time that it polls its server. To observe something new, add a key in status_query.ts and
  * a field of the same name to {@linkcode ServerObservation}.
  *
+ * Owned settings are the PostgreSQL parameters that pgraft controls. Rendering writes them to the configuration files.
+ *
+ * Rule numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import { type Lsn, parseLsn } from "../../../base/mod.ts";
@@ -31,7 +35,7 @@ export interface ServerObservation extends SlotObservation {
   readonly replayPaused: boolean;
   /** The standbys that stream from this server. */
   readonly replication: readonly ReplicationView[];
-  /** Maps each replication role that may log in to its password verifier. */
+  /** Maps each replication role that may log in to its password verifier, or to "" if it could not stream. */
   readonly replicationRoles: ReadonlyMap<string, string>;
   /** The connected replication roles, and other roles that impersonate a member. */
   readonly replicationUsers: readonly string[];
@@ -43,7 +47,7 @@ export interface ServerObservation extends SlotObservation {
   readonly unsafeSubscriptions: readonly { readonly name: string; readonly database: string }[];
   /** The owned settings as the server has them. */
   readonly settings: ReadonlyMap<string, string>;
-  /** Those that differ from what was rendered last; also between a rendering and its reload (R27). */
+  /** The owned settings that differ from the rendered values, as after ALTER SYSTEM or before a reload (R27). */
   readonly drift: readonly Drift[];
   /** Which cluster the data belongs to. */
   readonly systemId: string;
@@ -57,11 +61,11 @@ export interface ServerObservation extends SlotObservation {
 export interface SlotObservation {
   /** Physical slots that can be streamed from. */
   readonly slots: readonly string[];
-  /** Those of them that hold back vacuum while nobody streams from them. */
+  /** Inactive physical slots that hold back vacuum. */
   readonly idleSlots: readonly string[];
   /** Logical slots with `failover = true`; none before PostgreSQL 17. */
   readonly failoverSlots: readonly FailoverSlot[];
-  /** The processes that use them. */
+  /** The processes that use a failover slot. */
   readonly slotReaderPids: readonly number[];
   /** The processes that use any logical slot. */
   readonly consumerPids: readonly number[];
@@ -113,7 +117,11 @@ const NO_FAILOVER_SLOTS = { failoverSlots: [], slotReaderPids: [] };
 /** A row as JSON, with LSNs as strings. */
 type TextLsns<T> = { readonly [Key in keyof T]: Key extends `${string}Lsn` ? string | null : T[Key] };
 
-/** The result of the status query. `activity` holds more fields of an observation. */
+/**
+ * The result of the status query. Its shape is not validated, so the keys must match those in status_query.ts. The
+ * fields that come from `pg_stat_activity` arrive nested in `activity`, and `drift` is computed here, so neither can be
+ * read directly from this object.
+ */
 interface RawView extends TextLsns<Omit<ServerObservation, "replication" | "replicationRoles" | "settings">> {
   readonly replication: readonly TextLsns<ReplicationView>[];
   readonly replicationRoles: Readonly<Record<string, string>>;
@@ -144,7 +152,7 @@ export function parseObservation(json: string, rendered: ReadonlyMap<string, str
       replayLsn: lsnOf(standby.replayLsn),
     })),
     settings,
-    drift: findDrift(rendered, settings, raw),
+    drift: findDrift(rendered, settings, { inRecovery: raw.inRecovery }),
   };
 }
 
@@ -158,7 +166,9 @@ function findDrift(
   for (const [name, expected] of rendered) {
     // A promotion without hot standby sets this on the command line, and a primary ignores it.
     if (name === "restore_command" && !inRecovery) continue;
-    const actual = settings.get(name) ?? expected;
+    const actual = settings.get(name);
+    // A setting that this server does not know has no value to compare.
+    if (actual === undefined) continue;
     if (actual !== expected) drift.push({ name, expected, actual });
   }
   return drift;

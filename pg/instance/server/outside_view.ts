@@ -2,6 +2,8 @@
  * Observes a server without a query, from postmaster.pid, pg_control and process titles (R37). This works while it
  * accepts no connections, or while a lock on a catalog blocks every query.
  *
+ * Rule numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import { type Lsn, parseLsn, pathExists } from "../../../base/mod.ts";
@@ -13,7 +15,7 @@ import type { Processes } from "./postmaster.ts";
 
 /** A server's state as read from its files and process titles, without a query. */
 export interface OutsideView {
-  /** `warm` is a standby with `hot_standby` off. One that is `starting` admits no sessions either, or not yet. */
+  /** `warm` is a standby with `hot_standby` off. Only `standby` and `primary` accept sessions. */
   readonly state: "starting" | "warm" | "standby" | "primary" | "stopping";
   /** Whether it is past its crash recovery, and past the end of the base backup or rewind that it began from. */
   readonly isInStandbyMode: boolean;
@@ -40,24 +42,35 @@ export async function readOutsideView(
   if (status === null || !control) return null;
 
   const { controlState, segmentBytes, timeline, backupStartLsn } = control;
-  // A primary may have thousands of processes, and none of these.
+  // Skip the scan on a primary: it may have thousands of processes, but no walreceiver or startup process.
   const titles = controlState === "in production" ? [] : listTitles(data.path);
   const [receiver] = auxiliaryProcesses(titles, "walreceiver");
   const [startup] = auxiliaryProcesses(titles, "startup");
 
-  // The titles end in "recovering SEGMENT", optionally followed by "waiting", and in "streaming LSN".
+  const isRestoringBackup = hasLabel || backupStartLsn !== 0;
   const startupTitle = startup?.title ?? "";
-  const [segment] = /\b[0-9A-F]{24}\b/.exec(startupTitle) ?? [];
-  const startLsn = segment ? segmentOfName(segment, segmentBytes) * segmentBytes : null;
-  const [, flushed = ""] = /streaming (\S+)$/.exec(receiver?.title ?? "") ?? [];
   return {
     state: serverStateOf(status, control),
-    isInStandbyMode: controlState === "in archive recovery" && !hasLabel && backupStartLsn === 0,
-    receiver: receiver ? { pid: receiver.pid, flushLsn: parseLsn(flushed) } : null,
-    replaying: startLsn ? { startLsn, endLsn: startLsn + segmentBytes } : null,
+    isInStandbyMode: controlState === "in archive recovery" && !isRestoringBackup,
+    receiver: receiver ? { pid: receiver.pid, flushLsn: streamedLsn(receiver.title) } : null,
+    replaying: replayedSegment(startupTitle, segmentBytes),
     isReplayBlocked: startupTitle.endsWith(" waiting"),
     timeline,
   };
+}
+
+/** Parses a title such as "walreceiver streaming 0/3000148"; null if the walreceiver does not stream. */
+function streamedLsn(title: string): Lsn | null {
+  const lsn = /streaming (\S+)$/.exec(title)?.[1];
+  return lsn === undefined ? null : parseLsn(lsn);
+}
+
+/** Parses a title such as "startup recovering 000000010000000000000003", which may be followed by "waiting". */
+function replayedSegment(title: string, segmentBytes: number): OutsideView["replaying"] {
+  const name = /\b[0-9A-F]{24}\b/.exec(title)?.[0];
+  if (name === undefined) return null;
+  const startLsn = segmentOfName(name, segmentBytes) * segmentBytes;
+  return startLsn > 0 ? { startLsn, endLsn: startLsn + segmentBytes } : null;
 }
 
 /** Interprets the status line of postmaster.pid, in which a hot standby is "ready" and only a warm one is "standby". */

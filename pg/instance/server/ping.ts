@@ -1,6 +1,6 @@
 /**
  * Tests whether a postmaster handles new connections. An existing session cannot show that, because its backend keeps
- * working while the postmaster is frozen (R9).
+ * working while the postmaster is frozen.
  *
  * @module
  */
@@ -33,6 +33,7 @@ async function sendSslRequest(socketPath: string, cleanup: DisposableStack): Pro
     const isRefused = error instanceof Deno.errors.ConnectionRefused || error instanceof Deno.errors.NotFound;
     return isRefused ? "refused" : "silent";
   }
+  // The timeout may have passed during the connect. The calls below then fail, and the caller ignores the result.
   if (cleanup.disposed) connection.close();
   else cleanup.use(connection);
 
@@ -40,6 +41,7 @@ async function sendSslRequest(socketPath: string, cleanup: DisposableStack): Pro
   await connection.write(encodeSslRequest()).catch(nullIfClosed);
   const response = new Uint8Array(1);
   const count = await connection.read(response).catch(nullIfClosed).catch(nullIfSystemError);
+  // The connection was closed or reset without a response.
   if (count !== 1) return "refused";
   // "S" accepts TLS and "N" declines it. Any other byte starts an error message.
   return /[SN]/.test(String.fromCharCode(...response)) ? "answered" : "cannot_fork";

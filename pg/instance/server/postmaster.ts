@@ -2,6 +2,8 @@
  * Finds, pings and kills the postmaster of a data directory. PostgreSQL outlives the agent, so it is discovered from
  * `postmaster.pid` and /proc instead of being tracked as a child process.
  *
+ * Rule numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import { readCpuWaitMs, readProcessStat, readTextFileIfExists, removeIfExists, sendSignal } from "../../../base/mod.ts";
@@ -29,7 +31,7 @@ export interface Postmaster {
   readonly hasOldHost?: boolean;
 }
 
-/** The postmaster of a data directory, its children, and its guard. */
+/** The postmaster of a data directory, its children, and the guard process that stops them if the agent dies. */
 export class Processes {
   readonly socketPath: string;
   readonly #pidFile: string;
@@ -39,11 +41,11 @@ export class Processes {
 
   constructor(private readonly data: DataDir, private readonly wal: Wal) {
     this.#pidFile = data.file("postmaster.pid");
-
     this.#tracker = new ProcessTracker(data.path);
     this.socketPath = socketIn(data.socketDir, data.options.listen.port);
   }
 
+  /** The lines of postmaster.pid. A missing or forbidden file reads as empty. */
   async #readPidFile(): Promise<string[]> {
     try {
       return (await readTextFileIfExists(this.#pidFile) ?? "").split("\n");
@@ -54,19 +56,23 @@ export class Processes {
     }
   }
 
+  #isStillRunning({ pid, startTime }: Postmaster): boolean {
+    return this.has(pid) && readProcessStat(pid)?.startTime === startTime;
+  }
+
   /** Finds the postmaster, even if pgraft did not start it. The result is cached while that process lives. */
   async postmaster(): Promise<Postmaster | null> {
-    const cached = this.#cached;
-    if (cached && this.has(cached.pid) && readProcessStat(cached.pid)?.startTime === cached.startTime) return cached;
+    if (this.#cached && this.#isStillRunning(this.#cached)) return this.#cached;
     this.#cached = null;
     const lines = await this.#readPidFile();
 
     // The PID of a server in single-user mode is negative.
     const pid = parseInt(lines[PID_FILE_LINES.pid] ?? "", 10);
-    if (!(pid > 0) || !this.has(pid)) return null;
+    if (Number.isNaN(pid) || pid <= 0 || !this.has(pid)) return null;
     // A server has started since the last call, so what is known about the end of WAL may be outdated.
     this.wal.forgetSearch();
     const stat = readProcessStat(pid);
+    // The process has exited since the check above.
     if (stat === null) return null;
 
     // The port, the host and the first socket directory appear in the PID file once the server listens.
@@ -112,7 +118,7 @@ export class Processes {
     return pingPostmaster(this.socketPath, timeoutMs);
   }
 
-  /** How long the postmaster has waited for a CPU since its start. */
+  /** How long the postmaster has waited for a CPU since its start; 0 until `postmaster()` has seen it listen. */
   cpuWaitMs(): number {
     return this.#cached ? readCpuWaitMs(this.#cached.pid) : 0;
   }
@@ -133,9 +139,10 @@ export class Processes {
   }
 
   /**
-   * Kills a dead postmaster's children (R23). They would exit eventually, but at twice the cost, and late if busy.
-   * Their acknowledged commits are already in the local WAL and on the required standbys. Do not call it during a
-   * start.
+   * Kills a dead postmaster's children. A busy backend can outlive it and write to files that the next server uses
+   * (R23). No acknowledged commit is lost: those are in the local WAL and on the required standbys.
+   *
+   * Do not call this during a start, when the new postmaster may not have written its PID file yet.
    */
   async killOrphans(): Promise<void> {
     if (!await this.postmaster()) this.#tracker.kill();
@@ -164,8 +171,9 @@ export class Processes {
     for (const directory of socketDirs) {
       const socket = socketIn(directory, options.listen.port);
       const lock = await readTextFileIfExists(`${socket}.lock`);
-      // The second line names the data directory: another server's socket is not ours to remove.
-      if (directory !== socketDir && lock?.split("\n")[1] !== path) continue;
+      // Another server may use the additional directories. The second line of a lock file names its data directory.
+      const isOurs = directory === socketDir || lock?.split("\n")[1] === path;
+      if (!isOurs) continue;
       await removeIfExists(socket);
       await removeIfExists(`${socket}.lock`);
     }

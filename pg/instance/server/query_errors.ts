@@ -34,11 +34,15 @@ export function translateQueryError(error: unknown, socketPath: string): Instanc
 
   const code = nativeCodeOf(error);
   if (code === LOCK_NOT_AVAILABLE) return lockedError(code);
+  // The shape alone is not enough: "EPIPE" and the shutdown codes match it too.
   if (SQLSTATE.test(code) && !wasConnectionLost(error)) return statementError(error);
+
+  // Keep the SQLSTATE of a shutdown, which shows that the server itself ended the session.
+  const sqlState = code.startsWith("57P0") ? code : null;
   return new InstanceError(
     "no_connection",
     `PostgreSQL does not answer at "${socketPath}": ${messageOf(error)} (${code}); see its log`,
-    code.startsWith("57P0") ? code : null,
+    sqlState,
   );
 }
 
@@ -56,7 +60,7 @@ export function statementError(error: unknown): InstanceError {
   return new InstanceError("query_failed", `PostgreSQL refused: ${message} (SQLSTATE ${code})`, code, message);
 }
 
-/** The error for a statement, or without a SQLSTATE a login, that waits for a catalog lock (R37). */
+/** The error for a wait on a catalog lock. `sqlState` is null for a blocked login, which gets no error response. */
 export function lockedError(sqlState: string | null): InstanceError {
   return new InstanceError(
     "locked",

@@ -1,6 +1,6 @@
 /**
  * Reloads the configuration, and confirms that the server has applied it. Sending SIGHUP proves nothing: the postmaster
- * may be slow to handle it, or may reject the files (R22).
+ * may be slow to handle it, or may reject the files.
  *
  * @module
  */
@@ -15,6 +15,7 @@ import { HBA_FAULT } from "./status.ts";
 
 /** If a reload takes longer than this, the files are checked for bad lines. */
 const CHECK_FILES_AFTER_MS = 100;
+/** Selects a {@linkcode ReloadStatus}. $1 is the time just before the signal. */
 const LOADED = `select pg_catalog.pg_conf_load_time() > $1::pg_catalog.timestamptz as loaded, (${HBA_FAULT}) as fault`;
 
 /** Selects the lines that block a reload. A value that cannot be applied, or needs a restart, blocks nothing else. */
@@ -53,7 +54,8 @@ export async function reloadAndConfirm(
 
   // Signal even if this query fails, because the new files may be what releases the lock that it waits for.
   const [before] = await connections.run<{ now: string }>("control", NOW, [], timeoutMs).finally(signalReload);
-  const { now: since } = present(before, "answer");
+  // The load time is compared by the server's clock, and the wait is measured by the agent's.
+  const since = present(before, "answer").now;
   const signaledAtMs = CLOCK.nowMs();
 
   // Fast path. The postmaster handles a signal before it accepts a later connection. So once it has answered a ping, it
@@ -69,6 +71,7 @@ export async function reloadAndConfirm(
     if (status?.loaded) return status;
     if (CLOCK.nowMs() - signaledAtMs < CHECK_FILES_AFTER_MS) return null;
 
+    // The postmaster has probably rejected the files. Disable the offending lines, and let the next poll check again.
     const badLines = await run<BadLine>(BAD_LINES);
     await files.disableBadLines(badLines);
     if (badLines.length > 0) signalReload();

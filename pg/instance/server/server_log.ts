@@ -35,12 +35,13 @@ export class ServerLog {
    */
   rotate(): Promise<boolean> {
     return this.#rotating.run(async () => {
-      for (const format of ["json", "csv"]) await this.#rotateOnce(this.path.replace(/log$/, format));
-      return await this.#rotateOnce(this.path);
+      // Structured logs (server.json, server.csv) are rotated too, but the result is only about the plain log.
+      for (const format of ["json", "csv"]) await this.#rotateIfTooLarge(this.path.replace(/log$/, format));
+      return await this.#rotateIfTooLarge(this.path);
     });
   }
 
-  async #rotateOnce(path: string): Promise<boolean> {
+  async #rotateIfTooLarge(path: string): Promise<boolean> {
     const { maxBytes = MAX_LOG_BYTES, files = LOG_FILES } = this.#options.serverLog ?? {};
     if (!await pathExists(path) || (await Deno.stat(path)).size <= maxBytes) return false;
     try {
@@ -68,7 +69,7 @@ export class ServerLog {
     this.#markOffset = stat?.size ?? 0;
   }
 
-  /** The last lines since the mark, or those that `select` picks. */
+  /** The last lines logged since `markEnd()`, or those that `select` picks. A missing log reads as empty. */
   async tail(select = lastLines): Promise<string> {
     const bytes = await nullIfMissing(Deno.readFile(this.path));
     return select(new TextDecoder().decode(bytes?.subarray(this.#markOffset)));
@@ -84,6 +85,7 @@ async function archiveLog(path: string, files: number): Promise<void> {
     await removeIfExists(draft);
     await copyGrowing(path, draft);
     for (let number = files - 2; number >= 1; number--) {
+      // The higher numbers do not exist until the log has been rotated that often.
       await nullIfMissing(Deno.rename(`${path}.${number}`, `${path}.${number + 1}`));
     }
     await Deno.rename(draft, `${path}.1`);

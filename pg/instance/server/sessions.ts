@@ -4,6 +4,8 @@
  * Backends are always terminated with SIGTERM, never cancelled with SIGINT: a commit that is cancelled while it waits
  * for standbys reports success (R26).
  *
+ * Rule numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import { nullIf, pidsIn, readProcessStat, sendSignal } from "../../../base/mod.ts";
@@ -16,13 +18,14 @@ import { hasReacted } from "./ping.ts";
 import type { Processes } from "./postmaster.ts";
 import type { ServerLog } from "./server_log.ts";
 
-const TIMEOUT_MS = 5_000;
+const WALSENDER_TIMEOUT_MS = 5_000;
+/** Short, because a failover waits for the walreceiver to exit. */
+const RECEIVER_POLL_MS = 2;
 
 /** Children of the postmaster that pg_stat_activity does not list. */
 const UNLISTED_HELPERS = /^postgres: (?:.*: )?(?:logger|stats collector|archiver.*)\s*$/;
 /** The title of a backend that is outside any transaction, or only streams WAL. */
 const INACTIVE_TITLE = / (?:idle|streaming \S+)$/;
-const POLL_MS = 2;
 
 /**
  * A SQL condition on `pg_stat_activity`: whether the backend can run a client's statements. A walsender that is
@@ -36,17 +39,26 @@ export const WAITS_FOR_SESSIONS =
   "(wait_event_type = 'Lock' or wait_event ~ '^(RecoveryConflict|BufferPin|BufferCleanup)')";
 
 /**
- * The holders of the lock that replay waits for; `pg_blocking_pids()` does not know the startup process. For a snapshot
- * or a buffer, any session that has one may be the cause.
+ * Selects the sessions that replay waits for, which `pg_blocking_pids()` cannot do for the startup process. If it waits
+ * for a lock, they are the holders. If it waits for a snapshot or a buffer pin, any non-idle session may be the cause.
  */
 const REPLAY_BLOCKERS = `
-select pid from pg_catalog.pg_stat_activity,
-  (select pid as startup, wait_event_type = 'Lock' as is_lock from pg_catalog.pg_stat_activity
-    where backend_type = 'startup' and ${WAITS_FOR_SESSIONS}) as replay
-where pid <> pg_catalog.pg_backend_pid() and backend_type in ('client backend', 'walsender') and datid is not null
-  and case when not is_lock then state <> 'idle' else pid in (
-    select held.pid from pg_catalog.pg_locks held join pg_catalog.pg_locks wanted using (database, relation)
-    where wanted.pid = startup and not wanted.granted) end`;
+select pid
+  from pg_catalog.pg_stat_activity,
+       (select pid as startup, wait_event_type = 'Lock' as is_lock
+          from pg_catalog.pg_stat_activity
+         where backend_type = 'startup' and ${WAITS_FOR_SESSIONS}) as replay
+ where pid <> pg_catalog.pg_backend_pid()
+   and backend_type in ('client backend', 'walsender')
+   and datid is not null
+   and case
+         when not is_lock then state <> 'idle'
+         else pid in (
+           select held.pid
+             from pg_catalog.pg_locks held
+             join pg_catalog.pg_locks wanted using (database, relation)
+            where wanted.pid = startup and not wanted.granted)
+       end`;
 
 /** Terminates a running server's sessions and streams. */
 export class Sessions {
@@ -145,8 +157,8 @@ export class Sessions {
   }
 
   /**
-   * Terminates the walsenders of these application names, so that their standbys reconnect under the current sync rule
-   * (R18).
+   * Terminates the walsenders with these application names, and waits for their exit. One that still has the previous
+   * `synchronous_standby_names` could otherwise release a commit that the current standbys lack (R18).
    */
   async terminateWalSenders(names: readonly string[]): Promise<void> {
     // Never put pg_terminate_backend() in a WHERE: the planner may evaluate it first, for every row.
@@ -154,26 +166,28 @@ export class Sessions {
       "work",
       "select pid, application_name as name from pg_catalog.pg_stat_replication",
       [],
-      TIMEOUT_MS,
+      WALSENDER_TIMEOUT_MS,
     );
     const senders = rows.filter(({ name }) => names.includes(name));
     for (const { pid } of senders) sendSignal(pid, "SIGTERM");
-    if (await holdsWithin(TIMEOUT_MS, () => !senders.some(({ pid }) => this.processes.has(pid)))) return;
-    throw terminationTimeout(`Walsenders of ${names.join(", ")}`, TIMEOUT_MS);
+    if (await holdsWithin(WALSENDER_TIMEOUT_MS, () => !senders.some(({ pid }) => this.processes.has(pid)))) return;
+    throw terminationTimeout(`Walsenders of ${names.join(", ")}`, WALSENDER_TIMEOUT_MS);
   }
 
   /**
-   * Ends the stream of a standby whose files name no upstream, and resolves when its walreceiver has exited (R12, T13,
-   * T39). The server may start another one before it has read those files. That one can't log in: the password file is
-   * empty, and a walreceiver reads it only after it has set its title.
+   * Ends a standby's stream, and resolves when its walreceiver has exited and so can confirm no more commits (R12).
+   *
+   * The caller must have removed the upstream from the configuration and the password file. The server may start
+   * another walreceiver before it reloads, but none can escape: a walreceiver sets its title before it reads the
+   * password file, so it is either found here or unable to log in.
    */
   async stopReceiving({ timeoutMs }: Timeout): Promise<void> {
     await this.#signalReload(timeoutMs);
-    const hasExited = await holdsWithin(timeoutMs, () => !this.terminateReceiver(), POLL_MS);
+    const hasExited = await holdsWithin(timeoutMs, () => !this.terminateReceiver(), RECEIVER_POLL_MS);
     if (!hasExited) throw terminationTimeout("The walreceiver", timeoutMs);
   }
 
-  /** Sends SIGTERM to the walreceiver, and returns whether one was running. With an upstream, PostgreSQL starts another. */
+  /** Terminates the walreceiver, and returns whether one ran. PostgreSQL restarts it if an upstream is configured. */
   terminateReceiver(): boolean {
     const receivers = auxiliaryProcesses(listTitles(this.#dataDir), "walreceiver");
     for (const { pid } of receivers) sendSignal(pid, "SIGTERM");
@@ -181,6 +195,7 @@ export class Sessions {
   }
 }
 
+/** A client's title can resemble a helper's through its role or database name, but also contains an address. */
 function isUnlistedHelper(title: string): boolean {
   return UNLISTED_HELPERS.test(title) && !CLIENT_ADDRESS.test(title);
 }

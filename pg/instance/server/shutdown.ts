@@ -2,7 +2,15 @@
  * Stops a server, escalating until no process is left (R23).
  *
  * A fast shutdown waits for things outside pgraft's control: `archive_command`, replication clients and stuck backends.
- * That wait is downtime, so the caller can limit each of them. Only the postmaster ever gets SIGINT (R26).
+ * That wait is downtime, so the caller can limit each of them. Only the postmaster ever gets SIGINT: in a backend, it
+ * would cancel the wait for standbys and report an unreplicated commit as successful (R26).
+ *
+ *     1. Signal the postmaster, and terminate logical walsenders.
+ *     2. After `blockersTimeoutMs`, terminate external walsenders. If blockers remain, start over in immediate mode.
+ *     3. Kill the archiver, if it was suspended.
+ *     4. After `timeoutMs`, kill whatever is left.
+ *
+ * Rule numbers refer to docs/internals/rules.md.
  *
  * @module
  */
@@ -71,6 +79,7 @@ export async function shutDownServer(
   }
   const postmasterHasExited = (): boolean => !processes.has(postmaster.pid);
 
+  // The archiver is suspended first and killed only at the end, so that its death cannot disturb the shutdown.
   let suspendedArchiver = mode === "fast" && skipsArchiver ? suspendArchiver(data) : null;
   sendSignal(postmaster.pid, mode === "fast" ? "SIGINT" : "SIGQUIT");
   terminate(sendersToTerminate);
@@ -114,8 +123,11 @@ function listBlockers(data: DataDir): string[] {
 
 /** Whether a shutdown waits for this process although it is neither an auxiliary process nor a member's walsender. */
 function isBlocker({ options }: DataDir, title: string): boolean {
-  if (!title.startsWith("postgres: ") || title.includes(` walsender ${options.replicationUser}_`)) return false;
-  return CLIENT_ADDRESS.test(title) || !SHUTDOWN_PROCESS.test(title);
+  const isServerChild = title.startsWith("postgres: ");
+  const servesMember = title.includes(` walsender ${options.replicationUser}_`);
+  // A client's role may be named like an auxiliary process, but only a client's title contains an address.
+  const isAuxiliary = SHUTDOWN_PROCESS.test(title) && !CLIENT_ADDRESS.test(title);
+  return isServerChild && !servesMember && !isAuxiliary;
 }
 
 function pidsTitled({ path, options }: DataDir, kind: string): number[] {
@@ -129,6 +141,7 @@ async function terminateExternalSenders(data: DataDir): Promise<void> {
     data.options.log("warning", "The shutdown no longer waits for a replication client", { client: titleOf(pid) });
   }
 
+  // A timeout is not an error here, because the caller checks which processes remain.
   await holdsWithin(SENDER_END_MS, () => {
     const pids = list();
     for (const pid of pids) sendSignal(pid, "SIGTERM");
@@ -138,7 +151,7 @@ async function terminateExternalSenders(data: DataDir): Promise<void> {
 
 /** Keeps PostgreSQL's archiver from starting another command. Returns its process; null if there is none. */
 function suspendArchiver(data: DataDir): number | null {
-  // A client's title has its address, and its role may be named "archiver".
+  // A client's role may be named "archiver" too, but its title contains "host(port)" or "[local]".
   const pid = pidsTitled(data, "archiver").find((candidate) => !/[([]/.test(titleOf(candidate))) ?? null;
   if (pid !== null) sendSignal(pid, "SIGSTOP");
   return pid;
@@ -147,11 +160,14 @@ function suspendArchiver(data: DataDir): number | null {
 /** Kills a suspended archiver once the shutdown checkpoint is written and sent. The postmaster would wait for it. */
 async function killSuspendedArchiver(data: DataDir, pid: number, timeoutMs: number): Promise<void> {
   await holdsWithin(timeoutMs, async () => {
+    // If pg_control is unreadable, the exit of the checkpointer ends the wait. A timeout also leads to the kill.
     const control = await data.control().catch(nullIfSystemError);
-    const isDown = control?.controlState.startsWith("shut down");
-    const hasCrashed = pidsTitled(data, "checkpointer").length === 0;
-    return (isDown || hasCrashed) && pidsTitled(data, "walsender").length === 0;
+    const isCheckpointWritten = control?.controlState.startsWith("shut down");
+    const checkpointerHasExited = pidsTitled(data, "checkpointer").length === 0;
+    return (isCheckpointWritten || checkpointerHasExited) && pidsTitled(data, "walsender").length === 0;
   }, ARCHIVER_POLL_MS);
+
+  // Give a running `archive_command` a moment to finish.
   const isCommand = (other: number): boolean => other !== pid && readProcessStat(other)?.session === pid;
   await holdsWithin(COMMAND_GRACE_MS, () => !pidsIn(data.path).some(isCommand), ARCHIVER_POLL_MS);
   // The archiver leads the process group of its command.

@@ -1,5 +1,5 @@
 /**
- * Maintains the physical replication slots with which a server retains WAL for the other members (R41).
+ * Maintains the physical replication slots with which a server retains WAL for the other members.
  *
  * @module
  */
@@ -13,6 +13,20 @@ const TIMEOUT_MS = 5_000;
 export const SLOT_PREFIX = "pgraft_";
 /** The slot that retains WAL until it is archived. The archiver manages it. */
 export const ARCHIVE_SLOT = "pgraft_archive";
+
+/**
+ * $1 is a JSON object that maps slot names (`key`) to LSNs (`value`). Moving a slot backwards is an error, hence the
+ * outer condition. `offset 0` keeps the planner from merging the subquery into the outer query.
+ */
+const ADVANCE_SLOTS = `
+  select pg_catalog.pg_replication_slot_advance(slot_name, lsn)
+    from (select slot_name, restart_lsn, least(value::pg_catalog.pg_lsn, redo_lsn) as lsn
+            from pg_catalog.pg_replication_slots,
+                 pg_catalog.pg_control_checkpoint(),
+                 pg_catalog.json_each_text($1::pg_catalog.text::pg_catalog.json)
+           where slot_name = key and slot_type = 'physical' and not active and wal_status <> 'lost'
+          offset 0) as slots
+   where restart_lsn < lsn`;
 
 interface Slot {
   readonly name: string;
@@ -28,7 +42,7 @@ export class ReplicationSlots {
 
   /**
    * Creates missing slots, and recreates those that are invalidated or whose name a temporary or logical slot has taken
-   * (T23). A new slot keeps WAL from the last checkpoint on (R41). Drops pgraft's unwanted slots and terminates their
+   * over. A new slot keeps WAL from the last checkpoint on. Drops pgraft's unwanted slots and terminates their
    * walsenders.
    */
   async setSlots(wanted: readonly string[]): Promise<void> {
@@ -46,16 +60,12 @@ export class ReplicationSlots {
 
   /**
    * Advances inactive slots to their members' positions, which releases WAL. No slot moves past this server's last
-   * checkpoint, because a member that is later rewound to this server needs the WAL from there (R41).
+   * checkpoint, because a member that is later rewound to this server needs the WAL from there.
    */
   async advanceSlots(positions: ReadonlyMap<string, Lsn>): Promise<void> {
     const lsns = [...positions].map(([name, lsn]) => [name, formatLsn(lsn)]);
     await this.#run(
-      `select pg_catalog.pg_replication_slot_advance(slot_name, lsn) from (
-       select slot_name, restart_lsn, least(value::pg_catalog.pg_lsn, redo_lsn) as lsn
-       from pg_catalog.pg_replication_slots, pg_catalog.pg_control_checkpoint(), pg_catalog.json_each_text($1::pg_catalog.text::pg_catalog.json)
-       where slot_name = key and slot_type = 'physical' and not active and wal_status <> 'lost' offset 0) as slots
-     where restart_lsn < lsn`,
+      ADVANCE_SLOTS,
       JSON.stringify(Object.fromEntries(lsns)),
     );
   }
@@ -71,9 +81,12 @@ export class ReplicationSlots {
       }
 
       await this.#run(
-        "select pg_catalog.pg_drop_replication_slot(slot_name) from pg_catalog.pg_replication_slots where slot_name = $1 and not active",
+        `select pg_catalog.pg_drop_replication_slot(slot_name)
+           from pg_catalog.pg_replication_slots
+          where slot_name = $1 and not active`,
         name,
       );
+      // The statement skips a slot that has become active again, so the next poll verifies the result.
       return false;
     });
     if (isDropped) return;

@@ -1,6 +1,8 @@
 /**
  * Reports the state and health of a running server. It only gathers evidence; pg/policy decides what to do about it.
  *
+ * Rule numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import { nullIfSystemError } from "../../../base/mod.ts";
@@ -20,6 +22,7 @@ import { type ProbeResult, probeWrite } from "./write_probe.ts";
 
 /** The interval between two writes to each disk of a primary. */
 const DISK_PROBE_INTERVAL_MS = 1000;
+/** SQLSTATE disk_full. */
 const DISK_FULL = "53100";
 /** Selects the first error in pg_hba.conf. A hostssl rule without TLS is ignored, because it merely never matches. */
 export const HBA_FAULT = `
@@ -34,7 +37,7 @@ export interface SystemError {
   readonly mayNeedRestart?: true;
 }
 
-/** Observes a running server, with or without a query. Its only write is the probe's commit. */
+/** Observes a running server, with or without a query. It writes only to probe the WAL and the disks. */
 export class Status {
   #disksSyncedAtMs = -Infinity;
 
@@ -91,6 +94,7 @@ export class Status {
    * such as too many connections or failed authentication, are not system errors. The login updates `loginRefusal`.
    */
   async findSystemError(limit: Timeout): Promise<SystemError | null> {
+    // A disk that hangs gives no error here. `probe()` detects that.
     const diskFault = (await settleWithin(limit.timeoutMs, this.data.probeDisks()))?.value;
     if (diskFault) return { reason: "system_error", detail: diskFault };
     if (await this.processes.ping(limit.timeoutMs) === "cannot_fork") {
@@ -126,9 +130,10 @@ export class Status {
       return { kind: "gone", why: `No postmaster runs in "${path}"` };
     }
 
-    // Retry once: `endSessions` also terminates connections that are being opened.
+    // Retry once, because the agent itself may have ended the new connection in `Sessions.endSessions()`.
     const write = firstWrite.kind === "refused" ? await probeWrite(this.connections, timeoutMs) : firstWrite;
     const limit = `${Math.round(timeoutMs)} ms`;
+    // Any hang overrides a successful commit, which uses an existing backend and touches only the disk of the WAL.
     if (write.kind === "hung") return write;
     if (!isSynced) return { kind: "hung", why: `A disk of "${path}" has not synced a write for ${limit}` };
     if (ping === "silent") {
@@ -137,7 +142,7 @@ export class Status {
     return write;
   }
 
-  /** Returns false if a disk hangs. A recent success is reused. */
+  /** Returns false if a disk hangs. A recent success is reused. Disk errors are left to `findSystemError()`. */
   async #syncDisks(timeoutMs: number): Promise<boolean> {
     if (CLOCK.nowMs() - this.#disksSyncedAtMs < DISK_PROBE_INTERVAL_MS) return true;
     if (!await settleWithin(timeoutMs, this.data.probeDisks())) return false;

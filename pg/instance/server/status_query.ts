@@ -22,13 +22,13 @@ function jsonObject(fields: JsonFields): string {
 }
 
 /** A subquery for an array with one item per row. Without rows, the array is empty instead of NULL. */
-function jsonArray(item: string, rows: string): string {
-  return `(select coalesce(pg_catalog.json_agg(${item}), '[]') from ${rows})`;
+function jsonArray(item: string, fromClause: string): string {
+  return `(select coalesce(pg_catalog.json_agg(${item}), '[]') from ${fromClause})`;
 }
 
 /** A subquery for an object with one entry per row. */
-function jsonMap(key: string, value: string, rows: string): string {
-  return `(select coalesce(pg_catalog.json_object_agg(${key}, ${value}), '{}') from ${rows})`;
+function jsonMap(key: string, value: string, fromClause: string): string {
+  return `(select coalesce(pg_catalog.json_object_agg(${key}, ${value}), '{}') from ${fromClause})`;
 }
 
 const IN_RECOVERY = "pg_catalog.pg_is_in_recovery()";
@@ -55,6 +55,7 @@ const WAL_FIELDS: JsonFields = {
 const RECEIVER = jsonObject({
   pid: "pid",
   status: "status",
+  // Until the first message arrives, both times are the start of the walreceiver.
   lastMessageAt: "nullif(last_msg_receipt_time, last_msg_send_time)::pg_catalog.text",
   heardAgoMs: "1000 * extract(epoch from pg_catalog.clock_timestamp() - last_msg_receipt_time)",
   receivedTli: "received_tli",
@@ -83,6 +84,7 @@ const REPLICATION_FIELDS: JsonFields = {
     `pg_catalog.pg_authid
       where rolcanlogin and (rolname = ${MEMBER_GROUP} or rolname ~ ('^' || ${MEMBER_GROUP} || '_[0-9]+$'))`,
   ),
+  // With any other `synchronous_commit`, a subscription confirms rows before a standby has flushed them.
   unsafeSubscriptions: jsonArray(
     `${SUBSCRIPTION} order by subname`,
     "pg_catalog.pg_subscription where subenabled and subsynccommit !~* '^(on|true|yes|1|remote_apply)$'",
@@ -113,13 +115,16 @@ const FAILOVER_SLOT_FIELDS: JsonFields = {
 };
 
 const MEMBER_ROLE = memberRoleSql(MEMBER_GROUP);
+/** A session of a member, or of a role that impersonates one. Only a primary can revoke the latter's privilege. */
+const IS_REPLICATION_USER = `${MEMBER_ROLE} is not null
+  or (not ${IN_RECOVERY} and ${revocableImpersonatorSql(MEMBER_GROUP)})`;
 
 /** Aggregates over `pg_stat_activity`. They are nested in one object, so that the view is scanned only once. */
 const ACTIVITY = jsonObject({
   sessions: `pg_catalog.count(*) filter (where ${IS_SESSION} and pid <> pg_catalog.pg_backend_pid()
     and pid <> all (pg_catalog.string_to_array(${AGENT_PIDS}, ',')::int[]))`,
   replicationUsers: `coalesce(pg_catalog.json_agg(distinct coalesce(${MEMBER_ROLE}, usename)) filter (
-    where ${MEMBER_ROLE} is not null or (not ${IN_RECOVERY} and ${revocableImpersonatorSql(MEMBER_GROUP)})), '[]')`,
+    where ${IS_REPLICATION_USER}), '[]')`,
   syncWaiters: "pg_catalog.count(*) filter (where wait_event = 'SyncRep')",
   startupPid: "pg_catalog.max(pid) filter (where backend_type = 'startup')",
   slotSyncPid: "pg_catalog.max(pid) filter (where backend_type = 'slotsync worker')",
@@ -146,7 +151,10 @@ const COMMON_FIELDS: JsonFields = {
 const STATUS = jsonObject(COMMON_FIELDS);
 const STATUS_WITH_FAILOVER_SLOTS = jsonObject({ ...FAILOVER_SLOT_FIELDS, ...COMMON_FIELDS });
 
-/** The status query for a major version. Its only column, `view`, is the JSON as text. */
+/**
+ * The status query for a major version. Its only column, `view`, is the JSON as text. Its parameters are the PIDs of
+ * the agent's own sessions, the names of the settings to read, and the name of the members' group role.
+ */
 export function observeSql(major: number): string {
   const status = major >= SLOT_SYNC_MAJOR ? STATUS_WITH_FAILOVER_SLOTS : STATUS;
   return `select ${status}::pg_catalog.text as view`;

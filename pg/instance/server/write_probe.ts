@@ -1,5 +1,5 @@
 /**
- * The commit with which the agent tests that its primary accepts writes (R9). It emits a logical message, so it needs
+ * The commit with which the agent tests that its primary accepts writes. It emits a logical message, so it needs
  * no table.
  *
  * @module
@@ -10,8 +10,8 @@ import { CLOCK } from "../host/polling.ts";
 import type { Connections } from "./connection.ts";
 
 /**
- * The probe commits locally, whatever the role's or database's default is. It skips the write on a standby, which would
- * log each error.
+ * The "probe" connection sets `synchronous_commit = local`, so a dead standby cannot make the primary look hung. On a
+ * standby the statement returns null instead of failing, which would log an error for each probe.
  */
 const LOCAL_COMMIT = `
 select case when not pg_catalog.pg_is_in_recovery()

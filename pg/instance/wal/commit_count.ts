@@ -1,13 +1,13 @@
 /**
- * Counts the users' commits in a range of WAL, so that the operator learns what a rewind or a clone discards (R29).
+ * Counts the users' commits in a range of WAL, so that the operator learns what a rewind or a clone discards.
  *
  * @module
  */
 import type { Lsn } from "../../../base/mod.ts";
 import { WalReader, type WalRecord } from "./reader.ts";
 
-/** A report must not hold up a rejoin, so more WAL than this is not counted. */
-const MAX_COUNTED_BYTES = 2 ** 34;
+/** The count is only informational, so this limit keeps it from delaying the node's return to the cluster. */
+const MAX_COUNTED_BYTES = 16 * 1024 ** 3;
 /** RM_XACT_ID and XLOG_XACT_OPMASK. */
 const TRANSACTION = { manager: 1, operationMask: 0x70 };
 /** `COMMIT` and `COMMIT PREPARED`. */
@@ -22,9 +22,13 @@ export interface WalCount {
   commits: number;
 }
 
-/** Counts from the start of a record to the end of WAL. Returns null if no record is readable there, or too many are. */
+/**
+ * Counts from `fromLsn`, which must be the start of a record, to the end of WAL. Returns null if the count is unknown,
+ * because no record is readable there or the WAL exceeds the limit.
+ */
 export async function countCommits(dataDir: string, segmentBytes: number, fromLsn: Lsn): Promise<WalCount | null> {
   const count = { bytes: 0, commits: 0 };
+  // The agent's open transactions. Its marker message always precedes the commit record.
   const agentXids = new Set<number>();
   const reader = new WalReader(dataDir, segmentBytes, fromLsn, (record) => {
     count.bytes += record.bytes;

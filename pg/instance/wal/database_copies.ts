@@ -19,6 +19,7 @@ const COPY = { operation: 0, newFromEnd: 16, sourceFromEnd: 8 };
 /** XLOG_DBASE_DROP, which was renumbered in PostgreSQL 15. */
 const DROP = { operation: 0x20, operationBefore15: 0x10, databaseAt: 26 };
 
+/** Reads an OID from a record's first bytes, which `WalReader` always places at the start of their buffer. */
 function oidAt(head: Uint8Array, offset: number): number {
   return new DataView(head.buffer).getUint32(offset, true);
 }
@@ -53,19 +54,33 @@ export async function findDamagedDatabase(wal: WalOfCopy, signal: AbortSignal | 
   const templates = new Set<number>();
   let damage: string | null = null;
   const reader = new WalReader(wal.source, wal.segmentBytes, wal.startLsn, (record) => {
-    const { manager, operation, head } = record;
-    if (manager === DATABASE_MANAGER && operation === COPY.operation) {
-      const source = oidAt(head, head.length - COPY.sourceFromEnd);
-      templates.add(source);
-      const isMove = source === oidAt(head, head.length - COPY.newFromEnd);
-      if (!isMove) return;
-      damage ??= `The database with the OID ${source} has moved to another tablespace meanwhile`;
-    } else if (templates.size > 0) {
-      const changed = changedDatabase(record, wal.major);
-      if (changed === null || !templates.has(changed)) return;
-      damage ??= `The database with the OID ${changed} was used as a template, and then changed or dropped`;
-    }
+    damage ??= inspectRecord(record, templates, wal.major);
   });
-  while (damage === null && !await reader.read(READ_BYTES)) signal?.throwIfAborted();
+  while (damage === null) {
+    const reachedEnd = await reader.read(READ_BYTES);
+    if (reachedEnd) break;
+    signal?.throwIfAborted();
+  }
   return damage;
+}
+
+/**
+ * Describes the corruption that a record reveals; null if none. `templates` holds the OIDs of the databases that
+ * earlier records have copied, and this function adds to it.
+ */
+function inspectRecord(record: WalRecord, templates: Set<number>, major: number): string | null {
+  const { manager, operation, head } = record;
+  if (manager === DATABASE_MANAGER && operation === COPY.operation) {
+    const source = oidAt(head, head.length - COPY.sourceFromEnd);
+    templates.add(source);
+    // A tablespace move is logged as a copy that keeps the database's OID.
+    const isMove = source === oidAt(head, head.length - COPY.newFromEnd);
+    return isMove ? `The database with the OID ${source} has moved to another tablespace meanwhile` : null;
+  }
+
+  // Most WAL contains no copy, and then no other record needs decoding.
+  if (templates.size === 0) return null;
+  const changed = changedDatabase(record, major);
+  if (changed === null || !templates.has(changed)) return null;
+  return `The database with the OID ${changed} was used as a template, and then changed or dropped`;
 }

@@ -2,10 +2,14 @@
  * The names of the files in `pg_wal`. A segment's name consists of three numbers of eight hexadecimal digits: the
  * timeline, the upper 32 bits of its LSNs, and its index within that 4 GB range.
  *
+ * For example, with 16 MB segments, LSN 1/2A000028 on timeline 5 is in the file 00000005 00000001 0000002A.
+ *
  * @module
  */
 import { join } from "node:path";
 import { hex, type Lsn } from "../../../base/mod.ts";
+
+const RANGE_BYTES = 2 ** 32;
 
 export const SEGMENT_FILE_NAME = /^[0-9A-F]{24}$/;
 export const HISTORY_FILE_NAME = /^[0-9A-F]{8}\.history$/;
@@ -17,14 +21,16 @@ export function segmentOf(lsn: Lsn, segmentBytes: number): number {
 
 /** Returns PostgreSQL's file name of a WAL segment. */
 export function walSegmentName(timeline: number, segment: number, segmentBytes: number): string {
-  const segmentsPerRange = 2 ** 32 / segmentBytes;
+  const segmentsPerRange = RANGE_BYTES / segmentBytes;
   const range = Math.floor(segment / segmentsPerRange);
   return `${hex(timeline, 8)}${hex(range, 8)}${hex(segment % segmentsPerRange, 8)}`;
 }
 
 /** The number of a WAL segment, from the name of its file. */
 export function segmentOfName(name: string, segmentBytes: number): number {
-  return parseInt(name.slice(8, 16), 16) * (2 ** 32 / segmentBytes) + parseInt(name.slice(16, 24), 16);
+  const range = parseInt(name.slice(8, 16), 16);
+  const index = parseInt(name.slice(16, 24), 16);
+  return range * (RANGE_BYTES / segmentBytes) + index;
 }
 
 /** The timeline of a segment or history file, from its name. */

@@ -1,6 +1,7 @@
 /**
  * Reads and writes the timeline history files in `pg_wal`. A real one lists where each ancestor timeline ended. A
- * "filler" lists nothing, and only makes PostgreSQL skip that timeline number at a promotion (R17).
+ * "filler" lists nothing, and only makes PostgreSQL skip that timeline number at a promotion. That lets the cluster
+ * give each primary a timeline number that no other has used.
  *
  * @module
  */
@@ -13,6 +14,7 @@ export const FILLER_TEXT = "# Filler of pgraft: no server ever wrote this timeli
 
 /** The history files of a directory. */
 export interface HistoryFiles {
+  /** All timelines with a history file, real or filler. */
   readonly timelines: ReadonlySet<number>;
   /** The newest timeline with a real history file; 0 for none. */
   readonly newestReal: number;
@@ -47,11 +49,15 @@ export async function listHistory(dataDir: string): Promise<HistoryFiles> {
 
 /** Where a timeline branched off, from its history file's last line; null when this directory does not know. */
 export async function readFork(dataDir: string, timeline: number): Promise<TimelineFork | null> {
-  const text = await readTextFileIfExists(historyPath(dataDir, timeline)) ?? "";
-  const line = text.split("\n").findLast((entry) => /^\s*\d/.test(entry)) ?? "";
-  const [, parent, lsn = ""] = /^\s*(\d+)\s+([0-9A-Fa-f]+\/[0-9A-Fa-f]+)/.exec(line) ?? [];
-  const switchLsn = parseLsn(lsn);
-  return switchLsn === null ? null : { parent: Number(parent), switchLsn };
+  const text = await readTextFileIfExists(historyPath(dataDir, timeline));
+  // Each entry has the form "<parent timeline> <switch LSN> <reason>". A filler has none.
+  const lastEntry = text?.split("\n").findLast((line) => /^\s*\d/.test(line));
+  if (lastEntry === undefined) return null;
+
+  const fields = /^\s*(?<parent>\d+)\s+(?<lsn>[0-9A-Fa-f]+\/[0-9A-Fa-f]+)/.exec(lastEntry)?.groups;
+  if (!fields?.lsn) return null;
+  const switchLsn = parseLsn(fields.lsn);
+  return switchLsn === null ? null : { parent: Number(fields.parent), switchLsn };
 }
 
 /**

@@ -1,8 +1,14 @@
 /**
- * Reads the records in `pg_wal` as PostgreSQL's recovery would, so that the end of WAL is known without a query (R37).
+ * Reads the records in `pg_wal` as PostgreSQL's recovery would, so that the end of WAL is known without a query.
  *
  * WAL has no end marker, and recycled segments contain old data. Valid WAL therefore ends at the first page with a
  * wrong address, or the first record with a wrong checksum or a wrong link to its predecessor.
+ *
+ * A record may span pages, and the next page's header then says how many of its bytes remain. After the first page:
+ *
+ *     | page header | record A | record B ... | page header | ... rest of B | record C |
+ *                   ^          ^              ^
+ *         #previousLsn         #endLsn        #nextLsn
  *
  * @module
  */
@@ -68,6 +74,7 @@ export class WalReader {
   readonly #head: Uint8Array;
   readonly #headView: DataView;
 
+  /** `visit` is called for each valid record, in order, and sees at most its first `headBytes` bytes. */
   constructor(
     private readonly source: WalSource,
     private readonly segmentBytes: number,
@@ -110,7 +117,7 @@ export class WalReader {
     if (typeof this.source !== "string") return (await this.source(segment))?.subarray(offset) ?? null;
 
     const suffix = walSegmentName(0, segment, this.segmentBytes).slice(8);
-    // A new timeline's first file begins with a copy of the old one's, so the newest has the current history (T46).
+    // A new timeline's first file begins with a copy of the old one's, so the newest has the current history.
     const name = names.findLast((candidate) => candidate.endsWith(suffix));
     if (name === undefined) return null;
 
@@ -127,30 +134,29 @@ export class WalReader {
     const bytes = await this.#readBytes(names, startLsn, size);
     if (bytes === null) return false;
     const view = new DataView(bytes.buffer, bytes.byteOffset);
+    // Each scan advances `#nextLsn` to the next page, or to the next segment after a switch record.
     for (let offset = 0; offset + PAGE_BYTES <= bytes.length; offset = this.#nextLsn - startLsn) {
       if (!this.#scanPage(view, offset, startLsn + offset)) return false;
     }
+    // A truncated file without one whole page ends the WAL.
     return bytes.length >= PAGE_BYTES;
   }
 
-  /** Consumes a page from `#nextLsn` on. Returns false where valid WAL ends. */
+  /** Consumes the page at offset `page` of `view`, from `#nextLsn` on. Returns false where valid WAL ends. */
   #scanPage(view: DataView, page: number, pageLsn: Lsn): boolean {
     // A recycled file has the pages of an earlier position.
     if (lsnAt(view, page + PAGE_OFFSETS.address) !== pageLsn) return false;
     let offset = this.#nextLsn - pageLsn;
     if (offset === 0) {
-      const flags = view.getUint16(page + PAGE_OFFSETS.flags, true);
-      // After a crash, PostgreSQL abandons a partly written record and continues on this page.
-      if (flags & PAGE_FLAGS.overwritesRecord) this.#remainingBytes = 0;
-      const continuedBytes = flags & PAGE_FLAGS.continues
-        ? view.getUint32(page + PAGE_OFFSETS.continuedBytes, true)
-        : 0;
-      if (continuedBytes !== this.#remainingBytes) return false;
-      offset = flags & PAGE_FLAGS.longHeader ? PAGE_HEADER_BYTES.long : PAGE_HEADER_BYTES.short;
+      const headerBytes = this.#consumePageHeader(view, page);
+      if (headerBytes === null) return false;
+      offset = headerBytes;
     }
+
     this.#nextLsn = pageLsn + PAGE_BYTES;
     while (offset < PAGE_BYTES) {
       if (this.#remainingBytes === 0) {
+        // A record starts with its total length, which alignment keeps on one page. Unwritten space reads as 0.
         this.#remainingBytes = view.getUint32(page + offset, true);
         if (this.#remainingBytes < RECORD_HEADER_BYTES) return false;
         this.#recordLsn = pageLsn + offset;
@@ -160,6 +166,7 @@ export class WalReader {
 
       const count = Math.min(this.#remainingBytes, PAGE_BYTES - offset);
       this.#consume(view, page + offset, count);
+      // The record continues on the next page.
       if (this.#remainingBytes > 0) return true;
       offset += (count + ALIGNMENT_MASK) & ~ALIGNMENT_MASK;
       if (!this.#finishRecord(pageLsn + offset)) return false;
@@ -170,6 +177,16 @@ export class WalReader {
       }
     }
     return true;
+  }
+
+  /** Returns the size of a page's header, or null if the page does not continue where the previous one ended. */
+  #consumePageHeader(view: DataView, page: number): number | null {
+    const flags = view.getUint16(page + PAGE_OFFSETS.flags, true);
+    // After a crash, PostgreSQL abandons a partly written record and continues on this page.
+    if (flags & PAGE_FLAGS.overwritesRecord) this.#remainingBytes = 0;
+    const continuedBytes = flags & PAGE_FLAGS.continues ? view.getUint32(page + PAGE_OFFSETS.continuedBytes, true) : 0;
+    if (continuedBytes !== this.#remainingBytes) return null;
+    return flags & PAGE_FLAGS.longHeader ? PAGE_HEADER_BYTES.long : PAGE_HEADER_BYTES.short;
   }
 
   /** Adds bytes to the current record. The checksum covers the body first, so the header is skipped here. */
@@ -188,15 +205,15 @@ export class WalReader {
     const head = this.#headView;
     const crc = extendCrc32c(this.#crc, head, 0, RECORD_OFFSETS.crc);
     const previousLsn = lsnAt(head, RECORD_OFFSETS.previous);
+    // The first record's predecessor is unknown, so its link only has to point backwards.
     const isLinked = this.#previousLsn === null ? previousLsn < this.#recordLsn : previousLsn === this.#previousLsn;
     if (crc !== head.getUint32(RECORD_OFFSETS.crc, true) || !isLinked) return false;
 
     const manager = head.getUint8(RECORD_OFFSETS.manager);
     const operation = head.getUint8(RECORD_OFFSETS.info) & OPERATION_MASK;
     this.#previousLsn = this.#recordLsn;
-    this.#endLsn = manager === SWITCH.manager && operation === SWITCH.operation
-      ? Math.ceil(endLsn / this.segmentBytes) * this.segmentBytes
-      : endLsn;
+    const isSwitch = manager === SWITCH.manager && operation === SWITCH.operation;
+    this.#endLsn = isSwitch ? Math.ceil(endLsn / this.segmentBytes) * this.segmentBytes : endLsn;
     this.visit?.({
       previousLsn,
       endLsn: this.#endLsn,
@@ -210,10 +227,11 @@ export class WalReader {
   }
 }
 
-/** The valid record that starts at an LSN; null if there is none. */
+/** The valid record that starts at an LSN; null if there is none. Later records may have overwritten its `head`. */
 export async function recordAt(dataDir: string, segmentBytes: number, lsn: Lsn): Promise<WalRecord | null> {
   const records: WalRecord[] = [];
   const reader = new WalReader(dataDir, segmentBytes, lsn, (record) => records.push(record));
+  // The record's length is unknown, so start with the smallest possible read.
   for (let size = 1; records.length === 0; size *= 16) {
     if (await reader.read(size)) break;
   }

@@ -4,6 +4,11 @@
  * The cluster assigns each promotion its timeline number, whereas PostgreSQL picks the first number without a history
  * file. pgraft steers that choice with "fillers": placeholder history files for the numbers to skip (R17).
  *
+ * For example, to promote from timeline 5 to 9, it writes fillers for 6, 7 and 8. A timeline's fork is the LSN at which
+ * it branches off from its parent.
+ *
+ * Rule numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import {
@@ -43,7 +48,7 @@ import { hasPageBefore, hasRecordAfter, recordAt, WalReader } from "./reader.ts"
 /** How far a timeline may jump ahead. Each skipped number needs a filler file. */
 const MAX_FILLERS = 10_000;
 /** One call reads this much at most, so that a long backlog does not delay the agent's reports. */
-const MAX_READ_BYTES = 8 << 20;
+const MAX_READ_BYTES = 8 * 1024 * 1024;
 
 /** The end of the valid records in `pg_wal`. */
 export interface FoundWalEnd {
@@ -106,9 +111,11 @@ export class Wal {
       );
     }
 
+    // Fillers left by an earlier promotion that never happened would make PostgreSQL skip the target.
     for (const timeline of files.unusedFillers) {
       if (timeline >= target) await destroyPath(historyPath(this.data.path, timeline), { kind: "no_records" });
     }
+    // Timeline 1 never has a history file.
     const missing = [...numbersBetween(2, target)].filter((timeline) => !files.timelines.has(timeline));
     // Write them concurrently, because this adds to the downtime. A filler truncated by a crash is still a comment.
     await Promise.all(missing.map((timeline) => writeFiller(historyPath(this.data.path, timeline))));
@@ -139,7 +146,9 @@ export class Wal {
     const { path } = this.data;
     const history = historyFileName(timeline);
     const names = await listWalFiles(path, new RegExp(`^${history.slice(0, 8)}(?:\\.history|[0-9A-F]{16})$`));
-    if (names.length === 0 || await this.newestTimeline() > timeline) return false;
+    if (names.length === 0) return false;
+    // A later timeline may descend from this one.
+    if (await this.newestTimeline() > timeline) return false;
 
     const fork = await this.history(timeline);
     // A filler says that another promotion has skipped this number.
@@ -166,12 +175,16 @@ export class Wal {
     if (!control || !name) return;
 
     const timeline = timelineOfName(name);
+    // Once recovery has entered the timeline, the data files depend on its WAL.
     if (reachedTimeline(control) >= timeline) return;
+
     // The newest segment must be the one with the fork, and must also exist on an older timeline.
     const { segmentBytes } = control;
     const fork = await this.history(timeline);
     const older = names.findLast((candidate) => candidate.endsWith(name.slice(8)));
-    if (!fork || !older || segmentOfName(name, segmentBytes) !== segmentOf(fork.switchLsn, segmentBytes)) return;
+    if (!fork || !older) return;
+    const containsFork = segmentOfName(name, segmentBytes) === segmentOf(fork.switchLsn, segmentBytes);
+    if (!containsFork) return;
 
     // It is redundant only if it has no record after the fork, and the older file reaches the fork.
     if (await recordAt(path, segmentBytes, fork.switchLsn)) return;
@@ -225,13 +238,16 @@ export class Wal {
     // Start no earlier than the last restartpoint. A standby that cannot be queried keeps replaying and recycles older
     // WAL, whose absence would look like the end.
     const redoLsn = backupLabelStartLsn(label) ?? control.redoLsn;
-    const startLsn = Math.max(replayLsn ?? 0, redoLsn);
+    const startLsn = replayLsn === null ? redoLsn : Math.max(replayLsn, redoLsn);
 
     const previous = this.#search;
     let reader: WalReader | null = null;
     if (previous?.run === run && previous.reader.endLsn >= startLsn) {
+      // Resume the previous search, which replay has not overtaken.
       reader = previous.reader;
     } else if (startLsn === redoLsn || await hasRecordAfter(data.path, segmentBytes, startLsn)) {
+      // A record is known to start at the redo LSN. What follows the replay LSN needs the extra check, because it may
+      // be a stale record in a recycled segment.
       reader = new WalReader(data.path, segmentBytes, startLsn);
       this.#search = { run, reader };
     }
@@ -244,6 +260,7 @@ export class Wal {
     return {
       lsn,
       timeline: await this.timelineAt(lsn) ?? control.timeline,
+      // Consistency requires the checkpoint record itself, and all WAL up to the minimum recovery point.
       isShort: lsn <= control.checkpointLsn || lsn < control.minRecoveryLsn,
     };
   }
@@ -282,8 +299,8 @@ export class Wal {
 
 /** The start LSN in the text of a `backup_label`; null if there is no valid label. */
 export function backupLabelStartLsn(label: string | null): Lsn | null {
-  const [, lsn = ""] = /^START WAL LOCATION: (\S+)/.exec(label ?? "") ?? [];
-  return parseLsn(lsn);
+  const lsn = label?.match(/^START WAL LOCATION: (\S+)/)?.[1];
+  return lsn === undefined ? null : parseLsn(lsn);
 }
 
 /** The newest timeline that the data files have reached. */
