@@ -23,6 +23,7 @@ export function onLeaderContact(core: Core, message: Message): void {
   // A leader contacts only its members, so any earlier notice of this node's removal is out of date.
   core.removedAt = 0;
   core.gone.delete(message.from);
+  // Reject candidates for one election timeout, so that they cannot depose a live leader (dissertation §4.2.3).
   core.stickyUntilMs = core.nowMs + core.options.electionTimeoutMs;
   resetElectionDeadline(core);
 }
@@ -96,11 +97,12 @@ function acknowledgeAppend(core: Core, request: AppendRequest, index: Index): vo
  * acknowledged. The response does not wait for the disk, since it promises nothing about the log.
  */
 export function onHeartbeat(core: Core, heartbeat: Heartbeat): void {
+  // A snapshot being installed may replace the log. A later heartbeat will repeat the commit index.
   if (core.receiving?.stage !== "installing") {
     advanceCommit(core, Math.max(core.commit, Math.min(heartbeat.commit, lastIndex(core.log))));
   }
   const { round } = heartbeat;
-  // Round 0 only announces a commit index.
+  // The leader numbers the heartbeats that it wants acknowledged. Round 0 only announces a commit index.
   if (round === 0) return;
   sendReply(core, heartbeat, core.term, { kind: "heartbeat_response", round });
 }

@@ -37,7 +37,9 @@ function matchesOfVoters(core: Core, leader: LeaderState): number[] {
   const matches: number[] = [];
   for (const member of configurationOf(core).members) {
     if (member.role === "learner") continue;
-    matches.push(member.id === core.id ? core.log.stableIndex : leader.progress.get(member.id)?.match ?? 0);
+    // A voter whose progress is unknown has acknowledged nothing.
+    const acknowledged = leader.progress.get(member.id)?.match ?? 0;
+    matches.push(member.id === core.id ? core.log.stableIndex : acknowledged);
   }
   return matches;
 }
@@ -52,6 +54,7 @@ export function isConfigurationCommitted(core: Core): boolean {
  * replicate that entry (paper §6). The transfer spares the others an election timeout.
  */
 function stepDownIfRemoved(core: Core, leader: LeaderState): void {
+  // `advanceCommit` has set `removedAt` to the configuration's index if it excludes this node.
   if (core.removedAt === 0) return;
   transferToBestSuccessor(core, leader);
   becomeFollower(core, core.term, 0);

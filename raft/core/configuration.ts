@@ -27,17 +27,24 @@ export type ConfigurationChange =
 /** Why a change of membership was refused. */
 export type ChangeRefusal =
   | "not_leader"
+  /** The leader has not yet committed an entry of its own term. */
   | "not_ready"
+  /** The previous change is not committed yet. */
   | "change_pending"
+  /** A leadership transfer is in progress. */
   | "transferring"
+  /** The configuration is no longer the one that the caller expected. */
   | "stale"
   | "duplicate_member"
   | "too_many_members"
   | "unknown_member"
   | "not_a_learner"
+  /** The learner to promote is inactive, or lags too far behind. */
   | "not_caught_up"
+  /** The leader cannot demote itself. */
   | "is_leader"
   | "last_voter"
+  /** Too few voters of the new configuration were recently active. */
   | "would_lose_quorum";
 
 /** The configuration of a node that has not joined a cluster yet. */
@@ -98,6 +105,7 @@ export function changeConfiguration(
   }
 }
 
+/** Adds a member or replaces the one with its ID, and keeps the list sorted by ID. */
 function withMember(configuration: Configuration, member: Member): Configuration {
   const others = configuration.members.filter((other) => other.id !== member.id);
   const members = [...others, member].sort((a, b) => a.id - b.id);
@@ -138,7 +146,7 @@ export function latestConfiguration(history: ConfigurationHistory): Configuratio
   return present(history[history.length - 1], "the latest configuration");
 }
 
-/** The newest configuration made at or before `index`. */
+/** The newest configuration made at or before `index`, or the oldest retained one if there is none. */
 export function configurationAt(history: ConfigurationHistory, index: Index): ConfigurationAt {
   for (let i = history.length - 1; i > 0; i--) {
     const candidate = present(history[i], "a configuration");

@@ -24,11 +24,13 @@ export function drain(core: Core): Effects {
   if (leader) {
     if (beginReadRound(core, leader)) {
       broadcastHeartbeat(core, leader);
+      // A sole voter is its own quorum, and will get no response that could confirm the round.
       confirmReads(core, leader);
     }
     replicate(core, leader);
   }
 
+  // This must precede the reset of the outbox, because it takes over the deferred messages.
   const persist = takePersistBatch(core);
   const { outbox } = core;
   const { messages, reads, refused, changes, transfers, snapshots, probes } = outbox;

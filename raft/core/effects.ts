@@ -16,6 +16,7 @@ export type CoreInput =
   | { readonly kind: "retune"; readonly options: CoreOptions }
   | { readonly kind: "message"; readonly message: Message }
   | { readonly kind: "propose"; readonly proposals: readonly Proposal[] }
+  /** Requests a membership change. Its outcome appears in `Effects.changes`, with the same `requestId`. */
   | {
     readonly kind: "change";
     readonly requestId: number;
@@ -67,7 +68,9 @@ export interface PersistBatch {
 
 /** A snapshot or compaction operation for the driver to execute. */
 export type SnapshotCommand =
+  /** Reads part of a local snapshot for the follower `to`, then reports `chunk_read`. */
   | { readonly kind: "read_chunk"; readonly to: NodeId; readonly snapshot: SnapshotMeta; readonly offset: number }
+  /** Stores part of the leader's snapshot, then reports `chunk_written` or `chunk_failed`. */
   | {
     readonly kind: "write_chunk";
     readonly snapshot: SnapshotMeta;
@@ -83,6 +86,7 @@ export type SnapshotCommand =
   }
   /** Discards the partly received snapshot. */
   | { readonly kind: "discard"; readonly index: Index }
+  /** Discards the stored entries up to and including `index`. */
   | { readonly kind: "compact"; readonly index: Index; readonly term: Term };
 
 /** Why a read was refused. */
@@ -112,7 +116,7 @@ export type MembershipOutcome =
   | { readonly kind: "appended"; readonly requestId: number; readonly index: Index; readonly term: Term }
   | { readonly kind: "refused"; readonly requestId: number; readonly reason: ChangeRefusal };
 
-/** The result of a `transfer`. Success shows only as a new leader. */
+/** The result of a `transfer`. There is no outcome for success: the caller must watch for a new leader. */
 export type TransferOutcome = "started" | "no_target" | "not_leader" | "failed";
 
 /** The output of the core. */

@@ -9,6 +9,12 @@
  * They affect only when an election happens. Safety rests on {@linkcode decideVote}: one durable vote per term, and
  * only for a candidate whose log is up to date.
  *
+ * ```text
+ * follower --timeout--> pre_candidate --quorum of pre-votes--> candidate --quorum of votes--> leader
+ * ```
+ *
+ * A lost round leads back to follower. As a leader or a vote, the node ID 0 means "none".
+ *
  * @module
  */
 import { nextRandom } from "../../base/mod.ts";
@@ -93,6 +99,7 @@ export function onVoteRequest(core: Core, request: VoteRequest): void {
     refuseVote(core, request);
     return;
   }
+  // Check this before stickiness, or a removed node would never be told while the cluster has a leader.
   if (isRemoved(core, request)) {
     replyRemoved(core, request);
     return;
@@ -104,7 +111,10 @@ export function onVoteRequest(core: Core, request: VoteRequest): void {
   decideVote(core, request);
 }
 
-/** A node without a configuration grants no vote (docs/internals/rules.md, R34). A pre-vote must be for a new term. */
+/**
+ * Whether it is too early to consider the request. A node without a configuration may have lost its disk, and could
+ * vote twice in one term (docs/internals/rules.md, R34). A pre-vote must be for a term that has not begun.
+ */
 function isPremature(core: Core, request: VoteRequest): boolean {
   if (configurationOf(core).members.length === 0) return true;
   return request.kind === "pre_vote" && request.term === core.term;
@@ -132,6 +142,7 @@ function replyRemoved(core: Core, request: VoteRequest): void {
 
 /** Leader stickiness: while its leader is alive, a voter changes neither term nor vote (dissertation §4.2.3). */
 function isBoundToLeader(core: Core, request: VoteRequest): boolean {
+  // The leader itself has asked this candidate to take over.
   if (request.transfer) return false;
   if (core.role === "leader") return true;
   if (core.nowMs >= core.stickyUntilMs) return false;
@@ -209,12 +220,7 @@ function campaignIfLeaderDown(core: Core): void {
 
 /** Counts a vote or pre-vote. */
 export function onVoteResponse(core: Core, response: VoteResponse): void {
-  const configurationIndex = latestConfiguration(core.configurations).index;
-  // Believe a notice of removal unless this node has a newer configuration. One with a higher index, but of an earlier
-  // term, was never committed.
-  const learnsOfRemoval = response.removedAt > 0 &&
-    (response.removedAt >= configurationIndex || response.term > lastTerm(core.log));
-  if (learnsOfRemoval && core.role !== "leader") {
+  if (isCredibleRemovalNotice(core, response) && core.role !== "leader") {
     core.removedAt = response.removedAt;
     becomeFollower(core, core.term, 0);
     return;
@@ -232,6 +238,15 @@ export function onVoteResponse(core: Core, response: VoteResponse): void {
   if (core.role !== "candidate" || response.term !== core.term) return;
   core.votes.set(response.from, response.granted);
   tallyVotes(core);
+}
+
+/** Whether a response says that this node was removed, and no configuration in the local log supersedes that. */
+function isCredibleRemovalNotice(core: Core, response: VoteResponse): boolean {
+  const reportsRemoval = response.removedAt > 0;
+  const coversLocalConfiguration = response.removedAt >= latestConfiguration(core.configurations).index;
+  // A local configuration with a higher index, but of an earlier term, was never committed.
+  const isFromLaterTerm = response.term > lastTerm(core.log);
+  return reportsRemoval && (coversLocalConfiguration || isFromLaterTerm);
 }
 
 function tallyPreVotes(core: Core): void {
@@ -270,8 +285,10 @@ function tallyVotes(core: Core): void {
   const outcome = outcomeOf(core);
   if (outcome === "won") return becomeLeader(core);
   if (outcome === "lost") return onElectionLost(core);
-  // The vote is split. A member that is still starting has missed the request and will never respond, so retry early.
-  if (core.fast && [...core.votes.values()].includes(false)) {
+
+  // A split vote may depend on a member that was still starting, and missed the request. So retry early.
+  const isSplit = [...core.votes.values()].includes(false);
+  if (core.fast && isSplit) {
     scheduleFastRetry(core, (1 + nextRandom(core.random)) * core.options.heartbeatIntervalMs);
   }
 }

@@ -31,6 +31,7 @@ export function appendReceived(core: Core, entry: Entry): void {
   noteConfiguration(core, entry);
 }
 
+/** Makes an appended configuration the current one, without waiting for its commit. */
 function noteConfiguration(core: Core, entry: Entry): void {
   if (entry.kind !== "configuration") return;
   const configuration = decodeConfiguration(entry.data);
@@ -64,7 +65,7 @@ export function advanceCommit(core: Core, index: Index): void {
 
 /**
  * Updates `removedAt` from the newly committed configuration. A node that reuses an ID replays the removal of its
- * predecessor, so the incarnation must match.
+ * predecessor, so the incarnation (the random ID of a node's log store) must match too.
  */
 function updateRemovedAt(core: Core, before: ConfigurationAt, after: ConfigurationAt): void {
   const wasMember = memberOf(before.configuration, core.id)?.incarnation === core.incarnation;

@@ -12,6 +12,11 @@ export const ENTRY_OVERHEAD_BYTES = 32;
 /**
  * The entries after `baseIndex`, and how far they are written.
  *
+ * ```text
+ * compacted | durable | being written | only in memory |
+ *       baseIndex  stableIndex    savedIndex       lastIndex
+ * ```
+ *
  * Invariant: `baseIndex <= stableIndex <= savedIndex <= lastIndex(log)`.
  */
 export interface Log {
@@ -88,9 +93,11 @@ export function sliceLog(log: Log, from: Index, maxEntries: number, maxBytes: nu
 export function indexBeforeTail(log: Log, last: Index, maxEntries: number, maxBytes: number): Index {
   let bytes = 0;
   let index = last;
-  for (; index > Math.max(log.baseIndex, last - maxEntries); index--) {
+  const lowest = Math.max(log.baseIndex, last - maxEntries);
+  while (index > lowest) {
     bytes += entrySize(entryAt(log, index));
     if (bytes > maxBytes) break;
+    index--;
   }
   return index;
 }
@@ -154,6 +161,6 @@ export function isUpToDate(log: Log, index: Index, term: Term): boolean {
  */
 export function conflictByTerm(log: Log, index: Index, term: Term): Index {
   let candidate = Math.min(index, lastIndex(log));
-  while (candidate > log.baseIndex && (termAt(log, candidate) ?? 0) > term) candidate--;
+  while (candidate > log.baseIndex && entryAt(log, candidate).term > term) candidate--;
   return Math.max(candidate, log.baseIndex);
 }

@@ -86,8 +86,11 @@ function hasActiveQuorum(core: Core, leader: LeaderState, next: Configuration): 
 
 /** Whether a member is active and lags by at most `promotionLagEntries`. */
 export function hasCaughtUp(core: Core, progress: Progress | undefined): boolean {
-  return progress !== undefined && isRecentlyActive(core, progress) && progress.match > 0 &&
-    lastIndex(core.log) - progress.match <= core.options.promotionLagEntries;
+  if (progress === undefined || !isRecentlyActive(core, progress)) return false;
+  // While the log is short, even a member that has received nothing is within the allowed lag.
+  const hasAcknowledged = progress.match > 0;
+  const lag = lastIndex(core.log) - progress.match;
+  return hasAcknowledged && lag <= core.options.promotionLagEntries;
 }
 
 /** Promotes a learner that has `promoteTo` set and has caught up. */
@@ -96,12 +99,13 @@ export function maybePromote(core: Core, leader: LeaderState, progress: Progress
   const member = memberOf(configuration, progress.id);
   if (member?.role !== "learner" || member.promoteTo === null) return;
   if (changeBlocker(core, leader) || !hasCaughtUp(core, progress)) return;
-  const { id, promoteTo: role } = member;
-  const change: ConfigurationChange = { kind: "promote", id, role };
+
+  const change: ConfigurationChange = { kind: "promote", id: member.id, role: member.promoteTo };
   const next = changeConfiguration(configuration, change);
   if (typeof next !== "string") appendChange(core, leader, change, next);
 }
 
+/** Appends `next`, the result of `change`, and returns its index. The caller has checked that it is safe. */
 function appendChange(core: Core, leader: LeaderState, change: ConfigurationChange, next: Configuration): number {
   const data = encodeConfiguration(next);
   const { index } = appendAsLeader(core, leader, "configuration", data);

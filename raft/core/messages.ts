@@ -2,11 +2,16 @@
  * The messages between Raft nodes. Any of them may be lost, delayed, duplicated or reordered, so a response carries
  * enough to be understood without its request. `transport/codec.ts` has the encoding.
  *
+ * Section numbers refer to the extended Raft paper and to Ongaro's dissertation.
+ *
  * @module
  */
 import type { Entry, EntryKind, Incarnation, Index, NodeId, SnapshotMeta, Term } from "./types.ts";
 
-/** The fields of every message: sender, receiver and term. */
+/**
+ * The fields of every message. An incarnation identifies one data directory of a member, so that a member that was
+ * wiped and added again is not credited with the votes and entries of its old directory.
+ */
 export interface MessageEnvelope {
   readonly from: NodeId;
   readonly fromIncarnation: Incarnation;
@@ -20,9 +25,13 @@ export interface MessageEnvelope {
 /** Asks whether a vote would be granted (dissertation §9.6), or for the vote itself (paper §5.2). */
 export interface VoteRequest extends MessageEnvelope {
   readonly kind: "pre_vote" | "vote";
+  /** The candidate's last entry. A voter with a more up-to-date log refuses (paper §5.4.1). */
   readonly lastIndex: Index;
   readonly lastTerm: Term;
-  /** The candidate saw the leader's process down: its stream broke and a reconnect was refused. */
+  /**
+   * The candidate did not wait for the election timeout, typically because it saw the leader's process down. A follower
+   * that still has a leader checks that process before it answers.
+   */
   readonly early: boolean;
   /** The leader itself asked for this election. */
   readonly transfer: boolean;
@@ -32,7 +41,7 @@ export interface VoteRequest extends MessageEnvelope {
 export interface VoteResponse extends MessageEnvelope {
   readonly kind: "pre_vote_response" | "vote_response";
   readonly granted: boolean;
-  /** Above 0: the sender's committed configuration, made at this index, has no such member. */
+  /** If the candidate is no longer a member, the index of a committed configuration without it; otherwise 0. */
   readonly removedAt: Index;
 }
 
@@ -42,7 +51,9 @@ export interface AppendRequest extends MessageEnvelope {
   /** The entry before `entries`. The follower accepts the request only if it has that entry. */
   readonly prevIndex: Index;
   readonly prevTerm: Term;
+  /** Consecutive entries. Empty if the leader only checks whether the logs match. */
   readonly entries: readonly Entry[];
+  /** The leader's commit index, which may lie beyond `entries`. */
   readonly commit: Index;
 }
 
@@ -50,9 +61,9 @@ export interface AppendRequest extends MessageEnvelope {
 export interface AppendResponse extends MessageEnvelope {
   readonly kind: "append_response";
   readonly ok: boolean;
-  /** With `ok` the last index known to match; else the `prevIndex` that did not. */
+  /** On success, the last index known to match. On rejection, the `prevIndex` of the rejected request. */
   readonly index: Index;
-  /** Without `ok`: the last entry of the follower that can still match the leader's log. See `onAppend`. */
+  /** On rejection, the last entry of the follower that can still match the leader's log. See `onAppend`. */
   readonly hintIndex: Index;
   readonly hintTerm: Term;
 }
@@ -60,9 +71,9 @@ export interface AppendResponse extends MessageEnvelope {
 /** Prevents elections, carries the commit index, and confirms leadership for reads. */
 export interface Heartbeat extends MessageEnvelope {
   readonly kind: "heartbeat";
-  /** Never above the receiver's match index. */
+  /** The leader's commit index, capped at the last entry that the receiver is known to share with it. */
   readonly commit: Index;
-  /** The read round that the response confirms; 0 requests no response. */
+  /** Echoed in the response, to show which reads it confirms (see `reads.ts`). 0 requests no response. */
   readonly round: number;
 }
 
@@ -76,6 +87,7 @@ export interface HeartbeatResponse extends MessageEnvelope {
 export interface SnapshotChunk extends MessageEnvelope {
   readonly kind: "snapshot_chunk";
   readonly snapshot: SnapshotMeta;
+  /** The position of `data` in the snapshot, in bytes. */
   readonly offset: number;
   readonly data: Uint8Array;
 }
@@ -83,8 +95,9 @@ export interface SnapshotChunk extends MessageEnvelope {
 /** The response to a {@linkcode SnapshotChunk} with the receiver's progress. */
 export interface SnapshotResponse extends MessageEnvelope {
   readonly kind: "snapshot_response";
+  /** The index of the snapshot that is being transferred. */
   readonly index: Index;
-  /** The next byte wanted. */
+  /** The offset of the chunk to send next. Ignored if `done` is set. */
   readonly nextOffset: number;
   /** Whether the snapshot is installed, or no longer needed. */
   readonly done: boolean;
@@ -108,7 +121,7 @@ export interface Proposal {
   readonly data: Uint8Array;
 }
 
-/** Forwards proposals to the leader. Their identity is inside `data`, given by the first node. */
+/** Forwards proposals to the leader. The core may append one twice; client sessions filter duplicates later. */
 export interface ForwardRequest extends MessageEnvelope {
   readonly kind: "forward";
   readonly proposals: readonly Proposal[];
@@ -122,6 +135,7 @@ export interface ForwardRefused extends MessageEnvelope {
   readonly kind: "forward_refused";
   readonly ids: readonly number[];
   readonly reason: ProposalRefusal;
+  /** The leader as far as the sender knows, or 0. */
   readonly leaderId: NodeId;
 }
 
@@ -131,7 +145,7 @@ export interface ReadIndexRequest extends MessageEnvelope {
   readonly requestId: number;
 }
 
-/** The response to a {@linkcode ReadIndexRequest}; an index of 0 refuses. */
+/** The response to a {@linkcode ReadIndexRequest}. An index of 0 means that the read was refused. */
 export interface ReadIndexResponse extends MessageEnvelope {
   readonly kind: "read_index_response";
   readonly requestId: number;

@@ -4,6 +4,9 @@
  * A message that promises something about this node's state, such as a vote or an acknowledgement, must use a
  * `WhenDurable` variant. Otherwise a crash could make the node forget a promise that another has relied on.
  *
+ * Messages are addressed to an incarnation, which identifies one data directory of a member. The member drops those
+ * that were meant for a directory that it no longer has.
+ *
  * @module
  */
 import { memberOf } from "./configuration.ts";
@@ -35,13 +38,14 @@ export function sendReplyWhenDurable(core: Core, requester: Requester, body: Mes
   core.outbox.deferred.push(withEnvelope(core, requester.from, requester.fromIncarnation, core.term, body));
 }
 
-/** Sends a message with a term other than the node's current one. */
+/** Sends a message with a term other than the node's current one, as a pre-vote request needs. */
 export function sendInTerm(core: Core, to: NodeId, term: Term, body: MessageBody): void {
   core.outbox.messages.push(withEnvelope(core, to, incarnationOf(core, to), term, body));
 }
 
-/** The receiver's incarnation. If the leader was wiped and added again, the local configuration may be stale. */
+/** Returns the receiver's incarnation, or 0 if it is unknown. Every incarnation accepts a message addressed to 0. */
 function incarnationOf(core: Core, to: NodeId): Incarnation {
+  // Prefer what the leader's messages said: if it was wiped and added again, the local configuration may be stale.
   if (to === core.leaderId && to !== core.id) return core.leaderIncarnation;
   return memberOf(configurationOf(core), to)?.incarnation ?? 0;
 }
@@ -53,10 +57,12 @@ function withEnvelope(core: Core, to: NodeId, toIncarnation: Incarnation, term: 
 /** Refuses a local or a forwarded read. */
 export function refuseRead(core: Core, read: PendingRead, reason: ReadRefusal): void {
   const { requestId, from } = read;
-  if (from === 0) {
+  const isLocal = from === 0;
+  if (isLocal) {
     core.outbox.reads.push({ kind: "refused", requestId, reason });
     return;
   }
+  // On the wire, index 0 stands for any refusal. The reason is not transmitted.
   send(core, from, { kind: "read_index_response", requestId, index: 0 });
 }
 
@@ -79,7 +85,7 @@ export function refuseVote(core: Core, request: VoteRequest): void {
   });
 }
 
-/** Refuses the vote requests that were waiting for a probe of the leader. */
+/** Refuses the vote requests that were held back while the transport checked whether the leader is down. */
 export function refuseHeldVotes(core: Core): void {
   if (core.heldVotes.size === 0) return;
   for (const request of core.heldVotes.values()) refuseVote(core, request);

@@ -8,6 +8,13 @@ import type { Index, NodeId, SnapshotMeta } from "./types.ts";
 /**
  * How a leader sends to a follower. A follower starts in `probe`, moves to `replicate` at its first acknowledgement,
  * and falls back at a rejection. It enters `snapshot` when the entry that it needs next has been compacted.
+ *
+ * ```text
+ * probe ------ acknowledged -----> replicate ---- rejected, or peer down ----> probe
+ * probe or replicate ---- next entry compacted ----> snapshot
+ * snapshot --- installed --------> replicate
+ * snapshot --- abandoned --------> probe
+ * ```
  */
 export type ProgressState =
   /** The last matching entry is unknown. An append may well be rejected, so only one is `sent` at a time. */
@@ -24,6 +31,7 @@ export type ProgressState =
     waiting: boolean;
     /** Whether reading it failed. The next retry then starts over with the newest snapshot. */
     isUnreadable: boolean;
+    /** When the chunk was last requested, or its read failed. The retry timeout counts from here. */
     sentAtMs: number;
   };
 
@@ -33,7 +41,10 @@ export interface Inflight {
   readonly bytes: number;
 }
 
-/** The leader's replication state for one member. */
+/**
+ * The leader's replication state for one member. While appends are pipelined, the entries up to `match` are
+ * acknowledged, those between `match` and `next` are in flight, and the rest are unsent.
+ */
 export interface Progress {
   readonly id: NodeId;
   /** The highest index known to be durable on the member and equal to the leader's entry. */
@@ -49,7 +60,7 @@ export interface Progress {
   batchDueMs: number;
   /** When the member last responded in this term. */
   lastContactMs: number;
-  /** The highest read round that the member acknowledged. */
+  /** The highest heartbeat round that the member acknowledged. Rounds confirm reads; see `reads.ts`. */
   ackedRound: number;
   /** When the member was last probed for a lost append. */
   probedAtMs: number;
@@ -57,6 +68,7 @@ export interface Progress {
   gone: boolean;
   /** The unacknowledged appends, oldest first. Empty unless the state is `replicate`. */
   readonly inflight: Inflight[];
+  /** The total size of `inflight`. Change both only through the functions of this module. */
   inflightBytes: number;
 }
 
@@ -133,6 +145,7 @@ export function freeOneInflight(progress: Progress): void {
  * rejection is stale.
  */
 export function recordRejection(progress: Progress, rejected: Index, hint: Index): boolean {
+  // No appends are sent during a snapshot transfer, so the rejected one predates it.
   if (progress.state.kind === "snapshot") return false;
   if (progress.state.kind === "replicate") {
     // A later acknowledgement has overtaken this rejection.
@@ -151,7 +164,8 @@ export function recordRejection(progress: Progress, rejected: Index, hint: Index
     progress.sentCommit = 0;
   }
   // Go back at least one entry, and further if the hint allows, but not into the part that is known to match.
-  progress.next = Math.max(Math.min(rejected, hint + 1), progress.match + 1, 1);
+  const suggested = Math.min(rejected, hint + 1);
+  progress.next = Math.max(suggested, progress.match + 1, 1);
   progress.state.sent = false;
   return true;
 }

@@ -27,12 +27,17 @@ export function onPropose(core: Core, proposals: readonly Proposal[]): void {
 
 /** Appends proposals that another member forwarded, and reports the refused ones back. */
 export function onForward(core: Core, request: ForwardRequest): void {
+  // The proposer answers its caller only after applying the entry, so it needs to hear of the commit promptly.
   noteWaitingMember(core, request.from);
+
+  // A former leader refuses rather than forwards again. Refusals are grouped into one message per reason.
   const refused = new Map<ProposalRefusal, number[]>();
   for (const proposal of request.proposals) {
     const reason = core.leader ? appendProposal(core, core.leader, proposal) : "not_leader";
     if (!reason) continue;
-    refused.set(reason, [...refused.get(reason) ?? [], proposal.id]);
+    const ids = refused.get(reason) ?? [];
+    ids.push(proposal.id);
+    refused.set(reason, ids);
   }
   const { leaderId } = core;
   for (const [reason, ids] of refused) send(core, request.from, { kind: "forward_refused", ids, reason, leaderId });
@@ -47,8 +52,9 @@ export function onForwardRefused(core: Core, message: ForwardRefused): void {
 /** Appends a proposal and returns null, or returns why it is refused. */
 function appendProposal(core: Core, leader: LeaderState, proposal: Proposal): ProposalRefusal | null {
   const { maxEntryBytes, maxUncommittedBytes } = core.options;
+  // Checked first, because unlike the other refusals this one is not worth a retry.
   if (proposal.data.length > maxEntryBytes) return "too_large";
-  // The target of a transfer can catch up only if the log stops growing.
+  // The target of a leadership transfer can catch up only if the log stops growing.
   if (leader.transfer) return "transferring";
   // The log is in memory, so it must not grow without limit while followers are slow.
   if (leader.uncommittedBytes >= maxUncommittedBytes) return "busy";
@@ -56,20 +62,22 @@ function appendProposal(core: Core, leader: LeaderState, proposal: Proposal): Pr
   return null;
 }
 
+/** Refuses local proposals that never left this node, so these attempts are certainly in no log. */
 function refuse(core: Core, proposals: readonly Proposal[], reason: ProposalRefusal): void {
+  const { leaderId } = core;
   for (const { id } of proposals) {
-    const { leaderId } = core;
     core.outbox.refused.push({ id, reason, leaderId, forwarded: false });
   }
 }
 
-/** Forwards proposals to the leader in messages of bounded size. */
+/** Forwards proposals to the leader in messages of at most `maxAppendBytes`. A larger proposal is sent alone. */
 function forward(core: Core, proposals: readonly Proposal[]): void {
   const { maxAppendBytes } = core.options;
   let batch: Proposal[] = [];
   let bytes = 0;
   for (const proposal of proposals) {
-    if (batch.length > 0 && bytes + proposal.data.length > maxAppendBytes) {
+    const wouldOverflow = bytes + proposal.data.length > maxAppendBytes;
+    if (wouldOverflow && batch.length > 0) {
       send(core, core.leaderId, { kind: "forward", proposals: batch });
       batch = [];
       bytes = 0;

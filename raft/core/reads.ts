@@ -15,9 +15,12 @@ import { noteWaitingMember } from "./replication.ts";
 import { configurationOf, type Core, type LeaderState, type PendingRead } from "./state.ts";
 import type { Index } from "./types.ts";
 
-/** Handles a local read request. */
+/** The `from` of a read that this node requested. */
+const LOCAL = 0;
+
+/** Handles a local read: a leader queues it, and a follower asks its leader. The outcome appears in `outbox.reads`. */
 export function onRead(core: Core, requestId: number): void {
-  const read: PendingRead = { requestId, from: 0 };
+  const read: PendingRead = { requestId, from: LOCAL };
   if (core.leader) {
     queueRead(core, core.leader, read);
     return;
@@ -32,6 +35,7 @@ export function onRead(core: Core, requestId: number): void {
 /** Handles a follower's ReadIndex request (dissertation §6.4). */
 export function onReadIndex(core: Core, request: ReadIndexRequest): void {
   const read = { requestId: request.requestId, from: request.from };
+  // The follower must apply the read index before it can answer, so it needs to hear of commits promptly.
   noteWaitingMember(core, request.from);
   if (core.leader) queueRead(core, core.leader, read);
   else refuseRead(core, read, "no_leader");
@@ -40,9 +44,9 @@ export function onReadIndex(core: Core, request: ReadIndexRequest): void {
 /** Handles a ReadIndex response. Its term is irrelevant: a quorum confirmed it after the read began. */
 export function onReadIndexResponse(core: Core, response: ReadIndexResponse): void {
   const { requestId, index } = response;
-  core.outbox.reads.push(
-    index > 0 ? { kind: "ready", requestId, index } : { kind: "refused", requestId, reason: "no_leader" },
-  );
+  const isConfirmed = index > 0;
+  if (isConfirmed) core.outbox.reads.push({ kind: "ready", requestId, index });
+  else core.outbox.reads.push({ kind: "refused", requestId, reason: "no_leader" });
 }
 
 function queueRead(core: Core, leader: LeaderState, read: PendingRead): void {
@@ -53,7 +57,10 @@ function queueRead(core: Core, leader: LeaderState, read: PendingRead): void {
   leader.queuedReads.push(read);
 }
 
-/** Returns one value per voter: `own` for this node, and `valueOf(progress)` for the others. */
+/**
+ * Returns one value per voter, for {@linkcode majorityValue}: `own` for this node, and `valueOf(progress)` for the
+ * others. A voter without a progress record gets `-Infinity`, so it raises the quorum size but never helps to reach it.
+ */
 export function perVoter(
   core: Core,
   leader: LeaderState,
@@ -80,7 +87,7 @@ export function beginReadRound(core: Core, leader: LeaderState): boolean {
   if (core.commit < leader.termStartIndex) return false;
 
   // Wait for the previous round, unless it has taken so long that its heartbeats were probably lost.
-  const pending = leader.readRounds[leader.readRounds.length - 1];
+  const pending = leader.readRounds.at(-1);
   const isRoundInFlight = pending !== undefined && core.nowMs - pending.sentAtMs < core.options.heartbeatIntervalMs;
   if (isRoundInFlight) return false;
 
@@ -95,7 +102,7 @@ export function beginReadRound(core: Core, leader: LeaderState): boolean {
   return true;
 }
 
-/** Answers the reads of every round that a quorum has acknowledged. */
+/** Answers the reads of every round that a quorum has acknowledged. A later round also confirms all earlier ones. */
 export function confirmReads(core: Core, leader: LeaderState): void {
   if (leader.readRounds.length === 0) return;
   const confirmed = majorityValue(perVoter(core, leader, leader.round, (progress) => progress.ackedRound));
@@ -108,7 +115,7 @@ export function confirmReads(core: Core, leader: LeaderState): void {
 
 function answerRead(core: Core, read: PendingRead, index: Index): void {
   const { requestId, from } = read;
-  if (from === 0) {
+  if (from === LOCAL) {
     core.outbox.reads.push({ kind: "ready", requestId, index });
     return;
   }

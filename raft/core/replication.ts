@@ -33,24 +33,29 @@ import {
 
 /** Sends every member its missing entries, as far as its in-flight window allows (paper §5.3). */
 export function replicate(core: Core, leader: LeaderState): void {
-  const isDue = core.nowMs >= leader.commitNotifyDueMs;
-  if (isDue) leader.commitNotifyDueMs = Infinity;
+  const isNotifyDue = core.nowMs >= leader.commitNotifyDueMs;
+  if (isNotifyDue) leader.commitNotifyDueMs = Infinity;
   for (const progress of leader.progress.values()) {
+    // Appends go first: they carry the commit index, which often saves the separate notification.
     replicateTo(core, progress);
-    sendCommitIndex(core, leader, progress, isDue);
+    sendCommitIndex(core, leader, progress, isNotifyDue);
   }
 }
 
+/** Sends one member what its state calls for: a snapshot, a single probing append, or a pipeline of appends. */
 function replicateTo(core: Core, progress: Progress): void {
   const { log } = core;
   const { state } = progress;
+  // A snapshot transfer is driven by its own responses and retries.
   if (state.kind === "snapshot") return;
-  if (progress.next <= log.baseIndex) {
+  const isNextCompacted = progress.next <= log.baseIndex;
+  if (isNextCompacted) {
     startSendingSnapshot(core, progress);
     return;
   }
 
   if (state.kind === "probe") {
+    // The last common entry is unknown, so wait for the response before sending more.
     if (state.sent) return;
     state.sent = true;
     sendAppend(core, progress, nextEntries(core, progress));
@@ -58,7 +63,7 @@ function replicateTo(core: Core, progress: Progress): void {
   }
 
   // Pipeline: assume that each append will be accepted. If one is lost, the follower rejects the next.
-  if (isBatching(core, progress)) return;
+  if (delayForBatching(core, progress)) return;
   while (progress.next <= lastIndex(log) && hasInflightCapacity(core, progress)) {
     const entries = nextEntries(core, progress);
     sendAppend(core, progress, entries);
@@ -68,20 +73,26 @@ function replicateTo(core: Core, progress: Progress): void {
 }
 
 /**
- * Whether to delay a small append briefly while another is unacknowledged. A message costs sender and receiver more
- * than the entries in it.
+ * Decides whether to delay a small append while another is unacknowledged, and sets or clears `batchDueMs` to match.
+ * Batching pays off because a message costs sender and receiver more than the entries in it.
  */
-function isBatching(core: Core, progress: Progress): boolean {
-  const { log } = core;
-  const unsent = lastIndex(log) - progress.next + 1;
-  const isSmall = unsent > 0 && unsent < APPEND_BATCH_ENTRIES && progress.inflight.length > 0 &&
-    bytesOf(sliceLog(log, progress.next, unsent, APPEND_BATCH_BYTES)) < APPEND_BATCH_BYTES;
-  if (!isSmall || core.nowMs >= progress.batchDueMs) {
+function delayForBatching(core: Core, progress: Progress): boolean {
+  const isAwaitingAck = progress.inflight.length > 0;
+  const isOverdue = core.nowMs >= progress.batchDueMs;
+  if (!isAwaitingAck || isOverdue || !hasSmallBacklog(core.log, progress)) {
     progress.batchDueMs = Infinity;
     return false;
   }
+  // The first delayed entry sets the deadline. Later ones must not extend it.
   progress.batchDueMs = Math.min(progress.batchDueMs, core.nowMs + APPEND_BATCH_DELAY_MS);
   return true;
+}
+
+/** Whether there are unsent entries, but less than a full batch. */
+function hasSmallBacklog(log: Log, progress: Progress): boolean {
+  const unsent = lastIndex(log) - progress.next + 1;
+  if (unsent <= 0 || unsent >= APPEND_BATCH_ENTRIES) return false;
+  return bytesOf(sliceLog(log, progress.next, unsent, APPEND_BATCH_BYTES)) < APPEND_BATCH_BYTES;
 }
 
 function hasInflightCapacity(core: Core, progress: Progress): boolean {
@@ -109,7 +120,9 @@ function sendAppend(core: Core, progress: Progress, entries: readonly Entry[]): 
     entries,
     commit: core.commit,
   });
-  progress.sentCommit = Math.max(progress.sentCommit, Math.min(core.commit, prevIndex + entries.length));
+  // The follower commits no further than the last entry that this append verifies.
+  const conveyedCommit = Math.min(core.commit, prevIndex + entries.length);
+  progress.sentCommit = Math.max(progress.sentCommit, conveyedCommit);
 }
 
 function termOf(log: Log, index: number): number {
@@ -122,14 +135,17 @@ function termOf(log: Log, index: number): number {
  * Sends a member the new commit index: at once if it waits for a result, otherwise after a short delay in which an
  * append may carry the index.
  */
-function sendCommitIndex(core: Core, leader: LeaderState, progress: Progress, isDue: boolean): void {
+function sendCommitIndex(core: Core, leader: LeaderState, progress: Progress, isNotifyDue: boolean): void {
+  // A heartbeat does no log matching. Beyond `match`, the follower might commit a deposed leader's entries.
   const commit = Math.min(core.commit, progress.match);
   if (commit <= progress.sentCommit || progress.gone) return;
-  if (!isDue && core.nowMs >= progress.waitingUntilMs) {
+  const isMemberWaiting = core.nowMs < progress.waitingUntilMs;
+  if (!isNotifyDue && !isMemberWaiting) {
     leader.commitNotifyDueMs = Math.min(leader.commitNotifyDueMs, core.nowMs + COMMIT_NOTIFY_DELAY_MS);
     return;
   }
   progress.sentCommit = commit;
+  // Round 0 asks for no response. If the message is lost, the next regular heartbeat repeats the index.
   send(core, progress.id, { kind: "heartbeat", commit, round: 0 });
 }
 
@@ -149,7 +165,8 @@ export function onAppendResponse(core: Core, response: AppendResponse): void {
     `member ${progress.id} acknowledged ${response.index} beyond the log's end`,
   );
   const hasAdvanced = recordAck(progress, response.index);
-  leaveProbe(progress);
+  // Even an acknowledgement of nothing new shows that the logs match, so this precedes the early return.
+  resumePipelining(progress);
   if (!hasAdvanced) return;
 
   maybeCommit(core);
@@ -171,7 +188,7 @@ function onRejected(core: Core, progress: Progress, response: AppendResponse): v
 }
 
 /** Resumes pipelining after a successful probe, or when the member no longer needs the snapshot. */
-function leaveProbe(progress: Progress): void {
+function resumePipelining(progress: Progress): void {
   const { state } = progress;
   if (state.kind === "probe") becomeReplicate(progress);
   if (state.kind === "snapshot" && progress.match >= state.snapshot.index) becomeReplicate(progress);
@@ -187,11 +204,15 @@ export function probeIfStalled(core: Core, progress: Progress): void {
 
   const { state } = progress;
   if (state.kind === "probe") {
+    // The probe or its response may have been lost. Let `replicateTo` repeat it.
     progress.probedAtMs = core.nowMs;
     state.sent = false;
     return;
   }
-  if (state.kind !== "replicate" || progress.match >= progress.next - 1) return;
+  // Snapshot chunks have their own retry timer.
+  if (state.kind === "snapshot") return;
+  const hasAcknowledgedAll = progress.match >= progress.next - 1;
+  if (hasAcknowledgedAll) return;
   // The entry before `next` was just compacted, so a snapshot is about to be sent.
   if (progress.next <= core.log.baseIndex) return;
   progress.probedAtMs = core.nowMs;

@@ -2,6 +2,12 @@
  * The transitions between roles: follower, pre-candidate, candidate, leader. Any role can fall back to follower. Only
  * these functions change a node's role or term.
  *
+ * ```text
+ * follower --timeout--> pre-candidate --quorum of pre-votes--> candidate --quorum of votes--> leader
+ *     |                                                            ^
+ *     +-------------------- leadership transfer -------------------+
+ * ```
+ *
  * @module
  */
 import { invariant } from "../../base/mod.ts";
@@ -32,7 +38,9 @@ export function becomeFollower(core: Core, term: Term, leaderId: NodeId): void {
 
   // A former leader can no longer confirm its reads. Refusing them lets the callers retry with the next one.
   if (formerLeadership) refuseReads(core, formerLeadership, "no_leader");
+  // A follower keeps its deadline: a higher term alone is no sign of a live leader.
   if (changesRole) resetElectionDeadline(core);
+  // These requests were waiting for a liveness check of the previous leader, which no longer decides them.
   refuseHeldVotes(core);
 }
 
@@ -44,6 +52,7 @@ export function becomePreCandidate(core: Core): void {
   core.leaderId = 0;
   core.transferElection = false;
   core.votes.clear();
+  // A pre-vote promises nothing, so unlike a real vote it counts without a disk write.
   core.votes.set(core.id, true);
 }
 
@@ -67,13 +76,14 @@ export function becomeLeader(core: Core): void {
   core.transferElection = false;
   core.votes.clear();
 
-  const next = lastIndex(core.log) + 1;
+  const termStartIndex = lastIndex(core.log) + 1;
   core.leader = {
     progress: initialProgress(core),
-    termStartIndex: next,
+    termStartIndex,
     heartbeatDueMs: core.nowMs,
     commitNotifyDueMs: Infinity,
     dueMs: core.nowMs,
+    // Round 0 is reserved for heartbeats that need no response.
     round: 1,
     queuedReads: [],
     readRounds: [],
@@ -81,6 +91,7 @@ export function becomeLeader(core: Core): void {
     yieldDueMs: core.nowMs,
     uncommittedBytes: 0,
   };
+  // Uncommitted entries of earlier terms count towards the limit on uncommitted bytes too.
   recountUncommitted(core, core.leader);
   appendAsLeader(core, core.leader, "noop", new Uint8Array());
 }

@@ -5,6 +5,14 @@
  * duplicated chunks need no special handling. The driver does the I/O, and the core may have moved on by the time it
  * completes. So each completion is checked against the current transfer.
  *
+ * The receiver passes through these stages:
+ *
+ * ```text
+ * idle --expected chunk--> writing --last chunk written--> installing --installed--> (no transfer)
+ *  ^                          |
+ *  +------chunk written-------+
+ * ```
+ *
  * @module
  */
 import { invariant } from "../../base/mod.ts";
@@ -21,6 +29,7 @@ import type { Index, SnapshotMeta } from "./types.ts";
 
 /** Sends the newest snapshot to a member whose next entry was compacted (paper §7). */
 export function startSendingSnapshot(core: Core, progress: Progress): void {
+  // The member's process is down. Replication calls this again when it is back.
   if (progress.gone) return;
   const { snapshot } = core;
   invariant(
@@ -53,8 +62,10 @@ export function onChunkRead(core: Core, input: Extract<CoreInput, { kind: "chunk
   const { snapshot, offset, data } = input;
   if (!leader || progress?.state.kind !== "snapshot") return;
   const { state } = progress;
-  if (state.snapshot.index !== snapshot.index || state.offset !== offset) return;
+  const isCurrentChunk = state.snapshot.index === snapshot.index && state.offset === offset;
+  if (!isCurrentChunk) return;
   if (data === null) {
+    // The read failed. `retrySnapshot` starts over after its timeout.
     state.isUnreadable = true;
     state.sentAtMs = core.nowMs;
     // The damaged snapshot must be replaced by one with a higher index. An idle cluster needs an entry for that.
@@ -80,8 +91,9 @@ export function onSnapshotResponse(core: Core, response: SnapshotResponse): void
     return;
   }
 
-  // Ignore a duplicate response.
-  if (state.waiting && response.nextOffset === state.offset) return;
+  // The requested chunk is already on its way. Answering a duplicate response would double all further chunks.
+  const isDuplicate = state.waiting && response.nextOffset === state.offset;
+  if (isDuplicate) return;
   state.offset = response.nextOffset;
   requestChunk(core, progress);
 }
@@ -98,6 +110,7 @@ export function retrySnapshot(core: Core, progress: Progress): void {
 /** Handles a snapshot chunk from the leader (paper §7). */
 export function onSnapshotChunk(core: Core, chunk: SnapshotChunk): void {
   const { snapshot, offset, data } = chunk;
+  // An installation cannot be interrupted. The leader resends a chunk that gets no response.
   if (core.receiving?.stage === "installing") return;
   if (snapshot.index <= core.commit) {
     // This node already has everything in the snapshot. Installing it would move the state machine backwards.
@@ -119,8 +132,10 @@ export function onSnapshotChunk(core: Core, chunk: SnapshotChunk): void {
   }
 
   const { receiving } = core;
+  // One chunk is written at a time. When that write completes, it requests the next.
   if (!receiving || receiving.stage !== "idle") return;
   if (offset !== receiving.offset) {
+    // A duplicate, or this node has lost the earlier chunks. Tell the sender where to continue.
     requestOffset(core, chunk, snapshot.index, receiving.offset);
     return;
   }
@@ -173,8 +188,8 @@ export function onChunkWritten(core: Core, input: Extract<CoreInput, { kind: "ch
 /** Abandons the transfer. The sender's next attempt restarts it. */
 export function onChunkFailed(core: Core, index: Index): void {
   const { receiving } = core;
-  const failed = receiving?.stage === "writing" && receiving.snapshot.index === index;
-  if (failed) core.receiving = null;
+  const isCurrentWrite = receiving?.stage === "writing" && receiving.snapshot.index === index;
+  if (isCurrentWrite) core.receiving = null;
 }
 
 /** Updates the core after a received snapshot is durable and the state machine is restored. */
@@ -182,19 +197,26 @@ export function onSnapshotInstalled(core: Core, snapshot: SnapshotMeta): void {
   const { receiving, log } = core;
   core.receiving = null;
   core.snapshot = snapshot;
-  if (termAt(log, snapshot.index) === snapshot.term) {
+  // This must agree with `keepLog` in `onChunkWritten`, which decided the same for the log on disk.
+  const logMatchesSnapshot = termAt(log, snapshot.index) === snapshot.term;
+  if (logMatchesSnapshot) {
     advanceCommit(core, snapshot.index);
     compactLog(core, snapshot.index);
   } else {
-    clearLog(log, snapshot.index, snapshot.term);
-    // Writes in flight belong to the discarded log, and must not mark later entries as durable.
-    for (const persist of core.persists) persist.lastIndex = Math.min(persist.lastIndex, snapshot.index);
-    core.commit = snapshot.index;
-    core.configurations.length = 0;
-    core.configurations.push({ index: snapshot.configurationIndex, configuration: snapshot.configuration });
+    replaceLog(core, snapshot);
   }
   compactConfigurations(core.configurations, snapshot.index);
   if (receiving) acknowledgeSnapshot(core, receiving, snapshot.index);
+}
+
+/** Discards the whole log and the configurations derived from it, and continues after the snapshot. */
+function replaceLog(core: Core, snapshot: SnapshotMeta): void {
+  clearLog(core.log, snapshot.index, snapshot.term);
+  // Writes in flight belong to the discarded log, and must not mark later entries as durable.
+  for (const persist of core.persists) persist.lastIndex = Math.min(persist.lastIndex, snapshot.index);
+  core.commit = snapshot.index;
+  core.configurations.length = 0;
+  core.configurations.push({ index: snapshot.configurationIndex, configuration: snapshot.configuration });
 }
 
 function requestOffset(core: Core, sender: Requester, index: Index, nextOffset: number): void {
@@ -220,6 +242,7 @@ function compactLog(core: Core, index: Index): void {
  * to a limit, while a member receives a snapshot: otherwise it would need another one right after installing it.
  */
 export function onSnapshotTaken(core: Core, snapshot: SnapshotMeta): void {
+  // A leader's snapshot may have been installed while this one was being written.
   if (core.snapshot && core.snapshot.index >= snapshot.index) return;
   core.snapshot = snapshot;
   compactConfigurations(core.configurations, snapshot.index);

@@ -2,6 +2,9 @@
  * The state of a Raft node, and its construction from what was stored. It is plain data, which the other modules of the
  * core modify in place. Start with {@linkcode Core}.
  *
+ * A witness is a voting member that leads only if no regular voter can. An incarnation identifies one data directory of
+ * a member. Fields named `...Ms` are times on the monotonic clock that is passed to `step`.
+ *
  * @module
  */
 import { invariant, nextRandom, type RandomState } from "../../base/mod.ts";
@@ -44,6 +47,7 @@ export interface PendingRead {
 /** Reads that one heartbeat round confirms together. */
 export interface ReadRound {
   readonly round: number;
+  /** The commit index when the round began. The reads may run once it is applied. */
   readonly index: Index;
   readonly sentAtMs: number;
   readonly reads: readonly PendingRead[];
@@ -59,6 +63,7 @@ export interface LeadershipTransfer {
 
 /** The state that only a leader has. */
 export interface LeaderState {
+  /** The replication state of every member except the leader. */
   readonly progress: Map<NodeId, Progress>;
   /** The index of the term's first entry. Older entries are never committed by counting replicas. */
   readonly termStartIndex: Index;
@@ -94,9 +99,11 @@ export interface SnapshotReceiveState {
 
 /** A batch that is being written to disk. */
 export interface InflightPersist {
+  /** The batch's number, which the driver returns in a `persisted` input. */
   readonly seq: number;
   /** The last durable index once the batch is written; lowered when its entries are truncated. */
   lastIndex: Index;
+  /** Null if the batch leaves the hard state unchanged. */
   readonly hardState: HardState | null;
   readonly startedAtMs: number;
   /** Messages to send once the batch is durable. */
@@ -113,6 +120,7 @@ export interface Outbox {
   changes: MembershipOutcome[];
   transfers: TransferOutcome[];
   snapshots: SnapshotCommand[];
+  /** The peers for which the transport should check whether their process is down. */
   probes: NodeId[];
 }
 
@@ -127,6 +135,7 @@ export interface Core {
   // Role and term. See roles.ts.
   role: Role;
   term: Term;
+  /** The candidate that got this term's vote, 0 for none. */
   votedFor: NodeId;
   /** The leader of this term as far as is known, 0 for none. */
   leaderId: NodeId;
@@ -153,6 +162,7 @@ export interface Core {
   durableHardState: HardState;
   /** The writes in flight, oldest first. */
   readonly persists: InflightPersist[];
+  /** The number of the newest batch. */
   persistSeq: number;
 
   // Elections. See election.ts.
@@ -162,13 +172,13 @@ export interface Core {
   stickyUntilMs: number;
   /** Peers whose process is down. */
   readonly gone: Set<NodeId>;
-  /** Whether elections are fast: the leader's process is down or the cluster is new, and there is no leader yet. */
+  /** Whether elections skip the timeout, as when the leader's process is down or the cluster is new. */
   fast: boolean;
   /** The peers that have connected since startup. Null once they form a quorum, or a leader is known. */
   arrived: Set<NodeId> | null;
   /** The number of fast elections that this node has started in a row. */
   fastTries: number;
-  /** Early vote requests that wait for a probe of the leader. */
+  /** Vote requests of fast elections, by candidate, held until the transport has checked whether the leader is down. */
   readonly heldVotes: Map<NodeId, VoteRequest>;
   /** The votes of the current election. */
   readonly votes: Map<NodeId, boolean>;
@@ -196,6 +206,7 @@ export interface CoreStart {
   readonly nowMs: number;
   readonly hardState: HardState;
   readonly snapshot: SnapshotMeta | null;
+  /** The position just before `entries`: the last compacted entry, or 0. */
   readonly baseIndex: Index;
   readonly baseTerm: Term;
   readonly entries: Entry[];
@@ -258,6 +269,7 @@ function isOnlyVoter(core: Core): boolean {
   );
 }
 
+/** Rebuilds the membership history: the snapshot's configuration, followed by those in later log entries. */
 function configurationsOf(start: CoreStart): ConfigurationHistory {
   const { snapshot } = start;
   const history: ConfigurationHistory = [
@@ -279,7 +291,7 @@ export function emptyOutbox(): Outbox {
   return { messages: [], deferred: [], reads: [], refused: [], changes: [], transfers: [], snapshots: [], probes: [] };
 }
 
-/** The current configuration. */
+/** The newest configuration in the log. It applies even before it is committed (paper §6). */
 export function configurationOf(core: Core): Configuration {
   return latestConfiguration(core.configurations).configuration;
 }
@@ -290,7 +302,7 @@ export function localMember(core: Core): Member | undefined {
   return member?.incarnation === core.incarnation ? member : undefined;
 }
 
-/** The configuration that is known to be committed, and those after it. */
+/** The committed configuration and all later ones. A truncation could make any of them the current one. */
 function possibleConfigurations(core: Core): ConfigurationHistory {
   const { index } = configurationAt(core.configurations, core.commit);
   return core.configurations.filter((entry) => entry.index >= index);

@@ -1,12 +1,15 @@
 /**
  * The core's entry point. It dispatches each input, after discarding messages of a stale term or incarnation.
  *
+ * An incarnation identifies one data directory of a member. A fast election is one that starts without waiting for the
+ * election timeout, because there is evidence that the cluster has no leader.
+ *
  * @module
  */
 import { invariant } from "../../base/mod.ts";
 import { onAppend, onHeartbeat, onLeaderContact } from "./append.ts";
 import { maybeCommit } from "./commit.ts";
-import { latestConfiguration, memberOf, votersOf } from "./configuration.ts";
+import { memberOf, votersOf } from "./configuration.ts";
 import type { CoreInput } from "./effects.ts";
 import {
   grantHeldVotes,
@@ -50,6 +53,7 @@ import { onTime } from "./timers.ts";
  */
 export function step(core: Core, nowMs: number, input: CoreInput): void {
   core.nowMs = Math.max(core.nowMs, nowMs);
+  // Timers run first, so that a leader that was paused steps down before it acts on the input.
   onTime(core);
   switch (input.kind) {
     case "tick":
@@ -141,23 +145,26 @@ function onMessage(core: Core, message: Message): void {
 
 /**
  * Whether a message is for this incarnation and, if it is a response, from the incarnation in the configuration. Votes
- * and acknowledgements of a wiped member's old incarnation must not count (docs/internals/rules.md, R34).
+ * and acknowledgements of a wiped member's old incarnation must not count, because the disk that backed them is lost
+ * (docs/internals/rules.md, R34).
  */
 function hasExpectedIncarnations(core: Core, message: Message): boolean {
   if (message.to !== core.id || message.from === core.id) return false;
   const { toIncarnation } = message;
-  if (toIncarnation !== 0 && toIncarnation !== core.incarnation) return false;
+  // A sender that does not know the incarnation passes 0.
+  const isForOtherIncarnation = toIncarnation !== 0 && toIncarnation !== core.incarnation;
+  if (isForOtherIncarnation) return false;
   switch (message.kind) {
     case "pre_vote_response":
     case "vote_response":
     case "append_response":
     case "heartbeat_response":
     case "snapshot_response": {
-      const { configuration } = latestConfiguration(core.configurations);
-      const member = memberOf(configuration, message.from);
+      const member = memberOf(configurationOf(core), message.from);
       return member?.incarnation === message.fromIncarnation;
     }
     default:
+      // Any other sender is accepted: this node's configuration may be too old to include the current leader.
       return true;
   }
 }
@@ -185,6 +192,7 @@ function enterTerm(core: Core, message: Message): boolean {
     return false;
   }
   if (message.term > core.term) {
+    // A leader that is transferring leadership expects the new term. Read this before stepping down clears it.
     const isDeposed = core.leader !== null && core.leader.transfer === null;
     becomeFollower(core, message.term, 0);
     // The others may still follow this node, and would reject the candidate for a whole timeout. So campaign again at
@@ -238,16 +246,22 @@ function setCoreOptions(core: Core, options: CoreOptions): void {
   leader.dueMs = Math.min(leader.dueMs, leader.heartbeatDueMs);
 }
 
+function isFollowerOf(core: Core, peer: NodeId): boolean {
+  return core.role === "follower" && core.leaderId === peer;
+}
+
 /** A peer's process is down: its stream broke and a reconnect was refused. */
 function onPeerGone(core: Core, peer: NodeId): void {
   core.gone.add(peer);
   const progress = core.leader?.progress.get(peer);
   if (progress) {
     progress.gone = true;
+    // Stop pipelining: the appends in flight are lost. A snapshot transfer is abandoned at its next retry.
     if (progress.state.kind !== "snapshot") becomeProbe(progress);
   }
 
-  if (core.role !== "follower" || core.leaderId !== peer) return;
+  if (!isFollowerOf(core, peer)) return;
+  // The leader is down, so neither this node nor the candidates that asked for its vote need to wait for the timeout.
   scheduleFastElection(core);
   grantHeldVotes(core);
 }
@@ -258,11 +272,12 @@ function onPeerPresent(core: Core, peer: NodeId): void {
   const progress = core.leader?.progress.get(peer);
   if (progress) progress.gone = false;
   campaignIfQuorumConnected(core, peer);
-  if (core.role !== "follower" || core.leaderId !== peer) return;
+  if (!isFollowerOf(core, peer)) return;
 
   // The leader is alive after all, so cancel whatever assumed that it was down.
   refuseHeldVotes(core);
-  if (!wasGone || !core.fast) return;
+  const wasFalseAlarm = wasGone && core.fast;
+  if (!wasFalseAlarm) return;
   endFastElections(core);
   resetElectionDeadline(core);
 }

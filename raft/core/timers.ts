@@ -25,6 +25,7 @@ export function onTime(core: Core): void {
   if (core.nowMs >= core.electionDeadlineMs) startElection(core);
 }
 
+/** Steps down if the leader cannot do its job, and only otherwise sends the heartbeats that assert its leadership. */
 function tickLeader(core: Core, leader: LeaderState): void {
   if (core.nowMs < leader.dueMs) return;
   if (core.nowMs >= quorumLostAtMs(core, leader)) {
@@ -50,13 +51,15 @@ function tickLeader(core: Core, leader: LeaderState): void {
 
 /** When the leader loses its quorum if no further response arrives (dissertation §6.2). */
 function quorumLostAtMs(core: Core, leader: LeaderState): number {
+  // The latest time since which a quorum has responded. The leader counts as in contact with itself.
   const heardAtMs = majorityValue(perVoter(core, leader, core.nowMs, (progress) => progress.lastContactMs));
   return heardAtMs + core.options.electionTimeoutMs;
 }
 
 /**
- * A leading witness transfers leadership once a voter has caught up. Proposals are refused during a transfer, so
- * a failed attempt is retried rarely, and with a random target.
+ * A witness is a voting member that should lead only if no regular voter can. So it transfers leadership once a voter
+ * has caught up. Proposals are refused during a transfer, so a failed attempt is retried rarely, and with a random
+ * target.
  */
 function yieldAsWitness(core: Core, leader: LeaderState): void {
   if (leader.transfer || core.nowMs < leader.yieldDueMs) return;
@@ -67,6 +70,7 @@ function yieldAsWitness(core: Core, leader: LeaderState): void {
     return member.role === "voter" && hasCaughtUp(core, progress);
   });
   const successor = successors[Math.floor(nextRandom(core.random) * successors.length)];
+  // If no voter has caught up yet, the next heartbeat checks again.
   if (!successor) return;
   leader.yieldDueMs = core.nowMs + core.options.electionTimeoutMs * WITNESS_YIELD_INTERVAL_RATIO;
   startTransfer(core, successor.id);

@@ -12,12 +12,9 @@ import type { Progress } from "./progress.ts";
 import { configurationOf, type Core, type LeaderState } from "./state.ts";
 import type { NodeId } from "./types.ts";
 
-/** Less than one entry, so that it only breaks ties between equally long logs. */
-const VOTER_BONUS = 0.5;
-
 /**
  * Starts a leadership transfer (dissertation §3.10) to `target`, or with 0 to the best successor. The leader refuses
- * proposals from now on, and sends TimeoutNow once the target has the whole log. Returns whether the transfer began.
+ * proposals from now on, and sends TimeoutNow once the target has the whole log. Returns "started", or why not.
  */
 export function startTransfer(core: Core, target: NodeId): TransferOutcome {
   const { leader } = core;
@@ -25,6 +22,7 @@ export function startTransfer(core: Core, target: NodeId): TransferOutcome {
   const chosen = target === 0 ? bestSuccessor(core, leader) : target;
   const progress = leader.progress.get(chosen);
   const member = memberOf(configurationOf(core), chosen);
+  // The leader has no progress record, so this also rejects a transfer to itself. A learner cannot be elected.
   if (!progress || !member || member.role === "learner") return "no_target";
 
   // Keep the deadline: otherwise repeated requests for a failing transfer would block proposals forever.
@@ -51,26 +49,35 @@ export function expireTransfer(core: Core, leader: LeaderState): void {
   core.outbox.transfers.push("failed");
 }
 
-/** Sends TimeoutNow to the best successor before this leader steps down. */
+/**
+ * Sends TimeoutNow to the best successor of a leader that must step down now, without waiting for it to catch up. If it
+ * loses, or there is no successor, the normal election timeout applies.
+ */
 export function transferToBestSuccessor(core: Core, leader: LeaderState): void {
   const successor = bestSuccessor(core, leader);
   if (successor !== 0) send(core, successor, { kind: "timeout_now" });
 }
 
-/** The active voting member with the longest log, or 0. A voter wins a tie against a witness. */
+/**
+ * Returns the active voting member with the longest log, or 0 if there is none. A regular voter wins a tie against a
+ * witness, which is a member that would only pass leadership on again.
+ */
 function bestSuccessor(core: Core, leader: LeaderState): NodeId {
-  let best = 0;
-  let bestRank = -Infinity;
+  let best: Progress | null = null;
+  let isBestWitness = false;
   for (const member of configurationOf(core).members) {
+    if (member.role === "learner") continue;
     const progress = leader.progress.get(member.id);
-    if (!progress || member.role === "learner" || !isRecentlyActive(core, progress)) continue;
-    const rank = progress.match + (member.role === "voter" ? VOTER_BONUS : 0);
-    if (rank > bestRank) {
-      best = member.id;
-      bestRank = rank;
+    if (!progress || !isRecentlyActive(core, progress)) continue;
+    if (best !== null) {
+      if (progress.match < best.match) continue;
+      const winsTie: boolean = isBestWitness && member.role === "voter";
+      if (progress.match === best.match && !winsTie) continue;
     }
+    best = progress;
+    isBestWitness = member.role === "witness";
   }
-  return best;
+  return best === null ? 0 : best.id;
 }
 
 /** Whether a member answered within an election timeout and its process is not down. */

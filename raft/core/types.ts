@@ -5,9 +5,9 @@
  */
 import { invariant, MIN_HEARTBEATS } from "../../base/mod.ts";
 
-/** An election timeout is drawn from T to this many times T. */
+/** An election timeout is drawn at random between `electionTimeoutMs` and this multiple of it. */
 export const ELECTION_SPREAD_RATIO = 1.3;
-/** A witness waits this many times longer, so that a voter wins where one can. */
+/** Scales the election timeout of a witness (see {@linkcode MemberRole}), so that a regular voter campaigns first. */
 export const WITNESS_DELAY_RATIO = 1.5;
 /** The interval between a witness's attempts to transfer leadership to a voter, in election timeouts. */
 export const WITNESS_YIELD_INTERVAL_RATIO = 10;
@@ -21,7 +21,7 @@ export const APPEND_BATCH_ENTRIES = 256;
 export const APPEND_BATCH_BYTES = 64 << 10;
 /** How long after its last request a member is notified of commits at once, in election timeouts. */
 export const WAITING_MEMBER_RATIO = 1;
-/** When the leader's process is down, the survivors campaign this far apart. */
+/** In a fast election, which skips the timeout because the leader is known to be down, nodes start this far apart. */
 export const FAST_ELECTION_STEP_MS = 20;
 /** The minimum random delay before a failed fast election is retried. */
 export const FAST_RETRY_MIN_MS = 10;
@@ -99,7 +99,7 @@ export type Role = "follower" | "pre_candidate" | "candidate" | "leader";
 export interface CoreOptions {
   /** The interval between two heartbeats. */
   readonly heartbeatIntervalMs: number;
-  /** T: a follower waits T to 1.3 T for its leader; a leader without a quorum for T steps down. */
+  /** A follower waits at least this long for its leader. A leader steps down after this long without a quorum. */
   readonly electionTimeoutMs: number;
   /** The largest payload of one entry. */
   readonly maxEntryBytes: number;
@@ -127,9 +127,9 @@ export interface CoreOptions {
   readonly trailingEntries: number;
   /** The maximum number of trailing entries while a member receives a snapshot. */
   readonly maxTrailingEntries: number;
-  /** The limit on the size of `trailingEntries`. */
+  /** Like `trailingEntries`, but in bytes. The stricter of the two applies. */
   readonly trailingBytes: number;
-  /** The limit on the size of `maxTrailingEntries`. */
+  /** Like `maxTrailingEntries`, but in bytes. The stricter of the two applies. */
   readonly maxTrailingBytes: number;
 }
 
@@ -158,7 +158,8 @@ export const DEFAULT_CORE_OPTIONS: CoreOptions = {
 export function assertCoreOptions(options: CoreOptions): void {
   invariant(
     options.heartbeatIntervalMs > 0 && options.heartbeatIntervalMs * MIN_HEARTBEATS <= options.electionTimeoutMs,
-    `heartbeatIntervalMs ${options.heartbeatIntervalMs} must fit ${MIN_HEARTBEATS} times into electionTimeoutMs ${options.electionTimeoutMs}`,
+    `heartbeatIntervalMs ${options.heartbeatIntervalMs} must fit ${MIN_HEARTBEATS} times into ` +
+      `electionTimeoutMs ${options.electionTimeoutMs}`,
   );
   invariant(
     options.maxEntryBytes <= options.maxUncommittedBytes,

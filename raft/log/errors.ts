@@ -6,7 +6,7 @@
 import { messageOf } from "../../base/mod.ts";
 import { FORMAT_VERSION } from "./format.ts";
 
-/** A file of the store has damage that no crash can explain. Nothing was changed. */
+/** A file of the store has damage that no crash can explain. The store leaves it untouched for inspection. */
 export class CorruptLogError extends Error {
   override readonly name = "CorruptLogError";
 
@@ -20,7 +20,8 @@ export class CorruptLogError extends Error {
   ) {
     super(
       `File "${file}" is damaged at byte ${offset}: ${what}. Nothing was changed; ` +
-        "delete the directory raft/, and the node takes the log from the others again. Never put an older copy of it back: the node could vote twice",
+        "delete the directory raft/, and the node takes the log from the others again. " +
+        "Never put an older copy of it back: the node could vote twice",
     );
   }
 }

@@ -13,7 +13,7 @@ const NO_SPACE_CODES: readonly unknown[] = ["ENOSPC", "EDQUOT"];
  * Writes up to this size are synchronous: a copy to the page cache takes microseconds, a hand-off to another thread
  * about a hundred. Only the following sync must stay off the event loop.
  */
-const MAX_DIRECT_BYTES = 128 * 1024;
+const MAX_BLOCKING_WRITE_BYTES = 128 * 1024;
 
 /** One open file. */
 export interface StoreFile {
@@ -47,7 +47,7 @@ export interface FileSystem {
   /** Opens an existing file for reading and writing. */
   open(name: string): Promise<StoreFile>;
   /**
-   * Creates a new file.
+   * Creates a file, and fails if it exists. Its name is durable only after `syncDirectory`.
    *
    * @throws {DiskFullError} When there is no space for it.
    */
@@ -78,6 +78,15 @@ function asDiskFull(error: unknown, name: string): unknown {
   return new DiskFullError(`file "${name}"`, { cause: error });
 }
 
+/** Awaits an operation on the file `name`, and converts its error with {@linkcode asDiskFull}. */
+async function mapDiskFull<T>(name: string, operation: Promise<T>): Promise<T> {
+  try {
+    return await operation;
+  } catch (error) {
+    throw asDiskFull(error, name);
+  }
+}
+
 function writeAllSync(file: Deno.FsFile, data: Uint8Array): void {
   let count = file.writeSync(data);
   while (count < data.length) count += file.writeSync(data.subarray(count));
@@ -86,6 +95,7 @@ function writeAllSync(file: Deno.FsFile, data: Uint8Array): void {
 /** Differs from every offset, and so forces a seek. */
 const UNKNOWN_POSITION = -1;
 
+/** Provides reads and writes at an offset on top of Deno's file cursor, which is why calls must not overlap. */
 function denoFile(file: Deno.FsFile, name: string): StoreFile {
   // Appends are sequential, so most writes need no seek. A seek or a write that fails may leave the file anywhere, so
   // the position is unknown until it has succeeded, and the call after a failure seeks.
@@ -108,7 +118,7 @@ function denoFile(file: Deno.FsFile, name: string): StoreFile {
       await moveTo(offset);
       position = UNKNOWN_POSITION;
       try {
-        if (data.length <= MAX_DIRECT_BYTES) writeAllSync(file, data);
+        if (data.length <= MAX_BLOCKING_WRITE_BYTES) writeAllSync(file, data);
         else await writeAll(file, data);
       } catch (error) {
         throw asDiskFull(error, name);
@@ -133,6 +143,7 @@ async function makeDirectory(path: string): Promise<void> {
   await syncPath(parent);
 }
 
+/** Takes an exclusive advisory lock, which lasts until the file is closed. Returns null if it is already held. */
 async function tryLock(path: string): Promise<FileLock | null> {
   const file = await Deno.open(path, { create: true, write: true, mode: 0o600 });
   let isLocked = false;
@@ -147,13 +158,6 @@ async function tryLock(path: string): Promise<FileLock | null> {
 /** Creates a {@linkcode FileSystem} for a local directory, which need not exist. */
 export function denoFileSystem(path: string): FileSystem {
   const pathOf = (name: string): string => `${path}/${name}`;
-  const mapDiskFull = async <T>(name: string, operation: Promise<T>): Promise<T> => {
-    try {
-      return await operation;
-    } catch (error) {
-      throw asDiskFull(error, name);
-    }
-  };
   return {
     prepare: () => makeDirectory(path),
     lock: (name) => tryLock(pathOf(name)),

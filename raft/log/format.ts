@@ -28,17 +28,19 @@ export function getUint53(view: DataView, offset: number): number {
  * record starts and ends with a byte that has several bits set.
  */
 export function isUnwritten(bytes: Uint8Array): boolean {
-  let bits = 0;
-  for (let offset = 0; offset < bytes.length; offset++) {
-    let byte = bytes[offset] ?? 0;
+  let setBits = 0;
+  for (const byte of bytes) {
     // Each iteration clears the lowest set bit.
-    for (; byte !== 0; byte &= byte - 1) bits++;
-    if (bits > 1) return false;
+    for (let rest = byte; rest !== 0; rest &= rest - 1) setBits++;
+    if (setBits > 1) return false;
   }
   return true;
 }
 
-/** Returns the offset at which the trailing zeros start, `from` at least. */
+/**
+ * Returns the offset at which the trailing zeros start, but no less than `from`. For `[7, 0, 7, 0, 0]` that is 3.
+ * `from` must lie on an 8-byte boundary of the underlying buffer, as every record of a segment does.
+ */
 export function trailingZerosStart(bytes: Uint8Array, from: number): number {
   // A segment may end in megabytes of zeros, so scan it by words. First step back to a word boundary.
   let end = bytes.length;
@@ -47,12 +49,13 @@ export function trailingZerosStart(bytes: Uint8Array, from: number): number {
     end--;
   }
 
-  const words = Math.floor((end - from) / WORD_BYTES);
-  const start = bytes.byteOffset + end - words * WORD_BYTES;
-  const view = new BigUint64Array(bytes.buffer, start, words);
-  let word = words;
-  while (word > 0 && view[word - 1] === 0n) word--;
-  end -= (words - word) * WORD_BYTES;
+  // Skip whole words of zeros.
+  const wordCount = Math.floor((end - from) / WORD_BYTES);
+  const wordsStart = end - wordCount * WORD_BYTES;
+  const words = new BigUint64Array(bytes.buffer, bytes.byteOffset + wordsStart, wordCount);
+  let usedWords = wordCount;
+  while (usedWords > 0 && words[usedWords - 1] === 0n) usedWords--;
+  end = wordsStart + usedWords * WORD_BYTES;
 
   // Then find the exact byte within the last non-zero word.
   while (end > from && bytes[end - 1] === 0) end--;

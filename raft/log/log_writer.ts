@@ -29,7 +29,7 @@ import type { SegmentAllocator } from "./segment_allocator.ts";
 /** Space reserved at a segment's end for records without entries, so that a full disk can still be compacted. */
 const RESERVED_BYTES = 4096;
 
-/** The write state of an open log. */
+/** The write state of an open log. Operations on it must not overlap: await each before starting the next. */
 export interface LogWriter {
   readonly directory: string;
   readonly files: FileSystem;
@@ -38,9 +38,11 @@ export interface LogWriter {
   readonly segmentBytes: number;
   readonly warn: (message: string) => void;
   hardState: HardState;
+  /** The position just before the first entry that has not been compacted. */
   base: LogPosition;
+  /** The last entry, or `base` if there is none. */
   last: LogPosition;
-  /** The segments before the active one. */
+  /** The segments before the active one, oldest first. */
   older: RecoveredSegment[];
   /** The number, file and size of the active segment. */
   sequence: number;
@@ -92,9 +94,12 @@ export async function appendBatch(log: LogWriter, batch: LogBatch): Promise<void
     throw new RangeError(`Batch of ${size} bytes exceeds the limit of ${MAX_RECORD_BYTES}: write it in parts`);
   }
 
-  await ensureSpace(log, size, entries.length === 0 ? 0 : RESERVED_BYTES);
+  // Only records without entries, such as a vote, may use the reserve.
+  const reservedBytes = entries.length === 0 ? 0 : RESERVED_BYTES;
+  await ensureSpace(log, size, reservedBytes);
   await writeRecord(log, encodeBatch(batch, nextRecordPosition(log)));
-  const skipsSync = entries.length === 0 && isCommitOnly(log, batch);
+  // A commit index that is lost in a crash is learned again from the leader.
+  const skipsSync = isCommitOnly(log, batch);
   if (!skipsSync) await syncLog(log);
 
   log.isTailExpendable = skipsSync;
@@ -107,7 +112,9 @@ export async function appendBatch(log: LogWriter, batch: LogBatch): Promise<void
   log.allocator.prepare(log.sequence + 1);
 }
 
+/** Whether a batch changes at most the commit index. Call it before `log.hardState` is updated. */
 function isCommitOnly(log: LogWriter, batch: LogBatch): boolean {
+  if (batch.entries.length > 0) return false;
   const { hardState } = batch;
   if (hardState === null) return true;
   return hardState.term === log.hardState.term && hardState.votedFor === log.hardState.votedFor;
@@ -146,7 +153,7 @@ export async function compactSegments(log: LogWriter, base: LogPosition): Promis
   invariant(base.index <= log.last.index, `compaction to ${base.index} exceeds the last entry ${log.last.index}`);
   // The record must be durable first. Otherwise recovery would take the deleted segments for lost ones.
   await moveBase(log, "compact", base);
-  while ((log.older[0]?.maxIndex ?? Infinity) <= base.index) {
+  while (log.older[0] !== undefined && log.older[0].maxIndex <= base.index) {
     if (!await removeOldest(log)) return;
   }
 }
@@ -166,6 +173,7 @@ export async function resetLog(log: LogWriter, base: LogPosition): Promise<void>
   }
 }
 
+/** Durably records a new base. A snapshot covers the entries up to it, so they also count as committed. */
 async function moveBase(log: LogWriter, kind: "compact" | "reset", base: LogPosition): Promise<void> {
   await ensureSpace(log, BASE_RECORD_BYTES, 0);
   await writeRecord(log, encodeBase(kind, base, nextRecordPosition(log)));
@@ -176,7 +184,7 @@ async function moveBase(log: LogWriter, kind: "compact" | "reset", base: LogPosi
   log.hardState = { ...log.hardState, commit };
 }
 
-/** Deletes the oldest segment. A failure only costs space: the next compaction or start retries. */
+/** Deletes the oldest segment, and returns whether it did. A failure only costs space until a later retry. */
 async function removeOldest(log: LogWriter): Promise<boolean> {
   const oldest = log.older[0];
   if (oldest === undefined) return false;
@@ -224,6 +232,7 @@ async function ensureSpace(log: LogWriter, recordBytes: number, reservedBytes: n
   log.maxIndex = 0;
   log.end = 0;
   log.durable = 0;
+  // The header needs no sync of its own. It becomes durable with the segment's first synced record.
   await writeRecord(log, header);
 }
 
@@ -247,6 +256,7 @@ export async function writeSyncMarkers(log: LogWriter): Promise<void> {
   const nextSector = Math.ceil(log.end / SECTOR_BYTES) * SECTOR_BYTES;
   let markerOffset = 0;
   while (markerOffset < nextSector) {
+    // Markers only improve the detection of corruption, so a full segment can do without them.
     if (log.end + batchBytes(batch) > log.sizeBytes) return;
     markerOffset = log.end;
     await writeRecord(log, encodeBatch(batch, nextRecordPosition(log)));

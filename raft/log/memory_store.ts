@@ -11,6 +11,11 @@ import type { LogIdentity, RaftLogStore, SnapshotWriter } from "../ports.ts";
 /** The number of snapshots kept: the newest, and one that a member may still be receiving. */
 const KEPT_SNAPSHOTS = 2;
 
+interface MemorySnapshot {
+  readonly meta: SnapshotMeta;
+  readonly bytes: Uint8Array;
+}
+
 /**
  * Creates an in-memory log store for tests, examples and dry runs. Closing it keeps its content, so a node can restart
  * on it.
@@ -28,14 +33,16 @@ const KEPT_SNAPSHOTS = 2;
  * ```
  */
 export function createMemoryLogStore(): RaftLogStore {
+  // `entries[0]` has the index `base.baseIndex + 1`.
   const entries: Entry[] = [];
   let owner: LogIdentity | null = null;
   let hardState: HardState = { term: 0, votedFor: 0, commit: 0 };
   let base = { baseIndex: 0, baseTerm: 0 };
-  let snapshots: { readonly meta: SnapshotMeta; readonly bytes: Uint8Array }[] = [];
+  let snapshots: MemorySnapshot[] = [];
   return {
     open: (identity) =>
       Promise.try(() => {
+        // The first identity is kept, so that a restarted node is recognized as having the same storage.
         owner ??= identity;
         const { clusterId, nodeId } = owner;
         if (clusterId !== identity.clusterId || nodeId !== identity.nodeId) {
@@ -70,25 +77,9 @@ export function createMemoryLogStore(): RaftLogStore {
         base = { baseIndex, baseTerm };
       }),
     beginSnapshot(meta): Promise<SnapshotWriter> {
-      const pieces: Uint8Array<ArrayBuffer>[] = [];
-      return Promise.resolve({
-        write(data): Promise<void> {
-          pieces.push(data.slice());
-          return Promise.resolve();
-        },
-        async commit(): Promise<SnapshotMeta> {
-          const bytes = await new Blob(pieces).bytes();
-          const complete = { ...meta, sizeBytes: bytes.length };
-          const others = snapshots.filter((snapshot) => snapshot.meta.index !== meta.index);
-          const oldestFirst = [...others, { meta: complete, bytes }].sort((a, b) => a.meta.index - b.meta.index);
-          snapshots = oldestFirst.slice(-KEPT_SNAPSHOTS);
-          return complete;
-        },
-        abort(): Promise<void> {
-          pieces.length = 0;
-          return Promise.resolve();
-        },
-      });
+      return Promise.resolve(createSnapshotWriter(meta, (snapshot) => {
+        snapshots = retainNewest(snapshots, snapshot);
+      }));
     },
     readSnapshot: (index, offset, maxBytes) =>
       Promise.try(() => {
@@ -98,4 +89,35 @@ export function createMemoryLogStore(): RaftLogStore {
       }),
     close: () => Promise.resolve(),
   };
+}
+
+/** Buffers a snapshot, and passes it to `onCommit` once it is complete. */
+function createSnapshotWriter(
+  meta: Omit<SnapshotMeta, "sizeBytes">,
+  onCommit: (snapshot: MemorySnapshot) => void,
+): SnapshotWriter {
+  const pieces: Uint8Array<ArrayBuffer>[] = [];
+  return {
+    write(data): Promise<void> {
+      pieces.push(data.slice());
+      return Promise.resolve();
+    },
+    async commit(): Promise<SnapshotMeta> {
+      const bytes = await new Blob(pieces).bytes();
+      const complete = { ...meta, sizeBytes: bytes.length };
+      onCommit({ meta: complete, bytes });
+      return complete;
+    },
+    abort(): Promise<void> {
+      pieces.length = 0;
+      return Promise.resolve();
+    },
+  };
+}
+
+/** Returns the snapshots to keep, oldest first. `added` replaces one with the same index. */
+function retainNewest(snapshots: readonly MemorySnapshot[], added: MemorySnapshot): MemorySnapshot[] {
+  const others = snapshots.filter(({ meta }) => meta.index !== added.meta.index);
+  const oldestFirst = [...others, added].sort((a, b) => a.meta.index - b.meta.index);
+  return oldestFirst.slice(-KEPT_SNAPSHOTS);
 }

@@ -8,6 +8,10 @@
  * base payload    index (8) | term (8)
  * ```
  *
+ * Field sizes are in bytes. A base record moves the log's base, the position just before its first entry. Records are
+ * written into zero-filled segment files, so a torn write (one that a crash interrupted) leaves zeros where data is
+ * missing. Functions that take both `bytes` and `view` expect two views of the same range.
+ *
  * @module
  */
 import { crc32 } from "node:zlib";
@@ -115,8 +119,8 @@ export const BASE_RECORD_BYTES = recordBytes(BASE_PAYLOAD_BYTES);
 /** Counts the disk sectors between `start` and `end` that are all zeros. `position` is the file offset of `start`. */
 function countZeroSectors(bytes: Uint8Array, view: DataView, start: number, end: number, position: number): number {
   let count = 0;
-  const skip = (SECTOR_BYTES - position % SECTOR_BYTES) % SECTOR_BYTES;
-  for (let cursor = start + skip; cursor + SECTOR_BYTES <= end; cursor += SECTOR_BYTES) {
+  const bytesToBoundary = (SECTOR_BYTES - position % SECTOR_BYTES) % SECTOR_BYTES;
+  for (let cursor = start + bytesToBoundary; cursor + SECTOR_BYTES <= end; cursor += SECTOR_BYTES) {
     // Fast path: a written sector rarely starts with a zero word.
     if (view.getUint32(cursor, true) !== 0) continue;
     if (isZero(bytes, cursor, cursor + SECTOR_BYTES)) count++;
@@ -137,6 +141,8 @@ function finishRecord(
   payload: number,
   position: RecordPosition,
 ): Uint8Array {
+  // Order matters: the body checksum and the count of zero sectors include the end mark, and the header checksum
+  // covers both of them.
   bytes[bytes.length - 1] = LAST_BYTE;
   bytes[0] = FIRST_BYTE;
   bytes[HEADER.kind] = KINDS.indexOf(kind) + 1;
@@ -237,7 +243,7 @@ export function readRecordHeader(
   const crc = crc32(bytes.subarray(offset, offset + HEADER.crc), sequence >>> 0);
   if (view.getUint32(offset + HEADER.crc, true) !== crc) return null;
   if (view.getUint32(offset + HEADER.offset, true) !== offset) return null;
-  const kind = KINDS[(bytes[offset + HEADER.kind] ?? 0) - 1];
+  const kind = KINDS[view.getUint8(offset + HEADER.kind) - 1];
   if (kind === undefined) return null;
 
   const payload = view.getUint32(offset + HEADER.payloadBytes, true);
@@ -252,25 +258,27 @@ export function readRecordHeader(
 
 /** Returns the header of the record expected at an offset, or why there is none. */
 export function inspectRecord(bytes: Uint8Array, view: DataView, offset: number, sequence: number): RecordInspection {
-  const end = offset + HEADER_BYTES;
-  if (end > bytes.length) return { state: "blank", what: "the file ends" };
+  const bodyStart = offset + HEADER_BYTES;
+  if (bodyStart > bytes.length) return { state: "blank", what: "the file ends" };
   const header = readRecordHeader(bytes, view, offset, sequence);
   if (header === null) {
-    const raw = bytes.subarray(offset, end);
+    const raw = bytes.subarray(offset, bodyStart);
     if (isUnwritten(raw)) return { state: "blank", what: "no record begins here" };
+    // A written header starts and ends with a non-zero mark. If both are there, a crash cannot explain the mismatch.
     const torn = raw[0] === 0 || raw[HEADER_BYTES - 1] === 0;
     return { state: torn ? "torn" : "damaged", what: "invalid record header" };
   }
 
-  const last = offset + header.sizeBytes;
-  if (last > bytes.length) return { state: "damaged", what: "the record exceeds the file" };
-  const body = bytes.subarray(end, last);
+  const recordEnd = offset + header.sizeBytes;
+  if (recordEnd > bytes.length) return { state: "damaged", what: "the record exceeds the file" };
+  const body = bytes.subarray(bodyStart, recordEnd);
   if (crc32(body) === header.bodyCrc) return { state: "record", header };
 
   // A torn write leaves the segment's original zeros in place of the record's end, or of whole sectors. Any other
   // difference cannot come from a crash.
-  const zeros = countZeroSectors(bytes, view, offset, last, offset);
-  const torn = bytes[last - 1] === 0 || zeros > header.zeroSectors;
+  const lacksEndMark = bytes[recordEnd - 1] === 0;
+  const lacksSectors = countZeroSectors(bytes, view, offset, recordEnd, offset) > header.zeroSectors;
+  const torn = lacksEndMark || lacksSectors;
   return { state: torn ? "torn" : "damaged", what: "wrong record checksum" };
 }
 
@@ -281,10 +289,10 @@ export function decodeBatch(
   offset: number,
 ): { hardState: HardState | null; entries: Entry[] } {
   let cursor = offset + HEADER_BYTES;
-  const flags = bytes[cursor];
+  const hasHardState = bytes[cursor] === 1;
   const count = view.getUint32(cursor + ENTRY_COUNT_OFFSET, true);
   cursor += BATCH_PREFIX_BYTES;
-  const hardState = flags === 1 ? getHardState(view, cursor) : null;
+  const hardState = hasHardState ? getHardState(view, cursor) : null;
   if (hardState !== null) cursor += HARD_STATE_BYTES;
 
   const entries: Entry[] = [];
@@ -294,7 +302,7 @@ export function decodeBatch(
   for (let n = 0; n < count; n++) {
     const term = getUint53(view, cursor + ENTRY.term);
     const length = view.getUint32(cursor + ENTRY.dataBytes, true);
-    const kind = ENTRY_KINDS[(bytes[cursor + ENTRY.kind] ?? 0) - 1];
+    const kind = ENTRY_KINDS[view.getUint8(cursor + ENTRY.kind) - 1];
     invariant(kind !== undefined, `entry ${index} has an unknown kind`);
     cursor += ENTRY_HEADER_BYTES;
     entries.push({ index, term, kind, data: bytes.subarray(cursor, cursor + length) });

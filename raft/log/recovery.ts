@@ -77,6 +77,7 @@ interface RecoveredTail {
 export interface RecoveredLog {
   readonly identity: LogIdentity;
   readonly hardState: HardState;
+  /** The position just before the first entry that has not been compacted. */
   readonly base: LogPosition;
   /** The entries after the base; their data are views into the segments. */
   readonly entries: Entry[];
@@ -132,41 +133,55 @@ export function recoverSegments(segments: readonly SegmentBytes[]): RecoveredLog
   }
 
   const run = contiguousRun(segments, heads, active);
-  const first = present(run[0], "first segment").header;
-  const replay: Replay = {
-    hardState: first.hardState,
-    base: first.last,
+  const first = present(run[0], "first segment");
+  const replay = beginReplay(first.header);
+  const tail = replaySegments(run, replay);
+  requireComplete(replay, first, tail);
+  // Any segments before the run are cut off by a gap. The log is complete without them, so they were compacted.
+  const runStart = active + 1 - run.length;
+  return {
+    identity: first.header.identity,
+    hardState: replay.hardState,
+    base: replay.base,
+    entries: replay.entries,
+    segments: replay.segments,
+    tail,
+    unused: segments.slice(active + 1).map((segment) => segment.sequence),
+    leftover: segments.slice(0, runStart).map((segment) => segment.sequence),
+  };
+}
+
+/**
+ * Returns the state at the start of the oldest segment. The entries up to `header.last` were in deleted segments, so
+ * the replay starts after them. If they were still part of the log then, a later record must discard them.
+ */
+function beginReplay(header: SegmentHeader): Replay {
+  return {
+    hardState: header.hardState,
+    base: header.last,
     entries: [],
-    last: first.last,
-    lacksEarlierEntries: first.base.index < first.last.index,
+    last: header.last,
+    lacksEarlierEntries: header.base.index < header.last.index,
     maxIndex: 0,
     segments: [],
     isTailExpendable: true,
     durable: 0,
   };
+}
+
+/** Replays consecutive segments into `replay`, and returns where the last one ends. */
+function replaySegments(run: readonly SegmentWithHeader[], replay: Replay): RecoveredTail {
+  const first = present(run[0], "first segment");
   let tail: RecoveredTail | null = null;
   for (const [i, { segment, header }] of run.entries()) {
-    requireSameStore(first, header, segment);
+    requireSameStore(first.header, header, segment);
     replay.maxIndex = 0;
-    const next = run[i + 1]?.header ?? null;
-    if (next === null) tail = replayLastSegment(segment, replay);
-    else replayClosedSegment(segment, next.previousEnd, replay);
-    const { maxIndex } = replay;
-    replay.segments.push({ sequence: segment.sequence, maxIndex });
+    const next = run[i + 1];
+    if (next === undefined) tail = replayLastSegment(segment, replay);
+    else replayClosedSegment(segment, next.header.previousEnd, replay);
+    replay.segments.push({ sequence: segment.sequence, maxIndex: replay.maxIndex });
   }
-
-  const end = present(tail, "tail");
-  requireComplete(replay, present(run[0], "first segment"), end);
-  return {
-    identity: first.identity,
-    hardState: replay.hardState,
-    base: replay.base,
-    entries: replay.entries,
-    segments: replay.segments,
-    tail: end,
-    unused: segments.slice(active + 1).map((segment) => segment.sequence),
-    leftover: segments.slice(0, active + 1 - run.length).map((segment) => segment.sequence),
-  };
+  return present(tail, "tail");
 }
 
 function segmentAt(segments: readonly SegmentBytes[], i: number): SegmentBytes {
@@ -181,8 +196,8 @@ function siblingPath(segment: SegmentBytes, sequence: number): string {
 
 /** Throws unless a crash explains why the segment has no valid header. */
 function requireUnused(segment: SegmentBytes, head: SegmentHeaderInspection): void {
-  const evidenceOffset = findSyncEvidence(segment, 0, 0);
-  if (head.state !== "damaged" && evidenceOffset === null) return;
+  const wasHeaderSynced = findSyncEvidence(segment, { searchFrom: 0, invalidAt: 0 }) !== null;
+  if (head.state !== "damaged" && !wasHeaderSynced) return;
   throw new CorruptLogError(segment.name, 0, "invalid segment header");
 }
 
@@ -203,8 +218,8 @@ function contiguousRun(
   const run: SegmentWithHeader[] = [];
   for (let i = active; i >= 0; i--) {
     const segment = segmentAt(segments, i);
-    const nextSequence = run[0]?.segment.sequence ?? segment.sequence + 1;
-    if (segment.sequence + 1 !== nextSequence) break;
+    const next = run[0];
+    if (next !== undefined && segment.sequence + 1 !== next.segment.sequence) break;
     const head = present(heads[i], "head");
     if (head.state !== "header") throw new CorruptLogError(segment.name, 0, "invalid segment header");
     if (head.header.sequence !== segment.sequence) {
@@ -260,11 +275,12 @@ function replayLastSegment(segment: SegmentBytes, replay: Replay): RecoveredTail
     tornReason: null,
     isTailExpendable: replay.isTailExpendable,
   };
+  // The segment ends cleanly if it is full of valid records, or only zeros follow them.
   if (inspection === null || usedEnd === offset) return tail;
 
   // There is data after the last valid record. It may be truncated only if it can be a torn write.
   if (inspection.state === "damaged") throw new CorruptLogError(name, offset, inspection.what);
-  const evidenceOffset = findSyncEvidence(segment, offset + RECORD_ALIGNMENT, offset);
+  const evidenceOffset = findSyncEvidence(segment, { searchFrom: offset + RECORD_ALIGNMENT, invalidAt: offset });
   if (evidenceOffset !== null) {
     const what = `${inspection.what}, but a record at byte ${evidenceOffset} was written after it was durable`;
     throw new CorruptLogError(name, offset, what);
@@ -297,17 +313,20 @@ function replayRecord(segment: SegmentBytes, view: DataView, offset: number, kin
   const base = decodeBase(view, offset);
   replay.isTailExpendable = false;
   if (kind === "reset") {
+    // A snapshot replaced the log. All earlier entries are obsolete, whatever their index.
     replay.lacksEarlierEntries = false;
     replay.entries = [];
     replay.last = base;
     replay.maxIndex = 0;
     replay.segments = replay.segments.map((earlier) => ({ ...earlier, maxIndex: 0 }));
   } else {
+    // A compaction that stops short of where the replay began does not account for all entries of deleted segments.
     if (base.index < replay.base.index) return;
     replay.lacksEarlierEntries = false;
     replay.entries.splice(0, base.index - replay.base.index);
   }
   replay.base = base;
+  // A snapshot covers the entries up to the base, so they are committed.
   if (replay.hardState.commit < base.index) replay.hardState = { ...replay.hardState, commit: base.index };
 }
 
@@ -315,8 +334,9 @@ function replayBatch(segment: SegmentBytes, view: DataView, offset: number, repl
   const batch = decodeBatch(segment.bytes, view, offset);
   const { term, votedFor } = replay.hardState;
   replay.hardState = batch.hardState ?? replay.hardState;
-  replay.isTailExpendable = batch.entries.length === 0 && term === replay.hardState.term &&
-    votedFor === replay.hardState.votedFor;
+  // Only a commit index can be lost without harm, because the leader sends it again.
+  const keepsVote = term === replay.hardState.term && votedFor === replay.hardState.votedFor;
+  replay.isTailExpendable = batch.entries.length === 0 && keepsVote;
   const first = batch.entries[0];
   const last = batch.entries.at(-1);
   if (first === undefined || last === undefined) return;
@@ -325,7 +345,8 @@ function replayBatch(segment: SegmentBytes, view: DataView, offset: number, repl
     throw new CorruptLogError(segment.name, offset, what);
   }
 
-  // The batch replaces any entries from its first index on.
+  // The batch replaces any entries from its first index on. It may reach back into a deleted segment, in which case
+  // the count is negative and the entries up to the base are skipped.
   const keepCount = first.index - 1 - replay.base.index;
   if (keepCount < replay.entries.length) replay.entries.length = Math.max(0, keepCount);
   for (const entry of batch.entries) {
@@ -336,15 +357,19 @@ function replayBatch(segment: SegmentBytes, view: DataView, offset: number, repl
 }
 
 /**
- * Returns the offset of a record written after `damage` was durable, or null. It proves that no crash tore that data.
+ * Returns the offset of a record that was written after the byte at `invalidAt` was durable, or null. Such a record
+ * rules out a torn write. Record lengths are unknown past invalid data, so every aligned offset is tried.
  */
-function findSyncEvidence(segment: SegmentBytes, from: number, damage: number): number | null {
+function findSyncEvidence(
+  segment: SegmentBytes,
+  { searchFrom, invalidAt }: { searchFrom: number; invalidAt: number },
+): number | null {
   const { bytes, sequence } = segment;
-  invariant(from % RECORD_ALIGNMENT === 0, `search begins at ${from}`);
+  invariant(searchFrom % RECORD_ALIGNMENT === 0, `search begins at ${searchFrom}`);
   const view = dataViewOf(bytes);
-  for (let i = from; i < bytes.length; i += RECORD_ALIGNMENT) {
+  for (let i = searchFrom; i < bytes.length; i += RECORD_ALIGNMENT) {
     const header = readRecordHeader(bytes, view, i, sequence);
-    if (header !== null && header.durable > damage) return i;
+    if (header !== null && header.durable > invalidAt) return i;
   }
   return null;
 }

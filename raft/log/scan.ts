@@ -42,7 +42,9 @@ export async function scanStore(settings: StoreSettings, identity: LogIdentity):
   const snapshot = snapshots.complete[0] ?? null;
   const damaged = snapshots.damaged[0];
   if (log === null) {
-    if (snapshot === null && damaged === undefined) return { identity, log, segments, snapshots, logAction: "keep" };
+    const isNewStore = snapshot === null && damaged === undefined;
+    if (isNewStore) return { identity, log, segments, snapshots, logAction: "keep" };
+    // The log holds the term and the vote. A node that started from a snapshot alone could vote twice.
     const missing = `${directory}/${logSegmentName(1)}`;
     const what = "there are snapshots, but the log is missing";
     throw new CorruptLogError(missing, 0, what);
@@ -51,6 +53,7 @@ export async function scanStore(settings: StoreSettings, identity: LogIdentity):
   return { identity: log.identity, log, segments, snapshots, logAction };
 }
 
+/** Reads all segment files into memory, oldest first. */
 async function readSegments(settings: StoreSettings): Promise<SegmentBytes[]> {
   const { directory, files } = settings;
   const segments: SegmentBytes[] = [];
@@ -63,14 +66,19 @@ async function readSegments(settings: StoreSettings): Promise<SegmentBytes[]> {
   return segments;
 }
 
-/** Decides whether the log matches the newest snapshot, or must be reset after an interrupted installation. */
+/**
+ * Decides whether the log matches the newest intact snapshot, or must be reset after an interrupted installation.
+ *
+ * @param damaged The error of a newer snapshot that was skipped. It is thrown if the log depends on that snapshot.
+ */
 function reconcileSnapshot(
   settings: StoreSettings,
   log: RecoveredLog,
   snapshot: SnapshotFile | null,
   damaged: CorruptLogError | undefined,
 ): "keep" | "reset" {
-  const { base, entries } = log;
+  const { base } = log;
+  // Having no snapshot is like having an empty one at index 0, which matches any log that was never compacted.
   const { index, term } = snapshot?.meta ?? { index: 0, term: 0 };
   if (base.index > index) {
     // The log was compacted beyond the newest usable snapshot, so the entries between them are lost.
@@ -80,13 +88,20 @@ function reconcileSnapshot(
     throw new CorruptLogError(`${settings.directory}/${missing}`, 0, what);
   }
 
-  const termInLog = base.index === index ? base.term : entries[index - base.index - 1]?.term ?? null;
+  const termInLog = termAt(log, index);
   if (termInLog === term) return "keep";
   // An installation commits the snapshot first, and resets the log second. A crash may have come in between.
   if (log.hardState.commit < index) return "reset";
+  // The snapshot contradicts a committed entry, which no crash explains.
   const path = `${settings.directory}/${snapshotName(index, term)}`;
   const what = `entry ${index} was committed with term ${termInLog} in the log`;
   throw new CorruptLogError(path, 0, what);
+}
+
+/** Returns the term at `index`, or null if the log does not reach it. */
+function termAt({ base, entries }: RecoveredLog, index: number): number | null {
+  if (index === base.index) return base.term;
+  return entries[index - base.index - 1]?.term ?? null;
 }
 
 /**
@@ -101,6 +116,7 @@ export async function refuseForeignStore(directory: string, expected: Omit<LogId
   if (name === undefined) return;
   using file = await Deno.open(`${directory}/${name}`);
   const bytes = new Uint8Array(SEGMENT_HEADER_BYTES);
+  // A short read leaves an invalid header, which passes here. That is safe, because `scanStore` checks the owner again.
   await file.read(bytes);
   const inspection = inspectSegmentHeader(bytes, `${directory}/${name}`);
   if (inspection.state === "header") requireOwner(directory, inspection.header.identity, expected);

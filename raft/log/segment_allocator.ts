@@ -40,9 +40,13 @@ async function discard(files: FileSystem, blank: BlankSegment): Promise<void> {
   await files.remove(logSegmentName(blank.sequence));
 }
 
-/** Keeps one preallocated segment ready. */
+/**
+ * Keeps one preallocated segment ready. The spare's number is not checked: until `take` succeeds, every call must pass
+ * the same `sequence`, that of the log's next segment. Await each asynchronous call before making another.
+ */
 export class SegmentAllocator {
   #spare: BlankSegment | null = null;
+  /** The background allocation in progress. It never rejects. */
   #pending: Promise<void> | null = null;
   /** Only one background attempt per segment, so that a nearly full disk is not filled repeatedly. */
   #attempted = false;
@@ -63,7 +67,8 @@ export class SegmentAllocator {
   }
 
   /**
-   * Returns a blank segment whose content and directory entry are durable.
+   * Returns a blank segment of at least `sizeBytes`, whose content and directory entry are durable. The caller must
+   * close its file.
    *
    * @throws {DiskFullError} When it cannot be reserved; a later call tries again.
    */
@@ -77,10 +82,11 @@ export class SegmentAllocator {
     return taken;
   }
 
-  /** Reuses a blank segment found at startup. */
+  /** Reuses a blank segment found at startup. If it is too short, `take` extends it. */
   async adopt(sequence: number): Promise<void> {
     const file = await this.files.open(logSegmentName(sequence));
     this.#spare = { sequence, file, sizeBytes: await file.size() };
+    // The previous process may have crashed before it synced the file or its name.
     await file.syncData();
     await this.files.syncDirectory();
   }
@@ -96,6 +102,7 @@ export class SegmentAllocator {
   async #allocate(sequence: number, sizeBytes: number): Promise<void> {
     const existing = this.#spare;
     const blank = existing ?? { sequence, file: await this.files.create(logSegmentName(sequence)), sizeBytes: 0 };
+    // A failure deletes the file, so it counts as the spare again only once it is filled.
     this.#spare = null;
     try {
       const filled = await fill(blank, sizeBytes);

@@ -32,6 +32,7 @@ const FIELD = {
   clusterId: 112,
   crc: SEGMENT_HEADER_BYTES - 8,
 } as const;
+/** Ends the header. Segments start out as zeros, so a zero in its place reveals an incomplete write. */
 const LAST_BYTE = 0xd3;
 /** The longest cluster id, in UTF-8. */
 const MAX_CLUSTER_ID_BYTES = 255;
@@ -41,17 +42,20 @@ export interface SegmentHeader {
   readonly identity: LogIdentity;
   /** The segment's number; the first is 1. */
   readonly sequence: number;
-  /** Where the segment before ends; 0 in the first. */
+  /** The offset at which the previous segment's records end; 0 in the first segment. */
   readonly previousEnd: number;
   /** The hard state when the segment was begun. */
   readonly hardState: HardState;
-  /** The log's base when the segment was begun. */
+  /** The last compacted entry when the segment was begun. */
   readonly base: LogPosition;
   /** The log's last entry when the segment was begun. */
   readonly last: LogPosition;
 }
 
-/** The result of inspecting a segment's header; see `RecordInspection` for the states. */
+/**
+ * The result of inspecting a segment's header. An invalid one is `blank` if it was never written, `torn` if a crash may
+ * have interrupted its write, and `damaged` if no crash explains it.
+ */
 export type SegmentHeaderInspection =
   | { readonly state: "header"; readonly header: SegmentHeader }
   | { readonly state: "blank" | "torn" | "damaged" };
@@ -110,12 +114,15 @@ export function inspectSegmentHeader(bytes: Uint8Array, name: string): SegmentHe
   const head = bytes.subarray(0, SEGMENT_HEADER_BYTES);
   const view = dataViewOf(head);
   const hasMarkers = MAGIC.every((byte, i) => head[i] === byte) && head[SEGMENT_HEADER_BYTES - 1] === LAST_BYTE;
-  if (!hasMarkers || view.getUint32(FIELD.crc, true) !== crc32(head.subarray(0, FIELD.crc))) {
+  const hasValidCrc = view.getUint32(FIELD.crc, true) === crc32(head.subarray(0, FIELD.crc));
+  if (!hasMarkers || !hasValidCrc) {
     if (isUnwritten(head)) return { state: "blank" };
+    // An interrupted write leaves the original zero at one end or the other.
     const torn = head[0] === 0 || head[SEGMENT_HEADER_BYTES - 1] === 0;
     return { state: torn ? "torn" : "damaged" };
   }
 
+  // The checksum comes first, so that a damaged version field is not reported as a newer format.
   const version = view.getUint32(FIELD.version, true);
   if (version > FORMAT_VERSION) throw new NewerFormatError(name, version);
   return { state: "header", header: decodeHeader(head, view) };

@@ -5,7 +5,7 @@
  * prefix | metadata as JSON | content | a CRC-32 for each block of content | trailer
  * ```
  *
- * The size and the checksums come last, because the content is streamed.
+ * Prefix and metadata together are the header. The size and the checksums come last, because the content is streamed.
  *
  * @module
  */
@@ -72,7 +72,7 @@ export function encodeSnapshotFileHeader(head: SnapshotFileHeader): Uint8Array {
   return bytes;
 }
 
-/** Encodes what comes after a snapshot's content: the blocks' checksums and a trailer. */
+/** Encodes what comes after a snapshot's content: the blocks' checksums and a trailer. `head` is the encoded header. */
 export function encodeSnapshotTrailer(
   head: Uint8Array,
   contentBytes: number,
@@ -97,24 +97,26 @@ export interface SnapshotSource {
   readonly path: string;
 }
 
-async function readPart({ file, path }: SnapshotSource, offset: number, length: number): Promise<Uint8Array> {
+async function readExactly({ file, path }: SnapshotSource, offset: number, length: number): Promise<Uint8Array> {
   const bytes = new Uint8Array(length);
   const count = await file.read(offset, bytes);
   if (count < length) throw new CorruptLogError(path, offset + count, "the file ends early");
   return bytes;
 }
 
-async function readHead(source: SnapshotSource): Promise<{ bytes: Uint8Array; head: SnapshotFileHeader }> {
+/** Reads and verifies the header. Also returns its raw bytes, whose checksum the trailer repeats. */
+async function readHeader(source: SnapshotSource): Promise<{ headerBytes: Uint8Array; header: SnapshotFileHeader }> {
   const { name, path } = source;
-  const prefix = await readPart(source, 0, PREFIX_BYTES);
+  const prefix = await readExactly(source, 0, PREFIX_BYTES);
   const view = dataViewOf(prefix);
   if (!MAGIC.every((byte, position) => prefix[position] === byte)) {
     throw new CorruptLogError(path, 0, "it does not begin as a snapshot");
   }
   const length = view.getUint32(PREFIX.metaBytes, true);
+  // The length is not verified yet, so bound it before allocating.
   if (length > MAX_META_BYTES) throw new CorruptLogError(path, PREFIX.metaBytes, "its header is too long");
 
-  const bytes = await readPart(source, 0, PREFIX_BYTES + length);
+  const bytes = await readExactly(source, 0, PREFIX_BYTES + length);
   const json = bytes.subarray(PREFIX_BYTES);
   const crc = crc32(json, crc32(bytes.subarray(0, PREFIX.crc)));
   if (crc !== view.getUint32(PREFIX.crc, true)) {
@@ -123,30 +125,30 @@ async function readHead(source: SnapshotSource): Promise<{ bytes: Uint8Array; he
   const version = view.getUint32(PREFIX.version, true);
   if (version > FORMAT_VERSION) throw new NewerFormatError(name, version);
   // The checksum and version are valid, so the JSON needs no validation.
-  return { bytes, head: decodeJson(json) };
+  return { headerBytes: bytes, header: decodeJson(json) };
 }
 
 /** Reads and verifies everything but the content. */
 async function readSnapshotFile(source: SnapshotSource): Promise<SnapshotFile> {
   const { file, name, path } = source;
   const size = await file.size();
-  const { bytes, head } = await readHead(source);
+  const { headerBytes, header } = await readHeader(source);
 
   const trailerAt = size - TRAILER_BYTES;
-  if (trailerAt < bytes.length) throw new CorruptLogError(path, size, "the file ends early");
-  const trailer = await readPart(source, trailerAt, TRAILER_BYTES);
+  if (trailerAt < headerBytes.length) throw new CorruptLogError(path, size, "the file ends early");
+  const trailer = await readExactly(source, trailerAt, TRAILER_BYTES);
   const view = dataViewOf(trailer);
   const sizeBytes = getUint53(view, TRAILER.contentBytes);
   const blocks = Math.ceil(sizeBytes / SNAPSHOT_BLOCK_BYTES);
-  const tableAt = bytes.length + sizeBytes;
+  const tableAt = headerBytes.length + sizeBytes;
   const hasMagic = END_MAGIC.every((byte, i) => trailer[TRAILER.magic + i] === byte);
   const matchesSize = tableAt + blocks * CRC_BYTES === trailerAt;
-  const matchesHeader = view.getUint32(TRAILER.headerCrc, true) === crc32(bytes);
+  const matchesHeader = view.getUint32(TRAILER.headerCrc, true) === crc32(headerBytes);
   if (!hasMagic || !matchesSize || !matchesHeader) {
     throw new CorruptLogError(path, trailerAt, "its trailer does not fit");
   }
 
-  const table = await readPart(source, tableAt, blocks * CRC_BYTES);
+  const table = await readExactly(source, tableAt, blocks * CRC_BYTES);
   const crc = crc32(trailer.subarray(0, TRAILER.crc), crc32(table));
   if (crc !== view.getUint32(TRAILER.crc, true)) {
     throw new CorruptLogError(path, tableAt, "wrong checksum of its trailer");
@@ -155,12 +157,13 @@ async function readSnapshotFile(source: SnapshotSource): Promise<SnapshotFile> {
   const tableView = dataViewOf(table);
   for (let block = 0; block < blocks; block++) blockCrcs[block] = tableView.getUint32(block * CRC_BYTES, true);
 
-  const { clusterId, ...rest } = head;
-  return { name, meta: { ...rest, sizeBytes }, clusterId, contentAt: bytes.length, blockCrcs };
+  const { clusterId, ...meta } = header;
+  return { name, meta: { ...meta, sizeBytes }, clusterId, contentAt: headerBytes.length, blockCrcs };
 }
 
 /**
- * Reads a part of a snapshot's content and verifies its checksums; empty at the end.
+ * Reads a part of a snapshot's content and verifies its checksums. `offset` counts from the start of the content.
+ * The result is shorter than `length`, or empty, if the content ends first.
  *
  * @throws {CorruptLogError} When it is damaged.
  */
@@ -175,15 +178,15 @@ export async function readBlocks(
   if (offset >= end) return new Uint8Array(0);
 
   // Checksums cover whole blocks, so widen the range to block boundaries.
-  const first = Math.floor(offset / SNAPSHOT_BLOCK_BYTES);
-  const from = first * SNAPSHOT_BLOCK_BYTES;
+  const firstBlock = Math.floor(offset / SNAPSHOT_BLOCK_BYTES);
+  const from = firstBlock * SNAPSHOT_BLOCK_BYTES;
   const to = Math.ceil(end / SNAPSHOT_BLOCK_BYTES) * SNAPSHOT_BLOCK_BYTES;
   const span = Math.min(size, to) - from;
-  const bytes = await readPart(source, snapshot.contentAt + from, span);
+  const bytes = await readExactly(source, snapshot.contentAt + from, span);
   for (let position = 0; position < span; position += SNAPSHOT_BLOCK_BYTES) {
     const block = bytes.subarray(position, position + SNAPSHOT_BLOCK_BYTES);
-    const number = first + position / SNAPSHOT_BLOCK_BYTES;
-    if (crc32(block) !== snapshot.blockCrcs[number]) {
+    const blockIndex = firstBlock + position / SNAPSHOT_BLOCK_BYTES;
+    if (crc32(block) !== snapshot.blockCrcs[blockIndex]) {
       const where = snapshot.contentAt + from + position;
       throw new CorruptLogError(source.path, where, "wrong checksum of a block");
     }

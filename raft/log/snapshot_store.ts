@@ -40,11 +40,13 @@ export interface SnapshotStore {
   readonly damaged: readonly CorruptLogError[];
   /** The names of the snapshots that are being renamed into place. */
   readonly committing: Set<string>;
+  /** The number of the next temporary file. It can restart at 1, because opening the store deletes those files. */
   nextTemporary: number;
 }
 
 /**
- * Finds the newest snapshot that is complete. Changes nothing.
+ * Finds the newest intact snapshot, without changing any file. Older ones are not read. The caller must check that the
+ * log does not depend on a newer snapshot that was skipped as damaged.
  *
  * @param warn Called for each damaged snapshot.
  * @throws {ForeignStoreError} When the newest is another cluster's.
@@ -69,10 +71,11 @@ export async function findSnapshots(
       warn(`Skipping a damaged snapshot. ${error.message}`);
     }
   }
-  const owner = complete[0]?.clusterId ?? clusterId;
-  if (owner !== clusterId) {
+  const owner = complete[0]?.clusterId;
+  if (owner !== undefined && owner !== clusterId) {
     throw new ForeignStoreError(
-      `Directory "${directory}" holds a snapshot of cluster "${owner}", not of "${clusterId}": choose another directory`,
+      `Directory "${directory}" holds a snapshot of cluster "${owner}", not of "${clusterId}": ` +
+        "choose another directory",
     );
   }
   return { directory, files, clusterId, warn, complete, damaged, committing: new Set(), nextTemporary: 1 };
@@ -120,17 +123,20 @@ export async function readStoredSnapshot(
 interface SnapshotWriteState {
   readonly snapshots: SnapshotStore;
   readonly meta: Omit<SnapshotMeta, "sizeBytes">;
+  /** The name of the file until it is committed. */
   readonly temporary: string;
   readonly file: StoreFile;
+  /** The encoded header, which precedes the content. */
   readonly head: Uint8Array;
   contentBytes: number;
   unsyncedBytes: number;
   readonly blockCrcs: number[];
+  /** False once the file has been renamed or the write aborted. An abort then has nothing to clean up. */
   isOpen: boolean;
 }
 
 /**
- * Begins to write a snapshot.
+ * Begins to write a snapshot. Calls on one writer must not overlap, but several writers may be open at once.
  *
  * @throws {DiskFullError} When there is no space; so do the writer's functions.
  */
@@ -215,6 +221,7 @@ function addChecksums(writing: SnapshotWriteState, data: Uint8Array): void {
   }
 }
 
+/** Completes the file, makes it durable under its final name, and deletes the snapshots that it supersedes. */
 async function commitSnapshot(writing: SnapshotWriteState): Promise<SnapshotMeta> {
   const { snapshots, file, head, contentBytes, blockCrcs } = writing;
   const { index, term } = writing.meta;
@@ -224,6 +231,7 @@ async function commitSnapshot(writing: SnapshotWriteState): Promise<SnapshotMeta
   await file.syncData();
 
   const name = snapshotName(index, term);
+  // Until the file is listed in `complete`, this keeps a concurrent commit from deleting it.
   snapshots.committing.add(name);
   try {
     await snapshots.files.rename(writing.temporary, name);
@@ -233,16 +241,13 @@ async function commitSnapshot(writing: SnapshotWriteState): Promise<SnapshotMeta
 
     // Older snapshots may be deleted only now that this one is durable under its final name.
     const meta = { ...writing.meta, sizeBytes: contentBytes };
-    const snapshotFiles = snapshots.complete.filter((stored) => stored.name !== name);
-    snapshotFiles.push({
+    registerSnapshot(snapshots, {
       name,
       meta,
       clusterId: snapshots.clusterId,
       contentAt: head.length,
       blockCrcs: Uint32Array.from(blockCrcs),
     });
-    snapshotFiles.sort((a, b) => b.meta.index - a.meta.index);
-    snapshots.complete = snapshotFiles.slice(0, KEPT_SNAPSHOTS);
     await removeUnretained(snapshots);
     return meta;
   } finally {
@@ -250,11 +255,19 @@ async function commitSnapshot(writing: SnapshotWriteState): Promise<SnapshotMeta
   }
 }
 
+/** Lists a committed snapshot in place of any with the same name, and keeps only the newest ones listed. */
+function registerSnapshot(snapshots: SnapshotStore, added: SnapshotFile): void {
+  const others = snapshots.complete.filter((stored) => stored.name !== added.name);
+  const newestFirst = [...others, added].sort((a, b) => b.meta.index - a.meta.index);
+  snapshots.complete = newestFirst.slice(0, KEPT_SNAPSHOTS);
+}
+
 /** Whether a snapshot must be kept. Checked per file, because others may be committed concurrently. */
 function isRetained(snapshots: SnapshotStore, name: string): boolean {
   return snapshots.committing.has(name) || snapshots.complete.some((stored) => stored.name === name);
 }
 
+/** Deletes superseded and damaged snapshots. A failed deletion only costs space, and the next commit retries it. */
 async function removeUnretained(snapshots: SnapshotStore): Promise<void> {
   for (const name of await snapshots.files.list()) {
     if (!isSnapshotName(name) || isRetained(snapshots, name)) continue;

@@ -15,6 +15,7 @@ import { createSnapshotWriter, readStoredSnapshot, type SnapshotStore } from "./
 const DEFAULT_SEGMENT_BYTES = 16 * 1024 * 1024;
 const MIN_SEGMENT_BYTES = 8 * 1024;
 
+/** Options for {@linkcode createFileLogStore}. */
 export interface FileLogStoreOptions {
   /**
    * The size of a segment; a batch that is larger gets a larger one. The disk holds one segment more than the log
@@ -66,6 +67,7 @@ export interface FileLogStoreOptions {
  */
 export function createFileLogStore(path: string, options: FileLogStoreOptions = {}): RaftLogStore {
   const segmentBytes = options.segmentBytes ?? DEFAULT_SEGMENT_BYTES;
+  // Negated, so that NaN is rejected too.
   if (!(segmentBytes >= MIN_SEGMENT_BYTES)) {
     throw new RangeError(`Segments of ${segmentBytes} bytes are too small: choose ${MIN_SEGMENT_BYTES} or more`);
   }
@@ -77,7 +79,7 @@ export function createFileLogStore(path: string, options: FileLogStoreOptions = 
   };
   let open: OpenStore | null = null;
   const work = new PendingWork();
-  const opened = (): OpenStore => present(open, "open store");
+  const requireOpen = (): OpenStore => present(open, "open store");
   return {
     open: async (identity) => {
       invariant(open === null, "the store is open already");
@@ -85,26 +87,28 @@ export function createFileLogStore(path: string, options: FileLogStoreOptions = 
       open = store;
       return stored;
     },
-    append: async (batch) => await work.track(appendBatch(opened().log, batch)),
+    append: async (batch) => await work.track(appendBatch(requireOpen().log, batch)),
     compact: async (index, term) => {
-      const { log, snapshots } = opened();
+      const { log, snapshots } = requireOpen();
       requireSnapshot(snapshots, index);
       await work.track(compactSegments(log, { index, term }));
     },
     reset: async (index, term) => {
-      const { log, snapshots } = opened();
+      const { log, snapshots } = requireOpen();
       requireSnapshot(snapshots, index);
       await work.track(resetLog(log, { index, term }));
     },
     beginSnapshot: async (meta) => {
-      const creating = createSnapshotWriter(opened().snapshots, meta).then((writer) => work.trackWriter(writer));
+      // Registering the writer is part of the tracked work, so that a concurrent close finds it and aborts it.
+      const creating = createSnapshotWriter(requireOpen().snapshots, meta).then((writer) => work.trackWriter(writer));
       return await work.track(creating);
     },
     readSnapshot: async (index, offset, maxBytes) =>
-      await work.track(readStoredSnapshot(opened().snapshots, index, offset, maxBytes)),
+      await work.track(readStoredSnapshot(requireOpen().snapshots, index, offset, maxBytes)),
     close: async () => {
       if (open === null) return;
       const { log, lock } = open;
+      // Refuse new operations first, then wait for the running ones. The lock must outlast the last write.
       open = null;
       try {
         await work.end();
@@ -131,6 +135,7 @@ class PendingWork {
   /** The writers that are neither committed nor aborted. */
   readonly #writers = new Set<SnapshotWriter>();
 
+  /** Makes {@linkcode end} wait for an operation, and passes its result through. */
   async track<T>(promise: Promise<T>): Promise<T> {
     this.#running.add(promise);
     try {
@@ -140,6 +145,7 @@ class PendingWork {
     }
   }
 
+  /** Wraps a writer so that its operations are tracked, and {@linkcode end} aborts it if it is still unfinished. */
   trackWriter(writer: SnapshotWriter): SnapshotWriter {
     this.#writers.add(writer);
     const end = <T>(promise: Promise<T>): Promise<T> => this.track(promise).finally(() => this.#writers.delete(writer));
@@ -152,6 +158,7 @@ class PendingWork {
 
   /** Waits for the operations in flight, and aborts the remaining writers. */
   async end(): Promise<void> {
+    // A writer may start another operation meanwhile, hence the loop. Errors go to the callers of the operations.
     while (this.#running.size > 0) await Promise.all(this.#running.values().map(endOf));
     const unfinished = [...this.#writers];
     this.#writers.clear();

@@ -1,14 +1,15 @@
 /**
  * Applies committed entries to the state machine, and converts its state to and from a snapshot.
  *
- * A snapshot includes the client sessions. Otherwise a member that restored it would apply duplicates that the other
- * members skip.
+ * A client session records which of a node's commands were applied, so that a resent command takes effect only once.
+ * Snapshots include the sessions. Otherwise a member that restored one would apply duplicates that the others skip.
  *
  * @module
  */
 import { messageOf } from "../../base/mod.ts";
-import { type Core, type Entry, entryAt, type Index, type SnapshotMeta } from "../core/mod.ts";
+import { type Core, type Entry, entryAt, type Index, type SnapshotMeta, type Term } from "../core/mod.ts";
 import { RaftError } from "../errors.ts";
+import type { RaftOperation } from "../ports.ts";
 import type { DriverPorts } from "./driver_ports.ts";
 import type { Proposals } from "./proposals.ts";
 import { decodeSessionCommand } from "./session_command.ts";
@@ -30,6 +31,7 @@ export function callStateMachine<T>(what: string, run: () => T): T {
 
 /** The replicated state: the state machine and the client sessions. */
 export class Applier {
+  /** The index of the last applied entry. Only this class writes it and the other public fields. */
   applied: Index = 0;
   /** The size of the entries that were applied since a snapshot was begun or restored. */
   appliedBytes = 0;
@@ -80,20 +82,26 @@ export class Applier {
     }
 
     const { id, operation } = command;
-    const { machine } = this.ports;
-    // A failure stops the node: skipping the entry would make this replica diverge.
-    const what = `on entry ${index} of term ${term} (${operation.kind}, ${operation.data.length} bytes)`;
-    const result = this.sessions.applyOnce(id, index, () =>
-      callStateMachine(what, () => {
-        const output = machine.applyOperation(operation, index, term);
-        const last = machine.getLastAppliedIndex();
-        if (last === index) return output;
-        throw new Error(`its last applied index is ${last} afterwards`);
-      }));
+    const result = this.sessions.applyOnce(id, index, () => this.#applyOperation(operation, index, term));
+    // The session is no longer known, so the command was skipped. Its proposer must open a new session.
     if (result === "expired") return this.proposals.onSessionExpired(id.session);
+    // A late duplicate of a command for which the proposer no longer waits.
+    if (result === "acknowledged") return;
     // Only the node that proposed the command has a caller waiting for it.
-    if (result === "acknowledged" || id.session !== this.proposals.session) return;
+    if (id.session !== this.proposals.session) return;
     this.proposals.onApplied(id.sequence, { index, result }, nowMs);
+  }
+
+  /** Runs one operation. A failure stops the node, because skipping the entry would make this replica diverge. */
+  #applyOperation(operation: RaftOperation, index: Index, term: Term): Uint8Array {
+    const { machine } = this.ports;
+    const what = `on entry ${index} of term ${term} (${operation.kind}, ${operation.data.length} bytes)`;
+    return callStateMachine(what, () => {
+      const output = machine.applyOperation(operation, index, term);
+      const last = machine.getLastAppliedIndex();
+      if (last !== index) throw new Error(`its last applied index is ${last} afterwards`);
+      return output;
+    });
   }
 
   /** The frames of a snapshot. The first `next()` captures the state; entries may be applied before the second. */
@@ -113,7 +121,10 @@ export class Applier {
     }
   }
 
-  /** Restores the state machine and the sessions from a durable snapshot. The caller must then {@linkcode resume}. */
+  /**
+   * Restores the state machine and the sessions from a durable snapshot, reading `readBytes` at a time. After
+   * `onRestored`, the caller must {@linkcode resume}. It is not called if the restore fails or another supersedes it.
+   */
   restore({ index, sizeBytes }: SnapshotMeta, readBytes: number, onRestored: () => void): void {
     const { machine, disk, fail } = this.ports;
     this.suspend();
@@ -134,10 +145,12 @@ export class Applier {
         });
 
         const end = offset + bytes.length;
-        if (bytes.length > 0 && end < sizeBytes) return readFrom(end, rest);
-        if (end < sizeBytes || rest.length > 0) {
-          const message =
-            `The snapshot at ${index} ends at byte ${end} of ${sizeBytes}; remove this member and add it again with an empty directory`;
+        const expectsMore = end < sizeBytes;
+        if (expectsMore && bytes.length > 0) return readFrom(end, rest);
+        const endsMidFrame = rest.length > 0;
+        if (expectsMore || endsMidFrame) {
+          const message = `The snapshot at ${index} ends at byte ${end} of ${sizeBytes}; ` +
+            "remove this member and add it again with an empty directory";
           return fail(new RaftError("storage_failed", message));
         }
 

@@ -9,13 +9,17 @@ import { BYTES, type Format, reserveBytes, VARINT } from "../../base/mod.ts";
 /**
  * Bytes as a Latin-1 string, one character per byte. Such strings sort in byte order, work as `Map` keys and with
  * `btoa` and `atob`, and take a quarter of the memory of small `Uint8Array`s.
+ *
+ * The type does not enforce this. Convert text with {@linkcode textToByteString}: a character above U+00FF would
+ * silently lose its high byte.
  */
 export type ByteString = string;
 
-/** A byte string after its length. */
+/** The binary format of a byte string: its length as a varint, followed by its bytes. */
 export const BYTE_STRING: Format<ByteString> = {
   write(writer, value): void {
     VARINT.write(writer, value.length);
+    // Reserving may replace `writer.bytes`, so it must come first.
     const offset = reserveBytes(writer, value.length);
     writeByteString(value, writer.bytes, offset);
   },

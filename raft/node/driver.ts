@@ -58,11 +58,12 @@ export class Driver {
 
   /** Starts as a follower. Nothing happens before the first `run`. */
   constructor(stored: StoredLog, options: CoreOptions, policy: SnapshotPolicy, private readonly ports: DriverPorts) {
-    const { identity: { nodeId: id, incarnation }, ...log } = stored;
+    const { identity, ...log } = stored;
+    const { nodeId, incarnation } = identity;
     const seed = randomBelow(ports.random, RANDOM_BOUND);
     // A fatal error in any part must stop the whole driver before it is reported.
     const guarded = { ...ports, fail: (error: Error) => this.fail(error) };
-    this.core = createCore({ ...log, id, incarnation, options, seed, nowMs: ports.nowMs() });
+    this.core = createCore({ ...log, id: nodeId, incarnation, options, seed, nowMs: ports.nowMs() });
     this.proposals = new Proposals(ports);
     this.reads = new Reads(ports, 1 + randomBelow(ports.random, RANDOM_BOUND));
     this.requests = new AdminRequests(this.core);
@@ -87,6 +88,7 @@ export class Driver {
     );
   }
 
+  /** The length of the disk write queue. */
   get queuedWrites(): number {
     return this.#writes.length;
   }
@@ -113,7 +115,7 @@ export class Driver {
     }
   }
 
-  /** Fails all pending requests with `reason`. */
+  /** Stops the driver permanently, and fails all pending requests with `reason`. */
   stop(reason: RaftError): void {
     if (this.stopped) return;
     this.stopped = reason;
@@ -139,6 +141,7 @@ export class Driver {
     step(core, nowMs, { kind: "tick" });
     for (const input of this.inputs.splice(0)) {
       step(core, nowMs, input);
+      // Only after this step does the core's log continue from the snapshot that the state machine has restored.
       if (input.kind === "installed") applier.resume();
     }
     proposals.sweep(nowMs, core.options.electionTimeoutMs);
@@ -148,9 +151,11 @@ export class Driver {
     let hasMoreToApply = false;
     for (let round = 0; round < MAX_ROUNDS_PER_TURN; round++) {
       const hasSubmitted = this.#submit(nowMs);
+      // The first round always runs, to execute the effects of the inputs above.
       if (round > 0 && !hasSubmitted) break;
       this.#execute(drain(core));
       hasMoreToApply = applier.applyCommitted(core);
+      // A state machine that is being restored must not be read. No read index is as low as 0.
       reads.answer(applier.restoring ? 0 : applier.applied);
     }
 
@@ -164,8 +169,9 @@ export class Driver {
   #submit(nowMs: number): boolean {
     const { term, leaderId } = this.core;
     if (leaderId === 0) return false;
-    if (term !== this.#lastLeader.term || leaderId !== this.#lastLeader.leaderId) {
-      // The previous leader may have lost proposals. The session makes it safe to send them again.
+    const isNewLeader = term !== this.#lastLeader.term || leaderId !== this.#lastLeader.leaderId;
+    if (isNewLeader) {
+      // The previous leader may have lost proposals. Resending is safe, because duplicates are applied only once.
       this.proposals.resend();
       this.#lastLeader = { term, leaderId };
     }
@@ -176,6 +182,7 @@ export class Driver {
     return proposals.length > 0 || requestId !== null;
   }
 
+  /** Hands each effect to the component that carries it out, and then starts the next disk write. */
   #execute({ persist, messages, reads, refused, changes, transfers, probes, snapshots }: Effects): void {
     const ports = this.ports;
     const isLeader = this.core.role === "leader";
@@ -188,10 +195,10 @@ export class Driver {
     for (const peer of probes) ports.probe(peer);
     for (const command of snapshots) this.#executeSnapshot(command);
 
-    // The latency of a single put is a round trip plus a follower's disk write, not the leader's own write. So the
+    // The latency of a proposal is a round trip plus a follower's disk write, not the leader's own write. So the
     // append is sent first (dissertation §10.2.1). A large batch is better written at once.
-    const sendsFirst = isLeader && messages.length > 0 && persist !== null &&
-      persist.entries.length <= MAX_ENTRIES_SENT_FIRST;
+    const isSmallWrite = persist !== null && persist.entries.length <= MAX_ENTRIES_SENT_FIRST;
+    const sendsFirst = isLeader && messages.length > 0 && isSmallWrite;
     if (sendsFirst) ports.afterSending(() => this.guard(() => this.#writes.writeNext()));
     else this.#writes.writeNext();
   }
@@ -208,16 +215,21 @@ export class Driver {
       case "discard":
         return this.snapshots.discard();
       case "install":
-        return this.snapshots.install((snapshot) => {
-          const { index, term } = snapshot;
-          this.proposals.onSnapshot(this.applier.sessions, index);
-          const done = (): void => this.enqueue({ kind: "installed", snapshot });
-          if (command.keepLog) return done();
-          // The core accepts appends again once it hears of the installation, so the old log must be reset before that.
-          this.#writes.addBaseChange({ kind: "reset", index, term, done });
-          this.#writes.writeNext();
-        });
+        return this.#installSnapshot(command);
     }
+  }
+
+  /** Installs a received snapshot, resets the log on disk unless it matches the snapshot, and then tells the core. */
+  #installSnapshot(command: Extract<SnapshotCommand, { kind: "install" }>): void {
+    this.snapshots.install((snapshot) => {
+      const { index, term } = snapshot;
+      this.proposals.onSnapshot(this.applier.sessions, index);
+      const done = (): void => this.enqueue({ kind: "installed", snapshot });
+      if (command.keepLog) return done();
+      // The core accepts appends again once it hears of the installation, so the old log must be reset before that.
+      this.#writes.addBaseChange({ kind: "reset", index, term, done });
+      this.#writes.writeNext();
+    });
   }
 
   /** Notifies the transport of a new configuration, and the listeners of any visible change. */
@@ -225,6 +237,7 @@ export class Driver {
     const { id, role, term, leaderId, commit, snapshot, configurations } = this.core;
     const latest = latestConfiguration(configurations);
     const { configuration } = latest;
+    // Configurations and snapshot metadata are immutable, so comparing them by identity detects every change.
     if (configuration !== this.#reportedConfiguration) {
       this.#reportedConfiguration = configuration;
       const peers = configuration.members.filter((member) => member.id !== id);

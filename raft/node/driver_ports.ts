@@ -13,18 +13,24 @@ export type DiskCallback = (error: Error | null) => void;
 
 /** Writes one snapshot. */
 export interface DiskSnapshotWriter {
+  /** Appends to the snapshot. Wait for `done` before the next write or the commit. */
   write(data: Uint8Array, done: DiskCallback): void;
   /** Makes the snapshot durable and current, then passes its metadata to `done`. */
   commit(done: (result: SnapshotMeta | Error) => void): void;
+  /** Discards what was written. */
   abort(): void;
 }
 
 /** A log store with callbacks, so that a simulator can schedule completions. A callback never runs synchronously. */
 export interface DriverDisk {
+  /** Writes a batch atomically. Its entries replace any stored ones from the same index on. */
   append(batch: LogBatch, done: DiskCallback): void;
+  /** Discards the entries up to and including `index`, which a committed snapshot must cover. */
   compact(index: Index, term: Term, done: DiskCallback): void;
+  /** Discards all entries. The log continues after `index`, which a committed snapshot must cover. */
   reset(index: Index, term: Term, done: DiskCallback): void;
   beginSnapshot(meta: Omit<SnapshotMeta, "sizeBytes">, done: (result: DiskSnapshotWriter | Error) => void): void;
+  /** Reads part of the snapshot at `index`. The result is empty at its end. */
   readSnapshot(index: Index, offset: number, maxBytes: number, done: (result: Uint8Array | Error) => void): void;
 }
 
@@ -52,16 +58,20 @@ export interface DriverPorts {
   readonly machine: RaftStateMachine;
   readonly random: Random;
   readonly observer: DriverObserver;
+  /** Monotonic time. */
   readonly nowMs: () => number;
+  /** Sends without blocking. The message may be lost, duplicated or reordered. */
   send(message: Message): void;
-  /** Calls `run` soon, after this turn's messages have been sent. */
+  /** Calls `run` soon, after the messages passed to `send` so far have been sent. */
   afterSending(run: () => void): void;
+  /** Checks whether a peer's process is down. The answer arrives as a `peer_gone` or `peer_present` input. */
   probe(peer: NodeId): void;
+  /** Gives the transport the other members' addresses, and the configuration that they come from. */
   setPeers(peers: ReadonlyMap<NodeId, string>, at: ConfigurationAt): void;
-  /** Schedules a call of `Driver.run` in a later turn. */
+  /** Schedules a call of `Driver.run` soon, but never synchronously. */
   wake(): void;
   /** Reports a fatal error. Called once. */
   readonly fail: (error: Error) => void;
-  /** Role, term, leader, configuration, commit or applied index or snapshot changed. */
+  /** Reports a change of the role, term, leader, configuration, commit index, applied index or snapshot. */
   changed(): void;
 }

@@ -2,6 +2,11 @@
  * Conventions for what a state machine hands to Raft: the result of an accepted or refused operation, and the pieces of
  * a snapshot. They are optional; Raft itself treats both as opaque bytes.
  *
+ * ```text
+ * accepted result   ACCEPTED | data defined by the state machine
+ * refused result    REFUSED | reason (1 byte) | message in UTF-8
+ * ```
+ *
  * @module
  */
 
@@ -26,7 +31,7 @@ export interface MachineRefusal {
   readonly message: string;
 }
 
-/** Encodes a refusal. */
+/** Encodes a refusal for `applyOperation` to return. Throwing there instead would stop the node. */
 export function encodeMachineRefusal(reason: MachineRefusalReason, message: string): Uint8Array {
   const text = new TextEncoder().encode(message);
   const data = new Uint8Array(REFUSAL_HEADER_BYTES + text.length);
@@ -39,24 +44,27 @@ export function encodeMachineRefusal(reason: MachineRefusalReason, message: stri
 /**
  * Decodes the result of `applyOperation` as a refusal; null if the operation was carried out.
  *
- * @throws {RangeError} If the bytes are not a result of one of these state machines.
+ * @throws {RangeError} If the bytes follow neither layout.
  */
 export function decodeMachineRefusal(data: Uint8Array): MachineRefusal | null {
-  const [status, code = -1] = data;
+  const [status, code] = data;
   if (status === ACCEPTED) return null;
+  if (status !== REFUSED || code === undefined) throw unreadableResultError();
   const reason = REFUSAL_REASONS[code];
-  if (status !== REFUSED || reason === undefined) throw unreadableResultError();
+  if (reason === undefined) throw unreadableResultError();
   const message = new TextDecoder().decode(data.subarray(REFUSAL_HEADER_BYTES));
   return { type: "refused", reason, message };
 }
 
+/** The error for an operation's result that cannot be decoded. */
 export function unreadableResultError(): RangeError {
   return new RangeError(
-    "Cannot decode the result of an operation: another program or version made it; run the same version on every member",
+    "Cannot decode the result of an operation: another program or version made it; " +
+      "run the same version on every member",
   );
 }
 
-/** The error for a snapshot that cannot be restored. `what` is a clause. */
+/** The error for a snapshot that cannot be restored. `what` gives the reason, such as "it ends early". */
 export function badSnapshotError(what: string): RangeError {
   return new RangeError(`Cannot restore the snapshot: ${what}; take it again from another member`);
 }

@@ -5,6 +5,12 @@
  * must tell the caller whether the operation can still take effect. For that, each proposal records which of its
  * attempts may have reached a log.
  *
+ * ```text
+ * add --> unsent --takeUnsent--> sent --onApplied--> completed
+ *           ^                     |
+ *           +---------------------+  refused, unanswered for too long, or the leader changed
+ * ```
+ *
  * @module
  */
 import { randomIdentity, SequenceMap, Slab } from "../../base/mod.ts";
@@ -16,7 +22,7 @@ import { encodeOpenSession, encodeOperation } from "./session_command.ts";
 import { SESSION_WINDOW, type Sessions } from "./sessions.ts";
 import type { AppliedOperation } from "./types.ts";
 
-/** The maximum number of pending proposals per node; less than the session window. */
+/** The maximum number of pending proposals per node. It is below `SESSION_WINDOW`, the limit on results per session. */
 const MAX_PENDING_PROPOSALS = 8192;
 /** The interval between checks for timeouts and lost messages. */
 export const PROPOSAL_SWEEP_MS = 50;
@@ -40,6 +46,20 @@ interface PendingProposal {
   sentAtMs: number;
 }
 
+/** Returns the ID that the core sees. It includes the attempt, so that a refusal rules out only that one. */
+function encodeProposalId(sequence: number, attempt: number): number {
+  return sequence * MAX_ATTEMPTS + attempt;
+}
+
+function decodeProposalId(id: number): { sequence: number; attempt: number } {
+  return { sequence: Math.floor(id / MAX_ATTEMPTS), attempt: id % MAX_ATTEMPTS };
+}
+
+/** Whether any attempt may have reached a log. If so, a failure must not claim that nothing happened. */
+function mayTakeEffect(waiter: PendingProposal): boolean {
+  return waiter.unresolvedAttempts !== 0;
+}
+
 const always = (): boolean => true;
 
 /** This node's pending proposals. They use a client session, so resending them is safe. */
@@ -52,11 +72,12 @@ export class Proposals {
   readonly #pending = new SequenceMap<PendingProposal>();
   /** The sequence numbers added since the last send; some may have completed already. */
   readonly #newSequences: number[] = [];
+  /** Provides the buffers of encoded commands. */
   readonly #slab = new Slab();
   #isSessionOpen = false;
   #sessionSentAtMs = UNSENT;
   #nextSequence = 1;
-  /** Whether older proposals may need to be resent. */
+  /** Whether `takeUnsent` must look at all pending proposals, and not only at `#newSequences`. */
   #needsRescan = false;
 
   constructor(private readonly ports: DriverPorts) {}
@@ -65,7 +86,7 @@ export class Proposals {
     return this.#pending.size;
   }
 
-  /** `done` is called once. The proposal is no longer sent once `isWanted` returns false. */
+  /** Queues a proposal. `done` is called exactly once. The proposal is no longer sent once `isWanted` returns false. */
   add(
     operation: RaftOperation,
     timeoutMs: number,
@@ -107,12 +128,13 @@ export class Proposals {
     if (!this.#isSessionOpen) return this.#takeOpenSession(nowMs);
 
     const proposals: Proposal[] = [];
+    // No caller waits for a result below this sequence number, so the members may forget those results.
     const ackedBelow = this.#pending.lowest ?? this.#nextSequence;
     const sequences = this.#needsRescan ? Array.from(this.#pending, ([sequence]) => sequence) : this.#newSequences;
     let isHeldBack = false;
     for (const sequence of sequences) {
       const waiter = this.#pending.get(sequence);
-      if (waiter?.sentAtMs !== UNSENT) continue;
+      if (waiter === undefined || waiter.sentAtMs !== UNSENT) continue;
       isHeldBack = sequence >= ackedBelow + SESSION_WINDOW;
       if (isHeldBack) break;
       // The next sweep fails the proposal if it is certainly in no log.
@@ -123,14 +145,14 @@ export class Proposals {
       waiter.attempts += 1;
       waiter.unresolvedAttempts |= 1 << attempt;
       const data = encodeOperation({ session: this.session, sequence, ackedBelow }, waiter.operation, this.#slab);
-      // The ID encodes the attempt, so that a refusal rules out only that one.
-      proposals.push({ id: sequence * MAX_ATTEMPTS + attempt, kind: "command", data });
+      proposals.push({ id: encodeProposalId(sequence, attempt), kind: "command", data });
     }
     this.#needsRescan = isHeldBack;
     this.#newSequences.length = 0;
     return proposals;
   }
 
+  /** Returns the command that opens the session, unless it is in flight. All proposals wait until it is applied. */
   #takeOpenSession(nowMs: number): Proposal[] {
     if (this.#sessionSentAtMs !== UNSENT) return [];
     this.session ||= randomIdentity(this.ports.random);
@@ -138,6 +160,7 @@ export class Proposals {
     return [{ id: OPEN_SESSION_ID, kind: "command", data: encodeOpenSession(this.session) }];
   }
 
+  /** Releases the waiting proposals once this node's session is open. Other nodes' sessions are ignored. */
   onSessionOpened(session: number): void {
     if (session !== this.session || this.#isSessionOpen) return;
     this.#isSessionOpen = true;
@@ -170,20 +193,25 @@ export class Proposals {
   onSnapshot(sessions: Sessions, index: Index): void {
     if (this.session === 0) return;
     const results = sessions.resultsOf(this.session);
-    for (const [sequence, waiter] of this.#pending) {
-      const result = results?.get(sequence);
-      if (result) {
-        this.onApplied(sequence, { index, result }, this.ports.nowMs());
-      } else if (!results && waiter.unresolvedAttempts !== 0) {
-        this.#fail(
-          sequence,
-          "outcome_unknown",
-          "The session expired while this node was away; the proposal may have been applied",
-        );
-      }
+    if (!results) return this.#onSessionMissing();
+    for (const [sequence] of this.#pending) {
+      // A proposal without a result was not applied up to the snapshot, and stays pending.
+      const result = results.get(sequence);
+      if (result) this.onApplied(sequence, { index, result }, this.ports.nowMs());
     }
-    if (results) this.onSessionOpened(this.session);
-    else this.onSessionExpired(this.session);
+    this.onSessionOpened(this.session);
+  }
+
+  /**
+   * Handles a snapshot without this node's session. A proposal may have been applied before the session expired, so
+   * resending it in a new session could apply it twice. Such proposals must fail before the others are resent.
+   */
+  #onSessionMissing(): void {
+    const message = "The session expired while this node was away; the proposal may have been applied";
+    for (const [sequence, waiter] of this.#pending) {
+      if (mayTakeEffect(waiter)) this.#fail(sequence, "outcome_unknown", message);
+    }
+    this.onSessionExpired(this.session);
   }
 
   /**
@@ -195,20 +223,21 @@ export class Proposals {
       this.#sessionSentAtMs = UNSENT;
       return;
     }
-    const sequence = Math.floor(id / MAX_ATTEMPTS);
-    const attempt = id % MAX_ATTEMPTS;
+    const { sequence, attempt } = decodeProposalId(id);
     const waiter = this.#pending.get(sequence);
     if (!waiter) return;
     // Retried at the next sweep or leader change.
     waiter.sentAtMs = UNSENT;
-    if (!forwarded && attempt < MAX_ATTEMPTS - 1) waiter.unresolvedAttempts &= ~(1 << attempt);
+    const hasUniqueId = attempt < MAX_ATTEMPTS - 1;
+    if (!forwarded && hasUniqueId) waiter.unresolvedAttempts &= ~(1 << attempt);
     if (reason === "too_large") {
       this.#fail(
         sequence,
         reason,
         `An entry of ${waiter.operation.data.length} bytes exceeds max_entry_size; split it or raise the quota`,
       );
-    } else if (reason === "busy" && waiter.unresolvedAttempts === 0) {
+    } else if (reason === "busy" && !mayTakeEffect(waiter)) {
+      // "busy" invites the caller to retry, which is safe only if no earlier attempt can still be applied.
       this.#fail(sequence, reason, "The leader has too many uncommitted entries; try again later");
     }
   }
@@ -225,11 +254,14 @@ export class Proposals {
     if (nowMs < this.sweepAtMs) return;
     for (const [sequence, waiter] of this.#pending) {
       const isLate = nowMs >= waiter.deadlineMs;
-      if (waiter.unresolvedAttempts === 0 && (isLate || !waiter.isWanted())) {
+      if (!mayTakeEffect(waiter) && (isLate || !waiter.isWanted())) {
+        // The proposal is in no log, so the caller can be given a definite failure.
         this.#fail(sequence, "no_quorum", "No leader took the proposal in time; nothing happened");
       } else if (isLate) {
+        // An attempt may be in a log, and cannot be withdrawn.
         this.#fail(sequence, "outcome_unknown", "The proposal was not confirmed in time; it may be applied yet");
       } else if (nowMs - waiter.sentAtMs >= resendAfterMs) {
+        // The attempt seems lost. Refused proposals also get here, because `UNSENT` is infinitely long ago.
         waiter.sentAtMs = UNSENT;
         this.#needsRescan = true;
       }
@@ -244,6 +276,7 @@ export class Proposals {
     waiter?.done(new RaftError(code, message));
   }
 
+  /** Fails every pending proposal when the node stops. Those already sent may still be applied by the others. */
   failAll(error: RaftError): void {
     const waiters = [...this.#pending];
     this.#pending.dropBelow(this.#nextSequence);

@@ -15,7 +15,9 @@ const READ_SWEEP_MS = 20;
 
 /** The pending reads. Each moves from `#queued` to `#requests` to `#ready`, and back to `#queued` for a retry. */
 export class Reads {
+  /** The number of pending reads in all stages. Only this class writes it. */
   size = 0;
+  /** When {@linkcode sweep} is due; Infinity if none is needed. */
   sweepAtMs = Infinity;
   #nextRequestId: number;
   /** Reads for the next request. */
@@ -51,8 +53,10 @@ export class Reads {
     return this.#nextRequestId++;
   }
 
+  /** Handles the confirmation or refusal of a request. */
   onOutcome(outcome: ReadOutcome): void {
     const request = this.#requests.get(outcome.requestId);
+    // An unknown request was already answered, or its reads were queued again.
     if (!request) return;
     if (outcome.kind !== "ready") {
       this.#requests.delete(outcome.requestId);
@@ -79,27 +83,28 @@ export class Reads {
   sweep(nowMs: number, resendAfterMs: number): void {
     if (nowMs < this.sweepAtMs) return;
 
-    // Fails the expired readers, and returns the others.
-    const expire = (readers: Waiter[], error: () => RaftError): Waiter[] => {
-      const late = readers.filter(({ deadlineMs }) => nowMs >= deadlineMs);
-      const inTime = readers.filter(({ deadlineMs }) => nowMs < deadlineMs);
-      if (late.length > 0) this.#finish(late, error());
-      return inTime;
-    };
-
     for (const [id, request] of this.#requests) {
-      request.readers = expire(request.readers, unconfirmedError);
+      request.readers = this.#failExpired(request.readers, nowMs, unconfirmedError);
       if (nowMs - request.sentAtMs < resendAfterMs) continue;
       this.#requests.delete(id);
       this.#queued.push(...request.readers);
     }
-    // A callback may queue another read.
+    // Empty the queue first and prepend to it afterwards, because a failed read's callback may queue another read.
     const waiting = [...this.#queued.splice(0), ...this.#refused.splice(0)];
-    this.#queued.unshift(...expire(waiting, unconfirmedError));
-    for (const ready of this.#ready) ready.readers = expire(ready.readers, behindError);
+    this.#queued.unshift(...this.#failExpired(waiting, nowMs, unconfirmedError));
+    for (const ready of this.#ready) ready.readers = this.#failExpired(ready.readers, nowMs, behindError);
     this.sweepAtMs = this.size === 0 ? Infinity : nowMs + READ_SWEEP_MS;
   }
 
+  /** Fails the reads whose deadline has passed, and returns the others. */
+  #failExpired(readers: readonly Waiter[], nowMs: number, createError: () => RaftError): Waiter[] {
+    const expired = readers.filter(({ deadlineMs }) => nowMs >= deadlineMs);
+    const remaining = readers.filter(({ deadlineMs }) => nowMs < deadlineMs);
+    if (expired.length > 0) this.#finish(expired, createError());
+    return remaining;
+  }
+
+  /** Fails the reads of every stage when the node stops. */
   failAll(error: RaftError): void {
     const sent = [...this.#requests.values(), ...this.#ready.splice(0)].flatMap(({ readers }) => readers);
     this.#requests.clear();

@@ -28,7 +28,7 @@ import {
   type Term,
 } from "../core/mod.ts";
 import { RaftError } from "../errors.ts";
-import type { LogIdentity, RaftOperation, StoredLog } from "../ports.ts";
+import type { LogIdentity, RaftOperation, RaftTransport, StoredLog } from "../ports.ts";
 import { Driver } from "./driver.ts";
 import { Loop } from "./loop.ts";
 import type { AdminRequests, RequestDone, Waiter } from "./requests.ts";
@@ -60,6 +60,8 @@ import {
 } from "./validation.ts";
 
 const DEFAULT_CALL_TIMEOUT_MS = 5000;
+/** The transfer target that lets the leader choose the most up-to-date voting member. */
+const BEST_SUCCESSOR = 0;
 /** The size of one read while a snapshot is restored or copied. */
 export const SNAPSHOT_READ_BYTES = 1 << 20;
 
@@ -137,6 +139,7 @@ class Server implements RaftServer {
       this.#scope.defer(() => this.#options.store.close());
       return stored;
     });
+    // Phases are compared by identity after each await, to detect a concurrent stop().
     const opening: Phase = { kind: "opening" };
     this.#phase = opening;
     // A concurrent stop() must wait until the store is open, in order to close it.
@@ -157,11 +160,13 @@ class Server implements RaftServer {
       isEmpty(phase.stored),
       "The node's store holds a cluster already; start the node, or give it an empty directory",
     );
+    // Every initial member writes the same first entry, so it is committed without an election.
     const batch = {
       hardState: { term: 1, votedFor: 0, commit: 1 },
       entries: [bootstrapEntry(members, this.#options.id)],
     };
     await this.#options.store.append(batch);
+    // Do not undo a stop() that came during the write. The next start finds the entry in the store.
     if (this.#phase !== phase) return;
     this.#phase = { kind: "open", stored: { ...phase.stored, ...batch }, hasBootstrapped: true };
   }
@@ -170,27 +175,44 @@ class Server implements RaftServer {
     if (this.#phase.kind === "new") await this.initialize();
     const phase = this.#phase;
     check(phase.kind === "open", "The node was started before");
-    const { stateMachine: machine, cluster, observer = {}, transport: transportOption } = this.#options;
-    const applied = machine.getLastAppliedIndex();
+    const applied = this.#options.stateMachine.getLastAppliedIndex();
     check(
       applied === 0,
-      `The state machine has applied ${applied} entries before; start with a new state machine; the node rebuilds it from snapshot and log`,
+      `The state machine has applied ${applied} entries before; ` +
+        "start with a new state machine; the node rebuilds it from snapshot and log",
     );
 
+    const transportOption = this.#options.transport;
     const transport = typeof transportOption === "function" ? transportOption(phase.stored.identity) : transportOption;
+    const { driver, loop } = this.#createDriver(phase.stored, transport);
+    this.#phase = { kind: "running", driver };
+    this.#scope.onAbort(() => loop.stop());
+    this.#scope.onAbort(() => transport.stop());
+    await transport.start({
+      message: (message) => driver.enqueue({ kind: "message", message }),
+      gone: (peer) => driver.enqueue({ kind: "peer_gone", peer }),
+      present: (peer) => driver.enqueue({ kind: "peer_present", peer }),
+    });
+    if (phase.hasBootstrapped) driver.enqueue({ kind: "bootstrapped" });
+    loop.wake();
+  }
+
+  /** Creates the driver and its loop. The callbacks that refer to either run only after both exist. */
+  #createDriver(stored: StoredLog, transport: RaftTransport): { driver: Driver; loop: Loop } {
+    const { stateMachine, cluster, observer = {} } = this.#options;
     const policy = {
       distanceEntries: cluster.snapshotDistance ?? DEFAULT_SNAPSHOT_DISTANCE,
       minLogBytes: SNAPSHOT_MIN_LOG_BYTES,
       readBytes: SNAPSHOT_READ_BYTES,
     };
-    const driver: Driver = new Driver(phase.stored, this.#coreOptions, policy, {
+    const driver: Driver = new Driver(stored, this.#coreOptions, policy, {
       disk: adaptStore(this.#options.store, {
         guard: (run) => driver.guard(run),
         sleep: (ms) => pause(this.#clock, ms, this.#scope.signal),
         isStopped: () => this.#phase.kind === "stopped",
         onDiskFull: (isFull) => this.#options.onDiskFull?.(isFull),
       }),
-      machine,
+      machine: stateMachine,
       random: this.#random,
       observer,
       nowMs: () => this.#clock.nowMs(),
@@ -207,27 +229,20 @@ class Server implements RaftServer {
     });
 
     const loop = new Loop(this.#clock, driver);
-    this.#phase = { kind: "running", driver };
-    this.#scope.onAbort(() => loop.stop());
-    this.#scope.onAbort(() => transport.stop());
-    await transport.start({
-      message: (message) => driver.enqueue({ kind: "message", message }),
-      gone: (peer) => driver.enqueue({ kind: "peer_gone", peer }),
-      present: (peer) => driver.enqueue({ kind: "peer_present", peer }),
-    });
-    if (phase.hasBootstrapped) driver.enqueue({ kind: "bootstrapped" });
-    loop.wake();
+    return { driver, loop };
   }
 
   async stop(
     { transferLeadership = true, timeoutMs = this.#coreOptions.electionTimeoutMs }: StopOptions = {},
   ): Promise<void> {
-    if (transferLeadership && this.#phase.kind === "running" && this.#phase.driver.core.role === "leader") {
-      // Stop even if the transfer fails.
-      await this.transferLeadership(0, { timeoutMs }).catch(nullIf(RaftError));
+    const isLeader = this.#phase.kind === "running" && this.#phase.driver.core.role === "leader";
+    if (transferLeadership && isLeader) {
+      // Stop even if the transfer fails: the others then hold a normal election.
+      await this.transferLeadership(BEST_SUCCESSOR, { timeoutMs }).catch(nullIf(RaftError));
     }
     this.#shutDown(null);
     await this.stopped;
+    // The scope is closed by now, but `stopped` never rejects. This call throws any error from closing it.
     await this.#scope.close();
   }
 
@@ -280,6 +295,7 @@ class Server implements RaftServer {
     options?: ChangeOptions,
   ): Promise<void> {
     checkMember({ id, incarnation }, "membership");
+    // Every member joins as a learner, and gets its vote only once it has caught up.
     const promoteTo = role === "learner" ? null : role;
     const change = { kind: "add", id, incarnation, address, promoteTo } as const;
     await this.#change(key === undefined ? change : { ...change, key }, options);
@@ -322,7 +338,7 @@ class Server implements RaftServer {
     );
   }
 
-  async transferLeadership(target: NodeId = 0, options: CallOptions = {}): Promise<void> {
+  async transferLeadership(target: NodeId = BEST_SUCCESSOR, options: CallOptions = {}): Promise<void> {
     const { core } = this.#runningDriver();
     if (core.role === "leader" && target === core.id) return;
     await this.#submitRequest(options, (requests, waiter) => {
@@ -377,6 +393,7 @@ class Server implements RaftServer {
 
   readLog(from: Index, limit: number): readonly Entry[] {
     const { log, commit } = this.#runningDriver().core;
+    // Convert log indexes to array positions, leaving out compacted and uncommitted entries.
     const start = Math.max(from - log.baseIndex - 1, 0);
     const end = Math.min(start + limit, commit - log.baseIndex);
     return log.entries.slice(start, Math.max(start, end));
@@ -418,7 +435,7 @@ class Server implements RaftServer {
   }
 }
 
-/** Opens a node's store. The random incarnation is used only if the store is new. */
+/** Opens a node's store. The random incarnation, which identifies the data directory, is used only if it is new. */
 export function openStore(
   { id, cluster, store }: Omit<RaftServerOptions, "transport">,
   random: Random,

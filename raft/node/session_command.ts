@@ -2,6 +2,11 @@
  * The encoding of a command entry, which either opens a client session or carries an operation in one. `sessions.ts`
  * uses the ID in its header to detect duplicates.
  *
+ * The layouts, with sizes in bytes:
+ *
+ *     open session:  type (1) | session (6)
+ *     operation:     type (1) | session (6) | sequence (6) | ackedBelow (6) | operation kind (1) | data
+ *
  * @module
  */
 import { present, type Slab } from "../../base/mod.ts";
@@ -30,6 +35,7 @@ type SessionCommand =
   | { readonly kind: "open_session"; readonly session: number }
   | { readonly kind: "operation"; readonly id: CommandId; readonly operation: RaftOperation };
 
+/** Encodes the command that registers a session. It must be applied before any operation of that session. */
 export function encodeOpenSession(session: number): Uint8Array {
   const bytes = new Uint8Array(COMMAND.session + UINT48_BYTES);
   bytes[COMMAND.type] = OPEN_SESSION;
@@ -37,7 +43,7 @@ export function encodeOpenSession(session: number): Uint8Array {
   return bytes;
 }
 
-/** Encodes an operation and its id into a slab. Entries created together are also freed together. */
+/** Encodes an operation and its ID. Entries share the slab's buffers, since neighbours are compacted together. */
 export function encodeOperation(id: CommandId, operation: RaftOperation, slab: Slab): Uint8Array {
   const bytes = slab.allocate(COMMAND_HEADER_BYTES + operation.data.length);
   bytes[COMMAND.type] = OPERATION;
@@ -49,12 +55,12 @@ export function encodeOperation(id: CommandId, operation: RaftOperation, slab: S
   return bytes;
 }
 
-/** Decodes a command; the operation's data is a view. */
+/** Decodes the output of an encoder above; the length is not validated. The operation's data is a view of `bytes`. */
 export function decodeSessionCommand(bytes: Uint8Array): SessionCommand {
   const session = readUint48(bytes, COMMAND.session);
   if (bytes[COMMAND.type] === OPEN_SESSION) return { kind: "open_session", session };
   const code = bytes[COMMAND.operationKind];
-  const kind = present(RAFT_OPERATION_KINDS[code ?? -1], `the operation kind ${code}`);
+  const kind = present(code === undefined ? undefined : RAFT_OPERATION_KINDS[code], `the operation kind ${code}`);
   return {
     kind: "operation",
     id: { session, sequence: readUint48(bytes, COMMAND.sequence), ackedBelow: readUint48(bytes, COMMAND.ackedBelow) },

@@ -1,5 +1,5 @@
 /**
- * Client sessions, which make a proposal safe to resend (dissertation §6.3), and their encoding in snapshots.
+ * Client sessions, which make a proposal safe to resend (Raft dissertation, §6.3), and their snapshot encoding.
  *
  * A resent command may be committed twice. So each carries its session and a sequence number, and every member caches
  * the result until the proposer acknowledges it. A duplicate gets the cached result, and is not applied.
@@ -23,9 +23,16 @@ const RESULT = { sequence: 0, length: 8 } as const;
 
 interface Session {
   lastUsedIndex: Index;
+  /** The proposer no longer waits for any command with a lower sequence number. It never decreases. */
   ackedBelow: number;
   /** Results by sequence number, kept until the proposer acknowledges them. */
   readonly results: SequenceMap<Uint8Array>;
+}
+
+/** A session as of one log index, unaffected by the commands that are applied while a snapshot is written. */
+interface CapturedSession extends Omit<Session, "results"> {
+  readonly id: number;
+  readonly results: readonly (readonly [sequence: number, result: Uint8Array])[];
 }
 
 /** The table of sessions. It is replicated state, so even eviction must depend on the log alone, and not on a clock. */
@@ -39,11 +46,16 @@ export class Sessions {
       existing.lastUsedIndex = index;
       return;
     }
-    if (this.#byId.size >= MAX_SESSIONS) {
-      const [oldest] = [...this.#byId].reduce((a, b) => b[1].lastUsedIndex < a[1].lastUsedIndex ? b : a);
-      this.#byId.delete(oldest);
-    }
+    if (this.#byId.size >= MAX_SESSIONS) this.#evictLeastRecentlyUsed();
     this.#byId.set(id, { lastUsedIndex: index, ackedBelow: 0, results: new SequenceMap() });
+  }
+
+  #evictLeastRecentlyUsed(): void {
+    let oldest: { id: number; lastUsedIndex: Index } | null = null;
+    for (const [id, { lastUsedIndex }] of this.#byId) {
+      if (oldest === null || lastUsedIndex < oldest.lastUsedIndex) oldest = { id, lastUsedIndex };
+    }
+    if (oldest !== null) this.#byId.delete(oldest.id);
   }
 
   /**
@@ -60,6 +72,7 @@ export class Sessions {
       results.dropBelow(id.ackedBelow);
     }
 
+    // This must precede the lookup: an acknowledged result has been dropped, so its command would look new.
     if (id.sequence < session.ackedBelow) return "acknowledged";
     const result = results.get(id.sequence) ?? apply();
     results.set(id.sequence, result);
@@ -67,6 +80,7 @@ export class Sessions {
     return result;
   }
 
+  /** Returns a session's unacknowledged results, which the caller must not modify; undefined for an unknown session. */
   resultsOf(id: number): SequenceMap<Uint8Array> | undefined {
     return this.#byId.get(id)?.results;
   }
@@ -74,23 +88,7 @@ export class Sessions {
   /** Copies the sessions now, and encodes them lazily, one piece each. */
   snapshot(): Iterable<Uint8Array> {
     const copies = [...this.#byId].map(([id, session]) => ({ ...session, id, results: [...session.results] }));
-    return copies.values().map(({ id, lastUsedIndex, ackedBelow, results }) => {
-      const size = results.reduce((sum, [, result]) => sum + RESULT_HEADER_BYTES + result.length, SESSION_HEADER_BYTES);
-      const bytes = new Uint8Array(size);
-      const view = new DataView(bytes.buffer);
-      view.setFloat64(SESSION.id, id);
-      view.setFloat64(SESSION.lastUsedIndex, lastUsedIndex);
-      view.setFloat64(SESSION.ackedBelow, ackedBelow);
-      view.setUint32(SESSION.resultCount, results.length);
-      let offset = SESSION_HEADER_BYTES;
-      for (const [sequence, result] of results) {
-        view.setFloat64(offset + RESULT.sequence, sequence);
-        view.setUint32(offset + RESULT.length, result.length);
-        bytes.set(result, offset + RESULT_HEADER_BYTES);
-        offset += RESULT_HEADER_BYTES + result.length;
-      }
-      return bytes;
-    });
+    return copies.values().map(encodeSession);
   }
 
   /** Adds the session in one piece of a snapshot. */
@@ -110,4 +108,22 @@ export class Sessions {
       results,
     });
   }
+}
+
+function encodeSession({ id, lastUsedIndex, ackedBelow, results }: CapturedSession): Uint8Array {
+  const size = results.reduce((sum, [, result]) => sum + RESULT_HEADER_BYTES + result.length, SESSION_HEADER_BYTES);
+  const bytes = new Uint8Array(size);
+  const view = new DataView(bytes.buffer);
+  view.setFloat64(SESSION.id, id);
+  view.setFloat64(SESSION.lastUsedIndex, lastUsedIndex);
+  view.setFloat64(SESSION.ackedBelow, ackedBelow);
+  view.setUint32(SESSION.resultCount, results.length);
+  let offset = SESSION_HEADER_BYTES;
+  for (const [sequence, result] of results) {
+    view.setFloat64(offset + RESULT.sequence, sequence);
+    view.setUint32(offset + RESULT.length, result.length);
+    bytes.set(result, offset + RESULT_HEADER_BYTES);
+    offset += RESULT_HEADER_BYTES + result.length;
+  }
+  return bytes;
 }

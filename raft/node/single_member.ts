@@ -40,6 +40,7 @@ export interface SingleMemberCluster {
    * belongs to the new cluster.
    *
    * @param followers Former members that stay. They get a snapshot in place of their logs, and vote once they have it.
+   * If the argument is omitted, no snapshot is made, and the new entries are appended to the existing log.
    */
   keep(followers?: readonly NodeId[]): Promise<void>;
   /** Closes the store. Without a call of `keep`, all changes are discarded. */
@@ -64,8 +65,9 @@ export async function startSingleMemberCluster(
     const former = newestConfiguration(stored);
     const draft = createMemoryLogStore();
     await copyLog(store, stored, draft);
-    const first = soleMemberEntry(stored, former, id);
-    await draft.append({ hardState: { term: first.term, votedFor: id, commit: first.index }, entries: [first] });
+    const takeover = soleMemberEntry(stored, former, id);
+    const hardState = { term: takeover.term, votedFor: id, commit: takeover.index };
+    await draft.append({ hardState, entries: [takeover] });
 
     const raft = createRaftServer({
       ...options,
@@ -77,17 +79,18 @@ export async function startSingleMemberCluster(
     await raft.start();
     raft.forceElection();
 
+    const formerLast = stored.entries.at(-1) ?? stored.snapshot;
     const recovery = { raft, draft, store, stored };
     return {
       former,
-      formerEnd: { lastIndex: first.index - 1, lastTerm: (stored.entries.at(-1) ?? stored.snapshot)?.term ?? 0 },
+      formerEnd: { lastIndex: takeover.index - 1, lastTerm: formerLast?.term ?? 0 },
       raft,
       keep: async (followers) => {
         if (followers) {
           const staying = former.members.filter((member) => member.id !== id && followers.includes(member.id));
           return await keepAsSnapshot(recovery, staying);
         }
-        await keepAsEntries(recovery, first.index);
+        await keepAsEntries(recovery, takeover.index);
       },
       close: async () => {
         await raft.stop({ transferLeadership: false });
@@ -122,12 +125,14 @@ async function keepAsEntries({ raft, draft, store, stored }: Recovery, firstNewI
  * follower mistakes an old entry for a new one, and every former member sees the new configuration as newer.
  */
 async function keepAsSnapshot(
-  { raft, draft, store, stored: { identity, hardState } }: Recovery,
+  { raft, draft, store, stored }: Recovery,
   followers: readonly Member[],
 ): Promise<void> {
+  const { identity, hardState } = stored;
   const { appliedIndex } = raft.status();
   raft.takeSnapshot();
   const isTaken = (): true | null => raft.status().snapshotIndex >= appliedIndex ? true : null;
+  // A timeout is detected below, from the snapshot that the draft has actually stored.
   await pollUntil(isTaken, { clock: systemClock(), ...SNAPSHOT_WAIT });
   await raft.stop({ transferLeadership: false });
   const { snapshot } = await draft.open(identity);
@@ -135,6 +140,7 @@ async function keepAsSnapshot(
 
   const index = snapshot.index + RECOVERY_JUMP.entries;
   const term = snapshot.term + RECOVERY_JUMP.terms;
+  // The followers start as learners, so that this member alone is a quorum until they have the snapshot.
   const learners = followers.map((member): Member => ({
     ...member,
     role: "learner",
@@ -159,6 +165,7 @@ async function copySnapshot(from: RaftLogStore, { index, sizeBytes }: SnapshotMe
   await to.commit();
 }
 
+/** Returns the last configuration in the log, committed or not, or else that of the snapshot. */
 function newestConfiguration({ entries, snapshot }: StoredLog): Configuration {
   const newest = entries.findLast(({ kind }) => kind === "configuration");
   const configuration = newest === undefined ? snapshot?.configuration : decodeConfiguration(newest.data);
@@ -166,6 +173,7 @@ function newestConfiguration({ entries, snapshot }: StoredLog): Configuration {
   return configuration;
 }
 
+/** Opens the draft, and fills it with the member's snapshot and the entries after it. */
 async function copyLog(
   store: RaftLogStore,
   { identity, snapshot, baseIndex, entries }: StoredLog,

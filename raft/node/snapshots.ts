@@ -27,7 +27,7 @@ const DISK_FULL_PAUSE_MS = 10_000;
 
 /** When to take snapshots, and how to read them. */
 export interface SnapshotPolicy {
-  /** The minimum number of entries between two snapshots, unless they are large; 0 disables them. */
+  /** The minimum number of entries between two snapshots, unless they are large; 0 disables them. Set by `tune()`. */
   distanceEntries: number;
   /**
    * The minimum log size for a snapshot, unless `MAX_DISTANCE_RATIO` times the distance is reached. Without it, a small
@@ -51,19 +51,27 @@ export function isSnapshotDue(
 ): boolean {
   const distance = applied - (snapshot?.index ?? 0);
   // Replace a damaged snapshot at once: a member that needs it cannot catch up until then.
-  if (snapshot?.index === unreadableIndex && distance > 0) return true;
+  // This comes first, because it also applies when automatic snapshots are disabled.
+  const isDamaged = snapshot?.index === unreadableIndex;
+  if (isDamaged && distance > 0) return true;
   if (distanceEntries <= 0) return false;
 
   // A snapshot rewrites the whole state, so it is worth taking only once the log is at least as large.
   const stateBytes = snapshot?.sizeBytes ?? 0;
-  if (appliedBytes >= Math.max(MAX_DISTANCE_BYTES, stateBytes)) return true;
-  if (distance < distanceEntries || log.sizeBytes < stateBytes) return false;
-  return log.sizeBytes >= minLogBytes || distance >= distanceEntries * MAX_DISTANCE_RATIO;
+  const hasAppliedManyBytes = appliedBytes >= Math.max(MAX_DISTANCE_BYTES, stateBytes);
+  if (hasAppliedManyBytes) return true;
+  if (log.sizeBytes < stateBytes) return false;
+
+  // Otherwise the number of entries decides. A small log is cheap to keep, so it may have more of them.
+  const isLogSmall = log.sizeBytes < minLogBytes;
+  const requiredDistance = isLogSmall ? distanceEntries * MAX_DISTANCE_RATIO : distanceEntries;
+  return distance >= requiredDistance;
 }
 
 /** Takes this node's snapshots, reads them for other members, and receives the leader's. */
 export class Snapshots {
   #isTaking = false;
+  /** The index of the last snapshot that could not be read, or 0. */
   #unreadableIndex = 0;
   /** The earliest time for the next snapshot after the disk was full. */
   #notBeforeMs = 0;
@@ -88,9 +96,10 @@ export class Snapshots {
 
   /** Writes a snapshot while further entries are applied, unless one is in progress or there is nothing new. */
   take(): void {
-    const { log, configurations, snapshot: last } = this.core;
-    const { applied: index, restoring } = this.applier;
-    if (this.#isTaking || restoring || index <= (last?.index ?? 0)) return;
+    const { log, configurations } = this.core;
+    const index = this.applier.applied;
+    const hasNewEntries = index > (this.core.snapshot?.index ?? 0);
+    if (this.#isTaking || this.applier.restoring || !hasNewEntries) return;
     const term = termAt(log, index);
     invariant(term !== null, `entry ${index} was compacted before its snapshot`);
     const { configuration, index: configurationIndex } = configurationAt(configurations, index);
@@ -110,13 +119,7 @@ export class Snapshots {
       writer?.abort();
       this.#notBeforeMs = nowMs() + DISK_FULL_PAUSE_MS;
     };
-    const write = (writer: DiskSnapshotWriter, frame: IteratorResult<Uint8Array>): void => {
-      if (!frame.done) {
-        return writer.write(frame.value, (error) => {
-          if (error) fail(error, writer);
-          else write(writer, frames.next());
-        });
-      }
+    const commit = (writer: DiskSnapshotWriter): void => {
       writer.commit((snapshot) => {
         if (snapshot instanceof Error) return fail(snapshot, writer);
         this.#isTaking = false;
@@ -124,9 +127,16 @@ export class Snapshots {
         this.enqueue({ kind: "snapshot_taken", snapshot });
       });
     };
+    const writeFrom = (writer: DiskSnapshotWriter, frame: IteratorResult<Uint8Array>): void => {
+      if (frame.done) return commit(writer);
+      writer.write(frame.value, (error) => {
+        if (error) fail(error, writer);
+        else writeFrom(writer, frames.next());
+      });
+    };
     disk.beginSnapshot({ index, term, configuration, configurationIndex }, (writer) => {
       if (writer instanceof Error) fail(writer);
-      else write(writer, first);
+      else writeFrom(writer, first);
     });
   }
 
@@ -150,15 +160,18 @@ export class Snapshots {
       this.#incoming = {};
     }
     const incoming = this.#incoming;
+    // The transfer was discarded, so there is no file for the rest of its chunks.
     if (!incoming) return;
     const { index } = snapshot;
     const onWritten = (error: Error | null): void => {
       if (this.#incoming !== incoming) return;
       if (!error) return this.enqueue({ kind: "chunk_written", index, nextOffset: offset + data.length });
       if (!(error instanceof DiskFullError)) return this.ports.fail(error);
+      // A full disk fails only this transfer. Discarding the partial file frees its space.
       this.discard();
       this.enqueue({ kind: "chunk_failed", index });
     };
+    // The core passes on one chunk at a time, so the first chunk has already set the writer.
     if (offset > 0) return incoming.writer?.write(data, onWritten);
     this.ports.disk.beginSnapshot(snapshot, (writer) => {
       if (writer instanceof Error) return onWritten(writer);
@@ -168,6 +181,7 @@ export class Snapshots {
     });
   }
 
+  /** Abandons the snapshot being received, if any. The results of its pending writes are ignored. */
   discard(): void {
     this.#incoming?.writer?.abort();
     this.#incoming = null;

@@ -41,6 +41,7 @@ export function statusOf({ core, applier, proposals, reads, queuedWrites }: Driv
   };
 }
 
+/** Returns only the leadership fields, without the cost of describing every member. */
 export function leadershipOf({ role, term, leaderId, removedAt, configurations }: Core): Leadership {
   return { role, term, leaderId, removedAt, configurationIndex: latestConfiguration(configurations).index };
 }
@@ -49,6 +50,7 @@ export function leadershipOf({ role, term, leaderId, removedAt, configurations }
 function memberStatus(core: Core, { id, incarnation, address, role }: Member): MemberStatus {
   const common = { id, incarnation, address, role, gone: core.gone.has(id) };
   if (core.leader && id === core.id) {
+    // The leader itself is always in contact, and matches as far as its own log is durable.
     return { ...common, matchIndex: core.log.stableIndex, lastContactMs: 0, active: true };
   }
   const progress = core.leader?.progress.get(id);

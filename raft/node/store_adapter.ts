@@ -13,7 +13,7 @@ const DISK_FULL_RETRY_MS = 200;
 
 /**
  * The pause between two pieces of a snapshot. All members take snapshots at about the same time, and encoding a piece
- * takes most of a millisecond of CPU. Without a pause, puts would wait for all pieces.
+ * takes most of a millisecond of CPU. Without a pause, proposals would wait for all pieces.
  */
 const SNAPSHOT_PIECE_PAUSE_MS = 3;
 
@@ -24,15 +24,18 @@ interface AdapterContext {
   /** Returns early when the node stops. */
   readonly sleep: (ms: number) => Promise<void>;
   readonly isStopped: () => boolean;
+  /** Called with true when a write first finds the disk full, and with false once that write has succeeded. */
   readonly onDiskFull: (isFull: boolean) => void;
 }
 
 /** Returns the driver's view of a store. Every rejection is passed to the operation's callback. */
 export function adaptStore(store: RaftLogStore, context: AdapterContext): DriverDisk {
+  /** Calls `done` with the value or the error. */
   function withResult<T>(promise: Promise<T>, done: (result: T | Error) => void): void {
     promise.catch(toError).then((result) => context.guard(() => done(result)));
   }
 
+  /** Calls `done` with null on success, or with the error. */
   function withStatus(promise: Promise<void>, done: DiskCallback): void {
     withResult(promise, (result) => done(result ?? null));
   }

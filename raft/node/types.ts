@@ -1,6 +1,8 @@
 /**
  * The public interface of a Raft node: {@linkcode RaftServer}, its options and its status.
  *
+ * A node's life cycle is `initialize`, `bootstrap` (only for the initial members of a new cluster), `start`, `stop`.
+ *
  * @module
  */
 import type { Clock, Random } from "../../base/mod.ts";
@@ -207,7 +209,7 @@ export interface RaftServer {
   leadership(): Leadership;
   /**
    * Calls `listener` whenever role, term, leader, members, the commit index, the applied index or the snapshot changed,
-   * never after the node has stopped. It must not throw.
+   * never after the node has stopped. It must not throw. Returns the function that unsubscribes it.
    */
   onChange(listener: () => void): () => void;
 }
@@ -229,9 +231,11 @@ export interface RaftClusterConfig {
    */
   readonly electionTimeoutMs?: number;
   /**
-   * The minimum number of entries between two snapshots; 0 disables them. A snapshot also waits until the log is as
-   * large as the state, and has 16 MiB or five times this many entries. Fewer entries are enough once they have
-   * 16 MiB and the size of the state.
+   * The minimum number of entries between two snapshots; 0 disables them. A snapshot is due in either of two cases:
+   *
+   * - This many entries were applied (five times as many while the log is below 16 MiB), and the log is at least as
+   *   large as the last snapshot.
+   * - The applied entries, however few, total at least 16 MiB and at least the size of the last snapshot.
    *
    * @default {10000}
    */
@@ -273,11 +277,15 @@ export interface RaftStatus {
   readonly lastIndex: Index;
   /** The term of the last entry. */
   readonly lastTerm: Term;
+  /** The last index that this node has synced to its disk. */
   readonly durableIndex: Index;
+  /** The first index that has not been compacted. */
   readonly firstIndex: Index;
+  /** The last index that the snapshot covers; 0 without a snapshot. */
   readonly snapshotIndex: Index;
   readonly logSizeBytes: number;
   readonly configuration: Configuration;
+  /** The index of the latest configuration entry, which may be uncommitted. */
   readonly configurationIndex: Index;
   /** The index of the committed configuration that removed this node, or 0. */
   readonly removedAt: Index;

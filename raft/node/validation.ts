@@ -40,6 +40,7 @@ export function checkId(id: NodeId, code: RaftErrorCode): void {
   );
 }
 
+/** Validates a member's ID and its incarnation, the identity of its data directory. Throws with the given code. */
 export function checkMember({ id, incarnation }: Pick<NewMember, "id" | "incarnation">, code: RaftErrorCode): void {
   checkId(id, code);
   check(
@@ -68,13 +69,16 @@ export function checkOperation({ kind, data }: RaftOperation, maxBytes: number):
 /** Returns a new cluster's first entry. All initial members write the same one, so it needs no election. */
 export function bootstrapEntry(initialMembers: readonly NewMember[], self: NodeId): Entry {
   const ids = new Set<NodeId>();
-  const members = initialMembers.map(({ id, incarnation, role = "voter", address, key }): Member => {
+  const members: Member[] = [];
+  for (const { id, incarnation, role = "voter", address, key } of initialMembers) {
     checkMember({ id, incarnation }, "bad_call");
     check(!ids.has(id), `Member id ${id} is given twice; ids are unique`);
     ids.add(id);
     const member = { id, incarnation, role, promoteTo: null, address };
-    return key === undefined ? member : { ...member, key };
-  }).sort((a, b) => a.id - b.id);
+    members.push(key === undefined ? member : { ...member, key });
+  }
+  // Every member must write the same bytes, in whatever order it was given the list.
+  members.sort((a, b) => a.id - b.id);
   check(ids.has(self), `Node ${self} is not among the initial members; add it`);
   check(members.some(({ role }) => role !== "learner"), "No initial member votes; make one a voter");
   return { index: 1, term: 1, kind: "configuration", data: encodeConfiguration({ members }) };
@@ -91,7 +95,8 @@ export function coreOptionsOf({
   check(heartbeatIntervalMs > 0, `heartbeatIntervalMs ${heartbeatIntervalMs} must be above 0`);
   check(
     heartbeatIntervalMs * MIN_HEARTBEATS <= electionTimeoutMs,
-    `electionTimeoutMs ${electionTimeoutMs} must be at least ${MIN_HEARTBEATS} times heartbeatIntervalMs ${heartbeatIntervalMs}`,
+    `electionTimeoutMs ${electionTimeoutMs} must be at least ${MIN_HEARTBEATS} times ` +
+      `heartbeatIntervalMs ${heartbeatIntervalMs}`,
   );
   check(
     maxEntrySizeBytes >= 1 && maxEntrySizeBytes <= MAX_ENTRY_SIZE_BYTES,

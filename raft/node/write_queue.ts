@@ -45,6 +45,7 @@ export class WriteQueue {
     else this.#writes.push({ kind: "append", batches: [batch], queuedAtMs: this.ports.nowMs() });
   }
 
+  /** Queues a compaction or a reset. Batches are never merged across it. */
   addBaseChange(change: BaseChange): void {
     this.#writes.push(change);
   }
@@ -54,23 +55,32 @@ export class WriteQueue {
     const [write] = this.#writes;
     if (this.#isWriting || !write) return;
     this.#isWriting = true;
-    const { disk, observer, nowMs } = this.ports;
-    const onWritten = (error: Error | null): void => {
-      this.#isWriting = false;
-      // After a failed write or sync, the disk's content is unknown, and a retry could falsely succeed.
-      if (error) return this.ports.fail(error);
-      this.#writes.shift();
-      if (write.kind === "append") {
-        const count = write.batches.reduce((sum, { entries }) => sum + entries.length, 0);
-        observer.persisted?.(count, nowMs() - write.queuedAtMs);
-        this.onPersisted(present(write.batches.at(-1), "the last batch").seq);
-      } else {
-        write.done?.();
-      }
-      this.writeNext();
-    };
-    if (write.kind === "append") disk.append(mergeBatches(write.batches), onWritten);
-    else disk[write.kind](write.index, write.term, onWritten);
+    const { disk } = this.ports;
+    const done = (error: Error | null): void => this.#onWritten(write, error);
+    switch (write.kind) {
+      case "append":
+        return disk.append(mergeBatches(write.batches), done);
+      case "compact":
+        return disk.compact(write.index, write.term, done);
+      case "reset":
+        return disk.reset(write.index, write.term, done);
+    }
+  }
+
+  #onWritten(write: Append | BaseChange, error: Error | null): void {
+    const { observer, nowMs } = this.ports;
+    this.#isWriting = false;
+    // After a failed write or sync, the disk's content is unknown, and a retry could falsely succeed.
+    if (error) return this.ports.fail(error);
+    this.#writes.shift();
+    if (write.kind === "append") {
+      const count = write.batches.reduce((sum, { entries }) => sum + entries.length, 0);
+      observer.persisted?.(count, nowMs() - write.queuedAtMs);
+      this.onPersisted(present(write.batches.at(-1), "the last batch").seq);
+    } else {
+      write.done?.();
+    }
+    this.writeNext();
   }
 }
 
@@ -84,7 +94,10 @@ function mergeBatches(batches: readonly PersistBatch[]): LogBatch {
     hardState = batch.hardState ?? hardState;
     const from = batch.entries[0]?.index;
     const start = entries[0]?.index;
-    if (from !== undefined && start !== undefined) entries.length = Math.min(entries.length, Math.max(0, from - start));
+    if (from !== undefined && start !== undefined) {
+      // A new leader may overwrite entries that are still queued: [5, 6, 7] followed by [6'] becomes [5, 6'].
+      entries.length = Math.min(entries.length, Math.max(0, from - start));
+    }
     for (const entry of batch.entries) entries.push(entry);
   }
   return { hardState, entries };

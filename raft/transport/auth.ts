@@ -4,6 +4,9 @@
  * The caller signs its request together with a single-use challenge from the server. The server signs its response
  * together with the request, which includes the caller's nonce. So neither can be replayed.
  *
+ * A member is "listed" if it is in this node's Raft configuration. Its incarnation identifies its data directory, so a
+ * node that returns with a new disk is not the listed member, even under the same ID.
+ *
  * @module
  */
 import { Buffer } from "node:buffer";
@@ -125,8 +128,9 @@ export class Authenticator {
     const verdict = this.#identify(request, proof);
     if (verdict === "unknown_member") this.#options.keys?.onUnknownPeer();
     if (verdict !== "member" && verdict !== "newcomer") return verdict;
-    const challenge = this.#consume(request.challenge);
-    return challenge === "consumed" ? verdict : challenge;
+    // Consume the challenge only now, so that unauthenticated callers cannot fill the table of used ones.
+    const outcome = this.#consume(request.challenge);
+    return outcome === "consumed" ? verdict : outcome;
   }
 
   /** Authenticates a response: by signature if the responder is a listed member, and otherwise by the secret. */
@@ -145,6 +149,7 @@ export class Authenticator {
     return { mac: mac(secret(), data), signature: keys?.sign(data) ?? "" };
   }
 
+  /** Classifies the caller. The secret is checked last, so that it can never substitute for a listed key. */
   #identify(request: SignedRequest, proof: AuthProof): PeerAuthResult {
     const { secret, keys } = this.#options;
     const member = keys?.memberOf(request.from);
@@ -156,11 +161,12 @@ export class Authenticator {
 
     // A joining node does not know the members yet, so it checks them by the secret, like newcomers.
     const knowsMembers = keys !== null && keys.index() > 0;
-    if (knowsMembers && request.configurationIndex > 0) {
+    const claimsMembership = request.configurationIndex > 0;
+    if (knowsMembers && claimsMembership) {
       // The caller claims membership, but is not listed here. It was removed only if this node's configuration is
       // committed and at least as new. Otherwise this node may be the one that is behind.
-      const isNewer = keys.index() >= request.configurationIndex;
-      return isNewer && keys.isCommitted() ? "removed" : "unknown_member";
+      const isUpToDate = keys.index() >= request.configurationIndex;
+      return isUpToDate && keys.isCommitted() ? "removed" : "unknown_member";
     }
     if (!constantTimeEqual(proof.mac, mac(secret(), data))) return "wrong_secret";
     return keys === null ? "member" : "newcomer";
@@ -171,9 +177,9 @@ export class Authenticator {
     const { clock, challengeMs, maxUsedChallenges } = this.#options;
     const nowMs = clock.nowMs();
     const [nonce = "", issued = "", tag = ""] = challenge.split(".");
-    const isFresh = constantTimeEqual(tag, mac(this.#processKey, encode([nonce, issued]))) &&
-      nowMs - Number(issued) <= challengeMs;
-    if (!isFresh) return "stale_challenge";
+    const isIssuedHere = constantTimeEqual(tag, mac(this.#processKey, encode([nonce, issued])));
+    const isFresh = nowMs - Number(issued) <= challengeMs;
+    if (!isIssuedHere || !isFresh) return "stale_challenge";
 
     // The map is in order of expiry.
     for (const [used, expiresAtMs] of this.#expiryOfUsed) {

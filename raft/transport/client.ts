@@ -57,7 +57,7 @@ export class PeerClient {
    * time and memory.
    */
   readonly #shared = new Map<string, Deno.HttpClient>();
-  #timer: Timer | null = null;
+  #retirementTimer: Timer | null = null;
   #isClosed = false;
 
   constructor(context: PeerContext, dialer: PeerDialer) {
@@ -98,15 +98,15 @@ export class PeerClient {
 
   /** Closes the shared clients. Requests in flight continue. */
   #retireShared(): void {
-    this.#timer?.cancel();
-    this.#timer = null;
+    this.#retirementTimer?.cancel();
+    this.#retirementTimer = null;
     for (const client of this.#shared.values()) client.close();
     this.#shared.clear();
   }
 
   #sharedClient(scheme: string, options: Deno.CreateHttpClientOptions): Deno.HttpClient {
     const { clock } = this.#context;
-    this.#timer ??= clock.after(SHARED_CLIENT_MS, () => this.#retireShared());
+    this.#retirementTimer ??= clock.after(SHARED_CLIENT_MS, () => this.#retireShared());
     const key = `${scheme} ${options.proxy ? "relayed" : "direct"}`;
     const client = this.#shared.get(key) ?? createDirectClient({ ...options, http2: false });
     this.#shared.set(key, client);
@@ -130,20 +130,17 @@ export class PeerClient {
 
     // After close(), nothing would close a shared client, so a late call gets its own too.
     const isStream = path === STREAM_PATH;
-    using dedicatedClient = isStream || this.#isClosed
+    const needsOwnClient = isStream || this.#isClosed;
+    using dedicatedClient = needsOwnClient
       ? createDirectClient({ ...options, http1: !isStream, http2: isStream })
       : null;
-    const send = (path: string, init?: RequestInit): Promise<Response> =>
-      fetch(`${scheme}://${peer.address}${path}`, {
+    const send = (target: string, init?: RequestInit): Promise<Response> =>
+      fetch(`${scheme}://${peer.address}${target}`, {
         ...init,
         client: dedicatedClient ?? this.#sharedClient(scheme, options),
         redirect: "error",
         signal,
-      }).catch((error) => {
-        const why = this.#dialer.describeTlsError(error);
-        if (why === null) throw error;
-        throw new HandshakeRefusedError("untrusted", `${peer.address}: ${why}`);
-      });
+      }).catch((error) => this.#rethrowFetchError(peer, error));
 
     const challenge = await send(CHALLENGE_PATH);
     await challenge.body?.cancel();
@@ -154,7 +151,7 @@ export class PeerClient {
     const headers = signedRequestHeaders(request, authenticator.signRequest(request));
     const response = await send(path, { method, headers, body: isStream ? null : body });
 
-    // The agent may shut clients out when it learns of its removal, so that refusal must be authenticated.
+    // A node may stop serving clients when it learns of its removal, so that refusal must be authenticated.
     if (response.headers.get(REFUSAL_HEADER) === "removed") {
       const claim = "that this node was removed";
       await this.#verify(request, response, removedContent(request), claim);
@@ -162,6 +159,13 @@ export class PeerClient {
     if (!response.ok) await response.body?.cancel();
     ensureAccepted(response, `${method} ${path} to node ${request.to}`);
     return { request, response };
+  }
+
+  /** Turns a rejected certificate into a refusal, and rethrows any other error unchanged. */
+  #rethrowFetchError(peer: CalledPeer, error: unknown): never {
+    const why = this.#dialer.describeTlsError(error);
+    if (why === null) throw error;
+    throw new HandshakeRefusedError("untrusted", `${peer.address}: ${why}`);
   }
 
   /** Returns the fields to sign. The challenge also tells the protocol versions, and the ID of an unknown peer. */
@@ -187,7 +191,7 @@ export class PeerClient {
     };
   }
 
-  /** Authenticates a response, or throws. `claim` completes the error message. */
+  /** Authenticates a response, or throws. `content` is null for a stream. `claim` completes the error message. */
   async #verify(
     request: SignedRequest,
     { headers, body }: Response,
@@ -202,6 +206,7 @@ export class PeerClient {
       content,
     };
     if (authenticator.verifyResponse(request, responder, readProof(headers))) return responder;
+    // Release the connection. A locked body has already been read.
     if (!body?.locked) await body?.cancel();
     throw new HandshakeRefusedError("unproven", `Node ${request.to} did not prove ${claim}`);
   }

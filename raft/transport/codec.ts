@@ -38,6 +38,11 @@ export type Frame =
   /** Opaque bytes between the application layers of two peers. */
   | { readonly kind: "note"; readonly data: Uint8Array };
 
+/** Whether a frame is a Raft message, as opposed to a ping, a pong or a note. */
+export function isMessage(frame: Frame): frame is Message {
+  return "term" in frame;
+}
+
 export function isNodeId(value: number): boolean {
   return Number.isInteger(value) && value >= 1 && value <= MAX_NODE_ID;
 }
@@ -172,7 +177,8 @@ export function decodeFrame(content: Uint8Array): Frame {
  * @throws {FormatError} If the frame is a message with another sender or receiver.
  */
 export function checkAddressed(frame: Frame, from: NodeId, to: NodeId): Frame {
-  if (!("term" in frame) || (frame.from === from && frame.to === to)) return frame;
+  if (!isMessage(frame)) return frame;
+  if (frame.from === from && frame.to === to) return frame;
   throw new FormatError(`Node ${from} sent a message from node ${frame.from} to node ${frame.to}`);
 }
 
@@ -210,6 +216,7 @@ export class FrameDecoder {
       frames.push(decodeFrame(rest.slice(FRAME_HEADER_BYTES, end)));
       rest = rest.subarray(end);
     }
+    // Keep only the incomplete frame. Without progress, the buffer stays, so a large frame is not copied each time.
     if (frames.length > 0) this.#pending = { bytes: rest.slice(), at: rest.length };
     return frames;
   }

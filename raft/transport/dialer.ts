@@ -45,8 +45,9 @@ export const PLAINTEXT_DIALER: PeerDialer = {
 };
 
 /**
- * A client that ignores `HTTP_PROXY` and related variables: through a proxy, a refused connection would prove nothing.
- * Deno has no option for that, and reads the variables when a client is made.
+ * A client that ignores `HTTP_PROXY` and related variables: through a proxy, a refused connection would not show that
+ * the peer is down. Deno has no option for that, but reads the variables when a client is created. So this function
+ * overrides `NO_PROXY` for that moment. It must stay synchronous, so that no other task sees the override.
  */
 export function createDirectClient(options: Deno.CreateHttpClientOptions): Deno.HttpClient {
   if (!PROXY_VARIABLES.some((name) => Deno.env.has(name) || Deno.env.has(name.toLowerCase()))) {

@@ -2,8 +2,8 @@
  * Lets `fetch` reach a peer at its last known address while DNS fails.
  *
  * `fetch` takes no resolver. An IP address in the URL would change the name that the certificate must match, and Deno's
- * `tcp` proxy transport skips TLS altogether. So the connection goes through a SOCKS5 relay (RFC 1928, RFC 1929) in this
- * process. TLS remains end to end, and is verified against the host name.
+ * `tcp` proxy transport skips TLS altogether. So the connection goes through a SOCKS5 relay (RFC 1928, RFC 1929) in
+ * this process. TLS remains end to end, and is verified against the host name.
  *
  * @module
  */
@@ -34,6 +34,7 @@ let relay: Promise<Deno.Proxy> | null = null;
 export async function fallbackProxyFor(host: string): Promise<Deno.Proxy | null> {
   if ((await PEER_ADDRESSES.fallbackFor(host)).length === 0) return null;
   relay ??= startRelay().catch((error) => {
+    // Do not cache the failure: the next call tries again.
     relay = null;
     throw error;
   });
@@ -53,6 +54,7 @@ async function startRelay(): Promise<Deno.Proxy> {
   });
   server.maxConnections = MAX_CONNECTIONS;
   await once(server.listen(0, "127.0.0.1"), "listening");
+  // If the listener fails later, the next call starts a new relay.
   server.unref().on("error", () => {
     relay = null;
     server.close();
@@ -73,7 +75,8 @@ async function serve(client: Socket, login: Buffer): Promise<void> {
   await receive();
   client.write(USE_PASSWORD);
   const offered = await receive();
-  if (offered.length !== login.length || !timingSafeEqual(offered, login)) return;
+  const isLoginValid = offered.length === login.length && timingSafeEqual(offered, login);
+  if (!isLoginValid) return;
   client.write(AUTHENTICATED);
   const request = await receive();
   const host = request.subarray(HEADER_BYTES, -PORT_BYTES).toString();

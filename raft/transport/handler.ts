@@ -8,7 +8,7 @@
 import { endOf, every, messageOf, readBounded, Watchdog } from "../../base/mod.ts";
 import type { Incarnation, NodeId } from "../core/mod.ts";
 import { removedContent, type SignedRequest } from "./auth.ts";
-import { checkAddressed, decodeFrame, type Frame } from "./codec.ts";
+import { checkAddressed, decodeFrame, type Frame, isMessage } from "./codec.ts";
 import type { Peer } from "./peer.ts";
 import {
   CALL_PATH,
@@ -76,7 +76,7 @@ export class PeerHandler {
   }
 
   readonly serve: ServePeer = async (request, { host, trust }) => {
-    const { self, versions, authenticator, limits } = this.#context;
+    const { limits } = this.#context;
     const { names, isServing } = this.#options;
     if (!isServing()) return refuse("unavailable", "The node is not accepting requests now");
     const refusal = refuseBrowser(request, names);
@@ -84,18 +84,11 @@ export class PeerHandler {
     const inFlight = this.#inFlight.get(host) ?? 0;
     if (inFlight >= limits.maxServedRequests) return refuse("unavailable", "Too many requests at once; try again");
 
-    if (request.method === "GET" && pathOf(request) === CHALLENGE_PATH) {
-      const headers = {
-        [CHALLENGE_HEADER]: authenticator.challenge(),
-        [NODE_HEADER]: String(self.nodeId),
-        [VERSION_HEADER]: `${versions.min}-${versions.max}`,
-      };
-      return new Response(null, { status: 204, headers });
-    }
+    if (request.method === "GET" && pathOf(request) === CHALLENGE_PATH) return this.#issueChallenge();
 
     this.#inFlight.set(host, inFlight + 1);
     try {
-      return await this.#authenticate(request, trust);
+      return await this.#serveSigned(request, trust);
     } finally {
       const remaining = (this.#inFlight.get(host) ?? 0) - 1;
       if (remaining > 0) this.#inFlight.set(host, remaining);
@@ -103,7 +96,18 @@ export class PeerHandler {
     }
   };
 
-  async #authenticate(raw: Request, trust?: () => void): Promise<Response> {
+  #issueChallenge(): Response {
+    const { self, versions, authenticator } = this.#context;
+    const headers = {
+      [CHALLENGE_HEADER]: authenticator.challenge(),
+      [NODE_HEADER]: String(self.nodeId),
+      [VERSION_HEADER]: `${versions.min}-${versions.max}`,
+    };
+    return new Response(null, { status: 204, headers });
+  }
+
+  /** Reads and verifies a request, and routes it if it is authentic. `trust` tells the listener that it was. */
+  async #serveSigned(raw: Request, trust?: () => void): Promise<Response> {
     const { self, versions, authenticator, limits } = this.#context;
     const body = await this.#readBody(raw);
     if (body === null) {
@@ -143,16 +147,18 @@ export class PeerHandler {
 
   async #route(request: SignedRequest, isMember: boolean): Promise<Response> {
     const { isServing, peerOf, onCall, onDownload } = this.#options;
-    const { method, path, body, from: id, incarnation } = request;
+    const { method, path, body, from, incarnation } = request;
     const isPost = method === "POST";
     const notFound = `There is no ${method} ${path}`;
+    // Checked again, because the node may have stopped while the body was read.
     if (!isServing()) return refuse("unavailable", "The node is stopping");
     if (isPost && path.startsWith(CALL_PATH) && onCall) {
       const name = path.slice(CALL_PATH.length);
-      const caller = { id, incarnation, isMember };
+      const caller = { id: from, incarnation, isMember };
       return this.#respond(request, await onCall(name, body, caller));
     }
 
+    // Named calls come first, because a joining node needs them. Every route below is for members only.
     if (!isMember) return refuse("unknown_member", "Only members may use this path");
     if (isPost && path.startsWith(DOWNLOAD_PATH)) {
       const download = await onDownload?.(path.slice(DOWNLOAD_PATH.length));
@@ -161,7 +167,7 @@ export class PeerHandler {
     }
     if (isPost && path === MESSAGE_PATH) return this.#receiveMessage(request);
     if (method === "GET" && path === STREAM_PATH) {
-      const stream = peerOf(id)?.acceptStream();
+      const stream = peerOf(from)?.acceptStream();
       if (!stream) return refuse("unavailable", "Too many non-members have a stream; try again");
       return this.#respond(request, stream);
     }
@@ -176,7 +182,8 @@ export class PeerHandler {
     } catch (error) {
       return refuse("malformed", messageOf(error));
     }
-    if (!("term" in frame)) return refuse("malformed", "This is no message");
+    if (!isMessage(frame)) return refuse("malformed", "This is no message");
+    // Beyond the limit of unlisted peers the message is dropped, which Raft tolerates.
     this.#options.peerOf(request.from)?.receive(frame);
     return this.#respond(request, new Uint8Array());
   }
@@ -212,6 +219,7 @@ export class PeerHandler {
    */
   #whileMember({ from, incarnation }: SignedRequest, source: ReadableStream<Uint8Array>): ReadableStream<Uint8Array> {
     const { keys, clock } = this.#context;
+    // Assigned by `start`, which the stream's constructor calls before any check can run.
     let fail: (why: Error) => void;
     const check = (): void => {
       const isListed = !keys || keys.memberOf(from)?.incarnation === incarnation;

@@ -9,7 +9,7 @@ import { invariant } from "../../base/mod.ts";
 export const DEFAULT_LIMITS = {
   /** The largest frame that is sent or accepted. */
   maxFrameBytes: 8 * 1024 * 1024,
-  /** The total size of ordered messages queued per peer. */
+  /** The total size of ordered messages (appends, snapshot chunks, proposals and their responses) queued per peer. */
   maxQueueBytes: 16 * 1024 * 1024,
   /** The number of ordered messages queued per peer. */
   maxQueueMessages: 4096,
@@ -17,7 +17,7 @@ export const DEFAULT_LIMITS = {
   maxUrgentMessages: 1024,
   /** A write to a stream takes no more frames once it has this size. */
   maxChunkBytes: 64 * 1024,
-  /** The largest note. */
+  /** The largest note, a one-way message of the application. */
   maxNoteBytes: 64 * 1024,
   /** The largest request body. */
   maxRequestBytes: 1000,
@@ -47,9 +47,9 @@ export const DEFAULT_LIMITS = {
   stallMs: 2000,
   /** The initial backoff between reconnects; the first reconnect is immediate. */
   retryMinMs: 10,
-  /** The longest delay between attempts. */
+  /** The longest delay between reconnects. */
   retryMaxMs: 500,
-  /** The longest delay in the first seconds in which the peer refuses connections. */
+  /** Replaces `retryMaxMs` for the first seconds of refused connections, when the peer is probably restarting. */
   retryRefusedMs: 100,
   /** A stream that lasted this long resets the backoff. */
   stableMs: 1000,

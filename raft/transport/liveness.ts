@@ -38,28 +38,33 @@ export async function probePeerPort(
 export class SlownessDetector {
   /** Whether a stream, or the attempt to open one, has timed out since the last probe. */
   #hasTimedOut = false;
-  #peerSlowAtMs = -Infinity;
-  /** Infinity at first, so that the first tick is not late. */
-  #lastTickAtMs = Infinity;
-  #missedTickAtMs = -Infinity;
+  /** When the peer was last found to be slow; null if never, or if a later probe did not find it listening. */
+  #peerSlowAtMs: number | null = null;
+  #lastTickAtMs: number | null = null;
+  /** When this process last noticed that it had missed a tick. */
+  #missedTickAtMs: number | null = null;
 
   constructor(private readonly context: Pick<PeerContext, "clock" | "limits">) {}
 
   /** What to multiply the peer's timeouts by. */
   get timeoutFactor(): number {
+    if (this.#peerSlowAtMs === null) return 1;
     const isPeerSlow = this.context.clock.nowMs() - this.#peerSlowAtMs < SLOW_FOR_MS;
     return isPeerSlow ? SLOW_FACTOR : 1;
   }
 
   /** Whether this process has recently missed a tick. Its probes then time out too, which says nothing of the peer. */
   get isLocalProcessSlow(): boolean {
+    if (this.#missedTickAtMs === null) return false;
     const { clock, limits } = this.context;
     return clock.nowMs() - this.#missedTickAtMs < limits.silenceMs * SLOW_FACTOR;
   }
 
   /** Call it every `pingIntervalMs`. */
   onTick(nowMs: number): void {
-    if (nowMs - this.#lastTickAtMs > 2 * this.context.limits.pingIntervalMs) this.#missedTickAtMs = nowMs;
+    const { pingIntervalMs } = this.context.limits;
+    const hasMissedTick = this.#lastTickAtMs !== null && nowMs - this.#lastTickAtMs > 2 * pingIntervalMs;
+    if (hasMissedTick) this.#missedTickAtMs = nowMs;
     this.#lastTickAtMs = nowMs;
   }
 
@@ -70,7 +75,7 @@ export class SlownessDetector {
 
   /** Records the probe before a reconnect. A peer that has timed out, but still accepts connections, is slow. */
   onProbe(port: PeerPortState): void {
-    if (port !== "listening") this.#peerSlowAtMs = -Infinity;
+    if (port !== "listening") this.#peerSlowAtMs = null;
     else if (this.#hasTimedOut) this.#peerSlowAtMs = this.context.clock.nowMs();
     this.#hasTimedOut = false;
   }

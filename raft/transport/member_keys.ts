@@ -53,12 +53,12 @@ export function createKeyPair(): KeyPair {
   return { publicKey: x, privateKey: pem.toString() };
 }
 
-/** Whether an untrusted value has the form of a public key. */
+/** Whether an untrusted value has the form of a public key: 32 bytes, which are 43 characters of base64url. */
 export function isPublicKey(value: unknown): boolean {
   return typeof value === "string" && /^[\w-]{43}$/.test(value);
 }
 
-/** Returns the signatures of several key pairs as one text. */
+/** Returns the signatures of several key pairs in base64url, separated by commas. */
 export function signWith(pairs: readonly KeyPair[], data: Uint8Array): string {
   return pairs.map(({ privateKey }) => sign(null, data, privateKey).toString("base64url")).join(",");
 }
@@ -68,6 +68,7 @@ export function isSignedBy(key: string, data: Uint8Array, signatures: string): b
   try {
     const jwk = { kty: "OKP", crv: "Ed25519", x: key };
     const publicKey = createPublicKey({ key: jwk, format: "jwk" });
+    // The limit bounds the work that an unauthenticated caller can cause.
     return signatures.split(",", MAX_KEY_PAIRS).some((text) =>
       verify(null, data, publicKey, Uint8Array.fromBase64(text, { alphabet: "base64url" }))
     );

@@ -31,6 +31,7 @@ export interface MemoryNetwork {
  * ```
  */
 export function createMemoryNetwork(): MemoryNetwork {
+  // The nodes that are running.
   const nodes = new Map<NodeId, TransportEvents>();
   const isolated = new Set<NodeId>();
   const canReach = (from: NodeId, to: NodeId): boolean => !isolated.has(from) && !isolated.has(to);
@@ -49,9 +50,11 @@ export function createMemoryNetwork(): MemoryNetwork {
           nodes.get(message.to)?.message(message);
         });
       },
+      // Nodes are found by ID, so their addresses are not needed.
       setPeers(): void {},
       probe(peer): void {
         queueMicrotask(() => {
+          // As on a real network, a partition hides that a peer has stopped.
           const isDown = canReach(id, peer) && !nodes.has(peer);
           const events = nodes.get(id);
           if (isDown) events?.gone(peer);

@@ -5,7 +5,7 @@
  * @module
  */
 import { Buffer } from "node:buffer";
-import { encodeFrame, type Frame } from "./codec.ts";
+import { encodeFrame, type Frame, isMessage } from "./codec.ts";
 import type { HttpTransportLimits } from "./limits.ts";
 
 /** These keep their order. Other frames, such as votes and heartbeats, are urgent and overtake them. */
@@ -20,6 +20,7 @@ const ORDERED: ReadonlySet<Frame["kind"]> = new Set([
 
 interface QueuedFrame {
   readonly bytes: Uint8Array;
+  /** Only Raft messages count as dropped; pings and notes do not. */
   readonly isMessage: boolean;
 }
 
@@ -79,6 +80,7 @@ export class Outbox {
       cancel: () => {
         // A newer stream may have replaced this one.
         if (this.#stream !== opened) return;
+        // Forget the stream first, because closing a cancelled stream throws.
         this.#stream = null;
         this.close();
       },
@@ -92,15 +94,15 @@ export class Outbox {
     this.#isPulled = false;
     this.#stalledMs = 0;
     this.#orderedBytes = 0;
-    this.#drop([...this.#urgent.splice(0), ...this.#ordered.splice(0)]);
+    this.#countDropped([...this.#urgent.splice(0), ...this.#ordered.splice(0)]);
   }
 
   /** Queues a frame, or drops it if there is no stream. Returns false if it exceeds `maxFrameBytes`. */
   send(frame: Frame): boolean {
     const bytes = encodeFrame(frame);
-    const queued = { bytes, isMessage: "term" in frame };
+    const queued = { bytes, isMessage: isMessage(frame) };
     const fits = bytes.length <= this.#limits.maxFrameBytes;
-    if (!fits || !this.isOpen) this.#drop([queued]);
+    if (!fits || !this.isOpen) this.#countDropped([queued]);
     else if (ORDERED.has(frame.kind)) this.#queueOrdered(queued);
     else this.#queueUrgent(queued);
 
@@ -113,14 +115,14 @@ export class Outbox {
   /** A full queue drops its oldest frame, which is the most likely to be obsolete. */
   #queueUrgent(frame: QueuedFrame): void {
     this.#urgent.push(frame);
-    if (this.#urgent.length > this.#limits.maxUrgentMessages) this.#drop(this.#urgent.splice(0, 1));
+    if (this.#urgent.length > this.#limits.maxUrgentMessages) this.#countDropped(this.#urgent.splice(0, 1));
   }
 
   /** A full queue drops the new frame, because the follower would reject every append after a gap. */
   #queueOrdered(frame: QueuedFrame): void {
     const { maxQueueMessages, maxQueueBytes } = this.#limits;
     if (this.#ordered.length >= maxQueueMessages || this.#orderedBytes + frame.bytes.length > maxQueueBytes) {
-      this.#drop([frame]);
+      this.#countDropped([frame]);
       return;
     }
     this.#ordered.push(frame);
@@ -131,10 +133,12 @@ export class Outbox {
   tick(nowMs: number): void {
     const { pingIntervalMs, rttIntervalMs, stallMs } = this.#limits;
     this.#sincePingMs += pingIntervalMs;
+    const isRttDue = this.#sincePingMs >= rttIntervalMs;
     if (this.length > 0) {
       this.#stalledMs += pingIntervalMs;
       if (this.#stalledMs > stallMs) this.close();
-    } else if (!this.#hasSent || this.#sincePingMs >= rttIntervalMs) {
+    } else if (!this.#hasSent || isRttDue) {
+      // An idle stream needs the ping as a keep-alive, and a busy one to measure the round-trip time.
       this.#sincePingMs = 0;
       this.send({ kind: "ping", sentAtUs: Math.floor(nowMs * 1000) });
     }
@@ -159,7 +163,7 @@ export class Outbox {
     this.#stream?.enqueue(Buffer.concat(chunks));
   }
 
-  #drop(frames: readonly QueuedFrame[]): void {
-    this.#dropped += frames.filter(({ isMessage }) => isMessage).length;
+  #countDropped(frames: readonly QueuedFrame[]): void {
+    this.#dropped += frames.filter((frame) => frame.isMessage).length;
   }
 }

@@ -102,6 +102,7 @@ export class Peer {
     this.outbox = new Outbox(context.limits);
   }
 
+  /** Whether the transport may forget this peer: it has no address, no stream and no running task. */
   get isUnused(): boolean {
     return this.#receiver.address === null && !this.outbox.isOpen && this.#scope.isIdle;
   }
@@ -132,6 +133,7 @@ export class Peer {
     return this.outbox.open();
   }
 
+  /** Sends a message, or drops it if it cannot be sent now. Raft retransmits what is lost. */
   send(message: Message): void {
     const { maxRequestsInFlight, maxFrameBytes } = this.#context.limits;
     const address = this.#receiver.address;
@@ -140,7 +142,8 @@ export class Peer {
       this.#scope.spawn(() => this.#post(address, message));
       return;
     }
-    if (this.outbox.send(message)) return;
+    const isWithinSizeLimit = this.outbox.send(message);
+    if (isWithinSizeLimit) return;
     const why = `Dropped one ${message.kind} over ${maxFrameBytes} bytes`;
     this.#events.onProblem?.(this.#id, why);
   }
@@ -154,7 +157,9 @@ export class Peer {
   /** Finds out whether the peer's process is down, and emits `gone` or `present`. */
   probe(): void {
     const address = this.#receiver.address;
+    // Only a refused connection counts as `gone`. `present` also covers a peer that cannot be probed.
     if (address === null) return this.#events.present(this.#id);
+    // The probe in progress answers this call too.
     if (this.#isProbing) return;
     this.#isProbing = true;
     const { probeTimeoutMs } = this.#context.limits;

@@ -29,7 +29,9 @@ export const DOWNLOAD_PATH = "/raft/v1/feed/";
 
 /** The responder's id, for callers that know only its address. */
 export const NODE_HEADER = "raft-node";
+/** The identity of the sender's data directory. */
 export const INCARNATION_HEADER = "raft-incarnation";
+/** A random ID of the sender's process, which reveals a restart. */
 export const BOOT_HEADER = "raft-boot";
 export const CHALLENGE_HEADER = "raft-challenge";
 /** The HMAC. */
@@ -99,13 +101,15 @@ export class HandshakeRefusedError extends Error {
  */
 export function chooseVersion(local: VersionRange, challenge: Headers): number {
   const range = /^(\d{1,9})-(\d{1,9})$/.exec(challenge.get(VERSION_HEADER) ?? "");
+  // A missing or malformed range counts as version 0, so such a peer is reported as too old.
   const min = Number(range?.[1] ?? 0);
   const max = Number(range?.[2] ?? 0);
   const version = Math.min(local.max, max);
   if (version >= Math.max(local.min, min)) return version;
+  const age = min > local.max ? "new" : "old";
   throw new HandshakeRefusedError(
     "other_protocol",
-    `Node ${numberIn(challenge, NODE_HEADER)} runs a version that is too ${min > local.max ? "new" : "old"} for this ` +
+    `Node ${numberIn(challenge, NODE_HEADER)} runs a version that is too ${age} for this ` +
       "one: run neighbouring versions of pgraft",
   );
 }
@@ -137,6 +141,7 @@ export function signedRequestHeaders(request: SignedRequest, proof: AuthProof): 
   };
 }
 
+/** Reads the HMAC and the signature. A missing one is empty, and so fails verification. */
 export function readProof(headers: Headers): AuthProof {
   return { mac: headers.get(PROOF_HEADER) ?? "", signature: headers.get(SIGNATURE_HEADER) ?? "" };
 }
@@ -156,7 +161,7 @@ function clusterIn(headers: Headers): string | null {
   }
 }
 
-/** Parses the signed fields of a request. Returns null if one is missing or invalid. */
+/** Parses the signed fields of a request. Returns null if it does not validly identify its sender and receiver. */
 export function signedRequestOf(request: Request, body: Uint8Array): SignedRequest | null {
   const { headers } = request;
   const clusterId = clusterIn(headers);
@@ -177,6 +182,8 @@ export function signedRequestOf(request: Request, body: Uint8Array): SignedReque
     bootId,
     to,
     nonce,
+    // These defaults grant nothing: an empty challenge and version 0 are refused later, with a specific reason, and
+    // index 0 claims no membership.
     challenge: headers.get(CHALLENGE_HEADER) ?? "",
     version: numberIn(headers, VERSION_HEADER) || 0,
     configurationIndex: numberIn(headers, CONFIGURATION_HEADER) || 0,

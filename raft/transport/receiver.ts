@@ -60,7 +60,7 @@ interface ReceiverOptions {
 
 /**
  * Requests a stream from the peer's address, and receives frames in the response. So this node hears only the process
- * at that address, and a refused connection there means that this process is down.
+ * at that address, and a refused connection there means that the peer is down.
  */
 export class StreamReceiver {
   readonly #id: NodeId;
@@ -79,7 +79,7 @@ export class StreamReceiver {
   #opening: Omit<IncomingStream, "silentMs"> | null = null;
   /** The established stream. */
   #incoming: IncomingStream | null = null;
-  /** The boot ID of the process that last responded. */
+  /** The boot ID, which is new at every process start, of the process that last responded. */
   #bootId: string | null = null;
 
   constructor({ id, context, client, scope, slowness, events }: ReceiverOptions) {
@@ -138,18 +138,32 @@ export class StreamReceiver {
 
     const wasOverdue = stream.silentMs > limits.silenceMs;
     stream.silentMs += limits.pingIntervalMs;
+    const isOverdue = (): boolean => stream.silentMs > limits.silenceMs;
     const abort = (): void => stream.watchdog.abort("The peer sent no data within the timeout");
+    // Even a slow peer must send something within the extended timeout.
     if (stream.silentMs > limits.silenceMs * SLOW_FACTOR) return abort();
-    if (wasOverdue || stream.silentMs <= limits.silenceMs) return;
+    if (wasOverdue || !isOverdue()) return;
 
     // The normal timeout has just expired. If the port accepts connections, the peer is only slow: keep the stream.
     this.#scope.spawn(async (signal) => {
       const port = await probePeerPort(clock, address, limits.pingIntervalMs, signal);
-      if (port !== "listening" && !this.#slowness.isLocalProcessSlow && stream.silentMs > limits.silenceMs) abort();
+      if (port === "listening") return;
+      // A probe also fails if this process is short of CPU time, which says nothing about the peer.
+      if (this.#slowness.isLocalProcessSlow) return;
+      // Data may have arrived during the probe.
+      if (isOverdue()) abort();
     });
   }
 
-  /** Reconnects the stream in a loop. Emits `down` when a stream broke and a connection is then refused. */
+  /**
+   * Reconnects the stream in a loop. Emits `down` once when a stream broke and a connection is then refused.
+   *
+   *     probe --not refused--> open --established--> read until the stream breaks
+   *       | refused              | failed              |
+   *       +----------------------+---------------------+--> back off, and probe again
+   *
+   * There is no backoff after the first break, or after the break of a stream that lasted `stableMs`.
+   */
   async #keepReceiving(address: string, signal: AbortSignal): Promise<void> {
     const { clock, limits, random } = this.#context;
     // Consecutive attempts that established no stream.
@@ -205,6 +219,7 @@ export class StreamReceiver {
     const opened = await this.#client.open({ id, address }, STREAM_PATH, watchdog.signal).catch((error) =>
       this.#events.openFailed(error)
     );
+    // After a change of address, the fields belong to the new address's loop, and this one must not overwrite them.
     if (this.#opening?.watchdog === watchdog) this.#opening = null;
     if (!opened) return { kind: "not_established" };
     watchdog.disarm();

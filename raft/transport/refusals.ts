@@ -31,13 +31,14 @@ export function refuse(reason: HandshakeRefusal, detail: string, proof: Record<s
 
 /**
  * Refuses requests from web pages. Peers send no `Origin`, and use an IP address or one of the node's own host names.
- * Refusing other names prevents DNS rebinding.
+ * Refusing other names prevents DNS rebinding. Returns null if the request may proceed.
  */
 export function refuseBrowser({ headers, url }: Request, names: readonly string[]): Response | null {
   if (headers.has("origin")) return refuse("malformed", "Only nodes are served here, no web pages");
   // On a Unix socket, only the URL of an HTTP/2 request has the host that was asked for.
   const host = headers.get("host");
   const hostname = URL.parse(host ? `http://${host}` : url)?.hostname ?? "";
+  // An IPv6 address in brackets, or a dotted IPv4 address.
   const isAddress = /^\[|^\d+(\.\d+){3}$/.test(hostname);
   const matchesHost = (name: string): boolean => name.toLowerCase() === hostname;
   if (isAddress || ["localhost", ...names].some(matchesHost)) return null;

@@ -60,7 +60,11 @@ export interface HttpTransportOptions extends PeerCallbacks, PeerServices {
    * @default {that of `listen`}
    */
   readonly names?: readonly string[];
-  /** @default {PLAINTEXT_DIALER} */
+  /**
+   * How to listen and connect, for example with TLS.
+   *
+   * @default {PLAINTEXT_DIALER}
+   */
   readonly wire?: PeerDialer;
   readonly clock?: Clock;
   readonly random?: Random;
@@ -112,7 +116,7 @@ export class HttpTransport implements RaftTransport {
   readonly #dialer: PeerDialer;
   readonly #client: PeerClient;
   readonly #scope = new Scope();
-  /** Members, and unlisted nodes that call this one. */
+  /** The nodes given to `setPeers`, and any other ("unlisted") nodes that call this one. */
   readonly #peers = new Map<NodeId, Peer>();
   #addresses: ReadonlyMap<NodeId, string> = new Map();
   /** Null before the start and after the stop. */
@@ -189,10 +193,12 @@ export class HttpTransport implements RaftTransport {
     }
   }
 
+  /** Sends a message without waiting. One for an unknown node is dropped, like any that cannot be delivered. */
   send(message: Message): void {
     this.#peers.get(message.to)?.send(message);
   }
 
+  /** Emits `gone` if the node's port refuses connections, and otherwise `present`, even for an unknown node. */
   probe(id: NodeId): void {
     invariant(this.#events !== null || this.#scope.signal.aborted, "a transport probes once it has started");
     const peer = this.#peers.get(id);
@@ -266,7 +272,9 @@ export class HttpTransport implements RaftTransport {
     for (const [id, peer] of this.#peers) {
       // Stop sending to a removed member. This waits for the tick, because a leader that removes itself still needs the
       // responses to its last entry.
-      if (this.#context.keys?.memberOf(id) === null) peer.outbox.close();
+      const { keys } = this.#context;
+      const isRemoved = keys !== null && keys.memberOf(id) === null;
+      if (isRemoved) peer.outbox.close();
       peer.tick();
       if (peer.isUnused) this.#peers.delete(id);
     }
