@@ -86,7 +86,7 @@ export function shortLivedBytes(sizeBytes: number): Uint8Array<ArrayBuffer> {
 
 /**
  * Detaches a large buffer that is no longer referenced, so that the next allocation reuses its memory without page
- * faults.
+ * faults. Every view of the buffer becomes empty, so never pass an array from a slab or from the shared pool.
  */
 export function freeNow({ buffer }: Uint8Array<ArrayBuffer>): void {
   buffer.transfer(0);

@@ -18,6 +18,7 @@ export async function forEachInParallel<T>(
   try {
     for await (const item of items) {
       if (errors.length > 0) break;
+      // `work` never rejects, so a failure cannot cut short the final wait for the other items.
       const work: Promise<unknown> = run(item).catch((error) => errors.push(error)).finally(() => running.delete(work));
       running.add(work);
       if (running.size >= limit) await Promise.race(running);

@@ -42,6 +42,7 @@ type ObjectOf<F> =
   & { readonly [K in keyof F]?: FormatValue<F[K]> }
   & { readonly [K in keyof F as undefined extends FormatValue<F[K]> ? never : K]: FormatValue<F[K]> };
 
+/** One object type for each variant, with the name of the variant in `type`. */
 type UnionOf<V> = { [K in keyof V]: { readonly type: K } & ObjectOf<V[K]> }[keyof V];
 
 /**
@@ -127,7 +128,7 @@ export function oneOf<const T>(values: readonly T[]): Format<T> {
   };
 }
 
-/** A count-prefixed list. */
+/** A count-prefixed list. Each item must encode to at least one byte. */
 export function listOf<T>(item: Format<T>): Format<readonly T[]> {
   return {
     write(writer, items): void {
@@ -142,7 +143,7 @@ export function listOf<T>(item: Format<T>): Format<readonly T[]> {
   };
 }
 
-/** A value that may be missing, for which `absent` stands. */
+/** A presence flag, followed by the value if there is one. A missing value is represented by `absent`. */
 export function optional<T, A extends null | undefined>(format: Format<T>, absent: A): Format<T | A> {
   return {
     write(writer, value): void {
@@ -164,6 +165,7 @@ export function recordOf<T>(fields: FieldFormats<T>): Format<Readonly<T>> {
       const value = {} as T;
       for (const name of names) {
         const field = fields[name].read(reader);
+        // An absent optional field gets no key at all.
         if (field !== undefined) value[name] = field;
       }
       return value;

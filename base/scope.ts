@@ -12,10 +12,10 @@ const CLOSED = new DOMException("The signal has been aborted", "AbortError");
  * Owns tasks and resources. `close()`, or the end of `await using`, takes three steps:
  *
  * 1. It aborts `signal`, which tells the tasks to end.
- * 2. It waits for every task, also for those that start meanwhile, and for the others if one fails.
+ * 2. It waits for every task, including those that start meanwhile. A failure is rethrown only after all have ended.
  * 3. It releases the resources, in the reverse order of their registration.
  *
- * So nothing is released while a task may use it. A stop in stages is a scope that has other scopes as its resources.
+ * So nothing is released while a task may use it. To shut down in stages, register other scopes as resources.
  * If a task may ignore the signal, as on a hung disk, the owner waits for `close()` with a timeout.
  */
 export class Scope implements AsyncDisposable {
@@ -88,11 +88,11 @@ export class Scope implements AsyncDisposable {
 
 /** Resolves when `work` settles, and ignores its outcome. Use it only if another caller handles the error. */
 export function endOf(work: Promise<unknown> | null | undefined): Promise<void> {
-  // deno-lint-ignore house/owned-work -- The rule lets only a promise with a name come here.
+  // deno-lint-ignore house/owned-work -- The rule makes callers pass a named promise, which has another owner.
   return Promise.resolve(work).then(() => {}, () => {});
 }
 
-/** Runs calls one after the other. Each caller gets its own result or error. */
+/** Runs calls one after the other. Each caller gets its own result or error. It is not reentrant. */
 export class Mutex {
   #last = Promise.resolve();
 

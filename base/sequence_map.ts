@@ -14,6 +14,12 @@ const MAX_IDLE_CAPACITY = 1024;
  * A `Map` with short-lived entries often allocates a new table, and each table points to its successor. Once one table
  * reaches V8's old generation, all later tables survive minor collections, are copied twice, and stay until a full
  * collection. This map reuses one ring buffer that covers the range from the lowest key to the highest.
+ * Its memory grows with that range, not with the number of entries. Keys must be non-negative integers.
+ *
+ * For example, the keys 6, 7 and 9 with a capacity of 4 (first = 6, end = 10):
+ *
+ *     slot  0  1  2  3
+ *     key   -  9  6  7
  */
 export class SequenceMap<T extends object> {
   /** The slot of a value is its key modulo the capacity. */
@@ -39,6 +45,7 @@ export class SequenceMap<T extends object> {
   set(key: number, value: T): void {
     const first = this.#size === 0 ? key : Math.min(this.#first, key);
     const end = this.#size === 0 ? key + 1 : Math.max(this.#end, key + 1);
+    // Grow before updating the range, because the entries are copied by their old range.
     if (end - first > this.#slots.length) this.#grow(end - first);
     this.#first = first;
     this.#end = end;

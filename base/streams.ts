@@ -6,7 +6,7 @@
 import { createByteWriter, writeBytes } from "./bytes.ts";
 import { endOf } from "./scope.ts";
 
-/** Reads a body until its end or an abort. The body is cancelled when the consumer stops iterating. */
+/** Reads a body to its end, and throws on an abort. The body is cancelled when the consumer stops iterating. */
 export async function* chunksOf(
   { body }: Pick<Body, "body">,
   signal: AbortSignal,
@@ -43,6 +43,7 @@ export async function readBounded(
     writeBytes(writer, chunk);
     onProgress?.();
   }
+  // Shrink the buffer to its content, so that the result does not retain the spare capacity.
   return new Uint8Array(writer.bytes.buffer.transfer(writer.at));
 }
 

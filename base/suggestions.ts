@@ -3,6 +3,7 @@
  *
  * @module
  */
+import { present } from "./errors.ts";
 
 /**
  * Suggests a known word for a mistyped one; null if none is near enough. In a tie the first wins.
@@ -47,16 +48,20 @@ export function editDistance(a: string, b: string): number {
     const current = [row];
     for (let column = 1; column <= b.length; column++) {
       const same = a[row - 1] === b[column - 1];
-      const deletion = (last[column] ?? 0) + 1;
-      const insertion = (current[column - 1] ?? 0) + 1;
-      const replacement = (last[column - 1] ?? 0) + (same ? 0 : 1);
+      const deletion = cell(last, column) + 1;
+      const insertion = cell(current, column - 1) + 1;
+      const replacement = cell(last, column - 1) + (same ? 0 : 1);
       let cost = Math.min(deletion, insertion, replacement);
       const swapped = row > 1 && column > 1 && a[row - 1] === b[column - 2] && a[row - 2] === b[column - 1];
-      if (swapped) cost = Math.min(cost, (beforeLast[column - 2] ?? 0) + 1);
+      if (swapped) cost = Math.min(cost, cell(beforeLast, column - 2) + 1);
       current.push(cost);
     }
     beforeLast = last;
     last = current;
   }
-  return last[b.length] ?? 0;
+  return cell(last, b.length);
+}
+
+function cell(row: readonly number[], column: number): number {
+  return present(row[column], "a computed distance");
 }

@@ -38,6 +38,7 @@ export function every(clock: Clock, periodMs: number, run: () => void): Timer {
 
   function arm(): Timer {
     return clock.after(delayToNextTick(clock.nowMs(), periodMs), () => {
+      // Rearm first, so that `run` can cancel the next tick.
       timer = arm();
       run();
     });
@@ -80,7 +81,7 @@ export class Deadlines {
 
   constructor(private readonly clock: Clock, readonly timeoutMs: number) {}
 
-  /** Starts a deadline. `expire` is called once, unless `met` is called first. */
+  /** Starts a deadline. `expire` is called once, unless `met` is called first or `stop` has been called. */
   begin(expire: () => void): { readonly met: () => void } {
     const id = this.#next;
     this.#next += 1;
@@ -98,6 +99,7 @@ export class Deadlines {
     this.#pending.dropBelow(this.#next);
   }
 
+  /** `#timer` stays set during the loop, so that an `expire` which begins a deadline does not start a second timer. */
   #expireOverdue(): void {
     const nowMs = this.clock.nowMs();
     for (const [id, { endsAtMs, expire }] of this.#pending) {
@@ -121,7 +123,7 @@ export class TaskQueue {
     scope.onAbort(() => this.#timers.forEach((timer) => timer.cancel()));
   }
 
-  /** Schedules a task, unless the same function is already scheduled. */
+  /** Schedules a task, unless the same function object is already scheduled. */
   after(delayMs: number, task: () => Promise<void>): void {
     if (this.scope.signal.aborted || this.#timers.has(task)) return;
     const timer = this.clock.after(delayMs, () => {

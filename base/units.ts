@@ -15,6 +15,7 @@ const BYTE_UNITS: ReadonlyMap<string, number> = new Map([
 /** A unit in which a duration may be written. */
 export type DurationUnit = "ms" | "s" | "min" | "h" | "d";
 
+/** In ascending order, which `formatQuantity` relies on. */
 const DURATION_UNITS_MS: ReadonlyMap<string, number> = new Map([
   ["ms", 1],
   ["s", 1000],
@@ -71,7 +72,7 @@ export function formatByteSize(bytes: number): string {
 
 /**
  * Parses a duration in PostgreSQL's units (ms, s, min, h, d; lower case). Returns null if the text is invalid or not a
- * whole number of milliseconds.
+ * whole number of milliseconds. `unit` applies to a number that is written without one.
  *
  * @example Usage
  * ```ts
@@ -111,9 +112,10 @@ export function formatRoundedBytes(bytes: number): string {
   return `${amount.toFixed(digits)} ${unit}`;
 }
 
+/** Captures the day, the time and the optional zone of `2024-05-01 12:30:00.5+02` or `2024-05-01T12:30Z`. */
 const TIMESTAMP = /^(\d{4}-\d\d-\d\d)[T ](\d\d:\d\d(?::\d\d(?:\.\d+)?)?) ?(Z|[+-]\d\d(?::?\d\d)?)?$/;
 
-/** Parses a date and time; null if it is invalid. The default zone is the local one. */
+/** Parses a date and time into Unix milliseconds; null if it is invalid. The default zone is the local one. */
 export function parseTimestamp(text: string): number | null {
   const [, day, time, zone = ""] = TIMESTAMP.exec(text) ?? [];
   if (day === undefined) return null;

@@ -84,7 +84,10 @@ export function pause(clock: Clock, delayMs: number, signal?: AbortSignal): Prom
   return new Promise((resolve) => onTimeoutOrAbort({ clock, timeoutMs: delayMs, signal }, resolve));
 }
 
-/** Calls `run` once, at the timeout or the abort. Removes its listener, because the signal may be long-lived. */
+/**
+ * Calls `run` once, at the timeout or the abort; synchronously if the signal has already aborted. Returns a function
+ * that cancels the call. The listener is always removed, because the signal may be long-lived.
+ */
 function onTimeoutOrAbort({ clock, timeoutMs, signal }: WaitLimits, run: () => void): () => void {
   const cancel = (): void => {
     timer.cancel();
@@ -100,7 +103,7 @@ function onTimeoutOrAbort({ clock, timeoutMs, signal }: WaitLimits, run: () => v
   return cancel;
 }
 
-/** An abort signal with a resettable timeout. */
+/** An abort signal with a resettable timeout. It also aborts with `parent`. Disposing of it does not abort it. */
 export class Watchdog implements Disposable {
   readonly #controller = new AbortController();
   readonly signal: AbortSignal = this.#controller.signal;
@@ -145,7 +148,7 @@ export class Waker {
     this.#endSleep?.();
   };
 
-  /** Resolves at the next wake, or after the timeout if there is one. */
+  /** Resolves at the next wake, or after the timeout if there is one. Calls must not overlap. */
   async sleep(timeoutMs?: number): Promise<void> {
     if (!this.#isWoken) {
       const { promise, resolve } = Promise.withResolvers<void>();

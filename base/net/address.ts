@@ -28,6 +28,7 @@ function parseIpv6(host: string): string | null {
 export function parseHost(text: string): string | null {
   if (text.startsWith("[") && text.endsWith("]")) return parseIpv6(text.slice(1, -1));
   if (text.includes(":")) return parseIpv6(text);
+  // Digits and dots alone are never a name, so that a mistyped IPv4 address is rejected.
   if (/^[\d.]+$/.test(text)) return isIPv4(text) ? text : null;
   const isName = /^[A-Za-z0-9_]([A-Za-z0-9._-]*[A-Za-z0-9])?$/.test(text);
   return isName && text.length <= MAX_HOST_LENGTH && !text.includes("..") ? text.toLowerCase() : null;
@@ -47,6 +48,7 @@ export function parseHost(text: string): string | null {
 export function parseHostPort(text: string): HostPort | null {
   const parts = splitHostPort(text);
   if (parts === null) return null;
+  // Keep the brackets, so that only an IPv6 address is accepted inside them.
   const host = parseHost(text.slice(0, text.lastIndexOf(":")));
   return host === null ? null : { host, port: parts.port };
 }
@@ -101,10 +103,14 @@ export function ipBytes(host: string): Uint8Array | null {
   if (short === null) return null;
 
   // Pad each group to four digits, and expand "::" to the missing zeros.
-  const [head = "", tail = ""] = short.split("::").map((half) =>
-    half.replace(/(\w+):?/g, (_all, group) => group.padStart(4, "0"))
-  );
+  const [head = "", tail = ""] = short.split("::").map(groupsToHex);
   return Uint8Array.fromHex(head.padEnd(V6_HEX_DIGITS - tail.length, "0") + tail);
+}
+
+/** Converts `fe80:1` to `fe800001`. */
+function groupsToHex(groups: string): string {
+  if (groups === "") return "";
+  return groups.split(":").map((group) => group.padStart(4, "0")).join("");
 }
 
 /**
@@ -126,5 +132,7 @@ export function ipText(bytes: Uint8Array): string {
   if (bytes.length === 4) return bytes.join(".");
   const hex = bytes.toHex();
   if (hex.startsWith(V4_MAPPED_PREFIX)) return bytes.subarray(12).join(".");
-  return hex.replace(/.{4}/g, (group) => `:${parseInt(group, 16).toString(16)}`).slice(1);
+  // Leading zeros are dropped, but groups of zeros are not shortened to "::".
+  const groups = Array.from(hex.matchAll(/.{4}/g), (match) => parseInt(match[0], 16).toString(16));
+  return groups.join(":");
 }

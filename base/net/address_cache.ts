@@ -13,12 +13,12 @@ import { withTimeout } from "../wait.ts";
 export const LOOKUP_INTERVAL_MS = 1000;
 /** A lookup counts as failed after this time, until it answers. The resolver's own timeout is many seconds. */
 export const LOOKUP_TIMEOUT_MS = 200;
-/** A cluster has far fewer members. */
+/** Beyond this many names the oldest is evicted. A cluster has far fewer members. */
 const MAX_HOSTS = 1000;
 
 interface Entry {
   addresses: readonly string[];
-  /** When the latest lookup started. */
+  /** When the latest lookup started; -Infinity before the first, which is therefore due at once. */
   startedAtMs: number;
   /** The lookup in flight, if any. */
   pending: Promise<void> | null;
@@ -44,6 +44,7 @@ export class AddressCache {
   async fallbackFor(host: string): Promise<readonly string[]> {
     const entry = this.#refresh(host);
     if (!entry || entry.addresses.length === 0) return [];
+    // Give a lookup in flight the rest of its timeout. If DNS is already known to fail, do not delay the caller.
     if (entry.pending && !entry.isFailing) {
       const timeoutMs = entry.startedAtMs + LOOKUP_TIMEOUT_MS - this.clock.nowMs();
       const finished = await withTimeout(entry.pending, { clock: this.clock, timeoutMs });
@@ -86,7 +87,8 @@ export class AddressCache {
     const after = new Set(addresses);
     entry.isFailing = false;
 
-    // Name servers rotate their answers. That is no change, and must not restart a WAL stream.
+    // Name servers rotate their answers. That is no change, so keep the order: a caller that sees a different
+    // list may restart its WAL stream.
     if (before.symmetricDifference(after).size === 0) return;
     entry.addresses = [...after];
     // The address of a deleted pod can be given to another member. It then no longer leads to the former owner.

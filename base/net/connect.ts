@@ -65,7 +65,7 @@ export async function probePort(address: HostPort, signal: AbortSignal): Promise
   }
 }
 
-/** Whether any process listens at an address, even a frozen one. */
+/** Whether any process listens at an address, even a frozen one. An inconclusive probe also gives false. */
 export async function isListening(address: HostPort, timeoutMs: number): Promise<boolean> {
   return (await probePort(address, AbortSignal.timeout(timeoutMs))).kind === "listening";
 }

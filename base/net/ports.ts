@@ -37,7 +37,8 @@ interface FreePortsOptions {
 
 /**
  * Finds free loopback ports by binding them all before releasing any. Candidates are random, so that concurrent
- * searches find different ports. Ports that `fetch` blocks are skipped.
+ * searches find different ports. Ports that `fetch` blocks are skipped. The ports are not reserved: another process may
+ * take one before the caller binds it.
  *
  * @throws {Error} When `MAX_TRIES` attempts do not find enough ports.
  */
@@ -51,11 +52,13 @@ export function freePorts(
   for (let tries = 0; tries < MAX_TRIES && ports.length < count; tries++) {
     const port = LOWEST_FREE_PORT + randomBelow(random, span);
     if (isBlockedPort(port) || isTaken(port)) continue;
-    if (listeners.use(listenIfFree(port))) ports.push(port);
+    const listener = listeners.use(listenIfFree(port));
+    if (listener !== null) ports.push(port);
   }
   if (ports.length === count) return ports;
   throw new Error(
-    `Could not find ${count} free ports from ${LOWEST_FREE_PORT} to ${HIGHEST_FREE_PORT}: free some ports in that range`,
+    `Could not find ${count} free ports from ${LOWEST_FREE_PORT} to ${HIGHEST_FREE_PORT}: ` +
+      "free some ports in that range",
   );
 }
 

@@ -9,8 +9,8 @@ import { messageOf } from "../errors.ts";
 import { withLibc } from "./libc.ts";
 
 /** Field offsets in `struct passwd` and `struct group`. They are the same on all 64-bit Linux systems. */
-const FIELDS = { name: 0, uid: 16, gid: 20, home: 32 } as const;
-const GROUP_GID_OFFSET = 16;
+const PASSWD = { name: 0, uid: 16, gid: 20, home: 32 } as const;
+const GROUP = { name: 0, gid: 16 } as const;
 /** `W_OK | X_OK` of access(2). */
 const WRITE_AND_ENTER = 0o3;
 
@@ -31,41 +31,45 @@ export interface OsAccount {
   readonly home: string;
 }
 
-/** Looks up a user in /etc/passwd or a directory service; null if there is none. */
+/** Looks up a user in /etc/passwd or a directory service; null if there is none, or the lookup fails. */
 export function findAccount(nameOrUid: string | number): OsAccount | null {
   return withLibc(SYMBOLS, (libc) => {
-    const entry = typeof nameOrUid === "string"
-      ? libc.getpwnam(new TextEncoder().encode(`${nameOrUid}\0`))
-      : libc.getpwuid(nameOrUid);
+    const entry = typeof nameOrUid === "string" ? libc.getpwnam(toCString(nameOrUid)) : libc.getpwuid(nameOrUid);
     if (entry === null) return null;
 
+    // The entry is in a static buffer that the next lookup overwrites, so copy its fields now.
     const view = new Deno.UnsafePointerView(entry);
     return {
-      name: cStringAt(view, FIELDS.name),
-      uid: view.getUint32(FIELDS.uid),
-      gid: view.getUint32(FIELDS.gid),
-      home: cStringAt(view, FIELDS.home),
+      name: cStringAt(view, PASSWD.name),
+      uid: view.getUint32(PASSWD.uid),
+      gid: view.getUint32(PASSWD.gid),
+      home: cStringAt(view, PASSWD.home),
     };
   });
 }
 
-/** Looks up a gid in /etc/group or a directory service; null if there is no such group. */
+/** Looks up a gid in /etc/group or a directory service; null if there is no such group, or the lookup fails. */
 export function findGroup(name: string): number | null {
   return withLibc(SYMBOLS, (libc) => {
-    const entry = libc.getgrnam(new TextEncoder().encode(`${name}\0`));
-    return entry === null ? null : new Deno.UnsafePointerView(entry).getUint32(GROUP_GID_OFFSET);
+    const entry = libc.getgrnam(toCString(name));
+    return entry === null ? null : new Deno.UnsafePointerView(entry).getUint32(GROUP.gid);
   });
 }
 
 /** Returns the names of this process's user and group, or their IDs if they have no names. */
 export function currentUserAndGroup(): { readonly user: string; readonly group: string } {
+  // Deno returns null only on Windows.
   const uid = Deno.uid() ?? 0;
   const gid = Deno.gid() ?? 0;
   const group = withLibc(SYMBOLS, (libc) => {
     const entry = libc.getgrgid(gid);
-    return entry === null ? String(gid) : cStringAt(new Deno.UnsafePointerView(entry), FIELDS.name);
+    return entry === null ? String(gid) : cStringAt(new Deno.UnsafePointerView(entry), GROUP.name);
   });
   return { user: findAccount(uid)?.name ?? String(uid), group };
+}
+
+function toCString(text: string): Uint8Array<ArrayBuffer> {
+  return new TextEncoder().encode(`${text}\0`);
 }
 
 function cStringAt(view: Deno.UnsafePointerView, offset: number): string {
@@ -78,7 +82,7 @@ function cStringAt(view: Deno.UnsafePointerView, offset: number): string {
  * neither groups nor read-only mounts.
  */
 export function canWriteDirectory(directory: string): boolean {
-  const path = new TextEncoder().encode(`${directory}\0`);
+  const path = toCString(directory);
   return withLibc(SYMBOLS, (libc) => libc.access(path, WRITE_AND_ENTER) === 0);
 }
 
@@ -101,9 +105,9 @@ export function explainReadPermission(path: string): string {
   }
 
   const blocked = parents.find((parent) => !canEnter(parent));
-  return blocked === undefined
-    ? `${user} may not read it: chown root:${group} ${path} && chmod 640 ${path}`
-    : `${user} may not enter ${blocked}: chown root:${group} ${blocked} && chmod 750 ${blocked}, or put the file elsewhere`;
+  if (blocked === undefined) return `${user} may not read it: chown root:${group} ${path} && chmod 640 ${path}`;
+  return `${user} may not enter ${blocked}: chown root:${group} ${blocked} && chmod 750 ${blocked}, ` +
+    "or put the file elsewhere";
 }
 
 /** Returns false only if permission to search a directory is denied. */

@@ -31,6 +31,7 @@ export async function readMemoryLimit(root = "/"): Promise<number> {
     for (const name of path.split("/")) {
       directory = join(directory, name);
       const limit = Number(await read(directory, file));
+      // A missing file gives 0, and "max" gives NaN. Neither is a limit.
       if (limit > 0) lowest = Math.min(lowest, limit);
     }
   }
@@ -40,7 +41,7 @@ export async function readMemoryLimit(root = "/"): Promise<number> {
 
 /** A cgroup whose processes share its CPU time. */
 interface CpuGroup {
-  /** The quota; Infinity for none. */
+  /** The quota as a number of cores; Infinity for none. */
   readonly cores: number;
   /** In how many periods the quota was used up. */
   readonly throttled: number;
@@ -51,6 +52,7 @@ export function readCpuGroup(root = "/"): CpuGroup | null {
   const read = (...path: string[]): string | null => readKernelFile(join(root, ...path));
 
   const memberships = read("proc/self/cgroup") ?? "";
+  // A v1 line looks like "4:cpu,cpuacct:/PATH", and the v2 line like "0::/PATH". With both, v1 controls the CPU.
   const v1Path = /^\d+:(?:\w+,)*cpu(?:,\w+)*:(.*)$/m.exec(memberships)?.[1];
   const v2Path = /^0::(.*)$/m.exec(memberships)?.[1];
   const { mount, file } = v1Path === undefined ? CPU.v2 : CPU.v1;

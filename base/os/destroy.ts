@@ -4,6 +4,8 @@
  * pgraft must never destroy what may be the only good copy of a commit. So each caller has to state why that is not the
  * case, and the reason is logged. The lint rule `destroy-gate` rejects destructive calls that bypass this module.
  *
+ * An epoch is one primary's tenure, as recorded in the Raft log. Rule numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import { formatLsn, type Lsn } from "../lsn.ts";
@@ -13,7 +15,7 @@ import { removeIfExists } from "./files.ts";
 export type Expendable =
   /** A temporary or unfinished copy. Its original is untouched. */
   | { readonly kind: "scratch" }
-  /** Files of a timeline on which no record was written (R17, R19). */
+  /** Files of a timeline on which no record was written, so that they hold no commit (R17, R19). */
   | { readonly kind: "no_records" }
   /** WAL whose records are, or are about to be, durable in another file. */
   | { readonly kind: "superseded" }
@@ -27,19 +29,19 @@ export type Expendable =
   | { readonly kind: "cloned"; readonly source: string }
   /** The clone that replaced it is now streaming. */
   | { readonly kind: "clone_streams"; readonly upstream: number }
-  /** The open primary's history holds all of its WAL (R4). */
+  /** The primary accepts clients, and its history includes all WAL of this data directory (R4). */
   | { readonly kind: "held_by_primary"; readonly primary: number; readonly epoch: number }
-  /** The WAL beyond the fork is outside the history of a granted epoch (R29). */
+  /** The WAL after `sinceLsn` is not in that epoch's history, so the server cannot follow the primary with it (R29). */
   | { readonly kind: "diverged"; readonly epoch: number; readonly sinceLsn: Lsn }
-  /** An interrupted rewind has left a directory that can never start, and that has no position (R4). */
+  /** An interrupted rewind has left a directory that can never start, and that has no usable WAL position (R4). */
   | { readonly kind: "half_rewound" }
-  /** A major upgrade is committed, or over (R44). */
+  /** A major upgrade is committed or finished, and no member returns to the old version after that (R44). */
   | { readonly kind: "upgraded" }
-  /** The member is no longer a synchronous standby under any rule (R18). */
+  /** The member is in no current or pending set of synchronous standbys, so no commit depends on it (R18). */
   | { readonly kind: "left_rules" }
   /** The member has come back without its disk, and the cluster does not need that disk's data (R34). */
   | { readonly kind: "replaced" }
-  /** There is no proof, but an operator has requested it with this command. */
+  /** It is not known to be safe, but an operator has requested it with this command. */
   | { readonly kind: "operator"; readonly command: string };
 
 type DestructionLog = (level: "debug" | "info", message: string) => void;

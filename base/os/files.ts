@@ -8,7 +8,7 @@ import { dirname } from "node:path";
 import { nullIf } from "../errors.ts";
 import { endOf } from "../scope.ts";
 
-/** Awaits one of Deno's file operations. Returns null if its path does not exist. `node:fs` throws other errors. */
+/** Awaits one of Deno's file operations. Returns null if its path does not exist. It does not work with `node:fs`. */
 export async function nullIfMissing<T>(operation: Promise<T>): Promise<T | null> {
   return await operation.catch(nullIf(Deno.errors.NotFound));
 }
@@ -65,7 +65,8 @@ export async function readFully(file: Pick<Deno.FsFile, "read">, into: Uint8Arra
 const LAST_WRITES = new Map<string, Promise<void>>();
 
 /**
- * Atomically replaces a file, with mode 0600, and syncs the file and its directory. Writes of one file run in order.
+ * Atomically replaces a file, with mode 0600, and syncs the file and its directory. Writes run in order if they
+ * spell `path` identically.
  *
  * @param draft The temporary file, in the same directory.
  */
@@ -74,6 +75,7 @@ export async function writePrivateFile(
   content: string | Uint8Array,
   draft = `${path}.new`,
 ): Promise<void> {
+  // The previous write's failure is reported to its own caller, and does not prevent this one.
   const write = endOf(LAST_WRITES.get(path)).then(() => replaceFile(path, content, draft));
   LAST_WRITES.set(path, write);
   try {
@@ -83,7 +85,7 @@ export async function writePrivateFile(
   }
 }
 
-/** Creates a file with mode 0600, and syncs it. Fails if the file exists. */
+/** Creates a file with mode 0600, and syncs it, but not its directory. Fails if the file exists. */
 export async function writeNewFile(path: string, content: string | Uint8Array): Promise<void> {
   using file = await Deno.open(path, { write: true, createNew: true, mode: 0o600 });
   await writeAll(file, content);

@@ -46,6 +46,7 @@ export function pidsIn(directory: string): number[] {
     return listPids().filter((pid) => {
       if (pid === Deno.pid) return false;
       const length = readlink(Buffer.from(`/proc/${pid}/cwd\0`), actual, actual.length);
+      // A failure returns -1, so a process that has exited or belongs to another user does not match.
       return length === expected.length && expected.compare(actual, 0, length) === 0;
     });
   });
@@ -110,7 +111,7 @@ export function readKernelFile(path: string): string | null {
   }
 }
 
-/** Handles a failed access to /proc or /sys. Deno itself denies it to a program that lacks any permission. */
+/** Handles a failed access to /proc or /sys. Deno itself denies it to a program that runs without --allow-all. */
 export function nullIfInaccessible(error: unknown): null {
   if (error instanceof Deno.errors.NotCapable || error instanceof Deno.errors.NotFound) return null;
   return nullIfSystemError(error);

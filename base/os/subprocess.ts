@@ -31,6 +31,7 @@ export function inNewSession(
   args: readonly string[],
   { keepsCapabilities = false } = {},
 ): CommandLine {
+  // Fail here: after the spawn, a missing program would show only as an exit code of setsid.
   if (program.includes("/")) Deno.statSync(program);
   const wrappers: string[] = [];
 
@@ -65,7 +66,9 @@ function tryKill(kill: () => void): void {
 
 /**
  * Streams a child's output, and buffers the part that `keep` returns. A grandchild, such as a shared ssh connection,
- * may hold the pipe open forever, so the wait for EOF is bounded.
+ * may hold the pipe open forever, so the wait for EOF is bounded: at its timeout, `text()` returns the output so far.
+ *
+ * @param keep Receives the whole buffer after each chunk, and returns what to retain, such as its last lines.
  */
 export function followText(
   stream: ReadableStream<Uint8Array>,
