@@ -29,6 +29,7 @@ const LOG = logger("api");
 
 function createHandler(node: LocalNode, routes: readonly Route[]): RequestHandler {
   const { config, metrics, audit } = node;
+  // The key null stands for requests that match no route.
   const recorders = new Map(
     [...routes, null].map((route) => [route, metrics.responseRecorder(route?.path ?? OTHER_LABEL)]),
   );
@@ -55,13 +56,13 @@ export async function serveApi(node: LocalNode, routes: readonly Route[]): Promi
   const { config, credentials, clock } = node;
   const { host, port } = config.api.listen;
   const handler = createHandler(node, routes);
-  const source = credentials.certificates.api;
+  const certificate = credentials.certificates.api;
   const server = await listenHttp1({
     where: { host, port },
     handler: (request, client) => handleWithCors(node, handler, request, { kind: "tcp", ...client }),
     limits: { ...HTTP_LISTENER_LIMITS, maxConnections: budgetFileDescriptors(openFileLimit()).api },
     clock,
-    tls: source && { source, redirects: true, onFailure: logTlsFailures("the API", clock) },
+    tls: certificate && { source: certificate, redirects: true, onFailure: logTlsFailures("the API", clock) },
   });
   node.provide({ apiStats: () => server.stats() });
   const socket = await serveSocket(config, (request) => handler.handle(request, { kind: "socket" })).catch((error) => {
@@ -70,8 +71,10 @@ export async function serveApi(node: LocalNode, routes: readonly Route[]): Promi
   });
   node.scope.onAbort(async () => {
     const limits = { clock, timeoutMs: DRAIN_TIMEOUT_MS };
-    // shutdown() waits until every response is sent, but also for requests that never complete.
-    if (await withTimeout(handler.drain(), limits)) {
+    // Let the handlers finish, then let their responses be sent. Both waits are bounded, because a request may never
+    // complete. Any connection that remains is closed below.
+    const drained = await withTimeout(handler.drain(), limits);
+    if (drained) {
       await withTimeout(Promise.all([server.shutdown(), socket.shutdown()]), limits);
     }
     server.close();

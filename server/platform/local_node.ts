@@ -52,7 +52,7 @@ export interface LocalNodeOptions {
 
 /** Facts that one feature provides for others, which may not import it. */
 interface StatusProviders {
-  /** Describes the commits that only this node has, after another site was recovered (R48). */
+  /** Describes the commits that only this node has, after another site was recovered without it; null if none. */
   readonly divergence: () => string | null;
   /** Whether a member has an expired certificate that a failover needs. */
   readonly hasExpiredCertificate: (id: NodeId) => boolean;
@@ -77,18 +77,18 @@ export class LocalNode {
   readonly schemes: Readonly<Record<"peers" | "api", "http" | "https">>;
   readonly clock = systemClock();
   readonly startedAtMs = this.clock.nowMs();
-  /** Owns all that the node runs. Its tasks must end with the signal, because the stop begins by waiting for them. */
+  /** Owns the node's tasks. They must end when `signal` aborts, because shutdown begins by waiting for them. */
   readonly scope = new Scope();
   /** Aborted when the node begins to stop. */
   readonly signal = this.scope.signal;
-  /** Owns the tasks that may wait for Raft or a peer. The stop waits for them once it has ended such waits. */
+  /** Owns the tasks that may block on Raft or a peer. Shutdown waits for them only after it has ended such calls. */
   readonly background = new Scope(this.signal);
   readonly machine: NodeMachine;
   readonly peers: Peers;
   readonly raft: RaftServer;
-  /** Proposes on behalf of clients. It is counted, and refuses unless the node is a member. */
+  /** Proposes on behalf of clients. It updates the proposal metrics, and refuses unless the node is a member. */
   readonly proposer = new Proposer((operation, options) => this.#commit(operation, options));
-  /** Proposes pgraft's own commands, also before the node is running. They are not counted. */
+  /** Proposes pgraft's own commands, also before the node is running. The metrics omit them. */
   readonly internal: Proposer;
   readonly journal = new EventJournal();
   readonly activity = new ActivityRecorder(() => this.peers.traffic);
@@ -105,7 +105,8 @@ export class LocalNode {
   #hasConfirmed = false;
 
   constructor({ config, version, credentials, host, store }: LocalNodeOptions, parts: readonly StatePart[]) {
-    const { node: { id, name }, cluster, raft, api, log } = config;
+    const { cluster, raft, api, log } = config;
+    const { id, name } = config.node;
     this.version = version;
     this.credentials = credentials;
     this.host = host;
@@ -121,6 +122,7 @@ export class LocalNode {
     this.peers = new Peers(config, this.background, () => this.isRaftRunning ? this.raft.status().commitIndex : 0);
     this.audit = new AuditTrail(log.audit);
     this.logLevel = new LogLevelControl(log.level, host.setLevel);
+    // `this.raft` is assigned below. The settings and the metrics must not use it during construction.
     this.settings = new EffectiveSettings(config, this);
     this.metrics = new NodeMetrics({
       node: { id, name, cluster: cluster.name, version },
@@ -149,7 +151,7 @@ export class LocalNode {
     this.internal = proposerOf(this.raft, this.machine);
   }
 
-  /** The effective settings. Do not cache a shared one, because it can change at any time. */
+  /** The effective settings. Do not cache them, because cluster-wide settings can change at any time. */
   get config(): NodeConfig {
     return this.settings.config;
   }
@@ -162,10 +164,12 @@ export class LocalNode {
     return this.lifecycle.state.stage;
   }
 
+  /** Why the node is not running yet, in words for the operator. */
   get waitingFor(): string | null {
     return this.lifecycle.state.waitingFor;
   }
 
+  /** Identifies the node's data directory; 0 until the Raft log is open. */
   get incarnation(): number {
     return this.lifecycle.state.incarnation;
   }
@@ -202,7 +206,7 @@ export class LocalNode {
     if (!this.hasJoined) throw new Problem("no_quorum", this.waitingFor ?? NOT_JOINED);
   }
 
-  /** @throws {Problem} Also on a removed node, which would wait for a leader forever. */
+  /** @throws {Problem} Unless the node is a current member. A removed node would wait for a leader forever. */
   requireMember(): void {
     if (this.stage !== "running") throw new Problem("no_quorum", this.waitingFor ?? NOT_JOINED);
   }
@@ -245,7 +249,8 @@ export class LocalNode {
     await this.raft.read(() => {}, timeoutMs === undefined ? {} : { timeoutMs }).catch((cause) => {
       throw new Problem(
         "no_quorum",
-        "No majority has confirmed that the credential is still valid, so nothing was done; try again, or use this node's socket",
+        "No majority has confirmed that the credential is still valid, so nothing was done; " +
+          "try again, or use this node's socket",
         { cause },
       );
     });
@@ -297,7 +302,8 @@ export class LocalNode {
     if (name === undefined) return this.hasJoined && isMember() ? this.nameOf(id) : undefined;
 
     const isNameReused = table.values().some((other) => other.id !== id && other.name === name);
-    return this.isRaftRunning && isNameReused && !isMember() ? `${name} (former)` : name;
+    const needsMark = isNameReused && this.isRaftRunning && !isMember();
+    return needsMark ? `${name} (former)` : name;
   }
 
   /** @throws {Problem} Until the node has joined. */
@@ -316,10 +322,14 @@ export class LocalNode {
     // Only the leader tracks `active`. Other nodes go by the member's stream.
     if (member.active !== null) return member.active;
     if (member.gone) return false;
-    return (this.#msSinceLastData(member) ?? Infinity) <= PEER_TIMEOUT_MS;
+    const silentMs = this.#msSinceLastData(member);
+    return silentMs !== null && silentMs <= PEER_TIMEOUT_MS;
   }
 
-  /** The leader uses a member's last response. Other nodes use the last data received from it. */
+  /**
+   * The time since the last contact with a member; null if unknown. The leader measures from its last Raft response,
+   * and other nodes from the last data received.
+   */
   lastContactMs(member: MemberStatus): number | null {
     if (member.id === this.id) return 0;
     const ms = member.lastContactMs ?? this.#msSinceLastData(member);

@@ -26,6 +26,10 @@ export class MemberCall<I, O> {
   /** The error code when there is no response. For a change, the outcome is then unknown. */
   readonly #noResponseCode: ProblemCode;
 
+  /**
+   * Registers the procedure under `name`, which must be the same on all members. Set `isChange` if it has side effects,
+   * so that a missing response is reported as an unknown outcome.
+   */
   constructor(
     private readonly node: LocalNode,
     name: string,
@@ -102,6 +106,7 @@ export class MemberCall<I, O> {
 export class PeriodicMemberCall<O> {
   readonly #call: MemberCall<null, O>;
   readonly #broadcast: SendNote<O>;
+  /** The last unread broadcast of each member, and when it becomes too old to use. */
   readonly #received = new Map<number, { readonly answer: O; readonly untilMs: number }>();
 
   constructor(private readonly node: LocalNode, name: string, serve: () => Promise<O>, maxAgeMs: number) {

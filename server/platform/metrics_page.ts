@@ -19,7 +19,9 @@ const BUSY_RESPONSES = 200;
 export class MetricsPage {
   /** The responses to callers without a token since the page was rendered, by address. */
   readonly #countByAddress = new Map<string, number>();
+  /** The sum of those counts. */
   #total = 0;
+  /** A pending render is cached too, so that concurrent requests share it. So is a failed one, until it expires. */
   #text: string | Promise<string> = "";
   #expiresAtMs = -Infinity;
 
@@ -34,7 +36,8 @@ export class MetricsPage {
       this.#countByAddress.clear();
       this.#total = 0;
     }
-    if (identity.caller !== "nobody") return this.#text;
+    const isAuthenticated = identity.caller !== "nobody";
+    if (isAuthenticated) return this.#text;
 
     const count = this.#countByAddress.get(from) ?? 0;
     const limit = this.#total < BUSY_RESPONSES ? MAX_RESPONSES : 1;
@@ -47,6 +50,7 @@ export class MetricsPage {
     return this.#text;
   }
 
+  /** Makes the next request render the page again, and begin a new rate limit period. */
   invalidate(): void {
     this.#expiresAtMs = -Infinity;
   }

@@ -152,19 +152,14 @@ export class NodeMetrics {
    */
   responseRecorder(route: string): (method: string, status: number, tookMs: number) => void {
     const duration = this.#durations.with({ route });
-    // Cached by method and status class, so that a lookup allocates nothing.
-    const counters: Counter[][] = [];
+    // Cached by method label, then by status class, so that a lookup allocates nothing.
+    const counters: Record<string, Counter[]> = {};
     return (method, status, tookMs) => {
-      const methodIndex = METHODS.indexOf(method);
+      const methodLabel = METHODS.includes(method) ? method : OTHER_LABEL;
       const statusClass = Math.min(Math.max(Math.trunc(status / 100), 1), 5);
-      // An unknown method has the index -1, and so takes slot 0.
-      const byStatus = counters[methodIndex + 1] ?? [];
-      counters[methodIndex + 1] = byStatus;
-      byStatus[statusClass] ??= this.#requests.with({
-        route,
-        method: METHODS[methodIndex] ?? OTHER_LABEL,
-        status: `${statusClass}xx`,
-      });
+      const byStatus = counters[methodLabel] ?? [];
+      counters[methodLabel] = byStatus;
+      byStatus[statusClass] ??= this.#requests.with({ route, method: methodLabel, status: `${statusClass}xx` });
       byStatus[statusClass].add();
       duration.observe(tookMs / 1000);
     };

@@ -29,9 +29,9 @@ export function processRoutes(node: LocalNode, renderMetrics: () => Promise<stri
 
   const controlRoutes = bindRoutes(PLATFORM_API, {
     "GET /v1/log-level": () => levelsOf(node),
-    "PUT /v1/log-level": ({ body: { level } }) => {
+    "PUT /v1/log-level": ({ body }) => {
       const before = node.logLevel.current();
-      node.logLevel.override(level);
+      node.logLevel.override(body.level);
       const after = node.logLevel.current();
       if (after !== before) {
         const text = `This node logs at level ${after}`;

@@ -33,11 +33,11 @@ interface ServiceNotifierOptions {
   readonly open: (name: string) => NotifySocket;
 }
 
-/** Returns Infinity if the watchdog is off, or is meant for another process. */
-function watchdogTimeoutMs({ env, pid }: ServiceNotifierOptions): number {
-  const isOurs = Number(env.WATCHDOG_PID ?? pid) === pid;
+/** Returns null if the watchdog is off, or is meant for another process. */
+function watchdogTimeoutMs({ env, pid }: ServiceNotifierOptions): number | null {
+  const isOurs = env.WATCHDOG_PID === undefined || Number(env.WATCHDOG_PID) === pid;
   const timeoutMs = Number(env.WATCHDOG_USEC) / 1000;
-  return isOurs && timeoutMs > 0 ? timeoutMs : Infinity;
+  return isOurs && Number.isFinite(timeoutMs) && timeoutMs > 0 ? timeoutMs : null;
 }
 
 /**
@@ -48,11 +48,12 @@ export function startServiceNotifier(options: ServiceNotifierOptions): ServiceNo
   const { env, clock, open } = options;
   if (!env.NOTIFY_SOCKET) return null;
   const socket = open(env.NOTIFY_SOCKET);
-  const pingMs = watchdogTimeoutMs(options) / PINGS_PER_TIMEOUT;
+  const watchdogMs = watchdogTimeoutMs(options);
   let describe = (): string => "Starting";
   let isReadyPending = false;
   let sentStatus = "";
 
+  /** Sends what systemd has not received yet: a changed status, and the readiness notification. */
   function report(): void {
     // A line feed would start another assignment.
     const status = describe().replace(/\p{Cc}+/gu, " ").slice(0, MAX_STATUS_LENGTH);
@@ -62,7 +63,7 @@ export function startServiceNotifier(options: ServiceNotifierOptions): ServiceNo
   }
 
   const timers = [every(clock, STATUS_INTERVAL_MS, report)];
-  if (pingMs !== Infinity) timers.push(every(clock, pingMs, () => socket.send("WATCHDOG=1")));
+  if (watchdogMs !== null) timers.push(every(clock, watchdogMs / PINGS_PER_TIMEOUT, () => socket.send("WATCHDOG=1")));
   return {
     ready(describeNode): void {
       describe = describeNode;
@@ -105,6 +106,7 @@ export function openNotifySocket(name: string): NotifySocket {
   const address = new Uint8Array([AF_UNIX, 0, ...path]);
   const library = Deno.dlopen("libc.so.6", SYMBOLS);
   const { socket, sendto, close } = library.symbols;
+  // If this fails, `fd` is -1 and every send returns false. systemd then never sees READY=1, and times the start out.
   const fd = socket(AF_UNIX, SOCK_DGRAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
   return {
     send(message): boolean {

@@ -28,12 +28,14 @@ interface FileToken {
 }
 
 function hashFileTokens(tokens: FileWatcher<FileTokens>): FileToken[] {
-  return TOKEN_FILES.flatMap(({ setting, field, right }) => {
+  const hashed: FileToken[] = [];
+  for (const { setting, field, right } of TOKEN_FILES) {
     const token = tokens.current()[field];
-    if (token === null) return [];
+    if (token === null) continue;
     const isReplaced = (): boolean => tokens.current()[field] !== token;
-    return { hash: hashToken(token), identity: { caller: `token ${setting}`, right, isReplaced } };
-  });
+    hashed.push({ hash: hashToken(token), identity: { caller: `token ${setting}`, right, isReplaced } });
+  }
+  return hashed;
 }
 
 /** Builds the rules by which the API identifies its callers over TCP. */
@@ -53,8 +55,9 @@ export function accessRules(node: LocalNode): AccessRules {
         identifyNamedToken(node, presented.toString("hex"));
     },
     mayBeUnapplied: (token) => mayBeUnappliedToken(node, token),
-    authenticationHint:
-      `send Authorization: Bearer and a token. On a node "pgraft ctl token create NAME --right read" makes one: its socket needs none, also with curl --unix-socket ${socket}`,
+    authenticationHint: "send Authorization: Bearer and a token. " +
+      'On a node "pgraft ctl token create NAME --right read" makes one: ' +
+      `its socket needs none, also with curl --unix-socket ${socket}`,
   };
 }
 
@@ -74,7 +77,10 @@ function identifyNamedToken(node: LocalNode, hash: string): CallerIdentity | nul
   };
 
   const check = async (isStatus: boolean, deadline: CallDeadline): Promise<Right> => {
-    if (!isStatus || !node.hasConfirmed) {
+    // Only a status request may rely on the local state, and only if a quorum has confirmed that state since this node
+    // started. Until then, it may lack a revocation that was committed while the node was down.
+    const needsQuorum = !isStatus || !node.hasConfirmed;
+    if (needsQuorum) {
       return await node.verifyCredential(requireValid, proposeLimitsFor(deadline).timeoutMs);
     }
 

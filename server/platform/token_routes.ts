@@ -12,7 +12,8 @@ import { generateApiToken, isTokenName, type NamedToken, TOKENS } from "./tokens
 /** A token's secret is returned once, by the route that creates it. It is never stored. */
 export function tokenRoutes(node: LocalNode): Route[] {
   return bindRoutes(PLATFORM_API, {
-    "POST /v1/tokens": async ({ body: { name, right, prefix = "", expires_in_ms: lifetimeMs } }, { deadline }) => {
+    "POST /v1/tokens": async ({ body }, { deadline }) => {
+      const { name, right, prefix = "" } = body;
       if (!isTokenName(name)) {
         throw new Problem(
           "bad_request",
@@ -23,7 +24,7 @@ export function tokenRoutes(node: LocalNode): Route[] {
         throw new Problem("bad_request", "prefix: only a token with the right keys can have one");
       }
 
-      const { secret, token } = generateApiToken({ name, right, prefix }, lifetimeMs);
+      const { secret, token } = generateApiToken({ name, right, prefix }, body.expires_in_ms);
       const result = await node.proposer.proposeStep(TOKENS, { type: "create", token }, deadline);
       if (result.kind === "refused") throw new Problem("conflict", result.why);
       return { ...tokenToJson(token), token: secret };

@@ -65,8 +65,11 @@ export function isTokenName(name: string): boolean {
 /** Finds a token; null if it is unknown or has expired by the wall-clock time `nowMs`. */
 export function findToken(table: TokenTable, hash: string, nowMs: number): NamedToken | null {
   const token = table.get(hash);
-  // A revoked session has expired at its creation time, which is in the future for a node whose clock is behind.
-  return token && !hasExpired(token, Math.max(nowMs, token.createdAtMs)) ? token : null;
+  if (!token) return null;
+  // Revoking a session sets its expiry to its creation time. Never compare with an earlier time, or a node whose clock
+  // is behind would still accept it.
+  const effectiveNowMs = Math.max(nowMs, token.createdAtMs);
+  return hasExpired(token, effectiveNowMs) ? null : token;
 }
 
 /** The token table as a part of the replicated state. */
@@ -88,6 +91,7 @@ function create(table: TokenTable, token: NamedToken): Applied {
   }
 
   const next = new Map(table);
+  // Drop the sessions whose sign-in links expired long ago, and so need no protection against reuse.
   for (const existing of tokens) {
     if (existing.isSession && hasExpired(existing, createdAtMs - SESSION_KEPT_MS)) next.delete(existing.hash);
   }
@@ -113,6 +117,7 @@ function revoke(table: TokenTable, name: string): Applied {
   return { state: next, result: { kind: "done" } };
 }
 
+/** Hashes a token for storage and comparison. Stored tokens are random, so they need no salt or slow hash. */
 export function hashToken(token: string): Buffer {
   return createHash("sha256").update(token).digest();
 }
@@ -130,10 +135,13 @@ export interface ExpiringToken {
  * Lists the tokens that will expire, earliest first. An expired router token stays listed, because it means an outage.
  */
 export function listExpiringTokens(table: TokenTable, nowMs: number): ExpiringToken[] {
-  return [...table.values()]
-    .filter((token) => !token.isSession && (token.right === "route" || !hasExpired(token, nowMs)))
-    .flatMap(({ name, expiresAtMs }) => expiresAtMs === null ? [] : { name, expiresAtMs })
-    .sort((a, b) => a.expiresAtMs - b.expiresAtMs);
+  const expiring: ExpiringToken[] = [];
+  for (const token of table.values()) {
+    const { name, expiresAtMs } = token;
+    if (token.isSession || expiresAtMs === null) continue;
+    if (token.right === "route" || !hasExpired(token, nowMs)) expiring.push({ name, expiresAtMs });
+  }
+  return expiring.sort((a, b) => a.expiresAtMs - b.expiresAtMs);
 }
 
 /** Generates a token. `secret` goes to the client, and `token` into the replicated state. */

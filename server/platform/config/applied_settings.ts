@@ -20,9 +20,8 @@ interface Consumers {
   readonly isRaftRunning: boolean;
 }
 
-function tuningOf(
-  { raft: { heartbeatIntervalMs, electionTimeoutMs, snapshotDistance, batchSize } }: NodeConfig,
-): RaftTuning {
+function tuningOf(config: NodeConfig): RaftTuning {
+  const { heartbeatIntervalMs, electionTimeoutMs, snapshotDistance, batchSize } = config.raft;
   return { heartbeatIntervalMs, electionTimeoutMs, snapshotDistance, maxAppendEntries: batchSize };
 }
 
@@ -31,10 +30,14 @@ function tuningOf(
  * Raft cache their settings, and `apply()` updates them.
  */
 export class EffectiveSettings {
-  /** Reads the shared settings. They belong to a feature that this layer may not import, so `Node` assigns this. */
+  /**
+   * Reads the cluster-wide settings. They belong to a feature that this layer may not import, so `Node` assigns this.
+   * It must return the same object until they change, and a new one then: `config` is cached by its identity.
+   */
   readShared: () => SettingTexts | undefined = () => NO_SHARED_SETTINGS;
   #local: NodeConfig;
   #cached: { readonly shared: SettingTexts; readonly config: NodeConfig } | null = null;
+  /** The values that Raft currently uses. */
   #tuning: RaftTuning;
 
   constructor(local: NodeConfig, private readonly consumers: Consumers) {
@@ -61,7 +64,8 @@ export class EffectiveSettings {
   }
 
   /** Adopts the log level of a reloaded file. All other local settings need a restart. */
-  reload({ log: { level } }: NodeConfig): void {
+  reload(reloaded: NodeConfig): void {
+    const { level } = reloaded.log;
     this.#local = { ...this.#local, log: { ...this.#local.log, level } };
     this.#cached = null;
     this.apply();

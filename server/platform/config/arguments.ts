@@ -6,7 +6,7 @@
  */
 import { parseArgs } from "@std/cli/parse-args";
 
-/** A flag such as `--name` or `-n` with its value, or a word that belongs to no flag. */
+/** A flag such as `--name` or `-n` with its value, or a positional word with the unparsed arguments after it. */
 type Argument =
   | { readonly flag: string; readonly value: string | null }
   | { readonly flag: null; readonly word: string; readonly rest: readonly string[] };
@@ -33,6 +33,8 @@ function expandFlags(text: string, takesValue: TakesValue): string[] {
 /**
  * Splits a command line. `parseArgs` would convert or drop words such as `true`, `007`, `-` and the empty string, so
  * each word is replaced by its index before parsing. `--` is always a word, never a value.
+ *
+ * For example, `status --name=a -t 007` reaches `parseArgs` as `0 --name==a -t 3`.
  */
 export function splitArguments(args: readonly string[], takesValue: TakesValue): Argument[] {
   const parsed: Argument[] = [];
@@ -47,17 +49,23 @@ export function splitArguments(args: readonly string[], takesValue: TakesValue):
     unknown: (text, key, value) => {
       const flag = text.replace(/=.*/s, "");
       if (key === undefined) {
+        // A positional word. `text` is its index.
         addWord(text);
       } else if (typeof value !== "string") {
+        // A flag that is last, or is followed by another flag.
         parsed.push({ flag, value: null });
       } else if (value.startsWith("=")) {
+        // An inline value, which `expandFlags()` has marked with a second `=`.
         parsed.push({ flag, value: value.slice(1) });
       } else if (wordAt(value) !== "--" && takesValue(flag, wordAt(value))) {
+        // The flag consumes the next word. `value` is the index of that word.
         parsed.push({ flag, value: wordAt(value) });
       } else {
+        // `parseArgs` paired the flag with the next word, but that word is positional.
         parsed.push({ flag, value: null });
         addWord(value);
       }
+      // Keep the argument out of the result of `parseArgs`, which is not used.
       return false;
     },
   });

@@ -8,6 +8,7 @@ import { formatSections, quoteIniValue } from "./ini.ts";
 import type { LoadConfigResult, ValidConfig } from "./load.ts";
 import { formatConfigProblem, formatOrigin } from "./sources.ts";
 
+/** Assignments are padded to this width, so that the comments with their origins line up. */
 const ASSIGNMENT_WIDTH = 48;
 
 const SECRET_NAME = /passphrase|secret|token|(^|[_.])password$/i;
@@ -37,7 +38,8 @@ function formatValues({ config, sources }: ValidConfig): string {
 }
 
 function formatAssignment({ key, text, isFree }: ConfigEntry): string {
-  // A parameter (`primary_conninfo`) or a pg_hba line (`ldapbindpasswd`) may contain a password.
+  // pgraft's own settings hold only the paths of secrets. A free-form entry, such as a PostgreSQL parameter
+  // (`primary_conninfo`) or a pg_hba rule (`ldapbindpasswd`), may contain the password itself.
   const mayBeSecret = isFree && (SECRET_NAME.test(key) || SECRET_VALUE.test(text));
   if (mayBeSecret) return `; ${key} is set and not shown`;
   return `${key} = ${quoteIniValue(text)}`.trimEnd();

@@ -13,7 +13,7 @@ export interface ConfigEntry {
   readonly section: string;
   readonly key: string;
   readonly text: string;
-  /** Whether its section has arbitrary keys. */
+  /** Whether it is a PostgreSQL parameter or a pg_hba rule, whose sections have arbitrary keys. */
   readonly isFree: boolean;
 }
 

@@ -42,15 +42,19 @@ export function crossCheckSettings(values: SettingValues): void {
   for (const check of checks) check(values);
 }
 
-/** Refuses two settings that contradict each other. The error points to where `culprit` was set. */
-function refusePair(
-  values: SettingValues,
-  first: AnySetting,
-  second: AnySetting,
-  allowed: string,
-  culprit = first,
-): void {
-  values.refuse(culprit, `${values.describe(first)} and ${values.describe(second)}${allowed}`);
+/** Two settings that contradict each other. */
+interface Conflict {
+  /** In the order in which the error names them. */
+  readonly settings: readonly [AnySetting, AnySetting];
+  /** The setting at whose origin the error is reported. */
+  readonly culprit: AnySetting;
+  /** Describes a valid combination. */
+  readonly allowed: string;
+}
+
+function refuseConflict(values: SettingValues, { settings, culprit, allowed }: Conflict): void {
+  const described = settings.map((setting) => values.describe(setting)).join(" and ");
+  values.refuse(culprit, `${described}; allowed: ${allowed}`);
 }
 
 /** A setting that works only if another one is set too. */
@@ -70,31 +74,39 @@ function checkDependency(values: SettingValues, dependency: Dependency): void {
   values.refuseValue(setting, `, but ${settingName(needs)} is not set; ${advice}`);
 }
 
+/** The election timeout must span several heartbeats, or one late heartbeat would start an election. */
 function checkElectionTimeout(values: SettingValues): void {
-  const { heartbeatIntervalMs: heartbeat, electionTimeoutMs: timeout } = RAFT_SETTINGS;
-  const minimumMs = (values.get(heartbeat) ?? 0) * MIN_HEARTBEATS;
-  if ((values.get(timeout) ?? minimumMs) >= minimumMs) return;
-  refusePair(
-    values,
-    timeout,
-    heartbeat,
-    `; allowed: an election timeout of at least ${MIN_HEARTBEATS} heartbeats, ${formatDuration(minimumMs)}`,
-    values.isDefault(timeout) ? heartbeat : timeout,
-  );
+  const heartbeat = RAFT_SETTINGS.heartbeatIntervalMs;
+  const timeout = RAFT_SETTINGS.electionTimeoutMs;
+  const heartbeatMs = values.get(heartbeat);
+  const timeoutMs = values.get(timeout);
+  if (heartbeatMs === undefined || timeoutMs === undefined) return;
+
+  const minimumMs = heartbeatMs * MIN_HEARTBEATS;
+  if (timeoutMs >= minimumMs) return;
+  refuseConflict(values, {
+    settings: [timeout, heartbeat],
+    culprit: values.isDefault(timeout) ? heartbeat : timeout,
+    allowed: `an election timeout of at least ${MIN_HEARTBEATS} heartbeats, ${formatDuration(minimumMs)}`,
+  });
 }
 
+/** A node either bootstraps a new cluster or joins a running one, so exactly one of the two lists must be set. */
 function checkBootstrapOrJoin(values: SettingValues): void {
   const { members, join } = CLUSTER_SETTINGS;
-  const initialMembers = values.get(members)?.length;
-  const peers = values.get(join)?.length;
-  if (initialMembers && peers) {
-    refusePair(
-      values,
-      join,
-      members,
-      "; allowed: one of them, members for a node that bootstraps the cluster, join for one that comes later",
-    );
-  } else if (initialMembers === 0 && peers === 0) {
+  const initialMembers = values.get(members);
+  const peers = values.get(join);
+  if (initialMembers === undefined || peers === undefined) return;
+
+  const bootstraps = initialMembers.length > 0;
+  const joins = peers.length > 0;
+  if (bootstraps && joins) {
+    refuseConflict(values, {
+      settings: [join, members],
+      culprit: join,
+      allowed: "one of them, members for a node that bootstraps the cluster, join for one that comes later",
+    });
+  } else if (!bootstraps && !joins) {
     values.refuse(
       null,
       "Neither cluster.members nor cluster.join is set; set members in [cluster] to " +
@@ -142,7 +154,8 @@ function checkAdvertised(values: SettingValues): void {
         "allowed: the address at which the peers reach the member",
     );
   }
-  for (const { advertise: setting } of [RAFT_SETTINGS, API_SETTINGS, POSTGRESQL_SETTINGS]) {
+
+  for (const setting of [RAFT_SETTINGS.advertise, API_SETTINGS.advertise, POSTGRESQL_SETTINGS.advertise]) {
     const address = values.get(setting);
     if (!address) continue;
     const why = whyUnreachable(address, setting === POSTGRESQL_SETTINGS.advertise ? "postgres" : "http");
@@ -166,11 +179,14 @@ function checkSecret(values: SettingValues): void {
   // `checkBootstrapOrJoin` reports when both or neither of members and join are set.
   const bootstraps = initialMembers > 0;
   if (joins === bootstraps) return;
-  if (values.get(secretFile) !== null || initialMembers === 1) return;
+  const lacksSecret = values.get(secretFile) === null;
+  const bootstrapsAlone = initialMembers === 1;
+  if (!lacksSecret || bootstrapsAlone) return;
 
   let culprit: AnySetting = secretFile;
   let missing = values.describe(secretFile);
   if (values.isDefault(secretFile)) {
+    // A default has no line to point to, so report the error at the setting that makes the secret necessary.
     culprit = joins ? join : members;
     missing = `cluster.secret_file is not set, nor is there ${secretFile.default}`;
   }
@@ -181,6 +197,7 @@ function checkSecret(values: SettingValues): void {
   values.refuse(culprit, `Nodes authenticate with a shared secret, and ${missing}; ${hint}`);
 }
 
+/** Whether two listeners would bind the same port. A wildcard host overlaps with every other host. */
 function collide(a?: HostPort | null, b?: HostPort | null): boolean {
   if (!a || !b) return false;
   return a.port === b.port && (a.host === b.host || isUnspecified(a.host) || isUnspecified(b.host));
@@ -198,13 +215,11 @@ function checkPorts(values: SettingValues): void {
   for (const [index, later] of settings.entries()) {
     const earlier = settings.slice(0, index).find((setting) => collide(values.get(setting), values.get(later)));
     if (!earlier) continue;
-    refusePair(
-      values,
-      earlier,
-      later,
-      "; allowed: a port of its own for each",
-      values.isDefault(later) ? earlier : later,
-    );
+    refuseConflict(values, {
+      settings: [earlier, later],
+      culprit: values.isDefault(later) ? earlier : later,
+      allowed: "a port of its own for each",
+    });
   }
 }
 
@@ -227,6 +242,7 @@ function checkApi(values: SettingValues): void {
   }
 }
 
+/** The certificate, its key and the certificate authority must be set together. */
 function checkTlsFiles(
   values: SettingValues,
   { tlsCert, tlsKey, tlsCa }: typeof RAFT_SETTINGS | typeof POSTGRESQL_SETTINGS,
@@ -242,9 +258,11 @@ function checkTls(values: SettingValues): void {
   checkTlsFiles(values, raft);
   checkDependency(values, { setting: raft.tlsCaKey, needs: raft.tlsCa, advice: "set both or none" });
   checkTlsFiles(values, POSTGRESQL_SETTINGS);
-  // Without this, a port that should have TLS would silently have none.
+
+  // In these sections, `auto_tls` reuses the certificate of `[raft]`. Without one, the port would silently lack TLS.
   for (const { autoTls, tlsCert } of [API_SETTINGS, POSTGRESQL_SETTINGS]) {
-    if (values.get(autoTls) && values.get(tlsCert) === null && values.get(raft.tlsCert) === null) {
+    const lacksCertificate = values.get(tlsCert) === null && values.get(raft.tlsCert) === null;
+    if (values.get(autoTls) && lacksCertificate) {
       values.refuseValue(autoTls, ", but [raft] has no certificate; set raft.auto_tls too");
     }
   }
@@ -253,15 +271,17 @@ function checkTls(values: SettingValues): void {
 function checkPostgres(values: SettingValues): void {
   const { dataDir, firstUser, firstUserPasswordFile } = POSTGRESQL_SETTINGS;
   checkDependency(values, { setting: firstUserPasswordFile, needs: firstUser, advice: "set it too, or neither" });
-  const node = values.get(NODE_SETTINGS.dataDir);
-  const postgres = values.get(dataDir)?.replace(/\/?$/, "/");
-  // A new clone replaces PostgreSQL's directory, which therefore must not contain the Raft log.
-  if (node && postgres && `${node}/`.startsWith(postgres)) {
-    refusePair(
-      values,
-      dataDir,
-      NODE_SETTINGS.dataDir,
-      "; allowed: a directory of PostgreSQL's own that does not hold node.data_dir",
-    );
-  }
+
+  const nodeDir = values.get(NODE_SETTINGS.dataDir);
+  const postgresDir = values.get(dataDir);
+  if (!nodeDir || !postgresDir) return;
+
+  // Cloning a standby replaces PostgreSQL's directory, which therefore must not contain the Raft log.
+  const postgresPrefix = postgresDir.endsWith("/") ? postgresDir : `${postgresDir}/`;
+  if (!`${nodeDir}/`.startsWith(postgresPrefix)) return;
+  refuseConflict(values, {
+    settings: [dataDir, NODE_SETTINGS.dataDir],
+    culprit: dataDir,
+    allowed: "a directory of PostgreSQL's own that does not hold node.data_dir",
+  });
 }

@@ -2,6 +2,9 @@
  * Computes the defaults that depend on other settings: paths in the data directory, advertised addresses, and the files
  * of automatic TLS. The order matters, because later steps read what earlier ones resolved.
  *
+ * `values.resolve()` uses the default that it is given only if the user set no value. A default is undefined if the
+ * setting that it derives from is invalid or missing. That error is already recorded, so no second one is added.
+ *
  * @module
  */
 import { formatHostPort, type HostPort, isLoopback, isUnspecified } from "../../../base/mod.ts";
@@ -37,7 +40,8 @@ export function deriveDefaults(values: SettingValues): void {
   deriveInDataDir(values, POSTGRESQL_SETTINGS.dataDir, "pg");
   deriveInDataDir(values, API_SETTINGS.socket, API_SOCKET_FILE);
   deriveAddresses(values);
-  deriveTls(values);
+  derivePeerTls(values);
+  deriveClientTls(values);
 }
 
 function deriveAddresses(values: SettingValues): void {
@@ -47,6 +51,7 @@ function deriveAddresses(values: SettingValues): void {
     from: string,
   ): boolean => values.resolve(definition, address && formatHostPort(address), from);
 
+  // An initial member advertises the address under which the other members list it.
   const id = values.get(NODE_SETTINGS.id);
   const self = values.get(CLUSTER_SETTINGS.members)?.find((member) => member.id === id);
   if (self) deriveAddress(RAFT_SETTINGS.advertise, self.address, "cluster.members");
@@ -69,31 +74,37 @@ function deriveAddresses(values: SettingValues): void {
   deriveAddress(ROUTER_SETTINGS.readOnly, postgres && { ...postgres, port: READ_ONLY_PORT }, "postgresql.listen");
 }
 
-function deriveTls(values: SettingValues): void {
-  const raft = RAFT_SETTINGS;
-  const isAutomatic = ({ autoTls, tlsCert }: Pick<typeof raft, "autoTls" | "tlsCert">): boolean =>
-    values.get(autoTls) === true && values.isDefault(tlsCert);
+/** Whether pgraft chooses a section's TLS files. A certificate that the user set takes precedence over `auto_tls`. */
+function usesAutoTls(values: SettingValues, section: Pick<typeof RAFT_SETTINGS, "autoTls" | "tlsCert">): boolean {
+  return values.get(section.autoTls) === true && values.isDefault(section.tlsCert);
+}
 
-  // TLS between peers is on by default, unless they only talk over loopback.
-  const host = values.get(raft.advertise)?.host;
-  values.resolve(raft.autoTls, String(host !== undefined && !isLoopback(host)), "raft.advertise");
-  if (isAutomatic(raft)) {
-    for (const name of [...SHARED_TLS, "tlsCaKey"] as const) {
-      if (values.isDefault(raft[name])) {
-        deriveInDataDir(values, raft[name], `${AUTO_TLS_DIRECTORY}/${AUTO_TLS_FILES[name]}`);
-      }
-    }
+/** TLS between peers is on by default, unless they only talk over loopback. */
+function derivePeerTls(values: SettingValues): void {
+  const host = values.get(RAFT_SETTINGS.advertise)?.host;
+  const usesNetwork = host !== undefined && !isLoopback(host);
+  values.resolve(RAFT_SETTINGS.autoTls, String(usesNetwork), "raft.advertise");
+  if (!usesAutoTls(values, RAFT_SETTINGS)) return;
+
+  // These settings already have their empty defaults. Resolving them again replaces those.
+  for (const name of [...SHARED_TLS, "tlsCaKey"] as const) {
+    const setting = RAFT_SETTINGS[name];
+    if (values.isDefault(setting)) deriveInDataDir(values, setting, `${AUTO_TLS_DIRECTORY}/${AUTO_TLS_FILES[name]}`);
   }
+}
 
-  // PostgreSQL follows the peers by default, whereas the API must opt in. Both reuse the peer certificate.
-  const hasPeerAutoTls = values.get(raft.autoTls) === true &&
-    values.get(raft.tlsCert) !== null;
+/** PostgreSQL follows `raft.auto_tls` by default, whereas the API must opt in. Both reuse the peer certificate. */
+function deriveClientTls(values: SettingValues): void {
+  const raft = RAFT_SETTINGS;
+  const hasPeerAutoTls = values.get(raft.autoTls) === true && values.get(raft.tlsCert) !== null;
   values.resolve(POSTGRESQL_SETTINGS.autoTls, String(hasPeerAutoTls), "raft.auto_tls");
-  for (const section of [API_SETTINGS, POSTGRESQL_SETTINGS].filter(isAutomatic)) {
+
+  for (const section of [API_SETTINGS, POSTGRESQL_SETTINGS]) {
+    if (!usesAutoTls(values, section)) continue;
     for (const name of SHARED_TLS) {
-      if (values.isDefault(section[name])) {
-        values.resolve(section[name], values.get(raft[name]) ?? "", settingName(raft[name]));
-      }
+      if (!values.isDefault(section[name])) continue;
+      // If `[raft]` has no such file, the setting stays empty, which cross_checks.ts reports.
+      values.resolve(section[name], values.get(raft[name]) ?? "", settingName(raft[name]));
     }
   }
 }

@@ -11,7 +11,7 @@ import type { Assignment, ConfigLayer, ConfigProblem } from "./sources.ts";
 
 const UNEXPECTED_ARGUMENT = "No such argument is expected here";
 
-/** Every flag of the configuration, by its own name. */
+/** The canonical names of all configuration flags, without aliases and short forms. */
 export const SETTING_FLAG_NAMES: readonly string[] = ["--config", "--set", ...KNOWN_SETTINGS.map(({ flag }) => flag)];
 
 const SHORT_FLAGS: ReadonlyMap<string, string> = new Map([
@@ -47,50 +47,63 @@ function takesValue(flag: string, next?: string): boolean {
 
 /** Reads `--section-key VALUE`, `--set section.key=value` and `--config FILE`. A setting's aliases are flags too. */
 export function readFlagLayer(args: readonly string[]): FlagLayer {
-  const assignments: Assignment[] = [];
-  const errors: ConfigProblem[] = [];
-  let configFile: string | null = null;
-
-  function refuse(flag: string, message: string): void {
-    errors.push({ origin: { kind: "flag", flag }, message });
-  }
-
-  function assign(flag: string, name: string, text: string, key = name): void {
-    assignments.push({ name, key, text: text.trim(), origin: { kind: "flag", flag } });
-  }
-
-  function readConfigFlag(path: string | null): void {
-    if (!path) return refuse("--config", "A file is missing after it");
-    configFile ??= path;
-    if (configFile !== path) refuse("--config", `Both ${configFile} and ${path} are given`);
-  }
-
-  function readSetFlag(value: string): void {
-    const equals = value.indexOf("=");
-    if (equals < 1) return refuse("--set", "The flag needs section.key=value");
-    const name = value.slice(0, equals).trim();
-    assign(`--set ${name}`, name, value.slice(equals + 1), keyOfSetting(name));
-  }
-
-  function readFlag(written: string, value: string | null): void {
-    const { flag, name, target } = lookUpFlag(written);
-    if (!flag.startsWith("--")) return refuse(flag + (value ?? ""), UNEXPECTED_ARGUMENT);
-    if (flag === "--config") return readConfigFlag(value);
-    if (flag === "--set") return readSetFlag(value ?? "");
-    if (target === null || target.kind === "free") {
-      return refuse(flag, `There is no such flag${didYouMean(findNearestWord(flag, SETTING_FLAG_NAMES))}`);
-    }
-
-    // An obsolete name needs no value. It is reported when the layers are merged.
-    if (value !== null || target.kind !== "setting") return assign(flag, name, value ?? "");
-    const { type } = target.setting.definition;
-    if (type === BOOLEAN_TYPE) return assign(flag, name, "true");
-    refuse(flag, `A value is missing after it; allowed: ${type.allowed}`);
-  }
-
+  const reader = new FlagReader();
   for (const argument of splitArguments(args, takesValue)) {
-    if (argument.flag === null) refuse(argument.word, UNEXPECTED_ARGUMENT);
-    else readFlag(argument.flag, argument.value);
+    if (argument.flag === null) reader.refuse(argument.word, UNEXPECTED_ARGUMENT);
+    else reader.read(argument.flag, argument.value);
   }
-  return { assignments, errors, configFile };
+  return reader.layer();
+}
+
+/** Collects the assignments of a command line. It continues after an error, so that all are reported at once. */
+class FlagReader {
+  readonly #assignments: Assignment[] = [];
+  readonly #errors: ConfigProblem[] = [];
+  #configFile: string | null = null;
+
+  layer(): FlagLayer {
+    return { assignments: this.#assignments, errors: this.#errors, configFile: this.#configFile };
+  }
+
+  /** Reads one flag. `value` is null if none followed it. */
+  read(written: string, value: string | null): void {
+    const { flag, name, target } = lookUpFlag(written);
+    // Known short flags have been expanded, so this one is unknown.
+    if (!flag.startsWith("--")) return this.refuse(flag + (value ?? ""), UNEXPECTED_ARGUMENT);
+    if (flag === "--config") return this.#readConfigFlag(value);
+    if (flag === "--set") return this.#readSetFlag(value ?? "");
+
+    // PostgreSQL parameters and pg_hba rules ("free" entries) have no flags of their own, and need `--set`.
+    if (target === null || target.kind === "free") {
+      return this.refuse(flag, `There is no such flag${didYouMean(findNearestWord(flag, SETTING_FLAG_NAMES))}`);
+    }
+    if (value !== null) return this.#assign(flag, name, value);
+
+    // Only a boolean or an obsolete name may lack a value. The latter is reported when the layers are merged.
+    if (target.kind !== "setting") return this.#assign(flag, name, "");
+    const { type } = target.setting.definition;
+    if (type === BOOLEAN_TYPE) return this.#assign(flag, name, "true");
+    this.refuse(flag, `A value is missing after it; allowed: ${type.allowed}`);
+  }
+
+  refuse(flag: string, message: string): void {
+    this.#errors.push({ origin: { kind: "flag", flag }, message });
+  }
+
+  #readConfigFlag(path: string | null): void {
+    if (!path) return this.refuse("--config", "A file is missing after it");
+    this.#configFile ??= path;
+    if (this.#configFile !== path) this.refuse("--config", `Both ${this.#configFile} and ${path} are given`);
+  }
+
+  #readSetFlag(value: string): void {
+    const equals = value.indexOf("=");
+    if (equals < 1) return this.refuse("--set", "The flag needs section.key=value");
+    const name = value.slice(0, equals).trim();
+    this.#assign(`--set ${name}`, name, value.slice(equals + 1), keyOfSetting(name));
+  }
+
+  #assign(flag: string, name: string, text: string, key = name): void {
+    this.#assignments.push({ name, key, text: text.trim(), origin: { kind: "flag", flag } });
+  }
 }

@@ -48,7 +48,10 @@ function unquote(text: string): string {
   if (!opensQuote(text, 0) || closingQuote(text, 0) !== text.length - 1) return text;
   const inner = text.slice(1, -1);
   if (text.startsWith("'")) return inner.replaceAll("''", "'");
-  if (/\\(?![\\"])/.test(inner.replaceAll("\\\\", ""))) {
+
+  // Remove the escaped backslashes first, so that the second of a pair is not taken for the start of an escape.
+  const hasUnknownEscape = /\\(?![\\"])/.test(inner.replaceAll("\\\\", ""));
+  if (hasUnknownEscape) {
     throw new SyntaxError(
       'Only \\" and \\\\ are escapes between double quotes; write \\\\ for a backslash, or use single quotes',
     );
@@ -62,9 +65,11 @@ function readValue(written: string): string {
   let position = 0;
   for (; position < text.length; position++) {
     const character = text.charAt(position);
-    const startsComment = ";#".includes(character) && (position === 0 || " \t".includes(text.charAt(position - 1)));
+    const startsWord = position === 0 || " \t".includes(text.charAt(position - 1));
+    const startsComment = startsWord && ";#".includes(character);
     if (startsComment) break;
     if (!opensQuote(text, position)) continue;
+    // Skip the quoted text, in which `;` and `#` are ordinary characters.
     position = closingQuote(text, position);
     if (position < 0) throw new SyntaxError(`The quote ${character} is never closed`);
   }
@@ -102,8 +107,9 @@ export function parseIni(
   const errors: IniError[] = [];
   let section = "";
 
-  // Trimming also removes a byte order mark and carriage returns.
-  for (const [index, trimmed] of text.split("\n").map((line) => line.trim()).entries()) {
+  for (const [index, rawLine] of text.split("\n").entries()) {
+    // Trimming also removes a byte order mark and carriage returns.
+    const trimmed = rawLine.trim();
     const line = index + 1;
     try {
       if (trimmed === "" || /^[;#]/.test(trimmed)) continue;
@@ -112,13 +118,13 @@ export function parseIni(
         continue;
       }
       const { key, value } = readPair(trimmed);
-      const earlier = entries.get(`${section} ${key}`);
+      const entryId = `${section} ${key}`;
+      const earlier = entries.get(entryId);
       if (earlier) {
-        throw new SyntaxError(
-          `${key}${section && ` in [${section}]`} is already set in line ${earlier.line}; keep one of them`,
-        );
+        const label = section === "" ? key : `${key} in [${section}]`;
+        throw new SyntaxError(`${label} is already set in line ${earlier.line}; keep one of them`);
       }
-      entries.set(`${section} ${key}`, { section, key, value, line });
+      entries.set(entryId, { section, key, value, line });
     } catch (error) {
       if (!(error instanceof SyntaxError)) throw error;
       errors.push({ line, message: error.message });

@@ -29,7 +29,7 @@ import {
 } from "./sources.ts";
 import { SettingValues } from "./values.ts";
 
-/** The `[postgresql]` settings that also apply to a witness. */
+/** The `[postgresql]` settings that also apply to a witness, which is a node that runs no PostgreSQL. */
 const WITNESS_SETTINGS = [POSTGRESQL_SETTINGS.managed, POSTGRESQL_SETTINGS.osUser].map(settingName);
 
 /** Problems are listed by origin, and those of the file by line. */
@@ -58,7 +58,10 @@ interface LoadOptions extends FileLayerOptions {
   readonly hidesFlags?: boolean;
 }
 
-function compareProblems({ origin: a }: ConfigProblem, { origin: b }: ConfigProblem): number {
+/** Sorts by `ORIGIN_ORDER`. A missing setting has no origin, and comes last with the defaults. */
+function compareProblems(first: ConfigProblem, second: ConfigProblem): number {
+  const a = first.origin;
+  const b = second.origin;
   if (a?.kind === "file" && b?.kind === "file") return a.line - b.line;
   return ORIGIN_ORDER.indexOf(a?.kind ?? "default") - ORIGIN_ORDER.indexOf(b?.kind ?? "default");
 }
@@ -74,7 +77,7 @@ export async function loadConfiguration(options: LoadOptions): Promise<LoadConfi
   await resolveIndependentSettings(values, readFile);
   deriveDefaults(values);
 
-  // Build these first, because a witness then drops the values that the cross-checks must skip.
+  // These must be built before `dropPostgresSettings()`, because even a witness needs a value for every setting.
   const config = buildConfig(values);
   const sources = sourcesOf(values);
   if (config.postgresql.managed === false) {
@@ -145,6 +148,7 @@ function warnOfPostgresSettings(values: SettingValues, sources: ReadonlyMap<stri
   }
 }
 
+/** Hides the settings that a witness does not use from the cross-checks, so that unused ports cannot conflict. */
 function dropPostgresSettings(values: SettingValues): void {
   for (const { section, definition } of KNOWN_SETTINGS) {
     if (["postgresql", "router", "bridge"].includes(section)) values.forget(definition);
@@ -180,7 +184,7 @@ export async function loadBackupSettings(
   readFile: ConfigFileReader,
 ): Promise<{ readonly backup: NodeConfig["backup"]; readonly dataDir: string }> {
   const flags = readFlagLayer(args);
-  // The image sets the variable, but only a container that runs a node has that file.
+  // The container image sets the variable, but only a container that runs a node has that file.
   const defaultFile = env[CONFIG_FILE_VARIABLE] || DEFAULT_CONFIG_FILE;
   const file = await readFileLayer(flags.configFile, readFile, { defaultFile });
   const values = new SettingValues([file, readEnvironmentLayer(env), flags]);
@@ -192,7 +196,8 @@ export async function loadBackupSettings(
   if (problem) throw new Error(formatConfigProblem(problem));
 
   const config = buildConfig(values);
-  // A user with their own key may read an archive, even without access to the local node's directory.
+  // Overlay the cluster's backup settings that a local node has cached. They are optional: a user with their own key
+  // may read an archive without access to that node's directory.
   const merged = await withBackupSetup(config, sourcesOf(values)).catch(nullIf(Deno.errors.PermissionDenied));
   const { backup, node } = merged ?? config;
   return { backup, dataDir: node.dataDir };

@@ -29,12 +29,15 @@ interface FreeValues {
 
 /** The configuration of a node. The router's ports are null if PostgreSQL is not managed. */
 export interface NodeConfig extends TableValues {
-  /** Only a restored node has `shared`, with which it bootstraps its cluster. */
+  /** `shared` is set only after a restore. It holds the cluster-wide settings with which the new cluster starts. */
   readonly cluster: TableValues["cluster"] & Pick<ClusterSettings, "shared">;
   readonly postgresql: TableValues["postgresql"] & FreeValues;
 }
 
-/** Builds the configuration from resolved values. */
+/**
+ * Builds the configuration from resolved values. An invalid or unresolved setting is undefined in the result, despite
+ * its type, so the caller must check `values.errors` before it passes the configuration on.
+ */
 export function buildConfig(values: SettingValues): NodeConfig {
   const sections: Record<string, unknown> = {};
   for (const [section, definitions] of Object.entries(CONFIG_SECTIONS)) {
@@ -45,12 +48,14 @@ export function buildConfig(values: SettingValues): NodeConfig {
   // The loop builds the shape that `TableValues` describes, which the compiler cannot verify.
   const config = sections as TableValues;
   const { postgresql, router } = config;
+  const parameters = [...values.free["postgresql.parameters"]];
+  const hbaRules = [...values.free["postgresql.hba"]];
   return {
     ...config,
     postgresql: {
       ...postgresql,
-      parameters: new Map([...values.free["postgresql.parameters"]].map(([key, { text }]) => [key, text])),
-      hba: [...values.free["postgresql.hba"]].map(([name, { text }]) => ({ name, rule: text })),
+      parameters: new Map(parameters.map(([key, raw]) => [key, raw.text])),
+      hba: hbaRules.map(([name, raw]) => ({ name, rule: raw.text })),
     },
     router: postgresql.managed ? router : { ...router, readWrite: null, readOnly: null },
   };

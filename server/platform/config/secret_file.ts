@@ -13,6 +13,7 @@ const MIN_SECRET_LENGTH = 16;
 /** A secret is one line. A larger file was named by mistake. */
 const MAX_SECRET_BYTES = 4096;
 
+/** Any access by the group or by others. */
 const FORBIDDEN_MODE_BITS = 0o077;
 /** A secret owned by root may be readable by the service's group. */
 const FORBIDDEN_MODE_BITS_IF_ROOT_OWNED = 0o037;
@@ -22,6 +23,7 @@ export async function readConfigFileIfExists(path: string): Promise<string | nul
   return await nullIfMissing(Deno.uid() === 0 ? readTextAsRoot(path) : Deno.readTextFile(path));
 }
 
+/** Throws unless the file belongs to this user or to root, and has none of the forbidden mode bits. */
 function checkOwnerAndMode(path: string, info: Deno.FileInfo): void {
   if (!info.isFile) throw new Error(`The secret ${path} is no regular file`);
   const ownUid = Deno.uid();
@@ -59,6 +61,7 @@ export async function checkSecretAccess(path: string): Promise<void> {
 async function readPrivateText(path: string): Promise<string> {
   using file = await openSecret(path);
   checkOwnerAndMode(path, await file.stat());
+  // The extra byte distinguishes an oversized file from one of exactly the maximum size.
   const buffer = new Uint8Array(MAX_SECRET_BYTES + 1);
   const size = await readFully(file, buffer);
   if (size > MAX_SECRET_BYTES) throw new Error(`The secret ${path} is larger than ${MAX_SECRET_BYTES} bytes`);

@@ -3,7 +3,7 @@
  *
  * @module
  */
-import { editDistance, maxSuggestionDistance, present } from "../../../base/mod.ts";
+import { present } from "../../../base/mod.ts";
 import { whyInvalidHbaRule } from "./sections/hba.ts";
 import { IGNORED_KEYS, REMOVED_SETTINGS } from "./sections/obsolete_settings.ts";
 import type { SettingDefinition } from "./sections/value_types.ts";
@@ -38,11 +38,12 @@ export type NameTarget =
     readonly kind: "setting";
     readonly setting: KnownSetting;
     readonly part: ValuePart;
+    /** Converts a value from the format of a legacy alias to that of the setting. */
     readonly rewrite: (text: string) => string;
   }
   | { readonly kind: "free"; readonly section: FreeSection; readonly key: string }
   | { readonly kind: "removed"; readonly message: string }
-  /** A key of ramd or the pgraft extension that is accepted, but has no effect. */
+  /** A key of pgraft's predecessors (ramd and the legacy extension) that is accepted, but has no effect. */
   | { readonly kind: "inert"; readonly reason: string };
 
 /** A section with arbitrary keys, and the aliases that map into it. */
@@ -88,7 +89,7 @@ const PATTERNS = ALL_SETTING_NAMES.filter(([name]) => name.includes("*")).map(([
   target,
 }));
 
-/** The first name in the list wins, so a setting's name takes precedence over a later alias. */
+/** Names by environment variable. The list is reversed, so that the first of two names with one variable wins. */
 const VARIABLES: ReadonlyMap<string, string> = new Map(
   [...ALL_SETTING_NAMES].reverse().map(([name]) => [variableOf(name), name]),
 );
@@ -151,8 +152,15 @@ function lookUpFree(name: string): NameTarget | null {
  * @param key The key alone, which matches the aliases that are valid in any section.
  */
 export function lookUpSettingName(name: string, key: string): NameTarget | null {
-  return TARGETS.get(name) ?? lookUpFree(name) ?? TARGETS.get(key) ??
-    PATTERNS.find(({ pattern }) => pattern.test(key))?.target ?? null;
+  // The full name comes first, so that a PostgreSQL parameter is not mistaken for an alias with the same key.
+  const byFullName = TARGETS.get(name) ?? lookUpFree(name);
+  if (byFullName) return byFullName;
+
+  const byKey = TARGETS.get(key);
+  if (byKey) return byKey;
+
+  const byWildcard = PATTERNS.find(({ pattern }) => pattern.test(key));
+  return byWildcard?.target ?? null;
 }
 
 /** Returns the error for a removed setting, named as in `ctl config set`; null for any other name. */
@@ -180,35 +188,12 @@ export function nameOfVariable(variable: string): string | null {
   return null;
 }
 
-/** The part of a name after its section. */
+/** The part of a name after its last dot. */
 export function keyOfSetting(name: string): string {
   return name.slice(name.lastIndexOf(".") + 1);
 }
 
-/** Returns the `section.key` of a setting. */
+/** Returns the `section.key` of a setting. The definition must be the very object that is in `CONFIG_SECTIONS`. */
 export function settingName(definition: SettingDefinition<unknown>): string {
   return present(KNOWN_SETTINGS.find((setting) => setting.definition === definition), `setting ${definition.key}`).name;
-}
-/** An alias is suggested only if no canonical name is equally close. */
-const ALIAS_PENALTY = 0.5;
-/** Small enough that the distance between full names only breaks ties between equally close keys. */
-const TIE_BREAK_DIVISOR = 1000;
-
-/**
- * Suggests a known name for a mistyped one. The right key in the wrong section matches; the most similar section wins.
- */
-export function suggestSettingName(name: string): string | null {
-  let best: { suggestion: string; score: number } | null = null;
-  const key = keyOfSetting(name);
-  for (const [known, target] of ALL_SETTING_NAMES) {
-    if (target.kind !== "setting") continue;
-    const nameDistance = editDistance(name, known);
-    const distance = Math.min(nameDistance, editDistance(key, keyOfSetting(known)));
-    if (distance > maxSuggestionDistance(key)) continue;
-    const canonical = target.setting.name;
-    const score = distance + nameDistance / TIE_BREAK_DIVISOR + (known === canonical ? 0 : ALIAS_PENALTY);
-    if (best !== null && best.score <= score) continue;
-    best = { suggestion: known === canonical ? canonical : `${known} (${canonical})`, score };
-  }
-  return best?.suggestion ?? null;
 }

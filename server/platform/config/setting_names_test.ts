@@ -1,6 +1,6 @@
 import { assert, assertEquals } from "@std/assert";
+import { suggestSettingName } from "./mistyped_names.ts";
 import { ALL_SETTING_NAMES, KNOWN_SETTINGS, lookUpSettingName, nameOfVariable } from "./setting_names.ts";
-import { suggestSettingName } from "./setting_names.ts";
 
 function targetOf(name: string, key = name): string {
   const target = lookUpSettingName(name, key);

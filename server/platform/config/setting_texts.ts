@@ -5,7 +5,7 @@
  * @module
  */
 import { readFlagLayer } from "./flags.ts";
-import { formatSections, quoteIniValue } from "./ini.ts";
+import { formatSections, quoteIniValue, type SectionLine } from "./ini.ts";
 import { type LoadConfigResult, loadConfiguration } from "./load.ts";
 import { KNOWN_SETTINGS, lookUpSettingName } from "./setting_names.ts";
 import { formatConfigProblem } from "./sources.ts";
@@ -43,15 +43,18 @@ export function loadSettingTexts(settings: SettingTexts): Promise<LoadConfigResu
 
 /** Formats a configuration file, with the help of each setting as its comment. */
 export function formatConfigFile(settings: SettingTexts): string {
-  const known = KNOWN_SETTINGS.flatMap(({ name, section, definition }) => {
+  const lines: SectionLine[] = [];
+  for (const { name, section, definition } of KNOWN_SETTINGS) {
     const text = settings[name];
-    if (text === undefined) return [];
-    return { section, line: `# ${definition.help}\n${definition.key} = ${quoteIniValue(text)}\n` };
-  });
-  const free = Object.entries(settings).flatMap(([name, text]) => {
+    if (text === undefined) continue;
+    lines.push({ section, line: `# ${definition.help}\n${definition.key} = ${quoteIniValue(text)}\n` });
+  }
+
+  // PostgreSQL parameters and pg_hba rules follow in the caller's order, because the first matching rule wins.
+  for (const [name, text] of Object.entries(settings)) {
     const target = lookUpSettingName(name, name);
-    if (target?.kind !== "free") return [];
-    return { section: target.section.name, line: `${target.key} = ${quoteIniValue(text)}\n` };
-  });
-  return formatSections([...known, ...free]).join("\n");
+    if (target?.kind !== "free") continue;
+    lines.push({ section: target.section.name, line: `${target.key} = ${quoteIniValue(text)}\n` });
+  }
+  return formatSections(lines).join("\n");
 }

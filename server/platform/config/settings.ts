@@ -3,6 +3,10 @@
  * the environment variables, the help and the reference are all derived from it. The three largest sections are in
  * `sections/`.
  *
+ * `SettingDefinition` documents the fields of an entry. Most aliases are the names that pgraft's predecessors used (the
+ * daemon ramd and the legacy extension). A `derived` default is only described here: derived_defaults.ts computes it.
+ * Constraints between settings belong in cross_checks.ts.
+ *
  * @module
  */
 import { addressFromUrl, membersFromPeers, modeFromBoolean } from "./sections/alias_rewrites.ts";

@@ -13,6 +13,7 @@ export const SHARED_SETTINGS: ReadonlyMap<string, KnownSetting> = new Map(
   KNOWN_SETTINGS.filter(({ definition }) => definition.isShared).map((setting) => [setting.name, setting]),
 );
 
+/** The shared settings of `[backup]`. */
 export const SHARED_BACKUP_SETTINGS: readonly KnownSetting[] = [...SHARED_SETTINGS.values()].filter(({ section }) =>
   section === "backup"
 );
@@ -47,14 +48,14 @@ export function alwaysHasValue(name: string): boolean {
   return CLUSTER_SETTING_NAMES.includes(name) && name !== "preferred_zone";
 }
 
-/** Whether a setting says where the archive is, or how it is reached. */
+/** Whether a setting says where the backup repository is, or how it is reached. */
 export function isRepositorySetting(name: string): boolean {
   return name === BACKUP_REPOSITORY_SETTING || name.startsWith("backup.s3_");
 }
 
 /**
  * Whether a setting must be changed explicitly. Rolling back to an earlier version, or applying a whole file, must not
- * move the archive, disable its encryption or expire backups as a side effect.
+ * move the repository, disable its encryption or expire backups as a side effect.
  */
 export function protectsBackups(name: string): boolean {
   return isRepositorySetting(name) || name === "backup.encrypt" || name.startsWith("backup.keep_");
@@ -72,7 +73,11 @@ export function changedBackupTexts(config: NodeConfig): Record<string, string> {
   return texts;
 }
 
-/** The settings that a node shares when it bootstraps a cluster. Its own repository replaces that of a restore. */
+/**
+ * The shared settings with which a node bootstraps a cluster. After a restore, they start from the restored ones. If
+ * the node configures a backup repository, that replaces the restored repository, and the node's other backup settings
+ * apply wherever the restore has no value.
+ */
 export function initialSharedSettings(local: NodeConfig): Record<string, string> {
   const { shared = {} } = local.cluster;
   if (local.backup.target === null) return shared;
@@ -80,13 +85,14 @@ export function initialSharedSettings(local: NodeConfig): Record<string, string>
   return { ...changedBackupTexts(local), ...Object.fromEntries(restored) };
 }
 
-/** Overlays a node's local configuration with shared settings. Values that do not parse are skipped. */
+/** Overlays a node's local configuration with shared settings. If one does not parse, the local value stays. */
 export function withSharedSettings(local: NodeConfig, texts: Readonly<Record<string, string>>): NodeConfig {
   let config = local;
   for (const { name, section, property, definition } of SHARED_SETTINGS.values()) {
     const text = texts[name];
-    const parsed = text === undefined ? null : definition.type.parse(text);
-    if (parsed?.ok) config = { ...config, [section]: { ...config[section], [property]: parsed.value } };
+    if (text === undefined) continue;
+    const parsed = definition.type.parse(text);
+    if (parsed.ok) config = { ...config, [section]: { ...config[section], [property]: parsed.value } };
   }
   return config;
 }

@@ -71,6 +71,7 @@ export function formatConfigProblem(problem: ConfigProblem): string {
 export interface Assignment {
   /** `section.key`, or `key` where there is no section. */
   readonly name: string;
+  /** The key without its section, for the aliases that are valid in any section. */
   readonly key: string;
   readonly text: string;
   readonly origin: SettingOrigin;
@@ -108,8 +109,13 @@ export async function readFileLayer(
     if (!isDenied) return failed(message);
     return { assignments: [], errors: [{ origin: originAt(0), message, isDenied }] };
   }
-  if (text === null) return explicitPath === null ? { assignments: [] } : failed("There is no such file");
+
+  if (text === null) {
+    // The default file is optional, because flags and the environment can configure a node completely.
+    return explicitPath === null ? { assignments: [] } : failed("There is no such file");
+  }
   if (text.length > MAX_FILE_LENGTH) return failed("The file is over 1 MB, too large for a configuration");
+
   const { entries, errors } = parseIni(text);
   return {
     assignments: entries.map(({ section, key, value, line }) => ({
@@ -131,7 +137,9 @@ export function readEnvironmentLayer(env: Environment): ConfigLayer {
   const warnings: ConfigProblem[] = [];
   for (const variable of Object.keys(env).sort()) {
     const text = env[variable];
-    if (!text || !variable.startsWith(VARIABLE_PREFIX) || variable === CONFIG_FILE_VARIABLE) continue;
+    const isSettingVariable = variable.startsWith(VARIABLE_PREFIX) && variable !== CONFIG_FILE_VARIABLE;
+    if (!text || !isSettingVariable) continue;
+
     const origin = { kind: "environment", variable } as const;
     const name = nameOfVariable(variable);
     if (name !== null) {

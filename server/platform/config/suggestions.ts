@@ -16,14 +16,16 @@ import { ROUTER_PARAMETERS, SETTABLE_NAMES } from "./shared_settings.ts";
 export function whyInvalidParameterName(name: string): string | null {
   const [, section = "", key = ""] = /^([^.]+)\.(.+)$/.exec(name) ?? [];
   if (section === "" || ROUTER_PARAMETERS.includes(name)) return null;
-  if (section !== "pgraft" && !Object.hasOwn(CONFIG_SECTIONS, section)) {
-    const suggestion = SETTABLE_NAMES.find((candidate) =>
-      candidate.endsWith(`.${key}`) && editDistance(candidate, name) <= 1
-    );
-    return suggestion ? `${name} would do nothing${didYouMean(suggestion)}` : null;
-  }
 
-  return describeMisusedName(name);
+  const isPgraftSection = section === "pgraft" || Object.hasOwn(CONFIG_SECTIONS, section);
+  if (isPgraftSection) return describeMisusedName(name);
+
+  // Any other prefix may belong to an application or an extension. Refuse it only if the key is one of pgraft's and
+  // the section is one edit away, as in `ruter.max_lag`.
+  const suggestion = SETTABLE_NAMES.find((candidate) =>
+    candidate.endsWith(`.${key}`) && editDistance(candidate, name) <= 1
+  );
+  return suggestion ? `${name} would do nothing${didYouMean(suggestion)}` : null;
 }
 
 /** Says what to write instead of a name that is in one of pgraft's sections, but cannot be set for the cluster. */
@@ -41,6 +43,7 @@ function describeMisusedName(name: string): string {
     }
     case "setting": {
       const { setting } = target;
+      // `ctl config set` takes the settings of `[cluster]` without their section.
       const settable = SETTABLE_NAMES.find((candidate) => [candidate, `cluster.${candidate}`].includes(setting.name));
       if (settable) return `Write ${settable} instead of ${name}`;
       return `${name} is each node's own: set ${setting.definition.key} in [${setting.section}] of its file, and restart pgraft there`;
@@ -52,6 +55,7 @@ function describeMisusedName(name: string): string {
 export function findNearestSetting(name: string, others: readonly string[] = []): string | null {
   const keyOf = (candidate: string): string => candidate.slice(candidate.indexOf(".") + 1);
   const candidates = [...others, ...SETTABLE_NAMES];
+  // Find the nearest key first. If several sections have it, the full name decides.
   const key = findNearestWord(keyOf(name), candidates.map(keyOf));
   const matches = candidates.filter((candidate) => keyOf(candidate) === key);
   return findNearestWord(name, matches) ?? matches[0] ?? null;

@@ -5,6 +5,7 @@
  * @module
  */
 import { didYouMean, parseHostPort } from "../../../base/mod.ts";
+import { suggestSettingName } from "./mistyped_names.ts";
 import { hasControlCharacter, type SettingDefinition } from "./sections/value_types.ts";
 import {
   type FreeSection,
@@ -14,7 +15,6 @@ import {
   type ValuePart,
 } from "./setting_names.ts";
 import { type Assignment, type ConfigLayer, type ConfigProblem, formatOrigin, type SettingOrigin } from "./sources.ts";
-import { suggestSettingName } from "./setting_names.ts";
 
 const MAX_QUOTED_CHARS = 80;
 
@@ -53,6 +53,7 @@ export class SettingValues {
   };
   /** Whether the flags were generated, so that errors must not name them. */
   readonly #hidesFlags: boolean;
+  /** Like `#values`, this is keyed by the identity of the definitions in settings.ts. */
   readonly #raw = new Map<AnySetting, RawParts>();
   readonly #values = new Map<AnySetting, { readonly value: unknown; readonly origin: SettingOrigin }>();
 
@@ -86,9 +87,13 @@ export class SettingValues {
     }
   }
 
-  /** Within one source, a whole value conflicts with its parts. */
-  #addSetting({ definition: setting, name }: KnownSetting, part: ValuePart, raw: RawValue): void {
-    const parts = this.#raw.get(setting) ?? {};
+  /**
+   * Records a value, or the host or port of an address. Sources must arrive weakest first, because a later one
+   * overwrites an earlier one. Within one source there is no precedence, so overlapping assignments are an error unless
+   * they are identical.
+   */
+  #addSetting({ definition, name }: KnownSetting, part: ValuePart, raw: RawValue): void {
+    const parts = this.#raw.get(definition) ?? {};
     const overlapping = part === "whole" ? [parts.whole, parts.host, parts.port] : [parts[part], parts.whole];
     for (const other of overlapping) {
       if (other?.rank !== raw.rank) continue;
@@ -97,8 +102,8 @@ export class SettingValues {
     }
 
     // A whole value also overrides the host and port of weaker sources.
-    if (part === "whole") this.#raw.set(setting, { whole: raw });
-    else this.#raw.set(setting, { ...parts, [part]: raw });
+    if (part === "whole") this.#raw.set(definition, { whole: raw });
+    else this.#raw.set(definition, { ...parts, [part]: raw });
   }
 
   #addFree(section: FreeSection, key: string, raw: RawValue): void {
@@ -106,9 +111,14 @@ export class SettingValues {
     const violation = hasControlCharacter(raw.text)
       ? "has a control character; allowed: text of one line"
       : section.validate(key, raw.text);
+    if (violation !== null) {
+      this.errors.push({ origin: raw.origin, message: `${name} ${violation}` });
+      return;
+    }
+
+    // As with settings, a stronger source overrides an entry, but one source must not give it two values.
     const other = this.free[section.name].get(key);
-    if (violation !== null) this.errors.push({ origin: raw.origin, message: `${name} ${violation}` });
-    else if (other?.rank === raw.rank && other.text !== raw.text) this.#reportConflict(raw, other, name);
+    if (other?.rank === raw.rank && other.text !== raw.text) this.#reportConflict(raw, other, name);
     else this.free[section.name].set(key, raw);
   }
 
@@ -128,9 +138,9 @@ export class SettingValues {
    */
   resolve(setting: AnySetting, fallback: string | undefined, from: string | null = null): boolean {
     const parts = this.#raw.get(setting) ?? {};
-    // An empty derived setting counts as unset, unless empty means "off".
-    const isBlank = parts.whole?.text === "" && setting.derived !== undefined && !setting.type.parse("").ok;
-    const written = isBlank ? undefined : parts.whole;
+    // An empty text selects the derived default, unless the type gives it a meaning: an empty router port means "off".
+    const emptyMeansDefault = setting.derived !== undefined && !setting.type.parse("").ok;
+    const written = emptyMeansDefault && parts.whole?.text === "" ? undefined : parts.whole;
     const text = withParts(written?.text ?? fallback, parts);
     if (text === undefined) return false;
 
@@ -156,6 +166,7 @@ export class SettingValues {
     return this.#values.get(setting)?.value as T | undefined;
   }
 
+  /** Where a value was set; null whenever `get()` returns undefined. */
   origin(setting: AnySetting): SettingOrigin | null {
     return this.#values.get(setting)?.origin ?? null;
   }
@@ -188,7 +199,7 @@ export class SettingValues {
   }
 }
 
-/** A setting's name, after the alias that the user wrote. */
+/** Names a setting in an error: `alias (section.key)` if the user wrote an alias, otherwise `section.key`. */
 function labelOf(raw: RawValue | undefined, name: string): string {
   return !raw || raw.name === name ? name : `${raw.name} (${name})`;
 }

@@ -39,7 +39,7 @@ export interface AccessRules {
 }
 
 /**
- * Identifies the caller. An unauthenticated route refuses nobody.
+ * Identifies the caller, and marks its connection as authenticated. A public route treats an unknown one as anonymous.
  *
  * @throws {Problem} If the caller is unknown.
  */
@@ -55,7 +55,8 @@ export function authenticate(
   if (!identity) return ANONYMOUS;
   from.trust?.(identity.caller);
 
-  // A public route does not check a named token for revocation, so the token grants no permission there.
+  // A named token (one from `pgraft ctl token create`) can be revoked. A public route does not check for that, so the
+  // token grants no permission there.
   if (route.access === "open" && identity.named) return { caller: identity.caller, right: null };
   return identity;
 }
@@ -63,6 +64,7 @@ export function authenticate(
 /** @throws {Problem} If a caller may not use a route. */
 export function authorize(identity: CallerIdentity, { access, isForKeys }: Pick<Route, "access" | "isForKeys">): void {
   if (access === "open") return;
+  // The route's handler restricts such a caller to the keys under its prefix.
   if (isForKeys && identity.right === "keys") return;
   requirePermission(identity, access);
 }
@@ -83,6 +85,8 @@ function requireIdentity(rules: AccessRules, { headers }: RouteRequest): CallerI
   const token = tokenOf(authorization ?? "", headers);
   const identity = rules.identify(token);
   if (identity !== null) return identity;
+
+  // A new token may be in a Raft entry that this node has not applied yet, so ask the client to retry.
   if (rules.mayBeUnapplied?.(token)) {
     throw new Problem(
       "no_quorum",
@@ -90,17 +94,25 @@ function requireIdentity(rules: AccessRules, { headers }: RouteRequest): CallerI
     );
   }
 
-  const reason = authorization === null
-    ? "A call over TCP needs a token, also from this machine"
-    : "The token is not valid on this node";
-  throw new Problem("unauthorized", `${reason}; ${rules.authenticationHint}`, {
-    headers: { "www-authenticate": authorization === null ? "Bearer" : 'Bearer error="invalid_token"' },
+  if (authorization === null) {
+    throw new Problem(
+      "unauthorized",
+      `A call over TCP needs a token, also from this machine; ${rules.authenticationHint}`,
+      {
+        headers: { "www-authenticate": "Bearer" },
+      },
+    );
+  }
+  throw new Problem("unauthorized", `The token is not valid on this node; ${rules.authenticationHint}`, {
+    headers: { "www-authenticate": 'Bearer error="invalid_token"' },
   });
 }
 
 /**
- * Reads a bearer token, or the password of HTTP Basic. A browser adds a remembered password to the requests of any page
- * (CSRF). So no response asks for Basic, and a browser, which sends Origin with every change, may not use it.
+ * Reads a bearer token, or the password of HTTP Basic. Returns an empty string if the header is malformed.
+ *
+ * A browser attaches a remembered Basic password to requests from any site, which would allow cross-site request
+ * forgery. So no response asks for Basic, and it is refused from browsers, which send Origin with every change.
  */
 function tokenOf(authorization: string, headers: Headers): string {
   const [, scheme = "", value = ""] = /^(Bearer|Basic) +(\S+) *$/i.exec(authorization) ?? [];
@@ -119,7 +131,8 @@ function tokenOf(authorization: string, headers: Headers): string {
 
 /** Converts the members' API addresses (`host:port`) to origins, as a browser writes them. */
 export function browserOrigins(scheme: "http" | "https", addresses: readonly string[]): string[] {
-  return addresses.filter((address) => CSP_ADDRESS.test(address)).flatMap((address) =>
-    URL.parse(`${scheme}://${address}`)?.origin ?? []
-  );
+  return addresses
+    .filter((address) => CSP_ADDRESS.test(address))
+    .map((address) => URL.parse(`${scheme}://${address}`)?.origin)
+    .filter((origin) => origin !== undefined);
 }

@@ -13,6 +13,7 @@ import { logAtDebug, logger } from "../observe/logger.ts";
 const IDENTIFY_TIMEOUT_MS = 1000;
 /** Only the owner may connect until the socket gets its final mode. */
 const OWNER_ONLY_MASK = 0o177;
+const OWNER_AND_GROUP_MODE = 0o660;
 
 /** The delay before a failed server is restarted. */
 const RESTART_DELAY_MS = 200;
@@ -34,9 +35,11 @@ interface SocketServer {
  * @throws {Error} If another agent listens there, or the socket's group cannot enter the directory.
  */
 export async function serveSocket(
-  { api: { socket: path, socketGroup } }: Pick<NodeConfig, "api">,
+  { api }: Pick<NodeConfig, "api">,
   handler: (request: Request) => Promise<Response>,
 ): Promise<SocketServer> {
+  const path = api.socket;
+  const { socketGroup } = api;
   const gid = socketGroup === null ? null : await requireGroup(socketGroup, dirname(path));
   await removeStaleSocket(path);
   const abort = new AbortController();
@@ -44,53 +47,85 @@ export async function serveSocket(
     const opened = listen(path, abort.signal, handler);
     if (gid !== null) {
       await Deno.chown(path, null, gid);
-      await Deno.chmod(path, 0o660);
+      await Deno.chmod(path, OWNER_AND_GROUP_MODE);
     }
     return opened;
   };
 
-  const remove = (): Promise<void> => Deno.remove(path).catch(logAtDebug("The API's socket was not removed"));
-  let server = await open();
+  const server = await open();
   LOG.info("Serving the API to local operators", { socket: path });
-  let isShutDown = false;
-  const isStopping = (): boolean => isShutDown || abort.signal.aborted;
+  return new RestartingServer(server, { path, abort, open });
+}
 
-  // `Deno.serve` fails when an accept does, as with EMFILE, so it is restarted. `node:net` is no alternative, because
-  // child processes would inherit its socket.
-  async function restartAfterFailures(): Promise<void> {
+/** A socket, with the means to start and abort servers on it. */
+interface SocketBinding {
+  readonly path: string;
+  /** Aborts every server that `open` has started. */
+  readonly abort: AbortController;
+  /** Creates the socket file, which must not exist, and starts a server on it. */
+  readonly open: () => Promise<Deno.HttpServer>;
+}
+
+/**
+ * Replaces the server whenever it fails. `Deno.serve` ends at the first failed accept, for example with EMFILE.
+ * `node:net` is not an alternative, because child processes would inherit its socket.
+ */
+class RestartingServer implements SocketServer {
+  readonly #binding: SocketBinding;
+  /** Resolves when the last server has ended and no other will be started. */
+  readonly #serving: Promise<void>;
+  #server: Deno.HttpServer;
+  #isShutDown = false;
+
+  constructor(server: Deno.HttpServer, binding: SocketBinding) {
+    this.#server = server;
+    this.#binding = binding;
+    this.#serving = this.#restartAfterFailures();
+  }
+
+  async shutdown(): Promise<void> {
+    this.#isShutDown = true;
+    await this.#server.shutdown().catch(logAtDebug("The API's socket had already failed"));
+  }
+
+  async close(): Promise<void> {
+    // Deno throws if a server is aborted after shutdown().
+    if (!this.#isShutDown) {
+      this.#binding.abort.abort();
+      await this.#serving;
+    }
+    await removeSocket(this.#binding.path);
+  }
+
+  #isStopping(): boolean {
+    return this.#isShutDown || this.#binding.abort.signal.aborted;
+  }
+
+  async #restartAfterFailures(): Promise<void> {
+    const { path, abort, open } = this.#binding;
     while (true) {
-      const [outcome] = await Promise.allSettled([server.finished]);
-      if (outcome.status === "fulfilled" || isStopping()) return;
+      const [outcome] = await Promise.allSettled([this.#server.finished]);
+      if (outcome.status === "fulfilled" || this.#isStopping()) return;
 
       await pause(systemClock(), RESTART_DELAY_MS, abort.signal);
-      await remove();
-      if (isStopping()) return;
+      await removeSocket(path);
+      if (this.#isStopping()) return;
       try {
-        server = await open();
+        this.#server = await open();
       } catch (error) {
-        // `server` is still the failed one, so the loop tries again.
+        // `#server` is still the failed one, so the loop tries again.
         LOG.debug("Could not reopen the API's socket", { reason: messageOf(error) });
       }
     }
   }
-
-  const serving = restartAfterFailures();
-  return {
-    async shutdown(): Promise<void> {
-      isShutDown = true;
-      await server.shutdown().catch(logAtDebug("The API's socket had already failed"));
-    },
-    async close(): Promise<void> {
-      // Deno throws if a server is aborted after shutdown().
-      if (!isShutDown) {
-        abort.abort();
-        await serving;
-      }
-      await remove();
-    },
-  };
 }
 
+/** A failure is only logged, because the next attempt to listen removes the leftover socket first. */
+function removeSocket(path: string): Promise<void> {
+  return Deno.remove(path).catch(logAtDebug("The API's socket was not removed"));
+}
+
+/** Listens on a socket that only its owner can use. This must stay synchronous, because the umask is process-wide. */
 function listen(
   path: string,
   signal: AbortSignal,
@@ -155,9 +190,10 @@ async function requireGroup(group: string, directory: string): Promise<number> {
     throw new Error(`api.socket_group is ${group}, and there is no such group: make it, or name another`);
   }
 
-  const { mode, gid: directoryGid } = await Deno.stat(directory);
-  const needed = directoryGid === gid ? GROUP_EXECUTE : OTHERS_EXECUTE;
-  if (((mode ?? 0) & needed) !== 0) return gid;
+  const info = await Deno.stat(directory);
+  const executeBit = info.gid === gid ? GROUP_EXECUTE : OTHERS_EXECUTE;
+  const mayEnter = info.mode !== null && (info.mode & executeBit) !== 0;
+  if (mayEnter) return gid;
   throw new Error(
     `api.socket_group is ${group}, which may not enter ${directory}: set api.socket to a path in a directory that it may enter, such as /run/pgraft/api.sock`,
   );

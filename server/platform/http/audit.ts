@@ -6,7 +6,7 @@
  *
  * @module
  */
-import { messageOf, writePrivateFile } from "../../../base/mod.ts";
+import { messageOf, present, writePrivateFile } from "../../../base/mod.ts";
 import { logger } from "../observe/logger.ts";
 import { summarizeRequest } from "./audit_summary.ts";
 import { AuditThrottle } from "./audit_throttle.ts";
@@ -15,7 +15,7 @@ import { MAX_AUDIT_ENTRIES } from "./schemas.ts";
 
 /** The length to which a retained call's path and summary are truncated. */
 const MAX_ENTRY_CHARS = 500;
-/** How much of such a call's method and path is logged. */
+/** How much of an unauthenticated call's method and path is logged. */
 const MAX_ANONYMOUS_CHARS = 200;
 
 /** The recent changes, in the node's directory. */
@@ -40,7 +40,7 @@ export interface AuditedCall {
   readonly from: string;
   /** The method and path, or the name of an SQL function. */
   readonly call: string;
-  /** What similar calls have in common. @default {the call} */
+  /** The route's path pattern, by which similar calls are grouped. */
   readonly route?: string;
   /** The body or the arguments. */
   readonly request: unknown;
@@ -77,6 +77,7 @@ const DENIED_OUTCOMES: ReadonlySet<string> = new Set(["unauthorized", "forbidden
  */
 class RecentCalls {
   readonly entries: AuditEntry[] = [];
+  /** The same objects as in `entries`, oldest first, by kind of call. No group is empty. */
   readonly #groups = new Map<string, AuditEntry[]>();
 
   add(group: string, entry: AuditEntry): void {
@@ -89,7 +90,7 @@ class RecentCalls {
     const largest = this.#groups.entries()
       .map(([key, calls]) => ({ key, calls }))
       .reduce((a, b) => b.calls.length > a.calls.length ? b : a);
-    const oldest = largest.calls.shift() ?? entry;
+    const oldest = present(largest.calls.shift(), "the oldest call of a group");
     this.entries.splice(this.entries.indexOf(oldest), 1);
     if (largest.calls.length === 0) this.#groups.delete(largest.key);
   }
@@ -123,7 +124,7 @@ export class AuditTrail {
     return this.#recent.entries;
   }
 
-  /** The same without dry runs, plain reads, and calls that had no token. */
+  /** The control changes and denied calls of authenticated callers, oldest first. Dry runs are left out. */
   changes(): readonly AuditEntry[] {
     return this.#changes.entries;
   }
@@ -134,12 +135,13 @@ export class AuditTrail {
       const earlier: AuditEntry[] = JSON.parse(await Deno.readTextFile(file));
       for (const entry of earlier) this.#changes.add(`${entry.caller} ${entry.outcome}`, entry);
     } catch (error) {
+      // The file does not exist at the first start. A damaged one is overwritten at the next change.
       LOG.debug("No earlier changes were read", { reason: messageOf(error) });
     }
     this.#file = file;
   }
 
-  /** Resolves when the file has all changes so far. */
+  /** Resolves when the pending writes of the file have ended. A failed write is only logged. */
   saved(): Promise<void> {
     return this.#saving;
   }
@@ -155,17 +157,29 @@ export class AuditTrail {
     }).catch((error) => LOG.debug("The changes were not saved", { reason: messageOf(error) }));
   }
 
-  /** Logs a call, unless the audit mode, deduplication or the rate limit excludes it. */
-  record(entry: AuditedCall): void {
-    const { kind, caller, from, call, route, outcome, isDryRun } = entry;
-    const isDenied = DENIED_OUTCOMES.has(outcome);
-    if (this.mode === "off" || !(this.isEnabled(kind) || isDenied)) return;
-    if (kind === "read" && !isDenied && this.#throttle.isRepeatedRead(`${caller} ${from} ${route}`, this.nowMs())) {
-      return;
+  /** Decides whether to log a call. The throttles come last, because consulting them counts the call. */
+  #admit({ kind, caller, from, route, outcome }: AuditedCall): boolean {
+    if (this.mode === "off") return false;
+
+    // A denied call is logged whatever its kind, and even if it is repeated.
+    if (!DENIED_OUTCOMES.has(outcome)) {
+      if (!this.isEnabled(kind)) return false;
+      // A client that polls would otherwise fill the log with identical reads.
+      if (kind === "read" && this.#throttle.isRepeatedRead(`${caller} ${from} ${route}`, this.nowMs())) return false;
     }
 
+    // Anybody can send unauthenticated calls, so their log lines are rate-limited.
+    if (caller === "nobody") return this.#throttle.admitAnonymous(this.nowMs());
+    return true;
+  }
+
+  /** Logs a call, unless the audit mode, deduplication or the rate limit excludes it. */
+  record(entry: AuditedCall): void {
+    if (!this.#admit(entry)) return;
+
+    const { kind, caller, from, call, outcome, isDryRun } = entry;
+    const isDenied = DENIED_OUTCOMES.has(outcome);
     const isAnonymous = caller === "nobody";
-    if (isAnonymous && !this.#throttle.admitAnonymous(this.nowMs())) return;
     const notLogged = isAnonymous ? this.#throttle.takeSkippedCount() : 0;
 
     const request = summarizeRequest(entry.request);
@@ -188,6 +202,7 @@ export class AuditTrail {
     );
   }
 
+  /** Keeps a call for `recent()` and, if it qualifies, for `changes()` and the file. */
   #retain({ kind, caller, from, call, route, outcome, isDryRun }: AuditedCall, summary: string): void {
     const entry = {
       atMs: Date.now(),

@@ -57,6 +57,7 @@ function parseJsonOrNull(text: string): unknown {
   try {
     return JSON.parse(text);
   } catch (error) {
+    // A body that is not JSON has no fields to check against the allowlist, so none of it is shown.
     if (error instanceof SyntaxError) return null;
     throw error;
   }
@@ -74,7 +75,7 @@ function summarizeField(name: string, value: unknown): string {
       if (value === null) return `${shown}=null`;
       if (Array.isArray(value)) return `${shown}[${value.length}]`;
       const names = Object.keys(value).slice(0, MAX_FIELDS);
-      return `${shown}=(${names.map((key) => key.slice(0, MAX_TEXT_CHARS))})`;
+      return `${shown}=(${names.map((key) => key.slice(0, MAX_TEXT_CHARS)).join(",")})`;
     }
     default:
       return shown;

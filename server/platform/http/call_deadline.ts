@@ -2,7 +2,8 @@
  * Deadlines for API calls that change the cluster.
  *
  * A change must not start after its client has given up, because the operator may have acted on the timeout. But once
- * its first step is committed, it must not stop halfway, so the deadline no longer applies.
+ * its first step is committed, it must not stop halfway, so the deadline no longer applies. A step is one Raft
+ * proposal; a change may need several.
  *
  * @module
  */
@@ -57,7 +58,9 @@ export function createCallDeadline({ nowMs, endMs, signal, id, named }: CallDead
   return {
     remainingMs(): number {
       if (hasCommitted) return Infinity;
-      if (signal?.aborted || named?.isValid() === false) return 0;
+      const hasDisconnected = signal?.aborted === true;
+      const isRevoked = named?.isValid() === false;
+      if (hasDisconnected || isRevoked) return 0;
       return Math.max(endMs - nowMs(), 0);
     },
     markCommitted(): void {
@@ -83,7 +86,10 @@ export function requireTimeLeft(deadline: CallDeadline): void {
   throw new Problem("no_quorum", "The client's timeout expired before the change could start; nothing happened");
 }
 
-/** Converts the problem of one step to the problem of the whole call. */
+/**
+ * Converts the problem of one step to the problem of the whole call. Once an earlier step has committed, a code that
+ * tells the client that nothing changed would be false, so it becomes `outcome_unknown`.
+ */
 export function problemOfCall(problem: Problem, deadline: CallDeadline): Problem {
   if (!deadline.hasCommitted() || !NOTHING_HAPPENED.has(problem.code)) return problem;
   return new Problem(

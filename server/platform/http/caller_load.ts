@@ -30,7 +30,7 @@ export type Release = () => void;
 
 /** Tracks the open requests and the memory of one caller. */
 export class CallerLoad {
-  /** Its open requests, by route. */
+  /** The number of open requests for each route. Callers must pass the same route object every time. */
   readonly #open = new Map<object, number>();
   #requests = 0;
   #bytes = 0;
@@ -107,7 +107,13 @@ export class CallerLoad {
   }
 }
 
-/** One request's part of its caller's load, until its response is sent. */
+/**
+ * One request's part of its caller's load. It holds one reservation at a time, and each step replaces the previous one:
+ *
+ * 1. `reserve()` takes an estimate before the handler runs. It must have settled before the request is closed.
+ * 2. `resize()` sets the actual size of the response, or `follow()` that of a stream's current chunk.
+ * 3. `close()` releases the reservation when the response is sent or the connection is lost.
+ */
 export class OpenRequest {
   #release: Release = () => {};
   #isClosed = false;
@@ -122,6 +128,7 @@ export class OpenRequest {
   async reserve(assumedBytes: number, bodyBytes: number): Promise<void> {
     const bytes = assumedBytes + BODY_COPIES * bodyBytes;
     const { load } = this;
+    // Release first, so that the request does not wait for memory that it holds itself.
     this.#release();
     if (!load.mustWait) return this.resize(bytes);
     if (bodyBytes <= MAX_WAITING_BODY_BYTES) {
@@ -149,6 +156,7 @@ export class OpenRequest {
   follow(stream: ReadableStream<Uint8Array>, isAllowed: () => boolean): ReadableStream<Uint8Array> {
     const reader = stream.getReader();
     const cancel = (): Promise<void> => reader.cancel().finally(this.close);
+    // With a high-water mark of 0 nothing is read ahead, so a pull means that the previous chunk has been consumed.
     return new ReadableStream({
       pull: async (controller) => {
         this.resize(0);
@@ -169,6 +177,7 @@ export class OpenRequest {
     }, { highWaterMark: 0 });
   }
 
+  /** Ends the request. A second call does nothing. It is bound, so that it can be passed as a callback. */
   readonly close = (): void => {
     if (this.#isClosed) return;
     this.#isClosed = true;

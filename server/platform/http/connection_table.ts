@@ -46,9 +46,9 @@ const ADDRESS_SHARE = 0.75;
 const PROTECTED_SHARE = 0.25;
 
 /**
- * The memory of a closed TLS connection or inner server returns only with a full garbage collection. So there is a rate
- * limit on those that never show a credential: a burst and a rate for one address, and `totalFactor` times as much for
- * all together.
+ * The memory of a closed TLS connection (or another costly one; see `isCostly`) is freed only by a full garbage
+ * collection. So those that never authenticate are rate-limited: a burst and a rate for one address, and `totalFactor`
+ * times as much for all together.
  */
 const UNAUTHENTICATED_TLS_RATE = { burst: 200, perSecond: 40, totalFactor: 2 };
 /** The key of the leaky bucket that all addresses share. */
@@ -73,7 +73,10 @@ export interface HttpListenerStats {
   readonly disconnects: Readonly<Record<DisconnectReason, number>>;
 }
 
-/** The state needed to enforce the limits on one connection. */
+/**
+ * The state needed to enforce the limits on one connection. Only the table may write `caller`, which is the key of a
+ * pool. The code that serves the connection maintains `active`, `idleSinceMs` and `stalledSinceMs`.
+ */
 export interface HttpConnection {
   /** The caller's address. */
   readonly host: string;
@@ -142,6 +145,40 @@ class Pool {
   }
 }
 
+/** Enforces `UNAUTHENTICATED_TLS_RATE` with one leaky bucket for each address, and one for all addresses together. */
+class LeakyBuckets {
+  /** The fill levels, in connections. An empty bucket has no entry. */
+  readonly #levels = new Map<string, number>();
+  #drainedAtMs = 0;
+
+  charge(host: string, connections: number): void {
+    for (const key of [host, ALL_HOSTS]) this.#levels.set(key, this.#levelOf(key) + connections);
+  }
+
+  admits(host: string): boolean {
+    const { burst, totalFactor } = UNAUTHENTICATED_TLS_RATE;
+    const hostLevel = this.#levelOf(host);
+    // An address with an empty bucket is exempt from the shared limit, so that a flood from others cannot lock it out.
+    if (hostLevel === 0) return true;
+    return hostLevel < burst && this.#levelOf(ALL_HOSTS) < totalFactor * burst;
+  }
+
+  drain(nowMs: number): void {
+    const { perSecond, totalFactor } = UNAUTHENTICATED_TLS_RATE;
+    const drained = perSecond * (nowMs - this.#drainedAtMs) / 1000;
+    for (const [host, level] of this.#levels) {
+      const remaining = level - (host === ALL_HOSTS ? totalFactor * drained : drained);
+      if (remaining > 0) this.#levels.set(host, remaining);
+      else this.#levels.delete(host);
+    }
+    this.#drainedAtMs = nowMs;
+  }
+
+  #levelOf(key: string): number {
+    return this.#levels.get(key) ?? 0;
+  }
+}
+
 /**
  * The connections of an HTTP listener, in two pools with a limit each. A pool evicts only its own connections, so a
  * flood never disconnects an authenticated client.
@@ -161,9 +198,8 @@ export class ConnectionTable {
   /** The trusted connections, grouped by caller instead of by address. */
   readonly #callers = new Pool(({ caller }) => caller);
   readonly #disconnects = { no_request: 0, idle: 0, stalled: 0, displaced: 0, too_often: 0 };
-  /** A leaky bucket for each address, which counts the costly connections that have ended unauthenticated. */
-  readonly #buckets = new Map<string, number>();
-  #sweptAtMs = 0;
+  /** Counts the costly connections that have ended unauthenticated. */
+  readonly #buckets = new LeakyBuckets();
   readonly #maxUnauthenticatedBytes: number;
   readonly #maxTrusted: number;
 
@@ -214,21 +250,24 @@ export class ConnectionTable {
     connection.caller = caller;
     this.#trusted.add(connection, 1);
     this.#callers.add(connection, 1);
-    if (this.#trusted.total <= this.#maxTrusted && this.#callers.weightOf(caller) <= MAX_CALLER_CONNECTIONS) return;
+
+    const isPoolOverLimit = this.#trusted.total > this.#maxTrusted;
+    const isCallerOverLimit = this.#callers.weightOf(caller) > MAX_CALLER_CONNECTIONS;
+    if (!isPoolOverLimit && !isCallerOverLimit) return;
     this.#disconnect(this.#callers.pickVictim((_, weight) => weight), "displaced");
   }
 
   /** Forgets a closed connection. One that was costly and never authenticated counts against its address. */
   delete(connection: HttpConnection): void {
-    const heldBytes = this.#unauthenticated.weights.get(connection) ?? 0;
-    const wasUnauthenticated = this.#unauthenticated.delete(connection);
+    // Only an unauthenticated connection has a weight in this pool.
+    const heldBytes = this.#unauthenticated.weights.get(connection);
+    this.#unauthenticated.delete(connection);
     this.#trusted.delete(connection);
     this.#callers.delete(connection);
-    if (!wasUnauthenticated || !connection.isCostly) return;
+    if (heldBytes === undefined || !connection.isCostly) return;
 
     // A connection with unread responses leaves more garbage, and counts as several.
-    const count = heldBytes / CONNECTION_BYTES;
-    for (const host of [connection.host, ALL_HOSTS]) this.#buckets.set(host, (this.#buckets.get(host) ?? 0) + count);
+    this.#buckets.charge(connection.host, heldBytes / CONNECTION_BYTES);
   }
 
   /**
@@ -237,10 +276,7 @@ export class ConnectionTable {
    */
   admitCostly(connection: HttpConnection): boolean {
     if (connection.isCostly) return true;
-    const { burst, totalFactor } = UNAUTHENTICATED_TLS_RATE;
-    const hostLevel = this.#buckets.get(connection.host) ?? 0;
-    const totalLevel = this.#buckets.get(ALL_HOSTS) ?? 0;
-    const isAdmitted = hostLevel === 0 || (hostLevel < burst && totalLevel < totalFactor * burst);
+    const isAdmitted = this.#buckets.admits(connection.host);
     if (!isAdmitted) this.#disconnect(connection, "too_often");
     connection.isCostly = isAdmitted;
     return isAdmitted;
@@ -248,22 +284,11 @@ export class ConnectionTable {
 
   /** Closes the connections that have exceeded a time limit. */
   closeExpired(nowMs: number): void {
-    this.#drainBuckets(nowMs);
+    this.#buckets.drain(nowMs);
     for (const connection of this.all()) {
       const reason = this.#expiryReason(connection, nowMs);
       if (reason !== null) this.#disconnect(connection, reason);
     }
-  }
-
-  #drainBuckets(nowMs: number): void {
-    const { perSecond, totalFactor } = UNAUTHENTICATED_TLS_RATE;
-    const drained = perSecond * (nowMs - this.#sweptAtMs) / 1000;
-    for (const [host, level] of this.#buckets) {
-      const remaining = level - (host === ALL_HOSTS ? totalFactor * drained : drained);
-      if (remaining > 0) this.#buckets.set(host, remaining);
-      else this.#buckets.delete(host);
-    }
-    this.#sweptAtMs = nowMs;
   }
 
   #expiryReason(connection: HttpConnection, nowMs: number): DisconnectReason | null {
@@ -271,8 +296,11 @@ export class ConnectionTable {
     const { openedAtMs, active, idleSinceMs, stalledSinceMs } = connection;
     const ageMs = nowMs - openedAtMs;
 
+    // These two limits come first, because they apply even while a request is active.
     if (stalledSinceMs !== null && nowMs - stalledSinceMs > stallMs) return "stalled";
     if (this.#unauthenticated.weights.has(connection) && ageMs > unauthenticatedMs) return "no_request";
+
+    // An active request, such as a stream, may take any time. The remaining limits bound the wait for a request.
     if (active > 0) return null;
     if (idleSinceMs === null) return ageMs > firstRequestMs ? "no_request" : null;
     return nowMs - idleSinceMs > idleMs ? "idle" : null;
@@ -282,6 +310,7 @@ export class ConnectionTable {
   #evictUnauthenticated(grownHost: string): void {
     const pool = this.#unauthenticated;
     const maxBytes = this.#maxUnauthenticatedBytes;
+    // The limit for one address comes first, so that an address over its share displaces only its own connections.
     while (pool.weightOf(grownHost) > ADDRESS_SHARE * maxBytes) {
       this.#disconnect(pool.pickVictim((host) => host === grownHost ? 1 : 0), "displaced");
     }

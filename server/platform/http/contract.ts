@@ -10,8 +10,13 @@
 import * as v from "valibot";
 
 /**
- * The permissions. The first three each include those before: read state; run routine operations and write keys and
- * entries; do and see everything. The others stand alone: use keys, and be a standalone router.
+ * The permissions, which the API calls rights:
+ *
+ * - `read`: read the cluster's state.
+ * - `operate`: also run routine operations, and write key-value data and log entries.
+ * - `administer`: do and see everything.
+ * - `keys`: only use the key-value store.
+ * - `route`: only act as a standalone router.
  */
 export const RIGHTS = ["read", "operate", "administer", "keys", "route"] as const;
 export type Right = typeof RIGHTS[number];
@@ -46,7 +51,7 @@ export interface Parameter<T = unknown, Required extends boolean = boolean> {
   readonly schema: JsonSchema;
   readonly summary: string;
   readonly required: Required;
-  /** Parses the text, which is null if absent. */
+  /** Parses the text, which is null if absent. For an invalid text it calls `refuse`, which throws. */
   read(text: string | null, refuse: (why: string) => never): T;
 }
 
@@ -65,7 +70,7 @@ export interface Contract {
   readonly status?: number;
   /** The responses other than problems, if the handler makes the whole response itself. */
   readonly answers?: ResponseSpecs;
-  /** Whether the route reads or writes only keys or entries. Such calls arrive by the thousand per second. */
+  /** Whether the route reads or writes only key-value data or log entries, at thousands of calls per second. */
   readonly isData?: boolean;
   /** Whether a read returns a secret. The audit log records it like a change. */
   readonly isSecret?: boolean;
@@ -105,9 +110,11 @@ type ParsedBody<B> = B extends v.GenericSchema ? v.InferOutput<B> : undefined;
 /** What a handler receives: the parsed parameters by their names, and the body. */
 export type InputOf<C extends Contract> = ValuesOf<C["params"]> & { readonly body: ParsedBody<C["body"]> };
 
+/** Every parameter is optional and nullable; the second operand then makes the required ones mandatory. */
 type SentParams<P> =
   & { readonly [K in keyof P]?: ValuesOf<P>[K] | null }
   & ValuesOf<{ [K in keyof P as P[K] extends { required: true } ? K : never]: P[K] }>;
+/** The body is optional if `{}` satisfies its schema, and forbidden if the contract has no schema. */
 type SentBody<B> = B extends v.GenericSchema<infer T, unknown>
   ? object extends T ? { readonly body?: DeepReadonly<T> } : { readonly body: DeepReadonly<T> }
   : { readonly body?: never };
@@ -134,8 +141,9 @@ export function integerParameter(summary: string, bounds: Bounds = {}): Paramete
     required: true,
     read: (input, refuse) => {
       const text = input ?? "";
-      const value = /^\d{1,16}$/.test(text) ? Number(text) : NaN;
-      return value >= min && value <= max ? value : refuse(`"${text}" is no whole number from ${min} to ${max}`);
+      const value = Number(text);
+      const isValid = /^\d{1,16}$/.test(text) && value >= min && value <= max;
+      return isValid ? value : refuse(`"${text}" is no whole number from ${min} to ${max}`);
     },
   };
 }
@@ -174,6 +182,7 @@ export function stringParameter(summary: string): Parameter<string> {
   return { schema: { type: "string" }, summary, required: false, read: (text) => text ?? "" };
 }
 
+/** A string parameter that typed callers must send. The server still reads an absent one as empty. */
 export function requiredStringParameter(summary: string): Parameter<string, true> {
   return { ...stringParameter(summary), required: true };
 }
@@ -184,6 +193,7 @@ export const MEMBER_ID = { id: integerParameter("The member's number", { min: 1,
 /** A member ID in a body. */
 export const MEMBER_ID_FIELD = v.pipe(v.number(), v.integer(), v.minValue(1), v.maxValue(1000));
 
+/** Rejects any field in the body, whereas a contract without `body` ignores them. */
 export const EMPTY_BODY = v.strictObject({});
 
 /** Describes a JSON response, which has the same schema for each status. */

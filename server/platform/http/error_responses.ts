@@ -23,7 +23,7 @@ const RAFT_PROBLEMS: Readonly<Record<RaftErrorCode, ProblemCode>> = {
   bad_call: "no_quorum",
 };
 
-/** Converts an error to the problem that the client receives. */
+/** Converts an error to the problem that the client receives. `isChange` is true for a route that changes state. */
 export function problemOf(error: unknown, isChange: boolean): Problem {
   if (error instanceof Problem) return error;
   if (!(error instanceof RaftError)) {
@@ -35,6 +35,7 @@ export function problemOf(error: unknown, isChange: boolean): Problem {
   return new Problem(code, error.message, { leader: error.leader, cause: error });
 }
 
+/** The problem for a request that matches no route: 405 if its path supports other methods, otherwise 404. */
 export function noRouteProblem(match: RouteMatch, method: string, path: string): Problem {
   const removed = whyRouteRemoved(method, path);
   if (removed) return new Problem("not_found", removed);
@@ -47,10 +48,11 @@ export function noRouteProblem(match: RouteMatch, method: string, path: string):
 
 /** Formats a problem as RFC 9457 specifies. */
 export function problemResponse(
-  { code, message, options: { leader, extra, headers } }: Pick<Problem, "code" | "message" | "options">,
+  { code, message, options }: Pick<Problem, "code" | "message" | "options">,
   { path, requestId }: { readonly path: string; readonly requestId: string },
   apiAddressOf: (memberId: number) => string,
 ): Response {
+  const { leader, extra, headers } = options;
   const [status, title] = PROBLEM_STATUS[code];
   const body: Record<string, unknown> = {
     type: "about:blank",
@@ -63,7 +65,7 @@ export function problemResponse(
 
   if (leader) body.leader = { id: leader.id, api: apiAddressOf(leader.id) };
   Object.assign(body, extra);
-  // ramd's clients read the text of an error from this field.
+  // These paths emulate ramd, pgraft's predecessor, whose clients read the message from `error`.
   if (path.startsWith("/api/v1/")) body.error = message;
   const response = { ...jsonResponse(body, status), contentType: "application/problem+json" };
   return toHttpResponse(headers ? { ...response, headers } : response, requestId);

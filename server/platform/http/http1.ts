@@ -17,7 +17,7 @@ import type { HttpConnection } from "./connection_table.ts";
 import { HttpListener, type HttpListenerOptions, MAX_HEADER_BYTES, MAX_PIPELINED } from "./listener.ts";
 import type { RouteRequest } from "./route.ts";
 
-/** A connection keeps buffers as large as its largest write, so more is written in pieces. */
+/** A connection keeps buffers as large as its largest write, so larger output is written in pieces of this size. */
 const PIECE_BYTES = 16 << 10;
 /** How many large unread bodies are drained at once. */
 const MAX_DISCARDING = 4;
@@ -44,7 +44,7 @@ export interface Http1Options extends HttpListenerOptions {
 /** Serves HTTP/1.1 with the parser of `node:http`. */
 export async function listenHttp1(options: Http1Options): Promise<HttpListener> {
   const connections = new WeakMap<net.Socket, HttpConnection>();
-  // It only parses, and does not listen. The table has the time limits.
+  // This server only parses the sockets that it is given. The listener owns the port and enforces the time limits.
   const parser = http.createServer(
     { maxHeaderSize: MAX_HEADER_BYTES, keepAliveTimeout: 0 },
     (message, out) => {
@@ -85,6 +85,7 @@ async function respond(
   const response = await handler(request, {
     host: connection.host,
     trust: (caller) => listener.table.trust(connection, caller),
+    // The table uses the client's address as the caller until the connection has authenticated.
     trusted: () => connection.caller === connection.host ? null : connection.caller,
     onSent: (run) => exchange.onSent(run),
   });
@@ -124,12 +125,15 @@ class Exchange {
     connection.active += 1;
 
     // Deno's parser keeps the last bytes that it was given, which can be a whole body, while the connection is open.
-    message.once("end", () => Reflect.set(Reflect.get(socket, "parser") ?? {}, "_lastRawPacket", undefined));
+    message.once("end", () => {
+      const parser = Reflect.get(socket, "parser");
+      if (parser) Reflect.set(parser, "_lastRawPacket", undefined);
+    });
     socket.once("close", this.#abort);
     out.once("finish", () => this.#finish());
   }
 
-  /** Calls `run` once the response is sent, or the connection is lost. */
+  /** Calls `run` once the response is sent, or the connection is lost. A later call replaces the callback. */
   onSent(run: () => void): void {
     if (this.#isOver) run();
     else this.#onSent = run;
@@ -140,7 +144,10 @@ class Exchange {
    * can be dropped. So only a few large ones are drained, for their clients to get a response; others are disconnected.
    */
   discardBody(): void {
-    const { message, connection, listener: { discarding }, request: { headers } } = this;
+    const { message, connection } = this;
+    const { discarding } = this.listener;
+    const { headers } = this.request;
+    // A flowing body is already being read or discarded.
     if (message.readableFlowing) return;
     message.resume();
 
@@ -192,6 +199,7 @@ class Exchange {
     }
   }
 
+  /** Charges buffered output to the connection until `#finish()`. Call it at most once for each response. */
   #holdUnsent(bytes: number): void {
     if (bytes === 0) return;
     this.#heldBytes = RESPONSE_COPIES * bytes;
@@ -199,6 +207,7 @@ class Exchange {
     this.listener.table.hold(this.connection, this.#heldBytes);
   }
 
+  /** Starts the time limit for unread output, unless it is already running. */
   #markStalled(): void {
     this.connection.stalledSinceMs ??= this.clock.nowMs();
   }
@@ -215,6 +224,7 @@ class Exchange {
     if (listener.isShuttingDown) this.#socket.destroySoon();
   }
 
+  /** Handles a lost connection. Its counters need no update, because the listener removes it from the table. */
   readonly #abort = (): void => {
     this.request.abort();
     this.#markOver();
@@ -258,6 +268,7 @@ class IncomingRequest implements RouteRequest {
     return this.#body;
   }
 
+  /** Reads the whole body without a limit, so the caller must check its declared length first. */
   text(): Promise<string> {
     return new Promise((resolve, reject) => {
       const chunks: Buffer[] = [];

@@ -46,11 +46,11 @@ type ServeSocket = (socket: net.Socket, connection: HttpConnection, listener: Ht
  */
 export class HttpListener {
   readonly table: ConnectionTable;
-  /** The connections with a large body that is read only to be dropped. */
+  /** The connections with a large body that is read only to be dropped. http1.ts adds them, and limits them. */
   readonly discarding = new Set<HttpConnection>();
   readonly #options: HttpListenerOptions;
   readonly #server = net.createServer({ noDelay: true }, (raw) => this.#accept(raw));
-  /** The continuation of each handshake in progress. */
+  /** The function that serves each connection after its TLS handshake, keyed by `addressPairOf()`. */
   readonly #handshakes = new Map<string, (socket: net.Socket) => void>();
   #tlsServer: tls.Server | null = null;
   #unwatch = (): void => {};
@@ -117,18 +117,20 @@ export class HttpListener {
     this.#server.listen(where, resolve);
     await promise;
     const address = this.#server.address();
-    this.#port = typeof address === "object" ? address?.port ?? 0 : 0;
+    // A listening TCP server always has an address object. The other types are for pipes and closed servers.
+    if (address !== null && typeof address === "object") this.#port = address.port;
   }
 
   #sweep(): void {
     this.table.closeExpired(this.#options.clock.nowMs());
-    // After an accept has failed for lack of files, Deno reports nothing and accepts no more until it is told to
-    // listen.
+    // When an accept fails for lack of file descriptors, Deno silently stops accepting. That cannot be detected, so
+    // every sweep tells the internal handle to listen again.
     if (this.#server.listening) Reflect.get(this.#server, "_handle")?.listen?.(BACKLOG);
   }
 
   #accept(raw: net.Socket): void {
     const { clock, tls } = this.#options;
+    // After a TLS handshake this is the decrypted socket, which must be destroyed along with the raw one.
     let socket = raw;
     const close = (): void => {
       socket.destroy();
@@ -163,6 +165,7 @@ export class HttpListener {
         return;
       }
 
+      // Put the bytes back for the TLS server. The table closes a connection that exceeds the handshake rate limit.
       raw.pause().unshift(first);
       if (!this.table.admitCostly(connection)) return;
       this.#handshakes.set(addressPair, serve);
@@ -188,6 +191,7 @@ export class HttpListener {
     }, (socket) => {
       const serve = this.#handshakes.get(addressPairOf(socket));
       socket.on("error", () => socket.destroy());
+      // The entry is missing if the connection closed during the handshake.
       if (serve) serve(socket.setNoDelay(true));
       else socket.destroy();
     });

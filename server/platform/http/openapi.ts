@@ -13,8 +13,10 @@ import { PROBLEM_STATUS } from "./problem.ts";
 import { jsonResponse, type Route, type RouteResponse } from "./route.ts";
 import { PROBLEM_RESPONSE } from "./schemas.ts";
 
+/** The responses of a route that declares none. */
 const ANY_JSON: ResponseSpecs = { 200: { summary: "Done", schema: {} } };
 
+/** Every valibot schema has the internal method `~run`, which is not a keyword of JSON Schema. */
 function isValibot(schema: BodySchema): schema is v.GenericSchema {
   return "~run" in schema;
 }
@@ -25,7 +27,9 @@ export function jsonSchemaOf(schema: BodySchema): JsonSchema {
   const converted = toJsonSchema(schema, {
     target: "draft-2020-12",
     // Leave out the keywords that say nothing new, and write all alternatives in one way.
-    overrideSchema: ({ jsonSchema: { oneOf, propertyNames: _, ...kept } }) => {
+    overrideSchema: ({ jsonSchema }) => {
+      const { oneOf, ...kept } = jsonSchema;
+      delete kept.propertyNames;
       if (kept.enum) delete kept.type;
       if (kept.required?.length === 0) delete kept.required;
       return oneOf ? { anyOf: oneOf } : kept;
@@ -68,27 +72,27 @@ export function openapiOf(version: string, routes: readonly Route[]): JsonSchema
   };
 }
 
+/** An OpenAPI `content` map. A null schema stands for a body that is not JSON, and is described as a string. */
 function contentOf(schema: BodySchema | null, type = "application/json"): JsonSchema {
   return { [type]: { schema: jsonSchemaOf(schema ?? { type: "string" }) } };
 }
 
 function parametersOf({ path, params, query = {} }: Route): JsonSchema[] {
-  return [
-    ...path.matchAll(/:(\w+)/g).map(([, name = ""]) => ({
-      name,
-      in: "path",
-      required: true,
-      description: params?.[name]?.summary ?? name,
-      schema: params?.[name]?.schema ?? { type: "string" },
-    })),
-    ...Object.entries(query).map(([name, { required, summary, schema }]) => ({
-      name,
-      in: "query",
-      required,
-      description: summary,
-      schema,
-    })),
-  ];
+  const inPath = path.matchAll(/:(\w+)/g).map(([, name = ""]) => ({
+    name,
+    in: "path",
+    required: true,
+    description: params?.[name]?.summary ?? name,
+    schema: params?.[name]?.schema ?? { type: "string" },
+  }));
+  const inQuery = Object.entries(query).map(([name, { required, summary, schema }]) => ({
+    name,
+    in: "query",
+    required,
+    description: summary,
+    schema,
+  }));
+  return [...inPath, ...inQuery];
 }
 
 function operationOf(route: Route): JsonSchema {

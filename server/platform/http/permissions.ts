@@ -9,13 +9,13 @@ import { Problem } from "./problem.ts";
 
 /** A caller, identified by how it authenticated. */
 export type AuditCaller =
-  /** A named token. */
+  /** A client that presented a token. */
   | `token ${string}`
   /** A client of the node's Unix socket. */
   | "local operator"
   /** A function of the extension, which has checked its caller's privileges in PostgreSQL. */
   | "sql function"
-  /** Access was denied. */
+  /** An unauthenticated client. */
   | "nobody";
 
 /** A caller and its permission. */
@@ -25,7 +25,7 @@ export interface CallerIdentity {
   readonly right: Right | null;
   /** With the permission `keys`, what every key must begin with. */
   readonly prefix?: string;
-  /** Present for a named token, which can be revoked during the call. */
+  /** Present for a named token (one from `pgraft ctl token create`), which can be revoked during the call. */
   readonly named?: NamedCredential;
   /** Present for a token from a file. Returns whether the file now holds a different token. */
   readonly isReplaced?: () => boolean;
@@ -51,7 +51,8 @@ export function revokedProblem(): Problem {
 }
 
 /** Whether a caller has a permission, or one that includes it. */
-export function hasPermission({ right: granted }: CallerIdentity, right: Right): boolean {
+export function hasPermission(identity: CallerIdentity, right: Right): boolean {
+  const granted = identity.right;
   if (granted === right || granted === "administer") return true;
   return granted === "operate" && right === "read";
 }

@@ -142,7 +142,7 @@ export class RequestHandler {
     return response;
   }
 
-  /** Serves only unauthenticated routes from now on. Resolves when no request is in flight. */
+  /** Serves only unauthenticated routes from now on. Resolves when no request is in flight. Call it only once. */
   drain(): Promise<void> {
     this.#drained = Promise.withResolvers();
     if (this.#active === 0) this.#drained.resolve();
@@ -154,7 +154,10 @@ export class RequestHandler {
     this.#bodyDeadlines.stop();
   }
 
-  /** Admits a request, and runs its route. */
+  /**
+   * Admits a request, and runs its route. The order matters: the caller is authorized before it can occupy memory, that
+   * memory is reserved before the body is read, and the token and the deadline are checked after those waits.
+   */
   async #run(context: RequestContext, route: Route, params: RouteCall["params"]): Promise<Response> {
     const { request, source, requestId, query, from, isChange } = context;
     const { rules, maxBodyBytes } = this.#options;
@@ -163,7 +166,7 @@ export class RequestHandler {
 
     context.identity = authenticate(rules, route, request, source);
     authorize(context.identity, route);
-    const { caller, named, isReplaced } = context.identity;
+    const { caller, named } = context.identity;
     if (isChange) context.deadline = this.#deadlineOf(context, route, context.identity);
 
     // A public route gets no body: an unauthenticated client must not hold memory by sending one slowly.
@@ -175,7 +178,8 @@ export class RequestHandler {
       if (hasBody) context.body = await readBodyText(request, maxBodyBytes, this.#bodyDeadlines);
     }
 
-    // A named token may have been revoked meanwhile, or by an entry that this node has not applied yet.
+    // A named token (one from `pgraft ctl token create`) may have been revoked during the waits above, or by a Raft
+    // entry that this node has not applied yet.
     if (named) {
       const right = await named.check(isStatusRoute(route), context.deadline);
       context.identity = { ...context.identity, right };
@@ -197,7 +201,7 @@ export class RequestHandler {
 
     // Withhold what a read found if its token was revoked while it waited. A change is exempt, because it may have
     // revoked its own token. A stream is checked before each chunk.
-    const isValid = (): boolean => named?.isValid() ?? !isReplaced?.();
+    const isValid = (): boolean => isCredentialValid(identity);
     const isPlainRead = !isChange && !result.stream && request.method !== "DELETE";
     if (isPlainRead && !isValid()) throw revokedProblem();
 
@@ -232,6 +236,7 @@ export class RequestHandler {
     });
   }
 
+  /** Adds the members' names for a client that asks for them and may read them. That saves it a second call. */
   #addMemberNames({ request, identity }: RequestContext, response: Response): void {
     if (!identity || !hasPermission(identity, "read") || !request.headers.has(NAMES_HEADER)) return;
     const names = this.#options.names?.() ?? [];
@@ -243,7 +248,8 @@ export class RequestHandler {
     const { audit } = this.#options;
     const { request, requestId, identity, from, path, query, body, isChange } = context;
     const isDenied = outcome === "unauthorized" || outcome === "forbidden";
-    if (!isChange && !isDenied && route.access !== "administer") return;
+    const isAudited = isChange || isDenied || route.access === "administer";
+    if (!isAudited) return;
 
     // Data writes are frequent, so build the record only if it may be logged.
     const kind = auditKindOf(route);
@@ -268,12 +274,22 @@ export class RequestHandler {
     return load;
   }
 
+  /** Uses the client's request ID if it is safe to log and echo, and otherwise generates one. */
   #requestIdOf({ headers }: RouteRequest): string {
     const clientId = headers.get("x-request-id");
     if (clientId !== null && /^[\w.-]{1,64}$/.test(clientId)) return clientId;
     this.#lastId += 1;
     return `${this.#idPrefix}-${this.#lastId.toString(36)}`;
   }
+}
+
+/** Whether the credential with which a call began is still valid, as far as this node knows. */
+function isCredentialValid({ named, isReplaced }: CallerIdentity): boolean {
+  if (named) return named.isValid();
+  // A token from a file is valid until the file holds a different one.
+  if (isReplaced) return !isReplaced();
+  // Anonymous callers and clients of the Unix socket have no credential to revoke.
+  return true;
 }
 
 function auditKindOf(route: Route): AuditedCall["kind"] {
@@ -296,10 +312,12 @@ function expectedResponseBytes(route: Route): number {
 function holdUntilSent({ quota, source }: RequestContext, response: Response): void {
   if (quota === null) return;
   const length = response.headers.get("content-length");
-  quota.resize(RESPONSE_COPIES * Number(length));
+  // A stream has no length. Its chunks are charged one by one as they are read.
+  const isStream = length === null;
+  quota.resize(isStream ? 0 : RESPONSE_COPIES * Number(length));
   if (source.kind === "tcp" && source.onSent) return source.onSent(quota.close);
   // The Unix socket does not report when a response is sent. A stream closes its request when it ends.
-  if (length !== null) quota.close();
+  if (!isStream) quota.close();
 }
 
 async function withoutBody(response: Response, method: "HEAD" | "OPTIONS"): Promise<Response> {

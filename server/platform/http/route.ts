@@ -56,6 +56,7 @@ export interface Route extends Contract {
   readonly handle: (call: RouteCall) => RouteResponse | Promise<RouteResponse>;
 }
 
+/** A handler returns the JSON of `response`, or a complete response if its contract lists `answers` instead. */
 type ResultOf<C> = C extends { answers: unknown } ? RouteResponse : ResponseOf<C>;
 type Handler<C extends Contract> = (input: InputOf<C>, call: RouteCall) => ResultOf<C> | Promise<ResultOf<C>>;
 
@@ -74,10 +75,8 @@ export function defineRoute<C extends Contract>(
   const { params = {}, response, status = 200, answers, ...traits }: Contract = contract;
   const { body } = traits;
   const statuses = passes ? [status, UNHEALTHY_STATUS] : [status];
-  const { inPath = [], inQuery = [] } = Object.groupBy(
-    Object.entries(params),
-    ([key]) => pathKeys.includes(key) ? "inPath" : "inQuery",
-  );
+  const inPath = Object.entries(params).filter(([key]) => pathKeys.includes(key));
+  const inQuery = Object.entries(params).filter(([key]) => !pathKeys.includes(key));
   return {
     ...traits,
     method,
@@ -91,15 +90,17 @@ export function defineRoute<C extends Contract>(
       for (const [key, parameter] of inQuery) input[key] = readParameter(key, parameter, call.query.get(key));
       input["body"] = body && parseBody(body, call.body);
 
+      // The code above builds the shape that `InputOf` describes, which the compiler cannot verify.
       const result = await handler(input as InputOf<C>, call);
       // A contract with `answers` has a handler that builds the response itself.
       if (answers) return result as RouteResponse;
-      return jsonResponse(result, passes?.(result) === false ? UNHEALTHY_STATUS : status);
+      const isUnhealthy = passes?.(result) === false;
+      return jsonResponse(result, isUnhealthy ? UNHEALTHY_STATUS : status);
     },
   };
 }
 
-/** Binds handlers to routes of a feature's table. */
+/** Binds handlers to a feature's table of contracts. A contract without a handler gets no route. */
 export function bindRoutes<T extends Contracts>(
   table: T,
   handlers: NoInfer<{ readonly [N in keyof T]?: T[N] extends Contract ? Handler<T[N]> : never }>,
@@ -146,8 +147,8 @@ export function isMutatingRoute({ method, access }: Pick<Route, "method" | "acce
 }
 
 /**
- * A handler's result, before the dispatcher adds its headers. Changing the headers of a `Response` afterwards would
- * double the cost of a small response.
+ * A handler's result, before `toHttpResponse()` adds the common headers. Changing those of a `Response` afterwards
+ * would double the cost of a small response.
  */
 export interface RouteResponse {
   readonly status: number;

@@ -14,7 +14,10 @@ export type RouteMatch =
   | { readonly kind: "other_methods"; readonly allow: readonly string[] }
   | { readonly kind: "none" };
 
-/** Finds routes; the first match wins. `HEAD` matches all `GET` routes, and `OPTIONS` the unauthenticated ones. */
+/**
+ * Finds routes. Static paths take precedence over patterns, which are tried in the order given. `HEAD` matches all
+ * `GET` routes, and `OPTIONS` the static ones that need no authentication.
+ */
 export class RouteTable {
   /** The routes without parameters, by method and path. */
   readonly #exact = new Map<string, Route>();
@@ -29,11 +32,8 @@ export class RouteTable {
 
   find(method: string, path: string): RouteMatch {
     const routeMethod = method === "HEAD" ? "GET" : method;
-    // Load balancers use OPTIONS for health checks by default.
-    const exact = this.#exact.get(`${method === "OPTIONS" ? "GET" : routeMethod} ${path}`);
-    if (exact && (method !== "OPTIONS" || exact.access === "open")) {
-      return { kind: "route", route: exact, params: NO_PARAMS };
-    }
+    const exact = this.#findExact(routeMethod, path);
+    if (exact) return { kind: "route", route: exact, params: NO_PARAMS };
 
     const segments = path.split("/");
     const allow = new Set<string>();
@@ -52,27 +52,38 @@ export class RouteTable {
     if (allow.has("GET")) allow.add("HEAD");
     return { kind: "other_methods", allow: [...allow].sort() };
   }
+
+  #findExact(method: string, path: string): Route | undefined {
+    if (method !== "OPTIONS") return this.#exact.get(`${method} ${path}`);
+    // Load balancers use OPTIONS for health checks by default.
+    const route = this.#exact.get(`GET ${path}`);
+    return route?.access === "open" ? route : undefined;
+  }
 }
 
-/** Returns the decoded parameters if a path matches, else null. `:name*` matches all remaining segments. */
-function matchPattern(pattern: readonly string[], parts: readonly string[]): Record<string, string> | null {
+/**
+ * Returns the decoded parameters if a path matches, else null. `:name` matches one non-empty segment, and `:name*` all
+ * remaining ones: `/kv/:key*` matches `/kv/a/b` with `{ key: "a/b" }`.
+ */
+function matchPattern(pattern: readonly string[], segments: readonly string[]): Record<string, string> | null {
   const params: Record<string, string> = {};
   for (const [i, part] of pattern.entries()) {
     if (!part.startsWith(":")) {
-      if (part !== parts[i]) return null;
+      if (part !== segments[i]) return null;
       continue;
     }
     const isRest = part.endsWith("*");
-    const encoded = isRest ? parts.slice(i).join("/") : parts[i];
+    const encoded = isRest ? segments.slice(i).join("/") : segments[i];
     if (!encoded) return null;
     const name = isRest ? part.slice(1, -1) : part.slice(1);
     try {
       params[name] = decodeURIComponent(encoded);
     } catch (error) {
+      // A path with a malformed percent escape matches no route.
       if (error instanceof URIError) return null;
       throw error;
     }
     if (isRest) return params;
   }
-  return parts.length === pattern.length ? params : null;
+  return segments.length === pattern.length ? params : null;
 }

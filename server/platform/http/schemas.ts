@@ -6,6 +6,7 @@
 import * as v from "valibot";
 import { type Contracts, EMPTY_BODY, type JsonOf, requiredStringParameter, RIGHTS } from "./contract.ts";
 
+/** A schema whose description can be read without searching its pipe. */
 type Described<S extends v.GenericSchema> =
   & v.SchemaWithPipe<readonly [S, v.DescriptionAction<v.InferOutput<S>, string>]>
   & { readonly description: string };
@@ -25,9 +26,11 @@ export function responseSchema<E extends v.ObjectEntries>(
 
 /** An ID, an index or a count. */
 export const UINT = v.pipe(v.number(), v.integer(), v.minValue(0));
+/** `hand` means that the node was started manually. */
 export const RUNS_AS = v.picklist(["systemd", "container", "kubernetes", "hand"]);
 /** How a node is deployed. Hints use it to suggest the right command. */
 export type RunsAs = JsonOf<typeof RUNS_AS>;
+/** The stage of a node's life cycle. */
 const STAGE = v.picklist(["bootstrapping", "joining", "starting", "running", "removed"]);
 /** The fields that all kinds of events in a node's journal have. */
 export const JOURNAL_EVENT = v.object({ node: UINT, at_ms: v.number(), text: v.string() });
@@ -119,6 +122,7 @@ export const NOW_EVENT = v.object({
   mode: v.string(),
 });
 
+/** A change is a request with an idempotency key. `ChangeState` in ../state/idempotency.ts explains each state. */
 const CHANGE_RESPONSE = responseSchema("The state of the change", {
   id: v.string(),
   state: v.picklist(["unknown", "committed", "begun", "refused", "cancelled", "over"]),
@@ -135,6 +139,7 @@ const TOKEN = v.object({
 /** A named token, without its secret. */
 export type TokenJson = JsonOf<typeof TOKEN>;
 
+/** The response field that lists the members which a cluster-wide query did not reach. */
 export const MISSING = described(
   v.array(v.object({ ...OF_MEMBER, why: v.string() })),
   "The members that could not be asked",
@@ -144,9 +149,9 @@ export type MissingMembersJson = JsonOf<typeof MISSING>;
 
 /** How many calls an audit trail remembers. */
 export const MAX_AUDIT_ENTRIES = 1000;
-const MAX_PREFIX_CHARS = 500;
+const MAX_TOKEN_PREFIX_CHARS = 500;
 /** A hundred years, so that every expiry is a valid date. */
-const MAX_LIFETIME_MS = 36_500 * 86_400_000;
+const MAX_TOKEN_LIFETIME_MS = 36_500 * 86_400_000;
 const CHANGE_ID = { id: requiredStringParameter("The Idempotency-Key of the change") };
 
 /** The routes for the log level, metrics, the outcome of changes, and API tokens. */
@@ -187,8 +192,8 @@ export const PLATFORM_API = {
     body: v.strictObject({
       name: v.string(),
       right: v.picklist(RIGHTS),
-      prefix: v.optional(v.pipe(v.string(), v.maxLength(MAX_PREFIX_CHARS))),
-      expires_in_ms: v.optional(v.pipe(v.number(), v.integer(), v.minValue(1), v.maxValue(MAX_LIFETIME_MS))),
+      prefix: v.optional(v.pipe(v.string(), v.maxLength(MAX_TOKEN_PREFIX_CHARS))),
+      expires_in_ms: v.optional(v.pipe(v.number(), v.integer(), v.minValue(1), v.maxValue(MAX_TOKEN_LIFETIME_MS))),
     }),
     status: 201,
     response: responseSchema("The token, which is shown only once", {

@@ -17,8 +17,12 @@ export interface StreamListener {
 
 /** A cursor into a journal or a history. */
 interface StreamSource<T> {
+  /** The message that opens the stream. */
   readonly first: T;
-  /** Advances the cursor. Returns no messages if there is nothing new. Calls `end` to close the stream. */
+  /**
+   * Advances the cursor. Returns no messages if there is nothing new. It may call `end` to close the stream, and must
+   * then return no messages.
+   */
   next(end: (last?: T) => void): readonly T[];
   /** The keep-alive message; null if the client wants none. */
   keepAlive(): T | null;
@@ -34,6 +38,7 @@ interface StreamSource<T> {
 
 /** Creates a stream that follows a source until the client disconnects, or the source ends it. */
 export function followStream<T>(source: StreamSource<T>): ReadableStream<T> {
+  // The stream calls `start` synchronously. With a high-water mark of 0, it calls `pull` only for a pending read.
   let follower: Follower<T>;
   return new ReadableStream<T>({
     start(controller): void {
@@ -60,6 +65,7 @@ class Follower<T> {
     this.#unsubscribe = source.subscribe({ changed: this.#onChange, tick: this.#onTick });
     source.signal.addEventListener("abort", this.#onChange);
     controller.enqueue(source.first);
+    // The client may have disconnected before the listener was added.
     this.#onChange();
   }
 
@@ -67,6 +73,7 @@ class Follower<T> {
   async pull(): Promise<void> {
     const { source, controller } = this;
     const { load } = source;
+    // The client asks for more, so it has read the previous batch.
     this.#releaseBatch?.();
 
     while (!this.#isEnded) {
@@ -77,16 +84,12 @@ class Follower<T> {
         const release = await load.holdWhenAvailable(0);
         release();
         if (this.#isEnded) return;
+        // This stream has had its turn, so it no longer yields to other waiters.
         mustWait = load.isOverQuota;
       }
 
-      const messages = source.next(this.#end);
-      if (load && !this.#isEnded) {
-        const bytes = messages.reduce((sum, message) => sum + sizeOf(message), 0);
-        this.#releaseBatch = load.hold(RESPONSE_COPIES * bytes);
-      }
-      for (const message of messages) controller.enqueue(message);
-      if (this.#isEnded || messages.length > 0) return;
+      const count = this.#enqueueBatch();
+      if (this.#isEnded || count > 0) return;
 
       const keepAlive = this.#isKeepAliveDue ? source.keepAlive() : null;
       this.#isKeepAliveDue = false;
@@ -103,6 +106,19 @@ class Follower<T> {
     this.#releaseBatch?.();
     this.source.signal.removeEventListener("abort", this.#onChange);
     this.#waker.wake();
+  }
+
+  /** Enqueues the source's new messages, and charges them to the caller's quota. Returns their number. */
+  #enqueueBatch(): number {
+    const { load } = this.source;
+    const messages = this.source.next(this.#end);
+    // After the end of the stream, nothing would release the charge.
+    if (load && !this.#isEnded) {
+      const bytes = messages.reduce((sum, message) => sum + sizeOf(message), 0);
+      this.#releaseBatch = load.hold(RESPONSE_COPIES * bytes);
+    }
+    for (const message of messages) this.controller.enqueue(message);
+    return messages.length;
   }
 
   readonly #end = (last?: T): void => {
@@ -127,6 +143,7 @@ class Follower<T> {
 
 /** Estimates the size of a string, a byte array or a server-sent event. */
 function sizeOf(message: unknown): number {
+  // Strings and byte arrays have `length`, and events have `data`. Anything else counts as empty.
   const { length = 0, data = "" } = Object(message);
   return length + data.length;
 }

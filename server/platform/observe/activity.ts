@@ -7,9 +7,10 @@
 interface ActivityCounts {
   requests: number;
   failed: number;
+  /** The log entries that were proposed, whether or not they were committed. */
   appended: number;
   committed: number;
-  /** Unix milliseconds of the last request. */
+  /** Unix milliseconds of the last request; null before the first. */
   lastAtMs: number | null;
 }
 
@@ -46,6 +47,7 @@ export class ActivityRecorder {
     this.#counts.committed += 1;
   }
 
+  /** Returns a copy of the counts, with the heartbeats sent and the elections started in the same period. */
   counts(): ActivityCounts & { heartbeats: number; elections: number } {
     const { heartbeatsSent, electionsStarted } = this.traffic();
     return {

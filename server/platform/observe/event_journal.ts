@@ -8,7 +8,7 @@
 /** How many events a node remembers. */
 export const MAX_EVENTS = 1024;
 
-/** All kinds, in the order in which they are described. */
+/** The kinds of events, in the order in which they are documented. */
 export const EVENT_KINDS = [
   "stage",
   "leader",
@@ -61,6 +61,7 @@ export class EventJournal {
     this.#lastSequence += 1;
     this.#events.push({ ...event, sequence: this.#lastSequence, atMs: Date.now() });
     if (this.#events.length > MAX_EVENTS) this.#events.shift();
+    // Iterate over a copy, because a listener may subscribe or unsubscribe.
     for (const listener of [...this.#listeners]) listener();
   }
 
@@ -79,7 +80,7 @@ export class EventJournal {
     return this.#events[sequence - this.oldest()] ?? null;
   }
 
-  /** Returns a function that unsubscribes. */
+  /** Calls `listener` synchronously after each new event. Returns a function that unsubscribes. */
   onEvent(listener: () => void): () => void {
     this.#listeners.add(listener);
     return () => this.#listeners.delete(listener);

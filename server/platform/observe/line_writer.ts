@@ -16,7 +16,7 @@ export const FLUSH_TIMEOUT_MS = 2000;
 /** Where lines go, such as `Deno.stderr`. */
 export type LogDestination = Pick<Deno.FsFile, "write" | "writeSync">;
 
-/** A write of zero bytes would be retried forever. */
+/** Returns the byte count of a write. Throws if it is zero, because the write would be retried forever. */
 function requireProgress(count: number): number {
   if (count <= 0) throw new Error("The log output accepted no bytes");
   return count;
@@ -25,7 +25,9 @@ function requireProgress(count: number): number {
 /** Writes lines in order, without blocking the caller. */
 export class LineWriter {
   #queue: string[] = [];
+  /** The size of the queue, including one newline per line. */
   #queuedChars = 0;
+  /** The lines that were lost and have not been reported yet. */
   #droppedCount = 0;
   /** The task that drains the queue; null while it is idle. */
   #pumping: Promise<void> | null = null;
@@ -81,6 +83,7 @@ export class LineWriter {
     return this.#queue.length > 0 || this.#droppedCount > 0;
   }
 
+  /** Writes batches until no output is left. At most one call runs at a time. */
   async #pump(): Promise<void> {
     while (this.#hasOutput()) {
       const { bytes, count } = this.#takeBatch();
@@ -93,6 +96,7 @@ export class LineWriter {
       } catch {
         // The error cannot be logged now. The next successful write reports the loss.
         this.#droppedCount += count;
+        // With only the loss notice left, retrying would spin on a broken output. The next line restarts the pump.
         if (this.#queue.length === 0) break;
       } finally {
         timer.cancel();
@@ -102,11 +106,15 @@ export class LineWriter {
     this.#pumping = null;
   }
 
-  /** `count` is the number of lines lost if the write fails, including earlier losses that this batch reports. */
+  /**
+   * Removes the next batch from the queue. `count` is the number of lines lost if its write fails, including earlier
+   * losses that the batch reports.
+   */
   #takeBatch(): { bytes: Uint8Array; count: number } {
     let text = "";
     let count = 0;
     for (const line of this.#queue) {
+      // The first line is always taken, even if it exceeds the batch size.
       if (count > 0 && text.length + line.length > MAX_BATCH_CHARS) break;
       text += `${line}\n`;
       count += 1;

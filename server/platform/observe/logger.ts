@@ -32,7 +32,7 @@ export class LogLevelControl {
   #configured: LogLevel;
   #override: LogLevel | null = null;
 
-  /** `configured` is assumed to be applied already. */
+  /** `apply` is called whenever the effective level changes, but not for the initial one. */
   constructor(configured: LogLevel, private readonly apply: (level: LogLevel) => void) {
     this.#configured = configured;
   }
@@ -45,11 +45,12 @@ export class LogLevelControl {
     return this.#configured;
   }
 
+  /** Records the level from the configuration. An active override keeps precedence. */
   configure(level: LogLevel): void {
     this.#set(level, this.#override);
   }
 
-  /** Lasts until the process ends; null returns to the configured level. */
+  /** Overrides the configured level until the process ends. Null removes the override. */
   override(level: LogLevel | null): void {
     this.#set(this.#configured, level);
   }

@@ -57,16 +57,8 @@ export interface Logging {
 export function configureLogging({ level, format, node, output = Deno.stderr }: LoggingOptions): Logging {
   if (getConfig() !== null) throw new Error("Logging is configured already: dispose of it first");
   const formatLine = format === "json" ? jsonLine : textLine;
-  const lostLine = (count: number): string =>
-    formatLine(node, {
-      category: [ROOT_CATEGORY, "logging"],
-      level: "warning",
-      message: [],
-      rawMessage: "Lines of the log were lost: it was not read in time",
-      timestamp: Date.now(),
-      properties: { count },
-    });
-  const writer = new LineWriter(output, systemClock(), lostLine);
+  const writer = new LineWriter(output, systemClock(), (count) => formatLine(node, lostLinesRecord(count)));
+  // The base library has no logger of its own for its reports of destructive operations.
   logDestructionTo((level, message) => logger("data")[level](message));
 
   const recent: RecentLogEvent[] = [];
@@ -84,19 +76,7 @@ export function configureLogging({ level, format, node, output = Deno.stderr }: 
     if (recent.length > MAX_RECENT_EVENTS) recent.shift();
   };
 
-  const setLevel = (lowestLevel: LogLevel): void =>
-    configureSync({
-      reset: true,
-      sinks: { lines: sink },
-      loggers: [
-        { category: ROOT_CATEGORY, sinks: ["lines"], lowestLevel },
-        // Only `[log] audit` controls audit lines. The log level must not, because a caller with the permission
-        // `operate` can change it.
-        { category: [ROOT_CATEGORY, "audit"], sinks: ["lines"], parentSinks: "override", lowestLevel: "info" },
-        // LogTape's own messages, for example about a sink that threw.
-        { category: ["logtape", "meta"], sinks: ["lines"], lowestLevel: "warning" },
-      ],
-    });
+  const setLevel = (lowestLevel: LogLevel): void => routeEventsTo(sink, lowestLevel);
   setLevel(level);
   const flush = (): void => writer.flushSync();
   addEventListener("unload", flush);
@@ -108,6 +88,34 @@ export function configureLogging({ level, format, node, output = Deno.stderr }: 
       await writer.close();
       removeEventListener("unload", flush);
     },
+  };
+}
+
+/** Replaces LogTape's configuration, so that events of at least `lowestLevel` reach `sink`. */
+function routeEventsTo(sink: (record: LogRecord) => void, lowestLevel: LogLevel): void {
+  configureSync({
+    reset: true,
+    sinks: { lines: sink },
+    loggers: [
+      { category: ROOT_CATEGORY, sinks: ["lines"], lowestLevel },
+      // Only `[log] audit` controls audit lines. The log level must not, because a caller with the permission
+      // `operate` can change it.
+      { category: [ROOT_CATEGORY, "audit"], sinks: ["lines"], parentSinks: "override", lowestLevel: "info" },
+      // LogTape's own messages, for example about a sink that threw.
+      { category: ["logtape", "meta"], sinks: ["lines"], lowestLevel: "warning" },
+    ],
+  });
+}
+
+/** Builds the warning that takes the place of lines which the writer had to drop. */
+function lostLinesRecord(count: number): LogRecord {
+  return {
+    category: [ROOT_CATEGORY, "logging"],
+    level: "warning",
+    message: [],
+    rawMessage: "Lines of the log were lost: it was not read in time",
+    timestamp: Date.now(),
+    properties: { count },
   };
 }
 
@@ -140,6 +148,7 @@ function bodyOf(record: LogRecord): string {
   return escapeUnprintable(messageText(record) + fields.join(""));
 }
 
+/** Formats an event as `TIME LEVEL NODE CATEGORY: MESSAGE key=value`. */
 function textLine({ name }: LoggingOptions["node"], record: LogRecord): string {
   const time = new Date(record.timestamp).toISOString();
   const level = record.level.toUpperCase().padEnd(7);

@@ -122,7 +122,7 @@ export class Histogram {
   observe(value: number): void {
     invariant(!Number.isNaN(value), "A histogram counts numbers");
     let bucket = 0;
-    while (value > (this.bounds[bucket] ?? Infinity)) bucket++;
+    while (value > this.#upperBound(bucket)) bucket++;
     this.#counts[bucket] = (this.#counts[bucket] ?? 0) + 1;
     this.#sum += value;
   }
@@ -138,17 +138,58 @@ export class Histogram {
     let total = 0;
     for (const [bucket, count] of this.#counts.entries()) {
       total += count;
-      const upperBound = formatValue(this.bounds[bucket] ?? Infinity);
+      const upperBound = formatValue(this.#upperBound(bucket));
       samples.push({ name: `${name}_bucket`, pairs: [...pairs, ["le", upperBound]], value: total });
     }
     samples.push({ name: `${name}_sum`, pairs, value: this.#sum }, { name: `${name}_count`, pairs, value: total });
     return samples;
   }
+
+  /** The inclusive upper bound of a bucket. The last bucket is unbounded, and has no entry in `bounds`. */
+  #upperBound(bucket: number): number {
+    return this.bounds[bucket] ?? Infinity;
+  }
 }
 
 type Series = Counter | Gauge | Histogram;
 
-/** All metrics of a process. A duplicate or unconventional name is a programming error and throws. */
+/** The series of one metric, which are created on first use. */
+class SeriesFamily<L extends string, T extends Series> {
+  readonly #byLabels = new Map<string, { pairs: LabelPairs; series: T }>();
+
+  constructor(private readonly labels: readonly L[], private readonly create: () => T) {}
+
+  with(values: Readonly<Record<L, string>>): T {
+    return this.#findOrCreate(this.labels.map((label) => [label, values[label]]));
+  }
+
+  samples(name: string): SeriesSample[] {
+    return [...this.#byLabels.values()].flatMap(({ pairs, series }) =>
+      series instanceof Histogram ? series.samples(name, pairs) : [{ name, pairs, value: series.value }]
+    );
+  }
+
+  #findOrCreate(pairs: LabelPairs): T {
+    const key = JSON.stringify(pairs);
+    const existing = this.#byLabels.get(key);
+    if (existing) return existing.series;
+
+    // The overflow series is exempt from the limit, which also ends the recursion.
+    const isOverflowSeries = pairs.every(([, value]) => value === OTHER_LABEL);
+    if (this.#byLabels.size >= MAX_SERIES && !isOverflowSeries) {
+      return this.#findOrCreate(this.labels.map((label) => [label, OTHER_LABEL]));
+    }
+
+    const series = this.create();
+    this.#byLabels.set(key, { pairs, series });
+    return series;
+  }
+}
+
+/**
+ * All metrics of a process. `counter`, `gauge` and `histogram` define a single series, and their plural forms a family
+ * with labels. A duplicate or unconventional name is a programming error and throws.
+ */
 export class MetricRegistry {
   readonly #names = new Set<string>();
   readonly #readers: (() => ScrapedMetric[])[] = [];
@@ -227,31 +268,23 @@ export class MetricRegistry {
   ): MetricFamily<L, T> {
     this.#register(type, { name, help });
     for (const violation of labels.map(validateLabelName)) invariant(violation === null, `${name}: ${violation}`);
-    const family = new Map<string, { pairs: LabelPairs; series: T }>();
-    const findOrCreate = (pairs: LabelPairs): T => {
-      const key = JSON.stringify(pairs);
-      const existing = family.get(key);
-      if (existing) return existing.series;
-      if (family.size >= MAX_SERIES && pairs.some(([, value]) => value !== OTHER_LABEL)) {
-        return findOrCreate(labels.map((label) => [label, OTHER_LABEL]));
-      }
-
+    const family = new SeriesFamily(labels, () => {
       const series = create();
-      family.set(key, { pairs, series });
       this.#series.push(series);
       return series;
-    };
-
-    this.#readers.push(() => {
-      const samples = [...family.values()].flatMap(({ pairs, series }) =>
-        series instanceof Histogram ? series.samples(name, pairs) : { name, pairs, value: series.value }
-      );
-      return [{ name, help, type, samples }];
     });
-    return { with: (values) => findOrCreate(labels.map((label) => [label, values[label]])) };
+    this.#readers.push(() => [{ name, help, type, samples: family.samples(name) }]);
+    return { with: (values) => family.with(values) };
   }
 }
 
+/** Normalizes the three kinds of result of {@linkcode CollectedMetric.read}. */
+function toSamples(reading: number | null | readonly MetricSample[]): readonly MetricSample[] {
+  if (typeof reading === "number") return [{ value: reading }];
+  return reading ?? [];
+}
+
+/** Reads metrics from their source, and prepends the `shared` labels to those of each sample. */
 function collect<S>(
   source: S | null,
   metrics: readonly CollectedMetric<S>[],
@@ -259,8 +292,7 @@ function collect<S>(
 ): ScrapedMetric[] {
   return metrics.map(({ name, help, type, read }) => {
     const reading = source === null ? null : read(source);
-    const values: readonly MetricSample[] = typeof reading === "number" ? [{ value: reading }] : reading ?? [];
-    const samples = values.map(({ labels = {}, value }) => ({
+    const samples = toSamples(reading).map(({ labels = {}, value }) => ({
       name,
       pairs: [...shared, ...Object.entries(labels)],
       value,

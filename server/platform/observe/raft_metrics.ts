@@ -23,6 +23,7 @@ export type PeersStats = ReadonlyMap<number, PeerStats>;
 
 type Read<S> = CollectedMetric<S>["read"];
 
+/** Describes a gauge that reports one numeric field of the status. */
 function statusField<K extends string>(
   name: string,
   help: string,
@@ -31,14 +32,17 @@ function statusField<K extends string>(
   return gaugeOf(name, help, (status) => status[key]);
 }
 
+/** Reads one series per Raft member, and omits those for which `read` returns null. */
 function perMember(read: (member: MemberStatus) => number | null): Read<RaftStatus> {
   return ({ members }) => members.flatMap((member) => labelledSample("peer", member.id, read(member)));
 }
 
+/** Reads one series per peer of the transport, and omits those for which `read` returns null. */
 function perPeer(read: (stats: PeerStats) => number | null): Read<PeersStats> {
   return (peers) => [...peers].flatMap(([id, stats]) => labelledSample("peer", id, read(stats)));
 }
 
+/** The gauges that are read from Raft's status. */
 export const RAFT_METRICS: readonly CollectedMetric<RaftStatus>[] = [
   statusField("pgraft_term", "Raft term", "term"),
   gaugeOf(
@@ -91,7 +95,7 @@ export const RAFT_METRICS: readonly CollectedMetric<RaftStatus>[] = [
   ),
 ];
 
-/** The transport may drop a peer's counters. Prometheus treats that as a counter reset. */
+/** The transport's metrics. It may drop a peer's counters, which Prometheus treats as a counter reset. */
 export const PEER_METRICS: readonly CollectedMetric<PeersStats>[] = [
   gaugeOf(
     "pgraft_peer_connected",
@@ -130,39 +134,39 @@ export const PEER_METRICS: readonly CollectedMetric<PeersStats>[] = [
 ];
 
 /** Registers the driver's metrics, and returns the observer that updates them. */
-export function defineDriverMetrics(collectors: MetricRegistry): DriverObserver {
-  const persistDuration = collectors.histogram({
+export function defineDriverMetrics(registry: MetricRegistry): DriverObserver {
+  const persistDuration = registry.histogram({
     name: "pgraft_persist_duration_seconds",
     help: "Time to write a batch to disk",
     bounds: DISK_BUCKETS_SECONDS,
   });
-  const persisted = collectors.counter({
+  const persisted = registry.counter({
     name: "pgraft_persisted_entries_total",
     help: "Entries that were written to disk",
   });
-  const applied = collectors.counter({ name: "pgraft_applied_entries_total", help: "Entries that were applied" });
-  const applySeconds = collectors.counter({
+  const applied = registry.counter({ name: "pgraft_applied_entries_total", help: "Entries that were applied" });
+  const applySeconds = registry.counter({
     name: "pgraft_apply_seconds_total",
     help: "Time spent in the state machine",
   });
-  const commitDuration = collectors.histogram({
+  const commitDuration = registry.histogram({
     name: "pgraft_commit_duration_seconds",
     help: "Time from a proposal of this node until it was applied here",
     bounds: LATENCY_BUCKETS_SECONDS,
   });
-  const taken = collectors.counter({
+  const taken = registry.counter({
     name: "pgraft_snapshots_taken_total",
     help: "Snapshots of this node's state that became durable",
   });
-  const snapshotSeconds = collectors.counter({
+  const snapshotSeconds = registry.counter({
     name: "pgraft_snapshots_taken_seconds_total",
     help: "Time from the beginning of snapshots until they were durable",
   });
-  const installed = collectors.counter({
+  const installed = registry.counter({
     name: "pgraft_snapshots_installed_total",
     help: "Snapshots of a leader that this node has installed",
   });
-  const snapshotSize = collectors.gauge({
+  const snapshotSize = registry.gauge({
     name: "pgraft_snapshot_size_bytes",
     help: "Size of the last snapshot that was taken or installed, 0 before",
   });

@@ -13,7 +13,11 @@ const SECRET_IN_URL = /([a-z][a-z0-9+.-]{0,30}:\/\/[^\s:/@]{0,200}:)[^\s@/]+@/gi
 /** `Bearer SECRET`, `Basic SECRET`. A word under 16 characters is taken for prose. */
 const SECRET_IN_HEADER = /\b(Bearer|Basic)\s+[A-Za-z0-9._~+/=-]{16,}/gi;
 
-/** `password=SECRET`, `"token":"SECRET"`, as in connection strings and bodies. */
+/**
+ * `password=SECRET`, `"token":"SECRET"`, as in connection strings and bodies. The first group is the name with its
+ * separator. The second is the value: single-quoted, double-quoted or bare. The closing quote is optional, because the
+ * text may have been truncated.
+ */
 const SECRET_IN_ASSIGNMENT =
   /((?:secret|token|password|passwd|passphrase|apikey)(?:\s*=\s*|\\*["']\s*:\s*\\*))('(?:[^'\\]|\\.)*'?|"(?:[^"\\]|\\.)*"?|[^\s,;&"'}]+)/gi;
 
@@ -79,6 +83,7 @@ function errorText(error: Error, stacks: boolean): string {
     text += `; caused by ${errorHead(cause, stacks)}`;
     cause = cause.cause;
   }
+  // An `Error` that remains is beyond the depth limit. A cause of any other type ends the chain, and is shown.
   return cause === undefined || cause instanceof Error ? text : `${text}; caused by ${messageOf(cause)}`;
 }
 
@@ -89,65 +94,80 @@ function errorText(error: Error, stacks: boolean): string {
  */
 export function sanitizeLogFields(
   fields: Readonly<Record<string, unknown>>,
-  { errors, stacks }: { readonly errors: "text" | "object"; readonly stacks: boolean },
+  options: SanitizeOptions,
 ): [name: string, value: LogValue][] {
-  const ancestors: object[] = [];
-  let valuesLeft = MAX_LOG_VALUES;
+  return Object.entries(new FieldSanitizer(options).sanitizeEntries(Object.entries(fields)));
+}
 
-  function sanitizeEntries(entries: Iterable<readonly [unknown, unknown]>): Record<string, LogValue> {
+interface SanitizeOptions {
+  readonly errors: "text" | "object";
+  readonly stacks: boolean;
+}
+
+/** One depth-first traversal of an event's fields. All of them share one budget of values. */
+class FieldSanitizer {
+  /** The objects that enclose the current value, to detect cycles and to limit the depth. */
+  readonly #ancestors: object[] = [];
+  #valuesLeft = MAX_LOG_VALUES;
+
+  constructor(private readonly options: SanitizeOptions) {}
+
+  sanitizeEntries(entries: Iterable<readonly [unknown, unknown]>): Record<string, LogValue> {
     const sanitized: [string, LogValue][] = [];
     for (const [key, value] of entries) {
       if (value === undefined) continue;
-      if (valuesLeft <= 0) {
+      if (this.#valuesLeft <= 0) {
         sanitized.push(["more", "[cut]"]);
         break;
       }
       const name = String(key);
-      sanitized.push([sanitizeLogText(name), sanitizeValue(isSecretName(name) ? REDACTED : value)]);
+      sanitized.push([sanitizeLogText(name), this.#sanitizeValue(isSecretName(name) ? REDACTED : value)]);
     }
     return Object.fromEntries(sanitized);
   }
 
-  function sanitizeObject(value: object): LogValue {
+  #sanitizeObject(value: object): LogValue {
     if (ArrayBuffer.isView(value) || value instanceof ArrayBuffer) return `[${value.byteLength} bytes]`;
     if (value instanceof Date) return String(value.toJSON());
     if (value instanceof URL) return sanitizeLogText(value.href);
-    if (value instanceof Error) {
-      if (errors === "text") return sanitizeLogText(errorText(value, stacks));
-      const { name, message, stack, cause } = value;
-      const code = "code" in value ? value.code : undefined;
-      return sanitizeEntries(Object.entries({ name, message, code, cause, stack: stacks ? stack : undefined }));
-    }
-    if (!Array.isArray(value) && !(value instanceof Set)) {
-      return sanitizeEntries(value instanceof Map ? value : Object.entries(value));
-    }
+    if (value instanceof Error) return this.#sanitizeError(value);
+    if (Array.isArray(value) || value instanceof Set) return this.#sanitizeItems(value);
+    return this.sanitizeEntries(value instanceof Map ? value : Object.entries(value));
+  }
 
+  #sanitizeError(error: Error): LogValue {
+    const { errors, stacks } = this.options;
+    if (errors === "text") return sanitizeLogText(errorText(error, stacks));
+    const { name, message, stack, cause } = error;
+    const code = "code" in error ? error.code : undefined;
+    return this.sanitizeEntries(Object.entries({ name, message, code, cause, stack: stacks ? stack : undefined }));
+  }
+
+  #sanitizeItems(items: Iterable<unknown>): LogValue {
     const sanitized: LogValue[] = [];
-    for (const item of value) {
-      if (valuesLeft <= 0) return [...sanitized, "[cut]"];
-      sanitized.push(sanitizeValue(item));
+    for (const item of items) {
+      if (this.#valuesLeft <= 0) return [...sanitized, "[cut]"];
+      sanitized.push(this.#sanitizeValue(item));
     }
     return sanitized;
   }
 
-  function sanitizeValue(value: unknown): LogValue {
-    valuesLeft -= 1;
+  #sanitizeValue(value: unknown): LogValue {
+    this.#valuesLeft -= 1;
     if (typeof value === "number" && Number.isFinite(value)) return value;
     if (typeof value === "boolean" || value === null) return value;
     if (typeof value === "function") return "[function]";
     if (typeof value !== "object") return sanitizeLogText(String(value));
-    if (ancestors.includes(value)) return "[circular]";
-    if (ancestors.length >= MAX_LOG_DEPTH) return "[deep]";
-    ancestors.push(value);
+    if (this.#ancestors.includes(value)) return "[circular]";
+    if (this.#ancestors.length >= MAX_LOG_DEPTH) return "[deep]";
+    this.#ancestors.push(value);
     try {
-      return sanitizeObject(value);
+      return this.#sanitizeObject(value);
     } catch {
       // A getter or a proxy can throw anything. The event matters more than this value.
       return "[unreadable]";
     } finally {
-      ancestors.pop();
+      this.#ancestors.pop();
     }
   }
-
-  return Object.entries(sanitizeEntries(Object.entries(fields)));
 }

@@ -6,6 +6,7 @@
 import { IS_SOURCE, messageOf, readTextFileIfExists, sideModuleUrl } from "../../../base/mod.ts";
 import { logAtDebug } from "../observe/logger.ts";
 
+/** The library's exports, once an import has succeeded. */
 let loaded: unknown = null;
 
 /** Loads AWS's credential library. Its URL is computed, so that the bundler leaves it out of the program. */
@@ -23,7 +24,7 @@ export async function importAwsModule<Exports>(): Promise<Exports> {
 
 /**
  * Preloads the AWS modules before root privileges are dropped. When pgraft runs from source they are in root's cache,
- * which the next user cannot read. A failure is reported when the library is needed.
+ * which the unprivileged user cannot read. A failure of the credential library is reported when it is needed.
  */
 export async function keepAwsModuleLoadable(): Promise<void> {
   if (!IS_SOURCE) return;

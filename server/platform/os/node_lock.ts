@@ -10,7 +10,10 @@
 import { join } from "node:path";
 import { nullIfMissing, nullIfSystemError, pause, readProcessStat, systemClock, writeAll } from "../../../base/mod.ts";
 
+/** Holds two lines: the node's process ID, and the start time of that process. */
 const PID_FILE = "pgraft.pid";
+/** The argument of `lock` and `tryLock` that asks for an exclusive lock. */
+const EXCLUSIVE = true;
 const LOCK_POLL_MS = 20;
 /** Covers a fast shutdown of PostgreSQL, which may take a minute. */
 const STOP_TIMEOUT_MS = 90_000;
@@ -30,7 +33,7 @@ export type StopRequest = keyof typeof STOP_SIGNALS;
 /** Takes an exclusive lock; false if `signal` aborts first. It polls, because a blocking wait cannot be aborted. */
 async function waitForLock(file: Deno.FsFile, signal: AbortSignal): Promise<boolean> {
   do {
-    if (await file.tryLock(true)) return true;
+    if (await file.tryLock(EXCLUSIVE)) return true;
     await pause(systemClock(), LOCK_POLL_MS, signal);
   } while (!signal.aborted);
   return false;
@@ -44,7 +47,8 @@ async function waitForLock(file: Deno.FsFile, signal: AbortSignal): Promise<bool
  */
 export async function lockDataDirectory(directory: string, signal: AbortSignal): Promise<Disposable | null> {
   const file = await Deno.open(directory).catch(nullIfSystemError);
-  if (file === null || await waitForLock(file, signal)) return file;
+  if (file === null) return null;
+  if (await waitForLock(file, signal)) return file;
   file.close();
   throw new Deno.errors.Busy(`Another pgraft command is working in ${directory}: let it finish first`);
 }
@@ -54,7 +58,7 @@ export async function holdPidFile(directory: string): Promise<Disposable> {
   // The file is overwritten in place, so that a node can start on a full disk.
   const file = await Deno.open(join(directory, PID_FILE), { write: true, create: true, mode: 0o600 });
   try {
-    await file.lock(true);
+    await file.lock(EXCLUSIVE);
     const text = `${Deno.pid}\n${readProcessStat(Deno.pid)?.startTime}\n`;
     await writeAll(file, text);
     await file.truncate(text.length);
@@ -68,7 +72,7 @@ export async function holdPidFile(directory: string): Promise<Disposable> {
 /** Whether a node runs, also in another container. The caller holds the data directory's lock. */
 export async function isNodeRunning(directory: string): Promise<boolean> {
   using file = await nullIfMissing(Deno.open(join(directory, PID_FILE)));
-  return file !== null && !await file.tryLock(true);
+  return file !== null && !await file.tryLock(EXCLUSIVE);
 }
 
 /**
@@ -80,13 +84,11 @@ export async function signalNode(directory: string, request: StopRequest): Promi
   using file = await nullIfMissing(Deno.open(path));
   if (file === null) return false;
 
-  const isUnlocked = await file.tryLock(true);
+  const isUnlocked = await file.tryLock(EXCLUSIVE);
 
-  // The start time tells the node from an unrelated process that has reused its PID.
   const [pid, startTime] = (await Deno.readTextFile(path)).split("\n");
-  const stat = readProcessStat(Number(pid));
-  const isAlive = stat !== null && stat.state !== "Z" && stat.startTime === startTime;
-  if (!isAlive) {
+  if (!isProcessAlive(Number(pid), startTime)) {
+    // Without a lock the file is stale. With one, its holder is a process that is not visible from here.
     if (isUnlocked) return false;
     throw new Error(`The node in ${directory} runs in another container or on another machine: run this command there`);
   }
@@ -96,4 +98,10 @@ export async function signalNode(directory: string, request: StopRequest): Promi
   Deno.kill(Number(pid), STOP_SIGNALS[request]);
   if (await waitForLock(file, AbortSignal.timeout(STOP_TIMEOUT_MS))) return true;
   throw new Error(`The node (process ${pid}) did not stop within ${STOP_TIMEOUT_MS / 1000} s: see its log`);
+}
+
+/** The start time tells the node from an unrelated process that has reused its PID. A zombie counts as dead. */
+function isProcessAlive(pid: number, startTime: string | undefined): boolean {
+  const stat = readProcessStat(pid);
+  return stat !== null && stat.state !== "Z" && stat.startTime === startTime;
 }

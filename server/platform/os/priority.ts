@@ -18,7 +18,9 @@ export function raisePriority(nice: number): void {
   if (nice === 0) return;
   const failure = setNice(nice);
   if (failure !== null) {
-    if (normalNice() > 0) return LOG.info("This node may not raise its scheduling priority, so it lowers PostgreSQL's");
+    // In a CPU cgroup of its own, PostgreSQL runs with a higher nice value instead, which needs no privilege.
+    const lowersPostgres = normalNice() > 0;
+    if (lowersPostgres) return LOG.info("This node may not raise its scheduling priority, so it lowers PostgreSQL's");
     return LOG.info(
       "This node may not raise its scheduling priority, so PostgreSQL's sessions can delay it: " +
         "grant it CAP_SYS_NICE, or set nice = 0 in [node]",
@@ -26,7 +28,8 @@ export function raisePriority(nice: number): void {
     );
   }
 
-  // On Linux, each thread has its own nice value.
+  // On Linux, each thread has its own nice value. Failures are ignored: the call above has shown that the change is
+  // permitted, and a thread may have exited since it was listed.
   for (const { name } of Deno.readDirSync("/proc/self/task")) setNice(nice, Number(name));
   raiseAutogroup(nice);
 }

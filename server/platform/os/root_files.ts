@@ -46,17 +46,25 @@ export interface TrustedOwners {
 }
 
 /** Whether an untrusted user can change a file's content or a directory's entries. */
-function isWritableByUntrusted({ uid, gid, mode, isDirectory }: Deno.FileInfo, { uids, gids }: TrustedOwners): boolean {
-  if (!uids.includes(uid ?? -1)) return true;
+function isWritableByUntrusted({ uid, gid, mode, isDirectory }: Deno.FileInfo, trusted: TrustedOwners): boolean {
+  // The owner can change the mode, so an untrusted owner decides before any permission bit.
+  if (!isTrustedId(uid, trusted.uids)) return true;
+  // The mode is always known on Unix.
   const bits = mode ?? 0;
   // In a sticky directory, other users cannot rename or remove an entry that they do not own.
   if (isDirectory && (bits & STICKY) !== 0) return false;
-  return (bits & OTHERS_WRITE) !== 0 || ((bits & GROUP_WRITES) !== 0 && !gids.includes(gid ?? -1));
+  if ((bits & OTHERS_WRITE) !== 0) return true;
+  return (bits & GROUP_WRITES) !== 0 && !isTrustedId(gid, trusted.gids);
+}
+
+function isTrustedId(id: number | null, trustedIds: readonly number[]): boolean {
+  return id !== null && trustedIds.includes(id);
 }
 
 /**
- * Resolves a path, including symlinks. Stops at the first component that an untrusted user can change, and returns
- * that.
+ * Resolves an absolute path, including symlinks, from the root down. Stops at the first component that is missing, or
+ * that an untrusted user can change. Each directory is checked before its entries, so such a user cannot replace a
+ * component that has passed.
  */
 export async function resolveTrustedPath(path: string, trusted: TrustedOwners): Promise<PathResolution> {
   let current = "/";
@@ -71,7 +79,7 @@ export async function resolveTrustedPath(path: string, trusted: TrustedOwners): 
     const entry = await nullIfMissing(Deno.lstat(next));
     if (entry === null) return { kind: "missing", path: next, remaining: rest };
     // The owner of an entry can replace it, even in a sticky directory.
-    if (!trusted.uids.includes(entry.uid ?? -1)) return { kind: "untrusted", path: next };
+    if (!isTrustedId(entry.uid, trusted.uids)) return { kind: "untrusted", path: next };
     if (entry.isSymlink) {
       links += 1;
       const target = await Deno.readLink(next);
@@ -201,12 +209,15 @@ export async function readTextAsRoot(path: string): Promise<string> {
 
   // Throws NotFound for a missing file, as the plain read does.
   await Deno.lstat(absolute);
+  // Without O_NONBLOCK, a FIFO at this path would block the call.
   const file = await open(absolute, constants.O_RDONLY | constants.O_NONBLOCK);
   try {
     // Checked on the open file, so that the path cannot change in between.
     const opened = await Deno.readLink(`/proc/self/fd/${file.fd}`);
     const info = await file.stat();
-    if (opened === absolute && info.isFile() && info.nlink === 1) return await file.readFile("utf8");
+    const followedNoSymlink = opened === absolute;
+    const hasNoOtherHardLink = info.nlink === 1;
+    if (followedNoSymlink && info.isFile() && hasNoOtherHardLink) return await file.readFile("utf8");
   } finally {
     await file.close();
   }
@@ -215,7 +226,7 @@ export async function readTextAsRoot(path: string): Promise<string> {
   );
 }
 
-/** Moves those of the files that exist into a new folder of their directory, and returns that folder. */
+/** Moves the named files into a new subdirectory, and returns its path; null if none of them exists. */
 export async function moveConfigFilesAside(directory: string, names: readonly string[]): Promise<string | null> {
   const entries = await listNames(directory);
   const existing = names.filter((name) => entries.includes(name));

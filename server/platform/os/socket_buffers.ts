@@ -28,6 +28,7 @@ export function limitSocketBuffers(port: number): void {
       const fd = Number(name);
       if (listeningPortOf(libc, fd) !== port) continue;
       for (const option of [OPTION.sendBuffer, OPTION.receiveBuffer]) {
+        // Best effort: after a failure the socket still works, with the kernel's default size.
         libc.setsockopt(fd, SOL_SOCKET, option, Int32Array.of(BUFFER_BYTES), Int32Array.BYTES_PER_ELEMENT);
       }
     }
@@ -37,12 +38,14 @@ export function limitSocketBuffers(port: number): void {
 /** Returns the port on which a file descriptor listens; null if it is not a listening IP socket. */
 function listeningPortOf(libc: Deno.DynamicLibrary<typeof SYMBOLS>["symbols"], fd: number): number | null {
   const isListening = new Int32Array(1);
+  // The call fails for a descriptor that is closed or is not a socket, which leaves the flag at 0.
   libc.getsockopt(fd, SOL_SOCKET, OPTION.isListening, isListening, Uint32Array.of(isListening.byteLength));
   if (!isListening[0]) return null;
 
   // Both `sockaddr_in` and `sockaddr_in6` begin with the family in host byte order, and the port in network order.
   const address = new Uint16Array(2);
-  libc.getsockname(fd, address, Uint32Array.of(address.byteLength));
-  const [family = 0] = address;
-  return IP_FAMILIES.includes(family) ? new DataView(address.buffer).getUint16(address.BYTES_PER_ELEMENT) : null;
+  if (libc.getsockname(fd, address, Uint32Array.of(address.byteLength)) !== 0) return null;
+  const [family] = address;
+  if (family === undefined || !IP_FAMILIES.includes(family)) return null;
+  return new DataView(address.buffer).getUint16(address.BYTES_PER_ELEMENT);
 }

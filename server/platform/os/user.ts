@@ -5,7 +5,7 @@
  */
 import { type OsAccount, withLibc } from "../../../base/mod.ts";
 
-/** Constants of prctl(2) and capset(2). */
+/** Constants of prctl(2), capset(2) and getrlimit(2). */
 const PR_SET_DUMPABLE = 4;
 const PR_SET_KEEPCAPS = 8;
 const CAPABILITY_VERSION = 0x20080522;
@@ -36,6 +36,7 @@ type UserLibcCalls = Deno.DynamicLibrary<typeof SYMBOLS>["symbols"];
 export function becomeUser(account: OsAccount, { lowPorts }: { readonly lowPorts: boolean }): void {
   const { name, uid, gid } = account;
   withLibc(SYMBOLS, (libc) => {
+    // setuid clears all capabilities unless this flag is set. If the call fails, so does keeping the capability below.
     if (lowPorts) libc.prctl(PR_SET_KEEPCAPS, 1n, 0n, 0n, 0n);
     // setuid comes last: only root may change the groups.
     const hasSwitched = libc.initgroups(new TextEncoder().encode(`${name}\0`), gid) === 0 && libc.setgid(gid) === 0 &&
@@ -48,6 +49,7 @@ export function becomeUser(account: OsAccount, { lowPorts }: { readonly lowPorts
 
     // A container may lack the capability. The port check reports that later.
     const keepsCapability = lowPorts && setCapabilities(libc, CAP_NET_BIND_SERVICE);
+    // Dropping capabilities needs no privilege, and neither does the prctl call below.
     if (!keepsCapability) setCapabilities(libc, 0);
     // Other processes of this user must not read from memory what root has loaded.
     libc.prctl(PR_SET_DUMPABLE, 0n, 0n, 0n, 0n);
@@ -72,8 +74,10 @@ export function raiseHardFileLimit(files: number): void {
     // A `struct rlimit`: the soft limit, then the hard limit.
     const limit = new BigUint64Array(2);
     const bytes = new Uint8Array(limit.buffer);
+    // If the current limit is unknown, leave it alone: setting it could lower it.
     if (libc.getrlimit(RLIMIT_NOFILE, bytes) !== 0) return;
-    if ((limit[1] ?? 0n) >= BigInt(files)) return;
+    const [, hardLimit] = limit;
+    if (hardLimit !== undefined && hardLimit >= BigInt(files)) return;
     limit[1] = BigInt(files);
     // A container may refuse. The router then logs its reduced session limit.
     libc.setrlimit(RLIMIT_NOFILE, bytes);

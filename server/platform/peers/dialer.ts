@@ -5,6 +5,10 @@
  * {@linkcode HttpListener} accepts each connection and terminates TLS, and then pipes the plaintext to an inner
  * `Deno.serve` on a Unix socket.
  *
+ * ```text
+ * peer --TCP, TLS--> HttpListener --Unix socket--> Deno.serve (one per connection) --> transport
+ * ```
+ *
  * @module
  */
 import { once } from "node:events";
@@ -88,10 +92,12 @@ async function listen(
 
   const listener = await HttpListener.open(options, ["h2", "http/1.1"], (socket, connection, { table }) => {
     const handler = meteredHandler({ socket, connection, table, clock }, serve);
+    // Input counts against the memory limit until the connection has authenticated.
     socket.on("data", ({ length }) => table.hold(connection, length));
 
     // Wait for the first bytes, so that an idle connection gets no server.
     socket.once("data", (firstBytes) => {
+      // `admitCostly` limits the rate of new inner servers, and closes a connection that it refuses.
       if (socket.destroyed || !table.admitCostly(connection)) return;
       const inner = createInnerSocket(connection, clock);
       socket.once("close", () => inner.destroy());
@@ -102,6 +108,7 @@ async function listen(
 
       // Any failure costs only this connection, and the peer reconnects.
       servers.spawn(() => runInnerServer(inner, socketParent, handler, startPiping).catch(connection.close));
+      // Further input must wait until the inner server is connected. `pipe` resumes the socket.
       socket.pause();
     });
   });
@@ -117,9 +124,7 @@ async function listen(
   };
 }
 
-/**
- * Chooses the directory for the inner sockets: {@linkcode SOCKET_PARENT}, or the temporary one if that fails at all.
- */
+/** Returns {@linkcode SOCKET_PARENT} if a directory can be created there, else the system's temporary directory. */
 async function findSocketParent(): Promise<string> {
   const trial = await Deno.makeTempDir({ dir: SOCKET_PARENT }).catch(() => Deno.makeTempDir());
   await Deno.remove(trial);
@@ -194,7 +199,7 @@ async function runInnerServer(
     await once(client.connect(path), "connect", { signal });
     onConnected();
   } finally {
-    // Not recursively, because that needs a free file descriptor.
+    // Remove the socket before waiting for the server to end. A recursive removal would need a free file descriptor.
     await nullIfMissing(Deno.remove(path));
     await Deno.remove(directory);
     await finished;

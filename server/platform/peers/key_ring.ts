@@ -11,10 +11,14 @@ import { createKeyPair, type KeyPair, MAX_KEY_PAIRS } from "../../../raft/transp
 /** The file in the node's directory with the key pairs that authenticate it as a member. */
 export const MEMBER_KEYS_FILE = "member_keys.json";
 
+/** A node's key pairs. There is always at least one. */
 export interface KeyRing {
   /** Newest first. Older pairs serve members that were down when `pgraft recover` replaced the key. */
   pairs(): readonly KeyPair[];
-  /** Returns the public key to register next: the newest if it is not registered yet, else a new one. */
+  /**
+   * Returns the public key to register next: the newest if it is not registered yet, else a new one. Calls must not
+   * overlap, because each may rewrite the file.
+   */
   next(registeredKey: string | undefined): Promise<string>;
 }
 
@@ -47,6 +51,7 @@ export async function openKeyRing(directory: string): Promise<KeyRing> {
   };
 }
 
+/** A missing file has no pairs. Malformed JSON throws, so that a registered key is not silently replaced. */
 async function readPairs(path: string): Promise<readonly KeyPair[]> {
   const text = await readTextFileIfExists(path);
   if (text === null) return [];

@@ -43,7 +43,8 @@ export class KnownMembers implements MemberKeys {
   }
 
   /** Records this node's current Raft configuration. */
-  follow({ index, configuration: { members } }: ConfigurationAt): void {
+  follow({ index, configuration }: ConfigurationAt): void {
+    const { members } = configuration;
     // Raft does not require keys. An empty key matches no signature.
     const known = members.map(({ id, incarnation, address, key = "" }) => ({ id, incarnation, address, key }));
     this.#fromLog = { index, members: known };
@@ -66,6 +67,7 @@ export class KnownMembers implements MemberKeys {
     return this.current().members.find((member) => member.id === id) ?? null;
   }
 
+  /** The log index of the current list. */
   index(): Index {
     return this.current().index;
   }
@@ -77,9 +79,11 @@ export class KnownMembers implements MemberKeys {
 
   /** Whether the list is committed. One from a peer always is, because peers send no others. */
   isCommitted(): boolean {
-    return !this.#isLogCurrent() || this.#fromLog.index <= this.#options.commitIndex();
+    if (!this.#isLogCurrent()) return true;
+    return this.#fromLog.index <= this.#options.commitIndex();
   }
 
+  /** Signs data with this node's member keys. */
   sign(data: Uint8Array): string {
     return signWith(this.#options.pairs(), data);
   }
@@ -88,6 +92,7 @@ export class KnownMembers implements MemberKeys {
     this.#options.onUnknownPeer();
   }
 
+  /** Whether the local log's list is the one to use. It wins a tie, unless it is still empty, as on a joining node. */
   #isLogCurrent(): boolean {
     return this.#fromLog.members.length > 0 && this.#fromLog.index >= this.#fromPeer.index;
   }

@@ -5,6 +5,8 @@
  * - notes: one-way messages that may be lost (`defineNote`);
  * - downloads: streams of bytes (`downloads` and `download`).
  *
+ * Call `loadKeys`, then `listen`, and only then start Raft on `transport`. Calls and notes can be defined at any time.
+ *
  * @module
  */
 import { decodeJson, encodeJson, messageOf, pause, present, type Scope, systemClock } from "../../../base/mod.ts";
@@ -46,8 +48,10 @@ export type RemoteCall<I, O> = (
   options: { readonly timeoutMs: number; readonly signal?: AbortSignal },
 ) => Promise<O>;
 
+/** Sends a one-way message to each of the members, without any guarantee of delivery. */
 export type SendNote<T> = (members: readonly { readonly id: NodeId }[], value: T) => void;
 
+/** Opens the download with this name; null if the provider does not know the name. */
 type Download = (name: string) => Promise<ReadableStream<Uint8Array<ArrayBuffer>> | null>;
 
 /** This node's connections to the other members: Raft's messages, calls, notes and downloads. */
@@ -63,6 +67,7 @@ export class Peers {
   };
   /** The providers of downloads, which features add. The first that knows a name serves it. */
   readonly downloads: Download[] = [];
+  /** The peer port's connection statistics; null until it is open. Only `listen` assigns this field. */
   listenerStats: () => HttpListenerStats | null = () => null;
   readonly #config: NodeConfig;
   readonly #calls = new Map<string, (body: Uint8Array, caller: CallingNode) => unknown>();
@@ -106,6 +111,7 @@ export class Peers {
     },
   };
 
+  /** The underlying transport. Throws before `listen` has created it. */
   get http(): HttpTransport {
     return present(this.#http, "an open peer port");
   }
@@ -120,7 +126,12 @@ export class Peers {
     this.#keys = await openKeyRing(this.#config.node.dataDir);
   }
 
-  /** Opens the peer port. `secret` authenticates the nodes that are not members yet. */
+  /**
+   * Opens the peer port.
+   *
+   * @param incarnation Identifies this node's data directory, and so tells it from an earlier node with the same ID.
+   * @param secret Authenticates the nodes that are not members yet.
+   */
   async listen(incarnation: number, secret: () => Uint8Array, tls: TlsStore | null): Promise<void> {
     const { node, cluster, raft } = this.#config;
     const { host, port } = raft.listen;
@@ -151,12 +162,18 @@ export class Peers {
       onProblem: (peer, message) => LOG.info(message, { peer }),
       onNote: (peer, data) => {
         const [name, value] = decodeJson<[string, never]>(data);
+        // A note of an unknown kind is ignored, which is safe because any note may be lost.
         this.#notes.get(name)?.(value, peer);
       },
       onDownload: (name) => this.#serveDownload(name),
       onCall: async (name, body, caller) => encodeJson(await this.serveCall(name, body, caller)),
     });
-    await this.#http.start({
+    await this.#http.start(this.#transportEvents());
+  }
+
+  /** Forwards the transport's events to Raft while it runs, and changes of presence to their handler too. */
+  #transportEvents(): TransportEvents {
+    return {
       message: (message) => {
         this.traffic.countReceived();
         if (!this.#isIsolated) this.#events?.message(message);
@@ -169,7 +186,7 @@ export class Peers {
         this.#events?.present(peer);
         this.on.presence(peer, true);
       },
-    });
+    };
   }
 
   /**
@@ -204,6 +221,7 @@ export class Peers {
     };
   }
 
+  /** Streams a download from a peer's providers. It fails if the peer stops sending. */
   download(
     { id, address }: CalledPeer & { readonly id: NodeId },
     name: string,
@@ -273,9 +291,8 @@ export class Peers {
   #updatePeers(): void {
     for (const [id, { from }] of this.#addressOverrides) {
       const current = this.membership.memberOf(id);
-      if (current?.address !== from.address || current.incarnation !== from.incarnation) {
-        this.#addressOverrides.delete(id);
-      }
+      const isEntryUnchanged = current?.address === from.address && current.incarnation === from.incarnation;
+      if (!isEntryUnchanged) this.#addressOverrides.delete(id);
     }
     if (this.#isIsolated) return;
     this.http.setPeers(new Map(this.#others().map(({ id, address }) => [id, this.movedTo(id) ?? address])));
@@ -295,6 +312,7 @@ export class Peers {
     this.#isSearching = true;
     const { index } = this.membership.current();
     for (const member of this.#others()) {
+      // The node is stopping, so the flag may stay set.
       if (signal.aborted) return;
       try {
         const list = await this.#queryMembers(member, null, { timeoutMs: SEARCH_INTERVAL_MS, signal });

@@ -16,7 +16,8 @@ const STATE_FOLDERS = [RAFT_DIRECTORY, AGENT_DIRECTORY];
 export const BACKLOG_DIRECTORY = "wal_backlog";
 
 /**
- * False for an inaccessible directory too, which is reported, with its remedy, when the node creates or uses it.
+ * Whether the format file exists. An inaccessible directory counts as having none: that problem is reported, with its
+ * remedy, when the node creates or uses the directory.
  */
 async function hasFormatFile(directory: string): Promise<boolean> {
   return await Deno.lstat(join(directory, FORMAT_FILE)).catch(nullIfSystemError) !== null;
@@ -44,13 +45,19 @@ export async function refuseOtherFormat(directory: string): Promise<number | nul
     return null;
   }
 
-  const text = await Deno.readTextFile(join(directory, FORMAT_FILE));
-  const [, level, since = ""] = /^level (\d{1,9}) since (\S*)\n$/.exec(text) ?? [];
-  if (level === undefined) throw unknownFormat(directory);
+  const format = parseFormat(await Deno.readTextFile(join(directory, FORMAT_FILE)));
+  if (format === null) throw unknownFormat(directory);
 
-  const why = whyUnfit(LEVELS, { level: Number(level), since });
+  const why = whyUnfit(LEVELS, format);
   if (why !== null) throw new Error(`${directory} ${why}`);
-  return Number(level);
+  return format.level;
+}
+
+/** Parses the format file's only line, such as `level 1 since 0.1.0`; null if it is malformed. */
+function parseFormat(text: string): Level | null {
+  const [, level, since] = /^level (\d{1,9}) since (\S*)\n$/.exec(text) ?? [];
+  if (level === undefined || since === undefined) return null;
+  return { level: Number(level), since };
 }
 
 /** Creates a node's directory, or raises its level. Call it before any state is written. */

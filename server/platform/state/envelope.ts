@@ -5,6 +5,8 @@
  * 2. If so, 16 bytes of key and 16 bytes of request fingerprint.
  * 3. The command, in the part's own encoding.
  *
+ * A part is one feature's share of the replicated state; see `StatePart` in machine.ts.
+ *
  * @module
  */
 import { invariant, shortLivedBytes } from "../../../base/mod.ts";
@@ -21,7 +23,8 @@ export interface PartOperation {
 
 const IDEMPOTENCY_FLAG = 0x80;
 const PART_BITS = 0x7f;
-const KEY_OFFSET = 1;
+const SHORT_HEADER_BYTES = 1;
+const KEY_OFFSET = SHORT_HEADER_BYTES;
 const FINGERPRINT_OFFSET = KEY_OFFSET + DIGEST_BYTES;
 const LONG_HEADER_BYTES = FINGERPRINT_OFFSET + DIGEST_BYTES;
 
@@ -31,7 +34,7 @@ export const NO_PART = 0;
 /** Encodes an operation: a byte for the part, the optional idempotency key, then the data. */
 export function encodePartOperation(operation: PartOperation): Uint8Array {
   const { part, idempotencyKey, data } = operation;
-  const headerBytes = idempotencyKey ? LONG_HEADER_BYTES : 1;
+  const headerBytes = idempotencyKey ? LONG_HEADER_BYTES : SHORT_HEADER_BYTES;
   const bytes = shortLivedBytes(headerBytes + data.length);
   bytes[0] = part | (idempotencyKey ? IDEMPOTENCY_FLAG : 0);
   if (idempotencyKey) {
@@ -52,7 +55,7 @@ export function decodePartOperation(bytes: Uint8Array): PartOperation {
   // An empty entry decodes to an unknown part, which the state machine rejects.
   const first = bytes[0] ?? 0xff;
   const part = first & PART_BITS;
-  if ((first & IDEMPOTENCY_FLAG) === 0) return { part, idempotencyKey: null, data: bytes.subarray(1) };
+  if ((first & IDEMPOTENCY_FLAG) === 0) return { part, idempotencyKey: null, data: bytes.subarray(SHORT_HEADER_BYTES) };
 
   const key = bytes.subarray(KEY_OFFSET, FINGERPRINT_OFFSET);
   const fingerprint = bytes.subarray(FINGERPRINT_OFFSET, LONG_HEADER_BYTES);

@@ -5,7 +5,7 @@
  *
  * @module
  */
-import { BYTES, decodeJson, recordOf } from "../../../base/mod.ts";
+import { BYTES, decodeJson, present, recordOf } from "../../../base/mod.ts";
 import type { SnapshotRestore } from "../../../raft/mod.ts";
 import { BYTE_STRING, bytesToByteString, decodeMachineRefusal } from "../../../raft/node/mod.ts";
 import { DIGEST_BYTES } from "../http/digest.ts";
@@ -15,6 +15,7 @@ import { ListSnapshot } from "./list_snapshot.ts";
 export const MAX_IDEMPOTENCY_KEYS = 100_000;
 /** The total size of large results, such as a key's previous value. A retry whose result was dropped is refused. */
 const MAX_LARGE_BYTES = 16 << 20;
+/** A result above this size counts as large. */
 const LARGE_RESULT_BYTES = 256;
 /** The first byte of the result of an operation with an idempotency key. */
 export const IDEMPOTENCY_OK = 0;
@@ -39,10 +40,11 @@ const SNAPSHOT = new ListSnapshot<object, StoredResult>(
 interface StoredResult {
   readonly key: string;
   readonly fingerprint: string;
+  /** A status byte, followed by the command's encoded result unless that was dropped. */
   readonly result: Uint8Array;
 }
 
-/** The result of looking up an idempotency key. */
+/** `repeated`: the same request was applied before. `reused`: a different request has used the key. */
 type IdempotencyLookup =
   | { readonly kind: "new" }
   | { readonly kind: "repeated"; readonly result: Uint8Array }
@@ -104,14 +106,8 @@ export class IdempotencyTable {
   /** Records the result of a new request, and evicts the oldest entries that exceed a limit. */
   store({ key, fingerprint }: IdempotencyKey, result: Uint8Array): void {
     this.#add({ key: bytesToByteString(key), fingerprint: bytesToByteString(fingerprint), result });
-    for (const oldest of this.#largeKeys) {
-      if (this.#largeBytes <= MAX_LARGE_BYTES) break;
-      this.#dropLargeResult(oldest);
-    }
-    if (this.#results.size <= MAX_IDEMPOTENCY_KEYS) return;
-    const [oldest = ""] = this.#results.keys();
-    this.#dropLargeResult(oldest);
-    this.#results.delete(oldest);
+    this.#enforceByteLimit();
+    this.#enforceKeyLimit();
   }
 
   /** Captures the table now. The pieces are encoded when they are read. */
@@ -133,11 +129,29 @@ export class IdempotencyTable {
     this.#largeBytes += result.length;
   }
 
+  /** Drops the oldest large results until the rest fit. */
+  #enforceByteLimit(): void {
+    for (const oldest of this.#largeKeys) {
+      if (this.#largeBytes <= MAX_LARGE_BYTES) break;
+      this.#dropLargeResult(oldest);
+    }
+  }
+
+  /** Evicts the oldest key if there are too many. Keys are added one at a time, so one eviction is enough. */
+  #enforceKeyLimit(): void {
+    if (this.#results.size <= MAX_IDEMPOTENCY_KEYS) return;
+    const oldest = present(this.#results.keys().next().value, "the oldest key");
+    // This comes first, because it needs the entry to update the byte count.
+    this.#dropLargeResult(oldest);
+    this.#results.delete(oldest);
+  }
+
   /** Frees a large result but keeps its key, so that a retry is refused instead of being applied again. */
   #dropLargeResult(key: string): void {
     const stored = this.#results.get(key);
     if (!stored || !this.#largeKeys.delete(key)) return;
     this.#largeBytes -= stored.result.length;
+    // Replacing a map's value keeps its position, so the eviction order is unchanged.
     this.#results.set(key, { ...stored, result: Uint8Array.of(IDEMPOTENCY_KEY_REUSED) });
   }
 }

@@ -19,6 +19,7 @@ export interface Level {
   readonly since: string;
 }
 
+/** The highest level of this build, at which a new cluster starts. */
 export const NEWEST_LEVEL: Level = { level: 1, since: "0.1.0" };
 /** The range of this build. */
 export const LEVELS: LevelRange = { min: 1, max: NEWEST_LEVEL.level };
@@ -31,7 +32,9 @@ export const NO_LEVEL: Level = { level: 0, since: "" };
  */
 export function whyUnfit({ min, max }: LevelRange, { level, since }: Level): string | null {
   if (level > max) return `is at feature level ${level}, which needs pgraft ${since} or later: install that`;
-  if (level >= min || level === NO_LEVEL.level) return null;
+  // A cluster without a level has no state yet, so any build can run it.
+  if (level === NO_LEVEL.level) return null;
+  if (level >= min) return null;
   return `is at feature level ${level}, but this pgraft needs ${min}: ` +
     "put the previous version back, and run pgraft ctl upgrade level first";
 }

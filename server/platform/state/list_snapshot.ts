@@ -10,7 +10,10 @@ import { badSnapshotError, PIECE_BYTES } from "../../../raft/node/mod.ts";
 
 const SNAPSHOT_VERSION = 1;
 
-/** Groups items, in their order. A batch ends before the item that would take it beyond `maxBytes`. */
+/**
+ * Groups items, in their order. A batch ends before the item that would take it beyond `maxBytes`, but an oversized
+ * item gets a batch of its own. An empty input yields one empty batch, so that a snapshot always has a header.
+ */
 export function* batchesOf<T>(items: Iterable<T>, sizeOf: (item: T) => number, maxBytes: number): Generator<T[]> {
   let batch: T[] = [];
   let bytes = 0;
@@ -33,8 +36,9 @@ export function* batchesOf<T>(items: Iterable<T>, sizeOf: (item: T) => number, m
 export class ListSnapshot<Header, Item> {
   readonly #pieceFormat;
 
-  /** `sizeOf` is above 0 for an empty item too, which bounds the time to encode a piece. */
+  /** `sizeOf` must be positive even for an empty item, because it also bounds the time to encode a piece. */
   constructor(header: Format<Header>, item: Format<Item>, private readonly sizeOf: (item: Item) => number) {
+    // `count` is the length of the whole list, and `first` the position of this piece's first item in it.
     this.#pieceFormat = recordOf({ version: VARINT, header, count: VARINT, first: VARINT, items: listOf(item) });
   }
 

@@ -26,6 +26,7 @@ export interface Codec<T> {
 
 export const JSON_CODEC = { encode: encodeJson, decode: decodeJson };
 
+/** Encodes a map as a JSON array of its entries. */
 export const MAP_CODEC = {
   encode: (map: ReadonlyMap<unknown, unknown>) => encodeJson([...map]),
   decode: <K, V>(bytes: Uint8Array) => new Map(decodeJson<[K, V][]>(bytes)),
@@ -44,27 +45,32 @@ export interface StatePart<S = unknown, C = unknown, R = unknown> {
   /** From 1 to 127. Log entries and snapshots hold it, so it never changes. */
   readonly id: number;
   readonly name: string;
-  /** The feature level that has added the part; 1 without one. */
+  /** The feature level that introduced the part. Omit it for a part that has always existed. */
   readonly level?: number;
   /** The feature level that a command needs, if that may be a later one than the part's. */
   levelOf?(command: C): number;
   readonly commands: Codec<C>;
   readonly results: Codec<R>;
+  /** Returns the initial state. The parts listed after this one do not exist yet. */
   create(machine: NodeMachine): S;
   /** Must be deterministic. What it does at a released feature level never changes, not even to fix a bug. */
   apply(state: S, command: C, entry: AppliedEntry): { readonly state: S; readonly result: R };
   /** Captures the state now. The pieces are read later. */
   snapshot(state: S, index: Index): Iterable<Uint8Array>;
+  /** Begins to read a snapshot. `piece` receives each piece in order, and `done` returns the restored state. */
   restore(state: S, index: Index): { piece(bytes: Uint8Array): void; done(): S };
 }
 
+interface ValuePartOptions<S, C, R> extends Pick<StatePart<S, C, R>, "id" | "name" | "level" | "levelOf" | "apply"> {
+  /** The initial state. */
+  readonly empty: S;
+  /** Encodes the state in snapshots. The default is JSON. */
+  readonly codec?: Codec<NoInfer<S>>;
+}
+
 /** Defines a part whose state is a small immutable value, and whose commands and results are JSON. */
-export function valuePart<S, C, R>(
-  { empty, codec = JSON_CODEC, ...part }: Pick<StatePart<S, C, R>, "id" | "name" | "level" | "levelOf" | "apply"> & {
-    readonly empty: S;
-    readonly codec?: Codec<NoInfer<S>>;
-  },
-): StatePart<S, C, R> {
+export function valuePart<S, C, R>(options: ValuePartOptions<S, C, R>): StatePart<S, C, R> {
+  const { empty, codec = JSON_CODEC, ...part } = options;
   return {
     ...part,
     commands: JSON_CODEC,
@@ -83,7 +89,7 @@ export function valuePart<S, C, R>(
   };
 }
 
-/** The feature level only rises. With `isFirst`, a command counts only in a cluster that has none yet. */
+/** The feature level (see level.ts), which only rises. A command with `isFirst` applies only if no level is set yet. */
 export const LEVEL: StatePart<Level, Level & { readonly isFirst?: true }, typeof DONE> = {
   id: 5,
   name: "level",
@@ -106,12 +112,13 @@ export const LEVEL: StatePart<Level, Level & { readonly isFirst?: true }, typeof
 /** A node's replicated state: the parts of all features, and the results of calls with an idempotency key. */
 export class NodeMachine implements RaftStateMachine {
   readonly #parts: ReadonlyMap<number, StatePart>;
+  /** The state of each part, indexed by its ID. */
   readonly #states: unknown[] = [];
   #idempotency = new IdempotencyTable();
   #applied: Index = 0;
 
   constructor(features: readonly StatePart[]) {
-    // The level leads a snapshot, so that an older build names it before it fails on anything else.
+    // The level comes first in a snapshot, so that an older build reports it before failing on an unknown part.
     const parts = [LEVEL, ...features];
     this.#parts = new Map(parts.map((part) => [part.id, part]));
     invariant(this.#parts.size === parts.length, "each part has its own ID");
@@ -155,7 +162,7 @@ export class NodeMachine implements RaftStateMachine {
 
   createSnapshot(index: Index): Iterable<Uint8Array> {
     // Capture all parts now, before another entry is applied. Only their encoding is lazy.
-    const sections = [...this.#partsAtLevel()].map((part) => ({
+    const sections = this.#partsAtLevel().map((part) => ({
       id: part.id,
       pieces: part.snapshot(this.get(part), index),
     }));
@@ -165,30 +172,32 @@ export class NodeMachine implements RaftStateMachine {
 
   restoreFromSnapshot(index: Index): SnapshotRestore {
     const idempotency = new IdempotencyTable();
-    const results = idempotency.restore();
+    const keysRestore = idempotency.restore();
     const restores = new Map(this.#parts.values().map((part) => [part.id, part.restore(this.get(part), index)]));
     return {
       piece: (data) => {
+        // The first byte names the section. An empty piece goes to the idempotency table, which rejects it as damaged.
         const section = data[0] ?? IDEMPOTENCY_SECTION;
-        const restore = section === IDEMPOTENCY_SECTION ? results : restores.get(section);
+        const restore = section === IDEMPOTENCY_SECTION ? keysRestore : restores.get(section);
         if (!restore) unknownPart(section);
         restore.piece(data.subarray(1));
       },
       done: () => {
-        results.done();
-        for (const { id } of this.#partsAtLevel()) this.#states[id] = restores.get(id)?.done();
+        keysRestore.done();
+        // Restore the level first, because it determines which other parts the snapshot contains.
+        this.#states[LEVEL.id] = restores.get(LEVEL.id)?.done();
+        for (const { id } of this.#partsAtLevel()) {
+          if (id !== LEVEL.id) this.#states[id] = restores.get(id)?.done();
+        }
         this.#idempotency = idempotency;
         this.#applied = index;
       },
     };
   }
 
-  /**
-   * The parts that exist at the current level. The iterator is lazy, so a restore sets the level before the rest is
-   * filtered.
-   */
-  #partsAtLevel(): IteratorObject<StatePart> {
-    return this.#parts.values().filter(({ level = 0 }) => level <= this.level);
+  /** The parts that exist at the current feature level, starting with the level itself. */
+  #partsAtLevel(): StatePart[] {
+    return [...this.#parts.values()].filter(({ level }) => level === undefined || level <= this.level);
   }
 
   #apply({ part: id, data }: PartOperation, index: Index, term: Term): Uint8Array {

@@ -13,17 +13,19 @@ import { DONE, MAP_CODEC, type NodeMachine, valuePart } from "./machine.ts";
 /** The information that a node registers about itself. */
 export interface MemberInfo extends Locality {
   readonly id: NodeId;
+  /** Identifies the node's data directory, and so tells it from an earlier node with the same ID. */
   readonly incarnation?: number;
   readonly name: string;
   /** The advertised address of the HTTP API. */
   readonly api: string;
-  /** `witness`: without PostgreSQL. */
+  /** A `data` node runs PostgreSQL, and a `witness` does not. */
   readonly kind: "data" | "witness";
   readonly version: string;
   /** The highest feature level of that version. */
   readonly maxLevel: number;
   /**
-   * Set while a new node is taking over this ID. The member still counts for the sync rule until that node registers.
+   * Set while a new node is taking over this ID. Until that node registers, the member still counts when the
+   * requirement for synchronous replication is computed.
    */
   readonly isReplaced?: boolean;
   /** Where clients reach its router. A port that is off is null. */
@@ -34,6 +36,7 @@ export interface MemberInfo extends Locality {
 /** What the nodes have registered, by ID. */
 export type MemberTable = ReadonlyMap<NodeId, MemberInfo>;
 
+/** The table's part of the replicated state. A command replaces the whole entry of one member. */
 export const MEMBER_TABLE = valuePart<MemberTable, MemberInfo, typeof DONE>({
   id: 3,
   name: "members",

@@ -5,6 +5,9 @@
  * - `proposeOnce`: an API call that consists of one command, and must not be applied twice.
  * - `proposeStep`: an API call of several steps, which can be cancelled until the first is committed.
  *
+ * Cancellation is a race for the call's idempotency key, which the log order decides. The first entry with the key
+ * claims it. If that is the cancellation, the call fails without effect; otherwise the cancellation fails.
+ *
  * @module
  */
 import { present } from "../../../base/mod.ts";
@@ -29,6 +32,7 @@ type Claim = { readonly kind: "applied"; readonly result: Uint8Array } | { reado
 
 /** Changes the replicated state. */
 export class Proposer {
+  /** `commit` appends an operation to the log, and resolves with its encoded result once it is applied here. */
   constructor(readonly commit: (operation: Proposal, options: ProposeOptions) => Promise<Uint8Array>) {}
 
   /**
@@ -54,8 +58,8 @@ export class Proposer {
   }
 
   /**
-   * Commits one step of a call. The first step carries the call's idempotency key, so it has no effect under that key
-   * after a cancellation or after the same step of another attempt.
+   * Commits one step of a call. The first step claims the call's idempotency key, which ends the time in which the call
+   * can be cancelled. A retried call applies its steps again, so each must be safe to repeat.
    *
    * @throws {Problem} When the call was cancelled.
    */
@@ -72,7 +76,7 @@ export class Proposer {
       }
     }
 
-    // If an earlier attempt holds the key, the step is repeated without it.
+    // There is no key to claim, or an earlier attempt holds it. Either way the step is committed without one.
     const result = await this.propose(part, command, proposeLimitsFor(deadline));
     deadline.markCommitted();
     return result;
@@ -129,33 +133,39 @@ export function requireLevel(
 ): void {
   if (level <= machine.level) return;
   const table = machine.get(MEMBER_TABLE);
-  const behind = raft.status().members.filter(({ id }) => (table.get(id)?.maxLevel ?? 0) < level);
-  const upgrade = behind.length > 0
-    ? `upgrade pgraft on ${behind.map(({ id }) => namesIn(machine)(id)).join(", ")}, and `
-    : "";
+  // A member that has not registered yet is not known to support the level.
+  const behind = raft.status().members.filter(({ id }) => {
+    const info = table.get(id);
+    return info?.maxLevel === undefined || info.maxLevel < level;
+  });
+  const nameOf = namesIn(machine);
+  const steps = ["run pgraft ctl upgrade level"];
+  if (behind.length > 0) steps.unshift(`upgrade pgraft on ${behind.map(({ id }) => nameOf(id)).join(", ")}`);
   throw new Problem(
     "conflict",
-    `${what} needs feature level ${level}, and the cluster is at ${machine.level}: ${upgrade}run pgraft ctl upgrade level`,
+    `${what} needs feature level ${level}, and the cluster is at ${machine.level}: ${steps.join(", and ")}`,
   );
 }
 
+/** Encodes a command. It needs the feature level of its part or its own, whichever is higher. */
 function operationOf<S, C, R>(
   part: StatePart<S, C, R>,
   command: C,
   idempotencyKey: IdempotencyKey | null,
 ): Proposal {
-  const level = Math.max(part.level ?? 0, part.levelOf?.(command) ?? 0);
+  const level = Math.max(part.level ?? NO_LEVEL.level, part.levelOf?.(command) ?? NO_LEVEL.level);
   return { part: part.id, level, idempotencyKey, data: part.commands.encode(command) };
 }
 
 /** Builds an operation that only claims an idempotency key. */
 function markerOperation(key: Uint8Array, fingerprint: Uint8Array): Proposal {
-  return { part: NO_PART, level: 0, idempotencyKey: { key, fingerprint }, data: new Uint8Array() };
+  return { part: NO_PART, level: NO_LEVEL.level, idempotencyKey: { key, fingerprint }, data: new Uint8Array() };
 }
 
 /** Hashes a request without its host, so that a retry on another node matches. */
 function fingerprintOf({ request, body }: RouteCall): Uint8Array {
   const { method, url } = request;
-  const path = url.slice(url.indexOf("/", url.indexOf("//") + 2));
-  return shortDigestOf(`${method} ${path}\n${body}`);
+  const hostStart = url.indexOf("//") + "//".length;
+  const pathAndQuery = url.slice(url.indexOf("/", hostStart));
+  return shortDigestOf(`${method} ${pathAndQuery}\n${body}`);
 }

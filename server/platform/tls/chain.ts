@@ -24,13 +24,14 @@ export function certificationPath(material: Certificates): PathEntry[] {
     parseCertificates(material[file] ?? "").map((certificate) => ({ file, certificate }));
   const [leaf, ...intermediates] = entriesOf("cert");
 
-  // While a CA is renewed with the same key, the file has both certificates. The later one counts.
+  // While a CA is renewed with the same key, the file has both certificates. Prefer the one that expires last.
   const authorities = entriesOf("ca").sort((a, b) => expiryOf(b) - expiryOf(a));
   const path: PathEntry[] = [];
   let next = leaf;
   while (next && path.length < MAX_CHAIN_LENGTH) {
     path.push(next);
     const { certificate, file } = next;
+    // Trusted CAs take precedence over intermediates, and a path that has reached the CA file stays in it.
     const issuers = file === "ca" ? authorities : [...authorities, ...intermediates];
     next = issuers.find((entry) => isIssuedBy(certificate, entry.certificate));
     // A root is its own issuer.

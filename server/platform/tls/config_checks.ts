@@ -15,7 +15,7 @@ import { checkCertificateName, verifyTls } from "./verify.ts";
 const LOG = logger("tls");
 /** The DER object identifiers of Ed25519 and Ed448, followed by the header of the signature's bit string. */
 const EDDSA_SIGNATURE = /06032b65(?:700341|710373)00/;
-/** The end of a certificate that holds such an identifier, even before the longer signature of Ed448. */
+/** Enough bytes to cover that identifier and the longer of the two signatures, Ed448's. */
 const SIGNATURE_TAIL_BYTES = 125;
 
 /** Checks the certificates that a configuration names. Returns the problems, each with its setting. */
@@ -35,12 +35,14 @@ export async function certificateProblems(config: NodeConfig): Promise<{ setting
 
 /** Describes the certificate that a port needs; null if the port has no TLS. Peers always use mutual TLS. */
 export function tlsRequirement(config: NodeConfig, section: "raft" | "api"): TlsRequirement | null {
-  const { tlsCert: cert, tlsKey: key, tlsCa: ca, advertise: { host } } = config[section];
+  const { tlsCert: cert, tlsKey: key, tlsCa: ca, advertise } = config[section];
   const isPeers = section === "raft";
-  if (cert === null || key === null || (isPeers && ca === null)) return null;
+  if (cert === null || key === null) return null;
+  // Mutual TLS needs a CA to verify the other side.
+  if (isPeers && ca === null) return null;
   return {
     files: { section, cert, key, ca },
-    use: { name: { host, setting: `${section}.advertise` }, isClientCertificate: isPeers },
+    use: { name: { host: advertise.host, setting: `${section}.advertise` }, isClientCertificate: isPeers },
     requiresClientCertificate: isPeers || config.api.tlsVerifyClients,
   };
 }
@@ -52,7 +54,11 @@ async function checkListenerCertificate(config: NodeConfig, section: "raft" | "a
   await verifyTls(files, await readTlsFiles(files), use);
 }
 
-/** Standbys and routers check the name of PostgreSQL's certificate, and bind SCRAM to its hash. */
+/**
+ * Checks that standbys and routers can use PostgreSQL's certificate: they verify its name, and bind SCRAM to its hash.
+ *
+ * @throws {TlsError} If it does not name the advertised host, or does not allow channel binding.
+ */
 export async function checkPostgresCertificate({ postgresql }: NodeConfig): Promise<void> {
   const { tlsCert: cert, advertise, managed } = postgresql;
   if (!cert || !managed) return;
@@ -72,9 +78,14 @@ export async function checkPostgresCertificate({ postgresql }: NodeConfig): Prom
   });
 
   // SCRAM's channel binding uses the hash function of the certificate's signature, and EdDSA names none.
-  if (!EDDSA_SIGNATURE.test(certificate.raw.subarray(-SIGNATURE_TAIL_BYTES).toString("hex"))) return;
+  if (!isSignedWithEdDsa(certificate)) return;
   throw new TlsError(
     "postgresql.tls_cert",
     `the certificate in ${cert} is signed with EdDSA, which allows no channel binding; use an authority with an ECDSA or RSA key`,
   );
+}
+
+/** Searches only the end of the DER encoding, where the signature follows the identifier of its algorithm. */
+function isSignedWithEdDsa(certificate: X509Certificate): boolean {
+  return EDDSA_SIGNATURE.test(certificate.raw.subarray(-SIGNATURE_TAIL_BYTES).toString("hex"));
 }

@@ -15,6 +15,7 @@ const LOG = logger("api");
 /** The API tokens from the node's files; null if not configured. */
 export interface FileTokens {
   readonly admin: string | null;
+  /** The token of standalone routers. */
   readonly route: string | null;
 }
 
@@ -27,7 +28,7 @@ async function readTokens({ tokenFile, routeTokenFile }: NodeConfig["api"]): Pro
 
 /** A node's TLS certificates and API tokens. Both are reloaded when their files change. */
 export interface Credentials extends AsyncDisposable {
-  /** Null if the node has none. */
+  /** The certificate of each port; null for a port without TLS. */
   readonly certificates: Readonly<Record<"peers" | "api", TlsStore | null>>;
   readonly tokens: FileWatcher<FileTokens>;
 }
@@ -39,6 +40,7 @@ export interface Credentials extends AsyncDisposable {
  */
 export async function openCredentials(config: NodeConfig): Promise<Credentials> {
   await checkPostgresCertificate(config);
+  // If a later step throws, this stops the watchers that were started. On success, the caller takes them over.
   await using opened = new AsyncDisposableStack();
   const open = async (section: "raft" | "api"): Promise<TlsStore | null> => {
     const requirement = tlsRequirement(config, section);
@@ -53,7 +55,8 @@ export async function openCredentials(config: NodeConfig): Promise<Credentials> 
     (reason) => LOG.error(`${reason}; the tokens read before stay in use`),
   );
   tokens.onChange(() => LOG.info("New tokens are in use; the old ones are no longer accepted"));
-  if (config.api.tokenFile ?? config.api.routeTokenFile) tokens.start();
+  const hasTokenFile = Boolean(config.api.tokenFile ?? config.api.routeTokenFile);
+  if (hasTokenFile) tokens.start();
   opened.defer(() => tokens.stop());
   const resources = opened.move();
   return { certificates, tokens, [Symbol.asyncDispose]: () => resources.disposeAsync() };

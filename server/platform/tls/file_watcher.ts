@@ -21,6 +21,7 @@ export class FileWatcher<T> {
   #lastResult: Result<T> | null = null;
   /** How many consecutive polls have had that result. */
   #repeatCount = 0;
+  /** The last poll that was queued. Chaining on it keeps polls from overlapping. */
   #polling = Promise.resolve();
   #timer: Timer | null = null;
   #isStopped = false;
@@ -45,7 +46,7 @@ export class FileWatcher<T> {
     );
   }
 
-  /** Returns a function that unsubscribes. */
+  /** Calls `listener` after each change. It must not throw, or polling ends. Returns a function that unsubscribes. */
   onChange(listener: () => void): () => void {
     this.#listeners.add(listener);
     return () => this.#listeners.delete(listener);
@@ -57,6 +58,7 @@ export class FileWatcher<T> {
     return this.#polling;
   }
 
+  /** Stops polling permanently. Resolves when the poll in progress has ended; its result is discarded. */
   stop(): Promise<void> {
     this.#isStopped = true;
     this.#timer?.cancel();

@@ -9,6 +9,7 @@ import { explainReadPermission, messageOf, present } from "../../../base/mod.ts"
 
 /** A certificate chain has a few kB. A larger file was named by mistake. */
 const MAX_FILE_BYTES = 1024 * 1024;
+/** The permission bits of users other than the file's owner and group. */
 const WORLD_MODE = 0o007;
 const CERTIFICATE = /-----BEGIN CERTIFICATE-----[\s\S]+?-----END CERTIFICATE-----/g;
 const PRIVATE_KEY = /-----BEGIN (?:[A-Z]+ )?PRIVATE KEY-----/;
@@ -76,8 +77,10 @@ async function readCertificates(setting: string, path: string): Promise<string> 
   );
 }
 
+/** Reads a private key, which must be unencrypted and inaccessible to other users. */
 async function readKey(setting: string, path: string): Promise<string> {
   const text = await readText(setting, path);
+  // A platform without Unix modes reports null, and passes this check.
   const mode = (await Deno.stat(path)).mode ?? 0;
   if ((mode & WORLD_MODE) !== 0) {
     const octal = (mode & 0o777).toString(8).padStart(3, "0");
@@ -86,6 +89,7 @@ async function readKey(setting: string, path: string): Promise<string> {
       `the key ${path} has mode ${octal}, so everybody on this machine can use it; run chmod 640 ${path}`,
     );
   }
+  // Check for the common mistakes before parsing, so that each gets its own remedy.
   if (ENCRYPTED_KEY.test(text)) {
     throw new TlsError(
       setting,

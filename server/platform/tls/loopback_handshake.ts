@@ -13,15 +13,20 @@ import { TlsError, type TlsFiles, type TlsMaterial } from "./files.ts";
 /** The time limit for the test handshake. A busy machine must not keep a node from starting. */
 const HANDSHAKE_TIMEOUT_MS = 60_000;
 
-/** Runs a real handshake on loopback. It finds problems that the static checks miss, such as a weak signature. */
+/**
+ * Runs a real handshake on loopback. It finds problems that the static checks miss, such as a weak signature.
+ *
+ * @param authorities The CAs that both sides trust, as PEM.
+ * @throws {TlsError} If the handshake fails or times out.
+ */
 export async function testHandshake(
-  { section, cert, ca }: TlsFiles,
-  { cert: chain, key }: TlsMaterial,
+  files: TlsFiles,
+  { cert, key }: TlsMaterial,
   authorities: string,
   { isClientCertificate }: { readonly isClientCertificate: boolean },
 ): Promise<void> {
   const server = tls.createServer({
-    cert: chain,
+    cert,
     key,
     ca: authorities,
     requestCert: isClientCertificate,
@@ -29,6 +34,7 @@ export async function testHandshake(
   });
   const accepted = Promise.withResolvers<void>();
   server.on("secureConnection", (socket) => {
+    // The handshake has succeeded, so a reset while the connection closes does not matter.
     socket.on("error", () => {});
     socket.end();
     accepted.resolve();
@@ -39,7 +45,7 @@ export async function testHandshake(
   using cleanup = new DisposableStack();
   const connect = async (): Promise<void> => {
     await once(server.listen(0, "127.0.0.1"), "listening");
-    const clientCertificate = isClientCertificate ? { cert: chain, key } : {};
+    const clientCertificate = isClientCertificate ? { cert, key } : {};
     const conn = await Deno.connectTls({
       hostname: "127.0.0.1",
       port: (server.address() as AddressInfo).port,
@@ -57,9 +63,9 @@ export async function testHandshake(
     await Promise.all([connect(), accepted.promise]);
   } catch (error) {
     throw new TlsError(
-      `${section}.tls_cert`,
-      `the certificate in ${cert} would not be accepted by a client that trusts ${ca} (${messageOf(error)}); ` +
-        "issue one anew, with a key and a signature that TLS 1.2 takes",
+      `${files.section}.tls_cert`,
+      `the certificate in ${files.cert} would not be accepted by a client that trusts ${files.ca} ` +
+        `(${messageOf(error)}); issue one anew, with a key and a signature that TLS 1.2 takes`,
       { cause: error },
     );
   } finally {

@@ -27,6 +27,7 @@ export type TlsSource = Pick<TlsStore, "current" | "onChange" | "requiresClientC
 /** Certificates that are reloaded when their files change. */
 export type TlsStore = FileWatcher<TlsMaterial> & {
   readonly requiresClientCertificate: boolean;
+  /** The first expiry among the current certificate and its issuers. */
   expiry(): CertificateExpiry | null;
 };
 
@@ -41,7 +42,8 @@ export async function openTlsStore(
   const listenerName = files.section === "api" ? "the API" : "peers";
   const initial = await readTlsFiles(files);
   await verifyTls(files, initial, use).catch((error) => {
-    // Peers and clients reject the certificate, but the node must serve what it can, and load the renewal.
+    // A certificate outside its validity period does not prevent the start. Peers and clients will reject it, but the
+    // node must serve what it can, and keep running to load the renewal.
     if (!(error instanceof ValidityError)) throw error;
     LOG.error("Starting with a certificate that others will reject", { reason: error.message });
   });
@@ -49,6 +51,7 @@ export async function openTlsStore(
   let expiry = firstExpiry(initial);
   const reload = async (): Promise<TlsMaterial> => {
     const material = await readTlsFiles(files);
+    // This runs at every poll, and verification may include a handshake, so verify only files that have changed.
     if (!isDeepStrictEqual(material, watcher.current())) await verifyTls(files, material, use);
     return material;
   };

@@ -11,7 +11,10 @@ import { certificationPath, type PathEntry } from "./chain.ts";
 import { leafCertificate, parseCertificates, TlsError, type TlsFiles, type TlsMaterial } from "./files.ts";
 import { testHandshake } from "./loopback_handshake.ts";
 
-/** DER-encoded object identifiers. Deno does not parse the extendedKeyUsage extension. */
+/**
+ * The object identifiers of extendedKeyUsage, serverAuth and clientAuth, as DER in hex. Deno does not parse that
+ * extension, so the raw certificate is searched for them.
+ */
 const PURPOSES_EXTENSION = "0603551d25";
 const SERVER_PURPOSE = "06082b06010505070301";
 const CLIENT_PURPOSE = "06082b06010505070302";
@@ -47,13 +50,15 @@ export async function verifyTls(
   }
 
   const path = certificationPath(material);
+  // Without a CA file, clients use their system's CAs, against which this node cannot check.
   if (material.ca !== null) checkChain(files, path, parseCertificates(material.ca));
   checkCertificateName(files, leaf, name);
   checkPurpose(files, leaf, isClientCertificate);
 
   // A node starts despite a `ValidityError`, so check the dates late, or they would hide a fatal error above.
   for (const entry of path) checkDates(files, entry);
-  // PostgreSQL's clients use OpenSSL, which unlike Deno accepts a self-signed certificate as its own CA.
+  // Skip the handshake for PostgreSQL's certificate, where it could fail needlessly: its clients use OpenSSL, which
+  // unlike Deno accepts a self-signed certificate as its own CA.
   if (material.ca !== null && files.section !== "postgresql") {
     await testHandshake(files, material, material.ca, { isClientCertificate });
   }
@@ -94,10 +99,12 @@ function checkChain(
   path: readonly PathEntry[],
   authorities: readonly X509Certificate[],
 ): void {
-  const { file, certificate: last } = present(path.at(-1), "a certificate");
+  const end = present(path.at(-1), "a certificate");
+  const last = end.certificate;
+  const endsInCaFile = end.file === "ca";
   // PostgreSQL and the router use OpenSSL, which trusts an intermediate CA only through its root.
   const lacksRoot = section === "postgresql" && last.issuer !== last.subject;
-  if (file === "ca" && !lacksRoot) return;
+  if (endsInCaFile && !lacksRoot) return;
 
   const issuer = last.issuer.replaceAll("\n", ", ");
   const trusted = authorities.map(subjectOf).join(" and ");

@@ -1,6 +1,6 @@
 /**
- * The settings of `[backup]`: the repository, the schedule, retention and S3 access. Most are shared, so that whichever
- * node is the primary writes to the same archive.
+ * The settings of `[backup]`: the repository, the schedule, retention and S3 access. Most are shared, that is, stored
+ * in the replicated configuration, so that whichever node is the primary writes to the same repository.
  *
  * @module
  */
@@ -32,6 +32,7 @@ export const REPOSITORY_TYPE: SettingType<string> = {
   placeholder: "TARGET",
   allowed: "an absolute path, s3://BUCKET/PREFIX or rclone:REMOTE:PATH",
   parse: (input) => {
+    // The lookbehind preserves the root directory, `/`.
     const text = input.replace(/(?<=.)\/+$/, "");
     const isValid = S3_TARGET.test(text) || RCLONE_TARGET.test(text) ||
       PATH_TYPE.parse(text).ok;
@@ -47,6 +48,7 @@ const ENDPOINT_TYPE: SettingType<string> = {
   format: String,
 };
 
+/** GLACIER and DEEP_ARCHIVE are left out, because their objects cannot be read immediately. */
 const STORAGE_CLASS_TYPE = enumSettingType([
   "STANDARD",
   "STANDARD_IA",

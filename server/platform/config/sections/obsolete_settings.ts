@@ -1,11 +1,15 @@
 /**
  * Names that the loader recognizes although they set nothing, so that it can explain why. An ignored key causes a
- * warning, which keeps the files of ramd and the pgraft extension usable. A removed setting is an error.
+ * warning, which keeps the files of pgraft's predecessors (the daemon ramd and the legacy extension) usable.
+ * A removed setting is an error.
  *
  * @module
  */
 
-/** Keys of the programs that pgraft replaces, by the reason why each "has no meaning here". */
+/**
+ * The ignored keys, grouped by the reason that completes the warning "KEY has no meaning here: REASON". A key without a
+ * dot matches in any section, and may contain one `*` as a wildcard.
+ */
 export const IGNORED_KEYS: Readonly<Record<string, readonly string[]>> = {
   "pgraft uses no shared memory of PostgreSQL": ["postgresql_shmem_key", "postgresql_shmem_size"],
   "the members are those of cluster.members, later those of the Raft log": [
@@ -176,7 +180,7 @@ export const IGNORED_KEYS: Readonly<Record<string, readonly string[]>> = {
   ],
 };
 
-/** Settings that no longer exist, with their replacements. */
+/** Settings that no longer exist. Each value completes the error "NAME was removed; use VALUE instead". */
 export const REMOVED_SETTINGS: Readonly<Record<string, string>> = {
   "cluster.stall_timeout": "failover_timeout",
   "router.read_after": "the read-write port",

@@ -1,6 +1,6 @@
 /**
  * The settings of `[postgresql]`: how this node finds, initializes and runs its PostgreSQL server. PostgreSQL's own
- * parameters and pg_hba rules have free-form sections instead; see `FREE_SECTIONS`.
+ * parameters and pg_hba rules have free-form sections instead; see `FREE_SECTIONS` in setting_names.ts.
  *
  * @module
  */
@@ -21,6 +21,8 @@ import {
 
 const KB = 1024;
 const MB = 1024 * KB;
+const GB = 1024 * MB;
+const TB = 1024 * GB;
 const MINUTE_MS = 60_000;
 
 /** The allowed initdb options: those that pgraft does not set itself and that stay inside the data directory. */
@@ -40,8 +42,8 @@ const ALLOWED_INITDB_OPTIONS: readonly string[] = [
 
 function isAllowedInitdbOption(word: string): boolean {
   const equalsIndex = word.indexOf("=");
-  return equalsIndex > 0 && equalsIndex < word.length - 1 &&
-    ALLOWED_INITDB_OPTIONS.includes(word.slice(0, equalsIndex));
+  const hasNameAndValue = equalsIndex > 0 && equalsIndex < word.length - 1;
+  return hasNameAndValue && ALLOWED_INITDB_OPTIONS.includes(word.slice(0, equalsIndex));
 }
 
 /** Space-separated initdb options, each as `--name=value`. */
@@ -189,7 +191,7 @@ export const POSTGRESQL_SETTINGS = {
   }),
   memory: defineSetting({
     key: "memory",
-    type: optionalType(byteSizeType({ min: 256 * MB, max: 1024 * 1024 * 1024 * MB }), "its share of the machine's"),
+    type: optionalType(byteSizeType({ min: 256 * MB, max: 1024 * TB }), "its share of the machine's"),
     default: "",
     help: "The memory that tuning counts on for this node",
   }),
@@ -201,7 +203,7 @@ export const POSTGRESQL_SETTINGS = {
   }),
   serverLogSize: defineSetting({
     key: "server_log_size",
-    type: byteSizeType({ min: 64 * KB, max: 16 * 1024 * MB }),
+    type: byteSizeType({ min: 64 * KB, max: 16 * GB }),
     default: "16MB",
     help: "How large PostgreSQL's own log grows before it is rotated",
   }),

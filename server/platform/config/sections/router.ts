@@ -19,7 +19,7 @@ import {
 const MINUTE_MS = 60_000;
 const HOUR_MS = 60 * MINUTE_MS;
 const DAY_MS = 24 * HOUR_MS;
-const MB = 1024 * 1024;
+const TB = 1024 ** 4;
 
 /** `[router]`: the ports that route clients to the right node. */
 export const ROUTER_SETTINGS = {
@@ -101,7 +101,7 @@ export const ROUTER_SETTINGS = {
   maxLagBytes: defineSetting({
     key: "max_lag",
     isShared: true,
-    type: byteSizeType({ min: 0, max: 1024 * 1024 * MB }),
+    type: byteSizeType({ min: 0, max: TB }),
     default: "16MB",
     help: "A standby that is further behind takes no new sessions, and loses existing ones after failover_timeout",
   }),

@@ -27,7 +27,7 @@ export const MEMBER_ID_RANGE: ValueRange = { min: 1, max: 1000 };
 /** The allowed nice values. */
 export const NICE_RANGE: ValueRange = { min: -20, max: 0 };
 
-/** The type of a setting. Unlike an option, a setting is also written back as text. */
+/** The type of a setting. Unlike a command-line option, a setting is also written back as text. */
 export interface SettingType<T> extends ValueType<T> {
   /** Writes a value so that `parse` reads it back. */
   format(value: T): string;
@@ -59,7 +59,7 @@ export interface SettingDefinition<T> {
   readonly isSecretPath?: boolean;
   /** Describes how `derived_defaults.ts` computes the default from other settings. */
   readonly derived?: string;
-  /** Whether `ctl config set` can set it for all nodes. Read it from `node.config` at each use. */
+  /** Whether `ctl config set` can set it for all nodes. It can then change at run time, so do not cache it. */
   readonly isShared?: boolean;
   /** The feature level that introduced this shared setting. Defaults to 1. */
   readonly level?: number;
@@ -191,14 +191,19 @@ export const ADDRESS_TYPE: SettingType<HostPort> = {
   format: formatHostPort,
 };
 
-/** A comma-separated list, which may be empty. With a `noun`, the error names the invalid item. */
-function listType<T>(
-  placeholder: string,
-  example: string,
-  parseItem: (item: string) => T | null | undefined,
-  formatItem: (item: T) => string,
-  noun?: string,
-): SettingType<readonly T[]> {
+interface ListSpec<T> {
+  readonly placeholder: string;
+  /** A valid list, for the help and for errors. */
+  readonly example: string;
+  /** Parses one item. Any falsy result means that it is invalid. */
+  readonly parseItem: (item: string) => T | null | undefined;
+  readonly formatItem: (item: T) => string;
+  /** What an item is called. If this is set, the error quotes the invalid item. */
+  readonly noun?: string;
+}
+
+/** A comma-separated list, which may be empty. */
+function listType<T>({ placeholder, example, parseItem, formatItem, noun }: ListSpec<T>): SettingType<readonly T[]> {
   return {
     placeholder,
     allowed: `a list like ${example}`,
@@ -217,13 +222,13 @@ function listType<T>(
   };
 }
 
-const MEMBER_LIST = listType(
-  "MEMBERS",
-  "1@10.0.0.1:7400, 2@10.0.0.2:7400 with ids from 1 to 1000",
-  parseMember,
-  ({ id, address }) => `${id}@${formatHostPort(address)}`,
-  "member",
-);
+const MEMBER_LIST = listType<InitialMember>({
+  placeholder: "MEMBERS",
+  example: "1@10.0.0.1:7400, 2@10.0.0.2:7400 with ids from 1 to 1000",
+  parseItem: parseMember,
+  formatItem: ({ id, address }) => `${id}@${formatHostPort(address)}`,
+  noun: "member",
+});
 
 /** The initial members: `1@10.0.0.1:7400, 2@[fd00::2]:7400`, or empty. */
 export const MEMBERS_TYPE: SettingType<readonly InitialMember[]> = {
@@ -240,12 +245,12 @@ export const MEMBERS_TYPE: SettingType<readonly InitialMember[]> = {
 };
 
 /** Names of PostgreSQL's custom settings, in lower case. */
-export const CUSTOM_SETTINGS_TYPE: SettingType<readonly string[]> = listType(
-  "NAMES",
-  "app.tenant, app.user_id",
-  (item) => /^\w+(?:\.\w+)+$/.exec(item.toLowerCase())?.[0],
-  String,
-);
+export const CUSTOM_SETTINGS_TYPE: SettingType<readonly string[]> = listType<string>({
+  placeholder: "NAMES",
+  example: "app.tenant, app.user_id",
+  parseItem: (item) => /^\w+(?:\.\w+)+$/.exec(item.toLowerCase())?.[0],
+  formatItem: String,
+});
 
 /**
  * pgraft's own variables may hold secrets, those of libpq and the server would override its connection settings, and
@@ -254,31 +259,31 @@ export const CUSTOM_SETTINGS_TYPE: SettingType<readonly string[]> = listType(
 const RESERVED_VARIABLE = /^(PGRAFT_.*|PG[A-Z]+|PGCONNECT_TIMEOUT|LC_ALL)$/;
 
 /** Names of environment variables that may be passed to PostgreSQL. */
-export const VARIABLES_TYPE: SettingType<readonly string[]> = listType(
-  "NAMES",
-  "ORACLE_HOME, TNS_ADMIN (not LC_ALL, or a variable of pgraft or libpq)",
-  (item) => /^[a-z_]\w*$/i.test(item) && !RESERVED_VARIABLE.test(item) ? item : undefined,
-  String,
-);
+export const VARIABLES_TYPE: SettingType<readonly string[]> = listType<string>({
+  placeholder: "NAMES",
+  example: "ORACLE_HOME, TNS_ADMIN (not LC_ALL, or a variable of pgraft or libpq)",
+  parseItem: (item) => /^[a-z_]\w*$/i.test(item) && !RESERVED_VARIABLE.test(item) ? item : undefined,
+  formatItem: String,
+});
 
 /** Host names and IP addresses. */
-export const HOSTS_TYPE: SettingType<readonly string[]> = listType(
-  "HOSTS",
-  "db.example.com, 10.0.0.100",
-  parseHost,
-  String,
-);
+export const HOSTS_TYPE: SettingType<readonly string[]> = listType<string>({
+  placeholder: "HOSTS",
+  example: "db.example.com, 10.0.0.100",
+  parseItem: parseHost,
+  formatItem: String,
+});
 
 /** Peers of a running cluster. The `id@` prefix is optional. */
-export const PEERS_TYPE: SettingType<readonly HostPort[]> = listType(
-  "PEERS",
-  "10.0.0.1:7400, 10.0.0.2:7400",
-  (item) => item.includes("@") ? parseMember(item)?.address : parseHostPort(item),
-  formatHostPort,
-  "address",
-);
+export const PEERS_TYPE: SettingType<readonly HostPort[]> = listType<HostPort>({
+  placeholder: "PEERS",
+  example: "10.0.0.1:7400, 10.0.0.2:7400",
+  parseItem: (item) => item.includes("@") ? parseMember(item)?.address : parseHostPort(item),
+  formatItem: formatHostPort,
+  noun: "address",
+});
 
-/** A value that may be left empty. */
+/** A value that may be left empty, which parses to null. `empty` tells the user what that means, such as "no TLS". */
 export function optionalType<T>(type: SettingType<T>, empty: string): SettingType<T | null> {
   return {
     placeholder: type.placeholder,
@@ -288,11 +293,12 @@ export function optionalType<T>(type: SettingType<T>, empty: string): SettingTyp
   };
 }
 
-/** Checks for control characters, which a configuration line must not contain. */
+/** Checks for control characters other than tab, which a configuration line must not contain. */
 export function hasControlCharacter(text: string): boolean {
   return /[^\P{Cc}\t]/u.test(text);
 }
 
+/** Parses `id@host:port`; null if it is invalid. */
 function parseMember(item: string): InitialMember | null {
   const [, digits, hostPort = ""] = /^(\d{1,4})@(.*)$/.exec(item) ?? [];
   const id = parsedInRange(Number(digits), MEMBER_ID_RANGE);
